@@ -394,7 +394,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 	l.mu.Unlock()
 
 	if !hasDir {
-		if err := l.makeDir(); err != nil {
+		if err := l.fs.MkdirAll(l.dir, 0o700); err != nil { // durable with the first manifest
 			return err
 		}
 	}
@@ -419,7 +419,6 @@ func (l *Log) roll(w *writer, first uint64) error {
 	w.bufOff, w.pos, w.mark, w.indexed = 0, segHeaderBytes, 0, 0
 	s.index.covered = segHeaderBytes
 	l.mu.Lock()
-	l.hasDir = true
 	l.dirDirty = l.dirDirty || !recycled
 	l.stats.Rolls++
 	if recycled {

@@ -67,6 +67,11 @@ func init() {
 	})
 }
 
+// descriptorsMax is how many files the logs of this process may have open together: half
+// of what the system allows it now. The rest is for its sockets, and for the files that
+// logs open for a moment.
+func descriptorsMax() int { return descriptors.Limit() / 2 }
+
 // fileCache keeps files open, the least recently used going first.
 type fileCache struct {
 	cond       sync.Cond // a file is no longer busy
@@ -109,7 +114,7 @@ func (f *Flusher) Stats() FlusherStats {
 	process.Unlock()
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	return FlusherStats{OpenFiles: open, Workers: f.mu.workers, Idle: f.mu.idle}
+	return FlusherStats{OpenFiles: open, Workers: f.mu.workers + f.mu.founders, Idle: f.mu.idle}
 }
 
 func (h *segFile) link(ring *segFile) {

@@ -23,11 +23,14 @@ type Flusher struct {
 
 	mu struct {
 		sync.Mutex
-		work       sync.Cond
-		head, tail *Log // linked by Log.flusherNext
-		workers    int
-		idle       int
-		closed     bool
+		work    sync.Cond
+		queue   logQueue
+		workers int
+		idle    int
+		closed  bool
+		// fresh are logs that wait for their first flush, which founders give them.
+		fresh                 logQueue
+		founders, foundersMax int
 		// durable has the directories that were made durable, so that the
 		// thousandth log beside the others does not sync all above it again.
 		durable map[durableDir]bool
@@ -110,7 +113,16 @@ func NewFlusher(parallelism int) *Flusher {
 	return f
 }
 
-// enqueue hands a log to a worker. It reports whether there will be one: not
+// SetNewLogsMax lets up to n new logs have their first flush at the same time, beside the
+// others; unless it is called they queue with those. That flush is several syncs in a row:
+// thousands of new logs would hold up all that are in use.
+func (f *Flusher) SetNewLogsMax(n int) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.mu.foundersMax = n
+}
+
+// enqueue hands a log, which is locked, to a worker. It reports whether there will be one: not
 // after Close.
 func (f *Flusher) enqueue(l *Log) bool {
 	f.mu.Lock()
@@ -118,12 +130,15 @@ func (f *Flusher) enqueue(l *Log) bool {
 	if f.mu.closed {
 		return false
 	}
-	if f.mu.tail == nil {
-		f.mu.head = l
-	} else {
-		f.mu.tail.flusherNext = l
+	if !l.hasManifest && f.mu.foundersMax > 0 {
+		f.mu.fresh.push(l)
+		if f.mu.founders < f.mu.foundersMax {
+			f.mu.founders++
+			f.wg.Go(f.found)
+		}
+		return true
 	}
-	f.mu.tail = l
+	f.mu.queue.push(l)
 	switch {
 	case f.mu.idle > 0:
 		f.mu.work.Signal()
@@ -137,24 +152,56 @@ func (f *Flusher) enqueue(l *Log) bool {
 func (f *Flusher) run() {
 	for {
 		f.mu.Lock()
-		for f.mu.head == nil && !f.mu.closed {
+		for f.mu.queue.head == nil && !f.mu.closed {
 			f.mu.idle++
 			f.mu.work.Wait()
 			f.mu.idle--
 		}
-		l := f.mu.head
+		l := f.mu.queue.pop()
 		if l == nil {
 			f.mu.workers--
 			f.mu.Unlock()
 			return
 		}
-		f.mu.head, l.flusherNext = l.flusherNext, nil
-		if f.mu.head == nil {
-			f.mu.tail = nil
-		}
 		f.mu.Unlock()
 		l.serve()
 	}
+}
+
+// found serves new logs until none waits.
+func (f *Flusher) found() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for l := f.mu.fresh.pop(); l != nil; l = f.mu.fresh.pop() {
+		f.mu.Unlock()
+		l.serve()
+		f.mu.Lock()
+	}
+	f.mu.founders--
+}
+
+// logQueue is a queue of logs, linked by Log.flusherNext.
+type logQueue struct{ head, tail *Log }
+
+func (q *logQueue) push(l *Log) {
+	if q.head == nil {
+		q.head = l
+	} else {
+		q.tail.flusherNext = l
+	}
+	q.tail = l
+}
+
+// pop takes the first log; nil if there is none.
+func (q *logQueue) pop() *Log {
+	l := q.head
+	if l == nil {
+		return nil
+	}
+	if q.head, l.flusherNext = l.flusherNext, nil; q.head == nil {
+		q.tail = nil
+	}
+	return l
 }
 
 // Close serves what is queued and ends the goroutines. Idempotent. Not to be

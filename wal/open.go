@@ -256,7 +256,9 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 		if err := f.Sync(); err != nil {
 			return err
 		}
-		cached = dropCache(f)
+		if s.alloc > s.end { // else all that the file holds was durable
+			cached = dropCache(f)
+		}
 	}
 	size, err := f.Size()
 	if err != nil {

@@ -242,6 +242,11 @@ func (l *Log) syncFiles(dirty []flushed, m *manifest, dirDirty bool) error {
 	if m == nil {
 		return nil
 	}
+	if !l.hasDir { // only the holder of the token changes it
+		if err := l.persist(l.makeDir); err != nil {
+			return err
+		}
+	}
 	if dirDirty {
 		if err := l.persist(func() error { return l.syncDir(l.dir) }); err != nil {
 			return err
@@ -269,22 +274,15 @@ func (l *Log) manifestLocked(segs []*segment) *manifest {
 // replaceManifestLocked writes a manifest that leaves out the first drops
 // segments, for an exclusive owner, letting go of the lock meanwhile.
 func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
-	dirDirty, hasDir := l.dirDirty, l.hasDir
+	dirDirty := l.dirDirty
 	l.manifestDirty, l.dirDirty = false, false
 	l.mu.Unlock()
-	var err error
-	if !hasDir {
-		err = l.persist(l.makeDir)
-	}
-	if err == nil {
-		err = l.syncFiles(nil, m, dirDirty)
-	}
+	err := l.syncFiles(nil, m, dirDirty)
 	l.mu.Lock()
 	if err != nil {
 		l.poisonLocked(err)
 		return l.err
 	}
-	l.hasDir = true
 	l.manifestWrittenLocked(drops)
 	return nil
 }
@@ -292,7 +290,7 @@ func (l *Log) replaceManifestLocked(m *manifest, drops int) error {
 // manifestWrittenLocked notes that the manifest is durable, and gives away the
 // first drops segments, which it does not name.
 func (l *Log) manifestWrittenLocked(drops int) {
-	l.hasManifest, l.indexDue = true, true
+	l.hasDir, l.hasManifest, l.indexDue = true, true, true
 	if drops > 0 {
 		l.disposeLocked(l.segs[:drops])
 		// A new array: a flush may be looking at the old one.

@@ -21,3 +21,6 @@ func Retry(open func() error, short func(error) bool) error {
 		}
 	}
 }
+
+// Burst is how many goroutines of one group may work on files side by side, each with a descriptor or two. A process has several such groups.
+func Burst() int { return min(max(Limit()/64, 4), 256) }
