@@ -16,7 +16,7 @@ import (
 type Config struct {
 	// BrokerID (broker.id) identifies the broker in its cluster. It must be unique there; 0 is an identity like any other.
 	BrokerID int32
-	// Rack (broker.rack) is published with the broker; it does not influence placement yet.
+	// Rack (broker.rack) is published with the broker. Where all brokers name one, replicas are spread over racks.
 	Rack string
 
 	// Listeners (listeners, advertised.listeners) are the addresses clients and brokers reach this broker at.
@@ -49,6 +49,8 @@ type Config struct {
 
 	// NumPartitions (num.partitions) of topics created without a number of their own. 0: 1.
 	NumPartitions int32
+	// ClusterPartitionsMax (max.partitions) bounds the partitions of all topics together, while this broker is the controller. 0: 200,000.
+	ClusterPartitionsMax int
 	// DefaultReplicationFactor (default.replication.factor) of topics created without one. 0: three, or the number of live
 	// brokers if fewer.
 	DefaultReplicationFactor int16
@@ -174,6 +176,7 @@ func (c Config) machinery() broker.Config {
 		ZookeeperSessionTimeout:        c.ZookeeperSessionTimeout,
 		ZookeeperSetACL:                c.ZookeeperSetACL,
 		NumPartitions:                  c.NumPartitions,
+		ClusterPartitionsMax:           c.ClusterPartitionsMax,
 		DefaultReplicationFactor:       c.DefaultReplicationFactor,
 		MinInsyncReplicas:              c.MinInsyncReplicas,
 		AutoCreateTopicsEnable:         c.AutoCreateTopicsEnable,

@@ -139,7 +139,7 @@ func (a *brokerAdmin) CreateTopic(ctx context.Context, t api.NewTopic) api.Outco
 	}
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
-		Config: t.Config, ValidateOnly: t.ValidateOnly,
+		Config: t.Config, ValidateOnly: t.ValidateOnly, Internal: api.InternalTopic(t.Name),
 	}
 	if t.Partitions == -1 {
 		spec.Partitions = int(a.b.cfg.NumPartitions)

@@ -52,6 +52,7 @@ type Config struct {
 	SocketRequestBytesMax int32
 	FetchBytesMax         int32
 	MaxConnections        int
+	ClusterPartitionsMax  int
 	ConnectionsIdleMax    time.Duration
 	MaxInFlightRequests   int
 	QueuedRequestBytesMax int64
@@ -109,6 +110,7 @@ const (
 	defaultRetentionCheck        = 5 * time.Minute
 	defaultSocketRequestBytesMax = 100 << 20
 	defaultFetchBytesMax         = 55 << 20
+	defaultClusterPartitionsMax  = 200_000
 	defaultMaxConnections        = 10_000
 	defaultConnectionsIdleMax    = 10 * time.Minute
 	defaultMaxInFlightRequests   = 100
@@ -168,6 +170,7 @@ func (c Config) withDefaults() Config {
 	c.LogFlushIntervalMessages = orDefault(c.LogFlushIntervalMessages, 1)
 	c.SocketRequestBytesMax = orDefault(c.SocketRequestBytesMax, defaultSocketRequestBytesMax)
 	c.FetchBytesMax = orDefault(c.FetchBytesMax, defaultFetchBytesMax)
+	c.ClusterPartitionsMax = orDefault(c.ClusterPartitionsMax, defaultClusterPartitionsMax)
 	c.MaxConnections = orDefault(c.MaxConnections, defaultMaxConnections)
 	c.ConnectionsIdleMax = orDefault(c.ConnectionsIdleMax, defaultConnectionsIdleMax)
 	c.MaxInFlightRequests = orDefault(c.MaxInFlightRequests, defaultMaxInFlightRequests)
@@ -230,7 +233,7 @@ func (c Config) Validate() error {
 		"ReplicaFetchResponseBytesMax", c.ReplicaFetchResponseBytesMax, "MessageBytesMax", c.MessageBytesMax,
 		"LogSegmentBytes", c.LogSegmentBytes, "LogRetentionCheckInterval", c.LogRetentionCheckInterval,
 		"LogFlushIntervalMessages", c.LogFlushIntervalMessages, "SocketRequestBytesMax", c.SocketRequestBytesMax,
-		"FetchBytesMax", c.FetchBytesMax, "MaxConnections", c.MaxConnections, "ConnectionsIdleMax", c.ConnectionsIdleMax,
+		"FetchBytesMax", c.FetchBytesMax, "ClusterPartitionsMax", c.ClusterPartitionsMax, "MaxConnections", c.MaxConnections, "ConnectionsIdleMax", c.ConnectionsIdleMax,
 		"MaxInFlightRequests", c.MaxInFlightRequests, "QueuedRequestBytesMax", c.QueuedRequestBytesMax,
 		"GroupInitialRebalanceDelay", c.GroupInitialRebalanceDelay, "GroupMinSessionTimeout", c.GroupMinSessionTimeout,
 		"GroupMaxSessionTimeout", c.GroupMaxSessionTimeout, "GroupMaxSize", c.GroupMaxSize,

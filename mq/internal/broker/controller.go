@@ -37,7 +37,7 @@ type controllerRunner struct {
 
 func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, cfg *Config, rng *rand.Rand) *controllerRunner {
 	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg}
-	r.mu.core = controller.New(controller.Config{Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable})
+	r.mu.core = controller.New(controller.Config{Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax})
 	r.mu.waiting = map[uint64]chan controller.Reply{}
 	return r
 }

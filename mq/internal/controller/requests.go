@@ -4,7 +4,6 @@ import (
 	"fmt"
 	"maps"
 	"slices"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -29,6 +28,7 @@ type creation struct {
 	token uint64
 	also  []uint64 // who asked for a topic of this name meanwhile
 	spec  TopicSpec
+	flat  string // flatName of its name
 	topic Created
 	tries int
 }
@@ -139,6 +139,9 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		return
 	}
 	replicas, code, text := c.checkTopic(spec)
+	if code == kerr.None && !spec.Internal {
+		code, text = c.checkRoom(spec.Name, len(replicas))
+	}
 	if code != kerr.None {
 		c.refuse(token, code, "%s", text)
 		return
@@ -149,7 +152,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 		c.reply(Reply{Token: token, Topic: topic})
 		return
 	}
-	c.creations[spec.Name] = &creation{token: token, spec: spec, topic: topic}
+	c.creations[spec.Name] = &creation{token: token, spec: spec, flat: flatName(spec.Name), topic: topic}
 	c.touch(spec.Name)
 }
 
@@ -180,7 +183,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 	}
 	if spec.Assignment != nil {
 		if len(spec.Assignment) == 0 || len(spec.Assignment) > PartitionsMax {
-			return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions", spec.Name, len(spec.Assignment))
+			return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, len(spec.Assignment), PartitionsMax)
 		}
 		code, text := checkAssignment(spec.Assignment, len(spec.Assignment[0]), c.isKnown, c.stays)
 		return spec.Assignment, code, text
@@ -215,21 +218,6 @@ func (c *Controller) spread(spec assignSpec) [][]int32 {
 		return nil
 	}
 	return assignBeyond(spec, dead, c.cfg.Rand)
-}
-
-// collides returns a topic whose name differs in '.' and '_' only.
-func (c *Controller) collides(name string) string {
-	if !strings.ContainsAny(name, "._") {
-		return ""
-	}
-	flat := strings.ReplaceAll(name, ".", "_")
-	found := ""
-	for other, t := range c.topics {
-		if t.exists && len(other) == len(name) && other != name && strings.ReplaceAll(other, ".", "_") == flat && (found == "" || other < found) {
-			found = other
-		}
-	}
-	return found
 }
 
 func (c *Controller) isLive(broker int32) bool { _, ok := c.brokers[broker]; return ok }
@@ -338,7 +326,11 @@ func (c *Controller) CreatePartitions(token uint64, topic string, total int, ass
 	case c.growths[topic] != nil || c.creations[topic] != nil:
 		c.refuse(token, kerr.InvalidRequest, "partitions of topic %q are being created", topic)
 	default:
-		if _, code, text := c.grown(t, total, assignment); code != kerr.None || validateOnly {
+		_, code, text := c.grown(t, total, assignment)
+		if code == kerr.None {
+			code, text = c.checkRoom(topic, total-len(t.value.Replicas))
+		}
+		if code != kerr.None || validateOnly {
 			c.reply(Reply{Token: token, Code: code, Text: text})
 			return
 		}
@@ -351,7 +343,10 @@ func (c *Controller) CreatePartitions(token uint64, topic string, total int, ass
 // grown returns the replicas of a topic with total partitions.
 func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32, kerr.Code, string) {
 	have := t.value.Replicas
-	if total <= len(have) || total > PartitionsMax || len(have) == 0 {
+	if total > PartitionsMax {
+		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", t.name, total, PartitionsMax)
+	}
+	if total <= len(have) || len(have) == 0 {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q has %d partitions; %d cannot be made of them", t.name, len(have), total)
 	}
 	rf := len(have[0])

@@ -14,6 +14,8 @@ type Config struct {
 	UncleanElection bool       // unclean.leader.election.enable where neither a topic nor /config/brokers says
 	WritesMax       int        // writes outstanding; 0: 256
 	ChunkMax        int        // partitions in one multi; 0: 200
+	// ClusterPartitionsMax bounds the partitions of all topics together. 0: no bound.
+	ClusterPartitionsMax int
 }
 
 // Node is a znode as it has been seen.
@@ -33,6 +35,8 @@ type TopicSpec struct {
 	Assignment   [][]int32         // by partition; nil: round robin over the live brokers, as Kafka's AdminUtils without racks
 	Config       map[string]string // topic configuration
 	ValidateOnly bool
+	// Internal topics are created even in a cluster that has ClusterPartitionsMax.
+	Internal bool
 }
 
 // Election says how a leader is chosen on request.

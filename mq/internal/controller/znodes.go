@@ -38,6 +38,7 @@ type znodes struct {
 	tombstones     map[layout.ID]*tombstone
 	tombstoneQueue map[layout.ID]bool
 	tombstonesOf   map[string]map[layout.ID]*tombstone // those that exist, by the topic's name
+	census
 }
 
 // seen says which version of a znode is known.
@@ -88,7 +89,7 @@ func newZnodes() znodes {
 	return znodes{
 		seen: make(map[string]seen), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
 		topics: make(map[string]*topic), tombstones: make(map[layout.ID]*tombstone), tombstoneQueue: make(map[layout.ID]bool),
-		tombstonesOf: make(map[string]map[layout.ID]*tombstone),
+		tombstonesOf: make(map[string]map[layout.ID]*tombstone), census: census{alike: make(map[string][]string)},
 	}
 }
 
@@ -218,8 +219,10 @@ func (c *Controller) decodeTopic(ref layout.Ref, n Node) (err error) {
 	t := c.topic(ref.Topic)
 	switch ref.Kind {
 	case layout.KindTopic:
+		c.uncount(t)
 		t.value, err = layout.DecodeTopic(n.Data)
 		t.exists, t.version = err == nil, n.Version
+		c.count(t)
 		c.enqueueTopic(t)
 		return err
 	case layout.KindState:
@@ -331,6 +334,7 @@ func (c *Controller) dropTopic(ref layout.Ref) {
 	c.touch(ref.Topic)
 	switch ref.Kind {
 	case layout.KindTopic:
+		c.uncount(t)
 		t.exists = false
 		if c.tombstones[t.value.ID] != nil {
 			c.tombstoneQueue[t.value.ID] = true
