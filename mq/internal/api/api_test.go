@@ -58,6 +58,8 @@ type fakePartition struct {
 	f *fakeBackend
 }
 
+func (p *fakePartition) Cold() bool { return false }
+
 func (p *fakePartition) Append(_ []byte, acks int16, done func(AppendResult)) {
 	if acks == -1 { // as if followers took their time
 		time.AfterFunc(10*time.Millisecond, func() { done(AppendResult{BaseOffset: 7, LogAppendTime: -1}) })

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -55,22 +56,41 @@ const ForwardClientID = "vivarium-forward"
 // validating costs nothing else.
 const createTopicsMax = 10_000
 
+// createPartitionsMax is how many partitions the topics of a request may have together: the cluster does little else while it creates them.
+const createPartitionsMax = 100_000
+
+// tooMuch says why a request is refused as a whole; empty if it is not.
+func tooMuch(req *kmsg.CreateTopicsRequest) string {
+	if len(req.Topics) > createTopicsMax {
+		return fmt.Sprintf("a request may create %d topics at most", createTopicsMax)
+	}
+	var partitions int64
+	for i := range req.Topics {
+		partitions += max(int64(req.Topics[i].NumPartitions), int64(len(req.Topics[i].ReplicaAssignment)))
+	}
+	if len(req.Topics) > 1 && partitions > createPartitionsMax { // a single topic has a lower limit
+		return fmt.Sprintf("a request may create %d partitions at most, and this one has %d", createPartitionsMax, partitions)
+	}
+	return ""
+}
+
 // createTopics answers CreateTopics when the topics' leaders are elected, or why they are not created.
 func (s *Server) createTopics(cl *call) {
 	req := cl.req.(*kmsg.CreateTopicsRequest)
 	cl.background(func() {
 		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
 		defer cancel()
+		why := optional(tooMuch(req))
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
 				t := kmsg.NewCreateTopicsResponseTopic()
-				t.Topic, t.ErrorCode = req.Topics[i].Topic, int16(code)
+				t.Topic, t.ErrorCode, t.ErrorMessage = req.Topics[i].Topic, int16(code), why
 				resp.Topics = append(resp.Topics, t)
 			}
 			cl.reply(resp)
 		}
-		if len(req.Topics) > createTopicsMax {
+		if why != nil {
 			fail(kerr.PolicyViolation)
 			return
 		}
@@ -82,18 +102,22 @@ func (s *Server) createTopics(cl *call) {
 		for i := range req.Topics {
 			names[req.Topics[i].Topic]++
 		}
-		for i := range req.Topics {
-			t := &req.Topics[i]
-			out := Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"}
+		resp.Topics = make([]kmsg.CreateTopicsResponseTopic, len(names))
+		var creating burst.Group
+		for i, n := 0, 0; n < len(resp.Topics); i++ {
+			t, answer := &req.Topics[i], &resp.Topics[n]
 			switch names[t.Topic] {
 			case 0:
 				continue // answered
 			case 1:
-				out = s.createTopic(ctx, t, req.ValidateOnly)
+				creating.Go(func() { *answer = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
+			default:
+				*answer = s.createdTopic(t, Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
 			}
 			names[t.Topic] = 0
-			resp.Topics = append(resp.Topics, s.createdTopic(t, out))
+			n++
 		}
+		creating.Wait()
 		cl.reply(resp)
 	})
 }

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -38,8 +39,14 @@ func (s *Server) deleteTopics(cl *call) {
 		if s.forward(ctx, cl, fail) {
 			return
 		}
+		outcomes := make([]Outcome, len(topics))
+		var deleting burst.Group
 		for i := range topics {
-			one(&topics[i], s.deleteTopic(ctx, cl.clientID, &topics[i]))
+			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, cl.clientID, &topics[i]) })
+		}
+		deleting.Wait()
+		for i := range topics {
+			one(&topics[i], outcomes[i])
 		}
 		cl.reply(resp)
 	})

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -15,6 +16,7 @@ import (
 type produceOp struct {
 	cl   *call
 	resp *kmsg.ProduceResponse
+	cold burst.Group // appends that wait for the disk; the handler's
 
 	mu      sync.Mutex
 	left    int  // partitions without an answer, and one for the handler itself
@@ -72,6 +74,7 @@ func (s *Server) produce(cl *call) {
 			op.append(s, out.Topic, &rt.Partitions[j], &out.Partitions[j], req.Acks, refuse, join)
 		}
 	}
+	op.cold.Wait()
 	op.mu.Lock()
 	op.left--
 	if op.left == 0 {
@@ -114,10 +117,19 @@ func (op *produceOp) append(s *Server, topic string, rp *kmsg.ProduceRequestTopi
 	switch {
 	case refuse != kerr.None:
 		done(AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
-	case join != nil:
-		p.AppendTxn(*join, rp.Records, acks, done)
+	case p.Cold():
+		cold := p // a variable that is assigned twice would be captured on the heap, by every append
+		op.cold.Go(func() { appendJoined(cold, join, rp.Records, acks, done) })
 	default:
-		p.Append(rp.Records, acks, done)
+		appendJoined(p, join, rp.Records, acks, done)
+	}
+}
+
+func appendJoined(p Partition, join *Joined, records []byte, acks int16, done func(AppendResult)) {
+	if join != nil {
+		p.AppendTxn(*join, records, acks, done)
+	} else {
+		p.Append(records, acks, done)
 	}
 }
 

@@ -14,6 +14,9 @@ import (
 // acksOwn is acks=all for what a coordinator on this broker writes: it has to know what becomes of it, however long that takes.
 const acksOwn = -2
 
+// Cold implements api.Partition.
+func (p *localReplica) Cold() bool { return p.log.Cold() }
+
 // Append implements api.Partition.
 func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendResult)) {
 	in, err := p.log.Inspect(records, time.Now().UnixMilli())

@@ -40,6 +40,9 @@ type Broker struct {
 	producerIDs producerIDs
 	random      *random
 
+	// registered is called when the broker has registered, before it stands for controller.
+	registered func()
+
 	endOnce sync.Once
 	ended   chan struct{}
 	err     error // set before ended is closed
@@ -51,11 +54,14 @@ type Broker struct {
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
 // directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
-func Start(ctx context.Context, cfg Config) (*Broker, error) {
+func Start(ctx context.Context, cfg Config) (*Broker, error) { return startWith(ctx, cfg, func() {}) }
+
+// startWith is Start with a Broker.registered.
+func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	b := &Broker{cfg: cfg.withDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), ended: make(chan struct{})}
+	b := &Broker{cfg: cfg.withDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.image = newMetadataCache(b.ctx)

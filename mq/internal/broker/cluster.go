@@ -91,8 +91,16 @@ func (c *Cluster) start(ctx context.Context) error {
 		c.mu.brokers[m.id] = m
 	}
 	errs := make(chan error, c.cfg.Brokers)
+	// There is no controller before all have registered: it would give the first broker every partition, and take the others out of sync.
+	var missing sync.WaitGroup
+	missing.Add(c.cfg.Brokers)
 	for _, id := range c.IDs() {
-		go func() { errs <- c.Restart(ctx, id) }()
+		go func() {
+			arrived := sync.OnceFunc(missing.Done)
+			err := c.restart(ctx, id, func() { arrived(); missing.Wait() })
+			arrived()
+			errs <- err
+		}()
 	}
 	var failed error
 	for range c.cfg.Brokers {
@@ -346,7 +354,9 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 
 // Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is registered
 // again, which may take as long as its former session has left. Restarting a running broker does nothing.
-func (c *Cluster) Restart(ctx context.Context, id int32) error {
+func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.restart(ctx, id, func() {}) }
+
+func (c *Cluster) restart(ctx context.Context, id int32, registered func()) error {
 	m, err := c.take(id)
 	if err != nil {
 		return err
@@ -355,7 +365,7 @@ func (c *Cluster) Restart(ctx context.Context, id int32) error {
 	if c.Broker(id) != nil {
 		return nil
 	}
-	b, err := Start(ctx, c.config(m))
+	b, err := startWith(ctx, c.config(m), registered)
 	if err != nil {
 		return err
 	}

@@ -11,6 +11,8 @@ import (
 	"strconv"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/descriptors"
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -54,6 +56,7 @@ type brokerDisk struct {
 	// there, synced or not, however the process ended.
 	survived bool
 	flusher  *wal.Flusher
+	logs     vfs.FS // fs, for what is below topicsDir
 	relaxed  relaxedTopics
 	// watermarks are the high watermarks as the broker saved them last.
 	watermarks map[partitionKey]int64
@@ -87,12 +90,28 @@ func openDisk(cfg *Config, rng *rand.Rand) (*brokerDisk, error) {
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
 	d.lock = lock
-	if err := d.load(cfg.BrokerID, rng); err != nil {
+	if err = d.load(cfg.BrokerID, rng); err == nil {
+		err = d.prepareLogs()
+	}
+	if err != nil {
 		_ = lock.Close()
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
-	d.flusher = wal.NewFlusher(0)
 	return d, nil
+}
+
+// prepareLogs makes what all partitions share.
+func (d *brokerDisk) prepareLogs() error {
+	d.flusher, d.logs = wal.NewFlusher(0), d.fs
+	if d.fs != vfs.OS {
+		return nil
+	}
+	if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
+		return err
+	}
+	d.logs = burst.Open(d.name(topicsDir))
+	d.flusher.SetNewLogsMax(descriptors.Burst())
+	return nil
 }
 
 // name is the path of a file in the directory.
@@ -207,6 +226,9 @@ func (d *brokerDisk) partitionDir(k partitionKey) string {
 // close gives the directory back; clean says that every log is closed and the end graceful.
 func (d *brokerDisk) close(clean bool) error {
 	d.flusher.Close()
+	if shared, ok := d.logs.(*burst.FS); ok {
+		shared.Close()
+	}
 	var err error
 	if clean {
 		err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)

@@ -45,7 +45,7 @@ func (s *brokerSession) fence(ctx context.Context) (former layout.Incarnation, v
 // leaveUntrusted takes the broker out of every in-sync set in which its data is not what it was when it joined (R9): the directory is
 // another, or the machine went down and the topic relaxes flush, or did then.
 func (s *brokerSession) leaveUntrusted(ctx context.Context, former layout.Incarnation) error {
-	sameDir := slices.ContainsFunc(former.Directories, func(d layout.Directory) bool { return d.ID == s.b.disk.id.Directory })
+	sameDir := s.b.disk.had(former)
 	img := s.b.image.Load()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
@@ -81,6 +81,7 @@ func (s *brokerSession) leaveUntrusted(ctx context.Context, former layout.Incarn
 func (s *brokerSession) openReplicas(ctx context.Context) error {
 	img := s.b.image.Load()
 	s.b.host.noteRelaxed(img, img.TopicNames())
+	s.b.host.openAll(img, s.incarnation())
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
 		s.b.host.follow(img, name, s)
@@ -157,9 +158,9 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 	}
 }
 
-// register announces the broker. It waits for the former registration to go: a session ends up to a tick of the ensemble after its
+// register announces the broker. It waits for a former registration to go, unless that is one of leftovers: a session ends up to a tick of the ensemble after its
 // timeout, which is two ticks at least, and a new leader of the ensemble gives it its whole time again.
-func (s *brokerSession) register(ctx context.Context, version int32) error {
+func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
 	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Transactions: true, ConsumerGroups: true}}
@@ -168,7 +169,7 @@ func (s *brokerSession) register(ctx context.Context, version int32) error {
 	deadline := time.Now().Add(2*max(s.zk.SessionTimeout(), b.cfg.ZookeeperSessionTimeout) + time.Second)
 	told := false
 	for {
-		_, err := s.zk.Multi(ctx, s.b.cfg.zkOps(ops)...)
+		_, err := s.zk.Multi(ctx, s.b.cfg.zkOps(append(s.leftovers(ctx, former), ops...))...)
 		if err == nil {
 			break
 		}
@@ -216,12 +217,13 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 	if err == nil {
 		// What it led when it was registered before may be another's by now, or a deleted topic's: clients come as soon as it is registered.
 		s.b.host.register(layout.NoIncarnation)
-		err = s.register(ctx, version)
+		err = s.register(ctx, former, version)
 	}
 	if err != nil {
 		return fmt.Errorf("registering: %w", err)
 	}
 	s.b.host.register(s.incarnation())
+	s.b.registered()
 	s.ctrl.start(time.Now().UnixMilli())
 	return nil
 }

@@ -11,6 +11,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -207,7 +208,7 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 // openLog opens a partition's log.
 func (h *localReplicas) openLog(key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	return partition.Open(partition.Config{
-		Dir: h.disk.partitionDir(key), FS: h.disk.fs, Flusher: h.disk.flusher, TopicID: key.topic,
+		Dir: h.disk.partitionDir(key), FS: h.disk.logs, Flusher: h.disk.flusher, TopicID: key.topic,
 		Settings: s.log, OnSynced: onSynced, OnError: onError, Logger: h.log,
 	})
 }
@@ -370,12 +371,12 @@ func (h *localReplicas) close() error {
 	if clean {
 		h.saveWatermarks(all)
 	}
-	var errs []error
-	for _, p := range all {
-		if err := p.close(clean); err != nil {
-			errs = append(errs, err)
-		}
+	errs := make([]error, len(all))
+	var closing burst.Group
+	for i, p := range all {
+		closing.Go(func() { errs[i] = p.close(clean) })
 	}
+	closing.Wait()
 	h.wg.Wait()
 	return errors.Join(errs...)
 }

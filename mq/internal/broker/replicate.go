@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -346,6 +347,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
+	f.warm(resp)
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
@@ -360,6 +362,21 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 		f.askAgain()
 	}
 	return nil
+}
+
+// warm prepares, side by side, the logs that get their first records from an answer.
+func (f *fetchLoop) warm(resp *kmsg.FetchResponse) {
+	var cold burst.Group
+	for i := range resp.Topics {
+		t := &resp.Topics[i]
+		for j := range t.Partitions {
+			rp := &t.Partitions[j]
+			if q := f.told[partitionKey{t.TopicID, rp.Partition}]; q != nil && len(rp.RecordBatches) > 0 && q.p.log.Cold() {
+				cold.Go(q.p.log.Warm)
+			}
+		}
+	}
+	cold.Wait()
 }
 
 func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition) {

@@ -3,6 +3,7 @@ package broker
 import (
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -77,6 +78,24 @@ func same(a, b *meta.Topic, i int) bool {
 	}
 	p, q := &a.Partitions[i], &b.Partitions[i]
 	return p.Version == q.Version && len(p.Replicas) == len(q.Replicas) && (len(p.Replicas) == 0 || &p.Replicas[0] == &q.Replicas[0])
+}
+
+// openAll opens the broker's replicas side by side. Those that fail are left to follow, which tries again and says why.
+func (h *localReplicas) openAll(img *meta.Image, incarnation int64) {
+	var opening burst.Group
+	defer opening.Wait()
+	for _, t := range img.Topics {
+		if t.ID.IsZero() || img.Tombstones[t.ID] != nil {
+			continue
+		}
+		s := h.settingsOf(img, t)
+		for i := range t.Partitions {
+			key, replicas := partitionKey{t.ID, int32(i)}, t.Partitions[i].Replicas
+			if slices.Contains(replicas, h.self) && h.byKey(key) == nil {
+				opening.Go(func() { _, _ = h.host(t.Name, key, &s, replicas, incarnation) })
+			}
+		}
+	}
 }
 
 // follow makes the replicas of one topic what the image says.

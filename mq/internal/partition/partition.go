@@ -44,7 +44,7 @@ type Partition struct {
 	sinceCkpt int64            // bytes appended since the last checkpoint
 	exists    bool             // the directory does
 	fresh     bool             // its log has yet to begin at the log end
-	dirty     bool             // meta says that the log may have changed
+	dirty     atomic.Bool      // meta says that the log may have changed; read without change by Cold
 
 	// Guarded by upkeep; until dirty is set, by change.
 	meta        meta
@@ -111,7 +111,8 @@ func (p *Partition) load() error {
 	if m.topicID != p.cfg.TopicID {
 		return fmt.Errorf("%w: %x, not %x", ErrTopicID, m.topicID, p.cfg.TopicID)
 	}
-	p.meta, p.exists, p.dirty, p.unclean = m, true, m.dirty, m.dirty
+	p.meta, p.exists, p.unclean = m, true, m.dirty
+	p.dirty.Store(m.dirty)
 	p.erased.Store(m.erased)
 	if !m.dirty {
 		if st, err := p.readState(stateFile); err == nil && st != nil && st.end == m.end {
@@ -151,6 +152,22 @@ func (p *Partition) writeMeta(m meta) error {
 	return nil
 }
 
+// Cold reports whether the next change is the first since the partition was created or
+// closed cleanly, and so waits for several syncs.
+func (p *Partition) Cold() bool { return !p.dirty.Load() }
+
+// Warm does that waiting now. A failure is reported by the change.
+func (p *Partition) Warm() {
+	p.change.lock()
+	defer p.change.unlock()
+	if p.usable() != nil {
+		return
+	}
+	if _, err := p.touch(); err != nil {
+		_ = p.refuse(err)
+	}
+}
+
 // touch is called under change before anything is done to the log: it creates
 // the directory if there is none and marks it as not cleanly closed.
 func (p *Partition) touch() (*wal.Log, error) {
@@ -160,14 +177,15 @@ func (p *Partition) touch() (*wal.Log, error) {
 		}
 		p.fresh = true
 	}
-	if !p.dirty {
+	if p.Cold() {
 		m := p.meta
 		m.dirty, m.logStart = true, p.logStart.Load()
 		if err := p.writeMeta(m); err != nil {
 			return nil, err
 		}
+		p.exists = true
+		p.dirty.Store(true)
 	}
-	p.exists, p.dirty = true, true
 	l, err := p.wal()
 	if err != nil {
 		return nil, err
