@@ -15,6 +15,14 @@ func (c *Client) DescribeTopicConfigs(ctx context.Context, topic string) ([]Conf
 	})
 }
 
+// DescribeGroupConfigs returns the configurations of a group, which need not exist. Error: ErrInvalidRequest from brokers that have none for groups,
+// such as Apache Kafka before 4.0.
+func (c *Client) DescribeGroupConfigs(ctx context.Context, group string) ([]ConfigEntry, error) {
+	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, func(build func() kmsg.Request) (kmsg.Response, error) {
+		return c.requestAny(ctx, build)
+	})
+}
+
 // AllBrokers takes the place of a broker's id in DescribeBrokerConfigs and AlterBrokerConfigs: what is said of all brokers holds for each that is
 // not told otherwise itself.
 const AllBrokers int32 = -1
@@ -74,6 +82,8 @@ func configSource(s kmsg.ConfigSource) string {
 		return "DYNAMIC_BROKER"
 	case kmsg.ConfigSourceDynamicDefaultBrokerConfig:
 		return "DYNAMIC_DEFAULT_BROKER"
+	case kmsg.ConfigSourceGroupConfig:
+		return "DYNAMIC_GROUP"
 	case kmsg.ConfigSourceStaticBrokerConfig:
 		return "STATIC_BROKER"
 	case kmsg.ConfigSourceDefaultConfig:
@@ -85,6 +95,12 @@ func configSource(s kmsg.ConfigSource) string {
 // AlterTopicConfigs changes configurations of a topic (KIP-339), all or none of them. Errors: ErrInvalidConfig, ErrUnknownTopicOrPartition.
 func (c *Client) AlterTopicConfigs(ctx context.Context, topic string, changes ...ConfigChange) error {
 	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeTopic, topic, changes), alteredConfigs)
+}
+
+// AlterGroupConfigs changes configurations of a group, all or none of them: for example consumer.session.timeout.ms. They can be set before the group
+// exists, and stay when it is deleted. Members learn of a change with their next heartbeat. Errors: ErrInvalidConfig, and DescribeGroupConfigs's.
+func (c *Client) AlterGroupConfigs(ctx context.Context, group string, changes ...ConfigChange) error {
+	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeGroupConfig, group, changes), alteredConfigs)
 }
 
 // AlterBrokerConfigs changes configurations of a broker, or of AllBrokers, while they run, all or none of them: for example log.retention.ms, which
@@ -129,9 +145,11 @@ func alterConfigs(kind kmsg.ConfigResourceType, name string, changes []ConfigCha
 	return req
 }
 
-// resourceName is what errors call a topic, a broker or all brokers.
+// resourceName is what errors call a topic, a group, a broker or all brokers.
 func resourceName(kind kmsg.ConfigResourceType, name string) string {
 	switch {
+	case kind == kmsg.ConfigResourceTypeGroupConfig:
+		return "group " + name
 	case kind != kmsg.ConfigResourceTypeBroker:
 		return name
 	case name == "":

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// alterConfigs answers AlterConfigs: the configuration of a topic, or what brokers have been told, is replaced.
+// alterConfigs answers AlterConfigs: the configuration of a topic or a group, or what brokers have been told, is replaced.
 func (s *Server) alterConfigs(cl *call) {
 	req := cl.req.(*kmsg.AlterConfigsRequest)
 	cl.background(func() {
@@ -65,8 +65,12 @@ func (s *Server) checkResource(of Resource) Outcome {
 		if why := s.anotherBroker(of.Name); why != "" {
 			return Outcome{Code: kerr.InvalidRequest, Text: why}
 		}
+	case of.Type == kmsg.ConfigResourceTypeGroupConfig:
+		if of.Name == "" || len(of.Name) > GroupNameMax {
+			return Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the group id has %d bytes, want 1 to %d", len(of.Name), GroupNameMax)}
+		}
 	case of.Type != kmsg.ConfigResourceTypeTopic:
-		return Outcome{Code: kerr.InvalidRequest, Text: "only topics and brokers have configurations here"}
+		return Outcome{Code: kerr.InvalidRequest, Text: "only topics, groups and brokers have configurations here"}
 	case of.Name == "":
 		return Outcome{Code: kerr.InvalidRequest, Text: "there are no configurations for all topics"}
 	default:

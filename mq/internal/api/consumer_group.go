@@ -11,6 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
+// GroupNameMax bounds the id of a group, in bytes.
+const GroupNameMax = 1024
+
 // Consumers is the group coordinator as members of the consumer protocol (KIP-848) see it, and those who look at their groups.
 type Consumers interface {
 	// ConsumerHeartbeat calls done once, on any goroutine.
@@ -19,6 +22,8 @@ type Consumers interface {
 	ValidateFetch(group, member string, epoch int32) kerr.Code
 	// DescribeConsumer describes a group; GroupIDNotFound if there is none of this protocol.
 	DescribeConsumer(group string) (consumergroup.Description, kerr.Code)
+	// GroupConfigs returns the configuration of any group, sorted by name.
+	GroupConfigs(group string) []ConfigValue
 }
 
 // consumerGroupHeartbeat answers ConsumerGroupHeartbeat.

@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// describeConfigs answers DescribeConfigs for topics, for this broker and for all brokers.
+// describeConfigs answers DescribeConfigs for topics, for groups, for this broker and for all brokers.
 func (s *Server) describeConfigs(cl *call) {
 	req := cl.req.(*kmsg.DescribeConfigsRequest)
 	resp := response[*kmsg.DescribeConfigsResponse](cl)
@@ -42,8 +42,13 @@ func (s *Server) describeConfigs(cl *call) {
 			} else {
 				values = s.backend.Metadata.BrokerConfigs(rr.ResourceName == "")
 			}
+		case kmsg.ConfigResourceTypeGroupConfig:
+			refused := s.checkResource(Resource{rr.ResourceType, rr.ResourceName})
+			if code, why = refused.Code, refused.Text; code == kerr.None {
+				values = s.backend.Consumers.GroupConfigs(rr.ResourceName)
+			}
 		default:
-			code, why = kerr.InvalidRequest, "only topics and brokers have configurations here"
+			code, why = kerr.InvalidRequest, "only topics, groups and brokers have configurations here"
 		}
 		out.ErrorCode, out.ErrorMessage = int16(code), optional(why)
 		out.Configs = describedConfigs(req, rr, values, own)

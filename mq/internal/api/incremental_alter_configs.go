@@ -39,19 +39,11 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	if out := s.checkResource(Resource{rr.ResourceType, rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return nil, out
 	}
-	known := s.backend.Metadata.TopicDefaults(0) // no list depends on the number of replicas
-	if rr.ResourceType == kmsg.ConfigResourceTypeBroker {
-		known = s.backend.Metadata.BrokerConfigs(false)
-	}
+	known, own := s.configsOf(Resource{rr.ResourceType, rr.ResourceName})
 	for _, d := range known {
 		present[d.Name], lists[d.Name] = d.Default, d.Type == kmsg.ConfigTypeList
 	}
-	img := s.backend.Metadata.Image()
-	if rr.ResourceType == kmsg.ConfigResourceTypeBroker {
-		maps.Copy(present, img.BrokerConfigs[layout.BrokerEntity(rr.ResourceName)])
-	} else if t := img.Topics[rr.ResourceName]; t != nil {
-		maps.Copy(present, t.Config)
-	}
+	maps.Copy(present, own)
 	for i := range rr.Configs {
 		if c := &rr.Configs[i]; c.Value == nil && c.Op != kmsg.IncrementalAlterConfigOpDelete {
 			return nil, withoutValue(c.Name)
@@ -85,6 +77,21 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 		changes[c.Name] = &joined
 	}
 	return changes, Outcome{}
+}
+
+// configsOf returns the keys that a resource can have, and the values that it has been given.
+func (s *Server) configsOf(of Resource) (known []ConfigValue, own map[string]string) {
+	m := s.backend.Metadata
+	switch of.Type {
+	case kmsg.ConfigResourceTypeBroker:
+		return m.BrokerConfigs(false), m.Image().BrokerConfigs[layout.BrokerEntity(of.Name)]
+	case kmsg.ConfigResourceTypeGroupConfig:
+		return s.backend.Consumers.GroupConfigs(of.Name), m.Image().GroupConfig(of.Name)
+	}
+	if t := m.Image().Topics[of.Name]; t != nil {
+		own = t.Config
+	}
+	return m.TopicDefaults(0), own // no list depends on the number of replicas
 }
 
 // elements are those of a list as configurations have it.

@@ -32,16 +32,20 @@ func (a *brokerAdmin) BrokerConfigs(all bool) []api.ConfigValue {
 
 // CheckConfig implements api.Metadata.
 func (a *brokerAdmin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
-	if kind == kmsg.ConfigResourceTypeBroker {
+	switch kind {
+	case kmsg.ConfigResourceTypeBroker:
 		return checkBrokerConfig(config)
+	case kmsg.ConfigResourceTypeGroupConfig:
+		return a.b.cfg.checkGroupConfig(config)
 	}
 	return checkTopicConfig(config)
 }
 
-// configNode is the znode that holds a configuration.
+// configNode is the znode that holds a configuration. One of topic, group and broker is set.
 type configNode struct {
 	path   string
-	topic  string // empty: a broker's
+	topic  string
+	group  string
 	broker string // the name below /config/brokers
 }
 
@@ -49,13 +53,19 @@ func configNodeOf(r api.Resource) configNode {
 	if r.Type == kmsg.ConfigResourceTypeTopic {
 		return configNode{path: layout.TopicConfigPath(r.Name), topic: r.Name}
 	}
+	if r.Type == kmsg.ConfigResourceTypeGroupConfig {
+		return configNode{path: layout.GroupConfigPath(r.Name), group: r.Name}
+	}
 	entity := layout.BrokerEntity(r.Name)
 	return configNode{path: layout.BrokerConfigPath(entity), broker: entity}
 }
 
 // in returns the configuration as an image has it; nil: none.
 func (n *configNode) in(img *meta.Image) map[string]string {
-	if n.topic == "" {
+	if n.group != "" {
+		return img.GroupConfig(n.group)
+	}
+	if n.broker != "" {
 		return img.BrokerConfigs[n.broker]
 	}
 	if t := img.Topics[n.topic]; t != nil {
@@ -67,7 +77,7 @@ func (n *configNode) in(img *meta.Image) map[string]string {
 // notThere is the version of a znode that has to be created.
 const notThere int32 = -1
 
-// read returns the configuration and its version. A broker's is empty until somebody changes it.
+// read returns the configuration and its version. That of a broker or a group is empty until somebody changes it.
 func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
 	data, st, err := c.Get(ctx, n.path)
 	if n.topic == "" && errors.Is(err, zk.ErrNoNode) {
@@ -91,6 +101,13 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *Config, confi
 	op := zk.SetOp(n.path, value, version)
 	if version == notThere {
 		op = cfg.createOp(n.path, value, zk.Persistent)
+	}
+	if n.group != "" {
+		if len(config) == 0 { // groups come and go, and leave no znodes behind
+			op = zk.DeleteOp(n.path, version)
+		}
+		_, err := c.Multi(ctx, op)
+		return err
 	}
 	news := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: "brokers/" + n.broker})
 	_, err := c.Multi(ctx, op, cfg.createOp(layout.ConfigChangePrefix, news, zk.PersistentSequential))
@@ -125,6 +142,11 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 				return out
 			}
 		}
+		if node.group != "" {
+			if err := (groupConfig{&a.b.cfg, next}).check(); err != nil {
+				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
+		}
 		if validateOnly || maps.Equal(config, next) {
 			return api.Outcome{}
 		}
@@ -132,11 +154,12 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 		switch {
 		case err == nil:
 			a.awaitConfig(ctx, &node, next)
-			if node.topic == "" {
+			if node.broker != "" {
 				forgetNews(ctx, session.zk)
 			}
 			return api.Outcome{}
-		case outcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.zk.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists):
+		case outcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.zk.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
+			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != notThere:
 			pause(ctx, zkRetryPause) // read again: it may have taken effect, or somebody else's has
 		default:
 			return api.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
@@ -166,7 +189,7 @@ func (a *brokerAdmin) awaitConfig(ctx context.Context, node *configNode, want ma
 	defer cancel()
 	_ = a.b.image.await(ctx, func(img *meta.Image) bool {
 		now := node.in(img)
-		return now != nil && maps.Equal(now, want)
+		return (now != nil || node.group != "") && maps.Equal(now, want)
 	})
 }
 

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -10,8 +11,25 @@ import (
 func (b *Broker) consumerGroupConfig() consumergroup.Config {
 	return consumergroup.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeout: b.cfg.GroupConsumerSessionTimeout.Milliseconds(),
-		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(),
+		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(), Settings: b.consumerGroupSettings,
 	}
+}
+
+// consumerGroupSettings returns what is set for a group of the consumer protocol.
+func (b *Broker) consumerGroupSettings(group string) (s consumergroup.Settings) {
+	cfg := b.cfg.ofGroup(b.image.Load(), group)
+	if _, ok := cfg.given(consumerSessionTimeout); ok {
+		s.SessionTimeout = cfg.number(consumerSessionTimeout)
+	}
+	if _, ok := cfg.given(consumerHeartbeatInterval); ok {
+		s.HeartbeatInterval = cfg.number(consumerHeartbeatInterval)
+	}
+	return s
+}
+
+// GroupConfigs implements api.Consumers.
+func (g *groupCoordinator) GroupConfigs(name string) []api.ConfigValue {
+	return g.b.cfg.ofGroup(g.b.image.Load(), name).describe()
 }
 
 // ConsumerHeartbeat implements api.Consumers.

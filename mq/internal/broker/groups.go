@@ -20,9 +20,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// groupNameMax bounds the id of a group, in bytes.
-const groupNameMax = 1024
-
 // groupCoordinator coordinates the groups of those partitions of __consumer_offsets that this broker leads (R13). It implements api.Members,
 // api.Offsets, api.Groups and, in consumer_groups.go, api.Consumers.
 type groupCoordinator struct {
@@ -123,7 +120,7 @@ type groupShard = coordinator.Shard[*consumergroup.Groups]
 
 // shard returns the shard of a group, or why it is not here.
 func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
-	if len(name) > groupNameMax {
+	if len(name) > api.GroupNameMax {
 		return nil, kerr.InvalidGroupID
 	}
 	t := g.b.image.Load().Topics[api.OffsetsTopic]

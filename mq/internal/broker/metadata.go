@@ -23,7 +23,7 @@ const (
 // scanRoots are where the znodes begin that a broker looks at.
 var scanRoots = []string{
 	layout.ControllerPath, layout.ControllerEpochPath, layout.BrokersPath, layout.TopicConfigsPath, layout.BrokerConfigsPath,
-	layout.DeleteTopicsPath, layout.ClusterIDPath,
+	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.GroupConfigsPath,
 }
 
 // znodeSink is told of every znode that the metadata reader sees.

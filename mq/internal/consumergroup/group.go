@@ -135,11 +135,25 @@ func (g *Group) Tick(now int64) {
 	g.assign()
 }
 
+// settings returns what is set for the group.
+func (g *Group) settings() Settings {
+	if g.cfg.Settings == nil {
+		return Settings{}
+	}
+	return g.cfg.Settings(g.name)
+}
+
+// sessionTimeout is how long a member may be silent, in milliseconds.
+func (g *Group) sessionTimeout() int64 {
+	return cmp.Or(g.settings().SessionTimeout, g.cfg.SessionTimeout)
+}
+
 // interval is when a member is to send its next heartbeat, in milliseconds. The members of a group send 200 a second together, but each of them one a
-// second at most and one every Config.HeartbeatInterval at least: small groups hear of changes sooner. Who waits for something comes ten times as often.
+// second at most and one every Config.HeartbeatInterval at least: small groups hear of changes sooner. A group that sets an interval gets exactly that.
+// A member that waits for something comes ten times as often.
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
-	n := min(longest, max(longest/5, 5*int64(len(g.ordered))))
+	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)))))
 	if m.state == awaiting || m.epoch < g.epoch && m.state != revoking {
 		n /= 10
 	}

@@ -51,7 +51,7 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	g.assign()
 	before := m.assigned
 	g.reconcile(m, hb.Owned)
-	m.deadline = g.now + g.cfg.SessionTimeout
+	m.deadline = g.now + g.sessionTimeout()
 	g.due(m.deadline)
 	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m)}
 	if hb.whole() || !samePartitions(before, m.assigned) {

@@ -213,7 +213,7 @@ func (g *Group) finishLoading(now int64) {
 			g.changed(keyMember, id)
 			continue
 		}
-		m.deadline, m.givingDeadline = now+g.cfg.SessionTimeout, now+m.rebalanceTimeout
+		m.deadline, m.givingDeadline = now+g.sessionTimeout(), now+m.rebalanceTimeout
 		g.due(m.due())
 		g.add(m)
 	}

@@ -27,6 +27,13 @@ type Config struct {
 	SessionTimeout int64
 	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.interval.
 	HeartbeatInterval int64
+	// Settings returns what is set for one group; nil: nothing is.
+	Settings func(group string) Settings
+}
+
+// Settings take the place of Config's values in one group, where they are not 0.
+type Settings struct {
+	SessionTimeout, HeartbeatInterval int64
 }
 
 // Topics are the topics of the cluster at one moment. The value does not change.

@@ -31,7 +31,7 @@ const (
 func RootPaths() []string {
 	return []string{
 		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath,
-		"/config", TopicConfigsPath, BrokerConfigsPath, "/config/clients", "/config/users", ConfigChangesPath,
+		"/config", TopicConfigsPath, BrokerConfigsPath, GroupConfigsPath, "/config/clients", "/config/users", ConfigChangesPath,
 		"/admin", DeleteTopicsPath, "/isr_change_notification", "/log_dir_event_notification", "/cluster",
 	}
 }
@@ -112,6 +112,7 @@ const (
 	KindDeleteTopic      // Ref.Topic
 	KindTopicConfig      // Ref.Topic
 	KindBrokerConfig     // Ref.Entity
+	KindGroupConfig      // Ref.Entity
 	KindConfigChange     // Ref.Entity is its last name
 	KindClusterID
 	KindProducerID
@@ -155,6 +156,7 @@ func ParsePath(path string) Ref {
 		{DeleteTopicsPath, KindDeleteTopic},
 		{TopicConfigsPath, KindTopicConfig},
 		{BrokerConfigsPath, KindBrokerConfig},
+		{GroupConfigsPath, KindGroupConfig},
 		{ConfigChangesPath, KindConfigChange},
 	} {
 		name, ok := strings.CutPrefix(path, e.parent)

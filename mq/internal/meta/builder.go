@@ -29,6 +29,8 @@ type Builder struct {
 	dirty  map[string]*changes // of topics to rebuild
 	// what else the next image must not share with the last
 	brokersDirty, abilitiesDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
+
+	groupsDirty bool
 }
 
 // topicNodes is what the znodes of one topic said.
@@ -57,6 +59,7 @@ func NewBuilder() *Builder {
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Abilities: map[int32]layout.Abilities{}, byID: map[layout.ID]*Topic{},
+			groupConfigs: map[string]map[string]string{},
 		},
 	}
 }
@@ -205,6 +208,12 @@ func (b *Builder) putOther(ref layout.Ref, n *Node) error {
 			return err
 		}
 		b.brokerConfigs()[ref.Entity] = c
+	case layout.KindGroupConfig:
+		c, err := layout.DecodeConfig(n.Data)
+		if err != nil {
+			return err
+		}
+		b.groupConfigs()[ref.Entity] = c
 	}
 	return nil
 }
@@ -238,6 +247,8 @@ func (b *Builder) drop(ref layout.Ref) {
 		}
 	case layout.KindBrokerConfig:
 		delete(b.brokerConfigs(), ref.Entity)
+	case layout.KindGroupConfig:
+		delete(b.groupConfigs(), ref.Entity)
 	}
 }
 
@@ -279,6 +290,10 @@ func (b *Builder) brokerConfigs() map[string]map[string]string {
 	return own(b, &b.configsDirty, func(i *Image) *map[string]map[string]string { return &i.BrokerConfigs })
 }
 
+func (b *Builder) groupConfigs() map[string]map[string]string {
+	return own(b, &b.groupsDirty, func(i *Image) *map[string]map[string]string { return &i.groupConfigs })
+}
+
 // tombstone returns a copy of a tombstone that the next image owns.
 func (b *Builder) tombstone(id layout.ID) *Tombstone {
 	m := b.tombstones()
@@ -308,6 +323,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		clear(b.dirty)
 	}
 	b.brokersDirty, b.abilitiesDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
+	b.groupsDirty = false
 	return b.image, changed
 }
 

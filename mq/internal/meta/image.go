@@ -26,6 +26,8 @@ type Image struct {
 	BrokerConfigs map[string]map[string]string
 
 	byID map[layout.ID]*Topic
+	// groupConfigs are the configurations under /config/groups by entity.
+	groupConfigs map[string]map[string]string
 }
 
 // Broker is a live broker.
@@ -79,6 +81,11 @@ func (img *Image) Leader(p *Partition) int32 {
 type Tombstone struct {
 	layout.Tombstone
 	Confirmed map[int32]bool
+}
+
+// GroupConfig returns a group's own configuration, or nil.
+func (img *Image) GroupConfig(group string) map[string]string {
+	return img.groupConfigs[layout.GroupEntity(group)]
 }
 
 // TopicByID returns the topic with this id, or nil.

@@ -1,0 +1,141 @@
+package broker
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+)
+
+// The keys of a group's configuration that brokers look up by name.
+const (
+	consumerHeartbeatInterval = "consumer.heartbeat.interval.ms"
+	consumerSessionTimeout    = "consumer.session.timeout.ms"
+)
+
+// groupKey describes one configuration of groups.
+type groupKey struct {
+	name, doc string
+	broker    string // the key of server.properties that holds where a group does not say, if there is one
+	kind      kmsg.ConfigType
+	// def is the value where a group does not say.
+	def func(c *Config) string
+	// want says what a value should be like, and is empty for a valid one.
+	want func(c *Config, value string) string
+	// below names a key whose number must be greater than this key's.
+	below string
+}
+
+// groupKeys are the configurations of groups, sorted by name.
+var groupKeys = []groupKey{
+	{
+		name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
+		doc:  "how often members of the consumer protocol send heartbeats",
+		def:  func(c *Config) string { return strconv.FormatInt(c.GroupConsumerHeartbeatInterval.Milliseconds(), 10) },
+		want: func(c *Config, v string) string { return wantBetween(v, 10, c.GroupMaxSessionTimeout.Milliseconds()) },
+	},
+	{
+		name: consumerSessionTimeout, broker: "group." + consumerSessionTimeout, kind: kmsg.ConfigTypeInt,
+		doc: "how long a member of the consumer protocol may be silent before it is removed",
+		def: func(c *Config) string { return strconv.FormatInt(c.GroupConsumerSessionTimeout.Milliseconds(), 10) },
+		want: func(c *Config, v string) string {
+			return wantBetween(v, c.GroupMinSessionTimeout.Milliseconds(), c.GroupMaxSessionTimeout.Milliseconds())
+		},
+	},
+}
+
+// wantBetween is groupKey.want for a whole number within bounds.
+func wantBetween(value string, least, most int64) string {
+	if n, err := strconv.ParseInt(value, 10, 32); err != nil || n < least || n > most {
+		return fmt.Sprintf("a whole number from %d to %d", least, most)
+	}
+	return ""
+}
+
+// findGroupKey returns the description of a key, or nil.
+func findGroupKey(name string) *groupKey {
+	if i := slices.IndexFunc(groupKeys, func(k groupKey) bool { return k.name == name }); i >= 0 {
+		return &groupKeys[i]
+	}
+	return nil
+}
+
+// checkGroupConfig says what is wrong with values for a group, each taken by itself.
+func (c *Config) checkGroupConfig(config map[string]string) error {
+	for _, name := range slices.Sorted(maps.Keys(config)) {
+		k := findGroupKey(name)
+		if k == nil {
+			return fmt.Errorf("unknown group configuration %.60q", name)
+		}
+		if want := k.want(c, strings.TrimSpace(config[name])); want != "" {
+			return fmt.Errorf("configuration %s is %.40q, want %s", name, config[name], want)
+		}
+	}
+	return nil
+}
+
+// groupConfig is the configuration of one group. Its methods take keys of groupKeys only.
+type groupConfig struct {
+	broker *Config
+	own    map[string]string
+}
+
+// ofGroup returns the configuration of a group as img has it.
+func (c *Config) ofGroup(img *meta.Image, group string) groupConfig {
+	return groupConfig{c, img.GroupConfig(group)}
+}
+
+// given returns the group's own value. An invalid one, which another program may have written into ZooKeeper, counts as not given.
+func (g groupConfig) given(key string) (value string, ok bool) {
+	value, ok = g.own[key]
+	value = strings.TrimSpace(value)
+	return value, ok && findGroupKey(key).want(g.broker, value) == ""
+}
+
+// value returns the group's own value, or else the default.
+func (g groupConfig) value(key string) string {
+	if v, ok := g.given(key); ok {
+		return v
+	}
+	return findGroupKey(key).def(g.broker)
+}
+
+// number is value for a key whose values are whole numbers.
+func (g groupConfig) number(key string) int64 {
+	n, _ := strconv.ParseInt(g.value(key), 10, 64)
+	return n
+}
+
+// check says which values do not go together.
+func (g groupConfig) check() error {
+	for i := range groupKeys {
+		if k := &groupKeys[i]; k.below != "" && g.number(k.name) >= g.number(k.below) {
+			return fmt.Errorf("configuration %s is %s, want less than %s, which is %s", k.name, g.value(k.name), k.below, g.value(k.below))
+		}
+	}
+	return nil
+}
+
+// describe lists every key with its value and where that comes from.
+func (g groupConfig) describe() []api.ConfigValue {
+	out := make([]api.ConfigValue, len(groupKeys))
+	static := changedConfig{Config: g.broker}
+	for i := range groupKeys {
+		k := &groupKeys[i]
+		v := api.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&untouched), Type: k.kind, Doc: k.doc}
+		if _, ok := g.given(k.name); ok {
+			v.Given = []api.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
+		}
+		if k.broker != "" {
+			v.Given = append(v.Given, static.given(k.broker, k.def(g.broker), v.Default)...)
+		}
+		out[i] = v
+	}
+	return out
+}
