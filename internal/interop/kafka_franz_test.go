@@ -25,17 +25,18 @@ var franzFlows = []kafkaFlow{
 	{name: "franz-go many", run: flowFranzMany},
 }
 
-// TestFranzTests runs franz-go's own tests on brokers of ours, but for those of what these lack: transactions, and the groups of KIP-848 and KIP-932.
+// TestFranzTests runs franz-go's own tests on brokers of ours, but for those of what these lack: the groups of KIP-848 and KIP-932.
 func TestFranzTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}
 	tg := startOurKafka(t, 3, false)
-	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Txn|Share|848", "github.com/twmb/franz-go/pkg/kgo")
+	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share|848", "github.com/twmb/franz-go/pkg/kgo")
 	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", lastLines(out, 100))
 	require.Contains(t, string(out), "--- PASS: TestGroupETL")
+	require.Contains(t, string(out), "--- PASS: TestTxnEtl")
 }
 
 // franz gives a client of franz-go.

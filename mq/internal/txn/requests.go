@@ -126,14 +126,23 @@ func (m *Transactions) Join(now int64, token tenant.Token, r Join) {
 // admits says whether a producer may take part with partitions now.
 func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 	switch {
+	case t.isNext(producer, epoch):
+		return kerr.ConcurrentTransactions
 	case t.Producer != producer:
 		return kerr.InvalidProducerIDMapping
 	case t.Epoch != epoch:
 		return kerr.ProducerFenced
-	case t.State.ending():
-		return kerr.ConcurrentTransactions
 	}
 	return kerr.None
+}
+
+// isNext says whether a request is about the transaction that comes after this one, whose markers are on their way. The producer has been told already with
+// which id and epoch it goes on.
+func (t *Transaction) isNext(producer int64, epoch int16) bool {
+	if t.Next != None {
+		return t.State.ending() && producer == t.Next && epoch == 0
+	}
+	return t.State.ending() && producer == t.Producer && epoch == t.Epoch
 }
 
 // Verify returns, for each partition, whether it takes part in the producer's transaction.
@@ -213,7 +222,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	repeated := bumped || overflowed
 	decided := e.State != Empty && e.State != Ongoing
 	switch {
-	case r.Bumps && e.next != nil: // first: the producer may have been told of what comes next
+	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // first: the producer may have been told of what comes next
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false

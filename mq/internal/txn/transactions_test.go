@@ -141,6 +141,9 @@ func TestOneAfterAnother(t *testing.T) {
 					require.Equal(t, kerr.ConcurrentTransactions, d.end(p, commit, bumps).Code, "markers are on their way")
 					require.Equal(t, kerr.InvalidTxnState, d.end(p, !commit, bumps).Code)
 					require.Equal(t, kerr.ConcurrentTransactions, d.join(after, bumps, one))
+					if bumps {
+						require.Equal(t, kerr.ConcurrentTransactions, d.end(after, false, bumps).Code, "an end of the next one, to which nothing was added")
+					}
 					require.Equal(t, kerr.ConcurrentTransactions, d.init(None, None).Code)
 					d = move(d) // which wants the markers again
 					require.Equal(t, []Markers{{"a", after.Producer, after.Epoch, commit, bumps, []Partition{two, one}}}, d.mark())
@@ -203,6 +206,10 @@ func TestLastEpoch(t *testing.T) {
 		p.Epoch = LastEpoch
 		require.Equal(t, kerr.None, d.join(p, bumps, one))
 		after := d.end(p, true, bumps)
+		require.Equal(t, kerr.ConcurrentTransactions, d.join(after, bumps, one))
+		if bumps {
+			require.Equal(t, kerr.ConcurrentTransactions, d.end(after, false, bumps).Code)
+		}
 		require.Len(t, d.mark(), 1)
 		if bumps {
 			require.NotEqual(t, p.Producer, after.Producer)
