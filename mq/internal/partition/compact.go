@@ -48,7 +48,7 @@ type keyHash [2]uint64
 // Compact removes the records that later ones of the same key supersede, if the
 // settings say that it is time to at now (milliseconds), and the tombstones that
 // have stayed long enough. Records without a key stay. Only full segments below
-// upTo, which is at most the high watermark and the last stable offset, are looked
+// upTo, the high watermark, and below the last stable offset are looked
 // at. The rest of the log, and readers, go on meanwhile; a crash leaves the log as
 // it was or compacted.
 //
@@ -98,6 +98,7 @@ func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	if err := p.endOldSegment(l, s, now); err != nil {
 		return nil, err
 	}
+	upTo = p.LastStable(upTo)
 	c := &compaction{p: p, log: l, settings: s, was: p.meta.compacted, now: now, epoch: noEpoch - 1}
 	if !c.plan(l.Segments(), upTo) {
 		return nil, nil

@@ -37,7 +37,7 @@ func newHeads(producers map[int64]*producer, to int64) heads {
 
 // see takes the next batch of the log.
 func (h heads) see(b *batch.Header) {
-	if last, ok := h.open[b.ProducerID]; ok {
+	if last, ok := h.open[b.ProducerID]; ok && b.BaseSequence >= 0 { // a marker has no sequence to remember
 		if len(last) == windowLen {
 			last = slices.Delete(last, 0, 1)
 		}

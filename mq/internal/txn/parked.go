@@ -1,6 +1,8 @@
 package txn
 
 import (
+	"slices"
+
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -20,6 +22,7 @@ type parked struct {
 // park has a request wait until nothing is under way for a transactional id, or too long.
 func (m *Transactions) park(e *entry, token tenant.Token, again func(), refuse func(kerr.Code) any) {
 	p := &parked{token, m.now + parkedMax, again, refuse}
+	e.parked = slices.DeleteFunc(e.parked, func(p *parked) bool { return p.token == 0 }) // markers may be held up for days
 	e.parked, m.parked = append(e.parked, p), append(m.parked, p)
 }
 

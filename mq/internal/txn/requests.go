@@ -46,6 +46,8 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 		m.park(e, token, again, refuse)
 	case !e.goesOn(r.Producer, r.Epoch):
 		m.Answer(token, refused(kerr.ProducerFenced))
+	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
+		m.Answer(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing:
 		m.fence(e)
 		m.park(e, token, again, refuse)
@@ -116,7 +118,7 @@ func (m *Transactions) Join(now int64, token tenant.Token, r Join) {
 	}
 	next := e.Transaction
 	if next.State != Ongoing {
-		next.State, next.Start, next.Partitions = Ongoing, now, nil
+		next.State, next.Start, next.Partitions, next.Before = Ongoing, now, nil, None
 	}
 	next = next.with(r.Partitions)
 	next.Updated, next.Bumps = now, r.Bumps
@@ -130,11 +132,14 @@ func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 		return kerr.ConcurrentTransactions
 	case t.Producer != producer:
 		return kerr.InvalidProducerIDMapping
-	case t.Epoch != epoch:
+	case t.Epoch != epoch || !granted(epoch):
 		return kerr.ProducerFenced
 	}
 	return kerr.None
 }
+
+// granted says whether an epoch is one that producers are given.
+func granted(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
 
 // isNext says whether a request is about the transaction that comes after this one, whose markers are on their way. The producer has been told already with
 // which id and epoch it goes on.
@@ -190,7 +195,8 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 		return
 	}
 	next := e.Transaction
-	next.State, next.Updated = PrepareAbort, now
+	// Bumps is this request's, however the partitions have joined: they refuse a marker that claims a new epoch and has the old one.
+	next.State, next.Updated, next.Bumps = PrepareAbort, now, r.Bumps
 	if r.Commit {
 		next.State = PrepareCommit
 	}
@@ -199,7 +205,7 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 	}
 	after := Granted{kerr.None, next.Producer, next.Epoch}
 	if r.Bumps {
-		next.Bumps, next.Before = true, e.Epoch
+		next.Before = e.Epoch
 		next.Epoch++
 		after.Epoch = next.Epoch
 		if e.Epoch >= LastEpoch {
@@ -219,14 +225,14 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	bumped := r.Bumps && e.Producer == r.Producer && e.Epoch == r.Epoch+1 && (r.Epoch < LastEpoch || e.Next != None)
 	overflowed := r.Bumps && e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
-	repeated := bumped || overflowed
+	repeated := e.Bumps && (bumped || overflowed)
 	decided := e.State != Empty && e.State != Ongoing
 	switch {
 	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // first: the producer may have been told of what comes next
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false
-	case e.Epoch != r.Epoch && !(decided && repeated):
+	case !granted(r.Epoch), e.Epoch != r.Epoch && !(decided && repeated):
 		return kerr.ProducerFenced, false
 	case e.next != nil:
 		return kerr.ConcurrentTransactions, false

@@ -2,6 +2,7 @@ package txn
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"math"
 	"slices"
@@ -63,7 +64,7 @@ type Transaction struct {
 	// Previous is the producer id before this one, None if there was none; Next is what follows when the transaction ends, None if the
 	// producer keeps its id.
 	Previous, Next int64
-	// Before is the epoch that a successful InitProducerId has replaced, so that its repetition is recognized. Records do not have it.
+	// Before is the epoch that the producer had before Epoch, while it may not have learnt of that one; else None.
 	Before int16
 	// Timeout, Start and Updated are in milliseconds; Start is None outside a transaction.
 	Timeout, Start, Updated int64
@@ -97,6 +98,10 @@ const (
 // bumpingVersion is the transaction.version of Kafka with an epoch for each transaction.
 const bumpingVersion = 2
 
+// beforeTag is the tagged field for Transaction.Before, far above Kafka's own. Without it the next coordinator would fence a producer that
+// repeats its InitProducerId.
+const beforeTag = 10000
+
 // appendKey appends a record's key.
 func appendKey(dst []byte, id string) []byte {
 	k := kmsg.NewTxnMetadataKey()
@@ -112,6 +117,9 @@ func (t *Transaction) appendValue(dst []byte) []byte {
 	v.PreviousProducerID, v.NextProducerID = t.Previous, t.Next
 	if t.Bumps {
 		v.ClientTransactionVersion = bumpingVersion
+	}
+	if t.Before != None {
+		v.UnknownTags.Set(beforeTag, binary.BigEndian.AppendUint16(nil, uint16(t.Before)))
 	}
 	for _, p := range t.Partitions {
 		if n := len(v.Topics); n == 0 || v.Topics[n-1].Topic != p.Topic {
@@ -151,6 +159,11 @@ func parseValue(id string, b []byte) (Transaction, error) {
 	if t.State < Empty || t.State > CompleteAbort {
 		return Transaction{}, fmt.Errorf("txn: transaction %q: state %d", id, v.State)
 	}
+	v.UnknownTags.Each(func(tag uint32, b []byte) {
+		if tag == beforeTag && len(b) == 2 {
+			t.Before = int16(binary.BigEndian.Uint16(b))
+		}
+	})
 	var parts []Partition
 	for _, topic := range v.Topics {
 		for _, index := range topic.Partitions {

@@ -52,9 +52,7 @@ type Transactions struct {
 type entry struct {
 	Transaction
 	// next is what it becomes if a record on its way is replicated; nil: none is on its way.
-	next *Transaction
-	// marked says that all markers are written, though the log does not say so yet.
-	marked bool
+	next   *Transaction
 	place  int // in all
 	parked []*parked
 }
@@ -109,9 +107,7 @@ func (m *Transactions) Tick(now int64) {
 		switch {
 		case e.next != nil:
 		case e.State == Ongoing && now-e.Start > e.Timeout:
-			m.fence(e)
-		case e.marked:
-			m.complete(e)
+			m.timeOut(e)
 		case !e.State.ending() && e.State != Ongoing && now-e.Updated > m.cfg.Expiration:
 			e.next = &e.Transaction
 			m.Send(&tenant.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
@@ -128,8 +124,8 @@ func (m *Transactions) Tick(now int64) {
 func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16) {
 	m.now = now
 	if e := m.byID[id]; e != nil && e.State.ending() && e.Producer == producer && e.Epoch == epoch {
-		e.marked = true
 		m.complete(e)
+		m.unpark(e, kerr.None)
 	}
 }
 
@@ -156,14 +152,19 @@ func (m *Transactions) move(e *entry, next Transaction, token tenant.Token, repl
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
 			if e.next = nil; code == kerr.None {
-				e.Transaction, e.marked = next, false
+				e.Transaction = next
 				m.settle(e)
 			}
-			if code != kerr.None || e.next == nil && !e.State.ending() {
+			if code != kerr.None || !e.State.ending() {
 				m.unpark(e, code)
 			}
 		},
-	}, tenant.Record{Key: appendKey(nil, e.ID), Value: next.appendValue(nil)})
+	}, next.record())
+}
+
+// record is the transaction as the log keeps it.
+func (t *Transaction) record() tenant.Record {
+	return tenant.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
 }
 
 // settle wants what follows from the state that a transaction has reached.
@@ -171,7 +172,6 @@ func (m *Transactions) settle(e *entry) {
 	switch {
 	case !e.State.ending():
 	case len(e.Partitions) == 0:
-		e.marked = true
 		m.complete(e)
 	default:
 		m.Want(Markers{
@@ -192,7 +192,20 @@ func (m *Transactions) fence(e *entry) {
 	m.move(e, next, 0, nil)
 }
 
-// complete says in the log that a transaction is over.
+// timeOut aborts a transaction whose time is up. For a producer with an epoch for each transaction that is as if it had asked for the abort: once
+// it does, it learns its next epoch and goes on. Other producers are fenced.
+func (m *Transactions) timeOut(e *entry) {
+	if !e.Bumps || e.Epoch >= LastEpoch {
+		m.fence(e)
+		return
+	}
+	next := e.Transaction
+	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.now, e.Epoch, e.Epoch+1
+	m.move(e, next, 0, nil)
+}
+
+// complete ends a transaction whose markers are written. Nothing waits for the record that says so, and the first record of the next transaction
+// may share its batch: if the log gets neither, the next coordinator writes the markers again, which changes nothing.
 func (m *Transactions) complete(e *entry) {
 	next := e.Transaction
 	next.Updated, next.Partitions = m.now, nil
@@ -202,7 +215,8 @@ func (m *Transactions) complete(e *entry) {
 	if e.Next != None {
 		next.Previous, next.Producer, next.Epoch, next.Next = e.Producer, e.Next, 0, None
 	}
-	m.move(e, next, 0, nil)
+	e.Transaction = next
+	m.Send(&tenant.Flight{Deadline: m.now + writeTimeout}, e.record())
 }
 
 // Describe returns a transaction by its id; false if there is none.

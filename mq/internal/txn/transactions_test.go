@@ -177,6 +177,8 @@ func TestFencing(t *testing.T) {
 		require.Equal(t, kerr.ProducerFenced, d.join(old, bumps, one))
 		require.Equal(t, kerr.ProducerFenced, d.init(old.Producer, old.Epoch).Code)
 		require.Equal(t, kerr.None, d.join(successor, bumps, one))
+		require.Equal(t, kerr.ProducerFenced, d.init(old.Producer, old.Epoch).Code)
+		require.Equal(t, Ongoing, d.state(), "a zombie aborts nothing")
 	}
 }
 
@@ -187,6 +189,7 @@ func TestGoingOn(t *testing.T) {
 	next := d.init(p.Producer, p.Epoch)
 	require.Equal(t, Granted{kerr.None, p.Producer, p.Epoch + 1}, next)
 	require.Equal(t, next, d.init(p.Producer, p.Epoch), "the answer was lost")
+	require.Equal(t, next, d.next().init(p.Producer, p.Epoch), "with its coordinator")
 	require.Equal(t, kerr.ProducerFenced, d.init(p.Producer+7, p.Epoch).Code)
 	require.Equal(t, kerr.InvalidProducerIDMapping, d.join(Granted{Producer: 7}, false, one))
 	require.Equal(t, kerr.InvalidTxnState, d.end(next, true, false).Code)
@@ -226,6 +229,9 @@ func TestLastEpoch(t *testing.T) {
 		d.byID["a"].Epoch = LastEpoch
 		require.Equal(t, kerr.ConcurrentTransactions, d.init(None, None).Code)
 		require.Equal(t, int16(math.MaxInt16), d.mark()[0].Epoch)
+		after.Epoch = math.MaxInt16
+		require.Equal(t, kerr.ProducerFenced, d.join(after, bumps, one), "no epoch would be left to abort that with")
+		require.Equal(t, kerr.ProducerFenced, d.end(after, false, true).Code)
 		require.Equal(t, int16(0), d.init(None, None).Epoch)
 	}
 }
@@ -273,9 +279,8 @@ func TestFailures(t *testing.T) {
 	require.Equal(t, p, d.end(p, true, false))
 	d.fail = kerr.CoordinatorNotAvailable
 	require.Len(t, d.mark(), 1)
-	require.Equal(t, PrepareCommit, d.state())
-	d.fail = kerr.None
-	d.tick(lookPeriod)
+	d = d.next()
+	require.Len(t, d.mark(), 1, "the log does not say that the markers are written")
 	require.Equal(t, CompleteCommit, d.state())
 }
 
@@ -345,4 +350,40 @@ func TestRecords(t *testing.T) {
 	require.Equal(t, PrepareAbort, s)
 	_, ok = ParseState("prepareabort")
 	require.False(t, ok)
+}
+
+// A producer with an epoch for each transaction outlives a timeout, unless it has a successor by then.
+func TestGoingOnAfterATimeout(t *testing.T) {
+	d := newDesk(t, nil)
+	p := d.init(None, None)
+	require.Equal(t, kerr.None, d.join(p, true, one))
+	d.tick(60_001)
+	require.Len(t, d.mark(), 1)
+	require.Equal(t, kerr.ProducerFenced, d.join(p, true, two))
+	require.Equal(t, kerr.InvalidTxnState, d.end(p, true, true).Code)
+	require.Equal(t, Granted{kerr.None, p.Producer, p.Epoch + 1}, d.end(p, false, true))
+	d.init(None, None)
+	require.Equal(t, kerr.ProducerFenced, d.end(p, false, true).Code)
+}
+
+// Requests of both generations of the protocol meet on one transactional id.
+func TestMixedGenerations(t *testing.T) {
+	d := newDesk(t, nil)
+	zombie, p := d.init(None, None), d.init(None, None)
+	require.Equal(t, kerr.None, d.join(p, true, one))
+	require.Equal(t, p, d.end(p, true, false))
+	require.Equal(t, []Markers{{"a", p.Producer, p.Epoch, true, false, []Partition{one}}}, d.mark(), "the marker claims no new epoch")
+	require.Equal(t, kerr.ProducerFenced, d.end(zombie, true, true).Code, "the successor's commit is not the zombie's")
+}
+
+// Requests that have waited in vain for markers take no memory.
+func TestParkedAreForgotten(t *testing.T) {
+	d := newDesk(t, nil)
+	p := d.init(None, None)
+	require.Equal(t, kerr.None, d.join(p, true, one))
+	p = d.end(p, true, true)
+	for range 10 {
+		require.Equal(t, kerr.ConcurrentTransactions, d.join(p, true, one))
+	}
+	require.Len(t, d.byID["a"].parked, 1)
 }

@@ -15,13 +15,14 @@ import (
 
 // txnTruth is what is known for sure about a transaction.
 type txnTruth struct {
-	n       int
-	client  *client
-	over    bool // its producer has asked for its end
-	commits bool // it has asked to commit, so that all of it is acknowledged
-	told    bool // it knows that it got what it asked for
-	sent    int
-	seen    map[string]int // how often readers of committed records were given each of its records
+	n        int
+	client   *client
+	over     bool // its producer has asked for its end
+	commits  bool // it has asked to commit, so that all of it is acknowledged
+	told     bool // it knows that it got what it asked for
+	sent     int
+	consumes int64          // the offset that it takes from its group, which it raises by one; -1: none
+	seen     map[string]int // how often readers of committed records were given each of its records
 }
 
 // hotKeys are keys of which the last value counts; all others are there once.
@@ -122,6 +123,8 @@ func (w *world) final() {
 			w.failf("a transaction is left open: %v", p)
 			return
 		}
+	}
+	for _, p := range w.data() {
 		p.reader.read(p.leader(), p.hw, math.MaxInt32)
 		for i, l := range p.logs {
 			again := reader{w: w}
@@ -145,5 +148,21 @@ func (w *world) final() {
 		case got != 0 && got != t.sent:
 			w.failf("transaction %d is torn: %d of its %d records count", t.n, got, t.sent)
 		}
+	}
+}
+
+// sameProducers checks replicas whose logs end at the same offset: whatever was truncated, compacted or replayed on one of them, both know
+// the same of every producer (K22).
+func (p *part) sameProducers() {
+	var known [2][]partition.Producer
+	for i, l := range p.logs {
+		known[i] = l.Producers()
+		for j := range known[i] {
+			known[i][j].LastTimestamp = 0 // that of a batch changes with the records that it loses
+		}
+		slices.SortFunc(known[i], func(a, b partition.Producer) int { return cmp.Compare(a.ID, b.ID) })
+	}
+	if !slices.Equal(known[0], known[1]) {
+		p.w.failf("K22: the replicas of partition %d differ in their producers: %v and %v", p.n, known[0], known[1])
 	}
 }

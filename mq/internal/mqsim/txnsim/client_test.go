@@ -115,12 +115,24 @@ func (c *client) begin() {
 	if c.w.ending {
 		return
 	}
-	t := &txnTruth{n: len(c.w.txns), client: c, seen: map[string]int{}}
+	t := &txnTruth{n: len(c.w.txns), client: c, consumes: -1, seen: map[string]int{}}
 	c.w.txns, c.txn = append(c.w.txns, t), t
 	var chosen []int32
-	for _, i := range c.w.r.Perm(len(c.w.parts))[:1+c.w.r.IntN(len(c.w.parts))] {
+	for _, i := range c.w.r.Perm(len(c.w.data()))[:1+c.w.r.IntN(len(c.w.data()))] {
 		chosen = append(chosen, int32(i))
 	}
+	if sim.Chance(c.w.r, 0.5) {
+		c.join(t, chosen)
+		return
+	}
+	c.fetchOffset(func(offset int64) {
+		t.consumes = offset
+		c.join(t, append(chosen, c.w.offsets.n))
+	})
+}
+
+// join tells the coordinator of the partitions, if the producer has to, and writes to them.
+func (c *client) join(t *txnTruth, chosen []int32) {
 	if c.bumps {
 		c.write(t, chosen)
 		return
@@ -141,13 +153,27 @@ func (c *client) begin() {
 // write sends batches to each partition, and ends the transaction when all are acknowledged, or one cannot be, or it has no patience.
 func (c *client) write(t *txnTruth, to []int32) {
 	left, failed := len(to), false
-	for _, n := range to {
-		c.batches(t, n, 1+c.w.r.IntN(3), func(ok bool) {
-			failed = failed || !ok
-			if left--; left == 0 && !t.over {
+	done := func(ok bool) {
+		failed = failed || !ok
+		if left--; left > 0 {
+			return
+		}
+		var slow time.Duration
+		if !c.w.calm && sim.Chance(c.w.r, 0.01) { // the coordinator's timeout comes before, after or at the same time
+			slow = time.Duration(1000+c.w.r.IntN(1500)) * time.Millisecond
+		}
+		c.w.e.After(slow, func() {
+			if !t.over {
 				c.end(t, !failed && sim.Chance(c.w.r, 0.7))
 			}
 		})
+	}
+	for _, n := range to {
+		if n == c.w.offsets.n {
+			c.commitOffset(t, done)
+		} else {
+			c.batches(t, n, 1+c.w.r.IntN(3), done)
+		}
 	}
 	if sim.Chance(c.w.r, 0.15) {
 		c.w.e.After(sim.Exp(c.w.r, 20*time.Millisecond), func() {
@@ -169,16 +195,27 @@ func (c *client) batches(t *txnTruth, to int32, left int, done func(ok bool)) {
 	records, n := t.batch(c.w, to)
 	spec := batch.Spec{LeaderEpoch: -1, ProducerID: c.producer, ProducerEpoch: c.epoch, BaseSequence: c.seq[to], Attributes: batch.Transactional}
 	b := bytes.Clone(records.Build(spec))
+	c.send(t, false, func(reply func(kerr.Code)) { c.w.parts[to].produce(c, spec, bytes.Clone(b), reply) }, func(ok bool) {
+		if !ok {
+			done(false)
+			return
+		}
+		c.seq[to] += n
+		c.batches(t, to, left-1, done)
+	})
+}
+
+// send makes a request of a transaction, a few times if need be. See call for prompt.
+func (c *client) send(t *txnTruth, prompt bool, request func(reply func(kerr.Code)), done func(ok bool)) {
 	tries := 0
 	var try func()
 	try = func() {
 		tries++
-		call(c.w, false, func(reply func(kerr.Code)) { c.w.parts[to].produce(c, spec, bytes.Clone(b), reply) }, func(code kerr.Code, ok bool) {
+		call(c.w, prompt, request, func(code kerr.Code, ok bool) {
 			switch {
 			case t.over || c.dead:
 			case ok && code == kerr.None:
-				c.seq[to] += n
-				c.batches(t, to, left-1, done)
+				done(true)
 			case (!ok || passes(code)) && tries < 6:
 				c.later(try)
 			default:
@@ -198,6 +235,11 @@ func (c *client) end(t *txnTruth, commit bool) {
 	c.w.e.Tracef("%s %d/%d ends %d, commit %v", c.id, c.producer, c.epoch, t.n, commit)
 	e := txn.End{ID: c.id, Producer: c.producer, Epoch: c.epoch, Commit: commit, Bumps: c.bumps, Fresh: fresh}
 	coordinate(c, func(m *txn.Transactions, now int64, token tenant.Token) { m.End(now, token, e) }, granted, func(g txn.Granted, code kerr.Code) {
+		if code == kerr.InvalidTxnState && c.bumps && commit { // its time was up, and nothing of it may count
+			c.w.e.Mark("timed out")
+			c.end(t, false)
+			return
+		}
 		if code != kerr.None {
 			c.die("end " + code.String())
 			return

@@ -22,7 +22,8 @@ type part struct {
 	cfgs    [2]partition.Config
 	lead    int
 	epoch   int32
-	alone   bool // the other one is not in sync
+	alone   bool          // the other one is not in sync
+	away    time.Duration // until then it fetches nothing
 	hw      int64
 	waiting []waiter
 	reader  reader
@@ -74,6 +75,9 @@ func (p *part) begin() {
 		x.done(kerr.NotLeaderOrFollower)
 	}
 	p.waiting = nil
+	if p == p.w.offsets {
+		p.w.loadGroups()
+	}
 }
 
 // elect has the other replica lead, if it may.
@@ -119,6 +123,9 @@ func (p *part) replicate() {
 	p.w.must(err)
 	if f.LEO() == l.LEO() {
 		p.alone = false
+		if len(records) > 0 {
+			p.sameProducers()
+		}
 	}
 	p.advance()
 }
@@ -144,7 +151,7 @@ func (p *part) advance() {
 
 // run replicates now and then.
 func (p *part) run() {
-	if !p.alone || p.w.calm || sim.Chance(p.w.r, 0.05) {
+	if !p.alone || p.w.calm || p.w.e.Now() > p.away && sim.Chance(p.w.r, 0.05) {
 		p.replicate()
 	}
 	p.w.e.After(sim.Exp(p.w.r, 8*time.Millisecond), p.run)
@@ -154,7 +161,7 @@ func (p *part) run() {
 func (p *part) compact(i int) {
 	l := p.logs[i]
 	p.w.must(l.Flush())
-	removed, err := l.Compact(p.w.now(), l.LastStable(min(p.hw, l.LEO())), func(int) error { return nil })
+	removed, err := l.Compact(p.w.now(), min(p.hw, l.LEO()), func(int) error { return nil })
 	p.w.must(err)
 	if removed > 0 {
 		p.w.e.Mark("compacted")
@@ -193,8 +200,18 @@ func (p *part) appended(a partition.Appended, err error, reply func(kerr.Code)) 
 	p.advance()
 }
 
-// produce appends a client's batch, once the coordinator has confirmed its transaction, as a broker does.
+// produce appends a client's batch.
 func (p *part) produce(c *client, spec batch.Spec, records []byte, reply func(kerr.Code)) {
+	p.join(c, spec, reply, func(guard uint64) {
+		in, err := p.leader().Inspect(records, p.w.now())
+		p.w.must(err)
+		a, err := p.leader().AppendAsLeader(p.epoch, in.Guarded(guard), p.w.now())
+		p.appended(a, err, reply)
+	})
+}
+
+// join calls then once the coordinator has confirmed a client's transaction, as a broker does; else it replies.
+func (p *part) join(c *client, spec batch.Spec, reply func(kerr.Code), then func(guard uint64)) {
 	epoch := p.epoch
 	guard := p.leader().GuardSequence(spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence)
 	finish := func() {
@@ -202,10 +219,7 @@ func (p *part) produce(c *client, spec batch.Spec, records []byte, reply func(ke
 			reply(kerr.NotLeaderOrFollower)
 			return
 		}
-		in, err := p.leader().Inspect(records, p.w.now())
-		p.w.must(err)
-		a, err := p.leader().AppendAsLeader(epoch, in.Guarded(guard), p.w.now())
-		p.appended(a, err, reply)
+		then(guard)
 	}
 	if guard == 0 {
 		finish()
@@ -230,7 +244,12 @@ func (p *part) mark(producer int64, epoch int16, m batch.Marker, strict bool, re
 	if a.Duplicate {
 		p.w.e.Mark("marker again")
 	}
-	p.appended(a, err, reply)
+	p.appended(a, err, func(code kerr.Code) {
+		if code == kerr.None && p == p.w.offsets {
+			p.w.groups.m.EndTxn(p.w.now(), producer, a.BaseOffset, m.Type == batch.Commit)
+		}
+		reply(code)
+	})
 }
 
 func (p *part) String() string {

@@ -22,8 +22,11 @@ func TestSim(t *testing.T) {
 	}
 	sim.Batch{
 		Package: "./mq/internal/mqsim/txnsim", Name: "TestSim", Seeds: seeds, RequiredSeeds: 40,
-		Required: []string{"committed", "aborted", "late", "coordinator moved", "truncated", "compacted", "impatient", "zombie", "marker again", "former coordinator asked"},
-		Run:      run,
+		Required: []string{
+			"committed", "aborted", "late", "coordinator moved", "truncated", "compacted", "impatient", "zombie", "marker again", "former coordinator asked", "unstable offset",
+			"timed out", "copied anew",
+		},
+		Run: run,
 	}.Test(t)
 }
 
@@ -45,10 +48,15 @@ func run(e *sim.Engine) error {
 	for n := range 2 + w.r.IntN(2) {
 		w.parts = append(w.parts, w.newPart(int32(n)))
 	}
+	w.offsets = w.newPart(int32(len(w.parts)))
+	w.parts = append(w.parts, w.offsets)
+	w.loadGroups()
 	w.coordinate()
+	for _, p := range w.data() {
+		w.every(e.Rand(fmt.Sprint("reader", p.n)), 30*time.Millisecond, func(r *rand.Rand) { p.reader.read(p.leader(), p.hw, 200+r.IntN(5000)) })
+	}
 	for _, p := range w.parts {
 		p.run()
-		w.every(e.Rand(fmt.Sprint("reader", p.n)), 30*time.Millisecond, func(r *rand.Rand) { p.reader.read(p.leader(), p.hw, 200+r.IntN(5000)) })
 		w.every(e.Rand(fmt.Sprint("compaction", p.n)), 300*time.Millisecond, func(r *rand.Rand) { p.compact(r.IntN(2)) })
 	}
 	for i := range 3 {
@@ -68,6 +76,7 @@ func run(e *sim.Engine) error {
 		return err
 	}
 	w.final()
+	w.finalOffsets()
 	e.Count("transactions", uint64(len(w.txns)))
 	return w.err
 }
@@ -86,6 +95,11 @@ func (w *world) faults() []sim.Fault {
 		{Name: "elect", Mean: time.Second, Do: func(r *rand.Rand) bool { return some(r).elect() }},
 		{Name: "restart", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { some(r).restart(r.IntN(2)); return true }},
 		{Name: "lag", Mean: 3 * time.Second, Do: func(r *rand.Rand) bool { some(r).alone = true; return true }},
+		{Name: "away", Mean: 5 * time.Second, Do: func(r *rand.Rand) bool {
+			p := some(r)
+			p.alone, p.away = true, w.e.Now()+sim.Exp(r, 4*time.Second)
+			return true
+		}},
 		{Name: "coordinator", Mean: 2 * time.Second, Do: func(*rand.Rand) bool { w.coordinate(); return true }},
 		{Name: "zombie", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool {
 			c := w.clients[r.IntN(len(w.clients))]

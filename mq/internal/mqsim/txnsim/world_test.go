@@ -16,6 +16,8 @@ type world struct {
 	e       *sim.Engine
 	r       *rand.Rand
 	parts   []*part
+	offsets *part // the last of parts: that of __consumer_offsets
+	groups  *groups
 	coord   *coordinator
 	former  *coordinator  // the one before
 	state   []stateRecord // the log of __transaction_state, as far as it is replicated
@@ -42,6 +44,9 @@ func (w *world) must(err error) {
 		w.failf("%v", err)
 	}
 }
+
+// data are the partitions that producers send batches to.
+func (w *world) data() []*part { return w.parts[:len(w.parts)-1] }
 
 func (w *world) error() error { return w.err }
 
