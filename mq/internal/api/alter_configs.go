@@ -13,9 +13,11 @@ func (s *Server) alterConfigs(cl *call) {
 	req := cl.req.(*kmsg.AlterConfigsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.AlterConfigsResponse](cl)
+		again := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) Resource { return Resource{r.ResourceType, r.ResourceName} })
 		for i := range req.Resources {
 			rr := &req.Resources[i]
-			changes, out := map[string]*string{}, Outcome{}
+			changes := map[string]*string{}
+			out := namedOnce(again[Resource{rr.ResourceType, rr.ResourceName}], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
 			for j := range rr.Configs {
 				c := &rr.Configs[j]
 				if changes[c.Name] = c.Value; c.Value == nil {
@@ -31,6 +33,31 @@ func (s *Server) alterConfigs(cl *call) {
 		}
 		cl.reply(resp)
 	})
+}
+
+// repeated says for each key in a list whether it is there more than once.
+func repeated[T any, K comparable](list []T, key func(*T) K) map[K]bool {
+	again := make(map[K]bool, len(list))
+	for i := range list {
+		k := key(&list[i])
+		_, seen := again[k]
+		again[k] = seen
+	}
+	return again
+}
+
+// namedOnce refuses to change a resource that a request names twice, or of which it names a configuration twice: one of the two would be lost.
+func namedOnce[T any](resourceAgain bool, configs []T, name func(*T) string) Outcome {
+	if resourceAgain {
+		return Outcome{Code: kerr.InvalidRequest, Text: "the request names the resource more than once"}
+	}
+	again := repeated(configs, name)
+	for i := range configs {
+		if n := name(&configs[i]); again[n] {
+			return Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the request names configuration %.256q more than once", n)}
+		}
+	}
+	return Outcome{}
 }
 
 func withoutValue(config string) Outcome {

@@ -215,7 +215,7 @@ func TestApiVersions(t *testing.T) {
 		for _, k := range resp.ApiKeys {
 			require.NotEqual(t, keyControlledShutdown, k.ApiKey, "hidden")
 			if k.ApiKey == keyFetch {
-				require.Equal(t, int16(12), k.MaxVersion)
+				require.Equal(t, int16(18), k.MaxVersion)
 			}
 			if k.ApiKey == keyProduce {
 				require.Zero(t, k.MinVersion, "librdkafka would not compress")
@@ -528,7 +528,7 @@ func TestCheckTopicName(t *testing.T) {
 // No bytes make the decoder of any api panic.
 func FuzzRequest(f *testing.F) {
 	for key, a := range apis {
-		for v := a.min; v <= max(a.max, a.internal); v++ {
+		for v := a.min; v <= a.max; v++ {
 			req := kmsg.RequestForKey(key)
 			req.SetVersion(v)
 			f.Add(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)[4:])

@@ -1,6 +1,8 @@
 package api
 
 import (
+	"slices"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -20,11 +22,28 @@ func (cl *call) apiVersions(body []byte) error {
 	if err := cl.decode(body); err != nil {
 		return err
 	}
-	if cl.version >= 3 {
+	if code := cl.c.s.checkExpected(cl.req.(*kmsg.ApiVersionsRequest)); code != kerr.None {
+		resp.ErrorCode, resp.ApiKeys = int16(code), nil
+	} else if cl.version >= 3 {
 		cl.c.s.addFeatures(resp)
+	}
+	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)
+		resp.SupportedFeatures = slices.DeleteFunc(resp.SupportedFeatures, func(f kmsg.ApiVersionsResponseSupportedFeature) bool { return f.MinVersion == 0 })
 	}
 	cl.reply(resp)
 	return nil
+}
+
+// checkExpected tells a client that another broker listens at this address than the one that it names (KIP-1242). A client names both
+// cluster and broker, or neither.
+func (s *Server) checkExpected(req *kmsg.ApiVersionsRequest) kerr.Code {
+	switch m := s.backend.Metadata; {
+	case (req.ClusterID == nil) != (req.NodeID == -1):
+		return kerr.InvalidRequest
+	case req.ClusterID != nil && (*req.ClusterID != m.Image().ClusterID || req.NodeID != m.Self()):
+		return kerr.RebootstrapRequired
+	}
+	return kerr.None
 }
 
 // addFeatures says what the brokers have agreed on, which versions of requests do not tell: with transaction.version 2 each transaction has an

@@ -21,6 +21,8 @@ type Backend struct {
 	Members  Members
 	Offsets  Offsets
 	Groups   Groups
+	// ZnodeOffsets are the offsets of consumers before Kafka 0.9.
+	ZnodeOffsets ZnodeOffsets
 	// Consumers are the groups of the consumer protocol.
 	Consumers Consumers
 	Txns      Transactions
@@ -104,7 +106,7 @@ type Partition interface {
 
 // Leader answers questions that only a partition's leader may answer.
 type Leader interface {
-	// ListOffset finds an offset: at is a time in milliseconds, -1 the end, -2 the start. The end of those who read committed records only is
+	// ListOffset finds an offset: at is a time in milliseconds, or OffsetLatest or its like. The end of those who read committed records only is
 	// the last stable offset.
 	ListOffset(currentEpoch int32, at int64, follower, committed bool) ListedOffset
 	// Producers describes the producers that the leader knows, in any order.
@@ -157,6 +159,8 @@ type Read struct {
 	LastEpoch    int32 // leader epoch of the record before Offset, -1 unknown
 	LogStart     int64 // the follower's
 	Committed    bool  // read_committed
+	// Rack is the consumer's, if it may be sent to a follower there that has its Listener.
+	Rack, Listener string
 	// Again says that this is another look on behalf of a request that was looked at before: no news of the follower.
 	Again bool
 }
@@ -176,6 +180,11 @@ type ReadResult struct {
 	Erased int64
 	// Outside, for followers: the fetching one is not among the in-sync replicas.
 	Outside bool
+	// Urgent, for followers: consumers read from them, so that a new high watermark is reason enough to answer.
+	Urgent bool
+	// Referred, for consumers: the broker ReadReplica has the records, in the consumer's rack.
+	Referred    bool
+	ReadReplica int32
 }
 
 // ListedOffset is the answer to ListOffset.

@@ -23,8 +23,9 @@ type conn struct {
 	remote   string
 	host     string // the client's address without its port
 
-	// session is that of a follower. It belongs to the goroutine that reads.
-	session *fetchSession
+	// The fetch sessions of a follower and of a consumer. They belong to the goroutine that reads.
+	session  *fetchSession
+	consumer *consumerSession
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64

@@ -1,10 +1,31 @@
 package api
 
-import "github.com/twmb/franz-go/pkg/kmsg"
+import (
+	"fmt"
 
-// describeCluster answers DescribeCluster from the broker's image.
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// The endpoint types of DescribeCluster (KIP-919).
+const (
+	endpointBrokers     = 1
+	endpointControllers = 2
+)
+
+// describeCluster answers DescribeCluster from the broker's image. It lists no fenced brokers: a registration ends with its session.
 func (s *Server) describeCluster(cl *call) {
 	resp := response[*kmsg.DescribeClusterResponse](cl)
+	if kind := cl.req.(*kmsg.DescribeClusterRequest).EndpointType; kind != endpointBrokers {
+		resp.ErrorCode = int16(kerr.UnsupportedEndpointType)
+		if kind == endpointControllers {
+			resp.ErrorCode = int16(kerr.MismatchedEndpointType)
+		}
+		resp.ErrorMessage = optional(fmt.Sprintf("endpoint type is %d, want %d: this is a broker", kind, endpointBrokers))
+		cl.reply(resp)
+		return
+	}
 	img := s.backend.Metadata.Image()
 	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
 	for _, id := range img.BrokerIDs() {

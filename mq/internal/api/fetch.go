@@ -2,13 +2,13 @@ package api
 
 import (
 	"context"
+	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
 // Watcher is told of a partition that it watches.
@@ -38,16 +38,21 @@ func (w *Waiter) Note() {}
 // Woken is received from when the waiter was woken.
 func (w *Waiter) Woken() <-chan struct{} { return w.c }
 
-// fetchOp is a Fetch request.
+// The versions of Fetch that change how a request is handled.
+const (
+	fetchIDsVersion          = 13 // topics go by their ids
+	fetchReplicaStateVersion = 15 // a follower names its incarnation
+	fetchHintsVersion        = 16 // a refusal names the leader
+)
+
+// fetchOp is a Fetch request, unless it is one of a follower's session.
 type fetchOp struct {
-	cl       *call
-	req      *kmsg.FetchRequest
-	follower int32
-	incarn   int64
-	bytesMax int
-	partsMax int         // the sum of what is asked of each partition
-	parts    []fetchPart // in the request's order
-	results  []ReadResult
+	cl                 *call
+	follower           bool
+	bytesMin, bytesMax int
+	waitMax            time.Duration
+	parts              []*fetchPart     // in the order of the answer
+	session            *consumerSession // whose turn the request holds; nil if there is none
 	// cutShort has been set and waiter woken when another request arrived behind this one.
 	cutShort atomic.Bool
 	waiter   *Waiter
@@ -55,11 +60,19 @@ type fetchOp struct {
 
 // fetchPart is one partition of the request.
 type fetchPart struct {
-	topic     int // index in the request
-	partition int // likewise
-	p         Partition
-	code      kerr.Code // why p is nil
-	read      Read
+	partitionRef
+	p    Partition
+	code kerr.Code // why p is nil
+	read Read
+	// seen is what the last look found, told what the last answer in a session said.
+	seen, told fetchMarks
+	records    bool // the last look found some
+}
+
+// fetchMarks are the offsets that an answer tells of a partition. They are not valid before the first answer, and after an error.
+type fetchMarks struct {
+	valid                               bool
+	highWatermark, lastStable, logStart int64
 }
 
 // readCommitted is the isolation level of those who read committed records only.
@@ -72,120 +85,134 @@ const fetchWaitMax = 5 * time.Minute
 // more, when the wait is over, or when the next request arrives.
 func (s *Server) fetch(cl *call) {
 	req := cl.req.(*kmsg.FetchRequest)
-	if cl.version >= 15 && req.ReplicaState.ID >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl) {
-		return
+	who := Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: strings.Clone(req.Rack), Listener: cl.c.listener}
+	if cl.version >= fetchReplicaStateVersion {
+		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
+		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl) {
+			return
+		}
 	}
-	if req.SessionID != 0 && req.SessionEpoch > 0 {
-		s.refuseSession(cl)
-		return
-	}
-	op := &fetchOp{cl: cl, req: req, follower: req.ReplicaID, incarn: -1, bytesMax: s.cfg.FetchBytesMax}
-	if cl.version >= 15 {
-		op.follower, op.incarn = req.ReplicaState.ID, req.ReplicaState.Epoch
+	op := &fetchOp{
+		cl: cl, follower: who.Follower >= 0, bytesMin: int(req.MinBytes), bytesMax: s.cfg.FetchBytesMax,
+		waitMax: min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax), parts: fetchParts(req),
 	}
 	if req.MaxBytes > 0 {
 		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
-	op.find(s)
+	if code := op.enterSession(req); code != kerr.None {
+		refuseFetch(cl, code)
+		return
+	}
+	op.find(s, &who)
 	body, total, settled := op.build(cl.begin())
 	parked := cl.decoded
-	if settled || total >= int(req.MinBytes) || req.MaxWaitMillis <= 0 || !s.parked.all(parked) {
-		cl.end(body)
+	if settled || total >= op.bytesMin || op.waitMax <= 0 || !s.parked.all(parked) {
+		op.answer(body)
 		return
 	}
 	*cl.buf = body
 	cl.release()
-	for i := range op.parts {
-		op.parts[i].read.Again = true
+	for _, part := range op.parts {
+		part.read.Again = true
 	}
-	// The request aliases the frame, which the next request overwrites.
-	op.req = cloneFetch(req)
 	op.waiter = NewWaiter()
 	cl.waiting = op
 	cl.inline = false
 	s.wg.Go(func() { // not in the background: others would wait for what a long poll holds
 		defer s.parked.put(parked)
-		op.wait(s.ctx)
+		op.answer(op.wait(s.ctx))
 	})
 }
 
-// refuseSession answers a request of a session that is not there: consumers are always told session 0.
-func (s *Server) refuseSession(cl *call) {
+// refuseFetch refuses a request as a whole.
+func refuseFetch(cl *call, code kerr.Code) {
 	resp := response[*kmsg.FetchResponse](cl)
-	resp.ErrorCode = int16(kerr.FetchSessionIDNotFound)
+	resp.ErrorCode = int16(code)
 	cl.reply(resp)
 }
 
-// cloneFetch copies what the answer needs of a request.
-func cloneFetch(r *kmsg.FetchRequest) *kmsg.FetchRequest {
-	c := *r
-	c.Topics = make([]kmsg.FetchRequestTopic, len(r.Topics))
-	for i := range r.Topics {
-		c.Topics[i] = r.Topics[i]
-		c.Topics[i].Topic = string([]byte(r.Topics[i].Topic))
-	}
-	c.Rack, c.ForgottenTopics = "", nil
-	return &c
-}
-
-// find looks the partitions up.
-func (op *fetchOp) find(s *Server) {
+// fetchParts returns the partitions that a request names. They keep nothing of its frame.
+func fetchParts(req *kmsg.FetchRequest) []*fetchPart {
 	n := 0
-	for i := range op.req.Topics {
-		n += len(op.req.Topics[i].Partitions)
+	for i := range req.Topics {
+		n += len(req.Topics[i].Partitions)
 	}
-	op.parts, op.results = make([]fetchPart, 0, n), make([]ReadResult, n)
-	for i := range op.req.Topics {
-		t := &op.req.Topics[i]
+	store, parts := make([]fetchPart, n), make([]*fetchPart, 0, n)
+	for i := range req.Topics {
+		t := &req.Topics[i]
+		topic := topicRef{strings.Clone(t.Topic), t.TopicID}
 		for j := range t.Partitions {
-			rp := &t.Partitions[j]
-			part := fetchPart{topic: i, partition: j, read: Read{
-				Follower: op.follower, Incarnation: op.incarn, Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
+			rp, part := &t.Partitions[j], &store[len(parts)]
+			part.partitionRef = partitionRef{topic, rp.Partition}
+			part.read = Read{ // epochs that the version lacks are decoded as -1
+				Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
-				Committed: op.req.IsolationLevel == readCommitted,
-			}}
-			if op.cl.version < 9 {
-				part.read.CurrentEpoch = -1
 			}
-			if op.cl.version < 12 {
-				part.read.LastEpoch = -1
-			}
-			if op.cl.version >= 13 {
-				part.p, part.code = s.backend.Logs.FindByID(layout.ID(t.TopicID), rp.Partition)
-			} else {
-				part.p, part.code = s.backend.Logs.Find(t.Topic, rp.Partition)
-			}
-			op.partsMax = min(op.partsMax+part.read.MaxBytes, op.bytesMax)
-			op.parts = append(op.parts, part)
+			parts = append(parts, part)
 		}
 	}
+	return parts
 }
 
-// build appends the response. total is the bytes of records in it; settled says that it must not wait: something is wrong.
+// find looks the partitions up, and completes their questions by what the request says of its sender.
+func (op *fetchOp) find(s *Server, who *Read) {
+	asked := 0
+	for _, part := range op.parts {
+		r := &part.read
+		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
+		part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
+		asked = min(asked+r.MaxBytes, op.bytesMax)
+	}
+	op.bytesMax = asked
+}
+
+// build appends the response. total is the bytes of records in it; settled says that it must not wait: the client has to act.
 func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 	answers := &op.cl.c.s.answers
-	room := answers.some(int64(min(op.bytesMax, op.partsMax)))
+	room := answers.some(int64(op.bytesMax))
 	defer func() {
 		op.cl.held = min(int64(total), room)
 		answers.put(room - op.cl.held)
 	}()
-	w := fetchWriter{b: dst, version: op.cl.version}
-	w.header(len(op.req.Topics))
-	next := 0
-	for i := range op.req.Topics {
-		t := &op.req.Topics[i]
-		w.topic(t.Topic, t.TopicID, len(t.Partitions))
-		for range t.Partitions {
-			part := &op.parts[next]
-			n, bad := w.partition(part, t.Partitions[part.partition].Partition, int(room)-total, total == 0)
-			total += n
-			settled = settled || bad
-			next++
-		}
-		w.tags()
+	w := fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
+	id := int32(0)
+	if op.session != nil {
+		id = op.session.id
 	}
-	w.tags()
+	topicsAt, topics := w.header(id), 0
+	for rest := op.parts; len(rest) > 0; {
+		topic, begin := rest[0].topicRef, len(w.b)
+		partitionsAt, partitions := w.topic(topic), 0
+		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
+			part, at := rest[0], len(w.b)
+			n, bad := w.partition(part, int(room)-total, total == 0)
+			part.seen, part.records = fetchMarks{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}, n > 0
+			if n == 0 && !bad && part.seen == part.told {
+				w.b = w.b[:at]
+				continue
+			}
+			total, settled = total+n, settled || bad
+			partitions++
+		}
+		if partitions == 0 {
+			w.b = w.b[:begin]
+			continue
+		}
+		w.setCount(partitionsAt, partitions)
+		w.tags()
+		topics++
+	}
+	w.setCount(topicsAt, topics)
+	w.trailer()
 	return w.b, total, settled
+}
+
+// answer sends what build made last.
+func (op *fetchOp) answer(body []byte) {
+	if op.session != nil {
+		op.session.answered()
+	}
+	op.cl.end(body)
 }
 
 // cut has a waiting fetch answer now.
@@ -198,11 +225,11 @@ func (op *fetchOp) cut() {
 // it read everything again and again.
 const rereadPause = 2 * time.Millisecond
 
-// wait answers when there is enough to read, or no more time.
-func (op *fetchOp) wait(ctx context.Context) {
+// wait returns the answer when there is enough to read, or no more time.
+func (op *fetchOp) wait(ctx context.Context) []byte {
 	for _, p := range op.parts {
 		if p.p != nil {
-			p.p.Watch(op.waiter, op.follower >= 0)
+			p.p.Watch(op.waiter, op.follower)
 		}
 	}
 	defer func() {
@@ -212,19 +239,18 @@ func (op *fetchOp) wait(ctx context.Context) {
 			}
 		}
 	}()
-	timer := time.NewTimer(min(time.Duration(op.req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+	timer := time.NewTimer(op.waitMax)
 	defer timer.Stop()
 	over := false
 	for {
 		// Once before the first wait: something may have come since the first look.
 		body, total, settled := op.build(op.cl.begin())
-		if over || settled || total >= int(op.req.MinBytes) || op.cutShort.Load() || ctx.Err() != nil {
-			op.cl.end(body)
-			return
+		if over || settled || total >= op.bytesMin || op.cutShort.Load() || ctx.Err() != nil {
+			return body
 		}
 		*op.cl.buf = body
 		op.cl.release()
-		if op.req.MinBytes > 1 && total > 0 {
+		if op.bytesMin > 1 && total > 0 {
 			select {
 			case <-time.After(rereadPause):
 			case <-ctx.Done():

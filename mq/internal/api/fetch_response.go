@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// fetchWriter writes a Fetch response by hand, so that records go straight from the log into the answer. Versions 4 to 15:
+// fetchWriter writes a Fetch response by hand, so that records go straight from the log into the answer. Versions 4 to 18:
 //
 //	throttle int32
 //	error code int16, session id int32                                     version 7 and later
@@ -19,11 +19,14 @@ import (
 //	    preferred read replica int32                                       version 11 and later
 //	    records
 //	    tags: 0 = diverging epoch (epoch int32, end offset int64)          version 12 and later, which are flexible
+//	          1 = current leader (id int32, epoch int32)                   version 16 and later, with a refusal
 //	          2 = snapshot (end offset int64, epoch int32)                 to followers: where ReadResult.Erased is
+//	tags: 0 = the addresses of those leaders
 type fetchWriter struct {
 	b       []byte
 	version int16
-	res     ReadResult // of the last partition
+	res     ReadResult  // of the last partition
+	hints   leaderHints // the zero value gives none
 }
 
 func (w *fetchWriter) flexible() bool { return w.version >= 12 }
@@ -44,33 +47,81 @@ func (w *fetchWriter) tags() {
 	}
 }
 
-// header begins the response.
-func (w *fetchWriter) header(topics int) {
-	w.b = binary.BigEndian.AppendUint32(w.b, 0)
-	if w.version >= 7 {
-		w.b = append(w.b, 0, 0, 0, 0, 0, 0) // no error, no session
+// countLater makes room for the length of an array, and returns where setCount is to write it.
+func (w *fetchWriter) countLater() (at int) {
+	at = len(w.b)
+	if w.flexible() {
+		w.b = append(w.b, make([]byte, lengthBytes)...)
+	} else {
+		w.b = append(w.b, 0, 0, 0, 0)
 	}
-	w.count(topics)
+	return at
 }
 
-// topic begins a topic.
-func (w *fetchWriter) topic(name string, id [16]byte, partitions int) {
-	switch {
-	case w.version >= 13:
-		w.b = append(w.b, id[:]...)
-	case w.flexible():
-		w.b = binary.AppendUvarint(w.b, uint64(len(name))+1)
-		w.b = append(w.b, name...)
-	default:
-		w.b = binary.BigEndian.AppendUint16(w.b, uint16(len(name)))
-		w.b = append(w.b, name...)
+func (w *fetchWriter) setCount(at, n int) {
+	if w.flexible() {
+		putLength(w.b[at:], n)
+	} else {
+		binary.BigEndian.PutUint32(w.b[at:], uint32(n))
 	}
-	w.count(partitions)
+}
+
+// text writes a string.
+func (w *fetchWriter) text(s string) {
+	if w.flexible() {
+		w.count(len(s))
+	} else {
+		w.b = binary.BigEndian.AppendUint16(w.b, uint16(len(s)))
+	}
+	w.b = append(w.b, s...)
+}
+
+// header begins the response, and returns where the number of its topics goes.
+func (w *fetchWriter) header(session int32) (countAt int) {
+	w.b = binary.BigEndian.AppendUint32(w.b, 0)
+	if w.version >= 7 {
+		w.b = append(w.b, 0, 0) // no error
+		w.b = binary.BigEndian.AppendUint32(w.b, uint32(session))
+	}
+	return w.countLater()
+}
+
+// trailer ends the response, with the addresses of the leaders that it has named.
+func (w *fetchWriter) trailer() {
+	if len(w.hints.brokers) == 0 {
+		w.tags()
+		return
+	}
+	list := fetchWriter{version: w.version}
+	list.count(len(w.hints.brokers))
+	for _, b := range w.hints.brokers {
+		list.b = binary.BigEndian.AppendUint32(list.b, uint32(b.NodeID))
+		list.text(b.Host)
+		list.b = binary.BigEndian.AppendUint32(list.b, uint32(b.Port))
+		if b.Rack == nil {
+			list.b = append(list.b, 0)
+		} else {
+			list.text(*b.Rack)
+		}
+		list.tags()
+	}
+	w.b = binary.AppendUvarint(append(w.b, 1, 0), uint64(len(list.b)))
+	w.b = append(w.b, list.b...)
+}
+
+// topic begins a topic, and returns where the number of its partitions goes.
+func (w *fetchWriter) topic(t topicRef) (countAt int) {
+	if w.version >= fetchIDsVersion {
+		w.b = append(w.b, t.id[:]...)
+	} else {
+		w.text(t.name)
+	}
+	return w.countLater()
 }
 
 // partition writes one partition with its records, at most room bytes of them, and returns how many bytes; first says that
-// nothing was read for the request before, so that one batch may be longer than allowed. bad: it has an error or diverges.
-func (w *fetchWriter) partition(part *fetchPart, index int32, room int, first bool) (n int, bad bool) {
+// nothing was read for the request before, so that one batch may be longer than allowed. bad: it has an error, diverges or is to be read elsewhere.
+func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, bad bool) {
 	// Everything before the records has the same length whatever it says, so it is written after them.
 	at := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
@@ -86,12 +137,13 @@ func (w *fetchWriter) partition(part *fetchPart, index int32, room int, first bo
 		w.b, res = part.p.Read(w.b, &r)
 	}
 	n, w.res = len(w.b)-start, res
-	w.fixed(w.b[at:start], index, &res, n)
-	if part.read.Committed && res.Code == kerr.None && res.DivergingEpoch < 0 {
+	w.fixed(w.b[at:start], part.index, &res, n)
+	if part.read.Committed && res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred {
 		w.aborted(start, res.Aborted)
 	}
+	bad = res.Code != kerr.None || res.Referred
 	if !w.flexible() {
-		return n, res.Code != kerr.None
+		return n, bad
 	}
 	// At most one tag: its number, its size, then the structure with no tags of its own.
 	switch {
@@ -106,10 +158,16 @@ func (w *fetchWriter) partition(part *fetchPart, index int32, room int, first bo
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
 		w.b = binary.BigEndian.AppendUint32(w.b, 0)
 		w.b = append(w.b, 0)
+	case w.version >= fetchHintsVersion && w.hints.c != nil && (res.Code == kerr.NotLeaderOrFollower || res.Code == kerr.FencedLeaderEpoch):
+		leader, epoch := w.hints.leader(part.topicRef, part.index, res.Code)
+		w.b = append(w.b, 1, 1, 4+4+1)
+		w.b = binary.BigEndian.AppendUint32(w.b, uint32(leader))
+		w.b = binary.BigEndian.AppendUint32(w.b, uint32(epoch))
+		w.b = append(w.b, 0)
 	default:
 		w.b = append(w.b, 0)
 	}
-	return n, res.Code != kerr.None
+	return n, bad
 }
 
 // lengthBytes is the width of a compact length that is written before it is known: a varint padded with empty groups.
@@ -181,6 +239,9 @@ func (w *fetchWriter) fixed(b []byte, index int32, res *ReadResult, n int) {
 	}
 	if w.version >= 11 {
 		be.PutUint32(b, 1<<32-1)
+		if res.Referred {
+			be.PutUint32(b, uint32(res.ReadReplica))
+		}
 		b = b[4:]
 	}
 	if !w.flexible() {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"context"
-	"encoding/binary"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -67,6 +66,8 @@ const questionBytes = 512
 // sessions counts them: their ids.
 var sessions atomic.Int32
 
+func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
+
 // Wake implements Watcher.
 func (q *question) Wake() {
 	q.of.note(q, true)
@@ -124,10 +125,10 @@ func (s *Server) fetchInSession(cl *call) bool {
 	f := c.session
 	if req.SessionEpoch == 0 {
 		c.endSession()
-		f = &fetchSession{s: s, id: max(sessions.Add(1)&(1<<31-1), 1), turn: make(chan struct{}, 1), waiter: NewWaiter()}
+		f = &fetchSession{s: s, id: newSessionID(), turn: make(chan struct{}, 1), waiter: NewWaiter()}
 		f.questions, f.joining = map[partitionKey]*question{}, map[*question]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
-		s.refuseSession(cl)
+		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
 	f.turn <- struct{}{} // the request before has been cut short
@@ -136,7 +137,7 @@ func (s *Server) fetchInSession(cl *call) bool {
 		if c.endSession(); req.SessionEpoch == 0 {
 			return false
 		}
-		s.refuseSession(cl)
+		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
 	c.session = f
@@ -292,7 +293,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 	}
 	room := answers.some(int64(wanted))
 	op.w, op.told, op.total, op.room = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(room)
-	count := op.w.sessionHeader(op.id)
+	count := op.w.header(op.id) // each partition has a topic of its own in the answer
 	op.look(urgent, false)
 	if op.told > 0 || anyway {
 		anyway = true
@@ -306,7 +307,7 @@ func (op *sessionFetch) try(anyway bool) bool {
 		return false
 	}
 	op.w.tags()
-	putLength(op.w.b[count:], op.told)
+	op.w.setCount(count, op.told)
 	body := op.w.b
 	op.w.b = nil
 	<-op.turn
@@ -332,8 +333,8 @@ func (op *sessionFetch) look(list []*question, news bool) {
 
 func (op *sessionFetch) lookAt(q *question, news bool) {
 	at := len(op.w.b)
-	op.w.topic("", q.key.topic, 1)
-	n, _ := op.w.partition(&fetchPart{p: q.p, code: kerr.UnknownTopicID, read: q.read}, q.key.index, op.room-op.total, op.total == 0)
+	op.w.setCount(op.w.topic(topicRef{id: q.key.topic}), 1)
+	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: q.key.index}, p: q.p, code: kerr.UnknownTopicID, read: q.read}, op.room-op.total, op.total == 0)
 	op.w.tags()
 	res := &op.w.res
 	switch {
@@ -360,7 +361,7 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 			op.w.b = op.w.b[:at]
 			return
 		}
-		if !news {
+		if !news && !res.Urgent {
 			op.note(q, false)
 			op.w.b = op.w.b[:at]
 			return
@@ -375,12 +376,4 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 // Followers that were refused would ask again and again, for each of the partitions of a broker that starts.
 func (op *sessionFetch) behind(q *question, code kerr.Code) bool {
 	return (code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower) && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
-}
-
-// sessionHeader begins a response in a session. Each partition has a topic of its own in it, whose number is written in the end, at count.
-func (w *fetchWriter) sessionHeader(id int32) (count int) {
-	w.b = append(w.b, 0, 0, 0, 0, 0, 0) // not throttled, no error
-	w.b = binary.BigEndian.AppendUint32(w.b, uint32(id))
-	w.b = append(w.b, make([]byte, lengthBytes)...)
-	return len(w.b) - lengthBytes
 }

@@ -1,6 +1,9 @@
 package api
 
 import (
+	"context"
+	"time"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -12,34 +15,52 @@ const (
 	coordinatorTransaction = 1
 )
 
+const (
+	// findManyVersion is the first version that asks for many keys (KIP-699).
+	findManyVersion = 4
+	// findManyWait is how long all of them together wait for coordinators to be elected.
+	findManyWait = 3 * time.Second
+)
+
 // findCoordinator answers FindCoordinator. The first call ever in a cluster creates the topic that groups live in, so it does
 // not run on the reading goroutine.
 func (s *Server) findCoordinator(cl *call) {
 	req := cl.req.(*kmsg.FindCoordinatorRequest)
 	cl.background(func() {
 		resp := response[*kmsg.FindCoordinatorResponse](cl)
-		resp.NodeID, resp.Port = -1, -1
-		if req.CoordinatorType != coordinatorGroup && req.CoordinatorType != coordinatorTransaction {
-			resp.ErrorCode = int16(kerr.InvalidRequest)
-			cl.reply(resp)
-			return
+		if cl.version < findManyVersion {
+			c := s.coordinatorFor(s.ctx, cl, req.CoordinatorType, req.CoordinatorKey)
+			resp.ErrorCode, resp.NodeID, resp.Host, resp.Port = c.ErrorCode, c.NodeID, c.Host, c.Port
 		}
-		find := s.backend.Groups.Coordinator
-		if req.CoordinatorType == coordinatorTransaction {
-			find = s.backend.Txns.TxnCoordinator
-		}
-		id, code := find(s.ctx, req.CoordinatorKey)
-		resp.ErrorCode = int16(code)
-		if code == kerr.None {
-			b := s.backend.Metadata.Image().Brokers[id]
-			if b == nil {
-				resp.ErrorCode = int16(kerr.CoordinatorNotAvailable)
-			} else if e, ok := b.Endpoint(cl.c.listener); !ok {
-				resp.ErrorCode = int16(kerr.ListenerNotFound)
-			} else {
-				resp.NodeID, resp.Host, resp.Port = id, e.Host, e.Port
-			}
+		ctx, cancel := context.WithTimeout(s.ctx, findManyWait)
+		defer cancel()
+		for _, key := range once(req.CoordinatorKeys, func(key *string) string { return *key }) {
+			resp.Coordinators = append(resp.Coordinators, s.coordinatorFor(ctx, cl, req.CoordinatorType, key))
 		}
 		cl.reply(resp)
 	})
+}
+
+// coordinatorFor answers for one key.
+func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
+	c := kmsg.NewFindCoordinatorResponseCoordinator()
+	c.Key, c.NodeID, c.Port = key, -1, -1
+	id, code := int32(-1), kerr.InvalidRequest
+	switch kind {
+	case coordinatorGroup:
+		id, code = s.backend.Groups.Coordinator(ctx, key)
+	case coordinatorTransaction:
+		id, code = s.backend.Txns.TxnCoordinator(ctx, key)
+	}
+	if c.ErrorCode = int16(code); code != kerr.None {
+		return c
+	}
+	if b := s.backend.Metadata.Image().Brokers[id]; b == nil {
+		c.ErrorCode = int16(kerr.CoordinatorNotAvailable)
+	} else if e, ok := b.Endpoint(cl.c.listener); !ok {
+		c.ErrorCode = int16(kerr.ListenerNotFound)
+	} else {
+		c.NodeID, c.Host, c.Port = id, e.Host, e.Port
+	}
+	return c
 }

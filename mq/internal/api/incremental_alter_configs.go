@@ -17,9 +17,16 @@ func (s *Server) incrementalAlterConfigs(cl *call) {
 	req := cl.req.(*kmsg.IncrementalAlterConfigsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.IncrementalAlterConfigsResponse](cl)
+		again := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) Resource {
+			return Resource{r.ResourceType, r.ResourceName}
+		})
 		for i := range req.Resources {
 			rr := &req.Resources[i]
-			changes, out := s.increments(rr)
+			var changes map[string]*string
+			out := namedOnce(again[Resource{rr.ResourceType, rr.ResourceName}], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
+			if out.Code == kerr.None {
+				changes, out = s.increments(rr)
+			}
 			if out.Code == kerr.None {
 				out = s.alterConfig(Resource{rr.ResourceType, rr.ResourceName}, changes, false, req.ValidateOnly)
 			}

@@ -6,14 +6,37 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
+// What ListOffsets asks for in the place of a time.
+const (
+	OffsetLatest        = -1
+	OffsetEarliest      = -2
+	OffsetMaxTimestamp  = -3 // the first of the records with the largest timestamp (KIP-734)
+	OffsetEarliestLocal = -4 // all records are local here
+	// Offsets in tiered storage, of which there are none.
+	OffsetLatestTiered  = -5
+	OffsetPendingUpload = -6
+)
+
+// namedOffsetVersions are the first versions that may ask for them.
+var namedOffsetVersions = map[int64]int16{
+	OffsetLatest: 0, OffsetEarliest: 0, OffsetMaxTimestamp: 7, OffsetEarliestLocal: 8, OffsetLatestTiered: 9, OffsetPendingUpload: 11,
+}
+
 // listOffsets answers ListOffsets.
 func (s *Server) listOffsets(cl *call) {
 	req := cl.req.(*kmsg.ListOffsetsRequest)
 	resp := response[*kmsg.ListOffsetsResponse](cl)
+	asked := map[partitionRef]int{} // a search reads the log: once for each partition
+	for i := range req.Topics {
+		for _, rp := range req.Topics[i].Partitions {
+			asked[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
+		}
+	}
 	for i := range req.Topics {
 		rt := &req.Topics[i]
 		out := kmsg.NewListOffsetsResponseTopic()
 		out.Topic = rt.Topic
+		rt.Partitions = once(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
 			po := kmsg.NewListOffsetsResponseTopicPartition()
@@ -22,7 +45,9 @@ func (s *Server) listOffsets(cl *call) {
 			if cl.version < 4 {
 				current = -1
 			}
-			if rp.Timestamp < -2 { // names of later versions: the newest timestamp, and what tiers hold
+			if asked[partitionRef{topicRef{name: rt.Topic}, rp.Partition}] > 1 {
+				po.ErrorCode = int16(kerr.InvalidRequest)
+			} else if since, ok := namedOffsetVersions[rp.Timestamp]; rp.Timestamp < 0 && (!ok || cl.version < since) {
 				po.ErrorCode = int16(kerr.UnsupportedVersion)
 			} else if p, code := s.backend.Logs.Find(rt.Topic, rp.Partition); p == nil {
 				po.ErrorCode = int16(code)

@@ -35,7 +35,12 @@ func (s *Server) metadata(cl *call) {
 		name string
 		id   [16]byte
 	}
-	req.Topics = once(req.Topics, func(t *kmsg.MetadataRequestTopic) subject { return subject{text(t.Topic), t.TopicID} })
+	req.Topics = once(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
+		if t.TopicID != [16]byte{} { // the id decides
+			return subject{id: t.TopicID}
+		}
+		return subject{name: text(t.Topic)}
+	})
 	for i := range req.Topics {
 		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create, cl.c.listener))
 	}
@@ -47,7 +52,9 @@ func (s *Server) metadata(cl *call) {
 	}
 	if req.IncludeTopicAuthorizedOperations {
 		for i := range resp.Topics {
-			resp.Topics[i].AuthorizedOperations = topicOperations
+			if resp.Topics[i].Topic != nil {
+				resp.Topics[i].AuthorizedOperations = topicOperations
+			}
 		}
 	}
 	cl.reply(resp)
@@ -83,7 +90,7 @@ const (
 
 // requestedTopic describes one topic asked for by name or id.
 func (s *Server) requestedTopic(img *meta.Image, req *kmsg.MetadataRequestTopic, create bool, listener string) kmsg.MetadataResponseTopic {
-	if id := layout.ID(req.TopicID); req.Topic == nil && !id.IsZero() {
+	if id := layout.ID(req.TopicID); !id.IsZero() {
 		if t := img.TopicByID(id); t != nil {
 			return topicFor(img, t, listener)
 		}

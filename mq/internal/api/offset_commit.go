@@ -10,6 +10,9 @@ import (
 // commitEpochsVersion is the first version whose clients know groups of the consumer protocol.
 const commitEpochsVersion = 9
 
+// offsetIDsVersion is the first version of OffsetCommit and OffsetFetch in which topics go by their ids.
+const offsetIDsVersion = 10
+
 // offsetCommit answers OffsetCommit when the offsets are replicated. Partitions that do not exist, or come with too long a text, are
 // refused one by one.
 func (s *Server) offsetCommit(cl *call) {
@@ -19,6 +22,9 @@ func (s *Server) offsetCommit(cl *call) {
 	refuse := s.offsetGuard()
 	known := false
 	for i := range req.Topics {
+		if cl.version >= offsetIDsVersion {
+			req.Topics[i].Topic = topicName(s.backend.Metadata.Image(), req.Topics[i].TopicID)
+		}
 		for j := range req.Topics[i].Partitions {
 			p := &req.Topics[i].Partitions[j]
 			tp := group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p.Partition}
@@ -37,12 +43,15 @@ func (s *Server) offsetCommit(cl *call) {
 		resp := response[*kmsg.OffsetCommitResponse](cl)
 		for i := range req.Topics {
 			t := kmsg.NewOffsetCommitResponseTopic()
-			t.Topic = req.Topics[i].Topic
+			t.Topic, t.TopicID = req.Topics[i].Topic, req.Topics[i].TopicID
 			for j := range req.Topics[i].Partitions {
 				p := kmsg.NewOffsetCommitResponseTopicPartition()
 				p.Partition, p.ErrorCode = req.Topics[i].Partitions[j].Partition, int16(code)
 				if why := refuse(group.TopicPartition{Topic: t.Topic, Partition: p.Partition}, req.Topics[i].Partitions[j].Metadata); code == kerr.None || why == kerr.UnknownTopicOrPartition {
 					p.ErrorCode = int16(why)
+				}
+				if cl.version >= offsetIDsVersion && t.Topic == "" {
+					p.ErrorCode = int16(kerr.UnknownTopicID)
 				}
 				t.Partitions = append(t.Partitions, p)
 			}
@@ -52,6 +61,10 @@ func (s *Server) offsetCommit(cl *call) {
 	}
 	if !known { // the group hears nothing of it, and is not made by it
 		reply(kerr.None)
+		return
+	}
+	if cl.version == 0 {
+		cl.background(func() { reply(s.backend.ZnodeOffsets.CommitToZnodes(s.ctx, c.Group, c.Offsets)) })
 		return
 	}
 	cl.inline = false

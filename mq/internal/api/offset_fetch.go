@@ -17,7 +17,7 @@ func (s *Server) offsetFetch(cl *call) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
 	if cl.version >= offsetFetchGroupsVersion {
 		for _, g := range once(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
-			resp.Groups = append(resp.Groups, s.offsetFetchGroup(&g, req.RequireStable))
+			resp.Groups = append(resp.Groups, s.offsetFetchGroup(cl, &g, req.RequireStable))
 		}
 		cl.reply(resp)
 		return
@@ -32,7 +32,20 @@ func (s *Server) offsetFetch(cl *call) {
 		}
 	}
 	asked = once(asked, func(p *group.TopicPartition) group.TopicPartition { return *p })
+	if cl.version == 0 {
+		cl.background(func() {
+			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, asked)
+			replyOffsets(cl, asked, offsets, code)
+		})
+		return
+	}
 	offsets, code := s.backend.Offsets.Fetch(req.Group, asked, req.RequireStable)
+	replyOffsets(cl, asked, offsets, code)
+}
+
+// replyOffsets answers a request for one group.
+func replyOffsets(cl *call, asked []group.TopicPartition, offsets []group.OffsetFetched, code kerr.Code) {
+	resp := response[*kmsg.OffsetFetchResponse](cl)
 	resp.ErrorCode = int16(code)
 	if code != kerr.None {
 		offsets = make([]group.OffsetFetched, len(asked))
@@ -50,6 +63,8 @@ func (s *Server) offsetFetch(cl *call) {
 		p := kmsg.OffsetFetchResponseTopicPartition(fetchedOffset(o))
 		if code != kerr.None {
 			p.ErrorCode = int16(code)
+		} else if cl.version == 0 && !o.Known {
+			p.ErrorCode = int16(kerr.UnknownTopicOrPartition)
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
@@ -58,14 +73,22 @@ func (s *Server) offsetFetch(cl *call) {
 }
 
 // offsetFetchGroup answers for one of many groups. From version 9 on a member says who it is.
-func (s *Server) offsetFetchGroup(g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
+func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
 	resp := kmsg.NewOffsetFetchResponseGroup()
 	resp.Group = g.Group
 	var asked []group.TopicPartition
 	if g.Topics != nil {
 		asked = []group.TopicPartition{}
 	}
+	img, byID := s.backend.Metadata.Image(), cl.version >= offsetIDsVersion
+	var unknown []kmsg.OffsetFetchResponseGroupTopic
 	for i := range g.Topics {
+		if t := &g.Topics[i]; byID {
+			if t.Topic = topicName(img, t.TopicID); t.Topic == "" {
+				unknown = append(unknown, refusedOffsets(t, kerr.UnknownTopicID))
+				continue
+			}
+		}
 		for _, p := range g.Topics[i].Partitions {
 			asked = append(asked, group.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
 		}
@@ -81,15 +104,31 @@ func (s *Server) offsetFetchGroup(g *kmsg.OffsetFetchRequestGroup, stable bool) 
 	}
 	for i := range offsets {
 		o := &offsets[i]
+		id, _, exists := img.Topic(o.Topic)
+		if byID && !exists {
+			continue
+		}
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != o.Topic {
 			t := kmsg.NewOffsetFetchResponseGroupTopic()
-			t.Topic = o.Topic
+			t.Topic, t.TopicID = o.Topic, id
 			resp.Topics = append(resp.Topics, t)
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, fetchedOffset(o))
 	}
+	resp.Topics = append(resp.Topics, unknown...)
 	return resp
+}
+
+// refusedOffsets answers for all the partitions of a topic with an error.
+func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.OffsetFetchResponseGroupTopic {
+	out := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
+	for _, index := range t.Partitions {
+		p := fetchedOffset(&group.OffsetFetched{})
+		p.Partition, p.ErrorCode = index, int16(code)
+		out.Partitions = append(out.Partitions, p)
+	}
+	return out
 }
 
 // fetchedOffset is an offset as it is answered.

@@ -31,6 +31,11 @@ const pendingCode = 1<<15 - 1
 // refused.
 const produceVersionMin = 3
 
+const (
+	produceHintsVersion = 10 // a refusal names the leader
+	produceIDsVersion   = 13 // topics go by their ids
+)
+
 // produceTimeoutMax bounds how long a client may have its answer waited for.
 const produceTimeoutMax = 10 * time.Minute
 
@@ -56,6 +61,9 @@ func (s *Server) produce(cl *call) {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		*out = kmsg.NewProduceResponseTopic()
 		out.Topic = strings.Clone(rt.Topic) // the frame is reused before the answer is written
+		if cl.version >= produceIDsVersion {
+			out.Topic, out.TopicID = topicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
+		}
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
 		op.left += len(rt.Partitions)
 	}
@@ -71,7 +79,7 @@ func (s *Server) produce(cl *call) {
 				join = joined[at]
 			}
 			at++
-			op.append(s, out.Topic, &rt.Partitions[j], &out.Partitions[j], req.Acks, refuse, join)
+			op.append(s, out, &rt.Partitions[j], &out.Partitions[j], req.Acks, refuse, join)
 		}
 	}
 	op.cold.Wait()
@@ -103,7 +111,7 @@ func transactional(req *kmsg.ProduceRequest) bool {
 }
 
 // append has one partition append its batches; join is nil for batches that belong to no transaction.
-func (op *produceOp) append(s *Server, topic string, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *Joined) {
+func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *Joined) {
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition, out.ErrorCode = rp.Partition, pendingCode
 	done := func(r AppendResult) { op.done(out, r, acks) }
@@ -134,11 +142,15 @@ func appendJoined(p Partition, join *Joined, records []byte, acks int16, done fu
 }
 
 // target returns the partition that a batch is for; nil with why the request may not append it.
-func (op *produceOp) target(s *Server, topic string, rp *kmsg.ProduceRequestTopicPartition, acks int16) (Partition, kerr.Code) {
-	if code := s.guard(op.cl.clientID, topic, appendTo).Code; code != kerr.None {
+func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, acks int16) (Partition, kerr.Code) {
+	byID := op.cl.version >= produceIDsVersion
+	if byID && topic.Topic == "" {
+		return nil, kerr.UnknownTopicID
+	}
+	if code := s.guard(op.cl.clientID, topic.Topic, appendTo).Code; code != kerr.None {
 		return nil, code
 	}
-	p, code := s.backend.Logs.Find(topic, rp.Partition)
+	p, code := s.findPartition(partitionRef{topicRef{topic.Topic, topic.TopicID}, rp.Partition}, byID)
 	if p == nil {
 		return nil, code
 	}
@@ -220,6 +232,9 @@ func (op *produceOp) expire() {
 // answer sends the response. Nobody else touches it any more.
 func (op *produceOp) answer(acks int16) {
 	if acks != 0 {
+		if op.cl.version >= produceHintsVersion {
+			op.hintLeaders()
+		}
 		op.cl.reply(op.resp)
 		return
 	}
@@ -231,4 +246,20 @@ func (op *produceOp) answer(acks int16) {
 		}
 	}
 	op.cl.replyNothing()
+}
+
+// hintLeaders names the leaders of the partitions that this broker does not lead.
+func (op *produceOp) hintLeaders() {
+	hints := leaderHints{c: op.cl.c}
+	for i := range op.resp.Topics {
+		t := &op.resp.Topics[i]
+		for j := range t.Partitions {
+			if p := &t.Partitions[j]; p.ErrorCode == int16(kerr.NotLeaderOrFollower) {
+				p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = hints.leader(topicRef{name: t.Topic}, p.Partition, kerr.NotLeaderOrFollower)
+			}
+		}
+	}
+	for _, b := range hints.brokers {
+		op.resp.Brokers = append(op.resp.Brokers, kmsg.ProduceResponseBroker(b))
+	}
 }

@@ -60,7 +60,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*Joined {
 			if !ok {
 				continue
 			}
-			p, code := op.target(s, req.Topics[i].Topic, rp, req.Acks)
+			p, code := op.target(s, &op.resp.Topics[i], rp, req.Acks)
 			if p == nil {
 				joined[here] = &Joined{Code: code}
 				continue

@@ -46,6 +46,7 @@ func (r *reader) read() {
 	}
 	r.cutWaiting()
 	r.endSession()
+	r.endConsumerSession()
 	if errors.Is(err, errDraining) {
 		return // the writer closes when the queue is empty
 	}

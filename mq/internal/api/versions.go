@@ -45,13 +45,13 @@ const (
 	keyListTransactions        int16 = 66
 	keyConsumerGroupHeartbeat  int16 = 68
 	keyConsumerGroupDescribe   int16 = 69
+	keyDescribeTopicPartitions int16 = 75
 	keyControlledShutdown      int16 = 7
 )
 
 // api is one Kafka API: the versions served, and its handler.
 type api struct {
-	// min and max are advertised. Versions up to internal are served too, for other brokers; 0 means max.
-	min, max, internal int16
+	min, max int16
 	// hidden APIs are not advertised: brokers speak them among themselves.
 	hidden bool
 	// needs, if set, says whether the API is advertised in a cluster.
@@ -65,24 +65,23 @@ type api struct {
 // records. It is as much as an assignment of 50,000 partitions takes.
 const apiRequestBytesMax = 4 << 20
 
-// apis is the table of what is served. Where versions end, so does what Kafka 2.8 speaks; JoinGroup and
-// LeaveGroup have later ones, which let static members restart without harm (KIP-814) and say why (KIP-800). Produce is listed from version 0 on, as by
+// apis is the table of what is served. Versions end where Kafka 4.4's do. Produce is listed from version 0 on, as by
 // Apache Kafka 4, since librdkafka compresses nothing for brokers that do not list it; see produceVersionMin.
 var apis = map[int16]*api{
-	keyProduce:                 {min: 0, max: 12, requestBytesMax: -1, handle: (*Server).produce},
-	keyFetch:                   {min: 4, max: 12, internal: 15, handle: (*Server).fetch},
-	keyListOffsets:             {min: 1, max: 6, handle: (*Server).listOffsets},
-	keyMetadata:                {min: 0, max: 11, handle: (*Server).metadata},
-	keyOffsetCommit:            {min: 2, max: 9, handle: (*Server).offsetCommit},
-	keyOffsetFetch:             {min: 1, max: 9, handle: (*Server).offsetFetch},
-	keyFindCoordinator:         {min: 0, max: 3, handle: (*Server).findCoordinator},
+	keyProduce:                 {min: 0, max: 13, requestBytesMax: -1, handle: (*Server).produce},
+	keyFetch:                   {min: 4, max: 18, handle: (*Server).fetch},
+	keyListOffsets:             {min: 1, max: 11, handle: (*Server).listOffsets},
+	keyMetadata:                {min: 0, max: 13, handle: (*Server).metadata},
+	keyOffsetCommit:            {min: 0, max: 10, handle: (*Server).offsetCommit},
+	keyOffsetFetch:             {min: 0, max: 10, handle: (*Server).offsetFetch},
+	keyFindCoordinator:         {min: 0, max: 6, handle: (*Server).findCoordinator},
 	keyJoinGroup:               {min: 0, max: 9, handle: (*Server).joinGroup},
 	keyHeartbeat:               {min: 0, max: 4, handle: (*Server).heartbeat},
 	keyLeaveGroup:              {min: 0, max: 5, handle: (*Server).leaveGroup},
 	keySyncGroup:               {min: 0, max: 5, handle: (*Server).syncGroup},
 	keyDescribeGroups:          {min: 0, max: 6, handle: (*Server).describeGroups},
 	keyListGroups:              {min: 0, max: 5, handle: (*Server).listGroups},
-	keyApiVersions:             {min: 0, max: 3, handle: nil}, // answered by dispatch
+	keyApiVersions:             {min: 0, max: 5, handle: nil}, // answered by dispatch
 	keyCreateTopics:            {min: 0, max: 7, handle: (*Server).createTopics},
 	keyDeleteTopics:            {min: 0, max: 6, handle: (*Server).deleteTopics},
 	keyDeleteRecords:           {min: 0, max: 2, handle: (*Server).deleteRecords},
@@ -96,28 +95,29 @@ var apis = map[int16]*api{
 	keyDescribeConfigs:         {min: 0, max: 4, handle: (*Server).describeConfigs},
 	keyAlterConfigs:            {min: 0, max: 2, handle: (*Server).alterConfigs},
 	keyCreatePartitions:        {min: 0, max: 3, handle: (*Server).createPartitions},
-	keyDeleteGroups:            {min: 0, max: 2, handle: (*Server).deleteGroups},
+	keyDeleteGroups:            {min: 0, max: 3, handle: (*Server).deleteGroups},
 	keyElectLeaders:            {min: 0, max: 2, handle: (*Server).electLeaders},
 	keyIncrementalAlterConfigs: {min: 0, max: 1, handle: (*Server).incrementalAlterConfigs},
 	keyOffsetDelete:            {min: 0, max: 0, handle: (*Server).offsetDelete},
-	keyDescribeCluster:         {min: 0, max: 0, handle: (*Server).describeCluster},
+	keyDescribeCluster:         {min: 0, max: 2, handle: (*Server).describeCluster},
 	keyDescribeProducers:       {min: 0, max: 0, handle: (*Server).describeProducers},
 	keyDescribeTransactions:    {min: 0, max: 0, handle: (*Server).describeTransactions},
 	keyListTransactions:        {min: 0, max: 2, handle: (*Server).listTransactions},
 	keyConsumerGroupHeartbeat:  {min: 0, max: 1, needs: (*meta.Image).ConsumerGroups, handle: (*Server).consumerGroupHeartbeat},
 	keyConsumerGroupDescribe:   {min: 0, max: 1, needs: (*meta.Image).ConsumerGroups, handle: (*Server).consumerGroupDescribe},
+	keyDescribeTopicPartitions: {min: 0, max: 0, handle: (*Server).describeTopicPartitions},
 	keyControlledShutdown:      {min: 3, max: 3, hidden: true, handle: (*Server).controlledShutdown},
 }
 
 // serves says whether version is one of the API's.
 func (a *api) serves(version int16) bool {
-	return version >= a.min && version <= max(a.max, a.internal)
+	return version >= a.min && version <= a.max
 }
 
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, by key.
 func apiVersionsKeys(img *meta.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
-	for key := int16(0); key <= keyConsumerGroupDescribe; key++ {
+	for key := range int16(kmsg.MaxKey + 1) {
 		a := apis[key]
 		if a == nil || a.hidden || a.needs != nil && !a.needs(img) {
 			continue

@@ -47,7 +47,7 @@ func (p *localReplica) drainLocked() effects {
 	_, version := p.mu.core.State()
 	all := fx.role || version != p.mu.version // also followers that have left the in-sync replicas
 	if p.mu.version = version; fx.hw || all {
-		p.wakeLocked(all)
+		p.wakeLocked(all || p.mu.referred)
 	}
 	fx.stir = p.mu.core.Role().Kind == replica.Follower
 	if !p.mu.behind && p.mu.core.Behind() {

@@ -20,7 +20,7 @@
 //	listen.go register.go status.go                      clients come; the ensemble is told of the broker
 //	groups.go consumer_groups.go txns.go txn_markers.go txn_confirm.go      coordinators of consumer groups and of transactions, on package coordinator
 //	coordinator_find.go coordinator_log.go courier.go    where they are, their logs, and the way to other brokers
-//	admin.go admin_configs.go producer_ids.go            what requests change about the cluster
+//	admin.go admin_configs.go admin_offsets.go producer_ids.go            what requests change about the cluster
 //	compact.go find.go replicas.go relaxed.go topics.go upkeep.go  the broker's replicas as its metadata has them
 //	fetchers.go replicate.go append.go append_txn.go follow.go read.go  what reads and changes a replica's log
 //	replica.go acknowledge.go replica_state.go replica_set.go fetcher.go retention.go  one replica: its core, its log, the requests that wait, who copies it

@@ -41,11 +41,11 @@ func (h *localReplicas) FindByID(topic layout.ID, index int32) (api.Partition, k
 	}
 	t := h.image().TopicByID(topic)
 	switch {
-	case t == nil && p == nil:
+	case t == nil:
 		return nil, kerr.UnknownTopicID
-	case t != nil && (index < 0 || int(index) >= len(t.Partitions)):
+	case index < 0 || int(index) >= len(t.Partitions):
 		return nil, kerr.UnknownTopicOrPartition
-	case t != nil && h.aboutToLead(&t.Partitions[index]):
+	case h.aboutToLead(&t.Partitions[index]):
 		p = h.awaitLeading(key)
 	}
 	if p == nil {

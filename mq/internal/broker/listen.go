@@ -51,7 +51,7 @@ func (b *Broker) listen(ctx context.Context) error {
 
 // serve starts answering on every listener.
 func (b *Broker) serve() {
-	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin}
+	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, ZnodeOffsets: b.admin}
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,

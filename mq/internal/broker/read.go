@@ -18,6 +18,37 @@ func (p *localReplica) Read(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
 	if r.Follower >= 0 {
 		return p.readFollower(dst, r)
 	}
+	dst, res := p.readConsumer(dst, r)
+	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {
+		// The consumer would give up its position, on the word of a replica that may be behind.
+		res = api.ReadResult{Code: kerr.NotLeaderOrFollower, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+	}
+	return dst, res
+}
+
+// referLocked returns the follower from which a consumer is to read, if one is in its rack and the leader is not (KIP-392).
+func (p *localReplica) referLocked(r *api.Read) (follower int32, ok bool) {
+	img := p.host.image()
+	if self := img.Brokers[p.host.self]; self == nil || self.Rack == r.Rack {
+		return 0, false
+	}
+	follower, ok = p.mu.core.ReadReplica(r.Offset, func(id int32) bool {
+		b := img.Brokers[id]
+		if b == nil || b.Rack != r.Rack || !img.Abilities[id].FollowerReads {
+			return false
+		}
+		_, reachable := b.Endpoint(r.Listener)
+		return reachable
+	})
+	if ok && !p.mu.referred {
+		p.mu.referred = true
+		p.wakeLocked(true)
+	}
+	return follower, ok
+}
+
+// readConsumer answers a consumer's fetch: as the leader, or as an in-sync follower if the consumer names a rack.
+func (p *localReplica) readConsumer(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
 	res := api.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.mu.Lock()
 	if p.mu.closed {
@@ -26,6 +57,14 @@ func (p *localReplica) Read(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
 		return dst, res
 	}
 	code := p.mu.core.CheckReader(r.CurrentEpoch)
+	follower, referred := int32(0), false
+	switch {
+	case r.Rack == "":
+	case code == kerr.None && !r.Again:
+		follower, referred = p.referLocked(r)
+	case code == kerr.NotLeaderOrFollower && p.mu.core.FollowsInSync():
+		code = kerr.None
+	}
 	hw, _ := p.mu.core.HighWatermark()
 	end, _ := p.mu.core.LogEnd()
 	p.mu.Unlock()
@@ -51,6 +90,9 @@ func (p *localReplica) Read(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
 		return dst, res
 	}
 	res.HighWatermark, res.LastStable, res.LogStart = hw, stable, start
+	if res.ReadReplica, res.Referred = follower, referred; referred {
+		return dst, res
+	}
 	if r.Committed {
 		return p.readLog(dst, r, stable, res) // K20: not a byte more, whatever has moved since
 	}
@@ -117,7 +159,7 @@ func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadRe
 	}
 	fx := p.drainLocked()
 	state, _ := p.mu.core.State()
-	res.Outside = !slices.Contains(state.ISR, r.Follower)
+	res.Outside, res.Urgent = !slices.Contains(state.ISR, r.Follower), p.mu.referred
 	p.mu.Unlock()
 	p.carryOut(&fx)
 	// Followers learn the log's end in the field of the last stable offset, of which they make no use.
@@ -153,12 +195,6 @@ func (p *localReplica) Unwatch(w api.Watcher) {
 	p.mu.watchers = slices.DeleteFunc(p.mu.watchers, func(x watcher) bool { return x.w == w })
 }
 
-// Times that ListOffsets asks for by name.
-const (
-	offsetLatest   = -1
-	offsetEarliest = -2
-)
-
 // ListOffset implements api.Leader.
 func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, committed bool) api.ListedOffset {
 	out := api.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
@@ -181,21 +217,23 @@ func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, commit
 		out.Code = code
 		p.staleEpoch(code)
 		return out
-	case at == offsetEarliest:
+	case at == api.OffsetEarliest, at == api.OffsetEarliestLocal:
 		out.Offset = p.log.LogStart()
 		out.LeaderEpoch = p.log.EpochAt(out.Offset)
 		return out
-	case at == offsetLatest && follower:
+	case at == api.OffsetLatest && follower:
 		out.Offset, out.LeaderEpoch = end, epoch
+		return out
+	case at == api.OffsetLatestTiered, at == api.OffsetPendingUpload:
 		return out
 	case !known:
 		out.Code = kerr.OffsetNotAvailable
 		return out
-	case at == offsetLatest:
+	case at == api.OffsetLatest:
 		out.Offset, out.LeaderEpoch = hw, epoch
 		return out
 	}
-	f, ok, err := p.log.OffsetForTimestamp(at, hw)
+	f, ok, err := p.searchByTime(at, hw)
 	switch {
 	case err != nil:
 		out.Code = kerr.KafkaStorageError
@@ -203,6 +241,14 @@ func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, commit
 		out.Offset, out.Timestamp, out.LeaderEpoch = f.Offset, f.Timestamp, f.LeaderEpoch
 	}
 	return out
+}
+
+// searchByTime finds a record below upTo.
+func (p *localReplica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
+	if at == api.OffsetMaxTimestamp {
+		return p.log.OffsetOfMaxTimestamp(upTo)
+	}
+	return p.log.OffsetForTimestamp(at, upTo)
 }
 
 // EpochEnd implements api.Leader.

@@ -41,6 +41,7 @@ type localReplica struct {
 		token    uint64
 		watchers []watcher
 		closed   bool
+		referred bool // consumers were sent to followers, which need to hear of the high watermark at once
 		retains  bool // old records are removed
 		// flushMillis is topicSettings.flushMillis; flushed is when the log was last flushed for its sake.
 		flushMillis, flushed int64

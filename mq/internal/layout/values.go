@@ -52,6 +52,8 @@ type Abilities struct {
 	Transactions bool `json:"transactions,omitempty"`
 	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
+	// FollowerReads: it serves consumers as a follower.
+	FollowerReads bool `json:"followerReads,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.

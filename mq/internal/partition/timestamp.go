@@ -102,23 +102,34 @@ func (p *Partition) seekUntimed(ts, untimed int64) (at int64, ok bool, err error
 
 // searchBatch looks for the first record of the batch at or after ts between the
 // offsets from and upTo.
-func searchBatch(h *batch.Header, b []byte, ts, from, upTo int64) (Found, bool, error) {
+func searchBatch(h *batch.Header, b []byte, ts, from, upTo int64) (found Found, ok bool, err error) {
+	err = eachTime(h, b, func(f Found) bool {
+		if f.Timestamp >= ts && f.Offset >= from && f.Offset < upTo {
+			found, ok = f, true
+		}
+		return !ok
+	})
+	return found, ok, err
+}
+
+// eachTime yields the offset and time of each record of a batch, until yield returns false.
+func eachTime(h *batch.Header, b []byte, yield func(Found) bool) error {
 	section := batch.Section(b)
 	if c := h.Codec(); c != batch.None {
 		buf := sections.Get().(*[]byte)
 		defer putSection(buf)
 		var err error
 		if *buf, err = codec.Decompress((*buf)[:0], section, c, 0); err != nil {
-			return Found{}, false, fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
+			return fmt.Errorf("batch at offset %d: %w", h.BaseOffset, err)
 		}
 		section = *buf
 	}
 	r := batch.NewReader(*h, section)
 	for r.Next() {
 		rec := r.Record()
-		if rec.Timestamp >= ts && rec.Offset >= from && rec.Offset < upTo {
-			return Found{Offset: rec.Offset, Timestamp: rec.Timestamp, LeaderEpoch: h.LeaderEpoch}, true, nil
+		if !yield(Found{Offset: rec.Offset, Timestamp: rec.Timestamp, LeaderEpoch: h.LeaderEpoch}) {
+			return nil
 		}
 	}
-	return Found{}, false, r.Err()
+	return r.Err()
 }

@@ -1,0 +1,76 @@
+package api
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// describedPartitionsMax bounds a page of DescribeTopicPartitions, as Kafka's max.request.partition.size.limit does by default.
+const describedPartitionsMax = 2000
+
+// describeTopicPartitions answers DescribeTopicPartitions (KIP-966): what Metadata says of topics, in pages, in the order of their names.
+func (s *Server) describeTopicPartitions(cl *call) {
+	req := cl.req.(*kmsg.DescribeTopicPartitionsRequest)
+	resp := response[*kmsg.DescribeTopicPartitionsResponse](cl)
+	defer cl.reply(resp)
+	img := s.backend.Metadata.Image()
+	var names []string
+	for i := range req.Topics {
+		names = append(names, req.Topics[i].Topic)
+	}
+	slices.Sort(names)
+	names = slices.Compact(names)
+	var from kmsg.DescribeTopicPartitionsRequestCursor
+	if req.Cursor != nil {
+		if from = *req.Cursor; from.Partition < 0 || len(names) > 0 && !slices.Contains(names, from.Topic) {
+			for i := range names {
+				resp.Topics = append(resp.Topics, describedPage(new(unknownTopic(&names[i], [16]byte{}, kerr.InvalidRequest))))
+			}
+			return
+		}
+	}
+	if len(names) == 0 {
+		names = img.TopicNames()
+	}
+	room := min(max(int(req.ResponsePartitionLimit), 1), describedPartitionsMax)
+	first, _ := slices.BinarySearch(names, from.Topic)
+	for _, name := range names[first:] {
+		if room == 0 {
+			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
+			return
+		}
+		t := s.requestedTopic(img, &kmsg.MetadataRequestTopic{Topic: &name}, false, cl.c.listener)
+		t.AuthorizedOperations = topicOperations
+		if name == from.Topic {
+			t.Partitions = t.Partitions[min(int(from.Partition), len(t.Partitions)):]
+		}
+		if len(t.Partitions) > room {
+			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: t.Partitions[room].Partition}
+			t.Partitions = t.Partitions[:room]
+		}
+		room -= len(t.Partitions)
+		if resp.Topics = append(resp.Topics, describedPage(&t)); resp.NextCursor != nil {
+			return
+		}
+	}
+}
+
+// describedPage converts what Metadata says. No replica is an eligible leader outside the ISR here.
+func describedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsResponseTopic {
+	out := kmsg.DescribeTopicPartitionsResponseTopic{
+		ErrorCode: t.ErrorCode, Topic: t.Topic, TopicID: t.TopicID, IsInternal: t.IsInternal, AuthorizedOperations: t.AuthorizedOperations,
+	}
+	for _, p := range t.Partitions {
+		if p.ErrorCode != 0 {
+			p.Leader = -1
+		}
+		out.Partitions = append(out.Partitions, kmsg.DescribeTopicPartitionsResponseTopicPartition{
+			Partition: p.Partition, LeaderID: p.Leader, LeaderEpoch: p.LeaderEpoch, Replicas: p.Replicas, ISR: p.ISR,
+			EligibleLeaderReplicas: []int32{}, LastKnownELR: []int32{}, OfflineReplicas: p.OfflineReplicas,
+		})
+	}
+	return out
+}
