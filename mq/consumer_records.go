@@ -302,7 +302,7 @@ func (y *chunkYielder) records(h batch.Header, section []byte) error {
 		rec.Key, rec.Value = in.Key, in.Value
 		ts := in.Timestamp
 		if h.IsLogAppendTime() {
-			ts = h.MaxTimestamp
+			ts, rec.LogAppendTime = h.MaxTimestamp, true
 		}
 		if ts != last {
 			stamp, last = time.UnixMilli(ts), ts

@@ -17,6 +17,8 @@ type Record struct {
 	Offset    int64 // set by the broker; -1 if it did not say (AcksNone)
 	// LeaderEpoch is the epoch of the leader that appended the record, -1 if unknown.
 	LeaderEpoch int32
+	// LogAppendTime says of a consumed record that Timestamp is the broker's. Send ignores it.
+	LogAppendTime bool
 	// Timestamp has millisecond precision. Zero when producing: the time of Send. When consuming it is the
 	// producer's time or the broker's, as the topic's message.timestamp.type says.
 	Timestamp time.Time

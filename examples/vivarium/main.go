@@ -8,10 +8,14 @@
 //	vivarium elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]
 //	vivarium wal check|dump DIR
 //	vivarium version
+//	vivarium topics|console-producer|console-consumer|consumer-groups|configs|acls FLAGS
+//	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer FLAGS
+//	vivarium links DIR
 //
 // Real clients work against it as they are. SIGINT and SIGTERM stop up and zk cleanly, also
 // while they start; a second one ends any command at once. Exit codes: 0 after a clean stop,
-// 1 after an error, 2 after a wrong flag, 127 after an unknown command of cli.
+// 1 after an error, 2 after a wrong flag, 127 after an unknown command of cli. The commands from topics on
+// have the flags, output and exit codes of Kafka's scripts, whose names links gives to this program: see mq/docs/commands.md.
 package main
 
 import (
@@ -25,12 +29,15 @@ import (
 	"os/signal"
 	"runtime"
 	"syscall"
+
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/tools"
 )
 
 // commands are the verbs, each with its own flags.
 var commands = map[string]func(ctx context.Context, args []string, stdout, stderr io.Writer) error{
 	"cli":     cli,
 	"elect":   elect,
+	"links":   links,
 	"status":  status,
 	"up":      up,
 	"version": version,
@@ -38,7 +45,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"zk":      server,
 }
 
-const usage = "usage: vivarium up|zk|cli|status|elect|wal|version [flags]; -h lists a command's flags"
+const usage = "usage: vivarium up|zk|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
 
 // syncingThreads is how many threads wait for the disk most of the time. The
 // runtime takes a while to notice that such a thread does not need its place.
@@ -53,12 +60,15 @@ func main() {
 	if os.Getenv("GOMAXPROCS") == "" {
 		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + syncingThreads)
 	}
-	os.Exit(run(ctx, os.Args[1:], os.Stdout, toJournal(os.Stderr)))
+	os.Exit(run(ctx, arguments(os.Args), os.Stdout, toJournal(os.Stderr)))
 }
 
 func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	if len(args) > 0 && tools.Find(args[0]) != nil {
+		return runTool(ctx, tools.Find(args[0]), args[1:], stdout, stderr)
+	}
 	if len(args) == 0 || commands[args[0]] == nil {
-		fmt.Fprintln(stderr, usage)
+		fmt.Fprintln(stderr, usage+"\n"+toolsUsage())
 		return 2
 	}
 	err := commands[args[0]](ctx, args[1:], stdout, stderr)

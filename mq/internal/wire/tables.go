@@ -90,7 +90,10 @@ var requests = [...]*layout{
 		ElectionType int8 1+, Topics [Topic string, Partitions []int32]?, TimeoutMillis int32`),
 	kmsg.IncrementalAlterConfigs: parse(1, `
 		Resources [ResourceType int8, ResourceName string, Configs [Name string, Op int8, Value string?]], ValidateOnly bool`),
-	kmsg.OffsetDelete: parse(never, `Group string, Topics [Topic string, Partitions [Partition int32]]`),
+	kmsg.ListPartitionReassignments: parse(0, `
+		TimeoutMillis int32, Topics [Topic string, Partitions []int32]?`),
+	kmsg.ListConfigResources: parse(0, `ResourceTypes []int8 1+`),
+	kmsg.OffsetDelete:        parse(never, `Group string, Topics [Topic string, Partitions [Partition int32]]`),
 	kmsg.DescribeCluster: parse(0, `
 		IncludeClusterAuthorizedOperations bool, EndpointType int8 1+, IncludeFencedBrokers bool 2+`),
 	kmsg.DescribeTopicPartitions: parse(0, `
@@ -194,6 +197,11 @@ var responses = [...]*layout{
 		ErrorMessage string?]]`),
 	kmsg.IncrementalAlterConfigs: parse(1, `
 		ThrottleMillis int32, Resources [ErrorCode int16, ErrorMessage string?, ResourceType int8, ResourceName string]`),
+	kmsg.ListPartitionReassignments: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, Topics [Topic string, Partitions [Partition int32,
+		Replicas []int32, AddingReplicas []int32, RemovingReplicas []int32]]`),
+	kmsg.ListConfigResources: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ConfigResources [Name string, Type int8 1+]`),
 	kmsg.OffsetDelete: parse(never, `
 		ErrorCode int16, ThrottleMillis int32, Topics [Topic string, Partitions [Partition int32, ErrorCode int16]]`),
 	kmsg.DescribeCluster: parse(0, `

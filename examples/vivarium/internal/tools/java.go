@@ -1,0 +1,76 @@
+package tools
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// This file spells errors and numbers as Java programs do.
+
+// noJava is said of a plug-in.
+const noJava = "is a Java class that this program does not have"
+
+// className returns the name of one of Kafka's classes without its package, which releases have changed. Other names stay whole.
+func className(class string) string {
+	if !strings.HasPrefix(class, "kafka.") && !strings.HasPrefix(class, "org.apache.kafka.") {
+		return class
+	}
+	return class[strings.LastIndexAny(class, ".$")+1:]
+}
+
+// sentence is an error in the words of a script.
+type sentence string
+
+func (s sentence) Error() string { return string(s) }
+
+func sentencef(format string, args ...any) error { return sentence(fmt.Sprintf(format, args...)) }
+
+// exceptions are the classes and messages that scripts print for error codes.
+var exceptions = map[mq.Error]struct{ class, message string }{
+	mq.ErrOffsetOutOfRange:           {"OffsetOutOfRange", "The requested offset is not within the range of offsets maintained by the server."},
+	mq.ErrUnknownTopicOrPartition:    {"UnknownTopicOrPartition", "This server does not host this topic-partition."},
+	mq.ErrPolicyViolation:            {"PolicyViolation", "Request parameters do not satisfy the configured policy."},
+	mq.ErrNonEmptyGroup:              {"GroupNotEmpty", "The group is not empty."},
+	mq.ErrGroupIDNotFound:            {"GroupIdNotFound", "The group id does not exist."},
+	mq.ErrGroupSubscribedToTopic:     {"GroupSubscribedToTopic", "Deleting offsets of a topic is forbidden while the consumer group is actively subscribed to it."},
+	mq.ErrTopicAuthorizationFailed:   {"TopicAuthorization", "Topic authorization failed."},
+	mq.ErrGroupAuthorizationFailed:   {"GroupAuthorization", "Group authorization failed."},
+	mq.ErrClusterAuthorizationFailed: {"ClusterAuthorization", "Cluster authorization failed."},
+	mq.ErrSecurityDisabled:           {"SecurityDisabled", "Security features are disabled."},
+}
+
+// message returns the broker's words about an error, or else Java's, or else ours.
+func message(err error) string {
+	if op, ok := errors.AsType[*mq.OpError](err); ok && op.Detail != "" {
+		return op.Detail
+	}
+	code, _ := errors.AsType[mq.Error](err)
+	return cmp.Or(exceptions[code].message, err.Error())
+}
+
+// javaFloat writes a number of 32 or 64 bits as 1.0, 0.25 or 1.048576E7.
+func javaFloat(f float64, bits int) string {
+	format := byte('E')
+	switch size := math.Abs(f); {
+	case math.IsNaN(f):
+		return "NaN"
+	case math.IsInf(f, 0):
+		return strings.TrimPrefix(fmt.Sprint(f), "+") + "inity"
+	case size == 0 || size >= 1e-3 && size < 1e7:
+		format = 'f'
+	}
+	digits, exponent, _ := strings.Cut(strconv.FormatFloat(f, format, -1, bits), "E")
+	if !strings.Contains(digits, ".") {
+		digits += ".0"
+	}
+	if n, err := strconv.Atoi(exponent); err == nil {
+		digits += "E" + strconv.Itoa(n)
+	}
+	return digits
+}

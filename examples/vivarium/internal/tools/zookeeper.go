@@ -1,0 +1,106 @@
+package tools
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// connectZookeeper sets c.zookeeper. As the scripts do, it logs in by the JAAS file that KAFKA_OPTS names.
+func (c *call) connectZookeeper(servers string) (err error) {
+	cfg := zk.ClientConfig{Servers: []string{servers}, Network: c.env.Network}
+	if c.has("zk-tls-config-file") {
+		if cfg.TLS, err = zk.ClientTLSFromProperties(c.text("zk-tls-config-file")); err != nil {
+			return err
+		}
+	}
+	if file := c.javaOption("java.security.auth.login.config"); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
+		if cfg.SASL, err = zk.SASLLoginFromJAAS(file, cmp.Or(c.javaOption("zookeeper.sasl.clientconfig"), "Client")); err != nil {
+			c.complain(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
+		}
+	}
+	c.doing("waiting for ZooKeeper at %s", servers)
+	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
+		return err
+	}
+	return c.zookeeper.Sync(c.step(), "/") // the last command may have spoken to another server
+}
+
+// javaOption returns the value of -Dname in KAFKA_OPTS.
+func (c *call) javaOption(name string) (value string) {
+	for option := range strings.FieldsSeq(c.env.Getenv("KAFKA_OPTS")) {
+		if v, ok := strings.CutPrefix(option, "-D"+name+"="); ok {
+			value = v
+		}
+	}
+	return value
+}
+
+// children returns a znode's children in order; none if it is not there.
+func (c *call) children(path string) ([]string, error) {
+	names, _, err := c.zookeeper.Children(c.step(), path)
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil, nil
+	}
+	slices.Sort(names)
+	return names, err
+}
+
+// absent is the version of a znode that is not there.
+const absent = -1
+
+// readZnode reads JSON into v, if there is any, and returns the znode's version.
+func (c *call) readZnode(path string, v any) (int32, error) {
+	data, stat, err := c.zookeeper.Get(c.step(), path)
+	if errors.Is(err, zk.ErrNoNode) {
+		return absent, nil
+	}
+	if err == nil && len(data) > 0 {
+		if err = json.Unmarshal(data, v); err != nil {
+			err = fmt.Errorf("znode %s: %w", path, err)
+		}
+	}
+	return stat.Version, err
+}
+
+// configZnode is the value of znodes below /config.
+type configZnode struct {
+	Version int               `json:"version"`
+	Config  map[string]string `json:"config"`
+}
+
+// registeredAddrs returns for each live broker its first listener with the client's security protocol.
+func (c *call) registeredAddrs() (addrs []string, _ error) {
+	ids, err := c.children("/brokers/ids")
+	if err != nil {
+		return nil, err
+	}
+	if len(ids) == 0 {
+		return nil, fmt.Errorf("no broker is registered at %s: are they running, and is the chroot that of their zookeeper.connect?", c.text("zookeeper"))
+	}
+	protocol := c.props.text("security.protocol", "PLAINTEXT")
+	for _, id := range ids {
+		var broker struct {
+			Endpoints []string
+			Protocols map[string]string `json:"listener_security_protocol_map"`
+		}
+		if _, err := c.readZnode("/brokers/ids/"+id, &broker); err != nil {
+			return nil, err
+		}
+		for _, endpoint := range broker.Endpoints {
+			if name, addr, _ := strings.Cut(endpoint, "://"); strings.EqualFold(cmp.Or(broker.Protocols[name], name), protocol) {
+				addrs = append(addrs, addr)
+				break
+			}
+		}
+	}
+	if len(addrs) == 0 {
+		return nil, fmt.Errorf("the brokers make this change, and none has a %s listener: say with --command-config how to reach them", protocol)
+	}
+	return addrs, nil
+}
