@@ -5,6 +5,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -20,11 +21,12 @@ const (
 
 // tick ticks the replicas that wait for followers. Nothing in it waits for a disk: a log that stalls must not keep others from noticing that a follower lags.
 func (h *localReplicas) tick() {
-	tick := time.NewTicker(replicaTick)
+	tick := beat.New(replicaTick)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
+			tick.Again()
 		case <-h.ctx.Done():
 			return
 		}
@@ -58,11 +60,12 @@ func (h *localReplicas) upkeep() {
 
 // flush syncs the logs of topics that set flush.ms.
 func (h *localReplicas) flush() {
-	tick := time.NewTicker(flushPeriod)
+	tick := beat.New(flushPeriod)
 	defer tick.Stop()
 	for {
 		select {
 		case <-tick.C:
+			tick.Again()
 		case <-h.ctx.Done():
 			return
 		}

@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 )
 
@@ -130,11 +131,12 @@ func (c *Coordinator[M]) follow(partition int32, r role) {
 
 // tick moves the machines' time.
 func (c *Coordinator[M]) tick() {
-	t := time.NewTicker(TickPeriod)
+	t := beat.New(TickPeriod)
 	defer t.Stop()
 	for {
 		select {
 		case <-t.C:
+			t.Again()
 		case <-c.ended:
 			return
 		}

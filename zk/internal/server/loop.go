@@ -4,6 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/internal/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -69,7 +70,7 @@ type loop struct {
 // run is the goroutine that owns the protocol's state, the tree's writer side
 // and the table of requests. Everything else talks to it through the mailbox.
 func (s *loop) run() {
-	ticker := time.NewTicker(s.tick)
+	ticker := beat.New(s.tick)
 	defer ticker.Stop()
 	var events []event
 	s.drain()
@@ -79,6 +80,7 @@ func (s *loop) run() {
 		case <-s.ctx.Done():
 			return
 		case <-ticker.C:
+			ticker.Again()
 			s.onTick()
 		case <-s.inbox.wake:
 			nowait.Gather()
