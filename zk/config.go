@@ -92,7 +92,7 @@ type Config struct {
 	// it takes to cut off clients that read nothing for 2 s; events do not wait, and
 	// the client that would go above it with them is cut off. 256 MiB.
 	OutputBytesTotalMax int
-	WatchBytesMax       int // memory of one connection's watches before it is cut off; 64 MiB
+	WatchBytesMax       int // memory of one connection's watches, beyond which they are refused; 64 MiB
 	ClientCnxnsMax      int // connections from one address, loopback and memory exempt; 60, negative: no limit
 	ConnectionsMax      int // connections in all; 10,000
 	PeerQueueBytesMax   int // bytes that a peer has not read, four times as many if it goes on reading, before it starts over; 64 MiB

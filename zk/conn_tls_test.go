@@ -14,6 +14,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/zktest"
 )
 
@@ -80,15 +81,19 @@ func TestCutOffWithTLSWaitsForNobody(t *testing.T) {
 			}}}
 		},
 	})
-	greedy, err := a.client(t, e, nil)
+	plain, err := memory.DialContext(t.Context(), "tcp", "tls:2281")
 	require.NoError(t, err)
+	defer plain.Close()
+	greedy := &wire{t: t, Conn: tls.Client(plain, &tls.Config{RootCAs: a.pool(), ServerName: "tls"})}
+	greedy.connect(jute.ConnectRequest{Timeout: 10_000, Password: make([]byte, 16)})
 	other := e.ConnectTo(1)
 	n.full.Store(true)
-	connected := greedy.WhileConnected()
-	go func() { _, _ = greedy.Exists(t.Context(), "/"+strings.Repeat("x", 2000), zk.Watch(func(zk.Event) {})) }()
+	greedy.raw(request(1, jute.OpSetWatches, &jute.SetWatchesRequest{Exist: []string{"/" + strings.Repeat("x", 2000)}}))
+	ended := make(chan struct{})
+	go func() { _, _ = greedy.tryFrame(); close(ended) }()
 	select {
 	case <-n.met:
-	case <-connected.Done():
+	case <-ended:
 	}
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()

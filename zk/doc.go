@@ -92,6 +92,13 @@
 //   - A write whose answer was lost with a connection has an unknown outcome, and
 //     its error says so: [ErrConnectionLoss].
 //
+// # Limits
+//
+// The path of a new znode has 4,096 bytes at most and an ACL 1,024 entries
+// ([ErrBadArguments], [ErrInvalidACL]). A connection may watch some 450,000 paths
+// (Config.WatchBytesMax); a read that asks for one more fails with
+// [ErrQuotaExceeded]. The other limits are fields of [Config] too.
+//
 // # Errors
 //
 // Those of the protocol are constants of type [Error], to be tested with

@@ -3,6 +3,8 @@ package zk
 import (
 	"errors"
 	"fmt"
+	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
@@ -118,11 +120,24 @@ func (e *OpError) Error() string {
 	if e.Path != "" {
 		s += " " + e.Path
 	}
-	s += ": " + e.Err.Error()
+	s += ": " + e.Err.Error() + e.limit()
 	if e.Unknown {
 		s += ": outcome unknown, it may or may not have been executed"
 	}
 	return s
+}
+
+// limit names the limit of this package's servers that the error stands for: the
+// protocol has a code for it, and no text.
+func (e *OpError) limit() string {
+	const pathBytesMax, sequenceBytes = 4096, 10
+	switch op := strings.TrimPrefix(e.Op, "multi read "); {
+	case errors.Is(e.Err, ErrQuotaExceeded) && slices.Contains([]string{"get", "exists", "children", "add watch"}, op):
+		return ": the connection has all the watches that the server's WatchBytesMax allows"
+	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceBytes > pathBytesMax:
+		return ": the path of a new znode has 4096 bytes at most"
+	}
+	return ""
 }
 
 // Unwrap is Err.

@@ -3,6 +3,7 @@ package zk_test
 import (
 	"bytes"
 	"log/slog"
+	"strings"
 	"sync"
 	"testing"
 	"testing/synctest"
@@ -55,7 +56,7 @@ func TestLimitsAreNamed(t *testing.T) {
 		synctest.Wait()
 		require.Contains(t, log.String(), "1048576, and FrameBytesMax (jute.maxbuffer) is 1048575")
 
-		second.raw(request(1, jute.OpExists, &jute.PathWatchRequest{Path: "/" + string(bytes.Repeat([]byte("w"), 2000)), Watch: true}))
+		second.raw(request(1, jute.OpSetWatches, &jute.SetWatchesRequest{Exist: []string{"/" + string(bytes.Repeat([]byte("w"), 2000))}}))
 		second.ended()
 		synctest.Wait()
 		require.Contains(t, log.String(), "WatchBytesMax")
@@ -96,5 +97,36 @@ func TestSeedNamesMissingOptions(t *testing.T) {
 		require.Contains(t, log, "set ExtendedTypes (extendedTypesEnabled=true)\" znode=/timed")
 		require.Contains(t, log, "set FrameBytesMax (jute.maxbuffer=4194304)\" znode=/large")
 		require.Empty(t, restore(options))
+	})
+}
+
+// A call beyond a limit fails with an error that names it, and the client keeps its connection and its watches.
+func TestCallsBeyondLimits(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		var log logText
+		e := zktest.Start(t, zk.EnsembleConfig{Servers: 1, Logger: log.logger(), Server: zk.Config{AllowInsecure: true, WatchBytesMax: 200}})
+		ctx, c, events := t.Context(), e.ConnectTo(1), make(chan zk.Event, 2)
+		connected, tell := c.WhileConnected(), func(ev zk.Event) { events <- ev }
+		for range 2 { // a path counts once
+			_, err := c.Exists(ctx, "/a", zk.Watch(tell))
+			require.ErrorIs(t, err, zk.ErrNoNode)
+		}
+		_, exists := c.Exists(ctx, "/", zk.Watch(tell))
+		_, _, get := c.Get(ctx, "/", zk.Watch(tell))
+		_, _, children := c.Children(ctx, "/", zk.Watch(tell))
+		for _, err := range []error{exists, get, children, c.AddWatch(ctx, "/", zk.WatchRecursive, tell)} {
+			require.ErrorIs(t, err, zk.ErrQuotaExceeded)
+			require.ErrorContains(t, err, "WatchBytesMax")
+		}
+		require.Equal(t, 1, strings.Count(log.String(), "WatchBytesMax"))
+		_, err := c.Create(ctx, "/a", nil, zk.Persistent)
+		require.NoError(t, err)
+		require.Equal(t, []string{"/a", "/a"}, []string{(<-events).Path, (<-events).Path})
+
+		_, err = c.Create(ctx, "/"+strings.Repeat("p", 4095), nil, zk.Persistent)
+		require.NoError(t, err)
+		_, err = c.Create(ctx, "/"+strings.Repeat("p", 4096), nil, zk.Persistent)
+		require.ErrorContains(t, err, "4096 bytes at most")
+		require.NoError(t, connected.Err())
 	})
 }

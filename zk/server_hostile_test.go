@@ -302,11 +302,11 @@ func TestWatchesHaveALimit(t *testing.T) {
 		}
 		for i := range int32(20) {
 			exists(greedy, 90+i)
-			if _, err := greedy.tryFrame(); err != nil {
+			if h, _ := greedy.reply(); h.Err == jute.CodeQuotaExceeded {
 				return
 			}
 		}
-		t.Fatal("not cut off")
+		t.Fatal("not refused")
 	})
 }
 

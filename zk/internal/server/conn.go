@@ -71,6 +71,8 @@ type conn struct {
 		last, least, most int32 // bytes of a reply; 0: none
 	}
 
+	watchRefused bool // the log has said so; guarded by output
+
 	net net.Conn
 	id  uint64
 	log *slog.Logger

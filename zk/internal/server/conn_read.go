@@ -139,12 +139,34 @@ func (r *reader) find(path string, perm int32) (tree.Node, jute.Code) {
 	return n, jute.CodeOK
 }
 
-func (r *reader) watch(path string, kind watch.Kind) {
-	s := r.c.s
+// arm arms a watch, unless the client's watches would then take more than WatchBytesMax.
+func (r *reader) arm(path string, kind watch.Kind) bool {
+	s, w := r.c.s, &r.c.watcher
 	s.watchesMu.Lock()
 	defer s.watchesMu.Unlock()
-	s.watches.Add(strings.Clone(path), kind, &r.c.watcher)
-	if r.c.watcher.Bytes() > s.cfg.WatchBytesMax {
+	if w.Bytes()+watch.Cost(path) > s.cfg.WatchBytesMax && !s.watches.Contains(path, jute.WatcherAny, w) {
+		return false
+	}
+	s.watches.Add(strings.Clone(path), kind, w)
+	return true
+}
+
+// watch arms a watch, or reports that its request is to be refused. A client that
+// is cut off instead comes back and asks again, for ever.
+func (r *reader) watch(path string, kind watch.Kind) bool {
+	c := r.c
+	armed := r.arm(path, kind)
+	if !armed && !c.watchRefused {
+		c.watchRefused = true
+		c.log.Warn("watches refused", "session", sessionID(c.session), "err", errWatchesMany, "limit", c.s.cfg.WatchBytesMax)
+	}
+	return armed
+}
+
+// rearm arms a watch that the client had on its last connection. Clients do not
+// look at the reply to that, so only the end of the connection can refuse it.
+func (r *reader) rearm(path string, kind watch.Kind) {
+	if !r.arm(path, kind) {
 		r.c.cutOffLocked(errWatchesMany)
 	}
 }
@@ -158,8 +180,8 @@ func (r *reader) exists(body *jute.Reader) jute.Code {
 		return jute.CodeBadArguments
 	}
 	n, code := r.find(path, jute.PermRead)
-	if watching && code != jute.CodeNoAuth {
-		r.watch(path, watch.Data)
+	if watching && code != jute.CodeNoAuth && !r.watch(path, watch.Data) {
+		return jute.CodeQuotaExceeded
 	}
 	if code == jute.CodeOK {
 		stat := n.Stat()
@@ -179,8 +201,8 @@ func (r *reader) getData(body *jute.Reader) jute.Code {
 	}
 	stat := n.Stat()
 	r.out = stat.Append(jute.AppendBuffer(r.out, n.Data()))
-	if watching && r.hasRoom() {
-		r.watch(path, watch.Data)
+	if watching && r.hasRoom() && !r.watch(path, watch.Data) {
+		return jute.CodeQuotaExceeded
 	}
 	return jute.CodeOK
 }
@@ -227,8 +249,8 @@ func (r *reader) children(body *jute.Reader) (tree.Node, jute.Code) {
 		return n, code
 	}
 	r.out = n.AppendChildrenRecord(r.out)
-	if watching && r.hasRoom() {
-		r.watch(path, watch.Child)
+	if watching && r.hasRoom() && !r.watch(path, watch.Child) {
+		return n, jute.CodeQuotaExceeded
 	}
 	return n, jute.CodeOK
 }
@@ -278,19 +300,20 @@ func (r *reader) multiRead(body *jute.Reader) jute.Code {
 
 func (r *reader) readOne(op *jute.Op) {
 	n, code := r.find(op.Path, jute.PermRead)
+	kind := watch.Data
+	if op.Type == jute.OpGetChildren {
+		kind = watch.Child
+	}
+	if code == jute.CodeOK && op.Watch && !r.watch(op.Path, kind) {
+		code = jute.CodeQuotaExceeded
+	}
 	switch {
 	case code != jute.CodeOK:
 		r.out = (&jute.OpResult{Type: jute.OpError, Err: code}).Append(r.out)
 	case op.Type == jute.OpGetChildren:
-		if op.Watch {
-			r.watch(op.Path, watch.Child)
-		}
 		r.out = (&jute.OpResult{Type: op.Type}).Append(r.out)
 		r.out = n.AppendChildrenRecord(r.out[:len(r.out)-4]) // in the place of an empty list
 	default:
-		if op.Watch {
-			r.watch(op.Path, watch.Data)
-		}
 		r.out = (&jute.OpResult{Type: op.Type, Data: n.Data(), Stat: n.Stat()}).Append(r.out)
 	}
 }
@@ -306,7 +329,9 @@ func (r *reader) addWatch(body *jute.Reader) jute.Code {
 	case mode != jute.AddWatchPersistent:
 		return jute.CodeMarshallingError
 	}
-	r.watch(path, kind)
+	if !r.watch(path, kind) {
+		return jute.CodeQuotaExceeded
+	}
 	r.out = jute.AppendInt32(r.out, 0)
 	return jute.CodeOK
 }
@@ -354,10 +379,10 @@ func (r *reader) renewWatches(op jute.OpCode, body *jute.Reader) {
 		}
 	}
 	for _, path := range q.Persistent {
-		r.watch(path, watch.Persistent)
+		r.rearm(path, watch.Persistent)
 	}
 	for _, path := range q.PersistentRecursive {
-		r.watch(path, watch.PersistentRecursive)
+		r.rearm(path, watch.PersistentRecursive)
 	}
 }
 
@@ -366,7 +391,7 @@ func (r *reader) renewWatch(kind watch.Kind, path string, seen int64) {
 	n, _ := r.tree.Lookup(path)
 	if n.Exists() {
 		if !r.allowed(n, jute.PermRead) {
-			r.watch(path, kind) // what it missed is nothing that it may know; what it will hear is filtered
+			r.rearm(path, kind) // what it missed is nothing that it may know; what it will hear is filtered
 			return
 		}
 		mzxid, pzxid = n.Mzxid(), n.Pzxid()
@@ -375,7 +400,7 @@ func (r *reader) renewWatch(kind watch.Kind, path string, seen int64) {
 		r.out = jute.AppendNotification(r.out, noZxid, typ, path)
 		return
 	}
-	r.watch(path, kind)
+	r.rearm(path, kind)
 }
 
 func (r *reader) whoAmI() jute.Code {

@@ -143,8 +143,8 @@ func (t *Table[V]) link(a *armed[V]) {
 		t.watchers++
 	}
 	w.first = a
-	w.bytes += len(a.at.path) + pathOverhead
-	t.bytes += len(a.at.path) + pathOverhead
+	w.bytes += Cost(a.at.path)
+	t.bytes += Cost(a.at.path)
 }
 
 func (t *Table[V]) unlink(a *armed[V]) {
@@ -157,8 +157,8 @@ func (t *Table[V]) unlink(a *armed[V]) {
 	if a.next != nil {
 		a.next.prev = a.prev
 	}
-	w.bytes -= len(a.at.path) + pathOverhead
-	t.bytes -= len(a.at.path) + pathOverhead
+	w.bytes -= Cost(a.at.path)
+	t.bytes -= Cost(a.at.path)
 }
 
 // Trigger appends to dst the watchers that hear of an event, in the order of their ids, each once, and disarms the one-shot watches that it
@@ -331,6 +331,9 @@ func (t *Table[V]) Stats() Stats {
 
 // pathOverhead is about what the table needs for a path beside its characters.
 const pathOverhead = 128
+
+// Cost is what a watcher's first watch on a path adds to its Bytes.
+func Cost(path string) int { return len(path) + pathOverhead }
 
 // Bytes returns about how much memory the watcher's watches take.
 func (w *Watcher[V]) Bytes() int { return w.bytes }
