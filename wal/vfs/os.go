@@ -28,7 +28,7 @@ func (osFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
 // openFile is os.OpenFile, but that others may close a file for it.
 func openFile(name string, flag int, perm fs.FileMode) (f *os.File, err error) {
 	err = withDescriptor(func() error {
-		f, err = os.OpenFile(name, flag, perm)
+		f, err = sysOpen(name, flag, perm)
 		return err
 	})
 	return f, err
@@ -49,6 +49,9 @@ func (osFS) ReadDir(name string) ([]string, error) {
 }
 
 func (osFS) MkdirAll(name string, perm fs.FileMode) error {
+	if perm&0o002 == 0 && os.Mkdir(name, perm) == nil {
+		return nil // one call instead of four
+	}
 	if err := os.MkdirAll(name, perm); err != nil {
 		return err
 	}

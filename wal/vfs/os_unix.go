@@ -23,6 +23,20 @@ func checkDir(name string) error {
 	return err
 }
 
+// sysOpen is os.OpenFile without the five system calls by which that finds out that a file on a
+// disk cannot be polled.
+func sysOpen(name string, flag int, perm fs.FileMode) (*os.File, error) {
+	for {
+		fd, err := syscall.Open(name, flag|syscall.O_CLOEXEC, uint32(perm.Perm()))
+		if err == nil {
+			return os.NewFile(uintptr(fd), name), nil
+		}
+		if err != syscall.EINTR {
+			return nil, &fs.PathError{Op: "open", Path: name, Err: err}
+		}
+	}
+}
+
 func rename(oldName, newName string) error { return os.Rename(oldName, newName) }
 
 func syncDir(name string) error {

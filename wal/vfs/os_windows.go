@@ -96,3 +96,5 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 	}
 	return os.NewFile(uintptr(h), name), nil
 }
+
+var sysOpen = os.OpenFile
