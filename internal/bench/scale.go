@@ -15,17 +15,20 @@ import (
 // ScaleRow is a figure that is taken at several sizes. Smaller is better.
 type ScaleRow struct {
 	Name, Unit string
-	Topics     bool // sizes are topics, else partitions
+	Of         string // what its sizes count
 }
 
 // ScaleRows are the rows of command scale, in the order of its table.
 var ScaleRows = []ScaleRow{
-	{Name: "SendSync, others idle (p50)", Unit: "ms"},
-	{Name: "first record to each partition", Unit: "s"},
-	{Name: "idle, CPU time in 10 s", Unit: "s"},
-	{Name: "killed, until all led and in sync", Unit: "s"},
-	{Name: "create topics", Unit: "s", Topics: true},
-	{Name: "delete topics", Unit: "s", Topics: true},
+	{Name: "SendSync, others idle (p50)", Unit: "ms", Of: "partitions"},
+	{Name: "first record to each partition", Unit: "s", Of: "partitions"},
+	{Name: "idle, CPU time in 10 s", Unit: "s", Of: "partitions"},
+	{Name: "killed, until all led and in sync", Unit: "s", Of: "partitions"},
+	{Name: "create topics", Unit: "s", Of: "topics"},
+	{Name: "delete topics", Unit: "s", Of: "topics"},
+	{Name: "DeleteAll", Unit: "s", Of: "znodes"},
+	{Name: "first reader from the middle of one segment", Unit: "s", Of: "megabytes"},
+	{Name: "heap, 3 replicas in memory that retain 50 MB", Unit: "MB", Of: "megabytes"},
 }
 
 // The places of rows in ScaleRows.
@@ -36,6 +39,9 @@ const (
 	RowRestart
 	rowCreate
 	rowDelete
+	rowDeleteAll
+	rowMiddle
+	rowHeap
 )
 
 // Scaling is a cluster of three brokers on a disk, as it is measured at one size.
@@ -213,19 +219,15 @@ func (s *Scaling) Topics(ctx context.Context) {
 
 // ScaleTable renders the rows of one kind: figures[row][i] is that of sizes[i], NaN where there is none. The last column says with which
 // power of the size a figure grows between the two largest sizes: 0 is not at all, 1 in step, 2 quadratically.
-func ScaleTable(topics bool, sizes []int, figures map[int][]float64) string {
+func ScaleTable(what string, sizes []int, figures map[int][]float64) string {
 	var b strings.Builder
-	what := "partitions"
-	if topics {
-		what = "topics"
-	}
 	fmt.Fprintf(&b, "| %s |", what)
 	for _, n := range sizes {
 		fmt.Fprintf(&b, " %d |", n)
 	}
 	fmt.Fprintf(&b, " unit | grows with |\n|---|%s---|---|\n", strings.Repeat("---|", len(sizes)))
 	for i, row := range ScaleRows {
-		if row.Topics != topics {
+		if row.Of != what {
 			continue
 		}
 		fmt.Fprintf(&b, "| %s |", row.Name)

@@ -17,6 +17,8 @@ func TestScaling(t *testing.T) {
 	require.NoError(t, s.Start(t.Context()))
 	require.NoError(t, s.Partitions(t.Context()))
 	s.Topics(t.Context())
+	require.NoError(t, s.Znodes(t.Context()))
+	s.Megabytes(t.Context())
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Start(t.Context()))
 	require.NoError(t, s.AwaitFull(t.Context()))

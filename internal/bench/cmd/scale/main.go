@@ -1,9 +1,9 @@
-// Command scale measures how a cluster of three brokers on a disk bears many partitions and many topics, and prints a table for each:
+// Command scale measures how a cluster of three brokers on a disk bears many partitions, topics, znodes and megabytes, and prints a table for each:
 //
 //	cd internal/bench
 //	go run ./cmd/scale                                        # a minute or two
 //	go run ./cmd/scale -partitions 10,100 -topics 10,100 -idle 1s
-//	go run ./cmd/scale -partitions 1000,10000 -topics 500,5000 -profile /tmp
+//	go run ./cmd/scale -partitions 1000,10000 -topics 500,5000 -megabytes 500,5000 -profile .
 //
 // The cluster runs in a process of its own, which is killed for the row that says so and started again on the same data. A size
 // that fails is marked in the table, its error is printed, and the command ends with status 1.
@@ -52,15 +52,26 @@ type figure struct {
 }
 
 func run() error {
-	partitions := flag.String("partitions", "10,100,1000", "numbers of partitions, separated by commas; empty: none")
-	topics := flag.String("topics", "10,100,1000", "numbers of topics, likewise")
+	tables := []struct {
+		list  string
+		steps []string // the first names the table
+		sizes []int
+	}{
+		{list: "10,100,1000", steps: []string{"partitions", "restart"}},
+		{list: "100,1000", steps: []string{"topics"}},
+		{list: "1000,10000", steps: []string{"znodes"}},
+		{list: "50,500", steps: []string{"megabytes"}},
+	}
+	for i, t := range tables {
+		flag.StringVar(&tables[i].list, t.steps[0], t.list, "numbers of "+t.steps[0]+", separated by commas; empty: none")
+	}
 	dir := flag.String("dir", os.TempDir(), "where data is written, in a directory that is removed at the end")
 	timeout := flag.Duration("timeout", 20*time.Minute, "bound of the whole run")
 	var opt options
 	flag.DurationVar(&opt.idle, "idle", 10*time.Second, "how long an idle cluster is watched")
 	flag.DurationVar(&opt.each, "each", 2*time.Minute, "bound of one figure")
 	flag.StringVar(&opt.profile, "profile", "", "existing directory for a CPU profile of each measuring process")
-	child := flag.String("measure", "", "internal: partitions, restart or topics")
+	child := flag.String("measure", "", "internal: a step")
 	size := flag.Int("size", 0, "internal")
 	flag.Parse()
 	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt)
@@ -70,13 +81,11 @@ func run() error {
 	if *child != "" {
 		return measure(ctx, *child, *dir, *size, opt)
 	}
-	many, err := parseSizes("-partitions", *partitions)
-	if err != nil {
-		return err
-	}
-	names, err := parseSizes("-topics", *topics)
-	if err != nil {
-		return err
+	for i, t := range tables {
+		var err error
+		if tables[i].sizes, err = parseSizes("-"+t.steps[0], t.list); err != nil {
+			return err
+		}
 	}
 	data, err := os.MkdirTemp(*dir, "vivarium-scale-")
 	if err != nil {
@@ -85,17 +94,13 @@ func run() error {
 	defer os.RemoveAll(data)
 	meter := bench.NewMeter()
 	p := &parent{dir: data, opt: opt, figures: map[int][]float64{}}
-	for _, n := range many {
-		p.size(ctx, n, "partitions", "restart")
-	}
-	if len(many) > 0 {
-		fmt.Println(bench.ScaleTable(false, many, p.figures))
-	}
-	for _, n := range names {
-		p.size(ctx, n, "topics")
-	}
-	if len(names) > 0 {
-		fmt.Println(bench.ScaleTable(true, names, p.figures))
+	for _, t := range tables {
+		for _, n := range t.sizes {
+			p.size(ctx, n, t.steps...)
+		}
+		if len(t.sizes) > 0 {
+			fmt.Println(bench.ScaleTable(t.steps[0], t.sizes, p.figures))
+		}
 	}
 	fmt.Printf("%d cores, %s; other processes used %.1f cores meanwhile.\n", runtime.NumCPU(), runtime.Version(), meter.OtherCores())
 	return errors.Join(p.failed...)
@@ -126,9 +131,8 @@ type parent struct {
 
 // size takes the figures of one size, by one process after the other on the same data. Each is killed when it has told its own.
 func (p *parent) size(ctx context.Context, n int, steps ...string) {
-	topics := steps[0] == "topics"
 	for i, row := range bench.ScaleRows {
-		if row.Topics == topics {
+		if row.Of == steps[0] {
 			p.figures[i] = append(p.figures[i], math.NaN())
 		}
 	}
@@ -200,26 +204,38 @@ func measure(ctx context.Context, step, dir string, size int, opt options) error
 		}
 		stop = sync.OnceFunc(func() { pprof.StopCPUProfile(); _ = f.Close() })
 	}
-	start, cancel := context.WithTimeout(ctx, opt.each)
-	defer cancel()
-	if err := s.Start(start); err != nil {
+	if err := take(ctx, s, step, begin); err != nil {
 		return err
-	}
-	switch step {
-	case "partitions":
-		if err := s.Partitions(ctx); err != nil {
-			return err
-		}
-	case "restart":
-		err := s.AwaitFull(start)
-		s.Tell(bench.RowRestart, time.Since(begin).Seconds(), err)
-	default:
-		s.Topics(ctx)
 	}
 	stop()
 	if err := out.Encode(figure{Row: -1}); err != nil {
 		return err
 	}
 	<-ctx.Done()
+	return nil
+}
+
+// take takes the figures of one step, in a process that started at begin.
+func take(ctx context.Context, s *bench.Scaling, step string, begin time.Time) error {
+	if step == "megabytes" {
+		s.Megabytes(ctx)
+		return nil
+	}
+	start, cancel := context.WithTimeout(ctx, s.Each)
+	defer cancel()
+	if err := s.Start(start); err != nil {
+		return err
+	}
+	switch step {
+	case "partitions":
+		return s.Partitions(ctx)
+	case "znodes":
+		return s.Znodes(ctx)
+	case "restart":
+		err := s.AwaitFull(start)
+		s.Tell(bench.RowRestart, time.Since(begin).Seconds(), err)
+	default:
+		s.Topics(ctx)
+	}
 	return nil
 }
