@@ -17,7 +17,7 @@
 //
 //	cluster.go                                           several brokers in this process
 //	broker.go                                            start, sessions one after another, end
-//	listen.go register.go status.go                      clients come; the ensemble is told of the broker
+//	listen.go register.go register_former.go status.go                      clients come; the ensemble is told of the broker
 //	groups.go consumer_groups.go txns.go txn_markers.go txn_confirm.go      coordinators of consumer groups and of transactions, on package coordinator
 //	coordinator_find.go coordinator_log.go courier.go    where they are, their logs, and the way to other brokers
 //	admin.go admin_configs.go admin_offsets.go producer_ids.go            what requests change about the cluster

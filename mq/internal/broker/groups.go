@@ -30,6 +30,7 @@ type groupCoordinator struct {
 		sync.RWMutex
 		// deleted says when topics were deleted, in milliseconds, for partitions that are loaded later.
 		deleted map[string]int64
+		swept   int // how many were left when the old ones last went
 	}
 	// metadata is what members have told of themselves, in bytes: as of the last tick, and what came since.
 	metadata atomic.Int64
@@ -93,7 +94,10 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 				at = min(at, now.Created-1) // this broker may hear late: what was committed since belongs to the new topic
 			}
 			g.mu.Lock()
-			maps.DeleteFunc(g.mu.deleted, func(_ string, t int64) bool { return t < oldest })
+			if len(g.mu.deleted) > 2*g.mu.swept {
+				maps.DeleteFunc(g.mu.deleted, func(_ string, t int64) bool { return t < oldest })
+				g.mu.swept = len(g.mu.deleted)
+			}
 			g.mu.deleted[name] = at
 			g.mu.Unlock()
 			g.b.host.wg.Go(func() {
