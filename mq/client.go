@@ -71,6 +71,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	c := &Client{cfg: cfg, end: newEnding()}
 	c.mu.children = make(map[clientChild]struct{})
 	c.pool = newConnPool(cfg, func(addr string) { c.meta.doubt(addr) })
+	c.pool.expected = c.expected
 	c.meta = newMetadataKeeper(c)
 	c.meta.start()
 	if err := c.meta.refresh(ctx); err != nil {

@@ -35,6 +35,7 @@ type clientConn struct {
 	limit    int // of one response
 	versions map[int16]versionRange
 	implicit bool // the cluster has finalized transactions whose partitions join by themselves
+	expected expectedBroker
 	wg       *sync.WaitGroup
 	onFail   func(*clientConn, error)
 

@@ -44,6 +44,8 @@ type connPool struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup    // all goroutines of the pool and of its connections
 	onSlow func(addr string) // called every now and then while the broker there owes an answer
+	// expected, if set, says which broker a new connection is meant for.
+	expected func(connKey) expectedBroker
 
 	mu struct {
 		sync.Mutex
@@ -128,7 +130,7 @@ func (p *connPool) get(ctx context.Context, addr string, lane int32) (*clientCon
 // connect makes one attempt to fill the slot.
 func (p *connPool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	ctx, cancel := context.WithTimeout(p.ctx, p.cfg.DialTimeout)
-	conn, err := p.dial(ctx, key, 3)
+	conn, err := p.dial(ctx, key, helloVersion)
 	cancel()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -154,6 +156,9 @@ func (p *connPool) dial(ctx context.Context, key connKey, version int16) (*clien
 	c := &clientConn{
 		addr: key.addr, lane: key.lane, conn: nc, clientID: p.cfg.ClientID, limit: p.cfg.ResponseBytesMax, wg: &p.wg, onFail: p.onFail,
 	}
+	if p.expected != nil {
+		c.expected = p.expected(key)
+	}
 	c.start()
 	again, err := c.negotiate(ctx, p.cfg.RequestTimeout, version)
 	if err == nil {
@@ -173,6 +178,7 @@ func (p *connPool) dial(ctx context.Context, key connKey, version int16) (*clien
 func (c *clientConn) negotiate(ctx context.Context, timeout time.Duration, version int16) (again bool, err error) {
 	req := kmsg.NewPtrApiVersionsRequest()
 	req.ClientSoftwareName, req.ClientSoftwareVersion = "vivarium", "0"
+	version = c.expected.name(req, version)
 	for {
 		req.SetVersion(version)
 		body, err := c.roundTripBytes(ctx, req, timeout, timeout)
@@ -182,6 +188,10 @@ func (c *clientConn) negotiate(ctx context.Context, timeout time.Duration, versi
 		resp := kmsg.NewPtrApiVersionsResponse()
 		resp.SetVersion(version)
 		unsupported := len(body) >= 2 && Error(binary.BigEndian.Uint16(body)) == ErrUnsupportedVersion
+		if unsupported && version > helloVersion {
+			version = helloVersion
+			continue
+		}
 		if unsupported {
 			resp.SetVersion(0) // KIP-511: whatever was asked, this answer is in version 0
 		}
@@ -191,6 +201,9 @@ func (c *clientConn) negotiate(ctx context.Context, timeout time.Duration, versi
 		if len(resp.ApiKeys) == 0 && unsupported && version > 0 {
 			version = 0
 			continue
+		}
+		if Error(resp.ErrorCode) == ErrRebootstrapRequired {
+			return false, c.expected.missing(c.addr)
 		}
 		if resp.ErrorCode != 0 && !unsupported {
 			return false, &OpError{Op: "negotiate versions", Subject: c.addr, Err: Error(resp.ErrorCode)}

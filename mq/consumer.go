@@ -26,6 +26,9 @@ type ConsumerConfig struct {
 	AutoOffsetReset Reset
 	// Isolation says which records of transactions are seen.
 	Isolation Isolation
+	// Rack (client.rack) is where the consumer runs. If a partition's leader is in another rack and an in-sync follower is in this one, the
+	// consumer reads from the follower (KIP-392). Apache Kafka needs replica.selector.class for that. Empty: it reads from leaders.
+	Rack string
 	// AutoCommitInterval commits in the background what Commit would, and once more before partitions are given away and in
 	// Close. A record whose loop body was left by break or return is not covered by that, only by a call of Commit. 0: off, which leaves
 	// it to the caller to commit what was consumed.
@@ -94,6 +97,8 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 		return cfg, fmt.Errorf("mq: ConsumerConfig.AutoCommitInterval without a Group")
 	case cfg.AutoOffsetReset < ResetEarliest || cfg.AutoOffsetReset > ResetNone:
 		return cfg, fmt.Errorf("mq: ConsumerConfig.AutoOffsetReset: %d is none of ResetEarliest, ResetLatest, ResetNone", cfg.AutoOffsetReset)
+	case len(cfg.Rack) > 1<<15-1:
+		return cfg, fmt.Errorf("mq: ConsumerConfig.Rack has %d bytes, more than a request can hold", len(cfg.Rack))
 	case cfg.Isolation != ReadUncommitted && cfg.Isolation != ReadCommitted:
 		return cfg, fmt.Errorf("mq: ConsumerConfig.Isolation: %d is neither ReadUncommitted nor ReadCommitted", cfg.Isolation)
 	}

@@ -23,7 +23,7 @@ const (
 	consumerErrorsMax = 64
 )
 
-// consumerFetcher fetches from one broker: one request at a time, for all partitions it leads that have room. Its run goroutine lives until the
+// consumerFetcher fetches from one broker: one request at a time, for all partitions it serves that have room. Its run goroutine lives until the
 // consumer is closed.
 type consumerFetcher struct {
 	c      *Consumer
@@ -42,14 +42,14 @@ type fetchItem struct {
 
 // wakeLocked lets the partition's fetcher know that there is something to do for it.
 func (c *Consumer) wakeLocked(pp *consumerPartition) {
-	if f := c.mu.fetchers[pp.leader]; f != nil {
+	if f := c.mu.fetchers[pp.source()]; f != nil {
 		signal(f.wake)
 	}
 }
 
 // hurryLocked is wakeLocked for a partition that should not wait until the fetch in progress is answered.
 func (c *Consumer) hurryLocked(pp *consumerPartition) {
-	if f := c.mu.fetchers[pp.leader]; f != nil {
+	if f := c.mu.fetchers[pp.source()]; f != nil {
 		if f.cancel != nil {
 			f.rushed = true
 			f.cancel()
@@ -69,6 +69,9 @@ func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) 
 		pp.start = CommittedOffset{Offset: offset, LeaderEpoch: epoch}
 	}
 	c.purgeLocked(pp)
+	if offset < 0 { // only the leader finds offsets
+		c.leaveFollowerLocked(pp, false)
+	}
 	c.hurryLocked(pp)
 }
 
@@ -134,18 +137,26 @@ func (c *Consumer) followLocked(v *clusterView, pp *consumerPartition) bool {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
 	moved := pp.leader != id
-	pp.leader, pp.leaderEpoch = id, epoch
-	if c.mu.fetchers[id] == nil {
-		f := &consumerFetcher{c: c, broker: id, wake: make(chan struct{}, 1)}
-		c.mu.fetchers[id] = f
-		c.wg.Go(f.run)
+	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.topics[pp.tp.Topic].partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
+		pp.replica, moved = readReplica{}, true
 	}
+	pp.leader, pp.leaderEpoch = id, epoch
+	c.startFetcherLocked(id)
 	if moved {
 		c.hurryLocked(pp)
 	} else {
 		c.wakeLocked(pp)
 	}
 	return true
+}
+
+// startFetcherLocked gives a broker a fetcher, unless it has one.
+func (c *Consumer) startFetcherLocked(id int32) {
+	if c.mu.fetchers[id] == nil && !c.mu.closed {
+		f := &consumerFetcher{c: c, broker: id, wake: make(chan struct{}, 1)}
+		c.mu.fetchers[id] = f
+		c.wg.Go(f.run)
+	}
 }
 
 // identifyLocked notices that the partition belongs to another topic than before: the old one was deleted, and nothing of the new one was seen.
@@ -186,6 +197,9 @@ func (f *consumerFetcher) run() {
 		}
 		for _, it := range items {
 			c.backOffLocked(it.pp)
+			if it.pp.source() == f.broker {
+				c.leaveFollowerLocked(it.pp, true)
+			}
 		}
 		c.mu.Unlock()
 		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
@@ -221,7 +235,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	req.SessionEpoch = -1 // no fetch session
 	for _, pp := range c.mu.partitions {
 		switch {
-		case pp.leader != f.broker || pp.held || pp.stuck || pp.revoked.Load():
+		case pp.source() != f.broker || pp.held || pp.stuck || pp.revoked.Load():
 			continue
 		case now.Before(pp.notBefore):
 			if d := pp.notBefore.Sub(now); pause == 0 || d < pause {
@@ -240,6 +254,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	if pause > 0 {
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(pause/time.Millisecond, 1)))
 	}
+	req.Rack = c.rackLocked(items, now)
 	slices.SortFunc(items, func(a, b fetchItem) int { // those with less in store first
 		return cmp.Or(cmp.Compare(a.pp.chunks, b.pp.chunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
@@ -336,7 +351,7 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 // mattersLocked reports whether an answer about the item still does: the partition may have been sought, taken away or, by way of another leader, fetched
 // further meanwhile.
 func (f *consumerFetcher) mattersLocked(it fetchItem) bool {
-	return it.pp.version == it.version && it.pp.next == it.offset && it.pp.leader == f.broker && !it.pp.revoked.Load()
+	return it.pp.version == it.version && it.pp.next == it.offset && it.pp.source() == f.broker && !it.pp.revoked.Load()
 }
 
 // fileLocked takes what a fetch brought of one partition. It returns true if the metadata seem to be out of date.
@@ -344,7 +359,13 @@ func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResp
 	c := f.c
 	code := Error(part.ErrorCode)
 	switch {
+	case code == 0 && c.cfg.Rack != "" && part.PreferredReadReplica >= 0 && part.PreferredReadReplica != f.broker && !pp.replica.chosen:
+		return !c.referLocked(pp, part.PreferredReadReplica)
 	case code == 0:
+		c.renewLocked(pp, len(part.RecordBatches) > 0)
+	case pp.replica.chosen: // also an offset out of range: the leader decides
+		c.leaveFollowerLocked(pp, true)
+		return true
 	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // what is in store is yielded first
 		c.backOffLocked(pp)
 		return false

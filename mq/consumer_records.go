@@ -36,6 +36,7 @@ type consumerPartition struct {
 	topic       [16]byte        // id, if known
 	leader      int32           // -1: none known
 	leaderEpoch int32
+	replica     readReplica
 	validate    bool // the leader changed: see whether it has what was consumed (KIP-320)
 	held        bool // OnAssigned runs: not to be fetched yet
 	stuck       bool // it has no offset to go on from: not to be fetched before a Seek
