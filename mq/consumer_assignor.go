@@ -2,7 +2,6 @@ package mq
 
 import (
 	"cmp"
-	"encoding/binary"
 	"maps"
 	"slices"
 
@@ -91,9 +90,6 @@ func (roundRobinAssignor) Assign(members []GroupMember, partitions map[string]in
 	return assigned
 }
 
-// subscriptionVersionMax is the newest version of a member's metadata.
-const subscriptionVersionMax = 3
-
 // encodeSubscription is a member's metadata in JoinGroup (the "consumer" embedded protocol, version 1).
 func encodeSubscription(topics []string, owned []TopicPartition) []byte {
 	m := kmsg.NewConsumerMemberMetadata()
@@ -123,7 +119,7 @@ func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
 	if m.InstanceID != nil {
 		gm.InstanceID = *m.InstanceID
 	}
-	meta, err := decodeSubscription(m.ProtocolMetadata)
+	meta, err := wire.DecodeSubscription(m.ProtocolMetadata)
 	if err != nil {
 		return gm, err
 	}
@@ -134,24 +130,6 @@ func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
 		}
 	}
 	return gm, nil
-}
-
-// decodeSubscription decodes a member's metadata. Some clients, kafka-go among them, name a version and end before what that version adds: the newest version
-// that can be read counts.
-func decodeSubscription(b []byte) (kmsg.ConsumerMemberMetadata, error) {
-	meta := kmsg.NewConsumerMemberMetadata()
-	err := wire.Decode(&meta, b)
-	if err == nil || len(b) < 2 {
-		return meta, err
-	}
-	for version := min(int16(binary.BigEndian.Uint16(b)), subscriptionVersionMax) - 1; version >= 0; version-- {
-		older := slices.Concat(binary.BigEndian.AppendUint16(nil, uint16(version)), b[2:])
-		meta = kmsg.NewConsumerMemberMetadata()
-		if wire.Decode(&meta, older) == nil {
-			return meta, nil
-		}
-	}
-	return meta, err
 }
 
 // compareMembers orders static members by instance id and others by member id, as Kafka does.

@@ -7,8 +7,10 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // GroupNameMax bounds the id of a group, in bytes.
@@ -22,6 +24,8 @@ type Consumers interface {
 	ValidateFetch(group, member string, epoch int32) kerr.Code
 	// DescribeConsumer describes a group; GroupIDNotFound if there is none of this protocol.
 	DescribeConsumer(group string) (consumergroup.Description, kerr.Code)
+	// DescribeAsClassic is Groups.Describe for clients that may know only classic groups; see consumergroup.Groups.DescribeAsClassic.
+	DescribeAsClassic(name string) (group.Snapshot, kerr.Code)
 	// GroupConfigs returns the configuration of any group, sorted by name.
 	GroupConfigs(group string) []ConfigValue
 }
@@ -29,10 +33,14 @@ type Consumers interface {
 // consumerGroupHeartbeat answers ConsumerGroupHeartbeat.
 func (s *Server) consumerGroupHeartbeat(cl *call) {
 	req := cl.req.(*kmsg.ConsumerGroupHeartbeatRequest)
+	session, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
 		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
+		if tagged {
+			wire.SetSessionTimeout(&resp.UnknownTags, int32(r.SessionTimeout))
+		}
 		if r.Assignment != nil {
 			a := kmsg.NewConsumerGroupHeartbeatResponseAssignment()
 			for topic, indexes := range byTopic(r.Assignment) {
@@ -64,7 +72,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call) {
 	hb := consumergroup.Heartbeat{
 		MemberID: req.MemberID, Epoch: req.MemberEpoch, InstanceID: text(req.InstanceID), ClientID: cl.clientID, ClientHost: "/" + cl.c.host,
 		RebalanceTimeout: int64(req.RebalanceTimeoutMillis), Rack: req.RackID, Topics: req.SubscribedTopicNames,
-		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor,
+		Regex: req.SubscribedTopicRegex, Assignor: req.ServerAssignor, SessionTimeout: int64(session),
 	}
 	if req.Topics != nil {
 		hb.Owned = []consumergroup.Partition{}
@@ -123,7 +131,9 @@ func (s *Server) consumerGroupDescribe(cl *call) {
 			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, optional(m.InstanceID), optional(m.Rack), m.Epoch
 			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, optional(m.Regex)
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
-			r.MemberType = 1 // of the consumer protocol
+			if r.MemberType = 1; m.Classic {
+				r.MemberType = 0
+			}
 			g.Members = append(g.Members, r)
 		}
 		resp.Groups = append(resp.Groups, g)

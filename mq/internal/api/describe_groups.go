@@ -19,6 +19,9 @@ func (s *Server) describeGroups(cl *call) {
 	for _, name := range once(req.Groups, func(name *string) string { return *name }) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		snap, code := s.backend.Groups.Describe(name)
+		if code == kerr.None && snap.State == group.Dead && cl.version < describeErrorVersion {
+			snap, code = s.backend.Consumers.DescribeAsClassic(name)
+		}
 		g.Group, g.ErrorCode = name, int16(code)
 		if code == kerr.None {
 			g.State, g.ProtocolType = snap.State.String(), snap.ProtocolType

@@ -4,6 +4,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -42,6 +43,7 @@ func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heart
 	if code == kerr.None {
 		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
 			hb.Token = token
+			groups.SetTopics(g.b.image.Load())
 			groups.ConsumerHeartbeat(now, name, hb)
 		}, done)
 	}
@@ -68,4 +70,10 @@ func (g *groupCoordinator) DescribeConsumer(name string) (consumergroup.Descript
 		code = kerr.GroupIDNotFound
 	}
 	return d, code
+}
+
+// DescribeAsClassic implements api.Consumers.
+func (g *groupCoordinator) DescribeAsClassic(name string) (snap group.Snapshot, code kerr.Code) {
+	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
+	return snap, code
 }

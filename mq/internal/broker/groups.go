@@ -62,10 +62,10 @@ func newGroupCoordinator(b *Broker) *groupCoordinator {
 
 // countMetadata finds out how much members have told of themselves. On the way it tells the groups of the newest topics.
 func (g *groupCoordinator) countMetadata() {
-	metadata, img := int64(0), g.b.image.Load()
+	metadata := int64(0)
 	for _, s := range g.shards.Shards() {
 		s.Do(func(groups *consumergroup.Groups, _ int64) {
-			groups.SetTopics(img)
+			groups.SetTopics(g.b.image.Load())
 			metadata += groups.MetadataBytes()
 		})
 	}

@@ -7,19 +7,25 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // uniform is the assignor that is used where members do not ask for one.
 const uniform = "uniform"
 
+// rangeAssignor is the other one, and the name of its like among classic members.
+const rangeAssignor = "range"
+
 // assignors return what each member is to have, in the order of the members.
-var assignors = map[string]func(p *problem) [][]Partition{uniform: assignUniform, "range": assignRange}
+var assignors = map[string]func(p *problem) [][]Partition{uniform: assignUniform, rangeAssignor: assignRange}
 
 // assignor is the name of the one that most members ask for.
 func (g *Group) assignor() string {
 	votes := map[string]int{}
 	for _, m := range g.ordered {
-		if m.assignor != "" {
+		if m.assignor == wire.ClassicRange {
+			votes[rangeAssignor]++
+		} else if m.assignor != "" {
 			votes[m.assignor]++
 		}
 	}
@@ -53,6 +59,22 @@ func (g *Group) assign() {
 	g.target = g.epoch
 	g.assignAt = g.now + int64(len(g.ordered))
 	g.changed(keyTargetEpoch, "")
+}
+
+// tornTarget says that the targets in the log are not those of the group's epoch, though it says so: a write failed, a later one did not, and the
+// coordinator ended before it could repeat the first. Assignors change nothing of a target that they have computed.
+func (g *Group) tornTarget() bool {
+	if g.target < g.epoch {
+		return false
+	}
+	for i, next := range assignors[g.assignor()](g.problem()) {
+		m := g.ordered[i]
+		slices.SortFunc(next, Partition.compare)
+		if !slices.Equal(next, m.target) || m.state == settled && m.epoch == g.target && !slices.Equal(next, partitions(m.assigned)) {
+			return true
+		}
+	}
+	return false
 }
 
 // problem is what is to be assigned, and to whom.

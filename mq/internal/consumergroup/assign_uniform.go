@@ -85,7 +85,7 @@ func (u *uniformly) deal(pool *pool) {
 // needed at times, but what is at the top is looked at anew.
 func (u *uniformly) level(pool *pool) (moved bool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
-	most := byLoad{load: u.load, sign: -1}
+	most := byLoad{load: u.load, sign: -1, soonest: u.members}
 	for _, i := range pool.members {
 		if len(u.given[pool][i]) > 0 {
 			most.members = append(most.members, i)
@@ -118,6 +118,8 @@ type byLoad struct {
 	load    []int
 	members []int
 	sign    int
+	// soonest, if set, has all members: among equals the one whose heartbeat comes next is first, since it can give a partition back first.
+	soonest []*member
 }
 
 func (h *byLoad) Len() int { return len(h.members) }
@@ -126,6 +128,9 @@ func (h *byLoad) Less(a, b int) bool {
 	i, j := h.members[a], h.members[b]
 	if h.load[i] != h.load[j] {
 		return h.load[i]*h.sign < h.load[j]*h.sign
+	}
+	if h.soonest != nil && h.soonest[i].expected != h.soonest[j].expected {
+		return h.soonest[i].expected < h.soonest[j].expected
 	}
 	return i < j
 }

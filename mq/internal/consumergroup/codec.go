@@ -35,8 +35,8 @@ func appendInt32(b []byte, n int32) []byte { return binary.BigEndian.AppendUint3
 func appendInt64(b []byte, n int64) []byte { return binary.BigEndian.AppendUint64(b, uint64(n)) }
 
 // appendTag writes one tagged field, behind how many there are.
-func appendTag(b []byte, tag byte, value []byte) []byte {
-	b = append(b, tag)
+func appendTag(b []byte, tag uint64, value []byte) []byte {
+	b = binary.AppendUvarint(b, tag)
 	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
 }
 

@@ -17,6 +17,11 @@
 //
 // A partition is free when the member that had it has said that it has given it back, has left, or is taken for dead. So it has one owner at most.
 //
+// # Classic members
+//
+// The first member of this protocol upgrades a classic group, and the group is classic again when the last one has gone (migrate.go). In between classic
+// members take the same steps as the others, by the requests that they know (classic.go). Partitions stay with their owners across both moves.
+//
 // # Records
 //
 // Groups are the tenant of __consumer_offsets (package coordinator): these groups, and classic ones (package group), which keep the offsets of both. Each

@@ -25,11 +25,15 @@ type Group struct {
 	members map[string]*member
 	ordered []*member
 	static  map[string]*member
+	// invited are the ids that classic newcomers were told to come back with, and until when.
+	invited map[string]int64
 	// owners are the members that have a partition, or are giving it back.
 	owners map[Partition]*member
 	// names counts the members that subscribe to a topic by its name; patterns are the regular expressions in use.
 	names    map[string]int
 	patterns map[string]*pattern
+	// classic counts the members of the classic protocol, dissenting those of them that prefer another assignor than range.
+	classic, dissenting int
 	// told is how many bytes members have told of what they subscribe to.
 	told int64
 	// assignAt is the earliest time of the next target, next when Tick has something to do.
@@ -44,12 +48,19 @@ func newGroup(cfg *Config, name string, topics Topics, now int64) *Group {
 	return &Group{
 		cfg: cfg, name: name, now: now, topics: topics, next: never, emptySince: now,
 		members: map[string]*member{}, static: map[string]*member{}, owners: map[Partition]*member{},
-		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{},
+		names: map[string]int{}, patterns: map[string]*pattern{}, unsaved: map[recordKey]bool{}, invited: map[string]int64{},
 	}
 }
 
 // changed says that a record is to be written.
 func (g *Group) changed(kind int16, name string) { g.unsaved[recordKey{kind, name}] = true }
+
+// memberChanged says that all records of a member are to be written.
+func (g *Group) memberChanged(id string) {
+	g.changed(keyMember, id)
+	g.changed(keyTarget, id)
+	g.changed(keyCurrent, id)
+}
 
 // due has Tick look at the group at a time.
 func (g *Group) due(at int64) { g.next = min(g.next, at) }
@@ -75,6 +86,14 @@ func (g *Group) add(m *member) {
 	}
 }
 
+// admit adds a newcomer, which update gives its profile.
+func (g *Group) admit(id string) *member {
+	m := &member{id: id}
+	m.rebalanceTimeout = -1 // so that its profile is another one in any case
+	g.add(m)
+	return m
+}
+
 // remove removes members: what they had is free.
 func (g *Group) remove(gone ...*member) {
 	for _, m := range gone {
@@ -84,9 +103,7 @@ func (g *Group) remove(gone ...*member) {
 		}
 		g.subscribe(&m.profile, -1)
 		g.release(m)
-		g.changed(keyCurrent, m.id)
-		g.changed(keyTarget, m.id)
-		g.changed(keyMember, m.id)
+		g.memberChanged(m.id)
 	}
 	g.ordered = slices.DeleteFunc(g.ordered, func(m *member) bool { return g.members[m.id] != m })
 	if len(g.ordered) == 0 {
@@ -144,18 +161,46 @@ func (g *Group) settings() Settings {
 }
 
 // sessionTimeout is how long a member may be silent, in milliseconds.
-func (g *Group) sessionTimeout() int64 {
-	return cmp.Or(g.settings().SessionTimeout, g.cfg.SessionTimeout)
+func (g *Group) sessionTimeout(m *member) int64 {
+	if m.classic() { // it cannot be told of another
+		return m.session
+	}
+	return cmp.Or(g.settings().SessionTimeout, m.session, g.cfg.SessionTimeout)
 }
+
+// touch restarts a member's session.
+func (g *Group) touch(m *member) {
+	m.deadline = g.now + g.sessionTimeout(m)
+	g.due(m.due())
+}
+
+// awaited returns a member that has part of m's target, or nil.
+func (g *Group) awaited(m *member) *member {
+	for _, p := range m.target {
+		if owner := g.owners[p]; owner != nil && owner != m {
+			return owner
+		}
+	}
+	return nil
+}
+
+// handoverTime is how long a member takes to give a partition back if it is quick, in milliseconds.
+const handoverTime = 10
 
 // interval is when a member is to send its next heartbeat, in milliseconds. The members of a group send 200 a second together, but each of them one a
 // second at most and one every Config.HeartbeatInterval at least: small groups hear of changes sooner. A group that sets an interval gets exactly that.
-// A member that waits for something comes ten times as often.
+// A member that waits for something comes ten times as often, and right after the member that it waits for.
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
 	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)))))
+	if m.session > 0 {
+		n = min(n, g.sessionTimeout(m)/3)
+	}
 	if m.state == awaiting || m.epoch < g.epoch && m.state != revoking {
 		n /= 10
+		if owner := g.awaited(m); owner != nil {
+			n = min(n, max(owner.expected-g.now, g.now-owner.expected)+handoverTime) // ever more rarely while it is late
+		}
 	}
 	return max(n, 1)
 }
@@ -179,7 +224,7 @@ func (g *Group) describe() Description {
 	for _, m := range g.ordered {
 		d.Members = append(d.Members, MemberDescription{
 			MemberID: m.id, InstanceID: m.instance, Rack: m.rack, ClientID: m.clientID, ClientHost: m.clientHost, Epoch: m.epoch,
-			Topics: m.topics, Regex: m.regex, Assigned: partitions(m.assigned), Target: m.target,
+			Topics: m.topics, Regex: m.regex, Assigned: partitions(m.assigned), Target: m.target, Classic: m.classic(),
 		})
 	}
 	return d

@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Groups are all groups of one partition of __consumer_offsets: a tenant.Machine. A name is that of a group of this protocol or of a classic one, whichever had
-// members first; without members it is free for the other. Offsets are with the classic groups, whose methods are those that are not declared here.
+// Groups are all groups of one partition of __consumer_offsets: a tenant.Machine. A name is that of a group of this protocol or of a classic one: it is
+// classic while all members are (migrate.go). Offsets are with the classic groups, whose methods are those that are not declared here.
 type Groups struct {
 	*group.Groups
 	cfg    Config
@@ -44,6 +44,7 @@ const (
 
 // NewGroups returns the groups of an empty partition.
 func NewGroups(cfg Config, classic group.Config) *Groups {
+	cfg.classic = classic
 	g := &Groups{Groups: group.NewGroups(classic), cfg: cfg, byName: map[string]*entry{}, loading: true}
 	g.SetKeepers(func(name string) group.Keeper {
 		if e := g.byName[name]; e != nil && !e.gone {
@@ -57,8 +58,8 @@ func NewGroups(cfg Config, classic group.Config) *Groups {
 // Load implements tenant.Machine.
 func (g *Groups) Load(offset int64, key, value []byte) error {
 	if !Owns(key) {
-		if k, err := group.ParseKey(key); err == nil && !k.IsOffset && value != nil {
-			delete(g.byName, k.Group) // the name has become a classic group's
+		if k, err := group.ParseKey(key); err == nil && !k.IsOffset && value != nil && g.byName[k.Group] != nil {
+			g.byName[k.Group].gone = true // the name has become a classic group's
 		}
 		return g.Groups.Load(offset, key, value)
 	}
@@ -75,7 +76,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 		g.byName[name] = e
 	}
 	if k.kind == keyGroup {
-		if e.gone = value == nil; !e.gone {
+		if e.gone, e.recorded = value == nil, value != nil; !e.gone {
 			if err := g.Groups.Load(offset, group.AppendGroupKey(nil, name), nil); err != nil { // nor is it a classic one any more
 				return err
 			}
@@ -84,11 +85,11 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return e.load(k, value)
 }
 
-// loaded makes groups of what the log holds. Those without a record of their own have been deleted.
+// loaded makes groups of what the log holds. Those without a record of their own have been deleted, or are classic: what is left of them is deleted too.
 func (g *Groups) loaded() {
 	g.loading = false
 	for name, e := range g.byName {
-		if e.gone {
+		if e.gone && !e.recorded && len(e.members)+len(e.patterns) == 0 {
 			delete(g.byName, name)
 		} else {
 			g.ordered = append(g.ordered, e)
@@ -97,13 +98,25 @@ func (g *Groups) loaded() {
 	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
 	for _, e := range g.ordered {
 		e.finishLoading(g.now)
+		if e.gone {
+			e.end()
+		}
 		g.save(e)
 	}
 	g.expireAt = g.now + expiryPeriod
 }
 
 // SetTopics takes note of the cluster's topics. Heartbeats are refused until it has been called once.
-func (g *Groups) SetTopics(topics Topics) { g.topics, g.fresh = topics, false }
+func (g *Groups) SetTopics(topics Topics) {
+	g.topics, g.fresh = topics, g.fresh && g.topics == topics
+}
+
+// refresh tells one group of the topics at once: a member that joins may have just created its own.
+func (g *Groups) refresh(e *entry) {
+	if e.topics != g.topics {
+		e.setTopics(g.topics, g.topics.TopicNames)
+	}
+}
 
 // tellTopics tells the groups of the topics.
 func (g *Groups) tellTopics() {
@@ -138,6 +151,7 @@ func (g *Groups) Tick(now int64) {
 		if len(e.unsaved) > 0 && g.now >= e.retryAt {
 			g.save(e)
 		}
+		g.downgrade(e)
 	}
 	if g.now >= g.expireAt {
 		g.expireAt = g.now + expiryPeriod
@@ -151,37 +165,25 @@ func (g *Groups) Tick(now int64) {
 
 // ConsumerHeartbeat takes the heartbeat of a member of this protocol. The reply is a HeartbeatReply.
 func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
-	g.now = max(g.now, now)
-	code, message := hb.check()
-	if code == kerr.None && g.topics == nil {
-		code = kerr.CoordinatorLoadInProgress
+	e := g.consumerAt(now, name)
+	refusal := refused(hb.check(&g.cfg))
+	switch {
+	case refusal.Code != kerr.None:
+	case g.topics == nil:
+		refusal.Code = kerr.CoordinatorLoadInProgress
+	case e == nil && hb.Epoch == JoinEpoch:
+		e, refusal = g.open(name, &hb)
+	case e == nil && len(g.Handover(name).Members) > 0:
+		// The group went back to the classic protocol when this member's session ended. Clients join again after this code, and give up after the next.
+		refusal = refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
+	case e == nil:
+		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
+	case hb.whole() || e.topics == nil:
+		g.refresh(e)
 	}
-	e := g.byName[name]
-	var former tenant.Record
-	if code == kerr.None && (e == nil || e.gone) {
-		free := false
-		if hb.Epoch == JoinEpoch {
-			former, free = g.Yield(now, name)
-		}
-		if !free {
-			code, message = kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name)
-		}
-	}
-	if code != kerr.None {
-		g.reply(hb.Token, refused(code, message))
+	if refusal.Code != kerr.None {
+		g.reply(hb.Token, refusal)
 		return
-	}
-	if e == nil {
-		e = &entry{Group: newGroup(&g.cfg, name, g.topics, g.now)}
-		g.byName[name] = e
-		i, _ := g.search(name)
-		g.ordered = slices.Insert(g.ordered, i, e)
-	}
-	e.gone, e.now = false, max(e.now, g.now)
-	if former.Key != nil {
-		e.former = append(e.former, former)
-		e.changed(keyTargetEpoch, "")
-		e.changed(keyGroup, "")
 	}
 	g.answer(e, hb.Token, e.heartbeat(&hb))
 }
@@ -199,23 +201,19 @@ func (g *Groups) consumer(name string) *entry {
 	return nil
 }
 
-// Join passes a join to a classic group, unless the name is that of a group of this protocol with members.
-func (g *Groups) Join(now int64, name string, j group.Join) {
+// consumerAt is consumer for a request that comes at now.
+func (g *Groups) consumerAt(now int64, name string) *entry {
 	g.now = max(g.now, now)
-	if e := g.consumer(name); e != nil {
-		if len(e.ordered) > 0 {
-			g.reply(j.Token, group.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
-			return
-		}
-		g.delete(e)
+	e := g.consumer(name)
+	if e != nil {
+		e.now = g.now
 	}
-	g.Groups.Join(now, name, j)
+	return e
 }
 
 // Delete forgets a group without members, and its offsets.
 func (g *Groups) Delete(now int64, token tenant.Token, name string) {
-	g.now = max(g.now, now)
-	e := g.consumer(name)
+	e := g.consumerAt(now, name)
 	switch {
 	case e == nil:
 	case len(e.ordered) > 0:
@@ -224,9 +222,7 @@ func (g *Groups) Delete(now int64, token tenant.Token, name string) {
 	case g.Has(name):
 		g.delete(e)
 	default:
-		e.gone = true
-		e.changed(keyTargetEpoch, "")
-		e.changed(keyGroup, "")
+		e.end()
 		g.answer(e, token, kerr.None)
 		return
 	}

@@ -65,7 +65,7 @@ func history(t *testing.T, seed uint64) {
 				delete(topics, "b")
 			}
 			s.topics = topics
-			s.m.SetTopics(topics)
+			s.m.SetTopics(&topics)
 		case 8:
 			if rng.IntN(4) == 0 {
 				s.load()

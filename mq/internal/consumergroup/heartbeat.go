@@ -5,13 +5,14 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // profileBytesMax bounds what a member tells of itself: its record must fit into a batch.
 const profileBytesMax = 512 << 10
 
 // check says what is wrong with a heartbeat, whatever the group is like.
-func (hb *Heartbeat) check() (kerr.Code, string) {
+func (hb *Heartbeat) check(cfg *Config) (kerr.Code, string) {
 	switch {
 	case hb.Epoch < PauseEpoch:
 		return kerr.InvalidRequest, "MemberEpoch is invalid."
@@ -27,7 +28,9 @@ func (hb *Heartbeat) check() (kerr.Code, string) {
 		return kerr.InvalidRequest, "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining."
 	case hb.Bytes() > profileBytesMax:
 		return kerr.InvalidRequest, fmt.Sprintf("The subscription has %d bytes, want %d at most.", hb.Bytes(), profileBytesMax)
-	case hb.Assignor != nil && *hb.Assignor != "" && assignors[*hb.Assignor] == nil:
+	case hb.SessionTimeout != 0 && !cfg.classic.AllowsSession(hb.SessionTimeout):
+		return kerr.InvalidSessionTimeout, fmt.Sprintf("The session timeout is %d ms, want %d to %d.", hb.SessionTimeout, cfg.classic.SessionTimeoutMin, cfg.classic.SessionTimeoutMax)
+	case hb.Assignor != nil && *hb.Assignor != "" && !hb.classicRange() && assignors[*hb.Assignor] == nil:
 		return kerr.UnsupportedAssignor, fmt.Sprintf("ServerAssignor %.100q is not supported. Supported assignors: uniform, range.", *hb.Assignor)
 	}
 	if hb.Regex != nil && *hb.Regex != "" {
@@ -43,21 +46,48 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 	if hb.Epoch < JoinEpoch {
 		return g.leave(hb)
 	}
+	if hb.Epoch == JoinEpoch && hb.classicRange() {
+		if g.dissenting > 0 {
+			return dissent
+		}
+		g.delayFirstTarget()
+	}
 	m, code, message := g.identify(hb)
 	if code != kerr.None {
 		return refused(code, message)
 	}
+	if hb.Epoch != JoinEpoch && m.assignor == wire.ClassicRange && g.dissenting > 0 {
+		g.touch(m) // it commits before it leaves
+		return dissent
+	}
+	m.stepDeadline = 0
 	g.update(m, m.profile.updated(hb))
 	g.assign()
 	before := m.assigned
 	g.reconcile(m, hb.Owned)
-	m.deadline = g.now + g.sessionTimeout()
-	g.due(m.deadline)
-	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m)}
+	g.touch(m)
+	r := HeartbeatReply{MemberID: m.id, Epoch: m.epoch, Interval: g.interval(m), SessionTimeout: g.sessionTimeout(m)}
+	if m.expected = g.now; m.state != revoking { // else it comes as soon as it has given back
+		m.expected += r.Interval
+	}
 	if hb.whole() || !samePartitions(before, m.assigned) {
 		r.Assignment = partitions(m.assigned)
 	}
 	return r
+}
+
+// classicRange says that the member asks for wire.ClassicRange.
+func (hb *Heartbeat) classicRange() bool {
+	return hb.Assignor != nil && *hb.Assignor == wire.ClassicRange
+}
+
+// delayFirstTarget has the first member of a group wait for others for as long as it would in a classic one.
+func (g *Group) delayFirstTarget() {
+	if delay := g.cfg.classic.InitialRebalanceDelay; delay > 0 && len(g.ordered) == 0 {
+		g.bump() // an epoch to wait in
+		g.target, g.assignAt = g.epoch, g.now+delay
+		g.changed(keyTargetEpoch, "")
+	}
 }
 
 // identify returns the member that sends a heartbeat, a new one if it joins.
@@ -68,7 +98,7 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	}
 	m, static := g.members[id], g.static[hb.InstanceID]
 	switch {
-	case hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch:
+	case hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch, m != nil && m.classic() && hb.Epoch != JoinEpoch:
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", id, g.name)
 	case hb.InstanceID == "" && m != nil, hb.Epoch != JoinEpoch && static != nil && static.id == id:
 		return m, m.fences(hb), "The member must abandon all its partitions and rejoin."
@@ -76,19 +106,18 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 		return nil, kerr.UnknownMemberID, fmt.Sprintf("Instance id %.100s is unknown.", hb.InstanceID)
 	case hb.Epoch != JoinEpoch:
 		return nil, kerr.FencedInstanceID, fmt.Sprintf("Static member %.100s with instance id %.100s was fenced by member %.100s.", id, hb.InstanceID, static.id)
-	case static != nil && static.epoch != PauseEpoch && static.id != id:
+	case static != nil && static.epoch != PauseEpoch && static.id != id && !static.classic():
 		return nil, kerr.UnreleasedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, static.id)
+	case static != nil && m != nil && m != static:
+		return nil, kerr.InvalidRequest, fmt.Sprintf("Member id %.100s and instance id %.100s belong to two members.", id, hb.InstanceID)
 	case static != nil:
 		return g.replace(static, id), kerr.None, ""
 	case m != nil: // it was a dynamic member, and becomes a static one
 		return m, kerr.None, ""
-	case g.cfg.MembersMax > 0 && len(g.ordered) >= g.cfg.MembersMax:
-		return nil, kerr.GroupMaxSizeReached, fmt.Sprintf("The consumer group has reached its maximum capacity of %d members.", g.cfg.MembersMax)
+	case g.cfg.full(len(g.ordered)):
+		return nil, kerr.GroupMaxSizeReached, g.cfg.fullMessage()
 	}
-	m = &member{id: id}
-	m.rebalanceTimeout = -1 // so that its profile is another one in any case
-	g.add(m)
-	return m, kerr.None, ""
+	return g.admit(id), kerr.None, ""
 }
 
 // fences says whether the member is taken for another one because of the epoch that it names. One whose last answer was lost names the epoch before.
@@ -114,9 +143,7 @@ func (g *Group) replace(old *member, id string) *member {
 	m.id, m.epoch, m.previous = id, 0, 0
 	g.remove(old)
 	g.add(&m)
-	g.changed(keyMember, id)
-	g.changed(keyTarget, id)
-	g.changed(keyCurrent, id)
+	g.memberChanged(id)
 	return &m
 }
 
@@ -131,13 +158,13 @@ func (g *Group) update(m *member, next profile) {
 		g.static[next.instance] = m
 	}
 	m.profile = next
+	g.subscribe(&m.profile, 1)
+	g.subscribe(&old, -1)
 	g.changed(keyMember, m.id)
 	joined := old.rebalanceTimeout < 0
 	if old.subscribes(&next) && old.assignor == next.assignor && !joined {
 		return
 	}
-	g.subscribe(&m.profile, 1)
-	g.subscribe(&old, -1)
 	g.trim(m)
 	g.bump()
 }
@@ -149,7 +176,7 @@ func (g *Group) leave(hb *Heartbeat) HeartbeatReply {
 		m = g.static[hb.InstanceID]
 	}
 	switch {
-	case m == nil:
+	case m == nil, m.id == hb.MemberID && m.classic():
 		return refused(kerr.UnknownMemberID, fmt.Sprintf("Member %.100s is not a member of group %.100s.", hb.MemberID, g.name))
 	case m.id != hb.MemberID:
 		return refused(kerr.FencedInstanceID, fmt.Sprintf("Instance id %.100s is owned by member %.100s.", hb.InstanceID, m.id))

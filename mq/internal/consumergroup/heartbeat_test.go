@@ -50,12 +50,12 @@ func TestPartitionMovesOnceItIsGivenBack(t *testing.T) {
 	s := quietSim(t, testTopics{"a": 2})
 	a0, a1 := Partition{topicID("a"), 0}, Partition{topicID("a"), 1}
 	r := s.beat(joining("m1", "a"))
-	require.Equal(t, HeartbeatReply{MemberID: "m1", Epoch: 1, Interval: 1000, Assignment: []Partition{a0, a1}}, r)
+	require.Equal(t, HeartbeatReply{MemberID: "m1", Epoch: 1, Interval: 1000, SessionTimeout: 45_000, Assignment: []Partition{a0, a1}}, r)
 	s.now += 10
 	r = s.beat(joining("m2", "a"))
-	require.Equal(t, HeartbeatReply{MemberID: "m2", Epoch: 2, Interval: 100, Assignment: []Partition{}}, r, "the partition is not free, and the member waits for it")
+	require.Equal(t, HeartbeatReply{MemberID: "m2", Epoch: 2, Interval: 100, SessionTimeout: 45_000, Assignment: []Partition{}}, r, "the partition is not free, and the member waits for it")
 	r = s.beat(going("m1", 1))
-	require.Equal(t, HeartbeatReply{MemberID: "m1", Epoch: 1, Interval: 1000, Assignment: []Partition{a0}}, r, "to give one back, in its epoch")
+	require.Equal(t, HeartbeatReply{MemberID: "m1", Epoch: 1, Interval: 1000, SessionTimeout: 45_000, Assignment: []Partition{a0}}, r, "to give one back, in its epoch")
 	require.Nil(t, s.beat(going("m2", 2)).Assignment)
 	require.Equal(t, int32(1), s.beat(going("m1", 1)).Epoch, "it has not said that it has")
 	require.Equal(t, int32(2), s.beat(going("m1", 1, a0)).Epoch)

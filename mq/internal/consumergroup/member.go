@@ -1,8 +1,12 @@
 package consumergroup
 
 import (
+	"bytes"
+	"cmp"
 	"slices"
 	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 )
 
 // memberState is how far a member is on its way to its target, by the numbers in Kafka's records.
@@ -32,6 +36,10 @@ type member struct {
 	trimmed bool
 	// deadline is when its session ends, givingDeadline when it must have given back what it is to.
 	deadline, givingDeadline int64
+	// stepDeadline is when a classic member must have sent the JoinGroup or SyncGroup that it owes; 0: it owes none.
+	stepDeadline int64
+	// expected is when its next heartbeat should come; 0: not known.
+	expected int64
 	// known says that a record has the profile; it is used while the log is loaded.
 	known bool
 }
@@ -43,10 +51,20 @@ type profile struct {
 	// topics are sorted, and none is there twice.
 	topics          []string
 	regex, assignor string
+	// session is the session timeout that the member has asked for, or 0.
+	session int64
+	// protocols are those of a classic member, which has one at least.
+	protocols []group.Protocol
 }
+
+// classic says that the member uses the classic protocol.
+func (p *profile) classic() bool { return len(p.protocols) > 0 }
 
 // updated returns the profile with what a heartbeat tells.
 func (p profile) updated(hb *Heartbeat) profile {
+	if hb.Epoch == JoinEpoch { // nothing stays of a member that this one replaces
+		p = profile{instance: p.instance, session: hb.SessionTimeout}
+	}
 	p.clientID, p.clientHost = hb.ClientID, hb.ClientHost
 	if hb.InstanceID != "" {
 		p.instance = hb.InstanceID
@@ -76,7 +94,8 @@ func (p *profile) subscribes(q *profile) bool {
 
 func (p *profile) equal(q *profile) bool {
 	return p.instance == q.instance && p.rack == q.rack && p.clientID == q.clientID && p.clientHost == q.clientHost &&
-		p.rebalanceTimeout == q.rebalanceTimeout && p.assignor == q.assignor && p.subscribes(q)
+		p.rebalanceTimeout == q.rebalanceTimeout && p.assignor == q.assignor && p.subscribes(q) && p.session == q.session &&
+		slices.EqualFunc(p.protocols, q.protocols, func(a, b group.Protocol) bool { return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata) })
 }
 
 // key is the same for members with the same subscription.
@@ -84,8 +103,9 @@ func (p *profile) key() string { return p.regex + "\x00" + strings.Join(p.topics
 
 // due is when something happens to a member that says nothing.
 func (m *member) due() int64 {
+	at := min(m.deadline, cmp.Or(m.stepDeadline, never))
 	if m.state == revoking && m.epoch != PauseEpoch {
-		return min(m.deadline, m.givingDeadline)
+		return min(at, m.givingDeadline)
 	}
-	return m.deadline
+	return at
 }

@@ -9,12 +9,12 @@ import (
 // partitions that it has had since then (KIP-1251).
 func (g *Group) ValidateCommit(c *group.Commit, inTxn bool) kerr.Code {
 	stale := kerr.StaleMemberEpoch
-	switch {
+	switch m := g.members[c.Member]; {
 	case c.Generation < 0 && len(g.ordered) == 0, inTxn && c.Generation == -1 && c.Member == "" && c.Instance == "":
 		return kerr.None
-	case inTxn:
-		stale = kerr.IllegalGeneration // what producers know
-	case !c.Epochs && g.members[c.Member] != nil:
+	case inTxn, m != nil && m.classic():
+		stale = kerr.IllegalGeneration // what producers and classic members know
+	case !c.Epochs && m != nil:
 		return kerr.UnsupportedVersion
 	}
 	m, code := g.checkEpoch(c.Member, c.Generation)

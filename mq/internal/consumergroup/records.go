@@ -4,9 +4,11 @@ import (
 	"cmp"
 	"encoding/binary"
 	"fmt"
+	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 )
 
 // The kinds of records of __consumer_offsets that hold these groups: what their keys begin with.
@@ -103,8 +105,7 @@ func (g *Group) record(k recordKey, gone bool) tenant.Record {
 	case k.kind == keyMember:
 		v = appendText(appendText(appendOptional(appendOptional(v, m.instance), m.rack), m.clientID), m.clientHost)
 		v = appendInt32(appendOptional(appendTexts(v, m.topics), m.regex), int32(m.rebalanceTimeout))
-		// The tagged field says that the member does not use the classic protocol. Without it, it would.
-		rec.Value = appendTag(append(appendOptional(v, m.assignor), 1), 0, []byte{0})
+		rec.Value = m.appendTags(appendOptional(v, m.assignor))
 	case k.kind == keyTarget:
 		target := make([]held, len(m.target))
 		for i, p := range m.target {
@@ -116,6 +117,43 @@ func (g *Group) record(k recordKey, gone bool) tenant.Record {
 		rec.Value = append(appendHeld(appendHeld(v, m.assigned, true), m.giving, true), 0)
 	}
 	return rec
+}
+
+// The tagged fields of a keyMember.
+const (
+	// classicTag is null, or has the session timeout and the protocols of a classic member. Kafka takes a member without the field for a classic one.
+	classicTag = 0
+	// sessionTag has the session timeout that another member has asked for. Kafka does not know it.
+	sessionTag = 10_000
+)
+
+// appendTags appends the tagged fields of a keyMember.
+func (p *profile) appendTags(b []byte) []byte {
+	switch {
+	case p.classic():
+		v := appendLen(appendInt32([]byte{1}, int32(p.session)), len(p.protocols))
+		for _, q := range p.protocols {
+			v = append(appendText(appendText(v, q.Name), string(q.Metadata)), 0)
+		}
+		return appendTag(append(b, 1), classicTag, append(v, 0))
+	case p.session > 0:
+		return appendTag(appendTag(append(b, 2), classicTag, []byte{0}), sessionTag, appendInt32(nil, int32(p.session)))
+	}
+	return appendTag(append(b, 1), classicTag, []byte{0})
+}
+
+// loadTag takes one of them.
+func (p *profile) loadTag(tag uint64, r *reader) {
+	switch {
+	case tag == sessionTag:
+		p.session = int64(r.int32())
+	case tag == classicTag && r.uvarint() > 0:
+		p.session = int64(r.int32())
+		for range r.length(3) {
+			p.protocols = append(p.protocols, group.Protocol{Name: r.text(), Metadata: []byte(r.text())})
+			r.tags(ignore)
+		}
+	}
 }
 
 // load takes a record of the group. finishLoading makes sense of them all.
@@ -163,12 +201,12 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	if m == nil {
 		m = &member{id: k.name}
 	}
-	next := *m
+	next, tag := *m, ignore
 	switch {
 	case k.kind == keyMember && value == nil:
 		next.profile, next.known = profile{}, false
 	case k.kind == keyMember:
-		next.known = true
+		next.profile, next.known, tag = profile{}, true, next.loadTag
 		next.instance, next.rack, next.clientID, next.clientHost = r.text(), r.text(), r.text(), r.text()
 		next.topics, next.regex, next.rebalanceTimeout, next.assignor = r.texts(), r.text(), int64(r.int32()), r.text()
 	case k.kind == keyTarget && value == nil:
@@ -181,10 +219,10 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 		next.epoch, next.previous, next.state = r.int32(), r.int32(), memberState(r.int8())
 		next.assigned, next.giving = r.held(), r.held()
 	}
-	if r.tags(ignore); r.err != nil {
+	if r.tags(tag); r.err != nil {
 		return r.err
 	}
-	if *m = next; m.known || m.epoch != 0 || m.target != nil {
+	if *m = next; m.known || m.epoch != 0 || m.target != nil || value != nil {
 		g.members[k.name] = m
 	} else {
 		delete(g.members, k.name)
@@ -193,33 +231,36 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 }
 
 // finishLoading makes a group of what its records say. Its members have a whole session to show themselves to their new coordinator. What only a torn
-// series of writes can leave behind is cleared away: a member without a profile, and one of two that have the same partition.
+// series of writes can leave behind is cleared away: a member without a profile, a second one with the same instance id, and a second
+// owner of a partition. No member was told of those writes.
 func (g *Group) finishLoading(now int64) {
 	loaded, patterns := g.members, g.patterns
 	g.members, g.patterns, g.now, g.emptySince = map[string]*member{}, map[string]*pattern{}, now, now
-	ids := make([]string, 0, len(loaded))
-	for id := range loaded {
-		ids = append(ids, id)
-	}
-	slices.Sort(ids)
 	torn := false
-	for _, id := range ids {
+	taken := func(h held) bool { return g.owners[h.Partition] != nil }
+	for _, id := range slices.Sorted(maps.Keys(loaded)) {
 		m := loaded[id]
-		taken := func(h held) bool { return g.owners[h.Partition] != nil }
-		if !m.known || slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.giving, taken) {
+		if !m.known || g.static[m.instance] != nil {
 			torn = true
-			g.changed(keyCurrent, id)
-			g.changed(keyTarget, id)
-			g.changed(keyMember, id)
+			g.memberChanged(id)
 			continue
 		}
-		m.deadline, m.givingDeadline = now+g.sessionTimeout(), now+m.rebalanceTimeout
-		g.due(m.due())
+		if slices.ContainsFunc(m.assigned, taken) || slices.ContainsFunc(m.giving, taken) {
+			torn = true
+			m.assigned, m.giving = slices.DeleteFunc(m.assigned, taken), slices.DeleteFunc(m.giving, taken)
+			g.changed(keyCurrent, id)
+		}
+		torn = torn || m.epoch > g.target
+		g.epoch = max(g.epoch, g.target, m.epoch)
+		m.givingDeadline = now + m.rebalanceTimeout
+		g.touch(m)
 		g.add(m)
 	}
 	for expr, p := range patterns {
 		if e := g.patterns[expr]; e != nil {
 			e.topics, e.at = p.topics, p.at
+		} else {
+			g.changed(keyRegex, expr)
 		}
 	}
 	if torn {

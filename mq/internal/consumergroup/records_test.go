@@ -68,7 +68,7 @@ func FuzzLoad(f *testing.F) {
 		_ = g.Load(0, key, value)
 		_ = g.Load(1, key, nil)
 		_ = g.Load(2, key, value)
-		g.SetTopics(testTopics{"a": 2})
+		g.SetTopics(&testTopics{"a": 2})
 		g.Tick(1)
 	})
 }

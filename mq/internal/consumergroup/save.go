@@ -4,6 +4,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -12,8 +13,14 @@ type entry struct {
 	*Group
 	// gone says that the group was deleted. It is kept until its tombstones are replicated.
 	gone bool
-	// former are tombstones of the classic group that had the name.
-	former []tenant.Record
+	// recorded says that the log has its keyGroup; it is used while the log is loaded.
+	recorded bool
+	// former says that the record of the classic group that had the name is still to be deleted.
+	former bool
+	// Of a keyGroup and a classic group's record the later one in the log counts, so one record switches the protocol however many writes the members
+	// take. arriving says that the keyGroup waits for the records of members that were taken over; departing, that the tombstones wait for the
+	// classic group's record.
+	arriving, departing bool
 	// waiting are replies that say what is not known to be replicated, oldest first.
 	waiting []heldReply
 	// newest is the group's newest write, saving how many are on their way.
@@ -21,6 +28,17 @@ type entry struct {
 	saving int
 	// retryAt is when records are written again that could not be.
 	retryAt int64
+}
+
+// saved says that the log says what the group does.
+func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
+
+// end removes the members and marks the group's records for deletion.
+func (e *entry) end() {
+	e.remove(slices.Clone(e.ordered)...)
+	e.gone, e.arriving, e.departing = true, false, false
+	e.changed(keyTargetEpoch, "")
+	e.changed(keyGroup, "")
 }
 
 // heldReply is a reply that waits for a write.
@@ -35,7 +53,7 @@ type write struct {
 	id     uint64
 	entry  *entry
 	keys   []recordKey
-	former []tenant.Record
+	former bool
 }
 
 const (
@@ -47,10 +65,23 @@ const (
 
 // save has everything written that has changed in a group.
 func (g *Groups) save(e *entry) {
+	if e.departing || len(e.unsaved) == 0 {
+		return
+	}
+	keys := e.takeUnsaved()
+	if e.arriving = e.arriving && (len(keys) > 1 || e.saving > 0); e.arriving {
+		keys = keys[1:]
+		e.changed(keyGroup, "")
+	}
 	var records []tenant.Record
-	w, size := &write{entry: e, former: e.former}, 0
-	records = append(records, e.former...)
-	e.former = nil
+	w, size := &write{entry: e}, 0
+	if e.former && !e.arriving {
+		w.former, e.former = true, false
+		records = append(records, tenant.Record{Key: group.AppendGroupKey(nil, e.name)})
+		for i := range e.waiting {
+			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
+		}
+	}
 	queue := func() {
 		if len(records) == 0 {
 			return
@@ -63,7 +94,7 @@ func (g *Groups) save(e *entry) {
 		g.ready.Writes = append(g.ready.Writes, tenant.Write{ID: w.id, Records: records})
 		w, records, size = &write{entry: e}, nil, 0
 	}
-	for _, k := range e.takeUnsaved() {
+	for _, k := range keys {
 		r := e.record(k, e.gone)
 		n := len(r.Key) + len(r.Value)
 		if size+n > writeBytes {
@@ -92,9 +123,14 @@ func (g *Groups) reply(token tenant.Token, value any) {
 // fail tells everybody who waits for a group's records that they may not be there.
 func (g *Groups) fail(e *entry, code kerr.Code) {
 	for _, r := range e.waiting {
-		if _, ok := r.Value.(HeartbeatReply); ok {
+		switch v := r.Value.(type) {
+		case HeartbeatReply:
 			g.reply(r.Token, refused(code, ""))
-		} else {
+		case group.JoinReply:
+			g.reply(r.Token, group.JoinReply{Code: code, Generation: -1, MemberID: v.MemberID})
+		case group.SyncReply:
+			g.reply(r.Token, group.SyncReply{Code: code})
+		default:
 			g.reply(r.Token, code)
 		}
 	}
@@ -130,16 +166,21 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
 		}
-		e.former = append(e.former, w.former...)
+		e.former = e.former || w.former && !e.gone // else the record may be a new classic group's
 		e.retryAt = g.now + retryPause
 		g.fail(e, code)
+		return
+	}
+	if e.arriving {
+		g.save(e)
 		return
 	}
 	for len(e.waiting) > 0 && e.waiting[0].until <= id {
 		g.reply(e.waiting[0].Token, e.waiting[0].Value)
 		e.waiting = e.waiting[1:]
 	}
-	if e.gone && e.saving == 0 && len(e.unsaved) == 0 {
+	g.downgrade(e)
+	if e.gone && e.saved() {
 		delete(g.byName, e.name)
 		if i, ok := g.search(e.name); ok {
 			g.ordered = slices.Delete(g.ordered, i, i+1)
@@ -157,8 +198,6 @@ func (g *Groups) Fail(code kerr.Code) {
 
 // delete forgets a group without members. Its offsets stay.
 func (g *Groups) delete(e *entry) {
-	e.gone = true
-	e.changed(keyTargetEpoch, "")
-	e.changed(keyGroup, "")
+	e.end()
 	g.save(e)
 }

@@ -75,7 +75,7 @@ func (s *sim) reload(log []tenant.Record) *Groups {
 	for i, r := range log {
 		require.NoError(s.t, m.Load(int64(i), r.Key, r.Value))
 	}
-	m.SetTopics(s.topics)
+	m.SetTopics(new(s.topics))
 	m.Tick(s.now)
 	return m
 }

@@ -1,12 +1,15 @@
 package consumergroup
 
 import (
+	"crypto/sha256"
 	"encoding/binary"
-	"hash/fnv"
+	"fmt"
 	"maps"
 	"regexp"
+	"regexp/syntax"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
@@ -21,15 +24,43 @@ type pattern struct {
 
 // compile compiles a regular expression that has to match whole names, in RE2's syntax as in Kafka.
 func compile(expr string) (*regexp.Regexp, error) {
-	if _, err := regexp.Compile(expr); err != nil { // says what the client has sent
+	parsed, err := syntax.Parse(expr, syntax.Perl) // its error quotes what the client has sent
+	if err != nil {
 		return nil, err
+	}
+	if n := expandedSize(parsed); n > patternSizeMax {
+		return nil, fmt.Errorf("it has %d elements with its repetitions written out, want %d at most", n, patternSizeMax)
 	}
 	return regexp.Compile(`\A(?:` + expr + `)\z`)
 }
 
+// patternSizeMax bounds expandedSize, and so the memory and time that a regular expression takes: a few kilobytes could compile to a hundred megabytes.
+const patternSizeMax = 50_000
+
+// expandedSize is about how many instructions a regular expression compiles to.
+func expandedSize(re *syntax.Regexp) int {
+	n := 1
+	if re.Op == syntax.OpLiteral {
+		n = len(re.Rune)
+	}
+	for _, sub := range re.Sub {
+		n += expandedSize(sub)
+	}
+	if re.Op == syntax.OpRepeat {
+		n *= max(re.Min, re.Max, 1)
+	}
+	return n
+}
+
 // subscribe counts a member's subscriptions, with n 1 or -1.
 func (g *Group) subscribe(p *profile, n int) {
-	g.told += int64(n * len(p.regex))
+	if p.classic() {
+		g.classic += n
+	}
+	if p.dissents() {
+		g.dissenting += n
+	}
+	g.told += int64(n) * (int64(len(p.regex)) + group.ProtocolBytes(p.protocols))
 	for _, t := range p.topics {
 		g.told += int64(n * len(t))
 		if g.names[t] += n; g.names[t] == 0 {
@@ -82,10 +113,9 @@ func (g *Group) hashTopics() int64 {
 		if !ok {
 			return
 		}
-		h := fnv.New64a()
-		_, _ = h.Write([]byte(name))
-		_, _ = h.Write(binary.BigEndian.AppendUint32(id[:], uint32(n)))
-		sum += h.Sum64()
+		// With a weaker hash, such as FNV, the changes of two topics that grow at once often cancel out in the sum.
+		h := sha256.Sum256(append(binary.BigEndian.AppendUint32(id[:], uint32(n)), name...))
+		sum += binary.BigEndian.Uint64(h[:])
 	}
 	for name := range g.names {
 		add(name)
@@ -100,11 +130,12 @@ func (g *Group) hashTopics() int64 {
 
 // setTopics takes note of the cluster's topics; names returns all their names.
 func (g *Group) setTopics(topics Topics, names func() []string) {
+	loaded := g.topics == nil
 	g.topics = topics
 	for _, expr := range slices.Sorted(maps.Keys(g.patterns)) {
 		g.resolve(expr, g.patterns[expr], names())
 	}
-	if len(g.ordered) > 0 && g.hashTopics() != g.hash {
+	if len(g.ordered) > 0 && (g.hashTopics() != g.hash || loaded && g.tornTarget()) {
 		g.bump()
 	}
 	g.due(g.assignAt)

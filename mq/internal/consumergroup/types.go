@@ -3,8 +3,10 @@ package consumergroup
 import (
 	"bytes"
 	"cmp"
+	"fmt"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -29,6 +31,16 @@ type Config struct {
 	HeartbeatInterval int64
 	// Settings returns what is set for one group; nil: nothing is.
 	Settings func(group string) Settings
+
+	// classic has the limits of classic groups, which hold for members that choose their session timeout.
+	classic group.Config
+}
+
+// full says that a group of so many members takes no other.
+func (c *Config) full(members int) bool { return c.MembersMax > 0 && members >= c.MembersMax }
+
+func (c *Config) fullMessage() string {
+	return fmt.Sprintf("The group has %d members, which is all that group.max.size allows.", c.MembersMax)
 }
 
 // Settings take the place of Config's values in one group, where they are not 0.
@@ -36,7 +48,7 @@ type Settings struct {
 	SessionTimeout, HeartbeatInterval int64
 }
 
-// Topics are the topics of the cluster at one moment. The value does not change.
+// Topics are the topics of the cluster at one moment. The value does not change, and is comparable.
 type Topics interface {
 	// Topic returns a topic's id and how many partitions it has; false if there is none of this name.
 	Topic(name string) (id layout.ID, partitions int, ok bool)
@@ -64,6 +76,8 @@ type Heartbeat struct {
 	// InstanceID is the static member's id; empty means dynamic.
 	InstanceID           string
 	ClientID, ClientHost string
+	// SessionTimeout is the one that the member asks for when it joins, in milliseconds; 0: none.
+	SessionTimeout int64
 	// RebalanceTimeout is how long the member may take to give partitions back, in milliseconds. What follows is nil, and this is -1, where the
 	// member has nothing new to say.
 	RebalanceTimeout int64
@@ -102,6 +116,8 @@ type HeartbeatReply struct {
 	Epoch    int32
 	// Interval is when the member is to send the next heartbeat, in milliseconds from now.
 	Interval int64
+	// SessionTimeout is how long the member may be silent, in milliseconds.
+	SessionTimeout int64
 	// Assignment is what the member may have, by topic and number; nil if it knows.
 	Assignment []Partition
 }
@@ -130,4 +146,6 @@ type MemberDescription struct {
 	Regex                                            string
 	// Assigned is what the member may have, Target what it is to have.
 	Assigned, Target []Partition
+	// Classic says that the member uses the classic protocol.
+	Classic bool
 }

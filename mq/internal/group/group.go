@@ -72,6 +72,8 @@ type member struct {
 	joined bool
 	// owesSync: it has not yet asked for its part of the generation.
 	owesSync bool
+	// behind is how much older its generation is than the group's, from Groups.Adopt to the next generation.
+	behind int32
 }
 
 // New returns an empty group. now is the time in milliseconds.
@@ -124,7 +126,7 @@ func (g *Group) Idle() bool {
 func (g *Group) MetadataBytes() int64 {
 	n := int64(0)
 	for _, m := range g.members {
-		n += int64(len(m.assignment)+len(m.assigning)) + protocolBytes(m.protocols)
+		n += int64(len(m.assignment)+len(m.assigning)) + ProtocolBytes(m.protocols)
 	}
 	return n
 }
@@ -301,7 +303,7 @@ func (g *Group) hear(memberID, instanceID string, generation int32) kerr.Code {
 	if code != kerr.None {
 		return code
 	}
-	if generation != g.generation {
+	if generation != g.generationOf(m) {
 		return kerr.IllegalGeneration
 	}
 	g.touch(m)
@@ -385,8 +387,8 @@ func (g *Group) ValidateTxnCommit(memberID, instanceID string, generation int32)
 	case generation < 0 && (g.state == Empty || memberID == "" && instanceID == ""):
 		return kerr.None
 	}
-	_, code := g.identify(memberID, instanceID)
-	if code == kerr.None && generation != g.generation {
+	m, code := g.identify(memberID, instanceID)
+	if code == kerr.None && generation != g.generationOf(m) {
 		code = kerr.IllegalGeneration
 	}
 	return code

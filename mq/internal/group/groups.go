@@ -54,6 +54,8 @@ type entry struct {
 	offsets Offsets
 	// pending are the offsets of open transactions, one a producer at most.
 	pending map[TopicPartition][]pendingOffset
+	// recorded is the function that Adopt was given, until it has been called.
+	recorded func()
 }
 
 // unused says that the group has no members, and nobody is about to join it.
@@ -274,8 +276,15 @@ func (g *Groups) drain(e *entry) {
 			g.reply(r.Token, r)
 		}
 		if p := rd.Persist; p != nil {
-			id := p.ID
+			id, writer := p.ID, e.group
 			then := func(_ int64, code kerr.Code) {
+				if e.group != writer { // a Keeper has taken over
+					return
+				}
+				if code == kerr.None && e.recorded != nil {
+					e.recorded()
+					e.recorded = nil
+				}
 				e.group.Persisted(id, code)
 				g.drain(e)
 			}

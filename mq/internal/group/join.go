@@ -35,7 +35,7 @@ func (g *Group) checkJoin(j *Join) kerr.Code {
 	if g.state == Dead {
 		return kerr.CoordinatorNotAvailable
 	}
-	if j.SessionTimeout < g.cfg.SessionTimeoutMin || (g.cfg.SessionTimeoutMax > 0 && j.SessionTimeout > g.cfg.SessionTimeoutMax) || j.SessionTimeout <= 0 {
+	if !g.cfg.AllowsSession(j.SessionTimeout) {
 		return kerr.InvalidSessionTimeout
 	}
 	if !g.accepts(j) {
@@ -250,7 +250,7 @@ func (g *Group) completeJoin() {
 	g.syncDeadline = g.now + g.rebalanceTimeout()
 	g.setState(CompletingRebalance)
 	for _, m := range g.members {
-		m.owesSync = true
+		m.owesSync, m.behind = true, 0
 		if m.joining {
 			m.joining = false
 			g.touch(m)

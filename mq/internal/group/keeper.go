@@ -1,7 +1,6 @@
 package group
 
 import (
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -25,18 +24,6 @@ func (g *Groups) keeper(name string) Keeper {
 
 // Has says whether a group of this name has offsets, or is a classic one.
 func (g *Groups) Has(name string) bool { return g.byName[name] != nil }
-
-// Yield makes a name free for a Keeper, unless there is a classic group that has members, or is about to. It returns the tombstone of the classic
-// group; the offsets stay.
-func (g *Groups) Yield(now int64, name string) (tenant.Record, bool) {
-	if e := g.find(now, name, false); e != nil {
-		if !e.unused() {
-			return tenant.Record{}, false
-		}
-		e.group = New(g.cfg, name, now)
-	}
-	return tenant.Record{Key: AppendGroupKey(nil, name)}, true
-}
 
 // subscribed returns the topics that members of a group subscribe to; false if one of them does not say.
 func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {

@@ -41,7 +41,7 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 	if code != kerr.None {
 		return nil, code
 	}
-	if s.Generation != g.generation {
+	if s.Generation != g.generationOf(m) {
 		return nil, kerr.IllegalGeneration
 	}
 	if (s.ProtocolType != "" && s.ProtocolType != g.protocolType) || (s.Protocol != "" && s.Protocol != g.protocol) {

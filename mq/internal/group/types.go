@@ -45,6 +45,11 @@ type Config struct {
 	OffsetsRetention int64
 }
 
+// AllowsSession says whether a member may ask for a session timeout.
+func (c *Config) AllowsSession(timeout int64) bool {
+	return timeout > 0 && timeout >= c.SessionTimeoutMin && (c.SessionTimeoutMax == 0 || timeout <= c.SessionTimeoutMax)
+}
+
 // Protocol is one assignment strategy a member supports, with what it wants the leader to know.
 type Protocol struct {
 	Name     string
@@ -74,10 +79,10 @@ type Join struct {
 }
 
 // MetadataBytes is how much the protocols hold.
-func (j *Join) MetadataBytes() int64 { return protocolBytes(j.Protocols) }
+func (j *Join) MetadataBytes() int64 { return ProtocolBytes(j.Protocols) }
 
-// protocolBytes is how much protocols hold.
-func protocolBytes(protocols []Protocol) int64 {
+// ProtocolBytes is how much protocols hold.
+func ProtocolBytes(protocols []Protocol) int64 {
 	n := 0
 	for i := range protocols {
 		n += len(protocols[i].Name) + len(protocols[i].Metadata)

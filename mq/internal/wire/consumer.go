@@ -1,0 +1,53 @@
+package wire
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// What our consumer and our brokers add to ConsumerGroupHeartbeat, so that a consumer which was written for classic groups behaves as it does there.
+const (
+	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and roundrobin. It divides as range does.
+	// Other brokers refuse the name, and the member joins by the classic protocol.
+	ClassicRange = "classic-range"
+	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it.
+	sessionTag = 10_000
+)
+
+// SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a ConsumerGroupHeartbeat or its answer.
+func SetSessionTimeout(tags *kmsg.Tags, millis int32) {
+	tags.Set(sessionTag, binary.BigEndian.AppendUint32(nil, uint32(millis)))
+}
+
+// SessionTimeout returns what SetSessionTimeout has added.
+func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
+	tags.Each(func(tag uint32, value []byte) {
+		if tag == sessionTag && len(value) == 4 {
+			millis, ok = int32(binary.BigEndian.Uint32(value)), true
+		}
+	})
+	return millis, ok
+}
+
+// subscriptionVersionMax is the newest version of a member's metadata.
+const subscriptionVersionMax = 3
+
+// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, name a version and end before what that version adds: the newest version
+// that can be read counts.
+func DecodeSubscription(b []byte) (kmsg.ConsumerMemberMetadata, error) {
+	meta := kmsg.NewConsumerMemberMetadata()
+	err := Decode(&meta, b)
+	if err == nil || len(b) < 2 {
+		return meta, err
+	}
+	for version := min(int16(binary.BigEndian.Uint16(b)), subscriptionVersionMax) - 1; version >= 0; version-- {
+		older := slices.Concat(binary.BigEndian.AppendUint16(nil, uint16(version)), b[2:])
+		meta = kmsg.NewConsumerMemberMetadata()
+		if Decode(&meta, older) == nil {
+			return meta, nil
+		}
+	}
+	return meta, err
+}
