@@ -16,9 +16,19 @@ import (
 // With an error it returns the offsets that it could find out; the error names the other partitions. Errors: ErrUnknownTopicOrPartition;
 // ErrLeaderNotAvailable if partitions have had no leader for ClientConfig.RequestTimeout.
 func (c *Client) ListOffsets(ctx context.Context, topic string, at int64) (map[int32]ListedOffset, error) {
+	return c.listTopicOffsets(ctx, topic, at, ReadUncommitted)
+}
+
+// ListStableOffsets is ListOffsets as a consumer with ReadCommitted sees the topic: a partition ends at its last stable offset, where the oldest
+// open transaction begins. The lag of such a consumer counts up to there.
+func (c *Client) ListStableOffsets(ctx context.Context, topic string, at int64) (map[int32]ListedOffset, error) {
+	return c.listTopicOffsets(ctx, topic, at, ReadCommitted)
+}
+
+func (c *Client) listTopicOffsets(ctx context.Context, topic string, at int64, isolation Isolation) (map[int32]ListedOffset, error) {
 	found := make(map[int32]ListedOffset)
 	err := c.eachLeader(ctx, topic, nil, func(leader int32, partitions []int32) error {
-		return c.listOffsets(ctx, leader, topic, partitions, at, found)
+		return c.listOffsets(ctx, leader, topic, partitions, at, isolation, found)
 	})
 	if err != nil {
 		return found, &OpError{Op: "list offsets of", Subject: topic, Err: err}
@@ -27,8 +37,9 @@ func (c *Client) ListOffsets(ctx context.Context, topic string, at int64) (map[i
 }
 
 // listOffsets asks a leader for an offset of each of its partitions, and puts the answers into found.
-func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, partitions []int32, at int64, found map[int32]ListedOffset) error {
+func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, partitions []int32, at int64, isolation Isolation, found map[int32]ListedOffset) error {
 	req := kmsg.NewPtrListOffsetsRequest()
+	req.IsolationLevel = int8(isolation)
 	t := kmsg.NewListOffsetsRequestTopic()
 	t.Topic = topic
 	for _, p := range partitions {
@@ -91,7 +102,7 @@ func (d *recordDeletion) ask(ctx context.Context, leader int32, partitions []int
 	all := slices.DeleteFunc(slices.Clone(partitions), func(p int32) bool { return d.before[p] != -1 })
 	if len(all) > 0 {
 		latest := make(map[int32]ListedOffset)
-		if err := d.c.listOffsets(ctx, leader, d.topic, all, OffsetLatest, latest); err != nil {
+		if err := d.c.listOffsets(ctx, leader, d.topic, all, OffsetLatest, ReadUncommitted, latest); err != nil {
 			return err
 		}
 		for p, o := range latest {

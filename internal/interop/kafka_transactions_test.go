@@ -225,6 +225,11 @@ func flowKilledInTransaction(t *testing.T, tg *kafkaTarget) {
 	require.Error(t, p.Transact(killed, func(tx *mq.Transaction) error {
 		require.NoError(t, tx.Send(counted(topic, 10, 20)...))
 		require.NoError(t, p.Flush(ctx))
+		ends, err := cl.ListOffsets(ctx, topic, mq.OffsetLatest)
+		require.NoError(t, err)
+		stable, err := cl.ListStableOffsets(ctx, topic, mq.OffsetLatest)
+		require.NoError(t, err)
+		require.EqualValues(t, 10, ends[0].Offset+ends[1].Offset-stable[0].Offset-stable[1].Offset, "open records are no lag")
 		kill()
 		cancel()
 		return nil

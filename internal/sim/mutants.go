@@ -30,6 +30,8 @@ type Mutants struct {
 	// mutant: "first-last". Args are further flags of that test.
 	Seeds string
 	Args  []string
+	// Tests, in a package without a simulation, is a regular expression for the tests of which one must fail.
+	Tests string
 	// Daily says that one mutant runs without the flag -mutants, each day another,
 	// unless the tests are to be short. That all of them still apply is checked always.
 	Daily bool
@@ -110,6 +112,7 @@ func (m Mutants) apply(file string) (title string, sources map[string]string, er
 
 var (
 	seedFailed   = regexp.MustCompile(`(?m)seed (\d+): (.*)$`)
+	testFailed   = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
 	scriptFailed = regexp.MustCompile(`(?m)^ +--- FAIL: TestScripts/(\S+)`)
 )
 
@@ -141,6 +144,14 @@ func (m Mutants) run(t *testing.T, sources map[string]string) string {
 		args := append([]string{"test", "-overlay", list, "-count=1", "-timeout=5m", "-run", "^" + name + "$", "-v", "."}, more...)
 		out, err := exec.CommandContext(t.Context(), goTool, args...).CombinedOutput()
 		return string(out), err
+	}
+	if m.Tests != "" {
+		out, _ := test(m.Tests, "-failfast")
+		found := testFailed.FindStringSubmatch(out)
+		if found == nil {
+			t.Fatalf("the mutant lives, or does not run:\n%s", out[max(len(out)-1000, 0):])
+		}
+		return found[1]
 	}
 	out, err := test("TestSim", append([]string{"-seeds", m.Seeds}, m.Args...)...)
 	if found := seedFailed.FindStringSubmatch(out); err != nil && found != nil {

@@ -113,8 +113,15 @@ func (s *Server) addOffsetsToTxn(cl *call) {
 		reply(kerr.InvalidGroupID)
 		return
 	}
-	cl.inline = false
-	s.backend.Txns.JoinTxn(txn.Join{
-		ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Partitions: []txn.Partition{s.backend.Txns.OffsetsOf(req.Group)},
-	}, reply)
+	cl.background(func() {
+		if s.backend.Metadata.Image().Topics[OffsetsTopic] == nil { // only the topic tells which partition it is
+			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
+				reply(code)
+				return
+			}
+		}
+		s.backend.Txns.JoinTxn(txn.Join{
+			ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Partitions: []txn.Partition{s.backend.Txns.OffsetsOf(req.Group)},
+		}, reply)
+	})
 }

@@ -14,12 +14,23 @@ const (
 	txnOffsetsAbortableVersion = 4
 	// txnOffsetsJoinVersion is the first version in which the group's partition joins the transaction by this request. Before, AddOffsetsToTxn has it join.
 	txnOffsetsJoinVersion = 5
+	// txnOffsetsByIDVersion is the first version that names topics by id, and whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
+	txnOffsetsByIDVersion = 6
 )
 
 // txnOffsetCommit answers TxnOffsetCommit when the offsets are replicated; they are visible when the transaction is committed.
 func (s *Server) txnOffsetCommit(cl *call) {
 	req := cl.req.(*kmsg.TxnOffsetCommitRequest)
-	c := group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation}
+	byID := cl.version >= txnOffsetsByIDVersion
+	if byID {
+		img := s.backend.Metadata.Image()
+		for i := range req.Topics {
+			if t := img.TopicByID(req.Topics[i].TopicID); t != nil {
+				req.Topics[i].Topic = t.Name
+			}
+		}
+	}
+	c := group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID}
 	t := Txn{
 		ID: req.TransactionalID, Producer: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Sequence: -1,
 		Add: cl.version >= txnOffsetsJoinVersion, Abortable: cl.version >= txnOffsetsAbortableVersion,
@@ -44,13 +55,15 @@ func (s *Server) txnOffsetCommit(cl *call) {
 		resp := response[*kmsg.TxnOffsetCommitResponse](cl)
 		for i := range req.Topics {
 			rt := kmsg.NewTxnOffsetCommitResponseTopic()
-			rt.Topic = req.Topics[i].Topic
+			rt.Topic, rt.TopicID = req.Topics[i].Topic, req.Topics[i].TopicID
 			for j := range req.Topics[i].Partitions {
 				p := &req.Topics[i].Partitions[j]
 				rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
 				rp.Partition, rp.ErrorCode = p.Partition, int16(code)
 				why := refuse(group.TopicPartition{Topic: rt.Topic, Partition: p.Partition}, p.Metadata)
-				if code == kerr.None || why == kerr.UnknownTopicOrPartition {
+				if byID && rt.Topic == "" {
+					rp.ErrorCode = int16(kerr.UnknownTopicID)
+				} else if code == kerr.None || why == kerr.UnknownTopicOrPartition {
 					rp.ErrorCode = int16(why)
 				}
 				rt.Partitions = append(rt.Partitions, rp)

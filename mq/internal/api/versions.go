@@ -91,7 +91,7 @@ var apis = map[int16]*api{
 	keyAddOffsetsToTxn:         {min: 0, max: 4, handle: (*Server).addOffsetsToTxn},
 	keyEndTxn:                  {min: 0, max: 5, handle: (*Server).endTxn},
 	keyWriteTxnMarkers:         {min: 0, max: 2, handle: (*Server).writeTxnMarkers},
-	keyTxnOffsetCommit:         {min: 0, max: 5, handle: (*Server).txnOffsetCommit},
+	keyTxnOffsetCommit:         {min: 0, max: 6, handle: (*Server).txnOffsetCommit},
 	keyDescribeConfigs:         {min: 0, max: 4, handle: (*Server).describeConfigs},
 	keyAlterConfigs:            {min: 0, max: 2, handle: (*Server).alterConfigs},
 	keyCreatePartitions:        {min: 0, max: 3, handle: (*Server).createPartitions},

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"slices"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -12,6 +13,28 @@ import (
 
 // compactPeriod is how often logs are looked at that may want to be compacted.
 const compactPeriod = 5 * time.Second
+
+// CompactionStats is mq.CompactionStats.
+type CompactionStats struct {
+	Topic                     string
+	Partition                 int32
+	DirtyBytes                int64
+	Runs, Failures            int64
+	BytesRead, RecordsRemoved int64
+	Time                      time.Duration
+}
+
+// compactionProgress is what the goroutine that compacts tells others.
+type compactionProgress struct {
+	mu    sync.Mutex
+	stats CompactionStats
+}
+
+func (c *compactionProgress) with(fn func(*CompactionStats)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fn(&c.stats)
+}
 
 // compact compacts one log after the other.
 func (h *localReplicas) compact() {
@@ -23,7 +46,12 @@ func (h *localReplicas) compact() {
 		case <-h.ctx.Done():
 			return
 		}
-		for _, p := range h.partitions() {
+		all, dirty := h.partitions(), int64(0)
+		for _, p := range all {
+			dirty += p.log.DirtyBytes()
+		}
+		h.compaction.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
+		for _, p := range all {
 			p.compact(time.Now().UnixMilli())
 		}
 	}
@@ -36,9 +64,25 @@ func (p *localReplica) compact(nowMillis int64) {
 	}
 	before, began := p.log.Size(), time.Now()
 	pace := pacer{ctx: p.host.ctx, since: began}
-	removed, err := p.log.Compact(nowMillis, p.log.LastStable(p.highWatermark()), pace.read)
+	removed, err := p.log.Compact(nowMillis, p.highWatermark(), func(bytes int) error {
+		p.host.compaction.with(func(s *CompactionStats) {
+			s.Topic, s.Partition, s.BytesRead = p.topic, p.key.index, s.BytesRead+int64(bytes)
+		})
+		return pace.read(bytes)
+	})
+	failed := err != nil && !errors.Is(err, partition.ErrClosed) && p.host.ctx.Err() == nil
+	p.host.compaction.with(func(s *CompactionStats) {
+		if failed {
+			s.Failures++
+		} else {
+			s.RecordsRemoved += int64(removed)
+		}
+		if failed || s.Topic != "" {
+			s.Topic, s.Partition, s.Runs, s.Time = "", 0, s.Runs+1, s.Time+time.Since(began)
+		}
+	})
 	switch {
-	case err != nil && !errors.Is(err, partition.ErrClosed) && p.host.ctx.Err() == nil:
+	case failed:
 		p.host.log.Warn("compaction failed", "topic", p.topic, "partition", p.key.index, "err", err)
 	case removed > 0:
 		p.host.log.Info("compacted", "topic", p.topic, "partition", p.key.index, "records removed", removed,

@@ -112,6 +112,13 @@ func TestOffsetsAreCompacted(t *testing.T) {
 		}
 		require.Greater(t, log.Size(), int64(2*stateSegmentBytes))
 		eventually(t, ctx, "full segments are compacted", func() bool { return log.Size() < 2*stateSegmentBytes })
+		eventually(t, ctx, "the compaction is counted", func() bool { return b.CompactionStats().Runs == 1 })
+		stats := b.CompactionStats()
+		require.Greater(t, stats.DirtyBytes, int64(stateSegmentBytes))
+		require.Greater(t, stats.BytesRead, stats.DirtyBytes, "in two passes")
+		require.Positive(t, stats.RecordsRemoved)
+		stats.DirtyBytes = 0
+		eventually(t, ctx, "nothing is left to do", func() bool { return b.CompactionStats() == stats })
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
 		b = c.Broker(1)

@@ -25,6 +25,23 @@ func (l coordinatorLog) Append(epoch int32, records []byte, guard uint64, done f
 	l.p.appendOwn(epoch, records, guard, func(res api.AppendResult) { done(res.BaseOffset, res.Code) })
 }
 
+// Replicated implements coordinator.Log.
+func (l coordinatorLog) Replicated(epoch int32, end int64, done func(ok bool)) {
+	p := l.p
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		done(false)
+		return
+	}
+	p.mu.token++
+	p.mu.acks[p.mu.token] = ackWaiter{done: func(res api.AppendResult) { done(res.Code == kerr.None) }}
+	p.mu.core.WaitReplicated(epoch, end, p.mu.token)
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	p.carryOut(&fx)
+}
+
 // Unreadable implements coordinator.Log.
 func (l coordinatorLog) Unreadable(err error) {
 	if errors.Is(err, wal.ErrCorrupt) || errors.Is(err, partition.ErrCorrupt) {

@@ -1,13 +1,17 @@
 package broker
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"math/rand/v2"
+	"os"
 	"path"
+	"slices"
 	"strconv"
 	"sync/atomic"
 
@@ -28,6 +32,8 @@ const (
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
 	topicsDir    = "topics"  // topics/<topic id>/<partition>
+
+	privateDir = "vivarium-broker" // holds all the others where everybody may write to the directory
 )
 
 const (
@@ -82,7 +88,7 @@ func openDisk(cfg *Config, rng *rand.Rand) (*brokerDisk, error) {
 	if d.dir == "" {
 		d.dir = "broker"
 	}
-	if err := vfs.MakeDir(d.fs, d.dir); err != nil {
+	if err := d.makeDir(cfg.Logger); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
 	lock, err := vfs.Lock(d.fs, d.name(lockFile))
@@ -112,6 +118,27 @@ func (d *brokerDisk) prepareLogs() error {
 	d.logs = burst.Open(d.name(topicsDir))
 	d.flusher.SetNewLogsMax(descriptors.Burst())
 	return nil
+}
+
+// makeDir creates the directory. Of one that everybody may write to, as volumes of containers are, the broker takes a subdirectory of its own,
+// and stays there whatever becomes of the mode. Data that others could have replaced is refused.
+func (d *brokerDisk) makeDir(log *slog.Logger) error {
+	refused := vfs.MakeDir(d.fs, d.dir)
+	names, err := d.fs.ReadDir(d.dir)
+	if err != nil || slices.Contains(names, identityFile) {
+		return cmp.Or(refused, err)
+	}
+	if refused != nil {
+		st, err := os.Stat(d.dir)
+		if err != nil || st.Mode()&0o002 == 0 {
+			return refused
+		}
+		log.Warn("everybody may write to the data directory: the broker uses one of its own in it", "dir", d.name(privateDir))
+	} else if !slices.Contains(names, privateDir) {
+		return nil
+	}
+	d.dir = d.name(privateDir)
+	return vfs.MakeDir(d.fs, d.dir)
 }
 
 // name is the path of a file in the directory.

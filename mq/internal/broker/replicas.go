@@ -76,6 +76,7 @@ type localReplicas struct {
 		logs []*localReplica
 	}
 	wakeRetention chan struct{}
+	compaction    compactionProgress
 
 	ticks atomic.Int64 // the time of the replicas' cores
 	moved atomic.Bool  // a high watermark has, since they were saved

@@ -104,3 +104,9 @@ func eachBatch(buf []byte, from int64) (next int64, err error) {
 	}
 	return next, nil
 }
+
+// CompactionStats returns the progress of compaction.
+func (b *Broker) CompactionStats() (stats CompactionStats) {
+	b.host.compaction.with(func(s *CompactionStats) { stats = *s })
+	return stats
+}

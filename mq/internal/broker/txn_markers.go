@@ -119,7 +119,7 @@ func (t *txnCoordinator) markHere(epoch int32, m *txn.Markers, part txn.Partitio
 	p.AppendMarker(m.Producer, m.Epoch, marker, m.Bumps, func(code kerr.Code) { done(part, code) })
 }
 
-// gone says whether a partition's topic has been deleted: this broker's image alone may be old.
+// gone says whether a partition's topic has been deleted, and perhaps created anew without it: this broker's image alone may be old.
 func (t *txnCoordinator) gone(part txn.Partition) bool {
 	session := t.b.session.Load()
 	if session == nil {
@@ -131,8 +131,12 @@ func (t *txnCoordinator) gone(part txn.Partition) bool {
 	if err := session.zk.Sync(ctx, path); err != nil {
 		return false
 	}
-	_, _, err := session.zk.Get(ctx, path)
-	return errors.Is(err, zk.ErrNoNode)
+	data, _, err := session.zk.Get(ctx, path)
+	if err != nil {
+		return errors.Is(err, zk.ErrNoNode)
+	}
+	topic, err := layout.DecodeTopic(data)
+	return err == nil && int(part.Index) >= len(topic.Replicas)
 }
 
 const (

@@ -33,9 +33,10 @@ func newTxnCoordinator(b *Broker) *txnCoordinator {
 	t := &txnCoordinator{b: b}
 	cfg := txn.Config{TimeoutMax: b.cfg.TxnTimeoutMax.Milliseconds(), Expiration: b.cfg.TxnIDExpiration.Milliseconds()}
 	t.shards = coordinator.New(coordinator.Config[*txn.Transactions]{
-		New:    func() *txn.Transactions { return txn.New(cfg) },
-		Effect: func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },
-		Logger: b.cfg.Logger.With("topic", api.TxnTopic),
+		New:        func() *txn.Transactions { return txn.New(cfg) },
+		Effect:     func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },
+		Replicated: true, // markers cannot be taken back
+		Logger:     b.cfg.Logger.With("topic", api.TxnTopic),
 	})
 	t.markers, t.confirms = newCourier(b, t.sendMarkers), newCourier(b, t.sendConfirms)
 	return t

@@ -12,8 +12,8 @@ func (g *Group) ValidateCommit(c *group.Commit, inTxn bool) kerr.Code {
 	switch m := g.members[c.Member]; {
 	case c.Generation < 0 && len(g.ordered) == 0, inTxn && c.Generation == -1 && c.Member == "" && c.Instance == "":
 		return kerr.None
-	case inTxn, m != nil && m.classic():
-		stale = kerr.IllegalGeneration // what producers and classic members know
+	case inTxn && !c.Epochs, m != nil && m.classic():
+		stale = kerr.IllegalGeneration // what producers before Kafka 4.4 and classic members know
 	case !c.Epochs && m != nil:
 		return kerr.UnsupportedVersion
 	}

@@ -18,6 +18,9 @@ const TickPeriod = 20 * time.Millisecond
 type Config[M tenant.Machine] struct {
 	// New returns a partition's machine before its records are loaded.
 	New func() M
+	// Replicated keeps a shard from loading until all of its log is replicated. A new leader may have records that the next one lacks: a machine
+	// whose effects cannot be taken back must not act on them.
+	Replicated bool
 	// Loaded is called when a machine has been loaded, before any request reaches it. It may be nil.
 	Loaded func(m M, now int64)
 	// Effect is called with each of the machines' tenant.Ready.Effects, one after the other and in order for a shard, without its mutex: it may

@@ -137,6 +137,8 @@ func (l *memoryLog) Append(epoch int32, records []byte, guard uint64, done func(
 	}
 }
 
+func (l *memoryLog) Replicated(_ int32, _ int64, done func(bool)) { done(true) }
+
 func (l *memoryLog) Unreadable(error) {}
 
 // lead has the log begin an epoch.

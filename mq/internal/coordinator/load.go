@@ -15,6 +15,19 @@ const (
 	loadRetryPause = time.Second
 )
 
+// awaitReplicated waits until the log is replicated up to its end; false: the shard's time is over.
+func (s *Shard[M]) awaitReplicated() bool {
+	_, end := s.log.Bounds()
+	replicated := make(chan bool, 1)
+	s.log.Replicated(s.epoch, end, func(ok bool) { replicated <- ok })
+	select {
+	case ok := <-replicated:
+		return ok
+	case <-s.done:
+		return false
+	}
+}
+
 // load shows a new machine the partition from its start to its end as it is now, and opens the shard for requests. Nobody else calls the
 // machine before that, so the mutex is not needed while it reads.
 func (s *Shard[M]) load() error {

@@ -18,6 +18,8 @@ type Log interface {
 	// Append appends a batch if the partition is in this leader epoch, and calls done once it is replicated, or is not: on any goroutine. guard is
 	// that of a batch which is part of a transaction (tenant.Txn), else 0.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
+	// Replicated calls done, on any goroutine, once the records below end are replicated; with false if the leader epoch is over first.
+	Replicated(epoch int32, end int64, done func(ok bool))
 	// Unreadable is told why a partition cannot be loaded. It is tried again.
 	Unreadable(err error)
 }
@@ -28,6 +30,9 @@ const batchBytes = 256 << 10
 
 // run loads the machine and then appends what is queued, until the shard is closed.
 func (s *Shard[M]) run() {
+	if s.cfg.Replicated && !s.awaitReplicated() {
+		return
+	}
 	for err := s.load(); err != nil; err = s.load() {
 		// A machine without some of its records would, for one, have groups start over, or skip records.
 		s.cfg.Logger.Error("loading a coordinator's state failed", "partition", s.partition, "epoch", s.epoch, "err", err)

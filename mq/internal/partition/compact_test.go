@@ -222,7 +222,7 @@ type compactedHistory struct {
 // TestCompactionHistories: whatever happens to a log that is compacted, the last value of every key is there, nothing else has taken its
 // place, tombstones stay as long as they must, and epochs and producers are those of the log as it was, for a replica that copies it too.
 //
-// One history again: go test ./mq/internal/partition -run TestCompactionHistories -seed N -seeds 1
+// One history again: go test ./mq/internal/partition -run TestCompactionHistories -seed N -histories 1
 func TestCompactionHistories(t *testing.T) {
 	marks := map[string]int{}
 	for i := range *seeds {

@@ -86,7 +86,7 @@ func TestCompactionOfTransactions(t *testing.T) {
 		require.NoError(t, b.log.Load().Roll())
 		b.own(1, 0, "last", fmt.Sprint(now))
 		require.NoError(t, b.Flush())
-		_, err := b.Compact(now, b.LastStable(b.LEO()), free)
+		_, err := b.Compact(now, b.LEO(), free)
 		require.NoError(t, err)
 	}
 	compact(0)
@@ -164,7 +164,7 @@ func (h *txnHistory) step() {
 		}
 		require.NoError(h.t, b.Flush())
 		before := b.markers()
-		_, err := b.Compact(h.now, b.LastStable(b.LEO()), free)
+		_, err := b.Compact(h.now, b.LEO(), free)
 		require.NoError(h.t, err)
 		if b.markers() < before {
 			h.marks["markers gone"]++

@@ -34,3 +34,19 @@ func (c compacted) cut(end int64) compacted {
 // have them, and would bring them back when it leads. It has to copy the log anew:
 // what it copies has no such value, and its own Erased is the leader's then.
 func (p *Partition) Erased() int64 { return p.erased.Load() }
+
+// DirtyBytes is the size of the full segments that wait to be compacted.
+func (p *Partition) DirtyBytes() (n int64) {
+	l := p.log.Load()
+	if l == nil || !p.settings.Load().Compacts {
+		return 0
+	}
+	p.upkeep.lock()
+	defer p.upkeep.unlock()
+	for _, s := range l.Segments() {
+		if s.Sealed && int64(s.Last) >= p.meta.done {
+			n += s.Bytes
+		}
+	}
+	return n
+}

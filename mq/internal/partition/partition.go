@@ -50,6 +50,7 @@ type Partition struct {
 	meta        meta
 	checkpoints int64 // end of the newest checkpoint on disk, -1 if none
 	active      activeSegment
+	oldest      segmentTime
 
 	unclean bool // set by Open only
 

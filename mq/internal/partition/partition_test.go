@@ -373,12 +373,12 @@ func TestRefused(t *testing.T) {
 				b := newBench(t, fsys, nil).lead(0)
 				counted.Store(true)
 				for k := range 3 {
-					if _, err := b.produce(0, plain(2, 10, 0), 0); err != nil {
+					if _, err := b.produce(0, idempotent(1, 0, int32(2*k), 2), 0); err != nil {
 						require.ErrorIs(t, err, cause)
 						require.NoError(t, b.Err())
 						require.EqualValues(t, 2*k, b.LEO())
 						refused++
-						b.add(0, plain(2, 10, 0))
+						require.False(t, b.add(0, idempotent(1, 0, int32(2*k), 2)).Duplicate, "K22")
 					}
 					synctest.Wait()
 				}

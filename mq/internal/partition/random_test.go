@@ -17,7 +17,7 @@ import (
 )
 
 var (
-	seeds    = flag.Int("seeds", 40, "how many random histories TestRandomHistories plays")
+	seeds    = flag.Int("histories", 40, "how many random histories TestRandomHistories plays")
 	firstOne = flag.Uint64("seed", 1, "the first of them")
 )
 
@@ -49,7 +49,7 @@ type sentBatch struct {
 // appended and not cut, its state is what a replay of the log gives (K22), and
 // after a crash everything that had been reported as synced is there.
 //
-// One history again: go test ./mq/internal/partition -run TestRandomHistories -seed N -seeds 1
+// One history again: go test ./mq/internal/partition -run TestRandomHistories -seed N -histories 1
 func TestRandomHistories(t *testing.T) {
 	marks := map[string]int{}
 	for i := range *seeds {

@@ -104,25 +104,29 @@ func (p *Partition) ApplyRetention(now, upTo int64) (int64, error) {
 	if err := p.endOldSegment(l, s, now); err != nil {
 		return p.logStart.Load(), err
 	}
-	start := p.logStart.Load()
+	start, end := p.logStart.Load(), p.leo.Load()
 	segments := l.Segments()
 	size := l.Size()
-	for i := range len(segments) - 1 {
-		next := int64(segments[i+1].First)
-		if next > upTo || next > p.leo.Load() {
+	for i := range segments {
+		next, large := end, false
+		if i+1 < len(segments) {
+			next, large = int64(segments[i+1].First), s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
+		}
+		if next > min(upTo, end) || !large && s.RetentionMillis <= 0 {
 			break
 		}
-		large := s.RetentionBytes > 0 && size-segments[i].Bytes >= s.RetentionBytes
-		if !large && !(s.RetentionMillis > 0 && p.latest(&segments[i], next) < now-s.RetentionMillis) {
-			break
+		if !large {
+			old, err := p.expired(l, &segments[i], next, now-s.RetentionMillis)
+			if err != nil {
+				err = errors.Join(err, p.raiseStart(start))
+				return p.logStart.Load(), err
+			}
+			if !old {
+				break
+			}
 		}
 		size -= segments[i].Bytes
 		start = max(start, next)
-	}
-	if end := p.leo.Load(); s.RetentionMillis > 0 && end <= upTo && len(segments) > 0 {
-		if active := &segments[len(segments)-1]; start >= int64(active.First) && p.latest(active, end) < now-s.RetentionMillis {
-			start = end
-		}
 	}
 	if err := p.raiseStart(start); err != nil {
 		return p.logStart.Load(), err
@@ -159,12 +163,6 @@ func (p *Partition) RetentionDue() bool {
 	}
 	p.grown.Store(0)
 	return true
-}
-
-func (p *Partition) latest(seg *wal.SegmentInfo, next int64) int64 {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.mu.st.latest(seg, next)
 }
 
 // Checkpoint writes the state to disk if enough was appended since the last time

@@ -1,0 +1,42 @@
+//go:build unix
+
+package broker
+
+import (
+	"log/slog"
+	"math/rand/v2"
+	"os"
+	"path/filepath"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A volume that everybody may write to, as an emptyDir of Kubernetes, will do as DataDir. Whatever becomes of its mode, the broker never begins
+// anew beside its data.
+func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 1))
+	open := func(dir string, mode os.FileMode) (identity, error) {
+		require.NoError(t, os.Chmod(dir, mode))
+		d, err := openDisk(&Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
+		if err != nil {
+			return identity{}, err
+		}
+		require.NoError(t, d.flusher.Close())
+		return d.id, d.lock.Close()
+	}
+	volume := t.TempDir()
+	first, err := open(volume, 0o777)
+	require.NoError(t, err)
+	require.FileExists(t, filepath.Join(volume, privateDir, identityFile))
+	for _, mode := range []os.FileMode{0o777, 0o700} {
+		again, err := open(volume, mode)
+		require.NoError(t, err)
+		require.Equal(t, first, again)
+	}
+	own := t.TempDir()
+	_, err = open(own, 0o700)
+	require.NoError(t, err)
+	_, err = open(own, 0o777)
+	require.ErrorContains(t, err, own+": everybody may write to it")
+}

@@ -1,0 +1,96 @@
+package broker
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/txn"
+)
+
+// A coordinator finds a decision in its log that the third in-sync replica lacks. If it wrote markers and died, that replica could lead and
+// decide the other way.
+func TestDecisionThatIsNotReplicated(t *testing.T) {
+	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{TxnTopicNumPartitions: 1, ReplicaLagTimeMax: time.Minute}})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		r.create("t", 3, 1, nil)
+		r.awaitTopic("t")
+		x := r.newTxnProducer("x", true, time.Minute)
+		for p := range int32(3) {
+			require.Equal(t, kerr.None, x.send("t", p, "v"))
+		}
+		order := c.Broker(1).image.Load().Partition(api.TxnTopic, 0).Replicas
+		first, second, third := order[0], order[1], order[2]
+		c.memory.Partition(hostName(third), hostName(first))
+		c.memory.Partition(hostName(third), hostName(second))
+		c.Broker(first).txns.EndTxn(txn.End{ID: "x", Producer: x.p.id, Epoch: x.p.epoch, Commit: true, Bumps: true}, func(txn.Granted) {})
+		pause(ctx, time.Second)
+		require.NoError(t, c.Kill(first))
+		pause(ctx, 5*time.Second)
+		require.Equal(t, second, c.Leader(api.TxnTopic, 0))
+		own := c.Broker(second).host.ofTopic("t")[0].key.index
+		require.Empty(t, r.readCommitted("t", own))
+		chaosEnd(ctx, t, c)
+		require.Equal(t, kerr.None, x.end(true))
+		for p := range int32(3) {
+			eventually(t, ctx, "the transaction is committed", func() bool { return len(r.readCommitted("t", p)) == 1 })
+		}
+	})
+}
+
+// A transaction ends though one of its partitions has gone with its topic, whose name a smaller one has taken.
+func TestTransactionOutlivesItsPartition(t *testing.T) {
+	withTopic(t, ClusterConfig{}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		r.create("shrinks", 2, 3, nil)
+		r.awaitTopic("shrinks")
+		x := r.newTxnProducer("x", true, time.Minute)
+		require.Equal(t, kerr.None, x.send("shrinks", 1, "v"))
+		req := kmsg.NewPtrDeleteTopicsRequest()
+		req.SetVersion(5)
+		req.TopicNames, req.TimeoutMillis = []string{"shrinks"}, 10_000
+		require.Zero(t, r.do(1, req).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
+		r.create("shrinks", 1, 3, nil)
+		require.Equal(t, kerr.None, x.end(true))
+		require.Equal(t, kerr.None, x.send("t", 0, "next"))
+	})
+}
+
+// AddOffsetsToTxn may be the first request that needs __consumer_offsets.
+func TestOffsetsJoinBeforeTheirTopicExists(t *testing.T) {
+	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
+		require.NotZero(t, group.PartitionFor("g", 4))
+		x := r.newTxnProducer("x", false, time.Minute)
+		require.Equal(t, kerr.None, x.commitOffset("g", "t", 7))
+		require.Equal(t, kerr.None, x.end(true))
+		require.EqualValues(t, 7, r.stableOffset("g", "t"))
+	})
+}
+
+// Version 6 of TxnOffsetCommit names topics by id, and tells a group that does not exist from a generation that is over.
+func TestTxnOffsetCommitByTopicID(t *testing.T) {
+	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		x := r.newTxnProducer("txn", true, time.Minute)
+		id := c.Broker(1).image.Load().Topics["t"].ID
+		commit := func(version int16, id [16]byte, generation int32) kerr.Code {
+			req := txnCommit(version, 7)
+			req.ProducerID, req.ProducerEpoch, req.Generation, req.Topics[0].TopicID = x.p.id, x.p.epoch, generation, id
+			resp := r.ask("g", req, txnCommitCode)
+			require.Equal(t, version >= 6, id == resp.(*kmsg.TxnOffsetCommitResponse).Topics[0].TopicID)
+			return kerr.Code(txnCommitCode(resp))
+		}
+		require.Equal(t, kerr.UnknownTopicID, commit(6, [16]byte{1}, -1))
+		require.Equal(t, kerr.IllegalGeneration, commit(5, id, 3))
+		require.Equal(t, kerr.GroupIDNotFound, commit(6, id, 3))
+		require.Equal(t, kerr.None, commit(6, id, -1))
+		require.Equal(t, kerr.None, x.end(true))
+		require.EqualValues(t, 7, r.stableOffset("g", "t"))
+	})
+}
