@@ -12,9 +12,9 @@ type member struct {
 	incarnation int64 // the newest that fetched; -1: none yet
 	end         int64 // how far its log counts, from its last fetch in this leader epoch; -1: it has not fetched yet
 	start       int64 // where its log begins, as of then
-	caughtUp    int   // tick at which it last had everything
-	fetched     int   // tick of its last fetch
-	fetchedEnd  int64 // the leader's log end at that time
+	caughtUp    int   // it has everything that the leader had at this tick
+	goal        int64 // a log end of the leader that it is on its way to
+	goalAt      int   // tick at which the leader's log ended there
 	barred      int64 // incarnation that ZooKeeper did not let into the ISR; -1: none
 	barredAt    int   // tick at which it did not
 }
@@ -182,13 +182,15 @@ func (r *Replica) fetched(req FetchRequest) {
 		*m = fresh
 	}
 	m.end, m.start = req.Offset, req.LogStart
-	switch {
-	case req.Offset >= r.end:
-		m.caughtUp = r.now
-	case m.fetched > m.caughtUp && req.Offset >= m.fetchedEnd:
-		m.caughtUp = m.fetched
+	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but a leader here appends while earlier requests of the
+	// same connection wait, so that one producer can keep it more than a fetch ahead of healthy followers for as long as it sends.
+	if req.Offset >= m.goal {
+		m.caughtUp = max(m.caughtUp, m.goalAt)
+		m.goal, m.goalAt = r.end, r.now
 	}
-	m.fetched, m.fetchedEnd = r.now, r.end
+	if req.Offset >= r.end {
+		m.caughtUp = r.now
+	}
 	r.advance()
 	r.expand(m)
 }
