@@ -26,6 +26,8 @@ type brokerAdmin struct {
 	mu sync.Mutex
 	// creating are the topics that this broker is creating by itself.
 	creating map[string]bool
+	// missed is when the log last said that an internal topic cannot be created, by topic.
+	missed map[string]time.Time
 }
 
 // Image implements api.Metadata.

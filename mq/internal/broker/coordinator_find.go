@@ -5,6 +5,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -30,6 +31,9 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 	code := b.admin.ensureTopic(ctx, topic, partitions, replicas, map[string]string{
 		"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(stateSegmentBytes),
 	})
+	if code == kerr.InvalidReplicationFactor {
+		b.admin.reportTooFewBrokers(topic, replicas)
+	}
 	if code != kerr.None {
 		return -1, kerr.CoordinatorNotAvailable
 	}
@@ -45,4 +49,27 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 		return -1, kerr.CoordinatorNotAvailable
 	}
 	return leader, kerr.None
+}
+
+// reportTooFewBrokers logs, once a minute, why an internal topic is not created. Clients hear only that no coordinator is available, as from
+// Kafka, and keep asking: a Java consumer does so for 30 s even while it closes.
+func (a *brokerAdmin) reportTooFewBrokers(topic string, replicas int16) {
+	a.mu.Lock()
+	due := time.Since(a.missed[topic]) >= time.Minute
+	if due {
+		if a.missed == nil {
+			a.missed = map[string]time.Time{}
+		}
+		a.missed[topic] = time.Now()
+	}
+	a.mu.Unlock()
+	if !due {
+		return
+	}
+	key := "offsets.topic.replication.factor"
+	if topic == api.TxnTopic {
+		key = "transaction.state.log.replication.factor"
+	}
+	a.b.cfg.Logger.Warn("clients find no coordinator: start more brokers, or lower the replication factor",
+		"topic", topic, key, replicas, "brokers", len(a.Image().Brokers))
 }
