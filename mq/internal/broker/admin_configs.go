@@ -141,6 +141,10 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 			if out := api.GuardConfig(node.topic, next); out.Code != kerr.None {
 				return out
 			}
+			// A contradiction that is in the znode already does not block other changes.
+			if err := checkCompactionLags(next); err != nil && checkCompactionLags(config) == nil {
+				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
 		}
 		if node.group != "" {
 			if err := (groupConfig{&a.b.cfg, next}).check(); err != nil {

@@ -92,6 +92,16 @@ func checkTopicConfig(config map[string]string) error {
 			return err
 		}
 	}
+	return checkCompactionLags(config)
+}
+
+// checkCompactionLags refuses a configuration by which a record would have to be compacted before it may be.
+func checkCompactionLags(config map[string]string) error {
+	least, errLeast := strconv.ParseInt(strings.TrimSpace(config["min.compaction.lag.ms"]), 10, 64)
+	most, errMost := strconv.ParseInt(strings.TrimSpace(config["max.compaction.lag.ms"]), 10, 64)
+	if errLeast == nil && errMost == nil && least > most {
+		return fmt.Errorf("configuration min.compaction.lag.ms is %d, more than max.compaction.lag.ms, %d", least, most)
+	}
 	return nil
 }
 
@@ -148,7 +158,7 @@ func (c *Config) settingsOf(img *meta.Image, t *meta.Topic) topicSettings {
 	}
 	s.log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	if d := number("message.timestamp.difference.max.ms"); d != math.MaxInt64 {
-		s.log.TimestampDifferenceMax = d
+		s.log.TimestampDifferenceMax = max(d, 1) // to the log 0 means no bound
 	}
 	if api.InternalTopic(t.Name) { // these bound what clients send; commits of many groups travel as one batch, and have nowhere else to go
 		s.log.MaxMessageBytes, s.log.TimestampDifferenceMax = max(s.log.MaxMessageBytes, defaultMessageBytesMax), 0

@@ -1,0 +1,77 @@
+package broker
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+func TestCompactionLagsDoNotContradict(t *testing.T) {
+	const least, most = "min.compaction.lag.ms", "max.compaction.lag.ms"
+	require.ErrorContains(t, checkTopicConfig(map[string]string{least: " 11", most: "10"}), least+" is 11, more than "+most)
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, _ *rawClient) {
+		set := func(key, value string) kerr.Code {
+			topic := api.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: "t"}
+			return c.Broker(1).admin.AlterConfig(ctx, topic, map[string]*string{key: &value}, false, false).Code
+		}
+		require.Equal(t, kerr.None, set(least, "10"))
+		require.Equal(t, kerr.InvalidConfig, set(most, "9"))
+		require.Equal(t, kerr.None, set(most, "10"))
+		require.Equal(t, kerr.InvalidConfig, set(least, "11"))
+	})
+}
+
+// A difference of 0 is the tightest bound, not the lack of one.
+func TestNoTimestampDifferenceAllowed(t *testing.T) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
+		r.create("strict", 1, 1, map[string]string{"message.timestamp.difference.max.ms": "0"})
+		got, err := r.produce(1, "strict", 0, 1, records(nil, "of 1970"))
+		require.NoError(t, err)
+		require.Equal(t, kerr.InvalidTimestamp, kerr.Code(got.ErrorCode))
+		r.mustProduce("strict", 0, 1, keyedRecord("k", "of now"))
+	})
+}
+
+// The keys that go by time decide when a topic loses a superseded record.
+func TestTimesOfCompaction(t *testing.T) {
+	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		topics := map[string]map[string]string{
+			"open":    {},
+			"rolled":  {"segment.ms": "1000"},
+			"spared":  {"segment.ms": "1000", "min.compaction.lag.ms": "60000"},
+			"clean":   {"segment.ms": "1000", "min.cleanable.dirty.ratio": "1"},
+			"overdue": {"max.compaction.lag.ms": "1000", "min.cleanable.dirty.ratio": "1"},
+		}
+		for name, config := range topics {
+			config["cleanup.policy"] = "compact"
+			r.create(name, 1, 1, config)
+			r.mustProduce(name, 0, -1, keyedRecord("k", "old"))
+			r.mustProduce(name, 0, -1, keyedRecord("k", "new"))
+		}
+		pause(ctx, 3*compactPeriod)
+		for name := range topics { // as in Kafka, the last segment is spared until a record begins another
+			r.mustProduce(name, 0, -1, keyedRecord("other", "value"))
+		}
+		compacted := func() (names []string) {
+			for name := range topics {
+				if len(r.readAll(1, name, 0)) == 2 {
+					names = append(names, name)
+				}
+			}
+			return names
+		}
+		pause(ctx, 30*time.Second)
+		require.ElementsMatch(t, []string{"rolled", "overdue"}, compacted())
+		pause(ctx, 30*time.Second)
+		require.ElementsMatch(t, []string{"rolled", "overdue", "spared"}, compacted())
+	})
+}
