@@ -2,6 +2,7 @@ package mq
 
 import (
 	"log/slog"
+	"maps"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
@@ -15,6 +16,7 @@ import (
 // was told so counts before the fields.
 type Config struct {
 	// BrokerID (broker.id) identifies the broker in its cluster. It must be unique there; 0 is an identity like any other.
+	// -1: the id that DataDir was used with, else a new one from 1001 on.
 	BrokerID int32
 	// Rack (broker.rack) is published with the broker. Where all brokers name one, replicas are spread over racks.
 	Rack string
@@ -98,8 +100,8 @@ type Config struct {
 	MaxConnections int
 	// ConnectionsIdleMax (connections.max.idle.ms) closes silent connections. 0: 10 minutes.
 	ConnectionsIdleMax time.Duration
-	// MaxInFlightRequests is how many requests of one connection may await their responses before the broker stops reading it.
-	// 0: 100.
+	// MaxInFlightRequests (max.in.flight.requests) is how many requests of one connection may await their responses before the broker
+	// stops reading it. 0: 100.
 	MaxInFlightRequests int
 	// QueuedRequestBytesMax (queued.max.request.bytes) bounds the bytes of all requests of more than 64 KiB being received, what all
 	// requests being handled decode to, what clients have fetched and not taken yet, and what the members of all groups told of
@@ -138,6 +140,10 @@ type Config struct {
 	TxnTimeoutMax time.Duration
 	// TxnIDExpiration (transactional.id.expiration.ms) is how long a transactional id is remembered after its last transaction. 0: 7 days.
 	TxnIDExpiration time.Duration
+
+	// Properties are keys of server.properties that have no field, for example "log.cleanup.policy" or "delete.topic.enable";
+	// docs/deploy.md lists those that have an effect. A key that is not known, or has a field, is an error. Nil: Kafka's defaults.
+	Properties map[string]string
 
 	// Seed seeds the broker's random choices (backoff, member ids). 0: a random seed.
 	Seed uint64
@@ -211,6 +217,7 @@ func (c Config) machinery() broker.Config {
 		TxnTopicReplicationFactor:      c.TxnTopicReplicationFactor,
 		TxnTimeoutMax:                  c.TxnTimeoutMax,
 		TxnIDExpiration:                c.TxnIDExpiration,
+		Properties:                     maps.Clone(c.Properties),
 		Seed:                           c.Seed,
 		Logger:                         c.Logger,
 	}

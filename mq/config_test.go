@@ -54,6 +54,7 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	}
 	fill(reflect.ValueOf(&cfg).Elem())
 	fill(reflect.ValueOf(&cfg.Broker).Elem())
+	cfg.Broker.Properties = map[string]string{"a": "b"}
 	taken := cfg.machinery()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
 	samePlaces(t, cfg.Broker, taken.Broker, "Listeners")

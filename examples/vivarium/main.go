@@ -1,8 +1,9 @@
 // Command vivarium runs a ZooKeeper ensemble and a Kafka cluster in one process,
-// or one ZooKeeper server of a zoo.cfg, and looks after them.
+// or one ZooKeeper server of a zoo.cfg, or one broker of a server.properties, and looks after them.
 //
-//	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE]
+//	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE] [-kafka-config FILE]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
+//	vivarium broker -config server.properties
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
 //	vivarium status [-server HOST:PORT] [-client-configuration FILE]
 //	vivarium elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]
@@ -12,7 +13,7 @@
 //	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer FLAGS
 //	vivarium links DIR
 //
-// Real clients work against it as they are. SIGINT and SIGTERM stop up and zk cleanly, also
+// Real clients work against it as they are. SIGINT and SIGTERM stop up, zk and broker cleanly, also
 // while they start; a second one ends any command at once. Exit codes: 0 after a clean stop,
 // 1 after an error, 2 after a wrong flag, 127 after an unknown command of cli. The commands from topics on
 // have the flags, output and exit codes of Kafka's scripts, whose names links gives to this program: see mq/docs/commands.md.
@@ -35,6 +36,7 @@ import (
 
 // commands are the verbs, each with its own flags.
 var commands = map[string]func(ctx context.Context, args []string, stdout, stderr io.Writer) error{
+	"broker":  broker,
 	"cli":     cli,
 	"elect":   elect,
 	"links":   links,
@@ -45,7 +47,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"zk":      server,
 }
 
-const usage = "usage: vivarium up|zk|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
+const usage = "usage: vivarium up|zk|broker|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
 
 // syncingThreads is how many threads wait for the disk most of the time. The
 // runtime takes a while to notice that such a thread does not need its place.

@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -101,7 +100,14 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		return errors.Join(err, s.Close())
 	}
 	defer stop()
-	return serve(ctx, s, stdout, log)
+	return serve(ctx, service{
+		stoppable: s, manager: findManager(log), timeout: shutdownTimeout,
+		ready: func() (string, error) {
+			err := s.Ready(ctx)
+			return "zookeeper=" + clientAddrs(s), err
+		},
+		state: func() string { return stateOf(s) },
+	}, stdout, log)
 }
 
 // hintAlone is for who has nothing and knows of nobody who could have something.
@@ -194,30 +200,6 @@ func otherDir(dir string, file *zk.FileConfig) string {
 		}
 	}
 	return ""
-}
-
-// serve says when the server serves, and stops it when ctx ends.
-func serve(ctx context.Context, s *zk.Server, stdout io.Writer, log *slog.Logger) error {
-	manager := findManager(log)
-	unfollow := manager.follow(func() string { return stateOf(s) })
-	err := s.Ready(ctx)
-	if err == nil {
-		fmt.Fprintf(stdout, "ready zookeeper=%s\n", clientAddrs(s))
-		manager.tell("READY=1")
-		select {
-		case <-ctx.Done():
-		case <-s.Done():
-		}
-	}
-	unfollow()
-	manager.tell("STOPPING=1", "STATUS=stopping")
-	if ctx.Err() == nil {
-		return errors.Join(s.Err(), s.Close())
-	}
-	log.Info("stopping")
-	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
-	defer cancel()
-	return s.Shutdown(stopCtx)
 }
 
 // clientAddrs are where a server hears clients.

@@ -26,9 +26,10 @@ const (
 
 // upFlags is the command line of up.
 type upFlags struct {
-	servers, brokers  int
-	zkPort, kafkaPort int
-	data, zkConfig    string
+	servers, brokers      int
+	zkPort, kafkaPort     int
+	data                  string
+	zkConfig, kafkaConfig string
 }
 
 func parseUp(args []string, stderr io.Writer) (upFlags, error) {
@@ -40,6 +41,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
 	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
+	set.StringVar(&f.kafkaConfig, "kafka-config", "", "a server.properties whose settings every broker takes; id, addresses, directories and zookeeper.connect do not count")
 	if err := parseFlags(set, args, stderr); err != nil {
 		return f, err
 	}
@@ -101,6 +103,10 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 	if err != nil {
 		return nil, nil, err
 	}
+	shared, err := brokerSettings(f.kafkaConfig, log)
+	if err != nil {
+		return nil, nil, err
+	}
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	memory := zk.NewMemoryNetwork()
@@ -122,13 +128,29 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 			net.Dialer
 			net.ListenConfig
 		}{}, DataDir: below(f.data, "mq"), Logger: log,
-		Broker: mq.Config{AutoCreateTopicsEnable: true}, // as a Kafka does unless told otherwise
-		Listen: func(id int32) []mq.Listener { return []mq.Listener{{Address: address(f.kafkaPort, int(id))}} },
+		Broker: shared,
+		Listen: func(id int32) []mq.Listener {
+			all := slices.Clone(shared.Listeners) // further ones get free ports
+			all[0].Address = address(f.kafkaPort, int(id))
+			return all
+		},
 	})
 	if err != nil {
 		return nil, nil, errors.Join(err, ensemble.Close())
 	}
 	return ensemble, cluster, nil
+}
+
+// brokerSettings reads what a server.properties says of every broker.
+func brokerSettings(path string, log *slog.Logger) (mq.Config, error) {
+	if path == "" {
+		return new(mq.FileConfig).SharedConfig()
+	}
+	file, err := loadProperties(path, log)
+	if err != nil {
+		return mq.Config{}, err
+	}
+	return file.SharedConfig()
 }
 
 // serverSettings reads what a zoo.cfg says of every server and, if clients must

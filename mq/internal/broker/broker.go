@@ -39,6 +39,7 @@ type Broker struct {
 	clusterID   atomic.Pointer[string]
 	producerIDs producerIDs
 	random      *random
+	toldTooFew  atomic.Bool // that there are too few brokers for an internal topic
 
 	// registered is called when the broker has registered, before it stands for controller.
 	registered func()
@@ -60,6 +61,12 @@ func Start(ctx context.Context, cfg Config) (*Broker, error) { return startWith(
 func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
+	}
+	if cfg.BrokerID == anyID {
+		var err error
+		if cfg.BrokerID, err = findID(ctx, cfg.withDefaults()); err != nil {
+			return nil, fmt.Errorf("mq: finding the broker's id: %w", err)
+		}
 	}
 	b := &Broker{cfg: cfg.withDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
@@ -227,7 +234,9 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		<-b.ended
 		return nil
 	}
-	b.handOver(ctx)
+	if b.cfg.enabled("controlled.shutdown.enable") {
+		b.handOver(ctx)
+	}
 	b.groups.shards.Retire() // members wait for one another as long as they like, and their answers would be waited for
 	b.txns.shards.Retire()
 	err := b.server.Drain(ctx)

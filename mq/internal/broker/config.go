@@ -72,6 +72,8 @@ type Config struct {
 	TxnTimeoutMax                  time.Duration
 	TxnIDExpiration                time.Duration
 
+	Properties map[string]string
+
 	Seed   uint64
 	Logger *slog.Logger
 }
@@ -225,8 +227,19 @@ func (v *violations) notNegative(values ...any) {
 
 // Validate reports every violation in the configuration, joined into one error; nil if Start would accept it.
 func (c Config) Validate() error {
+	if err := errors.Join(c.Violations()...); err != nil {
+		return fmt.Errorf("mq: invalid configuration of broker %d: %w", c.BrokerID, err)
+	}
+	return nil
+}
+
+// Violations returns what Validate joins.
+func (c Config) Violations() []error {
 	var v violations
-	v.notNegative("BrokerID", c.BrokerID, "ZookeeperSessionTimeout", c.ZookeeperSessionTimeout,
+	if c.BrokerID < anyID {
+		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
+	}
+	v.notNegative("ZookeeperSessionTimeout", c.ZookeeperSessionTimeout,
 		"NumPartitions", c.NumPartitions, "DefaultReplicationFactor", c.DefaultReplicationFactor,
 		"MinInsyncReplicas", c.MinInsyncReplicas, "ReplicaLagTimeMax", c.ReplicaLagTimeMax,
 		"ReplicaFetchWaitMax", c.ReplicaFetchWaitMax, "ReplicaFetchBytesMax", c.ReplicaFetchBytesMax,
@@ -257,10 +270,8 @@ func (c Config) Validate() error {
 		v.addf("MessageBytesMax %d exceeds SocketRequestBytesMax %d: such a batch could never arrive", d.MessageBytesMax, d.SocketRequestBytesMax)
 	}
 	d.validateListeners(&v)
-	if len(v.errs) == 0 {
-		return nil
-	}
-	return fmt.Errorf("mq: invalid configuration of broker %d: %w", c.BrokerID, errors.Join(v.errs...))
+	d.validateProperties(&v)
+	return v.errs
 }
 
 // validateListeners checks names and addresses; defaults are filled in.

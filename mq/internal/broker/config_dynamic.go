@@ -131,7 +131,7 @@ func (c *changedConfig) topicDefault(t *topicConfig, replicas int) string {
 			return v
 		}
 	}
-	return t.def(c.Config, replicas)
+	return c.static(t, replicas)
 }
 
 // limit is the number that a key has been changed to, or else static.
@@ -162,7 +162,7 @@ func (c *changedConfig) given(key, static, def string) []api.GivenConfig {
 	if v, ok := c.all[key]; ok && valid(key, v) {
 		add(v, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 	}
-	if static != def {
+	if _, said := c.Properties[key]; said || static != def {
 		add(static, kmsg.ConfigSourceStaticBrokerConfig)
 	}
 	if other, ok := fallbacks[key]; !ok {
@@ -186,7 +186,7 @@ func (c *changedConfig) topicDefaults(replicas int) []api.ConfigValue {
 		t := &topicConfigs[i]
 		v := api.ConfigValue{Name: t.name, Value: c.topicDefault(t, replicas), Default: t.def(&untouched, replicas), Type: t.kind, Doc: t.doc}
 		if t.broker != "" {
-			v.Given = c.given(t.broker, t.def(c.Config, replicas), v.Default)
+			v.Given = c.given(t.broker, c.static(t, replicas), v.Default)
 		}
 		out[i] = v
 	}
@@ -196,13 +196,13 @@ func (c *changedConfig) topicDefaults(replicas int) []api.ConfigValue {
 // brokerConfigs lists the broker's configuration under the names of server.properties, sorted.
 func (c *changedConfig) brokerConfigs() []api.ConfigValue {
 	out := c.staticConfigs()
-	for i, d := range untouched.staticConfigs() {
+	for i := range out {
 		v := &out[i]
-		v.Default, v.Given = d.Value, c.given(v.Name, v.Value, d.Value)
+		v.Given = c.given(v.Name, v.Value, v.Default)
 	}
 	for i := range brokerKeys {
 		k := &brokerKeys[i]
-		v := api.ConfigValue{Name: k.name, Value: k.def(c.Config, defaultReplicas), Default: k.def(&untouched, defaultReplicas), Type: k.kind, Doc: k.doc}
+		v := api.ConfigValue{Name: k.name, Value: c.static(k, defaultReplicas), Default: k.def(&untouched, defaultReplicas), Type: k.kind, Doc: k.doc}
 		v.Given = c.given(v.Name, v.Value, v.Default)
 		if changed, ok := c.value(k.name); ok {
 			v.Value = changed

@@ -7,8 +7,6 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
-
-	"github.com/vivarium-go/vivarium/mq/internal/api"
 )
 
 // topicConfig describes one configuration of topics.
@@ -144,40 +142,4 @@ func findTopicConfig(name string) *topicConfig {
 		return nil
 	}
 	return &topicConfigs[i]
-}
-
-// staticConfigs lists what cannot be changed while the broker runs, under the names of server.properties.
-func (c *Config) staticConfigs() (out []api.ConfigValue) {
-	add := func(name, value string, kind kmsg.ConfigType) {
-		out = append(out, api.ConfigValue{Name: name, Value: value, Type: kind, ReadOnly: true})
-	}
-	long := func(name string, n int64) { add(name, strconv.FormatInt(n, 10), kmsg.ConfigTypeLong) }
-	number := func(name string, n int) { add(name, strconv.Itoa(n), kmsg.ConfigTypeInt) }
-	millis := func(name string, d time.Duration) { number(name, int(d.Milliseconds())) }
-	add("auto.create.topics.enable", strconv.FormatBool(c.AutoCreateTopicsEnable), kmsg.ConfigTypeBoolean)
-	number("broker.id", int(c.BrokerID))
-	add("broker.rack", c.Rack, kmsg.ConfigTypeString)
-	long("connections.max.idle.ms", c.ConnectionsIdleMax.Milliseconds())
-	number("default.replication.factor", int(orDefault(c.DefaultReplicationFactor, defaultReplicas)))
-	number("fetch.max.bytes", int(c.FetchBytesMax))
-	millis("group.consumer.heartbeat.interval.ms", c.GroupConsumerHeartbeatInterval)
-	millis("group.consumer.session.timeout.ms", c.GroupConsumerSessionTimeout)
-	millis("group.initial.rebalance.delay.ms", c.GroupInitialRebalanceDelay)
-	millis("group.max.session.timeout.ms", c.GroupMaxSessionTimeout)
-	number("group.max.size", c.GroupMaxSize)
-	millis("group.min.session.timeout.ms", c.GroupMinSessionTimeout)
-	add("inter.broker.protocol.version", formatVersion, kmsg.ConfigTypeString)
-	add("log.dirs", c.DataDir, kmsg.ConfigTypeString)
-	number("num.partitions", int(c.NumPartitions))
-	number("offset.metadata.max.bytes", int(c.OffsetMetadataBytesMax))
-	number("offsets.retention.minutes", int(c.OffsetsRetention/time.Minute))
-	number("offsets.topic.num.partitions", int(c.OffsetsTopicNumPartitions))
-	long("replica.lag.time.max.ms", c.ReplicaLagTimeMax.Milliseconds())
-	number("socket.request.max.bytes", int(c.SocketRequestBytesMax))
-	number("transaction.max.timeout.ms", int(c.TxnTimeoutMax.Milliseconds()))
-	number("transaction.state.log.num.partitions", int(c.TxnTopicNumPartitions))
-	number("transactional.id.expiration.ms", int(c.TxnIDExpiration.Milliseconds()))
-	millis("zookeeper.session.timeout.ms", c.ZookeeperSessionTimeout)
-	add("zookeeper.set.acl", strconv.FormatBool(c.ZookeeperSetACL), kmsg.ConfigTypeBoolean)
-	return out
 }

@@ -6,7 +6,6 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
@@ -37,7 +36,10 @@ type controllerRunner struct {
 
 func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, cfg *Config, rng *rand.Rand) *controllerRunner {
 	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg}
-	r.mu.core = controller.New(controller.Config{Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax})
+	r.mu.core = controller.New(controller.Config{
+		Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
+		KeepTopics: !cfg.enabled("delete.topic.enable"),
+	})
 	r.mu.waiting = map[uint64]chan controller.Reply{}
 	return r
 }
@@ -54,22 +56,20 @@ func (r *controllerRunner) remove(path string) {
 // start has the broker stand for election.
 func (r *controllerRunner) start(nowMillis int64) {
 	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
-	r.wg.Go(r.balance)
+	if r.cfg.enabled("auto.leader.rebalance.enable") {
+		r.wg.Go(r.balance)
+	}
 }
-
-const (
-	// balancePeriod is Kafka's leader.imbalance.check.interval.seconds, balancePercent its leader.imbalance.per.broker.percentage.
-	balancePeriod  = 5 * time.Minute
-	balancePercent = 10
-)
 
 // balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
 func (r *controllerRunner) balance() {
 	for {
-		if pause(r.ctx, balancePeriod); r.ctx.Err() != nil {
+		if pause(r.ctx, r.cfg.duration("leader.imbalance.check.interval.seconds")); r.ctx.Err() != nil {
 			return
 		}
-		r.step(func(c *controller.Controller) { c.Rebalance(balancePercent) })
+		r.step(func(c *controller.Controller) {
+			c.Rebalance(int(r.cfg.number("leader.imbalance.per.broker.percentage")))
+		})
 	}
 }
 

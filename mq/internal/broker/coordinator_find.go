@@ -28,9 +28,15 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	replicas = int16(b.admin.replicationFactor(-1, replicas))
-	code := b.admin.ensureTopic(ctx, topic, partitions, replicas, map[string]string{
-		"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(stateSegmentBytes),
-	})
+	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(stateSegmentBytes)}
+	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == api.TxnTopic {
+		config["min.insync.replicas"] = least
+	}
+	code := b.admin.ensureTopic(ctx, topic, partitions, replicas, config)
+	if code == kerr.InvalidReplicationFactor && !b.toldTooFew.Swap(true) {
+		b.cfg.Logger.Error("clients wait for a coordinator: an internal topic is to have more replicas than there are brokers. "+
+			"Start the others, or lower its replication.factor in the configuration", "topic", topic, "replicas", replicas)
+	}
 	if code == kerr.InvalidReplicationFactor {
 		b.admin.reportTooFewBrokers(topic, replicas)
 	}

@@ -16,6 +16,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/descriptors"
+	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -64,6 +65,7 @@ type brokerDisk struct {
 	flusher  *wal.Flusher
 	logs     vfs.FS // fs, for what is below topicsDir
 	relaxed  relaxedTopics
+	reserve  *reserve // nil in memory
 	// watermarks are the high watermarks as the broker saved them last.
 	watermarks map[partitionKey]int64
 	// failed says that a write or sync has: the boot is not noted any more.
@@ -76,18 +78,22 @@ type partitionKey struct {
 	index int32
 }
 
+// place returns the broker's disk and its directory there.
+func (c *Config) place() (vfs.FS, string) {
+	dir := orDefault(c.DataDir, "broker")
+	switch {
+	case c.FS != nil:
+		return c.FS, dir
+	case c.DataDir == "":
+		return vfs.NewMem(), dir
+	}
+	return vfs.OS, dir
+}
+
 // openDisk locks the directory and finds out whose it is; an empty one becomes this broker's.
 func openDisk(cfg *Config, rng *rand.Rand) (*brokerDisk, error) {
-	d := &brokerDisk{fs: cfg.FS, dir: cfg.DataDir, watermarks: map[partitionKey]int64{}}
-	switch {
-	case d.fs == nil && d.dir == "":
-		d.fs = vfs.NewMem()
-	case d.fs == nil:
-		d.fs = vfs.OS
-	}
-	if d.dir == "" {
-		d.dir = "broker"
-	}
+	d := &brokerDisk{watermarks: map[partitionKey]int64{}}
+	d.fs, d.dir = cfg.place()
 	if err := d.makeDir(cfg.Logger); err != nil {
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
@@ -96,20 +102,25 @@ func openDisk(cfg *Config, rng *rand.Rand) (*brokerDisk, error) {
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
 	d.lock = lock
-	if err = d.load(cfg.BrokerID, rng); err == nil {
-		err = d.prepareLogs()
-	}
-	if err != nil {
-		_ = lock.Close()
+	if err := d.prepare(cfg, rng); err != nil {
+		_ = d.release()
 		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 	}
 	return d, nil
 }
 
-// prepareLogs makes what all partitions share.
-func (d *brokerDisk) prepareLogs() error {
-	d.flusher, d.logs = wal.NewFlusher(0), d.fs
-	if d.fs != vfs.OS {
+// prepare reads the locked directory, and makes what all partitions share.
+func (d *brokerDisk) prepare(cfg *Config, rng *rand.Rand) (err error) {
+	plain := d.fs
+	if d.reserve, err = openReserve(plain, d.name(reserveFile), cfg.Logger); err != nil {
+		return err
+	}
+	d.fs = d.reserve.guard(plain)
+	if err := d.load(cfg.BrokerID, rng); err != nil {
+		return err
+	}
+	d.flusher, d.logs = wal.NewFlusher(0), plain
+	if plain != vfs.OS {
 		return nil
 	}
 	if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
@@ -260,5 +271,18 @@ func (d *brokerDisk) close(clean bool) error {
 	if clean {
 		err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
 	}
+	return errors.Join(err, d.release())
+}
+
+// release closes the files that stay open while the directory is in use.
+func (d *brokerDisk) release() (err error) {
+	if d.reserve != nil {
+		err = d.reserve.file.Close()
+	}
 	return errors.Join(err, d.lock.Close())
+}
+
+// refuses reports whether there is no room for records of a topic.
+func (d *brokerDisk) refuses(topic string) bool {
+	return d.reserve != nil && d.reserve.full.Load() && !api.InternalTopic(topic)
 }

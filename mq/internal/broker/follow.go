@@ -1,6 +1,8 @@
 package broker
 
 import (
+	"errors"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -33,7 +35,9 @@ func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchRespo
 	failed = action.Kind == replica.Stale || ans.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches); err != nil {
 		failed = true
-		p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.index, "err", err)
+		if !errors.Is(err, errDiskFull) { // which is logged once
+			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.index, "err", err)
+		}
 	}
 	if ans.Code == kerr.None && ans.DivergingEpoch < 0 {
 		p.followStart(ans.LogStart)
@@ -68,7 +72,9 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 	var end int64
 	switch action.Kind {
 	case replica.Append:
-		_, err = p.log.AppendAsFollower(epoch, records)
+		if err = errDiskFull; !p.host.disk.refuses(p.topic) {
+			_, err = p.log.AppendAsFollower(epoch, records)
+		}
 	case replica.Truncate:
 		p.host.log.Info("truncating", "topic", p.topic, "partition", p.key.index, "to", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)

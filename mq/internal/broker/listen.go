@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"fmt"
-	"math"
 	"net"
 	"strconv"
 	"time"
@@ -65,7 +64,7 @@ func (b *Broker) serve() {
 // connectionsMax implements api.Config.
 func (b *Broker) connectionsMax() (all, host int) {
 	now := b.cfg.changed(b.image.Load())
-	return now.limit(maxConnections, b.cfg.MaxConnections), now.limit(maxConnectionsPerIP, math.MaxInt)
+	return now.limit(maxConnections, b.cfg.MaxConnections), now.limit(maxConnectionsPerIP, int(b.cfg.number(maxConnectionsPerIP)))
 }
 
 // stallMax is how long a frame may take to arrive, or to double what has arrived, and a response to be taken.

@@ -45,7 +45,7 @@ func (s *brokerSession) fence(ctx context.Context) (former layout.Incarnation, v
 // leaveUntrusted takes the broker out of every in-sync set in which its data is not what it was when it joined (R9): the directory is
 // another, or the machine went down and the topic relaxes flush, or did then.
 func (s *brokerSession) leaveUntrusted(ctx context.Context, former layout.Incarnation) error {
-	sameDir := s.b.disk.had(former)
+	sameDir := s.b.disk.among(former.Directories)
 	img := s.b.image.Load()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
@@ -158,15 +158,14 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 	}
 }
 
-// register announces the broker. It waits for a former registration to go, unless that is one of leftovers: a session ends up to a tick of the ensemble after its
-// timeout, which is two ticks at least, and a new leader of the ensemble gives it its whole time again.
+// register announces the broker. It waits for a former registration to go, unless that is one of leftovers.
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
 	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Transactions: true, ConsumerGroups: true, FollowerReads: true}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
-	deadline := time.Now().Add(2*max(s.zk.SessionTimeout(), b.cfg.ZookeeperSessionTimeout) + time.Second)
+	deadline := s.formerDeadline()
 	told := false
 	for {
 		_, err := s.zk.Multi(ctx, s.b.cfg.zkOps(append(s.leftovers(ctx, former), ops...))...)
@@ -181,7 +180,7 @@ func (s *brokerSession) register(ctx context.Context, former layout.Incarnation,
 		case gerr == nil && st.EphemeralOwner == s.zk.SessionID():
 		case gerr == nil && time.Now().After(deadline):
 			other, _ := layout.DecodeBroker(data)
-			return fmt.Errorf("broker %d is registered already, at %v", b.cfg.BrokerID, other.Endpoints)
+			return registeredError(b.cfg.BrokerID, other.Endpoints)
 		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
 			if gerr == nil && !told {
 				told = true
@@ -204,6 +203,11 @@ func (s *brokerSession) register(ctx context.Context, former layout.Incarnation,
 
 // join registers the broker: the first time only after its replicas have left where they are not to be trusted.
 func (s *brokerSession) join(ctx context.Context, first bool) error {
+	if first {
+		if err := s.checkPlace(ctx); err != nil {
+			return fmt.Errorf("registering: %w", err)
+		}
+	}
 	former, version, err := s.fence(ctx)
 	if err == nil && first {
 		err = s.leaveUntrusted(ctx, former)

@@ -101,7 +101,12 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.upkeep)
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
-	h.wg.Go(h.compact)
+	if reserve := h.disk.reserve; reserve != nil {
+		h.wg.Go(func() { reserve.watch(h.ctx) })
+	}
+	if h.cfg.enabled("log.cleaner.enable") {
+		h.wg.Go(h.compact)
+	}
 }
 
 // changed takes note that an image has these topics changed.
@@ -209,7 +214,7 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 // openLog opens a partition's log.
 func (h *localReplicas) openLog(key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	return partition.Open(partition.Config{
-		Dir: h.disk.partitionDir(key), FS: h.disk.logs, Flusher: h.disk.flusher, TopicID: key.topic,
+		Dir: h.disk.partitionDir(key), FS: h.disk.reserve.guard(h.disk.logs), Flusher: h.disk.flusher, TopicID: key.topic,
 		Settings: s.log, OnSynced: onSynced, OnError: onError, Logger: h.log,
 	})
 }

@@ -26,18 +26,36 @@ type brokerSession struct {
 // incarnation is the incarnation the broker is registered with, -1 before it is.
 func (s *brokerSession) incarnation() int64 { return s.inc.Load() }
 
+// connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
+func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
+	cfg := c.Zookeeper
+	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
+	if cfg.Logger == nil {
+		cfg.Logger = c.Logger // which names the broker
+	} else {
+		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
+	}
+	bounded, timeout := ctx, c.duration("zookeeper.connection.timeout.ms")
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		bounded, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	client, err := zk.Connect(bounded, cfg)
+	switch {
+	case err == nil:
+		return client, nil
+	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped: a start goes on after a lost connection
+		return nil, fmt.Errorf("ensemble %v does not answer within zookeeper.connection.timeout.ms, %v: %v", cfg.Servers, timeout, err)
+	}
+	return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
+}
+
 // beginSession connects to the ensemble and reads the metadata. The broker is not registered yet.
 func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []string)) (*brokerSession, error) {
-	cfg := b.cfg.Zookeeper
-	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = b.cfg.ZookeeperSessionTimeout, nil, false
-	if cfg.Logger == nil {
-		cfg.Logger = b.cfg.Logger // which names the broker
-	} else {
-		cfg.Logger = cfg.Logger.With("broker", b.cfg.BrokerID)
-	}
-	c, err := zk.Connect(ctx, cfg)
+	c, err := b.cfg.connect(ctx)
 	if err != nil {
-		return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
+		return nil, err
 	}
 	s := &brokerSession{b: b, zk: c}
 	s.inc.Store(-1)

@@ -244,6 +244,11 @@ func (c *Controller) planDeletion(t *topic) {
 		c.emit("no topic "+t.name+" to delete", pending{topic: t.name}, layout.Delete(layout.DeleteTopicPath(t.name), layout.AnyVersion))
 		return
 	}
+	if c.cfg.KeepTopics && !c.has(layout.TombstonePath(t.value.ID)) {
+		t.busy = true
+		c.emit("keep topic "+t.name, pending{topic: t.name}, layout.Delete(layout.DeleteTopicPath(t.name), layout.AnyVersion))
+		return
+	}
 	if !t.exists {
 		return // its assignment cannot be read, so nobody could say who holds data of it
 	}

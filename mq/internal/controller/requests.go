@@ -393,6 +393,8 @@ func (c *Controller) DeleteTopic(token uint64, topic string, id layout.ID) {
 	switch {
 	case !c.role.Active:
 		c.notController(token)
+	case c.cfg.KeepTopics:
+		c.refuse(token, kerr.TopicDeletionDisabled, "delete.topic.enable is false")
 	case t == nil || !t.exists || !id.IsZero() && t.value.ID != id:
 		c.refuse(token, kerr.UnknownTopicOrPartition, "topic %q does not exist", topic)
 	case t.deleting || c.deletions[topic] != nil:

@@ -12,6 +12,7 @@ type Config struct {
 	Broker          int32      // this broker
 	Rand            *rand.Rand // topic ids, where an assignment starts
 	UncleanElection bool       // unclean.leader.election.enable where neither a topic nor /config/brokers says
+	KeepTopics      bool       // delete.topic.enable=false
 	WritesMax       int        // writes outstanding; 0: 256
 	ChunkMax        int        // partitions in one multi; 0: 200
 	// ClusterPartitionsMax bounds the partitions of all topics together. 0: no bound.

@@ -350,6 +350,11 @@ func (c *Controller) dropTopic(ref layout.Ref) {
 		}
 	case layout.KindDeleteTopic:
 		t.deleting = false
+		if t.exists { // it stays, and its partitions were passed over while it was marked
+			for p := range t.value.Replicas {
+				c.enqueue(t.name, int32(p))
+			}
+		}
 	case layout.KindTopicConfig:
 		t.unclean, t.uncleanSet = false, false
 	}

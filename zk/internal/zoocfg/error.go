@@ -1,9 +1,6 @@
 package zoocfg
 
-import (
-	"fmt"
-	"strings"
-)
+import "github.com/vivarium-go/vivarium/internal/properties"
 
 // Error is zk.ConfigError.
 type Error struct {
@@ -14,18 +11,7 @@ type Error struct {
 }
 
 func (e *Error) Error() string {
-	var b strings.Builder
-	b.WriteString("zk: ")
-	b.WriteString(e.File)
-	if e.Line > 0 {
-		fmt.Fprintf(&b, ":%d", e.Line)
-	}
-	b.WriteString(": ")
-	if e.Key != "" {
-		b.WriteString(e.Key + ": ")
-	}
-	b.WriteString(e.Err.Error())
-	return b.String()
+	return "zk: " + properties.Place(e.File, e.Line, e.Key) + e.Err.Error()
 }
 
 // Unwrap returns what is wrong.

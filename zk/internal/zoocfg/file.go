@@ -158,18 +158,9 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 	if err != nil {
 		return readErrorOf(file, err)
 	}
-	last := make(map[string]*properties.Property, len(props))
-	for i := range props {
-		p := &props[i]
-		p.Key = strings.TrimSpace(p.Key)
-		said := len(f.Warnings)
-		if old := last[p.Key]; old != nil && old.Value != p.Value {
-			f.warn("%s is in line %d, too, with another value: the last one counts, as there", p.Key, old.Line)
-		}
-		last[p.Key] = p
-		f.locate(said, file, p.Line)
-	}
-	for _, p := range slices.SortedFunc(maps.Values(last), func(a, b *properties.Property) int { return a.Line - b.Line }) {
+	for _, p := range properties.Last(props, func(old, p *properties.Property) {
+		f.warn("%s:%d: %s is in line %d, too, with another value: the last one counts, as there", file, p.Line, p.Key, old.Line)
+	}) {
 		f.lines[p.Key] = p.Line
 		if dynamic {
 			f.files[p.Key] = file

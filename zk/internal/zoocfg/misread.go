@@ -122,33 +122,5 @@ func nearestKey(key string) string {
 	for _, k := range tlsNames {
 		all = append(all, "ssl."+k, "ssl.quorum."+k)
 	}
-	nearest, least := "", min(2, len(name)/4)+1
-	for _, k := range all {
-		if d := slips(strings.ToLower(name), strings.ToLower(k)); d < least {
-			nearest, least = k, d
-		}
-	}
-	return nearest
-}
-
-// slips is how many letters have to be inserted, deleted or replaced to make one
-// word of another.
-func slips(a, b string) int {
-	row := make([]int, len(b)+1)
-	for j := range row {
-		row[j] = j
-	}
-	for i := range len(a) {
-		before := row[0]
-		row[0] = i + 1
-		for j := range len(b) {
-			replaced := before
-			if a[i] != b[j] {
-				replaced++
-			}
-			before = row[j+1]
-			row[j+1] = min(replaced, before+1, row[j]+1)
-		}
-	}
-	return row[len(b)]
+	return properties.Nearest(name, all)
 }

@@ -1,0 +1,112 @@
+package mq
+
+import (
+	"fmt"
+	"io"
+	"os"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// FileConfig is what a server.properties says. LoadConfig and ParseConfig make it; BrokerConfig turns it into the Config of one broker.
+// The zero value is an empty file. docs/deploy.md says what becomes of each key.
+type FileConfig struct {
+	// Warnings are for the operator, each with file and line: keys that are not known, and values that may not do what was meant.
+	Warnings []string
+
+	read kafkacfg.File
+}
+
+// LoadConfig reads a server.properties. The error is as ParseConfig's, or that of a file that cannot be opened.
+func LoadConfig(path string) (*FileConfig, error) {
+	file, err := os.Open(path)
+	if err != nil {
+		return nil, fmt.Errorf("mq: %w", err)
+	}
+	defer file.Close()
+	return ParseConfig(path, file)
+}
+
+// ParseConfig reads the text of a server.properties of up to 1 MiB; file names it in messages. The text may have a byte-order mark, and
+// be in UTF-16 with one. The syntax is that of Java's properties, in which quotes around a value and a comment behind it are part of
+// the value: such values are refused. So is a key that protects something and cannot be honoured, such as a policy written in Java.
+// The error joins a *ConfigError for each wrong line. ParseConfig opens no file.
+func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
+	read := kafkacfg.Parse(file, r, broker.CheckProperty)
+	read.Fill(new(Config), false)
+	if err := configErrors(read); err != nil {
+		return nil, err
+	}
+	return &FileConfig{Warnings: read.Warnings, read: *read}, nil
+}
+
+// BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Where the file says nothing Apache Kafka's
+// defaults hold, not those of Config, but for three that would risk acknowledged records: log.flush.interval.messages,
+// min.insync.replicas and default.replication.factor. A listener may be reachable from other machines without TLS.
+//
+// The error joins a *ConfigError for each key that is missing or does not fit the others, and for a directory with Apache Kafka's logs.
+func (f *FileConfig) BrokerConfig() (Config, error) {
+	read := f.read
+	c := Config{AllowInsecureNonLoopback: true, DataDir: read.DataDir(broker.IsDataDir)}
+	c.Properties = read.Fill(&c, true)
+	read.CheckID()
+	c.setListeners(&read, kafkacfg.Hostname)
+	c.setZookeeper(&read)
+	if err := c.validateFile(&read); err != nil {
+		return Config{}, err
+	}
+	return c, nil
+}
+
+// SharedConfig returns what the file says of every broker, for ClusterConfig.Broker. Id, directories, addresses and ensemble are left
+// out: Listeners have no addresses, and serve ClusterConfig.Listen as a pattern. Where the file says nothing the defaults of Config
+// hold, but topics are created on demand, as in Kafka. The error is as BrokerConfig's.
+func (f *FileConfig) SharedConfig() (Config, error) {
+	read := f.read
+	c := Config{AutoCreateTopicsEnable: true}
+	c.Properties = read.Fill(&c, false)
+	c.BrokerID = 0
+	c.setListeners(&read, func() string { return "" })
+	for i := range c.Listeners {
+		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
+	}
+	complete := c
+	complete.Zookeeper.Servers = []string{"localhost"}
+	if err := complete.validateFile(&read); err != nil {
+		return Config{}, err
+	}
+	return c, nil
+}
+
+func (c *Config) setListeners(f *kafkacfg.File, hostname func() string) {
+	var all []kafkacfg.Listener
+	all, c.InterBrokerListenerName = f.Listeners(hostname)
+	for _, l := range all {
+		if l.Protocol != "PLAINTEXT" && l.Protocol != "" {
+			f.Fail("listeners", "%s is not supported", l.Protocol)
+		}
+		c.Listeners = append(c.Listeners, Listener{Name: l.Name, Address: l.Address, Advertised: l.Advertised})
+	}
+}
+
+func (c *Config) setZookeeper(f *kafkacfg.File) {
+	const key = "zookeeper.connect"
+	var err error
+	if f.Value(key) == "" {
+		f.Fail(key, "is missing: the ensemble's servers, as host:port,host:port[/chroot]")
+	} else if c.Zookeeper.Servers, c.Zookeeper.Chroot, err = zk.ParseConnectString(f.Value(key)); err != nil {
+		f.Fail(key, "%w", err)
+	}
+}
+
+// validateFile returns what is wrong with the file that c was made of, in the file's terms.
+func (c *Config) validateFile(f *kafkacfg.File) error {
+	if len(f.Errors) == 0 {
+		for _, err := range c.machinery().Violations() {
+			f.Blame(err)
+		}
+	}
+	return configErrors(f)
+}

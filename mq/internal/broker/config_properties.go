@@ -1,0 +1,130 @@
+package broker
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
+)
+
+// CheckProperty says what is wrong with a value that would be refused as a change of a running broker.
+func CheckProperty(name, value string) error {
+	if findBrokerKey(name) == nil {
+		return nil
+	}
+	_, err := parseBrokerKey(name, value)
+	return err
+}
+
+// validateProperties checks Config.Properties.
+func (c *Config) validateProperties(v *violations) {
+	for _, name := range slices.Sorted(maps.Keys(c.Properties)) {
+		switch k := kafkacfg.Find(name); {
+		case k == nil:
+			v.addf("Properties: %.100q is no key of server.properties", name)
+		case k.Use == kafkacfg.InField:
+			v.addf("Properties: %s has a field, %s", name, k.Field)
+		case k.Use == kafkacfg.InFile:
+			v.addf("Properties: %s is read from files only: set the field, or the key in milliseconds, that it stands for", name)
+		default:
+			value, err := k.Parse(c.Properties[name])
+			if err == nil {
+				err = CheckProperty(name, value)
+			}
+			if err != nil {
+				v.addf("Properties: %s: %w", name, err)
+			}
+		}
+	}
+}
+
+// property returns what Properties give a key of kafkacfg's table, else Kafka's default.
+func (c *Config) property(name string) string {
+	k := kafkacfg.Find(name)
+	value, given := c.Properties[name]
+	if !given {
+		return k.Default
+	}
+	value, _ = k.Parse(value) // Validate has done so
+	return value
+}
+
+// enabled, number and duration are property for keys of these types. A key without value or default is zero.
+func (c *Config) enabled(name string) bool { return c.property(name) == "true" }
+
+func (c *Config) number(name string) int64 {
+	n, _ := strconv.ParseInt(c.property(name), 10, 64)
+	return n
+}
+
+func (c *Config) duration(name string) time.Duration {
+	return kafkacfg.Find(name).Duration(c.number(name))
+}
+
+// static is the value that the broker was started with for a key that can be changed, or for a configuration of topics.
+func (c *Config) static(t *topicConfig, replicas int) string {
+	name := orDefault(t.broker, t.name)
+	if _, given := c.Properties[name]; given {
+		return c.property(name)
+	}
+	return t.def(c, replicas)
+}
+
+// staticConfigs lists what cannot be changed while the broker runs, under the names of server.properties: the keys that have an effect,
+// and the others where Properties have them.
+func (c *Config) staticConfigs() (out []api.ConfigValue) {
+	for i := range kafkacfg.Keys {
+		k := &kafkacfg.Keys[i]
+		if findBrokerKey(k.Name) != nil || k.Secret() {
+			continue
+		}
+		if value, listed := c.described(k); listed {
+			v := api.ConfigValue{Name: k.Name, Value: value, Type: k.Type, ReadOnly: true}
+			v.Default, _ = untouched.described(k)
+			if k.Use == kafkacfg.Stored {
+				v.Doc = stored
+			}
+			out = append(out, v)
+		}
+	}
+	return out
+}
+
+// described returns the value of a key for DescribeConfigs, and whether that lists the key.
+func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
+	switch k.Name {
+	case "inter.broker.protocol.version":
+		return formatVersion, true
+	case "inter.broker.listener.name":
+		return c.InterBrokerListenerName, true
+	case "listeners":
+		return c.listenerList(func(l *Listener) string { return l.Address }), true
+	case "advertised.listeners":
+		return c.listenerList(func(l *Listener) string { return orDefault(l.Advertised, l.Address) }), true
+	case "log.dirs":
+		return c.DataDir, true
+	case "zookeeper.connect":
+		return strings.Join(c.Zookeeper.Servers, ",") + c.Zookeeper.Chroot, true
+	}
+	if k.Use == kafkacfg.InField {
+		if value = k.Value(c); value == "0" && strings.HasSuffix(k.Name, ".replication.factor") {
+			value = strconv.Itoa(defaultReplicas)
+		}
+		return value, true
+	}
+	_, given := c.Properties[k.Name]
+	return c.property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
+}
+
+// listenerList is NAME://address for each listener.
+func (c *Config) listenerList(address func(*Listener) string) string {
+	all := make([]string, len(c.Listeners))
+	for i := range c.Listeners {
+		all[i] = c.Listeners[i].Name + "://" + address(&c.Listeners[i])
+	}
+	return strings.Join(all, ",")
+}

@@ -1,0 +1,134 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io/fs"
+	"math"
+	"path"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// anyID as BrokerID leaves the id to the data directory, or else to the cluster.
+const anyID = -1
+
+// findIdentity reads the identity file of a data directory that has not been opened.
+func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
+	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
+		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return name, data, err
+}
+
+// IsDataDir reports whether a broker has used a directory of the operating system.
+func IsDataDir(dir string) bool {
+	_, _, err := findIdentity(vfs.OS, dir)
+	return err == nil
+}
+
+// findID returns the id of a broker that was given none: the one in its directory, or a new one above reserved.broker.max.id.
+func findID(ctx context.Context, cfg Config) (int32, error) {
+	name, data, err := findIdentity(cfg.place())
+	switch {
+	case err == nil:
+		var id identity
+		if err := json.Unmarshal(data, &id); err != nil {
+			return 0, fmt.Errorf("%s: %w", name, err)
+		}
+		return id.Broker, nil
+	case !errors.Is(err, fs.ErrNotExist):
+		return 0, err
+	case !cfg.enabled("broker.id.generation.enable"):
+		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
+	}
+	c, err := cfg.connect(ctx)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.acl(layout.SeqIDPath)...); err != nil {
+		return 0, err
+	}
+	st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
+	if err != nil {
+		return 0, err
+	}
+	id := cfg.number("reserved.broker.max.id") + int64(st.Version)
+	if id > math.MaxInt32 {
+		return 0, errors.New("no id is left above reserved.broker.max.id")
+	}
+	return int32(id), nil
+}
+
+// checkPlace refuses a start that would harm others, before the broker has changed an in-sync set: in a cluster of Apache Kafka, or under
+// the id of a live broker. Either comes of a server.properties that was copied as it is.
+func (s *brokerSession) checkPlace(ctx context.Context) error {
+	img := s.b.image.Load()
+	used := len(img.Brokers) > 0
+	for _, t := range img.Topics {
+		used = used || len(t.Partitions) > 0 && t.Partitions[0].Version >= 0
+	}
+	ours, _, err := s.zk.Children(ctx, layout.IncarnationsPath)
+	if err != nil {
+		return err
+	}
+	if used && len(ours) == 0 {
+		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
+			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
+	}
+	return s.awaitNamesake(ctx)
+}
+
+// awaitNamesake waits while the broker's id is registered with another data directory. That registration ends if the disk was replaced.
+func (s *brokerSession) awaitNamesake(ctx context.Context) error {
+	id := s.b.cfg.BrokerID
+	data, _, err := s.zk.Get(ctx, layout.IncarnationPath(id))
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if former, err := layout.DecodeIncarnation(data); err != nil || s.b.disk.among(former.Directories) {
+		return err
+	}
+	for deadline, told := s.formerDeadline(), false; ctx.Err() == nil; told = true {
+		other := s.b.image.Load().Brokers[id]
+		switch {
+		case other == nil:
+			return nil
+		case time.Now().After(deadline):
+			return registeredError(id, other.Endpoints)
+		case !told:
+			s.b.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
+		}
+		if pause(ctx, zkRetryPause); s.zk.Err() != nil {
+			return s.zk.Err()
+		}
+	}
+	return ctx.Err()
+}
+
+// formerDeadline is when the registration of a process that has just died is gone. A session ends up to a tick of the ensemble after its
+// timeout, which is two ticks at least, and a new leader of the ensemble gives it its whole time again.
+func (s *brokerSession) formerDeadline() time.Time {
+	return time.Now().Add(2*max(s.zk.SessionTimeout(), s.b.cfg.ZookeeperSessionTimeout) + time.Second)
+}
+
+func registeredError(id int32, at []layout.Endpoint) error {
+	return fmt.Errorf("broker %d is registered already, at %v", id, at)
+}
+
+// among reports whether this is one of the directories of a registration.
+func (d *brokerDisk) among(all []layout.Directory) bool {
+	return slices.ContainsFunc(all, func(other layout.Directory) bool { return other.ID == d.id.Directory })
+}

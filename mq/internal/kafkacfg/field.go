@@ -1,0 +1,96 @@
+package kafkacfg
+
+import (
+	"errors"
+	"fmt"
+	"reflect"
+	"strconv"
+	"strings"
+	"time"
+)
+
+// Fields are found by name, so that one table serves mq.Config and broker.Config, whose packages both import this one.
+
+// forever stands for the huge numbers by which files say "never". It can still be added to a time.
+const forever = 100 * 365 * 24 * time.Hour
+
+func (k *Key) field(config any) reflect.Value {
+	return reflect.ValueOf(config).Elem().FieldByName(k.Field)
+}
+
+// unit is that of a key whose value is a duration.
+func (k *Key) unit() time.Duration {
+	switch k.Name[strings.LastIndexByte(k.Name, '.')+1:] {
+	case "hours":
+		return time.Hour
+	case "minutes":
+		return time.Minute
+	case "seconds":
+		return time.Second
+	}
+	return time.Millisecond
+}
+
+// Duration returns n of the key's unit.
+func (k *Key) Duration(n int64) time.Duration {
+	return time.Duration(min(max(n, -1), int64(forever/k.unit()))) * k.unit()
+}
+
+// Value returns the key's field of the configuration that config points to, as a file would give it.
+func (k *Key) Value(config any) string {
+	switch v := k.field(config).Interface().(type) {
+	case time.Duration:
+		return strconv.FormatInt(int64(v/k.unit()), 10)
+	case []string:
+		return strings.Join(v, ",")
+	default:
+		return fmt.Sprint(v)
+	}
+}
+
+// set gives the key's field a value that Parse has returned.
+func (k *Key) set(config any, value string) error {
+	f := k.field(config)
+	switch f.Kind() {
+	case reflect.String:
+		f.SetString(value)
+	case reflect.Bool:
+		f.SetBool(value == "true")
+	case reflect.Slice:
+		f.Set(reflect.ValueOf(split(value, ",")))
+	default:
+		n, err := k.forField(number(value))
+		if err != nil {
+			return err
+		}
+		if f.Type() == reflect.TypeFor[time.Duration]() {
+			n = int64(k.Duration(n))
+		}
+		if f.OverflowInt(n) {
+			return fmt.Errorf("%d is too large", n)
+		}
+		f.SetInt(n)
+	}
+	return nil
+}
+
+// forField translates the numbers below 1, which mean other things to a field than to Kafka.
+func (k *Key) forField(n int64) (int64, error) {
+	switch {
+	case n > 0, k.Name == "broker.id":
+		return n, nil
+	case k.Name == "queued.max.request.bytes": // no bound there; the field's default only slows clients down
+		return 0, nil
+	case k.Name == "connections.max.idle.ms" && n < 0:
+		return forever.Milliseconds(), nil
+	case strings.HasPrefix(k.Name, "log.retention.") && n < 0:
+		return -1, nil
+	case n < 0:
+		return 0, fmt.Errorf("%d is negative", n)
+	case k.Name == "log.retention.ms":
+		return 0, errors.New("is 0, with which every topic would lose its records: -1 keeps them for ever")
+	case k.Name == "group.initial.rebalance.delay.ms", k.Default == "0":
+		return 0, nil
+	}
+	return 1, nil // the nearest to nothing, since 0 would mean the field's default
+}

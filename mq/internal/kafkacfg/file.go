@@ -1,0 +1,223 @@
+package kafkacfg
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/properties"
+)
+
+// fileBytesMax bounds a file.
+const fileBytesMax = 1 << 20
+
+// Error is mq.ConfigError.
+type Error struct {
+	File string
+	Line int
+	Key  string
+	Err  error
+}
+
+func (e *Error) Error() string {
+	return "mq: " + properties.Place(e.File, e.Line, e.Key) + e.Err.Error()
+}
+
+// File is what a file says. Its methods go on after a wrong value, and add it to Errors.
+type File struct {
+	Name     string
+	Warnings []string
+	Errors   []*Error
+
+	values map[string]string // of the keys that are known, and right by themselves
+	lines  map[string]int
+}
+
+// Parse reads a server.properties. check says what else is wrong with a value that has its key's type.
+func Parse(name string, r io.Reader, check func(key, value string) error) *File {
+	f := &File{Name: name, values: map[string]string{}, lines: map[string]int{}}
+	content, err := properties.ReadText(r, fileBytesMax)
+	var all []properties.Property
+	if err == nil {
+		all, err = properties.Parse(content)
+	}
+	if at, ok := errors.AsType[*properties.Error](err); ok {
+		f.Errors = append(f.Errors, &Error{name, at.Line, at.Key, at.Err})
+	} else if err != nil {
+		f.Fail("", "%w", err)
+	}
+	for _, p := range properties.Last(all, func(earlier, p *properties.Property) {
+		f.lines[p.Key] = p.Line
+		f.warn(p.Key, "is in line %d too, with another value: the last one counts", earlier.Line)
+	}) {
+		f.lines[p.Key] = p.Line
+		if err := f.take(p, check); err != nil {
+			f.Fail(p.Key, "%w", err)
+		}
+	}
+	f.advise()
+	return f
+}
+
+// keyOf is Find, also for a key of one listener: listener.name.NAME.KEY, or listener.name.NAME.MECHANISM.KEY.
+func keyOf(name string) *Key {
+	rest, ok := strings.CutPrefix(name, listenerPrefix)
+	if !ok {
+		return Find(name)
+	}
+	for range 2 {
+		_, rest, _ = strings.Cut(rest, ".")
+		if k := Find(rest); k != nil {
+			return k
+		}
+	}
+	return nil
+}
+
+// take checks one line and keeps its value.
+func (f *File) take(p *properties.Property, check func(key, value string) error) error {
+	k := keyOf(p.Key)
+	doubt := p.Doubt(func(key string) bool { return keyOf(key) != nil })
+	switch {
+	case k == nil:
+		f.unknown(p.Key)
+		return nil
+	case doubt == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config": // quotes and semicolons are their syntax
+	case k.Secret():
+		f.warn(p.Key, "%v, unless the password is so", doubt)
+	default:
+		return doubt
+	}
+	value, err := k.Parse(p.Value)
+	if err == nil {
+		err = check(k.Name, value)
+	}
+	if err == nil {
+		f.values[p.Key] = value
+	}
+	return err
+}
+
+// unknown warns of a key that Apache Kafka would pass over.
+func (f *File) unknown(key string) {
+	names := make([]string, len(Keys))
+	for i := range Keys {
+		names[i] = Keys[i].Name
+	}
+	if near := properties.Nearest(key, names); near != "" {
+		f.warn(key, "is not known and has no effect: the key is %s", near)
+		return
+	}
+	f.warn(key, "is not known and has no effect")
+}
+
+// advise warns of values that are right, and do something else than their author may expect.
+func (f *File) advise() {
+	if key := "log.flush.interval.messages"; number(f.values[key]) > 1 {
+		f.warn(key, "records are acknowledged before they are on disk; without this line they are synced first")
+	}
+	for _, key := range []string{"metric.reporters", "kafka.metrics.reporters", "replica.selector.class"} {
+		if f.values[key] != "" {
+			f.warn(key, javaClass)
+		}
+	}
+	if key := "compression.type"; f.Value(key) != "producer" {
+		f.warn(key, "has no effect: batches are kept as their producers compressed them")
+	}
+	if key, dirs := f.dirs(); len(dirs) > 1 {
+		f.warn(key, "only one of the %d directories is used: the first, unless another has this broker's data", len(dirs))
+	}
+}
+
+func (f *File) warn(key, format string, args ...any) {
+	f.Warnings = append(f.Warnings, properties.Place(f.Name, f.lines[key], key)+fmt.Sprintf(format, args...))
+}
+
+// Fail adds an error about a key, which is empty if no single key is wrong.
+func (f *File) Fail(key, format string, args ...any) {
+	e := &Error{f.Name, f.lines[key], key, fmt.Errorf(format, args...)}
+	if !slices.ContainsFunc(f.Errors, func(told *Error) bool { return told.Line == e.Line && told.Error() == e.Error() }) {
+		f.Errors = append(f.Errors, e)
+	}
+}
+
+var fieldName = regexp.MustCompile(`\b[A-Z]\w+`)
+
+// Blame adds a violation that Config.Validate has found, with keys for the names of fields, at the first of them that the file has.
+func (f *File) Blame(violation error) {
+	key := ""
+	says := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
+		i := slices.IndexFunc(Keys, func(k Key) bool { return k.Field == field })
+		if i < 0 {
+			return field
+		}
+		if f.has(Keys[i].Name) {
+			key = cmp.Or(key, Keys[i].Name)
+		}
+		return Keys[i].Name
+	})
+	f.Fail(key, "%s", strings.TrimPrefix(says, key+" "))
+}
+
+func (f *File) has(key string) bool {
+	_, ok := f.values[key]
+	return ok
+}
+
+// first returns the first of the keys that the file has, else the last.
+func (f *File) first(keys ...string) string {
+	if i := slices.IndexFunc(keys, f.has); i >= 0 {
+		return keys[i]
+	}
+	return keys[len(keys)-1]
+}
+
+// Value returns what the file gives a known key, else Kafka's default.
+func (f *File) Value(key string) string {
+	if f.has(key) {
+		return f.values[key]
+	}
+	return keyOf(key).Default
+}
+
+// standIns are the keys that hold, in this order, where the file does not have one in milliseconds.
+var standIns = map[string][]string{
+	"log.flush.interval.ms":           {"log.flush.scheduler.interval.ms"},
+	"log.retention.ms":                {"log.retention.minutes", "log.retention.hours"},
+	"log.roll.jitter.ms":              {"log.roll.jitter.hours"},
+	"log.roll.ms":                     {"log.roll.hours"},
+	"zookeeper.connection.timeout.ms": {"zookeeper.session.timeout.ms"},
+}
+
+// Fill sets the fields of the mq.Config that config points to, and returns its Properties. With defaults, fields that the file says
+// nothing of get Kafka's defaults.
+func (f *File) Fill(config any, defaults bool) map[string]string {
+	rest := map[string]string{}
+	for i := range Keys {
+		k := &Keys[i]
+		from := f.first(append([]string{k.Name}, standIns[k.Name]...)...)
+		value := f.Value(from)
+		if unit := Find(from).unit(); unit != k.unit() {
+			value = strconv.FormatInt(number(value)*unit.Milliseconds(), 10)
+		}
+		switch k.Use {
+		case InField:
+			if !f.has(from) && (!defaults || k.safer || value == "") {
+				continue
+			}
+			if err := k.set(config, value); err != nil {
+				f.Fail(from, "%w", err)
+			}
+		case InProperties, Stored:
+			if f.has(from) && !k.Secret() || defaults && Find(from).Use == InField {
+				rest[k.Name] = value
+			}
+		}
+	}
+	return rest
+}
