@@ -207,7 +207,7 @@ func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(
 		}
 		return nil
 	})
-	if err != nil {
+	if err != nil && !errors.Is(err, ErrTopicAuthorizationFailed) { // a user may create what it may not describe
 		return &OpError{Op: "wait for the leaders of", Subject: names[0], Err: err}
 	}
 	return nil

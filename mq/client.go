@@ -2,12 +2,15 @@ package mq
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
@@ -16,6 +19,11 @@ type ClientConfig struct {
 	Seeds []string
 	// Network carries the connections. It must not call the client. Nil: TCP.
 	Network Network
+	// TLS encrypts them, and may hold the client's certificate; TLSStores makes one of files. Without a ServerName, each broker's certificate must name its host.
+	// If it has GetConfigForClient, that is asked for the certificates and authorities of each new connection. Nil: no TLS.
+	TLS *tls.Config
+	// SASL is how the client logs in. Nil: it does not.
+	SASL *SASLLogin
 	// ClientID names this program in the brokers' logs and quotas. Empty: "vivarium".
 	ClientID string
 	// DialTimeout bounds one attempt to connect. 0: 5 s.
@@ -62,7 +70,7 @@ type clientChild interface {
 }
 
 // Connect returns a client once one of the seeds has answered. ctx bounds the connecting only; it is retried until ctx ends.
-// Errors: the configuration's, or the last attempt's.
+// Errors: the configuration's, or the last attempt's. ErrSASLAuthenticationFailed, ErrUnsupportedSASLMechanism and a refused certificate end the attempts.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -76,7 +84,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	c.meta.start()
 	if err := c.meta.refresh(ctx); err != nil {
 		_ = c.Close()
-		return nil, &OpError{Op: "connect", Subject: fmt.Sprint(cfg.Seeds), Err: err}
+		return nil, &OpError{Op: "connect", Subject: fmt.Sprint(cfg.Seeds), Detail: cfg.protocolHint(err), Err: err}
 	}
 	return c, nil
 }
@@ -95,11 +103,16 @@ func (c *Client) endWith(ctx context.Context) {
 
 // withDefaults checks the configuration and fills in what is zero.
 func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
-	seeds, err := parseSeeds(cfg.Seeds)
+	seeds, err := parseSeeds(cfg.Seeds, cfg.protocol())
 	if err != nil {
 		return cfg, err
 	}
 	cfg.Seeds = seeds
+	if cfg.SASL != nil {
+		if err := (*sasl.Login)(cfg.SASL).Validate(); err != nil {
+			return cfg, fmt.Errorf("mq: ClientConfig.SASL: %w", err)
+		}
+	}
 	for _, d := range []struct {
 		name  string
 		value time.Duration

@@ -38,6 +38,7 @@ type clientConn struct {
 	expected expectedBroker
 	wg       *sync.WaitGroup
 	onFail   func(*clientConn, error)
+	renew    func(c *clientConn, last time.Time) // logs in again, behind requests that may take until last
 
 	mu struct {
 		sync.Mutex
@@ -48,6 +49,8 @@ type clientConn struct {
 		pending     []pendingCall // written or to be written, unanswered, in order
 		head        int           // pending[:head] are answered
 		muted       time.Time     // until then the broker reads nothing
+		renewAt     time.Time     // from then on requests wait for another login; zero: never
+		held        []sending     // these do
 	}
 }
 
@@ -66,6 +69,15 @@ type pendingCall struct {
 	deadline    time.Time // from then on the connection counts as dead
 	done        func(body []byte, err error)
 }
+
+// sending is what send was given.
+type sending struct {
+	f                 *frame
+	expected, timeout time.Duration
+	done              func([]byte, error)
+}
+
+func (f *frame) key() kmsg.Key { return kmsg.Key(binary.BigEndian.Uint16(f.b[frameHeaderBytes:])) }
 
 var framePool = sync.Pool{New: func() any { return new(frame) }}
 
@@ -170,15 +182,25 @@ func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([
 		f.release()
 		return err
 	}
+	if s := (sending{f, expected, timeout, done}); c.mu.renewAt.IsZero() || !c.holdLocked(s, now) {
+		c.enqueueLocked(s, now)
+	}
+	c.mu.Unlock()
+	return nil
+}
+
+// enqueueLocked gives a frame its place in the order, and has it written.
+func (c *clientConn) enqueueLocked(s sending, now time.Time) {
+	f := s.f
 	if c.mu.muted.After(now) {
 		now = c.mu.muted
 	}
 	c.mu.correlation++
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
 	c.mu.out = append(c.mu.out, f)
-	if f.timeout = timeout; done != nil {
+	if f.timeout = s.timeout; s.done != nil {
 		f.timeout = 0 // watched by overdue
-		c.mu.pending = append(c.mu.pending, pendingCall{c.mu.correlation, now.Add(expected), now.Add(timeout), done})
+		c.mu.pending = append(c.mu.pending, pendingCall{c.mu.correlation, now.Add(s.expected), now.Add(s.timeout), s.done})
 	}
 	start := !c.mu.flushing
 	if start {
@@ -186,8 +208,6 @@ func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([
 		c.wg.Add(1) // not wg.Go: its closure would be an allocation a request
 		go c.flush()
 	}
-	c.mu.Unlock()
-	return nil
 }
 
 // flush writes what is enqueued until nothing is.
@@ -328,8 +348,8 @@ func (c *clientConn) fail(err error) {
 	c.mu.err = err
 	pending := c.mu.pending[c.mu.head:]
 	c.mu.pending, c.mu.head = nil, 0
-	out := c.mu.out
-	c.mu.out = nil
+	out, held := c.mu.out, c.mu.held
+	c.mu.out, c.mu.held = nil, nil
 	c.mu.Unlock()
 
 	_ = c.conn.Close()
@@ -339,6 +359,11 @@ func (c *clientConn) fail(err error) {
 	}
 	for _, call := range pending {
 		call.done(nil, err)
+	}
+	for _, s := range held {
+		if s.f.finish(&notSentError{err}); s.done != nil {
+			s.done(nil, &notSentError{err})
+		}
 	}
 }
 
@@ -353,7 +378,7 @@ func (c *clientConn) failed() error {
 func (c *clientConn) owes() bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.mu.head < len(c.mu.pending)
+	return c.mu.head < len(c.mu.pending) || len(c.mu.held) > 0
 }
 
 // overdue reports whether the oldest unanswered request should have been answered by now, and whether it is too late for it.

@@ -84,6 +84,7 @@ type metadataKeeper struct {
 		updated   chan struct{} // closed at the next refresh
 		started   uint64        // refreshes started
 		finished  uint64        // the start number of the last one that succeeded
+		refused   uint64        // the last attempt in which the credentials were refused
 		last      error         // why the last one failed, nil if it did not
 	}
 	wg sync.WaitGroup
@@ -159,6 +160,10 @@ func (k *metadataKeeper) refresh(ctx context.Context) error {
 	k.mu.Lock()
 	after := k.mu.started
 	for k.mu.finished <= after {
+		if err := k.mu.last; k.mu.refused > after && turnedAway(err) {
+			k.mu.Unlock()
+			return err
+		}
 		updated := k.mu.updated
 		k.mu.Unlock()
 		k.kick()
@@ -297,7 +302,11 @@ func (k *metadataKeeper) attempt(ctx context.Context) error {
 func (k *metadataKeeper) failed(err error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.mu.last = err
+	if k.mu.last = err; turnedAway(err) { // waiting would not help
+		k.mu.refused = k.mu.started
+		close(k.mu.updated)
+		k.mu.updated = make(chan struct{})
+	}
 	return err
 }
 

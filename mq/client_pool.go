@@ -16,6 +16,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -40,6 +42,7 @@ type connKey struct {
 // answer in time; it lives until close.
 type connPool struct {
 	cfg    ClientConfig
+	login  *sasl.Client    // nil without SASL
 	ctx    context.Context // ends with the pool
 	cancel context.CancelFunc
 	wg     sync.WaitGroup    // all goroutines of the pool and of its connections
@@ -64,7 +67,7 @@ type connSlot struct {
 }
 
 func newConnPool(cfg ClientConfig, onSlow func(addr string)) *connPool {
-	p := &connPool{cfg: cfg, onSlow: onSlow}
+	p := &connPool{cfg: cfg, login: sasl.NewClient((*sasl.Login)(cfg.SASL)), onSlow: onSlow}
 	p.ctx, p.cancel = context.WithCancel(context.Background())
 	var seed [16]byte
 	_, _ = rand.Read(seed[:])
@@ -147,20 +150,26 @@ func (p *connPool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	close(dialing)
 }
 
-// dial connects and negotiates versions, asking with the given version of ApiVersions first.
+// dial connects, logs in and negotiates versions, asking with the given version of ApiVersions first.
 func (p *connPool) dial(ctx context.Context, key connKey, version int16) (*clientConn, error) {
 	nc, err := p.cfg.Network.DialContext(ctx, "tcp", key.addr)
+	if err == nil && p.cfg.TLS != nil {
+		nc, err = tlsconn.Client(ctx, nc, key.addr, p.cfg.TLS)
+	}
 	if err != nil {
 		return nil, err
 	}
 	c := &clientConn{
-		addr: key.addr, lane: key.lane, conn: nc, clientID: p.cfg.ClientID, limit: p.cfg.ResponseBytesMax, wg: &p.wg, onFail: p.onFail,
+		addr: key.addr, lane: key.lane, conn: nc, clientID: p.cfg.ClientID, limit: p.cfg.ResponseBytesMax, wg: &p.wg, onFail: p.onFail, renew: p.renew,
 	}
 	if p.expected != nil {
 		c.expected = p.expected(key)
 	}
 	c.start()
 	again, err := c.negotiate(ctx, p.cfg.RequestTimeout, version)
+	if err == nil && p.login != nil {
+		err = p.logIn(ctx, c)
+	}
 	if err == nil {
 		p.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: connected", slog.String("broker", key.addr))
 		return c, nil
@@ -168,7 +177,7 @@ func (p *connPool) dial(ctx context.Context, key connKey, version int16) (*clien
 	if c.failed() == nil {
 		c.fail(err)
 	}
-	if again && version > 0 && ctx.Err() == nil {
+	if again && version > 0 && ctx.Err() == nil && !turnedAway(err) {
 		return p.dial(ctx, key, 0) // a broker from before KIP-511 hangs up on a version it does not know
 	}
 	return nil, err

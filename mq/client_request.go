@@ -43,6 +43,16 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.AddOffsetsToTxn:         {0, 3},
 	kmsg.TxnOffsetCommit:         {0, 3},
 	kmsg.EndTxn:                  {0, 3},
+
+	kmsg.SASLHandshake:                {1, 1},
+	kmsg.SASLAuthenticate:             {0, 2},
+	kmsg.DescribeACLs:                 {1, 3}, // 0 has no prefixes
+	kmsg.CreateACLs:                   {1, 3},
+	kmsg.DeleteACLs:                   {1, 3},
+	kmsg.DescribeClientQuotas:         {0, 1},
+	kmsg.AlterClientQuotas:            {0, 1},
+	kmsg.DescribeUserSCRAMCredentials: {0, 0},
+	kmsg.AlterUserSCRAMCredentials:    {0, 0},
 }
 
 // setVersion gives req the highest version that the broker and this client know. A request that has a newer one already means something else by it, and keeps it.
@@ -155,7 +165,9 @@ func (c *Client) requestAny(ctx context.Context, build func() kmsg.Request) (kms
 			if a.err == nil {
 				return a.resp, nil
 			}
-			last = a.err
+			if !turnedAway(last) { // which says more than a broker that is down
+				last = a.err
+			}
 			failed++
 		case <-hedge.C:
 		case <-ctx.Done():
@@ -214,7 +226,7 @@ func temporary(err error) bool {
 	if code, ok := errors.AsType[Error](err); ok {
 		return code.Retriable() || code == ErrBrokerNotAvailable
 	}
-	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol)
+	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !turnedAway(err)
 }
 
 // finalError ends Client.retry.

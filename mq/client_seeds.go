@@ -13,13 +13,13 @@ const defaultPort = "9092"
 
 // parseSeeds returns the addresses that seeds mean, as people write them: several in one string, with blanks around them, without a port, or with the
 // name of the protocol in front.
-func parseSeeds(seeds []string) (addrs []string, err error) {
+func parseSeeds(seeds []string, protocol string) (addrs []string, err error) {
 	for _, text := range seeds {
 		for seed := range strings.SplitSeq(text, ",") {
 			if seed = strings.TrimSpace(seed); seed == "" {
 				continue
 			}
-			addr, err := parseSeed(seed)
+			addr, err := parseSeed(seed, protocol)
 			if err != nil {
 				return nil, fmt.Errorf("mq: ClientConfig.Seeds: %.100q: %w", seed, err)
 			}
@@ -40,10 +40,10 @@ func unbracketed(s string) string {
 	return s
 }
 
-func parseSeed(seed string) (string, error) {
+func parseSeed(seed, protocol string) (string, error) {
 	if scheme, rest, found := strings.Cut(seed, "://"); found {
-		if !strings.EqualFold(scheme, "PLAINTEXT") {
-			return "", fmt.Errorf("the client speaks PLAINTEXT, not %.40s", scheme)
+		if !strings.EqualFold(scheme, protocol) {
+			return "", fmt.Errorf("the client speaks %s, not %.40s", protocol, scheme)
 		}
 		seed = rest
 	}

@@ -87,12 +87,13 @@ func (c ClusterConfig) machinery() broker.ClusterConfig {
 }
 
 // Connect returns a client of the cluster. ctx bounds the connecting. Close the client before the cluster: one that is still open when the cluster
-// has closed is closed then, and its calls return ErrClosed.
+// has closed is closed then, and its calls return ErrClosed. It uses the first listener, and there the brokers' own certificate and login.
 func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(c.ctx, cancel)()
-	client, err := Connect(ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), Logger: c.logger})
+	secure, login := c.cluster.Credentials()
+	client, err := Connect(ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
 	if c.ctx.Err() != nil {
 		err = &OpError{Op: "connect", Err: ErrClosed}
 	}

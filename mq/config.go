@@ -1,11 +1,14 @@
 package mq
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"maps"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -29,9 +32,20 @@ type Config struct {
 	// InterBrokerListenerName (inter.broker.listener.name) names the listener of other brokers that replication dials.
 	// Empty: the first listener's name.
 	InterBrokerListenerName string
-	// AllowInsecureNonLoopback permits listeners on addresses that other machines reach, although this version has neither TLS
-	// nor authentication on them. Without it such a listener is an error. Addresses on a Network other than TCP are exempt.
+	// AllowInsecureNonLoopback permits listeners that other machines reach and that are not secured. Without it such a listener needs TLS, and SASL or
+	// required client certificates or an Authorizer that is closed to strangers. Addresses on a Network other than TCP are exempt.
 	AllowInsecureNonLoopback bool
+
+	// InterBrokerTLS is what the broker dials the others with, if the listener between brokers has TLS. Nil: that listener's.
+	InterBrokerTLS *tls.Config
+	// InterBrokerSASL (sasl.mechanism.inter.broker.protocol) is how it logs in there, if that listener has SASL.
+	InterBrokerSASL *SASLLogin
+	// Authorizer (authorizer.class.name) has requests checked against ACLs. Nil: every client may do everything, and calls about ACLs fail with ErrSecurityDisabled.
+	Authorizer *AuthorizerConfig
+	// MaxConnectionCreationRate (max.connection.creation.rate) is how many connections are accepted a second; further ones wait. 0: any number.
+	MaxConnectionCreationRate int
+	// QuotaWindow (quota.window.num less one, times quota.window.size.seconds) is for how long an unused quota adds up, to be used at once. 0: 10 s.
+	QuotaWindow time.Duration
 
 	// DataDir (log.dirs) is the directory that holds the partitions. Empty: memory, gone when the broker ends.
 	DataDir string
@@ -45,7 +59,7 @@ type Config struct {
 	// it dead. 0: 1 s, for one process; across machines 6-18 s is usual.
 	ZookeeperSessionTimeout time.Duration
 	// ZookeeperSetACL (zookeeper.set.acl) has the znodes that this broker creates be changed only by who logs in to the ensemble as it does, by SASL or Auth of
-	// Zookeeper; others may read them, but for the configurations of brokers. All brokers must log in as the same user then, and the ones before this version
+	// Zookeeper; others may read them, but for the configurations of brokers and users. All brokers must log in as the same user then, and the ones before this version
 	// have gone. Znodes that are there already stay as they are.
 	ZookeeperSetACL bool
 
@@ -154,7 +168,7 @@ type Config struct {
 // Listener is one address a broker serves.
 type Listener struct {
 	// Name is the listener's name in Kafka's sense: a client that connects through a listener is told the other brokers'
-	// addresses on the listener of the same name. Empty: PLAINTEXT.
+	// addresses on the listener of the same name. Empty: its protocol, which follows from TLS and SASL: PLAINTEXT, SSL, SASL_PLAINTEXT or SASL_SSL.
 	Name string
 	// Network is where Address lives. Nil: the Config's.
 	Network Network
@@ -162,6 +176,13 @@ type Listener struct {
 	Address string
 	// Advertised is the host:port that clients are told. Empty: the address bound. A port of 0 means the port bound.
 	Advertised string
+	// TLS encrypts its connections; TLSStores makes one of files. A client certificate that it verifies names the user, unless there is SASL. Nil: no TLS.
+	TLS *tls.Config
+	// SASL has its clients log in. Nil: they do not.
+	SASL *SASLConfig
+	// PrincipalMappingRules (ssl.principal.mapping.rules) make a user of a certificate's subject, for example "RULE:^CN=([^,]+).*$/$1/L,DEFAULT".
+	// A certificate that no rule applies to is refused. Empty: the whole subject, as in "CN=billing,O=Example".
+	PrincipalMappingRules string
 }
 
 // Validate reports every violation in the configuration, joined into one error; nil if StartBroker would accept it.
@@ -176,6 +197,11 @@ func (c Config) machinery() broker.Config {
 		Network:                        c.Network,
 		InterBrokerListenerName:        c.InterBrokerListenerName,
 		AllowInsecureNonLoopback:       c.AllowInsecureNonLoopback,
+		InterBrokerTLS:                 c.InterBrokerTLS,
+		InterBrokerSASL:                (*sasl.Login)(c.InterBrokerSASL),
+		Authorizer:                     (*api.Authorizer)(c.Authorizer),
+		MaxConnectionCreationRate:      c.MaxConnectionCreationRate,
+		QuotaWindow:                    c.QuotaWindow,
 		DataDir:                        c.DataDir,
 		FS:                             c.FS,
 		Zookeeper:                      c.Zookeeper,
@@ -229,7 +255,10 @@ func machineryListeners(all []Listener) []broker.Listener {
 	}
 	out := make([]broker.Listener, len(all))
 	for i, l := range all {
-		out[i] = broker.Listener{Name: l.Name, Network: l.Network, Address: l.Address, Advertised: l.Advertised}
+		out[i] = broker.Listener{
+			Name: l.Name, Network: l.Network, Address: l.Address, Advertised: l.Advertised,
+			TLS: l.TLS, SASL: l.SASL.machinery(), PrincipalMappingRules: l.PrincipalMappingRules,
+		}
 	}
 	return out
 }

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"crypto/tls"
 	"log/slog"
 	"reflect"
 	"slices"
@@ -45,8 +46,9 @@ func samePlaces(t *testing.T, given, taken any, except ...string) {
 // Package broker is given every field of the configurations, under its name.
 func TestConfigurationsArePassedOn(t *testing.T) {
 	ensemble := zk.ClientConfig{Servers: []string{"a"}}
+	logins := &SASLConfig{}
 	listeners := func(int32) []Listener {
-		return []Listener{{Name: "a", Network: &tcpNetwork{}, Address: "b", Advertised: "c"}}
+		return []Listener{{Name: "a", Network: &tcpNetwork{}, Address: "b", Advertised: "c", TLS: &tls.Config{}, SASL: logins, PrincipalMappingRules: "d"}}
 	}
 	cfg := ClusterConfig{
 		Ensemble: &zk.Ensemble{}, Zookeeper: ensemble, Network: &tcpNetwork{}, FS: vfs.OS, Listen: listeners, Logger: slog.Default(),
@@ -55,9 +57,10 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	fill(reflect.ValueOf(&cfg).Elem())
 	fill(reflect.ValueOf(&cfg.Broker).Elem())
 	cfg.Broker.Properties = map[string]string{"a": "b"}
+	cfg.Broker.InterBrokerTLS, cfg.Broker.InterBrokerSASL, cfg.Broker.Authorizer = &tls.Config{}, &SASLLogin{}, &AuthorizerConfig{}
 	taken := cfg.machinery()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
-	samePlaces(t, cfg.Broker, taken.Broker, "Listeners")
-	samePlaces(t, cfg.Broker.Listeners[0], taken.Broker.Listeners[0])
-	samePlaces(t, listeners(0)[0], taken.Listen(0)[0])
+	samePlaces(t, cfg.Broker, taken.Broker, "Listeners", "InterBrokerSASL", "Authorizer")
+	samePlaces(t, cfg.Broker.Listeners[0], taken.Broker.Listeners[0], "SASL")
+	samePlaces(t, listeners(0)[0], taken.Listen(0)[0], "SASL")
 }

@@ -156,6 +156,7 @@ type Consumer struct {
 		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		buffered   int                // bytes of chunks, those of the one being yielded included
 		errs       []error            // to be yielded
+		refused    time.Time          // when the last refusal was among them
 		left       *consumerPartition // whose last record's body was left by break or return…
 		leftNext   int64              // …and the offset after it
 	}

@@ -112,6 +112,7 @@ func (c *Consumer) metadataChanged(*clusterView) {
 	}
 	v := c.c.meta.current()
 	c.noteTopicsLocked(v, false)
+	c.noteHiddenLocked(v)
 	leaderless := false
 	for _, pp := range c.mu.partitions {
 		leaderless = !c.followLocked(v, pp) || leaderless
@@ -194,6 +195,9 @@ func (f *consumerFetcher) run() {
 			f.rushed = false
 			c.mu.Unlock()
 			continue
+		}
+		if turnedAway(err) {
+			c.refusedLocked(err)
 		}
 		for _, it := range items {
 			c.backOffLocked(it.pp)

@@ -34,13 +34,13 @@ var errJKSDamaged = errors.New("the JKS store is damaged")
 //
 // where a certificate is its type, in version 2 only, its size (4) and its DER, and
 // a text has its size in 2 bytes before it. Passwords count in UTF-16.
-func readJKS(data []byte, password string) (*Store, error) {
-	secret := bigEndian(password)
+func readJKS(data []byte, p passwords) (*Store, error) {
+	secret := bigEndian(p.store)
 	if len(data) < 12+sha1.Size {
 		return nil, errJKSDamaged
 	}
 	body, digest := data[:len(data)-sha1.Size], data[len(data)-sha1.Size:]
-	if subtle.ConstantTimeCompare(hashed(secret, []byte(jksWhitening), body), digest) != 1 {
+	if !p.unchecked && subtle.ConstantTimeCompare(hashed(secret, []byte(jksWhitening), body), digest) != 1 {
 		return nil, ErrPassword
 	}
 	r := jksReader{rest: body[4:]}
@@ -61,7 +61,7 @@ func readJKS(data []byte, password string) (*Store, error) {
 		case tag == jksKey && len(s.Keys) == keysMax:
 			return nil, errKeys
 		case tag == jksKey:
-			k, err := r.key(secret)
+			k, err := r.key(bigEndian(p.key))
 			if err != nil {
 				return nil, err
 			}

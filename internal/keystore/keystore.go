@@ -27,7 +27,7 @@ const (
 var ErrPassword = errors.New("the password is wrong or missing, or the file is damaged")
 
 var (
-	errKeyPassword = fmt.Errorf("a private key: %w; it must have the password of the store (keytool -keypasswd)", ErrPassword)
+	errKeyPassword = fmt.Errorf("a private key: %w; unless its own is given, it must have the password of the store (keytool -keypasswd)", ErrPassword)
 	errKeys        = fmt.Errorf("more than %d private keys", keysMax)
 )
 
@@ -68,18 +68,34 @@ func Read(data []byte, password string) (*Store, error) {
 	return read(data, password, iterationsMax)
 }
 
+// ReadWith is Read for a store whose keys have a password of their own. As in Java, a
+// JKS store is not checked for damage if its password is not given.
+func ReadWith(data []byte, password, keyPassword string) (*Store, error) {
+	return readStore(data, passwords{store: password, key: keyPassword, unchecked: password == ""}, iterationsMax)
+}
+
+// passwords open a store and its keys.
+type passwords struct {
+	store, key string
+	unchecked  bool
+}
+
 func read(data []byte, password string, iterations int) (*Store, error) {
+	return readStore(data, passwords{store: password, key: password}, iterations)
+}
+
+func readStore(data []byte, p passwords, iterations int) (*Store, error) {
 	kind, err := TypeOf(data)
 	if err != nil {
 		return nil, err
 	}
 	switch kind {
 	case JKS:
-		return readJKS(data, password)
+		return readJKS(data, p)
 	case PKCS12:
-		return readPKCS12(data, password, iterations)
+		return readPKCS12(data, p, iterations)
 	}
-	return readPEM(data, newLock(password, iterations))
+	return readPEM(data, newLock(p.key, iterations))
 }
 
 // readPEM reads text with at most one key: the first counts, as in crypto/tls. All

@@ -60,18 +60,22 @@ type (
 	}
 )
 
-func readPKCS12(data []byte, password string, iterations int) (*Store, error) {
-	l := newLock(password, iterations)
-	s, err := openPKCS12(data, l)
-	if password == "" && errors.Is(err, ErrPassword) {
+func readPKCS12(data []byte, p passwords, iterations int) (*Store, error) {
+	l := newLock(p.store, iterations)
+	keys := l
+	if p.key != p.store {
+		keys = newLock(p.key, iterations)
+	}
+	s, err := openPKCS12(data, l, keys)
+	if p.store == "" && errors.Is(err, ErrPassword) {
 		l.wide = nil // some write the empty password without its final zeros
-		s, err = openPKCS12(data, l)
+		s, err = openPKCS12(data, l, keys)
 	}
 	return s, err
 }
 
 // openPKCS12 reads a PFX: its version, what it holds, and a MAC of that or none.
-func openPKCS12(data []byte, l *lock) (*Store, error) {
+func openPKCS12(data []byte, l, keys *lock) (*Store, error) {
 	pfx, err := sequence(data)
 	if err != nil {
 		return nil, err
@@ -101,7 +105,7 @@ func openPKCS12(data []byte, l *lock) (*Store, error) {
 		if err != nil {
 			return nil, err
 		}
-		if err := c.add(bags, l); err != nil {
+		if err := c.add(bags, keys); err != nil {
 			return nil, err
 		}
 	}

@@ -20,9 +20,9 @@ var layers = map[string][]string{
 	"mq":                     {"mq/internal", "zk", "wal/vfs"},
 	"mq/mqtest":              {"mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/api":        {"mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/partition":  {"mq/internal/batch", "mq/internal/codec", "wal", "internal"},
-	"mq/internal/meta":       {"mq/internal/layout", "internal/invariant"},
+	"mq/internal/meta":       {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/invariant"},
 	"mq/internal/burst":      {"wal/vfs", "internal/descriptors"},
 	"mq/internal/kerr":       {},
 	"examples":               {"mq", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
@@ -48,6 +48,11 @@ var layers = map[string][]string{
 	"mq/internal/layout":     {"internal/invariant"},
 	"mq/internal/controller": {"mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
 
+	"mq/internal/acl":     {"mq/internal/layout"},
+	"mq/internal/quota":   {"mq/internal/layout"},
+	"mq/internal/sasl":    {"mq/internal/kerr", "internal/tlskeys"},
+	"mq/internal/tlsconn": {"internal/keystore", "internal/tlskeys"},
+
 	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
@@ -59,7 +64,7 @@ var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes"
 // pure packages are values in, values out: no
 // clock, no socket, no file, no goroutine, no lock but atomics.
 var pure = []string{
-	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/digestmd5", "internal/keystore",
+	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/digestmd5", "internal/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup",
 }

@@ -99,12 +99,20 @@ func (k Keys) certificates() ([]tls.Certificate, error) {
 	if err != nil || data == nil {
 		return nil, err
 	}
-	s, err := keystore.Read(data, password)
-	if err == nil && len(s.Keys) == 0 {
-		err = errors.New("no private key in it")
-	}
+	certs, err := Certificates(keystore.Read(data, password))
 	if err != nil {
 		return nil, &Error{"keyStore.location", fmt.Errorf("%s: %w", k["keyStore.location"], err)}
+	}
+	return certs, nil
+}
+
+// Certificates returns the first key of a store that was just read, with its chain.
+func Certificates(s *keystore.Store, err error) ([]tls.Certificate, error) {
+	if err != nil {
+		return nil, err
+	}
+	if len(s.Keys) == 0 {
+		return nil, errors.New("no private key in it")
 	}
 	key := s.Keys[0]
 	cert := tls.Certificate{PrivateKey: key.Private, Leaf: key.Chain[0]}
@@ -120,25 +128,31 @@ func (k Keys) trusted() (*x509.CertPool, error) {
 	if err != nil || data == nil {
 		return nil, err
 	}
-	wrong := func(err error) error {
-		return &Error{"trustStore.location", fmt.Errorf("%s: %w", k["trustStore.location"], err)}
+	pool, err := Pool(data, func() (*keystore.Store, error) { return keystore.Read(data, password) })
+	if err != nil {
+		return nil, &Error{"trustStore.location", fmt.Errorf("%s: %w", k["trustStore.location"], err)}
 	}
+	return pool, nil
+}
+
+// Pool returns the trusted certificates of a store; open reads one that is not PEM.
+func Pool(data []byte, open func() (*keystore.Store, error)) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
 	if kind, _ := keystore.TypeOf(data); kind == keystore.PEM { // whose keys mean nothing here, and may be locked
 		if !pool.AppendCertsFromPEM(data) {
-			return nil, wrong(errNoCertificate)
+			return nil, errNoCertificate
 		}
 		return pool, nil
 	}
-	s, err := keystore.Read(data, password)
+	s, err := open()
 	if err != nil {
-		return nil, wrong(err)
+		return nil, err
 	}
 	for _, c := range s.Trusted {
 		pool.AddCert(c)
 	}
 	if len(s.Trusted) == 0 {
-		return nil, wrong(errNoCertificate)
+		return nil, errNoCertificate
 	}
 	return pool, nil
 }
@@ -152,7 +166,7 @@ func (k Keys) store(kind string) (data []byte, password string, err error) {
 	if path == "" {
 		return nil, "", nil
 	}
-	if data, err = readBounded(path); err != nil {
+	if data, err = ReadFile(path); err != nil {
 		return nil, "", &Error{kind + ".location", err}
 	}
 	found, err := keystore.TypeOf(data)
@@ -166,7 +180,7 @@ func (k Keys) store(kind string) (data []byte, password string, err error) {
 	}
 	password = k[kind+".password"]
 	if file := k[kind+".passwordPath"]; file != "" { // goes before the other, as there
-		text, err := readBounded(file)
+		text, err := ReadFile(file)
 		if err != nil {
 			return nil, "", &Error{kind + ".passwordPath", err}
 		}
@@ -175,8 +189,8 @@ func (k Keys) store(kind string) (data []byte, password string, err error) {
 	return data, password, nil
 }
 
-// readBounded reads a file that a configuration names.
-func readBounded(path string) ([]byte, error) {
+// ReadFile reads a file that a configuration names.
+func ReadFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
 		return nil, err

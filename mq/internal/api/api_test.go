@@ -155,7 +155,7 @@ func startServer(t *testing.T, data []byte) (s *Server, dial func() net.Conn, lo
 	nw := memnet.New()
 	l, err := nw.Listen(t.Context(), "tcp", "b:9092")
 	require.NoError(t, err)
-	s.Serve(l, "PLAINTEXT")
+	s.Serve(l, Listener{Name: "PLAINTEXT"})
 	t.Cleanup(s.Close)
 	return s, func() net.Conn {
 		c, err := nw.DialContext(context.Background(), "tcp", "b:9092")

@@ -27,6 +27,8 @@ type Backend struct {
 	Consumers Consumers
 	Txns      Transactions
 	Admin     Admin
+	// Security is nil where there are no ACLs, users or quotas.
+	Security Security
 }
 
 // Metadata is what the broker knows of its cluster.

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -27,6 +28,10 @@ type call struct {
 	inline bool
 	// waiting is the fetch that waits for data, if this is one. The handler sets it.
 	waiting longPoll
+	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request that has come in an envelope.
+	access    *access
+	metered   *metered
+	forwarded *acl.Client
 
 	// buf is the answer, frame size included; empty if there is none. done is guarded by the connection's mutex.
 	buf  *[]byte
@@ -108,6 +113,9 @@ func (cl *call) begin() []byte {
 // end completes the answer that begin started and sends it in its turn.
 func (cl *call) end(b []byte) {
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
+	if cl.metered != nil {
+		cl.metered.fetched(cl, b)
+	}
 	*cl.buf = b
 	cl.c.finish(cl, cl.inline)
 }
@@ -124,11 +132,25 @@ func (cl *call) release() {
 // reply answers. Any goroutine may call it.
 func (cl *call) reply(resp kmsg.Response) {
 	resp.SetVersion(cl.version)
+	if cl.access != nil {
+		for _, change := range cl.access.amendments {
+			change(resp)
+		}
+	}
+	if cl.metered != nil {
+		cl.metered.tell(resp)
+	}
+	if cl.forwarded != nil {
+		resp = &kmsg.EnvelopeResponse{ResponseData: resp.AppendTo(nil)}
+	}
 	cl.end(resp.AppendTo(cl.begin()))
 }
 
 // replyNothing is for requests that have no answer: their place in the order is given up.
 func (cl *call) replyNothing() {
+	if cl.access != nil && len(cl.access.amendments) > 0 {
+		cl.c.close() // a part was refused, and there is no other way to tell the client
+	}
 	cl.buf = getBuffer(false)
 	cl.c.finish(cl, cl.inline)
 }

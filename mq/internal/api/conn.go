@@ -1,11 +1,15 @@
 package api
 
 import (
+	"container/list"
 	"log/slog"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
 const (
@@ -22,6 +26,12 @@ type conn struct {
 	listener string
 	remote   string
 	host     string // the client's address without its port
+	via      *Listener
+	// client is set by the reader before any call can read it.
+	client acl.Client
+	// stranger is its place among the connections that have not authenticated, under the server's mutex; opened is the janitor's round then.
+	stranger *list.Element
+	opened   int64
 
 	// The fetch sessions of a follower and of a consumer. They belong to the goroutine that reads.
 	session  *fetchSession
@@ -36,18 +46,23 @@ type conn struct {
 		unsent   int     // bytes of done calls in queue
 		writing  bool
 		closed   bool
-		draining bool // no more requests are read
+		draining bool      // no more requests are read
+		muted    time.Time // until then a quota keeps requests from being read
 	}
 	ready *sync.Cond // the head of the queue is done, or the connection is closed
 	room  *sync.Cond // the queue has become shorter
 }
 
-func newConn(s *Server, nc net.Conn, listener string) *conn {
-	c := &conn{s: s, nc: nc, listener: listener, remote: nc.RemoteAddr().String()}
+func newConn(s *Server, nc net.Conn, l *Listener) *conn {
+	if l.TLS != nil {
+		nc = tlsconn.Server(nc, l.TLS)
+	}
+	c := &conn{s: s, nc: nc, listener: l.Name, via: l, opened: s.ticks.Load(), remote: nc.RemoteAddr().String()}
 	c.host = c.remote
 	if host, _, err := net.SplitHostPort(c.remote); err == nil {
 		c.host = host
 	}
+	c.client = acl.Client{Principal: acl.Anonymous, Host: acl.CanonicalHost(c.host)}
 	c.ready, c.room = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
 	c.lastFrame.Store(s.ticks.Load())
 	return c
@@ -83,6 +98,7 @@ func (c *conn) drain() {
 	c.mu.draining = true
 	c.mu.Unlock()
 	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
+	c.room.Broadcast()
 	c.ready.Broadcast()
 }
 

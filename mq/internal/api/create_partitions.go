@@ -31,7 +31,7 @@ func (s *Server) createPartitions(cl *call) {
 		}
 		for i := range req.Topics {
 			t := &req.Topics[i]
-			if out := s.guard(cl.clientID, t.Topic, addPartitionsTo); out.Code != kerr.None {
+			if out := s.guard(t.Topic, addPartitionsTo); out.Code != kerr.None {
 				one(t.Topic, out)
 				continue
 			}

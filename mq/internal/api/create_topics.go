@@ -22,11 +22,11 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 	if s.backend.Admin.Controls() {
 		return false
 	}
-	if cl.clientID == ForwardClientID {
+	if cl.forwarded != nil {
 		fail(kerr.NotController)
 		return true
 	}
-	resp, err := s.backend.Admin.Forward(ctx, cl.req)
+	resp, err := s.backend.Admin.Forward(ctx, OnBehalf{cl.req, cl.c.client})
 	if errors.Is(err, ErrControls) {
 		return false
 	}
@@ -48,9 +48,6 @@ var ErrControls = errors.New("this broker is the controller")
 
 // ErrAnswerLost is returned by Admin.Forward when the controller may have done what it was asked.
 var ErrAnswerLost = errors.New("the controller's answer was lost")
-
-// ForwardClientID is the client id of requests that one broker forwards to another; they are not forwarded again.
-const ForwardClientID = "vivarium-forward"
 
 // createTopicsMax is how many topics a request may name. The description of each is a hundred times as long as its name, and
 // validating costs nothing else.

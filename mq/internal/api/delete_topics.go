@@ -42,7 +42,7 @@ func (s *Server) deleteTopics(cl *call) {
 		outcomes := make([]Outcome, len(topics))
 		var deleting burst.Group
 		for i := range topics {
-			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, cl.clientID, &topics[i]) })
+			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, &topics[i]) })
 		}
 		deleting.Wait()
 		for i := range topics {
@@ -53,7 +53,7 @@ func (s *Server) deleteTopics(cl *call) {
 }
 
 // deleteTopic deletes one topic, named or by id; the answer carries both.
-func (s *Server) deleteTopic(ctx context.Context, clientID string, t *kmsg.DeleteTopicsRequestTopic) Outcome {
+func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) Outcome {
 	img := s.backend.Metadata.Image()
 	var id layout.ID // zero: whatever topic has the name
 	if t.Topic == nil {
@@ -65,7 +65,7 @@ func (s *Server) deleteTopic(ctx context.Context, clientID string, t *kmsg.Delet
 	} else if known := img.Topics[*t.Topic]; known != nil {
 		t.TopicID = known.ID
 	}
-	if out := s.guard(clientID, *t.Topic, deleteWhole); out.Code != kerr.None {
+	if out := s.guard(*t.Topic, deleteWhole); out.Code != kerr.None {
 		return out
 	}
 	out := s.backend.Admin.DeleteTopic(ctx, *t.Topic, id)

@@ -160,7 +160,9 @@ func (op *fetchOp) find(s *Server, who *Read) {
 	for _, part := range op.parts {
 		r := &part.read
 		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
-		part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
+		if part.p, part.code = nil, op.cl.access.needFetch(part.topicRef, op.follower); part.code == kerr.None {
+			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
+		}
 		asked = min(asked+r.MaxBytes, op.bytesMax)
 	}
 	op.bytesMax = asked

@@ -121,7 +121,7 @@ func TestFetchSession(t *testing.T) {
 	defer s.Close()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
-	s.Serve(l, "")
+	s.Serve(l, Listener{Name: ""})
 	nc, err := net.Dial("tcp", l.Addr().String())
 	require.NoError(t, err)
 	defer nc.Close()

@@ -19,9 +19,6 @@ const (
 // may go.
 func InternalTopic(name string) bool { return name == OffsetsTopic || name == TxnTopic }
 
-// adminClientID is the client id that Apache's tools write to internal topics with.
-const adminClientID = "__admin_client"
-
 // change is what a client wants to do to a topic.
 type change uint8
 
@@ -41,13 +38,10 @@ const (
 // guard says why a client may not change a topic in this way; the zero Outcome if it may. Every request that changes topics asks it, and
 // those that change configurations ask GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the same codes, and lets
 // whoever may delete or extend an internal topic.
-func (s *Server) guard(clientID, topic string, what change) Outcome {
+func (s *Server) guard(topic string, what change) Outcome {
 	if InternalTopic(topic) {
 		switch what {
 		case appendTo:
-			if clientID == adminClientID {
-				return Outcome{}
-			}
 			return Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: whoever writes there can change the offsets of any group"}
 		case deleteRecordsOf:
 			return Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: its records are the state of the cluster"}

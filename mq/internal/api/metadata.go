@@ -42,7 +42,7 @@ func (s *Server) metadata(cl *call) {
 		return subject{name: text(t.Topic)}
 	})
 	for i := range req.Topics {
-		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create, cl.c.listener))
+		resp.Topics = append(resp.Topics, s.requestedTopic(img, &req.Topics[i], create && cl.access.autoCreates(text(req.Topics[i].Topic)), cl.c.listener))
 	}
 	if cl.version == 0 {
 		withoutOffline(resp.Topics)

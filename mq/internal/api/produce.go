@@ -147,7 +147,7 @@ func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	if byID && topic.Topic == "" {
 		return nil, kerr.UnknownTopicID
 	}
-	if code := s.guard(op.cl.clientID, topic.Topic, appendTo).Code; code != kerr.None {
+	if code := s.guard(topic.Topic, appendTo).Code; code != kerr.None {
 		return nil, code
 	}
 	p, code := s.findPartition(partitionRef{topicRef{topic.Topic, topic.TopicID}, rp.Partition}, byID)

@@ -6,7 +6,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"net"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
@@ -30,6 +33,8 @@ type reader struct {
 	frame []byte
 	// waiting is the fetch that waits for data, to be cut short by the next request.
 	waiting longPoll
+	// login is nil on a listener without SASL.
+	login *login
 }
 
 // longPoll is a request that waits for data.
@@ -40,7 +45,7 @@ type longPoll interface {
 
 // read takes requests until the connection ends.
 func (r *reader) read() {
-	var err error
+	err := r.greet()
 	for err == nil {
 		err = r.readOne()
 	}
@@ -51,7 +56,7 @@ func (r *reader) read() {
 		return // the writer closes when the queue is empty
 	}
 	if !quietEnd(err) {
-		r.s.cfg.Logger.Warn("connection closed", "remote", r.remote, "err", err)
+		r.s.connLog.log(slog.LevelWarn, "connection closed", "remote", r.remote, "err", fmt.Sprintf("%.500s", err))
 	}
 	r.close()
 }
@@ -72,6 +77,9 @@ func (r *reader) readOne() error {
 	r.lastFrame.Store(now)
 	r.frameSince.Store(max(now, 1))
 	size := int64(int32(binary.BigEndian.Uint32(head[:4])))
+	if r.login != nil && r.login.raw {
+		return r.readRaw(size)
+	}
 	if size < 8 || size > int64(r.s.cfg.RequestBytesMax) {
 		return fmt.Errorf("request of %d bytes, want 8 to %d", size, r.s.cfg.RequestBytesMax)
 	}
@@ -82,6 +90,11 @@ func (r *reader) readOne() error {
 	a := apis[key]
 	if a == nil {
 		return fmt.Errorf("request of unknown api key %d", key)
+	}
+	if r.login != nil {
+		if err := r.login.admit(kmsg.Key(key), size); err != nil {
+			return err
+		}
 	}
 	if limit := a.requestBytesMax; limit >= 0 && size > apiRequestBytesMax {
 		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, apiRequestBytesMax)
@@ -125,7 +138,11 @@ func (r *reader) readEnd(err error) error {
 // readBody reads a frame of n bytes, whose first four have been read, into r.frame. Memory grows with what has arrived.
 func (r *reader) readBody(first []byte, n int) error {
 	if cap(r.frame) < n {
-		r.frame = make([]byte, 0, min(n, max(frameStepBytes, 2*cap(r.frame))))
+		step := frameStepBytes
+		if r.login.pending() {
+			step = readBufferBytes
+		}
+		r.frame = make([]byte, 0, min(n, max(step, 2*cap(r.frame))))
 	}
 	r.frame = append(r.frame[:0], first...)
 	for len(r.frame) < n {
@@ -152,12 +169,15 @@ func (r *reader) cutWaiting() {
 	}
 }
 
-// awaitRoom waits while too many requests wait for their answers, or too many answers to be taken.
+// awaitRoom waits while too many requests wait for their answers, or too many answers to be taken, or a quota says so.
 func (r *reader) awaitRoom() error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) >= r.s.cfg.InFlightMax || r.mu.unsent > unsentBytesMax) {
 		r.room.Wait()
+	}
+	if !r.mu.muted.IsZero() {
+		r.awaitUnmutedLocked()
 	}
 	if r.mu.closed {
 		return net.ErrClosed
@@ -189,10 +209,15 @@ func (r *reader) handle(a *api) error {
 	if cl.key == keyApiVersions {
 		return cl.apiVersions(body)
 	}
-	if !a.serves(cl.version) {
+	return r.serve(cl, body)
+}
+
+// serve decodes the body of a request and dispatches it.
+func (r *reader) serve(cl *call, body []byte) error {
+	if a := cl.api; !a.serves(cl.version) {
 		return fmt.Errorf("request of api key %d has version %d, want %d to %d", cl.key, cl.version, a.min, a.max)
 	}
-	if len(body) > denseBytes {
+	if len(body) > denseBytes && !r.login.pending() {
 		held, err := wire.Held(cl.req, body)
 		if err != nil {
 			return cl.malformed(err)
@@ -201,12 +226,45 @@ func (r *reader) handle(a *api) error {
 			return net.ErrClosed
 		}
 		cl.decoded = held
-		defer func() { r.s.decoded.put(cl.decoded) }()
+		defer func() {
+			r.s.decoded.put(cl.decoded)
+			cl.decoded = 0
+		}()
 	}
 	if err := cl.decode(body); err != nil {
 		return err
 	}
-	a.handle(r.s, cl)
+	switch kmsg.Key(cl.key) {
+	case kmsg.SASLHandshake:
+		return r.saslHandshake(cl)
+	case kmsg.SASLAuthenticate:
+		return r.saslAuthenticate(cl)
+	}
+	return r.dispatch(cl)
+}
+
+// dispatch takes a request past quotas and ACLs to its handler. There is no other way to a handler.
+func (r *reader) dispatch(cl *call) error {
+	if r.s.cfg.Authorizer != nil {
+		cl.access = r.s.accessOf(cl)
+	}
+	if table := r.s.quotas(); table != nil {
+		if cl.metered = cl.startMeter(table, len(r.frame)); cl.metered != nil {
+			defer cl.metered.handled()
+		}
+	}
+	if cl.access != nil {
+		if ok, err := cl.access.authorize(); !ok {
+			return err
+		}
+	}
+	if cl.metered != nil && !cl.metered.admit(cl) {
+		return nil
+	}
+	if kmsg.Key(cl.key) == kmsg.Envelope {
+		return r.openEnvelope(cl)
+	}
+	cl.api.handle(r.s, cl)
 	r.waiting = cl.waiting
 	return nil
 }

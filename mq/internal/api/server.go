@@ -2,16 +2,21 @@ package api
 
 import (
 	"bufio"
+	"container/list"
 	"context"
 	"errors"
+	"hash/maphash"
 	"log/slog"
+	"math"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
-// Config holds the limits of a Server. All must be set, and positive.
+// Config holds the limits of a Server. All must be set, and positive, unless their comments say otherwise.
 type Config struct {
 	// RequestBytesMax bounds a frame, FetchBytesMax a fetch response whatever the client asks.
 	RequestBytesMax, FetchBytesMax int
@@ -26,6 +31,14 @@ type Config struct {
 	IdleMax time.Duration
 	// StallMax is how long a frame may take to arrive, and an answer to be taken.
 	StallMax time.Duration
+	// ConnectionRate returns how many connections are accepted a second. Nil or 0: any number.
+	ConnectionRate func() int
+	// QuotaWindow is for how long an unused quota adds up; it may be 0.
+	QuotaWindow time.Duration
+	// Authorizer is nil if every client may do everything.
+	Authorizer *Authorizer
+	// AutoCreates says that Admin.AutoCreate does.
+	AutoCreates bool
 	// Logger is told of connections that misbehave.
 	Logger *slog.Logger
 }
@@ -46,6 +59,9 @@ type Server struct {
 	parked budget
 	// ticks counts the janitor's rounds: the clock of idle and stalled connections.
 	ticks atomic.Int64
+	meter meter
+	// connLog and accessLog are apart, so that strangers cannot hide what users are denied.
+	connLog, accessLog sparseLog
 
 	mu struct {
 		sync.Mutex
@@ -54,6 +70,7 @@ type Server struct {
 		listeners map[net.Listener]struct{}
 		conns     map[*conn]struct{}
 		hosts     map[string]int // how many of them are from each host
+		strangers list.List      // those that have not authenticated, the oldest first
 	}
 }
 
@@ -64,6 +81,8 @@ const janitorPeriod = time.Second
 func New(cfg Config, backend Backend) *Server {
 	s := &Server{cfg: cfg, backend: backend}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
+	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
+	s.connLog, s.accessLog = sparseLog{logger: cfg.Logger, clock: s.meter.now}, sparseLog{logger: cfg.Logger, clock: s.meter.now}
 	s.queued.init(cfg.QueuedBytesMax)
 	s.decoded.init(cfg.QueuedBytesMax)
 	s.answers.init(cfg.QueuedBytesMax)
@@ -74,9 +93,8 @@ func New(cfg Config, backend Backend) *Server {
 	return s
 }
 
-// Serve accepts connections from l, which the server closes, until the server is closed. name is the listener's name: its
-// clients are told the addresses of listeners of that name. It returns at once.
-func (s *Server) Serve(l net.Listener, name string) {
+// Serve accepts connections from l, which the server closes, until the server is closed. It returns at once.
+func (s *Server) Serve(l net.Listener, how Listener) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed || s.mu.draining {
@@ -84,12 +102,12 @@ func (s *Server) Serve(l net.Listener, name string) {
 		return
 	}
 	s.mu.listeners[l] = struct{}{}
-	s.wg.Go(func() { s.accept(l, name) })
+	s.wg.Go(func() { s.accept(l, &how) })
 }
 
 // accept takes connections until the listener is closed. Errors that may pass, such as having no file descriptors left, slow it
 // down.
-func (s *Server) accept(l net.Listener, name string) {
+func (s *Server) accept(l net.Listener, how *Listener) {
 	delay := time.Duration(0)
 	for {
 		nc, err := l.Accept()
@@ -98,7 +116,7 @@ func (s *Server) accept(l net.Listener, name string) {
 				return
 			}
 			delay = min(max(2*delay, 5*time.Millisecond), time.Second)
-			s.cfg.Logger.Warn("accepting a connection failed", "listener", name, "err", err, "retry", delay)
+			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", delay)
 			select {
 			case <-time.After(delay):
 			case <-s.ctx.Done():
@@ -107,36 +125,41 @@ func (s *Server) accept(l net.Listener, name string) {
 			continue
 		}
 		delay = 0
-		s.admit(nc, name)
+		s.meterAccept(how)
+		s.admit(nc, how)
 	}
 }
 
-// admit starts serving a connection, or closes it if there are too many.
-func (s *Server) admit(nc net.Conn, listener string) {
-	c := newConn(s, nc, listener)
+// admit starts serving a connection, or closes it if there are too many. Connections that have not authenticated make room, so that they keep no client out.
+func (s *Server) admit(nc net.Conn, l *Listener) {
+	c := newConn(s, nc, l)
 	all, each := s.cfg.ConnectionsMax()
 	s.mu.Lock()
-	full := len(s.mu.conns) >= all || s.mu.hosts[c.host] >= each
+	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
 	if s.mu.closed || s.mu.draining || full {
 		s.mu.Unlock()
 		_ = nc.Close()
 		if full {
-			s.cfg.Logger.Warn("connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
+			s.connLog.log(slog.LevelWarn, "connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
 		}
 		return
 	}
 	s.mu.conns[c] = struct{}{}
 	s.mu.hosts[c.host]++
+	if l.authenticates() {
+		c.stranger = s.mu.strangers.PushBack(c)
+	}
 	read := make(chan struct{})
 	s.wg.Go(func() {
 		defer close(read)
-		(&reader{conn: c, br: bufio.NewReaderSize(nc, readBufferBytes)}).read()
+		(&reader{conn: c, br: bufio.NewReaderSize(c.nc, readBufferBytes)}).read()
 	})
 	s.wg.Go(func() {
 		c.write()
 		<-read
 		s.mu.Lock()
 		delete(s.mu.conns, c)
+		s.forgetStrangerLocked(c)
 		if s.mu.hosts[c.host]--; s.mu.hosts[c.host] == 0 {
 			delete(s.mu.hosts, c.host)
 		}
@@ -203,7 +226,7 @@ func (s *Server) Connections() int {
 	return len(s.mu.conns)
 }
 
-// janitor closes connections that are idle, whose frame does not arrive, or whose answer is not taken.
+// janitor closes connections that are idle or do not authenticate, whose frame does not arrive, or whose answer is not taken.
 func (s *Server) janitor() {
 	t := time.NewTicker(janitorPeriod)
 	defer t.Stop()
@@ -216,10 +239,13 @@ func (s *Server) janitor() {
 		case <-t.C:
 		}
 		now := s.ticks.Add(1)
+		s.meter.sweep()
 		s.mu.Lock()
+		for s.evictLocked(now-int64(loginTimeMax/janitorPeriod), "the client did not authenticate in time") {
+		}
 		for c := range s.mu.conns {
 			if why, level := c.overdue(now, idle, stall); why != "" {
-				s.cfg.Logger.Log(s.ctx, level, "connection closed", "remote", c.remote, "reason", why)
+				s.connLog.log(level, "connection closed", "remote", c.remote, "reason", why)
 				c.close()
 			}
 		}

@@ -107,6 +107,17 @@ var apis = map[int16]*api{
 	keyConsumerGroupDescribe:   {min: 0, max: 1, needs: (*meta.Image).ConsumerGroups, handle: (*Server).consumerGroupDescribe},
 	keyDescribeTopicPartitions: {min: 0, max: 0, handle: (*Server).describeTopicPartitions},
 	keyControlledShutdown:      {min: 3, max: 3, hidden: true, handle: (*Server).controlledShutdown},
+
+	int16(kmsg.SASLHandshake):                {min: 0, max: 1}, // these three are the reader's own
+	int16(kmsg.SASLAuthenticate):             {min: 0, max: 2},
+	int16(kmsg.Envelope):                     {hidden: true},
+	int16(kmsg.DescribeACLs):                 {min: 0, max: 3, handle: (*Server).describeACLs},
+	int16(kmsg.CreateACLs):                   {min: 0, max: 3, handle: (*Server).createACLs},
+	int16(kmsg.DeleteACLs):                   {min: 0, max: 3, handle: (*Server).deleteACLs},
+	int16(kmsg.DescribeClientQuotas):         {min: 0, max: 1, handle: (*Server).describeClientQuotas},
+	int16(kmsg.AlterClientQuotas):            {min: 0, max: 1, handle: (*Server).alterClientQuotas},
+	int16(kmsg.DescribeUserSCRAMCredentials): {handle: (*Server).describeUserSCRAMCredentials},
+	int16(kmsg.AlterUserSCRAMCredentials):    {handle: (*Server).alterUserSCRAMCredentials},
 }
 
 // serves says whether version is one of the API's.

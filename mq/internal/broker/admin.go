@@ -78,7 +78,7 @@ func (a *brokerAdmin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.R
 	if !ok {
 		return nil, fmt.Errorf("mq: broker %d has no listener %s", c.ID, a.b.cfg.InterBrokerListenerName)
 	}
-	resp, err := askPeer(ctx, a.b.cfg.Network, hostPort(e.Host, e.Port), req)
+	resp, err := askController(ctx, a.b.cfg.Network, hostPort(e.Host, e.Port), req, img.Abilities[c.ID].Envelopes)
 	if err != nil {
 		return nil, err
 	}

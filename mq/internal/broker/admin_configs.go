@@ -159,7 +159,7 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 		case err == nil:
 			a.awaitConfig(ctx, &node, next)
 			if node.broker != "" {
-				forgetNews(ctx, session.zk)
+				forgetNews(ctx, session.zk, layout.ConfigChangesPath)
 			}
 			return api.Outcome{}
 		case outcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.zk.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
@@ -201,14 +201,14 @@ func (a *brokerAdmin) awaitConfig(ctx context.Context, node *configNode, want ma
 const newsAge = 15 * time.Minute
 
 // forgetNews removes old announcements, the oldest first, and at most as many as are read at once. What fails is left to the next change.
-func forgetNews(ctx context.Context, c *zk.Client) {
-	names, _, err := c.Children(ctx, layout.ConfigChangesPath)
+func forgetNews(ctx context.Context, c *zk.Client, parent string) {
+	names, _, err := c.Children(ctx, parent)
 	if err != nil || len(names) == 0 {
 		return
 	}
 	ops := make([]zk.Op, 0, readChunk)
 	for _, name := range names[:min(len(names), readChunk)] {
-		ops = append(ops, zk.GetOp(zk.JoinPath(layout.ConfigChangesPath, name)))
+		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
 	}
 	found, err := c.MultiRead(ctx, ops...)
 	if err != nil {

@@ -3,6 +3,7 @@ package broker
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -13,6 +14,7 @@ import (
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -191,6 +193,16 @@ func (c *Cluster) Addrs() []string {
 		}
 	}
 	return out
+}
+
+// Credentials are those of a running broker for its first listener, as far as it has any.
+func (c *Cluster) Credentials() (*tls.Config, *sasl.Login) {
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			return b.cfg.credentials(b.cfg.Listeners[0].Name)
+		}
+	}
+	return nil, nil
 }
 
 // Network is what the cluster's connections are made over; a third-party client is given its DialContext.

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -10,6 +11,8 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -23,6 +26,12 @@ type Config struct {
 	Network                  Network
 	InterBrokerListenerName  string
 	AllowInsecureNonLoopback bool
+
+	InterBrokerTLS            *tls.Config
+	InterBrokerSASL           *sasl.Login
+	Authorizer                *api.Authorizer
+	MaxConnectionCreationRate int
+	QuotaWindow               time.Duration
 
 	DataDir string
 	FS      vfs.FS
@@ -84,6 +93,10 @@ type Listener struct {
 	Network    Network
 	Address    string
 	Advertised string
+
+	TLS                   *tls.Config
+	SASL                  *sasl.Config
+	PrincipalMappingRules string
 }
 
 // Network is mq.Network.
@@ -100,7 +113,6 @@ type tcpNetwork struct {
 
 // durations, sizes and counts that a zero field means.
 const (
-	defaultListenerName          = "PLAINTEXT"
 	defaultZookeeperSession      = time.Second
 	defaultReplicaLagTimeMax     = 10 * time.Second
 	defaultReplicaFetchWaitMax   = 500 * time.Millisecond
@@ -151,7 +163,7 @@ func (c Config) withDefaults() Config {
 	}
 	for i := range c.Listeners {
 		l := &c.Listeners[i]
-		l.Name = orDefault(l.Name, defaultListenerName)
+		l.Name = orDefault(l.Name, l.protocol())
 		l.Address = orDefault(l.Address, "127.0.0.1:0")
 		if l.Network == nil {
 			l.Network = c.Network
@@ -159,6 +171,7 @@ func (c Config) withDefaults() Config {
 	}
 	c.InterBrokerListenerName = orDefault(c.InterBrokerListenerName, c.Listeners[0].Name)
 	c.ZookeeperSessionTimeout = orDefault(c.ZookeeperSessionTimeout, defaultZookeeperSession)
+	c.QuotaWindow = orDefault(c.QuotaWindow, defaultQuotaWindow)
 	c.NumPartitions = orDefault(c.NumPartitions, 1)
 	c.ReplicaLagTimeMax = orDefault(c.ReplicaLagTimeMax, defaultReplicaLagTimeMax)
 	c.ReplicaFetchWaitMax = orDefault(c.ReplicaFetchWaitMax, defaultReplicaFetchWaitMax)
@@ -270,6 +283,7 @@ func (c Config) Violations() []error {
 		v.addf("MessageBytesMax %d exceeds SocketRequestBytesMax %d: such a batch could never arrive", d.MessageBytesMax, d.SocketRequestBytesMax)
 	}
 	d.validateListeners(&v)
+	d.validateSecurity(&v)
 	d.validateProperties(&v)
 	return v.errs
 }
@@ -292,7 +306,7 @@ func (c Config) validateListeners(v *violations) {
 			}
 		}
 		_, overTCP := l.Network.(*tcpNetwork)
-		if err == nil && overTCP && !isLoopback(host) && !c.AllowInsecureNonLoopback {
+		if err == nil && overTCP && !isLoopback(host) && !c.secures(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}
 	}

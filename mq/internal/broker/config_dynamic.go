@@ -19,6 +19,7 @@ import (
 const (
 	maxConnections      = "max.connections"
 	maxConnectionsPerIP = "max.connections.per.ip"
+	maxConnectionRate   = "max.connection.creation.rate"
 )
 
 // brokerKeys are the keys of server.properties that can be changed while brokers run, sorted by name and described as configurations of
@@ -39,6 +40,12 @@ func allBrokerKeys() []topicConfig {
 			doc: "how many connections may be open; those that are stay when it becomes less",
 		},
 		{name: maxConnectionsPerIP, kind: kmsg.ConfigTypeInt, min: 1, def: fixed(strconv.Itoa(math.MaxInt32)), doc: "the same from one host"},
+		{
+			name: maxConnectionRate, kind: kmsg.ConfigTypeInt, min: 1, doc: "how many connections are accepted a second",
+			def: func(c *Config, _ int) string {
+				return strconv.Itoa(orDefault(c.MaxConnectionCreationRate, math.MaxInt32))
+			},
+		},
 		whole("background.threads", "10"), whole("num.io.threads", "8"), whole("num.network.threads", "3"),
 		whole("num.recovery.threads.per.data.dir", "1"), whole("num.replica.fetchers", "1"), whole("log.cleaner.threads", "1"),
 		rate("follower.replication.throttled.rate"), rate("leader.replication.throttled.rate"), rate("replica.alter.log.dirs.io.max.bytes.per.second"),

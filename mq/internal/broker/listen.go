@@ -5,15 +5,20 @@ import (
 	"fmt"
 	"net"
 	"strconv"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
 // boundListener is a listener with the address clients are told.
 type boundListener struct {
 	cfg  Listener
+	how  api.Listener
 	nl   net.Listener
 	host string
 	port int32
@@ -21,12 +26,17 @@ type boundListener struct {
 
 // listen binds every listener.
 func (b *Broker) listen(ctx context.Context) error {
+	b.securePeers()
 	for _, l := range b.cfg.Listeners {
+		how, err := b.secure(ctx, &l)
+		if err != nil {
+			return fmt.Errorf("listener %s: %w", l.Name, err)
+		}
 		nl, err := l.Network.Listen(ctx, "tcp", l.Address)
 		if err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)
 		}
-		bl := boundListener{cfg: l, nl: nl}
+		bl := boundListener{cfg: l, how: how, nl: nl}
 		b.bound = append(b.bound, bl)
 		host, port, err := net.SplitHostPort(nl.Addr().String())
 		if err != nil {
@@ -48,16 +58,40 @@ func (b *Broker) listen(ctx context.Context) error {
 	return nil
 }
 
+// secure sets up a listener's TLS and SASL. The one between brokers is exempt from the rate of connections if clients have another, as in Kafka.
+func (b *Broker) secure(ctx context.Context, l *Listener) (how api.Listener, err error) {
+	how = api.Listener{Name: l.Name, TLS: l.TLS, Unmetered: l.Name == b.cfg.InterBrokerListenerName && len(b.cfg.Listeners) > 1}
+	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
+		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
+			return b.image.Load().ClientConfigs[quota.Entity{User: quota.Named(user)}]
+		})
+	}
+	return how, err
+}
+
+// securePeers has every connection to another broker authenticate. Listeners have their networks by now.
+func (b *Broker) securePeers() {
+	secure, login := b.cfg.credentials(b.cfg.InterBrokerListenerName)
+	var told atomic.Int64 // in which minute
+	b.cfg.Network = &peerNetwork{b.cfg.Network, secure, sasl.NewClient(login), func(addr string, err error) {
+		if minute := time.Now().Unix() / 60; told.Swap(minute) != minute {
+			b.cfg.Logger.Error("this broker and another do not accept each other", "address", addr, "err", err)
+		}
+	}}
+}
+
 // serve starts answering on every listener.
 func (b *Broker) serve() {
 	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, ZnodeOffsets: b.admin}
+	backend.Security = b.admin
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,
 		IdleMax: b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
+		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 	}, backend)
 	for _, l := range b.bound {
-		b.server.Serve(l.nl, l.cfg.Name)
+		b.server.Serve(l.nl, l.how)
 	}
 }
 
@@ -67,6 +101,12 @@ func (b *Broker) connectionsMax() (all, host int) {
 	return now.limit(maxConnections, b.cfg.MaxConnections), now.limit(maxConnectionsPerIP, int(b.cfg.number(maxConnectionsPerIP)))
 }
 
+// connectionRate implements api.Config.
+func (b *Broker) connectionRate() int {
+	now := b.cfg.changed(b.image.Load())
+	return now.limit(maxConnectionRate, b.cfg.MaxConnectionCreationRate)
+}
+
 // stallMax is how long a frame may take to arrive, or to double what has arrived, and a response to be taken.
 const stallMax = 30 * time.Second
 
@@ -74,7 +114,7 @@ const stallMax = 30 * time.Second
 func (b *Broker) endpoints() []layout.Endpoint {
 	out := make([]layout.Endpoint, len(b.bound))
 	for i, l := range b.bound {
-		out[i] = layout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: "PLAINTEXT"}
+		out[i] = layout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.protocol()}
 	}
 	return out
 }

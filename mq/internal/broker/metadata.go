@@ -24,6 +24,7 @@ const (
 var scanRoots = []string{
 	layout.ControllerPath, layout.ControllerEpochPath, layout.BrokersPath, layout.TopicConfigsPath, layout.BrokerConfigsPath,
 	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.GroupConfigsPath,
+	layout.LiteralACLsPath, layout.PrefixedACLsPath, layout.UserConfigsPath, layout.ClientConfigsPath, layout.IPConfigsPath,
 }
 
 // znodeSink is told of every znode that the metadata reader sees.
@@ -180,6 +181,7 @@ func (r *metadataLoop) show(path string, res *zk.OpResult) {
 	if res.Err != nil {
 		if !errors.Is(res.Err, zk.ErrNoNode) {
 			r.log.Warn("a znode cannot be read", "path", path, "err", res.Err)
+			r.builder.Hide(path)
 			return
 		}
 		r.builder.Remove(path)
@@ -231,7 +233,7 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 	var children []string
 	for i, p := range paths {
 		get, list := &results[2*i], &results[2*i+1]
-		if layout.ParsePath(p).Kind != layout.KindOther && get.Err == nil {
+		if kind := layout.ParsePath(p).Kind; kind != layout.KindOther && get.Err == nil || kind == layout.KindACL && !errors.Is(get.Err, zk.ErrNoNode) {
 			found[p] = true
 			r.show(p, get)
 		}

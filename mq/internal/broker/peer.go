@@ -2,7 +2,9 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"net"
@@ -12,6 +14,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -30,9 +34,21 @@ type peerConn struct {
 	out      []byte
 	in       []byte
 	bytesMax int
+
+	login   *sasl.Client
+	renewAt time.Time // from then on a request waits for another login; zero: never
 }
 
-// dialPeer connects to another broker.
+// peerNetwork is a Network with what a broker shows to the others; nil for what their listener does not ask for.
+type peerNetwork struct {
+	Network
+	tls   *tls.Config
+	login *sasl.Client
+	// refused is told when one broker does not accept the other: trying again, as callers do, will not help.
+	refused func(addr string, err error)
+}
+
+// dialPeer connects to another broker, and over a peerNetwork authenticates.
 func dialPeer(ctx context.Context, nw Network, addr, clientID string, bytesMax int) (*peerConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
 	defer cancel()
@@ -40,13 +56,55 @@ func dialPeer(ctx context.Context, nw Network, addr, clientID string, bytesMax i
 	if err != nil {
 		return nil, err
 	}
-	return &peerConn{nc: nc, clientID: clientID, bytesMax: bytesMax}, nil
+	c := &peerConn{nc: nc, clientID: clientID, bytesMax: bytesMax}
+	secured, ok := nw.(*peerNetwork)
+	if !ok {
+		return c, nil
+	}
+	if secured.tls != nil {
+		c.nc, err = tlsconn.Client(ctx, nc, addr, secured.tls)
+	}
+	if c.login = secured.login; err == nil && c.login != nil {
+		err = c.logIn(ctx)
+	}
+	if err != nil {
+		if _, refused := errors.AsType[*sasl.RefusedError](err); refused || tlsconn.Refused(err) {
+			secured.refused(addr, err)
+		}
+		_ = nc.Close()
+		return nil, err
+	}
+	return c, nil
+}
+
+// logIn logs in, for the first time or again.
+func (c *peerConn) logIn(ctx context.Context) (err error) {
+	ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
+	defer cancel()
+	defer context.AfterFunc(ctx, c.close)()
+	c.renewAt = time.Time{}
+	c.renewAt, err = c.login.LogIn(ctx, c.ask)
+	return err
+}
+
+// ask sends a request and returns its answer.
+func (c *peerConn) ask(req kmsg.Request) (kmsg.Response, error) {
+	if err := c.send(req); err != nil {
+		return nil, err
+	}
+	return c.receive(req, c.corr)
 }
 
 func (c *peerConn) close() { _ = c.nc.Close() }
 
-// send writes a request.
+// send writes a request. If the session is about to end, it logs in again first, which reads; but not for ApiVersions, the only request
+// that is sent while an answer is awaited or in use.
 func (c *peerConn) send(req kmsg.Request) error {
+	if !c.renewAt.IsZero() && req.Key() != int16(kmsg.ApiVersions) && time.Now().After(c.renewAt) {
+		if err := c.logIn(context.Background()); err != nil {
+			return err
+		}
+	}
 	c.corr++
 	f := kmsg.NewRequestFormatter(kmsg.FormatterClientID(c.clientID))
 	c.out = f.AppendRequest(c.out[:0], req, c.corr)
@@ -95,21 +153,32 @@ func (c *peerConn) receive(req kmsg.Request, corr int32) (kmsg.Response, error) 
 	return resp, nil
 }
 
+// forwardClientID tells controllers of releases without envelopes not to forward a request again. It means nothing to this release.
+const forwardClientID = "vivarium-forward"
+
+// askController is askPeer, in an envelope if the controller knows them.
+func askController(ctx context.Context, nw Network, addr string, req kmsg.Request, envelopes bool) (kmsg.Response, error) {
+	if !envelopes {
+		return askPeer(ctx, nw, addr, req)
+	}
+	sealed, err := askPeer(ctx, nw, addr, api.Seal(req))
+	if err != nil {
+		return nil, err
+	}
+	return api.Unseal(req, sealed)
+}
+
 // askPeer sends one request on a connection of its own, and returns the answer. Once the request may have arrived, errors are
 // api.ErrAnswerLost.
 func askPeer(ctx context.Context, nw Network, addr string, req kmsg.Request) (kmsg.Response, error) {
-	c, err := dialPeer(ctx, nw, addr, api.ForwardClientID, 64<<20)
+	c, err := dialPeer(ctx, nw, addr, forwardClientID, 64<<20)
 	if err != nil {
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, c.close)
 	defer stop()
 	defer c.close()
-	err = c.send(req)
-	var resp kmsg.Response
-	if err == nil {
-		resp, err = c.receive(req, c.corr)
-	}
+	resp, err := c.ask(req)
 	if err != nil {
 		return nil, fmt.Errorf("%w: %w", api.ErrAnswerLost, err)
 	}

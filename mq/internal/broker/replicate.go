@@ -255,6 +255,8 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	stop := context.AfterFunc(ctx, c.close)
 	defer stop()
 	req := f.request()
+	// A dead leader whose connection hangs is noticed by this deadline.
+	_ = c.nc.SetReadDeadline(time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peerDialTimeout))
 	if err := c.send(req); err != nil {
 		return err
 	}
@@ -262,8 +264,6 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	done := make(chan struct{})
 	var resp kmsg.Response
 	var err error
-	// A dead leader whose connection hangs is noticed by this deadline.
-	_ = c.nc.SetReadDeadline(time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peerDialTimeout))
 	f.host.wg.Go(func() {
 		defer close(done)
 		resp, err = c.receive(req, corr)

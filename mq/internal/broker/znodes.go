@@ -6,6 +6,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -15,7 +16,7 @@ func (c *Config) acl(path string) []zk.ACL {
 	switch {
 	case !c.ZookeeperSetACL:
 		return nil
-	case strings.HasPrefix(path, layout.BrokerConfigsPath): // Apache's brokers keep passwords there
+	case strings.HasPrefix(path, layout.BrokerConfigsPath), strings.HasPrefix(path, layout.UserConfigsPath): // passwords are kept there
 		return []zk.ACL{zk.AuthACL(zk.PermAll)}
 	}
 	return []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
@@ -24,6 +25,16 @@ func (c *Config) acl(path string) []zk.ACL {
 // createOp creates a znode.
 func (c *Config) createOp(path string, data []byte, mode zk.CreateMode) zk.Op {
 	return zk.CreateOp(path, data, mode, c.acl(path)...)
+}
+
+// ensurePaths creates znodes without values, and their parents, where they are missing.
+func (c *Config) ensurePaths(ctx context.Context, client *zk.Client, paths ...string) error {
+	for _, p := range paths {
+		if err := client.EnsurePath(ctx, p, c.acl(p)...); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // zkOps turns operations of the cores into a multi.
@@ -74,6 +85,11 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *Config, newID func(
 	}
 	for range layout.RootPaths() {
 		if err := <-missing; err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return "", err
+		}
+	}
+	if cfg.Authorizer != nil {
+		if err := cfg.ensurePaths(ctx, c, acl.Parents()...); err != nil {
 			return "", err
 		}
 	}

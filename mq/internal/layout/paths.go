@@ -31,7 +31,7 @@ const (
 func RootPaths() []string {
 	return []string{
 		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath,
-		"/config", TopicConfigsPath, BrokerConfigsPath, GroupConfigsPath, "/config/clients", "/config/users", ConfigChangesPath,
+		"/config", TopicConfigsPath, BrokerConfigsPath, GroupConfigsPath, ClientConfigsPath, UserConfigsPath, IPConfigsPath, ConfigChangesPath,
 		"/admin", DeleteTopicsPath, "/isr_change_notification", "/log_dir_event_notification", "/cluster",
 	}
 }
@@ -114,6 +114,8 @@ const (
 	KindBrokerConfig     // Ref.Entity
 	KindGroupConfig      // Ref.Entity
 	KindConfigChange     // Ref.Entity is its last name
+	KindACL              // Ref.Entity is its path
+	KindClientConfig     // likewise
 	KindClusterID
 	KindProducerID
 )
@@ -165,7 +167,7 @@ func ParsePath(path string) Ref {
 		}
 		return parseLeaf(e.kind, name[1:])
 	}
-	return Ref{}
+	return parseSecurity(path)
 }
 
 func parseLeaf(kind Kind, name string) Ref {

@@ -48,6 +48,8 @@ type Incarnation struct {
 type Abilities struct {
 	// Sparse: it follows logs with gaps in their offsets, as compaction leaves them.
 	Sparse bool `json:"sparse,omitempty"`
+	// Envelopes: as the controller it takes forwarded requests in an Envelope, with their principals.
+	Envelopes bool `json:"envelopes,omitempty"`
 	// Transactions: it takes part in transactions, as a coordinator and as a leader.
 	Transactions bool `json:"transactions,omitempty"`
 	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.

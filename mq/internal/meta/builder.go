@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
@@ -31,6 +32,7 @@ type Builder struct {
 	brokersDirty, abilitiesDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
 	groupsDirty bool
+	security    securityChanges
 }
 
 // topicNodes is what the znodes of one topic said.
@@ -59,13 +61,14 @@ func NewBuilder() *Builder {
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Abilities: map[int32]layout.Abilities{}, byID: map[layout.ID]*Topic{},
+			Security:     Security{ACLs: &acl.Set{}},
 			groupConfigs: map[string]map[string]string{},
 		},
 	}
 }
 
 // Set takes a znode. Znodes that no image shows, and versions already seen, are ignored. An unreadable value is an error and
-// counts as missing.
+// counts as missing, or among ACLs as a denial.
 func (b *Builder) Set(n Node) error {
 	ref := layout.ParsePath(n.Path)
 	if ref.Kind == layout.KindOther {
@@ -75,6 +78,9 @@ func (b *Builder) Set(n Node) error {
 		return nil
 	}
 	b.seen[n.Path] = n.Mzxid
+	if ref.Kind == layout.KindACL || ref.Kind == layout.KindClientConfig {
+		return b.putSecurity(ref, n.Data)
+	}
 	err := b.put(ref, &n)
 	if err != nil {
 		b.drop(ref)
@@ -249,6 +255,8 @@ func (b *Builder) drop(ref layout.Ref) {
 		delete(b.brokerConfigs(), ref.Entity)
 	case layout.KindGroupConfig:
 		delete(b.groupConfigs(), ref.Entity)
+	case layout.KindACL, layout.KindClientConfig:
+		_ = b.putSecurity(ref, nil)
 	}
 }
 
@@ -324,6 +332,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 	}
 	b.brokersDirty, b.abilitiesDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
 	b.groupsDirty = false
+	b.finishSecurity()
 	return b.image, changed
 }
 

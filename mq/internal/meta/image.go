@@ -24,6 +24,7 @@ type Image struct {
 	Abilities map[int32]layout.Abilities
 	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
 	BrokerConfigs map[string]map[string]string
+	Security
 
 	byID map[layout.ID]*Topic
 	// groupConfigs are the configurations under /config/groups by entity.

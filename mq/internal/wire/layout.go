@@ -47,7 +47,7 @@ const (
 // never is a version that none is.
 const never = math.MaxInt16
 
-var sizes = map[string]int{"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "uuid": 16}
+var sizes = map[string]int{"bool": 1, "int8": 1, "int16": 2, "int32": 4, "int64": 8, "float64": 8, "uuid": 16}
 
 // parse returns the layout that s describes; see the tables.
 func parse(flexible int16, s string) *layout {

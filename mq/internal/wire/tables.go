@@ -94,6 +94,25 @@ var requests = [...]*layout{
 		TimeoutMillis int32, Topics [Topic string, Partitions []int32]?`),
 	kmsg.ListConfigResources: parse(0, `ResourceTypes []int8 1+`),
 	kmsg.OffsetDelete:        parse(never, `Group string, Topics [Topic string, Partitions [Partition int32]]`),
+	kmsg.SASLHandshake:       parse(never, `Mechanism string`),
+	kmsg.SASLAuthenticate:    parse(2, `SASLAuthBytes bytes`),
+	kmsg.DescribeACLs: parse(2, `
+		ResourceType int8, ResourceName string?, ResourcePatternType int8 1+, Principal string?, Host string?,
+		Operation int8, PermissionType int8`),
+	kmsg.CreateACLs: parse(2, `
+		Creations [ResourceType int8, ResourceName string, ResourcePatternType int8 1+, Principal string, Host string,
+		Operation int8, PermissionType int8]`),
+	kmsg.DeleteACLs: parse(2, `
+		Filters [ResourceType int8, ResourceName string?, ResourcePatternType int8 1+, Principal string?, Host string?,
+		Operation int8, PermissionType int8]`),
+	kmsg.DescribeClientQuotas: parse(1, `Components [EntityType string, MatchType int8, Match string?], Strict bool`),
+	kmsg.AlterClientQuotas: parse(1, `
+		Entries [Entity [Type string, Name string?], Ops [Key string, Value float64, Remove bool]], ValidateOnly bool`),
+	kmsg.DescribeUserSCRAMCredentials: parse(0, `Users [Name string]?`),
+	kmsg.AlterUserSCRAMCredentials: parse(0, `
+		Deletions [Name string, Mechanism int8],
+		Upsertions [Name string, Mechanism int8, Iterations int32, Salt bytes, SaltedPassword bytes]`),
+	kmsg.Envelope: parse(0, `RequestData bytes, RequestPrincipal bytes?, ClientHostAddress bytes`),
 	kmsg.DescribeCluster: parse(0, `
 		IncludeClusterAuthorizedOperations bool, EndpointType int8 1+, IncludeFencedBrokers bool 2+`),
 	kmsg.DescribeTopicPartitions: parse(0, `
@@ -204,6 +223,28 @@ var responses = [...]*layout{
 		ThrottleMillis int32, ErrorCode int16, ConfigResources [Name string, Type int8 1+]`),
 	kmsg.OffsetDelete: parse(never, `
 		ErrorCode int16, ThrottleMillis int32, Topics [Topic string, Partitions [Partition int32, ErrorCode int16]]`),
+	kmsg.SASLHandshake: parse(never, `ErrorCode int16, SupportedMechanisms []string`),
+	kmsg.SASLAuthenticate: parse(2, `
+		ErrorCode int16, ErrorMessage string?, SASLAuthBytes bytes?, SessionLifetimeMillis int64 1+`),
+	kmsg.DescribeACLs: parse(2, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, Resources [ResourceType int8, ResourceName string,
+		ResourcePatternType int8 1+, ACLs [Principal string, Host string, Operation int8, PermissionType int8]]`),
+	kmsg.CreateACLs: parse(2, `ThrottleMillis int32, Results [ErrorCode int16, ErrorMessage string?]`),
+	kmsg.DeleteACLs: parse(2, `
+		ThrottleMillis int32, Results [ErrorCode int16, ErrorMessage string?, MatchingACLs [ErrorCode int16, ErrorMessage string?,
+		ResourceType int8, ResourceName string, ResourcePatternType int8 1+, Principal string, Host string,
+		Operation int8, PermissionType int8]]`),
+	kmsg.DescribeClientQuotas: parse(1, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?,
+		Entries [Entity [Type string, Name string?], Values [Key string, Value float64]]?`),
+	kmsg.AlterClientQuotas: parse(1, `
+		ThrottleMillis int32, Entries [ErrorCode int16, ErrorMessage string?, Entity [Type string, Name string?]]`),
+	kmsg.DescribeUserSCRAMCredentials: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?,
+		Results [User string, ErrorCode int16, ErrorMessage string?, CredentialInfos [Mechanism int8, Iterations int32]]`),
+	kmsg.AlterUserSCRAMCredentials: parse(0, `
+		ThrottleMillis int32, Results [User string, ErrorCode int16, ErrorMessage string?]`),
+	kmsg.Envelope: parse(0, `ResponseData bytes?, ErrorCode int16`),
 	kmsg.DescribeCluster: parse(0, `
 		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, EndpointType int8 1+, ClusterID string, ControllerID int32,
 		Brokers [NodeID int32, Host string, Port int32, Rack string?, IsFenced bool 2+], ClusterAuthorizedOperations int32`),

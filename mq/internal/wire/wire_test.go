@@ -97,6 +97,8 @@ func fill(rng *rand.Rand, v reflect.Value) {
 		v.SetString(string(bytes.Repeat([]byte("x"), rng.IntN(rng.IntN(200)+1))))
 	case reflect.Bool:
 		v.SetBool(rng.IntN(2) > 0)
+	case reflect.Float64:
+		v.SetFloat(rng.Float64())
 	case reflect.Uint8:
 		v.SetUint(rng.Uint64N(256))
 	default:

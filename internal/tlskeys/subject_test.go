@@ -1,4 +1,4 @@
-package server
+package tlskeys
 
 import (
 	"crypto/x509"
@@ -36,10 +36,10 @@ func TestSubjectName(t *testing.T) {
 	} {
 		raw, err := asn1.Marshal(names)
 		require.NoError(t, err)
-		got, err := subjectName(&x509.Certificate{RawSubject: raw})
+		got, err := Subject(&x509.Certificate{RawSubject: raw})
 		require.NoError(t, err)
 		require.Equal(t, want, got)
 	}
-	_, err := subjectName(&x509.Certificate{RawSubject: []byte("?")})
+	_, err := Subject(&x509.Certificate{RawSubject: []byte("?")})
 	require.Error(t, err)
 }

@@ -1,0 +1,75 @@
+package testcert
+
+import (
+	"crypto/ecdsa"
+	"crypto/elliptic"
+	"crypto/rand"
+	"crypto/x509"
+	"crypto/x509/pkix"
+	"encoding/pem"
+	"net"
+	"os"
+	"path/filepath"
+	"time"
+)
+
+// Authority signs certificates, and writes them into a directory.
+type Authority struct {
+	// File has its own certificate, as PEM.
+	File string
+
+	cert *x509.Certificate
+	key  *ecdsa.PrivateKey
+}
+
+// New returns an authority whose certificate is ca.pem in dir.
+func New(dir string) *Authority {
+	a := &Authority{File: filepath.Join(dir, "ca.pem")}
+	a.cert, a.key = a.sign(&x509.Certificate{Subject: pkix.Name{CommonName: "authority"}, IsCA: true, BasicConstraintsValid: true, KeyUsage: x509.KeyUsageCertSign})
+	check(os.WriteFile(a.File, block("CERTIFICATE", a.cert.Raw), 0o600))
+	return a
+}
+
+// Issue writes NAME.pem, with a key and a certificate of CN=NAME,O=Example for some hosts, and returns its path.
+func (a *Authority) Issue(name string, hosts ...string) string {
+	c := &x509.Certificate{Subject: pkix.Name{CommonName: name, Organization: []string{"Example"}}}
+	for _, host := range hosts {
+		if ip := net.ParseIP(host); ip != nil {
+			c.IPAddresses = append(c.IPAddresses, ip)
+		} else {
+			c.DNSNames = append(c.DNSNames, host)
+		}
+	}
+	cert, key := a.sign(c)
+	private, err := x509.MarshalPKCS8PrivateKey(key)
+	check(err)
+	path := filepath.Join(filepath.Dir(a.File), name+".pem")
+	check(os.WriteFile(path, append(block("PRIVATE KEY", private), block("CERTIFICATE", cert.Raw)...), 0o600))
+	return path
+}
+
+func (a *Authority) sign(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
+	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
+	check(err)
+	c.NotBefore = time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)
+	c.NotAfter = c.NotBefore.AddDate(100, 0, 0)
+	parent, signer := a.cert, a.key
+	if parent == nil {
+		parent, signer = c, key
+	}
+	der, err := x509.CreateCertificate(rand.Reader, c, parent, key.Public(), signer)
+	check(err)
+	cert, err := x509.ParseCertificate(der)
+	check(err)
+	return cert, key
+}
+
+func block(kind string, der []byte) []byte {
+	return pem.EncodeToMemory(&pem.Block{Type: kind, Bytes: der})
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}

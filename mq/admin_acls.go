@@ -1,0 +1,248 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+)
+
+// ACL allows or denies a principal an operation on resources. A denial goes before a permission.
+type ACL struct {
+	// Principal is "User:NAME", or "User:*" for all.
+	Principal string
+	// Host is the IP address that the principal connects from. Empty: "*", any.
+	Host      string
+	Operation ACLOperation
+	// Permission. Empty: ACLAllow.
+	Permission ACLPermission
+	Resource   ACLResource
+	// Name is the resource's, or "*" for all of its type. It may be empty for ACLCluster, whose name is "kafka-cluster".
+	Name string
+	// Pattern says how Name is meant. Empty: ACLLiteral.
+	Pattern ACLPattern
+}
+
+// ACLFilter selects the ACLs that have what its fields say. An empty field selects any value, so the zero filter selects every ACL.
+type ACLFilter ACL
+
+// ACLOperation is what a principal does, by the name that Kafka's tools print.
+type ACLOperation string
+
+// The operations. A permission to read, write, delete or alter is one to describe too; one to alter configurations is one to describe them.
+const (
+	ACLAll             ACLOperation = "ALL"
+	ACLRead            ACLOperation = "READ"
+	ACLWrite           ACLOperation = "WRITE"
+	ACLCreate          ACLOperation = "CREATE"
+	ACLDelete          ACLOperation = "DELETE"
+	ACLAlter           ACLOperation = "ALTER"
+	ACLDescribe        ACLOperation = "DESCRIBE"
+	ACLClusterAction   ACLOperation = "CLUSTER_ACTION"
+	ACLDescribeConfigs ACLOperation = "DESCRIBE_CONFIGS"
+	ACLAlterConfigs    ACLOperation = "ALTER_CONFIGS"
+	ACLIdempotentWrite ACLOperation = "IDEMPOTENT_WRITE"
+)
+
+// ACLPermission says whether an ACL allows or denies.
+type ACLPermission string
+
+// The permissions.
+const (
+	ACLAllow ACLPermission = "ALLOW"
+	ACLDeny  ACLPermission = "DENY"
+)
+
+// ACLResource is a type of resources, by the name that Kafka's tools print.
+type ACLResource string
+
+// The types of resources. Apache Kafka also has "DELEGATION_TOKEN" and "USER".
+const (
+	ACLTopic           ACLResource = "TOPIC"
+	ACLGroup           ACLResource = "GROUP"
+	ACLCluster         ACLResource = "CLUSTER"
+	ACLTransactionalID ACLResource = "TRANSACTIONAL_ID"
+)
+
+// ACLPattern says which resources a name stands for.
+type ACLPattern string
+
+// The patterns. ACLMatch is for filters: it selects every ACL that applies to the named resource, by its name, a prefix or "*".
+const (
+	ACLLiteral  ACLPattern = "LITERAL"
+	ACLPrefixed ACLPattern = "PREFIXED"
+	ACLMatch    ACLPattern = "MATCH"
+)
+
+// String returns the ACL on one line.
+func (a ACL) String() string {
+	a = a.withDefaults()
+	return fmt.Sprintf("%s %q from %q to %s %s %s %q", a.Permission, a.Principal, a.Host, a.Operation, a.Pattern, a.Resource, a.Name)
+}
+
+func (a ACL) withDefaults() ACL {
+	setDefault(&a.Host, acl.Wildcard)
+	setDefault(&a.Permission, ACLAllow)
+	setDefault(&a.Pattern, ACLLiteral)
+	if a.Resource == ACLCluster {
+		setDefault(&a.Name, acl.ClusterName)
+	}
+	return a
+}
+
+// wire returns the filter as requests have it.
+func (f ACLFilter) wire() (acl.Filter, error) {
+	var errs []error
+	code := func(names acl.Names, what, name string) int8 {
+		c := names.Code(cmp.Or(name, "ANY"))
+		if c == 0 {
+			errs = append(errs, fmt.Errorf("%.60q is no %s: %w", name, what, ErrInvalidRequest))
+		}
+		return c
+	}
+	given := func(s string) *string {
+		if s == "" {
+			return nil
+		}
+		return &s
+	}
+	out := acl.Filter{
+		ResourceName: given(f.Name), Principal: given(f.Principal), Host: given(f.Host),
+		ResourceType:        acl.Type(code(acl.Types, "type of resources", string(f.Resource))),
+		ResourcePatternType: acl.Pattern(code(acl.Patterns, "pattern", string(f.Pattern))),
+		Operation:           acl.Operation(code(acl.Operations, "operation", string(f.Operation))),
+		PermissionType:      acl.Permission(code(acl.Permissions, "permission", string(f.Permission))),
+	}
+	return out, oneLine(errs...)
+}
+
+func aclOf(r acl.Resource, e acl.Entry) ACL {
+	return ACL{
+		Principal: e.Principal, Host: e.Host, Name: r.Name,
+		Operation: ACLOperation(acl.Operations.Upper(int8(e.Operation))), Permission: ACLPermission(acl.Permissions.Upper(int8(e.Permission))),
+		Resource: ACLResource(acl.Types.Upper(int8(r.Type))), Pattern: ACLPattern(acl.Patterns.Upper(int8(r.Pattern))),
+	}
+}
+
+func sortedACLs(all []ACL) []ACL {
+	slices.SortFunc(all, func(a, b ACL) int {
+		return cmp.Or(cmp.Compare(a.Resource, b.Resource), cmp.Compare(a.Name, b.Name), cmp.Compare(a.Pattern, b.Pattern), cmp.Compare(a.Principal, b.Principal),
+			cmp.Compare(a.Host, b.Host), cmp.Compare(a.Operation, b.Operation), cmp.Compare(a.Permission, b.Permission))
+	})
+	return slices.Compact(all)
+}
+
+// CreateACLs adds ACLs; one that exists is no error. If one is malformed none is sent; otherwise each succeeds or fails for itself, and the errors are joined.
+// Brokers other than the controller follow a moment later. Errors: ErrSecurityDisabled, ErrClusterAuthorizationFailed, ErrInvalidRequest.
+func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
+	req := kmsg.NewPtrCreateACLsRequest()
+	for _, a := range acls {
+		a = a.withDefaults()
+		f, err := ACLFilter(a).wire()
+		if err != nil {
+			return &OpError{Op: "create ACL", Subject: a.String(), Err: err}
+		}
+		one := kmsg.CreateACLsRequestCreation{
+			ResourceType: f.ResourceType, ResourceName: a.Name, ResourcePatternType: f.ResourcePatternType,
+			Principal: a.Principal, Host: a.Host, Operation: f.Operation, PermissionType: f.PermissionType,
+		}
+		if _, err := acl.Created(&one); err != nil {
+			return &OpError{Op: "create ACL", Subject: a.String(), Detail: err.Error(), Err: ErrInvalidRequest}
+		}
+		req.Creations = append(req.Creations, one)
+	}
+	return c.controllerChange(ctx, "create ACLs", req, func(resp kmsg.Response) (errs []error) {
+		results := resp.(*kmsg.CreateACLsResponse).Results
+		if len(results) != len(acls) {
+			return []error{fmt.Errorf("%w: %d answers to %d ACLs", ErrProtocol, len(results), len(acls))}
+		}
+		for i, r := range results {
+			errs = appendRefusal(errs, "create ACL", acls[i].String(), r.ErrorCode, r.ErrorMessage)
+		}
+		return errs
+	})
+}
+
+// DescribeACLs returns the ACLs that a filter selects, sorted by resource. Errors: as for CreateACLs.
+func (c *Client) DescribeACLs(ctx context.Context, filter ACLFilter) ([]ACL, error) {
+	const op = "describe ACLs"
+	f, err := filter.wire()
+	if err != nil {
+		return nil, &OpError{Op: op, Err: err}
+	}
+	resp, err := askController[*kmsg.DescribeACLsResponse](ctx, c, op, &kmsg.DescribeACLsRequest{
+		ResourceType: f.ResourceType, ResourceName: f.ResourceName, ResourcePatternType: f.ResourcePatternType,
+		Principal: f.Principal, Host: f.Host, Operation: f.Operation, PermissionType: f.PermissionType,
+	})
+	if err != nil {
+		return nil, err
+	}
+	if err := codeError(resp.ErrorCode); err != nil {
+		return nil, &OpError{Op: op, Detail: deref(resp.ErrorMessage), Err: err}
+	}
+	var found []ACL
+	for _, r := range resp.Resources {
+		for _, e := range r.ACLs {
+			found = append(found, aclOf(acl.Resource{Type: r.ResourceType, Pattern: r.ResourcePatternType, Name: r.ResourceName},
+				acl.Entry{Principal: e.Principal, Host: e.Host, Operation: e.Operation, Permission: e.PermissionType}))
+		}
+	}
+	return sortedACLs(found), nil
+}
+
+// DeleteACLs removes the ACLs that any of the filters selects, and returns them, also beside an error. Errors: as for CreateACLs.
+func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, error) {
+	const op = "delete ACLs"
+	req := kmsg.NewPtrDeleteACLsRequest()
+	for _, filter := range filters {
+		f, err := filter.wire()
+		if err != nil {
+			return nil, &OpError{Op: op, Err: err}
+		}
+		req.Filters = append(req.Filters, f)
+	}
+	var deleted []ACL
+	err := c.controllerChange(ctx, op, req, func(resp kmsg.Response) (errs []error) {
+		for _, r := range resp.(*kmsg.DeleteACLsResponse).Results {
+			errs = appendRefusal(errs, op, "", r.ErrorCode, r.ErrorMessage)
+			for _, m := range r.MatchingACLs {
+				a := aclOf(acl.Resource{Type: m.ResourceType, Pattern: m.ResourcePatternType, Name: m.ResourceName},
+					acl.Entry{Principal: m.Principal, Host: m.Host, Operation: m.Operation, Permission: m.PermissionType})
+				if errs = appendRefusal(errs, "delete ACL", a.String(), m.ErrorCode, m.ErrorMessage); m.ErrorCode == 0 {
+					deleted = append(deleted, a)
+				}
+			}
+		}
+		return errs
+	})
+	return sortedACLs(deleted), err
+}
+
+// appendRefusal appends the error of a change, if its code is one.
+func appendRefusal(errs []error, op, subject string, code int16, detail *string) []error {
+	if err := changeError(code); err != nil {
+		return append(errs, &OpError{Op: op, Subject: subject, Detail: deref(detail), Err: err})
+	}
+	return errs
+}
+
+// askController asks the broker that controllerChange tells, so that a client sees its own changes.
+func askController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (answer T, err error) {
+	err = c.retry(ctx, func() error {
+		resp, err := c.requestBroker(ctx, c.meta.current().controller, quickLane, req, 0)
+		if err != nil {
+			c.meta.kick()
+			return err
+		}
+		answer = resp.(T)
+		return nil
+	})
+	if err != nil {
+		return answer, &OpError{Op: op, Err: err}
+	}
+	return answer, nil
+}

@@ -1,0 +1,130 @@
+package api
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// The rules for configurations and for the cluster itself.
+
+// narrowCluster is narrow for the cluster: a client that may not describe it is told of no operation.
+func (a *access) narrowCluster(operations *int32) {
+	if *operations > 0 && !a.canCluster(acl.Describe) {
+		*operations = 0
+	}
+	a.narrow(operations, acl.Cluster, acl.ClusterName)
+}
+
+func (a *access) describeCluster(_ *kmsg.DescribeClusterRequest, _ *kmsg.DescribeClusterResponse) bool {
+	amend(a, func(resp *kmsg.DescribeClusterResponse) { a.narrowCluster(&resp.ClusterAuthorizedOperations) })
+	return true
+}
+
+func (a *access) needConfigs(op acl.Operation, kind kmsg.ConfigResourceType, name string) kerr.Code {
+	switch kind {
+	case kmsg.ConfigResourceTypeTopic:
+		return a.need(op, acl.Topic, name)
+	case kmsg.ConfigResourceTypeGroupConfig:
+		return a.need(op, acl.Group, name)
+	}
+	return a.needCluster(op)
+}
+
+func (a *access) describeConfigs(req *kmsg.DescribeConfigsRequest, no *kmsg.DescribeConfigsResponse) bool {
+	no.Resources = sift(&req.Resources, func(r *kmsg.DescribeConfigsRequestResource) kerr.Code {
+		return a.needConfigs(acl.DescribeConfigs, r.ResourceType, r.ResourceName)
+	}, func(r *kmsg.DescribeConfigsRequestResource, code int16) kmsg.DescribeConfigsResponseResource {
+		return kmsg.DescribeConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
+	})
+	return beside(a, len(req.Resources), no, func(r *kmsg.DescribeConfigsResponse) *[]kmsg.DescribeConfigsResponseResource { return &r.Resources })
+}
+
+func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfigsResponse) bool {
+	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
+		return a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
+		return kmsg.AlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
+	})
+	return beside(a, len(req.Resources), no, func(r *kmsg.AlterConfigsResponse) *[]kmsg.AlterConfigsResponseResource { return &r.Resources })
+}
+
+func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsRequest, no *kmsg.IncrementalAlterConfigsResponse) bool {
+	no.Resources = sift(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
+		return a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {
+		return kmsg.IncrementalAlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
+	})
+	return beside(a, len(req.Resources), no, func(r *kmsg.IncrementalAlterConfigsResponse) *[]kmsg.IncrementalAlterConfigsResponseResource {
+		return &r.Resources
+	})
+}
+
+func (a *access) electLeaders(req *kmsg.ElectLeadersRequest, no *kmsg.ElectLeadersResponse) bool {
+	if passes(&no.ErrorCode, a.needCluster(acl.Alter)) {
+		return true
+	}
+	for _, t := range req.Topics {
+		out := kmsg.ElectLeadersResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: no.ErrorCode})
+		}
+		no.Topics = append(no.Topics, out)
+	}
+	return false
+}
+
+func (a *access) controlledShutdown(_ *kmsg.ControlledShutdownRequest, no *kmsg.ControlledShutdownResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.ClusterAction))
+}
+
+func (a *access) envelope(_ *kmsg.EnvelopeRequest, no *kmsg.EnvelopeResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.ClusterAction))
+}
+
+func (a *access) describeACLs(_ *kmsg.DescribeACLsRequest, no *kmsg.DescribeACLsResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+}
+
+func (a *access) createACLs(req *kmsg.CreateACLsRequest, no *kmsg.CreateACLsResponse) bool {
+	code := a.needCluster(acl.Alter)
+	no.Results = slices.Repeat([]kmsg.CreateACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Creations))
+	return code == kerr.None
+}
+
+func (a *access) deleteACLs(req *kmsg.DeleteACLsRequest, no *kmsg.DeleteACLsResponse) bool {
+	code := a.needCluster(acl.Alter)
+	no.Results = slices.Repeat([]kmsg.DeleteACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Filters))
+	return code == kerr.None
+}
+
+func (a *access) describeClientQuotas(_ *kmsg.DescribeClientQuotasRequest, no *kmsg.DescribeClientQuotasResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.DescribeConfigs))
+}
+
+func (a *access) alterClientQuotas(req *kmsg.AlterClientQuotasRequest, no *kmsg.AlterClientQuotasResponse) bool {
+	code := a.needCluster(acl.AlterConfigs)
+	for i := range req.Entries {
+		no.Entries = append(no.Entries, alteredQuota(&req.Entries[i], Outcome{Code: code}))
+	}
+	return code == kerr.None
+}
+
+func (a *access) describeUserSCRAMCredentials(req *kmsg.DescribeUserSCRAMCredentialsRequest, no *kmsg.DescribeUserSCRAMCredentialsResponse) bool {
+	code := a.needCluster(acl.Describe)
+	for _, u := range req.Users {
+		no.Results = append(no.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{User: u.Name, ErrorCode: int16(code)})
+	}
+	return passes(&no.ErrorCode, code)
+}
+
+func (a *access) alterUserSCRAMCredentials(req *kmsg.AlterUserSCRAMCredentialsRequest, no *kmsg.AlterUserSCRAMCredentialsResponse) bool {
+	code := a.needCluster(acl.Alter)
+	for _, user := range alteredUsers(req) {
+		no.Results = append(no.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(code)})
+	}
+	return code == kerr.None
+}

@@ -1,0 +1,230 @@
+package api
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// The rules for groups and their offsets.
+
+func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, no *kmsg.FindCoordinatorResponse) bool {
+	judge := func(key *string) kerr.Code {
+		switch req.CoordinatorType {
+		case coordinatorGroup:
+			return a.need(acl.Describe, acl.Group, *key)
+		case coordinatorTransaction:
+			return a.need(acl.Describe, acl.Txn, *key)
+		}
+		return a.needCluster(acl.ClusterAction)
+	}
+	if req.Version < findManyVersion {
+		no.NodeID, no.Port = -1, -1
+		return passes(&no.ErrorCode, judge(&req.CoordinatorKey))
+	}
+	req.CoordinatorKeys = once(req.CoordinatorKeys, itself)
+	no.Coordinators = sift(&req.CoordinatorKeys, judge, func(key *string, code int16) kmsg.FindCoordinatorResponseCoordinator {
+		return kmsg.FindCoordinatorResponseCoordinator{Key: *key, NodeID: -1, Port: -1, ErrorCode: code}
+	})
+	return beside(a, len(req.CoordinatorKeys), no, func(r *kmsg.FindCoordinatorResponse) *[]kmsg.FindCoordinatorResponseCoordinator {
+		return &r.Coordinators
+	})
+}
+
+// itself is a name as its own key.
+func itself(name *string) string { return *name }
+
+func (a *access) joinGroup(req *kmsg.JoinGroupRequest, no *kmsg.JoinGroupResponse) bool {
+	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *access) syncGroup(req *kmsg.SyncGroupRequest, no *kmsg.SyncGroupResponse) bool {
+	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *access) heartbeat(req *kmsg.HeartbeatRequest, no *kmsg.HeartbeatResponse) bool {
+	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+}
+
+func (a *access) leaveGroup(req *kmsg.LeaveGroupRequest, no *kmsg.LeaveGroupResponse) bool {
+	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+}
+
+// needSubscription says why the client may not be a member of a group with these topics.
+func (a *access) needSubscription(group string, topics []string) kerr.Code {
+	code := a.need(acl.Read, acl.Group, group)
+	for i := 0; code == kerr.None && i < len(topics); i++ {
+		code = a.need(acl.Describe, acl.Topic, topics[i])
+	}
+	return code
+}
+
+// consumerGroupHeartbeat also keeps topics that a regular expression has found from a member that may not know of them.
+func (a *access) consumerGroupHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest, no *kmsg.ConsumerGroupHeartbeatResponse) bool {
+	amend(a, func(resp *kmsg.ConsumerGroupHeartbeatResponse) {
+		if resp.Assignment == nil {
+			return
+		}
+		img := a.cl.c.s.backend.Metadata.Image() // the assignment may be newer than the request
+		resp.Assignment.Topics = slices.DeleteFunc(resp.Assignment.Topics, func(t kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic) bool {
+			return !a.sees(topicName(img, t.TopicID))
+		})
+	})
+	return passes(&no.ErrorCode, a.needSubscription(req.Group, req.SubscribedTopicNames))
+}
+
+func (a *access) needDescribeGroup(name *string) kerr.Code {
+	return a.need(acl.Describe, acl.Group, *name)
+}
+
+func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, no *kmsg.ConsumerGroupDescribeResponse) bool {
+	refusal := func(name *string, code int16) kmsg.ConsumerGroupDescribeResponseGroup {
+		g := kmsg.NewConsumerGroupDescribeResponseGroup()
+		g.Group, g.ErrorCode = *name, code
+		return g
+	}
+	req.Groups = once(req.Groups, itself)
+	no.Groups = sift(&req.Groups, a.needDescribeGroup, refusal)
+	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.sees(t.Topic) }
+	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
+		for i := range resp.Groups {
+			g := &resp.Groups[i]
+			a.narrow(&g.AuthorizedOperations, acl.Group, g.Group)
+			if slices.ContainsFunc(g.Members, func(m kmsg.ConsumerGroupDescribeResponseGroupMember) bool {
+				return slices.ContainsFunc(m.Assignment.TopicPartitions, hidden) || slices.ContainsFunc(m.TargetAssignment.TopicPartitions, hidden)
+			}) {
+				*g = refusal(&g.Group, int16(kerr.TopicAuthorizationFailed))
+			}
+		}
+	})
+	return beside(a, len(req.Groups), no, func(r *kmsg.ConsumerGroupDescribeResponse) *[]kmsg.ConsumerGroupDescribeResponseGroup {
+		return &r.Groups
+	})
+}
+
+func (a *access) describeGroups(req *kmsg.DescribeGroupsRequest, no *kmsg.DescribeGroupsResponse) bool {
+	req.Groups = once(req.Groups, itself)
+	no.Groups = sift(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
+		g := kmsg.NewDescribeGroupsResponseGroup()
+		g.Group, g.ErrorCode = *name, code
+		return g
+	})
+	amend(a, func(resp *kmsg.DescribeGroupsResponse) {
+		for i := range resp.Groups {
+			a.narrow(&resp.Groups[i].AuthorizedOperations, acl.Group, resp.Groups[i].Group)
+		}
+	})
+	return beside(a, len(req.Groups), no, func(r *kmsg.DescribeGroupsResponse) *[]kmsg.DescribeGroupsResponseGroup { return &r.Groups })
+}
+
+func (a *access) listGroups(_ *kmsg.ListGroupsRequest, _ *kmsg.ListGroupsResponse) bool {
+	if !a.canCluster(acl.Describe) {
+		amend(a, func(resp *kmsg.ListGroupsResponse) {
+			resp.Groups = slices.DeleteFunc(resp.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return !a.can(acl.Describe, acl.Group, g.Group) })
+		})
+	}
+	return true
+}
+
+func (a *access) deleteGroups(req *kmsg.DeleteGroupsRequest, no *kmsg.DeleteGroupsResponse) bool {
+	no.Groups = sift(&req.Groups, func(name *string) kerr.Code {
+		return a.need(acl.Delete, acl.Group, *name)
+	}, func(name *string, code int16) kmsg.DeleteGroupsResponseGroup {
+		return kmsg.DeleteGroupsResponseGroup{Group: *name, ErrorCode: code}
+	})
+	return beside(a, len(req.Groups), no, func(r *kmsg.DeleteGroupsResponse) *[]kmsg.DeleteGroupsResponseGroup { return &r.Groups })
+}
+
+func (a *access) offsetCommit(req *kmsg.OffsetCommitRequest, no *kmsg.OffsetCommitResponse) bool {
+	whole := a.need(acl.Read, acl.Group, req.Group)
+	no.Topics = sift(&req.Topics, func(t *kmsg.OffsetCommitRequestTopic) kerr.Code {
+		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, offsetIDsVersion))
+	}, func(t *kmsg.OffsetCommitRequestTopic, code int16) kmsg.OffsetCommitResponseTopic {
+		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+		}
+		return out
+	})
+	return whole == kerr.None && beside(a, len(req.Topics), no, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
+}
+
+// offsetFetch refuses groups before the handler, and topics in its answer: one that was named has an error, others are left out.
+func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchResponse) bool {
+	if req.Version >= offsetFetchGroupsVersion {
+		return a.offsetFetchGroups(req, no)
+	}
+	if !passes(&no.ErrorCode, a.needDescribeGroup(&req.Group)) {
+		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no code for the whole
+			out := kmsg.OffsetFetchResponseTopic{Topic: req.Topics[i].Topic}
+			for _, p := range req.Topics[i].Partitions {
+				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(refusedOffset(p, kerr.GroupAuthorizationFailed)))
+			}
+			no.Topics = append(no.Topics, out)
+		}
+		return false
+	}
+	amend(a, func(resp *kmsg.OffsetFetchResponse) {
+		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.sees(t.Topic) })
+		for _, t := range resp.Topics {
+			code := a.need(acl.Describe, acl.Topic, t.Topic)
+			for i := 0; code != kerr.None && i < len(t.Partitions); i++ {
+				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(refusedOffset(t.Partitions[i].Partition, code))
+			}
+		}
+	})
+	return true
+}
+
+func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchResponse) bool {
+	req.Groups = once(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group })
+	no.Groups = sift(&req.Groups, func(g *kmsg.OffsetFetchRequestGroup) kerr.Code {
+		return a.needDescribeGroup(&g.Group)
+	}, func(g *kmsg.OffsetFetchRequestGroup, code int16) kmsg.OffsetFetchResponseGroup {
+		return kmsg.OffsetFetchResponseGroup{Group: g.Group, ErrorCode: code}
+	})
+	amend(a, func(resp *kmsg.OffsetFetchResponse) {
+		for i := range resp.Groups {
+			g, all := &resp.Groups[i], req.Groups[i].Topics == nil
+			g.Topics = slices.DeleteFunc(g.Topics, func(t kmsg.OffsetFetchResponseGroupTopic) bool {
+				return all && !a.sees(cmp.Or(t.Topic, topicName(a.img, t.TopicID)))
+			})
+			for _, t := range g.Topics {
+				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, offsetIDsVersion)
+				for j := 0; code != kerr.None && j < len(t.Partitions); j++ {
+					t.Partitions[j] = refusedOffset(t.Partitions[j].Partition, code)
+				}
+			}
+		}
+	})
+	return beside(a, len(req.Groups), no, func(r *kmsg.OffsetFetchResponse) *[]kmsg.OffsetFetchResponseGroup { return &r.Groups })
+}
+
+func refusedOffset(partition int32, code kerr.Code) kmsg.OffsetFetchResponseGroupTopicPartition {
+	return kmsg.OffsetFetchResponseGroupTopicPartition{Partition: partition, Offset: -1, LeaderEpoch: -1, Metadata: new(string), ErrorCode: int16(code)}
+}
+
+func (a *access) offsetDelete(req *kmsg.OffsetDeleteRequest, no *kmsg.OffsetDeleteResponse) bool {
+	if !passes(&no.ErrorCode, a.need(acl.Delete, acl.Group, req.Group)) {
+		return false
+	}
+	refused := sift(&req.Topics, func(t *kmsg.OffsetDeleteRequestTopic) kerr.Code {
+		return a.need(acl.Read, acl.Topic, t.Topic)
+	}, func(t *kmsg.OffsetDeleteRequestTopic, code int16) kmsg.OffsetDeleteResponseTopic {
+		out := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}
+		for _, p := range t.Partitions {
+			out.Partitions = append(out.Partitions, kmsg.OffsetDeleteResponseTopicPartition{Partition: p.Partition, ErrorCode: code})
+		}
+		return out
+	})
+	amend(a, func(resp *kmsg.OffsetDeleteResponse) {
+		if resp.ErrorCode == 0 {
+			resp.Topics = append(resp.Topics, refused...)
+		}
+	})
+	return true
+}

@@ -1,0 +1,159 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+)
+
+// Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
+type Security interface {
+	// UpdateACLs replaces the entries of a resource by what change makes of them. change may be called again, with newer ones.
+	UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) Outcome
+	// UpdateClientConfig has change alter the configuration of an entity, likewise; nothing is written if it returns a refusal.
+	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
+}
+
+// aclsAtOnceMax is how many ACLs or filters a request may have.
+const aclsAtOnceMax = 10_000
+
+func invalid(err error) Outcome { return Outcome{Code: kerr.InvalidRequest, Text: err.Error()} }
+
+// checkACLs says why one of n ACLs or filters is refused; err is what is wrong with it.
+func (s *Server) checkACLs(n int, err error) Outcome {
+	switch {
+	case s.cfg.Authorizer == nil:
+		return Outcome{Code: kerr.SecurityDisabled, Text: "the broker has no authorizer"}
+	case n > aclsAtOnceMax:
+		return invalid(fmt.Errorf("more than %d in one request", aclsAtOnceMax))
+	case err != nil:
+		return invalid(err)
+	}
+	return Outcome{}
+}
+
+// describeACLs answers DescribeAcls from the broker's image.
+func (s *Server) describeACLs(cl *call) {
+	req := cl.req.(*kmsg.DescribeACLsRequest)
+	resp := response[*kmsg.DescribeACLsResponse](cl)
+	defer cl.reply(resp)
+	f := &acl.Filter{
+		ResourceType: req.ResourceType, ResourceName: req.ResourceName, ResourcePatternType: req.ResourcePatternType,
+		Principal: req.Principal, Host: req.Host, Operation: req.Operation, PermissionType: req.PermissionType,
+	}
+	if out := s.checkACLs(1, acl.CheckFilter(f)); out.Code != kerr.None {
+		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), &out.Text
+		return
+	}
+	set := s.backend.Metadata.Image().ACLs
+	for _, r := range set.Resources(f) {
+		out := kmsg.DescribeACLsResponseResource{ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern}
+		for _, e := range set.Entries(r) {
+			if e.Fits(f) {
+				out.ACLs = append(out.ACLs, kmsg.DescribeACLsResponseResourceACL{Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission})
+			}
+		}
+		if len(out.ACLs) > 0 {
+			resp.Resources = append(resp.Resources, out)
+		}
+	}
+}
+
+// updatesMax is how many resources of a request are written at once.
+const updatesMax = 32
+
+// createACLs answers CreateAcls. The ACLs of one resource are added together.
+func (s *Server) createACLs(cl *call) {
+	req := cl.req.(*kmsg.CreateACLsRequest)
+	cl.background(func() {
+		resp := response[*kmsg.CreateACLsResponse](cl)
+		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
+		answer := func(at int, out Outcome) {
+			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), optional(out.Text)
+		}
+		places, added := map[acl.Resource][]int{}, map[acl.Resource][]acl.Entry{}
+		for i := range req.Creations {
+			b, err := acl.Created(&req.Creations[i])
+			if out := s.checkACLs(len(req.Creations), err); out.Code != kerr.None {
+				answer(i, out)
+				continue
+			}
+			places[b.Resource], added[b.Resource] = append(places[b.Resource], i), append(added[b.Resource], b.Entry)
+		}
+		var updates errgroup.Group
+		updates.SetLimit(updatesMax)
+		for r := range places {
+			updates.Go(func() error {
+				out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
+					return once(append(entries, added[r]...), func(e *acl.Entry) acl.Entry { return *e })
+				})
+				for _, at := range places[r] {
+					answer(at, out)
+				}
+				return nil
+			})
+		}
+		_ = updates.Wait() // each answer has its own error
+		cl.reply(resp)
+	})
+}
+
+// deleteACLs answers DeleteAcls. An ACL that several filters select is listed with the first.
+func (s *Server) deleteACLs(cl *call) {
+	req := cl.req.(*kmsg.DeleteACLsRequest)
+	cl.background(func() {
+		resp := response[*kmsg.DeleteACLsResponse](cl)
+		for i := range req.Filters {
+			f := &req.Filters[i]
+			out := s.checkACLs(len(req.Filters), acl.CheckFilter(f))
+			result := kmsg.DeleteACLsResponseResult{ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+			if out.Code == kerr.None {
+				for _, r := range s.selected(f) {
+					s.deleteEntries(r, f, &result)
+				}
+			}
+			resp.Results = append(resp.Results, result)
+		}
+		cl.reply(resp)
+	})
+}
+
+// selected returns the resources with ACLs that a filter selects. One that it names exactly is always among them: another broker may have just written it.
+func (s *Server) selected(f *acl.Filter) []acl.Resource {
+	if f.ResourceType != kmsg.ACLResourceTypeAny && text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
+		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
+	}
+	set := s.backend.Metadata.Image().ACLs
+	return slices.DeleteFunc(set.Resources(f), func(r acl.Resource) bool {
+		return !slices.ContainsFunc(set.Entries(r), func(e acl.Entry) bool { return e.Fits(f) })
+	})
+}
+
+// deleteEntries deletes what a filter selects of one resource, and adds that to the result.
+func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
+	var gone []acl.Entry // of all attempts: one whose answer was lost may have succeeded
+	out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
+		return slices.DeleteFunc(entries, func(e acl.Entry) bool {
+			if e.Fits(f) {
+				gone = append(gone, e)
+			}
+			return e.Fits(f)
+		})
+	})
+	if out.Code != kerr.None && len(gone) == 0 {
+		result.ErrorCode, result.ErrorMessage = int16(out.Code), optional(out.Text)
+	}
+	for _, e := range once(gone, func(e *acl.Entry) acl.Entry { return *e }) {
+		result.MatchingACLs = append(result.MatchingACLs, kmsg.DeleteACLsResponseResultMatchingACL{
+			ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text), ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern,
+			Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission,
+		})
+	}
+}

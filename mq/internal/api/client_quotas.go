@@ -1,0 +1,132 @@
+package api
+
+import (
+	"errors"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+)
+
+// describeClientQuotas answers DescribeClientQuotas (KIP-546) from the broker's image.
+func (s *Server) describeClientQuotas(cl *call) {
+	req := cl.req.(*kmsg.DescribeClientQuotasRequest)
+	resp := response[*kmsg.DescribeClientQuotasResponse](cl)
+	defer cl.reply(resp)
+	if out := checkQuotaFilter(req); out.Code != kerr.None {
+		resp.ErrorCode, resp.ErrorMessage = int16(out.Code), &out.Text
+		return
+	}
+	resp.Entries = []kmsg.DescribeClientQuotasResponseEntry{}
+	configs := s.backend.Metadata.Image().ClientConfigs
+	for e, config := range configs {
+		if !selectsEntity(req, e) {
+			continue
+		}
+		var entry kmsg.DescribeClientQuotasResponseEntry
+		for _, kind := range quota.Types {
+			if part := e.Part(kind); part.Given {
+				entry.Entity = append(entry.Entity, kmsg.DescribeClientQuotasResponseEntryEntity{Type: kind, Name: optional(part.Name)})
+			}
+		}
+		for kind, key := range quota.Keys {
+			if limit, ok := quota.Kind(kind).In(config); ok {
+				entry.Values = append(entry.Values, kmsg.DescribeClientQuotasResponseEntryValue{Key: key, Value: limit})
+			}
+		}
+		if len(entry.Values) > 0 {
+			resp.Entries = append(resp.Entries, entry)
+		}
+	}
+}
+
+func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) Outcome {
+	var named quota.Entity
+	for _, c := range req.Components {
+		switch part := named.Part(c.EntityType); {
+		case c.EntityType == "", c.MatchType < 0, c.MatchType > kmsg.QuotasMatchTypeAny, c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil:
+			return invalid(errors.New("a component of the filter lacks its type or its name, or has an unknown way to match"))
+		case part == nil:
+			return Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is no type of entities", c.EntityType)}
+		case part.Given:
+			return invalid(fmt.Errorf("the filter has two components of type %s", c.EntityType))
+		default:
+			part.Given = true
+		}
+	}
+	if named.IP.Given && len(req.Components) > 1 {
+		return invalid(quota.ErrMixed)
+	}
+	return Outcome{}
+}
+
+// selectsEntity says whether a valid filter selects an entity.
+func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
+	for _, c := range req.Components {
+		part := e.Part(c.EntityType)
+		if !part.Given || c.MatchType == kmsg.QuotasMatchTypeDefault && !part.Default || c.MatchType == kmsg.QuotasMatchTypeExact && *part != quota.Named(*c.Match) {
+			return false
+		}
+		*part = quota.Part{}
+	}
+	return !req.Strict || e == quota.Entity{}
+}
+
+// alterClientQuotas answers AlterClientQuotas.
+func (s *Server) alterClientQuotas(cl *call) {
+	req := cl.req.(*kmsg.AlterClientQuotasRequest)
+	cl.background(func() {
+		resp := response[*kmsg.AlterClientQuotasResponse](cl)
+		for i := range req.Entries {
+			resp.Entries = append(resp.Entries, alteredQuota(&req.Entries[i], s.alterQuota(&req.Entries[i], req.ValidateOnly)))
+		}
+		cl.reply(resp)
+	})
+}
+
+func alteredQuota(entry *kmsg.AlterClientQuotasRequestEntry, out Outcome) kmsg.AlterClientQuotasResponseEntry {
+	r := kmsg.AlterClientQuotasResponseEntry{ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
+	for _, part := range entry.Entity {
+		r.Entity = append(r.Entity, kmsg.AlterClientQuotasResponseEntryEntity{Type: part.Type, Name: part.Name})
+	}
+	return r
+}
+
+// alterQuota changes the quotas of one entity, all or none.
+func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateOnly bool) Outcome {
+	e, err := quota.EntityOf(entry.Entity)
+	if err != nil {
+		return invalid(err)
+	}
+	changes := map[string]string{} // empty: removed
+	for _, op := range entry.Ops {
+		kind, err := quota.KindOf(e, op.Key) // also to remove one: a user's passwords are in the same configuration
+		if _, twice := changes[op.Key]; twice {
+			err = fmt.Errorf("%s is named twice", op.Key)
+		}
+		if changes[op.Key] = ""; err == nil && !op.Remove {
+			changes[op.Key], err = kind.Format(op.Value)
+		}
+		if err != nil {
+			return invalid(err)
+		}
+	}
+	if validateOnly {
+		return Outcome{}
+	}
+	return s.backend.Security.UpdateClientConfig(s.ctx, e, func(config map[string]string) Outcome {
+		applyChanges(config, changes)
+		return Outcome{}
+	})
+}
+
+// applyChanges changes a configuration; an empty value removes its key.
+func applyChanges(config, changes map[string]string) {
+	for key, value := range changes {
+		if config[key] = value; value == "" {
+			delete(config, key)
+		}
+	}
+}

@@ -1,0 +1,187 @@
+package api
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+)
+
+// What a client gets until it has authenticated. None of it comes out of the budgets that other connections wait for.
+const (
+	loginTimeMax     = 10 * time.Second
+	loginBytesMax    = frameStepBytes // of one request
+	loginRequestsMax = 32
+	// loginFailurePause is how long a client waits to hear that it has failed (connection.failed.authentication.delay.ms).
+	loginFailurePause = 100 * time.Millisecond
+)
+
+// login is where a connection of a listener with SASL stands. It belongs to the reader.
+type login struct {
+	mechanism string
+	exchange  sasl.Exchange // nil: no login is under way
+	raw       bool          // its messages come in frames without a header, as before Kafka 1.0
+	requests  int           // since the last one succeeded
+	succeeded bool          // once, at least
+	expiry    time.Time     // zero: never
+}
+
+// pending says that the client has to log in before it can go on. l may be nil.
+func (l *login) pending() bool { return l != nil && (!l.succeeded || l.exchange != nil) }
+
+// admit says why a request is not read.
+func (l *login) admit(key kmsg.Key, size int64) error {
+	expected := key == kmsg.SASLHandshake || key == kmsg.ApiVersions
+	if l.exchange != nil {
+		expected = key == kmsg.SASLAuthenticate
+	}
+	if !l.pending() {
+		if key != kmsg.SASLHandshake && !l.expiry.IsZero() && time.Now().After(l.expiry) {
+			return errors.New("the session has ended, and the client has not logged in again")
+		}
+		return nil
+	}
+	switch l.requests++; {
+	case !expected:
+		return fmt.Errorf("request %s before the client has logged in", key.Name())
+	case size < 0 || size > loginBytesMax:
+		return fmt.Errorf("request of %d bytes before the client has logged in, limit is %d", size, loginBytesMax)
+	case l.requests > loginRequestsMax:
+		return fmt.Errorf("more than %d requests before the client has logged in", loginRequestsMax)
+	}
+	return nil
+}
+
+// greet does what comes before the first request: the quota of connections, and the handshake of TLS.
+func (r *reader) greet() error {
+	if err := r.s.meterConnection(r.client.Host); err != nil {
+		return err
+	}
+	if r.via.SASL != nil {
+		r.login = &login{}
+	}
+	secure, ok := r.nc.(*tlsconn.Conn)
+	if !ok {
+		return nil
+	}
+	if err := secure.Handshake(); err != nil {
+		if tlsconn.Refused(err) { // else it would pass for an end of the socket, which is not logged
+			return fmt.Errorf("TLS handshake: %v", err)
+		}
+		return fmt.Errorf("TLS handshake: %w", err)
+	}
+	if r.login != nil {
+		return nil
+	}
+	user, ok, err := secure.User(r.via.Rules)
+	if ok {
+		r.client.Principal = acl.UserPrefix + user
+	}
+	r.s.authenticated(r.conn)
+	return err
+}
+
+// saslHandshake answers SaslHandshake, which begins a login.
+func (r *reader) saslHandshake(cl *call) error {
+	mechanism := cl.req.(*kmsg.SASLHandshakeRequest).Mechanism
+	resp := response[*kmsg.SASLHandshakeResponse](cl)
+	defer cl.reply(resp)
+	l := r.login
+	if l == nil {
+		resp.ErrorCode = int16(kerr.IllegalSASLState)
+		return nil
+	}
+	resp.SupportedMechanisms = r.via.SASL.Mechanisms
+	if l.exchange = r.via.SASL.Begin(mechanism); l.exchange == nil {
+		resp.ErrorCode = int16(kerr.UnsupportedSASLMechanism)
+		return fmt.Errorf("login by mechanism %.60q, which is not enabled", mechanism)
+	}
+	l.raw = cl.version == 0
+	if !l.succeeded {
+		l.mechanism = mechanism
+	} else if mechanism != l.mechanism {
+		l.exchange = func(context.Context, []byte) (sasl.Result, error) {
+			return sasl.Result{}, errors.New("the client logs in again by another mechanism")
+		}
+	}
+	return nil
+}
+
+// saslAuthenticate answers SaslAuthenticate, which carries one message of a login.
+func (r *reader) saslAuthenticate(cl *call) error {
+	resp := response[*kmsg.SASLAuthenticateResponse](cl)
+	defer cl.reply(resp)
+	l := r.login
+	if !l.pending() {
+		resp.ErrorCode, resp.ErrorMessage = int16(kerr.IllegalSASLState), new("no login is under way")
+		return nil
+	}
+	answer, err := r.loginStep(cl.req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes)
+	if err != nil {
+		resp.ErrorCode, resp.ErrorMessage = int16(kerr.SASLAuthenticationFailed), new("Authentication failed: invalid credentials for SASL mechanism "+l.mechanism)
+		return err
+	}
+	if resp.SASLAuthBytes = answer; !l.pending() && !l.expiry.IsZero() {
+		resp.SessionLifetimeMillis = max(time.Until(l.expiry).Round(time.Millisecond).Milliseconds(), 1)
+	}
+	return nil
+}
+
+// readRaw takes a message of a login that comes without a header, and answers in kind. A failure has no answer.
+func (r *reader) readRaw(size int64) error {
+	if err := r.login.admit(kmsg.SASLAuthenticate, size); err != nil {
+		return err
+	}
+	if err := r.readBody(nil, int(size)); err != nil {
+		return r.readEnd(err)
+	}
+	r.frameSince.Store(0)
+	answer, err := r.loginStep(r.frame)
+	if err != nil {
+		return err
+	}
+	cl := &call{c: r.conn, inline: true}
+	if err := r.enqueue(cl); err != nil {
+		return err
+	}
+	cl.buf = getBuffer(false)
+	cl.end(append(binary.BigEndian.AppendUint32(*cl.buf, 0), answer...))
+	return nil
+}
+
+// loginStep has the mechanism answer a message. A connection keeps its principal: calls that are under way read it.
+func (r *reader) loginStep(message []byte) ([]byte, error) {
+	ctx, cancel := context.WithTimeout(r.s.ctx, loginTimeMax)
+	defer cancel()
+	l := r.login
+	res, err := l.exchange(ctx, message)
+	if err == nil && res.User == "" {
+		return res.Answer, nil
+	}
+	if err == nil && l.succeeded && acl.UserPrefix+res.User != r.client.Principal {
+		err = errors.New("the client logs in again as another user")
+	}
+	if err != nil {
+		r.s.sleep(loginFailurePause)
+		return nil, fmt.Errorf("login by %s: %v", l.mechanism, err) // not wrapped: a hook's network error is no end of this socket
+	}
+	if !l.succeeded {
+		r.client.Principal = acl.UserPrefix + res.User
+		r.s.authenticated(r.conn)
+	}
+	*l = login{mechanism: l.mechanism, succeeded: true}
+	if most := r.via.SASL.SessionMax; most > 0 {
+		if l.expiry = time.Now().Add(most); !res.Expiry.IsZero() && res.Expiry.Before(l.expiry) {
+			l.expiry = res.Expiry
+		}
+	}
+	return res.Answer, nil
+}

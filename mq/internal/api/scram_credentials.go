@@ -1,0 +1,136 @@
+package api
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+)
+
+// describeUserSCRAMCredentials answers DescribeUserScramCredentials (KIP-554) from the broker's image: mechanisms and iterations, no secrets.
+func (s *Server) describeUserSCRAMCredentials(cl *call) {
+	req := cl.req.(*kmsg.DescribeUserSCRAMCredentialsRequest)
+	resp := response[*kmsg.DescribeUserSCRAMCredentialsResponse](cl)
+	configs := s.backend.Metadata.Image().ClientConfigs
+	asked := map[string]int{} // how often
+	for _, u := range req.Users {
+		asked[u.Name]++
+	}
+	if len(req.Users) == 0 {
+		for e := range configs {
+			asked[e.User.Name] = 0
+		}
+	}
+	for _, user := range slices.Sorted(maps.Keys(asked)) {
+		r := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user}
+		for _, m := range sasl.SCRAMs {
+			if c, ok := sasl.ParseCredential(configs[quota.Entity{User: quota.Named(user)}][m.Name]); ok {
+				r.CredentialInfos = append(r.CredentialInfos, kmsg.DescribeUserSCRAMCredentialsResponseResultCredentialInfo{Mechanism: m.Code, Iterations: int32(c.Iterations)})
+			}
+		}
+		switch {
+		case asked[user] > 1:
+			r.ErrorCode, r.ErrorMessage, r.CredentialInfos = int16(kerr.DuplicateResource), new("the user is named twice"), nil
+		case r.CredentialInfos == nil && asked[user] == 0:
+			continue
+		case r.CredentialInfos == nil:
+			r.ErrorCode, r.ErrorMessage = int16(kerr.ResourceNotFound), new("the user has no password")
+		}
+		resp.Results = append(resp.Results, r)
+	}
+	cl.reply(resp)
+}
+
+// alteredUsers are the users that a request names, each once.
+func alteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
+	for i := range req.Deletions {
+		users = append(users, req.Deletions[i].Name)
+	}
+	for i := range req.Upsertions {
+		users = append(users, req.Upsertions[i].Name)
+	}
+	return once(users, itself)
+}
+
+// saltBytesMax bounds a salt, which every client that names the user is sent.
+const saltBytesMax = 1024
+
+// passwordChanges are those of one user, which are made together.
+type passwordChanges struct {
+	credentials map[string]string // by mechanism; empty: deleted
+	refusal     Outcome
+}
+
+// add takes a new password, or a deletion if u is nil.
+func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) {
+	m := sasl.SCRAMByCode(mechanism)
+	switch {
+	case user == "":
+		p.refusal = Outcome{Code: kerr.UnacceptableCredential, Text: "the user's name is empty"}
+		return
+	case m == nil:
+		p.refusal = Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is no mechanism of SCRAM", mechanism)}
+		return
+	}
+	if _, twice := p.credentials[m.Name]; twice {
+		p.refusal = Outcome{Code: kerr.DuplicateResource, Text: "the request changes this password twice"}
+	}
+	if p.credentials[m.Name] = ""; u == nil {
+		return
+	}
+	err := sasl.CheckIterations(int(u.Iterations))
+	if len(u.Salt) == 0 || len(u.Salt) > saltBytesMax || len(u.SaltedPassword) == 0 {
+		err = fmt.Errorf("the password is empty, or its salt is not of 1 to %d bytes", saltBytesMax)
+	}
+	if err != nil {
+		p.refusal = Outcome{Code: kerr.UnacceptableCredential, Text: err.Error()}
+		return
+	}
+	p.credentials[m.Name] = m.Credential(u.SaltedPassword, u.Salt, int(u.Iterations)).Encode()
+}
+
+// apply returns the function that makes the changes. Only its first call misses a password: later the deletion may have been its own.
+func (p *passwordChanges) apply() func(map[string]string) Outcome {
+	again := false
+	return func(config map[string]string) Outcome {
+		for mechanism, credential := range p.credentials {
+			if credential == "" && config[mechanism] == "" && !again {
+				return Outcome{Code: kerr.ResourceNotFound, Text: "the user has no password for " + mechanism}
+			}
+		}
+		again = true
+		applyChanges(config, p.credentials)
+		return Outcome{}
+	}
+}
+
+// alterUserSCRAMCredentials answers AlterUserScramCredentials.
+func (s *Server) alterUserSCRAMCredentials(cl *call) {
+	req := cl.req.(*kmsg.AlterUserSCRAMCredentialsRequest)
+	users, changes := alteredUsers(req), map[string]*passwordChanges{}
+	for _, user := range users {
+		changes[user] = &passwordChanges{credentials: map[string]string{}}
+	}
+	for _, d := range req.Deletions {
+		changes[d.Name].add(d.Name, d.Mechanism, nil)
+	}
+	for _, u := range req.Upsertions { // now: their bytes are the frame's
+		changes[u.Name].add(u.Name, u.Mechanism, &u)
+	}
+	cl.background(func() {
+		resp := response[*kmsg.AlterUserSCRAMCredentialsResponse](cl)
+		for _, user := range users {
+			out := changes[user].refusal
+			if out.Code == kerr.None {
+				out = s.backend.Security.UpdateClientConfig(s.ctx, quota.Entity{User: quota.Named(user)}, changes[user].apply())
+			}
+			resp.Results = append(resp.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)})
+		}
+		cl.reply(resp)
+	})
+}

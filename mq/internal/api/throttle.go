@@ -1,0 +1,254 @@
+package api
+
+import (
+	"encoding/binary"
+	"errors"
+	"hash/maphash"
+	"maps"
+	"math"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+)
+
+// A client over its quota is answered at once and told how long to pause; for so long its connection is not read (KIP-219).
+
+const (
+	// bucketsMax bounds what is measured at once. Clients choose their ids, so further ones share a bucket.
+	bucketsMax = 100_000
+	// briefPause is the longest pause for the time of requests, and before a connection is served.
+	briefPause = time.Second
+	pauseMax   = math.MaxInt32 * time.Millisecond
+)
+
+// meter has a bucket for each quota that is in use.
+type meter struct {
+	began  time.Time
+	seed   maphash.Seed
+	window time.Duration
+
+	mu      sync.Mutex
+	buckets map[bucketKey]quota.Bucket
+}
+
+type bucketKey struct {
+	kind    quota.Kind
+	sharers uint64 // hashed: a client id may be of 32 KiB
+}
+
+// now is the clock of buckets.
+func (m *meter) now() float64 { return time.Since(m.began).Seconds() }
+
+// use counts an amount and returns the pause that is due.
+func (m *meter) use(kind quota.Kind, sharers quota.Entity, amount, limit float64) time.Duration {
+	key, now := bucketKey{kind, maphash.Comparable(m.seed, sharers)}, m.now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	b, known := m.buckets[key]
+	if !known && len(m.buckets) >= bucketsMax {
+		key.sharers = math.Float64bits(limit)
+		b = m.buckets[key]
+	}
+	seconds := b.Use(now, amount, limit, m.window.Seconds())
+	m.buckets[key] = b
+	return time.Duration(min(seconds, pauseMax.Seconds()) * float64(time.Second))
+}
+
+// sweep forgets the buckets that have drained.
+func (m *meter) sweep() {
+	now := m.now()
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	maps.DeleteFunc(m.buckets, func(_ bucketKey, b quota.Bucket) bool { return b.Empty(now) })
+}
+
+// meterAccept holds a listener back while the broker gets too many connections.
+func (s *Server) meterAccept(l *Listener) {
+	if s.cfg.ConnectionRate == nil || l.Unmetered {
+		return
+	}
+	if rate := s.cfg.ConnectionRate(); rate > 0 && rate < math.MaxInt32 {
+		s.sleep(min(s.meter.use(quota.Connections, quota.Entity{}, 1, float64(rate)), briefPause))
+	}
+}
+
+var errConnectionRate = errors.New("the address is over its connection_creation_rate")
+
+// meterConnection holds a new connection back while its address makes too many, and refuses it if that would take long (KIP-612).
+func (s *Server) meterConnection(host string) error {
+	table := s.quotas()
+	if table == nil {
+		return nil
+	}
+	limit, ok := table.ConnectionRate(host)
+	if !ok {
+		return nil
+	}
+	if limit > 0 {
+		address := quota.Entity{IP: quota.Named(host)}
+		if pause := s.meter.use(quota.Connections, address, 1, limit); pause <= briefPause {
+			s.sleep(pause)
+			return nil
+		}
+		s.meter.use(quota.Connections, address, -1, limit)
+	}
+	return errConnectionRate
+}
+
+// quotas are the cluster's; nil if it has none.
+func (s *Server) quotas() *quota.Table {
+	if s.backend.Security == nil {
+		return nil
+	}
+	return s.backend.Metadata.Image().Quotas
+}
+
+// metered is a call that quotas count.
+type metered struct {
+	c            *conn
+	table        *quota.Table
+	user, client string
+	began        time.Time
+	pause        time.Duration // as of the request's arrival
+}
+
+// startMeter counts a request of so many bytes. It returns nil for those of brokers: holding them back would harm every client.
+func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
+	if cl.forwarded != nil || amongBrokers(cl.req) && cl.access.can(acl.ClusterAction, acl.Cluster, acl.ClusterName) {
+		return nil
+	}
+	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
+	m.pause = min(m.use(quota.Request, 0), briefPause)
+	if cl.key == keyProduce {
+		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
+	}
+	cl.c.mute(m.pause)
+	return m
+}
+
+// amongBrokers says that a request is one that brokers send each other.
+func amongBrokers(req kmsg.Request) bool {
+	switch r := req.(type) {
+	case *kmsg.FetchRequest:
+		return isFollower(r)
+	case *kmsg.AddPartitionsToTxnRequest:
+		return r.Version >= brokersJoinVersion
+	}
+	return req.Key() == keyWriteTxnMarkers || apis[req.Key()].hidden
+}
+
+func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
+	limit, sharers, ok := m.table.Find(kind, m.user, m.client)
+	if !ok {
+		return 0
+	}
+	return m.c.s.meter.use(kind, sharers, amount, limit)
+}
+
+// handled counts the time that the request has taken of its connection's reader.
+func (m *metered) handled() { m.use(quota.Request, 100*time.Since(m.began).Seconds()) }
+
+// admit counts and bounds what an authorized request asks for. It returns false if it has answered the call.
+func (m *metered) admit(cl *call) bool {
+	if n := mutations(cl); n > 0 {
+		m.pause = max(m.pause, m.use(quota.Mutation, float64(n)))
+		m.c.mute(m.pause)
+	}
+	req, fetches := cl.req.(*kmsg.FetchRequest)
+	if !fetches {
+		return true
+	}
+	limit, _, ok := m.table.Find(quota.Fetch, m.user, m.client)
+	if !ok {
+		return true
+	}
+	if req.SessionEpoch <= 0 && m.use(quota.Fetch, 0) > briefPause { // a new connection is no way around the pause
+		cl.reply(response[*kmsg.FetchResponse](cl))
+		return false
+	}
+	if second := int32(min(max(limit, 1), math.MaxInt32)); req.MaxBytes <= 0 || req.MaxBytes > second { // short pauses, not one of minutes
+		req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
+	}
+	return true
+}
+
+// mutations is how many partitions a request would create or delete. A topic of the default size counts as one.
+func mutations(cl *call) (n int) {
+	has := func(name string) int {
+		_, partitions, _ := cl.c.s.backend.Metadata.Image().Topic(name)
+		return partitions
+	}
+	switch req := cl.req.(type) {
+	case *kmsg.CreateTopicsRequest:
+		for _, t := range req.Topics {
+			if !req.ValidateOnly && has(t.Topic) == 0 && t.NumPartitions <= createPartitionsMax {
+				n += max(int(t.NumPartitions), len(t.ReplicaAssignment), 1)
+			}
+		}
+	case *kmsg.CreatePartitionsRequest:
+		for _, t := range req.Topics {
+			if !req.ValidateOnly && has(t.Topic) > 0 && t.Count <= createPartitionsMax {
+				n += max(int(t.Count)-has(t.Topic), 0)
+			}
+		}
+	case *kmsg.DeleteTopicsRequest:
+		for _, name := range req.TopicNames {
+			n += has(name)
+		}
+		for _, t := range req.Topics {
+			n += max(has(text(t.Topic)), has(topicName(cl.c.s.backend.Metadata.Image(), t.TopicID)))
+		}
+	}
+	return n
+}
+
+// tell puts the pause into an answer.
+func (m *metered) tell(resp kmsg.Response) {
+	if r, ok := resp.(kmsg.SetThrottleResponse); ok {
+		r.SetThrottle(int32(m.pause.Milliseconds()))
+	}
+}
+
+// fetched counts an answer with records, and puts the pause into its frame: it is the first field.
+func (m *metered) fetched(cl *call, frame []byte) {
+	if cl.key != keyFetch && cl.key != int16(kmsg.ShareFetch) {
+		return
+	}
+	pause, at := m.use(quota.Fetch, float64(len(frame))), 8
+	if cl.flexible {
+		at++
+	}
+	m.c.mute(pause)
+	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
+}
+
+// mute has the connection not be read for a while. What is less than a millisecond cannot be told, and stays in the bucket.
+func (c *conn) mute(pause time.Duration) {
+	if pause < time.Millisecond {
+		return
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if until := time.Now().Add(pause); until.After(c.mu.muted) {
+		c.mu.muted = until
+	}
+}
+
+// awaitUnmutedLocked waits until the connection may be read again.
+func (c *conn) awaitUnmutedLocked() {
+	for !c.mu.closed && !c.mu.draining && time.Now().Before(c.mu.muted) {
+		wake := time.AfterFunc(time.Until(c.mu.muted), func() {
+			c.mu.Lock()
+			defer c.mu.Unlock()
+			c.room.Broadcast()
+		})
+		c.room.Wait()
+		wake.Stop()
+	}
+	c.mu.muted = time.Time{}
+}

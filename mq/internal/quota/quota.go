@@ -1,0 +1,131 @@
+package quota
+
+import (
+	"fmt"
+	"math"
+	"net/netip"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// Kind is what a quota limits.
+type Kind uint8
+
+// The kinds, each a second.
+const (
+	Produce     Kind = iota // bytes
+	Fetch                   // bytes
+	Request                 // percent of one thread's time
+	Mutation                // partitions created or deleted
+	Connections             // from one address
+)
+
+// Keys are the names of the kinds in configurations.
+var Keys = [...]string{"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate", "connection_creation_rate"}
+
+// KindOf returns the kind of a key, or why the entity has no such quota.
+func KindOf(e Entity, key string) (Kind, error) {
+	known := Keys[:Connections]
+	if e.IP.Given {
+		known = Keys[Connections:]
+	}
+	if !slices.Contains(known, key) {
+		return 0, fmt.Errorf("%.60q is no quota of this entity, want %s", key, strings.Join(known, ", "))
+	}
+	return Kind(slices.Index(Keys[:], key)), nil
+}
+
+// Format returns a limit as configurations have it, or what is wrong with it. An address may have no connections at all; other limits are above 0.
+func (k Kind) Format(limit float64) (string, error) {
+	switch {
+	case !(limit > 0 || limit == 0 && k == Connections) || math.IsInf(limit, 0):
+		return "", fmt.Errorf("%s is %v, want a number above 0", Keys[k], limit)
+	case k == Request || k == Mutation:
+		return strconv.FormatFloat(limit, 'g', -1, 64), nil
+	case limit != math.Trunc(limit), limit > math.MaxInt64, k == Connections && limit > math.MaxInt32:
+		return "", fmt.Errorf("%s is %v, want a whole number in range", Keys[k], limit)
+	case limit == math.MaxInt64: // which a float rounds up
+		return strconv.FormatInt(math.MaxInt64, 10), nil
+	}
+	return strconv.FormatInt(int64(limit), 10), nil
+}
+
+// In returns the limit of this kind in a configuration; false if it has none that can be read.
+func (k Kind) In(config map[string]string) (float64, bool) {
+	limit, err := strconv.ParseFloat(strings.TrimSpace(config[Keys[k]]), 64)
+	return limit, err == nil && !math.IsInf(limit, 0) && (limit > 0 || limit == 0 && k == Connections)
+}
+
+// Table has the limits of all entities, by kind. It does not change.
+type Table [len(Keys)]map[Entity]float64
+
+// NewTable returns the quotas among configurations; nil if there is none.
+func NewTable(configs map[Entity]map[string]string) *Table {
+	var t *Table
+	for e, config := range configs {
+		if ip, err := netip.ParseAddr(e.IP.Name); err == nil {
+			e.IP.Name = ip.Unmap().WithZone("").String()
+		}
+		for k := range Kind(len(Keys)) {
+			limit, ok := k.In(config)
+			if !ok {
+				continue
+			}
+			if t == nil {
+				t = &Table{}
+			}
+			if t[k] == nil {
+				t[k] = map[Entity]float64{}
+			}
+			if other, twice := t[k][e]; !twice || limit < other { // an address in two spellings
+				t[k][e] = limit
+			}
+		}
+	}
+	return t
+}
+
+// Find returns the limit that holds for a client, by Kafka's order from the most specific entity on. All clients with the same sharers have it together.
+func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity, ok bool) {
+	if len(t[k]) == 0 {
+		return 0, sharers, false
+	}
+	for _, u := range [...]Part{Named(user), Default, {}} {
+		for _, c := range [...]Part{Named(client), Default, {}} {
+			if limit, ok = t[k][Entity{User: u, Client: c}]; !ok {
+				continue
+			}
+			if u.Given {
+				sharers.User = Named(user)
+			}
+			if c.Given {
+				sharers.Client = Named(client)
+			}
+			return limit, sharers, true
+		}
+	}
+	return 0, sharers, false
+}
+
+// ConnectionRate returns how many connections an address may make a second.
+func (t *Table) ConnectionRate(host string) (limit float64, ok bool) {
+	if limit, ok = t[Connections][Entity{IP: Named(host)}]; !ok {
+		limit, ok = t[Connections][Entity{IP: Default}]
+	}
+	return limit, ok
+}
+
+// Bucket measures use against a rate: what is used fills it, and it drains at the rate. Times are seconds on any clock. The zero value is empty.
+type Bucket struct{ level, rate, at float64 }
+
+// Use adds an amount and returns how long the user must pause, until the bucket holds no more than drains in window. A negative amount takes a use back.
+func (b *Bucket) Use(now, amount, rate, window float64) (pause float64) {
+	b.level, b.rate, b.at = max(b.left(now)+amount, 0), rate, max(now, b.at)
+	return max(b.level/rate-window, 0)
+}
+
+// Empty says that the bucket is as good as a new one.
+func (b *Bucket) Empty(now float64) bool { return b.left(now) == 0 }
+
+func (b *Bucket) left(now float64) float64 { return max(b.level-max(now-b.at, 0)*b.rate, 0) }

@@ -1,0 +1,59 @@
+package quota
+
+import (
+	"math/rand/v2"
+	"strconv"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestMostSpecificQuotaHolds(t *testing.T) {
+	order := []string{
+		"users/u/clients/c", "users/u/clients/<default>", "users/u", "users/<default>/clients/c", "users/<default>/clients/<default>", "users/<default>",
+		"clients/c", "clients/<default>",
+	}
+	configs := map[Entity]map[string]string{{User: Named("x")}: {"SCRAM-SHA-256": "x", "producer_byte_rate": "NaN"}}
+	require.Nil(t, NewTable(configs))
+	for n := len(order); n > 0; n-- {
+		e, ok := ParsePath("/config/" + order[n-1])
+		require.True(t, ok)
+		configs[e] = map[string]string{"producer_byte_rate": strconv.Itoa(n)}
+		limit, sharers, _ := NewTable(configs).Find(Produce, "u", "c")
+		require.EqualValues(t, n, limit)
+		require.Equal(t, e.User.Given, sharers.User == Named("u"))
+		require.Equal(t, e.Client.Given, sharers.Client == Named("c"))
+	}
+	_, _, ok := NewTable(configs).Find(Fetch, "u", "c")
+	require.False(t, ok)
+}
+
+// A user that pauses as it is told gets the rate and one window more.
+func TestBucket(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	var b Bucket
+	now, used := 0.0, 0.0
+	for range 1000 {
+		amount := 300 * rng.Float64()
+		now, used = now+b.Use(now, amount, 100, 10), used+amount
+	}
+	require.InDelta(t, 100*(now+10), used, 0.01)
+	require.False(t, b.Empty(now+9))
+	require.True(t, b.Empty(now+11))
+}
+
+func TestNamesAreEncodedAsInKafka(t *testing.T) {
+	require.Equal(t, "/config/users/CN%3Da%20b%2C%2A%7E%2B%C3%BC-_./clients/%3Cdefault%3E", Entity{User: Named("CN=a b,*~+ü-_."), Client: Named("<default>")}.Path())
+}
+
+func FuzzPath(f *testing.F) {
+	f.Add("a/clients/b", "<default>")
+	f.Add("clients", "::1%3A")
+	f.Fuzz(func(t *testing.T, a, b string) {
+		for _, e := range []Entity{{User: Named(a), Client: Named(b)}, {User: Named(a)}, {Client: Named(b)}, {IP: Named(b)}} {
+			back, ok := ParsePath(e.Path())
+			require.True(t, ok)
+			require.Equal(t, e, back)
+		}
+	})
+}

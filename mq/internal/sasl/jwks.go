@@ -1,0 +1,131 @@
+package sasl
+
+import (
+	"context"
+	"crypto/ecdsa"
+	"crypto/ed25519"
+	"crypto/elliptic"
+	"crypto/rsa"
+	"encoding/base64"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"math/big"
+	"net/url"
+	"slices"
+	"strings"
+	"sync/atomic"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+)
+
+// rereadInterval is the least time between two readings of the keys, however many tokens name keys that are unknown.
+const rereadInterval = 10 * time.Second
+
+// keySet has an issuer's public keys (RFC 7517). Logins read them again, when they are old or lack a token's; while that fails, the former ones hold.
+type keySet struct {
+	url     *url.URL
+	refresh time.Duration
+	now     atomic.Pointer[readKeys]
+	reading chan struct{} // full while a login reads
+}
+
+// readKeys are the keys by id, and under the empty id all of them.
+type readKeys struct {
+	byID        map[string][]jwt.VerificationKey
+	read, tried time.Time
+	err         error // of the last try
+}
+
+func newKeySet(ctx context.Context, address string, refresh time.Duration) (*keySet, error) {
+	u, err := parseURL(address)
+	if err != nil {
+		return nil, err
+	}
+	s := &keySet{url: u, refresh: refresh, reading: make(chan struct{}, 1)}
+	s.now.Store(&readKeys{})
+	s.read(ctx)
+	return s, s.now.Load().err
+}
+
+// read reads the keys, unless that was tried a moment ago.
+func (s *keySet) read(ctx context.Context) {
+	next := *s.now.Load()
+	if time.Since(next.tried) < min(rereadInterval, s.refresh) {
+		return
+	}
+	data, err := load(ctx, s.url, nil)
+	var keys map[string][]jwt.VerificationKey
+	if err == nil {
+		keys, err = parseKeys(data)
+	}
+	if next.tried = time.Now(); err != nil {
+		next.err = fmt.Errorf("keys of tokens at %s: %w", s.url.Redacted(), err)
+	} else {
+		next.byID, next.read, next.err = keys, next.tried, nil
+	}
+	s.now.Store(&next)
+}
+
+// find returns the keys that a token with this key id may be signed by.
+func (s *keySet) find(ctx context.Context, id string) (jwt.VerificationKeySet, error) {
+	now := s.now.Load()
+	if now.byID[id] == nil || time.Since(now.read) >= s.refresh && len(s.reading) == 0 {
+		select {
+		case s.reading <- struct{}{}:
+			s.read(ctx)
+			<-s.reading
+		case <-ctx.Done():
+		}
+		now = s.now.Load()
+	}
+	if now.byID[id] == nil {
+		return jwt.VerificationKeySet{}, errors.Join(fmt.Errorf("the issuer has no key %.60q", id), now.err)
+	}
+	return jwt.VerificationKeySet{Keys: now.byID[id]}, nil
+}
+
+// webKey is one key of a set.
+type webKey struct{ Kty, Kid, Use, Crv, N, E, X, Y string }
+
+// parseKeys reads a key set. Keys that are not for signatures, or of unknown types, are passed over.
+func parseKeys(data []byte) (map[string][]jwt.VerificationKey, error) {
+	var set struct{ Keys []webKey }
+	if err := json.Unmarshal(data, &set); err != nil {
+		return nil, err
+	}
+	byID := map[string][]jwt.VerificationKey{}
+	for _, k := range set.Keys {
+		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
+			for _, id := range slices.Compact([]string{"", k.Kid}) {
+				byID[id] = append(byID[id], key)
+			}
+		}
+	}
+	if len(byID) == 0 {
+		return nil, errors.New("no key for signatures: RSA of 2048 to 8192 bits, P-256, P-384, P-521 or Ed25519")
+	}
+	return byID, nil
+}
+
+func (k *webKey) public() jwt.VerificationKey {
+	number := func(text string) *big.Int {
+		b, _ := base64.RawURLEncoding.DecodeString(strings.TrimRight(text, "="))
+		return new(big.Int).SetBytes(b)
+	}
+	n, e, x, y := number(k.N), number(k.E), number(k.X), number(k.Y)
+	curve := map[string]elliptic.Curve{"P-256": elliptic.P256(), "P-384": elliptic.P384(), "P-521": elliptic.P521()}[k.Crv]
+	switch {
+	case k.Kty == "RSA" && n.BitLen() >= 2048 && n.BitLen() <= 8192 && e.BitLen() < 32:
+		return &rsa.PublicKey{N: n, E: int(e.Int64())}
+	case k.Kty == "OKP" && k.Crv == "Ed25519" && x.Sign() > 0 && x.BitLen() <= 8*ed25519.PublicKeySize:
+		return ed25519.PublicKey(x.FillBytes(make([]byte, ed25519.PublicKeySize)))
+	case k.Kty == "EC" && curve != nil && max(x.BitLen(), y.BitLen()) <= curve.Params().BitSize:
+		size := (curve.Params().BitSize + 7) / 8
+		if key, err := ecdsa.ParseUncompressedPublicKey(curve, slices.Concat([]byte{4}, x.FillBytes(make([]byte, size)), y.FillBytes(make([]byte, size)))); err == nil {
+			return key
+		}
+	}
+	return nil
+}

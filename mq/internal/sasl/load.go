@@ -1,0 +1,64 @@
+package sasl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net/http"
+	"net/url"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/tlskeys"
+)
+
+const (
+	loadBytesMax = 1 << 20
+	loadTimeout  = 5 * time.Second
+)
+
+// parseURL reads the address of keys or of tokens. It may hold a secret, so the error does not repeat it.
+func parseURL(text string) (*url.URL, error) {
+	u, err := url.Parse(strings.TrimSpace(text))
+	if err != nil || u.Scheme != "file" && (u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
+		return nil, errors.New("the URL is not https://HOST/…, http://HOST/… or file:PATH")
+	}
+	return u, nil
+}
+
+// load returns what is at a URL, or what it answers to a form. Redirections are not followed: only the configured host is trusted.
+func load(ctx context.Context, u *url.URL, form url.Values) ([]byte, error) {
+	if u.Scheme == "file" {
+		return tlskeys.ReadFile(cmp.Or(u.Path, u.Opaque))
+	}
+	req, err := http.NewRequestWithContext(ctx, http.MethodGet, u.String(), strings.NewReader(form.Encode()))
+	if err != nil {
+		return nil, err
+	}
+	req.Close = true // an idle connection's goroutines would outlive the broker
+	req.Header.Set("Accept", "application/json")
+	if form != nil {
+		req.Method = http.MethodPost
+		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
+	}
+	client := http.Client{Timeout: loadTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	resp, err := client.Do(req)
+	if err != nil {
+		return nil, err
+	}
+	defer resp.Body.Close()
+	if resp.StatusCode != http.StatusOK {
+		text := fmt.Sprintf("%s has answered with status %d", u.Redacted(), resp.StatusCode)
+		if form != nil && (resp.StatusCode == http.StatusBadRequest || resp.StatusCode == http.StatusUnauthorized) {
+			return nil, failed(text)
+		}
+		return nil, errors.New(text)
+	}
+	data, err := io.ReadAll(io.LimitReader(resp.Body, loadBytesMax+1))
+	if len(data) > loadBytesMax {
+		return nil, fmt.Errorf("%s has answered with more than %d bytes", u.Redacted(), loadBytesMax)
+	}
+	return data, err
+}

@@ -1,0 +1,107 @@
+package sasl
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+)
+
+// separator ends each field of OAUTHBEARER's message, and the message.
+const separator = "\x01"
+
+var extensionName = regexp.MustCompile(`^[A-Za-z]+$`)
+
+func (l *Login) validateBearer() error {
+	for _, name := range slices.Sorted(maps.Keys(l.Extensions)) {
+		if !extensionName.MatchString(name) || name == "auth" || strings.Contains(l.Extensions[name], separator) {
+			return fmt.Errorf("extension %.60q: a name is of letters and not auth, and a value is text", name)
+		}
+	}
+	switch {
+	case l.Token != nil:
+		return nil
+	case l.TokenURL != "":
+		_, err := parseURL(l.TokenURL)
+		return err
+	case l.User == "" || l.Password != "":
+		return errors.New("OAUTHBEARER needs a function or a URL that gives tokens, or for unsigned ones a user without a password")
+	}
+	return nil
+}
+
+// bearer is the client's side of OAUTHBEARER.
+func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, error)) error {
+	token, err := c.token(ctx)
+	if err != nil {
+		return fmt.Errorf("getting a token: %w", err)
+	}
+	if token == "" || strings.Contains(token, separator) {
+		return errors.New("the token is empty, or no text")
+	}
+	message := []byte("n,," + separator + "auth=Bearer " + token + separator)
+	for _, name := range slices.Sorted(maps.Keys(c.Extensions)) {
+		message = append(message, name+"="+c.Extensions[name]+separator...)
+	}
+	answer, err := exchange(append(message, separator...))
+	if err != nil || len(answer) == 0 {
+		return err
+	}
+	c.issued.Store(nil)
+	_, _ = exchange([]byte(separator)) // a refusal is acknowledged, and then repeated
+	return failed(fmt.Sprintf("the token is refused: %.200q", answer))
+}
+
+// issuedToken is a token, and until when it is used.
+type issuedToken struct {
+	text  string
+	until time.Time
+}
+
+func (c *Client) token(ctx context.Context) (string, error) {
+	now := time.Now()
+	switch t := c.issued.Load(); {
+	case c.Token != nil:
+		return c.Token(ctx)
+	case c.TokenURL == "":
+		claims := jwt.MapClaims{"sub": c.User, "iat": now.Unix(), "exp": now.Add(time.Hour).Unix()}
+		return jwt.NewWithClaims(jwt.SigningMethodNone, claims).SignedString(jwt.UnsafeAllowNoneSignatureType)
+	case t != nil && now.Before(t.until):
+		return t.text, nil
+	}
+	u, err := parseURL(c.TokenURL)
+	if err != nil {
+		return "", err
+	}
+	if u.Scheme == "file" {
+		data, err := load(ctx, u, nil)
+		return strings.TrimSpace(string(data)), err
+	}
+	form := url.Values{"grant_type": {"client_credentials"}}
+	if c.Scope != "" {
+		form.Set("scope", c.Scope)
+	}
+	u.User = url.UserPassword(c.User, c.Password)
+	data, err := load(ctx, u, form)
+	if err != nil {
+		return "", err
+	}
+	var grant struct {
+		Token   string      `json:"access_token"`
+		Seconds json.Number `json:"expires_in"`
+	}
+	if json.Unmarshal(data, &grant) != nil || grant.Token == "" {
+		return "", fmt.Errorf("%s has answered without an access_token", u.Redacted())
+	}
+	life, _ := time.ParseDuration(string(grant.Seconds) + "s")
+	c.issued.Store(&issuedToken{grant.Token, now.Add(life / 2)})
+	return grant.Token, nil
+}

@@ -1,0 +1,142 @@
+package sasl
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/golang-jwt/jwt/v5"
+)
+
+// OAuthConfig is mq.OAuthConfig, where every field is documented.
+type OAuthConfig struct {
+	JWKSURL      string
+	JWKSRefresh  time.Duration
+	Issuer       string
+	Audiences    []string
+	SubjectClaim string
+	ClockSkew    time.Duration
+	CheckToken   func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
+	Unsigned     bool
+}
+
+func (c *OAuthConfig) validate() error {
+	ways := 0
+	for _, set := range []bool{c.JWKSURL != "", c.CheckToken != nil, c.Unsigned} {
+		if set {
+			ways++
+		}
+	}
+	switch _, err := parseURL(c.JWKSURL); {
+	case ways != 1:
+		return errors.New("OAuth needs exactly one of JWKSURL, CheckToken and Unsigned")
+	case c.JWKSRefresh < 0:
+		return fmt.Errorf("OAuth.JWKSRefresh is %v, want 0 or more", c.JWKSRefresh)
+	case c.JWKSURL != "" && err != nil:
+		return fmt.Errorf("OAuth.JWKSURL: %w", err)
+	}
+	return nil
+}
+
+// tokenChecker is the server's side of OAUTHBEARER.
+type tokenChecker struct {
+	OAuthConfig
+	parser *jwt.Parser
+	keys   *keySet
+}
+
+// signatures are the methods that tokens may be signed by. None has a shared secret, which a public key could be taken for.
+var signatures = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
+
+func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err error) {
+	t = &tokenChecker{OAuthConfig: c}
+	if c.CheckToken != nil {
+		return t, nil
+	}
+	t.CheckToken, t.ClockSkew = t.checkJWT, max(cmp.Or(c.ClockSkew, 30*time.Second), 0)
+	methods := []string{jwt.SigningMethodNone.Alg()}
+	if !c.Unsigned {
+		methods = signatures
+		t.keys, err = newKeySet(ctx, c.JWKSURL, cmp.Or(c.JWKSRefresh, time.Hour))
+	}
+	t.parser = jwt.NewParser(jwt.WithValidMethods(methods), jwt.WithExpirationRequired(), jwt.WithIssuedAt(), jwt.WithLeeway(t.ClockSkew),
+		jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audiences...))
+	return t, err
+}
+
+// begin begins a login. A token that is refused is answered with a status first, and the login fails with the client's next message.
+func (t *tokenChecker) begin() Exchange {
+	var refused error
+	return func(ctx context.Context, message []byte) (r Result, err error) {
+		if refused != nil {
+			return r, refused
+		}
+		actAs, token, extensions, ok := parseBearer(string(message))
+		if !ok {
+			return r, errMalformed
+		}
+		r.User, r.Expiry, refused = t.CheckToken(ctx, token, extensions)
+		switch {
+		case refused != nil:
+		case r.User == "":
+			refused = errors.New("the token names no user")
+		case !r.Expiry.IsZero() && !r.Expiry.After(time.Now()):
+			refused = jwt.ErrTokenExpired
+		case actAs != "" && actAs != r.User:
+			return Result{}, errOtherUser
+		default:
+			return r, nil
+		}
+		return Result{Answer: []byte(`{"status":"invalid_token"}`)}, nil
+	}
+}
+
+// extensionsMax bounds the fields of a message.
+const extensionsMax = 100
+
+func parseBearer(message string) (actAs, token string, extensions map[string]string, ok bool) {
+	actAs, rest, ok := cutHeader(message)
+	rest, begins := strings.CutPrefix(rest, separator)
+	rest, ends := strings.CutSuffix(rest, separator+separator)
+	if !ok || !begins || !ends || strings.Count(rest, separator) > extensionsMax {
+		return "", "", nil, false
+	}
+	extensions = map[string]string{}
+	for field := range strings.SplitSeq(rest, separator) {
+		name, value, _ := strings.Cut(field, "=")
+		extensions[name] = value
+	}
+	scheme, token, _ := strings.Cut(extensions["auth"], " ")
+	delete(extensions, "auth")
+	token = strings.TrimSpace(token)
+	return actAs, token, extensions, strings.EqualFold(scheme, "Bearer") && token != ""
+}
+
+func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]string) (user string, expiry time.Time, err error) {
+	claims := jwt.MapClaims{}
+	_, err = t.parser.ParseWithClaims(text, claims, func(token *jwt.Token) (any, error) {
+		if t.Unsigned {
+			return jwt.UnsafeAllowNoneSignatureType, nil
+		}
+		id, _ := token.Header["kid"].(string)
+		return t.keys.find(ctx, id)
+	})
+	if err != nil {
+		return "", expiry, err
+	}
+	if claims["aud"] != nil && len(t.Audiences) == 0 && !t.Unsigned {
+		return "", expiry, errors.New("the token is for an audience, and the listener expects none")
+	}
+	end, err := claims.GetExpirationTime()
+	if err != nil {
+		return "", expiry, err
+	}
+	if expiry = end.Time; !expiry.After(time.Now()) {
+		expiry = expiry.Add(t.ClockSkew)
+	}
+	user, _ = claims[cmp.Or(t.SubjectClaim, "sub")].(string)
+	return user, expiry, nil
+}

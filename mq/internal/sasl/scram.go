@@ -1,0 +1,275 @@
+package sasl
+
+import (
+	"context"
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"crypto/sha256"
+	"crypto/sha512"
+	"crypto/subtle"
+	"encoding/base32"
+	"encoding/base64"
+	"errors"
+	"fmt"
+	"hash"
+	"strconv"
+	"strings"
+)
+
+// SCRAM is one of its mechanisms.
+type SCRAM struct {
+	Name string
+	Code int8 // in requests
+	Hash func() hash.Hash
+}
+
+// SCRAMs are all of them.
+var SCRAMs = []*SCRAM{{SCRAMSHA256, 1, sha256.New}, {SCRAMSHA512, 2, sha512.New}}
+
+// SCRAMByName returns a mechanism, or nil.
+func SCRAMByName(name string) *SCRAM {
+	for _, m := range SCRAMs {
+		if m.Name == name {
+			return m
+		}
+	}
+	return nil
+}
+
+// SCRAMByCode returns a mechanism, or nil.
+func SCRAMByCode(code int8) *SCRAM {
+	if code < 1 || int(code) > len(SCRAMs) {
+		return nil
+	}
+	return SCRAMs[code-1]
+}
+
+const (
+	// IterationsMin is the least that a password is hashed.
+	IterationsMin = 4096
+	iterationsMax = 16384
+	// askedIterationsMax bounds the work that a server can ask of a client. Kafka's old tool writes credentials of any number.
+	askedIterationsMax = 1 << 20
+)
+
+// CheckIterations says what is wrong with the iterations of a new credential.
+func CheckIterations(n int) error {
+	if n < IterationsMin || n > iterationsMax {
+		return fmt.Errorf("%d iterations, want %d to %d", n, IterationsMin, iterationsMax)
+	}
+	return nil
+}
+
+// Salted hashes a password.
+func (m *SCRAM) Salted(password string, salt []byte, iterations int) ([]byte, error) {
+	if password == "" {
+		return nil, errors.New("the password is empty")
+	}
+	return pbkdf2.Key(m.Hash, password, salt, iterations, m.Hash().Size())
+}
+
+func (m *SCRAM) mac(key []byte, text string) []byte {
+	h := hmac.New(m.Hash, key)
+	h.Write([]byte(text))
+	return h.Sum(nil)
+}
+
+func (m *SCRAM) sum(b []byte) []byte {
+	h := m.Hash()
+	h.Write(b)
+	return h.Sum(nil)
+}
+
+func (m *SCRAM) clientKey(salted []byte) []byte { return m.mac(salted, "Client Key") }
+
+// Credential is what a server keeps of a password.
+type Credential struct {
+	Salt, StoredKey, ServerKey []byte
+	Iterations                 int
+}
+
+// Credential returns that of a salted password.
+func (m *SCRAM) Credential(salted, salt []byte, iterations int) Credential {
+	return Credential{salt, m.sum(m.clientKey(salted)), m.mac(salted, "Server Key"), iterations}
+}
+
+var b64 = base64.StdEncoding
+
+// Encode returns the credential as a user's configuration has it.
+func (c Credential) Encode() string {
+	return fmt.Sprintf("salt=%s,stored_key=%s,server_key=%s,iterations=%d",
+		b64.EncodeToString(c.Salt), b64.EncodeToString(c.StoredKey), b64.EncodeToString(c.ServerKey), c.Iterations)
+}
+
+// ParseCredential reads what Encode writes; false if it is something else.
+func ParseCredential(text string) (c Credential, ok bool) {
+	v, ok := attributes(text, "salt", "stored_key", "server_key", "iterations")
+	if !ok {
+		return c, false
+	}
+	var errs [4]error
+	c.Salt, errs[0] = b64.DecodeString(v[0])
+	c.StoredKey, errs[1] = b64.DecodeString(v[1])
+	c.ServerKey, errs[2] = b64.DecodeString(v[2])
+	c.Iterations, errs[3] = strconv.Atoi(v[3])
+	return c, errors.Join(errs[:]...) == nil && c.Iterations >= IterationsMin
+}
+
+// attributes returns the values of a list NAME=VALUE,… that begins with these names. None is empty.
+func attributes(list string, names ...string) (values []string, ok bool) {
+	for _, name := range names {
+		var one string
+		one, list, _ = strings.Cut(list, ",")
+		value, ok := strings.CutPrefix(one, name+"=")
+		if !ok || value == "" {
+			return nil, false
+		}
+		values = append(values, value)
+	}
+	return values, true
+}
+
+// scramUsers are the users that a server knows.
+type scramUsers struct {
+	stored     func(user string) map[string]string
+	configured map[string]map[string]string // in the same form
+	secret     []byte                       // makes up salts
+}
+
+func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]string) (*scramUsers, error) {
+	u := &scramUsers{stored: stored, configured: map[string]map[string]string{}, secret: []byte(rand.Text())}
+	for user, password := range passwords {
+		u.configured[user] = map[string]string{}
+		for _, m := range SCRAMs {
+			salt := u.salt(m, user)
+			salted, err := m.Salted(password, salt, IterationsMin)
+			if err != nil {
+				return nil, fmt.Errorf("user %.100q: %w", user, err)
+			}
+			u.configured[user][m.Name] = m.Credential(salted, salt, IterationsMin).Encode()
+		}
+	}
+	return u, nil
+}
+
+// salt is the same for a user each time, and looks like those that our client makes.
+func (u *scramUsers) salt(m *SCRAM, user string) []byte {
+	return base32.StdEncoding.AppendEncode(nil, m.mac(u.secret, user))[:len(u.secret)]
+}
+
+// find returns a user's credential. An unknown user gets one that no proof fits, so that the login fails where a wrong password does.
+func (u *scramUsers) find(m *SCRAM, user string) Credential {
+	config := u.stored(user)
+	if config[SCRAMSHA256] == "" && config[SCRAMSHA512] == "" {
+		config = u.configured[user]
+	}
+	if c, ok := ParseCredential(config[m.Name]); ok {
+		return c
+	}
+	return Credential{Salt: u.salt(m, user), Iterations: IterationsMin}
+}
+
+// scramServer is the server's side of one login.
+type scramServer struct {
+	*SCRAM
+	users *scramUsers
+
+	// Set by the first message.
+	user, header       string
+	clientNonce, nonce string
+	said               string // the messages so far, as they are signed
+	credential         Credential
+}
+
+func (s *scramServer) step(_ context.Context, message []byte) (Result, error) {
+	if s.user == "" {
+		return s.first(string(message))
+	}
+	return s.final(string(message))
+}
+
+func (s *scramServer) first(message string) (Result, error) {
+	actAs, bare, ok := cutHeader(message)
+	v, complete := attributes(bare, "n", "r")
+	if !ok || !complete {
+		return Result{}, errMalformed
+	}
+	s.user = unescapeName.Replace(v[0])
+	switch {
+	case escapeName.Replace(s.user) != v[0]:
+		return Result{}, errMalformed
+	case actAs != "" && actAs != s.user:
+		return Result{}, errOtherUser
+	case strings.Contains(bare, ",tokenauth=true"):
+		return Result{}, errors.New("delegation tokens are not supported")
+	}
+	s.header, s.clientNonce, s.nonce = message[:len(message)-len(bare)], v[1], v[1]+rand.Text()
+	s.credential = s.users.find(s.SCRAM, s.user)
+	answer := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, b64.EncodeToString(s.credential.Salt), s.credential.Iterations)
+	s.said = bare + "," + answer
+	return Result{Answer: []byte(answer)}, nil
+}
+
+func (s *scramServer) final(message string) (Result, error) {
+	unproved, encoded, _ := strings.Cut(message, ",p=")
+	v, ok := attributes(unproved, "c", "r")
+	proof, err := b64.DecodeString(encoded)
+	if !ok || err != nil || len(proof) != s.Hash().Size() || v[0] != b64.EncodeToString([]byte(s.header)) {
+		return Result{}, errMalformed
+	}
+	if v[1] != s.nonce && v[1] != s.clientNonce+s.nonce { // older releases of librdkafka repeat their own
+		return Result{}, errors.New("the nonce is that of another login")
+	}
+	said := s.said + "," + unproved
+	subtle.XORBytes(proof, proof, s.mac(s.credential.StoredKey, said))
+	if !hmac.Equal(s.sum(proof), s.credential.StoredKey) {
+		return Result{}, wrongPassword(s.user)
+	}
+	return Result{Answer: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, said)), User: s.user}, nil
+}
+
+// saltedPassword is a password as it was hashed for a server's salt and iterations.
+type saltedPassword struct {
+	salt       string
+	iterations int
+	hashed     []byte
+}
+
+// scram is the client's side of one login. The server has to prove that it knows the password, too.
+func (c *Client) scram(m *SCRAM, nonce string, exchange func([]byte) ([]byte, error)) error {
+	const header = "n,,"
+	bare := "n=" + escapeName.Replace(c.User) + ",r=" + nonce
+	answer, err := exchange([]byte(header + bare))
+	if err != nil {
+		return err
+	}
+	v, ok := attributes(string(answer), "r", "s", "i")
+	if !ok || !strings.HasPrefix(v[0], nonce) || v[0] == nonce {
+		return failed("the broker's first answer is malformed, or of another login")
+	}
+	salt, err := b64.DecodeString(v[1])
+	iterations, _ := strconv.Atoi(v[2])
+	if err != nil || iterations < IterationsMin || iterations > askedIterationsMax {
+		return failed(fmt.Sprintf("the broker's salt is malformed, or its %.20q iterations are not %d to %d", v[2], IterationsMin, askedIterationsMax))
+	}
+	salted := c.salted.Load()
+	if salted == nil || salted.salt != v[1] || salted.iterations != iterations {
+		salted = &saltedPassword{salt: v[1], iterations: iterations}
+		if salted.hashed, err = m.Salted(c.Password, salt, iterations); err != nil {
+			return err
+		}
+		c.salted.Store(salted)
+	}
+	unproved := "c=" + b64.EncodeToString([]byte(header)) + ",r=" + v[0]
+	said := bare + "," + string(answer) + "," + unproved
+	credential, proof := m.Credential(salted.hashed, salt, iterations), m.clientKey(salted.hashed)
+	subtle.XORBytes(proof, proof, m.mac(credential.StoredKey, said))
+	if answer, err = exchange(b64.AppendEncode([]byte(unproved+",p="), proof)); err != nil {
+		return err
+	}
+	if v, ok = attributes(string(answer), "v"); !ok || !hmac.Equal([]byte(v[0]), b64.AppendEncode(nil, m.mac(credential.ServerKey, said))) {
+		return failed("the broker has not proved that it knows the password")
+	}
+	return nil
+}

@@ -1,0 +1,190 @@
+package sasl
+
+import (
+	"context"
+	"crypto/sha256"
+	"crypto/subtle"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+	"time"
+)
+
+// The mechanisms that are built in.
+const (
+	Plain       = "PLAIN"
+	SCRAMSHA256 = "SCRAM-SHA-256"
+	SCRAMSHA512 = "SCRAM-SHA-512"
+	OAuthBearer = "OAUTHBEARER"
+)
+
+// Config is mq.SASLConfig, where every field is documented.
+type Config struct {
+	Mechanisms    []string
+	PlainUsers    map[string]string
+	CheckPassword func(ctx context.Context, user, password string) error
+	SCRAMUsers    map[string]string
+	OAuth         *OAuthConfig
+	Custom        map[string]func() func(ctx context.Context, message []byte) (answer []byte, user string, err error)
+	SessionMax    time.Duration
+}
+
+// available are the mechanisms that are set up, sorted.
+func (c *Config) available() []string {
+	all := []string{SCRAMSHA256, SCRAMSHA512}
+	for name, begin := range c.Custom {
+		if begin != nil {
+			all = append(all, name)
+		}
+	}
+	if c.PlainUsers != nil || c.CheckPassword != nil {
+		all = append(all, Plain)
+	}
+	if c.OAuth != nil {
+		all = append(all, OAuthBearer)
+	}
+	slices.Sort(all)
+	return slices.Compact(all)
+}
+
+// Enabled are the mechanisms that clients may use.
+func (c *Config) Enabled() []string {
+	if len(c.Mechanisms) > 0 {
+		return c.Mechanisms
+	}
+	return c.available()
+}
+
+// Validate says what is wrong with the configuration.
+func (c *Config) Validate() error {
+	var errs []error
+	for _, name := range c.Mechanisms {
+		if !slices.Contains(c.available(), name) {
+			errs = append(errs, fmt.Errorf("mechanism %.60q is not set up: PLAIN needs users, OAUTHBEARER a way to check tokens, and others than SCRAM-SHA-256 and SCRAM-SHA-512 are not built in", name))
+		}
+	}
+	for _, users := range []map[string]string{c.PlainUsers, c.SCRAMUsers} {
+		for _, user := range slices.Sorted(maps.Keys(users)) {
+			if user == "" || users[user] == "" {
+				errs = append(errs, fmt.Errorf("user %.100q has an empty name or password", user))
+			}
+		}
+	}
+	if c.SessionMax < 0 {
+		errs = append(errs, fmt.Errorf("SessionMax is %v, want 0 or more", c.SessionMax))
+	}
+	if c.OAuth != nil {
+		errs = append(errs, c.OAuth.validate())
+	}
+	return errors.Join(errs...)
+}
+
+// Server checks the logins of one listener. Its methods may be called concurrently.
+type Server struct {
+	Config
+	users  *scramUsers
+	tokens *tokenChecker
+}
+
+// NewServer returns a server of a valid configuration. stored returns the configuration that the cluster keeps of a user, which has credentials by mechanism.
+// Keys of tokens are read now.
+func NewServer(ctx context.Context, c Config, stored func(user string) map[string]string) (s *Server, err error) {
+	c.Mechanisms, c.PlainUsers, c.Custom = slices.Clone(c.Enabled()), maps.Clone(c.PlainUsers), maps.Clone(c.Custom)
+	s = &Server{Config: c}
+	if s.users, err = newSCRAMUsers(c.SCRAMUsers, stored); err == nil && c.OAuth != nil {
+		s.tokens, err = newTokenChecker(ctx, *c.OAuth)
+	}
+	return s, err
+}
+
+// Result is a server's answer to one message.
+type Result struct {
+	Answer []byte
+	// User is set when the login has succeeded; Expiry, if its credential has an end.
+	User   string
+	Expiry time.Time
+}
+
+// Exchange is the server's side of one login. It is called for each message, until it returns a user or an error.
+type Exchange func(ctx context.Context, message []byte) (Result, error)
+
+// Begin begins a login; nil if the mechanism is not enabled.
+func (s *Server) Begin(mechanism string) Exchange {
+	switch {
+	case !slices.Contains(s.Mechanisms, mechanism):
+		return nil
+	case s.Custom[mechanism] != nil:
+		step := s.Custom[mechanism]()
+		return func(ctx context.Context, message []byte) (r Result, err error) {
+			r.Answer, r.User, err = step(ctx, message)
+			return r, err
+		}
+	case mechanism == Plain:
+		return s.plain
+	case mechanism == OAuthBearer:
+		return s.tokens.begin()
+	}
+	return (&scramServer{SCRAM: SCRAMByName(mechanism), users: s.users}).step
+}
+
+var (
+	errMalformed = errors.New("a message of the login is malformed")
+	errOtherUser = errors.New("the client wants to act as another user than it logs in as")
+)
+
+func wrongPassword(user string) error {
+	return fmt.Errorf("user %.100q is unknown, or the password is wrong", user)
+}
+
+// plain takes the one message of PLAIN: a user to act as, the user and the password, with zeros between them.
+func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
+	parts := strings.SplitN(string(message), "\x00", 4)
+	if len(parts) != 3 || parts[1] == "" || parts[2] == "" {
+		return Result{}, errMalformed
+	}
+	actAs, user, password := parts[0], parts[1], parts[2]
+	if actAs != "" && actAs != user {
+		return Result{}, errOtherUser
+	}
+	want, known := s.PlainUsers[user]
+	if !known && s.CheckPassword != nil {
+		if err := s.CheckPassword(ctx, user, password); err != nil {
+			return Result{}, fmt.Errorf("user %.100q: %w", user, err)
+		}
+		return Result{User: user}, nil
+	}
+	a, b := sha256.Sum256([]byte(want)), sha256.Sum256([]byte(password)) // so that the time does not tell the length
+	if subtle.ConstantTimeCompare(a[:], b[:]) != 1 || !known {
+		return Result{}, wrongPassword(user)
+	}
+	return Result{User: user}, nil
+}
+
+var (
+	escapeName   = strings.NewReplacer("=", "=3D", ",", "=2C")
+	unescapeName = strings.NewReplacer("=3D", "=", "=2C", ",")
+)
+
+// cutHeader takes the header of RFC 5801 from the first message of SCRAM or OAUTHBEARER. actAs may be empty.
+func cutHeader(message string) (actAs, rest string, ok bool) {
+	parts := strings.SplitN(message, ",", 3)
+	if len(parts) != 3 || parts[0] != "n" && parts[0] != "y" {
+		return "", "", false
+	}
+	actAs, named := strings.CutPrefix(parts[1], "a=")
+	return unescapeName.Replace(actAs), parts[2], named || actAs == ""
+}
+
+// Protocol is Kafka's name of a security protocol.
+func Protocol(withTLS, withSASL bool) string {
+	name := "PLAINTEXT"
+	if withTLS {
+		name = "SSL"
+	}
+	if withSASL {
+		name = "SASL_" + name
+	}
+	return name
+}

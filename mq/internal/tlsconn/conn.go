@@ -1,0 +1,133 @@
+package tlsconn
+
+import (
+	"bufio"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"net"
+	"sync"
+)
+
+const (
+	// recordBytes is the most that one record of TLS carries; crypto/tls makes a system call for each.
+	recordBytes = 16 << 10
+	// gatherBytes is how much of a large message is encrypted before it is written.
+	gatherBytes = 256 << 10
+	// bulkBytes: a connection gets a buffer of this size once a larger message is read from it.
+	bulkBytes = 128 << 10
+)
+
+// Conn is a TLS connection. One goroutine reads at a time, and one writes.
+type Conn struct {
+	*tls.Conn
+	socket socket
+}
+
+// Server returns the server's end of a connection, before its handshake.
+func Server(nc net.Conn, cfg *tls.Config) *Conn {
+	c := &Conn{socket: socket{Conn: nc}}
+	c.Conn = tls.Server(&c.socket, cfg)
+	return c
+}
+
+// Client does the handshake with the server at addr, and closes nc if it fails. A configuration with GetConfigForClient is asked for its certificates and
+// authorities, as a server would ask it.
+func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Conn, error) {
+	cfg, err := forDialing(nc, addr, cfg)
+	c := &Conn{socket: socket{Conn: nc}}
+	if err == nil {
+		c.Conn = tls.Client(&c.socket, cfg)
+		err = c.HandshakeContext(ctx)
+	}
+	if err != nil {
+		_ = nc.Close()
+		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
+	}
+	return c, nil
+}
+
+func forDialing(nc net.Conn, addr string, cfg *tls.Config) (*tls.Config, error) {
+	cfg = cfg.Clone()
+	if cfg.ServerName == "" {
+		cfg.ServerName, _, _ = net.SplitHostPort(addr)
+	}
+	if cfg.GetConfigForClient == nil {
+		return cfg, nil
+	}
+	now, err := cfg.GetConfigForClient(&tls.ClientHelloInfo{ServerName: cfg.ServerName, Conn: nc})
+	if now != nil && len(now.Certificates) > 0 {
+		cfg.Certificates = now.Certificates
+	}
+	if now != nil && now.RootCAs != nil {
+		cfg.RootCAs = now.RootCAs
+	}
+	return cfg, err
+}
+
+// Refused says that one end has refused the other's certificate or settings, so that another attempt would end the same way.
+func Refused(err error) bool {
+	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
+	op, _ := errors.AsType[*net.OpError](err)
+	return untrusted || op != nil && op.Op == "remote error"
+}
+
+// Close closes the socket without the alert of TLS, for which it might have to wait. Frames have lengths, so a cut one is noticed without it.
+func (c *Conn) Close() error { return c.socket.Close() }
+
+// Read implements net.Conn.
+func (c *Conn) Read(b []byte) (int, error) {
+	if len(b) > bulkBytes && c.socket.in == nil {
+		c.socket.in = bufio.NewReaderSize(c.socket.Conn, bulkBytes)
+	}
+	return c.Conn.Read(b)
+}
+
+var gatherers = sync.Pool{New: func() any { return bufio.NewWriterSize(nil, gatherBytes) }}
+
+// Write implements net.Conn.
+func (c *Conn) Write(b []byte) (int, error) {
+	if len(b) <= recordBytes {
+		return c.Conn.Write(b)
+	}
+	s, out := &c.socket, gatherers.Get().(*bufio.Writer)
+	out.Reset(s.Conn)
+	s.writing.Lock()
+	s.out = out
+	s.writing.Unlock()
+	n, err := c.Conn.Write(b)
+	s.writing.Lock()
+	if s.out = nil; err == nil {
+		err = out.Flush()
+	}
+	s.writing.Unlock()
+	out.Reset(nil)
+	gatherers.Put(out)
+	return n, err
+}
+
+// socket is what crypto/tls reads and writes.
+type socket struct {
+	net.Conn
+	in *bufio.Reader // nil: reads go to the socket
+	// writing keeps records in order, as the lock of crypto/tls does, and like that one is held across I/O: the reading goroutine writes alerts and key updates.
+	writing sync.Mutex
+	out     *bufio.Writer // nil: writes go to the socket
+}
+
+func (s *socket) Read(b []byte) (int, error) {
+	if s.in != nil {
+		return s.in.Read(b)
+	}
+	return s.Conn.Read(b)
+}
+
+func (s *socket) Write(b []byte) (int, error) {
+	s.writing.Lock()
+	defer s.writing.Unlock()
+	if s.out != nil {
+		return s.out.Write(b)
+	}
+	return s.Conn.Write(b)
+}
