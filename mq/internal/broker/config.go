@@ -279,9 +279,6 @@ func (c Config) Violations() []error {
 	if d.GroupConsumerHeartbeatInterval >= d.GroupConsumerSessionTimeout {
 		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
 	}
-	if d.SocketRequestBytesMax > 0 && d.MessageBytesMax > d.SocketRequestBytesMax {
-		v.addf("MessageBytesMax %d exceeds SocketRequestBytesMax %d: such a batch could never arrive", d.MessageBytesMax, d.SocketRequestBytesMax)
-	}
 	d.validateListeners(&v)
 	d.validateSecurity(&v)
 	d.validateProperties(&v)

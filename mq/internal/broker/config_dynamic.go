@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -49,6 +50,10 @@ func allBrokerKeys() []topicConfig {
 		whole("background.threads", "10"), whole("num.io.threads", "8"), whole("num.network.threads", "3"),
 		whole("num.recovery.threads.per.data.dir", "1"), whole("num.replica.fetchers", "1"), whole("log.cleaner.threads", "1"),
 		rate("follower.replication.throttled.rate"), rate("leader.replication.throttled.rate"), rate("replica.alter.log.dirs.io.max.bytes.per.second"),
+	}
+	for _, name := range []string{"backoff.ms", "dedupe.buffer.size", "io.buffer.load.factor", "io.buffer.size", "io.max.bytes.per.second"} {
+		k := kafkacfg.Find("log.cleaner." + name)
+		keys = append(keys, topicConfig{name: k.Name, kind: k.Type, max: math.MaxFloat64, def: fixed(k.Default), doc: stored})
 	}
 	for _, t := range topicConfigs {
 		if t.broker == "" {

@@ -75,3 +75,25 @@ func TestTimesOfCompaction(t *testing.T) {
 		require.ElementsMatch(t, []string{"rolled", "overdue", "spared"}, compacted())
 	})
 }
+
+// What Kafka lets change of its log cleaner is described, and can be changed.
+func TestCleanerConfigsAreStored(t *testing.T) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		described := func() map[string]string {
+			all := map[string]string{}
+			for _, v := range c.Broker(1).admin.BrokerConfigs(false) {
+				all[v.Name] = v.Value
+			}
+			return all
+		}
+		require.Equal(t, "15000", described()["log.cleaner.backoff.ms"])
+		for key, value := range map[string]string{
+			"log.cleaner.backoff.ms": "15001", "log.cleaner.dedupe.buffer.size": "2097152", "log.cleaner.io.buffer.load.factor": "0.8",
+			"log.cleaner.io.buffer.size": "300000", "log.cleaner.io.max.bytes.per.second": "5e7",
+		} {
+			r.set(key, value)
+			require.Equal(t, value, described()[key])
+			require.ErrorContains(t, checkBrokerConfig(map[string]string{key: "much"}), key)
+		}
+	})
+}

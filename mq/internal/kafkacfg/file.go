@@ -116,15 +116,21 @@ func (f *File) unknown(key string) {
 	f.warn(key, "is not known and has no effect")
 }
 
+// rackAwareSelector names what brokers here always do: refer a consumer to a replica in its rack.
+const rackAwareSelector = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
+
 // advise warns of values that are right, and do something else than their author may expect.
 func (f *File) advise() {
 	if key := "log.flush.interval.messages"; number(f.values[key]) > 1 {
 		f.warn(key, "records are acknowledged before they are on disk; without this line they are synced first")
 	}
 	for _, key := range []string{"metric.reporters", "kafka.metrics.reporters", "replica.selector.class"} {
-		if f.values[key] != "" {
+		if v := f.values[key]; v != "" && v != rackAwareSelector {
 			f.warn(key, javaClass)
 		}
+	}
+	if key, frame := "message.max.bytes", number(f.Value("socket.request.max.bytes")); number(f.Value(key)) > frame {
+		f.warn(key, "no batch of more than socket.request.max.bytes, %d, can arrive", frame)
 	}
 	if key := "compression.type"; f.Value(key) != "producer" {
 		f.warn(key, "has no effect: batches are kept as their producers compressed them")
