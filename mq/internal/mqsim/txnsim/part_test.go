@@ -39,7 +39,7 @@ func (w *world) newPart(n int32) *part {
 	p := &part{w: w, n: n, epoch: 1, reader: reader{w: w}}
 	for i := range p.logs {
 		p.cfgs[i] = partition.Config{
-			Dir: "t", FS: vfs.NewMem(), Flusher: flusher(), TopicID: [16]byte{1},
+			Dir: "t", FS: vfs.NewMem(), Flusher: w.flusher, TopicID: [16]byte{1},
 			Settings: partition.Settings{
 				SegmentBytes: 4 << 10, FlushMessages: math.MaxInt64, Compacts: true,
 				Compaction: partition.Compaction{DirtyRatio: 0.1, DeleteRetention: 500},

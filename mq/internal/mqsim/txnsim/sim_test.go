@@ -7,6 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/wal"
 )
 
 const (
@@ -39,7 +40,8 @@ func TestMutants(t *testing.T) {
 
 // run is one seed.
 func run(e *sim.Engine) error {
-	w := &world{e: e, r: e.Rand("world")}
+	w := &world{e: e, r: e.Rand("world"), flusher: wal.NewFlusher(1)}
+	defer w.flusher.Close()
 	defer func() {
 		for _, p := range w.parts {
 			p.close()

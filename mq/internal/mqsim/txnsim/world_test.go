@@ -3,7 +3,6 @@ package txnsim
 import (
 	"fmt"
 	"math/rand/v2"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/sim"
@@ -15,6 +14,7 @@ import (
 type world struct {
 	e       *sim.Engine
 	r       *rand.Rand
+	flusher *wal.Flusher // the seed's own: it remembers every file system that it has seen
 	parts   []*part
 	offsets *part // the last of parts: that of __consumer_offsets
 	groups  *groups
@@ -28,9 +28,6 @@ type world struct {
 	ending  bool  // no more transactions
 	err     error
 }
-
-// flusher is shared by all logs of all seeds. Nothing waits for it.
-var flusher = sync.OnceValue(func() *wal.Flusher { return wal.NewFlusher(1) })
 
 func (w *world) failf(format string, args ...any) {
 	if w.err == nil {
