@@ -69,12 +69,12 @@ func (s *Server) joinTxn(asked *kmsg.AddPartitionsToTxnRequestTransaction, bumps
 		answer <- codes
 	}
 	switch {
+	case unknown: // then none takes part
+		answer <- codes
 	case r.ID == "":
 		all(kerr.InvalidRequest)
 	case asked.VerifyOnly:
 		answer <- s.backend.Txns.VerifyTxn(r)
-	case unknown: // then none takes part
-		answer <- codes
 	default:
 		s.backend.Txns.JoinTxn(r, all)
 	}

@@ -117,6 +117,9 @@ func (s *Server) consumerGroupDescribe(cl *call) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = name
 		d, code := s.backend.Consumers.DescribeConsumer(name)
+		if name == "" {
+			code = kerr.InvalidGroupID
+		}
 		if g.ErrorCode = int16(code); code == kerr.GroupIDNotFound {
 			g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
 		}
@@ -129,7 +132,7 @@ func (s *Server) consumerGroupDescribe(cl *call) {
 		for i := range d.Members {
 			m, r := &d.Members[i], kmsg.NewConsumerGroupDescribeResponseGroupMember()
 			r.MemberID, r.InstanceID, r.RackID, r.MemberEpoch = m.MemberID, optional(m.InstanceID), optional(m.Rack), m.Epoch
-			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, optional(m.Regex)
+			r.ClientID, r.ClientHost, r.SubscribedTopics, r.SubscribedTopicRegex = m.ClientID, m.ClientHost, m.Topics, &m.Regex
 			r.Assignment.TopicPartitions, r.TargetAssignment.TopicPartitions = s.named(m.Assigned), s.named(m.Target)
 			if r.MemberType = 1; m.Classic {
 				r.MemberType = 0

@@ -33,7 +33,7 @@ func (s *Server) describeGroups(cl *call) {
 		if code == kerr.None && snap.State == group.Dead && cl.version >= describeErrorVersion {
 			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), optional(fmt.Sprintf("Group %.1024s not found.", name))
 		}
-		if req.IncludeAuthorizedOperations && code == kerr.None {
+		if req.IncludeAuthorizedOperations && g.ErrorCode == 0 {
 			g.AuthorizedOperations = groupOperations
 		}
 		resp.Groups = append(resp.Groups, g)

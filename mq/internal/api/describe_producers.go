@@ -5,6 +5,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // describeProducers answers DescribeProducers: what the leaders of partitions know of producers, and where their transactions began.
@@ -20,6 +22,8 @@ func (s *Server) describeProducers(cl *call) {
 			p, code := s.backend.Logs.Find(rt.Topic, index)
 			if p != nil {
 				po.ActiveProducers, code = p.Producers()
+			} else if CheckTopicName(rt.Topic) != "" {
+				code = kerr.InvalidTopicException
 			}
 			slices.SortFunc(po.ActiveProducers, func(a, b kmsg.DescribeProducersResponseTopicPartitionActiveProducer) int {
 				return cmp.Compare(a.ProducerID, b.ProducerID)

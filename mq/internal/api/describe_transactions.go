@@ -53,7 +53,7 @@ func (s *Server) listTransactions(cl *call) {
 	if text(req.TransactionalIDPattern) != "" {
 		var err error
 		if pattern, err = regexp.Compile("^(?:" + *req.TransactionalIDPattern + ")$"); err != nil {
-			resp.ErrorCode = int16(kerr.InvalidRegularExpression)
+			resp.ErrorCode, resp.UnknownStateFilters = int16(kerr.InvalidRegularExpression), nil
 			cl.reply(resp)
 			return
 		}
@@ -65,7 +65,7 @@ func (s *Server) listTransactions(cl *call) {
 		switch {
 		case len(req.StateFilters) > 0 && !slices.Contains(states, t.State):
 		case len(req.ProducerIDFilters) > 0 && !slices.Contains(req.ProducerIDFilters, t.Producer):
-		case cl.version >= 1 && req.DurationFilterMillis >= 0 && (t.Start == txn.None || now-t.Start <= req.DurationFilterMillis):
+		case cl.version >= 1 && req.DurationFilterMillis >= 0 && now-t.Start <= req.DurationFilterMillis: // as in Kafka, an id without a transaction passes
 		case pattern != nil && !pattern.MatchString(t.ID):
 		default:
 			out := kmsg.NewListTransactionsResponseTransactionState()

@@ -26,15 +26,27 @@ func (p *localReplica) Join(t *api.Txn, done func(api.Joined)) {
 		done(api.Joined{Code: kerr.NotLeaderOrFollower})
 		return
 	}
-	joined := api.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, t.Sequence)}
+	if p.log.Fenced(t.Producer, t.ProducerEpoch) {
+		done(api.Joined{Code: kerr.InvalidProducerEpoch})
+		return
+	}
+	first := t.Sequence
+	if t.Add { // each transaction has an epoch, which begins at 0: a batch before this one may have gone to the last leader
+		first = min(first, 0)
+	}
+	joined := api.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
 	switch {
 	case joined.Guard == 0:
 		done(joined)
+	case t.ID == "":
+		done(api.Joined{Code: kerr.InvalidRequest})
 	case p.host.confirm == nil:
 		done(api.Joined{Code: kerr.InvalidProducerIDMapping})
 	default:
 		p.host.confirm(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.index, t.Add, func(code kerr.Code, coordinator int32) {
 			switch {
+			case code == kerr.InvalidProducerEpoch:
+				p.log.DropGuard(t.Producer, joined.Guard)
 			case code == kerr.InvalidTxnState && t.Abortable:
 				code = kerr.TransactionAbortable
 			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // it may not know that another one has aborted this

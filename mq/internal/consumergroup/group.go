@@ -222,9 +222,11 @@ func (g *Group) state() string {
 func (g *Group) describe() Description {
 	d := Description{Group: g.name, State: g.state(), Epoch: g.epoch, AssignmentEpoch: g.target, Assignor: g.assignor()}
 	for _, m := range g.ordered {
+		has := partitions(slices.Concat(m.assigned, m.giving))
+		slices.SortFunc(has, Partition.compare)
 		d.Members = append(d.Members, MemberDescription{
 			MemberID: m.id, InstanceID: m.instance, Rack: m.rack, ClientID: m.clientID, ClientHost: m.clientHost, Epoch: m.epoch,
-			Topics: m.topics, Regex: m.regex, Assigned: partitions(m.assigned), Target: m.target, Classic: m.classic(),
+			Topics: m.topics, Regex: m.regex, Assigned: has, Target: m.target, Classic: m.classic(),
 		})
 	}
 	return d

@@ -231,9 +231,16 @@ func (g *Groups) Delete(now int64, token tenant.Token, name string) {
 
 // DeleteOffsets is that of classic groups; a group of this protocol may have none.
 func (g *Groups) DeleteOffsets(now int64, token tenant.Token, name string, partitions []group.TopicPartition) []kerr.Code {
-	if g.consumer(name) != nil && !g.Has(name) {
+	if e := g.consumer(name); e != nil && !g.Has(name) {
+		codes := make([]kerr.Code, len(partitions))
+		topics, _ := e.Subscribed()
+		for i, tp := range partitions {
+			if topics[tp.Topic] {
+				codes[i] = kerr.GroupSubscribedToTopic
+			}
+		}
 		g.reply(token, kerr.None)
-		return make([]kerr.Code, len(partitions))
+		return codes
 	}
 	return g.Groups.DeleteOffsets(now, token, name, partitions)
 }

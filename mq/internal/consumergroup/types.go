@@ -144,7 +144,7 @@ type MemberDescription struct {
 	Epoch                                            int32
 	Topics                                           []string
 	Regex                                            string
-	// Assigned is what the member may have, Target what it is to have.
+	// Assigned is what the member may have or has yet to give back, Target what it is to have.
 	Assigned, Target []Partition
 	// Classic says that the member uses the classic protocol.
 	Classic bool

@@ -93,6 +93,16 @@ func (p *Partition) mayJoin(q *producer, h *batch.Header, guard uint64) error {
 	return nil
 }
 
+// DropGuard makes a guard void whose epoch the coordinator has refused. One of an
+// epoch that was never given out would keep the producer from getting another.
+func (p *Partition) DropGuard(producer int64, guard uint64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.guards[producer].number == guard {
+		delete(p.mu.guards, producer)
+	}
+}
+
 // dropGuards makes all guards void.
 func (p *Partition) dropGuards() {
 	p.mu.Lock()

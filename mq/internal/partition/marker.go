@@ -80,6 +80,14 @@ func (p *Partition) CoordinatorEpoch(producer int64) int32 {
 	return -1
 }
 
+// Fenced reports whether the log has a newer epoch of the producer.
+func (p *Partition) Fenced(producer int64, epoch int16) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	q := p.mu.st.producers[producer]
+	return q != nil && epoch < q.epoch
+}
+
 // checkMarker decides about a marker for the producer, for the leader; again says that
 // the log has it. p is nil if nothing is known of the producer.
 func (p *producer) checkMarker(id int64, epoch int16, m batch.Marker, strict bool) (again bool, err error) {

@@ -48,6 +48,9 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 		m.Answer(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
 		m.Answer(token, refused(kerr.ProducerFenced))
+	case e.State == Ongoing && r.Epoch != None && e.Epoch < LastEpoch: // the producer goes on after an error (KIP-360), and must not fence itself
+		m.abortFor(e)
+		m.park(e, token, again, refuse)
 	case e.State == Ongoing:
 		m.fence(e)
 		m.park(e, token, again, refuse)

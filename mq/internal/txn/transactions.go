@@ -199,6 +199,11 @@ func (m *Transactions) timeOut(e *entry) {
 		m.fence(e)
 		return
 	}
+	m.abortFor(e)
+}
+
+// abortFor aborts a transaction on behalf of its producer, which may go on in the next epoch.
+func (m *Transactions) abortFor(e *entry) {
 	next := e.Transaction
 	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.now, e.Epoch, e.Epoch+1
 	m.move(e, next, 0, nil)
