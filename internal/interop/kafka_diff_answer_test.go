@@ -24,7 +24,6 @@ func (r *kafkaRun) fields(i int) kafkaFields {
 	}
 	if r.answers[i] != nil {
 		r.flatten(f, "", "", reflect.ValueOf(r.answers[i]).Elem())
-		r.dropOthers(f, r.steps[i].req)
 		if f["NodeID"] != "" && f["NodeID"] != "-1" && len(r.side.addrs) > 1 {
 			f["NodeID"] = "a broker" // that a group's partition happens to be led by
 		}
@@ -33,24 +32,25 @@ func (r *kafkaRun) fields(i int) kafkaFields {
 }
 
 // dropOthers removes what belongs to other runs from lists of everything.
-func (r *kafkaRun) dropOthers(f kafkaFields, req kmsg.Request) {
-	list := ""
-	switch x := req.(type) {
-	case *kmsg.MetadataRequest:
-		if len(x.Topics) == 0 {
-			list = "Topics["
+func (r *kafkaRun) dropOthers(req kmsg.Request, resp kmsg.Response) {
+	other := func(name string) bool { return !strings.HasPrefix(name, r.prefix) }
+	switch x := resp.(type) {
+	case *kmsg.MetadataResponse:
+		if len(req.(*kmsg.MetadataRequest).Topics) == 0 {
+			x.Topics = slices.DeleteFunc(x.Topics, func(t kmsg.MetadataResponseTopic) bool { return other(*t.Topic) })
 		}
-	case *kmsg.ElectLeadersRequest:
-		if x.Topics == nil {
-			list = "Topics["
+	case *kmsg.DescribeTopicPartitionsResponse:
+		if len(req.(*kmsg.DescribeTopicPartitionsRequest).Topics) == 0 {
+			x.Topics = slices.DeleteFunc(x.Topics, func(t kmsg.DescribeTopicPartitionsResponseTopic) bool { return other(*t.Topic) })
 		}
-	case *kmsg.ListGroupsRequest:
-		list = "Groups["
-	}
-	if list != "" {
-		maps.DeleteFunc(f, func(path, _ string) bool {
-			return strings.HasPrefix(path, list) && !strings.HasPrefix(path, list+"§")
-		})
+	case *kmsg.ElectLeadersResponse:
+		if req.(*kmsg.ElectLeadersRequest).Topics == nil {
+			x.Topics = slices.DeleteFunc(x.Topics, func(t kmsg.ElectLeadersResponseTopic) bool { return other(t.Topic) })
+		}
+	case *kmsg.ListGroupsResponse:
+		x.Groups = slices.DeleteFunc(x.Groups, func(g kmsg.ListGroupsResponseGroup) bool { return other(g.Group) })
+	case *kmsg.ListTransactionsResponse:
+		x.TransactionStates = slices.DeleteFunc(x.TransactionStates, func(t kmsg.ListTransactionsResponseTransactionState) bool { return other(t.TransactionalID) })
 	}
 }
 
@@ -63,6 +63,9 @@ func (r *kafkaRun) flatten(f kafkaFields, path, field string, v reflect.Value) {
 		}
 		r.flatten(f, path, field, v.Elem())
 	case reflect.Struct:
+		if t, ok := v.Interface().(kmsg.DescribeTransactionsResponseTransactionState); ok && t.ErrorCode != 0 && t.ProducerID == 0 {
+			defer delete(f, path+".ProducerID") // not the producer that happens to have this id
+		}
 		for i := range v.NumField() {
 			name := v.Type().Field(i).Name
 			if name == "Version" || name == "UnknownTags" {
@@ -83,14 +86,17 @@ func (r *kafkaRun) flattenSlice(f kafkaFields, path, field string, v reflect.Val
 		r.flattenBatches(f, path, v.Bytes())
 	case v.Type().Elem().Kind() == reflect.Uint8:
 		f[path] = fmt.Sprintf("%q", r.mask(string(v.Bytes())))
-	case field == "ISR" || field == "OfflineReplicas": // their order means nothing
+	case field == "SubscribedTopics": // a set
+		f[path] = r.mask(fmt.Sprint(slices.Sorted(slices.Values(v.Interface().([]string)))))
+	case v.Type().Elem().Kind() == reflect.Int32 && field != "Replicas": // likewise
 		f[path] = fmt.Sprint(slices.Sorted(slices.Values(v.Interface().([]int32))))
 	case v.Type().Elem().Kind() != reflect.Struct:
 		f[path] = r.mask(fmt.Sprint(v.Interface()))
 	default:
 		for i := range v.Len() {
 			at := path + "[" + r.key(v.Index(i)) + "]"
-			for n := 2; f[at] != ""; n++ {
+			_, split := v.Index(i).Interface().(kmsg.FetchResponseTopic) // a session may put other topics between its partitions
+			for n := 2; f[at] != "" && !split; n++ {
 				at = fmt.Sprintf("%s[%s, again %d]", path, r.key(v.Index(i)), n)
 			}
 			f[at] = "there"
@@ -102,12 +108,12 @@ func (r *kafkaRun) flattenSlice(f kafkaFields, path, field string, v reflect.Val
 // key tells an element of a list from the others: their order means nothing.
 func (r *kafkaRun) key(v reflect.Value) string {
 	var key []string
-	for _, name := range []string{"Topic", "TopicID", "Partition", "Group", "Key", "ResourceName", "Name", "MemberID", "ApiKey", "NodeID", "RelativeOffset"} {
+	for _, name := range []string{"Topic", "TopicID", "Partition", "Group", "Key", "ResourceName", "Name", "MemberID", "ApiKey", "NodeID", "RelativeOffset", "TransactionalID", "ProducerID"} {
 		x := v.FieldByName(name)
-		if !x.IsValid() || x.Kind() == reflect.Pointer && x.IsNil() || x.IsZero() && name != "Partition" {
+		if !x.IsValid() || x.Kind() == reflect.Pointer && x.IsNil() || x.IsZero() && name != "Partition" && name != "ProducerID" {
 			continue
 		}
-		if key = append(key, r.show(name, reflect.Indirect(x))); name == "Topic" {
+		if key = append(key, r.show(name, reflect.Indirect(x))); name == "Topic" || name == "TransactionalID" {
 			break
 		}
 	}
@@ -123,7 +129,9 @@ func (r *kafkaRun) show(field string, v reflect.Value) string {
 		return "its port"
 	case field == "SessionID" && v.Int() != 0:
 		return "a session"
-	case field == "ClusterID":
+	case field == "HeartbeatIntervalMillis" && v.Int() > 0:
+		return "an interval"
+	case field == "ClusterID" && v.String() != "":
 		return "its cluster"
 	case field == "ControllerID" && v.Int() > 0:
 		return "a broker"
@@ -132,6 +140,9 @@ func (r *kafkaRun) show(field string, v reflect.Value) string {
 	case [16]byte:
 		if x == [16]byte{} {
 			return "no id"
+		}
+		if x == [16]byte{9, x[1]} {
+			return fmt.Sprint("unknown id ", x[1])
 		}
 		return cmp.Or(r.ids[x], "another id")
 	case string:
@@ -198,6 +209,8 @@ type kafkaDifference struct {
 	version      int16
 	path         string
 	ours, theirs string
+	steps        []kafkaStep // up to this one
+	aborted      bool        // Apache has aborted a transaction for InitProducerId, in this step or before
 }
 
 var inBrackets = regexp.MustCompile(`\[[^\]]*\]`)
@@ -215,10 +228,11 @@ func (d *kafkaDifference) String() string {
 
 // parts says that the brokers have changed different things, so that what follows cannot be compared.
 func (d *kafkaDifference) parts() bool {
-	if d.path == "answer" || strings.HasSuffix(d.path, "ErrorCode") && (d.ours == "0" || d.theirs == "0") {
+	if d.path == "answer" || strings.HasSuffix(d.path, "ErrorCode") && (d.ours == "0" || d.theirs == "0" || d.theirs == "51") {
 		return !slices.Contains([]string{
 			"ApiVersions", "Metadata", "Fetch", "ListOffsets", "OffsetForLeaderEpoch", "OffsetFetch", "FindCoordinator", "Heartbeat",
-			"DescribeGroups", "ListGroups", "DescribeConfigs", "DescribeCluster",
+			"DescribeGroups", "ListGroups", "DescribeConfigs", "DescribeCluster", "DescribeTopicPartitions", "DescribeProducers",
+			"DescribeTransactions", "ListTransactions", "ConsumerGroupDescribe",
 		}, d.api)
 	}
 	return false
@@ -227,6 +241,12 @@ func (d *kafkaDifference) parts() bool {
 // differences compares the answers to a step.
 func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 	x, y := r.fields(i), theirs.fields(i)
+	if slices.Contains(theirs.aborted, i) && x["ErrorCode"] == "90" {
+		y["ErrorCode"] = "51" // its first answer: ours has aborted nothing
+	}
+	if maps.Equal(x, y) {
+		return nil
+	}
 	if x["answer"] != y["answer"] {
 		x, y = kafkaFields{"answer": cmp.Or(x["answer"], "given")}, kafkaFields{"answer": cmp.Or(y["answer"], "given")}
 	}
@@ -244,7 +264,8 @@ func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 		}
 		req := r.steps[i].req
 		out = append(out, kafkaDifference{
-			step: i, api: kmsg.NameForKey(req.Key()), version: req.GetVersion(), path: path, ours: x[path], theirs: y[path],
+			step: i, api: kmsg.NameForKey(req.Key()), version: req.GetVersion(), path: path, ours: x[path], theirs: y[path], steps: r.steps[:i+1],
+			aborted: len(theirs.aborted) > 0 && theirs.aborted[0] <= i,
 		})
 	}
 	return out

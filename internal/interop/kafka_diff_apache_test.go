@@ -31,6 +31,17 @@ func startKraftKafkas(t testing.TB, release string, n int) *kafkaSide {
 // startKraftKafkasAs does so with the release's newest features, as it is when it has been installed, or without those that an upgrade leaves to its operator.
 func startKraftKafkasAs(t testing.TB, release string, n int, newest bool) *kafkaSide {
 	t.Helper()
+	return startKraftKafkasWith(t, release, n, kraftOptions{newest: newest})
+}
+
+type kraftOptions struct {
+	newest  bool
+	feature string // name=level: an exception to newest
+	racks   bool   // broker N is in the rack rackN, and consumers are sent to theirs
+}
+
+func startKraftKafkasWith(t testing.TB, release string, n int, o kraftOptions) *kafkaSide {
+	t.Helper()
 	jars := mavenJars(t, "kafka-"+release, strings.ReplaceAll(kafkaPom, "2.7.1", release))
 	ports := freePorts(t, n+1)
 	brokers := make([]*apacheBroker, n)
@@ -50,7 +61,7 @@ num.io.threads=4
 auto.create.topics.enable=false
 auto.leader.rebalance.enable=false
 broker.heartbeat.interval.ms=500
-broker.session.timeout.ms=3000
+broker.session.timeout.ms=%[5]d
 initial.broker.registration.timeout.ms=300000
 offsets.topic.num.partitions=4
 offsets.topic.replication.factor=%[4]d
@@ -64,15 +75,25 @@ log.initial.task.delay.ms=86400000
 log.cleaner.backoff.ms=86400000
 controller.quorum.append.linger.ms=0
 group.coordinator.append.linger.ms=0
-`, b.id, ports[n], logs, n)
+group.consumer.assignment.interval.ms=0
+group.consumer.assignor.offload.enable=false
+max.incremental.fetch.session.cache.slots=100000
+`, b.id, ports[n], logs, n, kafkaSession(n).Milliseconds())
+		if o.racks {
+			props += fmt.Sprintf("broker.rack=rack%d\nreplica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector\n", b.id)
+		}
 		roles := "process.roles=broker\nlisteners=PLAINTEXT://%s\n"
 		if i == 0 {
 			roles = fmt.Sprintf("process.roles=broker,controller\nlisteners=PLAINTEXT://%%s,CONTROLLER://127.0.0.1:%d\n", ports[n])
 		}
 		file := filepath.Join(b.dir, "server.properties")
 		require.NoError(t, os.WriteFile(file, []byte(fmt.Sprintf(roles, b.addr)+props), 0o600))
-		if i == 0 && newest { // else a directory stands for the least of them
-			kafkaCommand(t, jars, "kafka.tools.StorageTool", "format", "-t", kraftCluster, "-c", file)
+		if i == 0 && o.newest { // else a directory stands for the least of them
+			args := []string{"format", "-t", kraftCluster, "-c", file}
+			if o.feature != "" {
+				args = append(args, "--feature", o.feature)
+			}
+			kafkaCommand(t, jars, "kafka.tools.StorageTool", args...)
 		} else {
 			meta := fmt.Sprintf("version=1\ncluster.id=%s\nnode.id=%d\n", kraftCluster, b.id)
 			require.NoError(t, os.WriteFile(filepath.Join(logs, "meta.properties"), []byte(meta), 0o600))
@@ -95,13 +116,21 @@ group.coordinator.append.linger.ms=0
 	return side
 }
 
+// kafkaSession is how long one of n brokers may be silent. One that is alone must not be given up when the machine stalls: its leader epochs would change.
+func kafkaSession(n int) time.Duration {
+	if n == 1 {
+		return 40 * time.Second
+	}
+	return 6 * time.Second
+}
+
 const kraftCluster = "MkU3OEVBNTcwNTJENDM2Qg"
 
 // startDiffBrokers starts a cluster of ours.
 func startDiffBrokers(t testing.TB, n int) *kafkaSide {
 	t.Helper()
 	c, err := mq.StartCluster(testContext(t), mq.ClusterConfig{
-		Brokers: n, Servers: 1, Logger: testLogger(t), Broker: mq.Config{LogRetentionCheckInterval: 24 * time.Hour},
+		Brokers: n, Servers: 1, Logger: testLogger(t), Broker: mq.Config{LogRetentionCheckInterval: 24 * time.Hour, ZookeeperSessionTimeout: kafkaSession(n)},
 		Network: &struct {
 			net.Dialer
 			net.ListenConfig

@@ -21,7 +21,7 @@ func TestKafkaDiffCluster(t *testing.T) {
 		t.Skip("starts three JVMs")
 	}
 	release := kafkaReleases[0]
-	d := newKafkaDiff(t, 3)
+	d := newKafkaDiff(t, startDiffBrokers(t, 3))
 	j := d.judge(t, release, startKraftKafkas(t, release, 3), nil)
 	const atOnce = 4 * kafkaDiffWorkers
 	n := cmp.Or(*diffSeqs, atOnce*2)
@@ -77,11 +77,9 @@ func (d *kafkaDiff) outage(t *testing.T, sequences []kafkaSequence, broker int32
 	}
 	for i, s := range sequences {
 		diffs := d.differences(j, runs[d.ours][i], runs[j.side][i])
-		for k, diff := range diffs {
-			if d.note(diffs, k) {
-				t.Errorf("%s, Apache Kafka %s, broker %d goes before step %d (killed: %t) and is back before step %d:\n%s%v",
-					s.name, j.release, broker, outagePart, kill, 2*outagePart, showKafkaSteps(s.steps[:diff.step+1]), &diff)
-			}
+		if len(diffs) > 0 && d.note(diffs) {
+			t.Errorf("%s, Apache Kafka %s, broker %d goes before step %d (killed: %t) and is back before step %d:\n%s%v",
+				s.name, j.release, broker, outagePart, kill, 2*outagePart, showKafkaSteps(s.steps[:diffs[0].step+1]), &diffs[0])
 		}
 	}
 }
@@ -121,7 +119,10 @@ func awaitMembers(side *kafkaSide, n int) {
 		return true
 	}
 	for _, broker := range side.up() {
-		for deadline := time.Now().Add(time.Minute); time.Now().Before(deadline) && !settled(broker); {
+		for range attempts(time.Minute) {
+			if settled(broker) {
+				break
+			}
 		}
 	}
 	r.awaitGroups()
@@ -193,7 +194,7 @@ func (g *kafkaGen) drawCluster() {
 	case n < 90:
 		g.add(slot, kafkaIncrementalConfigs(kmsg.ConfigResourceTypeTopic, g.topic(), 0, "min.insync.replicas", new(pick(g2(g), "1", "2", "3"))))
 	case n < 92:
-		g.add(slot, kafkaDescribeCluster(false))
+		g.add(slot, pick[kmsg.Request](g2(g), kafkaDescribeCluster(false), kafkaDescribeTopics(2000, g.topic())))
 	case n < 96:
 		g.groups(slot)
 	default:

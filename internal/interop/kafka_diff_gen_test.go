@@ -2,7 +2,9 @@ package interop
 
 import (
 	"fmt"
+	"math"
 	"math/rand/v2"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -58,11 +60,29 @@ func tourKafka(versions kafkaVersions, version int16) []kafkaStep {
 		}
 		reqs = append(reqs, static(), kafkaSync("§static", "‹0›", -100, "‹0›"), static(), kafkaSync("§static", "‹0›", -100), kafkaLeave("§static", "‹0›"))
 	}
+	return stepsNear(versions, version, 0, reqs...)
+}
+
+// tourKafkaNew does the same for what came after Kafka 2.8, and for transactions. Older judges have only markers to decide.
+func tourKafkaNew(versions kafkaVersions, version int16, newest bool) []kafkaStep {
+	const topic = "§b"
+	steps := stepsNear(versions, version, 0, kafkaCreate(topic, 2, 1), kafkaInitProducer(-1, -1), kafkaMarker(0, topic, 1, false))
+	if !newest {
+		return steps
+	}
+	expects := kafkaApiVersions().(*kmsg.ApiVersionsRequest)
+	expects.ClusterID, expects.NodeID = new("‹cluster›"), 1
+	return slices.Concat(steps, tourTxns(versions, version, topic), tourConsumers(versions, version, topic), tourSession(versions, version, topic),
+		stepsNear(versions, version, 0, expects, kafkaDescribeTopics(1, topic), kafkaListOffsets(topic, 0, -3, -1)))
+}
+
+// stepsNear has a slot send requests, each in the version that is the nearest to the given one.
+func stepsNear(versions kafkaVersions, version int16, slot int, reqs ...kmsg.Request) []kafkaStep {
 	steps := make([]kafkaStep, len(reqs))
 	for i, r := range reqs {
 		v := versions[r.Key()]
 		r.SetVersion(min(max(version, v[0]), v[1]))
-		steps[i].req = r
+		steps[i] = kafkaStep{slot: slot, req: r}
 	}
 	return steps
 }
@@ -75,24 +95,38 @@ type kafkaGen struct {
 	alone    bool                    // the sequence has the brokers for itself, and may change their configuration
 	synced   bool                    // members sync at once: a group that has not is gone with its coordinator
 	steps    []kafkaStep
+	begun    map[int]bool // slots that have probably become a producer or a member, or have a session
+	modern   bool         // transactions have an epoch each, and sessions name topics by id
 }
 
-// generateKafka draws a sequence of about n requests.
-func generateKafka(versions kafkaVersions, seed uint64, n int) []kafkaStep {
+// generateKafka draws a sequence of about n requests. For the newest judge, half of all dwell on transactions, the consumer protocol or
+// fetch sessions.
+func generateKafka(versions kafkaVersions, seed uint64, n int, newest bool) []kafkaStep {
 	g := &kafkaGen{versions: versions, members: map[string]map[int]bool{}, alone: seed%8 == 0}
 	g.rng = rand.New(rand.NewPCG(seed, 12))
 	if g.chance(90) {
 		g.add(0, kafkaCreate("§a", 2, 1))
 	}
+	g.begun, g.modern = map[int]bool{}, g.chance(50)
+	theme := g.draw
+	if newest && g.chance(50) {
+		theme = pick(g2(g), g.transactions, g.transactions, g.consumers, g.consumers, g.session)
+	}
 	for len(g.steps) < n {
-		g.draw()
+		pick(g2(g), g.draw, theme, theme)()
 	}
 	return g.steps
 }
 
 // add sends a request in a version drawn at random.
 func (g *kafkaGen) add(slot int, req kmsg.Request) *kafkaStep {
+	return g.addIn(slot, req, 0, math.MaxInt16)
+}
+
+// addIn draws among the versions from first to last.
+func (g *kafkaGen) addIn(slot int, req kmsg.Request, first, last int16) *kafkaStep {
 	v := g.versions[req.Key()]
+	v = [2]int16{max(v[0], first), min(v[1], last)}
 	req.SetVersion(v[0] + int16(g.rng.IntN(int(v[1]-v[0])+1)))
 	g.steps = append(g.steps, kafkaStep{slot: slot, req: req})
 	return &g.steps[len(g.steps)-1]
@@ -120,22 +154,51 @@ func (g *kafkaGen) draw() {
 	case n < 32:
 		g.add(slot, g.fetch())
 	case n < 40:
-		g.add(slot, kafkaListOffsets(g.topic(), g.partition(), pick[int64](g2(g), -1, -2, -1, -2, kafkaTime, kafkaTime+1, kafkaTime+3, kafkaTime+100, 0, -3, -4, -9), g.epoch()))
+		g.add(slot, kafkaListOffsets(g.topic(), g.partition(), pick[int64](g2(g), -1, -2, -1, -2, kafkaTime, kafkaTime+1, kafkaTime+3, kafkaTime+100, 0, -3, -3, -3, -4, -5, -6, -9), g.epoch()))
 	case n < 44:
 		g.metadata(slot)
 	case n < 47:
 		g.add(slot, kafkaLeaderEpoch(g.topic(), g.partition(), g.epoch(), g.epoch()))
 	case n < 62:
 		g.topics(slot)
+		g.allBeat()
 	case n < 72:
 		g.offsets(slot)
 	case n < 90:
 		g.groups(slot)
-	case n < 98: // those of brokers change what the rest is answered
+	case n < 96: // those of brokers change what the rest is answered
 		g.configs(slot)
 	default:
-		g.add(slot, pick[kmsg.Request](g2(g), kafkaApiVersions(), kafkaDescribeCluster(g.chance(30)),
-			kafkaFindCoordinator(g.group(), pick[int8](g2(g), 0, 0, 0, 2, 5))))
+		g.cluster(slot)
+	}
+}
+
+// cluster draws a question about brokers, or a page of topics.
+func (g *kafkaGen) cluster(slot int) {
+	switch g.rng.IntN(5) {
+	case 0:
+		r := kafkaApiVersions().(*kmsg.ApiVersionsRequest)
+		r.ClusterID, r.NodeID = pick(g2(g), nil, new("‹cluster›"), new("‹cluster›"), new("another")), pick[int32](g2(g), -1, 1, 1, 2)
+		if g.add(slot, r); g.chance(50) {
+			r.Version = g.versions[r.Key()][1]
+		}
+	case 1:
+		r := kafkaDescribeCluster(g.chance(30)).(*kmsg.DescribeClusterRequest)
+		r.EndpointType, r.IncludeFencedBrokers = pick[int8](g2(g), 1, 1, 1, 2, 0, 7), g.chance(50)
+		g.add(slot, r)
+	case 2:
+		r := kafkaFindCoordinator(g.group(), pick[int8](g2(g), 0, 0, 0, 1, 2, 5)).(*kmsg.FindCoordinatorRequest)
+		r.CoordinatorKeys = append(r.CoordinatorKeys, "§other", "")[:g.rng.IntN(4)]
+		g.add(slot, r)
+	default:
+		r := kafkaDescribeTopics(2000)
+		if g.chance(80) {
+			r = kafkaDescribeTopics(pick[int32](g2(g), 0, 1, 2, 3, 2000), slices.Compact([]string{g.topic(), g.topic()})...)
+		}
+		if g.chance(40) {
+			r.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: g.topic(), Partition: g.partition()}
+		}
+		g.add(slot, r)
 	}
 }
 
@@ -191,6 +254,11 @@ func (g *kafkaGen) metadata(slot int) {
 	r.IncludeTopicAuthorizedOperations, r.IncludeClusterAuthorizedOperations = g.chance(20), g.chance(20)
 	if g.add(slot, r); len(r.Topics) == 0 && r.Version > 0 && g.chance(20) {
 		r.Topics = []kmsg.MetadataRequestTopic{} // none
+	}
+	if r.Version >= 12 && g.chance(50) {
+		for i, t := range r.Topics {
+			r.Topics[i] = kmsg.MetadataRequestTopic{Topic: pick(g2(g), nil, new("")), TopicID: kafkaID(*t.Topic)}
+		}
 	}
 }
 
@@ -286,6 +354,11 @@ func (g *kafkaGen) configs(slot int) {
 	if c == nil {
 		c = []string{"retention.ms", "1000000"}
 	}
+	if g.chance(8) {
+		g.add(slot, g.twice(kind, name, c))
+		g.allBeat()
+		return
+	}
 	switch g.rng.IntN(5) {
 	case 0:
 		g.add(slot, kafkaAlterConfigs(kind, name, g.chance(20), c...))
@@ -298,6 +371,16 @@ func (g *kafkaGen) configs(slot int) {
 	default:
 		g.add(slot, kafkaDescribeConfigs(kind, name, g.chance(30), c[0], "retention.ms", "cleanup.policy"))
 	}
+}
+
+// twice draws a request that names a configuration twice, or a resource.
+func (g *kafkaGen) twice(kind kmsg.ConfigResourceType, name string, c []string) kmsg.Request {
+	configs := kafkaIncrementalConfigs(kind, name, 0, c[0], &c[1]).(*kmsg.IncrementalAlterConfigsRequest)
+	resources := *configs
+	resources.Resources = slices.Repeat(configs.Resources, 2)
+	configs.Resources[0].Configs = slices.Repeat(configs.Resources[0].Configs, 2)
+	return pick[kmsg.Request](g2(g), configs, &resources, kafkaAlterConfigs(kind, name, false, slices.Repeat(c, 2)...),
+		kafkaCreate(g.topic(), 1, 1, "retention.ms", "1000000", "retention.ms", "2000000"))
 }
 
 func (g *kafkaGen) offsets(slot int) {

@@ -1,12 +1,15 @@
 package interop
 
 import (
+	"fmt"
+	"math/rand/v2"
 	"slices"
 	"strings"
 	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -39,7 +42,7 @@ func TestKafkaDiffOld(t *testing.T) {
 func (d *kafkaDiff) askOld(t *testing.T, newer, old *kafkaJudge, steps []kafkaStep) (asked int) {
 	steps = slices.DeleteFunc(steps, func(st kafkaStep) bool { // groups are as in newer releases
 		_, ok := kafkaGroupIn(st.req)
-		return ok
+		return ok || st.req.GetVersion() > old.versions[st.req.Key()][1]
 	})
 	runs := make([]*kafkaRun, 3)
 	prefix := d.prefix()
@@ -68,4 +71,42 @@ func (d *kafkaDiff) askOld(t *testing.T, newer, old *kafkaJudge, steps []kafkaSt
 		}
 	}
 	return asked
+}
+
+// TestKafkaDiffZnodes compares OffsetCommit and OffsetFetch 0 with the last release of Apache Kafka that runs on ZooKeeper.
+func TestKafkaDiffZnodes(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	release := kafkaReleases[1]
+	jars := mavenJars(t, "kafka-"+release, strings.ReplaceAll(kafkaPom, "2.7.1", release))
+	ens, err := zk.StartEnsemble(testContext(t), zk.EnsembleConfig{Servers: 1, Network: &tcpNetwork{}})
+	require.NoError(t, err)
+	t.Cleanup(func() { ens.Close() })
+	d := newKafkaDiff(t, startDiffBrokers(t, 1))
+	j := d.judge(t, release, &kafkaSide{addrs: startApacheKafkaOf(t, jars, 1, ens.Addrs()[0]).seeds}, nil)
+	j.versions[int16(kmsg.CreateTopics)] = [2]int16{0, 0}
+	d.check(t, func(yield func(kafkaSequence) bool) {
+		for seed := range uint64(20) {
+			g := &kafkaGen{versions: j.versions}
+			g.rng = rand.New(rand.NewPCG(seed, 14))
+			g.add(0, kafkaCreate("§a", 2, 1))
+			for range 30 {
+				note := pick(g2(g), nil, nil, new("note"), new(strings.Repeat("n", 5000)))
+				req := pick(g2(g), kafkaCommit(g.group(), "", -1, g.topic(), g.partition(), g.offset(), note), kafkaOffsets(g.group(), false, g.topic()))
+				g.add(0, req).req.SetVersion(pick[int16](g2(g), 0, 0, 0, 1)) // neither sees the other's offsets
+			}
+			g.add(0, kafkaCommit("§last", "", -1, "§a", 1, 42, nil)).req.SetVersion(0)
+			if !yield(kafkaSequence{fmt.Sprint("seed ", seed), j, g.steps}) {
+				return
+			}
+		}
+	})
+	require.True(t, d.success[[2]int16{int16(kmsg.OffsetCommit), 0}] && d.success[[2]int16{int16(kmsg.OffsetFetch), 0}])
+	cl, err := ens.Connect(testContext(t))
+	require.NoError(t, err)
+	defer cl.Close()
+	data, _, err := cl.Get(testContext(t), "/consumers/d0000001-last/offsets/d0000001-a/1")
+	require.NoError(t, err)
+	require.Equal(t, "42", string(data), "Apache's path and format, which TestOffsetsInZnodes asks of ours")
 }

@@ -333,3 +333,12 @@ func kafkaDescribeCluster(operations bool) kmsg.Request {
 	r.IncludeClusterAuthorizedOperations = operations
 	return r
 }
+
+// kafkaDescribeTopics asks for a page of the partitions of topics, or of all.
+func kafkaDescribeTopics(limit int32, topics ...string) *kmsg.DescribeTopicPartitionsRequest {
+	r := &kmsg.DescribeTopicPartitionsRequest{ResponsePartitionLimit: limit}
+	for _, name := range topics {
+		r.Topics = append(r.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
+	}
+	return r
+}

@@ -10,7 +10,8 @@ import (
 
 // kafkaSide is a cluster that sequences go to. Its brokers have the ids 1, 2, …
 type kafkaSide struct {
-	addrs []string
+	addrs   []string
+	cluster string // its id, once it is prepared
 	// kill, stop and start do so with a broker; nil where it is alone. Stop lets it hand over what it leads.
 	kill, stop, start func(id int32)
 	down              atomic.Int32 // the broker that is not there; 0: none

@@ -4,6 +4,9 @@ import (
 	"cmp"
 	"fmt"
 	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
 	"strings"
 	"testing"
 
@@ -17,17 +20,19 @@ type kafkaDiffRule struct {
 	field    string // without the names of elements; with a star at its end: all that begin so
 	// ours and theirs are what was answered; "": anything.
 	ours, theirs string
-	old          bool   // ours is what Apache Kafka 2.8 answers, as TestKafkaDiffOld sees
-	seldom       bool   // it takes a race, several brokers or thousands of sequences
-	reason       string // as mq/DESIGN.md names it, or "open: …" for what is to be mended
+	when         func(d *kafkaDifference) bool // nil: always
+	old          bool                          // ours is what Apache Kafka 2.8 answers, as TestKafkaDiffOld sees
+	seldom       bool                          // it takes a race, several brokers or thousands of sequences
+	reason       string                        // as mq/DESIGN.md names it
 }
 
 const codeInPartition = "Topics.Partitions.ErrorCode"
 
 var kafkaDiffRules = []kafkaDiffRule{
-	{api: "ApiVersions", reason: "versions"},
+	{api: "ApiVersions", field: "ApiKeys*", reason: "versions"},
+	{api: "ApiVersions", field: "SupportedFeatures*", reason: "versions"},
+	{api: "ApiVersions", field: "FinalizedFeatures*", reason: "versions"},
 	{field: "ErrorMessage", reason: "messages"},
-	{api: "Fetch", from: 7, to: 12, field: "SessionID", ours: "0", theirs: "a session", reason: "fetch sessions"},
 	{api: "Fetch", field: "RecordBatches.rest", ours: "0 bytes", seldom: true, reason: "cut batches"},
 	{api: "Fetch", from: 11, field: codeInPartition, ours: "6", theirs: "0", seldom: true, reason: "followers"},
 	{api: "Metadata", field: "Topics.Partitions.ISR", theirs: "[]", seldom: true, reason: "last in-sync replica"},
@@ -52,21 +57,47 @@ var kafkaDiffRules = []kafkaDiffRule{
 	{api: "OffsetForLeaderEpoch", field: "Topics.Partitions.LeaderEpoch", ours: "-1", theirs: "-2", reason: "negative epochs"},
 
 	{api: "OffsetFetch", field: "Topics", ours: "there", seldom: true, reason: "deleted topics"},
+
+	{field: "ProducerEpoch", when: func(d *kafkaDifference) bool { return d.aborted && d.ahead() > 0 }, reason: "epochs after fencing"},
+	{api: "InitProducerID", from: 3, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
+	{field: codeInPartition, ours: "48", theirs: "120", seldom: true, reason: "abortable or not"},
+	{field: codeInPartition, ours: "120", theirs: "48", seldom: true, reason: "abortable or not"},
+	{api: "ConsumerGroupHeartbeat", field: "ErrorCode", ours: "0", theirs: "111", seldom: true, reason: "static members that join twice"},
+	{api: "ConsumerGroupHeartbeat", field: "MemberEpoch", when: oneBehind, reason: "first epoch of a group"},
+	{api: "ConsumerGroupDescribe", field: "MemberEpoch", when: oneBehind, reason: "first epoch of a group"},
+	{api: "ConsumerGroupDescribe", field: "Epoch", when: oneBehind, reason: "first epoch of a group"},
+	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: oneBehind, reason: "first epoch of a group"},
 }
+
+// ahead is by how much our number is greater.
+func (d *kafkaDifference) ahead() int {
+	ours, _ := strconv.Atoi(d.ours)
+	theirs, _ := strconv.Atoi(d.theirs)
+	return ours - theirs
+}
+
+func oneBehind(d *kafkaDifference) bool { return d.ahead() == -1 }
 
 func (r *kafkaDiffRule) String() string {
 	any := "anything"
 	return fmt.Sprintf("%s %s: %s here, %s there: %s", cmp.Or(r.api, "every request"), cmp.Or(r.field, any), cmp.Or(r.ours, any), cmp.Or(r.theirs, any), r.reason)
 }
 
-// TestKafkaDiffRules looks whether what is allowed has its reason in the document.
+// TestKafkaDiffRules looks whether what is allowed has its reason in the document, and whether what is left to other tests has them.
 func TestKafkaDiffRules(t *testing.T) {
 	text, err := os.ReadFile("../../mq/DESIGN.md")
 	require.NoError(t, err)
 	for _, r := range kafkaDiffRules {
-		if !strings.HasPrefix(r.reason, "open: ") {
-			require.Contains(t, string(text), "\n| "+r.reason+" |", "no row in mq/DESIGN.md")
-		}
+		require.True(t, strings.Contains(string(text), "\n| "+r.reason+" |"), "no row %q in mq/DESIGN.md", r.reason)
+	}
+	files, err := filepath.Glob("*_test.go")
+	require.NoError(t, err)
+	for key, test := range kafkaJudgedElsewhere {
+		name, _, _ := strings.Cut(test, "/")
+		require.True(t, slices.ContainsFunc(files, func(file string) bool {
+			source, _ := os.ReadFile(file)
+			return strings.Contains(string(source), "\nfunc "+name+"(")
+		}), "%s is left to %s, which is not there", key.Name(), test)
 	}
 }
 
@@ -89,7 +120,7 @@ func (d *kafkaDifference) allowed(all []kafkaDifference) *kafkaDiffRule {
 
 func (r *kafkaDiffRule) matches(d *kafkaDifference) bool {
 	if r.api != "" && r.api != d.api || d.version < r.from || r.to > 0 && d.version > r.to ||
-		r.ours != "" && r.ours != d.ours || r.theirs != "" && r.theirs != d.theirs {
+		r.ours != "" && r.ours != d.ours || r.theirs != "" && r.theirs != d.theirs || r.when != nil && !r.when(d) {
 		return false
 	}
 	if all, ok := strings.CutSuffix(r.field, "*"); ok {

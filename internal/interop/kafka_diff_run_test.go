@@ -2,6 +2,7 @@ package interop
 
 import (
 	"bufio"
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -21,7 +22,11 @@ import (
 //	§name           a topic, group or instance, whose names begin with what the run is called
 //	‹n›             in a string: the member id that slot n was given last
 //	[16]byte{1, c}  the id of topic §c
-//	-100            in Generation: the generation that the slot was given last
+//	[16]byte{2}     in a heartbeat: the partitions that the slot was assigned last
+//	kafkaLast       in a generation, an epoch of a member or producer, a session's id: the one that the slot was given last; in a
+//	                session's epoch and a batch's sequence: the one that is next. One more or less stands for as much more or less;
+//	                a member's epoch less one for the one that it had before.
+//	"‹cluster›"     the cluster's id
 //	-100-n          in ProducerID, and in batches: the producer id that slot n was given last
 type kafkaStep struct {
 	slot int
@@ -35,35 +40,50 @@ type kafkaStep struct {
 	noAnswer bool
 }
 
+const kafkaLast = -100
+
 const kafkaPatience = 20 * time.Second
 
 // kafkaSlot is a connection, and what was heard on it.
 type kafkaSlot struct {
-	addr    string
-	nc      net.Conn
-	in      *bufio.Reader
-	pending []int // steps whose answers have not been read
-	member  string
-	gen     int32
-	pid     int64
-	epoch   int16
+	addr                  string
+	nc                    net.Conn
+	in                    *bufio.Reader
+	pending               []int // steps whose answers have not been read
+	member                string
+	gen                   int32
+	genBefore             int32
+	pid                   int64
+	epoch                 int16
+	session, sessionEpoch int32
+	assigned              []kmsg.ConsumerGroupHeartbeatRequestTopic
 }
 
 // kafkaRun is a sequence on its way through one side.
 type kafkaRun struct {
-	side     *kafkaSide
-	barrier  string // the topic that tells it how far brokers are; no other run changes it meanwhile
-	prefix   string
-	steps    []kafkaStep
-	slots    map[int]*kafkaSlot
-	answers  []kmsg.Response // by step
-	failures []string        // instead of an answer
-	started  int64
-	names    map[string]string                       // member ids and others, as they are shown
-	pids     map[int64]string                        // producer ids
-	ids      map[[16]byte]string                     // topic ids
-	topics   map[string][16]byte                     // by name
-	leaders  map[string]map[int32]kafkaLeaderOfEpoch // by topic and partition, as last heard
+	side      *kafkaSide
+	barrier   string // the topic that tells it how far brokers are; no other run changes it meanwhile
+	prefix    string
+	steps     []kafkaStep
+	slots     map[int]*kafkaSlot
+	answers   []kmsg.Response // by step
+	failures  []string        // instead of an answer
+	started   int64
+	names     map[string]string                       // member ids and others, as they are shown
+	pids      map[int64]string                        // producer ids
+	ids       map[[16]byte]string                     // topic ids
+	topics    map[string][16]byte                     // by name
+	leaders   map[string]map[int32]kafkaLeaderOfEpoch // by topic and partition, as last heard
+	sequences map[kafkaStream]int32                   // the next ones
+	aborted   []int                                   // the steps in which InitProducerId had to be sent again
+}
+
+// kafkaStream is what a producer writes to one partition in one epoch.
+type kafkaStream struct {
+	producer  int64
+	epoch     int16
+	topic     [16]byte
+	partition int32
 }
 
 type kafkaLeaderOfEpoch struct{ broker, epoch int32 }
@@ -76,7 +96,7 @@ func newKafkaRun(side *kafkaSide, barrier, prefix string, steps []kafkaStep) *ka
 		side: side, barrier: barrier, prefix: prefix, steps: steps, slots: map[int]*kafkaSlot{},
 		answers: make([]kmsg.Response, len(steps)), failures: make([]string, len(steps)), started: time.Now().UnixMilli(),
 		names: map[string]string{}, pids: map[int64]string{}, ids: map[[16]byte]string{}, topics: map[string][16]byte{},
-		leaders: map[string]map[int32]kafkaLeaderOfEpoch{},
+		leaders: map[string]map[int32]kafkaLeaderOfEpoch{}, sequences: map[kafkaStream]int32{},
 	}
 }
 
@@ -122,7 +142,8 @@ func (r *kafkaRun) step(i int) {
 		r.read(s)
 	}
 	s.reach(addr)
-	if err := r.send(s, r.resolve(s, st.req)); err != nil {
+	req := r.resolve(s, st.req)
+	if err := r.send(s, req); err != nil {
 		r.failures[i] = "not sent"
 		s.drop()
 		return
@@ -133,7 +154,13 @@ func (r *kafkaRun) step(i int) {
 	s.pending = append(s.pending, i)
 	if !st.pipe {
 		r.read(s)
-		r.settle(st.req)
+		r.countProduced(req, r.answers[i])
+		r.settle(req, r.answers[i])
+		if x, ok := r.answers[i].(*kmsg.InitProducerIDResponse); ok && x.ErrorCode == 51 && r.send(s, req) == nil {
+			r.aborted = append(r.aborted, i)
+			s.pending = append(s.pending, i) // Apache has aborted what was open, and wants to be asked again; ours answers after that
+			r.read(s)
+		}
 	} else if join, ok := st.req.(*kmsg.JoinGroupRequest); ok {
 		r.awaitRebalance(s, r.prefix+strings.TrimPrefix(join.Group, "§"))
 	}
@@ -195,6 +222,7 @@ func (r *kafkaRun) read(s *kafkaSlot) {
 			return
 		}
 		s.pending = s.pending[1:]
+		r.dropOthers(r.steps[i].req, resp)
 		r.answers[i] = resp
 		r.learn(s, r.steps[i].slot, resp)
 	}
@@ -245,6 +273,27 @@ func (r *kafkaRun) learn(s *kafkaSlot, n int, resp kmsg.Response) {
 				r.pids[x.ProducerID] = fmt.Sprintf("producer %d.%d", n, len(r.pids))
 			}
 		}
+	case *kmsg.EndTxnResponse:
+		if x.ErrorCode == 0 && x.Version >= 5 {
+			s.epoch = x.ProducerEpoch
+		}
+	case *kmsg.FetchResponse:
+		if x.SessionID != 0 && x.SessionID != s.session {
+			s.session, s.sessionEpoch = x.SessionID, 0
+		}
+		if x.SessionID != 0 {
+			s.sessionEpoch++
+		}
+	case *kmsg.ConsumerGroupHeartbeatResponse:
+		if x.ErrorCode == 0 && x.MemberEpoch > 0 && x.MemberEpoch != s.gen {
+			s.gen, s.genBefore = x.MemberEpoch, s.gen
+		}
+		if x.Assignment != nil {
+			s.assigned = nil
+			for _, t := range x.Assignment.Topics {
+				s.assigned = append(s.assigned, kmsg.ConsumerGroupHeartbeatRequestTopic(t))
+			}
+		}
 	case *kmsg.MetadataResponse:
 		for _, t := range x.Topics {
 			if t.Topic != nil {
@@ -271,6 +320,14 @@ func (r *kafkaRun) resolve(s *kafkaSlot, req kmsg.Request) kmsg.Request {
 		panic(fmt.Sprintf("%T version %d: %v", req, req.GetVersion(), err))
 	}
 	r.resolveValue(s, reflect.ValueOf(out).Elem(), "")
+	switch x := out.(type) {
+	case *kmsg.ConsumerGroupHeartbeatRequest:
+		if len(x.Topics) == 1 && x.Topics[0].TopicID == [16]byte{2} {
+			x.Topics = append(x.Topics[:0], s.assigned...)
+		}
+	case *kmsg.ProduceRequest:
+		r.resolveBatch(&x.Topics[0])
+	}
 	return out
 }
 
@@ -289,9 +346,6 @@ func (r *kafkaRun) resolveValue(s *kafkaSlot, v reflect.Value, field string) {
 		}
 	case reflect.Slice:
 		if v.Type().Elem().Kind() == reflect.Uint8 {
-			if field == "Records" {
-				r.resolveBatch(v.Bytes())
-			}
 			return
 		}
 		for i := range v.Len() {
@@ -299,16 +353,21 @@ func (r *kafkaRun) resolveValue(s *kafkaSlot, v reflect.Value, field string) {
 		}
 	case reflect.Array:
 		if id, ok := v.Interface().([16]byte); ok && id[0] == 1 && id[2] == 0 {
-			v.Set(reflect.ValueOf(r.topics[string(id[1])]))
+			v.Set(reflect.ValueOf(cmp.Or(r.topics[string(id[1])], [16]byte{9, id[1]})))
 		}
 	case reflect.String:
 		v.SetString(r.resolveString(v.String()))
-	case reflect.Int32:
-		if field == "Generation" && v.Int() == -100 {
-			v.SetInt(int64(s.gen))
+	case reflect.Int16, reflect.Int32:
+		if off := v.Int() - kafkaLast; off >= -1 && off <= 1 {
+			last := map[string]int32{
+				"Generation": s.gen, "MemberEpoch": max(s.gen, 1), "ProducerEpoch": int32(s.epoch), "SessionID": s.session, "SessionEpoch": max(s.sessionEpoch, 1),
+			}
+			if v.SetInt(int64(last[field]) + off); off < 0 && (field == "Generation" || field == "MemberEpoch") {
+				v.SetInt(int64(cmp.Or(max(s.genBefore, 0), 1000)))
+			}
 		}
 	case reflect.Int64:
-		if field == "ProducerID" && v.Int() <= -100 {
+		if strings.HasPrefix(field, "ProducerID") && v.Int() <= -100 {
 			v.SetInt(r.slot(int(-100 - v.Int())).pid)
 		}
 	}
@@ -316,6 +375,10 @@ func (r *kafkaRun) resolveValue(s *kafkaSlot, v reflect.Value, field string) {
 
 func (r *kafkaRun) resolveString(text string) string {
 	text = strings.ReplaceAll(text, "§", r.prefix)
+	if !strings.Contains(text, "‹") {
+		return text
+	}
+	text = strings.ReplaceAll(text, "‹cluster›", r.side.cluster)
 	for n := range 4 {
 		if mark := fmt.Sprintf("‹%d›", n); strings.Contains(text, mark) {
 			text = strings.ReplaceAll(text, mark, r.slot(n).member)
@@ -324,18 +387,43 @@ func (r *kafkaRun) resolveString(text string) string {
 	return text
 }
 
-// resolveBatch puts the producer's id into a batch in which a mark is.
-func (r *kafkaRun) resolveBatch(b []byte) {
-	const crcAt, attributesAt, producerAt = 17, 21, 43
-	if len(b) < 61 {
+// Where the fields of a batch are.
+const batchCRCAt, batchAttributesAt, batchProducerAt, batchEpochAt, batchSequenceAt, batchCountAt, batchRecordsAt = 17, 21, 43, 51, 53, 57, 61
+
+// resolveBatch replaces the marks in the batch that is produced to a topic.
+func (r *kafkaRun) resolveBatch(t *kmsg.ProduceRequestTopic) {
+	b, be := t.Partitions[0].Records, binary.BigEndian
+	if len(b) < batchRecordsAt {
 		return
 	}
-	mark := int64(binary.BigEndian.Uint64(b[producerAt:]))
+	mark := int64(be.Uint64(b[batchProducerAt:]))
 	if mark > -100 || mark < -200 {
 		return
 	}
-	binary.BigEndian.PutUint64(b[producerAt:], uint64(r.slot(int(-100-mark)).pid))
-	binary.BigEndian.PutUint32(b[crcAt:], crc32.Checksum(b[attributesAt:], crc32.MakeTable(crc32.Castagnoli)))
+	s := r.slot(int(-100 - mark))
+	be.PutUint64(b[batchProducerAt:], uint64(s.pid))
+	if epoch := int16(be.Uint16(b[batchEpochAt:])); epoch < -1 {
+		be.PutUint16(b[batchEpochAt:], uint16(max(s.epoch+epoch-kafkaLast, 0)))
+	}
+	if sequence := int32(be.Uint32(b[batchSequenceAt:])); sequence < -1 {
+		be.PutUint32(b[batchSequenceAt:], uint32(max(r.sequences[r.stream(t)]+sequence-kafkaLast, 0)))
+	}
+	be.PutUint32(b[batchCRCAt:], crc32.Checksum(b[batchAttributesAt:], crc32.MakeTable(crc32.Castagnoli)))
+}
+
+func (r *kafkaRun) stream(t *kmsg.ProduceRequestTopic) kafkaStream {
+	p, be := &t.Partitions[0], binary.BigEndian
+	topic := cmp.Or(t.TopicID, r.topics[strings.TrimPrefix(t.Topic, r.prefix)])
+	return kafkaStream{int64(be.Uint64(p.Records[batchProducerAt:])), int16(be.Uint16(p.Records[batchEpochAt:])), topic, p.Partition}
+}
+
+// countProduced notes the sequence that follows a batch which was appended.
+func (r *kafkaRun) countProduced(req kmsg.Request, resp kmsg.Response) {
+	if x, ok := resp.(*kmsg.ProduceResponse); ok && x.Topics[0].Partitions[0].ErrorCode == 0 {
+		t := &req.(*kmsg.ProduceRequest).Topics[0]
+		b, be := t.Partitions[0].Records, binary.BigEndian
+		r.sequences[r.stream(t)] = int32(be.Uint32(b[batchSequenceAt:]) + be.Uint32(b[batchCountAt:]))
+	}
 }
 
 // ask sends a request to a broker on its control connection.

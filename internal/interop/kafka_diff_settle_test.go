@@ -3,6 +3,7 @@ package interop
 import (
 	"errors"
 	"os"
+	"reflect"
 	"slices"
 	"strconv"
 	"strings"
@@ -17,16 +18,30 @@ func kafkaBarrier(worker int) string { return "barrier" + strconv.Itoa(worker) }
 var kafkaTopics = []string{"a", "b", "c"}
 
 // settle waits until a change that was answered shows: brokers learn of it after the controller has answered.
-func (r *kafkaRun) settle(req kmsg.Request) {
-	switch req.(type) {
+func (r *kafkaRun) settle(req kmsg.Request, resp kmsg.Response) {
+	switch x := req.(type) {
 	case *kmsg.CreateTopicsRequest, *kmsg.DeleteTopicsRequest, *kmsg.CreatePartitionsRequest,
 		*kmsg.AlterConfigsRequest, *kmsg.IncrementalAlterConfigsRequest:
+		if resp != nil && r.refused(resp) {
+			return
+		}
+	case *kmsg.ConsumerGroupHeartbeatRequest:
+		<-time.After(5 * time.Millisecond) // a group of ours with N members computes targets every N ms at most
+		return
+	case *kmsg.EndTxnRequest:
+		r.awaitMarkers(x.TransactionalID)
+		return
+	case *kmsg.InitProducerIDRequest:
+		if x.TransactionalID != nil {
+			r.awaitMarkers(*x.TransactionalID)
+		}
+		return
 	case *kmsg.ElectLeadersRequest:
 		if len(r.side.addrs) == 1 {
 			return
 		}
 	case *kmsg.ProduceRequest:
-		if len(r.side.addrs) > 1 && req.(*kmsg.ProduceRequest).Acks != -1 {
+		if len(r.side.addrs) > 1 && x.Acks != -1 {
 			r.awaitReplicas()
 		}
 		return
@@ -35,10 +50,45 @@ func (r *kafkaRun) settle(req kmsg.Request) {
 	}
 	if del, ok := req.(*kmsg.DeleteTopicsRequest); ok {
 		for _, name := range del.TopicNames {
-			r.awaitGone(strings.Replace(name, "§", r.prefix, 1))
+			r.awaitGone(name)
+		}
+		for _, t := range del.Topics {
+			r.awaitGone(*t.Topic)
 		}
 	}
 	r.follow()
+}
+
+// attempts yields until the time is over, with growing pauses that leave the processor to the brokers.
+func attempts(within time.Duration) func(func() bool) {
+	return func(yield func() bool) {
+		deadline := time.Now().Add(within)
+		for pause := time.Millisecond; yield() && time.Now().Before(deadline); pause = min(2*pause, 50*time.Millisecond) {
+			<-time.After(pause)
+		}
+	}
+}
+
+// refused says whether all that a request was to change has an error in the answer.
+func (r *kafkaRun) refused(resp kmsg.Response) bool {
+	f := kafkaFields{}
+	r.flatten(f, "", "", reflect.ValueOf(resp))
+	for path, value := range f {
+		if strings.HasSuffix(path, "].ErrorCode") && value == "0" {
+			return false
+		}
+	}
+	return true
+}
+
+// awaitMarkers waits until the transaction that was ended last has its markers.
+func (r *kafkaRun) awaitMarkers(id string) {
+	for range attempts(kafkaPatience) {
+		resp, ok := ask[*kmsg.DescribeTransactionsResponse](r, r.side.any(), kafkaDescribeTxn(id))
+		if !ok || !strings.HasPrefix(resp.TransactionStates[0].State, "Prepare") {
+			return
+		}
+	}
 }
 
 // follow waits until all brokers know what has been changed so far, and learns who leads.
@@ -67,7 +117,7 @@ func (r *kafkaRun) awaitReplicas() {
 			if leader.broker <= 0 || leader.broker == r.side.down.Load() {
 				continue
 			}
-			for time.Now().Before(deadline) {
+			for range attempts(time.Until(deadline)) {
 				end, ok := ask[*kmsg.OffsetForLeaderEpochResponse](r, leader.broker, kafkaVersion(kafkaLeaderEpoch(r.prefix+topic, partition, -1, leader.epoch), 3))
 				high, ok2 := ask[*kmsg.ListOffsetsResponse](r, leader.broker, kafkaVersion(kafkaListOffsets(r.prefix+topic, partition, -1, -1), 5))
 				if !ok || !ok2 {
@@ -84,7 +134,7 @@ func (r *kafkaRun) awaitReplicas() {
 
 // awaitGone waits until a broker has dropped the partitions of a topic that it does not list any more, which takes ours a moment.
 func (r *kafkaRun) awaitGone(topic string) {
-	for deadline := time.Now().Add(kafkaPatience); time.Now().Before(deadline); {
+	for range attempts(kafkaPatience) {
 		if m, ok := ask[*kmsg.MetadataResponse](r, r.side.any(), kafkaVersion(kafkaMetadata(topic), 5)); !ok || m.Topics[0].ErrorCode != 3 {
 			return // it was not deleted, or never could be
 		}
@@ -116,13 +166,16 @@ func (r *kafkaRun) passBarrier() {
 	conf.Name, conf.Value = "retention.ms", &value
 	res.Configs = append(res.Configs, conf)
 	alter.Resources = append(alter.Resources, res)
-	for deadline := time.Now().Add(kafkaPatience); time.Now().Before(deadline); {
+	for range attempts(kafkaPatience) {
 		if resp, ok := ask[*kmsg.IncrementalAlterConfigsResponse](r, r.side.any(), alter); ok && resp.Resources[0].ErrorCode == 0 {
 			break
 		}
 	}
 	for _, broker := range r.side.up() {
-		for deadline := time.Now().Add(kafkaPatience); time.Now().Before(deadline) && r.passed(broker) != value; {
+		for range attempts(kafkaPatience) {
+			if r.passed(broker) == value {
+				break
+			}
 		}
 	}
 }
@@ -146,7 +199,7 @@ func (r *kafkaRun) awaitRebalance(s *kafkaSlot, group string) {
 	describe := kmsg.NewPtrDescribeGroupsRequest()
 	describe.Groups = []string{group}
 	coordinator := int32(1 + slices.Index(r.side.addrs, s.addr))
-	for deadline := time.Now().Add(kafkaPatience); time.Now().Before(deadline); {
+	for range attempts(kafkaPatience) {
 		s.nc.SetReadDeadline(time.Now().Add(5 * time.Millisecond))
 		if _, err := s.in.Peek(1); !errors.Is(err, os.ErrDeadlineExceeded) {
 			break
@@ -169,11 +222,29 @@ func prepareKafka(side *kafkaSide) {
 	ask[*kmsg.CreateTopicsResponse](r, side.any(), kafkaVersion(create, 5))
 	r.passBarrier()
 	r.awaitGroups()
+	if m, ok := ask[*kmsg.MetadataResponse](r, side.any(), kafkaVersion(kafkaMetadata(), 5)); ok {
+		side.cluster = *m.ClusterID
+	}
+	if len(side.addrs) == 1 {
+		r.awaitTransactions()
+	}
+}
+
+// awaitTransactions waits until the only broker coordinates transactions, in every partition of their topic.
+func (r *kafkaRun) awaitTransactions() {
+	for id := range 8 {
+		for range attempts(kafkaPatience) {
+			ask[*kmsg.FindCoordinatorResponse](r, 1, kafkaVersion(kafkaFindCoordinator(strconv.Itoa(id), 1), 2))
+			if p, ok := ask[*kmsg.InitProducerIDResponse](r, 1, kafkaInitTxns(strconv.Itoa(id))); ok && p.ErrorCode == 0 {
+				break
+			}
+		}
+	}
 }
 
 // awaitGroups waits until groups can be used, and every broker has producer ids to give.
 func (r *kafkaRun) awaitGroups() {
-	for deadline := time.Now().Add(kafkaPatience); time.Now().Before(deadline); {
+	for range attempts(kafkaPatience) {
 		ready := true
 		for _, broker := range r.side.up() {
 			p, ok := ask[*kmsg.InitProducerIDResponse](r, broker, kafkaVersion(kafkaInitProducer(-1, -1), 1))

@@ -18,6 +18,10 @@ import (
 // kafkaReleases are those of Apache Kafka that decide what is right, each for the versions that no newer one serves.
 var kafkaReleases = []string{"4.4.0", "3.9.1"}
 
+// kafkaFirstVersions are where sequences begin, if not with the first that is listed. Produce is listed from 0 on for librdkafka's sake alone,
+// and offsets in znodes need an Apache Kafka on ZooKeeper: TestKafkaDiffZnodes.
+var kafkaFirstVersions = map[kmsg.Key]int16{kmsg.Produce: 3, kmsg.OffsetCommit: 1, kmsg.OffsetFetch: 1}
+
 // kafkaJudge is a release of Apache Kafka, to which ours is compared.
 type kafkaJudge struct {
 	release  string
@@ -47,7 +51,6 @@ type kafkaDiff struct {
 	success map[[2]int16]bool      // keys and versions
 	allowed map[*kafkaDiffRule]int // differences
 	found   map[string]bool        // kinds of others
-	told    int                    // steps that were reported to differ
 }
 
 // kafkaSequence is one to be sent to ours and to a judge.
@@ -71,10 +74,11 @@ func TestKafkaDiff(t *testing.T) {
 	d.check(t, func(yield func(kafkaSequence) bool) {
 		for _, j := range d.judges {
 			for version := range int16(20) {
-				steps := tourKafka(j.versions, version)
 				decides := func(st kafkaStep) bool { return st.req.GetVersion() == version && j.decides(st.req.Key(), version) }
-				if slices.ContainsFunc(steps, decides) && !yield(kafkaSequence{fmt.Sprintf("versions near %d", version), j, steps}) {
-					return
+				for _, steps := range [][]kafkaStep{tourKafka(j.versions, version), tourKafkaNew(j.versions, version, j == d.judges[0])} {
+					if slices.ContainsFunc(steps, decides) && !yield(kafkaSequence{fmt.Sprintf("versions near %d", version), j, steps}) {
+						return
+					}
 				}
 			}
 		}
@@ -84,7 +88,7 @@ func TestKafkaDiff(t *testing.T) {
 			if seed%10 == 0 {
 				j = d.judges[1]
 			}
-			if !yield(kafkaSequence{fmt.Sprintf("seed %d", seed), j, generateKafka(j.versions, seed, 40)}) {
+			if !yield(kafkaSequence{fmt.Sprintf("seed %d", seed), j, generateKafka(j.versions, seed, 40, j == d.judges[0])}) {
 				return
 			}
 		}
@@ -93,21 +97,27 @@ func TestKafkaDiff(t *testing.T) {
 }
 
 func startKafkaDiff(t *testing.T) *kafkaDiff {
-	d := newKafkaDiff(t, 1)
+	d := newKafkaDiff(t, startDiffBrokers(t, 1))
 	newer := kafkaVersions{}
 	for _, release := range kafkaReleases {
-		d.judge(t, release, startKraftKafkas(t, release, 1), newer)
+		// With eligible leaders, which we have not, min.insync.replicas cannot be set for one broker.
+		side := startKraftKafkasWith(t, release, 1, kraftOptions{newest: release == kafkaReleases[0], feature: "eligible.leader.replicas.version=0"})
+		d.judge(t, release, side, newer)
 	}
 	return d
 }
 
-// newKafkaDiff starts a cluster of ours, which has no judge yet.
-func newKafkaDiff(t *testing.T, brokers int) *kafkaDiff {
+// newKafkaDiff prepares a cluster of ours, which has no judge yet.
+func newKafkaDiff(t *testing.T, ours *kafkaSide) *kafkaDiff {
 	d := &kafkaDiff{
-		ours: startDiffBrokers(t, brokers), compare: map[string]int{}, success: map[[2]int16]bool{}, allowed: map[*kafkaDiffRule]int{}, found: map[string]bool{},
+		ours: ours, compare: map[string]int{}, success: map[[2]int16]bool{}, allowed: map[*kafkaDiffRule]int{}, found: map[string]bool{},
 	}
 	prepareKafka(d.ours)
 	d.served = servedKafka(t, d.ours)
+	maps.DeleteFunc(d.served, func(key int16, _ [2]int16) bool { return kafkaJudgedElsewhere[kmsg.Key(key)] != "" })
+	for key, first := range kafkaFirstVersions {
+		d.served[int16(key)] = [2]int16{first, d.served[int16(key)][1]}
+	}
 	return d
 }
 
@@ -120,12 +130,12 @@ func (d *kafkaDiff) judge(t *testing.T, release string, side *kafkaSide, newer k
 		if !ok {
 			continue
 		}
-		if key == int16(kmsg.Produce) {
-			v[0] = 3 // older ones are listed for librdkafka's sake alone
+		if ours[1] < v[1] {
+			t.Errorf("%s is served up to version %d, by Apache Kafka %s up to %d", kmsg.NameForKey(key), ours[1], release, v[1])
 		}
 		last := min(v[1], ours[1])
 		if n, ok := newer[key]; ok {
-			last = min(last, max(n[0], v[0])) // so that this release decides as much as it can
+			last = min(last, max(n[0], v[0], ours[0])) // so that this release decides as much as it can
 		}
 		j.versions[key] = [2]int16{max(v[0], ours[0]), last}
 		if newer != nil {
@@ -161,36 +171,28 @@ func (d *kafkaDiff) check(t *testing.T, sequences iter.Seq[kafkaSequence]) {
 func (d *kafkaDiff) different() int {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	return d.told
+	return len(d.found)
 }
 
 func (d *kafkaDiff) checkOne(t *testing.T, worker int, s kafkaSequence) {
 	diffs := d.run(worker, s.judge, s.steps)
-	for i, diff := range diffs {
-		if d.note(diffs, i) {
-			t.Errorf("%s, Apache Kafka %s, after minimising:\n%s", s.name, s.judge.release, d.minimise(worker, s.judge, s.steps, diff))
-		}
+	if i := slices.IndexFunc(diffs, func(x kafkaDifference) bool { return strings.HasSuffix(x.path, "ErrorCode") }); i > 0 {
+		diffs[0], diffs[i] = diffs[i], diffs[0] // it explains the others
+	}
+	if len(diffs) > 0 && d.note(diffs) {
+		t.Errorf("%s, Apache Kafka %s, after minimising:\n%s", s.name, s.judge.release, d.minimise(worker, s.judge, s.steps, diffs[0]))
+	} else if len(diffs) > 0 {
+		t.Errorf("%s too: %s", s.name, diffs[0].kind())
 	}
 }
 
-// note says whether a difference is of a new kind, and so are the others of its step: one follows from the other. It is asked about the
-// first of them only.
-func (d *kafkaDiff) note(diffs []kafkaDifference, i int) bool {
-	if i > 0 && diffs[i-1].step == diffs[i].step {
-		return false
-	}
+// note says whether the differences of a step are of a new kind. The first stands for all.
+func (d *kafkaDiff) note(diffs []kafkaDifference) bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	isNew := true
-	for _, other := range diffs[i:] {
-		if other.step == diffs[i].step {
-			isNew = isNew && !d.found[other.kind()]
-			d.found[other.kind()] = true
-		}
-	}
-	if isNew {
-		d.told++
-	}
+	kind := diffs[0].kind()
+	isNew := !d.found[kind]
+	d.found[kind] = true
 	return isNew
 }
 
@@ -224,9 +226,6 @@ func (d *kafkaDiff) report(t *testing.T, long bool) {
 	}
 	for key, v := range d.served {
 		for version := v[0]; version <= v[1]; version++ {
-			if key == int16(kmsg.Produce) && version < 3 {
-				continue
-			}
 			if !d.success[[2]int16{key, version}] {
 				t.Errorf("%s version %d never had a successful answer", kmsg.NameForKey(key), version)
 			}
@@ -260,7 +259,7 @@ func (d *kafkaDiff) prefix() string {
 	return fmt.Sprintf("d%07d-", d.runs)
 }
 
-// differences compares all answers, until what has changed differs, and returns what is not allowed.
+// differences compares all answers, until what has changed differs, and returns what is not allowed of the first that has such.
 func (d *kafkaDiff) differences(j *kafkaJudge, ours, theirs *kafkaRun) (found []kafkaDifference) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -269,8 +268,8 @@ func (d *kafkaDiff) differences(j *kafkaJudge, ours, theirs *kafkaRun) (found []
 			continue
 		}
 		d.compare[j.release]++
-		if theirs.fields(i).successful() && ours.fields(i).successful() {
-			d.success[[2]int16{st.req.Key(), st.req.GetVersion()}] = true
+		if version := [2]int16{st.req.Key(), st.req.GetVersion()}; !d.success[version] {
+			d.success[version] = theirs.fields(i).successful() && ours.fields(i).successful()
 		}
 		parted := false
 		diffs := ours.differences(theirs, i)
@@ -282,7 +281,7 @@ func (d *kafkaDiff) differences(j *kafkaJudge, ours, theirs *kafkaRun) (found []
 			}
 			parted = parted || x.parts()
 		}
-		if parted {
+		if parted || len(found) > 0 { // what follows from a difference tells nothing new
 			break
 		}
 	}
