@@ -120,7 +120,7 @@ func (b *apacheBroker) kill() {
 // await waits until the broker listens.
 func (b *apacheBroker) await(t testing.TB) {
 	t.Helper()
-	for deadline := time.Now().Add(90 * time.Second); ; {
+	for deadline := time.Now().Add(4 * time.Minute); ; {
 		nc, err := net.DialTimeout("tcp", b.addr, time.Second)
 		if err == nil {
 			nc.Close()
@@ -133,7 +133,7 @@ func (b *apacheBroker) await(t testing.TB) {
 		case <-time.After(100 * time.Millisecond):
 		}
 		if time.Now().After(deadline) {
-			t.Fatalf("broker %d of Apache Kafka does not listen after 90 s", b.id)
+			t.Fatalf("broker %d of Apache Kafka does not listen after 4 minutes", b.id)
 		}
 	}
 }
