@@ -388,7 +388,8 @@ func mergeMetadata(old *clusterView, resp *kmsg.MetadataResponse) *clusterView {
 // mergeTopic returns the state of a topic after an answer.
 func mergeTopic(old *topicView, t *kmsg.MetadataResponseTopic) *topicView {
 	tv := &topicView{id: t.TopicID, internal: t.IsInternal, err: codeError(t.ErrorCode)}
-	if old != nil && len(t.Partitions) == 0 && temporaryTopicError(tv.err) {
+	// A topic that is hidden keeps its leaders too: they tell producers why, where records without a leader would only time out.
+	if old != nil && len(t.Partitions) == 0 && (temporaryTopicError(tv.err) || Error(t.ErrorCode) == ErrTopicAuthorizationFailed) {
 		kept := *old
 		kept.err = tv.err
 		return &kept

@@ -52,13 +52,13 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	for {
+	for fresh := false; ; fresh = true { // an old refusal may be over: permissions change
 		v := p.c.meta.current()
 		if tv := v.topics[name]; tv != nil {
 			if len(tv.partitions) > 0 {
 				return p.addTopic(name, v)
 			}
-			if tv.err != nil && tv.err != ErrUnknownTopicOrPartition && !temporaryTopicError(tv.err) { //nolint:errorlint // codeError's own
+			if fresh && tv.err != nil && tv.err != ErrUnknownTopicOrPartition && !temporaryTopicError(tv.err) { //nolint:errorlint // codeError's own
 				return nil, tv.err
 			}
 		}

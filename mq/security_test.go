@@ -291,6 +291,20 @@ func TestClientUnderACLs(t *testing.T) {
 		s.allow("alice", ACLWrite, ACLTransactionalID, "x")
 		require.NoError(t, p.Transact(ctx, work))
 
+		running, err := alice.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		require.NoError(t, running.SendSync(ctx, &Record{Topic: "orders"}))
+		_, err = s.admin.DeleteACLs(ctx, ACLFilter{Name: "orders"})
+		require.NoError(t, err)
+		for range 2 {
+			time.Sleep(time.Second)
+			err = running.SendSync(ctx, &Record{Topic: "orders"})
+			require.ErrorIs(t, err, ErrTopicAuthorizationFailed)
+			require.NotErrorIs(t, err, ErrDeliveryTimeout)
+		}
+		s.allow("alice", ACLWrite, ACLTopic, "orders")
+		eventually(t, ctx, "the producer writes again", func() bool { return running.SendSync(ctx, &Record{Topic: "orders"}) == nil })
+
 		require.ErrorIs(t, alice.CreateTopic(ctx, TopicSpec{Name: "new"}), ErrTopicAuthorizationFailed)
 		s.allow("alice", ACLCreate, ACLTopic, "new")
 		require.NoError(t, alice.CreateTopic(ctx, TopicSpec{Name: "new"}), "although she may not describe it")
