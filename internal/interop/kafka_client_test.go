@@ -348,7 +348,7 @@ func flowGroup(t *testing.T, tg *kafkaTarget) {
 func flowStaticLeader(t *testing.T, tg *kafkaTarget) {
 	ctx := testContext(t)
 	topic := tg.topic(t, tg.connect(t), 1)
-	cl, err := mq.Connect(ctx, mq.ClientConfig{Seeds: tg.seeds, Network: tg.network, MetadataMaxAge: time.Second, Logger: testLogger(t)})
+	cl, err := mq.Connect(ctx, tg.login.ours(mq.ClientConfig{Seeds: tg.seeds, Network: tg.network, MetadataMaxAge: time.Second, Logger: testLogger(t)}))
 	require.NoError(t, err)
 	defer cl.Close()
 	cfg := mq.ConsumerConfig{Group: "g-" + topic, InstanceID: "a", Topics: []string{topic}}

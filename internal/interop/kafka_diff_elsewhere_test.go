@@ -3,4 +3,14 @@ package interop
 import "github.com/twmb/franz-go/pkg/kmsg"
 
 // kafkaJudgedElsewhere lists the APIs that TestKafkaDiff does not send, each with the test of this package that compares it with Apache Kafka.
-var kafkaJudgedElsewhere = map[kmsg.Key]string{}
+var kafkaJudgedElsewhere = map[kmsg.Key]string{
+	kmsg.SASLHandshake:                "TestKafkaSecuredAsApache",
+	kmsg.SASLAuthenticate:             "TestKafkaSecuredAsApache",
+	kmsg.DescribeACLs:                 "TestKafkaSecuredAsApache",
+	kmsg.CreateACLs:                   "TestKafkaSecuredAsApache",
+	kmsg.DeleteACLs:                   "TestKafkaSecuredAsApache",
+	kmsg.DescribeClientQuotas:         "TestKafkaSecuredAsApache",
+	kmsg.AlterClientQuotas:            "TestKafkaSecuredAsApache",
+	kmsg.DescribeUserSCRAMCredentials: "TestKafkaSecuredAsApache",
+	kmsg.AlterUserSCRAMCredentials:    "TestKafkaSecuredAsApache",
+}

@@ -46,7 +46,7 @@ func (tg *kafkaTarget) franz(t testing.TB, opts ...kgo.Opt) *kgo.Client {
 	if tg.network != nil {
 		opts = append(opts, kgo.Dialer(tg.network.DialContext))
 	}
-	cl, err := kgo.NewClient(opts...)
+	cl, err := kgo.NewClient(append(opts, tg.login.franz()...)...)
 	require.NoError(t, err)
 	t.Cleanup(cl.Close)
 	return cl

@@ -37,7 +37,7 @@ func (tg *kafkaTarget) kcat(t testing.TB, input string, args ...string) string {
 	}
 	ctx, cancel := context.WithTimeout(context.Background(), 40*time.Second)
 	defer cancel()
-	cmd := exec.CommandContext(ctx, path, append([]string{"-b", strings.Join(tg.seeds, ",")}, args...)...)
+	cmd := exec.CommandContext(ctx, path, slices.Concat([]string{"-b", strings.Join(tg.seeds, ",")}, tg.login.kcat(), args)...)
 	cmd.Stdin = strings.NewReader(input)
 	var out, errs bytes.Buffer
 	cmd.Stdout, cmd.Stderr = &out, &errs

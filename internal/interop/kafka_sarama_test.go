@@ -24,6 +24,7 @@ func (tg *kafkaTarget) saramaConfig(t testing.TB) *sarama.Config {
 		t.Skip("sarama speaks TCP only")
 	}
 	cfg := sarama.NewConfig()
+	tg.login.sarama(cfg)
 	cfg.Version = sarama.V2_8_0_0
 	if tg.name == "apache" {
 		cfg.Version = sarama.V2_7_1_0

@@ -19,7 +19,8 @@ import (
 type kafkaTarget struct {
 	name    string
 	seeds   []string
-	network mq.Network // nil: TCP
+	network mq.Network  // nil: TCP
+	login   *kafkaLogin // nil: it is open
 	brokers int
 	// replication is the factor that topics get.
 	replication int
@@ -51,7 +52,7 @@ func (tg *kafkaTarget) run(t *testing.T, flows []kafkaFlow) {
 // connect gives a client of ours.
 func (tg *kafkaTarget) connect(t testing.TB) *mq.Client {
 	t.Helper()
-	cl, err := mq.Connect(testContext(t), mq.ClientConfig{Seeds: tg.seeds, Network: tg.network, ClientID: t.Name(), Logger: testLogger(t)})
+	cl, err := mq.Connect(testContext(t), tg.login.ours(mq.ClientConfig{Seeds: tg.seeds, Network: tg.network, ClientID: t.Name(), Logger: testLogger(t)}))
 	require.NoError(t, err)
 	t.Cleanup(func() { require.NoError(t, cl.Close()) })
 	return cl

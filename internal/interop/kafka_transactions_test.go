@@ -209,7 +209,7 @@ func (tg *kafkaTarget) mortal(t testing.TB) (*mq.Client, func()) {
 	if tg.network == nil {
 		network.Network = &tcpNetwork{}
 	}
-	cl, err := mq.Connect(testContext(t), mq.ClientConfig{Seeds: tg.seeds, Network: network, Logger: testLogger(t)})
+	cl, err := mq.Connect(testContext(t), tg.login.ours(mq.ClientConfig{Seeds: tg.seeds, Network: network, Logger: testLogger(t)}))
 	require.NoError(t, err)
 	t.Cleanup(func() { cl.Close() })
 	return cl, network.kill
