@@ -4,6 +4,7 @@
 //	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE] [-kafka-config FILE]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
 //	vivarium broker -config server.properties
+//	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify]
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
 //	vivarium status [-server HOST:PORT] [-client-configuration FILE]
 //	vivarium elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]
@@ -47,7 +48,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"zk":      server,
 }
 
-const usage = "usage: vivarium up|zk|broker|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
+const usage = "usage: vivarium up|zk|broker|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
 
 // syncingThreads is how many threads wait for the disk most of the time. The
 // runtime takes a while to notice that such a thread does not need its place.

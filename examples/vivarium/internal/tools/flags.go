@@ -191,7 +191,11 @@ func (f *flags) atLeast(least int64, names ...string) error {
 
 func (t *Tool) help() string {
 	var text strings.Builder
-	fmt.Fprintf(&text, "vivarium %s %s, as %s.sh does.\n\n", t.Name, t.about, t.Script)
+	fmt.Fprintf(&text, "vivarium %s %s", t.Name, t.about)
+	if t.Script != "" {
+		fmt.Fprintf(&text, ", as %s.sh does", t.Script)
+	}
+	text.WriteString(".\n\n")
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
 	for _, d := range slices.Concat(t.flags, commonFlags) {
 		if older := strings.Split(d.names, "|")[1:]; len(older) > 0 {

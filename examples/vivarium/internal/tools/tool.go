@@ -33,6 +33,9 @@ var All = []*Tool{
 
 // Find returns the command that is called so: topics, kafka-topics, kafka-topics.sh or kafka-topics.exe. Nil: there is none.
 func Find(name string) *Tool {
+	if name == copyTool.Name {
+		return copyTool
+	}
 	script := strings.TrimSuffix(strings.TrimSuffix(name, ".exe"), ".sh")
 	for _, t := range All {
 		if name == t.Name || script == t.Script {

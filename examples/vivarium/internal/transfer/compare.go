@@ -1,0 +1,129 @@
+package transfer
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// cursor returns the records of one span, one at a time, until its first error.
+type cursor struct {
+	c       *copier
+	side    string
+	reader  *reader // nil: the span is empty
+	to      int64
+	records []*mq.Record
+	err     error
+}
+
+func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
+	cur := &cursor{c: c, side: "target", to: s.to}
+	if cluster == c.Source {
+		cur.side = "source"
+	}
+	if s.from < s.to {
+		cur.reader, cur.err = newReader(cluster, map[mq.TopicPartition]span{p.TopicPartition: s})
+	}
+	return cur
+}
+
+// next returns nil at the end, and after an error.
+func (cur *cursor) next(ctx context.Context) *mq.Record {
+	for passed := int64(1); len(cur.records) == 0 && cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0; {
+		if tp, offset := cur.reader.awaited(); passed > 0 {
+			cur.c.begin("reading %s at offset %d of the %s", tp, offset, cur.side)
+		}
+		if cur.records, passed, cur.err = cur.reader.read(ctx); cur.err != nil {
+			cur.err = fmt.Errorf("%s: %w", cur.side, cur.err)
+		}
+	}
+	if cur.err != nil || len(cur.records) == 0 || cur.records[0].Offset >= cur.to {
+		return nil
+	}
+	r := cur.records[0]
+	cur.records = cur.records[1:]
+	return r
+}
+
+func (cur *cursor) close() {
+	if cur.reader != nil && cur.reader.Consumer != nil {
+		_ = cur.reader.Close()
+	}
+}
+
+// comparison is about a partition's records from an offset of the target to the end of the copy.
+type comparison struct {
+	*partition
+	from            int64
+	available, held span // by the source and by the target
+	compacted       bool // so that either side may lack any record
+}
+
+// progressEvery is how many records are compared between two reports.
+const progressEvery = 4096
+
+// compare returns how many records both sides have, and the first difference.
+func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err error) {
+	first, _ := p.toTarget(p.available.from)
+	first = max(first, p.from, p.held.from)
+	before := c.done
+	c.done += max(p.end-p.from, 0)
+	if c.total = max(c.total, c.done); first >= p.end {
+		return 0, nil
+	}
+	source := c.newCursor(c.Source, p.partition, span{p.toSource(first), min(p.sourceEnd(), p.available.to)})
+	defer source.close()
+	target := c.newCursor(c.Target, p.partition, span{first, p.end})
+	defer target.close()
+	original, copied := source.next(ctx), target.next(ctx)
+	for (original != nil || copied != nil) && source.err == nil && target.err == nil {
+		place, planned := p.end, false
+		if original != nil {
+			place, planned = p.toTarget(original.Offset)
+		}
+		switch {
+		case copied != nil && copied.Offset < place:
+			if !p.compacted {
+				return equal, fmt.Errorf("partition %d: the source lacks the record at offset %d of the target", p.Partition, copied.Offset)
+			}
+			copied = target.next(ctx)
+		case copied == nil || copied.Offset > place || !planned:
+			if !p.compacted || !planned && original.Key != nil {
+				return equal, fmt.Errorf("partition %d: the target lacks the record at offset %d of the source", p.Partition, original.Offset)
+			}
+			original = source.next(ctx)
+		default:
+			if part := difference(original, copied); part != "" {
+				return equal, fmt.Errorf("partition %d: the record at offset %d of the source has %s at offset %d of the target", p.Partition, original.Offset, part, place)
+			}
+			if equal++; equal%progressEvery == 0 {
+				c.Progress(before+place-p.from, c.total)
+			}
+			original, copied = source.next(ctx), target.next(ctx)
+		}
+	}
+	c.Progress(c.done, c.total)
+	return equal, cmp.Or(source.err, target.err)
+}
+
+// difference says how two records differ; empty if they do not.
+func difference(a, b *mq.Record) string {
+	switch {
+	case !sameBytes(a.Key, b.Key):
+		return "another key"
+	case !sameBytes(a.Value, b.Value):
+		return "another value"
+	case !a.Timestamp.Equal(b.Timestamp):
+		return "another timestamp"
+	case !slices.EqualFunc(a.Headers, b.Headers, func(x, y mq.Header) bool { return x.Key == y.Key && sameBytes(x.Value, y.Value) }):
+		return "other headers"
+	}
+	return ""
+}
+
+// sameBytes tells null from empty.
+func sameBytes(a, b []byte) bool { return bytes.Equal(a, b) && (a == nil) == (b == nil) }

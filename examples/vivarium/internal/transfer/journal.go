@@ -1,0 +1,163 @@
+package transfer
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+const (
+	journalVersion = 1
+	// journalSlackBytes is how much the journal may grow, beyond twice its size, before it is written anew.
+	journalSlackBytes = 16 << 20
+)
+
+// entry is a record of the journal, in JSON. Without a topic it names the two clusters. With one it is about a partition.
+type entry struct {
+	Version int    `json:"version,omitempty"`
+	Source  string `json:"source,omitempty"` // the id of a cluster, or of a topic if that has one
+	Target  string `json:"target,omitempty"`
+
+	Topic     string `json:"topic,omitempty"`
+	Partition int32  `json:"partition,omitempty"`
+	Whole     bool   `json:"whole,omitempty"` // it replaces the partition's earlier entries, and has the ids
+	From      int64  `json:"from,omitempty"`  // the target's offset at which Runs begin
+	Runs      []byte `json:"runs,omitempty"`
+	Sure      int64  `json:"sure,omitempty"`
+}
+
+// partition is what is known of the copy of one partition.
+type partition struct {
+	mq.TopicPartition
+	offsetMap
+	sourceID, targetID string
+	// sure is the target's offset below which records were acknowledged. Those from there to end may not have arrived.
+	sure int64
+
+	// Not in the journal:
+	resumed bool  // this run has found out where to go on
+	next    int64 // in the source
+}
+
+// whole is the entry that says everything.
+func (p *partition) whole() entry {
+	e := p.since(p.start)
+	e.Whole, e.Source, e.Target = true, p.sourceID, p.targetID
+	return e
+}
+
+// since is the entry for the records from an offset of the target on.
+func (p *partition) since(from int64) entry {
+	return entry{Topic: p.Topic, Partition: p.Partition, From: from, Runs: p.encode(from), Sure: p.sure}
+}
+
+// journal keeps the partitions durably. Its lock keeps a second copier out.
+type journal struct {
+	log        *wal.Log
+	clusters   entry
+	partitions map[mq.TopicPartition]*partition
+	sizeMax    int64
+}
+
+// openJournal reads the journal of a copy between two clusters, or begins one.
+func openJournal(dir string, cfg wal.Config, source, target string) (*journal, error) {
+	log, err := wal.Open(dir, cfg)
+	if err != nil {
+		return nil, err
+	}
+	j := &journal{log: log, clusters: entry{Version: journalVersion, Source: source, Target: target}, partitions: map[mq.TopicPartition]*partition{}}
+	if err = j.replay(); err == nil && !cfg.ReadOnly {
+		err = j.rewrite()
+	}
+	if err != nil {
+		return nil, errors.Join(err, log.Close())
+	}
+	return j, nil
+}
+
+func (j *journal) replay() error {
+	first, _ := j.log.First()
+	for r, err := range j.log.All(first) {
+		if err == nil {
+			err = j.apply(r.Payload)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (j *journal) apply(payload []byte) error {
+	var e entry
+	if err := json.Unmarshal(payload, &e); err != nil {
+		return fmt.Errorf("it is not that of a copy: %w", err)
+	}
+	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
+	switch {
+	case e.Topic == "" && e.Version != journalVersion:
+		return fmt.Errorf("its version is %d, and this release reads %d", e.Version, journalVersion)
+	case e.Topic == "" && (e.Source != j.clusters.Source || e.Target != j.clusters.Target):
+		return fmt.Errorf("it is that of a copy from cluster %s to cluster %s: name another directory", e.Source, e.Target)
+	case e.Topic == "":
+		return nil
+	case e.Whole:
+		j.begin(tp, e.Source, e.Target, e.From)
+	case j.partitions[tp] == nil:
+		return fmt.Errorf("%s: %w", tp, errRuns)
+	}
+	p := j.partitions[tp]
+	if err := p.decode(e.From, e.Runs); err != nil {
+		return fmt.Errorf("%s: %w", tp, err)
+	}
+	p.sure = min(max(e.Sure, p.start), p.end)
+	return nil
+}
+
+// begin starts a partition afresh, at an offset of the target. The caller writes it.
+func (j *journal) begin(tp mq.TopicPartition, sourceID, targetID string, at int64) *partition {
+	p := &partition{TopicPartition: tp, offsetMap: offsetMap{start: at, end: at}, sourceID: sourceID, targetID: targetID, sure: at}
+	j.partitions[tp] = p
+	return p
+}
+
+// write makes changes of the partitions durable.
+func (j *journal) write(entries []entry) error {
+	if j.log.Size() > j.sizeMax {
+		return j.rewrite()
+	}
+	return j.append(entries)
+}
+
+func (j *journal) append(entries []entry) error {
+	for _, e := range entries {
+		payload, err := json.Marshal(e)
+		if err == nil {
+			err = j.log.Append(wal.Record{Key: j.log.Next(), Payload: payload})
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return j.log.Sync()
+}
+
+// rewrite says everything again, then drops what came before. A crash in between leaves both, which mean the same.
+func (j *journal) rewrite() error {
+	if err := j.log.Roll(); err != nil {
+		return err
+	}
+	first, entries := j.log.Next(), []entry{j.clusters}
+	for _, p := range j.partitions {
+		entries = append(entries, p.whole())
+	}
+	if err := j.append(entries); err != nil {
+		return err
+	}
+	err := j.log.TruncateBefore(first)
+	j.sizeMax = 2*j.log.Size() + journalSlackBytes
+	return err
+}

@@ -1,0 +1,102 @@
+package transfer
+
+import (
+	"encoding/binary"
+	"errors"
+	"sort"
+)
+
+// run is a stretch of records that have consecutive offsets on both sides.
+type run struct{ source, target, count int64 }
+
+// offsetMap says where the records of a partition are in the target, which has them from start to end without gaps.
+type offsetMap struct {
+	start, end int64
+	runs       []run
+}
+
+// add appends count records that begin at an offset of the source, which is sourceEnd or later.
+func (m *offsetMap) add(source, count int64) {
+	if len(m.runs) > 0 && source == m.sourceEnd() {
+		m.runs[len(m.runs)-1].count += count
+	} else {
+		m.runs = append(m.runs, run{source, m.end, count})
+	}
+	m.end += count
+}
+
+// sourceEnd is the source's offset after the last record; 0 if there is none.
+func (m *offsetMap) sourceEnd() int64 {
+	if len(m.runs) == 0 {
+		return 0
+	}
+	last := m.runs[len(m.runs)-1]
+	return last.source + last.count
+}
+
+// toTarget returns where the first record at or after an offset of the source is, or will be, and whether it has that very offset.
+func (m *offsetMap) toTarget(source int64) (target int64, exact bool) {
+	i := sort.Search(len(m.runs), func(i int) bool { return source < m.runs[i].source+m.runs[i].count })
+	if i == len(m.runs) {
+		return m.end, false
+	}
+	r := m.runs[i]
+	return r.target + max(source-r.source, 0), source >= r.source
+}
+
+// find returns the index of the first run that ends after an offset of the target.
+func (m *offsetMap) find(target int64) int {
+	return sort.Search(len(m.runs), func(i int) bool { return target < m.runs[i].target+m.runs[i].count })
+}
+
+// toSource returns the source's offset of a record between start and end.
+func (m *offsetMap) toSource(target int64) int64 {
+	r := m.runs[m.find(target)]
+	return r.source + target - r.target
+}
+
+// cut forgets the records from an offset of the target on, which is between start and end.
+func (m *offsetMap) cut(target int64) {
+	i := m.find(target)
+	if i < len(m.runs) && m.runs[i].target < target {
+		m.runs[i].count = target - m.runs[i].target
+		i++
+	}
+	m.runs, m.end = m.runs[:i], target
+}
+
+// encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run, and its count.
+// The first gap is from offset 0.
+func (m *offsetMap) encode(target int64) (b []byte) {
+	after := int64(0)
+	for _, r := range m.runs[m.find(target):] {
+		skip := max(target-r.target, 0)
+		b = binary.AppendUvarint(b, uint64(r.source+skip-after))
+		b = binary.AppendUvarint(b, uint64(r.count-skip))
+		after = r.source + r.count
+	}
+	return b
+}
+
+var errRuns = errors.New("offsets do not follow from the earlier ones")
+
+// offsetMax keeps sums of decoded numbers from overflowing.
+const offsetMax = 1 << 61
+
+// decode replaces the runs from an offset of the target on by what encode has returned.
+func (m *offsetMap) decode(target int64, b []byte) error {
+	if target < m.start || target > m.end {
+		return errRuns
+	}
+	m.cut(target)
+	for after := int64(0); len(b) > 0; after = m.sourceEnd() {
+		gap, i := binary.Uvarint(b)
+		count, j := binary.Uvarint(b[max(i, 0):])
+		if i <= 0 || j <= 0 || count == 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || after+int64(gap) < m.sourceEnd() {
+			return errRuns
+		}
+		m.add(after+int64(gap), int64(count))
+		b = b[i+j:]
+	}
+	return nil
+}

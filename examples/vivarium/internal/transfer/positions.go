@@ -1,0 +1,110 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// position names a committed offset.
+type position struct {
+	group string
+	mq.TopicPartition
+}
+
+type offsets = map[mq.TopicPartition]mq.CommittedOffset
+
+// group is a group of the source with its positions there.
+type group struct {
+	name    string
+	offsets offsets
+}
+
+// positions reads the committed offsets of the chosen groups.
+func (c *copier) positions(ctx context.Context) (all []group, err error) {
+	c.begin("listing the source's groups")
+	listed, err := c.Source.ListGroups(ctx)
+	if err != nil {
+		return nil, inSource(err)
+	}
+	for _, g := range listed {
+		if !c.Groups(g.Group) {
+			continue
+		}
+		if g.Type == "share" {
+			c.warn("the state of a share group is not copied", "group", g.Group)
+			continue
+		}
+		c.begin("asking the source for the positions of group %q", g.Group)
+		committed, err := c.Source.CommittedOffsets(ctx, g.Group)
+		for errors.Is(err, mq.ErrUnstableOffsetCommit) && ctx.Err() == nil {
+			committed, err = c.Source.CommittedOffsets(ctx, g.Group)
+		}
+		if err != nil {
+			return nil, inSource(err)
+		}
+		all = append(all, group{g.Group, committed})
+	}
+	return all, nil
+}
+
+// translate returns a group's positions in the target, for the topics of this run.
+func (c *copier) translate(g group) offsets {
+	all := offsets{}
+	for tp, o := range g.offsets {
+		if p := c.journal.partitions[tp]; p != nil && p.resumed && o.Offset >= 0 {
+			o.Offset, _ = p.toTarget(o.Offset)
+			o.LeaderEpoch = -1 // the source's epochs mean nothing there
+			all[tp] = o
+		}
+	}
+	return all
+}
+
+// copyPositions commits the groups' positions in the target, but for groups that have moved there already.
+func (c *copier) copyPositions(ctx context.Context, groups []group) error {
+	for _, g := range groups {
+		c.begin("setting the positions of group %q in the target", g.name)
+		err := c.commit(ctx, g.name, c.translate(g))
+		if errors.Is(err, mq.ErrUnknownMemberID) || errors.Is(err, mq.ErrRebalanceInProgress) {
+			c.warn("a group has members in the target, and keeps its positions there", "group", g.name)
+		} else if err != nil {
+			return fmt.Errorf("group %q: %w", g.name, inTarget(err))
+		}
+		c.sum.Positions = len(c.committed)
+	}
+	return nil
+}
+
+func (c *copier) commit(ctx context.Context, group string, want offsets) error {
+	maps.DeleteFunc(want, func(tp mq.TopicPartition, o mq.CommittedOffset) bool {
+		given, ok := c.committed[position{group, tp}]
+		return ok && given == o.Offset
+	})
+	if len(want) == 0 {
+		return nil
+	}
+	has, err := c.Target.CommittedOffsets(ctx, group)
+	if err != nil {
+		return err
+	}
+	for tp, o := range want {
+		if there := has[tp].Offset; there > o.Offset && there != c.committed[position{group, tp}] {
+			c.warn("a group is further in the target than in the source, and is not moved back", "group", group, "topic", tp.Topic)
+			delete(want, tp)
+		}
+	}
+	if len(want) == 0 {
+		return nil
+	}
+	if err := c.Target.CommitOffsets(ctx, group, want); err != nil {
+		return err
+	}
+	for tp, o := range want {
+		c.committed[position{group, tp}] = o.Offset
+	}
+	return nil
+}

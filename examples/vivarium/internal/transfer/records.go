@@ -1,0 +1,155 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// largeBytes bounds a record that fits its topic only when it is compressed. A producer takes no more.
+	largeBytes = 8 << 20
+	// neverExpire keeps a producer from giving a batch up and going on with the next. Config.Timeout bounds the wait.
+	neverExpire = 365 * 24 * time.Hour
+)
+
+// copyRecords copies the spans, a chunk at a time. The consumer fetches ahead while a chunk is written.
+func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]span) error {
+	if len(spans) == 0 {
+		return nil
+	}
+	for _, s := range spans {
+		c.total += s.to - s.from
+	}
+	r, err := newReader(c.Source, maps.Clone(spans))
+	if err != nil {
+		return inSource(err)
+	}
+	defer r.Close()
+	for len(r.left) > 0 {
+		tp, offset := r.awaited()
+		c.step.Store(fmt.Sprintf("reading %s at offset %d of the source, where a transaction may be open", tp, offset))
+		records, passed, err := r.read(ctx)
+		if err != nil {
+			return inSource(err)
+		}
+		if passed > 0 {
+			c.begin("writing to the target")
+		}
+		if err := c.write(slices.DeleteFunc(records, c.leftOut)); err != nil {
+			return err
+		}
+		c.done += passed
+		c.Progress(c.done, c.total)
+	}
+	var entries []entry
+	for tp, s := range spans {
+		p := c.journal.partitions[tp]
+		p.next = max(s.to, p.sourceEnd())
+		entries = append(entries, p.since(p.end)) // so that the next run has nothing to check
+	}
+	return c.journal.write(entries)
+}
+
+// leftOut reports whether a record has no key though its topic has become a compacted one. No broker takes it, and compaction removes it.
+func (c *copier) leftOut(r *mq.Record) bool {
+	if r.Key != nil || !c.topics[r.Topic].compacted {
+		return false
+	}
+	c.warn("records without a key are left out of a compacted topic", "topic", r.Topic)
+	return true
+}
+
+// plan writes to the journal where records are going to be.
+func (c *copier) plan(records []*mq.Record) error {
+	var touched []*partition
+	for _, r := range records {
+		p := c.journal.partitions[partitionOf(r)]
+		switch {
+		case r.Offset < p.sourceEnd():
+			return fmt.Errorf("%s: the source has lost the records from offset %d on, which were copied: %s", p, r.Offset, startOver)
+		case p.sure == p.end:
+			touched = append(touched, p)
+		}
+		p.add(r.Offset, 1)
+	}
+	entries := make([]entry, len(touched))
+	for i, p := range touched {
+		entries[i] = p.since(p.sure)
+	}
+	return c.journal.write(entries)
+}
+
+// write appends records to the target, and checks that each is where the journal says.
+func (c *copier) write(records []*mq.Record) error {
+	if err := c.plan(records); err != nil {
+		return err
+	}
+	ctx, fail := context.WithCancelCause(c.patience)
+	defer fail(nil)
+	done := func(r *mq.Record, err error) {
+		if err != nil {
+			fail(err)
+		}
+	}
+	for _, r := range records {
+		if ctx.Err() == nil {
+			done(r, c.send(ctx, r, done))
+		}
+	}
+	for _, p := range c.producers {
+		done(nil, p.Flush(ctx))
+	}
+	if ctx.Err() != nil {
+		return inTarget(context.Cause(ctx))
+	}
+	for _, r := range records {
+		p := c.journal.partitions[partitionOf(r)]
+		if r.Offset != p.sure && r.Offset >= 0 { // a broker need not tell the offset of a batch that it was sent twice
+			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.sure, startOver)
+		}
+		p.sure++
+		c.sum.Records++
+	}
+	return nil
+}
+
+// send hands a record to the producer whose batches fit the topic. A larger one travels alone, and compressed.
+func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, error)) error {
+	p, err := c.producer(c.topics[r.Topic].batchBytes, c.Compression)
+	if err != nil {
+		return err
+	}
+	if err := p.Send(ctx, r, done); !errors.Is(err, mq.ErrMessageTooLarge) {
+		return err
+	}
+	if err := errors.Join(p.Flush(ctx), ctx.Err()); err != nil {
+		return err
+	}
+	if p, err = c.producer(largeBytes, mq.CompressionZstd); err != nil {
+		return err
+	}
+	offset := r.Offset
+	if err := p.SendSync(ctx, r); err != nil {
+		return fmt.Errorf("the record at offset %d of the source: %w", offset, err)
+	}
+	return nil
+}
+
+func (c *copier) producer(batchBytes int, codec mq.Compression) (*mq.Producer, error) {
+	if p := c.producers[batchBytes]; p != nil {
+		return p, nil
+	}
+	p, err := c.Target.NewProducer(mq.ProducerConfig{
+		Partitioner: mq.ManualPartitioner, Compression: codec, BatchBytesMax: batchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond,
+	})
+	if err == nil {
+		c.producers[batchBytes] = p
+	}
+	return p, err
+}

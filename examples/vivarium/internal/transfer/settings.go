@@ -1,0 +1,156 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// vital settings decide which records a topic takes and keeps. The target gets them also where the source has them from its brokers.
+var vital = []string{
+	"cleanup.policy", "delete.retention.ms", "max.message.bytes", "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes", "retention.ms",
+}
+
+// local settings are about the source's own brokers.
+var local = []string{"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "remote.storage.enable"}
+
+var unbounded = strconv.FormatInt(math.MaxInt64, 10)
+
+// lenient settings hold while records are copied, so that the target takes them with the timestamps that they have.
+var lenient = map[string]string{
+	"message.timestamp.type":              "CreateTime",
+	"message.timestamp.difference.max.ms": unbounded,
+	"message.timestamp.before.max.ms":     unbounded,
+	"message.timestamp.after.max.ms":      unbounded,
+}
+
+// batchBytesMax bounds a batch where the topic allows more.
+const batchBytesMax = 1_000_000
+
+// settings are those of a topic.
+type settings struct {
+	want       map[string]string         // what the target's topic is to say itself
+	has        map[string]mq.ConfigEntry // in the target
+	restore    []mq.ConfigChange         // ends the lenient ones
+	compacted  bool
+	batchBytes int
+}
+
+func own(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_TOPIC" }
+
+func describe(ctx context.Context, cluster *mq.Client, topic string) (map[string]mq.ConfigEntry, error) {
+	entries, err := onceKnown(ctx, func() ([]mq.ConfigEntry, error) { return cluster.DescribeTopicConfigs(ctx, topic) })
+	all := map[string]mq.ConfigEntry{}
+	for _, e := range entries {
+		all[e.Name] = e
+	}
+	return all, err
+}
+
+// readSettings works out what the target's topic should have.
+func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s settings, err error) {
+	source, err := describe(ctx, c.Source, target.Name)
+	if err != nil {
+		return s, inSource(err)
+	}
+	if s.has, err = describe(ctx, c.Target, target.Name); err != nil {
+		return s, inTarget(err)
+	}
+	s.want, s.compacted = map[string]string{}, strings.Contains(source["cleanup.policy"].Value, "compact")
+	for name, e := range source {
+		there, known := s.has[name]
+		switch {
+		case e.IsNull || slices.Contains(local, name):
+		case own(e) && !known:
+			c.warn("the target does not know a setting", "topic", target.Name, "setting", name, "value", e.Value)
+		case own(e), known && slices.Contains(vital, name) && (own(there) || there.Value != e.Value):
+			s.want[name] = e.Value
+		}
+	}
+	if n, _ := strconv.Atoi(s.want["min.insync.replicas"]); len(target.Partitions) > 0 && n > len(target.Partitions[0].Replicas) {
+		s.want["min.insync.replicas"] = strconv.Itoa(len(target.Partitions[0].Replicas))
+		c.warn("min.insync.replicas is lowered to the number of replicas", "topic", target.Name, "was", n)
+	}
+	return s, nil
+}
+
+// applySettings gives the target's topic the settings that hold while records are copied.
+func (c *copier) applySettings(ctx context.Context, t *topic) error {
+	during := maps.Clone(t.want)
+	for name, value := range lenient {
+		there, known := t.has[name]
+		after, wanted := t.want[name]
+		if !wanted && own(there) && there.Value != value {
+			after, wanted = there.Value, true
+		}
+		if wanted && after != value || !wanted && known && (there.Value != value || own(there)) { // its own: left by a run that was killed
+			during[name] = value
+			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
+		}
+	}
+	stamped := t.has["message.timestamp.type"].Value == "LogAppendTime"
+	for _, name := range slices.Sorted(maps.Keys(during)) {
+		if there := t.has[name]; own(there) && there.Value == during[name] {
+			continue
+		}
+		err := c.alter(ctx, t, mq.ConfigChange{Name: name, Value: during[name]})
+		if errors.Is(err, mq.ErrInvalidConfig) && !slices.Contains(vital, name) {
+			c.warn("the target refuses a setting", "topic", t.Name, "setting", name, "err", err)
+		} else if err != nil {
+			return inTarget(err)
+		}
+	}
+	t.batchBytes = batchBytesMax
+	for _, name := range []string{"max.message.bytes", "segment.bytes"} {
+		if n, _ := strconv.Atoi(t.has[name].Value); n > 0 {
+			t.batchBytes = min(t.batchBytes, n)
+		}
+	}
+	if stamped {
+		return pause(ctx, settleTime)
+	}
+	return nil
+}
+
+// alter changes a setting in the target, and waits until a broker shows that.
+func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) error {
+	c.begin("changing %s of topic %s in the target", change.Name, t.Name)
+	before := t.has[change.Name]
+	err := c.Target.AlterTopicConfigs(ctx, t.Name, change)
+	for err == nil {
+		t.has, err = describe(ctx, c.Target, t.Name)
+		now := t.has[change.Name]
+		if err != nil || change.Delete && !own(now) || !change.Delete && (now != before || sameValue(now.Value, change.Value)) {
+			break
+		}
+		err = pause(ctx, retryPause)
+	}
+	return err
+}
+
+// sameValue reports whether two spellings mean the same: Apache Kafka shows a value as it has parsed it.
+func sameValue(a, b string) bool {
+	x, errX := strconv.ParseFloat(a, 64)
+	y, errY := strconv.ParseFloat(b, 64)
+	return errX == nil && errY == nil && x == y || strings.EqualFold(strings.ReplaceAll(a, " ", ""), strings.ReplaceAll(b, " ", ""))
+}
+
+// restoreSettings ends the lenient settings.
+func (c *copier) restoreSettings(ctx context.Context) error {
+	var errs []error
+	for _, t := range c.topics {
+		for _, change := range t.restore {
+			if err := c.alter(ctx, t, change); err != nil {
+				errs = append(errs, fmt.Errorf("topic %s: %s is as the copy needs it, until the next run has ended: %w", t.Name, change.Name, inTarget(err)))
+			}
+		}
+	}
+	return errors.Join(errs...)
+}

@@ -1,0 +1,177 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Config says what to copy or verify. Only FS, Replicas, Compression and Follow may be zero.
+type Config struct {
+	Source, Target *mq.Client
+	// Dir holds the journal, on FS; nil is the operating system's.
+	Dir string
+	FS  vfs.FS
+	// Topics and Groups choose by name. Internal topics are never copied.
+	Topics, Groups func(name string) bool
+	// Replicas of the topics that are created. 0: as many as in the source, or as the target has brokers.
+	Replicas    int
+	Compression mq.Compression
+	// Follow has Copy go on with new records, topics and positions until its context ends.
+	Follow bool
+	// Timeout is how long nothing may advance.
+	Timeout time.Duration
+	// Progress is told how many offsets are done, of how many.
+	Progress func(done, total int64)
+	Logger   *slog.Logger
+}
+
+// Summary counts what one call has copied, or found equal.
+type Summary struct {
+	Topics, Partitions, Positions int
+	Records                       int64
+	// Of Verify: Removed are the copied records that a side has removed since, Behind the offsets of the source that are left to copy.
+	Removed, Behind int64
+}
+
+// followPause lies between two rounds of Config.Follow.
+const followPause = 500 * time.Millisecond
+
+// copier is one call of Copy or Verify. One goroutine owns it.
+type copier struct {
+	Config
+	sum       Summary
+	journal   *journal
+	topics    map[string]*topic
+	producers map[int]*mq.Producer // by the size of their batches
+	committed map[position]int64   // what this run has committed in the target
+	warned    map[string]bool
+	brokers   int // of the target
+	// done of total offsets have been read.
+	done, total int64
+
+	// patience ends when nothing has advanced for Timeout, and not with the caller's context: what was begun is completed under it.
+	patience context.Context
+	watchdog *time.Timer
+	step     atomic.Value // a string: what is waited for
+}
+
+// Copy copies what the source has when it is called, and then the positions that its groups had. It goes on where an earlier call with the same
+// Dir has ended, however that came about. Nothing else may write to the target's topics until the last call has returned.
+// When ctx ends, Copy completes what it has sent and returns without an error.
+func Copy(ctx context.Context, cfg Config) (Summary, error) {
+	return with(ctx, cfg, false, func(ctx context.Context, c *copier) error {
+		err := c.round(ctx)
+		for err == nil && cfg.Follow {
+			if err = pause(ctx, followPause); err == nil {
+				err = c.round(ctx)
+			}
+		}
+		for _, p := range c.producers {
+			_ = p.Close()
+		}
+		if ctx.Err() != nil && c.patience.Err() == nil && errors.Is(err, ctx.Err()) {
+			err = nil
+		}
+		return errors.Join(err, c.restoreSettings(c.patience))
+	})
+}
+
+// with runs fn with a copier, and a context that also ends with its patience.
+func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
+	c := &copier{Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, warned: map[string]bool{}}
+	patience, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
+	defer giveUp(nil)
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	c.step.Store("asking for the clusters' ids")
+	c.patience, c.watchdog = patience, time.AfterFunc(cfg.Timeout, func() {
+		giveUp(fmt.Errorf("no progress for %v in %s", cfg.Timeout, c.step.Load()))
+		cancel()
+	})
+	defer c.watchdog.Stop()
+	err := c.open(ctx, readOnly)
+	if err == nil {
+		err = errors.Join(fn(ctx, c), c.journal.log.Close())
+	}
+	if err != nil && patience.Err() != nil {
+		err = context.Cause(patience)
+	}
+	return c.sum, err
+}
+
+// begin notes that the copy has advanced to another step.
+func (c *copier) begin(format string, args ...any) {
+	c.step.Store(fmt.Sprintf(format, args...))
+	c.watchdog.Reset(c.Timeout)
+}
+
+func (c *copier) open(ctx context.Context, readOnly bool) error {
+	source, err := c.Source.Cluster(ctx)
+	if err != nil {
+		return inSource(err)
+	}
+	target, err := c.Target.Cluster(ctx)
+	if err != nil {
+		return inTarget(err)
+	}
+	if source.ID == target.ID && len(source.Brokers) > 0 && len(target.Brokers) > 0 && source.Brokers[0] == target.Brokers[0] {
+		return fmt.Errorf("source and target are the same cluster, %s", source.ID)
+	}
+	c.brokers = len(target.Brokers)
+	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: readOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
+		return fmt.Errorf("the state in %s: %w", c.Dir, err)
+	}
+	return nil
+}
+
+// round copies up to the source's present end. Positions are read before the ends, so that their records are copied when they are set.
+func (c *copier) round(ctx context.Context) error {
+	chosen, err := c.chosen(ctx)
+	if err != nil {
+		return err
+	}
+	positions, err := c.positions(ctx)
+	if err != nil {
+		return err
+	}
+	spans := map[mq.TopicPartition]span{}
+	for _, info := range chosen {
+		if err = c.prepare(ctx, info); err == nil {
+			err = c.addSpans(ctx, info.Name, spans)
+		}
+		if err != nil {
+			return fmt.Errorf("topic %s: %w", info.Name, err)
+		}
+	}
+	if err := c.copyRecords(ctx, spans); err != nil {
+		return err
+	}
+	return c.copyPositions(ctx, positions)
+}
+
+// warn logs something once.
+func (c *copier) warn(message string, args ...any) {
+	if key := fmt.Sprint(message, args); !c.warned[key] {
+		c.warned[key] = true
+		c.Logger.Warn(message, args...)
+	}
+}
+
+func inSource(err error) error { return fmt.Errorf("source: %w", err) }
+func inTarget(err error) error { return fmt.Errorf("target: %w", err) }
+
+func pause(ctx context.Context, d time.Duration) error {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err()
+}

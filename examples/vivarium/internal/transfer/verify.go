@@ -1,0 +1,135 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings and positions as they are now.
+// The error joins the differences, of records the first in each partition.
+func Verify(ctx context.Context, cfg Config) (Summary, error) {
+	return with(ctx, cfg, true, func(ctx context.Context, c *copier) error {
+		chosen, err := c.chosen(ctx)
+		if err != nil {
+			return err
+		}
+		for _, p := range c.journal.partitions {
+			if c.Topics(p.Topic) {
+				c.total += p.end - p.start
+			}
+		}
+		var errs []error
+		for _, info := range chosen {
+			for _, err := range c.verifyTopic(ctx, info) {
+				errs = append(errs, fmt.Errorf("topic %s: %w", info.Name, err))
+			}
+			if ctx.Err() != nil {
+				return ctx.Err()
+			}
+		}
+		return errors.Join(append(errs, c.verifyPositions(ctx)...)...)
+	})
+}
+
+func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []error) {
+	c.begin("describing topic %s", source.Name)
+	target, err := c.Target.DescribeTopic(ctx, source.Name)
+	if err != nil {
+		return []error{inTarget(err)}
+	}
+	if len(target.Partitions) != len(source.Partitions) {
+		return []error{fmt.Errorf("it has %d partitions in the source and %d in the target", len(source.Partitions), len(target.Partitions))}
+	}
+	s, err := c.readSettings(ctx, target)
+	if err != nil {
+		return []error{err}
+	}
+	for _, name := range slices.Sorted(maps.Keys(s.want)) {
+		if !sameValue(s.want[name], s.has[name].Value) {
+			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.has[name].Value))
+		}
+	}
+	c.sum.Topics++
+	return append(errs, c.verifyRecords(ctx, source, target, s.compacted)...)
+}
+
+func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo, compacted bool) (errs []error) {
+	available, err := extents(ctx, c.Source, source)
+	if err != nil {
+		return []error{inSource(err)}
+	}
+	held, err := extents(ctx, c.Target, target)
+	if err != nil {
+		return []error{inTarget(err)}
+	}
+	for i, has := range held {
+		p := c.journal.partitions[mq.TopicPartition{Topic: source.Name, Partition: int32(i)}]
+		switch {
+		case p == nil || replaced(p.sourceID, source) || replaced(p.targetID, target):
+			errs = append(errs, fmt.Errorf("partition %d was not copied with the state in %s", i, c.Dir))
+			continue
+		case has.to < p.sure:
+			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, has.to, p.sure))
+			continue
+		}
+		p.cut(min(has.to, p.end))
+		equal, err := c.compare(ctx, comparison{p, p.start, available[i], has, compacted})
+		if err == nil {
+			err = c.countBehind(ctx, p, available[i])
+		}
+		if err != nil {
+			errs = append(errs, err)
+		}
+		p.resumed = true
+		c.sum.Partitions++
+		c.sum.Records += equal
+		c.sum.Removed += p.end - p.start - equal
+	}
+	return errs
+}
+
+// countBehind counts the source's offsets from the first record that has not been copied.
+func (c *copier) countBehind(ctx context.Context, p *partition, available span) error {
+	rest := c.newCursor(c.Source, p, span{max(available.from, p.sourceEnd()), available.to})
+	defer rest.close()
+	if r := rest.next(ctx); r != nil {
+		c.sum.Behind += available.to - r.Offset
+	}
+	return rest.err
+}
+
+func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
+	groups, err := c.positions(ctx)
+	if err != nil {
+		return []error{err}
+	}
+	for _, g := range groups {
+		want := c.translate(g)
+		if len(want) == 0 {
+			continue
+		}
+		c.begin("asking the target for the positions of group %q", g.name)
+		has, err := c.Target.CommittedOffsets(ctx, g.name)
+		if err != nil {
+			return append(errs, inTarget(err))
+		}
+		for tp, o := range want {
+			switch there, ok := has[tp]; {
+			case !ok:
+				errs = append(errs, fmt.Errorf("group %q has no position in %s in the target", g.name, tp))
+			case there.Offset != o.Offset:
+				errs = append(errs, fmt.Errorf("group %q is at offset %d of %s in the target; its place in the source is offset %d there", g.name, there.Offset, tp, o.Offset))
+			case there.Metadata != o.Metadata:
+				errs = append(errs, fmt.Errorf("group %q has other metadata with its position in %s in the target", g.name, tp))
+			default:
+				c.sum.Positions++
+			}
+		}
+	}
+	return errs
+}
