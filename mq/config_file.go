@@ -3,6 +3,7 @@ package mq
 import (
 	"fmt"
 	"io"
+	"log/slog"
 	"os"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
@@ -13,7 +14,13 @@ import (
 // FileConfig is what a server.properties says. LoadConfig and ParseConfig make it; BrokerConfig turns it into the Config of one broker.
 // The zero value is an empty file. docs/deploy.md says what becomes of each key.
 type FileConfig struct {
+	// JAASFile has the sections KafkaServer and Client, and may be set before BrokerConfig. Empty: the one that the key
+	// java.security.auth.login.config names, if any.
+	JAASFile string
+	// Logger becomes Config.Logger, and is told when key stores are read again. Nil: nothing is logged.
+	Logger *slog.Logger
 	// Warnings are for the operator, each with file and line: keys that are not known, and values that may not do what was meant.
+	// BrokerConfig and SharedConfig add to them.
 	Warnings []string
 
 	read kafkacfg.File
@@ -45,13 +52,16 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 // BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Where the file says nothing Apache Kafka's
 // defaults hold, not those of Config, but for three that would risk acknowledged records: log.flush.interval.messages,
 // min.insync.replicas and default.replication.factor. A listener may be reachable from other machines without TLS.
+// BrokerConfig reads the key stores and the JAAS file.
 //
 // The error joins a *ConfigError for each key that is missing or does not fit the others, and for a directory with Apache Kafka's logs.
 func (f *FileConfig) BrokerConfig() (Config, error) {
-	read := f.read
-	c := Config{AllowInsecureNonLoopback: true, DataDir: read.DataDir(broker.IsDataDir)}
+	read := f.begin()
+	defer func() { f.Warnings = read.Warnings }()
+	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true, DataDir: read.DataDir(broker.IsDataDir)}
 	c.Properties = read.Fill(&c, true)
 	read.CheckID()
+	c.setAccess(&read)
 	c.setListeners(&read, kafkacfg.Hostname)
 	c.setZookeeper(&read)
 	if err := c.validateFile(&read); err != nil {
@@ -64,10 +74,12 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 // out: Listeners have no addresses, and serve ClusterConfig.Listen as a pattern. Where the file says nothing the defaults of Config
 // hold, but topics are created on demand, as in Kafka. The error is as BrokerConfig's.
 func (f *FileConfig) SharedConfig() (Config, error) {
-	read := f.read
-	c := Config{AutoCreateTopicsEnable: true}
+	read := f.begin()
+	defer func() { f.Warnings = read.Warnings }()
+	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
 	c.Properties = read.Fill(&c, false)
 	c.BrokerID = 0
+	c.setAccess(&read)
 	c.setListeners(&read, func() string { return "" })
 	for i := range c.Listeners {
 		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
@@ -80,18 +92,44 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 	return c, nil
 }
 
+// begin returns a copy of what was read, to gather the errors of one call.
+func (f *FileConfig) begin() kafkacfg.File {
+	read := f.read
+	read.JAASFile, read.Logger = f.JAASFile, f.Logger
+	return read
+}
+
+func (c *Config) setAccess(f *kafkacfg.File) {
+	c.QuotaWindow = f.QuotaWindow()
+	if f.Value("authorizer.class.name") != "" {
+		c.Authorizer = &AuthorizerConfig{SuperUsers: f.SuperUsers(), AllowEveryoneIfNoACLFound: f.Value("allow.everyone.if.no.acl.found") == "true"}
+	}
+}
+
 func (c *Config) setListeners(f *kafkacfg.File, hostname func() string) {
 	var all []kafkacfg.Listener
 	all, c.InterBrokerListenerName = f.Listeners(hostname)
-	for _, l := range all {
-		if l.Protocol != "PLAINTEXT" && l.Protocol != "" {
-			f.Fail("listeners", "%s is not supported", l.Protocol)
+	for _, given := range all {
+		l := Listener{Name: given.Name, Address: given.Address, Advertised: given.Advertised}
+		l.TLS, l.PrincipalMappingRules = f.ListenerTLS(&given)
+		if s := f.ListenerSASL(&given); s != nil {
+			l.SASL = &SASLConfig{Mechanisms: s.Mechanisms, PlainUsers: s.PlainUsers, OAuth: (*OAuthConfig)(s.OAuth), SessionMax: s.SessionMax}
 		}
-		c.Listeners = append(c.Listeners, Listener{Name: l.Name, Address: l.Address, Advertised: l.Advertised})
+		if l.Name == c.InterBrokerListenerName {
+			c.InterBrokerSASL = (*SASLLogin)(f.InterBrokerSASL(&given))
+		}
+		c.Listeners = append(c.Listeners, l)
 	}
 }
 
 func (c *Config) setZookeeper(f *kafkacfg.File) {
+	c.Zookeeper.TLS = f.ZookeeperTLS()
+	if user, password := f.ZookeeperLogin(); user != "" {
+		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
+	}
+	if c.ZookeeperSetACL && c.Zookeeper.SASL == nil && c.Zookeeper.TLS == nil {
+		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file, or a certificate by zookeeper.ssl.*")
+	}
 	const key = "zookeeper.connect"
 	var err error
 	if f.Value(key) == "" {

@@ -198,7 +198,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 // A file can say whatever a program can, but for what only a program has.
 func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
-	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "Zookeeper", "Properties"}
+	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "Zookeeper", "Properties", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
 		i := slices.IndexFunc(kafkacfg.Keys, func(k kafkacfg.Key) bool { return k.Field == field.Name })
 		if i < 0 {
@@ -224,7 +224,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add("listeners=A://[::1]:1,B://:2\nlistener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT\ninter.broker.listener.name=a\nlistener.name.a.max.connections=1")
 	f.Fuzz(func(t *testing.T, text string) {
 		file, err := ParseConfig("f", strings.NewReader(text))
-		if err == nil && !strings.Contains(text, "location") { // which would open files
+		if err == nil && !strings.Contains(text, "location") && !strings.Contains(text, "login.config") { // which would open files
 			_, err = file.SharedConfig()
 		}
 		if err != nil {

@@ -116,7 +116,7 @@ func TestFullDisk(t *testing.T) {
 		t.Run(name, func(t *testing.T) {
 			synctest.Test(t, func(t *testing.T) {
 				d := fillDisk(t, 1)
-				require.ErrorIs(t, d.send(t, 6*time.Second), mq.ErrDeliveryTimeout)
+				require.ErrorContains(t, d.send(t, 6*time.Second), "KAFKA_STORAGE_ERROR")
 				d.read(t, "group")
 				makeRoom(t, d)
 				require.NoError(t, d.send(t, time.Minute))

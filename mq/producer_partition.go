@@ -34,6 +34,7 @@ type producerPartition struct {
 	held        bool             // a backoff runs
 	hold        *time.Timer      // ends the backoff, or the linger of the first batch
 	failures    int              // in a row
+	refusal     Error            // the code of the leader's last answer
 	unknown     time.Time        // since when the leader says that there is no such partition
 	attempts    int
 	request     int64                // number of the last one with a batch of the partition
@@ -260,6 +261,7 @@ func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerR
 		pp.scheduleLocked()
 		return
 	}
+	pp.refusal = r.code
 	if r.code != ErrUnknownTopicOrPartition {
 		pp.unknown = time.Time{}
 	}
@@ -458,11 +460,14 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 	}
 }
 
-// lateError says that a record was given up, and why if the partition has no leader.
+// lateError says that a record was given up, and why if the partition has no leader or that refuses it. The partition is locked.
 func (pp *producerPartition) lateError() error {
 	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
 	if t := pp.p.c.meta.current().topics[pp.topic.name]; t != nil && int(pp.number) < len(t.partitions) {
 		e.Detail = t.partitions[pp.number].noLeader()
+	}
+	if e.Detail == "" && pp.refusal != 0 {
+		e.Detail = "the leader's last answer was " + pp.refusal.Error()
 	}
 	return e
 }

@@ -2,6 +2,10 @@ package mq_test
 
 import (
 	"context"
+	"errors"
+	"fmt"
+	"log"
+	"os"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -126,4 +130,38 @@ func TestEnsembleThatDoesNotAnswer(t *testing.T) {
 		})
 		require.ErrorContains(t, err, "[zk:2181] does not answer within zookeeper.connection.timeout.ms, 18s")
 	})
+}
+
+func TestConnectionsOfOneHost(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1, Broker: mq.Config{Properties: map[string]string{
+			"max.connections.per.ip": "2", "max.connections.per.ip.overrides": "127.0.0.2:3, 127.0.0.3:0",
+		}}})
+		for host, want := range map[string]int{"127.0.0.2": 3, "127.0.0.3": 0, "127.0.0.4": 2} {
+			open := 0
+			for range 4 {
+				conn, err := cluster.Network.Host(host).DialContext(t.Context(), "tcp", cluster.Addrs()[0])
+				require.NoError(t, err)
+				defer conn.Close()
+				_ = conn.SetDeadline(time.Now().Add(time.Millisecond))
+				if _, err := conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
+					open++
+				}
+			}
+			require.Equal(t, want, open, host)
+		}
+	})
+}
+
+func ExampleLoadConfig() {
+	file, err := mq.LoadConfig("testdata/server.properties")
+	if err != nil {
+		log.Fatal(err)
+	}
+	cfg, err := file.BrokerConfig() // for mq.StartBroker
+	if err != nil {
+		log.Fatal(err)
+	}
+	fmt.Println(cfg.BrokerID, cfg.Listeners[0].Advertised, cfg.LogRetention)
+	// Output: 1 kafka1.example.com:9092 168h0m0s
 }

@@ -5,9 +5,11 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"os"
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/tools"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -25,15 +27,13 @@ func broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return fmt.Errorf("%w: broker needs -config", errUsage)
 	}
 	log := newLog(stderr)
-	file, err := loadProperties(*path, log)
+	cfg, err := loadProperties(*path, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {
 		return err
 	}
-	cfg, err := file.BrokerConfig()
-	if err != nil {
-		return err
+	if tools.JavaOption(os.Getenv, "zookeeper.sasl.client") == "false" {
+		cfg.Zookeeper.SASL = nil
 	}
-	cfg.Logger = log
 	if strings.HasPrefix(cfg.DataDir, "/tmp/") {
 		log.Warn("the system may empty the data directory: set log.dirs to a lasting one", "dir", cfg.DataDir)
 	}
@@ -51,14 +51,16 @@ func broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}, stdout, log)
 }
 
-// loadProperties reads a server.properties and logs its warnings.
-func loadProperties(path string, log *slog.Logger) (*mq.FileConfig, error) {
+// loadProperties makes a configuration of a server.properties, and logs its warnings.
+func loadProperties(path string, log *slog.Logger, as func(*mq.FileConfig) (mq.Config, error)) (mq.Config, error) {
 	file, err := mq.LoadConfig(path)
 	if err != nil {
-		return nil, err
+		return mq.Config{}, err
 	}
+	file.JAASFile, file.Logger = tools.JavaOption(os.Getenv, tools.JAASOption), log
+	cfg, err := as(file)
 	for _, w := range file.Warnings {
-		log.Warn(path, "warning", w)
+		log.Warn(w)
 	}
-	return file, nil
+	return cfg, err
 }

@@ -146,11 +146,7 @@ func brokerSettings(path string, log *slog.Logger) (mq.Config, error) {
 	if path == "" {
 		return new(mq.FileConfig).SharedConfig()
 	}
-	file, err := loadProperties(path, log)
-	if err != nil {
-		return mq.Config{}, err
-	}
-	return file.SharedConfig()
+	return loadProperties(path, log, (*mq.FileConfig).SharedConfig)
 }
 
 // serverSettings reads what a zoo.cfg says of every server and, if clients must

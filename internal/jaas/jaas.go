@@ -64,6 +64,20 @@ func Parse(text string) (File, error) {
 	return file, nil
 }
 
+// ParseModules reads modules without a section around them, as Kafka's sasl.jaas.config
+// has them. There a value may stand in single quotes too.
+func ParseModules(text string) ([]Module, error) {
+	var modules []Module
+	s := scanner{rest: text, line: 1, singleQuotes: true}
+	for s.next(); s.kind != end; {
+		modules = append(modules, s.module())
+	}
+	if s.err != nil {
+		return nil, &Error{s.line, s.err}
+	}
+	return modules, nil
+}
+
 // The kinds of tokens; marks are their own.
 const (
 	end  = 0
@@ -78,6 +92,8 @@ type scanner struct {
 	kind byte   // of the token
 	text string // of a word
 	err  error
+
+	singleQuotes bool
 }
 
 func (s *scanner) module() Module {
@@ -130,7 +146,7 @@ func (s *scanner) next() {
 		s.kind = end
 	case strings.IndexByte("{};=", s.rest[0]) >= 0:
 		s.kind, s.rest = s.rest[0], s.rest[1:]
-	case s.rest[0] == '"':
+	case s.rest[0] == '"', s.rest[0] == '\'' && s.singleQuotes:
 		s.quoted()
 	default:
 		end := strings.IndexFunc(s.rest, func(r rune) bool {
@@ -171,12 +187,12 @@ func (s *scanner) skip() {
 
 var escapes = map[byte]byte{'a': '\a', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t', 'v': '\v'}
 
-// quoted reads a word in double quotes, which ends on its line.
+// quoted reads a word in quotes, which ends on its line.
 func (s *scanner) quoted() {
 	var b strings.Builder
 	for i := 1; i < len(s.rest) && s.rest[i] != '\n' && s.rest[i] != '\r'; i++ {
 		c := s.rest[i]
-		if c == '"' {
+		if c == s.rest[0] {
 			s.kind, s.text, s.rest = word, b.String(), s.rest[i+1:]
 			return
 		}

@@ -24,6 +24,7 @@ var layers = map[string][]string{
 	"mq/internal/partition":  {"mq/internal/batch", "mq/internal/codec", "wal", "internal"},
 	"mq/internal/meta":       {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/invariant"},
 	"mq/internal/burst":      {"wal/vfs", "internal/descriptors"},
+	"mq/internal/kafkacfg":   {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":       {},
 	"examples":               {"mq", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
 	"zk/internal/server":     {"zk/internal", "wal", "internal"},

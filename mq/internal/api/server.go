@@ -22,6 +22,8 @@ type Config struct {
 	RequestBytesMax, FetchBytesMax int
 	// ConnectionsMax returns how many connections may be open now, in all and from one host; further ones are closed at once.
 	ConnectionsMax func() (all, host int)
+	// HostConnectionsMax has the hosts that have a limit of their own, by their addresses.
+	HostConnectionsMax map[string]int
 	// InFlightMax is how many requests of a connection may wait for their answers before it is not read any more.
 	InFlightMax int
 	// QueuedBytesMax bounds, each for itself, the bytes of all large requests being received, what all requests being handled decode
@@ -134,6 +136,9 @@ func (s *Server) accept(l net.Listener, how *Listener) {
 func (s *Server) admit(nc net.Conn, l *Listener) {
 	c := newConn(s, nc, l)
 	all, each := s.cfg.ConnectionsMax()
+	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
+		each = own
+	}
 	s.mu.Lock()
 	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
 	if s.mu.closed || s.mu.draining || full {

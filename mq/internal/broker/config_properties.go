@@ -1,7 +1,10 @@
 package broker
 
 import (
+	"context"
+	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -11,8 +14,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 )
 
-// CheckProperty says what is wrong with a value that would be refused as a change of a running broker.
+// CheckProperty says what is wrong with a value that has its key's type.
 func CheckProperty(name, value string) error {
+	if name == hostLimitsKey {
+		_, err := parseHostLimits(value)
+		return err
+	}
 	if findBrokerKey(name) == nil {
 		return nil
 	}
@@ -127,4 +134,36 @@ func (c *Config) listenerList(address func(*Listener) string) string {
 		all[i] = c.Listeners[i].Name + "://" + address(&c.Listeners[i])
 	}
 	return strings.Join(all, ",")
+}
+
+const hostLimitsKey = "max.connections.per.ip.overrides"
+
+// parseHostLimits reads a list of HOST:CONNECTIONS.
+func parseHostLimits(list string) (map[string]int, error) {
+	limits := map[string]int{}
+	for pair := range strings.FieldsFuncSeq(list, func(c rune) bool { return c == ',' }) {
+		i := strings.LastIndexByte(pair, ':')
+		n, err := strconv.ParseUint(strings.TrimSpace(pair[i+1:]), 10, 31)
+		if i < 1 || err != nil {
+			return nil, fmt.Errorf("%.100q is not HOST:CONNECTIONS", pair)
+		}
+		limits[strings.Trim(pair[:i], " []")] = int(n)
+	}
+	return limits, nil
+}
+
+// hostLimits returns the limits by the addresses that their hosts have now.
+func (c *Config) hostLimits(ctx context.Context) map[string]int {
+	named, _ := parseHostLimits(c.property(hostLimitsKey)) // Validate has done so
+	limits := map[string]int{}
+	for host, n := range named {
+		addrs, err := net.DefaultResolver.LookupIP(ctx, "ip", host)
+		if err != nil {
+			c.Logger.Error("a host of "+hostLimitsKey+" has no address", "err", err)
+		}
+		for _, addr := range addrs {
+			limits[addr.String()] = n
+		}
+	}
+	return limits
 }

@@ -87,7 +87,8 @@ func (b *Broker) serve() {
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,
-		IdleMax: b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
+		HostConnectionsMax: b.cfg.hostLimits(b.ctx),
+		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 	}, backend)
 	for _, l := range b.bound {

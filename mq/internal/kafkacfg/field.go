@@ -3,6 +3,7 @@ package kafkacfg
 import (
 	"errors"
 	"fmt"
+	"math"
 	"reflect"
 	"strconv"
 	"strings"
@@ -77,6 +78,8 @@ func (k *Key) set(config any, value string) error {
 // forField translates the numbers below 1, which mean other things to a field than to Kafka.
 func (k *Key) forField(n int64) (int64, error) {
 	switch {
+	case k.Name == "max.connection.creation.rate" && n == math.MaxInt32:
+		return 0, nil
 	case n > 0, k.Name == "broker.id":
 		return n, nil
 	case k.Name == "queued.max.request.bytes": // no bound there; the field's default only slows clients down

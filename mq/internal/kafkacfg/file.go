@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"regexp"
 	"slices"
 	"strconv"
@@ -31,6 +32,8 @@ func (e *Error) Error() string {
 // File is what a file says. Its methods go on after a wrong value, and add it to Errors.
 type File struct {
 	Name     string
+	JAASFile string       // goes before the one that the file names
+	Logger   *slog.Logger // of key stores that are read again
 	Warnings []string
 	Errors   []*Error
 
@@ -87,11 +90,14 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 	case k == nil:
 		f.unknown(p.Key)
 		return nil
-	case doubt == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config": // quotes and semicolons are their syntax
+	case doubt == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config", k.Name == "super.users": // quotes and semicolons are their syntax
 	case k.Secret():
 		f.warn(p.Key, "%v, unless the password is so", doubt)
 	default:
 		return doubt
+	}
+	if p.Key != k.Name {
+		f.checkPrefix(p.Key, k)
 	}
 	value, err := k.Parse(p.Value)
 	if err == nil {
@@ -101,6 +107,16 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 		f.values[p.Key] = value
 	}
 	return err
+}
+
+// checkPrefix warns of a listener's key that has no effect.
+func (f *File) checkPrefix(name string, k *Key) {
+	switch {
+	case name != strings.ToLower(name):
+		f.warn(name, "has no effect: listener and mechanism are written in lower case here")
+	case k.Use == InField || k.Use == InProperties:
+		f.warn(name, "has no effect: only %s does, for all listeners together", k.Name)
+	}
 }
 
 // unknown warns of a key that Apache Kafka would pass over.
@@ -132,6 +148,11 @@ func (f *File) advise() {
 	if key, frame := "message.max.bytes", number(f.Value("socket.request.max.bytes")); number(f.Value(key)) > frame {
 		f.warn(key, "no batch of more than socket.request.max.bytes, %d, can arrive", frame)
 	}
+	for _, key := range []string{"super.users", "allow.everyone.if.no.acl.found"} {
+		if f.has(key) && f.Value("authorizer.class.name") == "" {
+			f.warn(key, "has no effect without authorizer.class.name: every client may do everything")
+		}
+	}
 	if key := "compression.type"; f.Value(key) != "producer" {
 		f.warn(key, "has no effect: batches are kept as their producers compressed them")
 	}
@@ -146,9 +167,14 @@ func (f *File) warn(key, format string, args ...any) {
 
 // Fail adds an error about a key, which is empty if no single key is wrong.
 func (f *File) Fail(key, format string, args ...any) {
-	e := &Error{f.Name, f.lines[key], key, fmt.Errorf(format, args...)}
+	f.failAt(Error{File: f.Name, Line: f.lines[key], Key: key}, fmt.Errorf(format, args...))
+}
+
+// failAt adds an error, unless it has been added for another listener.
+func (f *File) failAt(e Error, err error) {
+	e.Err = err
 	if !slices.ContainsFunc(f.Errors, func(told *Error) bool { return told.Line == e.Line && told.Error() == e.Error() }) {
-		f.Errors = append(f.Errors, e)
+		f.Errors = append(f.Errors, &e)
 	}
 }
 
@@ -183,12 +209,12 @@ func (f *File) first(keys ...string) string {
 	return keys[len(keys)-1]
 }
 
-// Value returns what the file gives a known key, else Kafka's default.
+// Value returns what the file gives a key, else Kafka's default.
 func (f *File) Value(key string) string {
-	if f.has(key) {
-		return f.values[key]
+	if k := keyOf(key); k != nil && !f.has(key) {
+		return k.Default
 	}
-	return keyOf(key).Default
+	return f.values[key]
 }
 
 // standIns are the keys that hold, in this order, where the file does not have one in milliseconds.

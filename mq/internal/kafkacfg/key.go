@@ -46,7 +46,8 @@ type Key struct {
 
 	least   string // the least number; empty: any
 	safer   bool   // the field's own default holds for a file too, since Kafka's risks acknowledged records
-	refusal string
+	refusal string // of any value but the default
+	builtIn string // classes of Apache's that are not refused, since the broker does what they do
 }
 
 // Keys are all keys, sorted by name. Callers do not change them.
@@ -98,7 +99,7 @@ func (k *Key) Parse(value string) (string, error) {
 			return "", fmt.Errorf("%.60q is neither true nor false", value)
 		}
 	}
-	if k.Use == Refused && value != k.Default {
+	if k.refusal != "" && value != k.Default && !slices.Contains(strings.Fields(k.builtIn), apacheClass(value)) {
 		return "", errors.New(k.refusal)
 	}
 	return value, nil

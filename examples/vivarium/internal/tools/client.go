@@ -2,9 +2,11 @@ package tools
 
 import (
 	"cmp"
+	"errors"
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/properties"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -28,23 +30,19 @@ func (c *call) clientSettings() (*settings, error) {
 
 // clientConfig is the one place where properties say how brokers are reached.
 func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
-	cfg := mq.ClientConfig{
-		ClientID:        s.text("client.id", clientID),
-		DialTimeout:     s.millis("socket.connection.setup.timeout.ms"),
-		RequestTimeout:  cmp.Or(s.millis("request.timeout.ms"), 30*time.Second),
-		RetryBackoff:    s.millis("retry.backoff.ms"),
-		RetryBackoffMax: max(s.millis("retry.backoff.max.ms"), s.millis("retry.backoff.ms")),
-		MetadataMaxAge:  s.millis("metadata.max.age.ms"),
+	cfg, err := mq.ClientConfigFromProperties(s.values)
+	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
+		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.places[at.Key]), at.Line, at.Key), at.Err)
 	}
-	for _, seed := range commaList(s.text("bootstrap.servers", "")) {
-		cfg.Seeds = append(cfg.Seeds, seed[strings.LastIndexByte(seed, '/')+1:]) // PLAINTEXT://host:port is allowed
-	}
-	choice(s, "security.protocol", "plaintext", map[string]bool{"plaintext": true})
+	cfg.ClientID, cfg.RequestTimeout = cmp.Or(cfg.ClientID, clientID), cmp.Or(cfg.RequestTimeout, 30*time.Second)
 	return cfg, s.err
 }
 
 // connect sets c.client. With --zookeeper, the brokers are those that are registered there.
 func (c *call) connect(clientID string) error {
+	if !c.props.has(JAASOption) {
+		c.props.set(JAASOption, c.javaOption(JAASOption), "KAFKA_OPTS")
+	}
 	cfg, err := clientConfig(c.props, clientID)
 	if err == nil && c.zookeeper != nil {
 		cfg.Seeds, err = c.registeredAddrs()

@@ -19,7 +19,7 @@ func (c *call) connectZookeeper(servers string) (err error) {
 			return err
 		}
 	}
-	if file := c.javaOption("java.security.auth.login.config"); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
+	if file := c.javaOption(JAASOption); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
 		if cfg.SASL, err = zk.SASLLoginFromJAAS(file, cmp.Or(c.javaOption("zookeeper.sasl.clientconfig"), "Client")); err != nil {
 			c.complain(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
 		}
@@ -31,9 +31,14 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	return c.zookeeper.Sync(c.step(), "/") // the last command may have spoken to another server
 }
 
-// javaOption returns the value of -Dname in KAFKA_OPTS.
-func (c *call) javaOption(name string) (value string) {
-	for option := range strings.FieldsSeq(c.env.Getenv("KAFKA_OPTS")) {
+// JAASOption names the JAAS file.
+const JAASOption = "java.security.auth.login.config"
+
+func (c *call) javaOption(name string) string { return JavaOption(c.env.Getenv, name) }
+
+// JavaOption returns the value of -Dname in KAFKA_OPTS.
+func JavaOption(getenv func(string) string, name string) (value string) {
+	for option := range strings.FieldsSeq(getenv("KAFKA_OPTS")) {
 		if v, ok := strings.CutPrefix(option, "-D"+name+"="); ok {
 			value = v
 		}

@@ -1,0 +1,136 @@
+package kafkacfg
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/jaas"
+	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/tlskeys"
+)
+
+// jaasKey names the JAAS file. To Apache Kafka it is a system property.
+const jaasKey = "java.security.auth.login.config"
+
+// loginModules are the classes whose options are understood.
+var loginModules = []string{"PlainLoginModule", "ScramLoginModule", "OAuthBearerLoginModule", "DigestLoginModule"}
+
+// apacheClass returns the short name of a class of Apache's, and the whole name of any other.
+func apacheClass(class string) string {
+	if strings.HasPrefix(class, "org.apache.") || strings.HasPrefix(class, "kafka.") {
+		return class[strings.LastIndexByte(class, '.')+1:]
+	}
+	return class
+}
+
+// login is a list of JAAS modules, and where it was given.
+type login struct {
+	modules []jaas.Module
+	place   Error
+}
+
+// option returns the first value that a module of a class gives an option, else the first that any does.
+func (l *login) option(class, name string) (value string) {
+	for _, m := range l.modules {
+		if v, ok := m.Options[name]; ok && apacheClass(m.Class) == class {
+			return v
+		}
+		value = cmp.Or(value, m.Options[name])
+	}
+	return value
+}
+
+// prefixed returns the options of a class's modules that begin with a prefix, without it.
+func (l *login) prefixed(class, prefix string) map[string]string {
+	all := map[string]string{}
+	for _, m := range slices.Backward(l.modules) {
+		for name, value := range m.Options {
+			if rest, ok := strings.CutPrefix(name, prefix); ok && apacheClass(m.Class) == class {
+				all[rest] = value
+			}
+		}
+	}
+	return all
+}
+
+// login returns the modules that a key has, else those of the first of the sections that the JAAS file has; nil if there are none.
+func (f *File) login(key string, sections ...string) *login {
+	var l *login
+	if f.has(key) {
+		l = f.inline(key)
+	} else {
+		l = f.section(sections)
+	}
+	if l == nil {
+		return nil
+	}
+	for _, m := range l.modules {
+		if !slices.Contains(loginModules, apacheClass(m.Class)) {
+			f.failAt(l.place, fmt.Errorf("%.100s is not supported, only Apache's %s", m.Class, strings.Join(loginModules, ", ")))
+		}
+	}
+	return l
+}
+
+func (f *File) inline(key string) *login {
+	modules, err := jaas.ParseModules(f.values[key])
+	if err != nil { // whose text may quote a password that stands in the wrong place
+		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
+	}
+	return &login{modules, Error{File: f.Name, Line: f.lines[key], Key: key}}
+}
+
+func (f *File) section(names []string) *login {
+	path := cmp.Or(f.JAASFile, f.Value(jaasKey))
+	if path == "" {
+		return nil
+	}
+	parsed, err := readJAAS(path)
+	if at, ok := errors.AsType[*jaas.Error](err); ok {
+		f.failAt(Error{File: path, Line: at.Line}, at.Err)
+	} else if err != nil {
+		f.failAt(Error{File: path}, err)
+	}
+	for _, name := range names {
+		if len(parsed[name]) == 0 {
+			continue
+		}
+		l := &login{parsed[name], Error{File: path, Line: parsed[name][0].Line, Key: name}}
+		for _, m := range l.modules {
+			for option, value := range m.Options {
+				if strings.Contains(value, "${") {
+					f.failAt(l.place, fmt.Errorf("%.60s: properties of Java (${…}) are not expanded", option))
+				}
+			}
+		}
+		return l
+	}
+	return nil
+}
+
+func readJAAS(path string) (jaas.File, error) {
+	data, err := tlskeys.ReadFile(path)
+	if err != nil {
+		return nil, err
+	}
+	content, err := properties.Decode(data)
+	if err != nil {
+		return nil, err
+	}
+	return jaas.Parse(content)
+}
+
+// ZookeeperLogin returns the user of the JAAS file's section Client, as whom the broker logs in to its ensemble; empty if there is none.
+func (f *File) ZookeeperLogin() (user, secret string) {
+	l := f.login("", "Client")
+	if l == nil {
+		return "", ""
+	}
+	if user = l.option("", "username"); user == "" {
+		f.failAt(l.place, errors.New("username is not set"))
+	}
+	return user, l.option("", "password")
+}

@@ -1,0 +1,98 @@
+package kafkacfg
+
+import (
+	"crypto/tls"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+)
+
+// scope looks keys up behind some prefixes, the first of which counts most.
+type scope struct {
+	*File
+	prefixes []string
+}
+
+// ofListener is the scope of a listener's keys.
+func (f *File) ofListener(l *Listener) scope {
+	return scope{f, []string{listenerPrefix + strings.ToLower(l.Name) + ".", ""}}
+}
+
+// key returns the first of the names that the file has, with its prefix; else the last.
+func (s scope) key(names ...string) string {
+	var all []string
+	for _, name := range names {
+		for _, prefix := range s.prefixes {
+			all = append(all, prefix+name)
+		}
+	}
+	return s.first(all...)
+}
+
+func (s scope) value(name string) string { return s.Value(s.key(name)) }
+
+// tls reads the stores that the keys ssl.* name. Their types are not asked for: the content tells.
+func (s scope) tls(clientAuth tls.ClientAuthType) *tls.Config {
+	var stores tlsconn.Stores
+	var c *tls.Config
+	// The stores are loaded after each step, so that an error has a key.
+	for _, step := range []struct {
+		key string
+		add func()
+	}{
+		{s.key("ssl.enabled.protocols"), func() { stores.Protocols = s.value("ssl.enabled.protocols") }},
+		{s.key("ssl.cipher.suites"), func() { stores.CipherSuites = s.value("ssl.cipher.suites") }},
+		{s.key("ssl.keystore.key", "ssl.keystore.location"), func() {
+			stores.KeyStore, stores.KeyStorePassword, stores.KeyPassword = s.value("ssl.keystore.location"), s.value("ssl.keystore.password"), s.value("ssl.key.password")
+			stores.KeyStorePEM = s.value("ssl.keystore.key") + s.value("ssl.keystore.certificate.chain")
+		}},
+		{s.key("ssl.truststore.certificates", "ssl.truststore.location"), func() {
+			stores.TrustStore, stores.TrustStorePassword = s.value("ssl.truststore.location"), s.value("ssl.truststore.password")
+			stores.TrustStorePEM, stores.ClientAuth, stores.Logger = s.value("ssl.truststore.certificates"), clientAuth, s.Logger
+			stores.SkipHostnameVerification = s.value("ssl.endpoint.identification.algorithm") == ""
+		}},
+	} {
+		step.add()
+		var err error
+		if c, err = tlsconn.Load(stores); err != nil {
+			s.Fail(step.key, "%w", err)
+			return nil
+		}
+	}
+	return c
+}
+
+var clientAuths = map[string]tls.ClientAuthType{"none": tls.NoClientCert, "requested": tls.VerifyClientCertIfGiven, "required": tls.RequireAndVerifyClientCert}
+
+// ListenerTLS returns a listener's TLS, nil if it has none, and the rules that make principals of its clients' certificates.
+func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
+	if !strings.HasSuffix(l.Protocol, "SSL") {
+		return nil, ""
+	}
+	s := f.ofListener(l)
+	key := s.key("ssl.client.auth")
+	clientAuth, ok := clientAuths[strings.ToLower(f.Value(key))]
+	if !ok {
+		f.Fail(key, "%.60q is not none, requested or required", f.Value(key))
+	}
+	if l.Protocol == "SASL_SSL" && key == "ssl.client.auth" && clientAuth != tls.NoClientCert {
+		f.warn(key, "does not hold for listener %s, which has SASL; %s would", l.Name, s.prefixes[0]+key)
+		clientAuth = tls.NoClientCert
+	}
+	if c = s.tls(clientAuth); c != nil && len(c.Certificates) == 0 {
+		f.Fail(s.key("ssl.keystore.location"), "is missing: listener %s needs a certificate and its key", l.Name)
+	}
+	key = s.key("ssl.principal.mapping.rules")
+	if _, err := tlsconn.ParseRules(f.Value(key)); err != nil {
+		f.Fail(key, "%w", err)
+	}
+	return c, f.Value(key)
+}
+
+// ZookeeperTLS returns the TLS of the broker's connection to its ensemble, or nil.
+func (f *File) ZookeeperTLS() *tls.Config {
+	if f.Value("zookeeper.ssl.client.enable") != "true" {
+		return nil
+	}
+	return scope{f, []string{"zookeeper."}}.tls(tls.NoClientCert)
+}
