@@ -27,6 +27,7 @@ var layers = map[string][]string{
 	"mq/internal/kafkacfg":   {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":       {},
 	"examples":               {"mq", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
+	"examples/vivarium":      {"examples/vivarium/internal", "internal/properties", "mq", "zk", "zk/recipes", "wal", "wal/vfs"},
 	"zk/internal/server":     {"zk/internal", "wal", "internal"},
 	"zk/internal/zoocfg":     {"zk/internal/server", "internal"},
 	"zk/internal/jute":       {"internal/invariant"},

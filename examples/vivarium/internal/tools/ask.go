@@ -37,10 +37,7 @@ func (c *call) toController(ctx context.Context, failures int) (int32, error) {
 }
 
 // changes are the requests that are not sent again after their answer was lost.
-var changes = []kmsg.Key{
-	kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete,
-	kmsg.AlterClientQuotas, kmsg.AlterUserSCRAMCredentials, kmsg.CreateACLs, kmsg.DeleteACLs,
-}
+var changes = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete}
 
 // notNow are the codes after which nothing was done and another attempt may succeed.
 var notNow = []mq.Error{mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable}
@@ -89,6 +86,9 @@ func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 		}
 	}
 }
+
+// letSpread takes the place of settle for passwords, permissions and quotas: no broker shows a new password, nor permissions to a user who has just lost them.
+func (c *call) letSpread() { pause(c.ctx, 200*time.Millisecond) }
 
 // refusal returns the error of a code and the broker's words about it; nil for 0.
 func refusal(subject string, code int16, message *string) error {

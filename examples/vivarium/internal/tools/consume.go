@@ -3,6 +3,7 @@ package tools
 import (
 	"context"
 	"errors"
+	"maps"
 	"regexp"
 	"slices"
 	"sync"
@@ -33,9 +34,11 @@ type consumption struct {
 	each  func(*mq.Record) error
 
 	pattern     *regexp.Regexp
-	internal    bool // topics match too
+	internal    bool    // topics match too
+	positions   offsets // where the last round has ended
 	matched     []mq.TopicPartition
 	begun, done atomic.Int64 // calls of each
+	ended       time.Time    // the last loop, before its consumer committed and left
 }
 
 // connect prepares run.
@@ -89,13 +92,9 @@ func (k *consumption) run() error {
 	if k.limit == 0 {
 		return nil
 	}
-	start := mq.OffsetLatest
-	if k.cfg.AutoOffsetReset == mq.ResetEarliest {
-		start = mq.OffsetEarliest
-	}
-	for ; ; start = mq.OffsetEarliest { // what appears later is read from its start
+	for ; ; k.cfg.AutoOffsetReset = mq.ResetEarliest { // what appears later is read from its start
 		if k.pattern != nil {
-			k.subscribe(start)
+			k.subscribe()
 		}
 		err := k.round()
 		if errors.Is(err, errEnough) || k.c.ctx.Err() != nil {
@@ -107,20 +106,38 @@ func (k *consumption) run() error {
 	}
 }
 
-// subscribe puts what matches into the configuration. Without a group, the configuration also carries positions from one round to the next.
-func (k *consumption) subscribe(start int64) {
-	before := k.cfg.Partitions
+// subscribe puts what matches into the configuration.
+func (k *consumption) subscribe() {
 	k.cfg.Topics, k.cfg.Partitions = nil, make(map[mq.TopicPartition]int64)
 	for _, tp := range k.matched {
-		switch position, known := before[tp]; {
+		switch position, known := k.positions[tp]; {
 		case k.cfg.Group != "":
 			k.cfg.Topics = append(k.cfg.Topics, tp.Topic)
 		case known:
 			k.cfg.Partitions[tp] = position
+		case k.cfg.AutoOffsetReset == mq.ResetEarliest:
+			k.cfg.Partitions[tp] = mq.OffsetEarliest
 		default:
-			k.cfg.Partitions[tp] = start
+			k.cfg.Partitions[tp] = mq.OffsetLatest
 		}
 	}
+}
+
+// newConsumer starts a round's consumer. A member that commits nothing goes on from the last round's positions all the same.
+func (k *consumption) newConsumer() (*mq.Consumer, error) {
+	cfg, resume, tell := k.cfg, k.positions, k.cfg.OnAssigned
+	cfg.OnAssigned = func(ctx context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
+		for _, tp := range partitions {
+			if position, known := resume[tp]; known && cfg.Group != "" && cfg.AutoCommitInterval == 0 {
+				_ = consumer.Seek(tp, position) // fails if the partition is gone again
+				delete(resume, tp)
+			}
+		}
+		if tell != nil {
+			tell(ctx, consumer, partitions)
+		}
+	}
+	return k.c.client.NewConsumer(cfg)
 }
 
 // round is the life of one consumer, and returns why it has ended.
@@ -135,7 +152,7 @@ func (k *consumption) round() error {
 		<-ctx.Done()
 		return context.Cause(ctx)
 	}
-	consumer, err := k.c.client.NewConsumer(k.cfg)
+	consumer, err := k.newConsumer()
 	if err != nil {
 		return err
 	}
@@ -149,13 +166,14 @@ func (k *consumption) round() error {
 			end(failed)
 		}
 	}
-	positions := make(map[mq.TopicPartition]int64)
-	for tp, start := range k.cfg.Partitions {
-		if positions[tp], _ = consumer.Position(tp); positions[tp] < 0 {
-			positions[tp] = start
+	k.ended = time.Now()
+	k.positions = make(offsets)
+	maps.Copy(k.positions, k.cfg.Partitions)
+	for _, tp := range consumer.Assignment() {
+		if position, _ := consumer.Position(tp); position >= 0 {
+			k.positions[tp] = position
 		}
 	}
-	k.cfg.Partitions = positions
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
 	if err := consumer.Shutdown(last); err != nil {

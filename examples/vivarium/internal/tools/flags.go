@@ -21,10 +21,12 @@ type flag struct {
 
 // Flags that many commands have.
 var (
-	bootstrapFlag  = flag{"bootstrap-server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
-	zookeeperFlag  = flag{"zookeeper", "HOST:PORT/CHROOT", "the cluster's ZooKeeper servers"}
-	configFileFlag = flag{"command-config", "FILE", "properties of the client"}
-	commonFlags    = []flag{{"help|h", "", "print this"}, {"version", "", "print the release of Kafka whose output is printed"}}
+	bootstrapFlag    = flag{"bootstrap-server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
+	zookeeperFlag    = flag{"zookeeper", "HOST:PORT/CHROOT", "the cluster's ZooKeeper servers"}
+	configFileFlag   = flag{"command-config", "FILE", "properties of the client"}
+	zookeeperTLSFlag = flag{"zk-tls-config-file", "FILE", "properties for TLS with ZooKeeper"}
+	controllerFlag   = flag{"bootstrap-controller", "HOST:PORT", "refused"}
+	commonFlags      = []flag{{"help|h", "", "print this"}, {"version", "", "print the release of Kafka whose output is printed"}}
 )
 
 // noEffect is the help of flags that tune something that only the Java tools have.
@@ -175,6 +177,13 @@ func (f *flags) needs(names string, others ...string) error {
 		if f.has(name) && !f.has(others...) {
 			return usagef("%s needs %s", f.typed(name), either(others))
 		}
+	}
+	return nil
+}
+
+func (f *flags) refuseController() error {
+	if f.has("bootstrap-controller") {
+		return usagef("--bootstrap-controller: this program does not speak to KRaft's controllers, name a broker with --bootstrap-server")
 	}
 	return nil
 }

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"strconv"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -27,6 +28,15 @@ func newFormatter(c *call) (formatter, error) {
 	case "", "DefaultMessageFormatter", "LoggingMessageFormatter":
 		format := defaultFormatter(s)
 		return format, s.err
+	case "OffsetsMessageFormatter":
+		if strings.HasPrefix(c.text("formatter"), "kafka.") {
+			return commitLine, nil
+		}
+		return stateFormatter(c, commitRecords), nil
+	case "GroupMetadataMessageFormatter":
+		return stateFormatter(c, recordTypes{2: classicGroupRecord}), nil
+	case "TransactionLogMessageFormatter":
+		return stateFormatter(c, transactionRecords), nil
 	case "NoOpMessageFormatter":
 		return func(dst []byte, _ *mq.Record) ([]byte, error) { return dst, nil }, nil
 	}

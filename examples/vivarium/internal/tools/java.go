@@ -54,6 +54,14 @@ func message(err error) string {
 	return cmp.Or(exceptions[code].message, err.Error())
 }
 
+// exception is message behind the name of Java's class.
+func exception(err error) string {
+	if code, _ := errors.AsType[mq.Error](err); exceptions[code].class != "" {
+		return "org.apache.kafka.common.errors." + exceptions[code].class + "Exception: " + message(err)
+	}
+	return err.Error()
+}
+
 // javaFloat writes a number of 32 or 64 bits as 1.0, 0.25 or 1.048576E7.
 func javaFloat(f float64, bits int) string {
 	format := byte('E')

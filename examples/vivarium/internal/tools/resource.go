@@ -49,6 +49,17 @@ func (r resource) isOwn(e configEntry) bool {
 	return true
 }
 
+// own returns the values of such entries. Those that the broker keeps secret are taken from hidden.
+func (r resource) own(entries []configEntry, hidden map[string]string) map[string]string {
+	values := make(map[string]string)
+	for _, e := range entries {
+		if r.isOwn(e) {
+			values[e.Name] = orElse(e.Value, hidden[e.Name])
+		}
+	}
+	return values
+}
+
 // describeResource returns all configurations of a resource, in the order of their names.
 func describeResource(c *call, res resource) (entries []configEntry, _ error) {
 	err := ask(c, res.route(c.toAny), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
@@ -83,13 +94,7 @@ func alterResource(c *call, res resource, change configChange) error {
 		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
 			return true // this broker will not tell
 		}
-		own := make(map[string]string)
-		for _, e := range r.Resources[0].Configs {
-			if res.isOwn(e) {
-				own[e.Name] = orElse(e.Value, change.set[e.Name])
-			}
-		}
-		return change.isIn(own)
+		return change.isIn(res.own(r.Resources[0].Configs, change.set))
 	})
 	return nil
 }

@@ -28,7 +28,8 @@ type Tool struct {
 
 // All are the commands.
 var All = []*Tool{
-	topicsTool, consoleProducerTool, consoleConsumerTool,
+	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
+	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool,
 }
 
 // Find returns the command that is called so: topics, kafka-topics, kafka-topics.sh or kafka-topics.exe. Nil: there is none.
@@ -71,6 +72,14 @@ var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
 // releaseVariable chooses the release.
 const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
 
+// since returns what is printed from a release on, or else what was printed before it.
+func since[T any](c *call, r release, now, before T) T {
+	if c.release >= r {
+		return now
+	}
+	return before
+}
+
 // call is one run of a command. It belongs to the goroutine that runs it, but for its screen.
 type call struct {
 	*flags
@@ -80,12 +89,13 @@ type call struct {
 	env     Env
 	release release
 
-	props     *settings // of the client
-	client    *mq.Client
-	cluster   mq.ClusterInfo // empty: to be asked for
-	zookeeper *zk.Client
-	timeout   time.Duration      // of one step
-	endStep   context.CancelFunc // of the last one
+	props      *settings // of the client
+	client     *mq.Client
+	cluster    mq.ClusterInfo // empty: to be asked for
+	zookeeper  *zk.Client
+	identified bool               // to ZooKeeper, by a password or a certificate
+	timeout    time.Duration      // of one step
+	endStep    context.CancelFunc // of the last one
 }
 
 // Run runs the command and returns its exit status.

@@ -24,6 +24,7 @@ func (c *call) connectZookeeper(servers string) (err error) {
 			c.complain(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
 		}
 	}
+	c.identified = cfg.SASL != nil || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
 	c.doing("waiting for ZooKeeper at %s", servers)
 	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
 		return err
@@ -108,4 +109,68 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 		return nil, fmt.Errorf("the brokers make this change, and none has a %s listener: say with --command-config how to reach them", protocol)
 	}
 	return addrs, nil
+}
+
+// announcement is the sequential znode that tells Apache's brokers of a change.
+type announcement struct {
+	prefix string
+	data   []byte
+}
+
+// updateZnode has edit change a znode's value, and announces that in the same write. It begins again if another writer was faster.
+func updateZnode[V any](c *call, path string, news announcement, edit func(*V) (keep bool, _ error)) error {
+	for {
+		var v V
+		version, err := c.readZnode(path, &v)
+		if err != nil {
+			return err
+		}
+		keep, err := edit(&v)
+		if err != nil || !keep && version == absent {
+			return err
+		}
+		if err := cmp.Or(c.makeParents(path), c.makeParents(news.prefix)); err != nil {
+			return err
+		}
+		op := zk.SetOp(path, jsonOf(v), version)
+		if version == absent {
+			op = zk.CreateOp(path, jsonOf(v), zk.Persistent, c.znodeACL(path)...)
+		} else if below, _ := c.children(path); !keep && len(below) == 0 {
+			op = zk.DeleteOp(path, version)
+		}
+		_, err = c.zookeeper.Multi(c.step(), op, zk.CreateOp(news.prefix, news.data, zk.PersistentSequential, c.znodeACL(news.prefix)...))
+		if !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrNoNode) {
+			return err
+		}
+	}
+}
+
+func (c *call) makeParents(path string) error {
+	for i := 1; i < len(path); i++ {
+		if path[i] != '/' {
+			continue
+		}
+		_, err := c.zookeeper.Exists(c.step(), path[:i])
+		if errors.Is(err, zk.ErrNoNode) {
+			_, err = c.zookeeper.Create(c.step(), path[:i], nil, zk.Persistent, c.znodeACL(path[:i])...)
+		}
+		if errors.Is(err, zk.ErrNoNode) {
+			return fmt.Errorf("the chroot does not exist yet, vivarium cli can create it: %w", err)
+		}
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return err
+		}
+	}
+	return nil
+}
+
+// znodeACL is what Kafka's tools give a new znode: with an identity only they may change it, and only they may read passwords.
+func (c *call) znodeACL(path string) []zk.ACL {
+	switch {
+	case !c.identified:
+		return nil
+	case strings.HasPrefix(path, "/config/users"):
+		return []zk.ACL{zk.AuthACL(zk.PermAll)}
+	}
+	return []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
 }
