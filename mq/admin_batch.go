@@ -27,11 +27,18 @@ func DecodeBatch(b []byte, bytesMax int) (records []Record, _ error) {
 		if h.IsLogAppendTime() {
 			in.Timestamp = h.MaxTimestamp
 		}
-		rec := Record{Offset: in.Offset, LeaderEpoch: h.LeaderEpoch, LogAppendTime: h.IsLogAppendTime(), Timestamp: time.UnixMilli(in.Timestamp), Key: in.Key, Value: in.Value}
-		for k, v, rest, ok := in.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
-			rec.Headers = append(rec.Headers, Header{string(k), v})
-		}
+		rec := decodedRecord(in)
+		rec.LeaderEpoch, rec.LogAppendTime = h.LeaderEpoch, h.IsLogAppendTime()
 		records = append(records, rec)
 	}
 	return records, r.Err()
+}
+
+// decodedRecord returns a record that shares its bytes with the batch.
+func decodedRecord(in batch.Record) Record {
+	r := Record{Offset: in.Offset, Timestamp: time.UnixMilli(in.Timestamp), Key: in.Key, Value: in.Value}
+	for k, v, rest, ok := in.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		r.Headers = append(r.Headers, Header{string(k), v})
+	}
+	return r
 }

@@ -73,8 +73,13 @@ func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (fir
 	b := pp.sent[i]
 	var parts []*producerBatch
 	seq := b.seq
+	encoded := b.builder.Records() // the bytes of e.record are the caller's again since Send returned
 	for k, e := range b.entries {
-		size := batch.HeaderLen + recordSizeBound(e.record)
+		if !encoded.Next() {
+			panic(encoded.Err()) // the builder has written it
+		}
+		r := decodedRecord(encoded.Record())
+		size := batch.HeaderLen + recordSizeBound(&r)
 		var last *producerBatch
 		_, isBad := bad[k]
 		_, wasBad := bad[k-1]
@@ -86,7 +91,7 @@ func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (fir
 			last.sequenced, last.pid, last.epoch, last.seq = b.sequenced, b.pid, b.epoch, seq
 			parts, first = append(parts, last), append(first, k)
 		}
-		if err := last.append(e.record, e, size, pp.headersOf(e.record)); err != nil {
+		if err := last.append(&r, e, size, pp.headersOf(&r)); err != nil {
 			panic(err) // it was in a batch before
 		}
 		seq = batch.AddSequence(seq, 1)

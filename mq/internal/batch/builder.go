@@ -67,6 +67,9 @@ func (b *Builder) MaxTimestamp() int64 {
 	return b.maxTS
 }
 
+// Records reads what was appended, until the next Append or Reset. The builder must have a record.
+func (b *Builder) Records() Reader { return NewReader(b.header(NewSpec(), None), b.buf[HeaderLen:]) }
+
 // SizeOf returns an upper bound, exact but for a few bytes, of what Append would
 // add to Size.
 func SizeOf(key, value []byte, headers []RecordHeader) int {
