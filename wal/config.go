@@ -15,7 +15,7 @@ const (
 	// KeyMax is the greatest key.
 	KeyMax = 1<<64 - 2
 
-	segmentBytesMin = 1 << 10
+	segmentBytesMin = 2 * segHeaderBytes
 	segmentBytesMax = 16 << 30
 )
 

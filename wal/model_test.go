@@ -62,7 +62,7 @@ func newModel(fs vfs.FS) *model {
 	idle.Close() // so that nothing happens in the background
 	return &model{
 		fs:    fs,
-		cfg:   Config{FS: fs, SegmentBytes: segmentBytesMin, PreallocateBytes: segmentBytesMin, Flusher: idle},
+		cfg:   Config{FS: fs, SegmentBytes: 1 << 10, PreallocateBytes: 1 << 10, Flusher: idle},
 		legal: []outcome{{}},
 	}
 }

@@ -102,7 +102,10 @@ func (c *crashRun) seed(seed uint64, images int) error {
 	for life := range 10 {
 		f := drawFault(rng)
 		m := newModel(vfs.Inject(mem, f.hook))
-		m.cfg.SegmentBytes = segmentBytesMin + int64(rng.IntN(3))*700
+		m.cfg.SegmentBytes = 1<<10 + int64(rng.IntN(3))*700
+		if life == 9 {
+			m.cfg.SegmentBytes = segmentBytesMin
+		}
 		if rng.IntN(3) == 0 {
 			m.cfg.PreallocateBytes = -1
 		}

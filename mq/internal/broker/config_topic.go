@@ -106,8 +106,8 @@ func checkCompactionLags(config map[string]string) error {
 }
 
 const (
-	// segmentBytesMin is the least size of a segment that a log takes.
-	segmentBytesMin = 1 << 10
+	// segmentBytesMin is the least size of a segment that a log takes. Each batch has a segment of its own then.
+	segmentBytesMin = 128
 	// stateSegmentBytes is the size of a segment of an internal topic, unless the topic says otherwise. Only full segments are compacted,
 	// and a new coordinator reads the rest record by record.
 	stateSegmentBytes = 4 << 20

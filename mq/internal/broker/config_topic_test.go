@@ -97,3 +97,18 @@ func TestCleanerConfigsAreStored(t *testing.T) {
 		}
 	})
 }
+
+// Tests and tutorials show compaction on a few records, in segments of a batch each.
+func TestTinySegments(t *testing.T) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		r.create("tiny", 1, 1, map[string]string{"cleanup.policy": "compact", "segment.bytes": "100"})
+		for _, value := range []string{"a", "b", "c"} {
+			r.mustProduce("tiny", 0, -1, keyedRecord("k", value))
+		}
+		eventually(t, ctx, "the log is compacted", func() bool { return len(r.readAll(1, "tiny", 0)) == 2 })
+		require.NoError(t, c.Kill(1))
+		require.NoError(t, c.Restart(ctx, 1))
+		r.mustProduce("tiny", 0, -1, keyedRecord("other", "d"))
+		require.Equal(t, map[int64]string{1: "b", 2: "c", 3: "d"}, r.readAll(1, "tiny", 0))
+	})
+}
