@@ -51,6 +51,9 @@ func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, er
 	var info GroupInfo
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.DescribeGroupsResponse).Groups {
+			if Error(g.ErrorCode) == ErrGroupIDNotFound { // from version 6 on
+				g.ErrorCode, g.State = 0, "Dead"
+			}
 			if err := codeError(g.ErrorCode); err != nil {
 				return err
 			}

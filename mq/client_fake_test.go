@@ -324,12 +324,13 @@ func (f *fakeCluster) deleteRecords(r *kmsg.DeleteRecordsRequest, out *kmsg.Dele
 	}
 }
 
-// fakeVersions are all that the client speaks.
+// fakeVersions are all that the client speaks, but for the consumer protocol: consumers fall back.
 func fakeVersions() map[int16]versionRange {
 	versions := make(map[int16]versionRange)
 	for key, v := range clientVersions {
 		versions[key.Int16()] = v
 	}
+	delete(versions, kmsg.ConsumerGroupHeartbeat.Int16())
 	return versions
 }
 

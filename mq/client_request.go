@@ -26,7 +26,7 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.Heartbeat:               {0, 4},
 	kmsg.LeaveGroup:              {0, 5},
 	kmsg.SyncGroup:               {0, 5},
-	kmsg.DescribeGroups:          {0, 5},
+	kmsg.DescribeGroups:          {0, 6},
 	kmsg.ListGroups:              {0, 5},
 	kmsg.CreateTopics:            {0, 6},
 	kmsg.DeleteTopics:            {0, 5},
@@ -38,6 +38,7 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.IncrementalAlterConfigs: {0, 1},
 	kmsg.CreatePartitions:        {0, 3},
 	kmsg.DeleteGroups:            {0, 2},
+	kmsg.ConsumerGroupHeartbeat:  {1, 1}, // 0 is the preview in Kafka 3
 	kmsg.ConsumerGroupDescribe:   {0, 1},
 	kmsg.AddPartitionsToTxn:      {0, 3},
 	kmsg.AddOffsetsToTxn:         {0, 3},

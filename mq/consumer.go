@@ -34,6 +34,8 @@ type ConsumerConfig struct {
 	// it to the caller to commit what was consumed.
 	AutoCommitInterval time.Duration
 
+	// GroupProtocol says how the group divides its partitions. 0: GroupProtocolAuto.
+	GroupProtocol GroupProtocol
 	// SessionTimeout is how long the group waits for a heartbeat before it gives this member's partitions away. 0: 10 s.
 	SessionTimeout time.Duration
 	// HeartbeatInterval is how often the member reports, and thus how soon it learns of a rebalance. 0: 1 s, or a third of
@@ -107,8 +109,8 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}
 	}
-	if len(cfg.Assignors) == 0 {
-		cfg.Assignors = []Assignor{RangeAssignor, RoundRobinAssignor}
+	if err := cfg.checkProtocol(); err != nil {
+		return cfg, err
 	}
 	if cfg.OnLost == nil {
 		cfg.OnLost = cfg.OnRevoked
@@ -129,7 +131,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 // Consumer reads records: see Records. Its other methods are safe for concurrent use, also from the loop's body.
 //
 // Goroutines, all of which end with Close: run keeps the group membership, or the list of partitions; one fetch for each broker that leads a
-// partition; keepCommits with a group.
+// partition; keepCommits with a group; one that takes or gives back partitions under the consumer protocol.
 type Consumer struct {
 	c      *Client
 	cfg    ConsumerConfig
@@ -149,6 +151,7 @@ type Consumer struct {
 	mu struct {
 		sync.Mutex
 		closed     bool
+		revoking   bool // partitions are being given back: transactions get no records
 		partitions map[TopicPartition]*consumerPartition
 		former     map[TopicPartition]*consumerPartition // given back before the group knew their start
 		topics     map[string]topicBegin                 // of the configuration, once seen

@@ -231,9 +231,34 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
-	return g.coordinator.do(ctx, req, func(resp kmsg.Response) error {
-		return commitError(resp.(*kmsg.OffsetCommitResponse))
-	})
+	if g.incremental.Load() != nil {
+		req.SetVersion(offsetCommitEpochs)
+	}
+	for failures := 1; ; failures++ {
+		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
+		if errors.Is(err, ErrStaleMemberEpoch) { // the answer with the next epoch has come meanwhile, or is on its way
+			if err := g.c.c.sleep(ctx, g.c.c.pool.backoff(failures, g.c.c.cfg.RetryBackoffMax)); err != nil {
+				return err
+			}
+			if req.Generation, _ = g.membership(); req.Generation >= 0 && g.c.stillHas(items) {
+				continue
+			}
+		}
+		if errors.Is(err, ErrStaleMemberEpoch) || errors.Is(err, ErrGroupIDNotFound) {
+			return fmt.Errorf("%w: %w", ErrIllegalGeneration, err) // what Commit promises under either protocol
+		}
+		return err
+	}
+}
+
+// offsetCommitEpochs is the first version of OffsetCommit for members of the consumer protocol.
+const offsetCommitEpochs = 9
+
+// stillHas reports whether the consumer has had the items' partitions ever since the commit began, and sends heartbeats.
+func (c *Consumer) stillHas(items []commitItem) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.ctx.Err() == nil && !slices.ContainsFunc(items, func(it commitItem) bool { return c.mu.partitions[it.tp] != it.pp })
 }
 
 // fetchCommitted asks for the group's offsets of the given partitions, or of all for nil.

@@ -8,12 +8,13 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// consumerGroup is the consumer's membership in its group, by the classic protocol with eager rebalancing: join, get partitions, report
+// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing: join, get partitions, report
 // until the group rebalances or gives this member up, give the partitions back, join again. With ConsumerConfig.Partitions it is never
 // a member and only commits.
 type consumerGroup struct {
@@ -22,6 +23,9 @@ type consumerGroup struct {
 	counts      map[string]int32 // as leader, how many partitions of each topic the assignment was made for; used by run only
 	returned    []string         // the group's topics, if this is a static member that leads an assignment made earlier, or may do so; used by run only
 	reason      string           // of the next join, for the coordinator's log (KIP-800); used by run only
+
+	// incremental is the membership while the consumer protocol is used; generation is its epoch then.
+	incremental atomic.Pointer[incrementalMember]
 
 	mu struct {
 		sync.Mutex
@@ -55,8 +59,8 @@ var (
 	errMemberID = errors.New("mq: the group wants the member id it has given out")
 )
 
-// run is a member until ctx ends.
-func (g *consumerGroup) run(ctx context.Context) {
+// runClassic is a classic member until ctx ends.
+func (g *consumerGroup) runClassic(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		partitions, err := g.join(ctx)
 		if err != nil {
@@ -70,11 +74,7 @@ func (g *consumerGroup) run(ctx context.Context) {
 		}
 		if err != nil {
 			failures++
-			if ctx.Err() == nil && !errors.Is(err, errRejoin) && !errors.Is(err, errMemberID) && !temporary(err) {
-				g.c.mu.Lock()
-				g.c.reportLocked(err)
-				g.c.mu.Unlock()
-			}
+			g.report(ctx, err)
 			_ = g.c.c.sleep(ctx, g.c.c.pool.backoff(failures, 5*g.c.c.cfg.RetryBackoffMax))
 			continue
 		}
@@ -135,7 +135,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	if g.reason != "" {
 		req.Reason = &g.reason
 	}
-	for _, a := range cfg.Assignors {
+	for _, a := range cfg.assignors() {
 		p := kmsg.NewJoinGroupRequestProtocol()
 		p.Name, p.Metadata = a.Name(), encodeSubscription(cfg.Topics, nil)
 		req.Protocols = append(req.Protocols, p)
@@ -210,13 +210,13 @@ func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupRespon
 	if joined.Protocol != nil {
 		name = *joined.Protocol
 	}
-	i := slices.IndexFunc(g.c.cfg.Assignors, func(a Assignor) bool { return a.Name() == name })
+	i := slices.IndexFunc(g.c.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
 	}
 	g.counts = g.partitionCounts(topics)
 	var assigned map[string][]TopicPartition
-	g.c.callback.run(func() { assigned = g.c.cfg.Assignors[i].Assign(members, existing(g.counts)) })
+	g.c.callback.run(func() { assigned = g.c.cfg.assignors()[i].Assign(members, existing(g.counts)) })
 	parts := make([]kmsg.SyncGroupRequestGroupAssignment, 0, len(members))
 	for _, m := range members {
 		part := kmsg.NewSyncGroupRequestGroupAssignment()
@@ -362,8 +362,8 @@ func (g *consumerGroup) missingTopics() bool {
 	return false
 }
 
-// leave tells the group that this member will not be back. Static members stay members until their session ends (KIP-345).
-func (g *consumerGroup) leave(ctx context.Context) {
+// leaveClassic tells the group that this member will not be back. Static members stay members until their session ends (KIP-345).
+func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	_, member := g.membership()
 	if member == "" || g.c.cfg.InstanceID != "" {
 		return

@@ -131,7 +131,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 			c.mu.Unlock()
 			return nil, err
 		}
-		for len(c.mu.chunks) > 0 {
+		for len(c.mu.chunks) > 0 && (!c.txn.on || !c.mu.revoking) {
 			chunk := c.mu.chunks[0]
 			c.mu.chunks[0] = nil
 			c.mu.chunks = c.mu.chunks[1:]

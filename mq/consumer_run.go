@@ -159,14 +159,7 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	if len(partitions) == 0 {
 		return
 	}
-	c.mu.Lock()
-	for _, tp := range partitions {
-		if pp := c.mu.partitions[tp]; pp != nil {
-			pp.revoked.Store(true)
-			c.purgeLocked(pp)
-		}
-	}
-	c.mu.Unlock()
+	c.withhold(partitions)
 	if commits {
 		c.awaitBody(ctx)
 		if err := c.commitLast(ctx); err != nil && !groupMovedOn(err) && !errors.Is(err, context.Canceled) {
@@ -194,7 +187,23 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 			delete(c.mu.partitions, tp)
 		}
 	}
+	c.mu.revoking = false
 	c.mu.Unlock()
+	signal(c.more)
+}
+
+// withhold has no more records of the partitions yielded; unassign must follow. Until then a transaction gets no records of others either:
+// transactions back to back would keep unassign waiting, and one would commit the positions that an aborted one has left in these partitions.
+func (c *Consumer) withhold(partitions []TopicPartition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for _, tp := range partitions {
+		if pp := c.mu.partitions[tp]; pp != nil {
+			c.mu.revoking = true
+			pp.revoked.Store(true)
+			c.purgeLocked(pp)
+		}
+	}
 }
 
 // awaitBody waits until the running loop body is not one of a revoked partition and no transaction has records of this consumer, or ctx ends.

@@ -10,9 +10,8 @@ import (
 // What our consumer and our brokers add to ConsumerGroupHeartbeat, so that a consumer which was written for classic groups behaves as it does there.
 const (
 	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and roundrobin. It divides as range does.
-	// Other brokers refuse the name, and the member joins by the classic protocol.
 	ClassicRange = "classic-range"
-	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it.
+	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it, 0 in a refusal.
 	sessionTag = 10_000
 )
 

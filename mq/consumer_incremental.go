@@ -1,0 +1,308 @@
+package mq
+
+import (
+	"context"
+	"crypto/rand"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+// Member epochs with a meaning of their own in a heartbeat.
+const (
+	joinEpoch  int32 = 0
+	leaveEpoch int32 = -1
+	pauseEpoch int32 = -2 // a static member will be back
+)
+
+// incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeats tell it what to have, and it gets there in steps: it gives
+// back, says so, takes, says so. A step waits for loop bodies and callbacks, so it has a goroutine of its own while heartbeats go on.
+//
+// A step begins only right after an answer, and owned includes what a step is busy with. So the coordinator never takes a partition for free that the
+// consumer is about to take. The fields belong to the consumer's run goroutine.
+type incrementalMember struct {
+	*consumerGroup
+	id       string
+	assignor *string
+	epoch    int32
+	// known says that the coordinator may have the member; informed, that it has its subscription and knows what it owns.
+	known, informed bool
+	// session and interval are the ones that hold; heard is when the last heartbeat was sent that renewed the session.
+	session, interval time.Duration
+	heard             time.Time
+	target            []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
+	// owned has the id of each partition's topic.
+	owned map[TopicPartition][16]byte
+	// reached says that owned is the target.
+	reached bool
+	// stepped delivers the partitions that the running step has given back, or failed to take; it is nil while none runs.
+	stepped  chan []TopicPartition
+	stopStep context.CancelFunc
+	// quitting is why the member is to give everything back, and go on as a classic one.
+	quitting error
+}
+
+func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember {
+	name := g.c.c.cfg.ClientID
+	if len(name) > 255 {
+		name = ""
+	}
+	return &incrementalMember{
+		consumerGroup: g, id: name + "-" + rand.Text(), assignor: assignor,
+		session: g.c.cfg.SessionTimeout, interval: g.c.cfg.HeartbeatInterval, owned: map[TopicPartition][16]byte{},
+	}
+}
+
+// run is a member until ctx ends, or it returns why the protocol cannot be used. It has no partitions then.
+func (m *incrementalMember) run(ctx context.Context) error {
+	if m.c.cfg.GroupProtocol == GroupProtocolAuto {
+		if err := m.c.c.retry(ctx, func() error { return m.probe(ctx) }); err != nil {
+			return err
+		}
+	}
+	defer m.interrupt()
+	for failures := 0; ; {
+		err := m.beat(ctx)
+		wait := m.interval
+		switch {
+		case ctx.Err() != nil:
+			return nil
+		case err == nil:
+			failures = 0
+			m.step(ctx)
+		default:
+			failures++
+			wait = m.failed(ctx, err, failures)
+		}
+		if m.quitting != nil && len(m.owned) == 0 {
+			return m.quitting
+		}
+		m.pause(ctx, wait)
+	}
+}
+
+// probe asks whether the coordinator lets a member choose its session timeout. It leaves the group before it has joined, which changes nothing on any
+// broker; a join would already convert a classic group.
+func (m *incrementalMember) probe(ctx context.Context) error {
+	var tagged bool
+	err := m.coordinator.once(ctx, 0, m.request(leaveEpoch), func(resp kmsg.Response) error {
+		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupHeartbeatResponse).UnknownTags)
+		return nil
+	})
+	if err == nil && !tagged {
+		return final(errors.New("mq: the broker would ignore the session timeout"))
+	}
+	return err
+}
+
+// failed acts on the error of a heartbeat, and returns when to send the next one.
+func (m *incrementalMember) failed(ctx context.Context, err error, failures int) time.Duration {
+	client := m.c.c
+	code, _ := errors.AsType[Error](err)
+	switch joining := m.epoch == joinEpoch; {
+	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
+		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || m.c.cfg.GroupProtocol == GroupProtocolAuto && !temporary(err)):
+		m.quitting = err
+		m.lose(ctx)
+	case code == ErrInconsistentGroupProtocol:
+		m.quitting, m.reached = err, false
+		m.step(ctx)
+	case code == ErrUnknownMemberID, code == ErrFencedMemberEpoch, code == ErrFencedInstanceID, code == ErrGroupIDNotFound:
+		m.lose(ctx)
+	case joining:
+		m.report(ctx, err)
+		return client.pool.backoff(failures, 5*client.cfg.RetryBackoffMax)
+	case time.Since(m.heard) >= m.session: // the group has given the member up, or will before it hears of it
+		m.lose(ctx)
+	}
+	return min(m.interval, client.pool.backoff(failures, client.cfg.RetryBackoffMax))
+}
+
+// pause waits until the next heartbeat is due: after d, when a step has ended, or when there is news of topics that the member waits for.
+func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
+	timer := time.NewTimer(d)
+	defer timer.Stop()
+	var news chan struct{}
+	if m.informed && m.stepped == nil && (!m.reached || len(m.owned) == 0) {
+		news = m.c.topicsNew
+	}
+	select {
+	case gone := <-m.stepped:
+		m.ended(gone)
+	case <-news:
+		m.informed = false
+	case <-timer.C:
+	case <-ctx.Done():
+	}
+}
+
+// request returns a heartbeat that says who sends it.
+func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatRequest {
+	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
+	req.Group, req.MemberID, req.MemberEpoch = m.c.cfg.Group, m.id, epoch
+	wire.SetSessionTimeout(&req.UnknownTags, int32(m.c.cfg.SessionTimeout.Milliseconds()))
+	if id := m.c.cfg.InstanceID; id != "" {
+		req.InstanceID = &id
+	}
+	return req
+}
+
+// inform adds all that there is to say, which makes the coordinator repeat the assignment too.
+func (m *incrementalMember) inform(req *kmsg.ConsumerGroupHeartbeatRequest) {
+	cfg := &m.c.cfg
+	req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.ServerAssignor = int32(cfg.RebalanceTimeout.Milliseconds()), cfg.Topics, m.assignor
+	req.Topics = []kmsg.ConsumerGroupHeartbeatRequestTopic{}
+	for topic, numbers := range byTopic(slices.Collect(maps.Keys(m.owned))) {
+		req.Topics = append(req.Topics, kmsg.ConsumerGroupHeartbeatRequestTopic{TopicID: m.owned[TopicPartition{topic, numbers[0]}], Partitions: numbers})
+	}
+}
+
+// beat sends a heartbeat, and takes note of the answer.
+func (m *incrementalMember) beat(ctx context.Context) error {
+	req, limit, sent := m.request(m.epoch), m.c.c.cfg.RequestTimeout, time.Now()
+	if !m.informed {
+		m.inform(req)
+	}
+	if m.epoch != joinEpoch {
+		limit = min(limit, m.session/2, m.session-sent.Sub(m.heard))
+	}
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	r := &kmsg.ConsumerGroupHeartbeatResponse{}
+	err := m.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
+		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
+		return codeError(r.ErrorCode)
+	})
+	m.informed, m.known = err == nil, m.known || err == nil || wasSent(err) && temporary(err)
+	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
+		m.heard = sent
+	}
+	if err != nil {
+		return &OpError{Op: "join", Subject: "group " + req.Group, Detail: deref(r.ErrorMessage), Err: err}
+	}
+	if millis, _ := wire.SessionTimeout(&r.UnknownTags); millis > 0 {
+		m.session = time.Duration(millis) * time.Millisecond
+	}
+	if r.HeartbeatIntervalMillis > 0 {
+		m.interval = min(m.c.cfg.HeartbeatInterval, time.Duration(r.HeartbeatIntervalMillis)*time.Millisecond)
+	}
+	if r.Assignment != nil {
+		m.target, m.reached = r.Assignment.Topics, false
+	}
+	m.epoch = r.MemberEpoch
+	m.set(m.epoch, m.id)
+	return nil
+}
+
+// wanted returns the target as far as the client knows the names of its topics, and whether that is all of it.
+func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool) {
+	if m.quitting != nil {
+		return nil, true
+	}
+	names, v := map[[16]byte]string{}, m.c.c.meta.current()
+	for _, topic := range m.c.cfg.Topics {
+		if tv := v.topics[topic]; tv != nil {
+			names[tv.id] = topic
+		}
+	}
+	for tp, id := range m.owned { // a broker that has just started may know fewer topics than the coordinator
+		names[id] = tp.Topic
+	}
+	want, all = map[TopicPartition][16]byte{}, true
+	for _, t := range m.target {
+		topic, named := names[t.TopicID]
+		all = all && named
+		for _, p := range t.Partitions {
+			if named && p >= 0 {
+				want[TopicPartition{topic, p}] = t.TopicID
+			}
+		}
+	}
+	return want, all
+}
+
+// without returns the partitions of a that b does not have, in order. Those of a topic that was created anew are other ones.
+func without(a, b map[TopicPartition][16]byte) []TopicPartition {
+	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(a), compareTopicPartitions), func(tp TopicPartition) bool { return a[tp] == b[tp] })
+}
+
+// step begins the next step towards the target, unless one is running.
+func (m *incrementalMember) step(ctx context.Context) {
+	if m.stepped != nil || m.reached {
+		return
+	}
+	c := m.c
+	want, all := m.wanted()
+	if !all {
+		c.c.meta.kick()
+	}
+	switch revoked, added := without(m.owned, want), without(want, m.owned); {
+	case len(revoked) > 0:
+		m.begin(ctx, func(ctx context.Context) []TopicPartition {
+			ctx, cancel := context.WithTimeout(ctx, c.cfg.RebalanceTimeout/2)
+			defer cancel()
+			c.unassign(ctx, revoked, true)
+			return revoked
+		})
+	case len(added) > 0:
+		m.owned = want
+		m.begin(ctx, func(ctx context.Context) []TopicPartition {
+			if err := c.assign(ctx, added, nil); err != nil {
+				m.report(ctx, err)
+				_ = c.c.sleep(ctx, c.c.cfg.RetryBackoffMax)
+				return added
+			}
+			return nil
+		})
+	default:
+		m.reached = all
+	}
+}
+
+// begin runs a step.
+func (m *incrementalMember) begin(ctx context.Context, step func(context.Context) []TopicPartition) {
+	stepped := make(chan []TopicPartition, 1)
+	ctx, m.stopStep = context.WithCancel(ctx)
+	m.stepped = stepped
+	m.c.wg.Go(func() { stepped <- step(ctx) })
+}
+
+// ended takes note that the step has ended.
+func (m *incrementalMember) ended(gone []TopicPartition) {
+	for _, tp := range gone {
+		delete(m.owned, tp)
+	}
+	m.stopStep()
+	m.stepped, m.informed = nil, false
+}
+
+// interrupt ends the running step, if there is one.
+func (m *incrementalMember) interrupt() {
+	if m.stepped != nil {
+		m.stopStep()
+		m.ended(<-m.stepped)
+	}
+}
+
+// lose drops all partitions, which others may have by now. The next heartbeat joins again.
+func (m *incrementalMember) lose(ctx context.Context) {
+	m.set(-1, "")
+	m.c.withhold(m.c.Assignment()) // at once: the step may be in a callback
+	m.interrupt()
+	m.giveBack(ctx, true)
+	clear(m.owned)
+	m.epoch, m.target, m.informed = joinEpoch, nil, false
+}
+
+// leave sends the last heartbeat.
+func (m *incrementalMember) leave(ctx context.Context, epoch int32) {
+	if m.known {
+		_ = m.coordinator.once(ctx, 0, m.request(epoch), func(kmsg.Response) error { return nil })
+	}
+	m.set(-1, "")
+}
