@@ -17,29 +17,22 @@ var apacheClientTests = []struct {
 }{
 	{name: "groups", classes: "consumer.ConsumerTopicCreationTest consumer.PlaintextConsumerCallbackTest consumer.PlaintextConsumerCloseTest"},
 	{name: "positions", long: true, classes: "consumer.PlaintextConsumerAssignTest consumer.PlaintextConsumerCommitTest consumer.PlaintextConsumerFetchTest"},
-	{name: "consumers", long: true, classes: "consumer.PlaintextConsumerPollTest consumer.PlaintextConsumerSubscriptionTest consumer.PlaintextConsumerTest"},
+	{name: "subscriptions", long: true, classes: "consumer.PlaintextConsumerPollTest consumer.PlaintextConsumerSubscriptionTest"},
+	{name: "consumers", long: true, classes: "consumer.PlaintextConsumerTest"},
+	{name: "restarts", long: true, classes: "consumer.ConsumerBounceTest consumer.ConsumerIntegrationTest"},
+	{name: "transactions", long: true, classes: `TransactionsWithMaxInFlightOneTest admin.AdminFenceProducersTest admin.DescribeProducersWithBrokerIdTest
+		producer.ProducerIntegrationTest`},
 	{name: "producers and admin", long: true, classes: `ClientRebootstrapTest admin.ConcurrentListOffsetsRequestTest admin.DeleteTopicTest admin.ListOffsetsIntegrationTest
 		producer.ProducerFailureHandlingTest producer.ProducerSendWhileDeletionTest`},
 }
 
-// apacheClientTestsLeftOut are methods that want KIP-848's groups, which our brokers lack, and mostly wait until their time is over. One
-// that fails at once is not left out: when it passes, so may the others.
-const apacheClientTestsLeftOut = `.*(?<!FetchTest)#(?!testAsyncConsumerTopicCreationIfConsumerAllowToCreateTopic$).*(Async(Consume|Close|Subscribe)|Re2J).*`
-
 // apacheClientTestsElsewhere are methods that dial fixed ports of this machine, where others may listen.
-const apacheClientTestsElsewhere = `.*#test(WrongBrokerList|.*PositionWithErrorConnectionRespectsWakeup).*`
+const apacheClientTestsElsewhere = `.*#test(WrongBrokerList|FenceProducerTimeoutMs|.*PositionWithErrorConnectionRespectsWakeup).*`
 
 // apacheClientTestsFail are those that fail, and why.
 var apacheClientTestsFail = func() map[string]string {
 	fail := make(map[string]string)
 	for why, names := range map[string]string{
-		"wants KIP-848's groups": `ConsumerTopicCreationTest.testAsyncConsumerTopicCreationIfConsumerAllowToCreateTopic
-			PlaintextConsumerFetchTest.testAsyncConsumerLowMaxFetchSizeForRequestAndPartition`,
-		"wants version 7 of ListOffsets (KIP-734)": `ListOffsetsIntegrationTest.testListMaxTimestampWithEmptyLog ListOffsetsIntegrationTest.testThreeCompressedRecordsInOneBatch
-			ListOffsetsIntegrationTest.testThreeCompressedRecordsInSeparateBatch ListOffsetsIntegrationTest.testThreeNonCompressedRecordsInOneBatch
-			ListOffsetsIntegrationTest.testThreeNonCompressedRecordsInSeparateBatch
-			ListOffsetsIntegrationTest.testThreeRecordsInOneBatchHavingDifferentCompressionTypeWithServer
-			ListOffsetsIntegrationTest.testThreeRecordsInSeparateBatchHavingDifferentCompressionTypeWithServer`,
 		"wants partitions moved (AlterPartitionReassignments)": `ProducerSendWhileDeletionTest.testSendWithTopicDeletionMidWay
 			ProducerSendWhileDeletionTest.testSendWithTopicReassignmentIsMidWay`,
 		"wants delete.topic.enable": "DeleteTopicTest.testDisableDeleteTopic",
@@ -76,7 +69,7 @@ func TestApacheClientTests(t *testing.T) {
 	require.NoError(t, err)
 	out, err := exec.Command("javac", append([]string{"-nowarn", "-cp", jars, "-d", classes}, sources...)...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	u := &jUnit{classpath: classes + ":" + jars, without: apacheClientTestsLeftOut + "|" + apacheClientTestsElsewhere}
+	u := &jUnit{classpath: classes + ":" + jars, without: apacheClientTestsElsewhere}
 	for _, g := range apacheClientTests {
 		t.Run(escaped(g.name), func(t *testing.T) {
 			if g.long && testing.Short() {
@@ -87,7 +80,7 @@ func TestApacheClientTests(t *testing.T) {
 				classes = append(classes, "org.apache.kafka.clients."+c)
 			}
 			u.run(t, []string{
-				"-Xmx768m", "-Dclusters=" + serveClusters(t), "-Dorg.slf4j.simpleLogger.defaultLogLevel=off",
+				"-Xmx768m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dclusters=" + serveClusters(t), "-Dorg.slf4j.simpleLogger.defaultLogLevel=off",
 				"-Djunit.jupiter.execution.timeout.default=2m", "-Djunit.jupiter.execution.timeout.thread.mode.default=SEPARATE_THREAD",
 			}, classes, apacheClientTestsFail)
 		})

@@ -36,20 +36,21 @@ type storyClient struct {
 }
 
 var storyClients = []storyClient{
-	{name: "Java 0.11", codecs: "none,gzip,snappy,lz4", build: storyInJava("0.11.0.3")},
-	{name: "Java 2.8", codecs: "none,gzip,snappy,lz4,zstd", build: storyInJava("2.8.2"), served: true},
+	{name: "Java 0.11", codecs: "none,gzip,snappy,lz4", build: inJava("Story", "0.11.0.3")},
+	{name: "Java 2.8", codecs: "none,gzip,snappy,lz4,zstd", build: inJava("Story", "2.8.2"), served: true},
 	{name: "kafkajs 2.2", codecs: "none,gzip", build: storyInNode("kafkajs@2.2.4"), served: true},
 	{name: "kafka-go 0.4", codecs: "none,gzip,snappy,lz4,zstd", build: storyInGo("kafkago", "github.com/segmentio/kafka-go@v0.4.51"), served: true},
 	{name: "sarama 1.45", codecs: "none,gzip,snappy,lz4,zstd", build: storyInGo("sarama", "github.com/IBM/sarama@v1.45.2"), served: true},
 }
 
-func storyInJava(release string) func(*testing.T) []string {
+// inJava builds a class of the directory stories with a release of Apache's client.
+func inJava(class, release string) func(*testing.T) []string {
 	return func(t *testing.T) []string {
 		jars := filepath.Join(mavenJars(t, "kafka-clients-"+release, strings.NewReplacer("kafka_2.13", "kafka-clients", "2.7.1", release).Replace(kafkaPom)), "*")
 		classes := t.TempDir()
-		out, err := exec.Command("javac", "-nowarn", "-cp", jars, "-d", classes, "stories/Story.java").CombinedOutput()
+		out, err := exec.Command("javac", "-nowarn", "-cp", jars, "-d", classes, "stories/"+class+".java").CombinedOutput()
 		require.NoError(t, err, "%s", out)
-		return []string{"java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classes + ":" + jars, "Story"}
+		return []string{"java", "-Xmx128m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=warn", "-cp", classes + ":" + jars, class}
 	}
 }
 

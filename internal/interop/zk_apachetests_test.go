@@ -129,12 +129,16 @@ func (u *jUnit) run(t *testing.T, options, classes []string, fail map[string]str
 	t.Logf("%d tests, %d fail", ran, len(failed))
 	require.Equal(t, len(failed) == 0, runErr == nil, "%s", out)
 	for name, why := range failed {
-		require.Contains(t, fail, name, "%s", why)
+		if fail[name] == "" {
+			t.Errorf("%s: %s", name, why)
+		}
 	}
 	for name := range fail {
 		class, _, _ := strings.Cut(name, ".")
 		if slices.ContainsFunc(classes, func(c string) bool { return strings.HasSuffix(c, "."+class) }) {
-			require.Contains(t, failed, name, "it does not fail any more")
+			if _, fails := failed[name]; !fails {
+				t.Errorf("%s does not fail any more", name)
+			}
 		}
 	}
 }

@@ -181,7 +181,7 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
 
         @Override
         public Set<GroupProtocol> supportedGroupProtocols() {
-            return Set.of(GroupProtocol.CLASSIC);
+            return Set.of(GroupProtocol.CLASSIC, GroupProtocol.CONSUMER);
         }
 
         @Override

@@ -1,0 +1,221 @@
+package interop
+
+import (
+	"bufio"
+	"bytes"
+	"cmp"
+	"context"
+	"fmt"
+	"os/exec"
+	"slices"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// startMember starts a member of the protocol "classic" or "consumer", which passes what it consumes to g.got until stop has it leave. It commits when it
+// gives partitions back, and at no other time: a commit that a rebalance refuses shows as records that come twice.
+type startMember func(g *movingGroup, protocol string) (stop func())
+
+// movingGroup is a group whose members are replaced. It has the name of its topic.
+type movingGroup struct {
+	t        *testing.T
+	tg       *kafkaTarget
+	client   *mq.Client
+	producer *mq.Producer
+	name     string
+	stops    []func() // of the members, oldest first
+	sent     int
+
+	mu   sync.Mutex
+	seen map[string]int
+}
+
+const movingPartitions = 6
+
+// TestKafkaMembersOnOurs moves groups of current clients to the consumer protocol (KIP-848) and back, while members and brokers come and go.
+func TestKafkaMembersOnOurs(t *testing.T) {
+	t.Run("franz-go", func(t *testing.T) { startOurKafka(t, 3, false).moveGroup(t, franzMember) })
+	if testing.Short() {
+		return
+	}
+	for name, build := range map[string]func(*testing.T) []string{"librdkafka": memberOnLibrdkafka, "Java": inJava("Member", "4.4.0")} {
+		t.Run(name, func(t *testing.T) { startOurKafka(t, 3, false).moveGroup(t, memberProgram(build(t))) })
+	}
+}
+
+// TestKafkaMembersOnApache does so with our consumer on Apache Kafka, where one that has not chosen a protocol is a classic member.
+func TestKafkaMembersOnApache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	side := startKraftKafkasAs(t, "4.4.0", 1, true)
+	tg := &kafkaTarget{name: "apache", seeds: side.addrs, brokers: 1, replication: 1}
+	tg.moveGroup(t, func(g *movingGroup, protocol string) func() {
+		cfg := mq.ConsumerConfig{Group: g.name, Topics: []string{g.name}, AutoCommitInterval: time.Hour}
+		if protocol == "consumer" {
+			cfg.GroupProtocol = mq.GroupProtocolConsumer
+		}
+		c, err := g.client.NewConsumer(cfg)
+		require.NoError(t, err)
+		return g.loop(func(ctx context.Context) {
+			for r, err := range c.Records(ctx) {
+				if err != nil {
+					t.Error(err)
+					break
+				}
+				g.got(string(r.Value))
+			}
+			if err := c.Shutdown(t.Context()); err != nil {
+				t.Error(err)
+			}
+		})
+	})
+}
+
+// moveGroup replaces two members one by one. Every record is consumed once.
+func (tg *kafkaTarget) moveGroup(t *testing.T, start startMember) {
+	g := &movingGroup{t: t, tg: tg, client: tg.connect(t), seen: map[string]int{}}
+	g.name = tg.topic(t, g.client, movingPartitions)
+	var err error
+	g.producer, err = g.client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+	defer func() {
+		for _, stop := range g.stops {
+			stop()
+		}
+	}()
+	for i, step := range []struct{ joins, makes string }{
+		{"classic", "classic"},
+		{"classic", "classic"},
+		{"consumer", "consumer"},
+		{"consumer", "consumer"},
+		{"consumer", "consumer"},
+		{"classic", "consumer"},
+		{"classic", "classic"},
+	} {
+		t.Logf("a %s member joins", step.joins)
+		g.stops = append(g.stops, start(g, step.joins))
+		if len(g.stops) > 2 {
+			g.settle("consumer")
+			stop := g.stops[0]
+			g.stops = g.stops[1:]
+			stop()
+		}
+		g.settle(step.makes)
+		if tg.kill != nil && (i == 2 || i == 3) { // with members of both protocols, and of one
+			req := &kmsg.FindCoordinatorRequest{CoordinatorKey: g.name}
+			found, err := req.RequestWith(t.Context(), tg.franz(t))
+			require.NoError(t, err)
+			t.Logf("the coordinator, broker %d, is killed", found.NodeID)
+			tg.kill(t, found.NodeID)
+			g.settle(step.makes)
+			tg.restart(t, found.NodeID)
+		}
+	}
+}
+
+// settle waits until the group is of a type and its members share the partitions, and has records go through all of these.
+func (g *movingGroup) settle(kind string) {
+	t := g.t
+	t.Helper()
+	eventually(t, fmt.Sprintf("a stable %s group of %d", kind, len(g.stops)), func() bool {
+		info, err := g.client.DescribeGroup(t.Context(), g.name)
+		return err == nil && info.State == "Stable" && cmp.Or(info.Type, "classic") == kind && len(info.Members) == len(g.stops) &&
+			!slices.ContainsFunc(info.Members, func(m mq.MemberInfo) bool { return len(m.Assigned) != movingPartitions/len(g.stops) })
+	})
+	records := make([]*mq.Record, 100)
+	for i := range records {
+		value := []byte(strconv.Itoa(g.sent + i))
+		records[i] = &mq.Record{Topic: g.name, Key: value, Value: value}
+	}
+	g.sent += len(records)
+	require.NoError(t, g.producer.SendSync(testContext(t), records...))
+	deliveries := 0
+	eventually(t, "every record is consumed", func() bool {
+		g.mu.Lock()
+		defer g.mu.Unlock()
+		deliveries = 0
+		for _, n := range g.seen {
+			deliveries += n
+		}
+		return len(g.seen) == g.sent
+	})
+	require.Equal(t, g.sent, deliveries, "deliveries")
+}
+
+func (g *movingGroup) got(value string) {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	g.seen[value]++
+}
+
+// loop runs a member until stop has ended its context.
+func (g *movingGroup) loop(run func(ctx context.Context)) (stop func()) {
+	ctx, cancel := context.WithCancel(g.t.Context())
+	var wg sync.WaitGroup
+	wg.Go(func() { run(ctx) })
+	return func() {
+		cancel()
+		wg.Wait()
+	}
+}
+
+func franzMember(g *movingGroup, protocol string) func() {
+	opts := []kgo.Opt{
+		kgo.ConsumerGroup(g.name), kgo.ConsumeTopics(g.name), kgo.DisableAutoCommit(), kgo.HeartbeatInterval(200 * time.Millisecond), kgo.MetadataMinAge(100 * time.Millisecond),
+		kgo.OnPartitionsRevoked(func(_ context.Context, cl *kgo.Client, _ map[string][]int32) {
+			if err := cl.CommitUncommittedOffsets(g.t.Context()); err != nil {
+				g.t.Error(err)
+			}
+		}),
+	}
+	if protocol == "consumer" {
+		opts = append(opts, kgo.ServerSideBalancer())
+	}
+	cl := g.tg.franz(g.t, opts...)
+	return g.loop(func(ctx context.Context) {
+		defer cl.Close()
+		for ctx.Err() == nil {
+			cl.PollFetches(ctx).EachRecord(func(r *kgo.Record) { g.got(string(r.Value)) })
+		}
+	})
+}
+
+// memberProgram starts members that are programs. They take the seeds, the topic and the protocol, print values, and leave when their input ends.
+func memberProgram(program []string) startMember {
+	return func(g *movingGroup, protocol string) func() {
+		cmd := exec.CommandContext(g.t.Context(), program[0], slices.Concat(program[1:], []string{strings.Join(g.tg.seeds, ","), g.name, protocol})...)
+		var errs bytes.Buffer
+		cmd.Stderr = &errs
+		in, err := cmd.StdinPipe()
+		require.NoError(g.t, err)
+		out, err := cmd.StdoutPipe()
+		require.NoError(g.t, err)
+		require.NoError(g.t, cmd.Start())
+		return g.loop(func(ctx context.Context) {
+			context.AfterFunc(ctx, func() { in.Close() })
+			for lines := bufio.NewScanner(out); lines.Scan(); {
+				g.got(lines.Text())
+			}
+			if err := cmd.Wait(); err != nil || g.t.Failed() {
+				g.t.Errorf("a %s member: %v\n%s", protocol, err, lastLines(errs.Bytes(), 10))
+			}
+		})
+	}
+}
+
+func memberOnLibrdkafka(t *testing.T) []string {
+	dir := t.TempDir()
+	had(t, dir, "python3", "-m", "venv", ".")
+	had(t, dir, dir+"/bin/pip", "install", "-q", "confluent-kafka==2.16.1")
+	return []string{dir + "/bin/python", "stories/member.py"}
+}
