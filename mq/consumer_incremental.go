@@ -86,12 +86,12 @@ func (m *incrementalMember) run(ctx context.Context) error {
 	}
 }
 
-// probe asks whether the coordinator lets a member choose its session timeout. It leaves the group before it has joined, which changes nothing on any
-// broker; a join would already convert a classic group.
+// probe asks whether the coordinator lets a member choose its session timeout. It describes no group for that: on some brokers any heartbeat converts one.
 func (m *incrementalMember) probe(ctx context.Context) error {
-	var tagged bool
-	err := m.coordinator.once(ctx, 0, m.request(leaveEpoch), func(resp kmsg.Response) error {
-		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupHeartbeatResponse).UnknownTags)
+	req, tagged := kmsg.NewPtrConsumerGroupDescribeRequest(), false
+	wire.SetSessionTimeout(&req.UnknownTags, 0)
+	err := m.coordinator.once(ctx, 0, req, func(resp kmsg.Response) error {
+		_, tagged = wire.SessionTimeout(&resp.(*kmsg.ConsumerGroupDescribeResponse).UnknownTags)
 		return nil
 	})
 	if err == nil && !tagged {

@@ -113,6 +113,9 @@ func byTopic(list []consumergroup.Partition) func(yield func(layout.ID, []int32)
 func (s *Server) consumerGroupDescribe(cl *call) {
 	req := cl.req.(*kmsg.ConsumerGroupDescribeRequest)
 	resp := response[*kmsg.ConsumerGroupDescribeResponse](cl)
+	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
+		wire.SetSessionTimeout(&resp.UnknownTags, millis)
+	}
 	for _, name := range once(req.Groups, func(name *string) string { return *name }) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = name

@@ -11,11 +11,12 @@ import (
 const (
 	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and roundrobin. It divides as range does.
 	ClassicRange = "classic-range"
-	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it, 0 in a refusal.
+	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it.
+// Brokers that know it also echo it in ConsumerGroupDescribe.
 	sessionTag = 10_000
 )
 
-// SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a ConsumerGroupHeartbeat or its answer.
+// SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a request or its answer.
 func SetSessionTimeout(tags *kmsg.Tags, millis int32) {
 	tags.Set(sessionTag, binary.BigEndian.AppendUint32(nil, uint32(millis)))
 }
