@@ -143,6 +143,14 @@ func TestGroupProtocolChoice(t *testing.T) {
 	})
 }
 
+func TestConsumerFallsBack(t *testing.T) {
+	const key = "group.coordinator.rebalance.protocols"
+	require.ErrorContains(t, Config{Properties: map[string]string{key: "classic,consumr"}}.Validate(), `"consumr" is none of`)
+	withGroupTrial(t, ClusterConfig{Broker: Config{Properties: map[string]string{key: "classic"}}}, func(t *testing.T, g *groupTrial) {
+		require.Equal(t, "classic range", g.settle(g.join(ConsumerConfig{}), g.join(ConsumerConfig{GroupProtocol: GroupProtocolConsumer})))
+	})
+}
+
 // firstError returns the error of what a consumer yields first, and closes it.
 func (g *groupTrial) firstError(c *Consumer) error {
 	defer c.Close()

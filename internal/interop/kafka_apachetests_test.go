@@ -35,9 +35,10 @@ var apacheClientTestsFail = func() map[string]string {
 	for why, names := range map[string]string{
 		"wants partitions moved (AlterPartitionReassignments)": `ProducerSendWhileDeletionTest.testSendWithTopicDeletionMidWay
 			ProducerSendWhileDeletionTest.testSendWithTopicReassignmentIsMidWay`,
-		"wants delete.topic.enable": "DeleteTopicTest.testDisableDeleteTopic",
+		"wants an assignor written in Java on the brokers": "ConsumerIntegrationTest.testRackAwareAssignment",
 		"looks inside the brokers": `DeleteTopicTest.testDeleteTopicWithCleaner PlaintextConsumerTest.testClassicConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
-			ProducerFailureHandlingTest.testCannotSendToInternalTopic`,
+			PlaintextConsumerTest.testAsyncConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
+			ConsumerIntegrationTest.testSingleCoordinatorOwnershipAfterPartitionReassignment ProducerFailureHandlingTest.testCannotSendToInternalTopic`,
 	} {
 		for name := range strings.FieldsSeq(names) {
 			fail[name] = why

@@ -54,44 +54,22 @@ type numberedCluster struct {
 	brokers  []*mq.Broker // nil: stopped
 }
 
-// startPropertied starts as many brokers as the first word says, with the properties after it that a broker of ours has.
+// startPropertied starts as many brokers as the first word says, with the properties after it.
 func startPropertied(ctx context.Context, args string) (*numberedCluster, error) {
 	words := strings.Fields(args)
 	brokers, err := strconv.Atoi(words[0])
 	if err != nil {
 		return nil, err
 	}
-	broker := mq.Config{AutoCreateTopicsEnable: true}
-	for _, word := range words[1:] {
-		name, value, _ := strings.Cut(word, "=")
-		number, _ := strconv.Atoi(value)
-		switch name {
-		case "auto.create.topics.enable":
-			broker.AutoCreateTopicsEnable = value == "true"
-		case "default.replication.factor":
-			broker.DefaultReplicationFactor = int16(number)
-		case "group.initial.rebalance.delay.ms":
-			broker.GroupInitialRebalanceDelay = time.Duration(number) * time.Millisecond
-		case "group.max.size":
-			broker.GroupMaxSize = number
-		case "group.max.session.timeout.ms":
-			broker.GroupMaxSessionTimeout = time.Duration(number) * time.Millisecond
-		case "group.min.session.timeout.ms":
-			broker.GroupMinSessionTimeout = time.Duration(number) * time.Millisecond
-		case "message.max.bytes":
-			broker.MessageBytesMax = int32(number)
-		case "min.insync.replicas":
-			broker.MinInsyncReplicas = int32(number)
-		case "offsets.topic.num.partitions":
-			broker.OffsetsTopicNumPartitions = int32(number)
-		case "offsets.topic.replication.factor":
-			broker.OffsetsTopicReplicationFactor = int16(number)
-		case "num.partitions":
-			broker.NumPartitions = int32(number)
-		case "unclean.leader.election.enable":
-			broker.UncleanLeaderElectionEnable = value == "true"
-		}
+	file, err := mq.ParseConfig("the test's properties", strings.NewReader(strings.Join(words[1:], "\n")))
+	if err != nil {
+		return nil, err
 	}
+	broker, err := file.SharedConfig()
+	if err != nil {
+		return nil, err
+	}
+	broker.Listeners, broker.InterBrokerListenerName = nil, "" // a free port on loopback
 	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
 	if err != nil {
 		return nil, err
@@ -130,17 +108,23 @@ func (c *numberedCluster) stop(ctx context.Context, id int) error {
 	return errors.Join(b.Shutdown(ctx), c.settle(ctx))
 }
 
-// is answers what a test asks of a broker: whether it "runs", "holds" a partition such as topic-1, or "leads" it.
-func (c *numberedCluster) is(what string, id int, partition string) bool {
+// tell answers what a test asks of a broker: whether it "runs", "holds" a partition such as topic-1 or "leads" it, or what its "port" or "watermark" is.
+func (c *numberedCluster) tell(what string, id int, partition string) string {
 	b := c.brokers[id]
 	if b == nil || what == "runs" {
-		return b != nil
+		return strconv.FormatBool(b != nil)
+	}
+	if what == "port" {
+		_, port, _ := net.SplitHostPort(b.Addr())
+		return port
 	}
 	dash := strings.LastIndexByte(partition, '-')
-	replicas, err := b.Replicas(partition[:dash])
-	return err == nil && slices.ContainsFunc(replicas, func(r mq.ReplicaStatus) bool {
-		return strconv.Itoa(int(r.Partition)) == partition[dash+1:] && (what == "holds" || r.Leader == int32(id))
-	})
+	replicas, _ := b.Replicas(partition[:dash])
+	i := slices.IndexFunc(replicas, func(r mq.ReplicaStatus) bool { return strconv.Itoa(int(r.Partition)) == partition[dash+1:] })
+	if i >= 0 && what == "watermark" {
+		return strconv.FormatInt(replicas[i].HighWatermark, 10)
+	}
+	return strconv.FormatBool(i >= 0 && (what == "holds" || replicas[i].Leader == int32(id)))
 }
 
 // settle waits until every broker tells its clients of all that run, and of no other.
@@ -225,7 +209,7 @@ func serveCluster(conn net.Conn) (err error) {
 			case "restart":
 				err = c.start(ctx, id)
 			default:
-				answer = map[bool]string{true: "yes", false: "no"}[c.is(verb, id, partition)]
+				answer = c.tell(verb, id, partition)
 			}
 		}
 		cancel()

@@ -66,7 +66,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call) {
 		refuse(kerr.InvalidRequest, "RackId can't be empty.")
 		return
 	case req.MemberEpoch == consumergroup.JoinEpoch && !s.backend.Metadata.Image().ConsumerGroups():
-		refuse(kerr.UnsupportedVersion, "Some brokers do not know the consumer group protocol yet.")
+		refuse(kerr.UnsupportedVersion, "Some brokers do not offer the consumer group protocol.")
 		return
 	}
 	hb := consumergroup.Heartbeat{

@@ -1,12 +1,19 @@
 package broker
 
 import (
+	"strings"
+
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
+
+// offersConsumerGroups says whether the broker's operator wants the consumer protocol. The cluster offers it while every live broker does.
+func (b *Broker) offersConsumerGroups() bool {
+	return strings.Contains(strings.ToLower(b.cfg.property("group.coordinator.rebalance.protocols")), "consumer")
+}
 
 // consumerGroupConfig has the limits of groups of the consumer protocol.
 func (b *Broker) consumerGroupConfig() consumergroup.Config {

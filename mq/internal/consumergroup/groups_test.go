@@ -147,15 +147,20 @@ func TestThousandMembersSettleWithinAnInterval(t *testing.T) {
 	}
 	require.True(t, s.settled())
 	require.Less(t, s.beats, 30_000, "heartbeats until a thousand new members were settled")
+	for _, c := range s.clients { // members that did not start at once
+		c.next = s.now + s.rng.Int64N(testConfig.HeartbeatInterval)
+	}
 	for range 60 {
 		s.step(100)
+		s.write(len(s.queue))
 	}
 	for _, c := range s.clients {
 		c.beats = 0
 	}
-	s.client("newcomer", "g", "a")
-	for range 57 { // an interval, and that of a member that waits
+	s.client("newcomer", "g", "a").heartbeat()
+	for range testConfig.HeartbeatInterval / 100 {
 		s.step(100)
+		s.write(len(s.queue))
 	}
 	require.True(t, s.settled())
 	moved := 0

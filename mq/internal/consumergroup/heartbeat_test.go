@@ -2,6 +2,7 @@ package consumergroup
 
 import (
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -118,6 +119,7 @@ func TestRefusedHeartbeats(t *testing.T) {
 		{kerr.InvalidRequest, "TopicPartitions must be empty when (re-)joining.", Heartbeat{MemberID: "m", Topics: []string{"a"}}},
 		{kerr.InvalidRequest, "Either SubscribedTopicNames or SubscribedTopicRegex must be non-null when (re-)joining.", Heartbeat{MemberID: "m", Owned: []Partition{}}},
 		{kerr.InvalidRegularExpression, "missing closing )", Heartbeat{MemberID: "m", Owned: []Partition{}, Regex: &bad}},
+		{kerr.InvalidRegularExpression, "want 50000 at most", Heartbeat{MemberID: "m", Owned: []Partition{}, Regex: new(strings.Repeat(".{1000}", 100))}},
 		{kerr.UnsupportedAssignor, `"sticky" is not supported`, Heartbeat{MemberID: "m", Owned: []Partition{}, Regex: &worse, Assignor: &assignor}},
 	} {
 		r := s.beat(c.hb)

@@ -126,12 +126,16 @@ func (s *sim) step(ms int64) {
 
 // check checks what always holds.
 func (s *sim) check() {
-	owners := map[string]string{}
+	type owned struct {
+		group string
+		Partition
+	}
+	owners := map[owned]string{}
 	for _, c := range s.clients {
 		for _, p := range c.owned {
-			key := fmt.Sprintf("%s %s-%d", c.group, p.Topic, p.Index)
+			key := owned{c.group, p}
 			if owners[key] != "" && !c.dead {
-				require.Failf(s.t, "two owners", "%s: %s and %s", key, owners[key], c.id)
+				require.Failf(s.t, "two owners", "%v: %s and %s", key, owners[key], c.id)
 			}
 			if !c.dead {
 				owners[key] = c.id

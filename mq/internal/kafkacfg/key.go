@@ -48,6 +48,8 @@ type Key struct {
 	safer   bool   // the field's own default holds for a file too, since Kafka's risks acknowledged records
 	refusal string // of any value but the default
 	builtIn string // classes of Apache's that are not refused, since the broker does what they do
+
+	among []string // what a list may have; nil: anything
 }
 
 // Keys are all keys, sorted by name. Callers do not change them.
@@ -93,6 +95,12 @@ func (k *Key) Parse(value string) (string, error) {
 	case fraction:
 		if x, err := strconv.ParseFloat(value, 64); err != nil || math.IsNaN(x) {
 			return "", fmt.Errorf("%.60q is not a number such as 0.5", value)
+		}
+	case list:
+		for element := range strings.SplitSeq(strings.ToLower(value), ",") {
+			if k.among != nil && !slices.Contains(k.among, strings.TrimSpace(element)) {
+				return "", fmt.Errorf("%.60q is none of %s", element, strings.Join(k.among, ", "))
+			}
 		}
 	case boolean:
 		if value = strings.ToLower(value); value != "true" && value != "false" {

@@ -12,7 +12,7 @@ const (
 	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and roundrobin. It divides as range does.
 	ClassicRange = "classic-range"
 	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it.
-// Brokers that know it also echo it in ConsumerGroupDescribe.
+	// Brokers that know it also echo it in ConsumerGroupDescribe.
 	sessionTag = 10_000
 )
 

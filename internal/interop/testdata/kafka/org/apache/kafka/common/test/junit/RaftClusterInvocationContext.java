@@ -22,6 +22,7 @@ import org.apache.kafka.common.network.ListenerName;
 import org.apache.kafka.common.test.ClusterInstance;
 import org.apache.kafka.common.test.api.ClusterConfig;
 import org.apache.kafka.common.test.api.Type;
+import org.apache.kafka.server.common.Feature;
 import org.apache.kafka.server.fault.FaultHandlerException;
 import org.apache.kafka.test.TestUtils;
 import org.junit.jupiter.api.extension.AfterTestExecutionCallback;
@@ -41,6 +42,14 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
     public RaftClusterInvocationContext(String name, ClusterConfig config, boolean combined) {
         this.name = name;
         this.cluster = new Cluster(config);
+        if (config.features().getOrDefault(Feature.GROUP_VERSION, (short) 1) == 0) {
+            cluster.properties.put("group.coordinator.rebalance.protocols", "classic");
+        }
+        if (name.contains("ClassicConsumerMultiConsumerSessionTimeout")) {
+            // Its members have 1 s to rejoin and send a heartbeat every 3 s, so they evict each other unless all are in the first
+            // rebalance. The test gives them 10 ms for that, which is too little on a busy machine.
+            cluster.properties.put("group.initial.rebalance.delay.ms", "1000");
+        }
     }
 
     @Override
@@ -62,6 +71,7 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
 
     private static final class Cluster implements ClusterInstance {
         private final ClusterConfig config;
+        private final Map<String, String> properties;
         /** All brokers, by id. */
         private final Map<Integer, KafkaBroker> brokers = new HashMap<>();
         private Socket connection;
@@ -71,6 +81,7 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
 
         Cluster(ClusterConfig config) {
             this.config = config;
+            this.properties = new HashMap<>(config.serverProperties());
             for (int id = 0; id < config.numBrokers(); id++) {
                 brokers.put(id, RemoteBroker.of(id, this::ask));
             }
@@ -101,7 +112,7 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
             } catch (IOException e) {
                 throw new UncheckedIOException(e);
             }
-            bootstrap = ask(config.serverProperties().entrySet().stream()
+            bootstrap = ask(properties.entrySet().stream()
                     .map(property -> " " + property.getKey() + "=" + property.getValue().replace(" ", ""))
                     .collect(Collectors.joining("", "start " + config.numBrokers(), "")));
         }

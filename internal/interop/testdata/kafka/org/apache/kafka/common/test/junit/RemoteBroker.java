@@ -18,9 +18,9 @@ import scala.Option;
 final class RemoteBroker {
     private RemoteBroker() {}
 
-    /** The broker with the id. It asks the cluster by lines such as "holds 0 topic-1", which "yes" or "no" answers. */
+    /** The broker with the id. It asks the cluster by lines such as "holds 0 topic-1", which "true" or "false" answers. */
     static KafkaBroker of(int id, Function<String, String> cluster) {
-        Function<String, Boolean> is = question -> cluster.apply(question).equals("yes");
+        Function<String, Boolean> is = question -> cluster.apply(question).equals("true");
         KafkaConfig config = mock(KafkaConfig.class, methods("brokerId", id, "logDirs", List.of()));
         LogManager logs = mock(LogManager.class, call -> switch (call.getMethod().getName()) {
             case "getLog" -> is.apply("holds " + id + " " + call.getArgument(0)) ? Option.apply(mock(UnifiedLog.class)) : Option.empty();
@@ -28,6 +28,10 @@ final class RemoteBroker {
             default -> null;
         });
         ReplicaManager replicas = mock(ReplicaManager.class, call -> {
+            if (call.getMethod().getName().equals("localLog")) {
+                long watermark = Long.parseLong(cluster.apply("watermark " + id + " " + call.getArgument(0)));
+                return Option.apply(mock(UnifiedLog.class, methods("highWatermark", watermark)));
+            }
             if (!call.getMethod().getName().equals("onlinePartition") || !is.apply("holds " + id + " " + call.getArgument(0))) {
                 return call.getMethod().getReturnType() == Option.class ? Option.empty() : null;
             }
@@ -42,6 +46,8 @@ final class RemoteBroker {
                     return logs;
                 case "replicaManager":
                     return replicas;
+                case "boundPort":
+                    return Integer.valueOf(cluster.apply("port " + id));
                 case "brokerState":
                     return is.apply("runs " + id) ? BrokerState.RUNNING : BrokerState.SHUTTING_DOWN;
                 case "isShutdown":
