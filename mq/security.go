@@ -83,7 +83,7 @@ type SASLConfig struct {
 	// for each message of the client, until that returns a user or an error.
 	Custom map[string]func() SASLStep
 	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a token's ends with the token, if that is sooner. A connection that goes on without
-	// logging in again is closed. 0: as long as the connection.
+	// logging in again is closed. 0: as long as the connection, or the token.
 	SessionMax time.Duration
 }
 

@@ -260,6 +260,22 @@ func TestSessionsAreRenewed(t *testing.T) {
 	})
 }
 
+// A session ends with its token, also on a listener that sets no bound.
+func TestTokensEndSessions(t *testing.T) {
+	check := func(_ context.Context, token string, _ map[string]string) (string, time.Time, error) {
+		expiry, err := time.Parse(time.RFC3339, token)
+		return "broker", expiry, err
+	}
+	withSecured(t, 1, SASLConfig{OAuth: &OAuthConfig{CheckToken: check}}, func(ctx context.Context, t *testing.T, s *secured) {
+		token := time.Now().Add(5 * time.Second).Format(time.RFC3339)
+		c, err := s.logIn(&SASLLogin{Token: func(context.Context) (string, error) { return token, nil }})
+		require.NoError(t, err)
+		time.Sleep(6 * time.Second)
+		_, err = c.Topics(ctx)
+		require.ErrorIs(t, err, ErrSASLAuthenticationFailed)
+	})
+}
+
 // Each refusal reaches the program, and a permission that is given or taken counts for clients that run.
 func TestClientUnderACLs(t *testing.T) {
 	withSecured(t, 3, SASLConfig{}, func(ctx context.Context, t *testing.T, s *secured) {

@@ -126,7 +126,11 @@ func (a *access) need(op acl.Operation, t acl.Type, name string) kerr.Code {
 	if a.can(op, t, name) {
 		return kerr.None
 	}
-	a.cl.c.s.accessLog.log(slog.LevelInfo, "access denied", "principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
+	level := slog.LevelInfo
+	if op == acl.ClusterAction { // most likely a broker, and then replication stands still
+		level = slog.LevelWarn
+	}
+	a.cl.c.s.accessLog.log(level, "access denied", "principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
 		"operation", acl.Operations[op], "resource", fmt.Sprintf("%s:%.300s", acl.Types[t], name), "request", kmsg.NameForKey(a.cl.key))
 	switch t {
 	case acl.Topic:

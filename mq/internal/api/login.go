@@ -177,11 +177,9 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 		r.client.Principal = acl.UserPrefix + res.User
 		r.s.authenticated(r.conn)
 	}
-	*l = login{mechanism: l.mechanism, succeeded: true}
-	if most := r.via.SASL.SessionMax; most > 0 {
-		if l.expiry = time.Now().Add(most); !res.Expiry.IsZero() && res.Expiry.Before(l.expiry) {
-			l.expiry = res.Expiry
-		}
+	*l = login{mechanism: l.mechanism, succeeded: true, expiry: res.Expiry}
+	if most := r.via.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
+		l.expiry = time.Now().Add(most)
 	}
 	return res.Answer, nil
 }

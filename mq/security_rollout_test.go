@@ -1,0 +1,71 @@
+package mq
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testcert"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// An open cluster is secured one broker at a time, by the steps of docs/security.md, and replicates to all three after each restart.
+func TestSecuringARunningCluster(t *testing.T) {
+	ca := testcert.New(t.TempDir())
+	secure := loaded(t, TLSStores{KeyStore: ca.Issue("broker", securedHosts...), TrustStore: ca.File, ClientAuth: tls.RequireAndVerifyClientCert})
+	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
+		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+		require.NoError(t, err)
+		defer ensemble.Close()
+		var brokers [3]*Broker
+		disks := [3]vfs.FS{vfs.NewMem(), vfs.NewMem(), vfs.NewMem()}
+		start := func(i, step int) {
+			open, closed := Listener{Address: securedHosts[i] + ":9092"}, Listener{Address: securedHosts[i] + ":9093", TLS: secure}
+			cfg := Config{BrokerID: int32(i), FS: disks[i], Network: ensemble.Network(), Zookeeper: ensemble.ClientConfig(), ZookeeperSetACL: true, MinInsyncReplicas: 3}
+			cfg.Zookeeper.Auth = []zk.Auth{zk.DigestAuth("kafka", "k")}
+			if cfg.Listeners = [][]Listener{{open}, {open, closed}, {closed, open}, {closed}}[step]; step == 3 {
+				cfg.Authorizer = &AuthorizerConfig{SuperUsers: []string{"User:CN=broker,O=Example"}}
+			}
+			brokers[i], err = StartBroker(ctx, cfg)
+			require.NoError(t, err)
+		}
+		for i := range brokers {
+			start(i, 0)
+			defer func() { _ = brokers[i].Close() }()
+		}
+		cfg := ClientConfig{Seeds: []string{"mq-1:9092"}, Network: ensemble.Network()}
+		var client *Client
+		for step := 1; step <= 3; step++ {
+			client, err = Connect(ctx, cfg)
+			require.NoError(t, err)
+			defer client.Close()
+			p, err := client.NewProducer(ProducerConfig{})
+			require.NoError(t, err)
+			require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: fmt.Sprint(step), Replicas: 3}))
+			for i := range brokers {
+				require.NoError(t, brokers[i].Shutdown(ctx))
+				start(i, step)
+				r := &Record{Topic: "1"}
+				require.NoError(t, p.SendSync(ctx, r))
+				require.EqualValues(t, 3*(step-1)+i, r.Offset)
+			}
+			cfg.Seeds, cfg.TLS = []string{"mq-1:9093"}, secure
+		}
+
+		require.NoError(t, client.SetSCRAMPassword(ctx, SCRAMUser{Name: "ann"}, "a"))
+		stranger, err := ensemble.Connect(ctx)
+		require.NoError(t, err)
+		defer stranger.Close()
+		_, _, err = stranger.Get(ctx, "/config/users/ann")
+		require.ErrorIs(t, err, zk.ErrNoAuth)
+		for _, path := range []string{"/config/users/eve", "/kafka-acl/Topic/*", "/kafka-acl-extended/prefixed/Topic/a"} {
+			_, err = stranger.Create(ctx, path, nil, zk.Persistent)
+			require.ErrorIs(t, err, zk.ErrNoAuth, path)
+		}
+	})
+}
