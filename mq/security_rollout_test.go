@@ -69,3 +69,32 @@ func TestSecuringARunningCluster(t *testing.T) {
 		}
 	})
 }
+
+// A resource takes ACLs up to a limit, and a broker starts on more of them than ZooKeeper sends in one answer.
+func TestManyACLs(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Server: zk.Config{OutputBytesMax: 2 << 20}})
+		require.NoError(t, err)
+		defer ensemble.Close()
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Ensemble: ensemble, Broker: Config{Authorizer: &AuthorizerConfig{AllowEveryoneIfNoACLFound: true}}})
+		client, err := c.Connect(ctx)
+		require.NoError(t, err)
+		defer client.Close()
+		create := func(topic int, op ACLOperation) error {
+			acls := make([]ACL, 400)
+			for i := range acls {
+				acls[i] = ACL{Principal: fmt.Sprintf("User:%01000d", i), Operation: op, Resource: ACLTopic, Name: fmt.Sprint(topic)}
+			}
+			return client.CreateACLs(ctx, acls...)
+		}
+		for topic := range 6 {
+			require.NoError(t, create(topic, ACLRead))
+		}
+		require.ErrorIs(t, create(0, ACLWrite), ErrPolicyViolation)
+		require.NoError(t, c.Stop(ctx, 1))
+		require.NoError(t, c.Restart(ctx, 1))
+		found, err := client.DescribeACLs(ctx, ACLFilter{})
+		require.NoError(t, err)
+		require.Equal(t, 2400, len(found))
+	})
+}

@@ -80,7 +80,7 @@ func TestZnodesHaveACLs(t *testing.T) {
 		var walk func(path string)
 		walk = func(path string) {
 			children, _, err := stranger.Children(ctx, path)
-			if path == "/config/brokers" {
+			if path == "/config/brokers" || path == "/config/users" {
 				require.ErrorIs(t, err, zk.ErrNoAuth)
 				return
 			}

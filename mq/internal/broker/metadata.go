@@ -164,7 +164,7 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 		for i, p := range paths[:n] {
 			ops[i] = zk.GetOp(p)
 		}
-		results, err := r.zk.MultiRead(ctx, ops...)
+		results, err := r.multiRead(ctx, ops)
 		if err != nil {
 			return err
 		}
@@ -174,6 +174,19 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 		paths = paths[n:]
 	}
 	return nil
+}
+
+// multiRead reads in halves what is too much for one answer, as many large lists of ACLs are.
+func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResult, error) {
+	results, err := r.zk.MultiRead(ctx, ops...)
+	if len(ops) < 2 || !errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge) {
+		return results, err
+	}
+	if results, err = r.multiRead(ctx, ops[:len(ops)/2]); err != nil {
+		return nil, err
+	}
+	rest, err := r.multiRead(ctx, ops[len(ops)/2:])
+	return append(results, rest...), err
 }
 
 // show passes on what reading a znode gave.
@@ -226,7 +239,7 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 	for _, p := range paths {
 		ops = append(ops, zk.GetOp(p), zk.ChildrenOp(p))
 	}
-	results, err := r.zk.MultiRead(ctx, ops...)
+	results, err := r.multiRead(ctx, ops)
 	if err != nil {
 		return nil, err
 	}
