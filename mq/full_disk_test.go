@@ -63,13 +63,16 @@ func fillDisk(t *testing.T, replicas ...int32) *fullDisk {
 	d.capacity.Store(math.MaxInt64)
 	d.Cluster = mqtest.Start(t, mq.ClusterConfig{
 		Brokers: len(replicas), Servers: 1, DataDir: root, FS: vfs.Inject(vfs.OS, d.check),
-		Broker: mq.Config{LogSegmentBytes: 512 << 10, LogRetentionCheckInterval: time.Second},
+		Broker: mq.Config{LogRetentionCheckInterval: time.Second},
 	})
 	d.client = d.Connect()
 	require.NoError(t, d.client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{replicas}}))
 	for range storedRecords {
 		require.NoError(t, d.send(t, time.Minute))
 	}
+	d.Stop(1) // so that the log has no zeros ahead to write into
+	d.Restart(1)
+	d.WaitInSync("t", 0, len(replicas))
 	d.capacity.Store(d.used())
 	return d
 }

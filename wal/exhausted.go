@@ -93,6 +93,17 @@ func (l *Log) persist(do func() error) error {
 	}
 }
 
+// RemoveSpare removes the file of an old segment that the log may keep for its next one:
+// for when the disk is full. On a log that cannot be changed it does nothing.
+func (l *Log) RemoveSpare() {
+	l.mu.Lock()
+	err := l.usableLocked()
+	l.mu.Unlock()
+	if err == nil {
+		l.removeFree()
+	}
+}
+
 // removeFree removes the file that waits to be recycled, and reports whether there was
 // one.
 func (l *Log) removeFree() bool {

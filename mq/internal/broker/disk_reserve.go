@@ -103,12 +103,13 @@ func (r *reserve) try(keep int64, do func() error) error {
 	return err
 }
 
-// watch notices when a full disk has room again.
-func (r *reserve) watch(ctx context.Context) {
+// watch notices when a full disk has room again, and calls makeRoom until it has.
+func (r *reserve) watch(ctx context.Context, makeRoom func()) {
 	for pause(ctx, roomPeriod); ctx.Err() == nil; pause(ctx, roomPeriod) {
 		if !r.full.Load() {
 			continue
 		}
+		makeRoom()
 		r.lock <- struct{}{}
 		err := r.grow(reserveBytes + roomBytes)
 		if r.shrink(reserveBytes); !noRoom(err) {

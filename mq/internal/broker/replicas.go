@@ -102,7 +102,7 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
 	if reserve := h.disk.reserve; reserve != nil {
-		h.wg.Go(func() { reserve.watch(h.ctx) })
+		h.wg.Go(func() { reserve.watch(h.ctx, h.shrink) })
 	}
 	if h.cfg.enabled("log.cleaner.enable") {
 		h.wg.Go(h.compact)

@@ -139,3 +139,10 @@ func (h *localReplicas) saveWatermarks(all []*localReplica) {
 		h.log.Warn("saving high watermarks failed", "err", err)
 	}
 }
+
+// shrink has the logs give back the room that they can do without.
+func (h *localReplicas) shrink() {
+	for _, p := range h.partitions() {
+		_ = p.log.Shrink() // a failure that lasts is told to failed
+	}
+}
