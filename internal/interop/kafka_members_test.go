@@ -7,6 +7,7 @@ import (
 	"context"
 	"fmt"
 	"os/exec"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"strings"
@@ -52,7 +53,24 @@ func TestKafkaMembersOnOurs(t *testing.T) {
 	}
 }
 
-// TestKafkaMembersOnApache does so with our consumer on Apache Kafka, where one that has not chosen a protocol is a classic member.
+// TestKafkaMembersOfARelease replaces a program that was built with the last release before the consumer protocol by the same one built now, and back.
+func TestKafkaMembersOfARelease(t *testing.T) {
+	if testing.Short() {
+		t.Skip("builds a release")
+	}
+	source, err := filepath.Abs("testdata/upgrade/member/main.go")
+	require.NoError(t, err)
+	builds := map[string]startMember{}
+	for protocol, root := range map[string]string{"classic": checkOut(t, "3e8eee3"), "consumer": "../.."} {
+		program := filepath.Join(t.TempDir(), "member")
+		out, err := command(root, "go", "build", "-trimpath", "-buildvcs=false", "-o", program, source).CombinedOutput()
+		require.NoError(t, err, "%s", out)
+		builds[protocol] = memberProgram([]string{program})
+	}
+	startOurKafka(t, 3, false).moveGroup(t, func(g *movingGroup, protocol string) func() { return builds[protocol](g, protocol) })
+}
+
+// TestKafkaMembersOnApache moves a group of our consumers on Apache Kafka, where one that has not chosen a protocol is a classic member.
 func TestKafkaMembersOnApache(t *testing.T) {
 	if testing.Short() {
 		t.Skip("starts a JVM")

@@ -2,8 +2,10 @@ package broker
 
 import (
 	"context"
+	"fmt"
 	"slices"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -21,6 +23,8 @@ type rawConsumer struct {
 	topic [16]byte
 	// owned is nil until the member has an assignment.
 	owned []int32
+	// due is when the next heartbeat is to be sent.
+	due time.Time
 }
 
 // beat sends a heartbeat, with what the member has if tell is set.
@@ -40,10 +44,10 @@ func (c *rawConsumer) beat(tell bool) kerr.Code {
 	}
 	resp := c.r.ask("g", req, func(x kmsg.Response) int16 { return x.(*kmsg.ConsumerGroupHeartbeatResponse).ErrorCode }).(*kmsg.ConsumerGroupHeartbeatResponse)
 	if resp.ErrorCode == 0 {
-		c.epoch = resp.MemberEpoch
+		c.epoch, c.due = resp.MemberEpoch, time.Now().Add(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond)
 	}
 	if a := resp.Assignment; a != nil {
-		c.owned = []int32{}
+		c.owned, c.due = []int32{}, time.Now() // to acknowledge it
 		for _, t := range a.Topics {
 			c.topic, c.owned = t.TopicID, t.Partitions
 		}
@@ -135,5 +139,38 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		require.NoError(t, err)
 		eventually(t, ctx, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))
+	})
+}
+
+// Each member sends heartbeats when it is told to. Time is the bubble's, so the machine's speed does not count.
+func TestThousandMembersSettle(t *testing.T) {
+	if testing.Short() {
+		t.Skip("package consumergroup has the same without a broker")
+	}
+	inBubble(t, 2*time.Minute, func(ctx context.Context, t *testing.T) {
+		r := newRawClient(ctx, t, startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1}))
+		defer r.close()
+		r.create("t", 2002, 1, nil)
+		var members []*rawConsumer
+		run := func() (beats int) {
+			for slices.ContainsFunc(members, func(c *rawConsumer) bool { return len(c.owned) < 2 || c.epoch != int32(len(members)) }) {
+				c := slices.MinFunc(members, func(a, b *rawConsumer) int { return a.due.Compare(b.due) })
+				pause(ctx, time.Until(c.due))
+				require.NoError(t, ctx.Err())
+				require.Zero(t, c.beat(true))
+				beats++
+			}
+			return beats
+		}
+		for i := range 1000 {
+			members = append(members, &rawConsumer{r: r, id: fmt.Sprint("m", i), due: time.Now().Add(time.Duration(i) * time.Millisecond)})
+		}
+		run()
+		joined := time.Now()
+		members = append(members, &rawConsumer{r: r, id: "newcomer"})
+		beats := run()
+		t.Logf("settled after %v and %d heartbeats", time.Since(joined), beats)
+		require.LessOrEqual(t, time.Since(joined), defaultConsumerHeartbeat)
+		require.Less(t, beats, 1100)
 	})
 }

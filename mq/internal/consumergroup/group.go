@@ -34,6 +34,8 @@ type Group struct {
 	patterns map[string]*pattern
 	// classic counts the members of the classic protocol, dissenting those of them that prefer another assignor than range.
 	classic, dissenting int
+	// unchosen says that a member with wire.ClassicRange has joined since the group was last joined empty.
+	unchosen bool
 	// told is how many bytes members have told of what they subscribe to.
 	told int64
 	// assignAt is the earliest time of the next target, next when Tick has something to do.

@@ -60,6 +60,9 @@ func (g *Group) heartbeat(hb *Heartbeat) HeartbeatReply {
 		g.touch(m) // it commits before it leaves
 		return dissent
 	}
+	if hb.Epoch == JoinEpoch {
+		g.unchosen = hb.classicRange() || g.unchosen && len(g.ordered) > 1
+	}
 	m.stepDeadline = 0
 	g.update(m, m.profile.updated(hb))
 	g.assign()

@@ -6,7 +6,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // migrant is a member of a classic group that is being upgraded.
@@ -116,15 +115,18 @@ func (g *Groups) downgrade(e *entry) {
 	g.Adopt(g.now, e.name, h, func() { e.departing = false })
 }
 
-// DescribeAsClassic describes a group for a client that may know of no other kind. A group of this protocol is shown to it only if a member has
+// DescribeAsClassic describes a group for a client that may know of no other kind. A group of this protocol is shown to it only if it was joined with
 // wire.ClassicRange: no person chose the protocol then, and the tools that watch the group must go on working.
 func (g *Groups) DescribeAsClassic(name string) group.Snapshot {
 	e := g.consumer(name)
-	if e == nil || e.topics == nil || !slices.ContainsFunc(e.ordered, func(m *member) bool { return m.assignor == wire.ClassicRange }) {
+	if e == nil || e.topics == nil || !e.unchosen {
 		return g.Describe(name)
 	}
 	s := group.Snapshot{Group: name, State: group.PreparingRebalance, ProtocolType: protocolType, Generation: e.epoch, Protocol: e.assignor()}
-	if e.state() == "Stable" {
+	switch e.state() {
+	case "Empty":
+		s.State = group.Empty
+	case "Stable":
 		s.State = group.Stable
 	}
 	for _, m := range e.ordered {

@@ -105,6 +105,10 @@ func TestClassicRange(t *testing.T) {
 	require.Equal(t, "Stable range", fmt.Sprint(seen.State, " ", seen.Protocol))
 	given, _ := decodeAssignment(s.topics, &group.HandedMember{MemberSnapshot: seen.Members[0]})
 	require.Len(t, given, 2)
+	s.beat(going("m", LeaveEpoch))
+	require.Equal(t, group.Empty, s.reload(s.log).DescribeAsClassic("g").State)
+	s.beat(joining("other", "a"))
+	require.Equal(t, group.Dead, s.m.DescribeAsClassic("g").State)
 }
 
 func TestTopicsThatGrowTogetherAreNoticed(t *testing.T) {

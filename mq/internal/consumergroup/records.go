@@ -93,6 +93,8 @@ func (g *Group) record(k recordKey, gone bool) tenant.Record {
 	m, v := g.members[k.name], []byte{0, 0} // the value's version
 	switch {
 	case gone:
+	case k.kind == keyGroup && g.unchosen:
+		rec.Value = appendTag(appendTag(append(appendInt32(v, g.epoch), 2), 0, appendInt64(nil, g.hash)), unchosenTag, nil)
 	case k.kind == keyGroup:
 		rec.Value = appendTag(append(appendInt32(v, g.epoch), 1), 0, appendInt64(nil, g.hash))
 	case k.kind == keyTargetEpoch:
@@ -118,6 +120,9 @@ func (g *Group) record(k recordKey, gone bool) tenant.Record {
 	}
 	return rec
 }
+
+// unchosenTag is an empty tagged field of a keyGroup that stands for Group.unchosen. Kafka does not know it.
+const unchosenTag = 10_000
 
 // The tagged fields of a keyMember.
 const (
@@ -167,14 +172,15 @@ func (g *Group) load(k recordKey, value []byte) error {
 	}
 	switch k.kind {
 	case keyGroup:
-		epoch, hash := r.int32(), int64(0)
+		epoch, hash, unchosen := r.int32(), int64(0), false
 		r.tags(func(tag uint64, value *reader) {
+			unchosen = unchosen || tag == unchosenTag
 			if tag == 0 {
 				hash = value.int64()
 			}
 		})
 		if r.err == nil {
-			g.epoch, g.hash = epoch, hash
+			g.epoch, g.hash, g.unchosen = epoch, hash, unchosen
 		}
 		return r.err
 	case keyTargetEpoch:

@@ -36,7 +36,7 @@ func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
 // end removes the members and marks the group's records for deletion.
 func (e *entry) end() {
 	e.remove(slices.Clone(e.ordered)...)
-	e.gone, e.arriving, e.departing = true, false, false
+	e.gone, e.arriving, e.departing, e.unchosen = true, false, false, false
 	e.changed(keyTargetEpoch, "")
 	e.changed(keyGroup, "")
 }
