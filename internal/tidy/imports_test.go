@@ -20,7 +20,7 @@ var layers = map[string][]string{
 	"mq":                     {"mq/internal", "zk", "wal/vfs"},
 	"mq/mqtest":              {"mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/partition":  {"mq/internal/batch", "mq/internal/codec", "wal", "internal"},
 	"mq/internal/meta":       {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/invariant"},
 	"mq/internal/burst":      {"wal/vfs", "internal/descriptors"},
@@ -58,6 +58,10 @@ var layers = map[string][]string{
 	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
+
+	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
+	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
+	"mq/internal/queues": {"mq/internal/api", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share"},
 }
 
 // exactly are the entries above that do not cover what lies below them.
@@ -69,6 +73,7 @@ var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/digestmd5", "internal/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup",
+	"mq/internal/share", "mq/internal/delay",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -114,6 +115,9 @@ func passes(field *int16, code kerr.Code) bool {
 
 // can says whether the client may do something. It is for what is left out silently, or has another way.
 func (a *access) can(op acl.Operation, t acl.Type, name string) bool {
+	if a != nil && t == acl.Topic && name == delay.Topic && (op == acl.Write || op == acl.Describe) { // each message needs Write on its own topic
+		return a.img.ACLs.Judge(a.client, op, t, name) != acl.Denied
+	}
 	return a == nil || a.grants(a.img.ACLs.Judge(a.client, op, t, name))
 }
 

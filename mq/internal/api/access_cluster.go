@@ -45,7 +45,11 @@ func (a *access) describeConfigs(req *kmsg.DescribeConfigsRequest, no *kmsg.Desc
 
 func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfigsResponse) bool {
 	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
-		return a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
+			code = a.needLetterTopic(r.Configs[i].Name, r.Configs[i].Value)
+		}
+		return code
 	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
 		return kmsg.AlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})
@@ -54,7 +58,11 @@ func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfi
 
 func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsRequest, no *kmsg.IncrementalAlterConfigsResponse) bool {
 	no.Resources = sift(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
-		return a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
+		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
+			code = a.needLetterTopic(r.Configs[i].Name, r.Configs[i].Value)
+		}
+		return code
 	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {
 		return kmsg.IncrementalAlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})

@@ -54,4 +54,13 @@ var rules = map[kmsg.Key]rule{
 	kmsg.AlterClientQuotas:            ruled(1, (*access).alterClientQuotas),
 	kmsg.DescribeUserSCRAMCredentials: ruled(0, (*access).describeUserSCRAMCredentials),
 	kmsg.AlterUserSCRAMCredentials:    ruled(0, (*access).alterUserSCRAMCredentials),
+
+	kmsg.ShareGroupHeartbeat:       ruled(1, (*access).shareGroupHeartbeat),
+	kmsg.ShareGroupDescribe:        ruled(1, (*access).shareGroupDescribe),
+	kmsg.ShareFetch:                ruled(2, (*access).shareFetch),
+	kmsg.ShareAcknowledge:          ruled(2, (*access).shareAcknowledge),
+	kmsg.WriteShareGroupState:      ruled(0, (*access).writeShareGroupState),
+	kmsg.DescribeShareGroupOffsets: ruled(1, (*access).describeShareGroupOffsets),
+	kmsg.AlterShareGroupOffsets:    ruled(0, (*access).alterShareGroupOffsets),
+	kmsg.DeleteShareGroupOffsets:   ruled(0, (*access).deleteShareGroupOffsets),
 }

@@ -29,6 +29,10 @@ type Backend struct {
 	Admin     Admin
 	// Security is nil where there are no ACLs, users or quotas.
 	Security Security
+
+	ShareMembers ShareMembers
+	ShareStates  ShareStates
+	Queues       Queues
 }
 
 // Metadata is what the broker knows of its cluster.

@@ -5,6 +5,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -17,7 +18,9 @@ const (
 
 // InternalTopic says whether the cluster itself owns the topic. What it holds is state that the brokers read back, not records that
 // may go.
-func InternalTopic(name string) bool { return name == OffsetsTopic || name == TxnTopic }
+func InternalTopic(name string) bool {
+	return name == OffsetsTopic || name == TxnTopic || name == ShareTopic || name == delay.Topic
+}
 
 // change is what a client wants to do to a topic.
 type change uint8
@@ -39,7 +42,7 @@ const (
 // those that change configurations ask GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the same codes, and lets
 // whoever may delete or extend an internal topic.
 func (s *Server) guard(topic string, what change) Outcome {
-	if InternalTopic(topic) {
+	if InternalTopic(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
 		switch what {
 		case appendTo:
 			return Outcome{Code: kerr.InvalidTopicException, Text: "the topic is internal: whoever writes there can change the offsets of any group"}
@@ -105,6 +108,9 @@ func compacts(policy string) bool {
 func GuardConfig(topic string, config map[string]string) Outcome {
 	if !InternalTopic(topic) {
 		return Outcome{}
+	}
+	if topic == delay.Topic {
+		return guardDelayConfig(config)
 	}
 	if policy, says := config[cleanupPolicy]; says && !compacts(policy) {
 		return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", cleanupPolicy, topic, policy, compact)}

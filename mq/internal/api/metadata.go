@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -106,7 +107,7 @@ func (s *Server) requestedTopic(img *meta.Image, req *kmsg.MetadataRequestTopic,
 	code := kerr.UnknownTopicOrPartition
 	if CheckTopicName(name) != "" {
 		code = kerr.InvalidTopicException
-	} else if create && s.backend.Admin.AutoCreate(name) {
+	} else if (create || name == delay.Topic) && s.backend.Admin.AutoCreate(name) {
 		code = kerr.LeaderNotAvailable
 	}
 	return unknownTopic(req.Topic, req.TopicID, code)

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -121,6 +122,13 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	var p Partition
 	if refuse == kerr.None {
 		p, refuse = op.target(s, topic, rp, acks)
+	}
+	if refuse == kerr.None && topic.Topic == delay.Topic {
+		if r := s.backend.Queues.CheckDelayed(rp.Records, op.cl.writable); r.Code != kerr.None {
+			r.BaseOffset, r.LogAppendTime, r.LogStart = -1, -1, -1
+			done(r)
+			return
+		}
 	}
 	switch {
 	case refuse != kerr.None:

@@ -51,6 +51,9 @@ func (r *reader) read() {
 	}
 	r.cutWaiting()
 	r.endSession()
+	if r.shares {
+		r.s.backend.Queues.Disconnected(r.conn)
+	}
 	r.endConsumerSession()
 	if errors.Is(err, errDraining) {
 		return // the writer closes when the queue is empty

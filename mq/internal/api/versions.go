@@ -47,6 +47,15 @@ const (
 	keyConsumerGroupDescribe   int16 = 69
 	keyDescribeTopicPartitions int16 = 75
 	keyControlledShutdown      int16 = 7
+
+	keyShareGroupHeartbeat       int16 = 76
+	keyShareGroupDescribe        int16 = 77
+	keyShareFetch                int16 = 78
+	keyShareAcknowledge          int16 = 79
+	keyWriteShareGroupState      int16 = 85
+	keyDescribeShareGroupOffsets int16 = 90
+	keyAlterShareGroupOffsets    int16 = 91
+	keyDeleteShareGroupOffsets   int16 = 92
 )
 
 // api is one Kafka API: the versions served, and its handler.
@@ -118,6 +127,15 @@ var apis = map[int16]*api{
 	int16(kmsg.AlterClientQuotas):            {min: 0, max: 1, handle: (*Server).alterClientQuotas},
 	int16(kmsg.DescribeUserSCRAMCredentials): {handle: (*Server).describeUserSCRAMCredentials},
 	int16(kmsg.AlterUserSCRAMCredentials):    {handle: (*Server).alterUserSCRAMCredentials},
+
+	keyShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: (*Server).shareGroupHeartbeat},
+	keyShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: (*Server).shareGroupDescribe},
+	keyShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: (*Server).shareFetch},
+	keyShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: (*Server).shareAcknowledge},
+	keyWriteShareGroupState:      {min: 0, max: 0, hidden: true, handle: (*Server).writeShareGroupState},
+	keyDescribeShareGroupOffsets: {min: 0, max: 1, needs: (*meta.Image).Queues, handle: (*Server).describeShareGroupOffsets},
+	keyAlterShareGroupOffsets:    {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).alterShareGroupOffsets},
+	keyDeleteShareGroupOffsets:   {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).deleteShareGroupOffsets},
 }
 
 // serves says whether version is one of the API's.

@@ -204,7 +204,7 @@ func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition i
 
 // AutoCreate implements api.Topics.
 func (a *brokerAdmin) AutoCreate(topic string) bool {
-	if !a.b.cfg.AutoCreateTopicsEnable || api.InternalTopic(topic) {
+	if !a.createsByItself(topic) {
 		return false
 	}
 	a.mu.Lock()
@@ -219,7 +219,7 @@ func (a *brokerAdmin) AutoCreate(topic string) bool {
 	a.b.host.wg.Go(func() {
 		ctx, cancel := context.WithTimeout(a.b.ctx, ensembleTimeout)
 		defer cancel()
-		if code := a.ensureTopic(ctx, topic, -1, -1, nil); code != kerr.None {
+		if code := a.ensureDefaultTopic(ctx, topic); code != kerr.None {
 			a.b.cfg.Logger.Info("creating a topic by itself failed", "topic", topic, "code", int(code))
 		}
 		a.mu.Lock()

@@ -30,6 +30,7 @@ type Broker struct {
 	host   *localReplicas
 	groups *groupCoordinator
 	txns   *txnCoordinator
+	queues *queueHost
 	admin  *brokerAdmin
 	server *api.Server
 	bound  []boundListener
@@ -96,9 +97,11 @@ func (b *Broker) start(ctx context.Context) error {
 	b.groups = newGroupCoordinator(b)
 	b.host.txnEnded = b.groups.txnEnded
 	b.txns = newTxnCoordinator(b)
+	b.queues = startQueues(b)
 	b.host.onRole = func(p *localReplica, role replica.Role) {
 		b.groups.roleChanged(p, role)
 		b.txns.roleChanged(p, role)
+		b.queues.roleChanged(p, role)
 	}
 	b.host.confirm = b.txns.confirm
 	b.groups.shards.Start()
@@ -279,6 +282,7 @@ func (b *Broker) end(why error, clean bool) error {
 		if b.groups != nil {
 			b.groups.shards.Close()
 			b.txns.shards.Close()
+			b.queues.close()
 		}
 		if b.host != nil {
 			b.host.clean.Store(clean)

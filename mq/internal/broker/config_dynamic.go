@@ -71,6 +71,7 @@ func allBrokerKeys() []topicConfig {
 		}
 		keys = append(keys, t)
 	}
+	keys = append(keys, letterBrokerKeys...)
 	slices.SortFunc(keys, func(a, b topicConfig) int { return strings.Compare(a.name, b.name) })
 	return keys
 }

@@ -33,7 +33,7 @@ type groupKey struct {
 }
 
 // groupKeys are the configurations of groups, sorted by name.
-var groupKeys = []groupKey{
+var groupKeys = withShareKeys([]groupKey{
 	{
 		name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
 		doc:  "how often members of the consumer protocol send heartbeats",
@@ -48,7 +48,7 @@ var groupKeys = []groupKey{
 			return wantBetween(v, c.GroupMinSessionTimeout.Milliseconds(), c.GroupMaxSessionTimeout.Milliseconds())
 		},
 	},
-}
+})
 
 // wantBetween is groupKey.want for a whole number within bounds.
 func wantBetween(value string, least, most int64) string {

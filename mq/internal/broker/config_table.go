@@ -7,6 +7,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 // topicConfig describes one configuration of topics.
@@ -20,6 +22,7 @@ type topicConfig struct {
 	// values are the ones allowed; nil: any. Lists are checked element by element.
 	values   []string
 	min, max float64 // of a number; max 0: none
+	anyText  bool    // a text without values is a release otherwise
 }
 
 // fixed is a default that nothing changes.
@@ -59,6 +62,7 @@ var topicConfigs = []topicConfig{
 		values: []string{"uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"}, doc: "stored; batches are kept as the producer compressed them",
 	},
 	{name: "delete.retention.ms", broker: "log.cleaner.delete.retention.ms", kind: kmsg.ConfigTypeLong, def: fixed("86400000"), doc: "how long a tombstone stays after its key was compacted"},
+	{name: share.KeyTakesLetters, kind: kmsg.ConfigTypeBoolean, def: fixed("false"), doc: "whether share groups may write dead letters here"},
 	{name: "file.delete.delay.ms", broker: "log.segment.delete.delay.ms", kind: kmsg.ConfigTypeLong, def: fixed("60000"), doc: stored},
 	{
 		name: "flush.messages", broker: "log.flush.interval.messages", kind: kmsg.ConfigTypeLong,

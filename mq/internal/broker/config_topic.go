@@ -64,7 +64,7 @@ func (t *topicConfig) parse(value string) (string, error) {
 		if t.values != nil && !slices.Contains(t.values, value) {
 			return wrong(strings.Join(t.values, " or "))
 		}
-		if t.values == nil && !release.MatchString(value) {
+		if t.values == nil && !t.anyText && !release.MatchString(value) {
 			return wrong("a release such as " + formatVersion)
 		}
 	}

@@ -18,6 +18,7 @@ func (b *Broker) offersConsumerGroups() bool {
 // consumerGroupConfig has the limits of groups of the consumer protocol.
 func (b *Broker) consumerGroupConfig() consumergroup.Config {
 	return consumergroup.Config{
+		Share:      func(group string) consumergroup.ShareLimits { return b.cfg.shareLimits(b.image.Load(), group) },
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeout: b.cfg.GroupConsumerSessionTimeout.Milliseconds(),
 		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(), Settings: b.consumerGroupSettings,
 	}
@@ -42,6 +43,11 @@ func (g *groupCoordinator) GroupConfigs(name string) []api.ConfigValue {
 
 // ConsumerHeartbeat implements api.Consumers.
 func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
+}
+
+// heartbeat has a heartbeat taken, if there is room for what it tells.
+func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
 	_, code := g.shard(name)
 	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadata.Add(size) > g.b.cfg.QueuedRequestBytesMax {
 		g.metadata.Add(-size)
@@ -51,7 +57,7 @@ func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heart
 		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
 			hb.Token = token
 			groups.SetTopics(g.b.image.Load())
-			groups.ConsumerHeartbeat(now, name, hb)
+			take(groups, now, name, hb)
 		}, done)
 	}
 	if code != kerr.None {

@@ -296,6 +296,9 @@ func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions [
 
 // DeleteGroup implements api.Groups.
 func (g *groupCoordinator) DeleteGroup(ctx context.Context, name string) kerr.Code {
+	if code := g.deleteShare(ctx, name); code != kerr.GroupIDNotFound {
+		return code
+	}
 	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) { groups.Delete(now, token, name) })
 }
 

@@ -15,6 +15,10 @@ import (
 
 // Join passes a JoinGroup to the group of that name. A group of this protocol without members makes way for a classic one.
 func (g *Groups) Join(now int64, name string, j group.Join) {
+	if g.shares.byName[name] != nil {
+		g.reply(j.Token, group.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
+		return
+	}
 	e := g.consumerAt(now, name)
 	if e != nil && len(e.ordered) > 0 {
 		g.refresh(e)

@@ -29,6 +29,7 @@ type Groups struct {
 	lastWrite uint64
 	expireAt  int64
 	ready     tenant.Ready
+	shares    shareGroups
 }
 
 const (
@@ -47,6 +48,9 @@ func NewGroups(cfg Config, classic group.Config) *Groups {
 	cfg.classic = classic
 	g := &Groups{Groups: group.NewGroups(classic), cfg: cfg, byName: map[string]*entry{}, loading: true}
 	g.SetKeepers(func(name string) group.Keeper {
+		if s := g.shares.byName[name]; s != nil {
+			return s
+		}
 		if e := g.byName[name]; e != nil && !e.gone {
 			return e
 		}
@@ -57,6 +61,9 @@ func NewGroups(cfg Config, classic group.Config) *Groups {
 
 // Load implements tenant.Machine.
 func (g *Groups) Load(offset int64, key, value []byte) error {
+	if isShareKey(key) {
+		return g.shares.load(key, value)
+	}
 	if !Owns(key) {
 		if k, err := group.ParseKey(key); err == nil && !k.IsOffset && value != nil && g.byName[k.Group] != nil {
 			g.byName[k.Group].gone = true // the name has become a classic group's
@@ -137,6 +144,7 @@ func (g *Groups) tellTopics() {
 func (g *Groups) Tick(now int64) {
 	g.now = max(g.now, now)
 	g.Groups.Tick(now)
+	g.shares.tick(g.now, g.cfg.Share)
 	if g.loading {
 		g.loaded()
 	}
@@ -171,7 +179,7 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case refusal.Code != kerr.None:
 	case g.topics == nil:
 		refusal.Code = kerr.CoordinatorLoadInProgress
-	case e == nil && hb.Epoch == JoinEpoch:
+	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		e, refusal = g.open(name, &hb)
 	case e == nil && len(g.Handover(name).Members) > 0:
 		// The group went back to the classic protocol when this member's session ended. Clients join again after this code, and give up after the next.
@@ -280,7 +288,7 @@ type Listed struct {
 
 // List lists all groups, by name.
 func (g *Groups) List() []Listed {
-	var out []Listed
+	out := g.shares.list()
 	for _, s := range g.Groups.List() {
 		if g.consumer(s.Group) == nil {
 			out = append(out, Listed{s.Group, "classic", s.ProtocolType, s.State.String()})
@@ -297,7 +305,7 @@ func (g *Groups) List() []Listed {
 
 // MetadataBytes is how much the members of all groups have told of themselves.
 func (g *Groups) MetadataBytes() int64 {
-	n := g.Groups.MetadataBytes()
+	n := g.Groups.MetadataBytes() + g.shares.told
 	for _, e := range g.ordered {
 		n += e.told
 	}

@@ -141,6 +141,7 @@ func (g *Groups) fail(e *entry, code kerr.Code) {
 func (g *Groups) Ready() (tenant.Ready, bool) {
 	rd := g.ready
 	g.ready = tenant.Ready{}
+	g.shares.drain(&rd)
 	classic, _ := g.Groups.Ready()
 	rd.Writes = append(rd.Writes, classic.Writes...)
 	rd.Replies = append(rd.Replies, classic.Replies...)
@@ -150,6 +151,10 @@ func (g *Groups) Ready() (tenant.Ready, bool) {
 
 // Written implements tenant.Machine.
 func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
+	if id&shareWrites != 0 {
+		g.shares.Written(id&^shareWrites, offset, code)
+		return
+	}
 	if id&ownWrites == 0 {
 		g.Groups.Written(id, offset, code)
 		return
@@ -193,6 +198,7 @@ func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.ordered {
 		g.fail(e, code)
 	}
+	g.shares.Fail(code)
 	g.Groups.Fail(code)
 }
 

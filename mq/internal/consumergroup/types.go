@@ -34,6 +34,8 @@ type Config struct {
 
 	// classic has the limits of classic groups, which hold for members that choose their session timeout.
 	classic group.Config
+	// Share returns the limits of a share group.
+	Share func(group string) ShareLimits
 }
 
 // full says that a group of so many members takes no other.

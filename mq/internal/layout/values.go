@@ -56,6 +56,8 @@ type Abilities struct {
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
 	// FollowerReads: it serves consumers as a follower.
 	FollowerReads bool `json:"followerReads,omitempty"`
+	// Queues: it serves share groups, keeps their states, and moves delayed messages.
+	Queues bool `json:"queues,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.

@@ -142,6 +142,11 @@ func (img *Image) ConsumerGroups() bool {
 	return img.all(func(a layout.Abilities) bool { return a.ConsumerGroups })
 }
 
+// Queues says that every live broker knows share groups and delayed messages: one of an earlier version would not serve the partitions that it leads.
+func (img *Image) Queues() bool {
+	return img.all(func(a layout.Abilities) bool { return a.Queues })
+}
+
 // all says that every live broker has an ability.
 func (img *Image) all(has func(a layout.Abilities) bool) bool {
 	for id := range img.Brokers {

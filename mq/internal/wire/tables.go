@@ -126,6 +126,22 @@ var requests = [...]*layout{
 		SubscribedTopicNames []string?, SubscribedTopicRegex string? 1+, ServerAssignor string?,
 		Topics [TopicID uuid, Partitions []int32]?`),
 	kmsg.ConsumerGroupDescribe: parse(0, `Groups []string, IncludeAuthorizedOperations bool`),
+	kmsg.ShareGroupHeartbeat:   parse(0, `GroupID string, MemberID string, MemberEpoch int32, RackID string?, SubscribedTopicNames []string?`),
+	kmsg.ShareGroupDescribe:    parse(0, `GroupIDs []string, IncludeAuthorizedOperations bool`),
+	kmsg.ShareFetch: parse(0, `
+		GroupID string?, MemberID string?, ShareSessionEpoch int32, MaxWaitMillis int32, MinBytes int32, MaxBytes int32,
+		MaxRecords int32 1+, BatchSize int32 1+, ShareAcquireMode int8 2+, IsRenewAck bool 2+, Topics [TopicID uuid,
+		Partitions [Partition int32, PartitionMaxBytes int32 0-0, AcknowledgementBatches [FirstOffset int64, LastOffset int64,
+		AcknowledgeTypes []int8]]], ForgottenTopicsData [TopicID uuid, Partitions []int32]`),
+	kmsg.ShareAcknowledge: parse(0, `
+		GroupID string?, MemberID string?, ShareSessionEpoch int32, IsRenewAck bool 2+, Topics [TopicID uuid,
+		Partitions [Partition int32, AcknowledgementBatches [FirstOffset int64, LastOffset int64, AcknowledgeTypes []int8]]]`),
+	kmsg.WriteShareGroupState: parse(0, `
+		GroupID string, Topics [TopicID uuid, Partitions [Partition int32, StateEpoch int32, LeaderEpoch int32, StartOffset int64,
+		DeliveryCompleteCount int32 1+, StateBatches [FirstOffset int64, LastOffset int64, DeliveryState int8, DeliveryCount int16]]]`),
+	kmsg.DescribeShareGroupOffsets: parse(0, `Groups [GroupID string, Topics [Topic string, Partitions []int32]?]`),
+	kmsg.AlterShareGroupOffsets:    parse(0, `GroupID string, Topics [Topic string, Partitions [Partition int32, StartOffset int64]]`),
+	kmsg.DeleteShareGroupOffsets:   parse(0, `GroupID string, Topics [Topic string]`),
 }
 
 // responses are the layouts of their responses. Bytes may be null everywhere: there are brokers (Azure Event Hubs) that send null for
@@ -272,6 +288,35 @@ var responses = [...]*layout{
 		Assignment {TopicPartitions [TopicID uuid, Topic string, Partitions []int32]},
 		TargetAssignment {TopicPartitions [TopicID uuid, Topic string, Partitions []int32]}, MemberType int8 1+],
 		AuthorizedOperations int32]`),
+	kmsg.ShareGroupHeartbeat: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, MemberID string?, MemberEpoch int32,
+		HeartbeatIntervalMillis int32, Assignment {TopicPartitions [TopicID uuid, Partitions []int32]}?`),
+	kmsg.ShareGroupDescribe: parse(0, `
+		ThrottleMillis int32, Groups [ErrorCode int16, ErrorMessage string?, GroupID string, GroupState string, GroupEpoch int32,
+		AssignmentEpoch int32, Assignor string, Members [MemberID string, RackID string?, MemberEpoch int32, ClientID string,
+		ClientHost string, SubscribedTopicNames []string, Assignment {TopicPartitions [TopicID uuid, Topic string,
+		Partitions []int32]}], AuthorizedOperations int32]`),
+	kmsg.ShareFetch: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, AcquisitionLockTimeoutMillis int32 1+, Topics [TopicID uuid,
+		Partitions [Partition int32, ErrorCode int16, ErrorMessage string?, AcknowledgeErrorCode int16,
+		AcknowledgeErrorMessage string?, CurrentLeader {LeaderID int32, LeaderEpoch int32}, Records bytes?,
+		AcquiredRecords [FirstOffset int64, LastOffset int64, DeliveryCount int16]]], NodeEndpoints [NodeID int32, Host string,
+		Port int32, Rack string?]`),
+	kmsg.ShareAcknowledge: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, AcquisitionLockTimeoutMillis int32 2+, Topics [TopicID uuid,
+		Partitions [Partition int32, ErrorCode int16, ErrorMessage string?, CurrentLeader {LeaderID int32, LeaderEpoch int32}]],
+		NodeEndpoints [NodeID int32, Host string, Port int32, Rack string?]`),
+	kmsg.WriteShareGroupState: parse(0, `Topics [TopicID uuid, Partitions [Partition int32, ErrorCode int16, ErrorMessage string?]]`),
+	kmsg.DescribeShareGroupOffsets: parse(0, `
+		ThrottleMillis int32, Groups [GroupID string, Topics [Topic string, TopicID uuid, Partitions [Partition int32,
+		StartOffset int64, LeaderEpoch int32, Lag int64 1+, ErrorCode int16, ErrorMessage string?]], ErrorCode int16,
+		ErrorMessage string?]`),
+	kmsg.AlterShareGroupOffsets: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, Topics [Topic string, TopicID uuid, Partitions [Partition int32,
+		ErrorCode int16, ErrorMessage string?]]`),
+	kmsg.DeleteShareGroupOffsets: parse(0, `
+		ThrottleMillis int32, ErrorCode int16, ErrorMessage string?, Topics [Topic string, TopicID uuid, ErrorCode int16,
+		ErrorMessage string?]`),
 }
 
 // Values of the group protocol, of __consumer_offsets and of __transaction_state.

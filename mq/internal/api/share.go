@@ -1,0 +1,151 @@
+package api
+
+import (
+	"context"
+	"fmt"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// ShareTopic holds the progress of share groups.
+const ShareTopic = "__share_group_state"
+
+// ShareMembers is the group coordinator as share groups (KIP-932) see it.
+type ShareMembers interface {
+	// ShareHeartbeat calls done once, on any goroutine.
+	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
+	// DescribeShare describes a group; GroupIDNotFound if there is no share group of this name.
+	DescribeShare(group string) (consumergroup.Description, kerr.Code)
+	// VacantShare is None for a share group without members, which it makes if create is set and the name is free.
+	VacantShare(ctx context.Context, group string, create bool) kerr.Code
+}
+
+// ShareStates has the progress of share groups.
+type ShareStates interface {
+	// Serve takes another broker's call to a store on this one. It calls done once, on any goroutine.
+	Serve(c *share.Call, done func(share.Answer))
+	// Call takes a call to its store, wherever that is, and tries again until ctx ends.
+	Call(ctx context.Context, c *share.Call) share.Answer
+	// End asks a partition's leader for the high watermark; -1 if it does not answer.
+	End(ctx context.Context, part share.Part) int64
+}
+
+// shareIDMax bounds the id and the rack of a member, in bytes.
+const shareIDMax = 255
+
+// checkShareMember says what is wrong with the names in a member's request.
+func checkShareMember(group, member string) string {
+	switch {
+	case strings.TrimSpace(group) == "" || len(group) > GroupNameMax:
+		return fmt.Sprintf("the group id is blank, or longer than %d bytes", GroupNameMax)
+	case strings.TrimSpace(member) == "" || len(member) > shareIDMax:
+		return fmt.Sprintf("the member id is blank, or longer than %d bytes", shareIDMax)
+	}
+	return ""
+}
+
+const sharesNotYet = "some brokers are of a release without share groups"
+
+// shareGroupHeartbeat answers ShareGroupHeartbeat.
+func (s *Server) shareGroupHeartbeat(cl *call) {
+	req := cl.req.(*kmsg.ShareGroupHeartbeatRequest)
+	reply := func(r consumergroup.HeartbeatReply) {
+		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
+		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
+		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
+		if r.Assignment != nil {
+			resp.Assignment = &kmsg.ShareGroupHeartbeatResponseAssignment{}
+			for topic, indexes := range byTopic(r.Assignment) {
+				t := kmsg.ShareGroupHeartbeatResponseAssignmentTopicPartition{TopicID: topic, Partitions: indexes}
+				resp.Assignment.TopicPartitions = append(resp.Assignment.TopicPartitions, t)
+			}
+		}
+		cl.reply(resp)
+	}
+	switch why := checkShareMember(req.GroupID, req.MemberID); {
+	case why != "":
+		reply(consumergroup.HeartbeatReply{Code: kerr.InvalidRequest, Message: why})
+	case req.RackID != nil && (*req.RackID == "" || len(*req.RackID) > shareIDMax):
+		reply(consumergroup.HeartbeatReply{Code: kerr.InvalidRequest, Message: fmt.Sprintf("the rack is empty, or longer than %d bytes", shareIDMax)})
+	case req.MemberEpoch == consumergroup.JoinEpoch && !s.backend.Metadata.Image().Queues():
+		reply(consumergroup.HeartbeatReply{Code: kerr.UnsupportedVersion, Message: sharesNotYet})
+	default:
+		cl.inline = false
+		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, consumergroup.Heartbeat{
+			MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: "/" + cl.c.host, Rack: req.RackID, Topics: req.SubscribedTopicNames,
+		}, reply)
+	}
+}
+
+// shareGroupDescribe answers ShareGroupDescribe.
+func (s *Server) shareGroupDescribe(cl *call) {
+	req := cl.req.(*kmsg.ShareGroupDescribeRequest)
+	resp := response[*kmsg.ShareGroupDescribeResponse](cl)
+	for _, name := range once(req.GroupIDs, func(name *string) string { return *name }) {
+		d, code := s.backend.ShareMembers.DescribeShare(name)
+		g := kmsg.NewShareGroupDescribeResponseGroup()
+		g.GroupID, g.ErrorCode, g.ErrorMessage = name, int16(code), shareMessage(name, code)
+		g.GroupState, g.GroupEpoch, g.AssignmentEpoch, g.Assignor = d.State, d.Epoch, d.AssignmentEpoch, d.Assignor
+		if code == kerr.None && req.IncludeAuthorizedOperations {
+			g.AuthorizedOperations = groupOperations
+		}
+		for i := range d.Members {
+			m := &d.Members[i]
+			r := kmsg.ShareGroupDescribeResponseGroupMember{
+				MemberID: m.MemberID, RackID: optional(m.Rack), MemberEpoch: m.Epoch, ClientID: m.ClientID, ClientHost: m.ClientHost, SubscribedTopicNames: m.Topics,
+			}
+			for _, t := range s.named(m.Assigned) {
+				r.Assignment.TopicPartitions = append(r.Assignment.TopicPartitions, kmsg.ShareGroupDescribeResponseGroupMemberAssignmentTopicPartition(t))
+			}
+			g.Members = append(g.Members, r)
+		}
+		resp.Groups = append(resp.Groups, g)
+	}
+	cl.reply(resp)
+}
+
+// shareMessage goes with a coordinator's code: Apache's tools print nothing else.
+func shareMessage(group string, code kerr.Code) *string {
+	switch code {
+	case kerr.GroupIDNotFound:
+		return optional(fmt.Sprintf("there is no share group %.1024q", group))
+	case kerr.NonEmptyGroup:
+		return optional(fmt.Sprintf("the share group %.1024q has members", group))
+	}
+	return nil
+}
+
+// ShareCallTag is the tagged field of WriteShareGroupState in which brokers exchange a share.Call and its answer. Kafka's own fields have no room for waits
+// and keys, and stay empty.
+const ShareCallTag = 10_000
+
+// Tagged returns the value of a tagged field that kmsg does not know, or nil.
+func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
+	tags.Each(func(t uint32, v []byte) {
+		if t == tag {
+			value = v
+		}
+	})
+	return value
+}
+
+// writeShareGroupState answers another broker's share.Call.
+func (s *Server) writeShareGroupState(cl *call) {
+	reply := func(a share.Answer) {
+		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
+		resp.UnknownTags.Set(ShareCallTag, a.Encode())
+		cl.reply(resp)
+	}
+	c, err := share.ParseCall(Tagged(&cl.req.(*kmsg.WriteShareGroupStateRequest).UnknownTags, ShareCallTag))
+	if err != nil {
+		reply(share.Answer{Code: kerr.InvalidRequest})
+		return
+	}
+	cl.inline = false
+	s.backend.ShareStates.Serve(&c, reply)
+}

@@ -1,0 +1,299 @@
+package api
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// Queues hands the records of the partitions that the broker leads to the members of share groups, and keeps delayed messages.
+type Queues interface {
+	// Begin moves a session on and takes the request's acknowledgements. Without an error the caller ends the exchange.
+	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
+	// Disconnected ends the sessions whose last request came over a connection.
+	Disconnected(conn any)
+	// CheckDelayed says why a batch may not be appended to delay.Topic by a client that may write to some topics; the zero value if it may.
+	CheckDelayed(records []byte, writable func(topic string) kerr.Code) AppendResult
+}
+
+// The session epochs with a meaning of their own.
+const (
+	ShareOpen  = 0
+	ShareClose = -1
+)
+
+// ShareRequest is a ShareFetch or a ShareAcknowledge.
+type ShareRequest struct {
+	Group, Member string
+	Epoch         int32
+	Conn          any
+	// Parts join the session if Adds is set; Forgotten leave it.
+	Parts     []ShareAcks
+	Adds      bool
+	Forgotten []share.Part
+	Renews    bool
+	// Records is how many to fetch, perhaps none. They are listed in ranges of about Batch.
+	Records, Batch int
+	Strict         bool
+	// Readable says why the client may not read a topic: a session remembers topics that the request does not name.
+	Readable func(layout.ID) kerr.Code
+	// Waiter is woken when the exchange may get further.
+	Waiter *Waiter
+}
+
+// ShareAcks is a partition that a request names.
+type ShareAcks struct {
+	share.Part
+	Acks []share.Ack
+}
+
+// ShareExchange is a request on its way to its answer. One goroutine calls it at a time.
+type ShareExchange interface {
+	// Fetch locks records of about so many bytes, and returns how many they have. The answer is due if there are records or errors, and unsure while some
+	// partitions have not said whether they have records.
+	Fetch(bytesMax int) (bytes int, due, unsure bool)
+	// Settled ends the fetching, and says whether all acknowledgements are saved or have failed.
+	Settled() bool
+	// End returns the answer, by topic, and for how many milliseconds locks last.
+	End() ([]ShareResult, int32)
+}
+
+// ShareResult is the answer for one partition.
+type ShareResult struct {
+	share.Part
+	Code, AckCode kerr.Code
+	AckMessage    string
+	Records       []byte
+	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+}
+
+// shareSettleMax is how long an answer waits for a store, beyond the time that the client asks for.
+const shareSettleMax = 5 * time.Second
+
+// shareOp carries a ShareExchange.
+type shareOp struct {
+	ShareRequest
+	ShareExchange
+	cl       *call
+	bytesMax int
+	fetching bool
+	cutShort atomic.Bool
+}
+
+// shareAck reads an acknowledgement. One with a damaged remark is left without verdicts, for which it is refused.
+func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
+	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
+	if remark := Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
+		var err error
+		if a.Remark, err = share.ParseRemark(remark); err != nil {
+			a.Verdicts = nil
+		}
+	}
+	return a
+}
+
+// shareFetch answers ShareFetch as soon as there is a record, whatever MinBytes says: a record that is locked should not wait.
+func (s *Server) shareFetch(cl *call) {
+	req := cl.req.(*kmsg.ShareFetchRequest)
+	op := &shareOp{cl: cl, bytesMax: min(int(req.MaxBytes), s.cfg.FetchBytesMax), ShareRequest: ShareRequest{
+		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
+		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
+	}}
+	acks := 0
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			named := ShareAcks{Part: share.Part{Topic: t.TopicID, Index: p.Partition}}
+			for _, b := range p.AcknowledgementBatches {
+				named.Acks = append(named.Acks, shareAck(kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b)))
+			}
+			op.Parts, acks = append(op.Parts, named), acks+len(named.Acks)
+		}
+	}
+	for _, t := range req.ForgottenTopicsData {
+		for _, index := range t.Partitions {
+			op.Forgotten = append(op.Forgotten, share.Part{Topic: t.TopicID, Index: index})
+		}
+	}
+	switch {
+	case op.Epoch == ShareOpen && acks > 0:
+		op.refuse(kerr.InvalidRequest, "a request that opens a session has acknowledgements")
+	case op.Renews && req.MaxBytes|req.MinBytes|req.MaxRecords|req.MaxWaitMillis != 0:
+		op.refuse(kerr.InvalidRequest, "a request that renews locks asks for records, or for a wait")
+	default:
+		op.fetching = op.Records > 0 && op.Epoch != ShareClose
+		op.run(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
+	}
+}
+
+// shareAcknowledge answers ShareAcknowledge.
+func (s *Server) shareAcknowledge(cl *call) {
+	req := cl.req.(*kmsg.ShareAcknowledgeRequest)
+	op := &shareOp{cl: cl, ShareRequest: ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck}}
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			named := ShareAcks{Part: share.Part{Topic: t.TopicID, Index: p.Partition}}
+			for _, b := range p.AcknowledgementBatches {
+				named.Acks = append(named.Acks, shareAck(b))
+			}
+			op.Parts = append(op.Parts, named)
+		}
+	}
+	if op.Epoch == ShareOpen {
+		op.refuse(kerr.InvalidShareSessionEpoch, "only a fetch opens a session")
+		return
+	}
+	op.run(0)
+}
+
+func (op *shareOp) refuse(code kerr.Code, why string) {
+	if op.Adds {
+		op.cl.reply(&kmsg.ShareFetchResponse{ErrorCode: int16(code), ErrorMessage: optional(why)})
+	} else {
+		op.cl.reply(&kmsg.ShareAcknowledgeResponse{ErrorCode: int16(code), ErrorMessage: optional(why)})
+	}
+}
+
+// run begins the exchange on the reading goroutine, so that a session's requests keep their order, and waits on another one if it has to.
+func (op *shareOp) run(wait time.Duration) {
+	cl, s := op.cl, op.cl.c.s
+	if why := checkShareMember(op.Group, op.Member); why != "" {
+		op.refuse(kerr.InvalidRequest, why)
+		return
+	}
+	if op.Epoch == ShareOpen && !s.backend.Metadata.Image().Queues() {
+		op.refuse(kerr.UnsupportedVersion, sharesNotYet)
+		return
+	}
+	op.Conn, op.Waiter, op.Readable, cl.c.shares = cl.c, NewWaiter(), cl.readable, true
+	var code kerr.Code
+	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
+		op.refuse(code, "")
+		return
+	}
+	parked := cl.decoded
+	if op.advance(wait <= 0) || !s.parked.all(parked) {
+		op.answer()
+		return
+	}
+	cl.waiting, cl.inline = op, false
+	s.wg.Go(func() {
+		defer s.parked.put(parked)
+		op.wait(wait)
+		cl.inline = true // this goroutine has nothing else to do
+		op.answer()
+	})
+}
+
+// advance says whether the answer is complete. over says that the client's wait is.
+func (op *shareOp) advance(over bool) bool {
+	if op.fetching = op.fetching && !op.cutShort.Load(); op.fetching {
+		answers := &op.cl.c.s.answers
+		room := answers.some(int64(max(op.bytesMax, 1)))
+		bytes, due, unsure := op.Fetch(max(int(room), 1))
+		op.cl.held = min(int64(bytes), room)
+		answers.put(room - op.cl.held)
+		op.fetching = !due && (!over || unsure)
+	}
+	return !op.fetching && op.Settled()
+}
+
+// cut has a waiting fetch answer as soon as its acknowledgements are saved.
+func (op *shareOp) cut() {
+	op.cutShort.Store(true)
+	op.Waiter.Wake()
+}
+
+func (op *shareOp) wait(wait time.Duration) {
+	over := wait <= 0
+	if over {
+		wait = shareSettleMax
+	}
+	timer := time.NewTimer(wait)
+	defer timer.Stop()
+	for done := false; !done; done = op.advance(over) {
+		select {
+		case <-op.Waiter.Woken():
+		case <-timer.C:
+			if over {
+				return
+			}
+			over = true
+			timer.Reset(shareSettleMax)
+		case <-op.cl.c.s.ctx.Done():
+			return
+		}
+	}
+}
+
+func (op *shareOp) answer() {
+	results, lock := op.End()
+	resp := &kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock}
+	for i, r := range results {
+		if i == 0 || results[i-1].Topic != r.Topic {
+			resp.Topics = append(resp.Topics, kmsg.ShareFetchResponseTopic{TopicID: r.Topic})
+		}
+		p := kmsg.ShareFetchResponseTopicPartition{
+			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: optional(r.AckMessage),
+			Records: r.Records, AcquiredRecords: r.Acquired,
+		}
+		if p.Records == nil {
+			p.Records = []byte{}
+		}
+		if p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = -1, -1; r.Code == kerr.NotLeaderOrFollower || r.AckCode == kerr.NotLeaderOrFollower {
+			op.nameLeader(resp, r.Part, &p.CurrentLeader)
+		}
+		t := &resp.Topics[len(resp.Topics)-1]
+		t.Partitions = append(t.Partitions, p)
+	}
+	if op.Adds {
+		op.cl.reply(resp)
+	} else {
+		op.cl.reply(acknowledged(resp))
+	}
+}
+
+// nameLeader tells the client which other broker leads a partition, if one does.
+func (op *shareOp) nameLeader(resp *kmsg.ShareFetchResponse, part share.Part, out *kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
+	metadata := op.cl.c.s.backend.Metadata
+	img := metadata.Image()
+	t := img.TopicByID(part.Topic)
+	if t == nil || img.Partition(t.Name, part.Index) == nil {
+		return
+	}
+	p := &t.Partitions[part.Index]
+	b := img.Brokers[img.Leader(p)]
+	if b == nil || b.ID == metadata.Self() {
+		return
+	}
+	if e, ok := b.Endpoint(op.cl.c.listener); ok {
+		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
+		if !slices.ContainsFunc(resp.NodeEndpoints, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
+			resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)})
+		}
+	}
+}
+
+// acknowledged is the part of an answer that ShareAcknowledge has.
+func acknowledged(f *kmsg.ShareFetchResponse) *kmsg.ShareAcknowledgeResponse {
+	resp := &kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: f.AcquisitionLockTimeoutMillis}
+	for _, ft := range f.Topics {
+		t := kmsg.ShareAcknowledgeResponseTopic{TopicID: ft.TopicID}
+		for _, p := range ft.Partitions {
+			t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
+				Partition: p.Partition, ErrorCode: p.AcknowledgeErrorCode, ErrorMessage: p.AcknowledgeErrorMessage,
+				CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(p.CurrentLeader),
+			})
+		}
+		resp.Topics = append(resp.Topics, t)
+	}
+	for _, n := range f.NodeEndpoints {
+		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
+	}
+	return resp
+}

@@ -1,0 +1,145 @@
+package api
+
+import (
+	"context"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// shareAdminMax bounds a request about the offsets of share groups, which names no time itself.
+const shareAdminMax = 20 * time.Second
+
+// shareAdmin answers such a request in the background.
+func (s *Server) shareAdmin(cl *call, answer func(ctx context.Context, img *meta.Image) kmsg.Response) {
+	cl.background(func() {
+		ctx, cancel := context.WithTimeout(s.ctx, shareAdminMax)
+		defer cancel()
+		cl.reply(answer(ctx, s.backend.Metadata.Image()))
+	})
+}
+
+// describeShareGroupOffsets answers DescribeShareGroupOffsets. A group that does not exist has no offsets, which is no error.
+func (s *Server) describeShareGroupOffsets(cl *call) {
+	req := cl.req.(*kmsg.DescribeShareGroupOffsetsRequest)
+	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
+		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
+			a := share.Answer{Code: kerr.InvalidGroupID}
+			if rg.GroupID != "" && len(rg.GroupID) <= GroupNameMax {
+				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
+			}
+			g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(a.Code)}
+			if rg.Topics == nil || a.Code != kerr.None {
+				rg.Topics = sharedTopics(img, a.Progress)
+			}
+			for _, rt := range rg.Topics {
+				g.Topics = append(g.Topics, s.shareOffsetsOf(ctx, img, rt, a.Progress))
+			}
+			resp.Groups = append(resp.Groups, g)
+		}
+		return resp
+	})
+}
+
+// sharedTopics names the partitions in which a group has progress.
+func sharedTopics(img *meta.Image, progress []share.Progress) (out []kmsg.DescribeShareGroupOffsetsRequestGroupTopic) {
+	for i, p := range progress {
+		t := img.TopicByID(p.Topic)
+		if t == nil {
+			continue
+		}
+		if i == 0 || progress[i-1].Topic != p.Topic {
+			out = append(out, kmsg.DescribeShareGroupOffsetsRequestGroupTopic{Topic: t.Name})
+		}
+		out[len(out)-1].Partitions = append(out[len(out)-1].Partitions, p.Index)
+	}
+	return out
+}
+
+func (s *Server) shareOffsetsOf(ctx context.Context, img *meta.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+	t.Topic = rt.Topic
+	t.TopicID, _, _ = img.Topic(rt.Topic)
+	for _, index := range once(rt.Partitions, func(index *int32) int32 { return *index }) {
+		part := share.Part{Topic: t.TopicID, Index: index}
+		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1}
+		if i, ok := slices.BinarySearchFunc(progress, part, share.Progress.Compare); ok {
+			p.StartOffset, p.LeaderEpoch = progress[i].Start, progress[i].LeaderEpoch
+			if end := s.backend.ShareStates.End(ctx, part); end >= 0 {
+				p.Lag = max(end-progress[i].Finished, 0)
+			}
+		}
+		t.Partitions = append(t.Partitions, p)
+	}
+	return t
+}
+
+// vacantShare says why a group's offsets may not be changed.
+func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string, create bool) kerr.Code {
+	switch {
+	case group == "":
+		return kerr.InvalidGroupID
+	case !img.Queues():
+		return kerr.UnsupportedVersion
+	}
+	return s.backend.ShareMembers.VacantShare(ctx, group, create)
+}
+
+// alterShareGroupOffsets answers AlterShareGroupOffsets: the group starts over at these offsets, without delivery counts.
+func (s *Server) alterShareGroupOffsets(cl *call) {
+	req := cl.req.(*kmsg.AlterShareGroupOffsetsRequest)
+	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
+		if code := s.vacantShare(ctx, img, req.GroupID, true); code != kerr.None {
+			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
+			return resp
+		}
+		for _, rt := range req.Topics {
+			t := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: rt.Topic}
+			t.TopicID, _, _ = img.Topic(rt.Topic)
+			for _, rp := range rt.Partitions {
+				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition}
+				switch {
+				case img.Partition(rt.Topic, rp.Partition) == nil:
+					p.ErrorCode = int16(kerr.UnknownTopicOrPartition)
+				case rp.StartOffset < 0:
+					p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the start offset is negative")
+				default:
+					p.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{
+						Op: share.Reset, Group: req.GroupID, Part: share.Part{Topic: t.TopicID, Index: rp.Partition},
+						State: share.State{Next: rp.StartOffset, Recall: rp.StartOffset},
+					}).Code)
+				}
+				t.Partitions = append(t.Partitions, p)
+			}
+			resp.Topics = append(resp.Topics, t)
+		}
+		return resp
+	})
+}
+
+// deleteShareGroupOffsets answers DeleteShareGroupOffsets.
+func (s *Server) deleteShareGroupOffsets(cl *call) {
+	req := cl.req.(*kmsg.DeleteShareGroupOffsetsRequest)
+	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
+		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
+		if code := s.vacantShare(ctx, img, req.GroupID, false); code != kerr.None {
+			resp.ErrorCode, resp.ErrorMessage = int16(code), shareMessage(req.GroupID, code)
+			return resp
+		}
+		for _, rt := range req.Topics {
+			t := kmsg.DeleteShareGroupOffsetsResponseTopic{Topic: rt.Topic, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
+			if id, _, _ := img.Topic(rt.Topic); !id.IsZero() {
+				t.TopicID = id
+				t.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Delete, Group: req.GroupID, Part: share.Part{Topic: id}}).Code)
+			}
+			resp.Topics = append(resp.Topics, t)
+		}
+		return resp
+	})
+}

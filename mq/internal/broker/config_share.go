@@ -1,0 +1,131 @@
+package broker
+
+import (
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	shareHeartbeatInterval = "share.heartbeat.interval.ms"
+	shareSessionTimeout    = "share.session.timeout.ms"
+	shareLocksMax          = "share.partition.max.record.locks"
+	letterTopicsCreated    = "errors.deadletterqueue.auto.create.topics.enable"
+)
+
+// shareKeys are the configurations of share groups.
+var shareKeys = []groupKey{
+	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
+	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
+	boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
+	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
+	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
+	boundedKey("share.assignment.interval.ms", "", stored),
+	switchKey("share.assignor.offload.enable", "true", stored),
+	switchKey(share.KeyRenew, "true", "whether members may renew locks"),
+	switchKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
+	switchKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
+	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", letterTopicWanted, isLetterTopic),
+	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
+		letterTopicWanted, isLetterTopic),
+	plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
+		"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
+	plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
+		"earliest, latest, or a duration such as by_duration:P1DT12H", func(v string) bool { _, ok := share.ParseStart(v); return ok }),
+	plainKey(share.KeyDuplicateWindow, kmsg.ConfigTypeLong, "0", "a record is left out if the last one with its "+share.HeaderID+" is less than this much older",
+		"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 60); return err == nil }),
+	{
+		name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },
+		want: func(_ *Config, v string) string {
+			if _, err := share.ParseFilter(v); err != nil {
+				return `JSON such as {"subjects":["orders.*.eu"],"headers":{"size":"large"}}: ` + err.Error()
+			}
+			return ""
+		},
+	},
+}
+
+// withShareKeys adds shareKeys to others, and sorts them.
+func withShareKeys(keys []groupKey) []groupKey {
+	return slices.SortedFunc(slices.Values(append(keys, shareKeys...)), func(a, b groupKey) int { return strings.Compare(a.name, b.name) })
+}
+
+// boundedKey is share.X, whose default and bounds are the brokers' group.share.X, group.share.min.X and group.share.max.X.
+func boundedKey(name, below, doc string) groupKey {
+	x := strings.TrimPrefix(name, "share.")
+	return groupKey{
+		name: name, broker: "group." + name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
+		def: func(c *Config) string { return c.property("group." + name) },
+		want: func(c *Config, v string) string {
+			return wantBetween(v, c.number("group.share.min."+x), c.number("group.share.max."+x))
+		},
+	}
+}
+
+func switchKey(name, def, doc string) groupKey {
+	return plainKey(name, kmsg.ConfigTypeBoolean, def, doc, "true or false", func(v string) bool { return strings.EqualFold(v, "true") || strings.EqualFold(v, "false") })
+}
+
+// plainKey is a key that the brokers' configuration has no say in.
+func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid func(string) bool) groupKey {
+	return groupKey{name: name, kind: kind, doc: doc, def: func(*Config) string { return def }, want: func(_ *Config, v string) string {
+		if valid(v) {
+			return ""
+		}
+		return want
+	}}
+}
+
+const letterTopicWanted = "the name of a topic that does not begin with __"
+
+func isLetterTopic(name string) bool {
+	return name == "" || api.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
+}
+
+// letterBrokerKeys are the brokers' rules for topics of dead letters.
+var letterBrokerKeys = []topicConfig{
+	{name: letterTopicsCreated, kind: kmsg.ConfigTypeBoolean, def: fixed("false"), doc: "whether a missing topic for dead letters is created"},
+	{name: share.KeyLetterPrefix, kind: kmsg.ConfigTypeString, def: fixed("dlq."), anyText: true, doc: "what the name of a topic for dead letters begins with"},
+}
+
+func (c *Config) shareLimits(img *meta.Image, group string) consumergroup.ShareLimits {
+	g := c.ofGroup(img, group)
+	return consumergroup.ShareLimits{
+		MembersMax: int(c.number("group.share.max.size")), SessionTimeout: g.number(shareSessionTimeout), HeartbeatInterval: g.number(shareHeartbeatInterval),
+	}
+}
+
+func (c *Config) shareSettings(img *meta.Image, group string) *share.Settings {
+	g, changed := c.ofGroup(img, group), c.changed(img)
+	on := func(key string) bool { return strings.EqualFold(g.value(key), "true") }
+	ofBroker := func(key string) (value string, set bool) {
+		if value, set = changed.value(key); set {
+			return value, true
+		}
+		_, set = c.Properties[key]
+		return c.property(key), set
+	}
+	creates, _ := ofBroker(letterTopicsCreated)
+	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
+	s := &share.Settings{
+		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(g.number(share.KeyDeliveriesMax)),
+		LockDuration: g.number(share.KeyLockDuration), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
+		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
+		Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
+	}
+	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // value returns valid ones only
+	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
+	if topic := g.value(share.KeyDeadLetters); topic != "" {
+		if s.DeadLetters, s.LetterCopies = topic, true; !prefixSet && !strings.HasPrefix(topic, prefix) {
+			s.LetterPrefix, s.LetterCreates = "", false
+		}
+	}
+	return s
+}

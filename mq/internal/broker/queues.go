@@ -1,0 +1,167 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/queues"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// queueHost is the broker as package queues sees it.
+type queueHost struct {
+	*queues.Service
+	b *Broker
+	// Calls to stores have connections of their own: acknowledgements wait for them, and must not wait for a topic of dead letters.
+	calls, others *courier[*askParcel]
+}
+
+func startQueues(b *Broker) *queueHost {
+	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
+	q.Service = queues.Start(b.ctx, queues.Config{
+		Cluster: q, Logs: b.host, SessionsMax: int(b.cfg.number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
+	})
+	return q
+}
+
+// close returns when no goroutine is left. The broker's context has ended.
+func (q *queueHost) close() {
+	q.Close()
+	q.calls.wait()
+	q.others.wait()
+}
+
+// roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
+func (q *queueHost) roleChanged(p *localReplica, role replica.Role) {
+	switch leads := role.Kind == replica.Leader; {
+	case p.topic == delay.Topic && leads:
+		q.LeadDelays(p, role.Epoch)
+	case p.topic == api.ShareTopic && leads:
+		q.Stores.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
+	case p.topic == api.ShareTopic:
+		q.Stores.Resign(p.key.index)
+	}
+}
+
+// Image implements queues.Cluster.
+func (q *queueHost) Image() *meta.Image { return q.b.image.Load() }
+
+// Settings implements queues.Cluster.
+func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
+	return q.b.cfg.shareSettings(img, group)
+}
+
+// Rules implements queues.Cluster.
+func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
+	log := q.b.cfg.settingsOf(img, t).log
+	return queues.Rules{BatchBytesMax: log.MaxMessageBytes, NeedsKeys: log.Compacts}
+}
+
+// Create implements queues.Cluster.
+func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
+	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
+	defer cancel()
+	if topic == api.ShareTopic {
+		return q.b.admin.ensureDefaultTopic(ctx, topic)
+	}
+	return q.b.admin.ensureTopic(ctx, topic, -1, -1, map[string]string{share.KeyTakesLetters: "true"})
+}
+
+// askParcel is a request that travels as it is.
+type askParcel struct {
+	ctx  context.Context
+	req  kmsg.Request
+	resp kmsg.Response
+	done chan error
+}
+
+func (p *askParcel) lost(err error) {
+	if p.resp == nil {
+		p.done <- err
+	}
+}
+
+// Ask implements queues.Cluster.
+func (q *queueHost) Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
+	p, way := &askParcel{ctx: ctx, req: req, done: make(chan error, 1)}, q.others
+	if req.Key() == int16(kmsg.WriteShareGroupState) {
+		way = q.calls
+	}
+	way.send(broker, p)
+	select {
+	case err := <-p.done:
+		return p.resp, err
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+}
+
+// askAhead is how many requests are sent before their answers are read.
+const askAhead = 64
+
+// askAll leaves out the requests that their senders have given up: they are being sent again.
+func askAll(c *peerConn, parcels []*askParcel) error {
+	for some := range slices.Chunk(parcels, askAhead) {
+		some, first := slices.DeleteFunc(slices.Clone(some), func(p *askParcel) bool { return p.ctx.Err() != nil }), c.corr+1
+		for _, p := range some {
+			if err := c.send(p.req); err != nil {
+				return err
+			}
+		}
+		for i, p := range some {
+			resp, err := c.receive(p.req, first+int32(i))
+			if err != nil {
+				return err
+			}
+			p.resp, c.in = resp, nil // the answer keeps the buffer
+			p.done <- nil
+		}
+	}
+	return nil
+}
+
+// ShareHeartbeat implements api.ShareMembers.
+func (g *groupCoordinator) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ShareHeartbeat)
+}
+
+// DescribeShare implements api.ShareMembers.
+func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
+	known := false
+	if code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) }); !known {
+		code = cmp.Or(code, kerr.GroupIDNotFound)
+	}
+	return d, code
+}
+
+// VacantShare implements api.ShareMembers.
+func (g *groupCoordinator) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		groups.VacantShare(now, token, name, create)
+	})
+}
+
+// deleteShare deletes a share group's progress, and then the group: after a failure in between, it is there to be deleted again.
+func (g *groupCoordinator) deleteShare(ctx context.Context, name string) kerr.Code {
+	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
+	defer cancel()
+	if code := g.VacantShare(ctx, name, false); code != kerr.None {
+		return code
+	}
+	if code := g.b.queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
+		return code
+	}
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		groups.DeleteShare(now, token, name)
+	})
+}

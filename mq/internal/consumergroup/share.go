@@ -1,0 +1,189 @@
+package consumergroup
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// shareGroup has the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep members apart (package share), so
+// there is nothing to rebalance, and no record waits while a member is idle. The group keeps its name until it is deleted.
+type shareGroup struct {
+	epoch   int32
+	members map[string]*shareMember
+	// recorded says that the log had the group's own record when it was loaded.
+	recorded bool
+	// writes counts those of the group, so that a deletion knows whether one has followed it.
+	writes int
+}
+
+type shareMember struct {
+	rack, clientID, clientHost string
+	topics                     []string // ascending
+	epoch                      int32    // 0: loaded from the log, and not heard of since
+	assigned                   []Partition
+	deadline                   int64
+	saved                      bool
+}
+
+// ShareLimits are those of one share group. Times are in milliseconds.
+type ShareLimits struct {
+	MembersMax                        int
+	SessionTimeout, HeartbeatInterval int64
+}
+
+// missingTopicInterval is the heartbeat interval of a member that waits for a topic to be created, in milliseconds.
+const missingTopicInterval = 250
+
+// ValidateCommit implements group.Keeper: a share group has no committed offsets.
+func (*shareGroup) ValidateCommit(*group.Commit, bool) kerr.Code { return kerr.GroupIDNotFound }
+
+// Subscribed implements group.Keeper.
+func (*shareGroup) Subscribed() (map[string]bool, int64) { return nil, 0 }
+
+func (s *shareGroup) state() string {
+	if len(s.members) == 0 {
+		return "Empty"
+	}
+	return "Stable"
+}
+
+// shareGroup returns the share group of a name. If create is set and no group has the name, it makes one.
+func (g *Groups) shareGroup(name string, create bool) *shareGroup {
+	if create && g.consumer(name) == nil && !g.Has(name) {
+		return g.shares.add(name)
+	}
+	return g.shares.byName[name]
+}
+
+// ShareHeartbeat takes the heartbeat of a share group's member, after SetTopics. The reply is a HeartbeatReply.
+func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
+	limits := g.cfg.Share(name)
+	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
+	if s == nil {
+		g.shares.Answer(hb.Token, refusal)
+		return
+	}
+	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: hb.Epoch}
+	m := s.members[hb.MemberID]
+	if hb.Epoch == LeaveEpoch {
+		delete(s.members, hb.MemberID)
+		s.epoch++
+	} else {
+		m.update(&hb)
+		m.deadline, r.Interval = now+limits.SessionTimeout, limits.HeartbeatInterval
+		if !s.assign(m, g.topics) {
+			r.Interval = min(r.Interval, missingTopicInterval)
+		}
+		if r.Epoch = m.epoch; hb.Epoch != m.epoch || hb.Topics != nil {
+			r.Assignment = m.assigned
+		}
+		if m.saved {
+			g.shares.Answer(hb.Token, r)
+			return
+		}
+	}
+	g.shares.write(now, name, &tenant.Flight{Token: hb.Token, Reply: func(code kerr.Code) any {
+		if m.saved = code == kerr.None; !m.saved {
+			return refused(code, "")
+		}
+		return r
+	}}, s.record(name), s.memberRecord(name, hb.MemberID))
+}
+
+// admitShare returns the group with the heartbeat's member in it, or nil and the reply.
+func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareGroup, HeartbeatReply) {
+	switch {
+	case hb.Epoch < LeaveEpoch:
+		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the member epoch is %d, want -1 or more", hb.Epoch))
+	case hb.Epoch == JoinEpoch && len(hb.Topics) == 0:
+		return nil, refused(kerr.InvalidRequest, "a member that joins must name its topics")
+	case hb.Bytes()+int64(len(hb.Topics)) > profileBytesMax:
+		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the subscription has more than %d bytes", profileBytesMax))
+	}
+	s := g.shareGroup(name, hb.Epoch == JoinEpoch)
+	if s == nil {
+		return nil, refused(kerr.GroupIDNotFound, fmt.Sprintf("%.100q is not the name of a share group", name))
+	}
+	switch m := s.members[hb.MemberID]; {
+	case m != nil && m.epoch > 0 && hb.Epoch > m.epoch:
+		return nil, refused(kerr.FencedMemberEpoch, fmt.Sprintf("the member epoch is %d, want %d", hb.Epoch, m.epoch))
+	case m != nil:
+	case hb.Epoch != JoinEpoch:
+		return nil, refused(kerr.UnknownMemberID, "")
+	case len(s.members) >= membersMax:
+		return nil, refused(kerr.GroupMaxSizeReached, fmt.Sprintf("group.share.max.size is %d", membersMax))
+	default:
+		s.members[hb.MemberID] = &shareMember{clientID: hb.ClientID, clientHost: hb.ClientHost}
+	}
+	return s, HeartbeatReply{}
+}
+
+func (m *shareMember) update(hb *Heartbeat) {
+	if hb.Rack != nil && *hb.Rack != m.rack {
+		m.rack, m.saved = *hb.Rack, false
+	}
+	if topics := slices.Compact(slices.Sorted(slices.Values(hb.Topics))); hb.Topics != nil && !slices.Equal(topics, m.topics) {
+		m.topics, m.saved = topics, false
+	}
+}
+
+// assign gives a member its partitions, in a new epoch if they are others than before, and says whether all its topics exist.
+func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
+	assigned, complete := make([]Partition, 0, len(m.assigned)), true
+	for _, name := range m.topics {
+		id, n, ok := topics.Topic(name)
+		complete = complete && ok
+		for index := range int32(n) {
+			assigned = append(assigned, Partition{id, index})
+		}
+	}
+	if m.epoch == 0 || !slices.Equal(assigned, m.assigned) {
+		s.epoch++
+		m.epoch, m.assigned, m.saved = s.epoch, assigned, false
+	}
+	return complete
+}
+
+// DescribeShare describes a share group; false if the name is no such group's.
+func (g *Groups) DescribeShare(name string) (Description, bool) {
+	s := g.shares.byName[name]
+	if s == nil {
+		return Description{}, false
+	}
+	d := Description{Group: name, State: s.state(), Epoch: s.epoch, AssignmentEpoch: s.epoch, Assignor: "simple"}
+	for _, id := range slices.Sorted(maps.Keys(s.members)) {
+		m := s.members[id]
+		d.Members = append(d.Members, MemberDescription{
+			MemberID: id, Rack: m.rack, ClientID: m.clientID, ClientHost: m.clientHost, Epoch: m.epoch, Topics: m.topics, Assigned: m.assigned,
+		})
+	}
+	return d, true
+}
+
+// VacantShare replies None if the name is that of a share group without members, which it makes if create is set.
+func (g *Groups) VacantShare(now int64, token tenant.Token, name string, create bool) {
+	if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
+		g.shares.write(now, name, &tenant.Flight{Token: token, Reply: codeReply}, s.record(name))
+	}
+}
+
+// DeleteShare forgets a share group without members. The reply is a code.
+func (g *Groups) DeleteShare(now int64, token tenant.Token, name string) {
+	s := g.shares.byName[name]
+	if !g.shares.vacant(token, s) {
+		return
+	}
+	this := s.writes + 1
+	g.shares.write(now, name, &tenant.Flight{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
+		if code == kerr.None && s.writes == this {
+			delete(g.shares.byName, name)
+		}
+	}}, tenant.Record{Key: s.record(name).Key})
+}
+
+func codeReply(code kerr.Code) any { return code }

@@ -1,0 +1,147 @@
+package consumergroup
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+const (
+	// keyShareMember and keyShareGroup are Kafka's kinds of records for a member's subscription and a share group's epoch. Assignments follow from the
+	// subscriptions, and have no records.
+	keyShareMember = 10
+	keyShareGroup  = 11
+	// shareWrites tells the ids of these writes from the others.
+	shareWrites = 1 << 62
+	// sharePeriod is how often silent members are looked for, in milliseconds.
+	sharePeriod = 250
+)
+
+// shareGroups are the share groups of a partition of __consumer_offsets, and their writes.
+type shareGroups struct {
+	tenant.Outbox
+	byName map[string]*shareGroup
+	lookAt int64 // 0 while the log is being loaded
+	told   int64 // bytes that members have told of themselves, as of the last look
+}
+
+func (g *shareGroups) add(name string) *shareGroup {
+	if g.byName == nil {
+		g.byName = map[string]*shareGroup{}
+	}
+	if g.byName[name] == nil {
+		g.byName[name] = &shareGroup{members: map[string]*shareMember{}}
+	}
+	return g.byName[name]
+}
+
+// vacant says whether a group exists and has no members, and answers the request otherwise.
+func (g *shareGroups) vacant(token tenant.Token, s *shareGroup) bool {
+	switch {
+	case s == nil:
+		g.Answer(token, kerr.GroupIDNotFound)
+	case len(s.members) > 0:
+		g.Answer(token, kerr.NonEmptyGroup)
+	default:
+		return true
+	}
+	return false
+}
+
+func (g *shareGroups) write(now int64, name string, f *tenant.Flight, records ...tenant.Record) {
+	g.byName[name].writes++
+	f.Deadline = now + replyMax
+	g.Send(f, records...)
+}
+
+// drain adds what the share groups want done.
+func (g *shareGroups) drain(rd *tenant.Ready) {
+	own, _ := g.Ready()
+	for _, w := range own.Writes {
+		w.ID |= shareWrites
+		rd.Writes = append(rd.Writes, w)
+	}
+	rd.Replies = append(rd.Replies, own.Replies...)
+}
+
+// tick removes the members that have been silent for a session. If that cannot be written, the next coordinator removes them again.
+func (g *shareGroups) tick(now int64, limits func(group string) ShareLimits) {
+	if g.Expire(now); now < g.lookAt {
+		return
+	}
+	if g.lookAt == 0 {
+		maps.DeleteFunc(g.byName, func(_ string, s *shareGroup) bool { return !s.recorded })
+	}
+	g.lookAt, g.told = now+sharePeriod, 0
+	var silent [][2]string
+	for name, s := range g.byName {
+		for id, m := range s.members {
+			if m.deadline == 0 {
+				m.deadline = now + limits(name).SessionTimeout
+			} else if m.deadline < now {
+				silent = append(silent, [2]string{name, id})
+			}
+			g.told += (&Heartbeat{Topics: m.topics}).Bytes()
+		}
+	}
+	slices.SortFunc(silent, func(a, b [2]string) int { return slices.Compare(a[:], b[:]) })
+	for _, m := range silent {
+		name, id, s := m[0], m[1], g.byName[m[0]]
+		delete(s.members, id)
+		s.epoch++
+		g.write(now, name, &tenant.Flight{}, s.record(name), s.memberRecord(name, id))
+	}
+}
+
+// list lists the groups, in any order.
+func (g *shareGroups) list() (out []Listed) {
+	for name, s := range g.byName {
+		out = append(out, Listed{name, "share", "share", s.state()})
+	}
+	return out
+}
+
+func (s *shareGroup) record(name string) tenant.Record {
+	return tenant.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
+}
+
+// memberRecord is a tombstone for a member that has gone.
+func (s *shareGroup) memberRecord(name, id string) tenant.Record {
+	r := tenant.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
+	if m := s.members[id]; m != nil {
+		r.Value = append(appendTexts(appendText(appendText(appendOptional([]byte{0, 0}, m.rack), m.clientID), m.clientHost), m.topics), 0)
+	}
+	return r
+}
+
+func isShareKey(key []byte) bool {
+	return len(key) >= 2 && key[0] == 0 && (key[1] == keyShareGroup || key[1] == keyShareMember)
+}
+
+// load takes a record for which isShareKey holds.
+func (g *shareGroups) load(key, value []byte) error {
+	k, v := reader{b: key}, reader{b: value}
+	kind, name, id := k.int16(), string(k.take(int(k.int16()))), ""
+	if kind == keyShareMember {
+		id = string(k.take(int(k.int16())))
+	}
+	if k.err != nil {
+		return k.err
+	}
+	v.int16() // the version
+	switch s := g.add(name); {
+	case value == nil && kind == keyShareGroup:
+		delete(g.byName, name)
+		return nil
+	case value == nil:
+		delete(s.members, id)
+		return nil
+	case kind == keyShareGroup:
+		s.epoch, s.recorded = v.int32(), true
+	default:
+		s.members[id] = &shareMember{rack: v.text(), clientID: v.text(), clientHost: v.text(), topics: v.texts()}
+	}
+	return v.err
+}

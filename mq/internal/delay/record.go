@@ -1,0 +1,91 @@
+package delay
+
+import (
+	"encoding/binary"
+	"math"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// Topic is where delayed messages wait. Its brokers stamp each record with the time of its append.
+const Topic = "__delayed_messages"
+
+// MessageBytesMax bounds a delayed message. Topic takes batches of twice as much, so that the message can be appended again.
+const MessageBytesMax = 1 << 20
+
+// The headers that a record of Topic has besides the message's own, as text.
+const (
+	HeaderPrefix    = share.HeaderPrefix + "delay."
+	HeaderWait      = HeaderPrefix + "ms"
+	HeaderTopic     = HeaderPrefix + "topic"
+	HeaderPartition = HeaderPrefix + "partition"
+)
+
+// Address says where a message goes, and when.
+type Address struct {
+	Topic     []byte
+	Partition int32
+	Due       int64
+}
+
+// AddressOf reads a record's headers; false if one is missing or no number.
+func AddressOf(r *batch.Record) (a Address, ok bool) {
+	wait, partition := int64(-1), int64(-1)
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch string(k) {
+		case HeaderWait:
+			wait = number(v, math.MaxInt64/1024)
+		case HeaderTopic:
+			a.Topic = v
+		case HeaderPartition:
+			partition = number(v, math.MaxInt32)
+		}
+	}
+	a.Partition, a.Due = int32(partition), r.Timestamp+wait+1 // the timestamp is rounded down
+	return a, wait >= 0 && partition >= 0 && len(a.Topic) > 0
+}
+
+func number(text []byte, most int64) int64 {
+	n, err := strconv.ParseInt(string(text), 10, 64)
+	if err != nil || n > most {
+		return -1
+	}
+	return n
+}
+
+// Cut is the messages below an offset that are due by a time.
+type Cut struct{ End, Time int64 }
+
+func (c Cut) has(offset, due int64) bool { return offset < c.End && due <= c.Time }
+
+// Progress says which messages have left: all below Floor, those of Done, and those of Round below At.
+type Progress struct {
+	Floor       int64
+	Done, Round Cut
+	At          int64
+}
+
+func (p *Progress) left(offset, due int64) bool {
+	return offset < p.Floor || p.Done.has(offset, due) || offset < p.At && p.Round.has(offset, due)
+}
+
+// ProgressKey is the key of a Progress's record. That has no headers, so that no client can write one. Its value is the six numbers, big-endian.
+const ProgressKey = "progress.v1"
+
+// Encode returns the record's value.
+func (p *Progress) Encode() []byte {
+	b, _ := binary.Append(nil, binary.BigEndian, p) // fails only for a type without a fixed size
+	return b
+}
+
+// ProgressOf reads a record; false if it is a message.
+func ProgressOf(r *batch.Record) (Progress, bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != ProgressKey {
+		return Progress{}, false
+	}
+	var p Progress
+	_, err := binary.Decode(r.Value, binary.BigEndian, &p)
+	return p, err == nil
+}

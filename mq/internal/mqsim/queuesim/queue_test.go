@@ -1,0 +1,279 @@
+package queuesim
+
+import (
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	group = "mail:eu"
+	lock  = 300
+	ttl   = 150
+)
+
+// queue is one group in one partition, and what an observer knows of each record.
+type queue struct {
+	*world
+	set     share.Settings
+	store   *store
+	log     topic
+	facts   []*fact
+	lastID  map[string]int64
+	lastKey map[string]*fact
+	leaders []*leader // the newest, and the one before it, which has not heard of that
+	epoch   int32
+}
+
+type fact struct {
+	wanted    bool
+	expires   int64
+	before    *fact // the last wanted one of its key
+	finished  bool  // a member has accepted it, or its letter is written
+	delivered int16
+	// What members have been told is saved:
+	over  bool
+	count int16
+	due   int64
+}
+
+// leader is a share.Partition, and the locks that it should have.
+type leader struct {
+	epoch  int32
+	owner  uint64
+	p      *share.Partition
+	change *share.Call
+	askAt  int64
+	locks  map[int64]*held
+	saved  map[int64][]func()
+}
+
+type held struct {
+	holder share.Holder // 0: given back
+	until  int64
+	count  int16
+}
+
+func newQueue(w *world) *queue {
+	q := &queue{world: w, store: &store{world: w, m: share.NewStore()}, lastID: map[string]int64{}, lastKey: map[string]*fact{}}
+	q.set = share.Settings{
+		DeliveriesMax: int16(2 + w.r.IntN(4)), LockDuration: lock, LocksMax: 10 + w.r.IntN(50), Renew: true, DeadLetters: "dead",
+		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
+	}
+	q.elect()
+	w.every(15*time.Millisecond, q.produce)
+	w.every(5*time.Millisecond, func() {
+		for _, l := range q.leaders {
+			q.keep(l)
+		}
+	})
+	w.every(15*time.Millisecond, func() { q.fetch(q.leaders[w.r.IntN(len(q.leaders))], share.Holder(1+w.r.IntN(3))) })
+	return q
+}
+
+func (q *queue) produce() {
+	if q.calm {
+		return
+	}
+	f := &fact{wanted: true, expires: share.Never}
+	q.facts = append(q.facts, f)
+	key, id := fmt.Sprint(q.r.IntN(12)), fmt.Sprint(q.r.IntN(200))
+	headers := []string{share.HeaderSubject, "orders.new.eu", share.HeaderID, id}
+	switch q.r.IntN(12) {
+	case 0:
+		f.wanted, q.log = false, append(q.log, share.Record{})
+		return
+	case 1:
+		f.wanted, headers[1] = false, "orders.new.us"
+		q.e.Mark("filtered")
+	case 2:
+		f.wanted, headers = false, append(headers, share.HeaderQueue, "another")
+	case 3:
+		f.expires, headers = q.now()+ttl, append(headers, share.HeaderTTL, fmt.Sprint(ttl))
+	}
+	if f.wanted {
+		if q.now()-q.lastID[id] < q.set.DuplicateWindow {
+			f.wanted = false
+			q.e.Mark("duplicate")
+		}
+		q.lastID[id] = q.now()
+	}
+	if f.wanted && q.set.Ordered {
+		f.before, q.lastKey[key] = q.lastKey[key], f
+	}
+	q.log.add(q.now(), []byte(key), nil, headers...)
+}
+
+func (q *queue) elect() {
+	q.epoch++
+	q.leaders = append([]*leader{{epoch: q.epoch}}, q.leaders[:min(len(q.leaders), 1)]...)
+}
+
+// keep does what a broker's goroutine does for a partition.
+func (q *queue) keep(l *leader) {
+	if l.p != nil {
+		l.p.Tick(q.now())
+		q.bury(l)
+		if l.p.Unsaved() {
+			change, number := l.p.Change()
+			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
+		}
+	}
+	if q.now() < l.askAt {
+		return
+	}
+	if l.askAt = q.now() + 50; l.p == nil {
+		q.claim(l)
+	} else if c := l.change; c != nil {
+		q.store.call(*c, func(a share.Answer) {
+			switch {
+			case l.change != c:
+			case a.Code == kerr.FencedStateEpoch:
+				q.e.Mark("fenced")
+				*l = leader{epoch: l.epoch}
+			case a.Code == kerr.None:
+				l.change = nil
+				l.p.Saved(q.now())
+				for _, tell := range l.saved[c.Number] {
+					tell()
+				}
+			}
+		})
+	}
+}
+
+func (q *queue) claim(l *leader) {
+	owner := q.r.Uint64()
+	l.owner = owner
+	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Answer) {
+		if a.Code == kerr.None && l.owner == owner && l.p == nil {
+			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, &q.set, a.State), map[int64]*held{}, map[int64][]func(){}
+		}
+	})
+}
+
+func (q *queue) bury(l *leader) {
+	letters := l.p.Letters(3)
+	if len(letters) > 0 && q.mishap(0.5) {
+		l.p.Postpone()
+		return
+	}
+	for _, letter := range letters {
+		f := q.facts[letter.Offset]
+		q.want(letter.Fate != share.Exhausted || letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax, "%+v is given up early", letter)
+		q.want(letter.Fate != share.Expired || q.now() > f.expires, "%+v has not expired", letter)
+		q.e.Mark(fmt.Sprint("letter ", letter.Fate))
+		f.finished = true
+	}
+	l.p.Buried(len(letters))
+}
+
+func (q *queue) fetch(l *leader, h share.Holder) {
+	if l.p == nil {
+		return
+	}
+	if q.mishap(0.02) {
+		l.p.Leave(h)
+		for _, k := range l.locks {
+			if k.holder == h {
+				k.holder = 0
+			}
+		}
+	}
+	f := share.Fetch{Holder: h, Records: 1 + q.r.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.r, 0.5)}
+	var offsets []int64
+	for from, ok := l.p.Wants(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.p.Wants(&f) {
+		l.p.Acquire(q.now(), &f, q.log.page(q.r, from))
+		for _, d := range f.Got {
+			q.delivered(l, h, d)
+			offsets = append(offsets, d.Offset)
+		}
+	}
+	q.want(slices.IsSorted(offsets) && (!f.Strict || f.Records >= 0), "a fetch has got %v", offsets)
+}
+
+func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) {
+	f, now := q.facts[d.Offset], q.now()
+	q.e.Count("deliveries", 1)
+	f.delivered++
+	q.want(f.wanted && now <= f.expires, "%d is not for the queue, or has expired", d.Offset)
+	q.want(!f.over, "%d comes again, after its verdict was saved or the next of its key was delivered", d.Offset)
+	q.want(now >= f.due, "%d comes %d ms early", d.Offset, f.due-now)
+	q.want(f.count < d.Count && d.Count <= min(f.delivered, q.set.DeliveriesMax), "%d has the count %d after %d", d.Offset, d.Count, f.count)
+	if f.due > 0 {
+		q.e.Mark("waited")
+	}
+	if k := l.locks[d.Offset]; k != nil {
+		q.want(k.holder == 0 || k.until <= now, "%d has two holders", d.Offset)
+		q.want(d.Count == k.count+1, "%d has the count %d right after %d", d.Offset, d.Count, k.count)
+		if k.holder != 0 {
+			q.e.Mark("lock ran out")
+		}
+	}
+	if f.before != nil {
+		q.want(f.before.finished, "%d has overtaken one of its key", d.Offset)
+		f.before.over = true
+		q.e.Mark("behind its key")
+	}
+	l.locks[d.Offset] = &held{h, now + lock, d.Count}
+	q.handle(l, h, d.Offset)
+}
+
+// handle has a member give a verdict, perhaps too late.
+func (q *queue) handle(l *leader, h share.Holder, offset int64) {
+	a, takes := share.Ack{First: offset, Last: offset, Verdicts: []int8{share.Accept}}, 20*time.Millisecond
+	if q.mishap(0.2) {
+		takes *= 15
+	}
+	if q.mishap(0.5) {
+		a.Verdicts[0] = []int8{share.Release, share.Release, share.Release, share.Renew, share.Renew, share.Reject}[q.r.IntN(6)]
+		a.Remark = []share.Remark{{}, {Wait: q.r.Int64N(1500)}, {Untouched: true}}[q.r.IntN(3)]
+	}
+	q.e.After(sim.Exp(q.r, takes), func() {
+		if l.p != nil {
+			q.acknowledge(l, h, a)
+		}
+	})
+}
+
+func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
+	f, k, now, verdict := q.facts[a.First], l.locks[a.First], q.now(), a.Verdicts[0]
+	change, code, _ := l.p.Acknowledge(now, h, []share.Ack{a})
+	holds := k != nil && k.holder == h && now < k.until
+	if q.want(holds == (code == kerr.None), "a verdict on %d is answered with %v", a.First, code); !holds {
+		q.e.Mark("refused")
+		return
+	}
+	if verdict == share.Renew {
+		k.until = now + lock
+		q.e.Mark("renewed")
+		q.handle(l, h, a.First)
+		return
+	}
+	q.want(!l.p.Has(change), "a verdict counts as saved at once")
+	if k.holder, f.finished = 0, f.finished || verdict == share.Accept; a.Untouched {
+		k.count--
+	}
+	l.saved[change] = append(l.saved[change], func() {
+		f.over, f.count = f.over || verdict != share.Release, max(f.count, k.count)
+		if a.Wait > 0 {
+			f.due = max(f.due, now+a.Wait)
+		}
+	})
+}
+
+func (q *queue) final() {
+	for offset, f := range q.facts {
+		q.want(f.finished == f.wanted, "%d is lost", offset)
+	}
+	q.want(q.leaders[0].p.Idle(), "the leader is not idle")
+	q.store.move()
+	q.store.m.Serve(q.now(), 1, &share.Call{Op: share.List, Group: group})
+	rd, _ := q.store.m.Ready()
+	got, end := rd.Replies[0].Value.(share.Answer).Progress[0], int64(len(q.log))
+	q.want(got.Start == end && got.Finished == end, "the store has %+v of %d records", got, end)
+}

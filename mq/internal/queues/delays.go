@@ -1,0 +1,259 @@
+package queues
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
+
+const (
+	// spanBytes is how much a round reads at a time: mostly it wants few records of it.
+	spanBytes = 16 << 10
+	// refusedWait is how much longer a message waits whose partition has not taken it, in milliseconds.
+	refusedWait = 1000
+	// trimPeriod is how often the log's start follows the messages that have left, in milliseconds.
+	trimPeriod = 1000
+)
+
+// mover runs the schedule of one partition of delay.Topic, for one leader epoch.
+type mover struct {
+	s     *Service
+	log   api.Partition
+	epoch int32
+	*delay.Schedule
+	trimmed, trimAt int64
+}
+
+// LeadDelays says that this broker leads a partition of delay.Topic, until the log says otherwise. It does not block.
+func (s *Service) LeadDelays(log api.Partition, epoch int32) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.closed || s.mu.movers[leadership{log, epoch}] {
+		return
+	}
+	s.mu.movers[leadership{log, epoch}] = true
+	s.wg.Go(func() {
+		grown := api.NewWaiter()
+		log.Watch(grown, false)
+		defer log.Unwatch(grown)
+		for wait := retryPause; ; wait = min(2*wait, letterPauseMax) {
+			// After an error memory is ahead of the log, so the next mover begins with the log.
+			err := (&mover{s: s, log: log, epoch: epoch}).run(grown)
+			if !pause(s.ctx, wait) || s.resigned(leadership{log, epoch}) {
+				return
+			}
+			s.cfg.Logger.Warn("delayed messages are held up", "err", err)
+		}
+	})
+}
+
+// leadership is a log in a leader epoch.
+type leadership struct {
+	log   api.Partition
+	epoch int32
+}
+
+// resigned says whether a leadership is over, and then forgets it.
+func (s *Service) resigned(l leadership) bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if logEnd(l.log, l.epoch).Code != kerr.None {
+		delete(s.mu.movers, l)
+	}
+	return !s.mu.movers[l]
+}
+
+func (m *mover) run(grown *api.Waiter) error {
+	// A new leader does not know at first how much of its log is replicated, and would miss the last progress.
+	for m.log.ListOffset(m.epoch, int64(share.Latest), false, false).Code == kerr.OffsetNotAvailable && pause(m.s.ctx, retryPause) {
+	}
+	var last delay.Progress
+	err := m.scan(0, func(g *share.Page) {
+		for i := range g.Records {
+			if p, ok := delay.ProgressOf(&g.Records[i].Record); ok {
+				last = p
+			}
+		}
+	})
+	m.Schedule = delay.New(delayLimits, last)
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for err == nil {
+		if err = m.scan(m.Indexed(), m.Index); err != nil {
+			break
+		}
+		wakeAt := min(m.trim(), m.WakeAt(millis()))
+		if m.Begin(millis()) {
+			err = m.round()
+			continue
+		}
+		timer.Reset(until(wakeAt))
+		select {
+		case <-grown.Woken():
+		case <-timer.C:
+		case <-m.s.ctx.Done():
+		}
+	}
+	return err
+}
+
+// scan reads the log from an offset to the end that it has now.
+func (m *mover) scan(from int64, take func(*share.Page)) error {
+	end := logEnd(m.log, m.epoch)
+	for from < end.Offset && m.s.ctx.Err() == nil {
+		g, code := readPage(m.log, m.epoch, from, pageBytes, false)
+		if g == nil {
+			return errorOf(code)
+		}
+		take(&g.Page)
+		from = g.To
+	}
+	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
+}
+
+// trim deletes what is below the floor, and returns when to come again. The record that has the floor is above it.
+func (m *mover) trim() int64 {
+	if now := millis(); m.Floor > m.trimmed && now >= m.trimAt {
+		if _, code := m.log.DeleteRecords(m.Floor); code == kerr.None {
+			m.trimmed = m.Floor
+		}
+		m.trimAt = now + trimPeriod
+	}
+	if m.Floor > m.trimmed {
+		return m.trimAt
+	}
+	return share.Never
+}
+
+func (m *mover) round() error {
+	var out []delay.Leaving
+	var g *page
+	held := 0
+	for from, ok := m.Wants(); ok; from, ok = m.Wants() {
+		if !g.covers(from) {
+			if held >= heldBytesMax {
+				if err := m.send(out); err != nil {
+					return err
+				}
+				out, held = nil, 0
+			}
+			read, code := readPage(m.log, m.epoch, from, spanBytes, false)
+			if g = read; g == nil {
+				return fmt.Errorf("offset %d cannot be read: %v", from, code)
+			}
+			held += g.bytes
+		}
+		out = m.Read(out, &g.Page)
+	}
+	return m.send(out)
+}
+
+// send appends ripe messages to their partitions, then the others and the progress to this log. A partition that is away so holds up no other for long.
+func (m *mover) send(out []delay.Leaving) error {
+	type target struct {
+		topic     string
+		partition int32
+	}
+	slices.SortStableFunc(out, func(a, b delay.Leaving) int { return cmp.Compare(a.Due, b.Due) })
+	ripe := map[target][]*delay.Leaving{}
+	for i := range out {
+		if l := &out[i]; l.Ripe {
+			to := target{string(l.Topic), l.Partition}
+			ripe[to] = append(ripe[to], l)
+		}
+	}
+	var wg sync.WaitGroup
+	for to, list := range ripe {
+		wg.Go(func() {
+			for _, l := range list[m.deliver(to.topic, to.partition, list):] {
+				l.Ripe, l.Due = false, millis()+refusedWait
+			}
+		})
+	}
+	wg.Wait()
+	var again []message
+	for _, l := range out {
+		if !l.Ripe {
+			next := messageOf(l.Record, delay.HeaderWait)
+			next.add(delay.HeaderWait, strconv.FormatInt(max(l.Due-millis(), 0), 10))
+			again = append(again, next)
+		}
+	}
+	_, err := inBatches(append(again, message{key: []byte(delay.ProgressKey), value: m.Encode()}), pageBytes, func(records []byte) error {
+		result := make(chan kerr.Code, 1)
+		m.log.Append(records, -1, func(r api.AppendResult) { result <- r.Code })
+		select {
+		case code := <-result:
+			return errorOf(code)
+		case <-m.s.ctx.Done():
+			return m.s.ctx.Err()
+		}
+	})
+	return err
+}
+
+// deliver returns how many of a partition's messages are done with.
+func (m *mover) deliver(topic string, index int32, list []*delay.Leaving) int {
+	t := m.s.cfg.Cluster.Image().Topics[topic]
+	if t == nil || len(t.Partitions) == 0 {
+		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", topic, "messages", len(list))
+		return len(list)
+	}
+	messages := make([]message, len(list))
+	for i, l := range list {
+		messages[i] = messageOf(l.Record, delay.HeaderPrefix)
+	}
+	n, err := m.s.produce(t, index%int32(len(t.Partitions)), messages)
+	if err != nil && m.s.ctx.Err() == nil {
+		m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", topic, "partition", index, "err", err)
+	}
+	return n
+}
+
+// CheckDelayed implements api.Queues: the sender hears now of what the message's topic would refuse later.
+func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.Code) (res api.AppendResult) {
+	h, err := batch.Check(records)
+	if err != nil {
+		return api.AppendResult{Code: kerr.CorruptMessage}
+	}
+	if h.IsTransactional() || h.Codec() != batch.None {
+		return api.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages can be neither compressed nor part of a transaction"}
+	}
+	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
+	r := batch.NewReader(h, batch.Section(records))
+	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
+		rec := r.Record()
+		a, ok := delay.AddressOf(&rec)
+		if ok && string(a.Topic) != topic {
+			topic = string(a.Topic)
+			if code := writable(topic); code != kerr.None || img.Topics[topic] == nil {
+				return api.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
+			}
+			rules = s.cfg.Cluster.Rules(img, img.Topics[topic])
+		}
+		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, delay.MessageBytesMax); {
+		case !ok:
+			res.Message = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
+		case size > most:
+			res.Message = fmt.Sprintf("a delayed message has %d bytes, and %s takes %d", size, topic, most)
+		case rules.NeedsKeys && rec.Key == nil:
+			res.Message = "a delayed message has no key, and " + topic + " is compacted"
+		default:
+			continue
+		}
+		res.Code, res.Records = kerr.InvalidRecord, []int32{i}
+		break
+	}
+	return res
+}

@@ -1,0 +1,142 @@
+package queues
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// exchange implements api.ShareExchange.
+type exchange struct {
+	*api.ShareRequest
+	s       *Service
+	m       *session
+	parts   []share.Part
+	lines   []*partition // for each of parts, the one in whose line the request stands
+	results []api.ShareResult
+	named   int // so many of results, ascending, are of partitions that the request names
+	unsaved []unsaved
+}
+
+// unsaved are the acknowledgements of a result that wait for a change.
+type unsaved struct {
+	p      *partition
+	change int64
+	result int
+}
+
+// Begin implements api.Queues.
+func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
+	m, code := s.session(r)
+	if code != kerr.None {
+		return nil, code
+	}
+	x := &exchange{ShareRequest: r, s: s, m: m}
+	if r.Adds && r.Epoch != api.ShareClose {
+		x.parts = m.update(r, s.cfg.Cluster.Image())
+		x.lines = make([]*partition, len(x.parts))
+	}
+	slices.SortStableFunc(r.Parts, func(a, b api.ShareAcks) int { return a.Compare(b.Part) })
+	for i, named := range r.Parts {
+		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
+			r.Parts[i+1].Acks = append(named.Acks, r.Parts[i+1].Acks...)
+			continue
+		}
+		result := api.ShareResult{Part: named.Part}
+		if len(named.Acks) > 0 {
+			result.AckCode, result.AckMessage = x.acknowledge(named)
+		}
+		x.results = append(x.results, result)
+	}
+	if x.named = len(x.results); r.Epoch == api.ShareClose {
+		m.end()
+	}
+	return x, kerr.None
+}
+
+func (x *exchange) use(part share.Part) (*partition, kerr.Code) {
+	if code := x.Readable(part.Topic); code != kerr.None {
+		return nil, code
+	}
+	return x.s.use(x.m, part)
+}
+
+func (x *exchange) acknowledge(named api.ShareAcks) (kerr.Code, string) {
+	if err := share.CheckAcks(named.Acks, x.Renews); err != nil {
+		return kerr.InvalidRequest, err.Error()
+	}
+	p, code := x.use(named.Part)
+	if code != kerr.None {
+		return code, ""
+	}
+	change, code, why := p.acknowledge(x.m.holder, named.Acks)
+	if change > 0 {
+		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results)})
+	}
+	return code, why
+}
+
+// Fetch implements api.ShareExchange. Each request of a session begins at another partition, so that none is starved. (The epoch itself would not do
+// for that: every second request may be an acknowledgement.)
+func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
+	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
+	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax; n++ {
+		i := (turn + n) % len(x.parts)
+		out := packer{ranges: x.Batch}
+		p, code := x.use(x.parts[i])
+		if code == kerr.None {
+			x.stand(i, p)
+			f := share.Fetch{Holder: x.m.holder, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
+			var sure bool
+			sure, code = p.fetch(&f, &out, x.Waiter)
+			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
+		}
+		if code != kerr.None || len(out.acquired) > 0 {
+			r := x.result(x.parts[i])
+			r.Code, r.Records, r.Acquired, due = code, out.records, out.acquired, true
+		}
+	}
+	return bytes, due, unsure
+}
+
+func (x *exchange) result(part share.Part) *api.ShareResult {
+	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, api.ShareResult.Compare); ok {
+		return &x.results[i]
+	}
+	x.results = append(x.results, api.ShareResult{Part: part})
+	return &x.results[len(x.results)-1]
+}
+
+// stand puts the request into the line of p, or into none, for one of its partitions.
+func (x *exchange) stand(i int, p *partition) {
+	if x.lines[i] == p {
+		return
+	}
+	if x.lines[i] != nil {
+		x.lines[i].line.leave(x.Waiter)
+	}
+	if x.lines[i] = p; p != nil {
+		p.line.join(x.Waiter)
+	}
+}
+
+// Settled implements api.ShareExchange.
+func (x *exchange) Settled() bool {
+	for i := range x.lines {
+		x.stand(i, nil)
+	}
+	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) (known bool) {
+		x.results[u.result].AckCode, known = u.p.outcome(u.change, x.Waiter)
+		return known
+	})
+	return len(x.unsaved) == 0
+}
+
+// End implements api.ShareExchange.
+func (x *exchange) End() ([]api.ShareResult, int32) {
+	x.Settled()
+	slices.SortFunc(x.results, func(a, b api.ShareResult) int { return a.Compare(b.Part) })
+	return x.results, int32(x.m.settings.of(x.s.cfg.Cluster, x.Group).LockDuration)
+}

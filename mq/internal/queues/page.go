@@ -1,0 +1,183 @@
+package queues
+
+import (
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	// pageBytes is about how much of a log a page has, decompressed, unless its first batch is larger; pageRecordsMax holds also then.
+	pageBytes      = 128 << 10
+	pageRecordsMax = 16 << 10
+	// recordBytes is about the size of a share.Record.
+	recordBytes = 128
+	// pagesMax is how many pages a partition keeps. Without them a member that takes ten records at a time would have a batch of ten thousand decompressed
+	// a thousand times.
+	pagesMax = 3
+	// pageAgeMax is for how many milliseconds a page is used, so that deleted records do not live on in it.
+	pageAgeMax = 1000
+)
+
+// page is a share.Page with the batches that its records are of. It does not change.
+type page struct {
+	share.Page
+	batches   []pageBatch
+	committed bool
+	cut       bool // it ends within a batch
+	bytes     int
+	readAt    int64
+}
+
+type pageBatch struct {
+	batch.Header
+	whole []byte
+}
+
+// readPage reads a log from an offset on; nil at its end, and with a code.
+func readPage(log api.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
+	buf, res := log.Read(nil, &api.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
+	switch res.Code {
+	case kerr.None:
+	case kerr.OffsetOutOfRange:
+		if start := log.ListOffset(epoch, int64(share.Earliest), false, false).Offset; start > from {
+			return &page{Page: share.Page{From: from, To: start}, committed: committed}, kerr.None
+		}
+	case kerr.KafkaStorageError:
+		return nil, res.Code
+	default:
+		return nil, kerr.NotLeaderOrFollower
+	}
+	if len(buf) == 0 {
+		return nil, kerr.None
+	}
+	g := &page{Page: share.Page{From: from, To: from}, committed: committed, bytes: cap(buf), readAt: millis()}
+	for most := g.bytes + bytes; len(buf) > 0 && !g.cut && g.bytes < most; {
+		h, b, rest, err := batch.Cut(buf)
+		if err == nil {
+			err = g.add(h, b, &res.Aborted)
+		}
+		if err != nil && g.To == from {
+			return nil, kerr.CorruptMessage
+		} else if err != nil {
+			break
+		}
+		buf = rest
+	}
+	g.bytes += cap(g.Records) * recordBytes
+	return g, kerr.None
+}
+
+// add takes the next batch. aborted are the aborted transactions whose markers have not come yet.
+func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err error) {
+	begun := func(t batch.AbortedTxn) bool { return t.Producer == h.ProducerID && t.First <= h.LastOffset() }
+	if h.IsControl() {
+		*aborted = slices.DeleteFunc(*aborted, begun)
+	}
+	if h.IsControl() || h.Count == 0 || h.IsTransactional() && slices.ContainsFunc(*aborted, begun) {
+		g.To = h.NextOffset()
+		return nil
+	}
+	section := batch.Section(b)
+	if h.Codec() != batch.None {
+		if section, err = codec.Decompress(nil, section, h.Codec(), 0); err != nil {
+			return err
+		}
+		g.bytes += cap(section)
+	}
+	records, to := slices.Grow(g.Records, min(int(h.Count), pageRecordsMax)), h.NextOffset()
+	r := batch.NewReader(h, section)
+	for ; r.Next(); section = r.Rest() {
+		rec := r.Record()
+		if g.cut = len(records) == pageRecordsMax; g.cut {
+			to = rec.Offset
+			break
+		}
+		if rec.Offset >= g.From {
+			records = append(records, share.Record{Record: rec, Raw: section[:len(section)-len(r.Rest())], Batch: len(g.batches)})
+		}
+	}
+	if r.Err() == nil {
+		g.Records, g.To, g.batches = records, to, append(g.batches, pageBatch{h, b})
+	}
+	return r.Err()
+}
+
+func (g *page) covers(offset int64) bool { return g != nil && g.From <= offset && offset < g.To }
+
+// pageLocked returns a page that covers an offset: the one just read, which may be nil, or one that was kept. Else it returns nil.
+func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
+	if read.covers(offset) && read.committed == committed {
+		p.mu.pages = append(p.mu.pages, read)
+		if p.s.cached.Add(int64(read.bytes)) > p.s.cfg.CacheBytesMax {
+			p.keepPagesLocked(0)
+		}
+		p.keepPagesLocked(pagesMax)
+		return read
+	}
+	fresh := millis() - pageAgeMax
+	for i, g := range p.mu.pages {
+		if g.covers(offset) && g.committed == committed && g.readAt > fresh {
+			p.mu.pages = append(slices.Delete(p.mu.pages, i, i+1), g)
+			return g
+		}
+	}
+	if n := len(p.mu.pages); n > 0 && p.mu.pages[n-1].readAt <= fresh { // a quiet partition gives its memory back
+		p.keepPagesLocked(0)
+	}
+	return nil
+}
+
+// keepPagesLocked drops all pages but the n last used.
+func (p *partition) keepPagesLocked(n int) {
+	for len(p.mu.pages) > n {
+		p.s.cached.Add(-int64(p.mu.pages[0].bytes))
+		p.mu.pages = slices.Delete(p.mu.pages, 0, 1)
+	}
+}
+
+// packer makes one partition's answer. A batch goes as it is if the member has locked all its records. Else it goes with only those, as compaction would
+// leave it.
+type packer struct {
+	ranges   int // a range of so many records ends with its batch
+	records  []byte
+	acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+	section  []byte
+}
+
+func (k *packer) add(g *page, got []share.Delivery) {
+	for len(got) > 0 {
+		n := 0
+		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
+			k.list(got[n], n == 0)
+		}
+		if b := &g.batches[got[0].Batch]; n == int(b.Count) {
+			k.records = append(k.records, b.whole...)
+		} else {
+			k.section = k.section[:0]
+			for _, d := range got[:n] {
+				k.section = append(k.section, d.Raw...)
+			}
+			k.records = batch.AppendReduced(k.records, b.Header, k.section, batch.None, int32(n), b.MaxTimestamp)
+		}
+		got = got[n:]
+	}
+}
+
+func (k *packer) list(d share.Delivery, firstOfBatch bool) {
+	if n := len(k.acquired); n > 0 {
+		last := &k.acquired[n-1]
+		full := firstOfBatch && k.ranges > 0 && d.Offset-last.FirstOffset >= int64(k.ranges)
+		if last.LastOffset+1 == d.Offset && last.DeliveryCount == d.Count && !full {
+			last.LastOffset++
+			return
+		}
+	}
+	k.acquired = append(k.acquired, kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: d.Offset, LastOffset: d.Offset, DeliveryCount: d.Count})
+}

@@ -1,0 +1,303 @@
+package queues
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+type partitionKey struct {
+	group string
+	share.Part
+}
+
+// partition is one group in one partition, in one leader epoch. It ends when the epoch does, when its state is taken from it, or when no session uses it
+// and all is saved.
+type partition struct {
+	partitionKey
+	s        *Service
+	log      api.Partition
+	epoch    int32
+	settings settings
+	line     line
+	work     *api.Waiter // wakes run
+	ended    atomic.Bool
+
+	mu struct {
+		sync.Mutex
+		core  *share.Partition // nil until the state is claimed
+		users map[share.Holder]bool
+		// confirmed is the change that has to be saved before records are handed out.
+		confirmed int64
+		saving    []*api.Waiter // requests that wait for the change on its way, or the next
+		wakeAt    int64         // when run wakes by itself
+		burying   bool
+		pages     []*page // the last used comes last
+	}
+}
+
+// pagesPerLook bounds what a fetch reads of one partition before it turns to the others: a filter may pass over a long log.
+const pagesPerLook = 64
+
+func newPartition(s *Service, key partitionKey, log api.Partition, epoch int32) *partition {
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: api.NewWaiter()}
+	p.mu.users = map[share.Holder]bool{}
+	return p
+}
+
+// logEnd returns the end of a log and its leader epoch, or a code if the broker does not lead it, in epoch unless that is -1.
+func logEnd(log api.Partition, epoch int32) api.ListedOffset {
+	return log.ListOffset(epoch, int64(share.Latest), true, false)
+}
+
+// alive says whether the partition goes on, and ends it if its epoch is over.
+func (p *partition) alive() bool {
+	if !p.ended.Load() && logEnd(p.log, p.epoch).Code != kerr.None {
+		p.ended.Store(true)
+		p.work.Wake()
+	}
+	return !p.ended.Load()
+}
+
+// lock locks the mutex and returns the group's newest settings, which the core then has.
+func (p *partition) lock() *share.Settings {
+	set := p.settings.of(p.s.cfg.Cluster, p.group)
+	p.mu.Lock()
+	if p.mu.core != nil {
+		p.mu.core.Configure(set)
+	}
+	return set
+}
+
+// unlock unlocks the mutex, and wakes run if it has something new to do.
+func (p *partition) unlock() {
+	if c := p.mu.core; c != nil && (c.Unsaved() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+		p.work.Wake()
+	}
+	p.mu.Unlock()
+}
+
+// join adds a session; false if the partition has ended.
+func (p *partition) join(h share.Holder) bool {
+	p.confirm()
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.users[h] = true
+	return !p.ended.Load()
+}
+
+// confirm has the store asked before more is handed out. An administrator may have changed the offsets while the group had no members, and nothing else
+// would tell a partition that has nothing to save.
+func (p *partition) confirm() {
+	p.mu.Lock()
+	defer p.unlock()
+	if p.mu.core != nil {
+		p.mu.confirmed = p.mu.core.Confirm()
+	}
+}
+
+func (p *partition) leave(h share.Holder) {
+	p.lock()
+	defer p.unlock()
+	if delete(p.mu.users, h); p.mu.core != nil {
+		p.mu.core.Leave(h)
+	}
+}
+
+func (p *partition) acknowledge(h share.Holder, acks []share.Ack) (change int64, code kerr.Code, why string) {
+	p.lock()
+	defer p.unlock()
+	if p.mu.core == nil {
+		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
+	}
+	return p.mu.core.Acknowledge(millis(), h, acks)
+}
+
+// outcome says what has become of a change. If that is not known yet, w is woken when it may be.
+func (p *partition) outcome(change int64, w *api.Waiter) (code kerr.Code, known bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.mu.core.Has(change):
+		return kerr.None, true
+	case p.ended.Load():
+		return kerr.NotLeaderOrFollower, true
+	case !slices.Contains(p.mu.saving, w):
+		p.mu.saving = append(p.mu.saving, w)
+	}
+	return kerr.RequestTimedOut, false
+}
+
+// fetch locks records and packs them. Unless it is sure that it has all there are, w will be woken.
+func (p *partition) fetch(f *share.Fetch, out *packer, w *api.Waiter) (sure bool, code kerr.Code) {
+	var read *page
+	for range pagesPerLook {
+		set := p.lock()
+		if c := p.mu.core; c == nil || !c.Has(p.mu.confirmed) || !p.mu.users[f.Holder] || p.ended.Load() {
+			p.mu.Unlock()
+			if p.ended.Load() {
+				w.Wake()
+			}
+			return false, kerr.None
+		}
+		offset, wants := p.mu.core.Wants(f)
+		if !wants {
+			p.mu.Unlock()
+			return true, kerr.None
+		}
+		g := p.pageLocked(offset, set.Committed, read)
+		if g != nil {
+			p.mu.core.Acquire(millis(), f, &g.Page)
+		}
+		p.unlock()
+		if read = nil; g != nil {
+			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // an answer has no batch twice
+				return true, kerr.None
+			}
+		} else if read, code = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); read == nil {
+			if len(out.acquired) > 0 { // the next fetch meets the error
+				code = kerr.None
+			}
+			return true, code
+		}
+	}
+	w.Wake()
+	return false, kerr.None
+}
+
+// run claims the state, then saves changes and keeps time until the partition ends.
+func (p *partition) run() {
+	p.log.Watch(&p.line, false)
+	defer p.end()
+	owner, ok := p.claim()
+	timer := time.NewTimer(0)
+	defer timer.Stop()
+	for ok && p.alive() {
+		c, wakeAt := p.step()
+		if c != nil {
+			c.Owner = owner
+			ok = p.save(c)
+			continue
+		}
+		timer.Reset(until(wakeAt))
+		select {
+		case <-p.work.Woken():
+		case <-timer.C:
+		case <-p.s.ctx.Done():
+			return
+		}
+	}
+}
+
+// claim tries until the store has given the partition its state.
+func (p *partition) claim() (owner uint64, ok bool) {
+	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
+	for p.alive() {
+		if start < 0 {
+			start = p.start(set)
+		}
+		if end := logEnd(p.log, p.epoch); start >= 0 && end.Code == kerr.None {
+			var random [8]byte
+			_, _ = rand.Read(random[:])
+			owner = binary.BigEndian.Uint64(random[:]) | 1
+			a := p.s.callOnce(p.s.ctx, &share.Call{
+				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
+			})
+			if a.Code == kerr.None {
+				p.mu.Lock()
+				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
+				p.mu.Unlock()
+				p.line.wakeAll()
+				return owner, true
+			}
+		}
+		if !pause(p.s.ctx, retryPause) {
+			break
+		}
+	}
+	return 0, false
+}
+
+// start is where a group without a state begins; -1 while the leader cannot tell.
+func (p *partition) start(set *share.Settings) int64 {
+	latest := p.log.ListOffset(p.epoch, int64(share.Latest), false, set.Committed).Offset
+	at := int64(set.Start)
+	if at >= 0 {
+		at = max(millis()-at, 0)
+	}
+	if found := p.log.ListOffset(p.epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
+		return found.Offset
+	}
+	return latest
+}
+
+// step moves time on, and returns a change to save, or else when to come again.
+func (p *partition) step() (*share.Call, int64) {
+	p.lock()
+	defer p.mu.Unlock()
+	c := p.mu.core
+	if now := millis(); now >= c.WakeAt() {
+		c.Tick(now)
+		p.line.Wake()
+	}
+	if !p.mu.burying && len(c.Letters(1)) > 0 {
+		p.mu.burying = true
+		p.s.wg.Go(p.bury)
+	}
+	if p.mu.wakeAt = c.WakeAt(); c.Unsaved() {
+		change, number := c.Change()
+		return &share.Call{Op: share.Save, Group: p.group, Part: p.Part, Number: number, State: change}, 0
+	}
+	if len(p.mu.users) == 0 && c.Idle() {
+		p.ended.Store(true)
+		p.work.Wake()
+	}
+	return nil, p.mu.wakeAt
+}
+
+// save sends a change until the store has it; false if the partition is to end.
+func (p *partition) save(c *share.Call) bool {
+	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
+		if !passing(code) || !p.alive() || !pause(p.s.ctx, retryPause) {
+			return false
+		}
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.core.Saved(millis())
+	p.wakeLocked(c.Number == p.mu.confirmed)
+	return true
+}
+
+// wakeLocked wakes the requests that wait for a change, and the first or all of those that wait for records.
+func (p *partition) wakeLocked(all bool) {
+	for _, w := range p.mu.saving {
+		w.Wake()
+	}
+	if p.mu.saving = p.mu.saving[:0]; all {
+		p.line.wakeAll()
+	} else {
+		p.line.Wake()
+	}
+}
+
+func (p *partition) end() {
+	p.log.Unwatch(&p.line)
+	p.s.mu.Lock()
+	defer p.s.mu.Unlock()
+	if p.s.mu.partitions[p.partitionKey] == p {
+		delete(p.s.mu.partitions, p.partitionKey)
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.ended.Store(true)
+	p.keepPagesLocked(0)
+	p.wakeLocked(true)
+}

@@ -1,0 +1,279 @@
+package queues
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// Cluster is the broker that a Service runs on.
+type Cluster interface {
+	// Image is the newest image.
+	Image() *meta.Image
+	// Settings returns those of a group.
+	Settings(img *meta.Image, group string) *share.Settings
+	// Rules says what a topic takes.
+	Rules(img *meta.Image, t *meta.Topic) Rules
+	// Create makes sure that api.ShareTopic exists, or a topic for dead letters.
+	Create(ctx context.Context, topic string) kerr.Code
+	// Ask sends a request to a broker, which may be this one.
+	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
+}
+
+// Rules say what a topic takes.
+type Rules struct {
+	BatchBytesMax int
+	NeedsKeys     bool
+}
+
+// Config says what a Service runs on.
+type Config struct {
+	Cluster     Cluster
+	Logs        api.Logs
+	SessionsMax int
+	// CacheBytesMax bounds the pages that are kept between fetches.
+	CacheBytesMax int64
+	Logger        *slog.Logger
+}
+
+// Service implements api.Queues and api.ShareStates. All methods are safe for concurrent use.
+type Service struct {
+	cfg    Config
+	ctx    context.Context
+	wg     sync.WaitGroup
+	cached atomic.Int64 // bytes of pages
+	// Stores is told the roles of api.ShareTopic by the broker.
+	Stores *coordinator.Coordinator[*share.Store]
+
+	mu struct {
+		sync.Mutex
+		closed     bool
+		holders    share.Holder
+		sessions   map[sessionKey]*session
+		partitions map[partitionKey]*partition
+		movers     map[leadership]bool
+	}
+}
+
+const (
+	// retryPause is the pause before another broker is asked again.
+	retryPause = 20 * time.Millisecond
+	// sweepPeriod is how often the states of deleted topics are looked for.
+	sweepPeriod = 5 * time.Minute
+	// askMax bounds one question to a partition's leader.
+	askMax = 3 * time.Second
+)
+
+// Start returns a service that runs until ctx ends.
+func Start(ctx context.Context, cfg Config) *Service {
+	s := &Service{cfg: cfg, ctx: ctx}
+	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: share.NewStore, Replicated: true, Logger: cfg.Logger.With("topic", api.ShareTopic)})
+	s.Stores.Start()
+	s.wg.Go(s.sweep)
+	return s
+}
+
+// Close returns when no goroutine is left. The context has ended.
+func (s *Service) Close() {
+	s.mu.Lock()
+	s.mu.closed = true
+	s.mu.Unlock()
+	s.Stores.Close()
+	s.wg.Wait()
+}
+
+func millis() int64 { return time.Now().UnixMilli() }
+
+// until is how long it is until a time in milliseconds, a minute at most: the clock may be set meanwhile.
+func until(at int64) time.Duration { return time.Duration(min(at-millis(), 60_000)) * time.Millisecond }
+
+// pause waits, and says whether ctx still lasts.
+func pause(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}
+
+func (s *Service) sweep() {
+	for pause(s.ctx, sweepPeriod) {
+		img := s.cfg.Cluster.Image()
+		// A broker that is cut off from ZooKeeper would take a new topic for a deleted one, but it does not stay a leader for two periods.
+		for _, shard := range s.Stores.Shards() {
+			shard.Do(func(m *share.Store, now int64) {
+				m.Sweep(now, func(id layout.ID) bool { return img.TopicByID(id) != nil })
+			})
+		}
+	}
+}
+
+// storeOf is the partition of api.ShareTopic that has all states of a group; -1 without the topic.
+func (s *Service) storeOf(name string) int32 {
+	if _, n, _ := s.cfg.Cluster.Image().Topic(api.ShareTopic); n > 0 {
+		return group.PartitionFor(name, int32(n))
+	}
+	return -1
+}
+
+// Serve implements api.ShareStates.
+func (s *Service) Serve(c *share.Call, done func(share.Answer)) {
+	code := kerr.NotCoordinator
+	if shard := s.Stores.Shard(s.storeOf(c.Group)); shard != nil {
+		code = coordinator.Ask(shard, func(m *share.Store, now int64, token tenant.Token) { m.Serve(now, token, c) }, done)
+	}
+	if code != kerr.None {
+		done(share.Answer{Code: code})
+	}
+}
+
+// Call implements api.ShareStates.
+func (s *Service) Call(ctx context.Context, c *share.Call) share.Answer {
+	for {
+		if a := s.callOnce(ctx, c); !passing(a.Code) {
+			return a
+		}
+		if !pause(ctx, retryPause) {
+			return share.Answer{Code: kerr.CoordinatorNotAvailable}
+		}
+	}
+}
+
+// passing says that a store's answer is worth another attempt.
+func passing(code kerr.Code) bool {
+	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
+}
+
+func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
+	away := share.Answer{Code: kerr.CoordinatorNotAvailable}
+	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, api.ShareTopic) != kerr.None {
+		return away
+	}
+	index := s.storeOf(c.Group)
+	if s.Stores.Shard(index) != nil {
+		answer := make(chan share.Answer, 1)
+		s.Serve(c, func(a share.Answer) { answer <- a })
+		return <-answer // a store answers in time, and when it ends
+	}
+	req := kmsg.NewPtrWriteShareGroupStateRequest()
+	req.UnknownTags.Set(api.ShareCallTag, c.Encode())
+	resp, err := s.askLeader(ctx, api.ShareTopic, index, req)
+	if err != nil {
+		return away
+	}
+	a, err := share.ParseAnswer(api.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, api.ShareCallTag))
+	if err != nil {
+		return away
+	}
+	return a
+}
+
+func (s *Service) askLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
+	img := s.cfg.Cluster.Image()
+	p := img.Partition(topic, index)
+	if p == nil || img.Leader(p) < 0 {
+		return nil, fmt.Errorf("partition %d of %s has no leader", index, topic)
+	}
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	return s.cfg.Cluster.Ask(ctx, img.Leader(p), req)
+}
+
+// End implements api.ShareStates.
+func (s *Service) End(ctx context.Context, part share.Part) int64 {
+	t := s.cfg.Cluster.Image().TopicByID(part.Topic)
+	if t == nil {
+		return -1
+	}
+	asked := kmsg.ListOffsetsRequestTopicPartition{Partition: part.Index, Timestamp: int64(share.Latest)}
+	resp, err := s.askLeader(ctx, t.Name, part.Index, &kmsg.ListOffsetsRequest{
+		Version: 1, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: t.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{asked}}},
+	})
+	if r, _ := resp.(*kmsg.ListOffsetsResponse); err == nil && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+		return r.Topics[0].Partitions[0].Offset
+	}
+	return -1
+}
+
+// message is a record to be written.
+type message struct {
+	key, value []byte
+	headers    []batch.RecordHeader
+}
+
+// messageOf has a record's key, value, and those headers whose names do not begin with without.
+func messageOf(r *share.Record, without string) message {
+	m := message{key: r.Key, value: r.Value}
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if len(k) < len(without) || string(k[:len(without)]) != without {
+			m.headers = append(m.headers, batch.RecordHeader{Key: string(k), Value: v})
+		}
+	}
+	return m
+}
+
+func (m *message) add(key, value string) {
+	m.headers = append(m.headers, batch.RecordHeader{Key: key, Value: []byte(value)})
+}
+
+// inBatches has messages written in batches of up to bytesMax, and returns how many were before the first error.
+func inBatches(messages []message, bytesMax int, write func(records []byte) error) (written int, err error) {
+	for written < len(messages) {
+		var b batch.Builder
+		now := millis()
+		for _, m := range messages[written:] {
+			if b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+				break
+			}
+			if err := b.Append(now, m.key, m.value, m.headers); err != nil {
+				return written, err
+			}
+		}
+		if err := write(b.Build(batch.NewSpec())); err != nil {
+			return written, err
+		}
+		written += b.Count()
+	}
+	return written, nil
+}
+
+// produce appends messages to a partition, wherever it is led, and returns how many are known to be replicated.
+func (s *Service) produce(t *meta.Topic, index int32, messages []message) (int, error) {
+	return inBatches(messages, s.cfg.Cluster.Rules(s.cfg.Cluster.Image(), t).BatchBytesMax, func(records []byte) error {
+		resp, err := s.askLeader(s.ctx, t.Name, index, &kmsg.ProduceRequest{
+			Version: 9, Acks: -1, TimeoutMillis: int32(askMax.Milliseconds()),
+			Topics: []kmsg.ProduceRequestTopic{{Topic: t.Name, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
+		})
+		if err != nil {
+			return err
+		}
+		if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+			return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
+		}
+		return errors.New("the leader's answer does not name the partition")
+	})
+}
+
+func errorOf(code kerr.Code) error {
+	if code == kerr.None {
+		return nil
+	}
+	return errors.New(code.String())
+}

@@ -1,0 +1,177 @@
+package queues
+
+import (
+	"math"
+	"slices"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+type sessionKey struct{ group, member string }
+
+// session is what the broker knows of a member. Its locks end with it, and it ends with its connection.
+type session struct {
+	sessionKey
+	holder   share.Holder
+	settings settings
+	ended    atomic.Bool
+	// conn and epoch, that of the next request, are guarded by Service.mu.
+	conn  any
+	epoch int32
+
+	mu struct {
+		sync.Mutex
+		parts []share.Part // to fetch from, ascending; replaced, never changed
+		// used has also the partitions that the member has forgotten: it may still hold locks there.
+		used map[share.Part]*partition
+	}
+}
+
+// settings are those of a group, worked out once for each image.
+type settings struct {
+	last atomic.Pointer[settingsAt]
+}
+
+type settingsAt struct {
+	img *meta.Image
+	*share.Settings
+}
+
+func (c *settings) of(cluster Cluster, group string) *share.Settings {
+	last := c.last.Load()
+	if img := cluster.Image(); last == nil || last.img != img {
+		last = &settingsAt{img, cluster.Settings(img, group)}
+		c.last.Store(last)
+	}
+	return last.Settings
+}
+
+// session returns a request's session, and moves its epoch on. A member that opens its session again keeps its locks.
+func (s *Service) session(r *api.ShareRequest) (*session, kerr.Code) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	key := sessionKey{r.Group, r.Member}
+	m := s.mu.sessions[key]
+	switch {
+	case m == nil && r.Epoch != api.ShareOpen:
+		return nil, kerr.ShareSessionNotFound
+	case m == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
+		return nil, kerr.ShareSessionLimitReached
+	case m == nil:
+		s.mu.holders++
+		m = &session{sessionKey: key, holder: s.mu.holders}
+		m.mu.used, s.mu.sessions[key] = map[share.Part]*partition{}, m
+	case r.Epoch == api.ShareClose:
+		delete(s.mu.sessions, key)
+	case r.Epoch != api.ShareOpen && r.Epoch != m.epoch:
+		return nil, kerr.InvalidShareSessionEpoch
+	}
+	m.conn, m.epoch = r.Conn, r.Epoch%math.MaxInt32+1
+	return m, kerr.None
+}
+
+// strangersMax bounds the partitions of a session that the broker has not heard of. A few stay, since its metadata may be late.
+const strangersMax = 1000
+
+// update takes the partitions that a fetch adds and forgets, and returns all.
+func (m *session) update(r *api.ShareRequest, img *meta.Image) []share.Part {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	if r.Epoch == api.ShareOpen {
+		m.mu.parts = nil
+	}
+	parts := slices.Clip(m.mu.parts)
+	for _, named := range r.Parts {
+		if !contains(m.mu.parts, named.Part) {
+			parts = append(parts, named.Part)
+			if p := m.mu.used[named.Part]; p != nil {
+				p.confirm()
+			}
+		}
+	}
+	if len(parts) == len(m.mu.parts) && len(r.Forgotten) == 0 {
+		return parts
+	}
+	slices.SortFunc(r.Forgotten, share.Part.Compare)
+	strangers := 0
+	m.mu.parts = slices.DeleteFunc(slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare)), func(p share.Part) bool {
+		if t := img.TopicByID(p.Topic); t == nil || img.Partition(t.Name, p.Index) == nil {
+			if strangers++; strangers > strangersMax {
+				return true
+			}
+		}
+		return contains(r.Forgotten, p)
+	})
+	return m.mu.parts
+}
+
+func contains(ascending []share.Part, p share.Part) bool {
+	_, ok := slices.BinarySearchFunc(ascending, p, share.Part.Compare)
+	return ok
+}
+
+// use returns a session's partition, or why this broker does not lead it.
+func (s *Service) use(m *session, part share.Part) (*partition, kerr.Code) {
+	m.mu.Lock()
+	p := m.mu.used[part]
+	m.mu.Unlock()
+	if p != nil && p.alive() {
+		return p, kerr.None
+	}
+	log, code := s.cfg.Logs.FindByID(part.Topic, part.Index)
+	if code != kerr.None {
+		return nil, code
+	}
+	end := logEnd(log, -1)
+	if end.Code != kerr.None {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.closed || m.ended.Load() {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	key := partitionKey{m.group, part}
+	if p = s.mu.partitions[key]; p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {
+		p = newPartition(s, key, log, end.LeaderEpoch)
+		p.join(m.holder)
+		s.mu.partitions[key] = p
+		s.wg.Go(p.run)
+	}
+	m.mu.used[part] = p
+	return p, kerr.None
+}
+
+// end releases the session's records.
+func (m *session) end() {
+	m.mu.Lock()
+	defer m.mu.Unlock()
+	m.ended.Store(true)
+	for _, p := range m.mu.used {
+		p.leave(m.holder)
+	}
+	clear(m.mu.used)
+}
+
+// Disconnected implements api.Queues.
+func (s *Service) Disconnected(conn any) {
+	var ended []*session
+	s.mu.Lock()
+	for key, m := range s.mu.sessions {
+		if m.conn == conn {
+			delete(s.mu.sessions, key)
+			ended = append(ended, m)
+		}
+	}
+	s.mu.Unlock()
+	for _, m := range ended {
+		m.end()
+	}
+}

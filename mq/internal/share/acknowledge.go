@@ -1,0 +1,182 @@
+package share
+
+import (
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// The verdicts of members, as the protocol numbers them.
+const (
+	Gap int8 = iota
+	Accept
+	Release
+	Reject
+	Renew
+)
+
+// Ack has a member's verdicts on the records from First to Last: one for all, or one for each.
+type Ack struct {
+	First, Last int64
+	Verdicts    []int8
+	Remark
+}
+
+// Remark is what our client adds to verdicts, in the tagged field RemarkTag, which Apache's brokers ignore.
+type Remark struct {
+	// Wait is how long a released record stays away, in milliseconds.
+	Wait int64
+	// Untouched says that the program has not seen the released record: the delivery does not count.
+	Untouched bool
+	// Reason is for the dead letter.
+	Reason string
+}
+
+const (
+	// RemarkTag is far above the tags that Kafka uses.
+	RemarkTag = 10_000
+	// ReasonBytesMax bounds Remark.Reason.
+	ReasonBytesMax = 1024
+)
+
+func (a *Ack) verdict(offset int64) int8 {
+	if len(a.Verdicts) == 1 {
+		return a.Verdicts[0]
+	}
+	return a.Verdicts[offset-a.First]
+}
+
+// CheckAcks says what is wrong with the form of one partition's acknowledgements. renews says that the request announces renewals.
+func CheckAcks(acks []Ack, renews bool) error {
+	last := int64(-1)
+	for _, a := range acks {
+		if a.First <= last || a.Last < a.First {
+			return fmt.Errorf("offsets %d to %d are out of order", a.First, a.Last)
+		}
+		if n := int64(len(a.Verdicts)); n != 1 && n-1 != a.Last-a.First {
+			return fmt.Errorf("%d acknowledge types for offsets %d to %d", n, a.First, a.Last)
+		}
+		for _, v := range a.Verdicts {
+			if v < Gap || v > Renew || v == Renew && !renews {
+				return fmt.Errorf("acknowledge type %d is not allowed in this request", v)
+			}
+		}
+		last = a.Last
+	}
+	return nil
+}
+
+// Acknowledge takes all of some acknowledgements that CheckAcks has passed, or none. The member is answered once the Partition Has the change.
+func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, code kerr.Code, why string) {
+	p.Tick(now)
+	for i := range acks {
+		if why := p.refusal(h, &acks[i]); why != "" {
+			return 0, kerr.InvalidRecordState, why
+		}
+	}
+	for i := range acks {
+		a := &acks[i]
+		for j := p.index(a.First); j < len(p.entries) && p.entries[j].offset <= a.Last; j++ {
+			switch e := &p.entries[j]; {
+			case !e.heldBy(h):
+			case a.verdict(e.offset) == Renew:
+				e.due = now + p.set.LockDuration
+				p.wakeAt = min(p.wakeAt, e.due)
+			default:
+				p.judge(now, e, a)
+				change = p.sent + 1
+			}
+		}
+	}
+	return change, kerr.None, ""
+}
+
+func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
+
+// refusal says why a member may not give these verdicts. It may call anything a gap: that counts for its own records only.
+func (p *Partition) refusal(h Holder, a *Ack) string {
+	if len(a.Verdicts) == 1 && a.Verdicts[0] == Gap {
+		return ""
+	}
+	i := p.index(a.First)
+	for offset := a.First; offset <= a.Last && offset >= 0; offset++ {
+		held := false
+		if i < len(p.entries) && p.entries[i].offset == offset {
+			held = p.entries[i].heldBy(h)
+			i++
+		}
+		switch v := a.verdict(offset); {
+		case v != Gap && !held:
+			return fmt.Sprintf("the member does not hold the lock of offset %d", offset)
+		case v == Renew && !p.set.Renew:
+			return KeyRenew + " is false for the group"
+		}
+	}
+	return ""
+}
+
+// judge ends a delivery as its member says.
+func (p *Partition) judge(now int64, e *entry, a *Ack) {
+	switch v := a.verdict(e.offset); {
+	case v == Reject:
+		p.unlock(e, Rejected, 0)
+	case v != Release:
+		p.unlock(e, Done, 0)
+	case a.Untouched:
+		e.count--
+		p.unlock(e, Open, 0)
+	case a.Wait > 0:
+		p.unlock(e, Open, now+a.Wait+1) // now is rounded down
+	default:
+		p.unlock(e, Open, 0)
+	}
+	if e.fate > Done && a.Reason != "" {
+		p.reasons[e.offset] = a.Reason
+	}
+}
+
+// unlock ends a delivery.
+func (p *Partition) unlock(e *entry, fate Fate, due int64) {
+	p.locks--
+	e.count++
+	p.decide(e, fate, due)
+}
+
+// Leave releases the records of a session that has ended.
+func (p *Partition) Leave(h Holder) {
+	for i := range p.entries {
+		if e := &p.entries[i]; e.heldBy(h) {
+			p.unlock(e, Open, 0)
+		}
+	}
+}
+
+// Letter is a record whose dead letter is to be written.
+type Letter struct {
+	Offset int64
+	Fate   Fate
+	Count  int
+	Reason string
+}
+
+// Letters returns the oldest n of them at most, and the same ones again until Buried.
+func (p *Partition) Letters(n int) []Letter {
+	var out []Letter
+	for _, offset := range p.dying[:min(n, len(p.dying))] {
+		e := p.at(offset)
+		out = append(out, Letter{offset, e.fate, int(e.count), p.reasons[offset]})
+	}
+	return out
+}
+
+// Buried says that the first n Letters are written.
+func (p *Partition) Buried(n int) {
+	for _, offset := range p.dying[:n] {
+		delete(p.reasons, offset)
+		p.decide(p.at(offset), Done, 0)
+	}
+	p.dying = p.dying[n:]
+}
+
+// Postpone puts the first of the Letters behind the others, so that one which cannot be written holds up no other.
+func (p *Partition) Postpone() { p.dying = append(p.dying[1:], p.dying[0]) }

@@ -1,0 +1,23 @@
+// Package share decides which member of a share group (KIP-932) gets which record, as pure state machines. Package queues runs them.
+//
+// A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once, up to an offset called next, and
+// keeps an entry for each record below next that is not finished:
+//
+//	           its key is free              a member fetches            verdict, or the lock ends
+//	blocked ───────────────────► free ───────────────────────► locked ───────────────────────────► saving ──► gone
+//	                              ▲                                                                 │ │ ▲
+//	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
+//	                                    due                                                          dying
+//
+// A verdict takes effect when it is saved: only then does the record come again, or the next one of its key. Locks are not saved, and end with the leader.
+//
+// The Store keeps what Partitions save, as the tenant of __share_group_state (package coordinator). A Partition begins by claiming its State, which
+// fences the one before it.
+//
+//	partition.go    entries, time, saving
+//	acquire.go      fetches
+//	acknowledge.go  verdicts and dead letters
+//	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
+//	state.go        what is saved; store.go keeps it, codec.go has its formats
+//	settings.go     the settings of a group
+package share

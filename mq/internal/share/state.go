@@ -1,0 +1,106 @@
+package share
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
+
+// PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a batch. At the bound the group
+// reads no further until some are finished.
+const PendingMax = 20_000
+
+// Part names a partition of a topic.
+type Part struct {
+	Topic layout.ID
+	Index int32
+}
+
+// Compare orders partitions by topic and number.
+func (p Part) Compare(q Part) int {
+	return cmp.Or(bytes.Compare(p.Topic[:], q.Topic[:]), cmp.Compare(p.Index, q.Index))
+}
+
+// Fate says what is to become of a record. The numbers are stored.
+type Fate uint8
+
+// The last three fates are reasons for a dead letter that is not written yet.
+const (
+	Open Fate = iota
+	Done
+	Rejected
+	Exhausted
+	Expired
+)
+
+// Run is the records from First to Last, of which the same is known.
+type Run struct {
+	First, Last int64
+	Fate        Fate
+	Count       int16  // deliveries that have ended
+	Due         int64  // no delivery before this time, in milliseconds
+	Key         uint64 // hash of the key in a group that keeps order, else 0
+}
+
+// State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a State too, whose Runs name the
+// records that differ.
+type State struct {
+	Next int64
+	// Recall is the offset from which on ids still count for duplicates; Next at most.
+	Recall int64
+	Runs   []Run // ascending
+}
+
+// Start is the offset of the first unfinished record.
+func (s *State) Start() int64 {
+	if len(s.Runs) > 0 {
+		return s.Runs[0].First
+	}
+	return s.Next
+}
+
+// Pending counts the records in Runs.
+func (s *State) Pending() (n int64) {
+	for _, r := range s.Runs {
+		n += r.Last - r.First + 1
+	}
+	return n
+}
+
+// add appends the part of r that is below Next, joined with the last run if that says the same.
+func (s *State) add(r Run) {
+	if r.Last = min(r.Last, s.Next-1); r.Last < r.First {
+		return
+	}
+	if n := len(s.Runs); n > 0 {
+		if last := &s.Runs[n-1]; last.Last+1 == r.First && last.Fate == r.Fate && last.Count == r.Count && last.Due == r.Due && last.Key == r.Key {
+			last.Last = r.Last
+			return
+		}
+	}
+	s.Runs = append(s.Runs, r)
+}
+
+// changed returns the state after a change. It modifies neither.
+func (s *State) changed(change *State) State {
+	out := State{Next: change.Next, Recall: change.Recall, Runs: make([]Run, 0, len(s.Runs))}
+	old, from := s.Runs, int64(0)
+	keepBelow := func(end int64) {
+		for ; len(old) > 0 && old[0].First < end; old = old[1:] {
+			r := old[0]
+			r.First, r.Last = max(r.First, from), min(r.Last, end-1)
+			if out.add(r); old[0].Last >= end {
+				return
+			}
+		}
+	}
+	for _, r := range change.Runs {
+		if keepBelow(r.First); r.Fate != Done {
+			out.add(r)
+		}
+		from = r.Last + 1
+	}
+	keepBelow(out.Next)
+	return out
+}

@@ -1,0 +1,255 @@
+package share
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
+
+// Op is what a Call asks of the Store. The numbers travel between brokers.
+type Op uint8
+
+const (
+	// Claim makes Owner the only one that may save, and returns the state: State if there is none yet, and nothing from End on.
+	Claim Op = iota
+	// Save applies State, the owner's change of this Number.
+	Save
+	// Reset replaces the state by State, and fences its owner.
+	Reset
+	// Delete forgets the group's states in Part.Topic, or all of them if that is zero.
+	Delete
+	// List returns the group's Progress.
+	List
+)
+
+// Call is a request to the Store. Its sender may repeat it.
+type Call struct {
+	Op          Op
+	Group       string
+	Part        Part
+	LeaderEpoch int32
+	Owner       uint64 // drawn at random for each attempt to claim; not 0
+	Number      int64
+	End         int64 // of the partition's log, which an unclean election may have cut
+	State       State
+}
+
+// Answer answers a Call.
+type Answer struct {
+	Code     kerr.Code
+	State    State
+	Progress []Progress // ascending
+}
+
+// Progress sums a State up. The group lags by the partition's end less Finished.
+type Progress struct {
+	Part
+	LeaderEpoch     int32
+	Start, Finished int64
+}
+
+// kept is one group's state in one partition.
+//
+// Its records are a snapshot, in slot 0, and the changes since, in slots 1, 2 and so on. The slot is part of the key. Compaction therefore keeps the last
+// snapshot and every change behind it; the changes that it leaves of earlier snapshots come before the last one, which replaces them.
+type kept struct {
+	version
+	slot, slots int  // the last slot written, and the highest that may have a record
+	gone        bool // there is no snapshot, or its tombstone is on its way
+	orphan      bool // the last Sweep did not find the topic
+}
+
+// version is the value of a record.
+type version struct {
+	leaderEpoch int32
+	owner       uint64
+	number      int64
+	state       State
+}
+
+const (
+	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
+	slotsMax  = 255
+	smallRuns = 4
+	// answerMax is how long a Call waits for its records to be replicated, in milliseconds.
+	answerMax = 5000
+	// flyingMax bounds the writes on their way.
+	flyingMax = 100_000
+)
+
+// Store has the states of the groups of one partition of __share_group_state: a tenant.Machine.
+//
+// It changes its memory first and answers when the record is replicated. After a write has failed, the next one for that state is a repeated Save, a Claim
+// or a Reset, each of which writes a snapshot: so no change follows one that the log lacks.
+type Store struct {
+	tenant.Outbox
+	groups map[string]map[Part]*kept
+}
+
+// NewStore returns the store of an empty partition.
+func NewStore() *Store { return &Store{groups: map[string]map[Part]*kept{}} }
+
+// find returns a state, one that is gone if there was none.
+func (s *Store) find(group string, part Part) *kept {
+	if s.groups[group] == nil {
+		s.groups[group] = map[Part]*kept{}
+	}
+	if s.groups[group][part] == nil {
+		s.groups[group][part] = &kept{gone: true}
+	}
+	return s.groups[group][part]
+}
+
+func (s *Store) forget(group string, part Part) {
+	if delete(s.groups[group], part); len(s.groups[group]) == 0 {
+		delete(s.groups, group)
+	}
+}
+
+// Load implements tenant.Machine.
+func (s *Store) Load(_ int64, key, value []byte) error {
+	group, part, slot, err := parseKey(key)
+	if err != nil {
+		return err
+	}
+	if value == nil {
+		s.forget(group, part)
+		return nil
+	}
+	v, err := parseVersion(value)
+	if err != nil {
+		return err
+	}
+	k := s.find(group, part)
+	k.slot, k.slots = slot, max(k.slots, slot)
+	if slot == 0 {
+		k.version, k.gone = v, false
+	} else if !k.gone {
+		k.number, k.state = v.number, k.state.changed(&v.state)
+	}
+	return nil
+}
+
+// Tick implements tenant.Machine.
+func (s *Store) Tick(now int64) { s.Expire(now) }
+
+// Serve takes a call. The reply is an Answer.
+func (s *Store) Serve(now int64, token tenant.Token, c *Call) {
+	switch {
+	case s.Flying() >= flyingMax:
+		s.Answer(token, Answer{Code: kerr.CoordinatorNotAvailable})
+	case c.Op == Claim:
+		s.claim(now, token, c)
+	case c.Op == Save:
+		s.save(now, token, c)
+	case c.Op == Reset:
+		k := s.find(c.Group, c.Part)
+		k.gone, k.owner, k.state = false, 0, c.State
+		s.write(now, token, c, k, 0, k.state)
+	case c.Op == Delete:
+		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
+	default:
+		var a Answer
+		for _, part := range s.parts(c.Group) {
+			if k := s.groups[c.Group][part]; !k.gone {
+				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, k.state.Start(), k.state.Next - k.state.Pending()})
+			}
+		}
+		s.Answer(token, a)
+	}
+}
+
+func (s *Store) parts(group string) []Part {
+	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
+}
+
+func (s *Store) claim(now int64, token tenant.Token, c *Call) {
+	k := s.find(c.Group, c.Part)
+	if c.LeaderEpoch < k.leaderEpoch {
+		s.Answer(token, Answer{Code: kerr.FencedLeaderEpoch})
+		return
+	}
+	if k.gone {
+		k.gone, k.state = false, c.State
+	}
+	// Within an epoch the log only grows, and the End of a claim that was long on its way is out of date.
+	if c.End < k.state.Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
+		k.state = k.state.changed(&State{Next: c.End, Recall: min(k.state.Recall, c.End)})
+	}
+	k.leaderEpoch, k.owner, k.number = c.LeaderEpoch, c.Owner, 0
+	s.write(now, token, c, k, 0, k.state)
+}
+
+func (s *Store) save(now int64, token tenant.Token, c *Call) {
+	k := s.groups[c.Group][c.Part]
+	if k == nil || k.gone || k.owner != c.Owner || c.Number != k.number && c.Number != k.number+1 {
+		s.Answer(token, Answer{Code: kerr.FencedStateEpoch})
+		return
+	}
+	again := c.Number == k.number
+	k.number, k.state = c.Number, k.state.changed(&c.State)
+	if again || k.slot == slotsMax || len(k.state.Runs) <= smallRuns+len(c.State.Runs) {
+		s.write(now, token, c, k, 0, k.state)
+	} else {
+		s.write(now, token, c, k, k.slot+1, c.State)
+	}
+}
+
+// write puts a snapshot or a change into a slot.
+func (s *Store) write(now int64, token tenant.Token, c *Call, k *kept, slot int, state State) {
+	k.slot, k.slots = slot, max(k.slots, slot)
+	reply := bareAnswer
+	if c.Op == Claim {
+		reply = func(code kerr.Code) any { return Answer{Code: code, State: state} }
+	}
+	s.Send(&tenant.Flight{Token: token, Deadline: now + answerMax, Reply: reply},
+		tenant.Record{Key: encodeKey(c.Group, c.Part, slot), Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
+}
+
+func bareAnswer(code kerr.Code) any { return Answer{Code: code} }
+
+// delete writes the tombstones of some states, one write for each: all together may not fit into a batch.
+func (s *Store) delete(now int64, token tenant.Token, group string, doomed func(Part) bool) {
+	var last *tenant.Flight
+	failed := kerr.None
+	for _, part := range s.parts(group) {
+		if !doomed(part) {
+			continue
+		}
+		k := s.groups[group][part]
+		k.gone = true
+		records := make([]tenant.Record, k.slots+1)
+		for slot := range records {
+			records[slot].Key = encodeKey(group, part, slot)
+		}
+		last = &tenant.Flight{Deadline: now + answerMax, Then: func(_ int64, code kerr.Code) {
+			if code != kerr.None {
+				failed = code
+			} else if k.gone && s.groups[group][part] == k {
+				s.forget(group, part)
+			}
+		}}
+		s.Send(last, records...)
+	}
+	if last != nil {
+		last.Token, last.Reply = token, func(code kerr.Code) any { return Answer{Code: cmp.Or(code, failed)} }
+	} else if token != 0 {
+		s.Answer(token, Answer{})
+	}
+}
+
+// Sweep deletes the states of topics that two calls in a row have not found: at the first, the broker may not have heard of a new topic yet.
+func (s *Store) Sweep(now int64, exists func(layout.ID) bool) {
+	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
+		s.delete(now, 0, group, func(p Part) bool {
+			k := s.groups[group][p]
+			was := k.orphan
+			k.orphan = !exists(p.Topic)
+			return was && k.orphan
+		})
+	}
+}
