@@ -53,6 +53,8 @@ type Client struct {
 	pool *connPool
 	meta *metadataKeeper
 	end  ending
+	// inboxes has an *inbox for each topic that Request was called with.
+	inboxes sync.Map
 
 	mu struct {
 		sync.Mutex

@@ -54,6 +54,10 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.AlterClientQuotas:            {0, 1},
 	kmsg.DescribeUserSCRAMCredentials: {0, 0},
 	kmsg.AlterUserSCRAMCredentials:    {0, 0},
+
+	kmsg.ShareGroupHeartbeat: {1, 1},
+	kmsg.ShareFetch:          {2, 2}, // 1 cannot renew locks
+	kmsg.ShareAcknowledge:    {2, 2},
 }
 
 // setVersion gives req the highest version that the broker and this client know. A request that has a newer one already means something else by it, and keeps it.

@@ -4,6 +4,14 @@ import "github.com/twmb/franz-go/pkg/kmsg"
 
 // kafkaJudgedElsewhere lists the APIs that TestKafkaDiff does not send, each with the test of this package that compares it with Apache Kafka.
 var kafkaJudgedElsewhere = map[kmsg.Key]string{
+	kmsg.ShareGroupHeartbeat:       "TestShareDiff",
+	kmsg.ShareGroupDescribe:        "TestShareDiff",
+	kmsg.ShareFetch:                "TestShareDiff",
+	kmsg.ShareAcknowledge:          "TestShareDiff",
+	kmsg.DescribeShareGroupOffsets: "TestShareDiff",
+	kmsg.AlterShareGroupOffsets:    "TestShareDiff",
+	kmsg.DeleteShareGroupOffsets:   "TestShareDiff",
+
 	kmsg.SASLHandshake:                "TestKafkaSecuredAsApache",
 	kmsg.SASLAuthenticate:             "TestKafkaSecuredAsApache",
 	kmsg.DescribeACLs:                 "TestKafkaSecuredAsApache",

@@ -42,6 +42,9 @@ final class RemoteBroker {
             switch (call.getMethod().getName()) {
                 case "config":
                     return config;
+                case "metadataCache": // asked only whether any broker is alive
+                    return mock(call.getMethod().getReturnType(), methods(
+                            "getAliveBrokerNodes", is.apply("runs " + id) ? List.of(id) : List.of()));
                 case "logManager":
                     return logs;
                 case "replicaManager":

@@ -1,0 +1,150 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// HandleConfig says what Consumer.Handle does about records that fail.
+type HandleConfig struct {
+	// DeliveriesMax is how often a record is tried before it is given up. Each call of Handle counts for itself. 0: 5.
+	DeliveriesMax int
+	// DeadLetters is the topic that gets the records which are given up, with the headers of a Queue's dead letters. It is created if it is missing.
+	// Empty: Handle returns the record's error, and the consumer stays at the record.
+	DeadLetters string
+	// RetryBackoff and RetryBackoffMax are as in QueueConfig.
+	RetryBackoff, RetryBackoffMax time.Duration
+}
+
+// handleCommitPeriod is how often Handle commits.
+const handleCommitPeriod = time.Second
+
+// Handle calls handle for one record at a time until ctx ends, and then returns nil. The result means what it does to Queue.Receive, but order is kept: while a
+// record waits to be tried again its partition waits too, and the other partitions go on. With a Group, what is handled or in the dead letters is
+// committed every second, and when Handle returns.
+//
+// Errors: the first that Records yields; that of a record which is given up and cannot be put among dead letters; that of the last commit. Handle may be
+// called again afterwards.
+func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
+	switch {
+	case handle == nil:
+		return errors.New("mq: Handle needs a handler")
+	case cfg.DeliveriesMax < 0 || cfg.RetryBackoff < 0 || cfg.RetryBackoffMax < 0:
+		return errors.New("mq: HandleConfig.DeliveriesMax, RetryBackoff or RetryBackoffMax is negative")
+	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
+		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
+	}
+	producer, err := c.c.NewProducer(ProducerConfig{BatchBytesMax: requestBytesMax})
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	h := &recordHandler{c: c, cfg: cfg, handle: handle, letters: producer, failing: map[TopicPartition]failingRecord{}}
+	if c.cfg.Group == "" {
+		return h.run(ctx)
+	}
+	committing, stop := context.WithCancel(ctx)
+	var wg sync.WaitGroup
+	wg.Go(func() {
+		for c.c.sleep(committing, handleCommitPeriod) == nil {
+			_ = c.Commit(committing) // the next one covers the same
+		}
+	})
+	err = h.run(ctx)
+	stop()
+	wg.Wait()
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
+	defer cancel()
+	return cmp.Or(err, c.Commit(last))
+}
+
+// recordHandler is one call of Handle.
+type recordHandler struct {
+	c       *Consumer
+	cfg     HandleConfig
+	handle  func(context.Context, *Record) error
+	letters *Producer
+	created onceOK
+	failing map[TopicPartition]failingRecord
+}
+
+// failingRecord is the last record of a partition that has failed.
+type failingRecord struct {
+	offset     int64
+	deliveries int
+	due        time.Time
+}
+
+func (h *recordHandler) run(ctx context.Context) error {
+	for r, err := range h.c.Records(ctx) {
+		if err == nil {
+			err = h.one(ctx, r)
+		}
+		if err != nil && ctx.Err() == nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (h *recordHandler) one(ctx context.Context, r *Record) error {
+	tp := TopicPartition{r.Topic, r.Partition}
+	f, again := h.failing[tp]
+	if delete(h.failing, tp); !again || f.offset != r.Offset {
+		f = failingRecord{offset: r.Offset}
+	} else if time.Now().Before(f.due) { // a new leader or a rebalance has ended the pause
+		h.retry(tp, f)
+		return nil
+	}
+	failure := guarded(ctx, h.c.c, h.handle, r)
+	if failure == nil {
+		return nil
+	}
+	f.deliveries++
+	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
+	if !reject && f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5) {
+		f.due = time.Now().Add(wait)
+		h.retry(tp, f)
+		return nil
+	}
+	if h.cfg.DeadLetters != "" && ctx.Err() == nil {
+		err := h.bury(ctx, r, f.deliveries, reject, failure)
+		if err == nil {
+			return nil
+		}
+		failure = oneLine(failure, err)
+	}
+	h.retry(tp, f)
+	return &OpError{Op: "handle", Subject: fmt.Sprintf("%s at offset %d", tp, f.offset), Err: failure}
+}
+
+// retry has a partition pause, and go on with the record, unless it has been given away.
+func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
+	h.failing[tp] = f
+	h.c.mu.Lock()
+	defer h.c.mu.Unlock()
+	if h.c.seekToLocked(tp, f.offset) == nil {
+		h.c.mu.partitions[tp].notBefore = f.due
+	}
+}
+
+func (h *recordHandler) bury(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
+	if err := h.created.do(func() error { return h.c.c.ensureLetterTopic(ctx, h.cfg.DeadLetters, r.Topic) }); err != nil {
+		return err
+	}
+	fate := share.Exhausted
+	if rejected {
+		fate = share.Rejected
+	}
+	letter := &Record{Topic: h.cfg.DeadLetters, Key: r.Key, Value: r.Value, Headers: ownHeaders(r)}
+	about := share.Letter{Offset: r.Offset, Fate: fate, Count: deliveries, Reason: reasonOf(failure)}
+	about.Headers(h.c.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
+	return h.letters.SendSync(ctx, letter)
+}

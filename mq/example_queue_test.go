@@ -1,0 +1,245 @@
+package mq_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+func ExampleQueue() {
+	ctx, done := context.WithCancel(context.Background())
+	defer done()
+	client, stop := startOne(ctx)
+	defer stop()
+
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "orders.dead", RetryBackoff: time.Millisecond})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("one tea")}))
+	check(jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+		fmt.Printf("%s, delivery %d\n", m.Value, m.Deliveries)
+		if m.Deliveries < 3 {
+			return errors.New("the mail server is away") // again, after a growing wait
+		}
+		done()
+		return nil
+	}))
+	// Output:
+	// one tea, delivery 1
+	// one tea, delivery 2
+	// one tea, delivery 3
+}
+
+func ExampleQueue_delay() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "reminders"})
+	check(err)
+	sent := time.Now()
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("your tea is ready"), Delay: 50 * time.Millisecond}))
+	fmt.Println(take(ctx, jobs, 1), "early:", time.Since(sent) < 50*time.Millisecond)
+	// Output: [your tea is ready] early: false
+}
+
+func ExampleQueue_priority() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "letters", Priorities: 2})
+	check(err)
+	check(jobs.Send(ctx, slices.Repeat([]*mq.Message{{Value: []byte("newsletter")}}, 1000)...))
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("password reset"), Priority: 1}))
+	fmt.Println(take(ctx, jobs, 2))
+	// Output: [password reset newsletter]
+}
+
+// While Ann's first message is open her second one waits, and Bob's does not.
+func ExampleQueue_orderByKey() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "ledger", Topic: "accounts", OrderByKey: true})
+	check(err)
+	check(jobs.Send(ctx,
+		&mq.Message{Key: []byte("ann"), Value: []byte("opens")},
+		&mq.Message{Key: []byte("ann"), Value: []byte("pays")},
+		&mq.Message{Key: []byte("bob"), Value: []byte("opens")},
+	))
+	var open []*mq.Message
+	for m, err := range jobs.Messages(ctx) {
+		check(err)
+		fmt.Printf("%s %s\n", m.Key, m.Value)
+		if open = append(open, m); len(open) == 2 {
+			check(open[0].Settle(ctx, nil))
+		} else if len(open) == 3 {
+			break
+		}
+	}
+	// Output:
+	// ann opens
+	// bob opens
+	// ann pays
+}
+
+// Four queues on one topic do what the four kinds of exchange of AMQP do.
+func ExampleFilter() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	queue := func(name string, f mq.Filter) *mq.Queue {
+		q, err := client.NewQueue(mq.QueueConfig{Name: name, Topic: "shop", Filter: f})
+		check(err)
+		return q
+	}
+	all := queue("fan-out", mq.Filter{})
+	check(all.Send(ctx,
+		&mq.Message{Subject: "orders.new.us", Value: []byte("coffee")},
+		&mq.Message{Subject: "orders.new.eu", Value: []byte("tea"), Headers: []mq.Header{{Key: "size", Value: []byte("large")}}},
+		&mq.Message{Subject: "orders.paid.eu", Value: []byte("cake")},
+	))
+	fmt.Println(take(ctx, all, 3))
+	fmt.Println(take(ctx, queue("direct", mq.Filter{Subjects: []string{"orders.paid.eu"}}), 1))
+	fmt.Println(take(ctx, queue("topic", mq.Filter{Subjects: []string{"orders.*.eu"}}), 2))
+	fmt.Println(take(ctx, queue("headers", mq.Filter{Headers: map[string]string{"size": "large"}}), 1))
+	// Output:
+	// [coffee tea cake]
+	// [cake]
+	// [tea cake]
+	// [tea]
+}
+
+func ExampleQueue_timeToLiveAndDuplicates() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "kitchen", Topic: "orders", DuplicateWindow: 5 * time.Minute})
+	check(err)
+	check(jobs.Send(ctx,
+		&mq.Message{Value: []byte("ice"), TTL: time.Millisecond},
+		&mq.Message{Value: []byte("tea"), ID: "order-1"},
+		&mq.Message{Value: []byte("tea"), ID: "order-1"},
+		&mq.Message{Value: []byte("cake"), ID: "order-2"},
+	))
+	<-time.After(5 * time.Millisecond) // the ice melts
+	fmt.Println(take(ctx, jobs, 2))
+	// Output: [tea cake]
+}
+
+func ExampleQueue_Redrive() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "orders.dead"})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("tea")}))
+	for m, err := range jobs.Messages(ctx) {
+		check(err)
+		check(m.Settle(ctx, mq.Reject(errors.New("no address"))))
+		break
+	}
+
+	letters, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{"orders.dead"}})
+	check(err)
+	for letter, err := range letters.Records(ctx) {
+		check(err)
+		reason, _ := letter.Header("__dlq.errors.reason")
+		fmt.Printf("%s: %s\n", letter.Value, reason)
+		break
+	}
+
+	n, err := jobs.Redrive(ctx)
+	check(err)
+	fmt.Println(n, take(ctx, jobs, n))
+	// Output:
+	// tea: no address
+	// 1 [tea]
+}
+
+func ExampleClient_Request() {
+	ctx, cancel := context.WithTimeout(context.Background(), time.Minute)
+	defer cancel()
+	client, stop := startOne(ctx)
+	defer stop()
+	for _, shop := range []string{"north", "south"} {
+		questions, err := client.NewQueue(mq.QueueConfig{Name: shop, Topic: "prices"})
+		check(err)
+		go questions.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+			return m.Reply(ctx, &mq.Message{Subject: shop, Value: fmt.Appendf(nil, "%s costs 3", m.Value)})
+		})
+	}
+
+	answer, err := client.Request(ctx, "prices", &mq.Message{Value: []byte("tea")}) // the first answer
+	check(err)
+	fmt.Printf("%s\n", answer.Value)
+
+	var shops []string
+	for answer, err := range client.RequestMany(ctx, "prices", &mq.Message{Value: []byte("cake")}) { // all of them
+		check(err)
+		if shops = append(shops, answer.Subject); len(shops) == 2 {
+			break
+		}
+	}
+	slices.Sort(shops)
+	fmt.Println(shops)
+	// Output:
+	// tea costs 3
+	// [north south]
+}
+
+// A record that fails holds up its partition until it has gone to the dead letters.
+func ExampleConsumer_Handle() {
+	ctx, done := context.WithCancel(context.Background())
+	defer done()
+	client, stop := startOne(ctx)
+	defer stop()
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders"}))
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	check(err)
+	check(producer.SendSync(ctx, &mq.Record{Topic: "orders", Value: []byte("???")}, &mq.Record{Topic: "orders", Value: []byte("tea")}))
+
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
+	check(err)
+	retries := mq.HandleConfig{DeliveriesMax: 2, RetryBackoff: time.Millisecond, DeadLetters: "orders.dead"}
+	check(consumer.Handle(ctx, retries, func(_ context.Context, r *mq.Record) error {
+		if fmt.Printf("%s\n", r.Value); string(r.Value) != "tea" {
+			return errors.New("not on the menu")
+		}
+		done()
+		return nil
+	}))
+	// Output:
+	// ???
+	// ???
+	// tea
+}
+
+// take accepts n messages, and returns their values.
+func take(ctx context.Context, q *mq.Queue, n int) (values []string) {
+	for m, err := range q.Messages(ctx) {
+		check(err)
+		check(m.Settle(ctx, nil))
+		if values = append(values, string(m.Value)); len(values) == n {
+			break
+		}
+	}
+	return values
+}
+
+// startOne starts one broker, and a client that ends with it.
+func startOne(ctx context.Context) (*mq.Client, func() error) {
+	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1})
+	check(err)
+	client, err := cluster.Connect(ctx)
+	check(err)
+	return client, cluster.Close
+}
+
+func check(err error) {
+	if err != nil {
+		panic(err)
+	}
+}

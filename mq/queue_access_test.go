@@ -1,0 +1,90 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestQueueRights(t *testing.T) {
+	withSecured(t, 3, SASLConfig{}, func(ctx context.Context, tt *testing.T, s *secured) {
+		t := &queueTest{tt, ctx, s.Cluster, s.as("alice")}
+		q := t.queue(QueueConfig{Name: "mail"})
+		receive := func() error { return q.Receive(ctx, func(context.Context, *Message) error { return nil }) }
+		s.allow("alice", ACLDescribe, ACLTopic, "orders")
+		s.allow("alice", ACLAlterConfigs, ACLGroup, "mail")
+		s.allow("alice", ACLWrite, ACLTopic, "other") // for a producer id
+		delayed := &Message{Value: []byte("tea"), Delay: time.Millisecond}
+		require.ErrorIs(t, q.Send(ctx, delayed), ErrTopicAuthorizationFailed, "a delay is no way around Write")
+		s.allow("alice", ACLWrite, ACLTopic, "orders")
+		require.NoError(t, q.Send(ctx, delayed))
+		require.ErrorIs(t, t.c.AlterGroupConfigs(ctx, "mail", ConfigChange{Name: share.KeyDeadLetters, Value: "payments"}), ErrTopicAuthorizationFailed)
+
+		require.ErrorIs(t, receive(), ErrGroupAuthorizationFailed)
+		s.allow("alice", ACLRead, ACLGroup, "mail")
+		require.ErrorIs(t, receive(), ErrTopicAuthorizationFailed)
+		s.allow("alice", ACLRead, ACLTopic, "orders")
+		require.Equal(t, []string{"tea/1"}, t.receive(q, 2*time.Second, nil))
+
+		bob := s.as("bob")
+		ask := func(req kmsg.Request) kmsg.Response {
+			req.SetVersion(req.MaxVersion())
+			resp, err := bob.RoundTrip(ctx, 1, req)
+			require.NoError(t, err)
+			return resp
+		}
+		offsets := func() kmsg.DescribeShareGroupOffsetsResponseGroup {
+			req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "mail"}}}
+			return ask(req).(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
+		}
+		for i, code := range []int16{
+			offsets().ErrorCode,
+			ask(&kmsg.ShareGroupDescribeRequest{GroupIDs: []string{"mail"}}).(*kmsg.ShareGroupDescribeResponse).Groups[0].ErrorCode,
+			ask(&kmsg.ShareFetchRequest{GroupID: new("mail")}).(*kmsg.ShareFetchResponse).ErrorCode,
+			ask(&kmsg.ShareAcknowledgeRequest{GroupID: new("mail")}).(*kmsg.ShareAcknowledgeResponse).ErrorCode,
+			ask(&kmsg.AlterShareGroupOffsetsRequest{GroupID: "mail"}).(*kmsg.AlterShareGroupOffsetsResponse).ErrorCode,
+			ask(&kmsg.DeleteShareGroupOffsetsRequest{GroupID: "mail"}).(*kmsg.DeleteShareGroupOffsetsResponse).ErrorCode,
+		} {
+			require.Equal(t, ErrGroupAuthorizationFailed, Error(code), i)
+		}
+		s.allow("bob", ACLDescribe, ACLGroup, "mail")
+		require.Empty(t, offsets().Topics)
+		s.allow("bob", ACLDescribe, ACLTopic, "orders")
+		require.Len(t, offsets().Topics, 1)
+
+		conn, err := bob.pool.get(ctx, "mq-1:9092", quickLane)
+		require.NoError(t, err)
+		call := kmsg.NewPtrWriteShareGroupStateRequest()
+		body, err := conn.roundTripBytes(ctx, call, time.Second, time.Second)
+		require.NoError(t, err)
+		resp, err := conn.decode(call, body, false)
+		require.NoError(t, err)
+		answer, err := share.ParseAnswer(api.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, api.ShareCallTag))
+		require.NoError(t, err)
+		require.Equal(t, ErrClusterAuthorizationFailed, Error(answer.Code))
+	})
+}
+
+func TestQueuesWaitForUpgrades(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		keeper, err := t.cluster.Ensemble().Connect(t.ctx)
+		require.NoError(t, err)
+		defer keeper.Close()
+		_, err = keeper.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Abilities: layout.Abilities{Sparse: true}}), zk.AnyVersion)
+		require.NoError(t, errors.Join(err, t.c.sleep(t.ctx, time.Second)))
+		t.c, err = t.cluster.Connect(t.ctx)
+		require.NoError(t, err)
+		q := t.queue(QueueConfig{})
+		require.ErrorIs(t, q.Send(t.ctx, &Message{Delay: 1}), errors.ErrUnsupported)
+		require.ErrorIs(t, q.Receive(t.ctx, func(context.Context, *Message) error { return nil }), errors.ErrUnsupported)
+	})
+}

@@ -1,0 +1,281 @@
+package mq
+
+import (
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	// sessionTick is how often a session looks at its locks.
+	sessionTick = 100 * time.Millisecond
+	// pollWait is how long a broker holds a fetch back. Ours answer when an acknowledgement follows. Apache's make that wait, and get sessionTick while
+	// one may follow.
+	pollWait = time.Second
+	// shareBytesMax bounds the records of one answer, and verdictsMax the acknowledgements of one request.
+	shareBytesMax = 8 << 20
+	verdictsMax   = 1000
+)
+
+// shareSession is a member's session with one broker, over a connection of its own. One ShareFetch and one ShareAcknowledge may be on their way.
+type shareSession struct {
+	r      *receiver
+	m      *shareMember
+	broker int32
+	wake   chan struct{}
+
+	wanted, known []share.Part // the partitions to fetch from, and those that the broker has been told
+	held          map[leaseKey]*lease
+	resting       int // of held
+	verdicts      []verdict
+	lock          time.Duration
+	expecting     time.Time // since when the broker is thought to have messages; zero if it is not
+	epoch         int32
+	fetch, ack    *shareCall
+	paused        bool // a partition has failed: no fetch until the next tick
+	stopping      bool
+}
+
+// shareCall is a request on its way.
+type shareCall struct {
+	req      kmsg.Request
+	verdicts []verdict
+	records  int
+	sent     time.Time
+	body     []byte
+	err      error
+}
+
+func newShareSession(m *shareMember, broker int32) *shareSession {
+	return &shareSession{r: m.r, m: m, broker: broker, wake: make(chan struct{}, 1), held: map[leaseKey]*lease{}, expecting: time.Now()}
+}
+
+// run opens the session again whenever it fails, until the receiver stops.
+func (s *shareSession) run() {
+	r, c := s.r, s.r.q.c
+	for failures := 1; ; failures++ {
+		addr, _ := c.meta.current().addr(s.broker)
+		err := s.converse(addr)
+		r.mu.Lock()
+		if s.epoch > 1 {
+			failures = 1
+		}
+		s.resetLocked(err)
+		retired := len(s.wanted) == 0
+		if retired {
+			delete(s.m.sessions, s.broker)
+		}
+		r.mu.Unlock()
+		if retired || err == nil {
+			return
+		}
+		if c.meta.doubt(addr); !temporary(err) {
+			r.fail(err)
+		}
+		if c.sleep(r.ctx, c.pool.backoff(failures, c.cfg.RetryBackoffMax)) != nil {
+			return
+		}
+	}
+}
+
+// resetLocked gives up all that the session had.
+func (s *shareSession) resetLocked(cause error) {
+	for _, l := range s.held {
+		l.loseLocked()
+	}
+	for _, call := range []*shareCall{s.fetch, s.ack} {
+		if call != nil {
+			s.verdicts = append(s.verdicts, call.verdicts...)
+		}
+	}
+	for i := range s.verdicts {
+		s.verdicts[i].finish(oneLine(ErrLockLost, cause))
+	}
+	s.verdicts, s.known, s.epoch, s.fetch, s.ack, s.expecting = nil, nil, 0, nil, nil, time.Time{}
+}
+
+// converse returns nil when the session is closed, or why it has failed. It ends the connection, on which the broker releases what is still locked.
+func (s *shareSession) converse(addr string) error {
+	r, c := s.r, s.r.q.c
+	if _, known := c.meta.current().addr(s.broker); !known {
+		return ErrBrokerNotAvailable
+	}
+	conn, err := c.pool.get(r.ctx, addr, s.m.lane)
+	if err != nil {
+		return err
+	}
+	defer conn.fail(ErrClosed)
+	answers, stopping := make(chan *shareCall, 2), r.stopping
+	ticker := time.NewTicker(sessionTick)
+	defer ticker.Stop()
+	for err == nil {
+		r.mu.Lock()
+		call, over := s.nextLocked()
+		r.mu.Unlock()
+		if over {
+			return nil
+		}
+		if call != nil {
+			err = s.send(conn, call, answers)
+			continue
+		}
+		select {
+		case call := <-answers:
+			err = s.take(conn, call)
+		case <-s.wake:
+		case <-ticker.C:
+			s.tick()
+			err = conn.failed()
+		case <-stopping:
+			s.stopping, stopping = true, nil
+		case <-r.talk.Done():
+			err = ErrClosed
+		}
+	}
+	return err
+}
+
+func (s *shareSession) send(conn *clientConn, call *shareCall, answers chan<- *shareCall) error {
+	if err := conn.setVersion(call.req); err != nil {
+		return err
+	}
+	f := newFrame()
+	f.b, call.sent = appendRequest(f.b, call.req, conn.clientID), time.Now()
+	return conn.send(f, pollWait+slowAfter, pollWait+s.r.q.c.cfg.RequestTimeout, func(body []byte, err error) {
+		call.body, call.err = body, err
+		answers <- call
+	})
+}
+
+func (s *shareSession) tick() {
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	now := time.Now()
+	for _, l := range s.held {
+		l.tickLocked(now)
+	}
+	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
+	if s.paused = false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for more urgent ones
+		s.r.changed.Broadcast()
+	}
+}
+
+// nextLocked returns the request to send now, if there is one; over says that the session is closed.
+func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
+	if s.stopping {
+		return s.closeLocked()
+	}
+	most := s.r.q.cfg.InFlightMax
+	room, moved := most-len(s.held)+s.resting, !slices.Equal(s.wanted, s.known)
+	fetch := s.fetch == nil && !s.paused && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
+		room > 0 && (2*room >= most || len(s.m.ready) == 0)
+	// Verdicts ride on a fetch, unless the answer is awaited: that of a fetch may take its time.
+	ride := fetch && !moved && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil || v.renews != nil })
+	switch {
+	case s.ack == nil && (len(s.verdicts) > 0 && !ride || moved && s.fetch != nil):
+		return s.acknowledgeLocked(s.nextEpoch()), false
+	case fetch:
+		return s.fetchLocked(room, ride), false
+	}
+	return nil, false
+}
+
+// closeLocked gives back what is held, also what the last fetch still brings, and then closes the session.
+func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
+	for _, l := range s.held {
+		l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.state == leaseFetched}})
+		l.state = leaseLost
+	}
+	switch {
+	case s.ack != nil:
+		return nil, false
+	case s.epoch == 0:
+		return nil, true
+	case s.fetch != nil || len(s.verdicts) > verdictsMax:
+		return s.acknowledgeLocked(s.nextEpoch()), false
+	}
+	s.epoch = 0
+	return s.acknowledgeLocked(-1), false
+}
+
+func (s *shareSession) nextEpoch() int32 {
+	epoch := s.epoch
+	s.epoch = epoch%math.MaxInt32 + 1
+	return epoch
+}
+
+// take reads an answer.
+func (s *shareSession) take(conn *clientConn, call *shareCall) error {
+	if call.err != nil {
+		return call.err
+	}
+	resp, err := conn.decode(call.req, call.body, true)
+	if err != nil {
+		return err
+	}
+	if fetched, ok := resp.(*kmsg.ShareFetchResponse); ok {
+		return s.fetched(call, fetched)
+	}
+	acked := resp.(*kmsg.ShareAcknowledgeResponse)
+	if err := explained(acked.ErrorCode, acked.ErrorMessage); err != nil {
+		return err
+	}
+	refused := map[share.Part]error{}
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			refused[share.Part{Topic: t.TopicID, Index: p.Partition}] = explained(p.ErrorCode, p.ErrorMessage)
+		}
+	}
+	s.r.mu.Lock()
+	defer s.r.mu.Unlock()
+	s.ack = nil
+	return s.answeredLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+}
+
+// answeredLocked finishes the verdicts of a call. An error says that the broker and the session disagree about the locks, and have to start over.
+func (s *shareSession) answeredLocked(call *shareCall, refused map[share.Part]error, lockMillis int32) (err error) {
+	if lockMillis > 0 {
+		s.lock = time.Duration(lockMillis) * time.Millisecond
+	}
+	for i := range call.verdicts {
+		v := &call.verdicts[i]
+		cause := refused[v.Part]
+		if cause == nil {
+			if v.finish(nil); v.renews != nil {
+				v.renews.locked, v.renews.renewing = call.sent, false
+			}
+			continue
+		}
+		if v.finish(oneLine(ErrLockLost, cause)); i == 0 || call.verdicts[i-1].Part != v.Part {
+			s.partitionFailedLocked(v.Part, cause)
+		}
+		if v.renews != nil {
+			v.renews.renewing = false
+		}
+		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts that came with the wrong one were refused too, and their locks would stay
+			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
+		}
+	}
+	return err
+}
+
+func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
+	s.paused = true
+	s.r.q.c.meta.kick()
+	switch code, _ := errors.AsType[Error](cause); code {
+	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
+		s.r.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))
+	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition:
+		for _, l := range s.held {
+			if l.Part == part {
+				l.loseLocked()
+			}
+		}
+	}
+}
