@@ -105,15 +105,22 @@ func unordered(v reflect.Value) string {
 // compareAdministration sends both brokers the same random requests about ACLs, quotas and users, and compares the answers, and then the znodes.
 func compareAdministration(t *testing.T, ours, apache *securedBroker) {
 	rng, askOurs, askApache := rand.New(rand.NewPCG(1, 2)), ours.rawAs(t, "root"), apache.rawAs(t, "root")
+	for _, s := range []*securedBroker{ours, apache} {
+		defer func() {
+			_, err := s.root.DeleteACLs(t.Context(), mq.ACLFilter{})
+			require.NoError(t, err)
+		}()
+	}
+	told := map[int16]int{}
 	for i := range 1500 {
 		req := oneOf(rng, randomACLRequest, randomQuotaRequest, randomUserRequest)(rng)
-		require.Equal(t, unordered(reflect.ValueOf(askApache(req))), unordered(reflect.ValueOf(askOurs(req))), "request %d: %T %s", i, req, unordered(reflect.ValueOf(req)))
+		want, got := unordered(reflect.ValueOf(askApache(req))), unordered(reflect.ValueOf(askOurs(req)))
+		if want != got && told[req.Key()] < 8 {
+			told[req.Key()]++
+			t.Errorf("request %d: %T %s\nApache %s\nours   %s", i, req, unordered(reflect.ValueOf(req)), want, got)
+		}
 	}
 	require.Equal(t, apache.securityZnodes(t), ours.securityZnodes(t))
-	for _, s := range []*securedBroker{ours, apache} {
-		_, err := s.root.DeleteACLs(t.Context(), mq.ACLFilter{})
-		require.NoError(t, err)
-	}
 }
 
 // securityZnodes lists what the znodes of ACLs, users and quotas say, a line for each ACL and key.

@@ -46,9 +46,9 @@ var accessCases = []accessCase{
 	{key: kmsg.DescribeTopicPartitions, variant: "all", set: map[string]any{"Topics": nil}},
 	{key: kmsg.CreateTopics, set: map[string]any{"NumPartitions": 1, "ReplicationFactor": 1}},
 	{key: kmsg.CreateTopics, variant: "new", from: 5, set: map[string]any{"NumPartitions": 1, "ReplicationFactor": 1, "suffix": "-new"}},
-	{key: kmsg.DeleteTopics, needs: "TOPIC.DELETE TOPIC.DESCRIBE", set: map[string]any{"TopicID": nil}},
+	{key: kmsg.DeleteTopics, needs: "TOPIC.DELETE", set: map[string]any{"TopicID": nil}},
 	{key: kmsg.DeleteTopics, needs: "TOPIC.DELETE TOPIC.DESCRIBE", variant: "ids", from: 6, set: map[string]any{"Topic": nil}},
-	{key: kmsg.DeleteTopics, needs: "TOPIC.DESCRIBE", variant: "missing", set: map[string]any{"TopicID": nil, "suffix": "-new"}},
+	{key: kmsg.DeleteTopics, needs: "TOPIC.DELETE", variant: "missing", set: map[string]any{"TopicID": nil, "suffix": "-new"}},
 	{key: kmsg.CreatePartitions, needs: "TOPIC.ALTER"},
 
 	{key: kmsg.FindCoordinator, needs: "GROUP.DESCRIBE"},
@@ -225,12 +225,21 @@ func (s *securedBroker) rawAs(t *testing.T, user string) func(kmsg.Request) kmsg
 	nc, err := net.Dial("tcp", s.addrs["ANYBODY"])
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = nc.Close() })
+	var again func(kmsg.Request) kmsg.Response // after the broker has hung up
 	ask := func(req kmsg.Request) kmsg.Response {
+		if again != nil {
+			return again(req)
+		}
 		require.NoError(t, nc.SetDeadline(time.Now().Add(time.Minute)))
 		_, err := nc.Write(kmsg.NewRequestFormatter(kmsg.FormatterClientID("raw")).AppendRequest(nil, req, 1))
 		require.NoError(t, err)
 		var size uint32
-		require.NoError(t, binary.Read(nc, binary.BigEndian, &size), "%s: %T %+v", user, req, req)
+		if err := binary.Read(nc, binary.BigEndian, &size); err != nil {
+			require.NotContains(t, kmsg.NameForKey(req.Key()), "SASL", err)
+			t.Errorf("%s: %T %+v: %v", user, req, req, err)
+			again = s.rawAs(t, user)
+			return req.ResponseKind()
+		}
 		body, resp, header := make([]byte, size), req.ResponseKind(), 4
 		_, err = io.ReadFull(nc, body)
 		require.NoError(t, err)
