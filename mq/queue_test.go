@@ -264,6 +264,17 @@ func TestQueueExpiredLettersCanBeReceived(t *testing.T) {
 	})
 }
 
+func TestDelayedMessageThatIsRefusedHoldsUpNoOther(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, &Message{Key: []byte("k"), Value: make([]byte, 2000), Delay: time.Second}, &Message{Key: []byte("k"), Delay: time.Second}))
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "orders", ConfigChange{Name: "max.message.bytes", Value: "1000"}))
+		require.Equal(t, []string{"/1"}, t.receive(q, 3*time.Second, nil))
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "orders", ConfigChange{Name: "max.message.bytes", Delete: true}))
+		require.Len(t, t.receive(q, 12*time.Second, nil), 1)
+	})
+}
+
 // The settings are Kafka's here, as another client would use them.
 func TestDeadLettersWaitForTheirTopic(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {

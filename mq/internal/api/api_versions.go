@@ -47,18 +47,23 @@ func (s *Server) checkExpected(req *kmsg.ApiVersionsRequest) kerr.Code {
 }
 
 // addFeatures says what the brokers have agreed on, which versions of requests do not tell: with transaction.version 2 each transaction has an
-// epoch of its own, and partitions join it by being produced to (KIP-890).
+// epoch of its own, and partitions join it by being produced to (KIP-890); with share.version 2 there are share groups with dead letters (KIP-1191).
 func (s *Server) addFeatures(resp *kmsg.ApiVersionsResponse) {
-	const name, newest = "transaction.version", bumpingTxnVersion
+	img := s.backend.Metadata.Image()
+	resp.FinalizedFeaturesEpoch = 0
+	addFeature(resp, "transaction.version", bumpingTxnVersion, img.Transactional())
+	addFeature(resp, "share.version", 2, img.Queues())
+}
+
+func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agreed bool) {
 	supported := kmsg.NewApiVersionsResponseSupportedFeature()
 	supported.Name, supported.MaxVersion = name, newest
 	resp.SupportedFeatures = append(resp.SupportedFeatures, supported)
-	resp.FinalizedFeaturesEpoch = 0
-	if !s.backend.Metadata.Image().Transactional() {
+	if !agreed {
 		return
 	}
 	finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
 	finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = name, newest, newest
 	resp.FinalizedFeatures = append(resp.FinalizedFeatures, finalized)
-	resp.FinalizedFeaturesEpoch = 1 // clients take note of what is newer only
+	resp.FinalizedFeaturesEpoch++ // clients take note of what is newer only
 }

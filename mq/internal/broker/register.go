@@ -162,7 +162,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()

@@ -2,6 +2,7 @@ package queues
 
 import (
 	"cmp"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
@@ -175,11 +176,7 @@ func (m *mover) send(out []delay.Leaving) error {
 	}
 	var wg sync.WaitGroup
 	for to, list := range ripe {
-		wg.Go(func() {
-			for _, l := range list[m.deliver(to.topic, to.partition, list):] {
-				l.Ripe, l.Due = false, millis()+refusedWait
-			}
-		})
+		wg.Go(func() { m.deliver(to.topic, to.partition, list) })
 	}
 	wg.Wait()
 	var again []message
@@ -203,12 +200,12 @@ func (m *mover) send(out []delay.Leaving) error {
 	return err
 }
 
-// deliver returns how many of a partition's messages are done with.
-func (m *mover) deliver(topic string, index int32, list []*delay.Leaving) int {
+// deliver appends a partition's messages. Those that it does not take are no longer ripe afterwards.
+func (m *mover) deliver(topic string, index int32, list []*delay.Leaving) {
 	t := m.s.cfg.Cluster.Image().Topics[topic]
 	if t == nil || len(t.Partitions) == 0 {
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", topic, "messages", len(list))
-		return len(list)
+		return
 	}
 	messages := make([]message, len(list))
 	for i, l := range list {
@@ -218,7 +215,13 @@ func (m *mover) deliver(topic string, index int32, list []*delay.Leaving) int {
 	if err != nil && m.s.ctx.Err() == nil {
 		m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", topic, "partition", index, "err", err)
 	}
-	return n
+	due := millis() + refusedWait
+	for _, l := range list[n:] {
+		l.Ripe, l.Due = false, due
+	}
+	if code, ok := errors.AsType[codeError](err); ok && !code.Retriable() { // it may be this one message, which must not hold up the others for ever
+		list[n].Due += 10 * refusedWait
+	}
 }
 
 // CheckDelayed implements api.Queues: the sender hears now of what the message's topic would refuse later.

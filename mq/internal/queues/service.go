@@ -271,9 +271,13 @@ func (s *Service) produce(t *meta.Topic, index int32, messages []message) (int, 
 	})
 }
 
+type codeError struct{ kerr.Code }
+
+func (e codeError) Error() string { return e.String() }
+
 func errorOf(code kerr.Code) error {
 	if code == kerr.None {
 		return nil
 	}
-	return errors.New(code.String())
+	return codeError{code}
 }
