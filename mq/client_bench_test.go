@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"fmt"
 	"math/rand/v2"
 	"testing"
 	"time"
@@ -72,47 +73,37 @@ func BenchmarkProduceSync(b *testing.B) {
 	}
 }
 
-// BenchmarkTransact writes 100 records and waits for them: in a transaction, without one, and one after the other.
+// BenchmarkTransact writes records of 100 bytes, without a transaction and in one: together, or each after the one before is acknowledged.
 func BenchmarkTransact(b *testing.B) {
-	c := benchCluster(b, 1)
-	plain, err := c.NewProducer(ProducerConfig{})
-	require.NoError(b, err)
-	transactional, err := c.NewProducer(ProducerConfig{TransactionalID: "bench"})
-	require.NoError(b, err)
-	ctx := context.Background()
-	value := make([]byte, 100)
-	records := make([]*Record, 100)
-	for i := range records {
-		records[i] = new(Record)
-	}
-	for _, way := range []struct {
-		name string
-		send func() error
-	}{
-		{"transaction", func() error {
-			return transactional.Transact(ctx, func(tx *Transaction) error { return tx.Send(records...) })
-		}},
-		{"together", func() error { return plain.SendSync(ctx, records...) }},
-		{"each", func() error {
-			for _, r := range records {
-				if err := plain.SendSync(ctx, r); err != nil {
-					return err
+	ctx, value := context.Background(), make([]byte, 100)
+	for _, size := range []struct{ records, together int }{{100, 1}, {100, 100}, {10_000, 10_000}} {
+		records := make([]Record, size.records)
+		write := func(p *Producer, send func(*Record) error) (err error) {
+			for i := 0; i < len(records) && err == nil; i++ {
+				records[i] = Record{Topic: "t", Value: value}
+				if err = send(&records[i]); err == nil && (i+1)%size.together == 0 {
+					err = p.Flush(ctx)
 				}
 			}
-			return nil
-		}},
-	} {
-		b.Run(way.name, func(b *testing.B) {
-			b.ReportAllocs()
-			for b.Loop() {
-				for _, r := range records {
-					*r = Record{Topic: "t", Value: value}
+			return err
+		}
+		for _, id := range []string{"", "bench"} {
+			b.Run(fmt.Sprintf("records=%d/together=%d/transaction=%v", size.records, size.together, id != ""), func(b *testing.B) {
+				p, err := benchCluster(b, 1).NewProducer(ProducerConfig{TransactionalID: id})
+				require.NoError(b, err)
+				once := func() error {
+					if id == "" {
+						return write(p, func(r *Record) error { return p.Send(ctx, r, nil) })
+					}
+					return p.Transact(ctx, func(tx *Transaction) error { return write(p, func(r *Record) error { return tx.Send(r) }) })
 				}
-				if err := way.send(); err != nil {
-					b.Fatal(err)
+				require.NoError(b, once())
+				b.ReportAllocs()
+				for b.Loop() {
+					require.NoError(b, once())
 				}
-			}
-		})
+			})
+		}
 	}
 }
 

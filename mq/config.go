@@ -48,6 +48,7 @@ type Config struct {
 	QuotaWindow time.Duration
 
 	// DataDir (log.dirs) is the directory that holds the partitions. Empty: memory, gone when the broker ends.
+	// If everybody may write to it, as to a volume of a container, the broker uses its subdirectory vivarium-broker.
 	DataDir string
 	// FS is the disk. Nil: the operating system's if DataDir is set, else memory.
 	FS vfs.FS

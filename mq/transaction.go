@@ -39,7 +39,7 @@ type Transaction struct {
 //   - ErrUnknownOutcome: ctx ended while it was being committed, and nobody could say whether it was. Nothing is left half done;
 //   - any other: it is aborted, and ReadCommitted will never show anything of it. If fn returned an error, it is that one.
 //
-// ErrProducerFenced, alone or beside fn's error, says that the cluster has given the TransactionalID to a newer producer: this one can only be closed. Before Kafka 4 that is also what a producer is
+// ErrProducerFenced, alone or beside fn's error, says that the cluster has given the TransactionalID to a newer producer: this one can only be closed. On Apache Kafka before 4 that is also what a producer is
 // told whose transaction has taken longer than TransactionTimeout. After every other error it may be used again.
 //
 // A producer has one transaction at a time; a second one gets an error. The first one of a producer ends what others with its TransactionalID have left open.

@@ -3,7 +3,10 @@ package interop
 import (
 	"context"
 	"fmt"
+	"os"
 	"os/exec"
+	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"sync"
@@ -32,11 +35,34 @@ func TestFranzTests(t *testing.T) {
 	}
 	tg := startOurKafka(t, 3, false)
 	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share|848", "github.com/twmb/franz-go/pkg/kgo")
+	cmd.Args = append(cmd.Args, "-run="+franzClusterTests(t))
 	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
 	out, err := cmd.CombinedOutput()
 	require.NoError(t, err, "%s", lastLines(out, 100))
 	require.Contains(t, string(out), "--- PASS: TestGroupETL")
 	require.Contains(t, string(out), "--- PASS: TestTxnEtl")
+	t.Log(strings.Join(regexp.MustCompile(`--- .*`).FindAllString(string(out), -1), "\n"))
+}
+
+// franzClusterTests matches those of franz-go's tests that use the cluster. The others say nothing about a broker, and some of them dial fixed ports of this
+// machine.
+func franzClusterTests(t *testing.T) string {
+	dir, err := exec.Command("go", "list", "-f", "{{.Dir}}", "github.com/twmb/franz-go/pkg/kgo").Output()
+	require.NoError(t, err)
+	files, err := filepath.Glob(filepath.Join(strings.TrimSpace(string(dir)), "*_test.go"))
+	require.NoError(t, err)
+	test, uses := regexp.MustCompile(`(?ms)^func (Test\w+)\(t .*?^}`), regexp.MustCompile(`newTestClient\(|tmpTopic|adm\(\)|testClientOpts\(|getSeedBrokers\(`)
+	var names []string
+	for _, file := range files {
+		source, err := os.ReadFile(file)
+		require.NoError(t, err)
+		for _, m := range test.FindAllStringSubmatch(string(source), -1) {
+			if uses.MatchString(m[0]) {
+				names = append(names, m[1])
+			}
+		}
+	}
+	return "^(" + strings.Join(names, "|") + ")$"
 }
 
 // franz gives a client of franz-go.

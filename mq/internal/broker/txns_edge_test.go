@@ -94,3 +94,19 @@ func TestTxnOffsetCommitByTopicID(t *testing.T) {
 		require.EqualValues(t, 7, r.stableOffset("g", "t"))
 	})
 }
+
+// A partition forgets an idle producer, but not while its transaction is open.
+func TestProducersExpire(t *testing.T) {
+	cfg := Config{Properties: map[string]string{"producer.id.expiration.ms": "1000", "producer.id.expiration.check.interval.ms": "300"}}
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		x := r.newTxnProducer("x", true, time.Minute)
+		require.Equal(t, kerr.None, x.send("t", 0, "v"))
+		log := c.Broker(1).host.ofTopic("t")[0].log
+		pause(ctx, 3*time.Second)
+		require.Len(t, log.Producers(), 1)
+		require.Equal(t, kerr.None, x.end(true))
+		pause(ctx, time.Second)
+		require.Len(t, log.Producers(), 1)
+		eventually(t, ctx, "the producer is forgotten", func() bool { return len(log.Producers()) == 0 })
+	})
+}

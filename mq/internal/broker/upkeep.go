@@ -40,11 +40,14 @@ func (h *localReplicas) tick() {
 	}
 }
 
-// upkeep writes checkpoints and applies retention.
+// upkeep writes checkpoints, applies retention and forgets idle producers.
 func (h *localReplicas) upkeep() {
 	checkpoint, retention := time.NewTicker(checkpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
 	defer checkpoint.Stop()
 	defer retention.Stop()
+	round := h.cfg.duration("producer.id.expiration.check.interval.ms")
+	producers, rounds := time.NewTicker(round), int((h.cfg.duration("producer.id.expiration.ms")+round-1)/round)
+	defer producers.Stop()
 	for {
 		select {
 		case <-checkpoint.C:
@@ -52,6 +55,10 @@ func (h *localReplicas) upkeep() {
 			h.syncHardened()
 		case <-retention.C:
 			h.retain(h.partitions())
+		case <-producers.C:
+			for _, p := range h.partitions() {
+				p.log.ExpireProducers(rounds)
+			}
 		case <-h.ctx.Done():
 			return
 		}
@@ -98,14 +105,10 @@ func (p *localReplica) flushDue(now int64) bool {
 	return true
 }
 
-// producerExpiration is how long a producer that sends nothing is remembered.
-const producerExpiration = 7 * 24 * time.Hour
-
-// retain removes old records, and forgets old producers. It is called once every LogRetentionCheckInterval.
+// retain removes old records. It is called once every LogRetentionCheckInterval.
 func (h *localReplicas) retain(all []*localReplica) {
 	for _, p := range all {
 		p.retain(time.Now().UnixMilli())
-		p.log.ExpireProducers(int(producerExpiration / h.cfg.LogRetentionCheckInterval))
 	}
 }
 

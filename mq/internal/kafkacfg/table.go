@@ -140,6 +140,8 @@ var propertyKeys = []Key{
 	{Name: "log.roll.ms", Type: int64s},
 	{Name: "max.connections.per.ip", Type: int32s, Default: "2147483647", least: "0"},
 	{Name: "max.connections.per.ip.overrides", Type: text},
+	{Name: "producer.id.expiration.check.interval.ms", Type: int32s, Default: "600000", least: "1"},
+	{Name: "producer.id.expiration.ms", Type: int32s, Default: "604800000", least: "1"}, // as in Kafka 2.8; later releases take a day
 	{Name: "reserved.broker.max.id", Type: int32s, Default: "1000", least: "0"},
 	{Name: "transaction.state.log.min.isr", Type: int32s, Default: "2", least: "1"},
 	{Name: "zookeeper.connection.timeout.ms", Type: int32s, least: "1"},

@@ -86,13 +86,18 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 
 // planCompaction returns nil if there is nothing to do yet.
 func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
-	s, l := p.settings.Load(), p.log.Load()
-	if !s.Compacts || l == nil { // a log that nobody has used since the start can wait
+	s := p.settings.Load()
+	// A log that nobody has used since the start can wait, unless a time is promised.
+	if !s.Compacts || p.log.Load() == nil && (s.Compaction.LagMax <= 0 || p.leo.Load() == p.logStart.Load()) {
 		return nil, nil
 	}
 	p.upkeep.lock()
 	defer p.upkeep.unlock()
 	if err := p.usable(); err != nil {
+		return nil, err
+	}
+	l, err := p.wal()
+	if err != nil {
 		return nil, err
 	}
 	if err := p.endOldSegment(l, s, now); err != nil {

@@ -84,6 +84,7 @@ func TestCompactionLagsAndRatio(t *testing.T) {
 	require.Positive(t, b.clean(now+2*hour))
 	b.fill(20, 100)
 	require.Zero(t, b.clean(now+2*hour), "too little is new")
+	b.reopen()
 	require.Positive(t, b.clean(now+11*hour), "but it has waited for long enough")
 }
 
