@@ -30,6 +30,9 @@
 // from a [Config]. A data directory is for one machine at a time: its lock need not
 // reach other machines that mount the same volume.
 //
+// [LoadConfig] reads a server.properties for [StartBroker], which runs one broker
+// of a cluster of several machines: see docs/deploy.md.
+//
 // # Producing
 //
 // [Client.NewProducer] gives a [Producer]:

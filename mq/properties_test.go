@@ -77,6 +77,23 @@ func TestPropertiesOfBalancing(t *testing.T) {
 	}
 }
 
+func TestCleanerThatIsOff(t *testing.T) {
+	for enable, keepsFirst := range map[string]bool{"true": false, "false": true} {
+		properties := map[string]string{"log.cleaner.enable": enable, "log.cleanup.policy": "compact", "log.roll.ms": "1000"}
+		withProperties(t, properties, func(t *testing.T, _ *mqtest.Cluster, client *mq.Client) {
+			p, err := client.NewProducer(mq.ProducerConfig{})
+			require.NoError(t, err)
+			for range 4 {
+				require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t", Key: []byte("k"), Value: []byte("v")}))
+				<-time.After(6 * time.Second)
+			}
+			first, err := client.ListOffsets(t.Context(), "t", 0)
+			require.NoError(t, err)
+			require.Equal(t, keepsFirst, first[0].Offset == 0)
+		})
+	}
+}
+
 // stranger starts one more broker, on a new disk.
 func stranger(ctx context.Context, cluster *mqtest.Cluster, id int32, chroot string, properties map[string]string) (*mq.Broker, error) {
 	ensemble := cluster.Ensemble().ClientConfig()

@@ -105,7 +105,12 @@ func (r *reserve) try(keep int64, do func() error) error {
 
 // watch notices when a full disk has room again, and calls makeRoom until it has.
 func (r *reserve) watch(ctx context.Context, makeRoom func()) {
-	for pause(ctx, roomPeriod); ctx.Err() == nil; pause(ctx, roomPeriod) {
+	for tick := time.Tick(roomPeriod); ; {
+		select {
+		case <-tick:
+		case <-ctx.Done():
+			return
+		}
 		if !r.full.Load() {
 			continue
 		}
