@@ -101,7 +101,7 @@ func TestKafkaOnOursSecured(t *testing.T) {
 	})
 	t.Run("suite", func(t *testing.T) {
 		tg := startSecuredCluster(t)
-		cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share", "github.com/twmb/franz-go/pkg/kgo")
+		cmd := exec.Command("go", "test", "-count=1", "-v", "github.com/twmb/franz-go/pkg/kgo")
 		cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=20000", "KGO_LOG_LEVEL=none",
 			"KGO_TEST_TLS=ca:"+tg.login.trust, "KGO_TEST_SCRAM=app:a")
 		out, err := cmd.CombinedOutput()

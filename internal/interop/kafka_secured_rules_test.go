@@ -67,6 +67,14 @@ var accessCases = []accessCase{
 	{key: kmsg.OffsetFetch, needs: "GROUP.DESCRIBE", variant: "all", from: 2, set: map[string]any{"MemberID": nil, "Topics": nil}},
 	{key: kmsg.OffsetDelete, needs: "GROUP.DELETE TOPIC.READ", set: map[string]any{"Partition": 9}},
 
+	{key: kmsg.ShareGroupHeartbeat, needs: "GROUP.READ TOPIC.DESCRIBE", set: map[string]any{"MemberEpoch": 5, "MemberID": shareMemberID, "SubscribedTopicNames": []string{"yes"}}},
+	{key: kmsg.ShareGroupDescribe, needs: "GROUP.DESCRIBE"},
+	{key: kmsg.ShareFetch, needs: "GROUP.READ TOPIC.READ", set: map[string]any{"MemberID": new(shareMemberID), "MaxRecords": 1, "BatchSize": 1, "Partition": 9}},
+	{key: kmsg.ShareAcknowledge, needs: "GROUP.READ", set: map[string]any{"MemberID": new(shareMemberID), "ShareSessionEpoch": 9}},
+	{key: kmsg.DescribeShareGroupOffsets, needs: "GROUP.DESCRIBE TOPIC.DESCRIBE", set: map[string]any{"suffix": "-new"}},
+	{key: kmsg.AlterShareGroupOffsets, needs: "GROUP.READ TOPIC.READ", set: map[string]any{"GroupID": "yet", "Partition": 9}},
+	{key: kmsg.DeleteShareGroupOffsets, needs: "GROUP.DELETE TOPIC.READ", set: map[string]any{"GroupID": "yet"}},
+
 	{key: kmsg.InitProducerID, needs: "TRANSACTIONAL_ID.WRITE"},
 	{key: kmsg.InitProducerID, variant: "idempotent", set: map[string]any{"TransactionalID": nil}},
 	{key: kmsg.AddPartitionsToTxn, needs: "TRANSACTIONAL_ID.WRITE TOPIC.WRITE", to: 3, set: strangeProducer},
@@ -88,6 +96,10 @@ var accessCases = []accessCase{
 	{key: kmsg.IncrementalAlterConfigs, needs: "CLUSTER.ALTER_CONFIGS", variant: "brokers", set: ofBrokers},
 	{key: kmsg.IncrementalAlterConfigs, needs: "GROUP.ALTER_CONFIGS", variant: "groups", set: ofGroups},
 	{key: kmsg.ElectLeaders, needs: "CLUSTER.ALTER"},
+	{key: kmsg.ListConfigResources, needs: "CLUSTER.DESCRIBE_CONFIGS", set: map[string]any{"ResourceTypes": []int8{2}}},
+	{key: kmsg.AlterPartitionAssignments, needs: "CLUSTER.ALTER"},
+	{key: kmsg.ListPartitionReassignments, needs: "CLUSTER.DESCRIBE"},
+	{key: kmsg.DescribeLogDirs, needs: "CLUSTER.DESCRIBE", from: 3},
 	{key: kmsg.DescribeACLs, needs: "CLUSTER.DESCRIBE", set: noACL},
 	{key: kmsg.CreateACLs, needs: "CLUSTER.ALTER", set: noACL},
 	{key: kmsg.DeleteACLs, needs: "CLUSTER.ALTER", set: noACL},
@@ -96,6 +108,8 @@ var accessCases = []accessCase{
 	{key: kmsg.DescribeUserSCRAMCredentials, needs: "CLUSTER.DESCRIBE"},
 	{key: kmsg.AlterUserSCRAMCredentials, needs: "CLUSTER.ALTER", set: map[string]any{"Mechanism": 1}},
 }
+
+const shareMemberID = "AAAAAAAAAAAAAAAAAAAAAg"
 
 var (
 	strangeProducer = map[string]any{"ProducerID": 1 << 40}

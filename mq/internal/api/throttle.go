@@ -159,20 +159,25 @@ func (m *metered) admit(cl *call) bool {
 		m.pause = max(m.pause, m.use(quota.Mutation, float64(n)))
 		m.c.mute(m.pause)
 	}
-	req, fetches := cl.req.(*kmsg.FetchRequest)
-	if !fetches {
-		return true
-	}
 	limit, _, ok := m.table.Find(quota.Fetch, m.user, m.client)
 	if !ok {
 		return true
 	}
-	if req.SessionEpoch <= 0 && m.use(quota.Fetch, 0) > briefPause { // a new connection is no way around the pause
-		cl.reply(response[*kmsg.FetchResponse](cl))
-		return false
-	}
-	if second := int32(min(max(limit, 1), math.MaxInt32)); req.MaxBytes <= 0 || req.MaxBytes > second { // short pauses, not one of minutes
-		req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
+	// An answer has a second's worth, so that pauses are short. A new connection or session is no way around a long one.
+	second := int32(min(max(limit, 1), math.MaxInt32))
+	switch req := cl.req.(type) {
+	case *kmsg.FetchRequest:
+		if req.SessionEpoch <= 0 && m.use(quota.Fetch, 0) > briefPause {
+			cl.reply(response[*kmsg.FetchResponse](cl))
+			return false
+		}
+		if req.MaxBytes <= 0 || req.MaxBytes > second {
+			req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
+		}
+	case *kmsg.ShareFetchRequest:
+		if req.MaxBytes = min(req.MaxBytes, second); req.ShareSessionEpoch == ShareOpen && m.use(quota.Fetch, 0) > briefPause {
+			req.MaxRecords = 0
+		}
 	}
 	return true
 }
