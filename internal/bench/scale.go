@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"math"
 	"slices"
 	"strings"
@@ -190,6 +191,21 @@ func (s *Scaling) AwaitFull(ctx context.Context) error {
 		}
 	}
 	return nil
+}
+
+// AwaitServing waits until the leader of each partition tells of its record, for which all its in-sync replicas must have fetched from it. Metadata
+// alone would still name the leaders of before a kill.
+func (s *Scaling) AwaitServing(ctx context.Context) error {
+	for {
+		ends, err := s.client.ListOffsets(ctx, scaleTopic, mq.OffsetLatest)
+		maps.DeleteFunc(ends, func(_ int32, end mq.ListedOffset) bool { return end.Offset != 1 })
+		if len(ends) == s.Size {
+			return s.AwaitFull(ctx)
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("%d partitions serve their record: %w", len(ends), errors.Join(err, ctx.Err()))
+		}
+	}
 }
 
 // Topics creates topics of one partition, and deletes them.

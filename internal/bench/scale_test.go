@@ -21,7 +21,7 @@ func TestScaling(t *testing.T) {
 	s.Megabytes(t.Context())
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Start(t.Context()))
-	require.NoError(t, s.AwaitFull(t.Context()))
+	require.NoError(t, s.AwaitServing(t.Context()))
 	require.NoError(t, s.Close())
 	require.Len(t, told, len(ScaleRows)-1, "all but the restart, which the command times")
 }

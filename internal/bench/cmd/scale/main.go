@@ -232,7 +232,7 @@ func take(ctx context.Context, s *bench.Scaling, step string, begin time.Time) e
 	case "znodes":
 		return s.Znodes(ctx)
 	case "restart":
-		err := s.AwaitFull(start)
+		err := s.AwaitServing(start)
 		s.Tell(bench.RowRestart, time.Since(begin).Seconds(), err)
 	default:
 		s.Topics(ctx)
