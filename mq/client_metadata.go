@@ -3,6 +3,7 @@ package mq
 import (
 	"cmp"
 	"context"
+	"errors"
 	"log/slog"
 	"maps"
 	"net"
@@ -160,7 +161,7 @@ func (k *metadataKeeper) refresh(ctx context.Context) error {
 	k.mu.Lock()
 	after := k.mu.started
 	for k.mu.finished <= after {
-		if err := k.mu.last; k.mu.refused > after && turnedAway(err) {
+		if err := k.mu.last; k.mu.refused > after && k.hopelessLocked(err) {
 			k.mu.Unlock()
 			return err
 		}
@@ -299,10 +300,15 @@ func (k *metadataKeeper) attempt(ctx context.Context) error {
 	return nil
 }
 
+// hopelessLocked says that callers are not to wait for another refresh. A full broker is waited for by a client that has connected before.
+func (k *metadataKeeper) hopelessLocked(err error) bool {
+	return turnedAway(err) || k.mu.finished == 0 && errors.Is(err, errBrokerFull)
+}
+
 func (k *metadataKeeper) failed(err error) error {
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	if k.mu.last = err; turnedAway(err) { // waiting would not help
+	if k.mu.last = err; k.hopelessLocked(err) {
 		k.mu.refused = k.mu.started
 		close(k.mu.updated)
 		k.mu.updated = make(chan struct{})

@@ -214,6 +214,9 @@ func (c *clientConn) negotiate(ctx context.Context, timeout time.Duration, versi
 		if Error(resp.ErrorCode) == ErrRebootstrapRequired {
 			return false, c.expected.missing(c.addr)
 		}
+		if Error(resp.ErrorCode) == ErrThrottlingQuotaExceeded {
+			return false, fmt.Errorf("mq: %s: %w", c.addr, errBrokerFull)
+		}
 		if resp.ErrorCode != 0 && !unsupported {
 			return false, &OpError{Op: "negotiate versions", Subject: c.addr, Err: Error(resp.ErrorCode)}
 		}

@@ -58,6 +58,9 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.ShareGroupHeartbeat: {1, 1},
 	kmsg.ShareFetch:          {2, 2}, // 1 cannot renew locks
 	kmsg.ShareAcknowledge:    {2, 2},
+
+	kmsg.AlterPartitionAssignments:  {0, 0},
+	kmsg.ListPartitionReassignments: {0, 0},
 }
 
 // setVersion gives req the highest version that the broker and this client know. A request that has a newer one already means something else by it, and keeps it.
@@ -85,12 +88,13 @@ func (c *clientConn) roundTripBytes(ctx context.Context, req kmsg.Request, expec
 	answers := make(chan answer, 1)
 	f := newFrame()
 	f.b = appendRequest(f.b, req, c.clientID)
+	size := len(f.b) - frameHeaderBytes
 	if err := c.send(f, expected, timeout, func(body []byte, err error) { answers <- answer{body, err} }); err != nil {
 		return nil, &notSentError{err}
 	}
 	select {
 	case a := <-answers:
-		return a.body, a.err
+		return a.body, blameSize(a.err, req, size)
 	case <-ctx.Done():
 		return nil, ctx.Err()
 	}
@@ -231,7 +235,7 @@ func temporary(err error) bool {
 	if code, ok := errors.AsType[Error](err); ok {
 		return code.Retriable() || code == ErrBrokerNotAvailable
 	}
-	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !turnedAway(err)
+	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errRequestTooLarge) && !turnedAway(err)
 }
 
 // finalError ends Client.retry.

@@ -120,6 +120,16 @@
 //   - A write whose answer was lost has an unknown outcome, and its error says so:
 //     [ErrUnknownOutcome].
 //
+// # Limits
+//
+// A topic has 20,000 partitions at most, and a cluster 200,000
+// (Config.ClusterPartitionsMax). One request creates up to 10,000 topics with
+// 100,000 partitions. A Produce request has 100 MiB at most
+// (Config.SocketRequestBytesMax), which also bounds max.message.bytes, and any other
+// 4 MiB. A broker keeps 10,000 connections (Config.MaxConnections); [Connect] fails
+// at once if it has no room. Each refusal names its limit. The others are fields of
+// [Config] too.
+//
 // # Errors
 //
 // Those of the protocol are constants of type [Error], to be tested with

@@ -160,7 +160,7 @@ func TestConnectionsOfOneHost(t *testing.T) {
 				conn, err := cluster.Network.Host(host).DialContext(t.Context(), "tcp", cluster.Addrs()[0])
 				require.NoError(t, err)
 				defer conn.Close()
-				_ = conn.SetDeadline(time.Now().Add(time.Millisecond))
+				_ = conn.SetDeadline(time.Now().Add(time.Second)) // the broker waits a moment for a request to refuse
 				if _, err := conn.Read(make([]byte, 1)); errors.Is(err, os.ErrDeadlineExceeded) {
 					open++
 				}

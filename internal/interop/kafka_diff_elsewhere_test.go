@@ -12,6 +12,10 @@ var kafkaJudgedElsewhere = map[kmsg.Key]string{
 	kmsg.AlterShareGroupOffsets:    "TestShareDiff",
 	kmsg.DeleteShareGroupOffsets:   "TestShareDiff",
 
+	kmsg.AlterPartitionAssignments:  "TestReassignAsApache",
+	kmsg.ListPartitionReassignments: "TestReassignAsApache",
+	kmsg.DescribeLogDirs:            "TestReassignAsApache",
+
 	kmsg.SASLHandshake:                "TestKafkaSecuredAsApache",
 	kmsg.SASLAuthenticate:             "TestKafkaSecuredAsApache",
 	kmsg.DescribeACLs:                 "TestKafkaSecuredAsApache",

@@ -136,3 +136,15 @@ func (a *access) alterUserSCRAMCredentials(req *kmsg.AlterUserSCRAMCredentialsRe
 	}
 	return code == kerr.None
 }
+
+func (a *access) alterReassignments(_ *kmsg.AlterPartitionAssignmentsRequest, no *kmsg.AlterPartitionAssignmentsResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.Alter))
+}
+
+func (a *access) listReassignments(_ *kmsg.ListPartitionReassignmentsRequest, no *kmsg.ListPartitionReassignmentsResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+}
+
+func (a *access) describeLogDirs(_ *kmsg.DescribeLogDirsRequest, no *kmsg.DescribeLogDirsResponse) bool {
+	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+}

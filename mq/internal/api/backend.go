@@ -16,11 +16,12 @@ import (
 
 // Backend is the broker behind the connections.
 type Backend struct {
-	Metadata Metadata
-	Logs     Logs
-	Members  Members
-	Offsets  Offsets
-	Groups   Groups
+	Metadata  Metadata
+	Logs      Logs
+	Members   Members
+	Offsets   Offsets
+	Groups    Groups
+	Placement Placement
 	// ZnodeOffsets are the offsets of consumers before Kafka 0.9.
 	ZnodeOffsets ZnodeOffsets
 	// Consumers are the groups of the consumer protocol.

@@ -19,7 +19,10 @@ type OnBehalf struct {
 }
 
 // forwardable are the requests that an envelope may hold.
-var forwardable = []kmsg.Key{kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.ElectLeaders, kmsg.ControlledShutdown}
+var forwardable = []kmsg.Key{
+	kmsg.CreateTopics, kmsg.DeleteTopics, kmsg.CreatePartitions, kmsg.ElectLeaders, kmsg.ControlledShutdown,
+	kmsg.AlterPartitionAssignments, kmsg.ListPartitionReassignments,
+}
 
 // Seal puts a request for the controller into an Envelope, with the principal and the host of the client as text. They are empty if the request is not
 // OnBehalf of one, but the broker's own.

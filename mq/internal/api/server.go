@@ -61,7 +61,9 @@ type Server struct {
 	parked budget
 	// ticks counts the janitor's rounds: the clock of idle and stalled connections.
 	ticks atomic.Int64
-	meter meter
+	// turningAway counts the connections that are being told that there is no room.
+	turningAway atomic.Int32
+	meter       meter
 	// connLog and accessLog are apart, so that strangers cannot hide what users are denied.
 	connLog, accessLog sparseLog
 
@@ -142,8 +144,18 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	s.mu.Lock()
 	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
 	if s.mu.closed || s.mu.draining || full {
+		tell := !s.mu.closed && !s.mu.draining && s.turningAway.Load() < turningAwayMax
+		if tell {
+			s.turningAway.Add(1)
+			s.wg.Go(func() {
+				defer s.turningAway.Add(-1)
+				turnAway(c.nc)
+			})
+		}
 		s.mu.Unlock()
-		_ = nc.Close()
+		if !tell {
+			_ = nc.Close()
+		}
 		if full {
 			s.connLog.log(slog.LevelWarn, "connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
 		}

@@ -34,10 +34,13 @@ const (
 	keyTxnOffsetCommit         int16 = 28
 	keyDescribeConfigs         int16 = 32
 	keyAlterConfigs            int16 = 33
+	keyDescribeLogDirs         int16 = 35
 	keyCreatePartitions        int16 = 37
 	keyDeleteGroups            int16 = 42
 	keyElectLeaders            int16 = 43
 	keyIncrementalAlterConfigs int16 = 44
+	keyAlterReassignments      int16 = 45
+	keyListReassignments       int16 = 46
 	keyOffsetDelete            int16 = 47
 	keyDescribeCluster         int16 = 60
 	keyDescribeProducers       int16 = 61
@@ -103,10 +106,13 @@ var apis = map[int16]*api{
 	keyTxnOffsetCommit:         {min: 0, max: 6, handle: (*Server).txnOffsetCommit},
 	keyDescribeConfigs:         {min: 0, max: 4, handle: (*Server).describeConfigs},
 	keyAlterConfigs:            {min: 0, max: 2, handle: (*Server).alterConfigs},
+	keyDescribeLogDirs:         {min: 0, max: 5, handle: (*Server).describeLogDirs},
 	keyCreatePartitions:        {min: 0, max: 3, handle: (*Server).createPartitions},
 	keyDeleteGroups:            {min: 0, max: 3, handle: (*Server).deleteGroups},
 	keyElectLeaders:            {min: 0, max: 2, handle: (*Server).electLeaders},
 	keyIncrementalAlterConfigs: {min: 0, max: 1, handle: (*Server).incrementalAlterConfigs},
+	keyAlterReassignments:      {min: 0, max: 1, needs: (*meta.Image).Reassignments, handle: (*Server).alterReassignments},
+	keyListReassignments:       {min: 0, max: 0, needs: (*meta.Image).Reassignments, handle: (*Server).listReassignments},
 	keyOffsetDelete:            {min: 0, max: 0, handle: (*Server).offsetDelete},
 	keyDescribeCluster:         {min: 0, max: 2, handle: (*Server).describeCluster},
 	keyDescribeProducers:       {min: 0, max: 0, handle: (*Server).describeProducers},

@@ -1,9 +1,14 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
 	"maps"
+	"math"
+	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -34,11 +39,20 @@ func (a *brokerAdmin) BrokerConfigs(all bool) []api.ConfigValue {
 func (a *brokerAdmin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
 	switch kind {
 	case kmsg.ConfigResourceTypeBroker:
-		return checkBrokerConfig(config)
+		return cmp.Or(checkBrokerConfig(config), a.checkBatchLimit(config, "message.max.bytes"))
 	case kmsg.ConfigResourceTypeGroupConfig:
 		return a.b.cfg.checkGroupConfig(config)
 	}
-	return checkTopicConfig(config)
+	return cmp.Or(checkTopicConfig(config), a.checkBatchLimit(config, "max.message.bytes"))
+}
+
+// checkBatchLimit refuses a limit for batches that no request could carry. The greatest number passes: programs say "no limit of its own" by it.
+func (a *brokerAdmin) checkBatchLimit(config map[string]string, key string) error {
+	n, _ := strconv.Atoi(strings.TrimSpace(config[key]))
+	if frame := int(a.b.cfg.SocketRequestBytesMax); n > frame && n != math.MaxInt32 {
+		return fmt.Errorf("configuration %s is %d, but socket.request.max.bytes is %d: such a batch could never arrive", key, n, frame)
+	}
+	return nil
 }
 
 // configNode is the znode that holds a configuration. One of topic, group and broker is set.

@@ -32,8 +32,8 @@ func allBrokerKeys() []topicConfig {
 	whole := func(name, def string) topicConfig {
 		return topicConfig{name: name, kind: kmsg.ConfigTypeInt, min: 1, def: fixed(def), doc: stored}
 	}
-	rate := func(name string) topicConfig {
-		return topicConfig{name: name, kind: kmsg.ConfigTypeLong, def: fixed(longMax), doc: stored}
+	rate := func(name, doc string) topicConfig {
+		return topicConfig{name: name, kind: kmsg.ConfigTypeLong, def: fixed(longMax), doc: doc}
 	}
 	keys := []topicConfig{
 		{
@@ -49,7 +49,9 @@ func allBrokerKeys() []topicConfig {
 		},
 		whole("background.threads", "10"), whole("num.io.threads", "8"), whole("num.network.threads", "3"),
 		whole("num.recovery.threads.per.data.dir", "1"), whole("num.replica.fetchers", "1"), whole("log.cleaner.threads", "1"),
-		rate("follower.replication.throttled.rate"), rate("leader.replication.throttled.rate"), rate("replica.alter.log.dirs.io.max.bytes.per.second"),
+		rate("follower.replication.throttled.rate", "bytes a second that throttled replicas here copy while they catch up"),
+		rate("leader.replication.throttled.rate", "bytes a second that throttled leaders here send to replicas that catch up"),
+		rate("replica.alter.log.dirs.io.max.bytes.per.second", stored),
 	}
 	for _, name := range []string{"backoff.ms", "dedupe.buffer.size", "io.buffer.load.factor", "io.buffer.size", "io.max.bytes.per.second"} {
 		k := kafkacfg.Find("log.cleaner." + name)

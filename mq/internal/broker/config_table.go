@@ -73,9 +73,9 @@ var topicConfigs = []topicConfig{
 		name: "flush.ms", broker: "log.flush.interval.ms", kind: kmsg.ConfigTypeLong, def: fixed(longMax),
 		doc: "how long records may wait in the page cache to be synced, where flush.messages lets them",
 	},
-	{name: "follower.replication.throttled.replicas", kind: kmsg.ConfigTypeList, def: fixed(""), doc: stored},
+	{name: "follower.replication.throttled.replicas", kind: kmsg.ConfigTypeList, def: fixed(""), doc: "the replicas, as PARTITION:BROKER or *, for which follower.replication.throttled.rate holds"},
 	{name: "index.interval.bytes", broker: "log.index.interval.bytes", kind: kmsg.ConfigTypeInt, def: fixed("4096"), doc: stored},
-	{name: "leader.replication.throttled.replicas", kind: kmsg.ConfigTypeList, def: fixed(""), doc: stored},
+	{name: "leader.replication.throttled.replicas", kind: kmsg.ConfigTypeList, def: fixed(""), doc: "the replicas, as PARTITION:BROKER or *, for which leader.replication.throttled.rate holds"},
 	{name: "max.compaction.lag.ms", broker: "log.cleaner.max.compaction.lag.ms", kind: kmsg.ConfigTypeLong, min: 1, def: fixed(longMax), doc: "after what time records are compacted in any case"},
 	{
 		name: "max.message.bytes", broker: "message.max.bytes", kind: kmsg.ConfigTypeInt,

@@ -123,11 +123,15 @@ func unbounded(ms int64) int64 {
 
 // settingsOf works out what a topic's configuration means, in the cluster that img shows. Values that cannot be read count as not given.
 func (c *Config) settingsOf(img *meta.Image, t *meta.Topic) topicSettings {
-	now := c.changed(img)
-	replicas := 0
-	if len(t.Partitions) > 0 {
-		replicas = len(t.Partitions[0].Replicas)
+	if len(t.Partitions) == 0 {
+		return c.settingsFor(img, t, 0)
 	}
+	return c.settingsFor(img, t, t.Factor(0))
+}
+
+// settingsFor is settingsOf for a partition with so many replicas.
+func (c *Config) settingsFor(img *meta.Image, t *meta.Topic, replicas int) topicSettings {
+	now := c.changed(img)
 	value := func(name string) string {
 		tc := findTopicConfig(name)
 		if own, ok := t.Config[name]; ok {

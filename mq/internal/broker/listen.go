@@ -82,7 +82,7 @@ func (b *Broker) securePeers() {
 
 // serve starts answering on every listener.
 func (b *Broker) serve() {
-	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, ZnodeOffsets: b.admin}
+	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, Placement: b.admin, ZnodeOffsets: b.admin}
 	backend.Security = b.admin
 	backend.ShareMembers, backend.ShareStates, backend.Queues = b.groups, b.queues, b.queues
 	b.server = api.New(api.Config{

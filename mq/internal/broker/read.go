@@ -172,9 +172,17 @@ func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadRe
 	if ans.DivergingEpoch >= 0 {
 		return dst, res
 	}
+	if res.Outside && r.Offset < ans.LogEnd && p.host.sending.spend(p, 0) {
+		res.Code = kerr.ThrottlingQuotaExceeded // the follower asks again after a pause
+		return dst, res
+	}
+	at := len(dst)
 	// Not to the log's own end: what is being appended at this moment is not the core's yet, and a follower that had it would seem
 	// to be ahead of its leader.
 	dst, res = p.readLog(dst, r, ans.LogEnd, res)
+	if res.Outside {
+		p.host.sending.spend(p, len(dst)-at)
+	}
 	if erased := p.log.Erased(); erased > r.Offset { // after the records: a compaction may have come before them
 		res.Erased = erased
 	}

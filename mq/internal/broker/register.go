@@ -85,6 +85,9 @@ func (s *brokerSession) openReplicas(ctx context.Context) error {
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
 		s.b.host.follow(img, name, s)
+		if len(s.b.host.ofTopic(name)) < len(t.Partitions) {
+			s.b.host.mayHaveStrays(name)
+		}
 		for i := range t.Partitions {
 			isr, suspect := t.Partitions[i].State.ISR, t.Partitions[i].State.Suspect
 			if slices.Contains(suspect, s.b.cfg.BrokerID) {
@@ -162,7 +165,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()

@@ -8,16 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// had reports whether a registration was made with this data directory.
-func (d *brokerDisk) had(former layout.Incarnation) bool {
-	return slices.ContainsFunc(former.Directories, func(dir layout.Directory) bool { return dir.ID == d.id.Directory })
-}
-
 // leftovers returns the operations that remove the ephemeral znodes of the broker's former process, so that the cluster need not wait for its session to
 // end. There are none unless that process is known to be dead: it ran since this machine was started, and this one holds its directory's lock and its
 // addresses. They belong into the multi that registers, whose version of the incarnation proves that no third process has registered since.
 func (s *brokerSession) leftovers(ctx context.Context, former layout.Incarnation) []layout.Op {
-	if !s.b.disk.survived || !s.b.disk.had(former) {
+	if !s.b.disk.survived || !s.b.disk.among(former.Directories) {
 		return nil
 	}
 	path := layout.BrokerPath(s.b.cfg.BrokerID)

@@ -68,6 +68,7 @@ type localReplicas struct {
 		topics map[string]struct{}
 		all    bool
 		synced []layout.ID // by syncHardened
+		strays []string    // topics for dropStrays
 	}
 	wake chan struct{}
 	// grown are logs to which a segment's worth was appended.
@@ -78,6 +79,8 @@ type localReplicas struct {
 	wakeRetention chan struct{}
 	compaction    compactionProgress
 
+	sending, taking *throttle // as a leader, and as a follower
+
 	ticks atomic.Int64 // the time of the replicas' cores
 	moved atomic.Bool  // a high watermark has, since they were saved
 	// behind lead followers that lack records, used were read or written since the last checkpoint, and flushed may have a flush.ms.
@@ -87,6 +90,7 @@ type localReplicas struct {
 func newLocalReplicas(ctx context.Context, cfg *Config, disk *brokerDisk) *localReplicas {
 	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disk: disk, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.settled = h.roleChanged
+	h.sending, h.taking = newThrottle("leader"), newThrottle("follower")
 	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
 	h.fetchers.m = map[int32]*fetcher{}
@@ -166,6 +170,7 @@ func (h *localReplicas) run() {
 		}
 		h.progressed()
 		h.dropTombstoned(img, session)
+		h.dropStrays(img, session)
 	}
 }
 

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -51,6 +52,8 @@ type question struct {
 	req replica.FetchRequest
 	// state is the version of the partition's state that the replica knew. A follower that is not in sync any more has to ask again to get in.
 	state int32
+	// outside says that it was not in sync then.
+	outside bool
 }
 
 // fetchPause keeps a partition from being asked about, in the leader epoch in which it failed.
@@ -129,7 +132,8 @@ func (f *fetchLoop) lookAt(p *localReplica, copied bool) {
 	p.mu.Lock()
 	req, ok := p.mu.core.NextFetch()
 	end, synced := p.mu.core.LogEnd()
-	_, state := p.mu.core.State()
+	known, state := p.mu.core.State()
+	outside := !slices.Contains(known.ISR, f.host.self)
 	settled := !p.mu.closed && p.mu.role == nil
 	p.mu.Unlock()
 	delete(f.syncing, p)
@@ -149,8 +153,10 @@ func (f *fetchLoop) lookAt(p *localReplica, copied bool) {
 			f.drop(p.key)
 		}
 	case f.paused[p] != nil && !f.paused[p].until.IsZero():
+	case old == nil && outside && f.host.taking.spend(p, 0):
+		f.pauseAt(p, req.LeaderEpoch)
 	case old == nil || old.p != p || old.req != req || old.state != state:
-		f.untold[p.key] = &question{p, req, state}
+		f.untold[p.key] = &question{p, req, state, outside}
 		delete(f.forgotten, p.key)
 	}
 }
@@ -383,6 +389,9 @@ func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartit
 	if api.Answered(rp) {
 		delete(f.told, q.p.key) // asked anew when it has been looked at
 		f.stir(q.p)
+	}
+	if q.outside {
+		f.host.taking.spend(q.p, len(rp.RecordBatches))
 	}
 	if q.p.takeFetched(q.req, rp) {
 		f.pauseAt(q.p, q.req.LeaderEpoch)

@@ -122,8 +122,8 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 	}
 	done := true
 	for i := range t.Partitions {
-		if shown == nil || !same(shown, t, i) {
-			done = h.followPartition(t, int32(i), &s, session) && done
+		if shown == nil || !same(shown, t, i) || t.Factor(int32(i)) != t.Factor(0) {
+			done = h.followPartition(img, t, int32(i), &s, session) && done
 		}
 	}
 	if done {
@@ -132,14 +132,22 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 }
 
 // followPartition makes the replica of one partition what the image says; false: it cannot be opened.
-func (h *localReplicas) followPartition(t *meta.Topic, i int32, s *topicSettings, session *brokerSession) bool {
+func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32, s *topicSettings, session *brokerSession) bool {
 	mp, key := &t.Partitions[i], partitionKey{t.ID, i}
 	p := h.byKey(key)
 	if !slices.Contains(mp.Replicas, h.self) {
 		if p != nil {
 			h.release(p, true)
 		}
+		if p != nil || h.isBroken(key) {
+			h.mayHaveStrays(t.Name)
+		}
 		return true
+	}
+	if t.Factor(i) != t.Factor(0) {
+		own := *s
+		own.minInsync = h.cfg.settingsFor(img, t, t.Factor(i)).minInsync
+		s = &own
 	}
 	if p == nil {
 		var err error

@@ -85,25 +85,33 @@ func byRack(brokers []int32, racks map[int32]string) (order []int32, n int) {
 // all of a partition's.
 func checkAssignment(assignment [][]int32, replicas int, known, live func(int32) bool) (kerr.Code, string) {
 	for p, r := range assignment {
-		switch {
-		case len(r) == 0:
-			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d has no replica", p)
-		case len(r) != replicas:
-			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d has %d replicas, another %d", p, len(r), replicas)
+		if text := checkBrokers(p, r, known); text != "" {
+			return kerr.InvalidReplicaAssignment, text
 		}
-		for i, b := range r {
-			if slices.Contains(r[:i], b) {
-				return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d names broker %d twice", p, b)
-			}
-			if !known(b) {
-				return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d names broker %d, which has never been there", p, b)
-			}
+		if len(r) != replicas {
+			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d has %d replicas, another %d", p, len(r), replicas)
 		}
 		if !slices.ContainsFunc(r, live) {
 			return kerr.InvalidReplicaAssignment, fmt.Sprintf("partition %d names brokers %v, none of which is there", p, r)
 		}
 	}
 	return kerr.None, ""
+}
+
+// checkBrokers says what is wrong with the replicas of one partition.
+func checkBrokers(p int, replicas []int32, known func(int32) bool) string {
+	if len(replicas) == 0 {
+		return fmt.Sprintf("partition %d has no replica", p)
+	}
+	for i, b := range replicas {
+		if slices.Contains(replicas[:i], b) {
+			return fmt.Sprintf("partition %d names broker %d twice", p, b)
+		}
+		if !known(b) {
+			return fmt.Sprintf("partition %d names broker %d, which has never been there", p, b)
+		}
+	}
+	return ""
 }
 
 // checkName checks a topic's name as Kafka's Topic.validate does.

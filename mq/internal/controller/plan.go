@@ -10,6 +10,7 @@ import (
 
 // plan looks at a partition, or at a topic as a whole, and writes what differs from what should be.
 func (c *Controller) plan(t *topic, partition int32) {
+	c.endHopelessWishes(t)
 	if t.busy || t.reads > 0 || t.refusals >= refusalsMax {
 		return
 	}
@@ -71,7 +72,9 @@ func (c *Controller) planTopic(t *topic) {
 		t.busy = true
 		ops = slices.Insert(ops, 0, layout.Check(layout.TopicMarkPath(t.name, t.value.ID), layout.AnyVersion))
 		c.emit(fmt.Sprintf("%d partitions of topic %s", n, t.name), pending{topic: t.name}, ops...)
+		return
 	}
+	c.planMoves(t)
 }
 
 // firstState is the state of a partition that never had one: leader and ISR are the live replicas.
@@ -108,6 +111,9 @@ func (c *Controller) planPartition(t *topic, n int32) {
 	}
 	next, reason := c.desire(t, n)
 	if reason == "" {
+		if t.assignment(n).moving() || c.wishes[t.name][n] != nil {
+			c.enqueue(t.name, whole)
+		}
 		return
 	}
 	next.ControllerEpoch = c.role.Epoch
@@ -126,6 +132,10 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 		if next, reason := c.electOnRequest(s, replicas, led, how.how); reason != "" {
 			return next, reason
 		}
+	}
+	if led && slices.Contains(replicas, s.Leader) && len(without(s.ISR, replicas)) > 0 { // the leader had not heard of a reassignment
+		next, _ := c.restate(s, replicas)
+		return next, "replicas that are not assigned leave the ISR"
 	}
 	if led && !c.isLeaving(s.Leader) {
 		return c.withoutDead(s)

@@ -18,6 +18,7 @@ type requests struct {
 	growths   map[string]*growth
 	deletions map[string]*deletion
 	elections map[TopicPartition]*election
+	wishes    map[string]map[int32]*wish // by topic and partition
 	shutdowns []shutdown
 	leaving   map[int32]int64 // brokers about to stop: incarnation
 	// touched are the topics about which something has changed since requests were looked at.
@@ -62,7 +63,7 @@ func newRequests() requests {
 	return requests{
 		creations: make(map[string]*creation), growths: make(map[string]*growth), deletions: make(map[string]*deletion),
 		elections: make(map[TopicPartition]*election), leaving: make(map[int32]int64),
-		touched: make(map[string]bool),
+		touched: make(map[string]bool), wishes: make(map[string]map[int32]*wish),
 	}
 }
 
@@ -116,6 +117,11 @@ func (c *Controller) failRequests() {
 	}
 	for _, r := range c.shutdowns {
 		tokens = append(tokens, r.token)
+	}
+	for _, wishes := range c.wishes {
+		for _, w := range wishes {
+			tokens = append(tokens, w.token)
+		}
 	}
 	slices.Sort(tokens)
 	for _, token := range tokens {
@@ -349,7 +355,7 @@ func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32
 	if total <= len(have) || len(have) == 0 {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q has %d partitions; %d cannot be made of them", t.name, len(have), total)
 	}
-	rf := len(have[0])
+	rf := len(t.assignment(0).target())
 	if assignment != nil {
 		if len(assignment) != total-len(have) {
 			return nil, kerr.InvalidReplicaAssignment, fmt.Sprintf("topic %q: %d assignments for %d new partitions", t.name, len(assignment), total-len(have))

@@ -50,6 +50,8 @@ type Abilities struct {
 	Sparse bool `json:"sparse,omitempty"`
 	// Envelopes: as the controller it takes forwarded requests in an Envelope, with their principals.
 	Envelopes bool `json:"envelopes,omitempty"`
+	// Reassignments: it finishes them as the controller, and as a leader waits for in-sync replicas that it does not know yet.
+	Reassignments bool `json:"reassignments,omitempty"`
 	// Transactions: it takes part in transactions, as a coordinator and as a leader.
 	Transactions bool `json:"transactions,omitempty"`
 	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.

@@ -352,6 +352,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 		return
 	}
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
+	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
 	if t.Config == nil {
 		t.Config = map[string]string{}
 	}

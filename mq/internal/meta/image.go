@@ -57,8 +57,15 @@ type Topic struct {
 	// Czxid is greater than that of every earlier topic of this name.
 	Czxid      int64
 	Partitions []Partition
+	// Adding and Removing are the replicas that reassignments add and remove, by partition.
+	Adding, Removing map[int32][]int32
 	// Config is the topic's own configuration; never nil.
 	Config map[string]string
+}
+
+// Factor is how many replicas a partition has, without those that are being added.
+func (t *Topic) Factor(partition int32) int {
+	return len(t.Partitions[partition].Replicas) - len(t.Adding[partition])
 }
 
 // Partition is a partition's assignment and state.
@@ -128,6 +135,11 @@ func (img *Image) TopicNames() []string {
 	}
 	slices.Sort(names)
 	return names
+}
+
+// Reassignments says that every live broker, and so the controller, knows them.
+func (img *Image) Reassignments() bool {
+	return img.all(func(a layout.Abilities) bool { return a.Reassignments })
 }
 
 // Transactional says that every live broker takes part in transactions: one of an earlier version would show readers of committed records what

@@ -294,6 +294,14 @@ func (p *Partition) Size() int64 {
 	return 0
 }
 
+// StoredSize is Size, for which it opens the log if that has records.
+func (p *Partition) StoredSize() int64 {
+	if p.LEO() > p.LogStart() {
+		_, _ = p.wal() // a log that cannot be opened has no size
+	}
+	return p.Size()
+}
+
 // Err returns why the partition takes no appends any more, nil if it does.
 func (p *Partition) Err() error {
 	p.mu.Lock()

@@ -206,6 +206,10 @@ func (r *Replica) advance() {
 	if r.role.Kind != Leader || len(r.state.ISR) < min(r.cfg.MinInsync, len(r.cfg.Replicas)) {
 		return
 	}
+	// A reassignment changes assignment and ISR together, but they are seen one after the other. Nothing is known of a member that is in the latter only.
+	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.isr.proposed, r.unassigned) {
+		return
+	}
 	hw := r.position()
 	for i := range r.members {
 		m := &r.members[i]
@@ -220,6 +224,8 @@ func (r *Replica) advance() {
 		}
 	}
 }
+
+func (r *Replica) unassigned(broker int32) bool { return !slices.Contains(r.cfg.Replicas, broker) }
 
 func (r *Replica) releaseSynced() {
 	for w, ok := r.one.pop(r.position()); ok; w, ok = r.one.pop(r.position()) {

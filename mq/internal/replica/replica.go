@@ -96,6 +96,7 @@ func (r *Replica) Configure(cfg Config) {
 			continue
 		}
 		m := newMember(b)
+		m.caughtUp = r.now
 		if i := slices.IndexFunc(old, func(o member) bool { return o.broker == b }); i >= 0 {
 			m = old[i]
 		}

@@ -404,3 +404,15 @@ func TestRefusedMemberIsTriedAgain(t *testing.T) {
 	}
 	require.NotZero(t, joins())
 }
+
+// A leader that hears of an in-sync replica before it hears of its assignment acknowledges nothing without it: it may be elected.
+func TestUnassignedMemberHoldsTheHighWatermark(t *testing.T) {
+	p := newPair(t)
+	p.lead.SetState(state(1, 0, 1, 2, 3), 1)
+	p.produce(1, 1)
+	p.fetch()
+	p.fetch()
+	require.Empty(t, drain(p.lead))
+	p.lead.SetState(state(1, 0, 1, 2), 2)
+	require.Equal(t, []Ack{{1, kerr.None}}, drain(p.lead))
+}

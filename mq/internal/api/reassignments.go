@@ -1,0 +1,105 @@
+package api
+
+import (
+	"context"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+)
+
+// Placement is where replicas are: on which brokers, and in which directories of this one.
+type Placement interface {
+	// Reassign has the controller move a partition to these brokers; nil cancels. keepFactor refuses another number of them than it has.
+	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
+	// LogDirs describes the broker's data directories, with the partitions that are wanted.
+	LogDirs(wanted func(topic string, partition int32) bool) []kmsg.DescribeLogDirsResponseDir
+}
+
+// alterReassignments answers AlterPartitionReassignments (KIP-455) when the reassignments have begun.
+func (s *Server) alterReassignments(cl *call) {
+	req := cl.req.(*kmsg.AlterPartitionAssignmentsRequest)
+	cl.background(func() {
+		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
+		defer cancel()
+		resp := response[*kmsg.AlterPartitionAssignmentsResponse](cl)
+		resp.AllowReplicationFactorChange = req.AllowReplicationFactorChange
+		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
+			return
+		}
+		var moving burst.Group
+		for _, t := range req.Topics {
+			answers := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
+			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: answers})
+			for i, p := range t.Partitions {
+				moving.Go(func() {
+					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, !req.AllowReplicationFactorChange)
+					answers[i].Partition, answers[i].ErrorCode, answers[i].ErrorMessage = p.Partition, int16(out.Code), optional(out.Text)
+				})
+			}
+		}
+		moving.Wait()
+		cl.reply(resp)
+	})
+}
+
+// listReassignments answers ListPartitionReassignments, as the controller sees them: a caller that has just begun one must not take it for finished.
+func (s *Server) listReassignments(cl *call) {
+	req := cl.req.(*kmsg.ListPartitionReassignmentsRequest)
+	cl.background(func() {
+		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
+		defer cancel()
+		resp := response[*kmsg.ListPartitionReassignmentsResponse](cl)
+		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
+			return
+		}
+		wanted := selection(req.Topics, func(t kmsg.ListPartitionReassignmentsRequestTopic) (string, []int32) { return t.Topic, t.Partitions })
+		img := s.backend.Metadata.Image()
+		for _, name := range img.TopicNames() {
+			if moving := reassignmentsOf(img.Topics[name], wanted); moving != nil {
+				resp.Topics = append(resp.Topics, kmsg.ListPartitionReassignmentsResponseTopic{Topic: name, Partitions: moving})
+			}
+		}
+		cl.reply(resp)
+	})
+}
+
+func reassignmentsOf(t *meta.Topic, wanted func(string, int32) bool) (moving []kmsg.ListPartitionReassignmentsResponseTopicPartition) {
+	for n := range int32(len(t.Partitions)) {
+		if len(t.Adding[n])+len(t.Removing[n]) > 0 && wanted(t.Name, n) {
+			moving = append(moving, kmsg.ListPartitionReassignmentsResponseTopicPartition{
+				Partition: n, Replicas: t.Partitions[n].Replicas, AddingReplicas: t.Adding[n], RemovingReplicas: t.Removing[n],
+			})
+		}
+	}
+	return moving
+}
+
+// describeLogDirs answers DescribeLogDirs (KIP-113).
+func (s *Server) describeLogDirs(cl *call) {
+	req := cl.req.(*kmsg.DescribeLogDirsRequest)
+	cl.background(func() {
+		resp := response[*kmsg.DescribeLogDirsResponse](cl)
+		resp.Dirs = s.backend.Placement.LogDirs(selection(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) (string, []int32) { return t.Topic, t.Partitions }))
+		cl.reply(resp)
+	})
+}
+
+// selection says which partitions a request names; a list of null names all.
+func selection[T any](topics []T, of func(T) (string, []int32)) func(topic string, partition int32) bool {
+	named := map[string][]int32{}
+	for _, t := range topics {
+		name, partitions := of(t)
+		named[name] = append(named[name], partitions...)
+	}
+	for _, partitions := range named {
+		slices.Sort(partitions)
+	}
+	return func(topic string, partition int32) bool {
+		_, found := slices.BinarySearch(named[topic], partition)
+		return found || topics == nil
+	}
+}

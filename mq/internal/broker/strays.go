@@ -1,0 +1,95 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"io/fs"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// strayWait bounds how long the replicas' loop waits for the ensemble to confirm a deletion.
+const strayWait = time.Second
+
+// dropStrays deletes the data of partitions that were reassigned to other brokers. What fails is tried again with the next image.
+func (h *localReplicas) dropStrays(img *meta.Image, session *brokerSession) {
+	h.pending.Lock()
+	topics := h.pending.strays
+	h.pending.strays = nil
+	h.pending.Unlock()
+	slices.Sort(topics)
+	for _, name := range slices.Compact(topics) {
+		if t := img.Topics[name]; t != nil {
+			if err := h.dropStraysOf(t, session); err != nil && session.ctx.Err() == nil {
+				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
+				h.mayHaveStrays(name)
+			}
+		}
+	}
+}
+
+// mayHaveStrays has dropStrays look at a topic.
+func (h *localReplicas) mayHaveStrays(topic string) {
+	h.pending.Lock()
+	defer h.pending.Unlock()
+	h.pending.strays = append(h.pending.strays, topic)
+}
+
+// dropStraysOf believes no image: a late one may hide that the replica has been added again and is in sync. It asks the ensemble after the replica was
+// closed. An addition after that answer begins a leader epoch in which this broker has fetched nothing.
+func (h *localReplicas) dropStraysOf(t *meta.Topic, session *brokerSession) error {
+	names, err := h.disk.fs.ReadDir(h.disk.name(topicsDir, t.ID.String()))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	var strays []partitionKey
+	for _, name := range names {
+		if i, err := strconv.ParseUint(name, 10, 31); err == nil && h.byKey(partitionKey{t.ID, int32(i)}) == nil {
+			strays = append(strays, partitionKey{t.ID, int32(i)})
+		}
+	}
+	if strays == nil {
+		return nil
+	}
+	now, err := session.readTopic(t.Name)
+	if err != nil || now.ID != t.ID {
+		return err
+	}
+	for _, key := range strays {
+		if int(key.index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.index], h.self) {
+			continue
+		}
+		if err := partition.Remove(h.disk.fs, h.disk.partitionDir(key)); err != nil {
+			return err
+		}
+		h.opened(key, nil)
+		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.index, "replicas", now.Replicas[key.index])
+	}
+	if len(h.ofTopic(t.Name)) == 0 {
+		_ = h.disk.fs.Remove(h.disk.name(topicsDir, t.ID.String())) // fails unless it is empty
+	}
+	return nil
+}
+
+// readTopic reads a topic's assignment behind a sync; one without an id if there is none.
+func (s *brokerSession) readTopic(name string) (layout.Topic, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, strayWait)
+	defer cancel()
+	if err := s.zk.Sync(ctx, "/"); err != nil {
+		return layout.Topic{}, err
+	}
+	data, _, err := s.zk.Get(ctx, layout.TopicPath(name))
+	switch {
+	case errors.Is(err, zk.ErrNoNode):
+		return layout.Topic{}, nil
+	case err != nil:
+		return layout.Topic{}, err
+	}
+	return layout.DecodeTopic(data)
+}

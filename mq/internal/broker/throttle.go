@@ -1,0 +1,61 @@
+package broker
+
+import (
+	"fmt"
+	"strconv"
+	"strings"
+	"sync"
+	"time"
+)
+
+// throttleCredit is for how long a throttle saves up what was not used. It exceeds a fetcher's longest pause, or the rate would not be reached.
+const throttleCredit = time.Second
+
+// throttle bounds what a broker sends to replicas that catch up, or takes as one (KIP-73). Replicas in sync are never held back.
+type throttle struct {
+	rateKey, replicasKey string // of the broker, and of topics
+
+	mu   sync.Mutex
+	debt float64 // bytes beyond the rate, as of at. Not a time, so that another rate counts at once
+	at   time.Time
+}
+
+func newThrottle(side string) *throttle {
+	return &throttle{rateKey: side + ".replication.throttled.rate", replicasKey: side + ".replication.throttled.replicas"}
+}
+
+// rate is the bytes a second that hold for a replica; 0 if it is not throttled.
+func (t *throttle) rate(p *localReplica) float64 {
+	img := p.host.image()
+	topic := img.TopicByID(p.key.topic)
+	if topic == nil || topic.Config[t.replicasKey] == "" {
+		return 0
+	}
+	now := p.host.cfg.changed(img)
+	value, ok := now.value(t.rateKey)
+	if !ok {
+		return 0
+	}
+	self := fmt.Sprintf("%d:%d", p.key.index, p.host.self)
+	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
+		if named = strings.TrimSpace(named); named == "*" || named == self {
+			rate, _ := strconv.ParseFloat(value, 64)
+			return max(rate, 1)
+		}
+	}
+	return 0
+}
+
+// spend counts bytes that are copied for a replica, and reports whether the next have to wait.
+func (t *throttle) spend(p *localReplica, bytes int) (wait bool) {
+	rate := t.rate(p)
+	if rate == 0 {
+		return false
+	}
+	t.mu.Lock()
+	defer t.mu.Unlock()
+	now := time.Now()
+	t.debt = max(t.debt-rate*now.Sub(t.at).Seconds(), -rate*throttleCredit.Seconds()) + float64(bytes)
+	t.at = now
+	return t.debt > 0
+}
