@@ -34,7 +34,7 @@ func TestFranzTests(t *testing.T) {
 		t.Skip("takes a minute")
 	}
 	tg := startOurKafka(t, 3, false)
-	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share|848", "github.com/twmb/franz-go/pkg/kgo")
+	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share", "github.com/twmb/franz-go/pkg/kgo")
 	cmd.Args = append(cmd.Args, "-run="+franzClusterTests(t))
 	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
 	out, err := cmd.CombinedOutput()
