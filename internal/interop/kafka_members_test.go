@@ -15,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -145,11 +146,16 @@ func (tg *kafkaTarget) moveGroup(t *testing.T, start startMember) {
 func (g *movingGroup) settle(kind string) {
 	t := g.t
 	t.Helper()
-	eventually(t, fmt.Sprintf("a stable %s group of %d", kind, len(g.stops)), func() bool {
+	want := fmt.Sprint("Stable ", kind, slices.Repeat([]int{movingPartitions / len(g.stops)}, len(g.stops)))
+	require.EventuallyWithT(t, func(c *assert.CollectT) {
 		info, err := g.client.DescribeGroup(t.Context(), g.name)
-		return err == nil && info.State == "Stable" && cmp.Or(info.Type, "classic") == kind && len(info.Members) == len(g.stops) &&
-			!slices.ContainsFunc(info.Members, func(m mq.MemberInfo) bool { return len(m.Assigned) != movingPartitions/len(g.stops) })
-	})
+		require.NoError(c, err)
+		var shares []int
+		for _, m := range info.Members {
+			shares = append(shares, len(m.Assigned))
+		}
+		require.Equal(c, want, fmt.Sprint(info.State, " ", cmp.Or(info.Type, "classic"), shares))
+	}, 2*time.Minute, 50*time.Millisecond) // a JVM may have to start
 	records := make([]*mq.Record, 100)
 	for i := range records {
 		value := []byte(strconv.Itoa(g.sent + i))
