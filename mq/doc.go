@@ -74,6 +74,9 @@
 // away is yielded. Delivery is at least once: what was consumed and not committed
 // comes again when a member dies.
 //
+// Groups use the classic protocol or that of KIP-848, in which only the partitions
+// that move are stopped: see [GroupProtocol] and docs/groups.md.
+//
 // A group without a committed offset starts where AutoOffsetReset says. The
 // consumer commits that position as soon as it knows it, also for callers that
 // commit by hand, so that what is written while members restart, join or leave is
@@ -115,8 +118,8 @@
 //     log once, and in the order of Send.
 //   - A consumer sees only what every in-sync replica has, and under
 //     [ReadCommitted] only what no open transaction may still take back.
-//   - In a generation of a group a partition has one owner; a member of an older
-//     generation cannot commit.
+//   - In a group a partition has one owner at a time; a member that the group has
+//     given up cannot commit.
 //   - A write whose answer was lost has an unknown outcome, and its error says so:
 //     [ErrUnknownOutcome].
 //

@@ -46,11 +46,11 @@ type Metadata interface {
 	TopicDefaults(replicas int) []ConfigValue
 	// BrokerConfigs returns the configuration of this broker, or what all brokers have been told, sorted by name.
 	BrokerConfigs(all bool) []ConfigValue
-	// CheckConfig says what is wrong with configurations of topics, or with changes of those of brokers.
+	// CheckConfig says what is wrong with configurations of topics or groups, or with changes of those of brokers.
 	CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error
 }
 
-// Resource is what has configurations: a topic or a broker; a broker without a name stands for all of them.
+// Resource is what has configurations: a topic, a group or a broker; a broker without a name stands for all of them.
 type Resource struct {
 	Type kmsg.ConfigResourceType
 	Name string
@@ -292,7 +292,7 @@ type Topics interface {
 	CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) Outcome
 	// DeleteTopic deletes the topic of this name and id; a zero id: whatever topic has the name.
 	DeleteTopic(ctx context.Context, topic string, id layout.ID) Outcome
-	// AlterConfig replaces (replace) or changes the configuration of a topic, of this broker or of all; a nil value removes one.
+	// AlterConfig replaces (replace) or changes the configuration of a topic, of a group, of this broker or of all; a nil value removes one.
 	AlterConfig(ctx context.Context, of Resource, changes map[string]*string, replace, validateOnly bool) Outcome
 	// AutoCreate creates a topic because a client asked about it, if the broker is configured to. It does not wait.
 	AutoCreate(topic string) bool
