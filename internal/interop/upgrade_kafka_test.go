@@ -42,7 +42,7 @@ func upgradeBrokers(t *testing.T, old, now build) {
 	keys.awaitCompaction()
 }
 
-// keyedTopic is a compacted topic with ten keys. The release does not compact, and its
+// keyedTopic is a compacted topic with ten keys. The first release does not compact, and its
 // followers refuse the gaps that compaction leaves.
 type keyedTopic struct {
 	c       *brokerCluster

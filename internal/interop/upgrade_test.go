@@ -15,6 +15,7 @@ import (
 // upgraded to what is here.
 var releases = []string{
 	"d40ad9c14c2b37cf3efe7bd43e3b49e0cc7df098",
+	"3e8eee3a82367205f8085cb9321824b81e1b1f07",
 }
 
 // build is one version's programs.
@@ -36,6 +37,9 @@ func TestUpgrade(t *testing.T) {
 	now := buildPrograms(t, filepath.Join("..", ".."))
 	for _, commit := range releases {
 		t.Run(commit[:7], func(t *testing.T) {
+			if commit != releases[0] && testing.Short() {
+				t.Skip("the first release is the one that differs most")
+			}
 			old := buildPrograms(t, checkOut(t, commit))
 			for _, s := range slices.Concat(upgradeEnsembleStories, upgradeBrokerStories, upgradeProcessStories) {
 				t.Run(s.name, func(t *testing.T) {
