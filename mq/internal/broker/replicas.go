@@ -288,14 +288,16 @@ func (h *localReplicas) release(p *localReplica, clean bool) {
 // dropTombstoned deletes what is left of deleted topics, and confirms it (R12).
 func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) {
 	for id, t := range img.Tombstones {
-		if t.Confirmed[h.self] || !slices.Contains(t.Brokers(), h.self) {
+		if _, sent := session.confirming.Load(id); sent || t.Confirmed[h.self] || !slices.Contains(t.Brokers(), h.self) {
 			continue
 		}
 		if err := h.deleteTopic(t.Topic, id, len(t.Replicas)); err != nil {
 			h.log.Error("a deleted topic's data cannot be deleted", "topic", t.Topic, "id", id.String(), "err", err)
 			continue
 		}
+		session.confirming.Store(id, nil)
 		session.zk.Go(session.ctx, h.cfg.createOp(layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
+			session.confirming.Delete(id)
 			if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
 				pause(session.ctx, 0)
 				h.nudge()

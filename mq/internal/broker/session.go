@@ -21,6 +21,8 @@ type brokerSession struct {
 	reader *metadataReader
 	ctrl   *controllerRunner
 	inc    atomic.Int64
+	// confirming has the ids of deleted topics whose confirmations are on their way.
+	confirming sync.Map
 }
 
 // incarnation is the incarnation the broker is registered with, -1 before it is.
