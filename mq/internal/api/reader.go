@@ -33,6 +33,8 @@ type reader struct {
 	frame []byte
 	// waiting is the fetch that waits for data, to be cut short by the next request.
 	waiting longPoll
+	// last is the API of the latest request.
+	last kmsg.Key
 	// login is nil on a listener without SASL.
 	login *login
 }
@@ -105,7 +107,7 @@ func (r *reader) readOne() error {
 	// Nothing is held that others wait for while this connection waits for itself.
 	r.frameSince.Store(0)
 	r.cutWaiting()
-	if err := r.awaitRoom(); err != nil {
+	if err := r.awaitRoom(kmsg.Key(key)); err != nil {
 		return err
 	}
 	if size > frameStepBytes { // small ones need no more than a connection has, and nobody can hold them up
@@ -173,10 +175,16 @@ func (r *reader) cutWaiting() {
 }
 
 // awaitRoom waits while too many requests wait for their answers, or too many answers to be taken, or a quota says so.
-func (r *reader) awaitRoom() error {
+// For a request that may not overlap with those before it, one is too many.
+func (r *reader) awaitRoom(key kmsg.Key) error {
+	limit := r.s.cfg.InFlightMax
+	if !overlaps(r.last, key) {
+		limit = 1
+	}
+	r.last = key
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for !r.mu.closed && (len(r.mu.queue) >= r.s.cfg.InFlightMax || r.mu.unsent > unsentBytesMax) {
+	for !r.mu.closed && (len(r.mu.queue) >= limit || r.mu.unsent > unsentBytesMax) {
 		r.room.Wait()
 	}
 	if !r.mu.muted.IsZero() {
