@@ -164,6 +164,9 @@ type Config struct {
 	Seed uint64
 	// Logger receives what an operator should know. Nil: nothing is logged.
 	Logger *slog.Logger
+
+	// omitted are the keys whose fields have Kafka's defaults because a file does not name them.
+	omitted []string
 }
 
 // Listener is one address a broker serves.
@@ -245,6 +248,7 @@ func (c Config) machinery() broker.Config {
 		TxnTimeoutMax:                  c.TxnTimeoutMax,
 		TxnIDExpiration:                c.TxnIDExpiration,
 		Properties:                     maps.Clone(c.Properties),
+		Omitted:                        c.omitted,
 		Seed:                           c.Seed,
 		Logger:                         c.Logger,
 	}

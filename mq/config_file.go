@@ -59,7 +59,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true, DataDir: read.DataDir(broker.IsDataDir)}
-	c.Properties = read.Fill(&c, true)
+	c.Properties, c.omitted = read.Fill(&c, true), read.Omitted()
 	read.CheckID()
 	c.setAccess(&read)
 	c.setListeners(&read, kafkacfg.Hostname)

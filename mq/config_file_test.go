@@ -198,7 +198,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 // A file can say whatever a program can, but for what only a program has.
 func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
-	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "Zookeeper", "Properties", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
+	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
 		i := slices.IndexFunc(kafkacfg.Keys, func(k kafkacfg.Key) bool { return k.Field == field.Name })
 		if i < 0 {

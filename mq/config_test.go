@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"reflect"
 	"slices"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -35,7 +36,7 @@ func samePlaces(t *testing.T, given, taken any, except ...string) {
 	g, k := reflect.ValueOf(given), reflect.ValueOf(taken)
 	require.Equal(t, g.NumField(), k.NumField())
 	for field, f := range g.Fields() {
-		name := field.Name
+		name := strings.ToUpper(field.Name[:1]) + field.Name[1:]
 		require.False(t, k.FieldByName(name).IsZero(), name)
 		if !slices.Contains(except, name) {
 			require.Equal(t, f.Interface(), k.FieldByName(name).Interface(), name)
@@ -58,9 +59,10 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	fill(reflect.ValueOf(&cfg.Broker).Elem())
 	cfg.Broker.Properties = map[string]string{"a": "b"}
 	cfg.Broker.InterBrokerTLS, cfg.Broker.InterBrokerSASL, cfg.Broker.Authorizer = &tls.Config{}, &SASLLogin{}, &AuthorizerConfig{}
+	cfg.Broker.omitted = []string{"a"}
 	taken := cfg.machinery()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
-	samePlaces(t, cfg.Broker, taken.Broker, "Listeners", "InterBrokerSASL", "Authorizer")
+	samePlaces(t, cfg.Broker, taken.Broker, "Omitted", "Listeners", "InterBrokerSASL", "Authorizer")
 	samePlaces(t, cfg.Broker.Listeners[0], taken.Broker.Listeners[0], "SASL")
 	samePlaces(t, listeners(0)[0], taken.Listen(0)[0], "SASL")
 }

@@ -82,6 +82,7 @@ type Config struct {
 	TxnIDExpiration                time.Duration
 
 	Properties map[string]string
+	Omitted    []string
 
 	Seed   uint64
 	Logger *slog.Logger

@@ -177,6 +177,9 @@ func (c *changedConfig) given(key, static, def string) []api.GivenConfig {
 	if v, ok := c.all[key]; ok && valid(key, v) {
 		add(v, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
 	}
+	if slices.Contains(c.Omitted, key) && static == kafkacfg.Find(key).Default {
+		def = static
+	}
 	if _, said := c.Properties[key]; said || static != def {
 		add(static, kmsg.ConfigSourceStaticBrokerConfig)
 	}

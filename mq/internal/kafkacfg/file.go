@@ -253,3 +253,13 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 	}
 	return rest
 }
+
+// Omitted lists the keys whose fields get Kafka's defaults from Fill.
+func (f *File) Omitted() (names []string) {
+	for i := range Keys {
+		if k := &Keys[i]; k.Use == InField && !k.safer && !f.has(k.Name) {
+			names = append(names, k.Name)
+		}
+	}
+	return names
+}
