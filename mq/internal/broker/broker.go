@@ -40,7 +40,6 @@ type Broker struct {
 	clusterID   atomic.Pointer[string]
 	producerIDs producerIDs
 	random      *random
-	toldTooFew  atomic.Bool // that there are too few brokers for an internal topic
 
 	// registered is called when the broker has registered, before it stands for controller.
 	registered func()

@@ -33,10 +33,6 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 		config["min.insync.replicas"] = least
 	}
 	code := b.admin.ensureTopic(ctx, topic, partitions, replicas, config)
-	if code == kerr.InvalidReplicationFactor && !b.toldTooFew.Swap(true) {
-		b.cfg.Logger.Error("clients wait for a coordinator: an internal topic is to have more replicas than there are brokers. "+
-			"Start the others, or lower its replication.factor in the configuration", "topic", topic, "replicas", replicas)
-	}
 	if code == kerr.InvalidReplicationFactor {
 		b.admin.reportTooFewBrokers(topic, replicas)
 	}
