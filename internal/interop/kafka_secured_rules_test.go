@@ -193,10 +193,11 @@ func verdictOf(v reflect.Value, path string, ids map[string][16]byte) (lines []s
 	}
 	for f, field := range v.Fields() {
 		switch {
+		case f.Name == "ConfigErrorCode" && v.FieldByName("ErrorCode").Int() != 0: // it means nothing then
 		case strings.HasSuffix(f.Name, "ErrorCode") && slices.Contains([]int64{29, 30, 31, 53, 55}, field.Int()):
 			lines = append(lines, fmt.Sprintf("%s:%s=%d", path, strings.TrimSuffix(f.Name, "ErrorCode"), field.Int()))
 		case strings.HasSuffix(f.Name, "AuthorizedOperations") && field.Int() > 0:
-			lines = append(lines, fmt.Sprintf("%s:may%b", path, field.Int()))
+			lines = append(lines, fmt.Sprintf("%s:may%016b", path, field.Int()))
 		case f.Name != "UnknownTags":
 			lines = append(lines, verdictOf(field, path, ids)...)
 		}
@@ -367,30 +368,38 @@ func (s *securedBroker) judgeRules(t *testing.T) map[sent][]string {
 	return verdicts
 }
 
-// verdictsThatDiffer are the differences that are meant, as patterns of "RELEASE REQUEST", with the reason.
-var verdictsThatDiffer = map[string]string{}
+// verdictsThatDiffer are the differences that are meant: of the requests that match "RELEASE REQUEST", a part of the verdict is not compared.
+var verdictsThatDiffer = []struct{ requests, part, why string }{
+	{`^3.9 ConsumerGroup`, `.*`, "listed, but not served on ZooKeeper"},
+	{`^3.9 DescribeGroups`, `may.{6}`, "groups have configurations since Kafka 4"},
+	{`^3.9 DeleteTopics  v6`, `/(yes|no)-id`, "we tell the id of a deleted topic, as Kafka 4 does"},
+	{`^3.9 OffsetFetch  v1 `, `.*=30$`, "3.9 refuses the group with an empty answer"},
+}
 
 func compareVerdicts(t *testing.T, release string, ours, apache map[sent][]string) {
-	same, meant, told := 0, map[string]int{}, map[*accessCase]int{}
+	same, meant, wrong := 0, map[string]int{}, map[string][]sent{}
 next:
-	for one, want := range apache {
-		got, served := ours[one]
-		if !served {
+	for one := range apache {
+		if _, served := ours[one]; !served {
 			continue
 		}
-		if slices.Equal(want, got) {
+		want, got := strings.Join(apache[one], " "), strings.Join(ours[one], " ")
+		if want == got {
 			same++
 			continue
 		}
-		for pattern, why := range verdictsThatDiffer {
-			if regexp.MustCompile(pattern).MatchString(release + " " + one.String()) {
-				meant[why]++
+		for _, d := range verdictsThatDiffer {
+			part := regexp.MustCompile(d.part)
+			if regexp.MustCompile(d.requests).MatchString(release+" "+one.String()) && part.ReplaceAllString(want, "") == part.ReplaceAllString(got, "") {
+				meant[d.why]++
 				continue next
 			}
 		}
-		if told[one.c]++; told[one.c] <= 3 {
-			t.Errorf("%v: Apache %v, ours %v", one, want, got)
-		}
+		kind := fmt.Sprintf("%s %s: Apache [%s], ours [%s]", one.c.key.Name(), one.c.variant, want, got)
+		wrong[kind] = append(wrong[kind], one)
+	}
+	for _, kind := range slices.Sorted(maps.Keys(wrong)) {
+		t.Errorf("%s, %d times, as with %v", kind, len(wrong[kind]), wrong[kind][:min(len(wrong[kind]), 3)])
 	}
 	t.Logf("%d verdicts are the same; meant to differ: %v", same, meant)
 	require.Greater(t, same, 5000)
