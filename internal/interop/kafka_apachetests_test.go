@@ -16,6 +16,7 @@ var apacheClientTests = []struct {
 	long          bool
 }{
 	{name: "groups", classes: "consumer.ConsumerTopicCreationTest consumer.PlaintextConsumerCallbackTest consumer.PlaintextConsumerCloseTest"},
+	{name: "secured", long: true, classes: "admin.DescribeAuthorizedOperationsTest consumer.SaslPlainPlaintextConsumerTest"},
 	{name: "positions", long: true, classes: "consumer.PlaintextConsumerAssignTest consumer.PlaintextConsumerCommitTest consumer.PlaintextConsumerFetchTest"},
 	{name: "subscriptions", long: true, classes: "consumer.PlaintextConsumerPollTest consumer.PlaintextConsumerSubscriptionTest"},
 	{name: "consumers", long: true, classes: "consumer.PlaintextConsumerTest"},

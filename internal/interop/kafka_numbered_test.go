@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
 	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/twmb/franz-go/pkg/sasl/plain"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -69,7 +70,15 @@ func startPropertied(ctx context.Context, args string) (*numberedCluster, error)
 	if err != nil {
 		return nil, err
 	}
-	broker.Listeners, broker.InterBrokerListenerName = nil, "" // a free port on loopback
+	broker.Listeners, broker.InterBrokerListenerName = []mq.Listener{{}}, "" // a free port on loopback
+	for _, word := range words {
+		if list, ok := strings.CutPrefix(word, "#users="); ok { // a super user and another, each with its password
+			u := strings.Split(list, ",")
+			broker.Listeners[0].SASL = &mq.SASLConfig{PlainUsers: map[string]string{u[0]: u[1], u[2]: u[3]}}
+			broker.InterBrokerSASL = &mq.SASLLogin{Mechanism: "PLAIN", User: u[0], Password: u[1]}
+			broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:" + u[0]}}
+		}
+	}
 	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
 	if err != nil {
 		return nil, err
@@ -94,7 +103,7 @@ func (c *numberedCluster) start(ctx context.Context, id int) error {
 	if err != nil {
 		return err
 	}
-	c.brokers[id], c.configs[id].Listeners = b, []mq.Listener{{Address: b.Addr()}}
+	c.brokers[id], c.configs[id].Listeners = b, []mq.Listener{{Address: b.Addr(), SASL: c.configs[id].Listeners[0].SASL}}
 	return nil
 }
 
@@ -136,7 +145,11 @@ func (c *numberedCluster) settle(ctx context.Context) error {
 		}
 	}
 	for _, id := range running {
-		cl, err := kgo.NewClient(kgo.SeedBrokers(c.brokers[id].Addr()))
+		opts := []kgo.Opt{kgo.SeedBrokers(c.brokers[id].Addr())}
+		if login := c.configs[id].InterBrokerSASL; login != nil {
+			opts = append(opts, kgo.SASL(plain.Auth{User: login.User, Pass: login.Password}.AsMechanism()))
+		}
+		cl, err := kgo.NewClient(opts...)
 		if err != nil {
 			return err
 		}

@@ -18,8 +18,12 @@ import kafka.server.ControllerServer;
 import kafka.server.KafkaBroker;
 import org.apache.kafka.clients.admin.Admin;
 import org.apache.kafka.clients.consumer.GroupProtocol;
+import org.apache.kafka.common.acl.AccessControlEntry;
+import org.apache.kafka.common.acl.AclBindingFilter;
 import org.apache.kafka.common.network.ListenerName;
+import org.apache.kafka.common.security.auth.SecurityProtocol;
 import org.apache.kafka.common.test.ClusterInstance;
+import org.apache.kafka.common.test.JaasUtils;
 import org.apache.kafka.common.test.api.ClusterConfig;
 import org.apache.kafka.common.test.api.Type;
 import org.apache.kafka.server.common.Feature;
@@ -44,6 +48,10 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
         this.cluster = new Cluster(config);
         if (config.features().getOrDefault(Feature.GROUP_VERSION, (short) 1) == 0) {
             cluster.properties.put("group.coordinator.rebalance.protocols", "classic");
+        }
+        if (config.brokerSecurityProtocol() == SecurityProtocol.SASL_PLAINTEXT) {
+            cluster.properties.put("#users", String.join(",",
+                    JaasUtils.KAFKA_PLAIN_ADMIN, JaasUtils.KAFKA_PLAIN_ADMIN_PASSWORD, JaasUtils.KAFKA_PLAIN_USER1, JaasUtils.KAFKA_PLAIN_USER1_PASSWORD));
         }
         if (name.contains("ClassicConsumerMultiConsumerSessionTimeout")) {
             // Its members have 1 s to rejoin and send a heartbeat every 3 s, so they evict each other unless all are in the first
@@ -160,6 +168,15 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
                 TestUtils.waitForCondition(
                         () -> admin.describeTopics(Set.of(topic)).allTopicNames().get().get(topic).partitions().size() == partitions,
                         topic + " has not been created");
+            }
+        }
+
+        @Override
+        public void waitAcls(AclBindingFilter filter, Collection<AccessControlEntry> entries) throws InterruptedException {
+            try (Admin admin = admin()) {
+                TestUtils.waitForCondition(
+                        () -> admin.describeAcls(filter).values().get().stream().map(acl -> acl.entry()).toList().containsAll(entries),
+                        entries + " have not been created");
             }
         }
 
