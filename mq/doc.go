@@ -17,7 +17,7 @@
 //
 // Topics are kept in partitions, each by several brokers, and read by position and
 // by consumer groups. Brokers and client speak the protocol of Apache Kafka: its
-// clients work on these brokers, which have no TLS, no SASL and no transactions yet,
+// clients work on these brokers, also with TLS, SASL, ACLs and quotas (docs/security.md),
 // and this client works on Apache Kafka. The brokers keep their metadata in a
 // ZooKeeper ensemble: package zk's, or any other from 3.6 on.
 //
