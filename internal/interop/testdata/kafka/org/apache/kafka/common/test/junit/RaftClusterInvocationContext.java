@@ -121,6 +121,7 @@ public final class RaftClusterInvocationContext implements TestTemplateInvocatio
                 throw new UncheckedIOException(e);
             }
             bootstrap = ask(properties.entrySet().stream()
+                    .filter(property -> !property.getKey().contains(" ")) // one test has a key's documentation for its name
                     .map(property -> " " + property.getKey() + "=" + property.getValue().replace(" ", ""))
                     .collect(Collectors.joining("", "start " + config.numBrokers(), "")));
         }
