@@ -28,7 +28,7 @@ var franzFlows = []kafkaFlow{
 	{name: "franz-go many", run: flowFranzMany},
 }
 
-// TestFranzTests runs franz-go's own tests on brokers of ours, but for those of what these lack: the groups of KIP-848 and KIP-932.
+// TestFranzTests runs franz-go's own tests on brokers of ours, but for those of what these lack: the groups of KIP-932.
 func TestFranzTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")

@@ -57,7 +57,7 @@ var layers = map[string][]string{
 
 	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
-	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
+	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/invariant"},
 
 	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
