@@ -103,6 +103,12 @@
 // [Producer.Transact] commits any records together, to any topics. Consumers see only
 // committed ones under [ReadCommitted].
 //
+// # Queues
+//
+// A [Queue] is for messages that are handled one by one: one receiver gets each, the handler's result is its verdict, and what fails comes again later and in
+// the end goes to the dead letters. [Message] has delays, priorities and a time to live, [QueueConfig] filters, order by key and a window for duplicates.
+// [Client.Request] asks a queue's receivers, and [Consumer.Handle] has retries and dead letters for streams. See docs/queues.md.
+//
 // # What is promised
 //
 //   - A record acknowledged with [AcksAll], the default, was synced to disk by

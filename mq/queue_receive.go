@@ -119,6 +119,7 @@ type receiver struct {
 	forgotten []error
 	// stalled says that fetched messages were given back because no handler came for them. Nothing is fetched until one comes.
 	stalled bool
+	idle    int // goroutines that wait for a message
 }
 
 // turnsMax is how many messages of a priority go first before one from below has its turn.
@@ -230,7 +231,7 @@ func (r *receiver) next() (*lease, error) {
 		}
 		m := r.turnLocked()
 		if m == nil {
-			r.changed.Wait()
+			r.waitLocked()
 			continue
 		}
 		l := m.ready[0]
@@ -240,6 +241,18 @@ func (r *receiver) next() (*lease, error) {
 		}
 	}
 	return nil, nil
+}
+
+func (r *receiver) waitLocked() {
+	for _, s := range r.members[0].sessions {
+		if s.lazy {
+			s.lazy = false
+			signal(s.wake)
+		}
+	}
+	r.idle++
+	r.changed.Wait()
+	r.idle--
 }
 
 // turnLocked returns the member whose message is next; nil if there is none, or a more urgent one is on its way.

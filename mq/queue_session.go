@@ -39,7 +39,10 @@ type shareSession struct {
 	epoch         int32
 	fetch, ack    *shareCall
 	paused        bool // a partition has failed: no fetch until the next tick
-	stopping      bool
+	// lazy says that the broker has no more, and every handler has work: no fetch until one is idle, or the next tick. New messages go to idle receivers
+	// meanwhile, and the next verdict finds no long poll to cut short.
+	lazy     bool
+	stopping bool
 }
 
 // shareCall is a request on its way.
@@ -161,7 +164,7 @@ func (s *shareSession) tick() {
 		l.tickLocked(now)
 	}
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
-	if s.paused = false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for more urgent ones
+	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for more urgent ones
 		s.r.changed.Broadcast()
 	}
 }
@@ -173,7 +176,7 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	}
 	most := s.r.q.cfg.InFlightMax
 	room, moved := most-len(s.held)+s.resting, !slices.Equal(s.wanted, s.known)
-	fetch := s.fetch == nil && !s.paused && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
+	fetch := s.fetch == nil && !s.paused && !s.lazy && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
 		room > 0 && (2*room >= most || len(s.m.ready) == 0)
 	// Verdicts ride on a fetch, unless the answer is awaited: that of a fetch may take its time.
 	ride := fetch && !moved && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil || v.renews != nil })

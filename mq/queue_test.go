@@ -88,11 +88,6 @@ func (t *queueTest) records(topic string) (out []*Record) {
 	return out
 }
 
-func headerText(r *Record, key string) string {
-	v, _ := r.Header(key)
-	return string(v)
-}
-
 func TestQueueVerdicts(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		q, other := t.queue(QueueConfig{DeliveriesMax: 3, DeadLetters: "orders.dead"}), t.queue(QueueConfig{Name: "audit"})

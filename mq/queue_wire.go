@@ -156,6 +156,7 @@ func (s *shareSession) fetched(call *shareCall, resp *kmsg.ShareFetchResponse) e
 		s.m.ready = append(s.m.ready, l)
 		s.r.changed.Signal()
 	}
+	s.lazy = s.m.level == 0 && len(h.leases) > 0 && s.expecting.IsZero() && s.r.idle <= len(s.m.ready)
 	if s.m.level > 0 && s.expecting.IsZero() {
 		s.r.changed.Broadcast()
 	}
@@ -189,7 +190,7 @@ func (s *shareSession) unpack(h *haul, part share.Part, records []byte, locked [
 				continue
 			}
 			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
-			h.leases = slices.Grow(h.leases, int(min(uint64(locked[0].LastOffset-rec.Offset), recordSlab))+1)
+			h.leases = slices.Grow(h.leases, int(min(uint64(locked[0].LastOffset-rec.Offset), uint64(header.LastOffset()-rec.Offset), verdictsMax))+1)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.m.topic, Partition: part.Index, Priority: s.m.level, Deliveries: int(locked[0].DeliveryCount)}
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {

@@ -36,8 +36,8 @@ type conn struct {
 	// The fetch sessions of a follower and of a consumer. They belong to the goroutine that reads.
 	session  *fetchSession
 	consumer *consumerSession
-	// shares says that share sessions may depend on the connection. It belongs to the goroutine that reads.
-	shares bool
+	// shares is set if share sessions may depend on the connection. It belongs to the goroutine that reads.
+	shares *shareWaits
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64

@@ -53,7 +53,8 @@ func (r *reader) read() {
 	}
 	r.cutWaiting()
 	r.endSession()
-	if r.shares {
+	if r.shares != nil {
+		close(r.shares.work)
 		r.s.backend.Queues.Disconnected(r.conn)
 	}
 	r.endConsumerSession()

@@ -170,7 +170,10 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(kerr.UnsupportedVersion, sharesNotYet)
 		return
 	}
-	op.Conn, op.Waiter, op.Readable, cl.c.shares = cl.c, NewWaiter(), cl.readable, true
+	if cl.c.shares == nil {
+		cl.c.shares = &shareWaits{work: make(chan func())}
+	}
+	op.Conn, op.Waiter, op.Readable = cl.c, NewWaiter(), cl.readable
 	var code kerr.Code
 	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
 		op.refuse(code, "")
@@ -182,11 +185,36 @@ func (op *shareOp) run(wait time.Duration) {
 		return
 	}
 	cl.waiting, cl.inline = op, false
-	s.wg.Go(func() {
+	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
 		op.wait(wait)
 		cl.inline = true // this goroutine has nothing else to do
 		op.answer()
+	})
+}
+
+// shareWaits keeps two goroutines for a connection's requests that wait, a fetch and an acknowledgement, until work is closed: growing the stack of a new
+// one for each took a tenth of a job's time.
+type shareWaits struct {
+	work chan func()
+	kept int
+}
+
+func (w *shareWaits) run(s *Server, fn func()) {
+	select {
+	case w.work <- fn:
+		return
+	default:
+	}
+	if w.kept == 2 {
+		s.wg.Go(fn)
+		return
+	}
+	w.kept++
+	s.wg.Go(func() {
+		for ; fn != nil; fn = <-w.work {
+			fn()
+		}
 	})
 }
 

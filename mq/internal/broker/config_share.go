@@ -28,7 +28,6 @@ var shareKeys = []groupKey{
 	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
 	boundedKey("share.assignment.interval.ms", "", stored),
-	switchKey("share.assignor.offload.enable", "true", stored),
 	switchKey(share.KeyRenew, "true", "whether members may renew locks"),
 	switchKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
 	switchKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),

@@ -1,0 +1,52 @@
+package mq
+
+import (
+	"context"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// These are for profiles; internal/bench compares with NATS.
+
+func benchQueue(b *testing.B, inFlight int) (*Queue, *Message) {
+	cluster, err := StartCluster(b.Context(), ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogFlushIntervalMessages: 1 << 40}})
+	require.NoError(b, err)
+	b.Cleanup(func() { require.NoError(b, cluster.Close()) })
+	c, err := cluster.Connect(b.Context())
+	require.NoError(b, err)
+	q, err := c.NewQueue(QueueConfig{Name: "jobs", Topic: "jobs", InFlightMax: inFlight})
+	require.NoError(b, err)
+	b.ReportAllocs()
+	return q, &Message{Value: make([]byte, 100)}
+}
+
+// BenchmarkQueueJob sends a job, receives it and waits for its verdict to be saved.
+func BenchmarkQueueJob(b *testing.B) {
+	q, job := benchQueue(b, 8)
+	require.NoError(b, q.Send(b.Context(), job))
+	for m, err := range q.Messages(b.Context()) {
+		if err != nil || m.Settle(b.Context(), nil) != nil || q.Send(b.Context(), job) != nil {
+			b.Fatal("a job has failed", err)
+		}
+		if !b.Loop() {
+			break
+		}
+	}
+}
+
+// BenchmarkQueueBacklog works off jobs that are there.
+func BenchmarkQueueBacklog(b *testing.B) {
+	q, job := benchQueue(b, 1000)
+	require.NoError(b, q.Send(b.Context(), slices.Repeat([]*Message{job}, b.N)...))
+	ctx, done := context.WithCancel(b.Context())
+	defer done()
+	b.ResetTimer()
+	require.NoError(b, q.Receive(ctx, func(_ context.Context, m *Message) error {
+		if m.Offset == int64(b.N-1) {
+			done()
+		}
+		return nil
+	}))
+}
