@@ -361,7 +361,7 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 			op.w.b = op.w.b[:at]
 			return
 		}
-		if !news && !res.Urgent {
+		if deleted := q.logStart >= 0 && res.LogStart > q.logStart; !news && !res.Urgent && !deleted {
 			op.note(q, false)
 			op.w.b = op.w.b[:at]
 			return

@@ -106,12 +106,12 @@ func txnCode(err error) kerr.Code {
 	return kerr.None
 }
 
-// Producers implements api.Leader.
+// Producers implements api.Leader. As in Kafka a follower answers too, for a client that wants to compare replicas.
 func (p *localReplica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code) {
 	p.mu.Lock()
-	leads := !p.mu.closed && p.mu.core.Role().Kind == replica.Leader
+	closed := p.mu.closed
 	p.mu.Unlock()
-	if !leads {
+	if closed {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	all := p.log.Producers()

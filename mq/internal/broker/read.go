@@ -294,7 +294,10 @@ func (p *localReplica) DeleteRecords(offset int64) (int64, kerr.Code) {
 		return -1, kerr.KafkaStorageError
 	}
 	start := p.log.LogStart()
-	p.with(func(c *replica.Replica) { c.SetLogStart(start) })
+	p.with(func(c *replica.Replica) {
+		c.SetLogStart(start)
+		p.wakeLocked(true) // followers of an idle partition would never hear of it
+	})
 	return start, kerr.None
 }
 

@@ -137,3 +137,15 @@ func TestOffsetsInZnodes(t *testing.T) {
 		}
 	})
 }
+
+// Followers that have everything ask nothing in their sessions: the leader has to tell them.
+func TestDeleteRecordsOfAnIdlePartition(t *testing.T) {
+	withTopic(t, ClusterConfig{Servers: 1}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		r.mustProduce("t", 0, -1, records(nil, "a", "b"))
+		for offset := int64(1); offset <= 2; offset++ {
+			pause(ctx, 5*time.Second)
+			req := &kmsg.DeleteRecordsRequest{TimeoutMillis: 5000, Topics: []kmsg.DeleteRecordsRequestTopic{{Topic: "t", Partitions: []kmsg.DeleteRecordsRequestTopicPartition{{Offset: offset}}}}}
+			require.Zero(t, r.do(c.Leader("t", 0), req).(*kmsg.DeleteRecordsResponse).Topics[0].Partitions[0].ErrorCode)
+		}
+	})
+}
