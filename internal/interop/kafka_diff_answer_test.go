@@ -210,6 +210,7 @@ type kafkaDifference struct {
 	path         string
 	ours, theirs string
 	steps        []kafkaStep // up to this one
+	apache       kafkaFields // its whole answer
 	aborted      bool        // Apache has aborted a transaction for InitProducerId, in this step or before
 }
 
@@ -241,7 +242,7 @@ func (d *kafkaDifference) parts() bool {
 // differences compares the answers to a step.
 func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 	x, y := r.fields(i), theirs.fields(i)
-	if slices.Contains(theirs.aborted, i) && x["ErrorCode"] == "90" {
+	if slices.Contains(theirs.aborted, i) && (x["ErrorCode"] == "90" || x["ErrorCode"] == "47") {
 		y["ErrorCode"] = "51" // its first answer: ours has aborted nothing
 	}
 	if maps.Equal(x, y) {
@@ -264,7 +265,7 @@ func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 		}
 		req := r.steps[i].req
 		out = append(out, kafkaDifference{
-			step: i, api: kmsg.NameForKey(req.Key()), version: req.GetVersion(), path: path, ours: x[path], theirs: y[path], steps: r.steps[:i+1],
+			step: i, api: kmsg.NameForKey(req.Key()), version: req.GetVersion(), path: path, ours: x[path], theirs: y[path], steps: r.steps[:i+1], apache: y,
 			aborted: len(theirs.aborted) > 0 && theirs.aborted[0] <= i,
 		})
 	}

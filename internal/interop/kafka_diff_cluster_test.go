@@ -23,7 +23,7 @@ func TestKafkaDiffCluster(t *testing.T) {
 	release := kafkaReleases[0]
 	d := newKafkaDiff(t, startDiffBrokers(t, 3))
 	j := d.judge(t, release, startKraftKafkas(t, release, 3), nil)
-	const atOnce = 4 * kafkaDiffWorkers
+	const atOnce = 24
 	n := cmp.Or(*diffSeqs, atOnce*2)
 	for first := 0; first < n; first += atOnce {
 		sequences := make([]kafkaSequence, min(atOnce, n-first))

@@ -11,6 +11,7 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
 // kafkaDiffRule allows a difference.
@@ -60,8 +61,14 @@ var kafkaDiffRules = []kafkaDiffRule{
 
 	{api: "OffsetFetch", field: "Topics", ours: "there", seldom: true, reason: "deleted topics"},
 
+	{api: "Fetch", from: 13, field: codeInPartition, ours: "100", theirs: "3", when: inSession, seldom: true, reason: "deleted topics in sessions"},
+	{api: "Fetch", from: 13, field: codeInPartition, ours: "100", theirs: "103", when: inSession, seldom: true, reason: "deleted topics in sessions"},
+	{api: "ListOffsets", from: 7, field: "Topics.Partitions.*", when: largestMayBeDeleted, seldom: true, reason: "largest timestamp"},
+	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: emptyGroup, seldom: true, reason: "empty groups"},
+	{api: "DescribeTopicPartitions", when: func(d *kafkaDifference) bool { return d.apache["Topics[].ErrorCode"] == "-1" }, seldom: true, reason: "topics without a name"},
 	{field: "ProducerEpoch", when: func(d *kafkaDifference) bool { return d.aborted && d.ahead() > 0 }, reason: "epochs after fencing"},
-	{api: "InitProducerID", from: 3, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
+	{api: "InitProducerID", from: 4, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
+	{api: "InitProducerID", from: 3, to: 3, field: "ErrorCode", ours: "47", theirs: "51", seldom: true, reason: "zombies"},
 	{field: codeInPartition, ours: "48", theirs: "120", seldom: true, reason: "abortable or not"},
 	{field: codeInPartition, ours: "120", theirs: "48", seldom: true, reason: "abortable or not"},
 	{api: "ConsumerGroupHeartbeat", field: "ErrorCode", ours: "0", theirs: "111", seldom: true, reason: "static members that join twice"},
@@ -76,6 +83,26 @@ func (d *kafkaDifference) ahead() int {
 	ours, _ := strconv.Atoi(d.ours)
 	theirs, _ := strconv.Atoi(d.theirs)
 	return ours - theirs
+}
+
+func inSession(d *kafkaDifference) bool { return d.apache["SessionID"] == "a session" }
+
+func emptyGroup(d *kafkaDifference) bool {
+	return d.apache[strings.TrimSuffix(d.path, "AssignmentEpoch")+"State"] == "Empty"
+}
+
+// largestMayBeDeleted says that Apache has answered a question for the largest timestamp with an offset that DeleteRecords has covered.
+func largestMayBeDeleted(d *kafkaDifference) bool {
+	asked := d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0]
+	offset, _ := strconv.ParseInt(d.apache[d.path[:strings.LastIndex(d.path, ".")]+".Offset"], 10, 64)
+	return asked.Partitions[0].Timestamp == -3 && offset >= 0 && slices.ContainsFunc(d.steps, func(st kafkaStep) bool {
+		del, ok := st.req.(*kmsg.DeleteRecordsRequest)
+		if !ok || del.Topics[0].Topic != asked.Topic {
+			return false
+		}
+		p := del.Topics[0].Partitions[0]
+		return p.Partition == asked.Partitions[0].Partition && (p.Offset == -1 || p.Offset > offset)
+	})
 }
 
 func oneBehind(d *kafkaDifference) bool { return d.ahead() == -1 }

@@ -36,14 +36,13 @@ func (j *kafkaJudge) decides(key, version int16) bool {
 }
 
 // kafkaDiffWorkers is how many sequences are on their way at once: brokers spend most of their time waiting.
-const kafkaDiffWorkers = 6
+const kafkaDiffWorkers = 16
 
 // kafkaDiff is what a run of sequences has met. Its workers share it.
 type kafkaDiff struct {
 	ours   *kafkaSide
 	served kafkaVersions
 	judges []*kafkaJudge
-	alone  sync.RWMutex // held for writing by a sequence that changes the configuration of brokers, by others for reading
 
 	mu      sync.Mutex             // guards what follows
 	runs    int                    // sequences sent
@@ -58,6 +57,11 @@ type kafkaSequence struct {
 	name  string
 	judge *kafkaJudge
 	steps []kafkaStep
+}
+
+// needsBrokers says that the sequence changes the configuration of brokers, so that no other can run beside it.
+func (s *kafkaSequence) needsBrokers() bool {
+	return slices.ContainsFunc(s.steps, func(st kafkaStep) bool { return changesBrokers(st.req) })
 }
 
 // TestKafkaDiff sends random sequences of requests, in every version that we serve, to a broker of ours and to Apache Kafka, and
@@ -93,7 +97,7 @@ func TestKafkaDiff(t *testing.T) {
 			}
 		}
 	})
-	d.report(t, n >= 400) // as many meet all that is listed
+	d.report(t, n >= 1000) // as many meet all that is listed
 }
 
 func startKafkaDiff(t *testing.T) *kafkaDiff {
@@ -157,7 +161,12 @@ func (d *kafkaDiff) check(t *testing.T, sequences iter.Seq[kafkaSequence]) {
 			}
 		})
 	}
+	var alone []kafkaSequence // come last: each would have all workers wait for the slowest
 	for s := range sequences {
+		if s.needsBrokers() {
+			alone = append(alone, s)
+			continue
+		}
 		if d.different() >= *diffKeep {
 			t.Errorf("given up before %s, after %d different differences", s.name, d.different())
 			break
@@ -166,6 +175,11 @@ func (d *kafkaDiff) check(t *testing.T, sequences iter.Seq[kafkaSequence]) {
 	}
 	close(todo)
 	workers.Wait()
+	for _, s := range alone {
+		if d.different() < *diffKeep {
+			d.checkOne(t, 0, s)
+		}
+	}
 }
 
 func (d *kafkaDiff) different() int {
@@ -235,13 +249,6 @@ func (d *kafkaDiff) report(t *testing.T, long bool) {
 
 // run sends a sequence to both, and returns the differences that are not allowed.
 func (d *kafkaDiff) run(worker int, j *kafkaJudge, steps []kafkaStep) []kafkaDifference {
-	if slices.ContainsFunc(steps, func(st kafkaStep) bool { return st.req != nil && changesBrokers(st.req) }) {
-		d.alone.Lock()
-		defer d.alone.Unlock()
-	} else {
-		d.alone.RLock()
-		defer d.alone.RUnlock()
-	}
 	prefix := d.prefix()
 	var ours, theirs *kafkaRun
 	var both sync.WaitGroup

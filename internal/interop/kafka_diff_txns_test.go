@@ -127,6 +127,9 @@ func (g *kafkaGen) transactions() {
 			g.addIn(slot, x.addPartitions(false, topic, partition), 0, 3)
 		}
 		sequence := kafkaLast + pick[int32](g2(g), 0, 0, 0, 0, 0, 0, 0, 0, -1, 1)
+		if x.epoch > kafkaLast { // Apache would refuse higher sequences than that of this batch, though no producer can have sent it
+			sequence = 50
+		}
 		g.addTxn(slot, x.produce(topic, partition, sequence), 12)
 	case n < 37:
 		g.addTxn(slot, x.addPartitions(g.chance(50), topic, partition, partition+1), 5)
