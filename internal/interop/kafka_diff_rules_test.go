@@ -66,6 +66,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 	{api: "ListOffsets", from: 7, field: "Topics.Partitions.*", when: largestMayBeDeleted, seldom: true, reason: "largest timestamp"},
 	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: emptyGroup, seldom: true, reason: "empty groups"},
 	{api: "DescribeTopicPartitions", when: func(d *kafkaDifference) bool { return d.apache["Topics[].ErrorCode"] == "-1" }, seldom: true, reason: "topics without a name"},
+	{api: "ListOffsets", from: 7, field: "Topics.Partitions.Offset", when: largestIsTheClock, seldom: true, reason: "largest timestamp"},
 	{field: "ProducerEpoch", when: func(d *kafkaDifference) bool { return d.aborted && d.ahead() > 0 }, reason: "epochs after fencing"},
 	{api: "InitProducerID", from: 4, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
 	{api: "InitProducerID", from: 3, to: 3, field: "ErrorCode", ours: "47", theirs: "51", seldom: true, reason: "zombies"},
@@ -103,6 +104,12 @@ func largestMayBeDeleted(d *kafkaDifference) bool {
 		p := del.Topics[0].Partitions[0]
 		return p.Partition == asked.Partitions[0].Partition && (p.Offset == -1 || p.Offset > offset)
 	})
+}
+
+// largestIsTheClock says that the broker has given the largest timestamp itself: whether two appends fall into one millisecond is chance.
+func largestIsTheClock(d *kafkaDifference) bool {
+	asked := d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0]
+	return asked.Partitions[0].Timestamp == -3 && d.apache[strings.TrimSuffix(d.path, "Offset")+"Timestamp"] == "now"
 }
 
 func oneBehind(d *kafkaDifference) bool { return d.ahead() == -1 }
