@@ -164,3 +164,23 @@ func (b *scriptBroker) barrier(t *testing.T) {
 		return slices.ContainsFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == "retention.bytes" && e.Value == value })
 	})
 }
+
+// A consumer that is ended by a signal commits, says how much it has printed, and has a JVM's exit status.
+func signalConsumers(t *testing.T, links string) {
+	b, run := startOurScriptBroker(t), ourScripts(links, "4.4.0")
+	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
+		require.Zero(t, run(t, signal.String(), "console-producer", "--broker-list", b.addr, "--topic", "barrier").status)
+		cmd := exec.CommandContext(testContext(t), filepath.Join(links, "kafka-console-consumer.sh"), "--bootstrap-server", b.addr, "--topic", "barrier", "--group", "g", "--from-beginning")
+		var stderr strings.Builder
+		cmd.Stderr = &stderr
+		out, err := cmd.StdoutPipe()
+		require.NoError(t, err)
+		require.NoError(t, cmd.Start())
+		line, _ := bufio.NewReader(out).ReadString('\n')
+		require.Equal(t, signal.String()+"\n", line)
+		require.NoError(t, cmd.Process.Signal(signal))
+		cmd.Wait()
+		require.Equal(t, 128+int(signal), cmd.ProcessState.ExitCode())
+		require.Equal(t, "Processed a total of 1 messages\n", stderr.String())
+	}
+}

@@ -40,6 +40,7 @@ func TestKafkaCommands(t *testing.T) {
 		releases, stories = releases[:1], stories[:3]
 	}
 	links := linkScripts(t)
+	t.Run("signals", func(t *testing.T) { signalConsumers(t, links) })
 	for _, release := range releases {
 		t.Run(release, func(t *testing.T) {
 			jars := kafkaToolJars(t, release)
@@ -137,8 +138,9 @@ func masking(expr, with string) scriptMask { return scriptMask{regexp.MustCompil
 // scriptValues differ from run to run; the last is Kafka's notices about flags that it will remove, which we do not print.
 var scriptValues = []scriptMask{
 	masking(`TopicId: \S{22}`, "TopicId: ID"),
+	masking(`(successfully: .*), '\n`, "$1\n"), // a slip of 3.9.1
 	masking(`Time:\d{13}`, "Time:NOW"),
-	masking(`(member|static)-[-0-9a-f]{36}`, "$1-ID"),
+	masking(`(member|static)-[-0-9a-f]{32,36}`, "$1-ID"),
 	masking(`(?m)^(\S+ +(?:\S+ +)*?)[-\w+/=]{22,24}( +/127)`, "${1}ID$2"),
 	masking(`(?m)^\d+ records sent, .* max latency\.\n`, ""), // on a slow machine
 	masking(`(?m)^((Warning:|Option) .* deprecated|Use --bootstrap-server instead).*\n`, ""),
@@ -147,6 +149,7 @@ var scriptValues = []scriptMask{
 // brokerValues differ between brokers.
 var brokerValues = []scriptMask{
 	masking(`127.0.0.1:\d+`, "ADDRESS"),
+	masking(`  +`, "  "),                                          // columns grow with the ids of members, and ours are shorter
 	masking(`Elr: N/A`, "Elr: "),                                  // Apache's on ZooKeeper
 	masking(`,min.insync.replicas=1|min.insync.replicas=1,?`, ""), // 4.4 sets it for the cluster
 }

@@ -16,6 +16,8 @@ var kafkaJudgedElsewhere = map[kmsg.Key]string{
 	kmsg.ListPartitionReassignments: "TestReassignAsApache",
 	kmsg.DescribeLogDirs:            "TestReassignAsApache",
 
+	kmsg.ListConfigResources: "TestKafkaCommands",
+
 	kmsg.SASLHandshake:                "TestKafkaSecuredAsApache",
 	kmsg.SASLAuthenticate:             "TestKafkaSecuredAsApache",
 	kmsg.DescribeACLs:                 "TestKafkaSecuredAsApache",

@@ -53,6 +53,7 @@ var rules = map[kmsg.Key]rule{
 	kmsg.DescribeACLs:                 ruled(3, (*access).describeACLs),
 	kmsg.CreateACLs:                   ruled(3, (*access).createACLs),
 	kmsg.DeleteACLs:                   ruled(3, (*access).deleteACLs),
+	kmsg.ListConfigResources:          ruled(1, (*access).listConfigResources),
 	kmsg.DescribeClientQuotas:         ruled(1, (*access).describeClientQuotas),
 	kmsg.AlterClientQuotas:            ruled(1, (*access).alterClientQuotas),
 	kmsg.DescribeUserSCRAMCredentials: ruled(0, (*access).describeUserSCRAMCredentials),

@@ -125,6 +125,9 @@ func (s *Server) consumerGroupDescribe(cl *call) {
 		}
 		if g.ErrorCode = int16(code); code == kerr.GroupIDNotFound {
 			g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s is not a consumer group.", name))
+			if classic, _ := s.backend.Groups.Describe(name); classic.State == group.Dead { // Kafka's tool prints these words
+				g.ErrorMessage = optional(fmt.Sprintf("Group %.1024s not found.", name))
+			}
 		}
 		if code == kerr.None {
 			g.State, g.Epoch, g.AssignmentEpoch, g.AssignorName = d.State, d.Epoch, d.AssignmentEpoch, d.Assignor

@@ -125,7 +125,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 		return Outcome{Code: kerr.InvalidTopicException, Text: why}
 	}
 	if s.backend.Metadata.Image().Topics[t.Topic] != nil { // else what is wrong with the new one would be told instead
-		return Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("topic %q already exists", t.Topic)}
+		return Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
 	}
 	n := NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}
 	for i := range t.Configs {

@@ -129,6 +129,7 @@ var apis = map[int16]*api{
 	int16(kmsg.DescribeACLs):                 {min: 0, max: 3, handle: (*Server).describeACLs},
 	int16(kmsg.CreateACLs):                   {min: 0, max: 3, handle: (*Server).createACLs},
 	int16(kmsg.DeleteACLs):                   {min: 0, max: 3, handle: (*Server).deleteACLs},
+	int16(kmsg.ListConfigResources):          {min: 0, max: 1, handle: (*Server).listConfigResources},
 	int16(kmsg.DescribeClientQuotas):         {min: 0, max: 1, handle: (*Server).describeClientQuotas},
 	int16(kmsg.AlterClientQuotas):            {min: 0, max: 1, handle: (*Server).alterClientQuotas},
 	int16(kmsg.DescribeUserSCRAMCredentials): {handle: (*Server).describeUserSCRAMCredentials},

@@ -35,7 +35,7 @@ func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 		return cfg, usagef("%s%v", properties.Place(cmp.Or(at.File, s.places[at.Key]), at.Line, at.Key), at.Err)
 	}
 	cfg.ClientID, cfg.RequestTimeout = cmp.Or(cfg.ClientID, clientID), cmp.Or(cfg.RequestTimeout, 30*time.Second)
-	return cfg, s.err
+	return cfg, cmp.Or(err, s.err)
 }
 
 // connect sets c.client. With --zookeeper, the brokers are those that are registered there.
@@ -107,6 +107,8 @@ const recordBytesMax = 8 << 20
 func consumerConfig(s *settings, reset string) (mq.ConsumerConfig, error) {
 	cfg := mq.ConsumerConfig{
 		Group:             s.text("group.id", ""),
+		Rack:              s.text("client.rack", ""),
+		GroupProtocol:     choice(s, "group.protocol", "classic", map[string]mq.GroupProtocol{"classic": mq.GroupProtocolClassic, "consumer": mq.GroupProtocolConsumer}),
 		InstanceID:        s.text("group.instance.id", ""),
 		AutoOffsetReset:   choice(s, "auto.offset.reset", reset, map[string]mq.Reset{"earliest": mq.ResetEarliest, "latest": mq.ResetLatest, "none": mq.ResetNone}),
 		Isolation:         choice(s, "isolation.level", "read_uncommitted", map[string]mq.Isolation{"read_uncommitted": mq.ReadUncommitted, "read_committed": mq.ReadCommitted}),

@@ -135,9 +135,13 @@ func printLag(c *call, g *group) error {
 			rows = append(rows, []string{g.Group, tp.Topic, known(tp.Partition), known(at.LeaderEpoch), known(at.Offset), known(ends[tp]), lag, m.ID, m.Host, m.ClientID})
 		}
 	}
+	text := table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
+		col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), col("CLIENT-ID", 0))
+	if c.release == kafka3 {
+		text = strings.TrimSuffix(text, "\n")
+	}
 	if len(rows) > 0 {
-		c.printf("\n%s", table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("LEADER-EPOCH", 15).when(c.has("verbose") && c.release >= kafka4),
-			col("CURRENT-OFFSET", 15), col("LOG-END-OFFSET", 15), col("LAG", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), col("CLIENT-ID", 0)))
+		c.printf("\n%s", text)
 	}
 	return nil
 }
@@ -145,7 +149,7 @@ func printLag(c *call, g *group) error {
 func assignmentText(c *call, partitions []mq.TopicPartition) string {
 	var topics []string
 	for name, numbers := range byTopic(partitions) {
-		topics = append(topics, fmt.Sprintf(since(c, kafka4, "%s:%s", "%s(%s)"), name, joinIDs(numbers)))
+		topics = append(topics, fmt.Sprintf([]string{kafka2: "%s(%s)", kafka3: "(%[2]s)", kafka4: "%s:%s"}[c.release], name, joinIDs(numbers)))
 	}
 	return cmp.Or(strings.Join(topics, since(c, kafka4, ";", ", ")), missing)
 }

@@ -155,7 +155,7 @@ func (r *reset) targets(name string) (offsets, error) {
 	switch {
 	case r.plan != nil:
 		if partitions = sortedPartitions(r.plan[name]); len(partitions) == 0 {
-			c.printf("\nError: No reset plan for group %s found\n", name)
+			c.printf("\nError: No reset plan for group %s found%s\n", name, since(c, kafka4, ".", ""))
 		}
 	case c.has("all-topics"):
 		partitions = sortedPartitions(committed)

@@ -19,13 +19,16 @@ import (
 type shell struct {
 	t *testing.T
 	*mqtest.Cluster
-	vars map[string]string
+	network            mq.Network
+	brokers, zookeeper string
+	vars               map[string]string
 }
 
 func withShell(t *testing.T, cfg mq.ClusterConfig, f func(t *testing.T, sh *shell)) {
 	synctest.Test(t, func(t *testing.T) {
 		cfg.Servers = 1
-		f(t, &shell{t, mqtest.Start(t, cfg), map[string]string{}})
+		c := mqtest.Start(t, cfg)
+		f(t, &shell{t, c, c.Network, strings.Join(c.Addrs(), ","), c.Ensemble().Addrs()[0], map[string]string{}})
 	})
 }
 
@@ -37,10 +40,10 @@ type result struct {
 }
 
 func (sh *shell) exec(ctx context.Context, line string, stdin io.Reader, stdout io.Writer) result {
-	args := strings.Fields(strings.NewReplacer("$B", "--bootstrap-server "+strings.Join(sh.Addrs(), ","), "$Z", "--zookeeper "+sh.Ensemble().Addrs()[0]).Replace(line))
+	args := strings.Fields(strings.NewReplacer("$B", "--bootstrap-server "+sh.brokers, "$Z", "--zookeeper "+sh.zookeeper).Replace(line))
 	var out, errs strings.Builder
 	status := Find(args[0]).Run(ctx, args[1:], Env{
-		Stdin: stdin, Stdout: io.MultiWriter(stdout, &out), Stderr: &errs, Network: sh.Network, Getenv: func(name string) string { return sh.vars[name] },
+		Stdin: stdin, Stdout: io.MultiWriter(stdout, &out), Stderr: &errs, Network: sh.network, Getenv: func(name string) string { return sh.vars[name] },
 	})
 	return result{status, out.String(), errs.String()}
 }

@@ -104,6 +104,9 @@ func stateFormatter(c *call, types recordTypes) formatter {
 		if s.key == nil {
 			return dst, err
 		}
+		if c.release >= kafka4 {
+			s.nameStatus()
+		}
 		var value any
 		if s.value != nil {
 			value = object{"version", s.version, "data", s.value}
@@ -133,6 +136,13 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 
 var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
+// nameStatus replaces the number of a transaction's status.
+func (s stateRecord) nameStatus() {
+	if n, ok := s.value.get("transactionStatus").(int64); ok && n >= 0 && int(n) < len(transactionStates) {
+		s.value[slices.Index(s.value, "transactionStatus")+1] = transactionStates[n]
+	}
+}
+
 // dumpState is the formatter of dump-log.
 func dumpState(types recordTypes) formatter {
 	return func(dst []byte, r *mq.Record) ([]byte, error) {
@@ -143,9 +153,7 @@ func dumpState(types recordTypes) formatter {
 		case s.key == nil:
 			return fmt.Appendf(dst, " key: Unknown record type %d at offset %d, skipping.", s.kind, r.Offset), nil
 		}
-		if n, ok := s.value.get("transactionStatus").(int64); ok && n >= 0 && int(n) < len(transactionStates) {
-			s.value[slices.Index(s.value, "transactionStatus")+1] = transactionStates[n]
-		}
+		s.nameStatus()
 		value := []byte("<DELETE>")
 		if s.value != nil {
 			value = jsonOf(object{"version", fmt.Sprint(s.version), "data", s.value})

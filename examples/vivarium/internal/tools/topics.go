@@ -97,6 +97,9 @@ func topics(c *call) error {
 	case len(chosen) == 0 && !c.has("if-exists") && byTopicID(c):
 		return sentencef("TopicId '%s' does not exist as expected", c.text("topic-id"))
 	case len(chosen) == 0 && !c.has("if-exists") && c.text("topic") != "":
+		if c.release == kafka3 {
+			return sentencef("Topic 'Optional[%s]' does not exist as expected", c.text("topic"))
+		}
 		return sentencef("Topic '%s' does not exist as expected", c.text("topic"))
 	case len(chosen) == 0:
 		return nil
