@@ -11,7 +11,7 @@
 //	vivarium wal check|dump DIR
 //	vivarium version
 //	vivarium topics|console-producer|console-consumer|consumer-groups|configs|acls FLAGS
-//	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer FLAGS
+//	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer|reassign-partitions|log-dirs FLAGS
 //	vivarium links DIR
 //
 // Real clients work against it as they are. SIGINT and SIGTERM stop up, zk and broker cleanly, also

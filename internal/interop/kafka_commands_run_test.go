@@ -23,6 +23,7 @@ import (
 var scriptClasses = map[string]string{
 	"topics": "TopicCommand", "console-producer": "ConsoleProducer", "console-consumer": "ConsoleConsumer", "consumer-groups": "ConsumerGroupCommand",
 	"configs": "ConfigCommand", "acls": "AclCommand", "get-offsets": "GetOffsetShell", "delete-records": "DeleteRecordsCommand",
+	"reassign-partitions": "ReassignPartitionsCommand", "log-dirs": "LogDirsCommand",
 	"dump-log": "DumpLogSegments", "producer-perf-test": "ProducerPerformance", "consumer-perf-test": "ConsumerPerformance",
 }
 
@@ -102,10 +103,10 @@ type scriptBroker struct {
 	barriers             int
 }
 
-func startOurScriptBroker(t *testing.T) *scriptBroker {
+func startOurScriptBroker(t *testing.T, brokers int) *scriptBroker {
 	dir := t.TempDir()
 	c, err := mq.StartCluster(testContext(t), mq.ClusterConfig{
-		Brokers: 1, Servers: 1, DataDir: dir, Network: &tcpNetwork{},
+		Brokers: brokers, Servers: 1, DataDir: dir, Network: &tcpNetwork{},
 		Broker: mq.Config{OffsetsTopicNumPartitions: 1, Authorizer: &mq.AuthorizerConfig{SuperUsers: []string{"User:ANONYMOUS"}}},
 	})
 	require.NoError(t, err)
@@ -139,11 +140,11 @@ process.roles=broker,controller authorizer.class.name=org.apache.kafka.metadata.
 	process.start(t)
 	t.Cleanup(process.kill)
 	process.await(t)
+	(&kafkaTarget{seeds: []string{b.addr}, brokers: 1}).awaitBrokers(t)
 	return b.connect(t)
 }
 
 func (b *scriptBroker) connect(t *testing.T) *scriptBroker {
-	(&kafkaTarget{seeds: []string{b.addr}, brokers: 1}).awaitBrokers(t)
 	var err error
 	b.client, err = mq.Connect(testContext(t), mq.ClientConfig{Seeds: []string{b.addr}})
 	require.NoError(t, err)
@@ -167,7 +168,7 @@ func (b *scriptBroker) barrier(t *testing.T) {
 
 // A consumer that is ended by a signal commits, says how much it has printed, and has a JVM's exit status.
 func signalConsumers(t *testing.T, links string) {
-	b, run := startOurScriptBroker(t), ourScripts(links, "4.4.0")
+	b, run := startOurScriptBroker(t, 1), ourScripts(links, "4.4.0")
 	for _, signal := range []syscall.Signal{syscall.SIGINT, syscall.SIGTERM} {
 		require.Zero(t, run(t, signal.String(), "console-producer", "--broker-list", b.addr, "--topic", "barrier").status)
 		cmd := exec.CommandContext(testContext(t), filepath.Join(links, "kafka-console-consumer.sh"), "--bootstrap-server", b.addr, "--topic", "barrier", "--group", "g", "--from-beginning")

@@ -35,7 +35,7 @@ import (
 //	apache   only on Apache's broker
 func TestKafkaCommands(t *testing.T) {
 	releases := []string{"4.4.0", "3.9.1", "2.7.1"}
-	stories := []string{"topics", "groups", "configs", "console", "offsets", "acls", "zookeeper", "perf"}
+	stories := []string{"topics", "groups", "configs", "console", "offsets", "acls", "zookeeper", "perf", "replicas"}
 	if testing.Short() {
 		releases, stories = releases[:1], stories[:3]
 	}
@@ -45,12 +45,17 @@ func TestKafkaCommands(t *testing.T) {
 		t.Run(release, func(t *testing.T) {
 			jars := kafkaToolJars(t, release)
 			theirs, ours := apacheScripts(t, jars), ourScripts(links, release)
-			brokers := []*scriptBroker{startOurScriptBroker(t)}
+			brokers := []*scriptBroker{startOurScriptBroker(t, 1)}
 			if !testing.Short() {
 				brokers = append(brokers, startApacheScriptBroker(t, release, jars))
 			}
 			for _, story := range stories {
 				t.Run(story, func(t *testing.T) { compareScripts(t, readScriptLines(t, story, release), brokers, theirs, ours) })
+			}
+			if !testing.Short() {
+				t.Run("moves", func(t *testing.T) {
+					compareScripts(t, readScriptLines(t, "moves", release), []*scriptBroker{startOurScriptBroker(t, 2)}, theirs, ours)
+				})
 			}
 			t.Run("files", func(t *testing.T) {
 				for _, b := range brokers {
@@ -138,7 +143,8 @@ func masking(expr, with string) scriptMask { return scriptMask{regexp.MustCompil
 // scriptValues differ from run to run; the last is Kafka's notices about flags that it will remove, which we do not print.
 var scriptValues = []scriptMask{
 	masking(`TopicId: \S{22}`, "TopicId: ID"),
-	masking(`(successfully: .*), '\n`, "$1\n"), // a slip of 3.9.1
+	masking(`(successfully: .*), '\n`, "$1\n"),            // a slip of 3.9.1
+	masking(`"log_dirs":\["/[^"]*"`, `"log_dirs":["any"`), // we do not name them
 	masking(`Time:\d{13}`, "Time:NOW"),
 	masking(`(member|static)-[-0-9a-f]{32,36}`, "$1-ID"),
 	masking(`(?m)^(\S+ +(?:\S+ +)*?)[-\w+/=]{22,24}( +/127)`, "${1}ID$2"),
@@ -149,7 +155,8 @@ var scriptValues = []scriptMask{
 // brokerValues differ between brokers.
 var brokerValues = []scriptMask{
 	masking(`127.0.0.1:\d+`, "ADDRESS"),
-	masking(`  +`, "  "),                                          // columns grow with the ids of members, and ours are shorter
+	masking(`  +`, "  "), // columns grow with the ids of members, and ours are shorter
+	masking(`"logDir":"[^"]*"`, "DIR"),
 	masking(`Elr: N/A`, "Elr: "),                                  // Apache's on ZooKeeper
 	masking(`,min.insync.replicas=1|min.insync.replicas=1,?`, ""), // 4.4 sets it for the cluster
 }
@@ -231,6 +238,11 @@ func playScript(t *testing.T, lines []scriptLine, b *scriptBroker, run scriptRun
 				all, err := b.client.DescribeACLs(t.Context(), mq.ACLFilter{})
 				return err == nil && strconv.Itoa(len(all)) == w[1]
 			})
+		case "replicas":
+			eventually(t, "the partition has these replicas", func() bool {
+				info, err := b.client.DescribeTopic(t.Context(), w[1])
+				return err == nil && fmt.Sprint(info.Partitions[0].Replicas) == w[2]
+			})
 		case "partitions":
 			b.awaitPartitions(t, w[1], w[2])
 		default:
@@ -239,7 +251,7 @@ func playScript(t *testing.T, lines []scriptLine, b *scriptBroker, run scriptRun
 			}
 			r := run(t, l.stdin, w...)
 			results[i] = scriptResult{r.status, back.Replace(r.stdout), back.Replace(r.stderr)}
-			if prefix == theirPrefix && !slices.Contains(w, "--describe") && slices.Contains([]string{"topics", "configs", "acls"}, w[0]) {
+			if prefix == theirPrefix && !slices.Contains(w, "--describe") && slices.Contains([]string{"topics", "configs", "acls", "reassign-partitions"}, w[0]) {
 				b.barrier(t)
 			}
 		}

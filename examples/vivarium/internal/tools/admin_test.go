@@ -127,6 +127,7 @@ func TestDumpLog(t *testing.T) {
 		out := sh.ok("dump-log --print-data-log --files " + dir)
 		require.Regexp(t, `00000001.seg\nLog starting offset: 0\nbaseOffset: 0 .* isvalid: true\n\| offset: 0 .* payload: `, out)
 		require.Equal(t, out, sh.ok("dump-log --print-data-log --files "+filepath.Join(dir, "log", "00000001.seg")))
+		sh.fails("dump-log --files "+filepath.Join(dir, "7"), "with its first record")
 		sh.fails("dump-log --files "+filepath.Join(dir, "log", "00000002.seg"), "00000002.seg: no segment")
 	})
 }

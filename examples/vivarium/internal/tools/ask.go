@@ -37,7 +37,7 @@ func (c *call) toController(ctx context.Context, failures int) (int32, error) {
 }
 
 // changes are the requests that are not sent again after their answer was lost.
-var changes = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete}
+var changes = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete, kmsg.AlterPartitionAssignments}
 
 // notNow are the codes after which nothing was done and another attempt may succeed.
 var notNow = []mq.Error{mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable}

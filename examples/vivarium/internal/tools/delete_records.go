@@ -1,6 +1,7 @@
 package tools
 
 import (
+	"cmp"
 	"encoding/json"
 	"errors"
 	"fmt"
@@ -17,29 +18,35 @@ var deleteRecordsTool = &Tool{
 	},
 }
 
+// parseJSON reads a file of version 1, which need not say so.
+func parseJSON(text string, v any) error {
+	head := struct{ Version int }{1}
+	err := cmp.Or(json.Unmarshal([]byte(text), &head), json.Unmarshal([]byte(text), v))
+	lineOf := func(offset int64) int { return 1 + strings.Count(text[:min(int(offset), len(text))], "\n") }
+	if bad, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return fmt.Errorf("line %d: %w", lineOf(bad.Offset), err)
+	}
+	if bad, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return fmt.Errorf("line %d: %q cannot be this %s", lineOf(bad.Offset), strings.ToLower(bad.Field), bad.Value)
+	}
+	if head.Version != 1 {
+		return fmt.Errorf("the version is %d, not 1", head.Version)
+	}
+	return err
+}
+
 func parseDeletions(text string) (offsets, error) {
-	file := struct {
-		Version    int
+	var file struct {
 		Partitions []struct {
 			Topic     string
 			Partition *int32
 			Offset    *int64
 		}
-	}{Version: 1}
-	err := json.Unmarshal([]byte(text), &file)
-	lineOf := func(offset int64) int { return 1 + strings.Count(text[:min(int(offset), len(text))], "\n") }
-	if bad, ok := errors.AsType[*json.SyntaxError](err); ok {
-		return nil, fmt.Errorf("line %d: %w", lineOf(bad.Offset), err)
 	}
-	if bad, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
-		return nil, fmt.Errorf("line %d: %q cannot be this %s", lineOf(bad.Offset), strings.ToLower(bad.Field), bad.Value)
-	}
-	switch {
-	case err != nil:
+	if err := parseJSON(text, &file); err != nil {
 		return nil, err
-	case file.Version != 1:
-		return nil, fmt.Errorf("the version is %d, not 1", file.Version)
-	case file.Partitions == nil:
+	}
+	if file.Partitions == nil {
 		return nil, errors.New(`"partitions" is missing`)
 	}
 	before := make(offsets)

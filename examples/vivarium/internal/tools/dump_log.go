@@ -4,6 +4,7 @@ import (
 	"bufio"
 	"cmp"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"io"
 	"math"
@@ -68,7 +69,11 @@ func dumpLog(c *call) error {
 func (d *dump) printf(format string, args ...any) { fmt.Fprintf(d.out, format, args...) }
 
 func (d *dump) file(path string) error {
-	if info, err := os.Stat(path); err == nil && info.IsDir() {
+	info, err := os.Stat(path)
+	if err != nil && filepath.Ext(path) == "" {
+		return fmt.Errorf("%w; a partition gets its directory with its first record", errors.Unwrap(err))
+	}
+	if err == nil && info.IsDir() {
 		if _, err := os.Stat(filepath.Join(path, "log")); err == nil {
 			path = filepath.Join(path, "log")
 		}

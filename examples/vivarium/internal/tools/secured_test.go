@@ -23,7 +23,7 @@ func TestSecuredCluster(t *testing.T) {
 		sh.ok("configs $Z --alter --user ad/min --add-config SCRAM-SHA-512=[password=a,b=c]")
 		sh.ok(znodes + " --add --allow-principal User:ad/min --cluster --topic * --group *")
 		b, err := mq.StartBroker(t.Context(), mq.Config{
-			ID: 1, Network: network, Zookeeper: zk.ClientConfig{Servers: ens.Addrs(), Network: network},
+			BrokerID: 1, Network: network, Zookeeper: zk.ClientConfig{Servers: ens.Addrs(), Network: network},
 			Listeners: []mq.Listener{{Address: "broker:9092", SASL: &mq.SASLConfig{}}}, Authorizer: &mq.AuthorizerConfig{},
 			InterBrokerSASL: &mq.SASLLogin{User: "ad/min", Password: "a,b=c"},
 		})

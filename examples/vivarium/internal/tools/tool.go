@@ -29,7 +29,7 @@ type Tool struct {
 // All are the commands.
 var All = []*Tool{
 	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
-	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool,
+	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool, reassignTool, logDirsTool,
 }
 
 // Find returns the command that is called so: topics, kafka-topics, kafka-topics.sh or kafka-topics.exe. Nil: there is none.

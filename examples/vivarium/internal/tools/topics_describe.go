@@ -17,7 +17,7 @@ type reassignment struct{ adding, removing []int32 }
 
 func describeTopics(c *call, chosen []*topic) error {
 	moving, err := reassignments(c)
-	if err != nil {
+	if unlessUntold(err) != nil {
 		return err
 	}
 	complete := readTopicConfigs
@@ -79,7 +79,7 @@ func readTopicZnodes(c *call, t *topic) error {
 	return nil
 }
 
-// reassignments returns the partitions that are being moved, if the cluster tells.
+// reassignments returns the partitions that are being moved.
 func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
 	if c.client == nil {
 		return nil, nil
@@ -93,7 +93,7 @@ func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
 		}
 		return refusal("reassignments", r.ErrorCode, r.ErrorMessage)
 	})
-	return moving, unlessUntold(err)
+	return moving, err
 }
 
 // unlessUntold drops the error of a broker that does not know a request, or does not answer it to this user.

@@ -62,7 +62,7 @@ public class Scripts {
     /** Releases have moved their classes. */
     static Class<?> find(String name) throws ClassNotFoundException {
         String apache = "org.apache.kafka.";
-        for (String place : List.of(apache + "tools", apache + "tools.consumer", apache + "tools.consumer.group", apache + "common.utils.internals", apache + "common.utils", "kafka.admin")) {
+        for (String place : List.of(apache + "tools", apache + "tools.reassign", apache + "tools.consumer", apache + "tools.consumer.group", apache + "common.utils.internals", apache + "common.utils", "kafka.admin")) {
             try {
                 return Class.forName(place + "." + name);
             } catch (ClassNotFoundException elsewhere) {
