@@ -53,8 +53,11 @@ func allBrokerKeys() []topicConfig {
 		rate("leader.replication.throttled.rate", "bytes a second that throttled leaders here send to replicas that catch up"),
 		rate("replica.alter.log.dirs.io.max.bytes.per.second", stored),
 	}
-	for _, name := range []string{"backoff.ms", "dedupe.buffer.size", "io.buffer.load.factor", "io.buffer.size", "io.max.bytes.per.second"} {
-		k := kafkacfg.Find("log.cleaner." + name)
+	for _, name := range []string{
+		"log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size", "log.cleaner.io.buffer.load.factor", "log.cleaner.io.buffer.size",
+		"log.cleaner.io.max.bytes.per.second", "sasl.kerberos.min.time.before.relogin",
+	} {
+		k := kafkacfg.Find(name)
 		keys = append(keys, topicConfig{name: k.Name, kind: k.Type, max: math.MaxFloat64, def: fixed(k.Default), doc: stored})
 	}
 	for _, t := range topicConfigs {

@@ -116,6 +116,17 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return c.DataDir, true
 	case "zookeeper.connect":
 		return strings.Join(c.Zookeeper.Servers, ",") + c.Zookeeper.Chroot, true
+	case "authorizer.class.name": // tells tools whether there are ACLs
+		if c.Authorizer != nil {
+			value = "kafka.security.authorizer.AclAuthorizer"
+		}
+		return value, true
+	case "sasl.enabled.mechanisms":
+		mechanisms, _ := c.logins()
+		return strings.Join(mechanisms, ","), true
+	case "connections.max.reauth.ms":
+		_, session := c.logins()
+		return strconv.FormatInt(session.Milliseconds(), 10), true
 	}
 	if k.Use == kafkacfg.InField {
 		if value = k.Value(c); value == "0" && strings.HasSuffix(k.Name, ".replication.factor") {
@@ -125,6 +136,17 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	}
 	_, given := c.Properties[k.Name]
 	return c.property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
+}
+
+// logins returns the SASL mechanisms of all listeners, and the longest bound that one of them sets on sessions.
+func (c *Config) logins() (mechanisms []string, session time.Duration) {
+	for _, l := range c.Listeners {
+		if l.SASL != nil {
+			mechanisms, session = append(mechanisms, l.SASL.Enabled()...), max(session, l.SASL.SessionMax)
+		}
+	}
+	slices.Sort(mechanisms)
+	return slices.Compact(mechanisms), session
 }
 
 // listenerList is NAME://address for each listener.

@@ -2,6 +2,8 @@ package broker
 
 import (
 	"context"
+	"os"
+	"strings"
 	"testing"
 	"time"
 
@@ -10,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
 func TestCompactionLagsDoNotContradict(t *testing.T) {
@@ -90,6 +93,7 @@ func TestCleanerConfigsAreStored(t *testing.T) {
 		for key, value := range map[string]string{
 			"log.cleaner.backoff.ms": "15001", "log.cleaner.dedupe.buffer.size": "2097152", "log.cleaner.io.buffer.load.factor": "0.8",
 			"log.cleaner.io.buffer.size": "300000", "log.cleaner.io.max.bytes.per.second": "5e7",
+			"sasl.kerberos.min.time.before.relogin": "58000", // which librdkafka's tests change
 		} {
 			r.set(key, value)
 			require.Equal(t, value, described()[key])
@@ -111,4 +115,33 @@ func TestTinySegments(t *testing.T) {
 		r.mustProduce("tiny", 0, -1, keyedRecord("other", "d"))
 		require.Equal(t, map[int64]string{1: "b", 2: "c", 3: "d"}, r.readAll(1, "tiny", 0))
 	})
+}
+
+func TestSecurityIsDescribed(t *testing.T) {
+	described := func(c Config) [3]string {
+		all := map[string]string{}
+		for _, v := range c.staticConfigs() {
+			all[v.Name] = v.Value
+		}
+		return [3]string{all["authorizer.class.name"], all["sasl.enabled.mechanisms"], all["connections.max.reauth.ms"]}
+	}
+	require.Equal(t, [3]string{"", "", "0"}, described(Config{}))
+	require.Equal(t, [3]string{"kafka.security.authorizer.AclAuthorizer", "PLAIN,SCRAM-SHA-256", "10000"}, described(Config{
+		Authorizer: &api.Authorizer{},
+		Listeners: []Listener{
+			{SASL: &sasl.Config{Mechanisms: []string{"SCRAM-SHA-256", "PLAIN"}, SessionMax: 10 * time.Second}},
+			{SASL: &sasl.Config{Mechanisms: []string{"PLAIN"}}},
+		},
+	}))
+}
+
+// The manual lists the settings of topics that have no effect, and only those.
+func TestStoredTopicConfigsAreListed(t *testing.T) {
+	page, err := os.ReadFile("../../docs/deploy.md")
+	require.NoError(t, err)
+	_, list, _ := strings.Cut(string(page), "## Settings of topics")
+	list, _, _ = strings.Cut(list, "## ")
+	for _, c := range topicConfigs {
+		require.Equal(t, strings.Contains(c.doc, "stored"), strings.Contains(list, "`"+c.name+"`"), c.name)
+	}
 }
