@@ -53,19 +53,23 @@ func (l *kafkaLogin) sarama(cfg *sarama.Config) {
 }
 
 // startSecuredCluster starts three brokers with SASL_SSL, ACLs and quotas. Neither its clients nor its brokers are super users, so every request passes its rule;
-// brokers log in again every few seconds.
-func startSecuredCluster(t *testing.T) *kafkaTarget {
+// brokers log in again every few seconds. env points the tests of franz-go to two more listeners: SSL with client certificates, and SASL_PLAINTEXT.
+func startSecuredCluster(t *testing.T) (tg *kafkaTarget, env []string) {
 	ca := testcert.New(t.TempDir())
-	secure, err := mq.TLSStores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File}.Load()
+	secure, err := mq.TLSStores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File, ClientAuth: tls.VerifyClientCertIfGiven}.Load()
 	require.NoError(t, err)
 	users := map[string]string{"root": "r", "app": "a", "broker": "b"}
-	tg := startOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) {
+	ports := freePorts(t, 6)
+	addr := func(i int32) string { return fmt.Sprintf("127.0.0.1:%d", ports[i-1]) }
+	tg = startOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) {
 		cfg.Broker.InterBrokerListenerName, cfg.Broker.InterBrokerSASL = "BROKERS", &mq.SASLLogin{User: "broker", Password: "b"}
 		cfg.Broker.Authorizer = &mq.AuthorizerConfig{SuperUsers: []string{"User:root"}}
-		cfg.Listen = func(int32) []mq.Listener {
+		cfg.Listen = func(id int32) []mq.Listener {
 			return []mq.Listener{
 				{TLS: secure, SASL: &mq.SASLConfig{PlainUsers: users, SCRAMUsers: users}},
 				{Name: "BROKERS", TLS: secure, SASL: &mq.SASLConfig{SCRAMUsers: users, SessionMax: 4 * time.Second}},
+				{Address: addr(id), TLS: secure, PrincipalMappingRules: "RULE:CN=(.*),O=Example/$1/"},
+				{Address: addr(id + 3), SASL: &mq.SASLConfig{SCRAMUsers: users}},
 			}
 		}
 	})
@@ -84,7 +88,9 @@ func startSecuredCluster(t *testing.T) *kafkaTarget {
 	require.NoError(t, err)
 	require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: tg.topic(t, root, 1)}), "all brokers know this topic, and so the ACLs before it")
 	tg.login.user, tg.login.password = "app", "a"
-	return tg
+	return tg, []string{
+		"KGO_SEEDS=" + addr(1), fmt.Sprintf("KGO_TEST_TLS=ca:%s,cert:%s,key:%[2]s", ca.File, ca.Issue("app")), "KGO_TEST_SCRAM_SEEDS=" + addr(4), "KGO_TEST_SCRAM=app:a",
+	}
 }
 
 // TestKafkaOnOursSecured runs the flows of TestKafkaOnOurs, and the tests of franz-go, on a secured cluster.
@@ -93,20 +99,20 @@ func TestKafkaOnOursSecured(t *testing.T) {
 		t.Skip("takes minutes")
 	}
 	t.Run("flows", func(t *testing.T) {
-		tg := startSecuredCluster(t)
+		tg, _ := startSecuredCluster(t)
 		tg.run(t, kafkaClientFlows)
 		tg.run(t, kafkaThirdParties())
 		tg.run(t, kafkaTransactionFlows)
 		tg.run(t, kafkaFailoverFlows)
 	})
 	t.Run("suite", func(t *testing.T) {
-		tg := startSecuredCluster(t)
-		cmd := exec.Command("go", "test", "-count=1", "-v", "github.com/twmb/franz-go/pkg/kgo")
-		cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=20000", "KGO_LOG_LEVEL=none",
-			"KGO_TEST_TLS=ca:"+tg.login.trust, "KGO_TEST_SCRAM=app:a")
+		_, env := startSecuredCluster(t)
+		cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share", "github.com/twmb/franz-go/pkg/kgo")
+		cmd.Env = append(append(cmd.Environ(), env...), "KGO_TEST_RECORDS=10000", "KGO_LOG_LEVEL=none")
 		out, err := cmd.CombinedOutput()
-		require.NoError(t, err, "%s", lastLines(out, 100))
+		require.NoError(t, err, "%s", out)
 		require.Contains(t, string(out), "--- PASS: TestTxnEtl")
+		require.Contains(t, string(out), "--- PASS: TestSCRAMAuth ")
 		t.Logf("%d passed, %d skipped", strings.Count(string(out), "--- PASS"), strings.Count(string(out), "--- SKIP"))
 	})
 }

@@ -374,6 +374,9 @@ var verdictsThatDiffer = []struct{ requests, part, why string }{
 	{`^3.9 DescribeGroups`, `may.{6}`, "groups have configurations since Kafka 4"},
 	{`^3.9 DeleteTopics  v6`, `/(yes|no)-id`, "we tell the id of a deleted topic, as Kafka 4 does"},
 	{`^3.9 OffsetFetch  v1 `, `.*=30$`, "3.9 refuses the group with an empty answer"},
+	{`(AlterPartitionAssignments|ListPartitionReassignments)`, `/\S+ `, "a refusal of the whole does not repeat the topics"},
+	{`^4.4 DeleteTopics (missing|.* as but-)`, `.*`, "as in 3.9, Delete on the cluster deletes no topic, and a missing topic needs Delete too"},
+	{`^4.4 (Alter|Delete)ShareGroupOffsets`, `/(yes|no)-id`, "we tell the ids of topics that are not refused"},
 }
 
 func compareVerdicts(t *testing.T, release string, ours, apache map[sent][]string) {
