@@ -125,6 +125,8 @@ func compareDumps(t *testing.T, release string, b *scriptBroker, theirs, ours sc
 	} else {
 		format("__consumer_offsets", "org.apache.kafka.tools.consumer.OffsetsMessageFormatter")
 		format("__consumer_offsets", "org.apache.kafka.tools.consumer.GroupMetadataMessageFormatter")
+	}
+	if release > "4" || release > "3" && b.apache { // our broker writes fields that 3.9 leaves out
 		format("__transaction_state", "org.apache.kafka.tools.consumer.TransactionLogMessageFormatter")
 	}
 	t.Logf("Apache's broker: %t; %d commands, %d lines of output", b.apache, commands, printed)

@@ -106,7 +106,7 @@ func (s *lineSender) done(r *mq.Record, err error) {
 func (s *lineSender) sendLines(parser *lineParser) error {
 	c := s.c
 	name, oneByOne, done := c.text("topic"), c.has("sync"), s.done
-	prompt := isTerminal(c.env.Stdin) && isTerminal(c.env.Stdout)
+	prompt := c.release == kafka2 || isTerminal(c.env.Stdin) && isTerminal(c.env.Stdout)
 	if c.progress(nil); !isTerminal(c.env.Stdin) {
 		c.progress(s.status)
 	}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -24,6 +25,7 @@ func TestEmptyABroker(t *testing.T) {
 		require.Contains(t, sh.ok(plan+" --execute --throttle 100000"), "reassignments for a-0,a-1\n")
 		require.Contains(t, sh.ok("topics $B --describe"), "follower.replication.throttled.replicas=0:3,1:2,leader.replication.throttled.replicas=0:1,0:2,1:1,1:3\n")
 		time.Sleep(5 * time.Second)
+		synctest.Wait()
 		require.Equal(t, 2, strings.Count(sh.ok(plan+" --verify"), "is completed."))
 		require.NotContains(t, sh.ok("topics $B --describe")+sh.ok("configs $B --describe --entity-type brokers"), "throttled")
 		require.Contains(t, sh.ok("log-dirs $B --describe --broker-list 1"), `"partitions":[]`)
