@@ -40,6 +40,14 @@ func (c *Controller) forgetTopic(t *topic) {
 
 // planTopic gives a topic its id and its mark, and partitions their first states.
 func (c *Controller) planTopic(t *topic) {
+	if mark := layout.TopicMarkPath(t.name, t.marked); t.value.ID.IsZero() && c.has(mark) {
+		// Kafka's tools before 2.8 leave out the id when they add partitions. Under a new id the topic would be empty.
+		v := t.value
+		v.ID, t.busy = t.marked, true
+		c.emit("restore the id of topic "+t.name, pending{topic: t.name},
+			layout.Check(mark, layout.AnyVersion), layout.Set(layout.TopicPath(t.name), layout.EncodeTopic(v), t.version))
+		return
+	}
 	if c.growths[t.name] != nil && c.planGrowth(t) {
 		return
 	}

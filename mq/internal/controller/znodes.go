@@ -52,11 +52,12 @@ type seen struct {
 type topic struct {
 	name       string
 	value      layout.Topic
-	exists     bool  // /brokers/topics/T is there and could be read
-	version    int32 // of /brokers/topics/T
-	deleting   bool  // under /admin/delete_topics
-	unclean    bool  // unclean.leader.election.enable
-	uncleanSet bool  // the topic's configuration has a word on that
+	marked     layout.ID // of its newest mark, which may be gone
+	exists     bool      // /brokers/topics/T is there and could be read
+	version    int32     // of /brokers/topics/T
+	deleting   bool      // under /admin/delete_topics
+	unclean    bool      // unclean.leader.election.enable
+	uncleanSet bool      // the topic's configuration has a word on that
 	parts      map[int32]*part
 	stated     int // partitions below have a state znode, as far as is known; see topic.unstated
 
@@ -238,6 +239,10 @@ func (c *Controller) decodeTopic(ref layout.Ref, n Node) (err error) {
 	case layout.KindPartition:
 		t.part(ref.Partition).dir = true
 		return nil
+	case layout.KindTopicMark:
+		if n.Mzxid >= c.seen[layout.TopicMarkPath(t.name, t.marked)].mzxid {
+			t.marked = ref.ID
+		}
 	case layout.KindDeleteTopic:
 		t.deleting = true
 	case layout.KindTopicConfig:

@@ -39,6 +39,8 @@ type Builder struct {
 type topicNodes struct {
 	topic          *layout.Topic // nil: the znode is missing or cannot be read
 	created, czxid int64
+	marked         layout.ID // of the newest mark
+	markCzxid      int64
 	config         map[string]string
 	states         map[int32]stateNode
 }
@@ -157,6 +159,10 @@ func (b *Builder) put(ref layout.Ref, n *Node) error {
 		}
 		nodes := b.topic(ref.Topic)
 		nodes.topic, nodes.created, nodes.czxid = &t, n.Ctime, n.Czxid
+	case layout.KindTopicMark:
+		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.markCzxid {
+			nodes.marked, nodes.markCzxid = ref.ID, n.Czxid
+		}
 	case layout.KindTopicConfig:
 		c, err := layout.DecodeConfig(n.Data)
 		if err != nil {
@@ -231,6 +237,10 @@ func (b *Builder) drop(ref layout.Ref) {
 		delete(b.states(ref), ref.Partition)
 	case layout.KindTopic:
 		b.topic(ref.Topic).topic = nil
+	case layout.KindTopicMark:
+		if nodes := b.topic(ref.Topic); nodes.marked == ref.ID {
+			nodes.marked, nodes.markCzxid = layout.ID{}, 0
+		}
 	case layout.KindTopicConfig:
 		b.topic(ref.Topic).config = nil
 	case layout.KindBroker:
@@ -346,12 +356,15 @@ func (b *Builder) rebuild(next *Image, name string) {
 	}
 	n := b.topics[name]
 	if n.topic == nil {
-		if n.config == nil && len(n.states) == 0 {
+		if n.config == nil && len(n.states) == 0 && n.marked.IsZero() {
 			delete(b.topics, name)
 		}
 		return
 	}
 	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
+	if t.ID.IsZero() && n.markCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
+		t.ID = n.marked
+	}
 	t.Adding, t.Removing = n.topic.Adding, n.topic.Removing
 	if t.Config == nil {
 		t.Config = map[string]string{}

@@ -46,3 +46,28 @@ func TestPartitionsInTrouble(t *testing.T) {
 		sh.fails("topics --bootstrap-server "+addr+" --list --command-config "+sh.file("default.api.timeout.ms=2000"), addr)
 	})
 }
+
+// kafka-topics.sh --zookeeper --alter of Kafka 2.7 writes the topic's znode anew, without the id.
+func TestTopicKeepsItsRecordsWhenAnOldToolExtendsIt(t *testing.T) {
+	for _, down := range [][]int32{nil, {1, 2}} {
+		withShell(t, mq.ClusterConfig{Brokers: 2}, func(t *testing.T, sh *shell) {
+			sh.ok("topics $B --create --topic a --replica-assignment 1:2")
+			sh.ok("console-producer $B --topic a", "kept")
+			tool, err := sh.Ensemble().Connect(t.Context())
+			require.NoError(t, err)
+			defer tool.Close()
+			for _, id := range down {
+				sh.Kill(id)
+			}
+			_, err = tool.Set(t.Context(), "/brokers/topics/a", []byte(`{"version":2,"partitions":{"0":[1,2],"1":[2,1]}}`), -1)
+			require.NoError(t, err)
+			for _, id := range down {
+				sh.Restart(id)
+			}
+			sh.WaitLeader("a", 1)
+			require.Equal(t, "kept\n", sh.ok("console-consumer $B --topic a --from-beginning --timeout-ms 3000"))
+			sh.ok("topics $B --delete --topic a")
+			require.Empty(t, sh.ok("topics $Z --list"))
+		})
+	}
+}
