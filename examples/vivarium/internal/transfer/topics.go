@@ -115,22 +115,31 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 
 // ensureTopic describes the target's topic, which it creates if it is not there.
 func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.TopicInfo, error) {
-	describe := func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, source.Name) }
-	target, err := describe()
-	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-		has := len(source.Partitions[0].Replicas)
-		if c.Replicas == 0 && has > c.brokers {
-			c.warn("the topic gets fewer replicas: the target has too few brokers", "topic", source.Name, "replicas", c.brokers)
+	target, err := onceKnown(ctx, func() (mq.TopicInfo, error) {
+		target, err := c.Target.DescribeTopic(ctx, source.Name)
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			err = cmp.Or(c.create(ctx, source), err)
 		}
-		err = c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(has, c.brokers))})
-		if err == nil || errors.Is(err, mq.ErrTopicAlreadyExists) {
-			target, err = onceKnown(ctx, describe)
-		}
-	}
+		return target, err
+	})
 	if err == nil && len(target.Partitions) > len(source.Partitions) {
 		err = fmt.Errorf("it has %d partitions, the source %d, so that keys would change partitions: %s", len(target.Partitions), len(source.Partitions), startOver)
 	}
 	return target, err
+}
+
+// create asks for a topic. The caller looks whether it is there, and asks again: Apache Kafka on ZooKeeper also says that a topic exists
+// while it is being deleted.
+func (c *copier) create(ctx context.Context, source mq.TopicInfo) error {
+	has := len(source.Partitions[0].Replicas)
+	if c.Replicas == 0 && has > c.brokers {
+		c.warn("the topic gets fewer replicas: the target has too few brokers", "topic", source.Name, "replicas", c.brokers)
+	}
+	err := c.Target.CreateTopic(ctx, mq.TopicSpec{Name: source.Name, Partitions: len(source.Partitions), Replicas: cmp.Or(c.Replicas, min(has, c.brokers))})
+	if errors.Is(err, mq.ErrTopicAlreadyExists) {
+		return nil
+	}
+	return err
 }
 
 // idOf is a topic's id as Kafka shows it; empty before Kafka 2.8.
