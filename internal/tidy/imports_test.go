@@ -55,7 +55,7 @@ var layers = map[string][]string{
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/tlskeys"},
 	"mq/internal/tlsconn": {"internal/keystore", "internal/tlskeys"},
 
-	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr"},
+	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/beat"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/invariant"},
 
