@@ -165,6 +165,7 @@ func lesson(t *testing.T, hosts [3]*machine, midway func()) {
 
 	require.Contains(t, hosts[0].topics(t, "--alter --topic test --partitions 6"), "Adding partitions succeeded!")
 	hosts[0].describes(t, 6, `\d(,\d)?`)
+	hosts[1].stored(t, len(lines))
 	require.Contains(t, hosts[0].topics(t, "--delete --topic test"), "Topic test is marked for deletion.")
 	until(t, func() (bool, any) {
 		left := hosts[1].topics(t, "--list")
