@@ -34,8 +34,6 @@ const apacheClientTestsElsewhere = `.*#test(WrongBrokerList|FenceProducerTimeout
 var apacheClientTestsFail = func() map[string]string {
 	fail := make(map[string]string)
 	for why, names := range map[string]string{
-		"wants partitions moved (AlterPartitionReassignments)": `ProducerSendWhileDeletionTest.testSendWithTopicDeletionMidWay
-			ProducerSendWhileDeletionTest.testSendWithTopicReassignmentIsMidWay`,
 		"wants an assignor written in Java on the brokers": "ConsumerIntegrationTest.testRackAwareAssignment",
 		"looks inside the brokers": `DeleteTopicTest.testDeleteTopicWithCleaner PlaintextConsumerTest.testClassicConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			PlaintextConsumerTest.testAsyncConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
