@@ -17,6 +17,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // queueTest is a cluster in a bubble, whose locks last testLock.
@@ -325,6 +326,21 @@ func TestShareGroupAdministration(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, groups)
 		require.Len(t, t.receive(q, time.Second, nil), 5)
+	})
+}
+
+func TestShareGroupStartsAsJustConfigured(t *testing.T) {
+	withQueues(t, 2, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{2}}}))
+		require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(1)...))
+		t.cluster.Network().(*zk.MemoryNetwork).Delay("zk-1", "mq-2", 100*time.Millisecond)
+		_, err := t.c.RoundTrip(t.ctx, 1, alterConfigs(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
+		require.NoError(t, err)
+		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("g"), MemberID: new("m"), MaxRecords: 1}
+		namePartition(&req.Topics, share.Part{Topic: t.c.meta.current().topics["orders"].id})
+		resp, err := t.c.RoundTrip(t.ctx, 2, req)
+		require.NoError(t, err)
+		require.Len(t, resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords, 1)
 	})
 }
 

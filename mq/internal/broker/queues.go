@@ -29,7 +29,8 @@ type queueHost struct {
 func startQueues(b *Broker) *queueHost {
 	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
 	q.Service = queues.Start(b.ctx, queues.Config{
-		Cluster: q, Logs: b.host, SessionsMax: int(b.cfg.number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
+		Cluster: q, Logs: b.host, CatchUp: q.catchUp,
+		SessionsMax: int(b.cfg.number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q
 }
@@ -59,6 +60,17 @@ func (q *queueHost) Image() *meta.Image { return q.b.image.Load() }
 // Settings implements queues.Cluster.
 func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
 	return q.b.cfg.shareSettings(img, group)
+}
+
+// catchUp is queues.Config.CatchUp. Without ZooKeeper the image has to do.
+func (q *queueHost) catchUp(ctx context.Context, group string) {
+	session, node := q.b.session.Load(), configNodeOf(api.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	if session == nil || session.zk.Sync(ctx, node.path) != nil {
+		return
+	}
+	if config, _, err := node.read(ctx, session.zk); err == nil {
+		q.b.admin.awaitConfig(ctx, &node, config)
+	}
 }
 
 // Rules implements queues.Cluster.

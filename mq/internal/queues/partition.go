@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"context"
 	"crypto/rand"
 	"encoding/binary"
 	"slices"
@@ -198,6 +199,10 @@ func (p *partition) run() {
 
 // claim tries until the store has given the partition its state.
 func (p *partition) claim() (owner uint64, ok bool) {
+	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not heard of it would begin at the end, and skip records for good.
+	ctx, cancel := context.WithTimeout(p.s.ctx, askMax)
+	p.s.cfg.CatchUp(ctx, p.group)
+	cancel()
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
 	for p.alive() {
 		if start < 0 {

@@ -44,8 +44,10 @@ type Rules struct {
 
 // Config says what a Service runs on.
 type Config struct {
-	Cluster     Cluster
-	Logs        api.Logs
+	Cluster Cluster
+	Logs    api.Logs
+	// CatchUp waits until the image has what has been set for a group through any broker, or ctx ends.
+	CatchUp     func(ctx context.Context, group string)
 	SessionsMax int
 	// CacheBytesMax bounds the pages that are kept between fetches.
 	CacheBytesMax int64
