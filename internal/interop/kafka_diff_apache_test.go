@@ -80,6 +80,7 @@ controller.quorum.append.linger.ms=0
 group.coordinator.append.linger.ms=0
 group.consumer.assignment.interval.ms=0
 group.consumer.assignor.offload.enable=false
+offsets.retention.check.interval.ms=86400000
 max.incremental.fetch.session.cache.slots=100000
 `, b.id, ports[n], logs, n, kafkaSession(n).Milliseconds())
 		if o.racks {

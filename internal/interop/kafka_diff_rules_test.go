@@ -2,6 +2,7 @@ package interop
 
 import (
 	"cmp"
+	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
@@ -67,6 +68,9 @@ var kafkaDiffRules = []kafkaDiffRule{
 	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: emptyGroup, seldom: true, reason: "empty groups"},
 	{api: "DescribeTopicPartitions", when: func(d *kafkaDifference) bool { return d.apache["Topics[].ErrorCode"] == "-1" }, seldom: true, reason: "topics without a name"},
 	{api: "ListOffsets", from: 7, field: "Topics.Partitions.Offset", when: largestIsTheClock, seldom: true, reason: "largest timestamp"},
+	{api: "Produce", to: 11, field: codeInPartition, ours: "0", theirs: "45", when: afterLateRetry, seldom: true, reason: "late retries"},
+	{api: "ConsumerGroupDescribe", field: "RackID", ours: "null", when: joinedWithoutRack, seldom: true, reason: "members that join again"},
+	{api: "Fetch", field: "AbortedTransactions", theirs: "there", when: beyondTheRecords, seldom: true, reason: "aborted transactions"},
 	{field: "ProducerEpoch", when: func(d *kafkaDifference) bool { return d.aborted && d.ahead() > 0 }, reason: "epochs after fencing"},
 	{api: "InitProducerID", from: 4, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
 	{api: "InitProducerID", from: 3, to: 3, field: "ErrorCode", ours: "47", theirs: "51", seldom: true, reason: "zombies"},
@@ -110,6 +114,45 @@ func largestMayBeDeleted(d *kafkaDifference) bool {
 func largestIsTheClock(d *kafkaDifference) bool {
 	asked := d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0]
 	return asked.Partitions[0].Timestamp == -3 && d.apache[strings.TrimSuffix(d.path, "Offset")+"Timestamp"] == "now"
+}
+
+// afterLateRetry says that a batch has the sequence that is next, and its producer has sent an earlier one to the partition again before.
+func afterLateRetry(d *kafkaDifference) bool {
+	last := d.steps[d.step]
+	topic, partition := kafkaPartitionIn(last.req)
+	has := func(st kafkaStep, sequence int32) bool {
+		r, ok := st.req.(*kmsg.ProduceRequest)
+		if !ok || r.TransactionID == nil || st.slot != last.slot || r.Topics[0].Topic != topic {
+			return false
+		}
+		p := r.Topics[0].Partitions[0]
+		return p.Partition == partition && int32(binary.BigEndian.Uint32(p.Records[batchSequenceAt:])) == sequence
+	}
+	return has(last, kafkaLast) && slices.ContainsFunc(d.steps, func(st kafkaStep) bool { return has(st, kafkaLast-1) })
+}
+
+// joinedWithoutRack says that the member has named a rack, and later joined without one.
+func joinedWithoutRack(d *kafkaDifference) bool {
+	named := false
+	return slices.ContainsFunc(d.steps, func(st kafkaStep) bool {
+		r, ok := st.req.(*kmsg.ConsumerGroupHeartbeatRequest)
+		if !ok || !strings.Contains(d.path, r.MemberID) {
+			return false
+		}
+		named = named || r.RackID != nil
+		return named && r.MemberEpoch == 0 && r.RackID == nil
+	})
+}
+
+// beyondTheRecords says that an aborted transaction begins after the last batch of the answer.
+func beyondTheRecords(d *kafkaDifference) bool {
+	first, _ := strconv.Atoi(d.apache[d.path+".FirstOffset"])
+	for path, value := range d.apache {
+		if at, _ := strconv.Atoi(value); strings.Contains(path, "RecordBatches") && strings.HasSuffix(path, ".FirstOffset") && at >= first {
+			return false
+		}
+	}
+	return true
 }
 
 func oneBehind(d *kafkaDifference) bool { return d.ahead() == -1 }

@@ -48,15 +48,11 @@ func (r *kafkaRun) settle(req kmsg.Request, resp kmsg.Response) {
 	default:
 		return
 	}
-	if del, ok := req.(*kmsg.DeleteTopicsRequest); ok {
-		for _, name := range del.TopicNames {
-			r.awaitGone(name)
-		}
-		for _, t := range del.Topics {
-			r.awaitGone(*t.Topic)
-		}
-	}
 	r.follow()
+	if del, ok := resp.(*kmsg.DeleteTopicsResponse); ok {
+		r.awaitGone(*del.Topics[0].Topic)
+		r.awaitForgotten(*del.Topics[0].Topic)
+	}
 }
 
 // attempts yields until the time is over, with growing pauses that leave the processor to the brokers.
@@ -106,6 +102,39 @@ func (r *kafkaRun) follow() {
 	ask[*kmsg.MetadataResponse](r, r.side.any(), meta)
 	if len(r.side.addrs) > 1 {
 		r.awaitReplicas()
+	} else {
+		r.awaitLeading()
+	}
+}
+
+// awaitLeading waits until the only broker has opened the partitions that it lists.
+func (r *kafkaRun) awaitLeading() {
+	req := &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1}
+	for topic, partitions := range r.leaders {
+		for partition := range partitions {
+			req.Topics = append(req.Topics, kafkaListOffsets(r.prefix+topic, partition, -1, -1).(*kmsg.ListOffsetsRequest).Topics...)
+		}
+	}
+	opening := func(t kmsg.ListOffsetsResponseTopic) bool {
+		return slices.ContainsFunc(t.Partitions, func(p kmsg.ListOffsetsResponseTopicPartition) bool { return p.ErrorCode == 6 })
+	}
+	for range attempts(kafkaPatience) {
+		if resp, ok := ask[*kmsg.ListOffsetsResponse](r, 1, req); !ok || !slices.ContainsFunc(resp.Topics, opening) {
+			return
+		}
+	}
+}
+
+// awaitForgotten waits until the groups of the run have no offsets of a deleted topic.
+func (r *kafkaRun) awaitForgotten(topic string) {
+	for _, name := range []string{"g", "h", "k", "u"} {
+		coordinator := max(r.coordinator(r.prefix+name), 1)
+		for range attempts(kafkaPatience) {
+			resp, ok := ask[*kmsg.OffsetFetchResponse](r, coordinator, kafkaVersion(kafkaOffsets(r.prefix+name, false), 5))
+			if !ok || !slices.ContainsFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return t.Topic == topic }) {
+				break
+			}
+		}
 	}
 }
 

@@ -93,11 +93,8 @@ func (s *Server) fetch(cl *call) {
 		}
 	}
 	op := &fetchOp{
-		cl: cl, follower: who.Follower >= 0, bytesMin: int(req.MinBytes), bytesMax: s.cfg.FetchBytesMax,
+		cl: cl, follower: who.Follower >= 0, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))),
 		waitMax: min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax), parts: fetchParts(req),
-	}
-	if req.MaxBytes > 0 {
-		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
 	if code := op.enterSession(req); code != kerr.None {
 		refuseFetch(cl, code)
