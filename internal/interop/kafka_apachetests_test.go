@@ -22,7 +22,7 @@ var apacheClientTests = []struct {
 	{name: "consumers", long: true, classes: "consumer.PlaintextConsumerTest"},
 	{name: "restarts", long: true, classes: "consumer.ConsumerBounceTest consumer.ConsumerIntegrationTest"},
 	{name: "transactions", long: true, classes: `TransactionsWithMaxInFlightOneTest admin.AdminFenceProducersTest admin.DescribeProducersWithBrokerIdTest
-		producer.ProducerIntegrationTest`},
+		producer.ProducerIntegrationTest producer.ProducerIdExpirationTest TransactionsExpirationTest`},
 	{name: "producers and admin", long: true, classes: `ClientRebootstrapTest admin.ConcurrentListOffsetsRequestTest admin.DeleteTopicTest admin.ListOffsetsIntegrationTest
 		producer.ProducerFailureHandlingTest producer.ProducerSendWhileDeletionTest`},
 }
@@ -34,7 +34,9 @@ const apacheClientTestsElsewhere = `.*#test(WrongBrokerList|FenceProducerTimeout
 var apacheClientTestsFail = func() map[string]string {
 	fail := make(map[string]string)
 	for why, names := range map[string]string{
-		"wants an assignor written in Java on the brokers": "ConsumerIntegrationTest.testRackAwareAssignment",
+		"wants an assignor written in Java on the brokers":     "ConsumerIntegrationTest.testRackAwareAssignment",
+		"wants transaction.version 1":                          "TransactionsExpirationTest.testTransactionAfterProducerIdExpiresWithTV1",
+		"changes producer.id.expiration.ms of running brokers": "ProducerIdExpirationTest.testDynamicProducerIdExpirationMs",
 		"looks inside the brokers": `DeleteTopicTest.testDeleteTopicWithCleaner PlaintextConsumerTest.testClassicConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			PlaintextConsumerTest.testAsyncConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			ConsumerIntegrationTest.testSingleCoordinatorOwnershipAfterPartitionReassignment ProducerFailureHandlingTest.testCannotSendToInternalTopic`,
@@ -55,6 +57,7 @@ const apacheClientTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"
 <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-clients</artifactId><version>4.3.1</version><classifier>test</classifier></dependency>
 <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka-server-common</artifactId><version>4.3.1</version><classifier>test</classifier></dependency>
 <dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>4.3.1</version></dependency>
+<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>4.3.1</version><classifier>test</classifier></dependency>
 <dependency><groupId>org.junit.platform</groupId><artifactId>junit-platform-console</artifactId><version>1.13.1</version></dependency>
 <dependency><groupId>org.mockito</groupId><artifactId>mockito-core</artifactId><version>5.20.0</version></dependency>
 <dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.36</version></dependency>
@@ -63,7 +66,7 @@ const apacheClientTestsPOM = `<project xmlns="http://maven.apache.org/POM/4.0.0"
 // TestApacheClientTests runs what Apache Kafka tests its own clients with against brokers of ours over TCP: the class in
 // testdata/kafka takes the place of the one that starts brokers in the tests' JVM.
 func TestApacheClientTests(t *testing.T) {
-	jars := filepath.Join(mavenJars(t, "kafka-tests-4.3.1", apacheClientTestsPOM), "*")
+	jars := filepath.Join(mavenJars(t, "kafka-client-tests-4.3.1", apacheClientTestsPOM), "*")
 	classes := t.TempDir()
 	sources, err := filepath.Glob("testdata/kafka/org/apache/kafka/common/test/junit/*.java")
 	require.NoError(t, err)

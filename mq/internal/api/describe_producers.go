@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// describeProducers answers DescribeProducers: what the leaders of partitions know of producers, and where their transactions began.
+// describeProducers answers DescribeProducers: what this broker's replicas know of producers, and where their transactions began.
 func (s *Server) describeProducers(cl *call) {
 	req := cl.req.(*kmsg.DescribeProducersRequest)
 	resp := response[*kmsg.DescribeProducersResponse](cl)
