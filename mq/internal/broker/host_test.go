@@ -115,18 +115,16 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 // Producers come and go; what is remembered of them does not stay for ever, whatever time they say it is.
 func TestProducersAreForgotten(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogRetentionCheckInterval: 24 * time.Hour}})
+		cfg := Config{Properties: map[string]string{"producer.id.expiration.ms": "7000", "producer.id.expiration.check.interval.ms": "1000"}}
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 1, map[string]string{"retention.ms": "-1"})
 		r.mustProduce("t", 0, -1, records(&producerState{id: 7}, "a"))
-		h := c.Broker(1).host
-		p := h.ofTopic("t")[0]
-		for range 7 {
-			h.retain(h.partitions())
-		}
+		p := c.Broker(1).host.ofTopic("t")[0]
+		pause(ctx, 6900*time.Millisecond)
 		require.Len(t, p.log.Producers(), 1)
-		h.retain(h.partitions())
+		pause(ctx, 1200*time.Millisecond)
 		require.Empty(t, p.log.Producers())
 	})
 }
