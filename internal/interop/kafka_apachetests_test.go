@@ -23,6 +23,7 @@ var apacheClientTests = []struct {
 	{name: "restarts", long: true, classes: "consumer.ConsumerBounceTest consumer.ConsumerIntegrationTest"},
 	{name: "transactions", long: true, classes: `TransactionsWithMaxInFlightOneTest admin.AdminFenceProducersTest admin.DescribeProducersWithBrokerIdTest
 		producer.ProducerIntegrationTest producer.ProducerIdExpirationTest TransactionsExpirationTest`},
+	{name: "share groups", long: true, classes: "consumer.ShareConsumerTest"},
 	{name: "producers and admin", long: true, classes: `ClientRebootstrapTest admin.ConcurrentListOffsetsRequestTest admin.DeleteTopicTest admin.ListOffsetsIntegrationTest
 		producer.ProducerFailureHandlingTest producer.ProducerSendWhileDeletionTest`},
 }
@@ -37,6 +38,11 @@ var apacheClientTestsFail = func() map[string]string {
 		"wants an assignor written in Java on the brokers":     "ConsumerIntegrationTest.testRackAwareAssignment",
 		"wants transaction.version 1":                          "TransactionsExpirationTest.testTransactionAfterProducerIdExpiresWithTV1",
 		"changes producer.id.expiration.ms of running brokers": "ProducerIdExpirationTest.testDynamicProducerIdExpirationMs",
+		"reads a metric of brokers in its own JVM": `ShareConsumerTest.testRenewAcknowledgementOnPoll ShareConsumerTest.testRenewAcknowledgementOnCommitSync
+			ShareConsumerTest.testRenewAcknowledgementInvalidStateRecord ShareConsumerTest.testRenewAcknowledgementNoResultInPoll`,
+		"open: an acknowledgement across a restart fails, as it should, but with another exception": `ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeImplicitAcknowledgement
+			ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeExplicitAcknowledgementSync
+			ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeExplicitAcknowledgementAsync`,
 		"looks inside the brokers": `DeleteTopicTest.testDeleteTopicWithCleaner PlaintextConsumerTest.testClassicConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			PlaintextConsumerTest.testAsyncConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			ConsumerIntegrationTest.testSingleCoordinatorOwnershipAfterPartitionReassignment ProducerFailureHandlingTest.testCannotSendToInternalTopic`,

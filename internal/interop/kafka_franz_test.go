@@ -28,13 +28,13 @@ var franzFlows = []kafkaFlow{
 	{name: "franz-go many", run: flowFranzMany},
 }
 
-// TestFranzTests runs franz-go's own tests on brokers of ours, but for those of what these lack: the groups of KIP-932.
+// TestFranzTests runs franz-go's own tests on brokers of ours.
 func TestFranzTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}
 	tg := startOurKafka(t, 3, false)
-	cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share", "github.com/twmb/franz-go/pkg/kgo")
+	cmd := exec.Command("go", "test", "-count=1", "-v", "github.com/twmb/franz-go/pkg/kgo")
 	cmd.Args = append(cmd.Args, "-run="+franzClusterTests(t))
 	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
 	out, err := cmd.CombinedOutput()
