@@ -280,5 +280,5 @@ func profile(dir, name string) (stop func()) {
 
 // Rows returns all rows.
 func Rows() []Row {
-	return slices.Concat(walRows(), zkRows(), mqRows(), failoverRows())
+	return slices.Concat(walRows(), zkRows(), mqRows(), queueRows(), failoverRows())
 }
