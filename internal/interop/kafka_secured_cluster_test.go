@@ -107,7 +107,8 @@ func TestKafkaOnOursSecured(t *testing.T) {
 	})
 	t.Run("suite", func(t *testing.T) {
 		_, env := startSecuredCluster(t)
-		cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share", "github.com/twmb/franz-go/pkg/kgo")
+		const ownDialer = "TestGroupETL|TestIssue769" // franz-go takes that or TLS
+		cmd := exec.Command("go", "test", "-count=1", "-v", "-skip=Share|"+ownDialer, "-run=^TestSCRAMAuth|"+franzClusterTests(t), "github.com/twmb/franz-go/pkg/kgo")
 		cmd.Env = append(append(cmd.Environ(), env...), "KGO_TEST_RECORDS=10000", "KGO_LOG_LEVEL=none")
 		out, err := cmd.CombinedOutput()
 		require.NoError(t, err, "%s", out)
