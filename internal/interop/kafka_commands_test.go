@@ -178,7 +178,7 @@ func (l scriptLine) text(r scriptResult, masks []scriptMask) []string {
 		out = m.ReplaceAllString(out, m.with)
 	}
 	if l.is("numbers") {
-		out = scriptNumber.ReplaceAllString(out, "N")
+		out = scriptNumber.ReplaceAllString(strings.ReplaceAll(out, ", -", ", "), "N") // 2.7.1 measures negative times
 	}
 	lines := strings.Split(out, "\n")
 	switch {

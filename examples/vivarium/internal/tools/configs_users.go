@@ -13,6 +13,8 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -120,16 +122,24 @@ func describeUsers(c *call, entities []entity) error {
 		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
 	})
 	e := entities[len(entities)-1]
-	if err != nil || e.kind.name != "users" {
+	if err != nil || e.kind.name != "users" || e.named && e.name == "" {
 		return err
 	}
-	users, err := c.client.SCRAMUsers(c.step())
-	mechanisms := make(map[string][]string)
-	for _, u := range users {
-		if !e.named || u.Name == e.name {
-			mechanisms[u.Name] = append(mechanisms[u.Name], fmt.Sprintf("%s=iterations=%d", u.Mechanism, u.Iterations))
-		}
+	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
+	if e.named { // in the list of all users, Kafka 2.7 has names as their znodes spell them
+		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
 	}
+	mechanisms := make(map[string][]string)
+	err = ask(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
+		for _, u := range r.Results {
+			for _, info := range u.CredentialInfos {
+				name := cmp.Or(map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}[info.Mechanism], "UNKNOWN")
+				mechanisms[u.User] = append(mechanisms[u.User], fmt.Sprintf("%s=iterations=%d", name, info.Iterations))
+			}
+			slices.Sort(mechanisms[u.User])
+		}
+		return refusal("users", r.ErrorCode, r.ErrorMessage)
+	})
 	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
 		c.printf("SCRAM credential configs for user-principal '%s' are %s\n", name, strings.Join(mechanisms[name], ", "))
 	}
