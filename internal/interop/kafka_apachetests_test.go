@@ -38,6 +38,9 @@ var apacheClientTestsFail = func() map[string]string {
 		"wants an assignor written in Java on the brokers":     "ConsumerIntegrationTest.testRackAwareAssignment",
 		"wants transaction.version 1":                          "TransactionsExpirationTest.testTransactionAfterProducerIdExpiresWithTV1",
 		"changes producer.id.expiration.ms of running brokers": "ProducerIdExpirationTest.testDynamicProducerIdExpirationMs",
+		"wants to acknowledge a transaction's marker": `ShareConsumerTest.testAlterReadCommittedToReadUncommittedIsolationLevelWithReleaseAck
+			ShareConsumerTest.testAlterReadCommittedToReadUncommittedIsolationLevelWithRejectAck`,
+		"wants no start offset before the first verdict": "ShareConsumerTest.testDescribeShareGroupOffsetsForEmptySharePartition",
 		"reads a metric of brokers in its own JVM": `ShareConsumerTest.testRenewAcknowledgementOnPoll ShareConsumerTest.testRenewAcknowledgementOnCommitSync
 			ShareConsumerTest.testRenewAcknowledgementInvalidStateRecord ShareConsumerTest.testRenewAcknowledgementNoResultInPoll`,
 		"open: an acknowledgement across a restart fails, as it should, but with another exception": `ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeImplicitAcknowledgement

@@ -164,7 +164,7 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 	if f.limit > 0 && f.taken >= f.limit {
 		return false
 	}
-	return p.room(f) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
+	return p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
 }
 
 // throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their deliveries records come in ever

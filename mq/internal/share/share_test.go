@@ -127,6 +127,18 @@ func TestFailingRecordsComeInSmallerCompany(t *testing.T) {
 	}
 }
 
+func TestOnlyTheFirstRecordExceedsTheBytesOfAFetch(t *testing.T) {
+	g := oneBatch(3)
+	for i := range g.Records {
+		g.Records[i].Raw, g.Records[i].Batch = make([]byte, 1000), i
+	}
+	for bytes, want := range map[int]int{1: 1, 1500: 1, 2000: 2} {
+		f := Fetch{Records: 10, Bytes: bytes}
+		NewPartition(0, "", &Settings{LocksMax: 100}, State{}).Acquire(0, &f, g)
+		require.Len(t, f.Got, want)
+	}
+}
+
 func TestOneKeyFillsNoMoreThanTheBound(t *testing.T) {
 	p, f := NewPartition(0, "", &Settings{LocksMax: 100, Ordered: true, LockDuration: 1}, State{}), Fetch{Records: 10, Bytes: 1}
 	p.Acquire(0, &f, oneBatch(PendingMax+5))
