@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"maps"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -100,9 +101,7 @@ func (x *fakeTxns) end(r *kmsg.EndTxnRequest, committed map[TopicPartition]int64
 		}
 	}
 	if r.Commit {
-		for tp, o := range x.offsets {
-			committed[tp] = o
-		}
+		maps.Copy(committed, x.offsets)
 	}
 	clear(x.offsets)
 	clear(x.joined)

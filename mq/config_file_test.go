@@ -23,13 +23,14 @@ import (
 var leastFile = []string{"zookeeper.connect=zk", "listeners=PLAINTEXT://kafka1:9092", "log.dirs=/nowhere/kafka"}
 
 func fileOf(lines string) (*FileConfig, error) {
-	text := lines
+	var text strings.Builder
+	text.WriteString(lines)
 	for _, line := range leastFile {
 		if key, _, _ := strings.Cut(line, "="); !strings.Contains("\n"+lines, "\n"+key+"=") {
-			text += "\n" + line
+			text.WriteString("\n" + line)
 		}
 	}
-	return ParseConfig("s.properties", strings.NewReader(text))
+	return ParseConfig("s.properties", strings.NewReader(text.String()))
 }
 
 func brokerOf(lines string) (Config, error) {

@@ -37,24 +37,25 @@ func install(t *testing.T) (hosts [3]*machine) {
 	textbook, err := os.ReadFile("../../mq/testdata/server.properties")
 	require.NoError(t, err)
 	ports := freePorts(t, 4)
-	zoo := fmt.Sprintf("initLimit=10\nsyncLimit=5\nclientPort=%d\nadmin.enableServer=false\n", ports[0])
+	var zoo strings.Builder
+	fmt.Fprintf(&zoo, "initLimit=10\nsyncLimit=5\nclientPort=%d\nadmin.enableServer=false\n", ports[0])
 	if *textbookTimes {
-		zoo += "tickTime=2000\n"
+		zoo.WriteString("tickTime=2000\n")
 	} else {
-		zoo += "tickTime=500\nmaxSessionTimeout=3000\n"
+		zoo.WriteString("tickTime=500\nmaxSessionTimeout=3000\n")
 	}
 	var names []string
 	for i := range hosts {
 		ip := fmt.Sprintf("127.0.0.%d", i+1)
 		hosts[i] = &machine{dir: filepath.ToSlash(t.TempDir()), zookeeper: fmt.Sprint(ip, ":", ports[0]), kafka: fmt.Sprint(ip, ":", ports[1])}
-		zoo += fmt.Sprintf("server.%d=%s:%d:%d\n", i+1, ip, ports[2], ports[3])
+		fmt.Fprintf(&zoo, "server.%d=%s:%d:%d\n", i+1, ip, ports[2], ports[3])
 		names = append(names, fmt.Sprintf("zk%d.example.com:2181", i+1), hosts[i].zookeeper)
 	}
 	for i, h := range hosts {
 		own := append(names, "broker.id=1", fmt.Sprint("broker.id=", i+1), "kafka1.example.com:9092", h.kafka, "/var/lib", h.dir)
 		for name, text := range map[string]string{
 			"myid":              fmt.Sprintln(i + 1),
-			"zoo.cfg":           fmt.Sprintf("%sdataDir=%s\nclientPortAddress=127.0.0.%d\n", zoo, h.dir, i+1),
+			"zoo.cfg":           fmt.Sprintf("%sdataDir=%s\nclientPortAddress=127.0.0.%d\n", zoo.String(), h.dir, i+1),
 			"server.properties": strings.NewReplacer(own...).Replace(string(textbook)),
 		} {
 			require.NotContains(t, text, "example.com")
