@@ -95,7 +95,6 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
 		}
 	}
-	stamped := t.has["message.timestamp.type"].Value == "LogAppendTime"
 	for _, name := range slices.Sorted(maps.Keys(during)) {
 		if there := t.has[name]; own(there) && there.Value == during[name] {
 			continue
@@ -113,9 +112,6 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 			t.batchBytes = min(t.batchBytes, n)
 		}
 	}
-	if stamped {
-		return pause(ctx, settleTime)
-	}
 	return nil
 }
 
@@ -123,6 +119,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) error {
 	c.begin("changing %s of topic %s in the target", change.Name, t.Name)
 	before := t.has[change.Name]
+	c.altered = true
 	err := c.Target.AlterTopicConfigs(ctx, t.Name, change)
 	for err == nil {
 		t.has, err = describe(ctx, c.Target, t.Name)

@@ -53,7 +53,8 @@ type copier struct {
 	producers map[int]*mq.Producer // by the size of their batches
 	committed map[position]int64   // what this run has committed in the target
 	warned    map[string]bool
-	brokers   int // of the target
+	brokers   int  // of the target
+	altered   bool // a setting has changed that the target's leaders may not apply yet
 	// done of total offsets have been read.
 	done, total int64
 
@@ -149,6 +150,12 @@ func (c *copier) round(ctx context.Context) error {
 		}
 		if err != nil {
 			return fmt.Errorf("topic %s: %w", info.Name, err)
+		}
+	}
+	if c.altered {
+		c.altered = false
+		if err := pause(ctx, settleTime); err != nil {
+			return err
 		}
 	}
 	if err := c.copyRecords(ctx, spans); err != nil {
