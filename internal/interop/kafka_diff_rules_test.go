@@ -37,6 +37,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 	{field: "ErrorMessage", reason: "messages"},
 	{api: "Fetch", field: "RecordBatches.rest", ours: "0 bytes", seldom: true, reason: "cut batches"},
 	{api: "Fetch", from: 11, field: codeInPartition, ours: "6", theirs: "0", seldom: true, reason: "followers"},
+	{api: "Fetch", from: 11, field: codeInPartition, ours: "6", theirs: "1", when: func(d *kafkaDifference) bool { return d.steps[d.step].broker != 0 }, seldom: true, reason: "followers"},
 	{api: "DescribeTopicPartitions", field: "EligibleLeaderReplicas", ours: "[]", seldom: true, reason: "last in-sync replica"},
 	{api: "DescribeTopicPartitions", field: "LastKnownELR", ours: "[]", seldom: true, reason: "last in-sync replica"},
 	{field: "Topics.Partitions.ISR", theirs: "[]", seldom: true, reason: "last in-sync replica"},
