@@ -52,7 +52,7 @@ func reassignStory(t *testing.T, side *kafkaSide) (told []string) {
 			return err == nil && len(under) == 0 && slices.Equal(info.Partitions[0].Replicas, replicas)
 		})
 	}
-	resp, err := client.RoundTrip(ctx, 2, &kmsg.DescribeLogDirsRequest{Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: moved.Topic, Partitions: []int32{0, 1}}}})
+	resp, err := client.RoundTrip(ctx, 2, &kmsg.DescribeLogDirsRequest{Version: 4, Topics: []kmsg.DescribeLogDirsRequestTopic{{Topic: moved.Topic, Partitions: []int32{0, 1}}}})
 	require.NoError(t, err)
 	for _, dir := range resp.(*kmsg.DescribeLogDirsResponse).Dirs {
 		for _, topic := range dir.Topics {
