@@ -131,7 +131,7 @@ type producerState struct {
 	seq   int32
 }
 
-// records builds a batch of values.
+// records builds a batch of values. They are of 1970: retention takes them as soon as a segment's worth was written.
 func records(p *producerState, values ...string) []byte {
 	var b batch.Builder
 	for _, v := range values {

@@ -326,7 +326,7 @@ func TestDeletionIsReplicatedBeforeItIsAnswered(t *testing.T) {
 // A topic may allow larger batches than the brokers do by default.
 func TestLargeBatchesAreReplicated(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ReplicaFetchResponseBytesMax: 1 << 20}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ReplicaFetchResponseBytesMax: 1 << 20, LogRetention: -1}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 3, map[string]string{"max.message.bytes": "10000000"})
