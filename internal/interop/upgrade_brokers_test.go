@@ -12,6 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kgo"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -45,6 +46,14 @@ func startBrokers(t *testing.T, b build) *brokerCluster {
 		c.seeds = append(c.seeds, m.addr)
 	}
 	c.start(b, c.members...)
+	cl := c.connect(t)
+	for _, m := range c.members {
+		eventually(t, "each broker, and so the controller, knows the others", func() bool {
+			_, _ = cl.Cluster(testContext(t)) // so that the client knows them
+			resp, err := cl.RoundTrip(testContext(t), m.id, &kmsg.MetadataRequest{Version: 8})
+			return err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) == c.brokers
+		})
+	}
 	return c
 }
 
@@ -129,11 +138,13 @@ func (c *brokerCluster) took(w *workload, fetches kgo.Fetches) (closed bool) {
 	defer w.mu.Unlock()
 	for _, e := range fetches.Errors() {
 		var session *kgo.ErrGroupSession
+		var hungUp *kgo.ErrFirstReadEOF
 		switch {
 		case errors.Is(e.Err, kgo.ErrClientClosed):
 			return true
 		case errors.As(e.Err, &session):
 			c.rejoined.Add(1)
+		case errors.As(e.Err, &hungUp): // a broker ended between accepting a connection and its first answer; franz-go dials again
 		default:
 			w.failed = append(w.failed, fmt.Errorf("fetch: %w", e.Err))
 		}
