@@ -9,8 +9,8 @@ import (
 // shrinkBytesMin is the least room for which a log is written anew.
 const shrinkBytesMin = 64 << 10
 
-// Shrink gives a full disk the room that deleted records still take. Otherwise appends
-// see to that: they recycle a spare file, and begin the segment that lets the last one go.
+// Shrink gives back the room that deleted records still take, in a log that gets no appends.
+// Those recycle a spare file, and begin the segment that lets the last one go.
 func (p *Partition) Shrink() error {
 	p.upkeep.lock()
 	defer p.upkeep.unlock()

@@ -50,3 +50,26 @@ func TestShrink(t *testing.T) {
 		require.EqualValues(t, 20, b.lead(4).add(4, plain(1, 1, 1)).BaseOffset)
 	}
 }
+
+// A batch that was deleted is still known when its producer repeats it after a kill.
+func TestProducersOutliveTheirSegments(t *testing.T) {
+	disk, rng := vfs.NewMem(), rand.New(rand.NewPCG(1, 2))
+	b := newBench(t, disk, func(c *Config) { c.Settings.SegmentBytes = 100_000 }).lead(1)
+	kill := func(epoch int32) {
+		require.NoError(t, b.Flush())
+		disk = disk.CrashClone(rng)
+		b.crash(disk)
+		b.lead(epoch)
+	}
+	b.add(1, idempotent(7, 0, 0, 2))
+	for range 18 {
+		b.add(1, plain(1, 10_000, 1))
+	}
+	kill(2)
+	require.NoError(t, b.DeleteRecordsBefore(20))
+	require.NoError(t, b.Shrink())
+	require.Less(t, b.Size(), int64(20_000))
+	kill(3)
+	require.Zero(t, b.add(3, idempotent(7, 0, 0, 2)).BaseOffset)
+	require.EqualValues(t, 20, b.LEO())
+}

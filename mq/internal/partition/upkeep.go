@@ -53,7 +53,25 @@ func (p *Partition) raiseStart(offset int64) error {
 	if err != nil {
 		return err
 	}
+	p.saveProducers()
 	return p.free(l, offset)
+}
+
+// saveProducers writes a checkpoint before batches go: a replay would no longer find
+// their producers. A failure keeps nothing from being freed, since the disk may be full.
+func (p *Partition) saveProducers() {
+	p.change.lock()
+	due := len(p.state().producers) > 0 && p.checkpoints != p.state().end
+	if due {
+		p.sinceCkpt = max(p.sinceCkpt, 1) // what was replayed is not counted
+	}
+	p.change.unlock()
+	if !due {
+		return
+	}
+	if err := p.checkpoint(1); err != nil {
+		p.cfg.Logger.Warn("a checkpoint failed", "dir", p.cfg.Dir, "err", err)
+	}
 }
 
 // markDirty makes the mark of a changed log, if it is not there.
