@@ -41,3 +41,21 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 		require.NotZero(t, c.Broker(1).host.ofTopic("t")[0].log.LogStart())
 	})
 }
+
+// A topic whose records have all expired gives their room back without another append, and goes on under another leader.
+func TestQuietTopicGivesItsRoomBack(t *testing.T) {
+	withTopic(t, ClusterConfig{Broker: Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		for range 20 {
+			r.mustProduce("t", 0, -1, records(nil, strings.Repeat("a", 10_000)))
+		}
+		for _, id := range c.IDs() {
+			p, _ := c.Broker(id).host.Find("t", 0)
+			eventually(t, ctx, "only the last batch takes room", func() bool { return p.(*localReplica).log.Size() < 20_000 })
+		}
+		leader := c.Leader("t", 0)
+		require.NoError(t, c.Kill(leader))
+		require.NoError(t, c.Restart(ctx, leader))
+		require.EqualValues(t, 20, r.mustProduce("t", 0, -1, records(nil, "a")).BaseOffset)
+		awaitFull(t, ctx, c, "t", 1)
+	})
+}

@@ -109,6 +109,9 @@ func (p *localReplica) flushDue(now int64) bool {
 func (h *localReplicas) retain(all []*localReplica) {
 	for _, p := range all {
 		p.retain(time.Now().UnixMilli())
+		if p.log.LogStart() == p.log.LEO() {
+			_ = p.log.Shrink() // a failure that lasts is told to failed
+		}
 	}
 }
 
