@@ -9,6 +9,7 @@ import (
 	"os"
 	"os/exec"
 	"path/filepath"
+	"regexp"
 	"slices"
 	"strings"
 	"testing"
@@ -212,6 +213,10 @@ func TestSASL(t *testing.T) {
 		t.Run("zkCli", func(t *testing.T) {
 			there, here := saslByZkCli(t, targets[0]), saslByZkCli(t, targets[1])
 			require.Contains(t, there, "\nWatchedEvent state:SaslAuthenticated type:None")
+			// zkCli prints events on a thread of their own, anywhere between the answers.
+			events := regexp.MustCompile(`\n(WATCHER::|WatchedEvent .*)\n`)
+			require.Equal(t, events.FindAllString(there, -1), events.FindAllString(here, -1))
+			there, here = events.ReplaceAllString(there, ""), events.ReplaceAllString(here, "")
 			require.Contains(t, there, "\nsasl: bob\n")
 			require.Contains(t, there, "\n'sasl,'bob\n: cdrwa\nx\n")
 			require.Equal(t, there, here)
