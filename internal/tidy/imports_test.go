@@ -26,8 +26,8 @@ var layers = map[string][]string{
 	"mq/internal/burst":      {"wal/vfs", "internal/descriptors"},
 	"mq/internal/kafkacfg":   {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":       {},
-	"examples":               {"mq", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
-	"examples/vivarium":      {"examples/vivarium/internal", "internal/properties", "mq", "zk", "zk/recipes", "wal", "wal/vfs"},
+	"examples":               {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
+	"examples/vivarium":      {"examples/vivarium/internal", "internal/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs"},
 	"zk/internal/server":     {"zk/internal", "wal", "internal"},
 	"zk/internal/zoocfg":     {"zk/internal/server", "internal"},
 	"zk/internal/jute":       {"internal/invariant"},
@@ -49,6 +49,9 @@ var layers = map[string][]string{
 	"mq/internal/wire":       {},
 	"mq/internal/layout":     {"internal/invariant"},
 	"mq/internal/controller": {"mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
+
+	"mq/console":        {"mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk"},
+	"mq/internal/cable": {"zk"},
 
 	"mq/internal/acl":     {"mq/internal/layout"},
 	"mq/internal/quota":   {"mq/internal/layout"},

@@ -33,6 +33,8 @@ type ShareStates interface {
 	Call(ctx context.Context, c *share.Call) share.Answer
 	// End asks a partition's leader for the high watermark; -1 if it does not answer.
 	End(ctx context.Context, part share.Part) int64
+	// Census counts the unfinished records in the partitions that this broker serves to members of a group.
+	Census(group string) map[share.Part]share.Census
 }
 
 // shareIDMax bounds the id and the rack of a member, in bytes.

@@ -30,6 +30,10 @@ func (s *Server) describeShareGroupOffsets(cl *call) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
 		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
+			if Tagged(&req.UnknownTags, share.CensusTag) != nil {
+				resp.Groups = append(resp.Groups, s.shareCensus(img, rg.GroupID))
+				continue
+			}
 			a := share.Answer{Code: kerr.InvalidGroupID}
 			if rg.GroupID != "" && len(rg.GroupID) <= GroupNameMax {
 				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})

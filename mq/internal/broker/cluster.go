@@ -13,6 +13,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/mq/internal/cable"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -172,6 +173,10 @@ func (c *Cluster) config(m *clusterBroker) Config {
 		if cfg.Zookeeper.Network == zk.Network(c.memory) {
 			cfg.Zookeeper.Network = cfg.Network
 		}
+	}
+	if cabled, ok := c.network.(*cable.Network); ok {
+		cfg.Network = cabled.Through(hostName(m.id), cabled)
+		cfg.Zookeeper.Network = cabled.Through(hostName(m.id), cfg.Zookeeper.Network)
 	}
 	c.mu.Lock()
 	cfg.Seed = c.mu.rng.Uint64()

@@ -187,7 +187,7 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels) 
 		p.decide(e, Expired, 0)
 		return
 	}
-	e.phase, e.holder, e.due = locked, f.Holder, now+p.set.LockDuration
+	e.phase, e.holder, e.since, e.due = locked, f.Holder, now, now+p.set.LockDuration
 	p.wakeAt = min(p.wakeAt, e.due)
 	p.locks++
 	f.taken++

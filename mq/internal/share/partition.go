@@ -29,6 +29,7 @@ const (
 type entry struct {
 	offset int64
 	due    int64 // locked: when the lock ends; else Run.Due
+	since  int64 // locked: when the lock began
 	key    uint64
 	behind int64 // the next entry of the same key, 0 if there is none
 	holder Holder
