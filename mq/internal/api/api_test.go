@@ -84,8 +84,9 @@ func (p *fakePartition) ListOffset(int32, int64, bool, bool) ListedOffset {
 	return ListedOffset{Code: kerr.OffsetNotAvailable, Offset: -1}
 }
 
-func (p *fakePartition) Watch(Watcher, bool) {}
-func (p *fakePartition) Unwatch(Watcher)     {}
+func (p *fakePartition) Watch(Watcher, bool)    {}
+func (p *fakePartition) Unwatch(Watcher)        {}
+func (p *fakePartition) Fetched(int, kerr.Code) {}
 
 // fakeMembers keeps what it is given, and answers a sync with it. Who leaves is counted, and waits for open.
 type fakeMembers struct {

@@ -104,6 +104,8 @@ type Partition interface {
 	AppendTxn(j Joined, records []byte, acks int16, done func(AppendResult))
 	// Read appends record batches to dst for a consumer or a follower.
 	Read(dst []byte, r *Read) ([]byte, ReadResult)
+	// Fetched counts what a consumer was sent. A fetch that waits reads more often than it answers.
+	Fetched(bytes int, code kerr.Code)
 	// Watch has w told whenever there may be more to read; Unwatch ends that.
 	Watch(w Watcher, follower bool)
 	Unwatch(w Watcher)

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -22,6 +23,9 @@ type call struct {
 	clientID string
 	flexible bool
 	req      kmsg.Request
+	// kind is where the request is counted, arrived when it came, by the server's clock.
+	kind    int16
+	arrived time.Duration
 	// decoded is what req holds of the server's budget for requests, until the handler returns or its background is over.
 	decoded int64
 	// inline says that the answer comes from the reading goroutine. A handler that lets others answer clears it first.

@@ -122,6 +122,7 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 
 // finish takes a call's answer. The reader (inline) writes it itself if nothing is before it.
 func (c *conn) finish(cl *call, inline bool) {
+	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
 	c.mu.Lock()
 	cl.done = true
 	if c.mu.closed {

@@ -66,7 +66,9 @@ type fetchPart struct {
 	read Read
 	// seen is what the last look found, told what the last answer in a session said.
 	seen, told fetchMarks
-	records    bool // the last look found some
+	// bytes of records and outcome are those of the last look.
+	bytes   int
+	outcome kerr.Code
 }
 
 // fetchMarks are the offsets that an answer tells of a partition. They are not valid before the first answer, and after an error.
@@ -85,6 +87,9 @@ const fetchWaitMax = 5 * time.Minute
 // more, when the wait is over, or when the next request arrives.
 func (s *Server) fetch(cl *call) {
 	req := cl.req.(*kmsg.FetchRequest)
+	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
+		cl.kind = followerFetch
+	}
 	who := Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: strings.Clone(req.Rack), Listener: cl.c.listener}
 	if cl.version >= fetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
@@ -185,7 +190,8 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
 			part, at := rest[0], len(w.b)
 			n, bad := w.partition(part, int(room)-total, total == 0)
-			part.seen, part.records = fetchMarks{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}, n > 0
+			part.bytes, part.outcome = n, w.res.Code
+			part.seen = fetchMarks{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
 			if n == 0 && !bad && part.seen == part.told {
 				w.b = w.b[:at]
 				continue
@@ -208,6 +214,11 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 
 // answer sends what build made last.
 func (op *fetchOp) answer(body []byte) {
+	for _, part := range op.parts {
+		if part.p != nil && !op.follower {
+			part.p.Fetched(part.bytes, part.outcome)
+		}
+	}
 	if op.session != nil {
 		op.session.answered()
 	}

@@ -109,7 +109,7 @@ func (f *consumerSession) answered() {
 	var served []*fetchPart
 	others := f.parts[:0]
 	for _, part := range f.parts {
-		if part.told, part.p = part.seen, nil; part.records {
+		if part.told, part.p = part.seen, nil; part.bytes > 0 {
 			served = append(served, part)
 		} else {
 			others = append(others, part)

@@ -52,6 +52,7 @@ func (p *countedPartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
 
 func (p *countedPartition) Watch(w Watcher, _ bool) { p.w = w }
 func (p *countedPartition) Unwatch(Watcher)         { p.w = nil }
+func (p *countedPartition) Fetched(int, kerr.Code)  {}
 
 // set changes what there is to read.
 func (p *countedPartition) set(records []byte, hw int64) {

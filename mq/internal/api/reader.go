@@ -8,6 +8,7 @@ import (
 	"io"
 	"log/slog"
 	"net"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -215,6 +216,7 @@ func (r *reader) handle(a *api) error {
 	if err != nil {
 		return err
 	}
+	cl.kind, cl.arrived = cl.key, time.Since(r.s.meter.began)
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}

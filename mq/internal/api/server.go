@@ -64,6 +64,7 @@ type Server struct {
 	// turningAway counts the connections that are being told that there is no room.
 	turningAway atomic.Int32
 	meter       meter
+	times       requestTimes
 	// connLog and accessLog are apart, so that strangers cannot hide what users are denied.
 	connLog, accessLog sparseLog
 

@@ -33,7 +33,13 @@ func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks
 		if p.host.disk.refuses(p.topic) {
 			return partition.Appended{}, errDiskFull
 		}
-		return p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())
+		end := p.log.LEO()
+		a, err := p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())
+		if err == nil && !a.Duplicate {
+			p.traffic.recordsIn.Add(p.log.LEO() - end)
+			p.traffic.bytesIn.Add(int64(in.Len()))
+		}
+		return a, err
 	}, done)
 }
 
@@ -54,6 +60,7 @@ func (p *localReplica) appendWith(epoch int32, acks int16, change func(epoch int
 		if code == replica.Busy {
 			code = kerr.NotLeaderOrFollower
 		}
+		p.traffic.produced(code)
 		res := refused(code)
 		if code == kerr.NotEnoughReplicas { // the leader says so, and knows its log
 			res.LogStart = p.log.LogStart()
@@ -65,9 +72,10 @@ func (p *localReplica) appendWith(epoch int32, acks int16, change func(epoch int
 	p.finishAppend(epoch, a, err, acks, done)
 }
 
-// failedAppend is the result of an append that err prevented. As in Kafka, it tells the log's start where the log has decided.
+// failedAppend counts an append that err prevented, and returns its result. As in Kafka, it tells the log's start where the log has decided.
 func (p *localReplica) failedAppend(err error) api.AppendResult {
 	res := refused(appendCode(err))
+	p.traffic.produced(res.Code)
 	if res.Code != kerr.KafkaStorageError {
 		res.Message = err.Error()
 	}
@@ -88,6 +96,8 @@ func (p *localReplica) finishAppend(epoch int32, a partition.Appended, err error
 	res := api.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
 	if err != nil {
 		res = p.failedAppend(err)
+	} else {
+		p.traffic.produced(kerr.None)
 	}
 	p.mu.Lock()
 	switch {

@@ -41,6 +41,10 @@ type Broker struct {
 	producerIDs producerIDs
 	random      *random
 
+	began    time.Time
+	events   events
+	stopping atomic.Bool // Shutdown has begun
+
 	// registered is called when the broker has registered, before it stands for controller.
 	registered func()
 
@@ -71,6 +75,7 @@ func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, err
 	b := &Broker{cfg: cfg.withDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
 	b.ctx, b.cancel = context.WithCancel(context.Background())
+	b.began = time.Now()
 	b.image = newMetadataCache(b.ctx)
 	if err := b.start(ctx); err != nil {
 		_ = b.end(err, false)
@@ -153,6 +158,7 @@ func (b *Broker) keepAlive(session *brokerSession) {
 		if b.ctx.Err() != nil {
 			return
 		}
+		b.events.expired.Add(1)
 		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.zk.Err())
 		b.session.Store(nil)
 		session.end(false)
@@ -195,6 +201,7 @@ func (b *Broker) publish(img *meta.Image, changed []string) {
 	} else {
 		b.host.changedAll() // what holds where topics do not say
 	}
+	b.events.count(b.cfg.BrokerID, before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
 }
 
@@ -236,6 +243,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		<-b.ended
 		return nil
 	}
+	b.stopping.Store(true)
 	if b.cfg.enabled("controlled.shutdown.enable") {
 		b.handOver(ctx)
 	}

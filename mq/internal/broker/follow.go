@@ -75,6 +75,7 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 		if err = errDiskFull; !p.host.disk.refuses(p.topic) {
 			_, err = p.log.AppendAsFollower(epoch, records)
 		}
+		p.traffic.replicationIn.Add(int64(len(records)))
 	case replica.Truncate:
 		p.host.log.Info("truncating", "topic", p.topic, "partition", p.key.index, "to", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)

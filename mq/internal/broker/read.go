@@ -180,6 +180,7 @@ func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadRe
 	// Not to the log's own end: what is being appended at this moment is not the core's yet, and a follower that had it would seem
 	// to be ahead of its leader.
 	dst, res = p.readLog(dst, r, ans.LogEnd, res)
+	p.traffic.replicationOut.Add(int64(len(dst) - at))
 	if res.Outside {
 		p.host.sending.spend(p, len(dst)-at)
 	}

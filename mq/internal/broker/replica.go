@@ -25,6 +25,7 @@ type localReplica struct {
 	relaxed atomic.Bool             // the topic leaves acknowledged records to the page cache
 	fetcher atomic.Pointer[fetcher] // that copies it, nil if none does
 	used    atomic.Bool             // among the host's used
+	traffic trafficCounters
 
 	mu struct {
 		sync.Mutex

@@ -56,6 +56,7 @@ type localReplicas struct {
 		broken map[partitionKey]struct{} // those that cannot be opened
 		// progress is closed and replaced when the image has been followed.
 		progress chan struct{}
+		released Traffic // of the replicas that are gone
 	}
 	fetchers struct {
 		sync.Mutex
@@ -267,6 +268,7 @@ func (p *localReplica) register(incarnation int64) {
 // release closes a replica that this broker has no more; its data stays.
 func (h *localReplicas) release(p *localReplica, clean bool) {
 	h.mu.Lock()
+	h.keepTrafficLocked(p)
 	delete(h.mu.byID, p.key)
 	if i := (topicIndex{p.topic, p.key.index}); h.mu.byName[i] == p {
 		delete(h.mu.byName, i)

@@ -14,6 +14,7 @@ type hostedTopic struct {
 	// since need not be looked at.
 	shown    *meta.Topic
 	settings topicSettings
+	released Traffic // of the replicas that are gone
 }
 
 // topicLocked returns a topic, which it adds if it is not there.

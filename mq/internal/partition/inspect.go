@@ -17,6 +17,9 @@ type Inspected struct {
 	guard    uint64
 }
 
+// Len is the size of the batches in bytes.
+func (in Inspected) Len() int { return len(in.records) }
+
 // Inspect reads the batches that a producer sent, down to their records, before
 // they may be appended. Nothing that a header says is believed: where its maximal
 // timestamp is not that of the records, it is set (sarama up to 1.45.0 always

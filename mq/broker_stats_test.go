@@ -1,0 +1,84 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestBrokerHealth(t *testing.T) {
+	withClient(t, ClusterConfig{Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1, Replicas: 3}))
+		require.NoError(t, c.Ready(ctx))
+		require.NoError(t, c.Health())
+		network, leader := c.Network().(*zk.MemoryNetwork), c.Leader("t", 0)
+		b := c.Broker(leader%3 + 1)
+		host := fmt.Sprint("mq-", b.ID())
+		network.Partition(host, "zk-1")
+		eventually(t, ctx, "cut off", func() bool {
+			return c.Broker(leader).Stats().UnderReplicated == 1 && errors.Is(c.Health(), ErrNotServing)
+		})
+		require.ErrorContains(t, b.Health(), "no connection to the ensemble")
+
+		network.Heal()
+		network.Partition(host, fmt.Sprint("mq-", leader))
+		eventually(t, ctx, "back", func() bool { return b.Health() == nil })
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		err := b.Ready(short)
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.ErrorContains(t, err, "t-0 is not in sync")
+		network.Heal()
+		require.NoError(t, b.Ready(ctx))
+		require.Len(t, c.InSync("t", 0), 3)
+		eventually(t, ctx, "counted", func() bool { return c.Broker(leader).Stats().ISRExpands == 1 })
+		s := c.Broker(leader).Stats()
+		require.Equal(t, []int64{1, 0, 1}, []int64{s.ISRShrinks, s.UncleanElections, b.Stats().SessionsExpired})
+
+		require.NoError(t, c.Kill(b.ID()))
+		require.ErrorIs(t, b.Ready(ctx), ErrClosed)
+		require.ErrorIs(t, c.Health(), ErrClosed)
+		require.Zero(t, b.Stats().Leaders)
+	})
+}
+
+func TestBrokerStats(t *testing.T) {
+	withClient(t, ClusterConfig{Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1, Replicas: 3, Configs: map[string]string{"max.message.bytes": "200"}}))
+		// Its fetch reads the log again after each append, and answers once.
+		k, err := client.NewConsumer(ConsumerConfig{Topics: []string{"t"}, FetchBytesMin: 1 << 20})
+		require.NoError(t, err)
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		for range 5 {
+			require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Value: []byte("v")}))
+		}
+		require.ErrorIs(t, p.SendSync(ctx, &Record{Topic: "t", Value: make([]byte, 100_000)}), ErrMessageTooLarge)
+		take(t, k, 5)
+		b := c.Broker(c.Leader("t", 0))
+		s := b.Stats()
+		const bytes = 5 * (61 + 8)
+		require.Equal(t, Traffic{
+			RecordsIn: 5, BytesIn: bytes, BytesOut: bytes, ReplicationBytesOut: 2 * bytes, Produces: 6, FailedProduces: 1, Fetches: max(s.Traffic.Fetches, 1),
+		}, s.Topics["t"])
+		require.Equal(t, Traffic{ReplicationBytesIn: bytes}, c.Broker(b.ID()%3+1).Stats().Traffic)
+		require.Equal(t, []ReplicaStats{{
+			Topic: "t", Leads: true, Replicas: 3, InSync: 3, MinInsync: 2, LastStable: 5, HighWatermark: 5, LogEnd: 5, Bytes: max(s.Replicas[0].Bytes, bytes),
+		}}, s.Replicas)
+		require.EqualValues(t, 6, s.Requests["Produce"].Count)
+		require.Positive(t, s.Requests["FetchFollower"].Count)
+		require.Positive(t, s.Requests["FetchConsumer"].Count)
+		require.Positive(t, s.Connections["PLAINTEXT"])
+		require.True(t, c.Broker(c.Controller()).Stats().Controller)
+
+		require.NoError(t, client.DeleteTopics(ctx, "t"))
+		eventually(t, ctx, "deleted", func() bool { return len(b.Stats().Topics) == 0 })
+		require.EqualValues(t, 5, b.Stats().Traffic.RecordsIn)
+	})
+}

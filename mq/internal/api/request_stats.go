@@ -1,0 +1,120 @@
+package api
+
+import (
+	"math"
+	"math/bits"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// RequestStats is mq.RequestStats.
+type RequestStats struct {
+	Count               int64
+	Time                time.Duration
+	P50, P95, P99, P999 time.Duration
+}
+
+const (
+	// followerFetch is where fetches of other brokers are counted: after all API keys.
+	followerFetch = kmsg.MaxKey + 1
+	// latencyBuckets reach from a microsecond to over an hour, four for each doubling.
+	latencyBuckets = 128
+	// latencyWindow is how far back quantiles look at least.
+	latencyWindow = time.Minute
+)
+
+// requestTimes has the latencies of each kind of request that was ever answered.
+type requestTimes [followerFetch + 1]atomic.Pointer[latencies]
+
+// latencies is a histogram. Writers only add; readers keep earlier copies, and subtract one to get what is recent.
+type latencies struct {
+	micros  atomic.Int64
+	buckets [latencyBuckets]atomic.Int64
+
+	mu struct {
+		sync.Mutex
+		older, newer [latencyBuckets]int64
+		copied       time.Time
+	}
+}
+
+// bucketOf keeps the three leading bits of a number of microseconds.
+func bucketOf(micros int64) int {
+	shift := max(bits.Len64(uint64(micros))-3, 0)
+	return min(4*shift+int(micros>>shift), latencyBuckets-1)
+}
+
+// bucketMax is the longest time in a bucket.
+func bucketMax(bucket int) time.Duration {
+	shift := max(bucket/4-1, 0)
+	return (time.Duration(bucket-4*shift+1)<<shift - 1) * time.Microsecond
+}
+
+func (r *requestTimes) add(kind int16, took time.Duration) {
+	l := r[kind].Load()
+	if l == nil {
+		r[kind].CompareAndSwap(nil, new(latencies))
+		l = r[kind].Load()
+	}
+	l.micros.Add(took.Microseconds())
+	l.buckets[bucketOf(took.Microseconds())].Add(1)
+}
+
+func (l *latencies) stats() RequestStats {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	s := RequestStats{Time: time.Duration(min(l.micros.Load(), math.MaxInt64/1000)) * time.Microsecond}
+	var now [latencyBuckets]int64
+	for i := range now {
+		now[i] = l.buckets[i].Load()
+		s.Count += now[i]
+	}
+	if time.Since(l.mu.copied) >= latencyWindow {
+		l.mu.older, l.mu.newer, l.mu.copied = l.mu.newer, now, time.Now()
+	}
+	recent := int64(0)
+	for i := range now {
+		recent += now[i] - l.mu.older[i]
+		now[i] = recent
+	}
+	quantile := func(thousandths int64) time.Duration {
+		i := 0
+		for now[i]*1000 < recent*thousandths {
+			i++
+		}
+		return bucketMax(i)
+	}
+	s.P50, s.P95, s.P99, s.P999 = quantile(500), quantile(950), quantile(990), quantile(999)
+	return s
+}
+
+// Requests describes the requests that were answered, by the names that Kafka's metrics give them.
+func (s *Server) Requests() map[string]RequestStats {
+	out := map[string]RequestStats{}
+	for kind := range s.times {
+		switch l := s.times[kind].Load(); {
+		case l == nil:
+		case kind == followerFetch:
+			out["FetchFollower"] = l.stats()
+		case kind == int(keyFetch):
+			out["FetchConsumer"] = l.stats()
+		default:
+			out[kmsg.NameForKey(int16(kind))] = l.stats()
+		}
+	}
+	return out
+}
+
+// ListenerConnections is how many connections are open, by listener.
+func (s *Server) ListenerConnections() map[string]int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := map[string]int{}
+	for c := range s.mu.conns {
+		out[c.listener]++
+	}
+	return out
+}

@@ -1,0 +1,121 @@
+package broker
+
+import (
+	"slices"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// Stats is mq.BrokerStats.
+type Stats struct {
+	Uptime                                   time.Duration
+	Controller                               bool
+	Connections                              map[string]int
+	Requests                                 map[string]api.RequestStats
+	Traffic                                  Traffic
+	Topics                                   map[string]Traffic
+	Replicas                                 []ReplicaStats
+	Leaders, UnderReplicated, UnderMinInsync int
+	OfflineReplicas, OfflinePartitions       int
+	ISRShrinks, ISRExpands, UncleanElections int64
+	SessionsExpired                          int64
+	Compaction                               CompactionStats
+}
+
+// ReplicaStats is mq.ReplicaStats.
+type ReplicaStats struct {
+	Topic                                       string
+	Partition                                   int32
+	Leads, Offline                              bool
+	Replicas, InSync, MinInsync                 int
+	LogStart, LastStable, HighWatermark, LogEnd int64
+	Bytes                                       int64
+}
+
+// events counts what has happened to a broker and to the partitions that it leads.
+type events struct{ shrinks, expands, unclean, expired atomic.Int64 }
+
+// count compares two images. Changes that undo each other between the two are not seen.
+func (e *events) count(self int32, before, after *meta.Image, changed []string) {
+	for _, name := range changed {
+		old, now := before.Topics[name], after.Topics[name]
+		if old == nil || now == nil || old.ID != now.ID {
+			continue
+		}
+		for i := range min(len(old.Partitions), len(now.Partitions)) {
+			p, q := &old.Partitions[i], &now.Partitions[i]
+			if p.Version < 0 || q.Version <= p.Version || q.State.Leader != self {
+				continue
+			}
+			trusted := slices.Contains(p.State.ISR, self) && !slices.Contains(p.State.Suspect, self)
+			switch was, is := len(p.State.ISR), len(q.State.ISR); {
+			case !trusted && (q.Version == p.Version+1 || before.Leader(p) < 0):
+				e.unclean.Add(1)
+			case is < was:
+				e.shrinks.Add(1)
+			case is > was:
+				e.expands.Add(1)
+			}
+		}
+	}
+}
+
+// Stats returns the broker's counters and the state of its replicas.
+func (b *Broker) Stats() Stats {
+	img, session := b.image.Load(), b.session.Load()
+	s := Stats{
+		Uptime: time.Since(b.began), Controller: session != nil && session.ctrl.active(),
+		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.CompactionStats(),
+		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
+		SessionsExpired: b.events.expired.Load(),
+	}
+	for _, l := range b.bound {
+		s.Connections[l.cfg.Name] += 0
+	}
+	s.Traffic, s.Topics = b.host.traffic()
+	for _, name := range img.TopicNames() {
+		t := img.Topics[name]
+		for i := range t.Partitions {
+			mp := &t.Partitions[i]
+			s.OfflinePartitions += oneIf(mp.Version >= 0 && img.Leader(mp) < 0 && !img.Deleting[name])
+			if !slices.Contains(mp.Replicas, b.cfg.BrokerID) {
+				continue
+			}
+			r := b.host.replicaStats(t, int32(i))
+			s.Replicas = append(s.Replicas, r)
+			s.Leaders += oneIf(r.Leads)
+			s.UnderReplicated += oneIf(r.Leads && r.InSync < r.Replicas)
+			s.UnderMinInsync += oneIf(r.Leads && r.InSync < r.MinInsync)
+			s.OfflineReplicas += oneIf(r.Offline)
+		}
+	}
+	return s
+}
+
+func oneIf(ok bool) int {
+	if ok {
+		return 1
+	}
+	return 0
+}
+
+func (h *localReplicas) replicaStats(t *meta.Topic, index int32) ReplicaStats {
+	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
+	key := partitionKey{t.ID, index}
+	p := h.byKey(key)
+	if p == nil {
+		s.Offline = h.isBroken(key)
+		return s
+	}
+	p.mu.Lock()
+	role := p.mu.core.Role().Kind
+	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.minInsync
+	s.HighWatermark, _ = p.mu.core.HighWatermark()
+	p.mu.Unlock()
+	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.StoredSize()
+	return s
+}
