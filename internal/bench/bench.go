@@ -69,6 +69,7 @@ type Env struct {
 	BytesMax int64         // written at most by one repetition
 	Warm     time.Duration // unmeasured load before a JVM is measured
 	Dir      string        // for data
+	Command  string        // the command vivarium; empty: it is built at its first use
 	// PerCore has rates be per second of processor time, of this process and of
 	// those that it started, rather than of time: for a machine that others use.
 	// Times stay what they are.
@@ -280,5 +281,5 @@ func profile(dir, name string) (stop func()) {
 
 // Rows returns all rows.
 func Rows() []Row {
-	return slices.Concat(walRows(), zkRows(), mqRows(), queueRows(), failoverRows())
+	return slices.Concat(walRows(), zkRows(), mqRows(), kafkaRows(), queueRows(), failoverRows())
 }

@@ -4,7 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"sync"
+	"sync/atomic"
+	"time"
 )
 
 // messageLog is a running service that keeps messages: brokers of a topic that
@@ -18,13 +19,28 @@ type messageLog interface {
 
 // producer is a client that writes. send and flush are for one goroutine.
 type producer interface {
-	// send passes a message on; done is called once when it was acknowledged
-	// or has failed.
-	send(ctx context.Context, value []byte, done func(error)) error
-	// flush returns when everything that was sent has been answered.
+	// send passes a message on; flush tells what became of it.
+	send(ctx context.Context, value []byte) error
+	// flush returns when everything that was sent has been answered, with an error if any of it has failed.
 	flush(ctx context.Context) error
 	sendSync(ctx context.Context, value []byte) error
 	Close() error
+}
+
+// failure keeps an error that a callback was given.
+type failure struct{ last atomic.Pointer[error] }
+
+func (f *failure) note(err error) {
+	if err != nil {
+		f.last.Store(new(err))
+	}
+}
+
+func (f *failure) err() error {
+	if err := f.last.Load(); err != nil {
+		return *err
+	}
+	return nil
 }
 
 const (
@@ -64,40 +80,42 @@ var (
 	natsR3          = messageKind{name: "NATS R3", role: Peer, start: startNATS(natsOf{servers: 3, disk: true})}
 )
 
-func mqRows() []Row {
-	row := func(name, title, unit string, work messageWork, kinds ...messageKind) Row {
-		r := Row{Name: "mq/" + name, Title: title, Unit: unit, Lower: unit == "µs"}
-		for _, k := range kinds {
-			r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Target: k.target, Start: func(ctx context.Context, env *Env) (*Bench, error) {
-				l, err := k.start(ctx, env)
-				if err != nil {
-					return nil, err
-				}
-				b, err := work(ctx, env, l)
-				if err != nil {
-					return nil, errors.Join(err, l.Close())
-				}
-				return b, nil
-			}})
-		}
-		return r
+// messageRow is a row in which every kind does the same work.
+func messageRow(name, title, unit string, work messageWork, kinds ...messageKind) Row {
+	r := Row{Name: name, Title: title, Unit: unit, Lower: unit == "µs" || unit == "MB"}
+	for _, k := range kinds {
+		r.Subjects = append(r.Subjects, Subject{Name: k.name, Role: k.role, Target: k.target, Start: func(ctx context.Context, env *Env) (*Bench, error) {
+			l, err := k.start(ctx, env)
+			if err != nil {
+				return nil, err
+			}
+			b, err := work(ctx, env, l)
+			if err != nil {
+				return nil, errors.Join(err, l.Close())
+			}
+			return b, nil
+		}})
 	}
+	return r
+}
+
+func mqRows() []Row {
 	const rate = "messages/s"
 	return []Row{
-		row("async-100B", "produce 100 B, R1, no fsync", rate, produceMany(100), oursRF1.is(Target{Ratio: 1.9, Figure: "5M"}), oursRF1TCP.is(Target{Ratio: 1, Figure: "2.6M"}),
+		messageRow("mq/async-100B", "produce 100 B, R1, no fsync", rate, produceMany(100), oursRF1.is(Target{Ratio: 1.9, Figure: "5M"}), oursRF1TCP.is(Target{Ratio: 1, Figure: "2.6M"}),
 			oursRF1Franz.is(Target{Ratio: 1, Figure: "2.6M"}), oursRF1Disk.is(Target{Ratio: 1, Figure: "2.6M"}), kfakeInMemory, natsR1),
-		row("async-1KB", "produce 1 KB, R1, no fsync", rate, produceMany(1000), oursRF1Franz.is(Target{Ratio: 1, Figure: "750k"}), kfakeInMemory, natsR1),
-		row("async-100B-R3", "produce 100 B, R3", rate, produceMany(100), oursRF3.is(Target{Ratio: 12, Figure: "1.3M"}), oursRF3Franz.is(Target{Ratio: 12, Figure: "1.3M"}),
+		messageRow("mq/async-1KB", "produce 1 KB, R1, no fsync", rate, produceMany(1000), oursRF1Franz.is(Target{Ratio: 1, Figure: "750k"}), kfakeInMemory, natsR1),
+		messageRow("mq/async-100B-R3", "produce 100 B, R3", rate, produceMany(100), oursRF3.is(Target{Ratio: 12, Figure: "1.3M"}), oursRF3Franz.is(Target{Ratio: 12, Figure: "1.3M"}),
 			oursRF3Disk.is(Target{Ratio: 12, Figure: "1.3M"}), oursRF3Fsync.is(Target{Ratio: 8, Figure: "0.8M"}), natsR3),
-		row("consume-100B", "consume 100 B, R1", rate, consumeAll(100), oursRF1.is(Target{Ratio: 2.5, Figure: "10M"}), oursRF1TCP.is(Target{Ratio: 1.5, Figure: "6M"}),
+		messageRow("mq/consume-100B", "consume 100 B, R1", rate, consumeAll(100), oursRF1.is(Target{Ratio: 2.5, Figure: "10M"}), oursRF1TCP.is(Target{Ratio: 1.5, Figure: "6M"}),
 			oursRF1Franz.is(Target{Ratio: 1.5, Figure: "6M"}), kfakeInMemory, natsR1),
-		row("consume-1KB", "consume 1 KB, R1", rate, consumeAll(1000), oursRF1Franz.is(Target{Ratio: 1.9, Figure: "1.1M"}), kfakeInMemory, natsR1),
-		row("sync", "produce 100 B one by one, R1, p50", "µs", produceOneByOne, oursRF1.is(Target{Ratio: 2.2, Versus: []string{"NATS in process"}, Figure: "8"}),
+		messageRow("mq/consume-1KB", "consume 1 KB, R1", rate, consumeAll(1000), oursRF1Franz.is(Target{Ratio: 1.9, Figure: "1.1M"}), kfakeInMemory, natsR1),
+		messageRow("mq/sync", "produce 100 B one by one, R1, p50", "µs", produceOneByOne, oursRF1.is(Target{Ratio: 2.2, Versus: []string{"NATS in process"}, Figure: "8"}),
 			oursRF1TCP.is(Target{Ratio: 1, Versus: []string{"kfake"}, Figure: "43"}), oursRF1Franz.is(Target{Ratio: 1, Versus: []string{"kfake"}, Figure: "43"}),
 			kfakeInMemory, natsR1, natsR1InProcess),
-		row("sync-R3", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, oursRF3.is(Target{Ratio: 2, Figure: "80"}), oursRF3Franz.is(Target{Ratio: 2, Figure: "80"}), natsR3),
-		row("sync-fsync", "produce 100 B one by one, R1, fsync, p50", "µs", produceOneByOne, oursRF1Fsync.is(Target{Ratio: 1.7, Figure: "220"}), kfakeFsync, natsR1Fsync),
-		row("sync-R3-fsync", "produce 100 B one by one, R3 (kfake: R1), fsync, p50", "µs", produceOneByOne, oursRF3Fsync.is(Target{Ratio: 0.95, Figure: "600"}), kfakeFsync),
+		messageRow("mq/sync-R3", "produce 100 B one by one, R3, p50", "µs", produceOneByOne, oursRF3.is(Target{Ratio: 2, Figure: "80"}), oursRF3Franz.is(Target{Ratio: 2, Figure: "80"}), natsR3),
+		messageRow("mq/sync-fsync", "produce 100 B one by one, R1, fsync, p50", "µs", produceOneByOne, oursRF1Fsync.is(Target{Ratio: 1.7, Figure: "220"}), kfakeFsync, natsR1Fsync),
+		messageRow("mq/sync-R3-fsync", "produce 100 B one by one, R3 (kfake: R1), fsync, p50", "µs", produceOneByOne, oursRF3Fsync.is(Target{Ratio: 0.95, Figure: "600"}), kfakeFsync),
 	}
 }
 
@@ -114,8 +132,8 @@ func produceMany(size int) messageWork {
 		}
 		run := func(ctx context.Context) (float64, error) {
 			left := env.BytesMax
-			seconds := env.stopwatch()
-			n, err := sendAll(ctx, p, payload(size), func(n int) bool { return seconds() < env.Dur.Seconds() && int64(n*size) < left })
+			begin, seconds := time.Now(), env.stopwatch()
+			n, err := sendAll(ctx, p, payload(size), func(n int) bool { return time.Since(begin) < env.Dur && int64(n*size) < left })
 			return float64(n) / seconds(), err
 		}
 		return &Bench{Run: run, Close: func() error { return errors.Join(p.Close(), l.Close()) }}, nil
@@ -125,33 +143,15 @@ func produceMany(size int) messageWork {
 // sendAll sends a message again and again, as long as more says so, and waits
 // for the acknowledgements.
 func sendAll(ctx context.Context, p producer, value []byte, more func(n int) bool) (n int, err error) {
-	var wg sync.WaitGroup
-	var mu sync.Mutex
-	var failed error
-	done := func(err error) {
-		if err != nil {
-			mu.Lock()
-			failed = err
-			mu.Unlock()
-		}
-		wg.Done()
-	}
 	for more(n) {
 		for range 64 {
-			wg.Add(1)
-			if err := p.send(ctx, value, done); err != nil {
+			if err := p.send(ctx, value); err != nil {
 				return n, fmt.Errorf("message %d: %w", n, err)
 			}
 			n++
 		}
 	}
-	if err := p.flush(ctx); err != nil {
-		return n, err
-	}
-	wg.Wait()
-	mu.Lock()
-	defer mu.Unlock()
-	return n, failed
+	return n, p.flush(ctx)
 }
 
 // consumeAll reads what was produced before, again and again with a new client.

@@ -17,6 +17,9 @@ import (
 type kafka struct {
 	seeds []string
 	stop  func() error
+	// Of brokers in other processes:
+	brokers []*process
+	topic   mq.TopicInfo
 }
 
 func (k *kafka) Close() error { return k.stop() }
@@ -26,7 +29,11 @@ func (k *kafka) client(opts ...kgo.Opt) (*kgo.Client, error) {
 }
 
 // franzProducer has a client that lingers, for batches, and one that does not.
-type franzProducer struct{ batching, prompt *kgo.Client }
+type franzProducer struct {
+	batching, prompt *kgo.Client
+	failed           failure
+	done             func(*kgo.Record, error)
+}
 
 func (k *kafka) producer(context.Context) (producer, error) {
 	open := func(linger time.Duration) (*kgo.Client, error) {
@@ -42,15 +49,19 @@ func (k *kafka) producer(context.Context) (producer, error) {
 		batching.Close()
 		return nil, err
 	}
-	return &franzProducer{batching, prompt}, nil
+	p := &franzProducer{batching: batching, prompt: prompt}
+	p.done = func(_ *kgo.Record, err error) { p.failed.note(err) }
+	return p, nil
 }
 
-func (p *franzProducer) send(ctx context.Context, value []byte, done func(error)) error {
-	p.batching.Produce(ctx, &kgo.Record{Value: value}, func(_ *kgo.Record, err error) { done(err) })
+func (p *franzProducer) send(ctx context.Context, value []byte) error {
+	p.batching.Produce(ctx, &kgo.Record{Value: value}, p.done)
 	return nil
 }
 
-func (p *franzProducer) flush(ctx context.Context) error { return p.batching.Flush(ctx) }
+func (p *franzProducer) flush(ctx context.Context) error {
+	return errors.Join(p.batching.Flush(ctx), p.failed.err())
+}
 
 func (p *franzProducer) sendSync(ctx context.Context, value []byte) error {
 	return p.prompt.ProduceSync(ctx, &kgo.Record{Value: value}).FirstErr()

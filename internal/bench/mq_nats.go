@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net/url"
 	"path/filepath"
-	"sync/atomic"
 	"time"
 
 	"github.com/nats-io/nats-server/v2/server"
@@ -147,25 +146,23 @@ func (s *natsServers) Close() error {
 type natsProducer struct {
 	conn   *nats.Conn
 	js     jetstream.JetStream
-	failed *atomic.Pointer[error]
+	failed *failure
 }
 
 const natsPending = 4096
 
 func (s *natsServers) producer(context.Context) (producer, error) {
-	failed := new(atomic.Pointer[error])
+	failed := new(failure)
 	c, js, err := s.connect(jetstream.WithPublishAsyncMaxPending(natsPending),
-		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { failed.Store(&err) }))
+		jetstream.WithPublishAsyncErrHandler(func(_ jetstream.JetStream, _ *nats.Msg, err error) { failed.note(err) }))
 	if err != nil {
 		return nil, err
 	}
 	return &natsProducer{c, js, failed}, nil
 }
 
-// send calls done at once: what fails is known to flush.
-func (p *natsProducer) send(_ context.Context, value []byte, done func(error)) error {
+func (p *natsProducer) send(_ context.Context, value []byte) error {
 	_, err := p.js.PublishAsync(mqTopic, value, jetstream.WithStallWait(20*time.Second))
-	done(err)
 	return err
 }
 
@@ -175,10 +172,7 @@ func (p *natsProducer) flush(ctx context.Context) error {
 	case <-ctx.Done():
 		return ctx.Err()
 	}
-	if err := p.failed.Load(); err != nil {
-		return *err
-	}
-	return nil
+	return p.failed.err()
 }
 
 func (p *natsProducer) sendSync(ctx context.Context, value []byte) error {

@@ -78,16 +78,23 @@ func (o *ourBrokers) producer(context.Context) (producer, error) {
 	if err != nil {
 		return nil, err
 	}
-	return ourProducer{p}, nil
+	failed := new(failure)
+	return ourProducer{p, failed, func(_ *mq.Record, err error) { failed.note(err) }}, nil
 }
 
-type ourProducer struct{ *mq.Producer }
-
-func (p ourProducer) send(ctx context.Context, value []byte, done func(error)) error {
-	return p.Send(ctx, &mq.Record{Topic: mqTopic, Value: value}, func(_ *mq.Record, err error) { done(err) })
+type ourProducer struct {
+	*mq.Producer
+	failed *failure
+	done   func(*mq.Record, error)
 }
 
-func (p ourProducer) flush(ctx context.Context) error { return p.Flush(ctx) }
+func (p ourProducer) send(ctx context.Context, value []byte) error {
+	return p.Send(ctx, &mq.Record{Topic: mqTopic, Value: value}, p.done)
+}
+
+func (p ourProducer) flush(ctx context.Context) error {
+	return errors.Join(p.Flush(ctx), p.failed.err())
+}
 
 func (p ourProducer) sendSync(ctx context.Context, value []byte) error {
 	return p.SendSync(ctx, &mq.Record{Topic: mqTopic, Value: value})

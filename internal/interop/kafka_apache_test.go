@@ -14,15 +14,12 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/maven"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
 // kafkaPom names Apache Kafka 2.7.1, the last line of brokers that keep everything in ZooKeeper, for maven.
-const kafkaPom = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
-<groupId>interop</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging><dependencies>
-<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>2.7.1</version></dependency>
-<dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.30</version></dependency>
-</dependencies></project>`
+var kafkaPom = maven.KafkaPOM("2.7.1")
 
 // kafkaJars returns the directory of Apache Kafka's jars.
 func kafkaJars(t testing.TB) string {

@@ -2,15 +2,15 @@ package interop
 
 import (
 	"context"
+	"errors"
 	"net"
-	"os"
-	"os/exec"
 	"path/filepath"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/maven"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -28,29 +28,11 @@ const zookeeperPom = `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelV
 // cannot be had.
 func mavenJars(t testing.TB, name, pom string) string {
 	t.Helper()
-	if _, err := exec.LookPath("java"); err != nil {
-		t.Skipf("%s needs java: %v", name, err)
+	jars, err := maven.Jars(context.Background(), name, pom)
+	if errors.Is(err, maven.ErrUnavailable) {
+		t.Skip(err)
 	}
-	cache, err := os.UserCacheDir()
 	require.NoError(t, err)
-	dir := filepath.Join(cache, "vivarium-interop", name)
-	jars := filepath.Join(dir, "jars")
-	if _, err := os.Stat(filepath.Join(dir, "complete")); err == nil {
-		return jars
-	}
-	mvn, err := exec.LookPath("mvn")
-	if err != nil {
-		t.Skipf("%s is fetched with maven: %v", name, err)
-	}
-	require.NoError(t, os.MkdirAll(dir, 0o755))
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "pom.xml"), []byte(pom), 0o644))
-	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
-	defer cancel()
-	cmd := exec.CommandContext(ctx, mvn, "-q", "-B", "-f", filepath.Join(dir, "pom.xml"), "dependency:copy-dependencies", "-DoutputDirectory="+jars)
-	if out, err := cmd.CombinedOutput(); err != nil {
-		t.Skipf("the jars of %s cannot be fetched: %v: %.500s", name, err, out)
-	}
-	require.NoError(t, os.WriteFile(filepath.Join(dir, "complete"), nil, 0o644))
 	return jars
 }
 

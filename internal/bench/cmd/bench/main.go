@@ -10,6 +10,7 @@ import (
 	"io"
 	"os"
 	"os/signal"
+	"path/filepath"
 	"regexp"
 	"runtime"
 	"slices"
@@ -31,9 +32,10 @@ func run() error {
 	list := flag.Bool("list", false, "list the rows and end")
 	dur := flag.Duration("dur", time.Second, "length of one repetition")
 	reps := flag.Int("reps", 3, "repetitions")
-	warm := flag.Duration("warm", 30*time.Second, "unmeasured load on each Apache ZooKeeper before it is measured")
+	warm := flag.Duration("warm", 30*time.Second, "unmeasured load on each cluster of JVMs before it is measured")
 	dir := flag.String("dir", os.TempDir(), "where data is written, in a directory that is removed at the end")
 	bytes := flag.Int64("bytes", 128<<20, "bytes written at most by one repetition")
+	command := flag.String("vivarium", "", "the command that the rows kafka/ measure; empty: it is built")
 	perCore := flag.Bool("cpu", false, "rates per second of processor time used, not of time: for a machine that others use")
 	quiet := flag.Float64("quiet", 0, "repeat what was measured while other processes used more cores than this; 0: never")
 	profiles := flag.String("profile", "", "existing directory for CPU profiles of our own subjects")
@@ -57,7 +59,10 @@ func run() error {
 		return err
 	}
 	defer os.RemoveAll(data)
-	env := &bench.Env{Dur: *dur, BytesMax: *bytes, Warm: *warm, Dir: data, PerCore: *perCore}
+	if data, err = filepath.Abs(data); err != nil {
+		return err
+	}
+	env := &bench.Env{Dur: *dur, BytesMax: *bytes, Warm: *warm, Dir: data, Command: *command, PerCore: *perCore}
 	defer env.Close()
 	opt := bench.Options{Reps: *reps, ProfileDir: *profiles, QuietCores: *quiet, Timeout: time.Minute + 10*(*dur) + 3*(*warm)}
 	if *verbose {

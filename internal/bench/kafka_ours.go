@@ -1,0 +1,90 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// commandOf says how the command vivarium runs three brokers.
+type commandOf struct {
+	rf          int
+	disk, fsync bool // else memory, else the page cache
+	apart       bool // a process for each broker, on disk; else one for all
+}
+
+func startCommand(of commandOf) func(context.Context, *Env) (messageLog, error) {
+	return func(ctx context.Context, env *Env) (messageLog, error) {
+		if env.Command == "" {
+			root, err := exec.CommandContext(ctx, "go", "list", "-m", "-f", "{{.Dir}}", "github.com/vivarium-go/vivarium").Output()
+			if err != nil {
+				return nil, fmt.Errorf("looking for the source of the command vivarium: %w", err)
+			}
+			built := filepath.Join(env.Dir, "vivarium")
+			if out, err := exec.CommandContext(ctx, "go", "build", "-C", strings.TrimSpace(string(root)), "-o", built, "./examples/vivarium").CombinedOutput(); err != nil {
+				return nil, fmt.Errorf("building the command vivarium: %w: %s", err, out)
+			}
+			env.Command = built
+		}
+		ps, err := newProcesses(env)
+		if err != nil {
+			return nil, err
+		}
+		k := &kafka{stop: ps.Close}
+		if err := of.start(ctx, ps, env.Command, k); err != nil {
+			return nil, errors.Join(err, k.Close())
+		}
+		return withTopic(ctx, k, of.rf, of.fsync || !of.disk) // in memory topics stay as they are by default
+	}
+}
+
+// start starts the brokers, and tells k of them.
+func (of commandOf) start(ctx context.Context, ps *processes, command string, k *kafka) (err error) {
+	args := []string{"up", "-zk-port", "0", "-kafka-port", "0"}
+	if of.disk {
+		args = append(args, "-data", filepath.Join(ps.dir, "up"))
+	}
+	if of.apart {
+		err = startApart(ctx, ps, command, k)
+	} else {
+		_, err = ps.start(command, args...)
+	}
+	if err != nil {
+		return err
+	}
+	k.brokers = ps.all
+	for _, b := range k.brokers {
+		addrs, err := b.awaitOutput(ctx, `(?m)^ready .*kafka=(\S+)\s`)
+		if err != nil {
+			return err
+		}
+		k.seeds = append(k.seeds, strings.Split(addrs, ",")...)
+	}
+	return nil
+}
+
+// startApart starts a process for each broker, and their ensemble in this one.
+func startApart(ctx context.Context, ps *processes, command string, k *kafka) error {
+	ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Network: &tcp{}})
+	if err != nil {
+		return err
+	}
+	k.stop = func() error { return errors.Join(ps.Close(), ensemble.Close()) }
+	for id := 1; id <= 3; id++ {
+		data := filepath.Join(ps.dir, fmt.Sprint("broker-", id))
+		properties := fmt.Appendf(nil, "broker.id=%d\nlisteners=PLAINTEXT://127.0.0.1:0\nzookeeper.connect=%s\nlog.dirs=%s\n", id, strings.Join(ensemble.Addrs(), ","), data)
+		if err := os.WriteFile(data+".properties", properties, 0o600); err != nil {
+			return err
+		}
+		if _, err := ps.start(command, "broker", "-config", data+".properties"); err != nil {
+			return err
+		}
+	}
+	return nil
+}

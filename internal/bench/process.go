@@ -1,0 +1,100 @@
+package bench
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"regexp"
+	"strings"
+	"syscall"
+	"time"
+)
+
+// process is a server that a subject has started.
+type process struct {
+	cmd    *exec.Cmd
+	output string // the file that it prints to
+	ended  chan struct{}
+}
+
+// processes are the servers of one cluster, and the directory of their files.
+type processes struct {
+	dir    string
+	remove func() error
+	all    []*process
+}
+
+func newProcesses(env *Env) (*processes, error) {
+	dir, remove, err := env.TempDir()
+	return &processes{dir: dir, remove: remove}, err
+}
+
+func (ps *processes) start(name string, args ...string) (*process, error) {
+	p := &process{cmd: exec.Command(name, args...), output: filepath.Join(ps.dir, fmt.Sprint("output-", len(ps.all))), ended: make(chan struct{})}
+	out, err := os.Create(p.output)
+	if err != nil {
+		return nil, err
+	}
+	defer out.Close()
+	p.cmd.Stdout, p.cmd.Stderr = out, out
+	p.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL} // not to outlive us
+	if err := p.cmd.Start(); err != nil {
+		return nil, err
+	}
+	adopt(p.cmd.Process.Pid)
+	ps.all = append(ps.all, p)
+	go func() {
+		defer close(p.ended)
+		_ = p.cmd.Wait() // which says that it was killed
+		disown(p.cmd.Process.Pid)
+	}()
+	return p, nil
+}
+
+// Close kills the servers and removes their files.
+func (ps *processes) Close() error {
+	for _, p := range ps.all {
+		_ = p.cmd.Process.Kill() // it may have ended
+	}
+	for _, p := range ps.all {
+		<-p.ended
+	}
+	return ps.remove()
+}
+
+// awaitOutput waits until the process has printed a match of the pattern, and returns its first group.
+func (p *process) awaitOutput(ctx context.Context, pattern string) (string, error) {
+	want := regexp.MustCompile(pattern)
+	for {
+		var over error
+		select {
+		case <-p.ended:
+			over = errors.New("it has ended")
+		case <-ctx.Done():
+			over = ctx.Err()
+		case <-time.After(10 * time.Millisecond):
+		}
+		out, err := os.ReadFile(p.output)
+		if m := want.FindSubmatch(out); m != nil {
+			return string(m[1]), nil
+		}
+		if err = errors.Join(over, err); err != nil {
+			return "", fmt.Errorf("%s: %w: %s", p.cmd.Path, err, out[max(0, len(out)-1000):])
+		}
+	}
+}
+
+// residentMB is the process's resident set, in millions of bytes.
+func (p *process) residentMB() (float64, error) {
+	status, err := os.ReadFile(fmt.Sprintf("/proc/%d/status", p.cmd.Process.Pid))
+	if err != nil {
+		return 0, err
+	}
+	_, rest, _ := strings.Cut(string(status), "VmRSS:")
+	var kib float64
+	_, err = fmt.Sscan(rest, &kib)
+	return kib * 1024 / 1e6, err
+}

@@ -1,0 +1,55 @@
+package maven
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"time"
+)
+
+// ErrUnavailable is returned when this machine lacks Java or Maven, or Maven cannot fetch the jars.
+var ErrUnavailable = errors.New("unavailable")
+
+// fetchTimeout bounds one run of Maven.
+const fetchTimeout = 5 * time.Minute
+
+// KafkaPOM names a release of Apache Kafka's broker.
+func KafkaPOM(release string) string {
+	return `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
+<groupId>interop</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging><dependencies>
+<dependency><groupId>org.apache.kafka</groupId><artifactId>kafka_2.13</artifactId><version>` + release + `</version></dependency>
+<dependency><groupId>org.slf4j</groupId><artifactId>slf4j-simple</artifactId><version>1.7.30</version></dependency>
+</dependencies></project>`
+}
+
+// Jars returns a directory with the jars that a POM depends on. name is their place in the cache.
+func Jars(ctx context.Context, name, pom string) (string, error) {
+	if _, err := exec.LookPath("java"); err != nil {
+		return "", fmt.Errorf("%s is %w: %w", name, ErrUnavailable, err)
+	}
+	cache, err := os.UserCacheDir()
+	if err != nil {
+		return "", err
+	}
+	dir := filepath.Join(cache, "vivarium-interop", name)
+	jars, file, complete := filepath.Join(dir, "jars"), filepath.Join(dir, "pom.xml"), filepath.Join(dir, "complete")
+	if _, err := os.Stat(complete); err == nil {
+		return jars, nil
+	}
+	if err := os.MkdirAll(dir, 0o755); err != nil {
+		return "", err
+	}
+	if err := os.WriteFile(file, []byte(pom), 0o644); err != nil {
+		return "", err
+	}
+	ctx, cancel := context.WithTimeout(ctx, fetchTimeout)
+	defer cancel()
+	cmd := exec.CommandContext(ctx, "mvn", "-q", "-B", "-f", file, "dependency:copy-dependencies", "-DoutputDirectory="+jars)
+	if out, err := cmd.CombinedOutput(); err != nil {
+		return "", fmt.Errorf("%s is %w: maven: %w: %.500s", name, ErrUnavailable, err, out)
+	}
+	return jars, os.WriteFile(complete, nil, 0o644)
+}
