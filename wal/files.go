@@ -42,11 +42,12 @@ type segFile struct {
 	counted  bool // open, it takes a descriptor of the process
 	hold     atomic.Int32
 
-	f          vfs.File // nil: not open
-	pins       int      // the hold is one of them
-	busy       bool     // being opened or closed
-	doomed     bool     // close at the last unpin, for good
-	err        error    // why its last bytes are not known to be synced
+	f          vfs.File     // nil: not open
+	pins       int          // the hold is one of them
+	busy       bool         // being opened or closed
+	doomed     bool         // close at the last unpin, for good
+	err        error        // why its last bytes are not known to be synced
+	syncLater  func() error // of a descriptors.LateSyncer that was closed unsynced
 	prev, next *segFile
 }
 
@@ -257,13 +258,20 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	h.f, h.busy = nil, true
 	process.Unlock()
 	var err error
-	if sync {
+	var later func() error
+	if late, ok := f.(descriptors.LateSyncer); ok && sync {
+		later = late.SyncLater()
+	}
+	if sync && later == nil {
 		err = f.Sync()
 	}
 	_ = f.Close() // synced, or of no more use
 	process.Lock()
 	if err != nil {
 		h.err = &unsyncedError{err}
+	}
+	if later != nil {
+		h.syncLater = later
 	}
 	h.busy = false
 	c.countLocked(h, -1)
@@ -341,11 +349,16 @@ func (c *fileCache) settle(h *segFile) bool {
 }
 
 // sync makes durable what was appended to a file. One that is not open was synced
-// before it was closed.
+// before it was closed, or has left a function for it.
 func (c *fileCache) sync(h *segFile) error {
 	process.Lock()
 	defer process.Unlock()
 	c.waitLocked(h)
+	if later := h.syncLater; later != nil && h.err == nil && h.f == nil {
+		process.Unlock()
+		defer process.Lock()
+		return later()
+	}
 	if h.err != nil || h.f == nil {
 		return h.err
 	}

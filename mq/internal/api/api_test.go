@@ -58,7 +58,7 @@ type fakePartition struct {
 	f *fakeBackend
 }
 
-func (p *fakePartition) Cold() bool { return false }
+func (p *fakePartition) Cold(int) bool { return false }
 
 func (p *fakePartition) Append(_ []byte, acks int16, done func(AppendResult)) {
 	if acks == -1 { // as if followers took their time

@@ -95,8 +95,8 @@ type Partition interface {
 	// Append appends record batches as the leader. done is called once, inline or later on any goroutine; it must be quick.
 	// records may be changed, and are not used after Append returns.
 	Append(records []byte, acks int16, done func(AppendResult))
-	// Cold says that the next append has files to create, and waits for the disk.
-	Cold() bool
+	// Cold says that an append of size bytes has files to create, and waits for the disk.
+	Cold(size int) bool
 	// AppendMarker ends a producer's transaction, as the leader; done is called when that is replicated. strict is partition.AppendMarker's.
 	AppendMarker(producer int64, epoch int16, m batch.Marker, strict bool, done func(kerr.Code))
 	// Join asks whether a producer's batch may be part of its transaction here, and AppendTxn appends it then.

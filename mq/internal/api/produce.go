@@ -133,7 +133,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	switch {
 	case refuse != kerr.None:
 		done(AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
-	case p.Cold():
+	case p.Cold(len(rp.Records)):
 		cold := p // a variable that is assigned twice would be captured on the heap, by every append
 		op.cold.Go(func() { appendJoined(cold, join, rp.Records, acks, done) })
 	default:

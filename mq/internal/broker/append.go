@@ -15,7 +15,7 @@ import (
 const acksOwn = -2
 
 // Cold implements api.Partition.
-func (p *localReplica) Cold() bool { return p.log.Cold() }
+func (p *localReplica) Cold(size int) bool { return p.log.Cold(size) }
 
 // Append implements api.Partition.
 func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendResult)) {

@@ -370,15 +370,15 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	return nil
 }
 
-// warm prepares, side by side, the logs that get their first records from an answer.
+// warm prepares, side by side, the logs that need new files for the records of an answer.
 func (f *fetchLoop) warm(resp *kmsg.FetchResponse) {
 	var cold burst.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
-			rp := &t.Partitions[j]
-			if q := f.told[partitionKey{t.TopicID, rp.Partition}]; q != nil && len(rp.RecordBatches) > 0 && q.p.log.Cold() {
-				cold.Go(q.p.log.Warm)
+			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
+			if q := f.told[partitionKey{t.TopicID, index}]; q != nil && size > 0 && q.p.log.Cold(size) {
+				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}
 	}

@@ -140,7 +140,11 @@ func (p *Partition) stage(h *batch.Header) {
 // write appends p.records with p.headers to the log, then to the state, and asks
 // for a sync if it is due. The state is touched only when the log has them (K22).
 func (p *Partition) write(s *Settings) error {
-	l, err := p.touch()
+	size := 0
+	for i := range p.records {
+		size += len(p.records[i].Payload)
+	}
+	l, err := p.touch(size)
 	if err != nil {
 		return p.refuse(err)
 	}
@@ -149,7 +153,7 @@ func (p *Partition) write(s *Settings) error {
 	}
 	sync, kept := s.durable(), l.Kept()
 	p.mu.Lock()
-	st, grown := p.mu.st, int64(0)
+	st := p.mu.st
 	st.txns.replicated(p.mu.hw)
 	for i := range p.headers {
 		if err := st.apply(&p.headers[i], p.records[i].Payload); err != nil {
@@ -160,12 +164,11 @@ func (p *Partition) write(s *Settings) error {
 			delete(p.mu.guards, p.headers[i].ProducerID)
 		}
 		p.unsynced += int64(p.headers[i].Count)
-		grown += int64(len(p.records[i].Payload))
 	}
-	p.sinceCkpt += grown
+	p.sinceCkpt += int64(size)
 	end := st.end
 	p.leo.Store(end)
-	p.grown.Add(grown)
+	p.grown.Add(int64(size))
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true
 	}
@@ -281,7 +284,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings) er
 
 // restartAt lets an empty log begin at an offset below its log start.
 func (p *Partition) restartAt(base int64) error {
-	l, err := p.touch()
+	l, err := p.touch(0)
 	if err != nil {
 		return p.refuse(err)
 	}

@@ -68,7 +68,7 @@ func (p *Partition) Close() error {
 			failed = err
 		}
 	}
-	if failed != nil || p.Cold() {
+	if failed != nil || !p.dirty.Load() {
 		return failed
 	}
 	// Nobody changes the state any more.

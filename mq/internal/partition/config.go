@@ -6,6 +6,7 @@ import (
 	"log/slog"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -123,6 +124,8 @@ type Config struct {
 	Dir string
 	// FS is the file system; nil: vfs.OS.
 	FS vfs.FS
+	// Pack, which is FS then, may keep the directory in its journal while that is small; nil: none does.
+	Pack *pack.FS
 	// Flusher is shared by the partitions of a data directory; nil: one of the
 	// log's own.
 	Flusher *wal.Flusher

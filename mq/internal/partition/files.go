@@ -13,6 +13,9 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// Keystone is the file without which a directory is no partition's.
+const Keystone = metaFile
+
 // Names in a partition's directory.
 const (
 	metaFile     = "meta"

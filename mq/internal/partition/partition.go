@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -25,9 +26,10 @@ type Partition struct {
 	leo       atomic.Int64
 	logStart  atomic.Int64
 	syncedEnd atomic.Int64
-	erased    atomic.Int64            // meta.erased
-	log       atomic.Pointer[wal.Log] // nil until needed
-	grown     atomic.Int64            // bytes appended since RetentionDue said yes
+	erased    atomic.Int64             // meta.erased
+	log       atomic.Pointer[wal.Log]  // nil until needed
+	packed    atomic.Pointer[pack.Dir] // nil unless the directory was packed in this run
+	grown     atomic.Int64             // bytes appended since RetentionDue said yes
 
 	compacting ioMutex // a compaction; taken before upkeep
 	upkeep     ioMutex // checkpoints, log start, truncation; taken before change
@@ -83,6 +85,7 @@ func Open(cfg Config) (*Partition, error) {
 	p := &Partition{cfg: cfg, epoch: noEpoch, checkpoints: -1}
 	p.settings.Store(&cfg.Settings)
 	p.onSynced = p.synced
+	p.packed.Store(cfg.Pack.Find(cfg.Dir))
 	p.mu.st = p.newState(0)
 	p.meta.topicID = cfg.TopicID
 	if err := p.load(); err != nil {
@@ -153,32 +156,38 @@ func (p *Partition) writeMeta(m meta) error {
 	return nil
 }
 
-// Cold reports whether the next change is the first since the partition was created or
-// closed cleanly, and so waits for several syncs.
-func (p *Partition) Cold() bool { return !p.dirty.Load() }
+// Cold reports whether an append of size bytes waits for several syncs: it is the first
+// since the partition was created or closed cleanly, or too much for a packed one.
+func (p *Partition) Cold(size int) bool { return !p.dirty.Load() || p.packed.Load().Outgrows(size) }
 
 // Warm does that waiting now. A failure is reported by the change.
-func (p *Partition) Warm() {
+func (p *Partition) Warm(size int) {
 	p.change.lock()
 	defer p.change.unlock()
 	if p.usable() != nil {
 		return
 	}
-	if _, err := p.touch(); err != nil {
+	if _, err := p.touch(size); err != nil {
 		_ = p.refuse(err)
 	}
 }
 
 // touch is called under change before anything is done to the log: it creates
-// the directory if there is none and marks it as not cleanly closed.
-func (p *Partition) touch() (*wal.Log, error) {
+// the directory if there is none and marks it as not cleanly closed. size bytes are
+// about to be appended.
+func (p *Partition) touch(size int) (*wal.Log, error) {
 	if !p.exists {
+		packed, err := p.cfg.Pack.Add(p.cfg.Dir, size)
+		if err != nil {
+			return nil, err
+		}
+		p.packed.Store(packed)
 		if err := vfs.MakeDir(p.cfg.FS, p.cfg.Dir); err != nil {
 			return nil, err
 		}
 		p.fresh = true
 	}
-	if p.Cold() {
+	if !p.dirty.Load() {
 		m := p.meta
 		m.dirty, m.logStart = true, p.logStart.Load()
 		if err := p.writeMeta(m); err != nil {
@@ -186,6 +195,11 @@ func (p *Partition) touch() (*wal.Log, error) {
 		}
 		p.exists = true
 		p.dirty.Store(true)
+	}
+	if packed := p.packed.Load(); packed.Outgrows(size) {
+		if err := packed.Unpack(); err != nil {
+			return nil, err
+		}
 	}
 	l, err := p.wal()
 	if err != nil {

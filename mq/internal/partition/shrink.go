@@ -31,7 +31,7 @@ func (p *Partition) Shrink() error {
 	if _ = r.Close(); err != nil || l.Size()-int64(len(last.Payload)) < shrinkBytesMin {
 		return err
 	}
-	if _, err := p.touch(); err != nil {
+	if _, err := p.touch(0); err != nil {
 		return err
 	}
 	closeCursors(p.takeCursors())

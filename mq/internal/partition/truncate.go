@@ -72,7 +72,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64) e
 
 // truncate cuts the log at an offset above its start and below its end.
 func (p *Partition) truncate(offset int64) error {
-	l, err := p.touch()
+	l, err := p.touch(0)
 	if err != nil {
 		return err
 	}
@@ -130,7 +130,7 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 // is nothing to do on disk: the first append will.
 func (p *Partition) startAt(offset int64) error {
 	if p.exists {
-		l, err := p.touch()
+		l, err := p.touch(0)
 		if err == nil {
 			err = p.lower(offset, 0)
 		}

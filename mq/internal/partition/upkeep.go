@@ -78,7 +78,7 @@ func (p *Partition) saveProducers() {
 func (p *Partition) markDirty() error {
 	p.change.lock()
 	defer p.change.unlock()
-	_, err := p.touch()
+	_, err := p.touch(0)
 	return err
 }
 

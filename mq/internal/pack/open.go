@@ -1,0 +1,148 @@
+package pack
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"log/slog"
+	"path"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// journalDir is the journal's name below the root.
+const journalDir = "packed"
+
+// Config says where directories are packed, and how many.
+type Config struct {
+	Disk     vfs.FS
+	Root     string // the caller holds a lock on it
+	Keystone string // a file that every directory has when it is unpacked
+	Logger   *slog.Logger
+	// Wanted is asked before a directory is added.
+	Wanted func() bool
+	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
+	DirBytes, TotalBytes int64
+	// SegmentBytes is the journal's; 0: 2 MiB.
+	SegmentBytes int64
+}
+
+// Open reads the journal, or creates none until a directory is added. If it cannot be read, Err says why, and so does every use of a directory that
+// is not on the disk: it may be in there.
+func Open(cfg Config) *FS {
+	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
+	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
+	f.flusher.SetOpenFilesMax(2)
+	f.journal.turn = make(turn, 1)
+	f.mu.dirs, f.mu.parents = map[string]*Dir{}, map[string]*parent{}
+	err := f.replay()
+	if err == nil {
+		err = f.compare()
+	}
+	if err != nil {
+		// Not wrapped: a file that the journal lacks must not pass for a directory that was never there.
+		f.err = fmt.Errorf("the journal of small partitions, %s, cannot be read: %v", f.path(journalDir), err)
+		clear(f.mu.dirs)
+		clear(f.mu.parents)
+	}
+	return f
+}
+
+// Err returns why the journal could not be read.
+func (f *FS) Err() error { return f.err }
+
+// Close syncs and closes the journal.
+func (f *FS) Close() (err error) {
+	if f.journal.log != nil {
+		err = f.journal.log.Close()
+	}
+	return errors.Join(err, f.flusher.Close())
+}
+
+func (f *FS) replay() (err error) {
+	j := &f.journal
+	j.log, err = wal.Open(f.path(journalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true})
+	if err != nil {
+		return err
+	}
+	first, _ := j.log.First()
+	last, _ := j.log.Last()
+	j.last.Store(last)
+	j.synced.Store(last)
+	j.size.Store(j.log.Size())
+	r := j.log.NewReader(first)
+	defer r.Close()
+	for {
+		rec, err := r.Next()
+		if errors.Is(err, io.EOF) {
+			return nil
+		}
+		if err != nil {
+			return err
+		}
+		if err := f.redo(rec); err != nil {
+			return fmt.Errorf("record %d: %w", rec.Key, err)
+		}
+	}
+}
+
+// redo applies a record of the journal.
+func (f *FS) redo(rec wal.Record) error {
+	name, changes, err := parseRecord(rec.Payload, nil)
+	if err != nil {
+		return err
+	}
+	for _, c := range changes {
+		d := f.mu.dirs[name]
+		if d == nil && c.kind != begin {
+			continue
+		}
+		if d == nil {
+			d = f.insertLocked(name)
+		}
+		if err := d.tree.check(c); err != nil {
+			return fmt.Errorf("%s/%s: %w", name, c.name, err)
+		}
+		d.apply(rec.Key, c)
+	}
+	return nil
+}
+
+// compare settles what the last process left half done: parents that it had not synced, and directories that it was unpacking.
+func (f *FS) compare() error {
+	for name := range f.mu.parents {
+		onDisk, err := f.disk.ReadDir(f.path(name))
+		if errors.Is(err, fs.ErrNotExist) {
+			err = f.disk.MkdirAll(f.path(name), 0o700)
+		}
+		for _, base := range onDisk {
+			if d := f.mu.dirs[path.Join(name, base)]; d != nil && err == nil {
+				err = d.compare()
+			}
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *Dir) compare() error {
+	f := d.fs
+	names, err := f.disk.ReadDir(d.path("."))
+	if err != nil || !slices.Contains(names, f.cfg.Keystone) {
+		d.remains = true
+		return err
+	}
+	if err := vfs.SyncName(f.disk, d.path(f.cfg.Keystone)); err != nil {
+		return err
+	}
+	f.journal.forget(d.name)
+	d.apply(0, change{kind: drop})
+	return nil
+}

@@ -1,0 +1,159 @@
+package pack
+
+import (
+	"errors"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// keystoneToBe is the keystone's name while it is written.
+const keystoneToBe = "unpacking"
+
+// Unpack moves the directory to the disk, durably. After an error it is packed as before.
+func (d *Dir) Unpack() error {
+	if !d.enter() {
+		return nil
+	}
+	defer d.leave()
+	// Else a crash could leave half a copy of a directory that the journal does not know.
+	if err := d.sync(); err != nil {
+		return err
+	}
+	if err := d.removeRemains(); err != nil {
+		return err
+	}
+	d.remains = true
+	if err := d.copy(); err != nil {
+		return err
+	}
+	if err := d.redirect(); err != nil {
+		return err
+	}
+	d.fs.journal.forget(d.name)
+	d.apply(0, change{kind: drop})
+	return nil
+}
+
+// copy writes the tree to the disk.
+func (d *Dir) copy() error {
+	f := d.fs
+	keystone := d.tree.find(f.cfg.Keystone)
+	if keystone == nil {
+		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.Keystone), Err: fs.ErrNotExist}
+	}
+	dirs := []string{filepath.Dir(d.path(".")), d.path(".")}
+	err := f.disk.MkdirAll(d.path("."), 0o700)
+	for _, n := range d.tree {
+		switch {
+		case err != nil:
+		case n.isDir:
+			dirs = append(dirs, d.path(n.name))
+			err = f.disk.MkdirAll(d.path(n.name), 0o700)
+		case n == keystone:
+			err = n.save(f.disk, d.path(keystoneToBe))
+		default:
+			err = n.save(f.disk, d.path(n.name))
+		}
+	}
+	if err == nil {
+		err = vfs.SyncDir(f, f.root)
+	}
+	for _, dir := range dirs {
+		if err == nil {
+			err = vfs.SyncDir(f.disk, dir)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	return vfs.Rename(f.disk, d.path(keystoneToBe), d.path(keystone.name))
+}
+
+func (n *node) save(disk vfs.FS, name string) error {
+	f, err := disk.OpenFile(name, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
+	if err != nil {
+		return err
+	}
+	if _, err = f.WriteAt(n.data, 0); err == nil && n.size > int64(len(n.data)) {
+		err = f.Truncate(n.size)
+	}
+	if err == nil {
+		err = f.Sync()
+	}
+	return errors.Join(err, f.Close())
+}
+
+// redirect leads the open files to their copies: all of them, or none.
+func (d *Dir) redirect() error {
+	f := d.fs
+	f.mu.Lock()
+	open := slices.Clone(d.open)
+	f.mu.Unlock()
+	copies := map[*file]vfs.File{}
+	defer func() {
+		for _, unused := range copies {
+			_ = unused.Close()
+		}
+	}()
+	for _, h := range open {
+		if h.node.name == "" {
+			continue
+		}
+		onDisk, err := f.disk.OpenFile(d.path(h.node.name), h.access, 0)
+		if err != nil {
+			return err
+		}
+		copies[h] = onDisk
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	for _, h := range d.open { // some may have been closed meanwhile
+		if onDisk := copies[h]; onDisk != nil {
+			h.onDisk.Store(&onDisk)
+			h.node.data = nil
+			delete(copies, h)
+		}
+	}
+	return nil
+}
+
+// removeRemains removes what a failed Unpack has left, durably. The keystone goes first.
+func (d *Dir) removeRemains() error {
+	if !d.remains {
+		return nil
+	}
+	disk, dir := d.fs.disk, d.path(".")
+	for _, step := range []func() error{
+		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.Keystone)) },
+		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to
+		func() error { return removeAll(disk, dir) },
+		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },
+	} {
+		if err := step(); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	d.remains = false
+	return nil
+}
+
+func removeAll(disk vfs.FS, name string) error {
+	refused := disk.Remove(name)
+	if refused == nil {
+		return nil
+	}
+	names, err := disk.ReadDir(name)
+	if err != nil {
+		return refused
+	}
+	for _, base := range names {
+		if err := removeAll(disk, filepath.Join(name, base)); err != nil {
+			return err
+		}
+	}
+	return disk.Remove(name)
+}
