@@ -28,7 +28,7 @@ func (s *Server) describeCluster(cl *call) {
 	}
 	img := s.backend.Metadata.Image()
 	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
-	for _, id := range img.BrokerIDs() {
+	for _, id := range img.Advertised() {
 		b, ok := brokerFor(img.Brokers[id], cl.c.listener)
 		if !ok {
 			continue

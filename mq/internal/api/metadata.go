@@ -20,7 +20,7 @@ func (s *Server) metadata(cl *call) {
 	if img.ClusterID != "" {
 		resp.ClusterID = &img.ClusterID
 	}
-	for _, id := range img.BrokerIDs() {
+	for _, id := range img.Advertised() {
 		if b, ok := brokerFor(img.Brokers[id], cl.c.listener); ok {
 			resp.Brokers = append(resp.Brokers, b)
 		}
@@ -147,7 +147,7 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 			out.LeaderEpoch = -1
 		}
 		for _, id := range p.Replicas {
-			if img.Brokers[id] == nil {
+			if img.Offline(p, id) {
 				out.OfflineReplicas = append(out.OfflineReplicas, id)
 			}
 		}

@@ -409,6 +409,13 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 
 // Close ends every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
 func (c *Cluster) Close() error {
+	for _, id := range c.IDs() { // or the last broker would take over from the others, and lead everything after a restart
+		if b := c.Broker(id); b != nil {
+			if session := b.session.Load(); session != nil {
+				session.ctrl.stop()
+			}
+		}
+	}
 	var errs []error
 	for _, id := range c.IDs() {
 		m, err := c.take(id)

@@ -24,6 +24,8 @@ type controllerRunner struct {
 	log *slog.Logger
 	ctx context.Context // ends with the session
 	wg  *sync.WaitGroup
+	// rewatch wakes watchPeers.
+	rewatch chan struct{}
 
 	mu struct {
 		sync.Mutex
@@ -35,7 +37,7 @@ type controllerRunner struct {
 }
 
 func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, cfg *Config, rng *rand.Rand) *controllerRunner {
-	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg}
+	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
 		KeepTopics: !cfg.enabled("delete.topic.enable"),
@@ -56,6 +58,7 @@ func (r *controllerRunner) remove(path string) {
 // start has the broker stand for election.
 func (r *controllerRunner) start(nowMillis int64) {
 	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
+	r.wg.Go(r.watchPeers)
 	if r.cfg.enabled("auto.leader.rebalance.enable") {
 		r.wg.Go(r.balance)
 	}
@@ -115,6 +118,15 @@ func (r *controllerRunner) step(fn func(*controller.Controller)) {
 func (r *controllerRunner) carryOut(rd *controller.Ready) {
 	if rd.Role != nil {
 		r.log.Info("controller", "active", rd.Role.Active, "epoch", rd.Role.Epoch)
+	}
+	for _, id := range rd.Suspected {
+		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)
+	}
+	if rd.Watch {
+		select {
+		case r.rewatch <- struct{}{}:
+		default:
+		}
 	}
 	for _, reply := range rd.Replies {
 		r.mu.Lock()

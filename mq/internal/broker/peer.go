@@ -72,10 +72,15 @@ func dialPeer(ctx context.Context, nw Network, addr, clientID string, bytesMax i
 			secured.refused(addr, err)
 		}
 		_ = nc.Close()
-		return nil, err
+		return nil, handshakeError{err}
 	}
 	return c, nil
 }
+
+// handshakeError is a failure after the other broker has accepted the connection. A refused connection in it is another server's, such as a token's issuer.
+type handshakeError struct{ error }
+
+func (e handshakeError) Unwrap() error { return e.error }
 
 // logIn logs in, for the first time or again.
 func (c *peerConn) logIn(ctx context.Context) (err error) {

@@ -165,7 +165,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Failover: b.cfg.enabled("fast.failover.enable")}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()
@@ -190,7 +190,7 @@ func (s *brokerSession) register(ctx context.Context, former layout.Incarnation,
 				other, _ := layout.DecodeBroker(data)
 				b.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
 			}
-			if errors.Is(err, zk.ErrBadVersion) {
+			if errors.Is(err, zk.ErrBadVersion) && s.overtaken(ctx, version) {
 				return fmt.Errorf("another broker is starting as broker %d: %w", b.cfg.BrokerID, err)
 			}
 			pause(ctx, zkRetryPause)
@@ -202,6 +202,13 @@ func (s *brokerSession) register(ctx context.Context, former layout.Incarnation,
 	}
 	s.inc.Store(reg.Incarnation)
 	return nil
+}
+
+// overtaken reports whether another process has raised the broker's incarnation. A version in the multi that registers is also out of date when other
+// brokers have just replaced the former process as the controller.
+func (s *brokerSession) overtaken(ctx context.Context, version int32) bool {
+	_, st, err := s.zk.Get(ctx, layout.IncarnationPath(s.b.cfg.BrokerID))
+	return err == nil && st.Version != version
 }
 
 // join registers the broker: the first time only after its replicas have left where they are not to be trusted.

@@ -28,6 +28,7 @@ type Controller struct {
 	queued map[TopicPartition]bool
 
 	requests
+	failover
 	out Ready
 }
 
@@ -37,6 +38,8 @@ type pending struct {
 	topic     string  // "" for a write that concerns no topic
 	parts     []int32 // nil: the topic as a whole
 	tombstone layout.ID
+	failover  bool   // a write of planFailover
+	accused   []Peer // the suspicions that it records
 	// session that the write was handed out in; an ephemeral znode belongs to it
 	session int64
 }
@@ -50,7 +53,7 @@ func New(cfg Config) *Controller {
 		cfg.ChunkMax = 200
 	}
 	return &Controller{
-		cfg: cfg, znodes: newZnodes(), requests: newRequests(),
+		cfg: cfg, znodes: newZnodes(), requests: newRequests(), failover: newFailover(),
 		pending: make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
 	}
 }
@@ -75,6 +78,7 @@ func (c *Controller) Role() Role { return c.role }
 
 // consider decides by the znodes whether this controller acts.
 func (c *Controller) consider() {
+	c.stirred = true
 	e := c.entry
 	active := c.standing && c.hasEntry && e.Broker == c.cfg.Broker && c.entryOwner == c.session && e.Epoch >= 0
 	next := Role{Active: active}
@@ -128,6 +132,10 @@ func (c *Controller) Done(id uint64, outcome layout.Outcome) {
 		return
 	}
 	delete(c.pending, id)
+	if p.failover {
+		c.failoverDone(p, outcome)
+		return
+	}
 	c.release(p, outcome)
 	if outcome == layout.Committed {
 		c.apply(p)
@@ -190,8 +198,9 @@ func (c *Controller) apply(p *pending) {
 			}
 			c.show(n, true)
 		case layout.OpSet:
-			n.Version = op.Version + 1
-			c.show(n, true)
+			if n.Version = op.Version + 1; n.Version >= c.seen[op.Path].version { // else the watch has shown a later write already
+				c.show(n, true)
+			}
 		case layout.OpDelete:
 			c.drop(op.Path)
 		}
@@ -226,6 +235,9 @@ func (c *Controller) hold(ref layout.Ref, n int) {
 		}
 	case ref.Kind == layout.KindController || ref.Kind == layout.KindControllerEpoch:
 		c.blocked += n
+		c.stirred = true
+	case ref.Kind == layout.KindSuspicion:
+		c.stirred = true
 	}
 }
 
@@ -247,6 +259,9 @@ func (c *Controller) Ready() (Ready, bool) {
 	if c.standing && !c.hasEntry && !c.electing && c.blocked == 0 {
 		c.stand()
 	}
+	if c.stirred {
+		c.planFailover()
+	}
 	if c.role.Active && c.blocked == 0 {
 		c.work()
 	}
@@ -257,7 +272,7 @@ func (c *Controller) Ready() (Ready, bool) {
 		c.told = c.role
 		rd.Role = &Role{Active: c.role.Active, Epoch: c.role.Epoch}
 	}
-	return rd, rd.Role != nil || len(rd.Writes)+len(rd.Reads)+len(rd.Replies)+len(rd.Notes) > 0
+	return rd, rd.Role != nil || rd.Watch || len(rd.Suspected)+len(rd.Writes)+len(rd.Reads)+len(rd.Replies)+len(rd.Notes) > 0
 }
 
 // stand tries to become the controller: /controller and the next epoch in one multi (KAFKA-6082). /controller says which epoch is

@@ -21,6 +21,8 @@
 //   - Election: creates /controller and bumps /controller_epoch in one multi.
 //   - A registration vanishes: its broker leaves every ISR (the last members of an ISR stay), and partitions that it led get a
 //     new leader, in the same write, at once (R11).
+//   - A broker refuses connections ([Controller.Dialed]): the same, but only for partitions that have another in-sync replica. A controller that
+//     refuses is replaced. See failover.go.
 //   - A leader is the first assigned replica that is live, in the ISR and not suspect; with unclean election also the first live one,
 //     and then the ISR is that one. A leader that has registered anew since it was elected is no leader.
 //   - A topic without states gets them: leader the first live replica, ISR the live ones. One without id gets an id.

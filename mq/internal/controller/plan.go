@@ -85,7 +85,7 @@ func (c *Controller) planTopic(t *topic) {
 	c.planMoves(t)
 }
 
-// firstState is the state of a partition that never had one: leader and ISR are the live replicas.
+// firstState is the state of a partition that never had one: leader and ISR are the live replicas, suspected ones only if there is no other.
 func (c *Controller) firstState(replicas []int32) (layout.PartitionState, bool) {
 	s := layout.PartitionState{ControllerEpoch: c.role.Epoch}
 	for _, b := range replicas {
@@ -95,6 +95,9 @@ func (c *Controller) firstState(replicas []int32) (layout.PartitionState, bool) 
 	}
 	if len(s.ISR) == 0 {
 		return s, false
+	}
+	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
+		s.ISR = trusted
 	}
 	s.Leader, s.LeaderIncarnation = s.ISR[0], c.brokers[s.ISR[0]]
 	return s, true
@@ -145,7 +148,7 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 		next, _ := c.restate(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
-	if led && !c.isLeaving(s.Leader) {
+	if led && c.stays(s.Leader) {
 		return c.withoutDead(s)
 	}
 	if leader, ok := c.eligible(s, replicas); ok {
@@ -153,7 +156,7 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 	}
 	switch {
 	case led:
-		return s, "" // it is about to stop, and nobody can take over
+		return s, "" // it is about to stop or suspected, and nobody can take over
 	case t.unclean || !t.uncleanSet && c.mayElectUncleanly():
 		if leader, ok := c.anyLive(s, replicas); ok {
 			return uncleanly(c.elect(s, leader)), fmt.Sprintf("broker %d leads by unclean election", leader)
@@ -179,7 +182,7 @@ func (c *Controller) isLeaving(broker int32) bool { _, ok := c.leaving[broker]; 
 // stays reports whether a member of an ISR remains one.
 func (c *Controller) stays(broker int32) bool {
 	_, live := c.brokers[broker]
-	return live && !c.isLeaving(broker)
+	return live && !c.isLeaving(broker) && !c.suspected(broker)
 }
 
 // withoutDead takes members that do not live out of the ISR of a partition that has a leader (R11).
@@ -193,11 +196,13 @@ func (c *Controller) withoutDead(s layout.PartitionState) (layout.PartitionState
 	return next, "dead members leave the ISR"
 }
 
-// eligible returns the first assigned replica that may be elected without losing anything.
+// eligible returns the first assigned replica that may be elected without losing anything, one that refuses connections only if there is no other.
 func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32, bool) {
-	for _, b := range replicas {
-		if c.stays(b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) {
-			return b, true
+	for _, refuses := range [...]bool{false, true} {
+		for _, b := range replicas {
+			if c.stays(b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) && c.refuses(b) == refuses {
+				return b, true
+			}
 		}
 	}
 	return 0, false
@@ -205,6 +210,9 @@ func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32,
 
 // anyLive returns a live replica, a suspect one only if there is no other.
 func (c *Controller) anyLive(s layout.PartitionState, replicas []int32) (int32, bool) {
+	if slices.ContainsFunc(s.ISR, c.suspected) {
+		return 0, false // it may be alive, and no records are given up on a suspicion
+	}
 	for _, suspect := range [...]bool{false, true} {
 		for _, b := range replicas {
 			if c.stays(b) && slices.Contains(s.Suspect, b) == suspect {

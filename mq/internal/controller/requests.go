@@ -245,9 +245,9 @@ func (c *Controller) known() []int32 {
 	return all
 }
 
-// live returns the live brokers that are not about to stop, ascending.
+// live returns the live brokers that are neither about to stop nor suspected, ascending.
 func (c *Controller) live() []int32 {
-	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), c.isLeaving)
+	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), func(b int32) bool { return !c.stays(b) })
 }
 
 // racks returns the brokers' racks, nil unless all of them name one.
@@ -462,7 +462,7 @@ func (c *Controller) Rebalance(percent int) {
 			}
 			b := replicas[0]
 			prefer[b]++
-			if p.state.Leader != b && c.stays(b) && slices.Contains(p.state.ISR, b) {
+			if p.state.Leader != b && c.stays(b) && !c.refuses(b) && slices.Contains(p.state.ISR, b) {
 				missed[b] = append(missed[b], TopicPartition{name, int32(n)})
 			}
 		}

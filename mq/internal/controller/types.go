@@ -85,9 +85,11 @@ type Role struct {
 
 // Ready is what the shell carries out. Slices are the caller's.
 type Ready struct {
-	Writes  []Write  // independent of one another: in any order, also concurrently; each then Done
-	Reads   []string // sync with ZooKeeper, read, Put or Remove, then ReadDone
-	Replies []Reply
-	Notes   []string // for the log: znodes that cannot be read, writes given up
-	Role    *Role    // this controller began or ceased to act
+	Writes    []Write  // independent of one another: in any order, also concurrently; each then Done
+	Reads     []string // sync with ZooKeeper, read, Put or Remove, then ReadDone
+	Replies   []Reply
+	Notes     []string // for the log: znodes that cannot be read, writes given up
+	Role      *Role    // this controller began or ceased to act
+	Watch     bool     // Controller.Watched or Controller.Suspected may have changed
+	Suspected []int32  // for the log: brokers whose suspicion this one has recorded
 }

@@ -188,8 +188,14 @@ func (c *Controller) decode(ref layout.Ref, n Node) (err error) {
 		var b layout.Broker
 		if b, err = layout.DecodeBroker(n.Data); err == nil {
 			c.rackOf[ref.Broker] = b.Rack
-			c.brokerLives(ref.Broker, b.Incarnation)
+			c.brokerLives(ref.Broker, b.Incarnation, &contact{endpoints: b.Endpoints, session: n.Owner})
 		}
+	case layout.KindIncarnation:
+		var v layout.Incarnation
+		v, err = layout.DecodeIncarnation(n.Data)
+		c.able[ref.Broker], c.stirred = v.Failover, true
+	case layout.KindSuspicion:
+		err = c.showSuspicion(ref.Broker, n.Data)
 	case layout.KindBrokerConfig:
 		var config map[string]string
 		if config, err = layout.DecodeConfig(n.Data); err == nil {
@@ -232,6 +238,9 @@ func (c *Controller) decodeTopic(ref layout.Ref, n Node) (err error) {
 		s, err = layout.DecodeState(n.Data)
 		p.exists, p.there = err == nil, true
 		if err == nil {
+			if n.Version > p.version {
+				c.noteReturns(TopicPartition{t.name, ref.Partition}, p.state.ISR, s.ISR)
+			}
 			p.state, p.version = s, n.Version
 		}
 		c.enqueue(t.name, ref.Partition)
@@ -316,8 +325,12 @@ func (c *Controller) drop(path string) {
 			delete(c.brokers, ref.Broker)
 			delete(c.rackOf, ref.Broker)
 			delete(c.leaving, ref.Broker)
-			c.enqueueBroker(ref.Broker)
+			delete(c.contacts, ref.Broker)
+			c.brokerChanged(ref.Broker)
 		}
+	case layout.KindSuspicion:
+		delete(c.suspicions, ref.Broker)
+		c.brokerChanged(ref.Broker)
 	case layout.KindBrokerConfig:
 		c.setUnclean(ref.Entity, nil)
 	case layout.KindTombstone:
@@ -367,15 +380,15 @@ func (c *Controller) dropTopic(ref layout.Ref) {
 }
 
 // brokerLives notes a registration. A broker that registers anew has died and returned.
-func (c *Controller) brokerLives(broker int32, incarnation int64) {
+func (c *Controller) brokerLives(broker int32, incarnation int64, k *contact) {
 	if was, ok := c.brokers[broker]; ok && was == incarnation {
 		return
 	}
-	c.brokers[broker] = incarnation
+	c.brokers[broker], c.contacts[broker] = incarnation, k
 	if c.leaving[broker] != incarnation {
 		delete(c.leaving, broker)
 	}
-	c.enqueueBroker(broker)
+	c.brokerChanged(broker)
 }
 
 func (c *Controller) enqueue(topic string, partition int32) {

@@ -125,6 +125,7 @@ var propertyKeys = []Key{
 	{Name: "broker.id.generation.enable", Type: boolean, Default: "true"},
 	{Name: "controlled.shutdown.enable", Type: boolean, Default: "true"},
 	{Name: "delete.topic.enable", Type: boolean, Default: "true"},
+	{Name: "fast.failover.enable", Type: boolean, Default: "true"},
 	{Name: "group.coordinator.rebalance.protocols", Type: list, Default: "classic,consumer", among: []string{"classic", "consumer", "share", "streams"}},
 	{Name: "leader.imbalance.check.interval.seconds", Type: int64s, Default: "300", least: "1"},
 	{Name: "leader.imbalance.per.broker.percentage", Type: int32s, Default: "10"},

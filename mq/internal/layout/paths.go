@@ -30,7 +30,7 @@ const (
 // those that Apache tools expect to find even when they are empty. The caller creates what is missing, without data.
 func RootPaths() []string {
 	return []string{
-		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath,
+		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath, SuspicionsPath,
 		"/config", TopicConfigsPath, BrokerConfigsPath, GroupConfigsPath, ClientConfigsPath, UserConfigsPath, IPConfigsPath, ConfigChangesPath,
 		"/admin", DeleteTopicsPath, "/isr_change_notification", "/log_dir_event_notification", "/cluster",
 	}
@@ -102,6 +102,7 @@ const (
 	KindControllerEpoch
 	KindBroker           // Ref.Broker
 	KindIncarnation      // Ref.Broker
+	KindSuspicion        // Ref.Broker
 	KindTopic            // Ref.Topic
 	KindTopicMark        // Ref.Topic, Ref.ID
 	KindPartitions       // Ref.Topic
@@ -155,6 +156,7 @@ func ParsePath(path string) Ref {
 	}{
 		{BrokerIDsPath, KindBroker},
 		{IncarnationsPath, KindIncarnation},
+		{SuspicionsPath, KindSuspicion},
 		{DeleteTopicsPath, KindDeleteTopic},
 		{TopicConfigsPath, KindTopicConfig},
 		{BrokerConfigsPath, KindBrokerConfig},
@@ -172,7 +174,7 @@ func ParsePath(path string) Ref {
 
 func parseLeaf(kind Kind, name string) Ref {
 	switch kind {
-	case KindBroker, KindIncarnation:
+	case KindBroker, KindIncarnation, KindSuspicion:
 		id, ok := atoi(name)
 		if !ok {
 			return Ref{}

@@ -56,6 +56,8 @@ type Abilities struct {
 	Transactions bool `json:"transactions,omitempty"`
 	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
+	// Failover: it honors suspicions as the controller, and refutes those of itself.
+	Failover bool `json:"failover,omitempty"`
 	// FollowerReads: it serves consumers as a follower.
 	FollowerReads bool `json:"followerReads,omitempty"`
 	// Queues: it serves share groups, keeps their states, and moves delayed messages.

@@ -31,8 +31,8 @@ type Builder struct {
 	// what else the next image must not share with the last
 	brokersDirty, abilitiesDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
-	groupsDirty bool
-	security    securityChanges
+	groupsDirty, suspicionsDirty bool
+	security                     securityChanges
 }
 
 // topicNodes is what the znodes of one topic said.
@@ -64,6 +64,7 @@ func NewBuilder() *Builder {
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Abilities: map[int32]layout.Abilities{}, byID: map[layout.ID]*Topic{},
 			Security:     Security{ACLs: &acl.Set{}},
+			suspicions:   map[int32]int64{},
 			groupConfigs: map[string]map[string]string{},
 		},
 	}
@@ -204,6 +205,12 @@ func (b *Builder) putOther(ref layout.Ref, n *Node) error {
 		if b.image.Abilities[ref.Broker] != inc.Abilities {
 			b.abilities()[ref.Broker] = inc.Abilities
 		}
+	case layout.KindSuspicion:
+		s, err := layout.DecodeSuspicion(n.Data)
+		if err != nil {
+			return err
+		}
+		b.suspicions()[ref.Broker] = s.Incarnation
 	case layout.KindDeleteTopic:
 		b.deleting()[ref.Topic] = true
 	case layout.KindTombstone:
@@ -253,6 +260,8 @@ func (b *Builder) drop(ref layout.Ref) {
 		if b.image.Abilities[ref.Broker] != (layout.Abilities{}) {
 			delete(b.abilities(), ref.Broker)
 		}
+	case layout.KindSuspicion:
+		delete(b.suspicions(), ref.Broker)
 	case layout.KindDeleteTopic:
 		delete(b.deleting(), ref.Topic)
 	case layout.KindTombstone:
@@ -341,7 +350,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		clear(b.dirty)
 	}
 	b.brokersDirty, b.abilitiesDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
-	b.groupsDirty = false
+	b.groupsDirty, b.suspicionsDirty = false, false
 	b.finishSecurity()
 	return b.image, changed
 }

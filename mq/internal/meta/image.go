@@ -27,6 +27,8 @@ type Image struct {
 	Security
 
 	byID map[layout.ID]*Topic
+	// suspicions are the incarnations that /brokers/suspicions names, by broker.
+	suspicions map[int32]int64
 	// groupConfigs are the configurations under /config/groups by entity.
 	groupConfigs map[string]map[string]string
 }

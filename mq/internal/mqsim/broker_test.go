@@ -37,6 +37,10 @@ type broker struct {
 	topicID     layout.ID
 	parts       map[int32]*partition
 	stopping    bool
+
+	released bool // of a release that knows no suspicions
+	dark     bool // its machine is down too, and refuses nothing
+	lookout
 }
 
 // partition is a replica with its log.
@@ -79,6 +83,7 @@ func (b *broker) start() {
 	b.untrusted = !b.disk.clean && b.c.relaxed
 	b.disk.clean = false
 	b.ctl = controller.New(controller.Config{Broker: b.id, Rand: b.c.r, ChunkMax: 2, WritesMax: 4})
+	b.lookout = lookout{watches: map[controller.Peer]*watch{}, accused: map[controller.Peer]bool{}}
 	b.c.net.Up(b.node())
 	b.connect()
 	b.tick(0)
@@ -90,6 +95,10 @@ func (b *broker) crash(lose bool) {
 	b.rejoining++
 	b.up, b.registered = false, false
 	b.c.net.Down(b.node())
+	b.dark = lose && sim.Chance(b.c.r, 0.7)
+	for _, other := range b.c.brokers {
+		other.hangUp(b.id)
+	}
 	if b.conn != nil {
 		b.conn.sever()
 	}
@@ -177,7 +186,7 @@ func (b *broker) scan(conn *zkConn) {
 	steps := [][]string{
 		{"/controller", "/controller_epoch", "/brokers/ids/", "/brokers/incarnations/"},
 		{"/brokers/topics/"},
-		{"/brokers/tombstones/", "/admin/delete_topics/", "/config/topics/"},
+		{"/brokers/suspicions/", "/brokers/tombstones/", "/admin/delete_topics/", "/config/topics/"},
 	}
 	var step func(i int)
 	step = func(i int) {
@@ -235,6 +244,9 @@ func (b *broker) event(path string) {
 
 // show lets the image and the cores see a znode.
 func (b *broker) show(n nodeView) {
+	if b.released && layout.ParsePath(n.path).Kind == layout.KindSuspicion {
+		return
+	}
 	old, had := b.image[n.path]
 	if n.gone {
 		if had {
@@ -403,7 +415,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := layout.Broker{Endpoints: []layout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Abilities: layout.Abilities{Failover: !b.released}}
 	conn.multi(replica.RegisterOps(b.id, &reg, now, version), func(o layout.Outcome) {
 		step(func() {
 			if o == layout.Committed {
@@ -454,9 +466,18 @@ func (b *broker) control(rd controller.Ready) {
 	if rd.Role != nil {
 		b.c.check.reign(b, *rd.Role)
 	}
+	if rd.Watch {
+		b.rewatch()
+	}
 	for _, w := range rd.Writes {
 		b.c.e.Tracef("controller %d: %s", b.id, w.Reason)
-		b.multi(w.Ops, func(o layout.Outcome) { b.ctl.Done(w.ID, o) })
+		accused := b.c.check.accusations(b, w.Ops)
+		b.multi(w.Ops, func(o layout.Outcome) {
+			for _, p := range accused {
+				b.accused[p] = o == layout.Committed
+			}
+			b.ctl.Done(w.ID, o)
+		})
 	}
 	for _, path := range rd.Reads {
 		b.synced(path, func(n nodeView, ok bool) {

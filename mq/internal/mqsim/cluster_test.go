@@ -22,6 +22,7 @@ type cluster struct {
 	brokers []*broker
 	check   *checker
 	clients []*client // one a partition
+	gates   map[route]gate
 
 	partitions     int
 	replicas       int
@@ -52,13 +53,14 @@ func draw(e *sim.Engine) *cluster {
 	if sim.Chance(r, 0.5) {
 		c.zk.snap = sim.LogUniform(r, 0.01, 0.3)
 	}
+	c.brokers[0].released = sim.Chance(r, 0.2)
 	return c
 }
 
 // build makes the parts; brokers are not started.
 func (c *cluster) build(brokers int, lag, net time.Duration, faults sim.NetFaults) {
 	c.zk = newEnsemble(c.e, lag, net)
-	c.check = newChecker(c)
+	c.check, c.gates = newChecker(c), map[route]gate{}
 	c.zk.onCommit = c.check.committedTxn
 	c.net = sim.NewNet[msg](c.e, brokers+1, faults, c)
 	for i := range brokers {
@@ -197,7 +199,7 @@ func (b *broker) kick(p *partition) {
 		return
 	}
 	req, ok := p.r.NextFetch()
-	if !ok || int(req.Leader) > len(b.c.brokers) {
+	if !ok || int(req.Leader) > len(b.c.brokers) || b.c.gates[route{b.id, req.Leader}].fetches {
 		return
 	}
 	p.fetch, p.sentAt, p.asked = b.c.token(), now, req

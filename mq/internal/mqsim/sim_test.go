@@ -31,6 +31,7 @@ func TestSim(t *testing.T) {
 			"isr.expand.unknown", "isr.expand.refused", "truncate", "crash.lost.tail", "lost.committed", "rejoin.left.isr", "zk.expired",
 			"zk.reconnect", "zk.write.late", "zk.write.unknown.took.effect", "scan.deletion", "register.waits.for.former", "human.loss",
 			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone",
+			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
 		},
 		Run: run,
 	}.Test(t)
@@ -56,10 +57,13 @@ func run(e *sim.Engine) error {
 	if err := e.RunUntil(chaos+heal, c.check.error); err != nil {
 		return err
 	}
+	if err := c.drill(e.Rand("drill")); err != nil {
+		return err
+	}
 	for _, k := range c.clients {
 		k.stop = true
 	}
-	if err := e.RunUntil(chaos+heal+5*time.Second, c.check.error); err != nil {
+	if err := c.runFor(5 * time.Second); err != nil {
 		return err
 	}
 	for _, k := range c.clients {
@@ -72,7 +76,7 @@ func run(e *sim.Engine) error {
 			return fmt.Errorf("nothing was acknowledged of %d", k.sent)
 		}
 	}
-	if err := e.RunUntil(chaos+heal+6*time.Second, c.check.error); err != nil {
+	if err := c.runFor(time.Second); err != nil {
 		return err
 	}
 	e.Count("faults", uint64(nem.Effects()))
@@ -82,6 +86,7 @@ func run(e *sim.Engine) error {
 // calm ends all faults and starts every broker.
 func (c *cluster) calm() {
 	c.net.Calm()
+	clear(c.gates)
 	c.zk.snap = 0
 	c.zk.lag, c.slowWrites = min(c.zk.lag, 5*time.Millisecond), 0
 	for _, b := range c.brokers {
@@ -167,6 +172,8 @@ func (c *cluster) faults() []sim.Fault {
 		down("wipe", 9*time.Second, 2*time.Second, wipe),
 		down("wipe.bounce", 9*time.Second, 0, wipe),
 		down("stop", 9*time.Second, time.Second, c.stop),
+		c.gateFault("port.refuses", controller.DialRefused),
+		c.gateFault("port.silent", controller.DialFailed),
 		{Name: "disk.fail", Mean: 12 * time.Second, Do: c.failDisk},
 		{Name: "storm", Mean: 20 * time.Second, Do: c.storm},
 		{Name: "zk.disconnect", Mean: 2 * time.Second, Do: func(r *rand.Rand) bool { return c.unplug(r, 0) }},

@@ -1,0 +1,104 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
+
+const (
+	// redialPause is the first pause before a watched broker is dialed again. It doubles up to redialPauseMax, until a connection lasts that long.
+	redialPause    = time.Millisecond
+	redialPauseMax = time.Second
+	// refuteAfter is how long a suspected broker waits before it says that it is alive. Its port does refuse, so its partitions should move first.
+	refuteAfter = time.Second
+	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
+	errWindowsRefused = syscall.Errno(10061)
+)
+
+// watchPeers runs watchPeer for each broker that the core names, and refutes suspicions of this broker, until the session ends.
+func (r *controllerRunner) watchPeers() {
+	watching := map[controller.Peer]context.CancelFunc{}
+	var refute <-chan time.Time
+	for {
+		select {
+		case <-r.ctx.Done():
+			return
+		case <-r.rewatch:
+		case <-refute:
+			refute = nil
+			r.step((*controller.Controller).Refute)
+		}
+		r.mu.Lock()
+		peers, suspected := r.mu.core.Watched(), r.mu.core.Suspected()
+		r.mu.Unlock()
+		if !suspected {
+			refute = nil
+		} else if refute == nil {
+			r.log.Info("this broker is taken for dead: its address has refused another broker", "listener", r.cfg.InterBrokerListenerName)
+			refute = time.After(refuteAfter)
+		}
+		for p, cancel := range watching {
+			if !slices.Contains(peers, p) {
+				cancel()
+				delete(watching, p)
+			}
+		}
+		for _, p := range peers {
+			if watching[p] == nil {
+				ctx, cancel := context.WithCancel(r.ctx)
+				watching[p] = cancel
+				r.wg.Go(func() { r.watchPeer(ctx, p) })
+			}
+		}
+	}
+}
+
+// watchPeer keeps a silent connection to a broker, and reports every dial to the core. The other kernel closes the connection when the process dies.
+func (r *controllerRunner) watchPeer(ctx context.Context, p controller.Peer) {
+	r.mu.Lock()
+	endpoints := r.mu.core.Endpoints(p)
+	r.mu.Unlock()
+	i := slices.IndexFunc(endpoints, func(e layout.Endpoint) bool { return e.Listener == r.cfg.InterBrokerListenerName })
+	if i < 0 {
+		return
+	}
+	for wait := redialPause; ctx.Err() == nil; wait = min(2*wait, redialPauseMax) {
+		conn, err := dialPeer(ctx, r.cfg.Network, hostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peerResponseSlack)
+		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
+		r.step(report)
+		if err == nil {
+			since := time.Now()
+			conn.awaitEnd(ctx)
+			r.step(report)
+			if time.Since(since) >= redialPauseMax {
+				wait = redialPause
+			}
+		}
+		pause(ctx, wait)
+	}
+}
+
+// awaitEnd closes a connection without requests when the other side has closed it, or ctx ends.
+func (c *peerConn) awaitEnd(ctx context.Context) {
+	defer c.close()
+	defer context.AfterFunc(ctx, c.close)()
+	_, _ = c.nc.Read(make([]byte, 1))
+}
+
+// dialOutcome classifies the error of dialPeer.
+func dialOutcome(err error) controller.Dial {
+	_, later := errors.AsType[handshakeError](err)
+	switch {
+	case err == nil:
+		return controller.DialAccepted
+	case !later && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, errWindowsRefused)):
+		return controller.DialRefused
+	}
+	return controller.DialFailed
+}

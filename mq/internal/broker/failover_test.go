@@ -1,0 +1,214 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"os"
+	"slices"
+	"sync"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// longSession is far longer than a failover, in the time of a bubble.
+const longSession = 10 * time.Second
+
+// gatedNetwork is a network in memory whose dials to an address can be made to fail.
+type gatedNetwork struct {
+	Network
+	mu    sync.Mutex
+	dials int
+	shut  map[string]error
+	conns map[string][]net.Conn
+}
+
+func (n *gatedNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	c, err := n.Network.DialContext(ctx, network, addr)
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.dials++
+	if err == nil {
+		n.conns[addr] = append(n.conns[addr], c)
+	}
+	if n.shut[addr] != nil {
+		n.breakLocked(addr)
+		return nil, n.shut[addr]
+	}
+	return c, err
+}
+
+// fail breaks the connections to an address, and has further dials end with err.
+func (n *gatedNetwork) fail(addr string, err error) {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	n.shut[addr] = err
+	n.breakLocked(addr)
+}
+
+func (n *gatedNetwork) breakLocked(addr string) {
+	for _, c := range n.conns[addr] {
+		_ = c.Close()
+	}
+	delete(n.conns, addr)
+}
+
+func (n *gatedNetwork) dialed() int {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	return n.dials
+}
+
+// failoverStage is three brokers, each the leader of one partition of topic t.
+type failoverStage struct {
+	*rawClient
+	net           *gatedNetwork
+	zk            *zk.Client
+	victim, other int32
+}
+
+// withVictims runs fn with the controller as the victim, and with another broker.
+func withVictims(t *testing.T, properties map[string]string, fn func(ctx context.Context, t *testing.T, s failoverStage)) {
+	for i, name := range []string{"controller", "another"} {
+		t.Run(name, func(t *testing.T) {
+			inBubble(t, 2*time.Minute, func(ctx context.Context, t *testing.T) {
+				nw := &gatedNetwork{Network: zk.NewMemoryNetwork(), shut: map[string]error{}, conns: map[string][]net.Conn{}}
+				c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Network: nw, Broker: Config{ZookeeperSessionTimeout: longSession, Properties: properties}})
+				s := failoverStage{rawClient: newRawClient(ctx, t, c), net: nw, victim: (c.Controller()-1+int32(i))%3 + 1}
+				defer s.close()
+				s.other = s.victim%3 + 1
+				s.zk = c.Broker(s.other).session.Load().zk
+				s.create("t", 3, 3, nil)
+				s.produceToAll()
+				fn(ctx, t, s)
+			})
+		})
+	}
+}
+
+func (s failoverStage) produceToAll() {
+	for p := range int32(3) {
+		s.mustProduce("t", p, -1, records(nil, "v"))
+	}
+}
+
+func (s failoverStage) metadata() *kmsg.MetadataResponse {
+	return s.do(s.other, &kmsg.MetadataRequest{Version: 9}).(*kmsg.MetadataResponse)
+}
+
+func (s failoverStage) leads(topic string) bool {
+	return slices.ContainsFunc([]int32{0, 1, 2}, func(p int32) bool { return s.c.Leader(topic, p) == s.victim })
+}
+
+func (s failoverStage) stat(path string) zk.Stat {
+	_, st, err := s.zk.Get(s.ctx, path)
+	require.NoError(s.t, err, path)
+	return st
+}
+
+func TestFailoverBeforeTheSessionEnds(t *testing.T) {
+	withVictims(t, nil, func(ctx context.Context, t *testing.T, s failoverStage) {
+		coordinator := func(group int) int32 {
+			resp := s.do(s.other, &kmsg.FindCoordinatorRequest{Version: 2, CoordinatorKey: fmt.Sprint("g", group)}).(*kmsg.FindCoordinatorResponse)
+			require.Zero(t, resp.ErrorCode)
+			return resp.NodeID
+		}
+		group := 0
+		for coordinator(group) != s.victim {
+			group++
+		}
+		require.NoError(t, s.c.Kill(s.victim))
+		s.produceToAll()
+		require.NotEqual(t, s.victim, coordinator(group))
+		s.create("later", 3, 3, nil)
+		md := s.metadata()
+		require.Len(t, md.Brokers, 2)
+		require.NotContains(t, []int32{-1, s.victim}, md.ControllerID)
+		for _, topic := range md.Topics {
+			for _, p := range topic.Partitions {
+				require.Len(t, p.ISR, 2)
+				require.Equal(t, []int32{s.victim}, p.OfflineReplicas)
+			}
+		}
+		s.stat(layout.BrokerPath(s.victim))
+		s.stat(layout.SuspicionPath(s.victim))
+
+		elected := s.stat(layout.ControllerPath)
+		eventually(t, ctx, "the suspicion ends with the session", func() bool { return s.stat(layout.SuspicionsPath).NumChildren == 0 })
+		require.Equal(t, elected, s.stat(layout.ControllerPath), "the old session does not take the successor's znode with it")
+		require.NoError(t, s.c.Restart(ctx, s.victim))
+		eventually(t, ctx, "the broker is in sync again", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+	})
+}
+
+func TestSuspectedBrokerKeepsWhatNoOtherHas(t *testing.T) {
+	withVictims(t, nil, func(_ context.Context, t *testing.T, s failoverStage) {
+		s.create("single", 3, 1, nil)
+		require.NoError(t, s.c.Kill(s.victim))
+		s.produceToAll()
+		require.True(t, s.leads("single"))
+		require.Len(t, s.metadata().Brokers, 3)
+	})
+}
+
+func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
+	rebalance := map[string]string{"leader.imbalance.check.interval.seconds": "1"}
+	withVictims(t, rebalance, func(ctx context.Context, t *testing.T, s failoverStage) {
+		addr := s.c.Broker(s.victim).Addr()
+		s.net.fail(addr, syscall.ECONNREFUSED)
+		s.produceToAll()
+		pause(ctx, refuteAfter/2)
+		require.Zero(t, s.stat(layout.SuspicionsPath).NumChildren, "the broker fetches")
+		before := s.c.Broker(s.other).image.Load()
+		pause(ctx, longSession)
+		require.Same(t, before, s.c.Broker(s.other).image.Load(), "nothing changes any more")
+		require.EqualValues(t, 2, s.stat(layout.SuspicionsPath).Cversion, "created and deleted")
+		require.False(t, s.leads("t"))
+		require.Len(t, s.c.InSync("t", 0), 3)
+
+		s.net.fail(addr, nil)
+		eventually(t, ctx, "it leads again once it accepts connections", func() bool { return s.leads("t") })
+		require.NoError(t, s.c.Kill(s.victim))
+		s.produceToAll()
+		s.stat(layout.BrokerPath(s.victim))
+	})
+}
+
+func TestBrokerWithNothingToFetchRefutes(t *testing.T) {
+	withVictims(t, nil, func(ctx context.Context, t *testing.T, s failoverStage) {
+		s.do(s.other, &kmsg.DeleteTopicsRequest{Version: 4, TopicNames: []string{"t"}, TimeoutMillis: 5000})
+		s.net.fail(s.c.Broker(s.victim).Addr(), syscall.ECONNREFUSED)
+		eventually(t, ctx, "it is suspected", func() bool { return len(s.metadata().Brokers) == 2 })
+		eventually(t, ctx, "it is back", func() bool { return len(s.metadata().Brokers) == 3 })
+	})
+}
+
+func TestOnlyRefusalsRaiseSuspicions(t *testing.T) {
+	withVictims(t, nil, func(ctx context.Context, t *testing.T, s failoverStage) {
+		dials := s.net.dialed()
+		pause(ctx, longSession)
+		require.Equal(t, dials, s.net.dialed(), "no broker dials while all is well")
+		for _, err := range []error{nil, syscall.ECONNRESET, syscall.EHOSTUNREACH, os.ErrDeadlineExceeded} {
+			s.net.fail(s.c.Broker(s.victim).Addr(), err)
+			pause(ctx, 3*redialPauseMax)
+			require.Zero(t, s.stat(layout.SuspicionsPath).Cversion, "%v", err)
+		}
+	})
+	require.Equal(t, controller.DialFailed, dialOutcome(handshakeError{syscall.ECONNREFUSED}))
+}
+
+func TestFailoverSwitchedOff(t *testing.T) {
+	withVictims(t, map[string]string{"fast.failover.enable": "false"}, func(_ context.Context, t *testing.T, s failoverStage) {
+		require.NoError(t, s.c.Kill(s.victim))
+		s.produceToAll()
+		require.Zero(t, s.stat(layout.SuspicionsPath).Cversion)
+	})
+}

@@ -1,0 +1,35 @@
+package meta
+
+import "slices"
+
+// Suspected reports whether a registered broker is taken for dead because it refuses connections.
+func (img *Image) Suspected(id int32) bool {
+	incarnation, ok := img.suspicions[id]
+	return ok && img.Brokers[id] != nil && img.Brokers[id].Incarnation == incarnation
+}
+
+// Offline reports whether clients are told that a broker's replica of a partition is offline.
+func (img *Image) Offline(p *Partition, id int32) bool {
+	return img.Brokers[id] == nil || img.Suspected(id) && !slices.Contains(p.State.ISR, id)
+}
+
+// Advertised returns the brokers that clients are told of, ascending. A suspected broker is among them while it is the controller or in an ISR:
+// the suspicion may be wrong, and clients need the address of every broker that an answer names.
+func (img *Image) Advertised() []int32 {
+	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool { return img.Suspected(id) && id != img.Controller && !img.inAnyISR(id) })
+}
+
+func (img *Image) inAnyISR(id int32) bool {
+	for _, t := range img.Topics {
+		for i := range t.Partitions {
+			if slices.Contains(t.Partitions[i].State.ISR, id) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+func (b *Builder) suspicions() map[int32]int64 {
+	return own(b, &b.suspicionsDirty, func(i *Image) *map[int32]int64 { return &i.suspicions })
+}
