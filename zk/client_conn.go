@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/internal/nowait"
 	"github.com/vivarium-go/vivarium/internal/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -202,6 +203,7 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 func (cn *clientConn) keep(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
+	early := min(beat.Rest, ping/2) // a ping may be, to fall on a beat
 	t := time.NewTimer(ping)
 	defer t.Stop()
 	for {
@@ -224,12 +226,12 @@ func (cn *clientConn) keep(ctx context.Context) {
 			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
 			return
 		}
-		if idle >= ping {
+		if idle >= ping-early {
 			cn.pingDue.Store(true)
 			cn.wakeIdle()
 			idle = 0
 		}
-		t.Reset(min(ping-idle, 2*third-unheard))
+		t.Reset(min(beat.Within(ping-idle), 2*third-unheard))
 	}
 }
 

@@ -23,3 +23,15 @@ func TestTimersFireTogether(t *testing.T) {
 		}
 	})
 }
+
+func TestWithin(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		require.Equal(t, Rest+1, Within(Rest+1), "too short to give up a beat")
+		for d := 2 * Rest; d < 5*Rest; d += 17 * time.Millisecond {
+			got := Within(d)
+			require.True(t, d-Rest < got && got <= d, "%v for %v", got, d)
+			require.Zero(t, time.Now().Add(got).UnixNano()%int64(Rest))
+			<-time.After(d)
+		}
+	})
+}

@@ -57,7 +57,7 @@ func (q *requestReader) serve() error {
 			if frame == nil {
 				break
 			}
-			q.c.heard.Store(true)
+			q.c.hear()
 			q.taken++
 			if err := q.handle(frame); err != nil {
 				return err

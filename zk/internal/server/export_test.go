@@ -142,3 +142,6 @@ func PeerHello(from, to zab.ServerID, address string, hasSecret bool) []byte {
 	}
 	return h.append(nil)
 }
+
+// Ticks is how often the loop's timer has woken it.
+func (s *loop) Ticks() int { return s.ticks }

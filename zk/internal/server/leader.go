@@ -270,6 +270,7 @@ func (s *loop) touchSessions() {
 	if s.lead == nil && !s.fence.passed {
 		return // nobody to tell; it is kept until there is
 	}
+	s.heard.Store(false)
 	s.pub.RLock()
 	s.touched = s.touched[:0]
 	for _, c := range s.clients {
@@ -394,8 +395,11 @@ func (s *loop) leaderTime() int64 {
 // warnOfQuota tells an operator which quota has more than it should, once a
 // minute at most.
 func (s *loop) warnOfQuota() {
+	if s.res.OverQuota == "" || s.lead == nil {
+		return
+	}
 	now := time.Since(s.started)
-	if s.res.OverQuota == "" || s.lead == nil || s.quotaWarned != 0 && now-s.quotaWarned < time.Minute {
+	if s.quotaWarned != 0 && now-s.quotaWarned < time.Minute {
 		return
 	}
 	s.quotaWarned = now

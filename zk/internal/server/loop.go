@@ -46,6 +46,12 @@ type loop struct {
 	digestState
 	identityState
 
+	ticker  beat.Timer
+	ticks   int // that the loop was woken for
+	rest    rest
+	stirred bool // by more than signs of life, since the last tick
+	unswept bool // the tree has more old versions to give up
+
 	reaper       reaper
 	quotaWarned  time.Duration // since started
 	lookingSince time.Duration // since started
@@ -70,8 +76,8 @@ type loop struct {
 // run is the goroutine that owns the protocol's state, the tree's writer side
 // and the table of requests. Everything else talks to it through the mailbox.
 func (s *loop) run() {
-	ticker := beat.New(s.tick)
-	defer ticker.Stop()
+	s.ticker = beat.New(s.tick)
+	defer s.ticker.Stop()
 	var events []event
 	s.drain()
 	for {
@@ -79,13 +85,16 @@ func (s *loop) run() {
 		select {
 		case <-s.ctx.Done():
 			return
-		case <-ticker.C:
-			ticker.Again()
+		case <-s.ticker.C:
+			s.catchUp()
 			s.onTick()
+			s.sleep()
 		case <-s.inbox.wake:
 			nowait.Gather()
 			events = s.inbox.take(events[:0])
+			s.catchUp()
 			for i := range events {
+				s.stirred = s.stirred || !events[i].signOfLife()
 				s.onEvent(&events[i])
 			}
 			few = len(events) <= fewAtATime
@@ -99,6 +108,7 @@ func (s *loop) run() {
 		}
 		s.drain()
 		s.flushLinks(few, first)
+		s.wakeIfStirred()
 	}
 }
 
@@ -112,6 +122,8 @@ func (s *loop) onEvent(e *event) {
 		s.peer.Unreachable(e.peer)
 	case eventHeard:
 		s.peer.Heard(e.peer)
+	case eventClientHeard:
+		s.onClientHeard()
 	case eventWork:
 		s.onWork(e.peer, e.work)
 	case eventCard:
@@ -213,6 +225,7 @@ func (s *loop) onPersisted(e *event) {
 
 // onTick advances the clocks of the protocol and of sessions.
 func (s *loop) onTick() {
+	s.ticks++
 	s.peer.Tick()
 	if s.lead != nil {
 		s.stats.leads(s.peer, len(s.lead.barriers))
@@ -228,7 +241,7 @@ func (s *loop) onTick() {
 	s.settleIn()
 	s.repeatCard()
 	s.explainWaiting(now)
-	s.tree.Load().Sweep(sweepPerTick)
+	s.unswept = s.tree.Load().Sweep(sweepPerTick)
 	s.forgetClosed()
 	s.touchLocals()
 	s.touchSessions()

@@ -14,6 +14,7 @@ const (
 	eventMessage     eventKind = iota + 1 // message
 	eventUnreachable                      // peer
 	eventHeard                            // peer
+	eventClientHeard                      // nothing: see conn.hear
 	eventWork                             // peer, work
 	eventCard                             // peer, card
 	eventSubmission                       // submission

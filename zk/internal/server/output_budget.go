@@ -184,7 +184,7 @@ func (r *outputBudget) wait(c *conn, n int64) bool {
 			r.leave(w, place)
 			return false
 		case <-again.C:
-			c.heard.Store(true)
+			c.hear()
 		}
 	}
 }
@@ -300,7 +300,7 @@ func (c *conn) writeLarge(out []byte, taken int64) error {
 			return err
 		}
 		out = out[n:]
-		c.heard.Store(true) // its requests may have to wait meanwhile, pings too
+		c.hear() // its requests may have to wait meanwhile, pings too
 		c.s.budget.progress(c, len(out) == 0)
 		if len(out) == 0 {
 			return nil

@@ -40,6 +40,7 @@ type Server struct {
 	started time.Time
 
 	sessionClock atomic.Int64 // ns, see now
+	heard        atomic.Bool  // some conn.heard was set since touchSessions looked
 
 	ctx        context.Context // ends when the server does
 	stop       context.CancelCauseFunc

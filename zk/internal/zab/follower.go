@@ -78,7 +78,8 @@ func (p *Peer) tickFollowing() {
 		return
 	}
 	if p.fl.phase == followerActive {
-		if silent > uint64(p.cfg.PingTicks) && silent%uint64(p.cfg.ResendTicks) == 0 {
+		// At the end of a rest the leader's ping is on its way.
+		if min(silent, p.now-p.restedTo) > uint64(p.cfg.PingTicks) && silent%uint64(p.cfg.ResendTicks) == 0 {
 			p.pong(0) // a leader that has lost the session says so
 		}
 		return

@@ -347,7 +347,7 @@ func (p *Peer) tickLeading() {
 	}
 	switch {
 	case !established && p.now-p.ld.progress > uint64(p.cfg.InitLimitTicks),
-		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.now-p.quorumContact(true) > uint64(2*p.cfg.PingTicks)),
+		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.deserted()),
 		p.ld.draining && p.delivered == p.win.end():
 		p.look()
 		return

@@ -40,8 +40,9 @@ type Peer struct {
 	reportedTo   Memberships   // what Ready said last
 	members      Memberships   // storage for Ready.Memberships
 
-	now    uint64 // ticks since New
-	epochs Epochs // durable
+	now      uint64 // ticks since New
+	restedTo uint64 // the last tick that the shell slept through
+	epochs   Epochs // durable
 	// newcomer says that the server votes although epochs.Voter is not set, see Recovered.
 	newcomer bool
 	least    Vote // see Recovered

@@ -182,7 +182,12 @@ func (c *simCluster) tick(nd *simNode, incarnation int) {
 			return
 		}
 		if c.net.Paused(int(nd.id)-1) <= c.e.Now() {
-			nd.peer.Tick()
+			if p := nd.peer; incarnation%2 == 0 && p.now%2 == 0 && p.MayRest(2) { // beside servers that never rest
+				p.Rested(1)
+				c.e.Count("rests", 1)
+			} else {
+				p.Tick()
+			}
 			c.drain(nd)
 		}
 		c.tick(nd, incarnation)

@@ -1,0 +1,104 @@
+package server_test
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/server"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+const tick = server.EnsembleTickTime / 5
+
+// resting runs a test on three idle servers, beginning at several points of a rest.
+func resting(t *testing.T, test func(*testing.T, *flock)) {
+	for into := time.Millisecond; into < beat.Rest; into += 32 * time.Millisecond {
+		synctest.Test(t, func(t *testing.T) {
+			f := newFlock(t, nil)
+			for id := int64(1); id <= 3; id++ {
+				f.start(id, true, specs(1, 2, 3)...)
+			}
+			f.ready(1, 2, 3)
+			time.Sleep(beat.Next(time.Second, beat.Rest) + into)
+			test(t, f)
+		})
+	}
+}
+
+func (f *flock) connectFor(at int64, timeout time.Duration) *zk.Client {
+	c, err := zk.Connect(f.t.Context(), zk.ClientConfig{Servers: []string{flockSpec(at).Client}, Network: f.memory, SessionTimeout: timeout})
+	require.NoError(f.t, err)
+	return c
+}
+
+func TestIdleServersRest(t *testing.T) {
+	resting(t, func(t *testing.T, f *flock) {
+		ticks := func() (n int) {
+			for _, s := range f.servers {
+				s.OnLoop(t.Context(), func(l *server.Loop) { n += l.Ticks() })
+			}
+			return n / len(f.servers)
+		}
+		for id := range f.servers {
+			defer f.connectFor(id, time.Second).Close()
+		}
+		before := ticks()
+		time.Sleep(100 * beat.Rest)
+		require.InDelta(t, 100, ticks()-before, 20)
+	})
+}
+
+func TestShortestSessionsOutliveRests(t *testing.T) {
+	resting(t, func(t *testing.T, f *flock) {
+		for _, ticks := range []time.Duration{2, 4} {
+			c := f.connectFor(f.leader()%3+1, ticks*server.EnsembleTickTime)
+			time.Sleep(3 * time.Second)
+			require.NoError(t, c.Sync(t.Context(), "/"))
+			require.NoError(t, c.Close())
+		}
+	})
+}
+
+func TestSessionEndsOnTimeAtRest(t *testing.T) {
+	resting(t, func(t *testing.T, f *flock) {
+		tree := f.servers[f.leader()].Tree()
+		_, answered := f.hello(f.leader()%3+1, jute.ConnectResponse{Password: make([]byte, server.PasswordBytes)})
+		require.True(t, answered)
+		synctest.Wait()
+		created := tree.Published()
+		time.Sleep(time.Second - tick)
+		require.Equal(t, created, tree.Published())
+		time.Sleep(server.EnsembleTickTime + 4*tick) // its bucket, and the next housekeeping
+		require.Equal(t, created+1, tree.Published())
+	})
+}
+
+func TestSilenceIsNoticedOnTimeAtRest(t *testing.T) {
+	resting(t, func(t *testing.T, f *flock) {
+		const limit = server.EnsembleSyncLimit * server.EnsembleTickTime
+		old := f.leader()
+		loyal := func() (n int) {
+			for _, s := range f.servers {
+				s.OnLoop(t.Context(), func(l *server.Loop) {
+					if l.Peer().Status().Leader == zab.ServerID(old) {
+						n++
+					}
+				})
+			}
+			return n
+		}
+		f.memory.Isolate(fmt.Sprintf("zk-%d", old), "zk-1", "zk-2", "zk-3")
+		time.Sleep(beat.Next(0, beat.Rest) - beat.Rest + limit - tick) // from the last ping
+		require.Equal(t, 3, loyal())
+		time.Sleep(2 * tick)
+		synctest.Wait()
+		require.Zero(t, loyal())
+	})
+}
