@@ -5,14 +5,9 @@ import (
 	"log/slog"
 	"slices"
 	"sync"
-	"time"
 
-	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 )
-
-// TickPeriod is how often machines are ticked.
-const TickPeriod = 20 * time.Millisecond
 
 // Config says what a Coordinator carries.
 type Config[M tenant.Machine] struct {
@@ -37,6 +32,7 @@ type Coordinator[M tenant.Machine] struct {
 	cfg   Config[M]
 	wg    sync.WaitGroup
 	wake  chan struct{}
+	alarm alarm
 	ended chan struct{} // closed by Close
 
 	mu struct {
@@ -61,6 +57,7 @@ type role struct {
 func New[M tenant.Machine](cfg Config[M]) *Coordinator[M] {
 	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.mu.shards, c.roles.m = map[int32]*Shard[M]{}, map[int32]role{}
+	c.alarm.rung = make(chan struct{}, 1)
 	return c
 }
 
@@ -127,29 +124,10 @@ func (c *Coordinator[M]) follow(partition int32, r role) {
 	if c.mu.closed {
 		return
 	}
-	s := newShard(&c.cfg, partition, r)
+	s := newShard(&c.cfg, &c.alarm, partition, r)
 	c.mu.shards[partition] = s
 	c.wg.Go(s.run)
-}
-
-// tick moves the machines' time.
-func (c *Coordinator[M]) tick() {
-	t := beat.New(TickPeriod)
-	defer t.Stop()
-	for {
-		select {
-		case <-t.C:
-			t.Again()
-		case <-c.ended:
-			return
-		}
-		for _, s := range c.Shards() {
-			s.Do(func(m M, now int64) { m.Tick(now) })
-		}
-		if c.cfg.Ticked != nil {
-			c.cfg.Ticked()
-		}
-	}
+	c.alarm.ring()
 }
 
 // Shard returns a partition's shard, nil if this broker does not lead it.

@@ -15,6 +15,7 @@ import (
 type Shard[M tenant.Machine] struct {
 	role
 	cfg       *Config[M]
+	alarm     *alarm
 	partition int32
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
@@ -39,8 +40,8 @@ type Shard[M tenant.Machine] struct {
 	}
 }
 
-func newShard[M tenant.Machine](cfg *Config[M], partition int32, r role) *Shard[M] {
-	s := &Shard[M]{role: r, cfg: cfg, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{})}
+func newShard[M tenant.Machine](cfg *Config[M], alarm *alarm, partition int32, r role) *Shard[M] {
+	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{})}
 	s.mu.machine, s.mu.waiting = cfg.New(), map[tenant.Token]func(any){}
 	return s
 }
@@ -126,6 +127,9 @@ func (s *Shard[M]) unlock() {
 			default:
 			}
 		}
+	}
+	if len(s.mu.waiting) > 0 {
+		s.alarm.ring()
 	}
 	s.mu.Unlock()
 	for _, reply := range replies {

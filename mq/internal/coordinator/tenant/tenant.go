@@ -22,6 +22,12 @@ type Machine interface {
 	Fail(code kerr.Code)
 }
 
+// Timed is a Machine with deadlines that no request waits for, such as the end of a member's session. It is ticked at those, too.
+type Timed interface {
+	// Due returns the earliest of them after a Tick, in milliseconds; math.MaxInt64 if there is none.
+	Due() int64
+}
+
 // Transactional is a Machine whose partition has records of transactions too. They count from the marker that commits them, at the place where
 // they are themselves: a record behind them that is none of a transaction stays the newer one. Other machines are not shown them.
 type Transactional interface {

@@ -1,0 +1,69 @@
+package coordinator
+
+import (
+	"math"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+)
+
+// TickPeriod is how often machines are ticked while a request waits, and how exactly tenant.Timed is served. Otherwise they are ticked every
+// beat.Rest, and a coordinator without shards sleeps.
+const TickPeriod = 20 * time.Millisecond
+
+// alarm brings the next tick forward. It rings once between two ticks.
+type alarm struct {
+	set  atomic.Bool
+	rung chan struct{}
+}
+
+func (a *alarm) ring() {
+	if a.set.Load() && a.set.Swap(false) {
+		select {
+		case a.rung <- struct{}{}:
+		default:
+		}
+	}
+}
+
+// tick moves the machines' time.
+func (c *Coordinator[M]) tick() {
+	t := time.NewTimer(0)
+	defer t.Stop()
+	for {
+		select {
+		case <-t.C:
+		case <-c.alarm.rung:
+			t.Reset(beat.Next(0, TickPeriod))
+			continue
+		case <-c.ended:
+			return
+		}
+		c.alarm.set.Store(true) // before the look at the shards; one with a waiting request rings it when it is ticked
+		shards, due := c.Shards(), int64(math.MaxInt64)
+		for _, s := range shards {
+			s.Do(func(m M, now int64) {
+				m.Tick(now)
+				if timed, ok := any(m).(tenant.Timed); ok {
+					due = min(due, timed.Due())
+				}
+			})
+		}
+		if c.cfg.Ticked != nil {
+			c.cfg.Ticked()
+		}
+		if len(shards) > 0 {
+			t.Reset(untilTick(due))
+		}
+	}
+}
+
+// untilTick is the time until the next beat, or until the first tick from due on if that comes sooner.
+func untilTick(due int64) time.Duration {
+	const near = TickPeriod / 8
+	now := time.Now()
+	left := time.UnixMilli(min(due, now.Add(beat.Rest).UnixMilli())).Sub(now)
+	return min(beat.Next(near, beat.Rest), beat.Next(max(left-1, near), TickPeriod))
+}

@@ -1,0 +1,11 @@
+package txn
+
+import "math"
+
+// Due implements tenant.Timed.
+func (m *Transactions) Due() int64 {
+	if len(m.all) == 0 {
+		return math.MaxInt64
+	}
+	return m.lookAt
+}
