@@ -16,6 +16,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -246,13 +247,14 @@ func (p *connPool) onFail(c *clientConn, err error) {
 
 // watch fails connections that owe an answer for too long.
 func (p *connPool) watch() {
-	tick := time.NewTicker(max(min(p.cfg.RequestTimeout/20, slowAfter/4), 10*time.Millisecond))
+	tick := beat.New(max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond))
 	defer tick.Stop()
 	for {
 		select {
 		case <-p.ctx.Done():
 			return
 		case now := <-tick.C:
+			tick.Again()
 			for _, c := range p.conns() {
 				late, overdue := c.overdue(now)
 				if late {

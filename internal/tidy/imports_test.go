@@ -17,7 +17,7 @@ var layers = map[string][]string{
 	"zk":                     {"zk/internal", "wal/vfs", "internal"},
 	"zk/recipes":             {"zk"},
 	"zk/zktest":              {"zk", "wal/vfs"},
-	"mq":                     {"mq/internal", "zk", "wal/vfs"},
+	"mq":                     {"mq/internal", "internal/beat", "zk", "wal/vfs"},
 	"mq/mqtest":              {"mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},

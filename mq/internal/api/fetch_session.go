@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -253,17 +254,16 @@ func (op *sessionFetch) cut() {
 
 // await answers when there is something to say, or no more time.
 func (op *sessionFetch) await(ctx context.Context) {
-	timer := time.NewTimer(min(op.wait, fetchWaitMax))
+	timer := time.NewTimer(beat.Within(min(op.wait, fetchWaitMax)))
 	defer timer.Stop()
-	join := time.NewTimer(joinPause)
-	defer join.Stop()
 	for over := false; !op.try(over); {
+		var join <-chan time.Time
 		if len(op.joining) > 0 {
-			join.Reset(time.Until(op.joinAt))
+			join = time.After(time.Until(op.joinAt))
 		}
 		select {
 		case <-op.waiter.Woken():
-		case <-join.C:
+		case <-join:
 		case <-timer.C:
 			over = true
 		case <-ctx.Done():

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
@@ -246,7 +247,7 @@ func (s *Server) Connections() int {
 
 // janitor closes connections that are idle or do not authenticate, whose frame does not arrive, or whose answer is not taken.
 func (s *Server) janitor() {
-	t := time.NewTicker(janitorPeriod)
+	t := beat.New(janitorPeriod)
 	defer t.Stop()
 	idle := int64(s.cfg.IdleMax/janitorPeriod) + 1
 	stall := int64(s.cfg.StallMax/janitorPeriod) + 1
@@ -255,6 +256,7 @@ func (s *Server) janitor() {
 		case <-s.ctx.Done():
 			return
 		case <-t.C:
+			t.Again()
 		}
 		now := s.ticks.Add(1)
 		s.meter.sweep()

@@ -46,7 +46,7 @@ func (h *localReplicas) compact() {
 		case <-h.ctx.Done():
 			return
 		}
-		all, dirty := h.partitions(), int64(0)
+		all, dirty := h.toCompact(), int64(0)
 		for _, p := range all {
 			dirty += p.log.DirtyBytes()
 		}
@@ -55,6 +55,26 @@ func (h *localReplicas) compact() {
 			p.compact(time.Now().UnixMilli())
 		}
 	}
+}
+
+// compactLater has compact look at the replica, if its topic is compacted.
+func (p *localReplica) compactLater(s *topicSettings) {
+	if s.log.Compacts {
+		p.host.compacted.add(p)
+	}
+}
+
+// toCompact returns the open replicas of compacted topics, and forgets those that have ceased to be.
+func (h *localReplicas) toCompact() (all []*localReplica) {
+	for p := range h.compacted.take() {
+		p.mu.Lock()
+		if !p.mu.closed && p.mu.settings.log.Compacts {
+			h.compacted.add(p)
+			all = append(all, p)
+		}
+		p.mu.Unlock()
+	}
+	return all
 }
 
 // compact removes records that others supersede, if the topic's policy is to.

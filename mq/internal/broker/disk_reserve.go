@@ -11,6 +11,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/beat"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -105,9 +106,10 @@ func (r *reserve) try(keep int64, do func() error) error {
 
 // watch notices when a full disk has room again, and calls makeRoom until it has.
 func (r *reserve) watch(ctx context.Context, makeRoom func()) {
-	for tick := time.Tick(roomPeriod); ; {
+	for tick := beat.New(roomPeriod); ; {
 		select {
-		case <-tick:
+		case <-tick.C:
+			tick.Again()
 		case <-ctx.Done():
 			return
 		}

@@ -65,6 +65,9 @@ func (h *localReplicas) syncHardened() {
 			synced[id] = true
 		}
 	}
+	if len(synced) == 0 {
+		return
+	}
 	for _, p := range h.partitions() {
 		if !synced[p.key.topic] {
 			continue

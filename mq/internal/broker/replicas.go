@@ -86,6 +86,7 @@ type localReplicas struct {
 	moved atomic.Bool  // a high watermark has, since they were saved
 	// behind lead followers that lack records, used were read or written since the last checkpoint, and flushed may have a flush.ms.
 	behind, used, flushed replicaSet
+	compacted             replicaSet // may be of a topic whose policy is to compact
 }
 
 func newLocalReplicas(ctx context.Context, cfg *Config, disk *brokerDisk) *localReplicas {
@@ -212,6 +213,7 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 	p.with(func(c *replica.Replica) {
 		p.mu.retains, p.mu.flushMillis = s.retains, s.flushMillis
 		p.flushLater()
+		p.compactLater(s)
 		// Durable on every topic: the log itself says what counts (partition.SyncedEnd).
 		c.Configure(replica.Config{Replicas: replicas, MinInsync: s.minInsync, Durable: true, LagTicks: lagTicks})
 	})
@@ -251,6 +253,7 @@ func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, re
 	h.mu.byName[topicIndex{name, key.index}], h.mu.byID[key] = p, p
 	h.topicLocked(name).replicas[p] = struct{}{}
 	h.mu.Unlock()
+	p.compactLater(s)
 	// The broker may have registered anew since: register has not seen this replica then.
 	if session := h.session(); session != nil && session.incarnation() != incarnation {
 		p.register(session.incarnation())
