@@ -110,7 +110,8 @@ func (s *story) run(disk vfs.FS, names vfs.NameSync) {
 	for range 4 {
 		s.write("root/t/0", 1, -1)
 	}
-	s.write("root/t/1", 4, 1)
+	s.write("root/t/1", 1, 0)
+	s.write("root/t/2", 4, 1)
 	if names != vfs.NamesByDir {
 		return // removals are not durable there
 	}
@@ -166,7 +167,7 @@ func TestCrashEverywhere(t *testing.T) {
 		}), names)
 		first, _ := s.f.journal.log.First()
 		require.Greater(t, first, uint64(1), "the journal was trimmed")
-		require.Len(t, s.promised, 3)
+		require.Len(t, s.promised, 4)
 		for _, check := range checks {
 			check()
 		}
