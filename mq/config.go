@@ -50,6 +50,10 @@ type Config struct {
 	// DataDir (log.dirs) is the directory that holds the partitions. Empty: memory, gone when the broker ends.
 	// If everybody may write to it, as to a volume of a container, the broker uses its subdirectory vivarium-broker.
 	DataDir string
+	// ExtraDataDirs (log.dirs, from the second on) are further directories like DataDir, usually one for each disk. Their order does not
+	// matter. A new replica goes to the directory with the fewest, and a directory that fails takes only its own offline: see docs/disks.md.
+	// In a Cluster each holds a directory mq-ID for each broker, in memory if the cluster is.
+	ExtraDataDirs []string
 	// FS is the disk. Nil: the operating system's if DataDir is set, else memory.
 	FS vfs.FS
 
@@ -207,6 +211,7 @@ func (c Config) machinery() broker.Config {
 		MaxConnectionCreationRate:      c.MaxConnectionCreationRate,
 		QuotaWindow:                    c.QuotaWindow,
 		DataDir:                        c.DataDir,
+		ExtraDataDirs:                  c.ExtraDataDirs,
 		FS:                             c.FS,
 		Zookeeper:                      c.Zookeeper,
 		ZookeeperSessionTimeout:        c.ZookeeperSessionTimeout,

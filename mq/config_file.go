@@ -58,7 +58,8 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 func (f *FileConfig) BrokerConfig() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
-	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true, DataDir: read.DataDir(broker.IsDataDir)}
+	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
+	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
 	c.Properties, c.omitted = read.Fill(&c, true), read.Omitted()
 	read.CheckID()
 	c.setAccess(&read)

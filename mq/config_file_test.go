@@ -147,8 +147,8 @@ func TestWrongFiles(t *testing.T) {
 func TestFileWarnings(t *testing.T) {
 	f, err := fileOf("num.partitions=2\nnum.partitions=3\nlog.retention.hour=1\nvendor.thing=\"x\"\nlog.flush.interval.messages=10000\nlog.dirs=/nowhere/a,/nowhere/b")
 	require.NoError(t, err)
-	require.Len(t, f.Warnings, 5)
-	for i, says := range []string{"last one counts", "the key is log.retention.hours", "not known", "before they are on disk", "only one"} {
+	require.Len(t, f.Warnings, 4)
+	for i, says := range []string{"last one counts", "the key is log.retention.hours", "not known", "before they are on disk"} {
 		require.Regexp(t, fmt.Sprintf("^s.properties:%d: .*%s", i+2, says), f.Warnings[i])
 	}
 }
@@ -160,6 +160,8 @@ func TestLogDirs(t *testing.T) {
 	require.NoError(t, os.WriteFile(filepath.Join(b, "meta.properties"), nil, 0o600))
 	requireRefused(t, line, "vivarium copy")
 	require.NoError(t, os.Rename(filepath.Join(b, "meta.properties"), filepath.Join(b, "broker.json")))
+	require.Equal(t, []string{b}, mustBrokerOf(t, line+","+a+"/").ExtraDataDirs)
+	require.NoError(t, os.WriteFile(filepath.Join(a, "meta.properties"), nil, 0o600))
 	require.Equal(t, b, mustBrokerOf(t, line).DataDir)
 }
 
@@ -199,7 +201,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 // A file can say whatever a program can, but for what only a program has.
 func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
-	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
+	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
 		i := slices.IndexFunc(kafkacfg.Keys, func(k kafkacfg.Key) bool { return k.Field == field.Name })
 		if i < 0 {

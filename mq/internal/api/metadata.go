@@ -147,7 +147,7 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 			out.LeaderEpoch = -1
 		}
 		for _, id := range p.Replicas {
-			if img.Offline(p, id) {
+			if img.Offline(p, id) || slices.Contains(p.State.Offline, id) {
 				out.OfflineReplicas = append(out.OfflineReplicas, id)
 			}
 		}

@@ -30,7 +30,7 @@ func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendRe
 // appendInspected appends in a leader epoch, -1 for whatever it is. The records were read before the log is locked, so that no other append waits for that.
 func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(api.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
-		if p.host.disk.refuses(p.topic) {
+		if p.disk.Load().refuses(p.topic) {
 			return partition.Appended{}, errDiskFull
 		}
 		end := p.log.LEO()

@@ -26,7 +26,7 @@ type Broker struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the session loop
-	disk   *brokerDisk
+	disks  *brokerDisks
 	host   *localReplicas
 	groups *groupCoordinator
 	txns   *txnCoordinator
@@ -86,15 +86,15 @@ func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, err
 
 // start does what Start says. What has been started when it fails is ended by the caller.
 func (b *Broker) start(ctx context.Context) error {
-	disk, err := openDisk(&b.cfg, b.random.rng)
+	disks, err := openDisks(&b.cfg, b.random.rng)
 	if err != nil {
 		return err
 	}
-	b.disk = disk
+	b.disks = disks
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
-	b.host = newLocalReplicas(b.ctx, &b.cfg, b.disk)
+	b.host = newLocalReplicas(b.ctx, &b.cfg, b.disks)
 	b.host.session, b.host.image = b.session.Load, b.image.Load
 	b.admin = &brokerAdmin{b: b, creating: map[string]bool{}}
 	b.producerIDs.lock = make(chan struct{}, 1)
@@ -299,8 +299,8 @@ func (b *Broker) end(why error, clean bool) error {
 		if b.server != nil {
 			b.server.Close()
 		}
-		if b.disk != nil {
-			err = errors.Join(err, b.disk.close(clean && err == nil))
+		if b.disks != nil {
+			err = errors.Join(err, b.disks.close(clean && err == nil))
 		}
 		b.err = why
 		close(b.ended)

@@ -121,7 +121,7 @@ func (s *topicChaos) checkDisks() {
 	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).image.Load().Tombstones) == 0 })
 	for _, id := range s.c.IDs() {
 		b := s.c.Broker(id)
-		left, err := b.disk.fs.ReadDir(b.disk.name(topicsDir))
+		left, err := b.disks.all[0].fs.ReadDir(b.disks.all[0].name(topicsDir))
 		require.NoError(s.t, err)
 		left = slices.DeleteFunc(left, func(name string) bool {
 			id, err := layout.ParseID(name)

@@ -186,6 +186,12 @@ func (c *Cluster) config(m *clusterBroker) Config {
 	} else {
 		cfg.DataDir, cfg.FS = filepath.Join(c.cfg.DataDir, hostName(m.id)), c.cfg.FS
 	}
+	cfg.ExtraDataDirs = slices.Clone(cfg.ExtraDataDirs)
+	for i, dir := range cfg.ExtraDataDirs {
+		if dir != "" { // which Validate refuses
+			cfg.ExtraDataDirs[i] = filepath.Join(dir, hostName(m.id))
+		}
+	}
 	return cfg
 }
 

@@ -33,8 +33,9 @@ type Config struct {
 	MaxConnectionCreationRate int
 	QuotaWindow               time.Duration
 
-	DataDir string
-	FS      vfs.FS
+	DataDir       string
+	ExtraDataDirs []string
+	FS            vfs.FS
 
 	Zookeeper               zk.ClientConfig
 	ZookeeperSessionTimeout time.Duration
@@ -281,6 +282,7 @@ func (c Config) Violations() []error {
 		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
 	}
 	d.validateListeners(&v)
+	d.validateDirs(&v)
 	d.validateSecurity(&v)
 	d.validateProperties(&v)
 	return v.errs

@@ -113,7 +113,7 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	case "advertised.listeners":
 		return c.listenerList(func(l *Listener) string { return orDefault(l.Advertised, l.Address) }), true
 	case "log.dirs":
-		return c.DataDir, true
+		return strings.Join(append([]string{c.DataDir}, c.ExtraDataDirs...), ","), true
 	case "zookeeper.connect":
 		return strings.Join(c.Zookeeper.Servers, ",") + c.Zookeeper.Chroot, true
 	case "authorizer.class.name": // tells tools whether there are ACLs

@@ -11,6 +11,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strconv"
 	"sync/atomic"
@@ -32,6 +33,7 @@ const (
 	bootFile     = "boot"    // the machine's run in which partitions are written; see brokerDisk.survived
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
+	probeFile    = "probe"   // written to find out whether the directory works
 	topicsDir    = "topics"  // topics/<topic id>/<partition>
 
 	privateDir = "vivarium-broker" // holds all the others where everybody may write to the directory
@@ -51,12 +53,13 @@ type identity struct {
 	Cluster   string    `json:"cluster,omitempty"`
 }
 
-// brokerDisk is a broker's data directory.
+// brokerDisk is one of a broker's data directories.
 type brokerDisk struct {
-	fs   vfs.FS
-	dir  string
-	lock io.Closer
-	id   identity
+	fs    vfs.FS
+	dir   string
+	label string    // what clients know it by
+	lock  io.Closer // nil if it could not be opened
+	id    identity
 	// clean says that the broker ended gracefully last time.
 	clean bool
 	// survived says that the machine has not gone down since the broker ran last, nor has the disk failed then: what it wrote is all
@@ -66,10 +69,15 @@ type brokerDisk struct {
 	logs     vfs.FS // fs, for what is below topicsDir
 	relaxed  relaxedTopics
 	reserve  *reserve // nil in memory
-	// watermarks are the high watermarks as the broker saved them last.
+	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
 	watermarks map[partitionKey]int64
+	found      map[partitionKey]bool
+	saving     chan struct{} // held while high watermarks are saved
 	// failed says that a write or sync has: the boot is not noted any more.
 	failed atomic.Bool
+	// offline says why the directory is not used any more.
+	offline atomic.Pointer[error]
+	doubted chan struct{}
 }
 
 // partitionKey names a partition of a topic by the topic's id.
@@ -78,35 +86,93 @@ type partitionKey struct {
 	index int32
 }
 
-// place returns the broker's disk and its directory there.
-func (c *Config) place() (vfs.FS, string) {
-	dir := orDefault(c.DataDir, "broker")
-	switch {
-	case c.FS != nil:
-		return c.FS, dir
-	case c.DataDir == "":
-		return vfs.NewMem(), dir
+// errForeign says whose a directory is.
+var errForeign = errors.New("belongs to broker")
+
+func newDisk(disk vfs.FS, dir string) *brokerDisk {
+	d := &brokerDisk{fs: disk, dir: dir, label: filepath.Clean(dir), doubted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
+	d.watermarks, d.found = map[partitionKey]int64{}, map[partitionKey]bool{}
+	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
+		d.label = abs
 	}
-	return vfs.OS, dir
+	return d
 }
 
-// openDisk locks the directory and finds out whose it is; an empty one becomes this broker's.
-func openDisk(cfg *Config, rng *rand.Rand) (*brokerDisk, error) {
-	d := &brokerDisk{watermarks: map[partitionKey]int64{}}
-	d.fs, d.dir = cfg.place()
+// open locks the directory and finds out whose it is and what it holds; an empty one becomes this broker's.
+func (d *brokerDisk) open(cfg *Config, rng *rand.Rand) (err error) {
+	defer func() {
+		if err != nil {
+			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
+		}
+	}()
 	if err := d.makeDir(cfg.Logger); err != nil {
-		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
+		return err
 	}
-	lock, err := vfs.Lock(d.fs, d.name(lockFile))
-	if err != nil {
-		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
+	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
+		return err
 	}
-	d.lock = lock
 	if err := d.prepare(cfg, rng); err != nil {
 		_ = d.release()
-		return nil, fmt.Errorf("data directory %s: %w", d.dir, err)
+		return err
 	}
-	return d, nil
+	if err := d.scan(); err != nil {
+		_ = d.close(false)
+		return err
+	}
+	return nil
+}
+
+// scan finds the replicas that have files here.
+func (d *brokerDisk) scan() error {
+	names, err := d.fs.ReadDir(d.name(topicsDir))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	for _, name := range names {
+		id, err := layout.ParseID(name)
+		if err != nil {
+			continue
+		}
+		keys, err := d.partitionsOf(id)
+		if err != nil {
+			return err
+		}
+		for _, key := range keys {
+			d.found[key] = true
+		}
+	}
+	return nil
+}
+
+// partitionsOf lists the partitions of a topic that have files here.
+func (d *brokerDisk) partitionsOf(topic layout.ID) (keys []partitionKey, err error) {
+	names, err := d.fs.ReadDir(d.name(topicsDir, topic.String()))
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return nil, err
+	}
+	for _, name := range names {
+		if i, err := strconv.ParseUint(name, 10, 31); err == nil {
+			keys = append(keys, partitionKey{topic, int32(i)})
+		}
+	}
+	return keys, nil
+}
+
+// removeTopic deletes a topic's files, without a look at them: they may be damaged.
+func (d *brokerDisk) removeTopic(topic layout.ID) error {
+	keys, err := d.partitionsOf(topic)
+	for i := 0; i < len(keys) && err == nil; i++ {
+		err = partition.Remove(d.fs, d.partitionDir(keys[i]))
+	}
+	if err != nil {
+		return err
+	}
+	if err := d.fs.Remove(d.name(topicsDir, topic.String())); errors.Is(err, fs.ErrNotExist) {
+		return nil
+	} else if err != nil {
+		return err
+	}
+	return vfs.SyncDir(d.fs, d.name(topicsDir)) // before it is confirmed, which is asked once only
 }
 
 // prepare reads the locked directory, and makes what all partitions share.
@@ -174,7 +240,7 @@ func (d *brokerDisk) load(broker int32, rng *rand.Rand) error {
 			return fmt.Errorf("%s: %w", identityFile, err)
 		}
 		if d.id.Broker != broker {
-			return fmt.Errorf("belongs to broker %d, not %d", d.id.Broker, broker)
+			return fmt.Errorf("%w %d, not %d", errForeign, d.id.Broker, broker)
 		}
 	}
 	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
@@ -230,6 +296,7 @@ func (d *brokerDisk) noteBoot() error {
 // distrust is told that a write or sync has failed. The system may show what it could not write, and let go of it later, also while the machine
 // runs: the next start is to be like one after it went down.
 func (d *brokerDisk) distrust() error {
+	d.doubt()
 	if d.failed.Swap(true) {
 		return nil
 	}
@@ -284,5 +351,22 @@ func (d *brokerDisk) release() (err error) {
 
 // refuses reports whether there is no room for records of a topic.
 func (d *brokerDisk) refuses(topic string) bool {
-	return d.reserve != nil && d.reserve.full.Load() && !api.InternalTopic(topic)
+	return d.full() && !api.InternalTopic(topic)
+}
+
+func (d *brokerDisk) full() bool { return d.reserve != nil && d.reserve.full.Load() }
+
+// is reports whether this is a registered directory, and among whether it is one of several.
+func (d *brokerDisk) is(other layout.Directory) bool { return other.ID == d.id.Directory }
+
+func (d *brokerDisk) among(all []layout.Directory) bool { return slices.ContainsFunc(all, d.is) }
+
+// findIdentity reads the identity file of a data directory that has not been opened.
+func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
+	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
+		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
+			break
+		}
+	}
+	return name, data, err
 }

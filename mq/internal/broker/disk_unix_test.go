@@ -18,12 +18,11 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (identity, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		d, err := openDisk(&Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
+		ds, err := openDisks(&Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
 		if err != nil {
 			return identity{}, err
 		}
-		require.NoError(t, d.flusher.Close())
-		return d.id, d.lock.Close()
+		return ds.all[0].id, ds.close(false)
 	}
 	volume := t.TempDir()
 	first, err := open(volume, 0o777)

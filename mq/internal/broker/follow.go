@@ -72,7 +72,7 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 	var end int64
 	switch action.Kind {
 	case replica.Append:
-		if err = errDiskFull; !p.host.disk.refuses(p.topic) {
+		if err = errDiskFull; !p.disk.Load().refuses(p.topic) {
 			_, err = p.log.AppendAsFollower(epoch, records)
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))

@@ -50,6 +50,8 @@ func (b *Broker) check(inSync bool) error {
 		why = "it has no connection to the ensemble"
 	case self == nil || self.Owner != session.zk.SessionID():
 		why = "it is not registered"
+	case b.disks.fault() != "":
+		why = b.disks.fault()
 	case inSync && img.Brokers[img.Controller] == nil:
 		why = "the cluster has no controller"
 	default:
@@ -87,7 +89,7 @@ func (h *localReplicas) faultOf(img *meta.Image, t *meta.Topic, index int32, inS
 	switch p := h.byKey(key); {
 	case p == nil && h.isBroken(key), p != nil && p.lost():
 		return "is offline"
-	case p != nil && p.host.disk.refuses(p.topic):
+	case p != nil && p.disk.Load().refuses(p.topic):
 		return "is on a full disk"
 	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
 	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):

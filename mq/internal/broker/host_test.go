@@ -77,7 +77,7 @@ func TestDamagedReplicasDoNotLead(t *testing.T) {
 		sameLogs(t, ctx, c, "t", 0)
 		const first = 1 // the first one back is elected
 		b := c.Broker(first)
-		dir := b.disk.partitionDir(b.host.ofTopic("t")[0].key)
+		dir := b.disks.all[0].partitionDir(b.host.ofTopic("t")[0].key)
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Kill(id))
 		}
@@ -97,7 +97,7 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		b := c.Broker(1)
-		dir := b.disk.partitionDir(b.host.ofTopic("t")[0].key)
+		dir := b.disks.all[0].partitionDir(b.host.ofTopic("t")[0].key)
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(dir, "meta")))
@@ -153,7 +153,7 @@ func TestRetentionOfNothing(t *testing.T) {
 func TestDamagedWatermarks(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
-		name := c.Broker(1).disk.name(offsetsFile)
+		name := c.Broker(1).disks.all[0].name(offsetsFile)
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		require.NoError(t, vfs.WriteFile(c.mu.brokers[1].disk, name, []byte("damaged")))

@@ -7,8 +7,6 @@ import (
 	"fmt"
 	"io/fs"
 	"math"
-	"path"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -19,34 +17,32 @@ import (
 // anyID as BrokerID leaves the id to the data directory, or else to the cluster.
 const anyID = -1
 
-// findIdentity reads the identity file of a data directory that has not been opened.
-func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
-	for _, name = range []string{path.Join(dir, identityFile), path.Join(dir, privateDir, identityFile)} {
-		if data, err = vfs.ReadFile(disk, name, identityBytesMax); !errors.Is(err, fs.ErrNotExist) {
-			break
-		}
-	}
-	return name, data, err
-}
-
 // IsDataDir reports whether a broker has used a directory of the operating system.
 func IsDataDir(dir string) bool {
 	_, _, err := findIdentity(vfs.OS, dir)
 	return err == nil
 }
 
-// findID returns the id of a broker that was given none: the one in its directory, or a new one above reserved.broker.max.id.
+// findID returns the id of a broker that was given none: the one in its directories, or a new one above reserved.broker.max.id.
 func findID(ctx context.Context, cfg Config) (int32, error) {
-	name, data, err := findIdentity(cfg.place())
-	switch {
-	case err == nil:
-		var id identity
-		if err := json.Unmarshal(data, &id); err != nil {
-			return 0, fmt.Errorf("%s: %w", name, err)
+	disk, dirs := cfg.place()
+	var unread error
+	for _, dir := range dirs {
+		name, data, err := findIdentity(disk, dir)
+		if err == nil {
+			var id identity
+			if err = json.Unmarshal(data, &id); err == nil {
+				return id.Broker, nil
+			}
+			err = fmt.Errorf("%s: %w", name, err)
 		}
-		return id.Broker, nil
-	case !errors.Is(err, fs.ErrNotExist):
-		return 0, err
+		if !errors.Is(err, fs.ErrNotExist) {
+			unread = errors.Join(unread, err)
+		}
+	}
+	switch {
+	case unread != nil:
+		return 0, unread
 	case !cfg.enabled("broker.id.generation.enable"):
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
@@ -98,7 +94,7 @@ func (s *brokerSession) awaitNamesake(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if former, err := layout.DecodeIncarnation(data); err != nil || s.b.disk.among(former.Directories) {
+	if former, err := layout.DecodeIncarnation(data); err != nil || s.b.disks.among(former.Directories) {
 		return err
 	}
 	for deadline, told := s.formerDeadline(), false; ctx.Err() == nil; told = true {
@@ -126,9 +122,4 @@ func (s *brokerSession) formerDeadline() time.Time {
 
 func registeredError(id int32, at []layout.Endpoint) error {
 	return fmt.Errorf("broker %d is registered already, at %v", id, at)
-}
-
-// among reports whether this is one of the directories of a registration.
-func (d *brokerDisk) among(all []layout.Directory) bool {
-	return slices.ContainsFunc(all, func(other layout.Directory) bool { return other.ID == d.id.Directory })
 }

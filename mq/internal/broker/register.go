@@ -44,35 +44,37 @@ func (s *brokerSession) fence(ctx context.Context) (former layout.Incarnation, v
 
 // leaveUntrusted takes the broker out of every in-sync set in which its data is not what it was when it joined (R9): the directory is
 // another, or the machine went down and the topic relaxes flush, or did then.
-func (s *brokerSession) leaveUntrusted(ctx context.Context, former layout.Incarnation) error {
-	sameDir := s.b.disk.among(former.Directories)
+func (s *brokerSession) leaveUntrusted(ctx context.Context, found *survey) error {
 	img := s.b.image.Load()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
-		settings := s.b.cfg.settingsOf(img, t)
-		if t.ID.IsZero() || (sameDir && (settings.durable && !s.b.disk.relaxed.has(t.ID) || s.b.disk.survived)) {
+		if t.ID.IsZero() {
 			continue
 		}
+		settings := s.b.cfg.settingsOf(img, t)
 		for i := range t.Partitions {
-			p := &t.Partitions[i]
+			p, key := &t.Partitions[i], partitionKey{t.ID, int32(i)}
 			if !slices.Contains(p.Replicas, s.b.cfg.BrokerID) || p.Version < 0 {
 				continue
 			}
-			missing := "everything: the data directory is not the one that the broker had"
-			if sameDir {
-				if missing = s.b.unclean(partitionKey{t.ID, int32(i)}, &settings); missing == "" {
-					continue
-				}
+			d, missing := found.judge(key)
+			if d != nil && !d.survived && (!settings.durable || d.relaxed.has(t.ID)) {
+				missing = s.b.unclean(d, key, &settings)
+			}
+			if missing == "" {
+				continue
 			}
 			if err := s.leave(ctx, t, int32(i), missing); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}
 	}
-	if s.b.disk.survived {
-		return nil
-	}
-	return s.b.disk.relaxed.forget(slices.Collect(maps.Keys(*s.b.disk.relaxed.ids.Load()))) // they have left where they had to
+	return s.b.disks.each(func(d *brokerDisk) error {
+		if d.survived {
+			return nil
+		}
+		return d.relaxed.forget(slices.Collect(maps.Keys(*d.relaxed.ids.Load()))) // they have left where they had to
+	})
 }
 
 // openReplicas opens the broker's replicas before anybody can elect it, and leaves the in-sync sets of those that cannot be opened:
@@ -111,11 +113,11 @@ func (s *brokerSession) offline(topic string, index int32, missing string) {
 }
 
 // unclean says which records a partition's log may have lost that were only in the page cache; empty if it has lost none.
-func (b *Broker) unclean(key partitionKey, s *topicSettings) (missing string) {
+func (b *Broker) unclean(d *brokerDisk, key partitionKey, s *topicSettings) (missing string) {
 	log, err := (*partition.Partition)(nil), error(nil)
 	if p := b.host.byKey(key); p != nil { // opened by an attempt to start that lost its session
 		log = p.log
-	} else if log, err = b.host.openLog(key, s, nil, nil); err != nil {
+	} else if log, err = b.host.openLog(d, key, s, nil, nil); err != nil {
 		return "unknown: the log cannot be opened"
 	} else {
 		defer log.Abort()
@@ -128,44 +130,24 @@ func (b *Broker) unclean(key partitionKey, s *topicSettings) (missing string) {
 
 // leave takes the broker out of one in-sync set, or marks it suspect if it is alone there. missing says what its data may lack.
 func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, missing string) error {
-	path := layout.StatePath(t.Name, index)
-	for {
-		data, st, err := s.zk.Get(ctx, path)
-		if errors.Is(err, zk.ErrNoNode) {
-			return nil
-		}
-		if err != nil {
-			return err
-		}
-		state, err := layout.DecodeState(data)
-		if err != nil {
-			return err
-		}
-		next, changed := replica.Leave(state, s.b.cfg.BrokerID)
-		if !changed {
-			return nil
-		}
-		_, err = s.zk.Multi(ctx, s.b.cfg.zkOps(replica.StateOps(t.Name, t.ID, index, next, st.Version, nil))...)
-		if err == nil {
-			if slices.Contains(next.Suspect, s.b.cfg.BrokerID) {
-				s.offline(t.Name, index, missing)
-			} else {
-				s.b.cfg.Logger.Warn("this replica may have lost records, and gets them from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
-			}
-			return nil
-		}
-		if ctx.Err() != nil || s.zk.Err() != nil {
-			return err
-		}
-		pause(ctx, zkRetryPause)
+	next, err := s.amendState(ctx, t, index, func(state layout.PartitionState) (layout.PartitionState, bool) {
+		return replica.Leave(state, s.b.cfg.BrokerID)
+	})
+	switch {
+	case next == nil:
+	case slices.Contains(next.Suspect, s.b.cfg.BrokerID):
+		s.offline(t.Name, index, missing)
+	default:
+		s.b.cfg.Logger.Warn("this replica may have lost records, and gets them from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
 	}
+	return err
 }
 
 // register announces the broker. It waits for a former registration to go, unless that is one of leftovers.
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.id.Directory}}, Abilities: layout.Abilities{Sparse: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Failover: b.cfg.enabled("fast.failover.enable")}}
+	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Failover: b.cfg.enabled("fast.failover.enable")}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()
@@ -220,12 +202,15 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 	}
 	former, version, err := s.fence(ctx)
 	if err == nil && first {
-		err = s.leaveUntrusted(ctx, former)
+		err = s.leaveUntrusted(ctx, s.b.disks.survey(former.Directories, int64(version)+1))
 		if err == nil {
 			err = s.openReplicas(ctx)
 		}
 		if err == nil {
-			err = s.b.disk.noteBoot()
+			err = s.b.disks.each((*brokerDisk).noteBoot)
+		}
+		if err == nil && s.b.disks.several() { // no directory may go on naming a replica that now lives in another
+			err = s.b.disks.each(s.b.host.saveWatermarksOf)
 		}
 	}
 	if err == nil {

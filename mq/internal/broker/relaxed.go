@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -13,7 +14,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 	for _, name := range topics {
 		t := img.Topics[name]
 		here := func(p meta.Partition) bool { return slices.Contains(p.Replicas, h.self) }
-		if t == nil || t.ID.IsZero() || h.disk.relaxed.has(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
+		if t == nil || t.ID.IsZero() || h.disks.relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
 		if s := h.cfg.settingsOf(img, t); !s.durable {
@@ -23,7 +24,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 	if len(relaxed) == 0 {
 		return
 	}
-	if err := h.disk.relaxed.add(relaxed); err != nil {
+	if err := h.disks.each(func(d *brokerDisk) error { return d.relaxed.add(relaxed) }); err != nil {
 		h.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
 	}
 }
@@ -31,7 +32,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 // settingsOf is Config.settingsOf, but that a topic that is not noted as relaxed is not.
 func (h *localReplicas) settingsOf(img *meta.Image, t *meta.Topic) topicSettings {
 	s := h.cfg.settingsOf(img, t)
-	if !s.durable && !h.disk.relaxed.has(t.ID) {
+	if !s.durable && !h.disks.relaxes(t.ID) {
 		s.harden()
 	}
 	return s
@@ -55,7 +56,10 @@ func (h *localReplicas) relaxing() map[layout.ID]bool {
 
 // syncHardened syncs the replicas of topics that are noted as relaxed and are so no more. The goroutine that follows images forgets them then.
 func (h *localReplicas) syncHardened() {
-	noted := *h.disk.relaxed.ids.Load()
+	noted := map[layout.ID]bool{}
+	for _, d := range h.disks.online() {
+		maps.Copy(noted, *d.relaxed.ids.Load())
+	}
 	if session := h.session(); len(noted) == 0 || session == nil || session.incarnation() < 0 {
 		return // without an incarnation the replicas may not be open yet
 	}
@@ -96,7 +100,7 @@ func (h *localReplicas) forgetHardened(synced []layout.ID) {
 	}
 	relaxing := h.relaxing()
 	synced = slices.DeleteFunc(synced, func(id layout.ID) bool { return relaxing[id] })
-	if err := h.disk.relaxed.forget(synced); err != nil {
+	if err := h.disks.each(func(d *brokerDisk) error { return d.relaxed.forget(synced) }); err != nil {
 		h.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
 	}
 }

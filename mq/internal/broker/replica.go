@@ -20,6 +20,7 @@ type localReplica struct {
 	topic   string
 	key     partitionKey
 	log     *partition.Partition
+	disk    atomic.Pointer[brokerDisk] // where the log is
 	logLock chan struct{}
 	leads   atomic.Bool             // the core's role is Leader
 	relaxed atomic.Bool             // the topic leaves acknowledged records to the page cache
@@ -160,7 +161,7 @@ func (p *localReplica) synced() {
 func (p *localReplica) failed(err error) {
 	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.index, "err", err)
 	p.with(func(c *replica.Replica) { c.Fail() })
-	if err := p.host.disk.distrust(); err != nil {
+	if err := p.disk.Load().distrust(); err != nil {
 		p.host.log.Error("the disk cannot be marked as failed: restart the machine before this broker", "err", err)
 	}
 }
@@ -197,7 +198,7 @@ func (p *localReplica) close(clean bool) error {
 	for _, a := range acks {
 		a.done(refused(kerr.NotLeaderOrFollower))
 	}
-	if !clean {
+	if !clean || p.disk.Load().failure() != nil {
 		p.log.Abort()
 		return nil
 	}

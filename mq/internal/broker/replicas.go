@@ -3,11 +3,9 @@ package broker
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"log/slog"
 	"maps"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 
@@ -17,7 +15,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -33,7 +30,7 @@ type localReplicas struct {
 	cfg     *Config
 	self    int32
 	log     *slog.Logger
-	disk    *brokerDisk
+	disks   *brokerDisks
 	session func() *brokerSession // the present one, nil in between
 	image   func() *meta.Image
 	onRole  func(p *localReplica, role replica.Role)
@@ -78,6 +75,7 @@ type localReplicas struct {
 		logs []*localReplica
 	}
 	wakeRetention chan struct{}
+	wakeMarks     chan struct{}
 	compaction    compactionProgress
 
 	sending, taking *throttle // as a leader, and as a follower
@@ -89,9 +87,9 @@ type localReplicas struct {
 	compacted             replicaSet // may be of a topic whose policy is to compact
 }
 
-func newLocalReplicas(ctx context.Context, cfg *Config, disk *brokerDisk) *localReplicas {
-	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disk: disk, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
-	h.settled = h.roleChanged
+func newLocalReplicas(ctx context.Context, cfg *Config, disks *brokerDisks) *localReplicas {
+	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
+	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
 	h.sending, h.taking = newThrottle("leader"), newThrottle("follower")
 	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
@@ -107,8 +105,14 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.upkeep)
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
-	if reserve := h.disk.reserve; reserve != nil {
-		h.wg.Go(func() { reserve.watch(h.ctx, h.shrink) })
+	h.wg.Go(h.markOffline)
+	for _, d := range h.disks.online() {
+		if d.reserve != nil {
+			h.wg.Go(func() { d.reserve.watch(h.ctx, h.shrink) })
+		}
+		if h.disks.several() {
+			h.wg.Go(func() { h.watchDisk(d) })
+		}
 	}
 	if h.cfg.enabled("log.cleaner.enable") {
 		h.wg.Go(h.compact)
@@ -220,9 +224,9 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 }
 
 // openLog opens a partition's log.
-func (h *localReplicas) openLog(key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
+func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	return partition.Open(partition.Config{
-		Dir: h.disk.partitionDir(key), FS: h.disk.reserve.guard(h.disk.logs), Flusher: h.disk.flusher, TopicID: key.topic,
+		Dir: d.partitionDir(key), FS: d.reserve.guard(d.logs), Flusher: d.flusher, TopicID: key.topic,
 		Settings: s.log, OnSynced: onSynced, OnError: onError, Logger: h.log,
 	})
 }
@@ -230,8 +234,14 @@ func (h *localReplicas) openLog(key partitionKey, s *topicSettings, onSynced fun
 // host opens a partition and puts it where requests find it.
 func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
 	p := &localReplica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
-	log, err := h.openLog(key, s, func(int64) { p.synced() }, p.failed)
+	d, err := h.disks.home(key)
 	if err != nil {
+		return nil, err
+	}
+	p.disk.Store(d)
+	log, err := h.openLog(d, key, s, func(int64) { p.synced() }, p.failed)
+	if err != nil {
+		d.doubt()
 		return nil, err
 	}
 	p.log = log
@@ -242,7 +252,7 @@ func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, re
 	p.relaxed.Store(!s.durable)
 	p.mu.core = replica.New(replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.minInsync, Durable: true, LagTicks: h.lagTicks(),
-	}, replica.Log{Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: h.disk.watermarks[key]}, log)
+	}, replica.Log{Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: d.watermarks[key]}, log)
 	p.mu.applied = p.mu.core.Role()
 	h.mu.Lock()
 	if h.mu.closed {
@@ -254,6 +264,10 @@ func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, re
 	h.topicLocked(name).replicas[p] = struct{}{}
 	h.mu.Unlock()
 	p.compactLater(s)
+	if h.disks.several() {
+		p.failWithDisk()    // which watchDisk may have missed
+		h.moved.Store(true) // the high watermarks say where an empty replica lives
+	}
 	// The broker may have registered anew since: register has not seen this replica then.
 	if session := h.session(); session != nil && session.incarnation() != incarnation {
 		p.register(session.incarnation())
@@ -301,6 +315,9 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 			continue
 		}
 		session.confirming.Store(id, nil)
+		if len(h.disks.online()) < len(h.disks.all) {
+			continue // the tombstone stays for the directory that is offline
+		}
 		session.zk.Go(session.ctx, h.cfg.createOp(layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
 			session.confirming.Delete(id)
 			if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
@@ -321,22 +338,8 @@ func (h *localReplicas) deleteTopic(name string, id layout.ID, partitions int) e
 	h.mu.Lock()
 	maps.DeleteFunc(h.mu.broken, func(k partitionKey, _ struct{}) bool { return k.topic == id })
 	h.mu.Unlock()
-	names, err := h.disk.fs.ReadDir(h.disk.name(topicsDir, id.String()))
-	if errors.Is(err, fs.ErrNotExist) {
-		return nil
-	}
-	for i := 0; i < partitions && err == nil; i++ {
-		if slices.Contains(names, strconv.Itoa(i)) {
-			err = partition.Remove(h.disk.fs, h.disk.partitionDir(partitionKey{id, int32(i)})) // without a look at it: it may be damaged
-		}
-	}
-	if err != nil {
-		return err
-	}
-	if err := h.disk.fs.Remove(h.disk.name(topicsDir, id.String())); err != nil {
-		return err
-	}
-	return vfs.SyncDir(h.disk.fs, h.disk.name(topicsDir)) // before it is confirmed, which is asked once only
+	h.disks.forget(id, partitions)
+	return h.disks.each(func(d *brokerDisk) error { return d.removeTopic(id) })
 }
 
 // partitions returns every replica.
@@ -387,7 +390,7 @@ func (h *localReplicas) close() error {
 	all := h.partitions()
 	clean := h.clean.Load()
 	if clean {
-		h.saveWatermarks(all)
+		h.saveWatermarks()
 	}
 	errs := make([]error, len(all))
 	var closing burst.Group

@@ -65,7 +65,7 @@ func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []s
 	id, err := prepareEnsemble(ctx, c, &b.cfg, b.random.id)
 	if err == nil {
 		b.clusterID.Store(&id)
-		err = b.disk.joinCluster(id)
+		err = b.disks.joinCluster(id)
 	}
 	if err == nil {
 		s.ctrl = newControllerRunner(s.ctx, &s.wg, c, &b.cfg, b.random.source())

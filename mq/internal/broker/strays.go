@@ -3,9 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
-	"io/fs"
 	"slices"
-	"strconv"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -26,7 +24,8 @@ func (h *localReplicas) dropStrays(img *meta.Image, session *brokerSession) {
 	slices.Sort(topics)
 	for _, name := range slices.Compact(topics) {
 		if t := img.Topics[name]; t != nil {
-			if err := h.dropStraysOf(t, session); err != nil && session.ctx.Err() == nil {
+			err := h.disks.each(func(d *brokerDisk) error { return h.dropStraysOf(d, t, session) })
+			if err != nil && session.ctx.Err() == nil {
 				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
 				h.mayHaveStrays(name)
 			}
@@ -43,19 +42,10 @@ func (h *localReplicas) mayHaveStrays(topic string) {
 
 // dropStraysOf believes no image: a late one may hide that the replica has been added again and is in sync. It asks the ensemble after the replica was
 // closed. An addition after that answer begins a leader epoch in which this broker has fetched nothing.
-func (h *localReplicas) dropStraysOf(t *meta.Topic, session *brokerSession) error {
-	names, err := h.disk.fs.ReadDir(h.disk.name(topicsDir, t.ID.String()))
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+func (h *localReplicas) dropStraysOf(d *brokerDisk, t *meta.Topic, session *brokerSession) error {
+	strays, err := d.partitionsOf(t.ID)
+	if strays = slices.DeleteFunc(strays, func(key partitionKey) bool { return h.byKey(key) != nil }); len(strays) == 0 {
 		return err
-	}
-	var strays []partitionKey
-	for _, name := range names {
-		if i, err := strconv.ParseUint(name, 10, 31); err == nil && h.byKey(partitionKey{t.ID, int32(i)}) == nil {
-			strays = append(strays, partitionKey{t.ID, int32(i)})
-		}
-	}
-	if strays == nil {
-		return nil
 	}
 	now, err := session.readTopic(t.Name)
 	if err != nil || now.ID != t.ID {
@@ -65,14 +55,14 @@ func (h *localReplicas) dropStraysOf(t *meta.Topic, session *brokerSession) erro
 		if int(key.index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.index], h.self) {
 			continue
 		}
-		if err := partition.Remove(h.disk.fs, h.disk.partitionDir(key)); err != nil {
+		if err := partition.Remove(d.fs, d.partitionDir(key)); err != nil {
 			return err
 		}
 		h.opened(key, nil)
 		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.index, "replicas", now.Replicas[key.index])
 	}
 	if len(h.ofTopic(t.Name)) == 0 {
-		_ = h.disk.fs.Remove(h.disk.name(topicsDir, t.ID.String())) // fails unless it is empty
+		_ = d.fs.Remove(d.name(topicsDir, t.ID.String())) // fails unless it is empty
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"errors"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
@@ -125,6 +126,9 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 	for i := range t.Partitions {
 		if shown == nil || !same(shown, t, i) || t.Factor(int32(i)) != t.Factor(0) {
 			done = h.followPartition(img, t, int32(i), &s, session) && done
+			if h.markDue(img, t, int32(i)) != nil {
+				h.markSoon()
+			}
 		}
 	}
 	if done {
@@ -154,7 +158,9 @@ func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32,
 		var err error
 		p, err = h.host(t.Name, key, s, mp.Replicas, session.incarnation())
 		if h.opened(key, err); err != nil {
-			h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
+			if !errors.Is(err, errOffline) { // which is logged once for all
+				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
+			}
 			return false
 		}
 	} else {

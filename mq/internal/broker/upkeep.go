@@ -125,12 +125,21 @@ func (h *localReplicas) checkpoint() {
 		p.log.LastStable(p.highWatermark()) // by which the log forgets the transactions that have ended
 	}
 	if h.moved.Swap(false) {
-		h.saveWatermarks(h.partitions())
+		h.saveWatermarks()
 	}
 }
 
 // saveWatermarks writes the high watermarks. A stale one costs a follower or a new leader nothing but a moment.
-func (h *localReplicas) saveWatermarks(all []*localReplica) {
+func (h *localReplicas) saveWatermarks() {
+	if err := h.disks.each(h.saveWatermarksOf); err != nil {
+		h.log.Warn("saving high watermarks failed", "err", err)
+	}
+}
+
+func (h *localReplicas) saveWatermarksOf(d *brokerDisk) error {
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	all := slices.DeleteFunc(h.partitions(), func(p *localReplica) bool { return p.disk.Load() != d })
 	offsets := make([]partition.Offset, 0, len(all))
 	for _, p := range all {
 		offsets = append(offsets, partition.Offset{TopicID: p.key.topic, Partition: p.key.index, Offset: p.highWatermark()})
@@ -141,9 +150,11 @@ func (h *localReplicas) saveWatermarks(all []*localReplica) {
 		}
 		return int(a.Partition - b.Partition)
 	})
-	if err := partition.SaveOffsets(h.disk.fs, h.disk.name(offsetsFile), offsets); err != nil {
-		h.log.Warn("saving high watermarks failed", "err", err)
+	err := partition.SaveOffsets(d.fs, d.name(offsetsFile), offsets)
+	if err != nil {
+		d.doubt()
 	}
+	return err
 }
 
 // shrink has the logs give back the room that they can do without.

@@ -185,6 +185,11 @@ func (c *Controller) stays(broker int32) bool {
 	return live && !c.isLeaving(broker) && !c.suspected(broker)
 }
 
+// serves reports whether a replica is there to be elected.
+func (c *Controller) serves(s layout.PartitionState, broker int32) bool {
+	return c.stays(broker) && !slices.Contains(s.Offline, broker)
+}
+
 // withoutDead takes members that do not live out of the ISR of a partition that has a leader (R11).
 func (c *Controller) withoutDead(s layout.PartitionState) (layout.PartitionState, string) {
 	if !slices.ContainsFunc(s.ISR, func(b int32) bool { return !c.stays(b) }) {
@@ -200,7 +205,7 @@ func (c *Controller) withoutDead(s layout.PartitionState) (layout.PartitionState
 func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32, bool) {
 	for _, refuses := range [...]bool{false, true} {
 		for _, b := range replicas {
-			if c.stays(b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) && c.refuses(b) == refuses {
+			if c.serves(s, b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) && c.refuses(b) == refuses {
 				return b, true
 			}
 		}
@@ -215,7 +220,7 @@ func (c *Controller) anyLive(s layout.PartitionState, replicas []int32) (int32, 
 	}
 	for _, suspect := range [...]bool{false, true} {
 		for _, b := range replicas {
-			if c.stays(b) && slices.Contains(s.Suspect, b) == suspect {
+			if c.serves(s, b) && slices.Contains(s.Suspect, b) == suspect {
 				return b, true
 			}
 		}
@@ -246,7 +251,7 @@ func (c *Controller) electOnRequest(s layout.PartitionState, replicas []int32, l
 	switch {
 	case len(replicas) == 0:
 	case how == Preferred:
-		if b := replicas[0]; s.Leader != b && c.stays(b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) {
+		if b := replicas[0]; s.Leader != b && c.serves(s, b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) {
 			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
 		}
 	default:

@@ -462,7 +462,7 @@ func (c *Controller) Rebalance(percent int) {
 			}
 			b := replicas[0]
 			prefer[b]++
-			if p.state.Leader != b && c.stays(b) && !c.refuses(b) && slices.Contains(p.state.ISR, b) {
+			if p.state.Leader != b && c.serves(p.state, b) && !c.refuses(b) && slices.Contains(p.state.ISR, b) {
 				missed[b] = append(missed[b], TopicPartition{name, int32(n)})
 			}
 		}

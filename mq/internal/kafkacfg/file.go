@@ -156,9 +156,6 @@ func (f *File) advise() {
 	if key := "compression.type"; f.Value(key) != "producer" {
 		f.warn(key, "has no effect: batches are kept as their producers compressed them")
 	}
-	if key, dirs := f.dirs(); len(dirs) > 1 {
-		f.warn(key, "only one of the %d directories is used: the first, unless another has this broker's data", len(dirs))
-	}
 }
 
 func (f *File) warn(key, format string, args ...any) {

@@ -3,32 +3,35 @@ package kafkacfg
 import (
 	"os"
 	"path/filepath"
+	"slices"
 )
 
-// dirs are the directories that the file names, and the key that does.
-func (f *File) dirs() (key string, dirs []string) {
-	key = f.first("log.dirs", "log.dir")
-	return key, split(f.Value(key), ",")
-}
-
-// DataDir returns the directory of log.dirs that the broker uses: the one that it has used before, else the first.
-func (f *File) DataDir(used func(dir string) bool) string {
-	key, dirs := f.dirs()
-	if len(dirs) == 0 {
+// DataDirs returns the directories of log.dirs, each once. One with the logs of an Apache Kafka is refused, or left out if the broker has used
+// another before.
+func (f *File) DataDirs(used func(dir string) bool) (first string, others []string) {
+	key := f.first("log.dirs", "log.dir")
+	named := split(f.Value(key), ",")
+	if len(named) == 0 {
 		f.Fail(key, "names no directory")
-		return ""
 	}
-	for _, dir := range dirs {
-		if used(dir) {
-			return dir
-		}
-	}
-	for _, dir := range dirs {
-		if _, err := os.Stat(filepath.Join(dir, "meta.properties")); err == nil {
+	seen := map[string]bool{}
+	for _, dir := range named {
+		_, err := os.Stat(filepath.Join(dir, "meta.properties"))
+		switch apache := err == nil && !used(dir); {
+		case seen[filepath.Clean(dir)]:
+			f.warn(key, "names %s twice", dir)
+		case apache && slices.ContainsFunc(named, used):
+			f.warn(key, "%s is not used: it has the logs of an Apache Kafka", dir)
+		case apache:
 			f.Fail(key, "%s has the logs of an Apache Kafka, which this broker cannot read: name another directory, and move the topics with vivarium copy", dir)
+		case first == "":
+			first = dir
+		default:
+			others = append(others, dir)
 		}
+		seen[filepath.Clean(dir)] = true
 	}
-	return dirs[0]
+	return first, others
 }
 
 // CheckID refuses a broker.id that the cluster may give to a broker without one.

@@ -121,12 +121,18 @@ func looseInt(v any) int64 {
 type incarnationJSON struct {
 	Version     int         `json:"version"`
 	Directories []Directory `json:"directories"`
+	// Several takes the place of Directories if there is more than one. A release that uses only one must not find it registered: it would
+	// take the replicas of the others for empty.
+	Several []Directory `json:"logDirs,omitempty"`
 	Abilities
 }
 
 // EncodeIncarnation returns the value of /brokers/incarnations/N.
 func EncodeIncarnation(v Incarnation) []byte {
 	d := v.Directories
+	if len(d) > 1 {
+		return marshal(incarnationJSON{Version: 1, Directories: []Directory{}, Several: d, Abilities: v.Abilities})
+	}
 	if d == nil {
 		d = []Directory{}
 	}
@@ -142,7 +148,7 @@ func DecodeIncarnation(data []byte) (Incarnation, error) {
 	if v.Version < 1 {
 		return Incarnation{}, decodeError("incarnation", data, errUnversioned)
 	}
-	return Incarnation{Directories: v.Directories, Abilities: v.Abilities}, nil
+	return Incarnation{Directories: append(v.Directories, v.Several...), Abilities: v.Abilities}, nil
 }
 
 type topicJSON struct {
@@ -255,13 +261,14 @@ type stateJSON struct {
 	ISR               []int32 `json:"isr"`
 	LeaderIncarnation *int64  `json:"leader_incarnation,omitempty"`
 	Suspect           []int32 `json:"suspect,omitempty"`
+	Offline           []int32 `json:"offline,omitempty"`
 }
 
 // EncodeState returns the value of a partition's state.
 func EncodeState(s PartitionState) []byte {
 	v := stateJSON{
 		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
-		ISR: slices.Concat([]int32{}, s.ISR), Suspect: s.Suspect,
+		ISR: slices.Concat([]int32{}, s.ISR), Suspect: s.Suspect, Offline: s.Offline,
 	}
 	if s.LeaderIncarnation >= 0 {
 		v.LeaderIncarnation = &s.LeaderIncarnation
@@ -283,7 +290,7 @@ func DecodeState(data []byte) (PartitionState, error) {
 	}
 	s := PartitionState{
 		ControllerEpoch: v.ControllerEpoch, Leader: *v.Leader, LeaderEpoch: v.LeaderEpoch, ISR: v.ISR,
-		LeaderIncarnation: NoIncarnation, Suspect: v.Suspect,
+		LeaderIncarnation: NoIncarnation, Suspect: v.Suspect, Offline: v.Offline,
 	}
 	if v.LeaderIncarnation != nil && *v.LeaderIncarnation >= 0 && *v.LeaderIncarnation <= math.MaxInt32 {
 		s.LeaderIncarnation = *v.LeaderIncarnation

@@ -33,7 +33,7 @@ func TestEncode(t *testing.T) {
 				`"jmx_port":-1,"timestamp":"0","features":{}}`,
 			EncodeBroker(Broker{Incarnation: NoIncarnation, Endpoints: []Endpoint{{"SSL", "h", 1, "SSL"}}}),
 		},
-		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{id}}})},
+		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
 		{"sparse", `{"version":1,"directories":[],"sparse":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true}})},
 		{"transactions", `{"version":1,"directories":[],"sparse":true,"transactions":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true, Transactions: true}})},
 		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{ConsumerGroups: true}})},

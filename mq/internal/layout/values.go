@@ -34,6 +34,8 @@ type Broker struct {
 // Directory is a data directory of a broker.
 type Directory struct {
 	ID ID `json:"id"`
+	// OfflineSince is the incarnation from which on the broker has started without the directory; 0 if it is in use.
+	OfflineSince int64 `json:"offlineSince,omitempty"`
 }
 
 // Incarnation is the value of /brokers/incarnations/N. The incarnation itself is the znode's data version, an int64
@@ -48,6 +50,8 @@ type Incarnation struct {
 type Abilities struct {
 	// Sparse: it follows logs with gaps in their offsets, as compaction leaves them.
 	Sparse bool `json:"sparse,omitempty"`
+	// OfflineReplicas: it keeps PartitionState.Offline, and as the controller goes by it.
+	OfflineReplicas bool `json:"offlineReplicas,omitempty"`
 	// Envelopes: as the controller it takes forwarded requests in an Envelope, with their principals.
 	Envelopes bool `json:"envelopes,omitempty"`
 	// Reassignments: it finishes them as the controller, and as a leader waits for in-sync replicas that it does not know yet.
@@ -84,18 +88,20 @@ type PartitionState struct {
 	// Suspect are members of the ISR whose data is not what it was when they joined: an unclean start without fsync, another
 	// data directory. None of them is elected unless a person says so.
 	Suspect []int32
+	// Offline are replicas whose data directories have failed. None of them is elected until its broker takes that back.
+	Offline []int32
 }
 
 // Clone returns a copy that shares nothing with s.
 func (s PartitionState) Clone() PartitionState {
-	s.ISR, s.Suspect = slices.Clone(s.ISR), slices.Clone(s.Suspect)
+	s.ISR, s.Suspect, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Suspect), slices.Clone(s.Offline)
 	return s
 }
 
 // Equal reports whether both states say the same.
 func (s PartitionState) Equal(o PartitionState) bool {
 	return s.ControllerEpoch == o.ControllerEpoch && s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch &&
-		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect)
+		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline)
 }
 
 // ControllerEntry is the value of /controller.

@@ -1,0 +1,63 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// probePeriod is how often a broker with several data directories checks that each is still there.
+const probePeriod = 2 * time.Second
+
+// errVanished says that a path no longer leads to the directory that was opened. Records may have been written to what is there now.
+var errVanished = errors.New("it was emptied, unmounted or replaced while in use")
+
+// failure says why the directory is offline; nil if it is not.
+func (d *brokerDisk) failure() error {
+	if err := d.offline.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// doubt has watch find out whether an operation failed because of one file, or of the whole directory.
+func (d *brokerDisk) doubt() {
+	select {
+	case d.doubted <- struct{}{}:
+	default:
+	}
+}
+
+// watch returns why the directory has failed, or nil when ctx ends. Lack of room or of descriptors passes, and is no failure.
+func (d *brokerDisk) watch(ctx context.Context) error {
+	for tick := time.Tick(probePeriod); ; {
+		var err error
+		select {
+		case <-tick:
+			err = d.checkIdentity()
+		case <-d.doubted:
+			if err = d.checkIdentity(); err == nil {
+				err = vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n"))
+			}
+		case <-ctx.Done():
+			return nil
+		}
+		if err != nil && !vfs.Exhausted(err) {
+			return err
+		}
+	}
+}
+
+// checkIdentity notices what writes to open files do not: that those have lost their names.
+func (d *brokerDisk) checkIdentity() error {
+	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
+	var now identity
+	if errors.Is(err, fs.ErrNotExist) || err == nil && (json.Unmarshal(data, &now) != nil || now.Directory != d.id.Directory) {
+		return errVanished
+	}
+	return err
+}

@@ -1,0 +1,214 @@
+package broker
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// errOffline is why a replica whose data directory has failed is not opened.
+var errOffline = errors.New("its data directory is offline")
+
+// brokerDisks are a broker's data directories, and which of them each replica lives in.
+type brokerDisks struct {
+	all []*brokerDisk // in the order of the configuration, offline ones too
+
+	mu struct {
+		sync.Mutex
+		// homes keeps a replica that was reassigned elsewhere: the directory's files may still name it when it comes back.
+		homes      map[partitionKey]*brokerDisk
+		load       map[*brokerDisk]int    // how many homes each is
+		refused    map[partitionKey]error // replicas that get no home while this process runs
+		registered []layout.Directory
+	}
+}
+
+// place returns the broker's disk and its directories there.
+func (c *Config) place() (vfs.FS, []string) {
+	dirs := append([]string{orDefault(c.DataDir, "broker")}, c.ExtraDataDirs...)
+	switch {
+	case c.FS != nil:
+		return c.FS, dirs
+	case c.DataDir == "":
+		return vfs.NewMem(), dirs
+	}
+	return vfs.OS, dirs
+}
+
+func (c *Config) validateDirs(v *violations) {
+	if len(c.ExtraDataDirs) > 0 && c.DataDir == "" && c.FS == nil {
+		v.addf("ExtraDataDirs is set without DataDir, which means memory")
+	}
+	seen := map[string]bool{filepath.Clean(c.DataDir): c.DataDir != ""}
+	for i, dir := range c.ExtraDataDirs {
+		if dir == "" {
+			v.addf("ExtraDataDirs[%d] is empty, want a directory", i)
+		} else if seen[filepath.Clean(dir)] {
+			v.addf("ExtraDataDirs names %s, which is a data directory already", dir)
+		}
+		seen[filepath.Clean(dir)] = true
+	}
+}
+
+// openDisks opens the data directories. One that fails is offline, as long as another works. One that is not the broker's to use is an error.
+func openDisks(cfg *Config, rng *rand.Rand) (*brokerDisks, error) {
+	ds := &brokerDisks{}
+	ds.mu.homes, ds.mu.load, ds.mu.refused = map[partitionKey]*brokerDisk{}, map[*brokerDisk]int{}, map[partitionKey]error{}
+	disk, dirs := cfg.place()
+	var used, empty []*brokerDisk
+	for _, dir := range dirs {
+		d := newDisk(disk, dir)
+		ds.all = append(ds.all, d)
+		if _, _, err := findIdentity(disk, dir); err == nil {
+			used = append(used, d)
+		} else {
+			empty = append(empty, d)
+		}
+	}
+	var failures []error
+	for _, d := range slices.Concat(used, empty) { // a start under a wrong id must not claim the empty ones
+		err := d.open(cfg, rng)
+		if errors.Is(err, vfs.ErrLocked) || errors.Is(err, errForeign) || vfs.OutOfFiles(err) {
+			return nil, errors.Join(err, ds.close(false))
+		}
+		if err != nil {
+			d.offline.Store(&err)
+			failures = append(failures, err)
+		} else if i := slices.IndexFunc(used, func(o *brokerDisk) bool { return o != d && o.id.Directory == d.id.Directory }); i >= 0 {
+			return nil, errors.Join(fmt.Errorf("data directory %s is a copy of %s: name only one of them", d.dir, used[i].dir), ds.close(false))
+		}
+	}
+	if len(failures) == len(dirs) {
+		return nil, errors.Join(failures...)
+	}
+	for _, err := range failures {
+		cfg.Logger.Error(offlineMessage, "err", err)
+	}
+	return ds, nil
+}
+
+const offlineMessage = "a data directory is offline with its replicas: repair, replace or remove it, and restart the broker"
+
+// several reports whether the broker can go on without one of its directories.
+func (ds *brokerDisks) several() bool { return len(ds.all) > 1 }
+
+// online returns the directories that have not failed.
+func (ds *brokerDisks) online() []*brokerDisk {
+	return slices.DeleteFunc(slices.Clone(ds.all), func(d *brokerDisk) bool { return d.failure() != nil })
+}
+
+// fault names a directory that is offline, if there is one.
+func (ds *brokerDisks) fault() string {
+	for _, d := range ds.all {
+		if d.failure() != nil {
+			return "its data directory " + d.label + " is offline"
+		}
+	}
+	return ""
+}
+
+// each calls do for every directory that is online.
+func (ds *brokerDisks) each(do func(*brokerDisk) error) (err error) {
+	for _, d := range ds.online() {
+		err = errors.Join(err, do(d))
+	}
+	return err
+}
+
+// among reports whether one of the directories belongs to a registration.
+func (ds *brokerDisks) among(all []layout.Directory) bool {
+	return slices.ContainsFunc(ds.online(), func(d *brokerDisk) bool { return d.among(all) })
+}
+
+// relaxes reports whether every directory has noted that a topic relaxes flush.
+func (ds *brokerDisks) relaxes(topic layout.ID) bool {
+	return !slices.ContainsFunc(ds.all, func(d *brokerDisk) bool { return d.failure() == nil && !d.relaxed.has(topic) })
+}
+
+// joinCluster checks that the directories belong to this cluster, and only then gives it the new ones (R12).
+func (ds *brokerDisks) joinCluster(id string) error {
+	disks := ds.online()
+	slices.SortStableFunc(disks, func(a, b *brokerDisk) int { return strings.Compare(b.id.Cluster, a.id.Cluster) })
+	for _, d := range disks {
+		if err := d.joinCluster(id); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// home returns the directory of a replica. A new one gets the directory with the fewest, of those that have room.
+func (ds *brokerDisks) home(key partitionKey) (*brokerDisk, error) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	if err := ds.mu.refused[key]; err != nil {
+		return nil, err
+	}
+	if ds.mu.homes[key] == nil {
+		ds.placeLocked(key, ds.online())
+	}
+	if d := ds.mu.homes[key]; d != nil && d.failure() == nil {
+		return d, nil
+	}
+	return nil, errOffline
+}
+
+func (ds *brokerDisks) placeLocked(key partitionKey, among []*brokerDisk) {
+	if roomy := slices.DeleteFunc(slices.Clone(among), (*brokerDisk).full); len(roomy) > 0 {
+		among = roomy
+	}
+	if len(among) > 0 {
+		ds.setHomeLocked(key, slices.MinFunc(among, func(a, b *brokerDisk) int { return cmp.Compare(ds.mu.load[a], ds.mu.load[b]) }))
+	}
+}
+
+// setHomeLocked gives a replica another home, or with nil none.
+func (ds *brokerDisks) setHomeLocked(key partitionKey, d *brokerDisk) {
+	if old := ds.mu.homes[key]; old != nil {
+		ds.mu.load[old]--
+		delete(ds.mu.homes, key)
+	}
+	if d != nil {
+		ds.mu.load[d]++
+		ds.mu.homes[key] = d
+	}
+}
+
+// forget forgets the replicas of a deleted topic.
+func (ds *brokerDisks) forget(topic layout.ID, partitions int) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	for i := range int32(partitions) {
+		ds.setHomeLocked(partitionKey{topic, i}, nil)
+		delete(ds.mu.refused, partitionKey{topic, i})
+	}
+}
+
+// registration returns the directories as the broker registers them.
+func (ds *brokerDisks) registration() []layout.Directory {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	return ds.mu.registered
+}
+
+// close gives the directories back. One that is offline has been reported, and is not marked clean.
+func (ds *brokerDisks) close(clean bool) (err error) {
+	for _, d := range ds.all {
+		switch {
+		case d.lock == nil:
+		case d.failure() != nil:
+			_ = d.close(false)
+		default:
+			err = errors.Join(err, d.close(clean))
+		}
+	}
+	return err
+}

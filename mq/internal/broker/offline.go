@@ -1,0 +1,141 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// watchDisk takes a directory offline when it fails, and with it its replicas.
+func (h *localReplicas) watchDisk(d *brokerDisk) {
+	err := d.watch(h.ctx)
+	if err == nil {
+		return
+	}
+	d.offline.Store(&err)
+	lost := slices.DeleteFunc(h.partitions(), func(p *localReplica) bool { return p.disk.Load() != d })
+	h.log.Error(offlineMessage, "dir", d.dir, "replicas", len(lost), "err", err)
+	for _, p := range lost {
+		p.failWithDisk()
+	}
+	h.markSoon()
+	_ = d.distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
+}
+
+// failWithDisk fails the replica if its directory is offline.
+func (p *localReplica) failWithDisk() {
+	if p.disk.Load().failure() != nil {
+		p.with(func(c *replica.Replica) { c.Fail() })
+	}
+}
+
+// markSoon has markOffline look at the replicas.
+func (h *localReplicas) markSoon() {
+	select {
+	case h.wakeMarks <- struct{}{}:
+	default:
+	}
+}
+
+// markOffline keeps the partitions' states saying which of this broker's replicas are offline: the controller elects none of those, and clients are told.
+func (h *localReplicas) markOffline() {
+	for {
+		select {
+		case <-h.wakeMarks:
+		case <-h.ctx.Done():
+			return
+		}
+		session, img := h.session(), h.image()
+		var writing burst.Group
+		for _, t := range img.Topics {
+			for i := range int32(len(t.Partitions)) {
+				if amend := h.markDue(img, t, i); amend != nil {
+					writing.Go(func() {
+						if session == nil {
+							h.markSoon()
+						} else if _, err := session.amendState(session.ctx, t, i, amend); err != nil {
+							h.markSoon()
+						}
+					})
+				}
+			}
+		}
+		writing.Wait()
+		pause(h.ctx, zkRetryPause)
+	}
+}
+
+// amendment returns what a partition's state is to become, and whether that is a change.
+type amendment func(layout.PartitionState) (layout.PartitionState, bool)
+
+// markDue returns the change that a partition's state needs to be true of this broker's replica; nil if it needs none.
+func (h *localReplicas) markDue(img *meta.Image, t *meta.Topic, index int32) amendment {
+	mp, key := &t.Partitions[index], partitionKey{t.ID, index}
+	if mp.Version < 0 || !slices.Contains(mp.Replicas, h.self) {
+		return nil
+	}
+	suspect := false
+	switch p := h.byKey(key); {
+	case p != nil && p.disk.Load().failure() != nil:
+		d := p.disk.Load()
+		suspect = d.relaxed.has(t.ID) || errors.Is(d.failure(), errVanished)
+	case p != nil && slices.Contains(mp.State.Offline, h.self):
+		return func(s layout.PartitionState) (layout.PartitionState, bool) { return replica.Online(s, h.self) }
+	case p != nil || !h.isBroken(key):
+		return nil
+	default:
+		if _, err := h.disks.home(key); err == nil {
+			return nil
+		}
+	}
+	// The controller of an earlier release would drop the mark and elect the replica, again and again.
+	marks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != h.self && !img.Abilities[id].OfflineReplicas })
+	amend := func(s layout.PartitionState) (layout.PartitionState, bool) {
+		if !marks && !suspect && len(s.ISR) < 2 {
+			return s, false
+		}
+		return replica.Offline(s, h.self, suspect)
+	}
+	if _, due := amend(mp.State); !due {
+		return nil
+	}
+	return amend
+}
+
+// amendState changes a partition's state by conditional write. It returns what it wrote; nil if there was no need, or the topic is gone.
+func (s *brokerSession) amendState(ctx context.Context, t *meta.Topic, index int32, amend amendment) (*layout.PartitionState, error) {
+	for {
+		data, st, err := s.zk.Get(ctx, layout.StatePath(t.Name, index))
+		if errors.Is(err, zk.ErrNoNode) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		state, err := layout.DecodeState(data)
+		if err != nil {
+			return nil, err
+		}
+		next, changed := amend(state)
+		if !changed {
+			return nil, nil
+		}
+		_, err = s.zk.Multi(ctx, s.b.cfg.zkOps(replica.StateOps(t.Name, t.ID, index, next, st.Version, nil))...)
+		if err == nil {
+			return &next, nil
+		}
+		if ctx.Err() != nil || s.zk.Err() != nil {
+			return nil, err
+		}
+		if s.b.image.Load().TopicByID(t.ID) == nil {
+			return nil, nil
+		}
+		pause(ctx, zkRetryPause)
+	}
+}
