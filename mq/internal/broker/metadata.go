@@ -16,6 +16,10 @@ import (
 const (
 	// readChunk is how many znodes are read by one request.
 	readChunk = 100
+	// An image copies each topic that has changed. If that took longer than imageCheap, the reader lets changes gather for imageRest times as long:
+	// else an election in a large topic would cost a copy for every few partitions.
+	imageCheap = 300 * time.Microsecond
+	imageRest  = 10
 	// zkRetryPause is the pause before something that ZooKeeper refused to do is tried again.
 	zkRetryPause = 20 * time.Millisecond
 )
@@ -150,9 +154,14 @@ func (r *metadataLoop) run(ctx context.Context) {
 			pause(ctx, zkRetryPause)
 			continue
 		}
+		began := time.Now()
 		img, changed := r.builder.Image()
+		took := time.Since(began)
 		r.publish(img, changed)
 		r.once.Do(func() { close(r.scanned) })
+		if !rescan && took > imageCheap {
+			pause(ctx, min(imageRest*took, zkRetryPause))
+		}
 	}
 }
 

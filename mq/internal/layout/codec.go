@@ -278,9 +278,13 @@ func EncodeState(s PartitionState) []byte {
 
 // DecodeState reads the value of a partition's state. A state of Apache Kafka has no leader incarnation: NoIncarnation.
 func DecodeState(data []byte) (PartitionState, error) {
-	var v stateJSON
-	if err := unmarshal("partition state", data, &v); err != nil {
-		return PartitionState{}, err
+	v, plain := plainState(data)
+	if !plain {
+		var other stateJSON
+		if err := unmarshal("partition state", data, &other); err != nil {
+			return PartitionState{}, err
+		}
+		v = other
 	}
 	if v.Version < 1 || v.Leader == nil {
 		return PartitionState{}, decodeError("partition state", data, errUnversioned)
