@@ -89,7 +89,7 @@ func (p *localReplica) carryOut(fx *effects) {
 		p.stir()
 	}
 	if fx.read {
-		p.host.wg.Go(p.readState)
+		p.readState()
 	}
 }
 

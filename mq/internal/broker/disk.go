@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -47,7 +48,7 @@ const (
 
 // identity is whose data directory this is. It is written once; the cluster's id follows when it is known.
 type identity struct {
-	Version   int       `json:"version"`
+	Version   float64   `json:"version"`
 	Broker    int32     `json:"broker"`
 	Directory layout.ID `json:"directory"`
 	Cluster   string    `json:"cluster,omitempty"`
@@ -66,13 +67,16 @@ type brokerDisk struct {
 	// there, synced or not, however the process ended.
 	survived bool
 	flusher  *wal.Flusher
-	logs     vfs.FS // fs, for what is below topicsDir
+	shared   *burst.FS   // below fs, on the system's disk
+	pack     *pack.FS    // fs, unless that is memory
+	packs    atomic.Bool // the identity file has packedVersion
+	crowded  func() bool // says whether new partitions are to be packed
 	relaxed  relaxedTopics
 	reserve  *reserve // nil in memory
 	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
 	watermarks map[partitionKey]int64
 	found      map[partitionKey]bool
-	saving     chan struct{} // held while high watermarks are saved
+	saving     chan struct{} // held while high watermarks are saved, or the version
 	// failed says that a write or sync has: the boot is not noted any more.
 	failed atomic.Bool
 	// offline says why the directory is not used any more.
@@ -185,15 +189,16 @@ func (d *brokerDisk) prepare(cfg *Config, rng *rand.Rand) (err error) {
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err
 	}
-	d.flusher, d.logs = wal.NewFlusher(0), plain
-	if plain != vfs.OS {
-		return nil
+	d.flusher = wal.NewFlusher(0)
+	if plain == vfs.OS {
+		if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
+			return err
+		}
+		d.shared = burst.Open(d.dir)
+		d.fs = d.reserve.guard(d.shared)
+		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
-	if err := vfs.MakeDir(d.fs, d.name(topicsDir)); err != nil {
-		return err
-	}
-	d.logs = burst.Open(d.name(topicsDir))
-	d.flusher.SetNewLogsMax(descriptors.Burst())
+	d.openPack(cfg)
 	return nil
 }
 
@@ -238,6 +243,9 @@ func (d *brokerDisk) load(broker int32, rng *rand.Rand) error {
 	default:
 		if err := json.Unmarshal(data, &d.id); err != nil {
 			return fmt.Errorf("%s: %w", identityFile, err)
+		}
+		if d.id.Version > packedVersion {
+			return fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, d.id.Version, packedVersion)
 		}
 		if d.id.Broker != broker {
 			return fmt.Errorf("%w %d, not %d", errForeign, d.id.Broker, broker)
@@ -331,12 +339,14 @@ func (d *brokerDisk) partitionDir(k partitionKey) string {
 // close gives the directory back; clean says that every log is closed and the end graceful.
 func (d *brokerDisk) close(clean bool) error {
 	d.flusher.Close()
-	if shared, ok := d.logs.(*burst.FS); ok {
-		shared.Close()
-	}
 	var err error
-	if clean {
-		err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
+	if failed := d.pack.Close(); clean {
+		if err = failed; err == nil {
+			err = vfs.WriteFile(d.fs, d.name(cleanFile), nil)
+		}
+	}
+	if d.shared != nil {
+		d.shared.Close()
 	}
 	return errors.Join(err, d.release())
 }

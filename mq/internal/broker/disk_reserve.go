@@ -7,11 +7,13 @@ import (
 	"io/fs"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -147,7 +149,7 @@ func (d *reservedDisk) MkdirAll(name string, perm fs.FileMode) error {
 }
 
 func (d *reservedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
-	f := &reservedFile{disk: d, segment: strings.HasSuffix(name, ".seg")}
+	f := &reservedFile{disk: d, segment: strings.HasSuffix(name, ".seg"), journal: filepath.Base(filepath.Dir(name)) == pack.JournalDir}
 	err := d.try(0, func() (err error) {
 		f.File, err = d.FS.OpenFile(name, flag, perm)
 		return err
@@ -161,8 +163,8 @@ func (d *reservedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.Fi
 // reservedFile is a file of a reservedDisk.
 type reservedFile struct {
 	vfs.File
-	disk    *reservedDisk
-	segment bool
+	disk             *reservedDisk
+	segment, journal bool
 }
 
 // WriteAt lets small writes to segments have half of the reserve: with commits and markers, groups go on reading from a full disk.
@@ -171,6 +173,8 @@ func (f *reservedFile) WriteAt(p []byte, off int64) (n int, err error) {
 	switch {
 	case f.segment && (len(p) >= reserveStep || zeros(p)):
 		keep = reserveBytes
+	case f.segment && f.journal: // it holds the manifests of packed partitions too
+		keep = reserveBytes / 4
 	case f.segment:
 		keep = reserveBytes / 2
 	}

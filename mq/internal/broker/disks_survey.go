@@ -81,6 +81,12 @@ func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
 
 func (s *survey) judgeUnfoundLocked(key partitionKey) (missing string) {
 	ds := s.disks
+	for _, d := range s.online {
+		if err := d.pack.Err(); err != nil { // the replica may be in that journal
+			ds.mu.refused[key] = err
+			return ""
+		}
+	}
 	var empty []*brokerDisk
 	written := false
 	for _, d := range s.trusted {

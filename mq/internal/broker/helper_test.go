@@ -230,6 +230,7 @@ func eventually(t *testing.T, ctx context.Context, what string, ok func() bool) 
 func startTestCluster(ctx context.Context, t *testing.T, cfg ClusterConfig) *Cluster {
 	t.Helper()
 	cfg.Logger = cmp.Or(cfg.Logger, testLogger())
+	packBySeed(&cfg)
 	c, err := StartCluster(ctx, cfg)
 	require.NoError(t, err)
 	t.Cleanup(func() {

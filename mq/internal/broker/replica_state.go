@@ -3,6 +3,8 @@ package broker
 import (
 	"context"
 	"errors"
+	"maps"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -26,22 +28,60 @@ func (p *localReplica) writeState(w *replica.StateWrite) {
 	}, p.host.cfg.zkOps(ops)...)
 }
 
-// readState reads the partition's state behind a sync, and shows it to the core.
+// readState has the partition's state read behind a sync, and shown to the core.
 func (p *localReplica) readState() {
-	session := p.host.session()
-	if session == nil {
-		p.readLater()
+	p.host.stale.add(p)
+	select {
+	case p.host.wakeStale <- struct{}{}:
+	default:
+	}
+}
+
+// readStates serves readState until the host ends. Thousands of replicas ask at once after an election, and share one sync.
+func (h *localReplicas) readStates() {
+	for {
+		select {
+		case <-h.wakeStale:
+			h.readStatesOf(slices.Collect(maps.Keys(h.stale.take())))
+		case <-h.ctx.Done():
+			return
+		}
+	}
+}
+
+func (h *localReplicas) readStatesOf(stale []*localReplica) {
+	defer func() {
+		for _, unread := range stale {
+			h.wg.Go(unread.readLater)
+		}
+	}()
+	session := h.session()
+	if session == nil || len(stale) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(session.ctx, ensembleTimeout)
 	defer cancel()
-	path := layout.StatePath(p.topic, p.key.index)
-	err := session.zk.Sync(ctx, path)
-	var data []byte
-	var st zk.Stat
-	if err == nil {
-		data, st, err = session.zk.Get(ctx, path)
+	if session.zk.Sync(ctx, layout.TopicsPath) != nil {
+		return
 	}
+	for chunk := range slices.Chunk(stale, readChunk) {
+		ops := make([]zk.Op, len(chunk))
+		for i, p := range chunk {
+			ops[i] = zk.GetOp(layout.StatePath(p.topic, p.key.index))
+		}
+		results, err := session.zk.MultiRead(ctx, ops...)
+		if err != nil {
+			return
+		}
+		for i, p := range chunk {
+			h.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for long
+		}
+		stale = stale[len(chunk):]
+	}
+}
+
+// stateRead shows the core what reading the state gave.
+func (p *localReplica) stateRead(data []byte, version int32, err error) {
 	var state layout.PartitionState
 	if err == nil {
 		state, err = layout.DecodeState(data)
@@ -50,7 +90,7 @@ func (p *localReplica) readState() {
 	case err == nil:
 		p.lockLog()
 		p.withLogLocked(func(c *replica.Replica) {
-			c.SetState(state, st.Version)
+			c.SetState(state, version)
 			c.ReadDone(true)
 		})
 		p.unlockLog()

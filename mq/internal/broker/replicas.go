@@ -84,24 +84,39 @@ type localReplicas struct {
 	moved atomic.Bool  // a high watermark has, since they were saved
 	// behind lead followers that lack records, used were read or written since the last checkpoint, and flushed may have a flush.ms.
 	behind, used, flushed replicaSet
-	compacted             replicaSet // may be of a topic whose policy is to compact
+	// stale want their states read again.
+	stale     replicaSet
+	wakeStale chan struct{}
+	compacted replicaSet // may be of a topic whose policy is to compact
 }
 
 func newLocalReplicas(ctx context.Context, cfg *Config, disks *brokerDisks) *localReplicas {
 	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
+	h.wakeStale = make(chan struct{}, 1)
 	h.sending, h.taking = newThrottle("leader"), newThrottle("follower")
 	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
+	for _, d := range disks.all {
+		d.crowded = h.crowded
+	}
 	h.fetchers.m = map[int32]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
 	return h
+}
+
+// crowded reports whether the broker has so many replicas that it packs new ones, and all brokers are of a release that does.
+func (h *localReplicas) crowded() bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	return int64(len(h.mu.byID)) >= h.cfg.number("log.pack.min.replicas") && h.image().Packs()
 }
 
 // start runs the host's loops.
 func (h *localReplicas) start() {
 	h.wg.Go(h.run)
 	h.wg.Go(h.tick)
+	h.wg.Go(h.readStates)
 	h.wg.Go(h.upkeep)
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
@@ -226,7 +241,7 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 // openLog opens a partition's log.
 func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	return partition.Open(partition.Config{
-		Dir: d.partitionDir(key), FS: d.reserve.guard(d.logs), Flusher: d.flusher, TopicID: key.topic,
+		Dir: d.partitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.topic,
 		Settings: s.log, OnSynced: onSynced, OnError: onError, Logger: h.log,
 	})
 }

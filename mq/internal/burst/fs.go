@@ -31,6 +31,9 @@ func Open(root string) *FS {
 // Close comes after the last sync.
 func (f *FS) Close() { f.volume.close() }
 
+// Boot implements vfs.Booter.
+func (f *FS) Boot() string { return vfs.Boot(f.FS) }
+
 // SyncDir implements vfs.FS.
 func (f *FS) SyncDir(name string) error {
 	if f.above[name] {

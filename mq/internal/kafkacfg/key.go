@@ -45,6 +45,7 @@ type Key struct {
 	Field   string // of mq.Config and broker.Config
 
 	least   string // the least number; empty: any
+	most    string // likewise
 	safer   bool   // the field's own default holds for a file too, since Kafka's risks acknowledged records
 	refusal string // of any value but the default
 	builtIn string // classes of Apache's that are not refused, since the broker does what they do
@@ -122,6 +123,9 @@ func (k *Key) bounds() (least, most int64) {
 		most = math.MaxInt32
 	default:
 		most = math.MaxInt64
+	}
+	if k.most != "" {
+		most = number(k.most)
 	}
 	if k.least == "" {
 		return -most - 1, most

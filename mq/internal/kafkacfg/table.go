@@ -129,6 +129,8 @@ var propertyKeys = []Key{
 	{Name: "group.coordinator.rebalance.protocols", Type: list, Default: "classic,consumer", among: []string{"classic", "consumer", "share", "streams"}},
 	{Name: "leader.imbalance.check.interval.seconds", Type: int64s, Default: "300", least: "1"},
 	{Name: "leader.imbalance.per.broker.percentage", Type: int32s, Default: "10"},
+	{Name: "log.pack.min.replicas", Type: int32s, Default: "200", least: "0"},
+	{Name: "log.pack.partition.bytes", Type: int32s, Default: "65536", least: "0", most: "1048576"},
 	{Name: "log.cleaner.delete.retention.ms", Type: int64s, Default: "86400000"},
 	{Name: "log.cleaner.enable", Type: boolean, Default: "true"},
 	{Name: "log.cleaner.max.compaction.lag.ms", Type: int64s, Default: "9223372036854775807"},

@@ -62,6 +62,8 @@ type Abilities struct {
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
 	// Failover: it honors suspicions as the controller, and refutes those of itself.
 	Failover bool `json:"failover,omitempty"`
+	// Packs: it reads partitions that share a journal. Until all do, any broker may go back to its former release.
+	Packs bool `json:"packs,omitempty"`
 	// FollowerReads: it serves consumers as a follower.
 	FollowerReads bool `json:"followerReads,omitempty"`
 	// Queues: it serves share groups, keeps their states, and moves delayed messages.

@@ -161,6 +161,11 @@ func (img *Image) Queues() bool {
 	return img.all(func(a layout.Abilities) bool { return a.Queues })
 }
 
+// Packs says that every live broker knows packed partitions.
+func (img *Image) Packs() bool {
+	return img.all(func(a layout.Abilities) bool { return a.Packs })
+}
+
 // all says that every live broker has an ability.
 func (img *Image) all(has func(a layout.Abilities) bool) bool {
 	for id := range img.Brokers {

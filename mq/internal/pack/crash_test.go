@@ -227,7 +227,7 @@ func TestJournalIsBehind(t *testing.T) {
 	var full atomic.Bool
 	disk, rng, s := vfs.NewMem(), rand.New(rand.NewPCG(1, 1)), &story{promised: map[string]int{}}
 	s.f = open(vfs.Inject(disk, func(op vfs.Op) error {
-		if op.Kind == vfs.OpWrite && full.Load() && strings.Contains(op.Name, journalDir) {
+		if op.Kind == vfs.OpWrite && full.Load() && strings.Contains(op.Name, JournalDir) {
 			return syscall.ENOSPC
 		}
 		return nil

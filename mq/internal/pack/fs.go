@@ -161,7 +161,7 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 	if err != nil {
 		return nil, f.doubt(at, err)
 	}
-	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == journalDir })
+	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == JournalDir })
 	slices.Sort(names)
 	return slices.Compact(names), nil
 }

@@ -7,6 +7,7 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
+	"maps"
 	"path"
 	"path/filepath"
 	"slices"
@@ -15,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// journalDir is the journal's name below the root.
-const journalDir = "packed"
+// JournalDir is the journal's name below the root.
+const JournalDir = "packed"
 
 // Config says where directories are packed, and how many.
 type Config struct {
@@ -46,18 +47,26 @@ func Open(cfg Config) *FS {
 	}
 	if err != nil {
 		// Not wrapped: a file that the journal lacks must not pass for a directory that was never there.
-		f.err = fmt.Errorf("the journal of small partitions, %s, cannot be read: %v", f.path(journalDir), err)
+		f.err = fmt.Errorf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), err)
 		clear(f.mu.dirs)
 		clear(f.mu.parents)
 	}
 	return f
 }
 
-// Err returns why the journal could not be read.
-func (f *FS) Err() error { return f.err }
+// Err returns why the journal could not be read. f may be nil.
+func (f *FS) Err() error {
+	if f == nil {
+		return nil
+	}
+	return f.err
+}
 
-// Close syncs and closes the journal.
+// Close syncs and closes the journal. f may be nil.
 func (f *FS) Close() (err error) {
+	if f == nil {
+		return nil
+	}
 	if f.journal.log != nil {
 		err = f.journal.log.Close()
 	}
@@ -66,7 +75,7 @@ func (f *FS) Close() (err error) {
 
 func (f *FS) replay() (err error) {
 	j := &f.journal
-	j.log, err = wal.Open(f.path(journalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true})
+	j.log, err = wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true})
 	if err != nil {
 		return err
 	}
@@ -115,6 +124,7 @@ func (f *FS) redo(rec wal.Record) error {
 
 // compare settles what the last process left half done: parents that it had not synced, and directories that it was unpacking.
 func (f *FS) compare() error {
+	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {
 		onDisk, err := f.disk.ReadDir(f.path(name))
 		if errors.Is(err, fs.ErrNotExist) {

@@ -1,0 +1,65 @@
+package broker
+
+import (
+	"path/filepath"
+
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// packedVersion is that of a data directory with packed partitions. Releases that do not know them would take them for empty. They ignore
+// the version's value, but refuse one that is no integer.
+const packedVersion = 1.1
+
+// openPack puts the packed partitions in their places on the disk.
+func (d *brokerDisk) openPack(cfg *Config) {
+	size := cfg.number("log.pack.partition.bytes")
+	d.packs.Store(d.id.Version == packedVersion)
+	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.number("log.pack.min.replicas") > 0 {
+		return
+	}
+	d.pack = pack.Open(pack.Config{
+		Disk: d.fs, Root: d.name(topicsDir), Keystone: partition.Keystone, Logger: cfg.Logger, DirBytes: size,
+		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
+	})
+	d.fs = d.pack
+	if err := d.pack.Err(); err != nil {
+		cfg.Logger.Error("small partitions are offline here: once other brokers lead them all, remove their journal and restart this one", "err", err)
+	}
+}
+
+// markPacked reports whether the directory's version says, durably, that it has packed partitions.
+func (d *brokerDisk) markPacked() bool {
+	if d.packs.Load() {
+		return true
+	}
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	if !d.packs.Load() {
+		d.id.Version = packedVersion
+		d.packs.Store(d.saveIdentity() == nil)
+	}
+	return d.packs.Load()
+}
+
+// logs is the disk as partitions see it.
+func (d *brokerDisk) logs() vfs.FS {
+	if d.shared == nil {
+		return d.fs
+	}
+	return belowTopics{d.fs, filepath.Clean(d.dir)}
+}
+
+// belowTopics spares each new partition a sync of the data directory, in which topicsDir is durable already.
+type belowTopics struct {
+	vfs.FS
+	dir string
+}
+
+func (b belowTopics) SyncDir(name string) error {
+	if name == b.dir {
+		return nil
+	}
+	return b.FS.SyncDir(name)
+}

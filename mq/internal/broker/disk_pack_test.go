@@ -1,0 +1,117 @@
+package broker
+
+import (
+	"context"
+	"encoding/json"
+	"maps"
+	"path"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// packBySeed has the brokers of every other seed pack their partitions, up to sizes that they reach early, late or never.
+func packBySeed(cfg *ClusterConfig) {
+	if cfg.Seed == 0 || cfg.Seed%2 == 1 {
+		return
+	}
+	all := map[string]string{"log.pack.min.replicas": "0", "log.pack.partition.bytes": strconv.Itoa(4 << 10 << (cfg.Seed % 10))}
+	maps.Copy(all, cfg.Broker.Properties)
+	cfg.Broker.Properties = all
+}
+
+var packing = Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
+
+func isPacked(b *Broker, topic string, index int32) bool {
+	p := b.host.byKey(partitionKey{b.image.Load().Topics[topic].ID, index})
+	d := p.disk.Load()
+	return d.pack.Find(d.partitionDir(p.key)) != nil
+}
+
+// On a real disk: a broker packs from its 200th replica on, and only then marks its directory.
+func TestPackedOnDisk(t *testing.T) {
+	ctx := t.Context()
+	c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: t.TempDir()})
+	r := newRawClient(ctx, t, c)
+	defer r.close()
+	d := c.Broker(1).disks.all[0]
+	asReleasesRead := func() error {
+		data, err := vfs.ReadFile(vfs.OS, d.name(identityFile), identityBytesMax)
+		require.NoError(t, err)
+		return json.Unmarshal(data, &struct{ Version int }{})
+	}
+	r.create("few", 1, 1, nil)
+	r.mustProduce("few", 0, -1, records(nil, "a"))
+	require.False(t, isPacked(c.Broker(1), "few", 0))
+	require.NoError(t, asReleasesRead())
+
+	r.create("t", 199, 1, nil)
+	large := strings.Repeat("x", 70_000)
+	r.mustProduce("t", 198, -1, records(nil, "a"))
+	r.mustProduce("t", 1, -1, records(nil, "b"))
+	r.mustProduce("t", 1, -1, records(nil, large))
+	r.mustProduce("t", 2, -1, records(nil, large))
+	require.Error(t, asReleasesRead())
+	names, err := vfs.OS.ReadDir(d.name(topicsDir, c.Broker(1).image.Load().Topics["t"].ID.String()))
+	require.NoError(t, err)
+	require.Equal(t, []string{"1", "2"}, names)
+
+	for _, end := range []func() error{func() error { return c.Kill(1) }, func() error { return c.Stop(ctx, 1) }} {
+		require.NoError(t, end())
+		r.close()
+		require.NoError(t, c.Restart(ctx, 1))
+		for index, first := range map[int32]string{198: "a", 1: "b", 2: large} {
+			r.mustProduce("t", index, -1, records(nil, "more"))
+			require.Equal(t, first, r.readAll(1, "t", index)[0])
+		}
+		require.True(t, isPacked(c.Broker(1), "t", 198))
+	}
+}
+
+func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
+	withTopic(t, ClusterConfig{Broker: packing}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		b := c.Broker(c.Leader("t", 0))
+		_, err := b.session.Load().zk.Set(ctx, layout.IncarnationPath(b.ID()%3+1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		require.NoError(t, err)
+		eventually(t, ctx, "the broker knows", func() bool { return !b.image.Load().Packs() })
+		r.mustProduce("t", 0, 1, records(nil, "a"))
+		require.False(t, isPacked(b, "t", 0))
+	})
+}
+
+// A broker whose journal is damaged does not lead with an empty log, in any of its directories, and copies anew once the journal is removed.
+func TestDamagedJournal(t *testing.T) {
+	cfg := ClusterConfig{}
+	cfg.Broker.ExtraDataDirs = []string{"second"}
+	cfg.Broker.Properties = map[string]string{"log.pack.min.replicas": "0", "fast.failover.enable": "false"}
+	withTopic(t, cfg, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		r.mustProduce("t", 0, -1, records(nil, "a"))
+		require.True(t, isPacked(c.Broker(1), "t", 0))
+		journal := c.Broker(1).host.ofTopic("t")[0].disk.Load().name(topicsDir, pack.JournalDir)
+		for _, id := range c.IDs() {
+			require.NoError(t, c.Kill(id))
+		}
+		r.close()
+		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(journal, "00000001.seg")))
+		for _, id := range c.IDs() {
+			require.NoError(t, c.Restart(ctx, id))
+		}
+		r.mustProduce("t", 0, -1, records(nil, "b"))
+		require.NotContains(t, c.InSync("t", 0), int32(1))
+
+		require.NoError(t, c.Stop(ctx, 1))
+		r.close()
+		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(journal, "MANIFEST")))
+		require.NoError(t, c.Restart(ctx, 1))
+		eventually(t, ctx, "it is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
+		sameLogs(t, ctx, c, "t", 0)
+		require.Equal(t, map[int64]string{0: "a", 1: "b"}, r.readAll(c.Leader("t", 0), "t", 0))
+	})
+}
