@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// Message is what a Queue carries: a record, whose further fields travel as headers that begin with "vivarium.". Send keeps and changes nothing of it. The bytes of
+// Message is what a Queue or a Relay carries: a record, whose further fields travel as headers that begin with "vivarium.". Send keeps and changes nothing of it. The bytes of
 // a received message may be kept and must not be modified, as those of a Record.
 type Message struct {
 	// Key chooses the partition, and is what QueueConfig.OrderByKey goes by.
@@ -41,6 +41,7 @@ type Message struct {
 
 	replyTo string
 	lease   *lease
+	relayed *relayed
 }
 
 // headerReplyTo says where the answer to a question goes: the partition of the topic of answers, a colon, and the answer's headerReplyID.
@@ -136,6 +137,12 @@ func numberHeader(key string, n int64) Header { return Header{key, strconv.Appen
 
 // record returns the message as a record of a topic.
 func (m *Message) record(topic string) (*Record, error) {
+	headers, err := m.allHeaders()
+	return &Record{Topic: topic, Partition: -1, Key: m.Key, Value: m.Value, Headers: headers}, err
+}
+
+// allHeaders returns the message's own headers and those for its fields.
+func (m *Message) allHeaders() ([]Header, error) {
 	if m.Delay < 0 || m.TTL < 0 {
 		return nil, errors.New("Message.Delay or Message.TTL is negative")
 	}
@@ -144,17 +151,17 @@ func (m *Message) record(topic string) (*Record, error) {
 			return nil, fmt.Errorf("header %.100q: names that begin with %s are those of the fields of Message", h.Key, share.HeaderPrefix)
 		}
 	}
-	r := &Record{Topic: topic, Partition: -1, Key: m.Key, Value: m.Value, Headers: m.Headers[:len(m.Headers):len(m.Headers)]}
+	all := m.Headers[:len(m.Headers):len(m.Headers)]
 	if m.Subject != "" {
-		r.Headers = append(r.Headers, Header{share.HeaderSubject, []byte(m.Subject)})
+		all = append(all, Header{share.HeaderSubject, []byte(m.Subject)})
 	}
 	if m.ID != "" {
-		r.Headers = append(r.Headers, Header{share.HeaderID, []byte(m.ID)})
+		all = append(all, Header{share.HeaderID, []byte(m.ID)})
 	}
 	if m.TTL > 0 {
-		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, millisUp(m.TTL)))
+		all = append(all, numberHeader(share.HeaderTTL, millisUp(m.TTL)))
 	}
-	return r, nil
+	return all, nil
 }
 
 // read fills the message in from a record, and returns the only queue that it is for, if it names one.

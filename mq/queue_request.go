@@ -4,31 +4,26 @@ import (
 	"context"
 	"crypto/rand"
 	"errors"
-	"fmt"
 	"iter"
 	"maps"
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
+	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-const (
-	// repliesSuffix makes the name of the topic that has the answers to a topic's questions. A question cannot name another one: a responder would write
-	// there with its own rights.
-	repliesSuffix = ".replies"
-	// headerReplyID says which question an answer is for.
-	headerReplyID = share.HeaderPrefix + "reply.id"
-	// answersMax bounds the answers to one question that wait to be yielded.
-	answersMax = 10_000
-)
+// headerReplyID says which question an answer is for.
+const headerReplyID = share.HeaderPrefix + "reply.id"
+
+var errNoQuestion = errors.New("the message was not sent with Request")
 
 // Request sends a question to a topic and returns the first answer, which a receiver of a Queue on that topic gives with Message.Reply. ctx bounds the wait,
 // and its deadline is the question's TTL unless that is shorter, so that no receiver begins on a question that nobody waits for. A question has no Delay and
-// no Priority.
+// no Priority. Question and answer are stored, and outlast brokers and responders; Relay.Request stores neither, and is faster.
 //
 // Answers travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The client reads it from the first request
 // until it is closed. Errors: ctx's, ErrClosed, those of Producer.Send.
@@ -49,24 +44,35 @@ func (c *Client) RequestMany(ctx context.Context, topic string, question *Messag
 	}
 }
 
-// Reply answers a question that was sent with Client.Request, and returns when the answer is replicated. It is not the question's verdict. An answer has no
-// Delay and no Priority. Errors: the message is no question; those of Producer.SendSync.
+// Reply answers a question. To one of Client.Request it returns when the answer is replicated, and is not the question's verdict. To one of Relay.Request it
+// returns as Relay.Publish does. An answer has no Delay and no Priority. Errors: the message is no question; those of Producer.SendSync, or of Relay.Publish.
 func (m *Message) Reply(ctx context.Context, answer *Message) error {
-	if m.lease == nil {
+	switch {
+	case m.relayed != nil:
+		return m.relayed.reply(ctx, m, answer)
+	case m.lease == nil:
 		return errNotReceived
 	}
 	q := m.lease.s.r.q
-	number, id, _ := strings.Cut(m.replyTo, ":")
-	partition, err := strconv.ParseUint(number, 10, 31)
-	if err != nil {
-		return q.failed("reply in", errors.New("the message was not sent with Request"))
-	}
-	r, err := answer.plainRecord(m.lease.s.m.topic + repliesSuffix)
+	r, err := m.answerRecord(m.lease.s.m.topic, answer)
 	if err != nil {
 		return q.failed("reply in", err)
 	}
-	r.Partition, r.Headers = int32(partition), append(r.Headers, Header{headerReplyID, []byte(id)})
 	return q.producer.SendSync(ctx, r)
+}
+
+// answerRecord addresses the answer to a question from a topic. The question cannot name the topic of answers: a responder would write there with its own rights.
+func (m *Message) answerRecord(topic string, answer *Message) (*Record, error) {
+	number, id, _ := strings.Cut(m.replyTo, ":")
+	partition, err := strconv.ParseUint(number, 10, 31)
+	if err != nil {
+		return nil, errNoQuestion
+	}
+	r, err := answer.plainRecord(topic + relay.RepliesSuffix)
+	if err == nil {
+		r.Partition, r.Headers = int32(partition), append(r.Headers, Header{headerReplyID, []byte(id)})
+	}
+	return r, err
 }
 
 // plainRecord is record for a question or an answer.
@@ -92,33 +98,27 @@ func (c *Client) ask(ctx context.Context, topic string, question *Message, yield
 	if deadline, ok := ctx.Deadline(); ok && (question.TTL == 0 || time.Until(deadline) < question.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	id, w := in.expect()
-	defer in.forget(id)
-	r.Headers = append(r.Headers, Header{headerReplyTo, []byte(in.address + id)})
-	err = in.producer.Send(ctx, r, func(_ *Record, err error) {
+	return in.ask(ctx, in.producer, r, yield)
+}
+
+// ask sends a question with the inbox's address, and yields its answers.
+func (in *inbox) ask(ctx context.Context, producer *Producer, r *Record, yield func(*Message, error) bool) error {
+	w := newAsker()
+	id := in.expect(w)
+	defer in.forget(w)
+	if in.closed.Load() {
+		return ErrClosed
+	}
+	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
+	err := producer.Send(ctx, r, func(_ *Record, err error) {
 		if err != nil {
 			in.tell(id, nil, err)
 		}
 	})
-	for err == nil {
-		select {
-		case <-w.wake:
-		case <-ctx.Done():
-			return nil
-		case <-in.done:
-			return ErrClosed
-		}
-		in.mu.Lock()
-		answers := w.answers
-		w.answers, err = nil, w.err
-		in.mu.Unlock()
-		for _, a := range answers {
-			if !yield(a, nil) {
-				return nil
-			}
-		}
+	if err != nil {
+		return err
 	}
-	return err
+	return in.await(ctx, w, yield)
 }
 
 // inbox sends a client's questions to one topic, and reads one partition of its answers.
@@ -127,18 +127,8 @@ type inbox struct {
 	consumer *Consumer
 	address  string // what headerReplyTo begins with
 	name     string // what the ids of its questions begin with
-	done     chan struct{}
-
-	mu      sync.Mutex
-	asked   uint64
-	waiting map[string]*asker
-}
-
-// asker waits for the answers to one question.
-type asker struct {
-	wake    chan struct{}
-	answers []*Message
-	err     error
+	closed   atomic.Bool
+	askers
 }
 
 // inbox returns that of a topic. Its producer and consumer end with the client.
@@ -150,7 +140,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if err != nil {
 		return nil, err
 	}
-	in := &inbox{producer: producer, name: rand.Text(), done: make(chan struct{}), waiting: map[string]*asker{}}
+	in := &inbox{producer: producer, name: rand.Text()}
 	if err := in.open(ctx, c, topic); err != nil {
 		return nil, errors.Join(err, producer.Close())
 	}
@@ -158,7 +148,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 		return other.(*inbox), errors.Join(producer.Close(), in.consumer.Close())
 	}
 	if !c.pool.spawn(in.run) {
-		close(in.done)
+		in.close()
 	}
 	return in, nil
 }
@@ -168,7 +158,7 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 	if _, err := in.producer.topic(ctx, topic); err != nil {
 		return err
 	}
-	replies := topic + repliesSuffix
+	replies := topic + relay.RepliesSuffix
 	if err := c.ensureTopic(ctx, replies, map[string]string{"retention.ms": "600000", "segment.ms": "600000"}); err != nil {
 		return err
 	}
@@ -185,64 +175,26 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 }
 
 func (in *inbox) run() {
-	defer close(in.done)
+	defer in.close()
 	for r, err := range in.consumer.Records(context.Background()) {
 		if bad, ok := errors.AsType[*UnreadableError](err); ok {
 			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // it has the partition
 		} else if err != nil {
-			in.fail(err)
+			if !temporary(err) {
+				in.fail(err)
+			}
 		} else if id, _ := r.Header(headerReplyID); strings.HasPrefix(string(id), in.name) {
 			m := &Message{Key: r.Key, Value: r.Value, Topic: r.Topic, Partition: r.Partition, Offset: r.Offset, Timestamp: r.Timestamp}
 			for _, h := range r.Headers {
 				m.readHeader(h.Key, h.Value)
 			}
-			in.tell(string(id), m, nil)
+			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
+			in.tell(number, m, nil)
 		}
 	}
 }
 
-func (in *inbox) expect() (string, *asker) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	in.asked++
-	id, w := in.name+strconv.FormatUint(in.asked, 10), &asker{wake: make(chan struct{}, 1)}
-	in.waiting[id] = w
-	return id, w
-}
-
-func (in *inbox) forget(id string) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	delete(in.waiting, id)
-}
-
-// tell gives an answer or an error to the caller that waits for it, if one still does.
-func (in *inbox) tell(id string, answer *Message, err error) {
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	w := in.waiting[id]
-	switch {
-	case w == nil:
-		return
-	case err != nil:
-		w.err = err
-	case len(w.answers) == answersMax:
-		w.err = fmt.Errorf("more than %d answers wait for the loop", answersMax)
-	default:
-		w.answers = append(w.answers, answer)
-	}
-	signal(w.wake)
-}
-
-// fail tells all callers why answers cannot be read, unless that will pass.
-func (in *inbox) fail(err error) {
-	if temporary(err) {
-		return
-	}
-	in.mu.Lock()
-	defer in.mu.Unlock()
-	for _, w := range in.waiting {
-		w.err = err
-		signal(w.wake)
-	}
+func (in *inbox) close() {
+	in.closed.Store(true)
+	in.fail(ErrClosed)
 }

@@ -14,16 +14,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// bus is one server in this process, in memory, with one client. Each method prepares a workload and returns one step of it.
+// bus is one server in this process, in memory. Each method prepares a workload and returns one step of it.
 type bus interface {
 	// job sends a job, takes the oldest and waits until its acknowledgement is confirmed, while so many others wait.
 	job(ctx context.Context, waiting int) (func() error, error)
 	// request asks a responder.
-	request(ctx context.Context) (func() error, error)
+	request(ctx context.Context, how manner) (func() error, error)
 	// publish sends a message, for which each of the subscribers calls got.
-	publish(ctx context.Context, subscribers int, got func()) (func() error, error)
+	publish(ctx context.Context, how manner, subscribers int, got func()) (func() error, error)
 	Close() error
 }
+
+// manner is what both sides promise in a row, and over how many connections.
+type manner int
+
+const (
+	oneConn manner = iota // nothing is stored or acknowledged (mq.Relay, core NATS), and all parties share one connection
+	apart                 // likewise, and each party has its own connection
+	stored                // messages are stored (topics, JetStream), and each subscriber has its own connection
+)
 
 func queueRows() []Row {
 	type prepare func(context.Context, bus) (func() error, error)
@@ -51,21 +60,30 @@ func queueRows() []Row {
 	job := func(waiting int) prepare {
 		return func(ctx context.Context, b bus) (func() error, error) { return b.job(ctx, waiting) }
 	}
+	request := func(how manner) prepare {
+		return func(ctx context.Context, b bus) (func() error, error) { return b.request(ctx, how) }
+	}
+	fanOut := func(how manner) prepare {
+		return func(ctx context.Context, b bus) (func() error, error) { return publishToAll(ctx, b, how) }
+	}
 	return []Row{
 		row("job", "send, receive and acknowledge a job", Target{Ratio: 1, Figure: "70"}, job(0)),
 		row("job-10", "the same while 10 wait", Target{Ratio: 1, Figure: "70"}, job(10)),
 		row("job-100k", "the same while 100,000 wait", Target{Ratio: 1, Figure: "70"}, job(100_000)),
-		row("request", "request and reply (NATS stores neither)", Target{Ratio: 0.5, Figure: "35"},
-			func(ctx context.Context, b bus) (func() error, error) { return b.request(ctx) }),
-		row("fan-out", "one message to 100 subscribers (NATS does not store it)", Target{Ratio: 1, Figure: "100"}, publishToAll),
+		row("request", "request and reply, not stored, one connection", Target{Ratio: 0.5, Figure: "35"}, request(oneConn)),
+		row("request-apart", "the same, two connections", Target{Ratio: 0.5, Figure: "35"}, request(apart)),
+		row("request-stored", "the same, both stored and the question acknowledged", Target{Ratio: 0.5, Figure: "150"}, request(stored)),
+		row("fan-out", "one message to 100 subscribers, not stored, one connection", Target{Ratio: 1, Figure: "100"}, fanOut(oneConn)),
+		row("fan-out-apart", "the same, a connection each", Target{Ratio: 1, Figure: "400"}, fanOut(apart)),
+		row("fan-out-stored", "the same, stored", Target{Ratio: 1, Figure: "1000"}, fanOut(stored)),
 	}
 }
 
-func publishToAll(ctx context.Context, b bus) (func() error, error) {
+func publishToAll(ctx context.Context, b bus, how manner) (func() error, error) {
 	const subscribers = 100
 	var got atomic.Int64
 	all := make(chan struct{}, 1)
-	publish, err := b.publish(ctx, subscribers, func() {
+	publish, err := b.publish(ctx, how, subscribers, func() {
 		if got.Add(1)%subscribers == 0 {
 			all <- struct{}{}
 		}
@@ -130,9 +148,31 @@ func (b *ourBus) job(ctx context.Context, waiting int) (func() error, error) {
 	}, b.queue.Send(ctx, slices.Repeat([]*mq.Message{b.message}, waiting)...)
 }
 
-func (b *ourBus) request(ctx context.Context) (func() error, error) {
+// subscribe returns the relay to publish with. Each relay is one connection.
+func (b *ourBus) subscribe(ctx context.Context, how manner, n int, group string, handle func(context.Context, *mq.Message) error) (*mq.Relay, error) {
+	publisher, err := b.client.OpenRelay(ctx, mqTopic)
+	for r := publisher; n > 0 && err == nil; n-- {
+		if how == apart {
+			if r, err = b.client.OpenRelay(ctx, mqTopic); err != nil {
+				break
+			}
+		}
+		_, err = r.Subscribe(ctx, mq.SubscriptionConfig{Group: group}, handle)
+	}
+	return publisher, err
+}
+
+func (b *ourBus) request(ctx context.Context, how manner) (func() error, error) {
+	reply := func(ctx context.Context, m *mq.Message) error { return m.Reply(ctx, b.message) }
+	if how != stored {
+		r, err := b.subscribe(ctx, how, 1, "shop", reply)
+		return func() error {
+			_, err := r.Request(ctx, b.message)
+			return err
+		}, err
+	}
 	b.wg.Go(func() { // if it fails, so do the requests
-		_ = b.queue.Receive(ctx, func(ctx context.Context, m *mq.Message) error { return m.Reply(ctx, b.message) })
+		_ = b.queue.Receive(ctx, reply)
 	})
 	return func() error {
 		_, err := b.client.Request(ctx, mqTopic, b.message)
@@ -140,8 +180,11 @@ func (b *ourBus) request(ctx context.Context) (func() error, error) {
 	}, nil
 }
 
-// publish has consumers without a group, which acknowledge nothing, as the subscribers of NATS.
-func (b *ourBus) publish(ctx context.Context, subscribers int, got func()) (func() error, error) {
+func (b *ourBus) publish(ctx context.Context, how manner, subscribers int, got func()) (func() error, error) {
+	if how != stored {
+		r, err := b.subscribe(ctx, how, subscribers, "", func(context.Context, *mq.Message) error { got(); return nil })
+		return func() error { return r.Publish(ctx, b.message) }, err
+	}
 	for range subscribers {
 		c, err := b.client.NewConsumer(mq.ConsumerConfig{Topics: []string{mqTopic}})
 		if err != nil {
@@ -161,9 +204,10 @@ func (b *ourBus) publish(ctx context.Context, subscribers int, got func()) (func
 type natsBus struct {
 	*natsServers
 	conn  *nats.Conn
+	more  []*nats.Conn
 	js    jetstream.JetStream
 	value []byte
-	stop  func()
+	stops []func()
 }
 
 func startNATSBus(ctx context.Context, env *Env) (bus, error) {
@@ -171,7 +215,7 @@ func startNATSBus(ctx context.Context, env *Env) (bus, error) {
 	if err != nil {
 		return nil, err
 	}
-	b := &natsBus{natsServers: l.(*natsServers), value: payload(recordBytes), stop: func() {}}
+	b := &natsBus{natsServers: l.(*natsServers), value: payload(recordBytes)}
 	if b.conn, b.js, err = b.connect(); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
@@ -179,8 +223,12 @@ func startNATSBus(ctx context.Context, env *Env) (bus, error) {
 }
 
 func (b *natsBus) Close() error {
-	b.stop()
-	b.conn.Close()
+	for _, stop := range b.stops {
+		stop()
+	}
+	for _, c := range append(b.more, b.conn) {
+		c.Close()
+	}
 	return b.natsServers.Close()
 }
 
@@ -205,7 +253,7 @@ func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	b.stop = jobs.Stop
+	b.stops = append(b.stops, jobs.Stop)
 	return func() error {
 		if _, err := b.js.Publish(ctx, mqTopic, b.value); err != nil {
 			return err
@@ -218,19 +266,89 @@ func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
 	}, nil
 }
 
-func (b *natsBus) request(ctx context.Context) (func() error, error) {
-	_, err := b.conn.QueueSubscribe("prices", "shop", func(m *nats.Msg) { _ = m.Respond(b.value) })
-	return func() error {
-		_, err := b.conn.RequestWithContext(ctx, "prices", b.value)
+// party returns the connection of a subscriber.
+func (b *natsBus) party(how manner) (*nats.Conn, jetstream.JetStream, error) {
+	if how == oneConn {
+		return b.conn, b.js, nil
+	}
+	c, js, err := b.connect()
+	if err == nil {
+		b.more = append(b.more, c)
+	}
+	return c, js, err
+}
+
+func (b *natsBus) subscribe(how manner, group string, handle nats.MsgHandler) error {
+	c, _, err := b.party(how)
+	if err != nil {
 		return err
+	}
+	_, err = c.QueueSubscribe("news", group, handle)
+	return errors.Join(err, c.Flush())
+}
+
+func (b *natsBus) consume(ctx context.Context, stream string, acks jetstream.AckPolicy, handle jetstream.MessageHandler) error {
+	_, js, err := b.party(stored)
+	if err != nil {
+		return err
+	}
+	c, err := js.CreateConsumer(ctx, stream, jetstream.ConsumerConfig{AckPolicy: acks})
+	if err != nil {
+		return err
+	}
+	running, err := c.Consume(handle)
+	if err == nil {
+		b.stops = append(b.stops, running.Stop)
+	}
+	return err
+}
+
+func (b *natsBus) request(ctx context.Context, how manner) (func() error, error) {
+	if how == stored {
+		return b.requestStored(ctx)
+	}
+	return func() error {
+		_, err := b.conn.RequestWithContext(ctx, "news", b.value)
+		return err
+	}, b.subscribe(how, "shop", func(m *nats.Msg) { _ = m.Respond(b.value) })
+}
+
+// requestStored does with two streams what mq.Client.Request does with two topics.
+func (b *natsBus) requestStored(ctx context.Context) (func() error, error) {
+	const replies = "replies"
+	answered := make(chan struct{}, 1)
+	_, err := b.js.CreateStream(ctx, jetstream.StreamConfig{Name: replies, Storage: jetstream.MemoryStorage})
+	err = errors.Join(err, b.consume(ctx, replies, jetstream.AckNonePolicy, func(jetstream.Msg) { answered <- struct{}{} }),
+		b.consume(ctx, mqTopic, jetstream.AckExplicitPolicy, func(m jetstream.Msg) {
+			if _, err := b.js.Publish(ctx, replies, b.value); err == nil {
+				_ = m.Ack()
+			}
+		}))
+	return func() error {
+		if _, err := b.js.PublishAsync(mqTopic, b.value); err != nil {
+			return err
+		}
+		select {
+		case <-answered:
+			return nil
+		case <-ctx.Done():
+			return ctx.Err()
+		}
 	}, err
 }
 
-func (b *natsBus) publish(_ context.Context, subscribers int, got func()) (func() error, error) {
-	for range subscribers {
-		if _, err := b.conn.Subscribe("news", func(*nats.Msg) { got() }); err != nil {
-			return nil, err
+func (b *natsBus) publish(ctx context.Context, how manner, subscribers int, got func()) (_ func() error, err error) {
+	if how != stored {
+		for ; subscribers > 0 && err == nil; subscribers-- {
+			err = b.subscribe(how, "", func(*nats.Msg) { got() })
 		}
+		return func() error { return b.conn.Publish("news", b.value) }, err
 	}
-	return func() error { return b.conn.Publish("news", b.value) }, nil
+	for ; subscribers > 0 && err == nil; subscribers-- {
+		err = b.consume(ctx, mqTopic, jetstream.AckNonePolicy, func(jetstream.Msg) { got() })
+	}
+	return func() error {
+		_, err := b.js.Publish(ctx, mqTopic, b.value)
+		return err
+	}, err
 }

@@ -20,7 +20,7 @@ var layers = map[string][]string{
 	"mq":                     {"mq/internal", "internal/beat", "zk", "wal/vfs"},
 	"mq/mqtest":              {"mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/partition":  {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
 	"mq/internal/pack":       {"wal", "internal"},
 	"mq/internal/meta":       {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/invariant"},
@@ -65,6 +65,7 @@ var layers = map[string][]string{
 
 	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
+	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/queues": {"mq/internal/api", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share"},
 }
 
@@ -77,7 +78,7 @@ var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/digestmd5", "internal/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup",
-	"mq/internal/share", "mq/internal/delay",
+	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 }
 
 var impure = []string{"net", "os", "time", "sync", "context", "log", "log/slog", "os/exec", "net/http"}

@@ -67,4 +67,6 @@ var rules = map[kmsg.Key]rule{
 	kmsg.DescribeShareGroupOffsets: ruled(1, (*access).describeShareGroupOffsets),
 	kmsg.AlterShareGroupOffsets:    ruled(0, (*access).alterShareGroupOffsets),
 	kmsg.DeleteShareGroupOffsets:   ruled(0, (*access).deleteShareGroupOffsets),
+
+	keyRelay: ruled(0, (*access).relay),
 }

@@ -530,7 +530,7 @@ func TestCheckTopicName(t *testing.T) {
 func FuzzRequest(f *testing.F) {
 	for key, a := range apis {
 		for v := a.min; v <= a.max; v++ {
-			req := kmsg.RequestForKey(key)
+			req := requestFor(key)
 			req.SetVersion(v)
 			f.Add(kmsg.NewRequestFormatter().AppendRequest(nil, req, 1)[4:])
 		}

@@ -42,6 +42,8 @@ type call struct {
 	done bool
 	// held is what a fetch answer holds of the server's budget for them.
 	held int64
+	// relayed is what an answer with relayed messages holds of the budget for those.
+	relayed int64
 }
 
 // errNoTopics is what the hello of a ZooKeeper client at the wrong port comes to.
@@ -74,7 +76,7 @@ func (cl *call) parseHeader(frame []byte) ([]byte, error) {
 	if n > 0 {
 		cl.clientID, rest = string(rest[:n]), rest[n:]
 	}
-	cl.req = kmsg.RequestForKey(cl.key)
+	cl.req = requestFor(cl.key)
 	cl.req.SetVersion(cl.version)
 	cl.flexible = cl.req.IsFlexible()
 	if !cl.flexible || !cl.api.serves(cl.version) {
@@ -130,7 +132,10 @@ func (cl *call) release() {
 	if cl.held > 0 {
 		cl.c.s.answers.put(cl.held)
 	}
-	cl.buf, cl.held = nil, 0
+	if cl.relayed > 0 {
+		cl.c.s.relays.room.put(cl.relayed)
+	}
+	cl.buf, cl.held, cl.relayed = nil, 0, 0
 }
 
 // reply answers. Any goroutine may call it.

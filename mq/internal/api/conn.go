@@ -38,6 +38,8 @@ type conn struct {
 	consumer *consumerSession
 	// shares is set if share sessions may depend on the connection. It belongs to the goroutine that reads.
 	shares *shareWaits
+	// relay is set by the first relay request. It belongs to the goroutine that reads.
+	relay *relayLink
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64

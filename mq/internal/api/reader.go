@@ -59,6 +59,7 @@ func (r *reader) read() {
 		r.s.backend.Queues.Disconnected(r.conn)
 	}
 	r.endConsumerSession()
+	r.relay.leave()
 	if errors.Is(err, errDraining) {
 		return // the writer closes when the queue is empty
 	}
@@ -216,7 +217,7 @@ func (r *reader) handle(a *api) error {
 	if err != nil {
 		return err
 	}
-	cl.kind, cl.arrived = cl.key, time.Since(r.s.meter.began)
+	cl.kind, cl.arrived = min(cl.key, relayKind), time.Since(r.s.meter.began)
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}

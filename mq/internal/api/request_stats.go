@@ -20,6 +20,8 @@ type RequestStats struct {
 const (
 	// followerFetch is where fetches of other brokers are counted: after all API keys.
 	followerFetch = kmsg.MaxKey + 1
+	// relayKind is where the one API is counted whose key is above those of Kafka.
+	relayKind = followerFetch + 1
 	// latencyBuckets reach from a microsecond to over an hour, four for each doubling.
 	latencyBuckets = 128
 	// latencyWindow is how far back quantiles look at least.
@@ -27,7 +29,7 @@ const (
 )
 
 // requestTimes has the latencies of each kind of request that was ever answered.
-type requestTimes [followerFetch + 1]atomic.Pointer[latencies]
+type requestTimes [relayKind + 1]atomic.Pointer[latencies]
 
 // latencies is a histogram. Writers only add; readers keep earlier copies, and subtract one to get what is recent.
 type latencies struct {
@@ -99,6 +101,8 @@ func (s *Server) Requests() map[string]RequestStats {
 		case l == nil:
 		case kind == followerFetch:
 			out["FetchFollower"] = l.stats()
+		case kind == relayKind:
+			out["Relay"] = l.stats()
 		case kind == int(keyFetch):
 			out["FetchConsumer"] = l.stats()
 		default:

@@ -60,6 +60,7 @@ type Server struct {
 	answers budget
 	// parked is for fetches that wait for data, by what they decode to. Those for which there is no room do not wait.
 	parked budget
+	relays relays
 	// ticks counts the janitor's rounds: the clock of idle and stalled connections.
 	ticks atomic.Int64
 	// turningAway counts the connections that are being told that there is no room.
@@ -93,6 +94,8 @@ func New(cfg Config, backend Backend) *Server {
 	s.decoded.init(cfg.QueuedBytesMax)
 	s.answers.init(cfg.QueuedBytesMax)
 	s.parked.init(cfg.QueuedBytesMax)
+	s.relays.room.init(cfg.QueuedBytesMax)
+	s.relays.hubs = map[Partition]*relayHub{}
 	s.mu.listeners = map[net.Listener]struct{}{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.wg.Go(s.janitor)

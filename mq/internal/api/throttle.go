@@ -124,7 +124,7 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	}
 	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
 	m.pause = min(m.use(quota.Request, 0), briefPause)
-	if cl.key == keyProduce {
+	if cl.key == keyProduce || cl.key == keyRelay {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
 	cl.c.mute(m.pause)
@@ -221,7 +221,7 @@ func (m *metered) tell(resp kmsg.Response) {
 
 // fetched counts an answer with records, and puts the pause into its frame: it is the first field.
 func (m *metered) fetched(cl *call, frame []byte) {
-	if cl.key != keyFetch && cl.key != int16(kmsg.ShareFetch) {
+	if cl.key != keyFetch && cl.key != int16(kmsg.ShareFetch) && cl.key != keyRelay {
 		return
 	}
 	pause, at := m.use(quota.Fetch, float64(len(frame))), 8

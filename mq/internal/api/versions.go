@@ -143,6 +143,8 @@ var apis = map[int16]*api{
 	keyDescribeShareGroupOffsets: {min: 0, max: 1, needs: (*meta.Image).Queues, handle: (*Server).describeShareGroupOffsets},
 	keyAlterShareGroupOffsets:    {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).alterShareGroupOffsets},
 	keyDeleteShareGroupOffsets:   {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).deleteShareGroupOffsets},
+
+	keyRelay: {handle: (*Server).relay},
 }
 
 // serves says whether version is one of the API's.

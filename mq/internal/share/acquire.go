@@ -137,7 +137,7 @@ func (p *Partition) admits(now int64, r *Record, l labels) bool {
 	}
 	window := p.set.DuplicateWindow
 	p.ids.forget(min(now, r.Timestamp) - window)
-	return p.set.Filter.matches(l.subject, r.Headers) && (window == 0 || len(l.id) == 0 || !p.ids.repeats(r, l.id, window))
+	return p.set.Filter.Matches(l.subject, r.Headers) && (window == 0 || len(l.id) == 0 || !p.ids.repeats(r, l.id, window))
 }
 
 // recallIDs learns again the ids that the last leader knew.

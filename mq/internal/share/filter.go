@@ -70,7 +70,8 @@ func (f *Filter) Text() (string, error) {
 	return strings.TrimSpace(b.String()), err
 }
 
-func (f *Filter) matches(subject []byte, headers batch.Headers) bool {
+// Matches says whether the filter wants a record with these headers, whose SubjectOf is subject.
+func (f *Filter) Matches(subject []byte, headers batch.Headers) bool {
 	if len(f.Subjects) > 0 && !slices.ContainsFunc(f.Subjects, func(pattern string) bool { return subjectMatches(pattern, subject) }) {
 		return false
 	}

@@ -1,6 +1,10 @@
 package share
 
-import "strconv"
+import (
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+)
 
 // The headers that mean something to queues. Their values are text, so that any client can write them.
 const (
@@ -58,6 +62,11 @@ func (f Fate) Message() string {
 type labels struct {
 	subject, id, queue []byte
 	ttl                int64
+}
+
+// SubjectOf returns the value of HeaderSubject.
+func SubjectOf(headers batch.Headers) []byte {
+	return labelsOf(&Record{Record: batch.Record{Headers: headers}}).subject
 }
 
 func labelsOf(r *Record) (l labels) {

@@ -91,7 +91,7 @@ func TestHeaderFilters(t *testing.T) {
 	} {
 		f, err := ParseFilter(text)
 		require.NoError(t, err)
-		require.Equal(t, want, f.matches(nil, r.Record().Headers), text)
+		require.Equal(t, want, f.Matches(nil, r.Record().Headers), text)
 	}
 	for _, text := range []string{`{"subject":["a"]}`, `{} {}`, `{"subjects":["a..b"]}`, `{"subjects":["a*"]}`, `orders.*`} {
 		_, err := ParseFilter(text)

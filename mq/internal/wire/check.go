@@ -70,6 +70,9 @@ func check(m Message, b []byte) (int, error) {
 func walk(m Message, b []byte) (walker, error) {
 	l, version := of(m, b)
 	if l == nil {
+		if _, own := m.(interface{ ChecksItself() }); own { // not one of kmsg's
+			return walker{budget: budget(len(b))}, nil
+		}
 		return walker{}, fmt.Errorf("wire: no layout of %T", m)
 	}
 	if version < 0 {

@@ -1,0 +1,243 @@
+package api
+
+import (
+	"crypto/rand"
+	"encoding/binary"
+	"log/slog"
+	"sync"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
+)
+
+const (
+	keyRelay  = relay.Key
+	relayPoll = relay.PollMillis * time.Millisecond
+	// relaySilenceMax is how long a client may leave the broker without a request to answer. Until then one that is cut off takes its turns in its groups.
+	relaySilenceMax = 10 * time.Second
+	// See relay.Limits.
+	relayBytesFree, relayBytesMax = 64 << 10, 32 << 20
+)
+
+// relays are the hubs of a server, by partition 0 of their topics. Lock order: relays.mu, relayHub.mu, conn.mu.
+type relays struct {
+	// room is for messages that wait for their clients, until they are written.
+	room budget
+	mu   sync.Mutex
+	hubs map[Partition]*relayHub
+}
+
+// relayHub lasts while it has links.
+type relayHub struct {
+	mu    sync.Mutex
+	core  *relay.Hub
+	links map[*relay.Member]*relayLink
+}
+
+// relayLink is a connection as a member of a hub. It has no goroutine: the reader of the publisher's connection answers the polls of the subscribers.
+type relayLink struct {
+	c      *conn
+	topic  string
+	log    Partition
+	hub    *relayHub
+	member *relay.Member
+	timer  *time.Timer
+
+	// The hub's mutex guards the rest.
+	rights   relay.Rights
+	judged   *meta.Image // that the rights are from
+	poll     *call
+	answered time.Time
+}
+
+// requestFor returns an empty request of an API that is served.
+func requestFor(key int16) kmsg.Request {
+	if key == keyRelay {
+		return new(relay.Request)
+	}
+	return kmsg.RequestForKey(key)
+}
+
+// offerRelay lists the API to our own clients. Kafka's tools would show it as unknown.
+func offerRelay(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
+	if req.ClientSoftwareName == relay.Software {
+		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyRelay})
+	}
+}
+
+// relay leaves the single operations to judgeLocked.
+func (a *access) relay(req *relay.Request, no *relay.Response) bool {
+	no.Code = a.need(acl.Describe, acl.Topic, string(req.Topic))
+	return no.Code == kerr.None
+}
+
+// relay answers a relay.Request.
+func (s *Server) relay(cl *call) {
+	req := cl.req.(*relay.Request)
+	l, code := s.relayLink(cl.c, req.Topic)
+	if code != kerr.None {
+		cl.reply(&relay.Response{Code: code})
+		return
+	}
+	h := l.hub
+	h.mu.Lock()
+	l.judgeLocked(cl.access)
+	for _, m := range h.core.Apply(l.member, req.Ops, &l.rights) {
+		h.links[m].answerLocked()
+	}
+	l.poll, *req = cl, relay.Request{} // a poll does not keep the frame
+	if l.member.HasMail() || l.answered.IsZero() {
+		l.answerAndUnlock()
+		return
+	}
+	cl.waiting = l
+	l.timer.Reset(relayPoll)
+	h.mu.Unlock()
+}
+
+// relayLink returns that of a connection, if the broker leads the topic's partition 0.
+func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
+	if c.relay == nil {
+		name := string(topic)
+		if InternalTopic(name) {
+			return nil, kerr.InvalidTopicException
+		}
+		log, code := s.backend.Logs.Find(name, 0)
+		if code != kerr.None {
+			return nil, code
+		}
+		c.relay = &relayLink{c: c, topic: name, log: log}
+		c.relay.join()
+	}
+	if c.relay.topic != string(topic) {
+		return nil, kerr.InvalidRequest
+	}
+	return c.relay, c.relay.log.ListOffset(-1, OffsetLatest, true, false).Code
+}
+
+func (l *relayLink) join() {
+	var address [8]byte
+	_, _ = rand.Read(address[:])
+	defer l.log.Watch(l, false)
+	all := &l.c.s.relays
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	if l.hub = all.hubs[l.log]; l.hub == nil {
+		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.room.all})
+		l.hub = &relayHub{core: core, links: map[*relay.Member]*relayLink{}}
+		all.hubs[l.log] = l.hub
+	}
+	l.hub.mu.Lock()
+	defer l.hub.mu.Unlock()
+	l.member = l.hub.core.Join(binary.BigEndian.Uint64(address[:]))
+	l.hub.links[l.member], l.timer = l, time.AfterFunc(relayPoll, l.expire)
+}
+
+// leave ends a link, which may be nil, when its connection is no longer read.
+func (l *relayLink) leave() {
+	if l == nil {
+		return
+	}
+	l.log.Unwatch(l)
+	all := &l.c.s.relays
+	all.mu.Lock()
+	defer all.mu.Unlock()
+	l.hub.mu.Lock()
+	defer l.hub.mu.Unlock()
+	l.timer.Stop()
+	all.room.put(l.hub.core.Leave(l.member))
+	if delete(l.hub.links, l.member); len(l.hub.links) == 0 {
+		delete(all.hubs, l.log)
+	}
+}
+
+// judgeLocked works the client's rights out, once for each image.
+func (l *relayLink) judgeLocked(a *access) {
+	if l.rights.Subscribe != nil && (a == nil || a.img == l.judged) {
+		return
+	}
+	writes := func(topic string) kerr.Code {
+		if a.can(acl.Write, acl.Topic, topic) {
+			return kerr.None
+		}
+		return kerr.TopicAuthorizationFailed
+	}
+	l.rights.Refusals = relay.Refusals{Publish: writes(l.topic), Answer: writes(l.topic + relay.RepliesSuffix)}
+	l.rights.Subscribe = func(group string) kerr.Code {
+		if code := a.need(acl.Read, acl.Topic, l.topic); code != kerr.None || group == "" {
+			return code
+		}
+		return a.need(acl.Read, acl.Group, group)
+	}
+	if a != nil {
+		l.judged = a.img
+		l.hub.core.Review(l.member, &l.rights)
+	}
+}
+
+// takeLocked ends the poll, and returns it with its answer.
+func (l *relayLink) takeLocked() (*call, []byte) {
+	cl, resp := l.poll, relay.Response{Refusals: l.rights.Refusals}
+	resp.Ops, cl.relayed = l.hub.core.Take(l.member)
+	l.poll, l.answered = nil, time.Now()
+	return cl, resp.AppendTo(cl.begin())
+}
+
+// answerLocked has the connection's writer answer the poll, if there is one.
+func (l *relayLink) answerLocked() {
+	if l.poll != nil {
+		cl, frame := l.takeLocked()
+		cl.inline = false
+		cl.end(frame)
+	}
+}
+
+// answerAndUnlock is for the connection's reader, which writes the answer itself.
+func (l *relayLink) answerAndUnlock() {
+	if l.poll == nil {
+		l.hub.mu.Unlock()
+		return
+	}
+	cl, frame := l.takeLocked()
+	l.hub.mu.Unlock()
+	cl.end(frame)
+}
+
+// cut implements longPoll.
+func (l *relayLink) cut() {
+	l.hub.mu.Lock()
+	l.answerAndUnlock()
+}
+
+// Wake implements Watcher. The partition may have another leader, which the client learns with its next request.
+func (l *relayLink) Wake() { l.timer.Reset(0) }
+
+// Note implements Watcher.
+func (l *relayLink) Note() {}
+
+// expire ends a poll that has waited long enough, or the connection of a client that has stopped polling.
+func (l *relayLink) expire() {
+	l.hub.mu.Lock()
+	if l.hub.links[l.member] == nil {
+		l.hub.mu.Unlock()
+		return
+	}
+	l.answerLocked()
+	l.c.mu.Lock()
+	if time.Now().Before(l.c.mu.muted) { // the silence is the quota's doing
+		l.answered = time.Now()
+	}
+	l.c.mu.Unlock()
+	silent := !l.answered.IsZero() && time.Since(l.answered) > relaySilenceMax
+	l.timer.Reset(relayPoll)
+	l.hub.mu.Unlock()
+	if silent {
+		l.c.s.connLog.log(slog.LevelInfo, "connection closed", "remote", l.c.remote, "err", "the client of a relay has stopped polling")
+		l.c.close()
+	}
+}

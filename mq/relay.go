@@ -1,0 +1,277 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
+)
+
+var (
+	// ErrNoResponders is returned by Relay.Request when no subscription wants the question.
+	ErrNoResponders = errors.New("mq: no subscription wants the question")
+	// ErrMessagesLost says that messages of a Relay may have been lost: a connection broke, or a subscriber fell too far behind.
+	ErrMessagesLost = errors.New("mq: relayed messages may have been lost")
+)
+
+// Relay publishes messages to the subscribers that are connected at that moment, and asks them questions. Nothing is stored and nothing is acknowledged: a
+// message arrives at most once, and those of one Relay arrive in order. Use a Queue for messages that must not be lost. All methods are safe for concurrent use.
+//
+// A relay has one connection, to the leader of its topic's partition 0, and follows that leader. The topic also names the rights that it needs. Where the leader
+// cannot relay (Apache Kafka, earlier releases) the messages go through the topic as records, so use the topic for nothing else.
+type Relay struct {
+	c        *Client
+	topic    string
+	lane     int32
+	ctx      context.Context // ends with the relay
+	cancel   context.CancelFunc
+	wake     chan struct{}  // for run
+	wg       sync.WaitGroup // run, and the subscriptions
+	handlers callback
+	end      ending
+	askers   askers
+
+	mu struct {
+		sync.Mutex
+		closed bool
+		// While the relay is connected it has either link or producer. Otherwise err says why not.
+		link     *relayLink
+		producer *Producer
+		err      error
+		changed  chan struct{} // closed when these change or the link has room again; nil unless a caller waits
+		subs     map[uint64]*Subscription
+		builder  batch.Builder
+		lost     error // for the next Flush
+	}
+}
+
+// OpenRelay returns a relay once it is connected. The topic is created if it is missing. ctx bounds the opening only. Errors: ctx's, ErrClosed, those of CreateTopic.
+func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
+	r := &Relay{c: c, topic: topic, lane: c.pool.newLane(), wake: make(chan struct{}, 1), end: newEnding()}
+	r.mu.subs = map[uint64]*Subscription{}
+	if err := c.ensureTopic(ctx, topic, nil); err != nil {
+		return nil, r.failed("open", err)
+	}
+	r.ctx, r.cancel = context.WithCancel(c.pool.ctx)
+	r.wg.Go(r.run)
+	err := c.adopt(r)
+	if err == nil {
+		err = r.lockConnected(ctx)
+	}
+	if err != nil {
+		_ = r.Close()
+		return nil, r.failed("open", err)
+	}
+	r.mu.Unlock()
+	return r, nil
+}
+
+// Publish sends a message to every subscription that wants it, and does not wait for the broker. It waits, within ctx, while the relay is not connected or a
+// megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may reuse it at once.
+//
+// Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
+func (r *Relay) Publish(ctx context.Context, m *Message) error {
+	stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
+	if stored != nil {
+		err = r.store(ctx, stored, m)
+	}
+	return r.failed("publish to", err)
+}
+
+// Flush returns when the broker has passed on all that was published before. Errors: ctx's, ErrClosed, and ErrMessagesLost if a message since the last Flush may
+// not have reached the broker.
+func (r *Relay) Flush(ctx context.Context) error {
+	err := r.lockConnected(ctx)
+	if err != nil {
+		return r.failed("flush", err)
+	}
+	if stored := r.mu.producer; stored != nil {
+		r.mu.Unlock()
+		err = r.storeError(stored.Flush(ctx))
+	} else {
+		w, confirmed := newAsker(), false
+		defer r.askers.forget(w)
+		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.askers.expect(w)})
+		r.mu.Unlock()
+		if err = r.askers.await(ctx, w, func(*Message, error) bool { confirmed = true; return false }); !confirmed {
+			err = cmp.Or(err, ctx.Err())
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	err, r.mu.lost = cmp.Or(r.mu.lost, err), nil
+	return r.failed("flush", err)
+}
+
+// Request publishes a question and returns the first answer, which a subscriber gives with Message.Reply. Give ctx a deadline: a responder that fails does
+// not answer. Errors: ErrNoResponders, ErrMessagesLost if the relay's connection breaks meanwhile, and those of Publish.
+func (r *Relay) Request(ctx context.Context, question *Message) (answer *Message, err error) {
+	if err = r.ask(ctx, question, func(m *Message, _ error) bool { answer = m; return false }); answer == nil {
+		err = cmp.Or(err, ctx.Err())
+	}
+	return answer, r.failed("request from", err)
+}
+
+// RequestMany is Request that yields every answer, until the loop is left or ctx ends. An error is the last thing yielded; the end of ctx is none, once the
+// question is on its way.
+func (r *Relay) RequestMany(ctx context.Context, question *Message) iter.Seq2[*Message, error] {
+	return func(yield func(*Message, error) bool) {
+		if err := r.ask(ctx, question, yield); err != nil {
+			yield(nil, r.failed("request from", err))
+		}
+	}
+}
+
+func (r *Relay) ask(ctx context.Context, question *Message, yield func(*Message, error) bool) error {
+	w := newAsker()
+	defer r.askers.forget(w)
+	switch stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, question, w); {
+	case err != nil:
+		return err
+	case stored != nil:
+		return r.askStored(ctx, stored, question, yield)
+	}
+	return r.askers.await(ctx, w, yield)
+}
+
+// relayed says where a message has come from. question is 0 unless the broker has relayed a question.
+type relayed struct {
+	r               *Relay
+	asker, question uint64
+}
+
+func (from *relayed) reply(ctx context.Context, question, answer *Message) error {
+	r := from.r
+	if from.question == 0 && question.replyTo == "" {
+		return r.failed("reply in", errNoQuestion)
+	}
+	// If the leader has changed since the question came, the answer finds no asker and is dropped.
+	stored, err := r.send(ctx, relay.Op{Kind: relay.Answer, ID: from.question, Peer: from.asker}, answer, nil)
+	if stored != nil && question.replyTo != "" {
+		var record *Record
+		if record, err = question.answerRecord(r.topic, answer); err == nil {
+			err = r.storeError(stored.SendSync(ctx, record))
+		}
+	}
+	return r.failed("reply in", err)
+}
+
+// send checks a message and gives it to the link, as w's question unless w is nil. If the leader does not relay, it returns the producer to use instead.
+func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *asker) (*Producer, error) {
+	if m == nil {
+		return nil, errNilMessage
+	}
+	if m.Delay != 0 || m.Priority != 0 || m.TTL != 0 {
+		return nil, errors.New("relayed messages have no Delay, Priority or TTL")
+	}
+	all, err := m.allHeaders()
+	if err != nil {
+		return nil, err
+	}
+	headers := recordHeaders(make([]batch.RecordHeader, 0, 8), all)
+	if size := batch.SizeOf(m.Key, m.Value, headers); size > relay.MessageBytesMax {
+		return nil, fmt.Errorf("%w: %d bytes, want %d at most", ErrMessageTooLarge, size, relay.MessageBytesMax)
+	}
+	if err := r.lockConnected(ctx); err != nil {
+		return nil, err
+	}
+	defer r.mu.Unlock()
+	switch l := r.mu.link; {
+	case l == nil:
+		return r.mu.producer, nil
+	case op.Kind == relay.Publish && l.refusals.Publish != kerr.None:
+		return nil, Error(l.refusals.Publish)
+	case op.Kind == relay.Answer && l.refusals.Answer != kerr.None:
+		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Answer))
+	case w != nil:
+		op.ID = r.askers.expect(w)
+	}
+	op.Body = relay.Encode(&r.mu.builder, m.Key, m.Value, headers)
+	r.mu.link.addLocked(op)
+	return nil, nil
+}
+
+func recordHeaders(dst []batch.RecordHeader, headers []Header) []batch.RecordHeader {
+	for _, h := range headers {
+		dst = append(dst, batch.RecordHeader(h))
+	}
+	return dst
+}
+
+// lockConnected waits until the relay can take a message. Unless it fails, it returns with the mutex held.
+func (r *Relay) lockConnected(ctx context.Context) error {
+	for err := ctx.Err(); ; {
+		if r.ctx.Err() != nil {
+			return ErrClosed
+		} else if err != nil {
+			return err
+		}
+		r.mu.Lock()
+		if r.mu.producer != nil || r.mu.link != nil && len(r.mu.link.next.Ops) < relayUnsentBytes {
+			return nil
+		}
+		if r.mu.changed == nil {
+			r.mu.changed = make(chan struct{})
+		}
+		changed, why := r.mu.changed, r.mu.err
+		r.mu.Unlock()
+		if why != nil && !temporary(why) {
+			return why
+		}
+		select {
+		case <-changed:
+		case <-r.ctx.Done():
+		case <-ctx.Done():
+			if err = ctx.Err(); why != nil {
+				err = &refreshError{err, why}
+			}
+		}
+	}
+}
+
+func (r *Relay) changedLocked() {
+	if r.mu.changed != nil {
+		close(r.mu.changed)
+		r.mu.changed = nil
+	}
+}
+
+// Close takes up to 2 s to send what was published, ends the subscriptions and waits for their handlers. Called from a handler it returns at once, and the
+// rest happens behind that. It is idempotent.
+func (r *Relay) Close() error {
+	r.mu.Lock()
+	again, connected := r.mu.closed, r.mu.link != nil || r.mu.producer != nil
+	r.mu.closed = true
+	r.mu.Unlock()
+	if again {
+		r.end.again()
+		return nil
+	}
+	r.end.end([]*callback{&r.handlers}, func() {
+		if connected {
+			ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
+			defer cancel()
+			_ = r.Flush(ctx) // a caller that wants to know has flushed
+		}
+		r.cancel()
+		r.wg.Wait()
+		r.c.disown(r)
+	})
+	return nil
+}
+
+func (r *Relay) called() *callback { return &r.handlers }
+
+// failed names the relay in an error, which may be nil.
+func (r *Relay) failed(op string, err error) error {
+	if err == nil {
+		return nil
+	}
+	return &OpError{Op: op, Subject: "relay " + r.topic, Err: err}
+}

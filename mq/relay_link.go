@@ -1,0 +1,221 @@
+package mq
+
+import (
+	"bytes"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+const (
+	// relayUnsentBytes is from where on publishers wait. Messages gather while relayFlyingMax requests have no answer, and leave as one.
+	relayUnsentBytes = 1 << 20
+	relayFlyingMax   = 4
+	relayPoll        = relay.PollMillis * time.Millisecond
+)
+
+// run connects the relay to its topic's leader, again and again, until the relay ends.
+func (r *Relay) run() {
+	c := r.c
+	c.meta.want(false, r.topic)
+	c.meta.listen(r)
+	defer c.meta.unlisten(r)
+	defer c.pool.closeLane(r.lane)
+	for failures := 1; ; failures++ {
+		began := time.Now()
+		err := r.connect()
+		r.mu.Lock()
+		r.mu.err = err
+		for _, s := range r.mu.subs {
+			if !temporary(err) && !errors.Is(err, ErrClosed) {
+				s.answeredLocked(err)
+			}
+		}
+		r.changedLocked()
+		r.mu.Unlock()
+		if c.meta.kick(); time.Since(began) > relayPoll {
+			failures = 1
+		}
+		if c.sleep(r.ctx, c.pool.backoff(failures, c.cfg.RetryBackoffMax)) != nil {
+			return
+		}
+	}
+}
+
+func (r *Relay) metadataChanged(*clusterView) { signal(r.wake) }
+
+// leader returns the address of the broker that relays; nothing if none does.
+func (r *Relay) leader() string {
+	view := r.c.meta.current()
+	id, _, ok := view.leader(r.topic, 0)
+	if !ok {
+		return ""
+	}
+	addr, _ := view.addr(id)
+	return addr
+}
+
+// connect serves the relay through one connection, and returns why that has ended.
+func (r *Relay) connect() error {
+	addr := r.leader()
+	if addr == "" {
+		return ErrLeaderNotAvailable
+	}
+	conn, err := r.c.pool.get(r.ctx, addr, r.lane)
+	if err != nil {
+		return err
+	}
+	defer conn.fail(ErrClosed)
+	if _, relays := conn.versions[relay.Key]; !relays {
+		return r.runStored()
+	}
+	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
+	l.done = l.take
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for l.sendLocked(); l.err == nil; {
+		r.mu.Unlock()
+		select {
+		case <-r.wake:
+		case <-r.ctx.Done():
+		}
+		r.mu.Lock()
+		if r.ctx.Err() != nil {
+			l.failLocked(ErrClosed)
+		} else if now := r.leader(); now != addr && now != "" {
+			l.failLocked(ErrNotLeaderOrFollower)
+		}
+	}
+	return l.err
+}
+
+// relayLink is a connection to a broker that relays. Callers send its requests, and the connection's reader takes the answers. The relay's mutex guards it.
+type relayLink struct {
+	r        *Relay
+	conn     *clientConn
+	done     func([]byte, error) // take
+	next     relay.Request
+	refusals relay.Refusals
+	// Requests are numbered from 1. published is the last one with a message, and may be next.
+	sent, answered, published int64
+	err                       error
+}
+
+func (l *relayLink) addLocked(op relay.Op) {
+	if l.next.Ops.Add(op); op.Kind == relay.Publish && op.ID == 0 {
+		l.published = l.sent + 1
+	}
+	l.sendLocked()
+}
+
+// sendLocked sends the operations that wait, or a poll if the broker has no request left to answer.
+func (l *relayLink) sendLocked() {
+	if flying := l.sent - l.answered; l.err != nil || flying == relayFlyingMax || flying > 0 && len(l.next.Ops) == 0 {
+		return
+	}
+	f := newFrame()
+	f.b = appendRequest(f.b, &l.next, l.conn.clientID)
+	l.next.Ops = l.next.Ops[:0]
+	l.sent++
+	if err := l.conn.send(f, relayPoll+slowAfter, relayPoll+l.r.c.cfg.RequestTimeout, l.done); err != nil {
+		l.failLocked(err)
+	}
+	l.r.changedLocked()
+}
+
+func (l *relayLink) failLocked(err error) {
+	if l.err != nil {
+		return
+	}
+	r := l.r
+	l.err, r.mu.link = err, nil
+	if !errors.Is(err, ErrClosed) {
+		err = oneLine(ErrMessagesLost, err)
+	}
+	if l.published > l.answered {
+		r.mu.lost = err
+	}
+	r.askers.fail(err)
+	signal(r.wake)
+}
+
+// take reads an answer.
+func (l *relayLink) take(body []byte, err error) {
+	var resp relay.Response
+	if err == nil {
+		if err = wire.Decode(&resp, body); err != nil {
+			err = fmt.Errorf("%w: %w", ErrProtocol, err)
+		} else {
+			err = codeError(int16(resp.Code))
+		}
+	}
+	if resp.ThrottleMillis > 0 {
+		l.conn.throttled(time.Duration(resp.ThrottleMillis) * time.Millisecond)
+	}
+	r := l.r
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if err != nil || l.err != nil {
+		l.failLocked(err)
+		return
+	}
+	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.published > l.answered {
+		r.mu.lost = oneLine(ErrMessagesLost, refused)
+	}
+	if l.refusals, l.answered = resp.Refusals, l.answered+1; l.answered == 1 {
+		r.mu.link, r.mu.err = l, nil
+		for _, s := range r.mu.subs {
+			l.next.Ops.Add(s.op)
+		}
+	}
+	l.sendLocked()
+	for op, ok := resp.Ops.Next(); ok; op, ok = resp.Ops.Next() {
+		if len(body) > 2*len(op.Body)+messageBytes { // a message that waits must not keep the memory of many others
+			op.Body = bytes.Clone(op.Body)
+		}
+		r.receiveLocked(op)
+	}
+}
+
+func (r *Relay) receiveLocked(op relay.Op) {
+	switch op.Kind {
+	case relay.Deliver:
+		m := r.message(op)
+		for id, n := binary.Uvarint(op.Meta); n > 0; id, n = binary.Uvarint(op.Meta) {
+			if op.Meta = op.Meta[n:]; r.mu.subs[id] != nil {
+				r.mu.subs[id].push(arrival{message: m, bytes: len(op.Body)})
+			}
+		}
+	case relay.Answer:
+		r.askers.tell(op.ID, r.message(relay.Op{Body: op.Body}), nil)
+	case relay.Unheard:
+		r.askers.tell(op.ID, nil, ErrNoResponders)
+	case relay.Done:
+		if err := codeError(int16(op.Peer)); r.mu.subs[op.ID] != nil {
+			r.mu.subs[op.ID].answeredLocked(err)
+		} else {
+			r.askers.tell(op.ID, nil, err)
+		}
+	case relay.Lost:
+		for _, s := range r.mu.subs {
+			s.push(arrival{err: errBrokerDropped})
+		}
+	}
+}
+
+// message returns that of an operation, and keeps its body.
+func (r *Relay) message(op relay.Op) *Message {
+	both := &struct {
+		Message
+		from relayed
+	}{from: relayed{r, op.Peer, op.ID}}
+	m, record := &both.Message, relay.Decode(op.Body)
+	m.read(&record)
+	m.Topic, m.Offset, m.Timestamp, m.TTL, m.relayed = r.topic, -1, time.Time{}, 0, &both.from
+	m.Headers = m.Headers[:len(m.Headers):len(m.Headers)] // subscribers share them, and may append
+	return m
+}
