@@ -4,9 +4,11 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net/http"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/metrics"
 )
 
 // ErrNotServing is what the error of Health wraps while a broker runs and cannot do all that clients may ask.
@@ -46,6 +48,25 @@ func (c *Cluster) Ready(ctx context.Context) error {
 		}
 	}
 	return err
+}
+
+// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to Kafka's. The controller adds
+// those of the whole cluster, such as the lag of groups, under the names of kafka_exporter. The query scope=broker or scope=cluster selects one of the
+// two sets on any broker. docs/monitoring.md lists them.
+//
+// The handler asks for no password, and tells the names of all topics and groups.
+func (b *Broker) MetricsHandler() http.Handler {
+	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.broker} }, false)
+}
+
+// MetricsHandler is Broker.MetricsHandler for all running brokers, whose series have a label broker.
+func (c *Cluster) MetricsHandler() http.Handler {
+	return metrics.Handler(func() (all []*broker.Broker) {
+		for _, id := range c.IDs() {
+			all = append(all, c.cluster.Broker(id))
+		}
+		return all
+	}, true)
 }
 
 // BrokerStats is what a broker has done and holds. Counters begin at zero when it starts.

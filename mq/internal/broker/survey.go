@@ -1,0 +1,163 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+)
+
+// Survey is the whole cluster as one broker finds it.
+type Survey struct {
+	Image *meta.Image
+	// Listener is the name of the broker's first one.
+	Listener string
+	Brokers  []BrokerSurvey
+}
+
+// BrokerSurvey is what one broker says of the partitions that it leads and the groups that it coordinates. With an Err parts are missing.
+type BrokerSurvey struct {
+	ID             int32
+	Err            error
+	Oldest, Newest map[group.TopicPartition]int64
+	Offsets        []kmsg.OffsetFetchResponseGroup
+	Shares         []kmsg.DescribeShareGroupOffsetsResponseGroup
+	// Members are by group: of consumer groups, and of share groups.
+	Members, ShareMembers map[string]int
+}
+
+// How many groups, and how many topics, a survey names in one request.
+const surveyGroupsMax, surveyTopicsMax = 100, 1000
+
+// Controls reports whether this broker is the controller.
+func (b *Broker) Controls() bool { return b.admin.Controls() }
+
+// Survey asks all live brokers side by side, this one too, as a client would and without a second attempt.
+func (b *Broker) Survey(ctx context.Context) Survey {
+	s := Survey{Image: b.image.Load(), Listener: b.cfg.Listeners[0].Name}
+	s.Brokers = make([]BrokerSurvey, len(s.Image.Brokers))
+	var wg sync.WaitGroup
+	for i, id := range s.Image.BrokerIDs() {
+		q := &surveyor{BrokerSurvey: &s.Brokers[i]}
+		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
+		wg.Go(func() {
+			if q.conn, q.Err = b.dialBroker(ctx, id); q.Err != nil {
+				return
+			}
+			defer q.conn.close()
+			defer context.AfterFunc(ctx, q.conn.close)()
+			q.Oldest, q.Newest = q.offsets(s.Image, api.OffsetEarliest), q.offsets(s.Image, api.OffsetLatest)
+			q.groups()
+		})
+	}
+	wg.Wait()
+	return s
+}
+
+// surveyor asks one broker.
+type surveyor struct {
+	*BrokerSurvey
+	conn *peerConn
+}
+
+// surveyAsk returns an empty answer if there is none.
+func surveyAsk[R kmsg.Response](q *surveyor, req kmsg.Request) R {
+	resp, err := q.conn.ask(req)
+	if err != nil {
+		q.conn.close()
+		q.Err, resp = errors.Join(q.Err, err), req.ResponseKind()
+	}
+	return resp.(R)
+}
+
+// ok takes note of a refusal.
+func (q *surveyor) ok(code int16) bool {
+	if code != 0 && q.Err == nil {
+		q.Err = fmt.Errorf("refused: %v", kerr.Code(code))
+	}
+	return code == 0
+}
+
+func (q *surveyor) offsets(img *meta.Image, at int64) map[group.TopicPartition]int64 {
+	var topics []kmsg.ListOffsetsRequestTopic
+	for _, t := range img.Topics {
+		asked := kmsg.ListOffsetsRequestTopic{Topic: t.Name}
+		for i := range t.Partitions {
+			if img.Leader(&t.Partitions[i]) == q.ID {
+				asked.Partitions = append(asked.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: int32(i), Timestamp: at})
+			}
+		}
+		if asked.Partitions != nil {
+			topics = append(topics, asked)
+		}
+	}
+	found := map[group.TopicPartition]int64{}
+	for some := range slices.Chunk(topics, surveyTopicsMax) {
+		for _, t := range surveyAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
+			for _, p := range t.Partitions {
+				if q.ok(p.ErrorCode) {
+					found[group.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
+				}
+			}
+		}
+	}
+	return found
+}
+
+func (q *surveyor) groups() {
+	list, byType := surveyAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5}), map[string][]string{}
+	q.ok(list.ErrorCode)
+	for _, g := range list.Groups {
+		byType[g.GroupType] = append(byType[g.GroupType], g.Group)
+	}
+	for names := range slices.Chunk(byType["classic"], surveyGroupsMax) {
+		for _, g := range surveyAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Members[g.Group] = len(g.Members)
+			}
+		}
+		q.committed(names)
+	}
+	for names := range slices.Chunk(byType["consumer"], surveyGroupsMax) {
+		for _, g := range surveyAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Members[g.Group] = len(g.Members)
+			}
+		}
+		q.committed(names)
+	}
+	for names := range slices.Chunk(byType["share"], surveyGroupsMax) {
+		req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
+		for _, g := range surveyAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {
+			if q.ok(g.ErrorCode) {
+				q.ShareMembers[g.GroupID] = len(g.Members)
+				req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: g.GroupID})
+			}
+		}
+		for _, g := range surveyAsk[*kmsg.DescribeShareGroupOffsetsResponse](q, req).Groups {
+			if q.ok(g.ErrorCode) {
+				q.Shares = append(q.Shares, g)
+			}
+		}
+	}
+}
+
+func (q *surveyor) committed(names []string) {
+	req := &kmsg.OffsetFetchRequest{Version: 8}
+	for _, name := range names {
+		req.Groups = append(req.Groups, kmsg.OffsetFetchRequestGroup{Group: name})
+	}
+	for _, g := range surveyAsk[*kmsg.OffsetFetchResponse](q, req).Groups {
+		if q.ok(g.ErrorCode) {
+			q.Offsets = append(q.Offsets, g)
+		}
+	}
+}

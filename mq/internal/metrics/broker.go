@@ -1,0 +1,129 @@
+package metrics
+
+import (
+	"maps"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+)
+
+const (
+	replicaManager = "kafka_server_replicamanager_"
+	topicMetrics   = "kafka_server_brokertopicmetrics_"
+	requestMetrics = "kafka_network_requestmetrics_"
+	controller     = "kafka_controller_kafkacontroller_"
+)
+
+type brokerState struct {
+	broker.Stats
+	healthy bool
+}
+
+var brokerColumns = []column[*brokerState]{
+	{"vivarium_broker_healthy", "1 while the broker serves in full.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
+	{"vivarium_broker_uptime_seconds", "Time since the broker started.", func(s *brokerState) int64 { return int64(s.Uptime.Seconds()) }},
+	{replicaManager + "partitioncount", "Replicas on the broker.", func(s *brokerState) int64 { return int64(len(s.Replicas)) }},
+	{replicaManager + "leadercount", "Partitions that the broker leads.", func(s *brokerState) int64 { return int64(s.Leaders) }},
+	{replicaManager + "underreplicatedpartitions", "Led partitions that lack an in-sync replica.", func(s *brokerState) int64 { return int64(s.UnderReplicated) }},
+	{replicaManager + "underminisrpartitioncount", "Led partitions that refuse acks=all.", func(s *brokerState) int64 { return int64(s.UnderMinInsync) }},
+	{replicaManager + "offlinereplicacount", "Replicas whose logs have failed.", func(s *brokerState) int64 { return int64(s.OfflineReplicas) }},
+	{replicaManager + "isrshrinks_total", "Times that an in-sync set shrank.", func(s *brokerState) int64 { return s.ISRShrinks }},
+	{replicaManager + "isrexpands_total", "Times that an in-sync set grew.", func(s *brokerState) int64 { return s.ISRExpands }},
+	{controller + "activecontrollercount", "1 on the controller.", func(s *brokerState) int64 { return oneIf(s.Controller) }},
+	{controller + "offlinepartitionscount", "Partitions without a leader, on the controller.", func(s *brokerState) int64 { return oneIf(s.Controller) * int64(s.OfflinePartitions) }},
+	{"kafka_controller_controllerstats_uncleanleaderelections_total", "Unclean elections that the broker won.", func(s *brokerState) int64 { return s.UncleanElections }},
+	{"kafka_server_sessionexpirelistener_zookeeperexpires_total", "ZooKeeper sessions that ended.", func(s *brokerState) int64 { return s.SessionsExpired }},
+	{topicMetrics + "replicationbytesin_total", "Bytes copied from leaders.", func(s *brokerState) int64 { return s.Traffic.ReplicationBytesIn }},
+	{topicMetrics + "replicationbytesout_total", "Bytes sent to followers.", func(s *brokerState) int64 { return s.Traffic.ReplicationBytesOut }},
+	{"vivarium_compaction_running", "1 while a log is being compacted.", func(s *brokerState) int64 { return oneIf(s.Compaction.Topic != "") }},
+	{"vivarium_compaction_dirty_bytes", "Size of the full segments that are not compacted.", func(s *brokerState) int64 { return s.Compaction.DirtyBytes }},
+	{"vivarium_compaction_runs_total", "Compactions that ended.", func(s *brokerState) int64 { return s.Compaction.Runs }},
+	{"vivarium_compaction_failures_total", "Compactions that failed.", func(s *brokerState) int64 { return s.Compaction.Failures }},
+	{"vivarium_compaction_read_bytes_total", "Bytes read, also by the running compaction.", func(s *brokerState) int64 { return s.Compaction.BytesRead }},
+	{"vivarium_compaction_removed_records_total", "Records removed by compaction.", func(s *brokerState) int64 { return s.Compaction.RecordsRemoved }},
+}
+
+// As in Kafka, the series without a topic is the sum.
+var trafficColumns = []column[broker.Traffic]{
+	{topicMetrics + "messagesin_total", "Records appended as a leader.", func(t broker.Traffic) int64 { return t.RecordsIn }},
+	{topicMetrics + "bytesin_total", "Bytes appended as a leader.", func(t broker.Traffic) int64 { return t.BytesIn }},
+	{topicMetrics + "bytesout_total", "Bytes sent to consumers.", func(t broker.Traffic) int64 { return t.BytesOut }},
+	{topicMetrics + "totalproducerequests_total", "Partitions in produce requests.", func(t broker.Traffic) int64 { return t.Produces }},
+	{topicMetrics + "failedproducerequests_total", "Partitions in produce requests that failed.", func(t broker.Traffic) int64 { return t.FailedProduces }},
+	{topicMetrics + "totalfetchrequests_total", "Partitions in fetches of consumers.", func(t broker.Traffic) int64 { return t.Fetches }},
+	{topicMetrics + "failedfetchrequests_total", "Partitions in fetches of consumers that failed.", func(t broker.Traffic) int64 { return t.FailedFetches }},
+}
+
+// As in Kafka, the series of kafka_cluster_partition are 0 on followers.
+var replicaColumns = []column[*broker.ReplicaStats]{
+	{"kafka_log_log_size", "Bytes in the log.", func(r *broker.ReplicaStats) int64 { return r.Bytes }},
+	{"kafka_log_log_logstartoffset", "First offset of the log.", func(r *broker.ReplicaStats) int64 { return r.LogStart }},
+	{"kafka_log_log_logendoffset", "Offset after the last record of the log.", func(r *broker.ReplicaStats) int64 { return r.LogEnd }},
+	{"kafka_cluster_partition_replicascount", "Replicas, on the leader.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.Replicas) }},
+	{"kafka_cluster_partition_insyncreplicascount", "In-sync replicas, on the leader.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.InSync) }},
+	{"kafka_cluster_partition_underreplicated", "1 on a leader that lacks an in-sync replica.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.Replicas) }},
+	{"kafka_cluster_partition_atminisr", "1 on a leader that can spare no replica.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync == r.MinInsync) }},
+	{"kafka_cluster_partition_underminisr", "1 on a leader that refuses acks=all.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.MinInsync) }},
+	{"kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions hold back.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * (r.HighWatermark - r.LastStable) }},
+}
+
+// appendRows adds a row for each entry of a map, with its key as a label.
+func appendRows[T any](rows []row[T], l labels, label string, m map[string]T) []row[T] {
+	for _, key := range slices.Sorted(maps.Keys(m)) {
+		rows = append(rows, row[T]{l.with(label, key), m[key]})
+	}
+	return rows
+}
+
+// counts writes rows that are nothing but a number.
+func counts(p *page, name, help string, rows []row[int]) {
+	table(p, rows, []column[int]{{name, help, func(n int) int64 { return int64(n) }}})
+}
+
+func (p *page) brokers(all []*broker.Broker, labelled bool) {
+	var (
+		states      []row[*brokerState]
+		traffic     []row[broker.Traffic]
+		replicas    []row[*broker.ReplicaStats]
+		requests    []row[api.RequestStats]
+		connections []row[int]
+	)
+	for _, b := range all {
+		s, l := &brokerState{b.Stats(), b.Health() == nil}, none
+		if labelled {
+			l = l.with("broker", strconv.Itoa(int(b.ID())))
+		}
+		states = append(states, row[*brokerState]{l, s})
+		traffic = appendRows(append(traffic, row[broker.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
+		requests, connections = appendRows(requests, l, "request", s.Requests), appendRows(connections, l, "listener", s.Connections)
+		for i := range s.Replicas {
+			r := &s.Replicas[i]
+			replicas = append(replicas, row[*broker.ReplicaStats]{l.partition(r.Topic, r.Partition), r})
+		}
+	}
+	table(p, states, brokerColumns)
+	p.family("vivarium_compaction_seconds_total", "Time of the compactions that ended.")
+	for _, s := range states {
+		p.float(s.labels, s.of.Compaction.Time.Seconds())
+	}
+	counts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
+	p.requests(requests)
+	table(p, traffic, trafficColumns)
+	table(p, replicas, replicaColumns)
+}
+
+func (p *page) requests(rows []row[api.RequestStats]) {
+	p.family(requestMetrics+"requests_total", "Requests answered.")
+	for _, r := range rows {
+		p.int(r.labels, r.of.Count)
+	}
+	p.family(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
+	for _, r := range rows {
+		for i, took := range []time.Duration{r.of.P50, r.of.P95, r.of.P99, r.of.P999} {
+			p.float(r.labels.with("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
+		}
+	}
+}

@@ -1,0 +1,138 @@
+package metrics
+
+import (
+	"maps"
+	"net"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+)
+
+type partition struct {
+	*meta.Partition
+	leader         int32
+	oldest, newest int64
+}
+
+var partitionColumns = []column[partition]{
+	{"kafka_topic_partition_current_offset", "The high watermark.", func(p partition) int64 { return p.newest }},
+	{"kafka_topic_partition_oldest_offset", "The log start offset.", func(p partition) int64 { return p.oldest }},
+	{"kafka_topic_partition_leader", "The broker that leads, or -1.", func(p partition) int64 { return int64(p.leader) }},
+	{"kafka_topic_partition_replicas", "Assigned replicas.", func(p partition) int64 { return int64(len(p.Replicas)) }},
+	{"kafka_topic_partition_in_sync_replica", "Replicas in sync.", func(p partition) int64 { return int64(len(p.State.ISR)) }},
+	{"kafka_topic_partition_leader_is_preferred", "1 if the first replica leads.", func(p partition) int64 { return oneIf(slices.Index(p.Replicas, p.leader) == 0) }},
+	{"kafka_topic_partition_under_replicated_partition", "1 if a replica is not in sync.", func(p partition) int64 { return oneIf(len(p.State.ISR) < len(p.Replicas)) }},
+}
+
+// progress is a group's in a partition or a topic.
+type progress struct{ offset, lag int64 }
+
+var progressColumns = []column[progress]{
+	{"kafka_consumergroup_current_offset", "The committed offset.", func(p progress) int64 { return p.offset }},
+	{"kafka_consumergroup_lag", "Offsets between the committed one and the high watermark.", func(p progress) int64 { return p.lag }},
+}
+
+var progressSumColumns = []column[progress]{
+	{"kafka_consumergroup_current_offset_sum", "Committed offsets, summed over a topic.", func(p progress) int64 { return p.offset }},
+	{"kafka_consumergroup_lag_sum", "Lag, summed over a topic.", func(p progress) int64 { return p.lag }},
+}
+
+type offsets map[group.TopicPartition]int64
+
+func (o offsets) of(topic string, index int32) int64 {
+	if offset, ok := o[group.TopicPartition{Topic: topic, Partition: index}]; ok {
+		return offset
+	}
+	return unknown
+}
+
+func (p *page) cluster(s broker.Survey) {
+	oldest, newest := offsets{}, offsets{}
+	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
+	for _, b := range s.Brokers {
+		p.int(none.with("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
+		maps.Copy(oldest, b.Oldest)
+		maps.Copy(newest, b.Newest)
+	}
+	p.family("kafka_brokers", "Live brokers.")
+	p.int(none, int64(len(s.Brokers)))
+	p.family("kafka_broker_info", "The address of each live broker.")
+	for _, b := range s.Brokers {
+		if e, ok := s.Image.Brokers[b.ID].Endpoint(s.Listener); ok {
+			p.int(none.with("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).with("id", strconv.Itoa(int(b.ID))), 1)
+		}
+	}
+	var rows []row[partition]
+	p.family("kafka_topic_partitions", "Partitions of the topic.")
+	for _, name := range s.Image.TopicNames() {
+		all := s.Image.Topics[name].Partitions
+		p.int(none.with("topic", name), int64(len(all)))
+		for i := range int32(len(all)) {
+			rows = append(rows, row[partition]{none.partition(name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
+		}
+	}
+	table(p, rows, partitionColumns)
+	p.groups(s, newest)
+	p.shareGroups(s)
+}
+
+// groups goes by name: while a coordinator changes, two brokers may tell of the same group.
+func (p *page) groups(s broker.Survey, newest offsets) {
+	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
+	for _, b := range s.Brokers {
+		maps.Copy(members, b.Members)
+		for _, g := range b.Offsets {
+			committed[g.Group] = g.Topics
+		}
+	}
+	var each, sums []row[progress]
+	for _, g := range appendRows(nil, none, "consumergroup", committed) {
+		for _, t := range g.of {
+			sum, whole := progress{}, true
+			for _, part := range t.Partitions {
+				if part.Offset < 0 {
+					continue
+				}
+				at := progress{part.Offset, unknown}
+				if end := newest.of(t.Topic, part.Partition); end != unknown {
+					at.lag = max(end-at.offset, 0) // the two are not of one instant
+				}
+				sum, whole = progress{sum.offset + at.offset, sum.lag + at.lag}, whole && at.lag != unknown
+				each = append(each, row[progress]{g.labels.partition(t.Topic, part.Partition), at})
+			}
+			if !whole {
+				sum.lag = unknown
+			}
+			sums = append(sums, row[progress]{g.labels.with("topic", t.Topic), sum})
+		}
+	}
+	counts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, none, "consumergroup", members))
+	table(p, each, progressColumns)
+	table(p, sums, progressSumColumns)
+}
+
+func (p *page) shareGroups(s broker.Survey) {
+	members, shared := map[string]int{}, map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
+	for _, b := range s.Brokers {
+		maps.Copy(members, b.ShareMembers)
+		for _, g := range b.Shares {
+			shared[g.GroupID] = g.Topics
+		}
+	}
+	counts(p, "vivarium_sharegroup_members", "Members of the share group, or receivers of the queue.", appendRows(nil, none, "sharegroup", members))
+	p.family("vivarium_sharegroup_lag", "Messages that the share group has not finished.")
+	for _, g := range appendRows(nil, none, "sharegroup", shared) {
+		for _, t := range g.of {
+			for _, part := range t.Partitions {
+				if part.Lag >= 0 {
+					p.int(g.labels.partition(t.Topic, part.Partition), part.Lag)
+				}
+			}
+		}
+	}
+}

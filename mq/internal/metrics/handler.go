@@ -1,0 +1,75 @@
+package metrics
+
+import (
+	"bufio"
+	"compress/gzip"
+	"context"
+	"net/http"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/broker"
+)
+
+const (
+	// surveyMax is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
+	surveyMax = 3 * time.Second
+	// scrapesMax are served at a time; others wait.
+	scrapesMax = 4
+)
+
+type handler struct {
+	brokers func() []*broker.Broker
+	several bool
+	turns   chan struct{}
+}
+
+// Handler serves the metrics of those of the brokers that run. With several, series have a label broker, and the cluster's need no controller.
+func Handler(brokers func() []*broker.Broker, several bool) http.Handler {
+	return &handler{brokers, several, make(chan struct{}, scrapesMax)}
+}
+
+func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	select {
+	case h.turns <- struct{}{}:
+		defer func() { <-h.turns }()
+	case <-r.Context().Done():
+		return
+	}
+	scope := r.URL.Query().Get("scope")
+	running := slices.DeleteFunc(h.brokers(), func(b *broker.Broker) bool { return b == nil || b.Err() != nil })
+	switch {
+	case r.Method != http.MethodGet && r.Method != http.MethodHead:
+		w.Header().Set("Allow", "GET, HEAD")
+		http.Error(w, "metrics are read by GET", http.StatusMethodNotAllowed)
+		return
+	case !slices.Contains([]string{"", "broker", "cluster"}, scope):
+		http.Error(w, "scope is broker or cluster", http.StatusBadRequest)
+		return
+	case len(running) == 0:
+		http.Error(w, "no broker runs", http.StatusServiceUnavailable)
+		return
+	}
+	w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+	w.Header().Set("X-Content-Type-Options", "nosniff")
+	w.Header().Set("Vary", "Accept-Encoding")
+	p := &page{w: bufio.NewWriterSize(w, 32<<10)}
+	if slices.Contains(strings.Split(strings.ReplaceAll(r.Header.Get("Accept-Encoding"), " ", ""), ","), "gzip") {
+		w.Header().Set("Content-Encoding", "gzip")
+		packed, _ := gzip.NewWriterLevel(w, gzip.BestSpeed) // the level is valid
+		defer packed.Close()
+		p.w.Reset(packed)
+	}
+	defer p.w.Flush()
+	if scope != "cluster" {
+		p.brokers(running, h.several)
+	}
+	// Dashboards sum the cluster's series over all targets, or pick one target and expect all of them there. So one broker has them.
+	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
+	if scope == "cluster" || scope == "" && (controller >= 0 || h.several) {
+		ctx, cancel := context.WithTimeout(r.Context(), surveyMax)
+		defer cancel()
+		p.cluster(running[max(controller, 0)].Survey(ctx))
+	}
+}

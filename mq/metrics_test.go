@@ -1,0 +1,154 @@
+package mq
+
+import (
+	"compress/gzip"
+	"context"
+	"fmt"
+	"io"
+	"net/http"
+	"net/http/httptest"
+	"regexp"
+	"strconv"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+var seriesPattern = regexp.MustCompile(`^(([a-z_]+)(?:\{(?:,?[a-z]+="(?:[^"\\\n]|\\[\\"n])*")+\})?) (\S+)\n$`)
+
+// scrape returns the series of a page, each of which is there once and with its family.
+func scrape(t *testing.T, h http.Handler, query string) map[string]float64 {
+	w, r := httptest.NewRecorder(), httptest.NewRequest(http.MethodGet, "/metrics"+query, nil)
+	r.Header.Set("Accept-Encoding", "deflate, gzip")
+	h.ServeHTTP(w, r)
+	body, err := gzip.NewReader(w.Body)
+	require.NoError(t, err)
+	text, err := io.ReadAll(body)
+	require.NoError(t, err)
+	series, family := map[string]float64{}, ""
+	for line := range strings.Lines(string(text)) {
+		if line[0] == '#' {
+			family = strings.Fields(line)[2]
+			continue
+		}
+		m := seriesPattern.FindStringSubmatch(line)
+		require.NotNil(t, m, line)
+		_, twice := series[m[1]]
+		require.False(t, twice || m[2] != family, line)
+		series[m[1]], err = strconv.ParseFloat(m[3], 64)
+		require.NoError(t, err)
+	}
+	return series
+}
+
+func TestMetrics(t *testing.T) {
+	withQueues(t, 3, func(q *queueTest) {
+		t, ctx, c := q.T, q.ctx, q.cluster
+		controller := c.Broker(c.Controller())
+		other := c.Broker(controller.ID()%3 + 1)
+		require.NoError(t, q.c.CreateTopic(ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{other.ID()}}}))
+		queue := q.queue(QueueConfig{})
+		require.NoError(t, queue.Send(ctx, numbered(3)...))
+		require.Len(t, q.receive(queue, testLock, nil), 3)
+		require.NoError(t, queue.Send(ctx, numbered(7)...))
+		for _, group := range []string{"a\"} 1\n\\", "\xff", "\xfe"} {
+			require.NoError(t, q.c.CommitOffsets(ctx, group, map[TopicPartition]CommittedOffset{{"orders", 0}: {Offset: 4}}))
+		}
+		for group, protocol := range map[string]GroupProtocol{"old": GroupProtocolClassic, "new": GroupProtocolConsumer} {
+			k, err := q.c.NewConsumer(ConsumerConfig{Group: group, GroupProtocol: protocol, Topics: []string{"orders"}})
+			require.NoError(t, err)
+			take(t, k, 2)
+			require.NoError(t, k.Commit(ctx))
+		}
+		const orders = `topic="orders",partition="0"}`
+		whole := map[string]float64{
+			`kafka_brokers`: 3,
+			`kafka_broker_info{address="mq-2:9092",id="2"}`:                      1,
+			`kafka_topic_partition_current_offset{` + orders:                     10,
+			`kafka_consumergroup_lag{consumergroup="a\"} 1\n\\",` + orders:       6,
+			`kafka_consumergroup_lag{consumergroup="\"\\xff\"",` + orders:        6,
+			`kafka_consumergroup_lag_sum{consumergroup="new",topic="orders"}`:    8,
+			`kafka_consumergroup_members{consumergroup="old"}`:                   1,
+			`kafka_consumergroup_members{consumergroup="new"}`:                   1,
+			`vivarium_sharegroup_lag{sharegroup="mail:eu",` + orders:             7,
+			fmt.Sprintf(`vivarium_cluster_scrape_complete{id="%d"}`, other.ID()): 1,
+		}
+		require.Subset(t, scrape(t, controller.MetricsHandler(), ""), whole)
+		require.Subset(t, scrape(t, other.MetricsHandler(), "?scope=cluster"), whole)
+		require.NotContains(t, scrape(t, controller.MetricsHandler(), "?scope=broker"), "kafka_brokers")
+		own := scrape(t, other.MetricsHandler(), "")
+		require.NotContains(t, own, "kafka_brokers")
+		require.Subset(t, own, map[string]float64{
+			`kafka_server_brokertopicmetrics_messagesin_total{topic="orders"}`: 10, `kafka_log_log_logendoffset{` + orders: 10,
+			`kafka_controller_kafkacontroller_activecontrollercount`: 0, `vivarium_broker_healthy`: 1, `vivarium_compaction_failures_total`: 0,
+		})
+		whole[fmt.Sprintf(`kafka_controller_kafkacontroller_activecontrollercount{broker="%d"}`, controller.ID())] = 1
+		require.Subset(t, scrape(t, c.MetricsHandler(), ""), whole)
+
+		// A lag that cannot be known is missing, not 0.
+		c.Network().(*zk.MemoryNetwork).Partition(fmt.Sprint("mq-", controller.ID()), fmt.Sprint("mq-", other.ID()))
+		partial := scrape(t, controller.MetricsHandler(), "")
+		require.Subset(t, partial, map[string]float64{fmt.Sprintf(`vivarium_cluster_scrape_complete{id="%d"}`, other.ID()): 0})
+		require.NotContains(t, fmt.Sprint(partial), "kafka_consumergroup_lag")
+		require.NoError(t, c.Kill(other.ID()))
+		eventually(t, ctx, "offline", func() bool { return controller.Stats().OfflinePartitions == 1 })
+		require.HTTPStatusCode(t, other.MetricsHandler().ServeHTTP, http.MethodGet, "/", nil, http.StatusServiceUnavailable)
+		require.HTTPStatusCode(t, c.MetricsHandler().ServeHTTP, http.MethodPost, "/", nil, http.StatusMethodNotAllowed)
+	})
+}
+
+func TestMetricsOfASecuredCluster(t *testing.T) {
+	withSecured(t, 1, SASLConfig{}, func(_ context.Context, t *testing.T, s *secured) {
+		require.Contains(t, scrape(t, s.MetricsHandler(), ""), `kafka_topic_partition_current_offset{topic="orders",partition="0"}`)
+	})
+}
+
+func TestConsumerLag(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1}))
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		produceAll(t, p, "t", 10)
+		k, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"t"}, Isolation: ReadCommitted})
+		require.NoError(t, err)
+		lags := func(want int64) {
+			lag, err := k.Lag(ctx)
+			require.NoError(t, err)
+			require.Equal(t, map[TopicPartition]int64{{"t", 0}: want}, lag)
+		}
+		take(t, k, 3)
+		lags(7)
+		require.NoError(t, txnProducer(t, client).Transact(ctx, func(tx *Transaction) error {
+			require.NoError(t, tx.Send(&Record{Topic: "t"}))
+			eventually(t, ctx, "written", func() bool { ends, _ := client.ListOffsets(ctx, "t", OffsetLatest); return ends[0].Offset == 11 })
+			lags(7)
+			_, err := client.DeleteRecords(ctx, "t", map[int32]int64{0: 2})
+			require.NoError(t, k.Seek(TopicPartition{"t", 0}, OffsetEarliest))
+			lags(8)
+			return err
+		}))
+		require.NoError(t, k.Close())
+		_, err = k.Lag(ctx)
+		require.ErrorIs(t, err, ErrClosed)
+	})
+}
+
+// BenchmarkScrape reads both sets of series from a broker with 10,000 partitions.
+func BenchmarkScrape(b *testing.B) {
+	c, err := StartCluster(b.Context(), ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{ZookeeperSessionTimeout: 10 * testLock}})
+	require.NoError(b, err)
+	defer c.Close()
+	client, err := c.Connect(b.Context())
+	require.NoError(b, err)
+	for i := range 10 {
+		require.NoError(b, client.CreateTopic(b.Context(), TopicSpec{Name: fmt.Sprint("topic-", i), Partitions: 1000}))
+	}
+	h := c.Broker(1).MetricsHandler()
+	b.ReportAllocs()
+	for b.Loop() {
+		h.ServeHTTP(&httptest.ResponseRecorder{}, httptest.NewRequest(http.MethodGet, "/", nil))
+	}
+}
