@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
 
@@ -23,6 +24,7 @@ func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {
 	if err != nil {
 		return nil, err
 	}
+	testwatch.Started("broker", b.Err, b.Close)
 	return &Broker{b}, nil
 }
 

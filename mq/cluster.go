@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -63,6 +64,7 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	}
 	out := &Cluster{cluster: c, logger: cfg.Logger, brokers: map[int32]*Broker{}}
 	out.ctx, out.cancel = context.WithCancel(context.Background())
+	testwatch.Started("cluster", out.ctx.Err, out.Close)
 	return out, nil
 }
 
@@ -89,12 +91,17 @@ func (c ClusterConfig) machinery() broker.ClusterConfig {
 // Connect returns a client of the cluster. ctx bounds the connecting. Close the client before the cluster: one that is still open when the cluster
 // has closed is closed then, and its calls return ErrClosed. It uses the first listener, and there the brokers' own certificate and login.
 func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
+	secure, login := c.cluster.Credentials()
+	return connectWithin(ctx, c.ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
+}
+
+// connectWithin returns a client that is closed when life ends.
+func connectWithin(ctx, life context.Context, cfg ClientConfig) (*Client, error) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
-	defer context.AfterFunc(c.ctx, cancel)()
-	secure, login := c.cluster.Credentials()
-	client, err := Connect(ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
-	if c.ctx.Err() != nil {
+	defer context.AfterFunc(life, cancel)()
+	client, err := Connect(ctx, cfg)
+	if life.Err() != nil {
 		err = &OpError{Op: "connect", Err: ErrClosed}
 	}
 	if err != nil {
@@ -103,7 +110,7 @@ func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 		}
 		return nil, err
 	}
-	client.endWith(c.ctx)
+	client.endWith(life)
 	return client, nil
 }
 

@@ -301,7 +301,7 @@ func (l *Log) recoverTail(s *segment, f vfs.File, done Progress) error {
 		s.sealed = true
 		l.manifestDirty = true
 		l.stats.TornBytes = validEnd - t.off
-		l.log.Warn("wal: cut a torn tail", "file", s.file.name, "offset", t.off, "bytes", l.stats.TornBytes)
+		l.log.Info("wal: cut a torn tail, behind all that was known to be synced", "file", s.file.name, "offset", t.off, "bytes", l.stats.TornBytes)
 	}
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"log/slog"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
@@ -77,6 +78,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if err != nil {
 		return nil, err
 	}
+	testwatch.Started("ensemble", e.Err, e.Close)
 	return &Ensemble{ensemble: e, network: cfg.Network, log: cfg.Logger, servers: make(map[int64]*Server)}, nil
 }
 

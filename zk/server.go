@@ -6,6 +6,7 @@ import (
 	"net"
 	"net/http"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -48,6 +49,7 @@ func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 	if err != nil {
 		return nil, err
 	}
+	testwatch.Started("server", s.Err, s.Close)
 	return &Server{s}, nil
 }
 

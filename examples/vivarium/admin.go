@@ -43,10 +43,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		if err != nil {
 			return fmt.Errorf("%s: %w", what, err)
 		}
-		h := &http.Server{Handler: handler, ReadTimeout: httpTimeout, WriteTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: headerKBytes << 10}
-		servers = append(servers, h)
-		go func() { _ = h.Serve(l) }() // ended by stop
-		log.Info("serving", "what", what, "address", l.Addr().String())
+		servers = append(servers, serveHTTP(l, what, handler, log))
 		return nil
 	}
 	if a := file.Admin; !a.Disabled {
@@ -81,4 +78,12 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		}
 	}
 	return stop, nil
+}
+
+// serveHTTP serves until the caller closes the server.
+func serveHTTP(l net.Listener, what string, handler http.Handler, log *slog.Logger) *http.Server {
+	h := &http.Server{Handler: handler, ReadTimeout: httpTimeout, WriteTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: headerKBytes << 10}
+	go func() { _ = h.Serve(l) }()
+	log.Info("serving", "what", what, "address", l.Addr().String())
+	return h
 }

@@ -20,6 +20,7 @@ const brokerShutdownTimeout = 25 * time.Second
 func broker(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := newFlags("broker")
 	path := set.String("config", "", "the server.properties")
+	monitor := newMonitor(set)
 	if err := parseFlags(set, args, stderr); err != nil {
 		return err
 	}
@@ -37,12 +38,18 @@ func broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if strings.HasPrefix(cfg.DataDir, "/tmp/") {
 		log.Warn("the system may empty the data directory: set log.dirs to a lasting one", "dir", cfg.DataDir)
 	}
+	stopMonitor, err := monitor.listen(log)
+	if err != nil {
+		return err
+	}
+	defer stopMonitor()
 	manager := findManager(log)
 	manager.tell("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
 	b, err := mq.StartBroker(ctx, cfg)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
+	monitor.show(b, b.MetricsHandler())
 	addrs := strings.Join(b.Addrs(), ",")
 	return serve(ctx, service{
 		stoppable: b, manager: manager, timeout: brokerShutdownTimeout,

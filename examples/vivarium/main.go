@@ -2,6 +2,7 @@
 // or one ZooKeeper server of a zoo.cfg, or one broker of a server.properties, and looks after them.
 //
 //	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE] [-kafka-config FILE]
+//	vivarium node -id N -hosts HOST,… -data DIR [-tls-cert FILE -tls-ca FILE | -allow-insecure] [-kafka-config FILE]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
 //	vivarium broker -config server.properties
 //	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify]
@@ -14,7 +15,9 @@
 //	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer|reassign-partitions|log-dirs FLAGS
 //	vivarium links DIR
 //
-// Real clients work against it as they are. SIGINT and SIGTERM stop up, zk and broker cleanly, also
+// With -metrics [HOST:]PORT, up, node and broker serve metrics and health over HTTP: see mq/docs/monitoring.md.
+//
+// Real clients work against it as they are. SIGINT and SIGTERM stop up, node, zk and broker cleanly, also
 // while they start; a second one ends any command at once. Exit codes: 0 after a clean stop,
 // 1 after an error, 2 after a wrong flag, 127 after an unknown command of cli. The commands from topics on
 // have the flags, output and exit codes of Kafka's scripts, whose names links gives to this program: see mq/docs/commands.md.
@@ -41,6 +44,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"cli":     cli,
 	"elect":   elect,
 	"links":   links,
+	"node":    node,
 	"status":  status,
 	"up":      up,
 	"version": version,
@@ -48,7 +52,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"zk":      server,
 }
 
-const usage = "usage: vivarium up|zk|broker|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
+const usage = "usage: vivarium up|node|zk|broker|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
 
 // syncingThreads is how many threads wait for the disk most of the time. The
 // runtime takes a while to notice that such a thread does not need its place.

@@ -30,6 +30,7 @@ type upFlags struct {
 	zkPort, kafkaPort     int
 	data                  string
 	zkConfig, kafkaConfig string
+	monitor               *monitor
 }
 
 func parseUp(args []string, stderr io.Writer) (upFlags, error) {
@@ -42,6 +43,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
 	set.StringVar(&f.kafkaConfig, "kafka-config", "", "a server.properties whose settings every broker takes; id, addresses, directories and zookeeper.connect do not count")
+	f.monitor = newMonitor(set)
 	if err := parseFlags(set, args, stderr); err != nil {
 		return f, err
 	}
@@ -74,11 +76,17 @@ func up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	log := newLog(stderr)
+	stopMonitor, err := f.monitor.listen(log)
+	if err != nil {
+		return err
+	}
+	defer stopMonitor()
 	manager := findManager(log)
 	ensemble, cluster, err := startBoth(ctx, &f, log)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
+	f.monitor.show(cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	fmt.Fprintln(stdout, "ready", addrs)
 	manager.tell("READY=1")

@@ -12,7 +12,7 @@ import (
 
 // brokerSide are the files of package mq that declare brokers and clusters. The client in the other files speaks to any Kafka, and knows
 // neither brokers nor ensembles.
-var brokerSide = []string{"mq/broker.go", "mq/broker_stats.go", "mq/cluster.go", "mq/config.go", "mq/config_file.go"}
+var brokerSide = []string{"mq/broker.go", "mq/broker_stats.go", "mq/cluster.go", "mq/node.go", "mq/config.go", "mq/config_file.go"}
 
 func TestClientKnowsNoBroker(t *testing.T) {
 	for _, s := range sources(t) {

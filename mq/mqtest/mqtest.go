@@ -11,12 +11,14 @@
 package mqtest
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strconv"
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -36,6 +38,8 @@ type Cluster struct {
 
 // Start starts a cluster of three brokers on three servers, unless the configuration says otherwise. A Network in it must be a
 // *zk.MemoryNetwork.
+//
+// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What CheckClosed would find is named there, too.
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
 	var c mq.ClusterConfig
@@ -52,6 +56,10 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	default:
 		t.Fatalf("mqtest: Network is a %T, not a *zk.MemoryNetwork", n)
 	}
+	testwatch.Watch(t, false)
+	log, mute := testwatch.Logger(t)
+	defer t.Cleanup(mute) // so that it runs first: the end of the servers is no part of the test
+	c.Logger = cmp.Or(c.Logger, log)
 	ctx, cancel := tc.context()
 	defer cancel()
 	var err error
@@ -66,6 +74,10 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	})
 	return tc
 }
+
+// CheckClosed fails the test if it starts a cluster, node or broker by itself and leaves that running. The error names the line that started it. It is then
+// closed, so that a synctest bubble can end. Call CheckClosed first; it sees the test's goroutine and those that this one creates.
+func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 // context is one step's.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {

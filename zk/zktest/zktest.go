@@ -20,6 +20,7 @@
 package zktest
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"slices"
@@ -28,6 +29,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -59,6 +61,8 @@ type disks struct {
 // Start starts an ensemble, of three servers unless the configuration says
 // otherwise, and returns when every server serves clients. A Network in it must
 // be a *zk.MemoryNetwork.
+//
+// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What CheckClosed would find is named there, too.
 func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Helper()
 	var c zk.EnsembleConfig
@@ -79,6 +83,10 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	default:
 		t.Fatalf("zktest: Network is a %T, not a *zk.MemoryNetwork", n)
 	}
+	testwatch.Watch(t, false)
+	log, mute := testwatch.Logger(t)
+	defer t.Cleanup(mute) // so that it runs first: the end of the servers is no part of the test
+	c.Logger = cmp.Or(c.Logger, log)
 	ctx, cancel := e.context()
 	defer cancel()
 	var err error
@@ -89,6 +97,10 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Cleanup(func() { _ = e.Close() }) // what a test killed does not close well
 	return e
 }
+
+// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names the line that started it. It is then
+// closed, so that a synctest bubble can end. Call CheckClosed first; it sees the test's goroutine and those that this one creates.
+func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(e.t.Context()), patience)

@@ -115,6 +115,7 @@ func (b *Broker) start(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	b.logListening()
 	b.wg.Go(func() { b.keepAlive(session) })
 	return b.image.await(ctx, func(img *meta.Image) bool {
 		self, now := img.Brokers[b.cfg.BrokerID], b.session.Load() // by now perhaps another session than the first

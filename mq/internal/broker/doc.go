@@ -15,10 +15,11 @@
 // Each line is a layer. Calls go down or stay: what a layer tells those above it, it tells through functions that it was given.
 // A test in internal/tidy checks that.
 //
+//	node.go node_config.go node_join.go node_grow.go     a broker with a server of the ensemble beside it
 //	cluster.go                                           several brokers in this process
 //	broker.go                                            start, sessions one after another, end
-//	health.go stats.go                                   what operators see
-//	identify.go listen.go register.go register_former.go status.go                      clients come; the ensemble is told of the broker
+//	health.go stats.go survey.go                         what operators see
+//	identify.go listen.go register.go register_former.go start_log.go status.go                      clients come; the ensemble is told of the broker
 //	groups.go consumer_groups.go queues.go txns.go txn_markers.go txn_confirm.go      coordinators of consumer groups and of transactions, on package coordinator
 //	coordinator_find.go coordinator_log.go courier.go    where they are, their logs, and the way to other brokers
 //	admin.go admin_configs.go admin_defaults.go admin_security.go admin_offsets.go admin_placement.go producer_ids.go            what requests change about the cluster

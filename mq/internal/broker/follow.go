@@ -2,6 +2,7 @@ package broker
 
 import (
 	"errors"
+	"log/slog"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -77,10 +78,14 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))
 	case replica.Truncate:
-		p.host.log.Info("truncating", "topic", p.topic, "partition", p.key.index, "to", action.Offset, "end", p.log.LEO())
+		level, text := slog.LevelDebug, "dropping records that the new leader never got"
+		if action.Offset < p.highWatermark() {
+			level, text = slog.LevelWarn, "dropping acknowledged records that the leader lacks, as after an unclean election"
+		}
+		p.host.log.Log(p.host.ctx, level, text, "topic", p.topic, "partition", p.key.index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replica.Reset:
-		p.host.log.Info("starting over", "topic", p.topic, "partition", p.key.index, "at", action.Offset, "end", p.log.LEO())
+		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.index, "at", action.Offset, "end", p.log.LEO())
 		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased)
 	case replica.Ignore, replica.Stale:
 		return nil

@@ -138,7 +138,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 	case slices.Contains(next.Suspect, s.b.cfg.BrokerID):
 		s.offline(t.Name, index, missing)
 	default:
-		s.b.cfg.Logger.Warn("this replica may have lost records, and gets them from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
+		s.b.cfg.Logger.Info("this replica copies what it lacks from the others", "topic", t.Name, "partition", index, "isr", next.ISR, "missing", missing)
 	}
 	return err
 }
@@ -205,6 +205,7 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 		err = s.leaveUntrusted(ctx, s.b.disks.survey(former.Directories, int64(version)+1))
 		if err == nil {
 			err = s.openReplicas(ctx)
+			s.b.logRecovered()
 		}
 		if err == nil {
 			err = s.b.disks.each((*brokerDisk).noteBoot)

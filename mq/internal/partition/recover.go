@@ -31,7 +31,7 @@ func (p *Partition) recover() error {
 	if err != nil {
 		return err
 	}
-	p.cfg.Logger.Info("partition recovered", "dir", p.cfg.Dir, "start", logStart, "end", st.end)
+	p.cfg.Logger.Debug("partition recovered", "dir", p.cfg.Dir, "start", logStart, "end", st.end)
 	if st.end < logStart {
 		// The page cache counted, and the tail that the log start offset was
 		// raised into is lost. Nothing is left to read.

@@ -114,6 +114,7 @@ func (s *Server) listenAt(ctx context.Context, n Network, whose, address string,
 			return listener{}, errors.Join(&AddressError{whose, address, err}, l.Close())
 		}
 	}
+	s.log.Info("listening", "for", whose+"s", "address", l.Addr().String())
 	return listener{address, l}, nil
 }
 

@@ -1,0 +1,81 @@
+package main
+
+import (
+	"context"
+	"crypto/tls"
+	"fmt"
+	"io"
+	"log/slog"
+	"math"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// parseNode reads the command line of node, and the files that it names.
+func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeConfig, m *monitor, err error) {
+	set, stores := newFlags("node"), mq.TLSStores{ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}
+	id := set.Uint("id", 0, "this node's place in -hosts, from 1")
+	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM")
+	set.StringVar(&cfg.DataDir, "data", "", "directory for this node's data")
+	set.StringVar(&cfg.ListenHost, "listen", "", "address to listen at, such as 0.0.0.0; empty: this node's in -hosts")
+	set.StringVar(&stores.KeyStore, "tls-cert", "", "PEM file with this node's certificate")
+	set.StringVar(&stores.KeyFile, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
+	set.StringVar(&stores.TrustStore, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
+	set.BoolVar(&cfg.AllowInsecure, "allow-insecure", false, "serve other machines without TLS")
+	kafkaConfig := set.String("kafka-config", "", "a server.properties with the broker's settings; id, addresses, directories and zookeeper.connect do not count")
+	m = newMonitor(set)
+	switch err = parseFlags(set, args, stderr); {
+	case err != nil:
+	case *id == 0 || *id > math.MaxInt32 || *hosts == "" || cfg.DataDir == "":
+		err = fmt.Errorf("%w: node needs -id (from 1), -hosts and -data", errUsage)
+	case stores.KeyStore != "" && stores.TrustStore != "":
+		cfg.TLS, err = stores.Load()
+	case stores.KeyStore+stores.KeyFile+stores.TrustStore != "":
+		err = fmt.Errorf("%w: TLS needs both -tls-cert and -tls-ca", errUsage)
+	}
+	if err != nil {
+		return cfg, nil, err
+	}
+	cfg.ID, cfg.Hosts, cfg.Logger = int32(*id), strings.Split(*hosts, ","), log
+	if cfg.Broker, err = brokerSettings(*kafkaConfig, log); err != nil {
+		return cfg, nil, err
+	}
+	if n := len(cfg.Broker.Listeners); n > 1 {
+		return cfg, nil, fmt.Errorf("%s has %d listeners, and -hosts has an address for one", *kafkaConfig, n)
+	}
+	cfg.Broker.Listeners[0].Name, cfg.Broker.InterBrokerListenerName = "", "" // the protocol's, which -tls-cert may change
+	return cfg, m, nil
+}
+
+// node runs a ZooKeeper server and a broker of a cluster of several machines in the foreground.
+func node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	log := newLog(stderr)
+	cfg, monitor, err := parseNode(args, stderr, log)
+	if err != nil {
+		return err
+	}
+	stop, err := monitor.listen(log)
+	if err != nil {
+		return err
+	}
+	defer stop()
+	manager := findManager(log)
+	manager.tell("STATUS=waits for the other nodes")
+	n, err := mq.StartNode(ctx, cfg)
+	if err != nil {
+		return unlessStopped(ctx, err, log)
+	}
+	monitor.show(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", n.Server().Addrs()[0], n.Broker().Addr())
+	return serve(ctx, service{
+		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
+		ready: func() (string, error) { return addrs, nil },
+		state: func() string {
+			if err := n.Health(); err != nil {
+				return err.Error()
+			}
+			return "serves " + addrs
+		},
+	}, stdout, log)
+}

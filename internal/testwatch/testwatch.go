@@ -1,0 +1,141 @@
+// Package testwatch is what mqtest and zktest share: a log in the test's output, and a watch for servers that a test starts and does not close.
+// It does not import testing, since mq and zk tell it of every start. Outside of tests that costs a look into an empty map.
+package testwatch
+
+import (
+	"fmt"
+	"io"
+	"log/slog"
+	"regexp"
+	"runtime"
+	"runtime/debug"
+	"slices"
+	"strings"
+	"sync"
+)
+
+// Test is a part of testing.TB.
+type Test interface {
+	Cleanup(func())
+	Errorf(format string, args ...any)
+	Logf(format string, args ...any)
+	Output() io.Writer
+}
+
+// output drops what comes after the end of the test, where writing would panic.
+type output struct {
+	mu sync.Mutex
+	w  io.Writer
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.w.Write(p)
+}
+
+// Logger writes to the test's output until mute is called, which must happen before the test ends. A benchmark, whose output is always printed, gets no log.
+func Logger(t Test) (log *slog.Logger, mute func()) {
+	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
+		return nil, func() {}
+	}
+	o := &output{w: t.Output()}
+	return slog.New(slog.NewTextHandler(o, nil)), func() {
+		o.mu.Lock()
+		defer o.mu.Unlock()
+		o.w = io.Discard
+	}
+}
+
+type started struct {
+	what, where string
+	ended       func() error
+	close       func() error
+}
+
+type watch struct {
+	strict  bool
+	started []started
+}
+
+// watches are by the goroutine of their test, so that parallel tests are not blamed for each other.
+var watches = struct {
+	sync.Mutex
+	m map[string]*watch
+}{m: map[string]*watch{}}
+
+var goroutinePattern = regexp.MustCompile(`(?m)^(?:created by .* in )?goroutine (\d+)`)
+
+// goroutines returns the number of the calling goroutine, and then that of its creator.
+func goroutines() (numbers []string) {
+	for _, m := range goroutinePattern.FindAllSubmatch(debug.Stack(), 2) {
+		numbers = append(numbers, string(m[1]))
+	}
+	return numbers
+}
+
+// Watch names, at the end of the test, what its goroutine and those that it creates start from now on and leave running. With strict that fails the
+// test, and is closed.
+func Watch(t Test, strict bool) {
+	id, w := goroutines()[0], &watch{strict: strict}
+	watches.Lock()
+	defer watches.Unlock()
+	outer := watches.m[id]
+	if outer != nil && (outer.strict || !strict) {
+		return
+	}
+	watches.m[id] = w
+	t.Cleanup(func() {
+		watches.Lock()
+		if watches.m[id] = outer; outer == nil {
+			delete(watches.m, id)
+		}
+		watches.Unlock()
+		w.report(t)
+	})
+}
+
+// report goes backwards: a cluster has finished starting after its own ensemble, which was started from the same line.
+func (w *watch) report(t Test) {
+	last := ""
+	for _, s := range slices.Backward(w.started) {
+		const text = "the %s started at %s was not closed"
+		switch {
+		case s.ended() != nil:
+			continue
+		case w.strict:
+			t.Errorf(text, s.what, s.where)
+			_ = s.close()
+		case s.where != last:
+			t.Logf(text, s.what, s.where)
+		}
+		last = s.where
+	}
+}
+
+// Started tells of a start. ended returns an error once it does not run any more.
+func Started(what string, ended, close func() error) {
+	watches.Lock()
+	defer watches.Unlock()
+	if len(watches.m) == 0 {
+		return
+	}
+	for _, id := range goroutines() {
+		if w := watches.m[id]; w != nil {
+			w.started = append(w.started, started{what, caller(), ended, close})
+			return
+		}
+	}
+}
+
+// caller is the innermost line outside of the libraries.
+func caller() string {
+	pcs := make([]uintptr, 32)
+	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
+	for {
+		f, more := frames.Next()
+		if !more || strings.HasSuffix(f.File, "_test.go") || !strings.HasPrefix(f.Function, "github.com/vivarium-go/vivarium/") {
+			return fmt.Sprintf("%s:%d", f.File, f.Line)
+		}
+	}
+}

@@ -1,0 +1,200 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"log/slog"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Node is what mq.Node does, but for clients: a server of an ensemble, and a broker on it.
+//
+// Goroutines: keep, until the node begins to end; watch, which ends the node if one of its parts fails.
+type Node struct {
+	Server *zk.Server
+	Broker *Broker
+
+	cfg   NodeConfig
+	hosts []nodeHost
+	log   *slog.Logger
+	// super is a session that may reconfigure the ensemble. It belongs to the start, then to keep. Its password never leaves the process.
+	super    *zk.Client
+	password string
+	// grown is the value of nodesPath as keep last saw it.
+	grown atomic.Int64
+
+	ctx    context.Context // ends when the node begins to
+	cancel context.CancelCauseFunc
+	wg     sync.WaitGroup
+	once   sync.Once
+	ended  chan struct{}
+}
+
+// StartNode is mq.StartNode.
+func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
+	hosts, err := cfg.hosts()
+	if err != nil {
+		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", cfg.ID, err)
+	}
+	n := &Node{cfg: cfg, hosts: hosts, password: rand.Text(), ended: make(chan struct{})}
+	n.cfg.fillIn(hosts, n.password)
+	if err := n.cfg.Broker.Validate(); err != nil {
+		return nil, err
+	}
+	n.log = n.cfg.Logger.With("node", cfg.ID)
+	n.ctx, n.cancel = context.WithCancelCause(context.Background())
+	if err := n.start(ctx); err != nil {
+		_ = n.Close()
+		return nil, fmt.Errorf("mq: starting node %d: %w", cfg.ID, err)
+	}
+	go n.watch()
+	return n, nil
+}
+
+// start leaves it to the caller to end what it has started if it fails.
+func (n *Node) start(ctx context.Context) error {
+	fresh, err := n.cfg.fresh()
+	if err != nil {
+		return err
+	}
+	if err := n.checkStart(ctx, fresh); err != nil {
+		return err
+	}
+	n.cfg.Server.Bootstrap = fresh && len(n.hosts) == 1
+	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
+		return err
+	}
+	if err := n.awaitEnsemble(ctx); err != nil {
+		return err
+	}
+	if err := n.enter(ctx); err != nil {
+		return err
+	}
+	if n.Broker, err = Start(ctx, n.cfg.Broker); err != nil {
+		return err
+	}
+	n.wg.Go(n.keep)
+	// Topics get replicas on the brokers that are there, and the caller is about to create some.
+	n.awaitBrokers(ctx, ensembleTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
+	n.awaitBrokers(ctx, nodePatience, func(img *meta.Image, id int32) bool { return img.Brokers[id] != nil })
+	return ctx.Err()
+}
+
+// awaitBrokers waits, within a limit, for a controller and for the broker of every voter.
+func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*meta.Image, int32) bool) {
+	ctx, cancel := context.WithTimeout(ctx, limit)
+	defer cancel()
+	_ = n.Broker.image.await(ctx, func(img *meta.Image) bool {
+		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, int32(s.ID)) }
+		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
+	})
+}
+
+func (n *Node) watch() {
+	select {
+	case <-n.ctx.Done():
+	case <-n.Server.Done():
+	case <-n.Broker.Done():
+	}
+	if n.ctx.Err() == nil {
+		n.cancel(cmp.Or(n.Server.Err(), n.Broker.Err()))
+		_ = n.Close()
+	}
+}
+
+// Seeds are the addresses of all hosts' brokers.
+func (n *Node) Seeds() (seeds []string) {
+	for _, h := range n.hosts {
+		seeds = append(seeds, hostPort(h.name, h.kafka))
+	}
+	return seeds
+}
+
+// Access is how the node reaches the first listeners of brokers.
+func (n *Node) Access() (Network, *tls.Config, *sasl.Login) {
+	secure, login := n.Broker.cfg.credentials(n.Broker.cfg.Listeners[0].Name)
+	return n.cfg.Network, secure, login
+}
+
+// Zookeeper is how a client in this process reaches the node's server.
+func (n *Node) Zookeeper() zk.ClientConfig {
+	return zk.ClientConfig{Servers: []string{ownServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
+}
+
+// Health is that of both parts.
+func (n *Node) Health() error {
+	if err := n.Err(); err != nil {
+		return err
+	}
+	if err := n.Server.Health(); err != nil {
+		return fmt.Errorf("%w: %w", ErrNotServing, err)
+	}
+	return n.Broker.Health()
+}
+
+// Ready waits until the broker is ready, and the cluster has finished growing.
+func (n *Node) Ready(ctx context.Context) error {
+	return awaitServing(ctx, func() error {
+		if err := n.Health(); err != nil {
+			return err
+		}
+		members := n.Server.Membership()
+		if want := max(len(members.Servers), len(n.hosts)); int(n.grown.Load()) < want {
+			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", ErrNotServing, want, len(members.Servers))
+		}
+		if _, lacking := n.Broker.cfg.widen(n.Broker.image.Load(), nodesMax, liveNodes(members, n.Broker.image.Load())); lacking > 0 {
+			return fmt.Errorf("%w: %d partitions of internal topics are being copied", ErrNotServing, lacking)
+		}
+		return n.Broker.check(true)
+	})
+}
+
+// Done is closed when the node has ended.
+func (n *Node) Done() <-chan struct{} { return n.ended }
+
+// Err is nil until the node has ended, and then says why.
+func (n *Node) Err() error {
+	select {
+	case <-n.ended:
+		return context.Cause(n.ctx)
+	default:
+		return nil
+	}
+}
+
+// Shutdown ends the broker gracefully, then the server.
+func (n *Node) Shutdown(ctx context.Context) error {
+	n.cancel(kerr.ErrClosed)
+	return errors.Join(n.Broker.Shutdown(ctx), n.Server.Shutdown(ctx), n.Close())
+}
+
+// Close ends both abruptly.
+func (n *Node) Close() (err error) {
+	n.cancel(kerr.ErrClosed)
+	n.once.Do(func() {
+		if n.Broker != nil {
+			err = n.Broker.Close()
+		}
+		n.wg.Wait()
+		if n.super != nil {
+			n.super.Abandon()
+		}
+		if n.Server != nil {
+			err = errors.Join(err, n.Server.Close())
+		}
+		close(n.ended)
+	})
+	return err
+}

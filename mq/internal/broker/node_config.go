@@ -1,0 +1,207 @@
+package broker
+
+import (
+	"cmp"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"log/slog"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// NodeConfig is mq.NodeConfig, where every field is documented.
+type NodeConfig struct {
+	ID            int32
+	Hosts         []string
+	DataDir       string
+	FS            vfs.FS
+	Network       Network
+	ListenHost    string
+	TLS           *tls.Config
+	AllowInsecure bool
+	Broker        Config
+	Server        zk.Config
+	Logger        *slog.Logger
+}
+
+const (
+	nodesMax = 254 // the ids of an ensemble
+
+	kafkaPort, zookeeperPort, quorumPort = 9092, 2181, 2888
+
+	// Times for machines in one region: a server is given up after 2 s, a broker after 6 s, and a copy of the znodes may take a minute.
+	nodeTick, nodeSyncLimit, nodeInitLimit = 200 * time.Millisecond, 10, 300
+	nodeSession                            = 6 * time.Second
+
+	// ownServer is where a node's broker finds its server, on a network in memory that only the two are on.
+	ownServer = "in-memory:1"
+)
+
+// nodeHost is an entry of NodeConfig.Hosts.
+type nodeHost struct {
+	name                     string
+	kafka, zookeeper, quorum int32
+}
+
+var hostPattern = regexp.MustCompile(`^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`)
+
+// parseHost reads HOST, HOST:KAFKA or HOST:KAFKA:ZOOKEEPER:QUORUM.
+func parseHost(text string) (nodeHost, error) {
+	text = strings.TrimSpace(text)
+	if ip, err := netip.ParseAddr(text); err == nil && ip.Is6() {
+		text = "[" + text + "]"
+	}
+	m := hostPattern.FindStringSubmatch(text)
+	if m == nil {
+		return nodeHost{}, errors.New("want HOST, HOST:PORT or HOST:PORT:PORT:PORT")
+	}
+	port := func(given string, usual int32) int32 {
+		if n, err := strconv.ParseInt(given, 10, 32); err == nil {
+			return int32(n)
+		}
+		return usual
+	}
+	h := nodeHost{name: m[1] + m[2], kafka: port(m[3], kafkaPort)}
+	h.zookeeper, h.quorum = port(m[4], zookeeperPort+h.kafka-kafkaPort), port(m[5], quorumPort+h.kafka-kafkaPort)
+	switch ip, err := netip.ParseAddr(h.name); {
+	case m[1] != "" && (err != nil || ip.Zone() != ""):
+		return h, errors.New("want an IPv6 address without a zone")
+	case ip.IsUnspecified():
+		return h, errors.New("want the address at which the others reach this node")
+	case min(h.kafka, h.zookeeper, h.quorum) < 1 || max(h.kafka, h.zookeeper, h.quorum) > 65535:
+		return h, fmt.Errorf("its ports would be %d, %d and %d: give three from 1 to 65535, as HOST:KAFKA:ZOOKEEPER:QUORUM", h.kafka, h.zookeeper, h.quorum)
+	}
+	return h, nil
+}
+
+// spec is the host's line in the ensemble's configuration.
+func (h nodeHost) spec(id int32) zk.ServerSpec {
+	return zk.ServerSpec{ID: int64(id), Peer: hostPort(h.name, h.quorum), Client: hostPort(h.name, h.zookeeper)}
+}
+
+// hosts returns what Hosts says, or every violation.
+func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
+	var v violations
+	if len(c.Hosts) == 0 || len(c.Hosts) > nodesMax {
+		return nil, fmt.Errorf("there are %d hosts, want 1 to %d", len(c.Hosts), nodesMax)
+	}
+	if c.ID < 1 || int(c.ID) > len(c.Hosts) {
+		v.addf("the id is %d, want this node's place among the hosts, 1 to %d", c.ID, len(c.Hosts))
+	}
+	taken := map[string]int{}
+	for i, text := range c.Hosts {
+		h, err := parseHost(text)
+		if hosts = append(hosts, h); err != nil {
+			v.addf("host %d, %q: %w", i+1, text, err)
+			continue
+		}
+		for _, port := range []int32{h.kafka, h.zookeeper, h.quorum} {
+			at := strings.ToLower(hostPort(h.name, port))
+			if taken[at] > 0 {
+				v.addf("host %d, %q: %s is taken by host %d", i+1, text, at, taken[at])
+				break
+			}
+			taken[at] = i + 1
+		}
+		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !isLoopback(at) {
+			v.addf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at)
+		}
+	}
+	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
+		v.addf("TLS does not require and verify client certificates, by which nodes know each other")
+	}
+	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
+		v.addf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate")
+	}
+	return hosts, errors.Join(v.errs...)
+}
+
+// fillIn completes Server and Broker. The node's server lets the super user in who has this password.
+func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
+	own, private := hosts[c.ID-1], zk.NewMemoryNetwork()
+	listen := cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
+	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
+	if memory, ok := c.Network.(*zk.MemoryNetwork); ok {
+		c.Network = memory.Host(own.name)
+	}
+	if c.FS == nil && c.DataDir == "" {
+		c.FS = vfs.NewMem()
+	}
+	c.FS, c.DataDir = cmp.Or(c.FS, vfs.OS), cmp.Or(c.DataDir, "node")
+	if c.TLS != nil && c.TLS.GetConfigForClient != nil && c.TLS.GetClientCertificate == nil {
+		c.TLS = renewing(c.TLS)
+	}
+
+	s := &c.Server
+	s.ID, s.Servers, s.ReconfigEnabled, s.Standalone = int64(c.ID), nil, true, false
+	for i, h := range hosts {
+		s.Servers = append(s.Servers, h.spec(int32(i+1)))
+	}
+	s.Clients = append([]zk.Endpoint{{Network: c.Network, Address: hostPort(listen, own.zookeeper), TLS: c.TLS}, {Network: private, Address: ownServer}}, s.Clients...)
+	s.Peers, s.PeerListen, s.PeerTLS = c.Network, hostPort(listen, own.quorum), cmp.Or(s.PeerTLS, c.TLS)
+	s.DataDir, s.FS = filepath.Join(c.DataDir, fmt.Sprint("zk-", c.ID)), c.FS
+	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
+	if s.TickTime == 0 {
+		s.TickTime, s.SyncLimit, s.InitLimit = nodeTick, cmp.Or(s.SyncLimit, nodeSyncLimit), cmp.Or(s.InitLimit, nodeInitLimit)
+	}
+
+	b := &c.Broker
+	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
+	b.DataDir, b.FS = filepath.Join(c.DataDir, hostName(c.ID)), c.FS
+	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{ownServer}, private, nil
+	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
+	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
+		b.Listeners = []Listener{{}}
+	}
+	l := &b.Listeners[0]
+	l.Network, l.Address, l.Advertised, l.TLS = nil, hostPort(listen, own.kafka), hostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
+}
+
+// renewing has the server dial with the certificate that it would serve with now, as the broker does: stores are read again when their files change.
+func renewing(secure *tls.Config) *tls.Config {
+	out := secure.Clone()
+	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
+		now, err := secure.GetConfigForClient(&tls.ClientHelloInfo{})
+		if now = cmp.Or(now, secure); len(now.Certificates) == 0 {
+			return &tls.Certificate{}, err
+		}
+		return &now.Certificates[0], err
+	}
+	return out
+}
+
+// dataPattern matches what nodes, clusters and brokers keep in their directories.
+var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json|meta\.properties)$`)
+
+// fresh reports whether the node's broker has never run on its directory. The data of others there is an error: the node would begin empty beside it.
+func (c *NodeConfig) fresh() (bool, error) {
+	names, err := c.FS.ReadDir(c.DataDir)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return false, err
+	}
+	for _, name := range names {
+		if path := filepath.Join(c.DataDir, name); dataPattern.MatchString(name) && path != c.Server.DataDir && path != c.Broker.DataDir {
+			return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own", path, c.ID)
+		}
+	}
+	if _, _, err = findIdentity(c.FS, c.Broker.DataDir); errors.Is(err, fs.ErrNotExist) {
+		return true, nil
+	}
+	return false, err
+}
+
+func portOf(address string) string {
+	_, port, _ := net.SplitHostPort(address)
+	return port
+}

@@ -1,0 +1,191 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// keepPeriod is how often a node looks at a cluster that does not grow.
+	keepPeriod = time.Second
+	// votersMin is the fewest voters, above one, that are worth having: two would both have to run.
+	votersMin = 3
+	// wideningMax is how many partitions are copied to new nodes at a time.
+	wideningMax = 128
+)
+
+// keep follows the cluster's growth, and drives it while this node's broker is the controller. Each round begins from what the ensemble holds, so the next
+// controller goes on where one has died.
+func (n *Node) keep() {
+	listed, told := len(n.hosts), ""
+	for n.ctx.Err() == nil {
+		period := keepPeriod
+		err := n.asSuper(n.ctx, func(ctx context.Context, members zk.Membership) error {
+			if len(members.Servers) > listed {
+				listed = len(members.Servers)
+				n.log.Info("the cluster has more nodes than this one lists: list all hosts at its next start", "nodes", listed)
+			}
+			st, err := n.readGrown(ctx, members)
+			if int(n.grown.Load()) < len(members.Servers) {
+				period = nodeTick
+			}
+			if err != nil || !n.Broker.admin.Controls() {
+				return err
+			}
+			return errors.Join(n.grow(ctx, members, st.Version), n.readdress(ctx, members))
+		})
+		if err != nil && n.ctx.Err() == nil && err.Error() != told && (!passing(err) || errors.Is(err, errNotWidened)) {
+			told = err.Error()
+			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
+		}
+		pause(n.ctx, period)
+	}
+}
+
+// readdress gives a member that does not run the address at which its successor waits.
+func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
+	names, _, err := n.super.Children(ctx, nodesPath)
+	for _, name := range names {
+		id, _ := strconv.ParseInt(name, 10, 32)
+		was, member := memberOf(members, id)
+		data, _, _ := n.super.Get(ctx, path.Join(nodesPath, name))
+		now, err := zk.ParseServerSpec(id, string(data))
+		if err != nil || !member || samePlace(was, now) || n.Broker.image.Load().Brokers[int32(id)] != nil {
+			continue
+		}
+		now.Observer = was.Observer
+		_, _, err = n.super.Reconfig(ctx, zk.Reconfiguration{Joining: []zk.ServerSpec{now}, Version: members.Version})
+		return err
+	}
+	return err
+}
+
+// liveNodes are the members whose brokers run.
+func liveNodes(members zk.Membership, img *meta.Image) []int32 {
+	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool { _, member := memberOf(members, int64(id)); return !member || img.Suspected(id) })
+}
+
+// grow takes the next step: votes for new nodes, replicas on them, and then the note that both are done.
+func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
+	img := n.Broker.image.Load()
+	live, voters := liveNodes(members, img), 0
+	var promoted []zk.ServerSpec
+	for _, s := range members.Servers {
+		if voters += oneIf(!s.Observer); s.Observer && slices.Contains(live, int32(s.ID)) {
+			s.Observer = false
+			promoted = append(promoted, s)
+		}
+	}
+	if len(promoted) > 0 && voters+len(promoted) >= votersMin {
+		_, _, err := n.super.Reconfig(ctx, zk.Reconfiguration{Joining: promoted, Version: members.Version})
+		return err
+	}
+	grown := int(n.grown.Load())
+	moves, lacking := n.Broker.cfg.widen(img, grown, live)
+	if len(moves) > 0 {
+		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
+		return n.reassign(ctx, moves)
+	}
+	if lacking > 0 || grown == len(members.Servers) || len(live) < len(members.Servers) {
+		return nil
+	}
+	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
+	pause(ctx, nodeTick)
+	if _, lacking = n.Broker.cfg.widen(n.Broker.image.Load(), grown, live); lacking > 0 {
+		return nil
+	}
+	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
+	if err == nil {
+		n.log.Info("the cluster has grown", "nodes", len(live), "voters", voters)
+	}
+	return err
+}
+
+var errNotWidened = errors.New("a partition gets no more replicas")
+
+// reassign asks for all moves at once, so that the controller writes those of a topic together.
+func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
+	errs := make([]error, len(moves))
+	var wg sync.WaitGroup
+	for i, m := range moves {
+		wg.Go(func() {
+			switch out := n.Broker.admin.Reassign(ctx, m.Topic, m.Partition, m.Replicas, false); out.Code {
+			case kerr.None, kerr.NotController, kerr.UnknownTopicOrPartition:
+			default:
+				errs[i] = fmt.Errorf("%w: %s-%d: %v: %s", errNotWidened, m.Topic, m.Partition, out.Code, out.Text)
+			}
+		})
+	}
+	wg.Wait()
+	return cmp.Or(errs...)
+}
+
+// usualFactor is how many replicas a topic gets by default where there are enough brokers.
+func (c *Config) usualFactor(topic string) int {
+	factor := c.DefaultReplicationFactor
+	switch {
+	case topic == api.OffsetsTopic:
+		factor = c.OffsetsTopicReplicationFactor
+	case topic == api.TxnTopic:
+		factor = c.TxnTopicReplicationFactor
+	case api.InternalTopic(topic):
+		factor = cmp.Or(int16(c.number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
+	}
+	return int(cmp.Or(factor, defaultReplicas))
+}
+
+// widen plans more replicas for the partitions that have fewer than usual only because there were no more nodes: those with a replica on each of
+// the nodes that the cluster had, and those of internal topics. lacking counts them, also those that are being copied or wait their turn.
+func (c *Config) widen(img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
+	factors := map[string]int{}
+	for name := range img.Topics {
+		if !img.Deleting[name] && (had < len(nodes) || api.InternalTopic(name)) {
+			factors[name] = min(c.usualFactor(name), len(nodes))
+		}
+	}
+	holds, leads, copying := map[int32]int{}, map[int32]int{}, 0
+	for _, name := range slices.Sorted(maps.Keys(factors)) {
+		t := img.Topics[name]
+		for i := range int32(len(t.Partitions)) {
+			p := &t.Partitions[i]
+			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= had || api.InternalTopic(name))
+			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
+			lacking, copying = lacking+oneIf(lacks), copying+oneIf(lacks && moving)
+			if lacks && !moving && img.Leader(p) >= 0 {
+				moves = append(moves, controller.Move{TopicPartition: controller.TopicPartition{Topic: name, Partition: i}, Replicas: p.Replicas})
+				continue
+			}
+			for at, id := range p.Replicas {
+				holds[id]++
+				leads[id] += oneIf(at == 0)
+			}
+		}
+	}
+	moves = moves[:min(len(moves), max(wideningMax-copying, 0))]
+	for i := range moves {
+		m := &moves[i]
+		free := slices.DeleteFunc(slices.Clone(nodes), func(id int32) bool { return slices.Contains(m.Replicas, id) })
+		slices.SortStableFunc(free, func(a, b int32) int { return holds[a] - holds[b] })
+		m.Replicas = slices.Concat(m.Replicas, free)[:factors[m.Topic]]
+		slices.SortStableFunc(m.Replicas, func(a, b int32) int { return leads[a] - leads[b] })
+		leads[m.Replicas[0]]++
+		for _, id := range m.Replicas {
+			holds[id]++
+		}
+	}
+	return moves, lacking
+}

@@ -1,0 +1,209 @@
+package broker
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"path"
+	"slices"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named by an id, holds the line
+// that a node at a new address wants in the ensemble's configuration.
+const nodesPath = "/cluster/nodes"
+
+// nodePatience is how long a start waits for other nodes that may not be there. It is longer than a server's pause between two dials.
+const nodePatience = 1500 * time.Millisecond
+
+func (n *Node) spec() zk.ServerSpec { return n.hosts[n.cfg.ID-1].spec(n.cfg.ID) }
+
+// memberOf returns a server's line.
+func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
+	if i := slices.IndexFunc(m.Servers, func(s zk.ServerSpec) bool { return s.ID == id }); i >= 0 {
+		return m.Servers[i], true
+	}
+	return zk.ServerSpec{}, false
+}
+
+func samePlace(a, b zk.ServerSpec) bool { return a.Peer == b.Peer && a.Client == b.Client }
+
+// checkStart finds what would make an empty node's start fail or do harm, before the node becomes a member of anything.
+func (n *Node) checkStart(ctx context.Context, fresh bool) error {
+	if !fresh {
+		return nil
+	}
+	network := cmp.Or[Network](n.cfg.Network, &tcpNetwork{})
+	l, err := network.Listen(ctx, "tcp", n.cfg.Broker.Listeners[0].Address)
+	if err != nil {
+		return err
+	}
+	if _ = l.Close(); len(n.hosts) > 1 {
+		return n.claimPlace(ctx)
+	}
+	return n.checkAlone(ctx, network)
+}
+
+// checkAlone listens for other servers. The first node of a cluster that has grown may have lost its disk, and still list only itself: it would begin a
+// second cluster at an address that clients know.
+func (n *Node) checkAlone(ctx context.Context, network Network) error {
+	l, err := network.Listen(ctx, "tcp", n.cfg.Server.PeerListen)
+	if err != nil {
+		return err
+	}
+	defer l.Close()
+	bounded, cancel := context.WithTimeout(ctx, nodePatience)
+	defer cancel()
+	context.AfterFunc(bounded, func() { _ = l.Close() })
+	for {
+		c, err := l.Accept()
+		if err != nil {
+			return ctx.Err()
+		}
+		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
+		spoke, _ := c.Read(make([]byte, 1)) // a probe of the port says nothing
+		if _ = c.Close(); spoke > 0 {
+			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
+		}
+	}
+}
+
+// awaitEnsemble waits until the server has a leader.
+func (n *Node) awaitEnsemble(ctx context.Context) error {
+	for {
+		bounded, cancel := context.WithTimeout(ctx, nodePatience)
+		err := n.Server.Ready(bounded)
+		if cancel(); err == nil || n.Server.Err() != nil {
+			return err
+		}
+		if ctx.Err() != nil {
+			return fmt.Errorf("waiting for the other nodes: %w: %v", ctx.Err(), n.Server.Health())
+		}
+		if len(n.hosts) == 1 {
+			continue
+		}
+		if was, ok := memberOf(n.Server.Membership(), n.spec().ID); ok && portOf(was.Peer) != portOf(n.spec().Peer) {
+			return fmt.Errorf("its data was at %s, and it cannot go to another port with it: keep the ports, or start it with an empty directory", was.Peer)
+		}
+		if err := n.claimPlace(ctx); err != nil {
+			return err
+		}
+	}
+}
+
+// claimPlace asks the other nodes, if they serve, to look for this one at its present address. Servers answer a member at the address that the
+// configuration has, so the node has to ask as a client. It is an error if another node runs under the id.
+func (n *Node) claimPlace(ctx context.Context) error {
+	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
+	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
+	for _, s := range n.cfg.Server.Servers {
+		if s.ID != own.ID {
+			cfg.Servers = append(cfg.Servers, s.Client)
+		}
+	}
+	connecting, cancel := context.WithTimeout(ctx, 2*nodeTick)
+	defer cancel()
+	c, err := zk.Connect(connecting, cfg)
+	if err != nil {
+		return nil
+	}
+	defer c.Close()
+	deadline := time.Now().Add(2*n.cfg.Broker.ZookeeperSessionTimeout + nodePatience) // a dead broker's registration has gone by then
+	asking, cancel := context.WithDeadline(ctx, deadline.Add(nodePatience))
+	defer cancel()
+	for ; ; pause(asking, nodeTick) {
+		members, _, err := c.Config(asking)
+		was, ok := memberOf(members, own.ID)
+		if err != nil || !ok || was.Peer == own.Peer {
+			return nil
+		}
+		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && time.Now().After(deadline) {
+			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
+		}
+		if _, err := c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.acl(nodesPath)...); err == nil {
+			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
+		}
+	}
+}
+
+// asSuper calls fn with the node's session, which it begins if there is none, and the ensemble's configuration.
+func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
+	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
+	defer cancel()
+	if n.super != nil && n.super.Err() != nil {
+		n.super.Abandon()
+		n.super = nil
+	}
+	if n.super == nil {
+		cfg := n.cfg.Broker.Zookeeper
+		cfg.Auth, cfg.OnState = append(slices.Clone(cfg.Auth), zk.DigestAuth("node", n.password)), nil
+		c, err := zk.Connect(ctx, cfg)
+		if err != nil {
+			return err
+		}
+		n.super = c
+	}
+	members, _, err := n.super.Config(ctx)
+	if err == nil && members.Version == 0 {
+		err = zk.ErrReconfigInProgress // the first leader is writing it
+	}
+	if err != nil {
+		return err
+	}
+	return fn(ctx, members)
+}
+
+// passing reports whether an error of the ensemble may be gone at the next attempt.
+func passing(err error) bool {
+	return outcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
+}
+
+// enter makes the node a member at its present address. A new one is an observer, on which no quorum depends, until keep gives it a vote.
+func (n *Node) enter(ctx context.Context) error {
+	for ; ; pause(ctx, zkRetryPause) {
+		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
+			if _, err := n.readGrown(ctx, members); err != nil {
+				return err
+			}
+			own := n.spec()
+			was, member := memberOf(members, own.ID)
+			if member && samePlace(was, own) {
+				return nil
+			}
+			own.Observer = !member || was.Observer
+			_, _, err := n.super.Reconfig(ctx, zk.Reconfiguration{Joining: []zk.ServerSpec{own}, Version: members.Version})
+			return err
+		})
+		if err == nil {
+			return nil
+		}
+		if err = cmp.Or(n.Server.Err(), ctx.Err(), err); !passing(err) || n.Server.Err() != nil || ctx.Err() != nil {
+			return fmt.Errorf("joining the ensemble: %w", err)
+		}
+	}
+}
+
+// readGrown reads nodesPath. The first node to come creates it, before any can have joined those that the cluster began with.
+func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
+	for {
+		data, st, err := n.super.Get(ctx, nodesPath)
+		if err == nil {
+			grown, _ := strconv.Atoi(string(data)) // what cannot be read has the cluster grow again
+			n.grown.Store(int64(grown))
+		}
+		if !errors.Is(err, zk.ErrNoNode) {
+			return st, err
+		}
+		if err = n.cfg.Broker.ensurePaths(ctx, n.super, path.Dir(nodesPath)); err == nil {
+			_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, len(members.Servers)), zk.Persistent, n.cfg.Broker.acl(nodesPath)...)
+		}
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return st, err
+		}
+	}
+}
