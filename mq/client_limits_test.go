@@ -14,11 +14,7 @@ func TestLimitsAreNamed(t *testing.T) {
 	cfg := ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{ClusterPartitionsMax: 20, MaxConnections: 8}}
 	withClient(t, cfg, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
 		create := func(topics, partitions int) error {
-			specs := make([]TopicSpec, topics)
-			for i := range specs {
-				specs[i] = TopicSpec{Name: fmt.Sprint("t", i), Partitions: partitions}
-			}
-			return client.CreateTopics(ctx, specs...)
+			return client.CreateTopics(ctx, manyTopics(topics, partitions)...)
 		}
 		require.ErrorContains(t, create(10_001, 1), "10000 topics at most")
 		require.ErrorContains(t, create(100, 20_000), "100000 partitions at most")
@@ -35,11 +31,7 @@ func TestLimitsAreNamed(t *testing.T) {
 		require.ErrorContains(t, client.AlterTopicConfigs(ctx, "t0", ConfigChange{Name: "max.message.bytes", Value: "200000000"}), "socket.request.max.bytes")
 		require.ErrorContains(t, client.AlterBrokerConfigs(ctx, 1, ConfigChange{Name: "message.max.bytes", Value: "200000000"}), "socket.request.max.bytes")
 
-		large := map[TopicPartition]CommittedOffset{}
-		for i := range int32(1100) {
-			large[TopicPartition{"t0", i}] = CommittedOffset{Metadata: strings.Repeat("m", 4000)}
-		}
-		require.ErrorContains(t, client.CommitOffsets(ctx, "g", large), "4 MiB at most")
+		require.ErrorContains(t, client.CommitOffsets(ctx, "g", largeCommit()), "4 MiB at most")
 
 		for n := 0; err == nil && n <= cfg.Broker.MaxConnections; n++ {
 			_, err = c.Connect(ctx) // ends with the cluster
@@ -47,4 +39,52 @@ func TestLimitsAreNamed(t *testing.T) {
 		require.ErrorContains(t, err, "max.connections")
 		require.NoError(t, ctx.Err())
 	})
+}
+
+// BenchmarkRefusal is the time until a caller learns that it is beyond a limit.
+func BenchmarkRefusal(b *testing.B) {
+	ctx := b.Context()
+	c, err := StartCluster(ctx, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{ClusterPartitionsMax: 20, MaxConnections: 8}})
+	require.NoError(b, err)
+	defer c.Close()
+	client, err := c.Connect(ctx)
+	require.NoError(b, err)
+	require.NoError(b, client.CreateTopic(ctx, TopicSpec{Name: "there"}))
+	require.NoError(b, client.CommitOffsets(ctx, "g", map[TopicPartition]CommittedOffset{{"there", 0}: {}}))
+	refuse := func(limit string, call func() error) {
+		b.Run(limit, func(b *testing.B) {
+			for b.Loop() {
+				require.ErrorContains(b, call(), limit)
+			}
+		})
+	}
+	refuse("10000 topics", func() error { return client.CreateTopics(ctx, manyTopics(10_001, 1)...) })
+	refuse("100000 partitions", func() error { return client.CreateTopics(ctx, manyTopics(100, 20_000)...) })
+	refuse("1 to 20000", func() error { return client.CreateTopics(ctx, manyTopics(1, 20_001)...) })
+	refuse("max.partitions", func() error { return client.CreateTopics(ctx, manyTopics(1, 20_000)...) })
+	refuse("socket.request.max.bytes", func() error {
+		return client.AlterTopicConfigs(ctx, "there", ConfigChange{Name: "max.message.bytes", Value: "200000000"})
+	})
+	large := largeCommit()
+	refuse("4 MiB", func() error { return client.CommitOffsets(ctx, "g", large) })
+	for err == nil {
+		_, err = c.Connect(ctx)
+	}
+	refuse("max.connections", func() error { _, err := c.Connect(ctx); return err })
+}
+
+func manyTopics(topics, partitions int) []TopicSpec {
+	specs := make([]TopicSpec, topics)
+	for i := range specs {
+		specs[i] = TopicSpec{Name: fmt.Sprint("t", i), Partitions: partitions}
+	}
+	return specs
+}
+
+func largeCommit() map[TopicPartition]CommittedOffset {
+	large := map[TopicPartition]CommittedOffset{}
+	for i := range int32(1100) {
+		large[TopicPartition{"t0", i}] = CommittedOffset{Metadata: strings.Repeat("m", 4000)}
+	}
+	return large
 }

@@ -38,6 +38,9 @@ type Flusher struct {
 	}
 }
 
+// durableDirsMax bounds what a Flusher remembers, whose logs may come and go for years.
+const durableDirsMax = 1024
+
 type durableDir struct {
 	fs   vfs.FS
 	name string
@@ -59,6 +62,9 @@ func (l *Log) makeDir() error {
 		}
 		if isKey {
 			f.mu.Lock()
+			if len(f.mu.durable) == durableDirsMax {
+				clear(f.mu.durable)
+			}
 			f.mu.durable[parent] = true
 			f.mu.Unlock()
 		}

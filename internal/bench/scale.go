@@ -25,6 +25,8 @@ var ScaleRows = []ScaleRow{
 	{Name: "first record to each partition", Unit: "s", Of: "partitions"},
 	{Name: "idle, CPU time in 10 s", Unit: "s", Of: "partitions"},
 	{Name: "killed, until all led and in sync", Unit: "s", Of: "partitions"},
+	{Name: "64 KiB more to each, which gives it files of its own", Unit: "s", Of: "partitions"},
+	{Name: "killed again, until all led and in sync", Unit: "s", Of: "partitions"},
 	{Name: "create topics", Unit: "s", Of: "topics"},
 	{Name: "delete topics", Unit: "s", Of: "topics"},
 	{Name: "DeleteAll", Unit: "s", Of: "znodes"},
@@ -38,6 +40,8 @@ const (
 	rowFirst
 	rowIdle
 	RowRestart
+	rowGrow
+	RowRestartGrown
 	rowCreate
 	rowDelete
 	rowDeleteAll
@@ -115,7 +119,7 @@ func (s *Scaling) Partitions(ctx context.Context) error {
 		return err
 	}
 	s.measure(ctx, rowSendSync, func(ctx context.Context) (time.Duration, error) { return probe(ctx, p) })
-	s.measure(ctx, rowFirst, timed(func(ctx context.Context) error { return s.writeAll(ctx, p) }))
+	s.measure(ctx, rowFirst, timed(func(ctx context.Context) error { return s.writeAll(ctx, p, recordBytes) }))
 	err = p.Close()
 	s.measure(ctx, rowIdle, func(ctx context.Context) (time.Duration, error) {
 		return s.idleTime(ctx), ctx.Err()
@@ -137,11 +141,21 @@ func probe(ctx context.Context, p *mq.Producer) (time.Duration, error) {
 	return took[len(took)/2] * 1000, nil // the row is in milliseconds
 }
 
+// Grow writes a second record to each partition, which is more than a packed one holds.
+func (s *Scaling) Grow(ctx context.Context) error {
+	p, err := s.client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner})
+	if err != nil {
+		return err
+	}
+	s.measure(ctx, rowGrow, timed(func(ctx context.Context) error { return s.writeAll(ctx, p, 64<<10) }))
+	return p.Close()
+}
+
 // writeAll writes one record to each partition.
-func (s *Scaling) writeAll(ctx context.Context, p *mq.Producer) error {
-	errs := make(chan error, s.Size)
+func (s *Scaling) writeAll(ctx context.Context, p *mq.Producer, bytes int) error {
+	errs, value := make(chan error, s.Size), payload(bytes)
 	for i := range s.Size {
-		r := &mq.Record{Topic: scaleTopic, Partition: int32(i), Value: payload(recordBytes)}
+		r := &mq.Record{Topic: scaleTopic, Partition: int32(i), Value: value}
 		if err := p.Send(ctx, r, func(_ *mq.Record, err error) { errs <- err }); err != nil {
 			return err
 		}
@@ -193,17 +207,17 @@ func (s *Scaling) AwaitFull(ctx context.Context) error {
 	return nil
 }
 
-// AwaitServing waits until the leader of each partition tells of its record, for which all its in-sync replicas must have fetched from it. Metadata
+// AwaitServing waits until the leader of each partition tells of its records, for which all its in-sync replicas must have fetched from it. Metadata
 // alone would still name the leaders of before a kill.
-func (s *Scaling) AwaitServing(ctx context.Context) error {
+func (s *Scaling) AwaitServing(ctx context.Context, records int64) error {
 	for {
 		ends, err := s.client.ListOffsets(ctx, scaleTopic, mq.OffsetLatest)
-		maps.DeleteFunc(ends, func(_ int32, end mq.ListedOffset) bool { return end.Offset != 1 })
+		maps.DeleteFunc(ends, func(_ int32, end mq.ListedOffset) bool { return end.Offset != records })
 		if len(ends) == s.Size {
 			return s.AwaitFull(ctx)
 		}
 		if ctx.Err() != nil {
-			return fmt.Errorf("%d partitions serve their record: %w", len(ends), errors.Join(err, ctx.Err()))
+			return fmt.Errorf("%d partitions serve their records: %w", len(ends), errors.Join(err, ctx.Err()))
 		}
 	}
 }

@@ -21,9 +21,10 @@ func TestScaling(t *testing.T) {
 	s.Megabytes(t.Context())
 	require.NoError(t, s.Close())
 	require.NoError(t, s.Start(t.Context()))
-	require.NoError(t, s.AwaitServing(t.Context()))
+	require.NoError(t, s.Grow(t.Context()))
+	require.NoError(t, s.AwaitServing(t.Context(), 2))
 	require.NoError(t, s.Close())
-	require.Len(t, told, len(ScaleRows)-1, "all but the restart, which the command times")
+	require.Len(t, told, len(ScaleRows)-2, "all but the restarts, which the command times")
 }
 
 func TestGrowth(t *testing.T) {

@@ -5,7 +5,7 @@
 //	go run ./cmd/scale -partitions 10,100 -topics 10,100 -idle 1s
 //	go run ./cmd/scale -partitions 1000,10000 -topics 500,5000 -megabytes 500,5000 -profile .
 //
-// The cluster runs in a process of its own, which is killed for the row that says so and started again on the same data. A size
+// The cluster runs in a process of its own, which is killed for the rows that say so and started again on the same data. A size
 // that fails is marked in the table, its error is printed, and the command ends with status 1.
 package main
 
@@ -57,7 +57,7 @@ func run() error {
 		steps []string // the first names the table
 		sizes []int
 	}{
-		{list: "10,100,1000", steps: []string{"partitions", "restart"}},
+		{list: "10,100,1000", steps: []string{"partitions", "restart", "restart-grown"}},
 		{list: "100,1000", steps: []string{"topics"}},
 		{list: "1000,10000", steps: []string{"znodes"}},
 		{list: "50,500", steps: []string{"megabytes"}},
@@ -232,8 +232,12 @@ func take(ctx context.Context, s *bench.Scaling, step string, begin time.Time) e
 	case "znodes":
 		return s.Znodes(ctx)
 	case "restart":
-		err := s.AwaitServing(start)
+		err := s.AwaitServing(start, 1)
 		s.Tell(bench.RowRestart, time.Since(begin).Seconds(), err)
+		return s.Grow(ctx)
+	case "restart-grown":
+		err := s.AwaitServing(start, 2)
+		s.Tell(bench.RowRestartGrown, time.Since(begin).Seconds(), err)
 	default:
 		s.Topics(ctx)
 	}
