@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"errors"
 	"hash/maphash"
 	"io"
@@ -178,7 +179,7 @@ func (c *compaction) survey() error {
 	c.covered = c.to
 	dirty := max(c.was.done, c.from)
 	err := c.each(dirty, func(h *batch.Header, b []byte) (bool, error) {
-		if len(c.latest) >= compactKeysMax {
+		if len(c.latest) >= cmp.Or(c.settings.Compaction.keysMax, compactKeysMax) {
 			c.covered = h.BaseOffset
 			return false, nil
 		}

@@ -71,6 +71,14 @@ func compacting(c *Config) {
 	c.Settings = Settings{SegmentBytes: 1 << 10, Compacts: true, Compaction: Compaction{DirtyRatio: 0.5, DeleteRetention: 1000}}
 }
 
+// compactingBy is compacting, for odd seeds with room for only a few keys in a run.
+func compactingBy(seed uint64) func(*Config) {
+	return func(c *Config) {
+		compacting(c)
+		c.Settings.Compaction.keysMax = int(seed % 2 * 6)
+	}
+}
+
 func TestCompact(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), compacting).lead(1)
 	for i := range 40 {
@@ -232,7 +240,7 @@ func TestCompactionHistories(t *testing.T) {
 				t: t, rng: rand.New(rand.NewPCG(seed, 2)), mem: vfs.NewMem(), marks: marks, starts: map[int32]int64{}, passed: map[int64]int64{},
 				seq: map[int64]int32{}, sent: map[int64][]sentBatch{},
 			}
-			h.bench, h.follower = newBench(t, h.mem, compacting), newBench(t, vfs.NewMem(), compacting)
+			h.bench, h.follower = newBench(t, h.mem, compactingBy(seed)), newBench(t, vfs.NewMem(), compactingBy(seed/2))
 			h.lead(0)
 			for range 100 {
 				h.step()

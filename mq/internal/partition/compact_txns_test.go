@@ -120,7 +120,7 @@ func TestCompactionsWithTransactions(t *testing.T) {
 	marks := map[string]int{}
 	for seed := range uint64(60) {
 		h := &txnHistory{t: t, rng: rand.New(rand.NewPCG(seed, 3)), open: map[int64][]entry{}, marks: marks}
-		h.bench, h.follower = newBench(t, vfs.NewMem(), compacting), newBench(t, vfs.NewMem(), compacting)
+		h.bench, h.follower = newBench(t, vfs.NewMem(), compactingBy(seed)), newBench(t, vfs.NewMem(), compactingBy(seed/2))
 		h.lead(1)
 		h.follower.follow(1)
 		for range 150 {

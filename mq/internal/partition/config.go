@@ -106,6 +106,8 @@ type Compaction struct {
 	// DeleteRetention is how long a tombstone stays once the values before it
 	// are gone, for readers that have seen these (delete.retention.ms).
 	DeleteRetention int64
+	// keysMax is what tests have in place of compactKeysMax.
+	keysMax int
 }
 
 // durable says that a batch counts once it is synced.
