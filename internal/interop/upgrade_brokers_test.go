@@ -31,13 +31,14 @@ type brokerCluster struct {
 	t        *testing.T
 	ensemble *ensemble
 	members  []*brokerProcess
+	flags    []string     // of every broker
 	rejoined atomic.Int64 // how often a member of franz-go's groups said that it has to join again, which it does
 }
 
-func startBrokers(t *testing.T, b build) *brokerCluster {
+func startBrokers(t *testing.T, b build, flags ...string) *brokerCluster {
 	t.Helper()
 	c := &brokerCluster{
-		t: t, ensemble: startMembers(t, 3, b),
+		t: t, ensemble: startMembers(t, 3, b), flags: flags,
 		kafkaTarget: &kafkaTarget{name: "processes", brokers: 3, replication: 3, lacks: map[string]string{}},
 	}
 	for i, port := range killPorts(t, c.brokers) {
@@ -62,8 +63,8 @@ func (c *brokerCluster) start(b build, members ...*brokerProcess) {
 	c.t.Helper()
 	for _, m := range members {
 		m.path = b.broker
-		m.program = startProgram(c.t, filepath.Join(m.dir, "log"), m.path, "-id", fmt.Sprint(m.id), "-listen", m.addr,
-			"-data", filepath.Join(m.dir, "data"), "-zookeeper", strings.Join(c.ensemble.addrs(), ","))
+		args := []string{"-id", fmt.Sprint(m.id), "-listen", m.addr, "-data", filepath.Join(m.dir, "data"), "-zookeeper", strings.Join(c.ensemble.addrs(), ",")}
+		m.program = startProgram(c.t, filepath.Join(m.dir, "log"), m.path, append(args, c.flags...)...)
 	}
 	for _, m := range members {
 		require.True(c.t, m.serves(c.t), "%s ended: %s", m.path, m.said())

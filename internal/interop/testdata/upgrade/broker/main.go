@@ -22,13 +22,14 @@ func main() {
 	listen := flag.String("listen", "", "host:port")
 	dir := flag.String("data", "", "directory")
 	zookeeper := flag.String("zookeeper", "", "host:port,…")
+	session := flag.Duration("session", 4*time.Second, "zookeeper.session.timeout.ms")
 	flag.Parse()
 	if err := run(mq.Config{
 		BrokerID:                int32(*id),
 		Listeners:               []mq.Listener{{Address: *listen}},
 		DataDir:                 *dir,
 		Zookeeper:               zk.ClientConfig{Servers: strings.Split(*zookeeper, ",")},
-		ZookeeperSessionTimeout: 4 * time.Second,
+		ZookeeperSessionTimeout: *session,
 		LogSegmentBytes:         1 << 20, // so that there are several
 		Logger:                  slog.New(slog.NewTextHandler(os.Stderr, nil)),
 	}); err != nil {

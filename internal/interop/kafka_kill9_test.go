@@ -1,0 +1,181 @@
+package interop
+
+import (
+	"context"
+	"fmt"
+	"os/exec"
+	"path/filepath"
+	"slices"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	kill9Partitions = 6
+	kill9Groups     = 4 // one for each partition of __consumer_offsets, so that every broker coordinates one
+)
+
+// pauses waits until a producer and its consumers have gone on, and returns their longest pauses since the last call, in milliseconds.
+type pauses func() (producer, consumer int64)
+
+// TestKafkaKill9 kills broker processes, by turns the controller and another one. Clients must go on while the dead broker is still registered,
+// and see every record once. With -v it prints how long they paused.
+func TestKafkaKill9(t *testing.T) {
+	now := buildPrograms(t, filepath.Join("..", ".."))
+	kills := 10
+	if testing.Short() {
+		kills = 2
+	}
+	for name, start := range map[string]func(*testing.T, *brokerCluster, string) pauses{"java": javaPauses, "ours": ourPauses} {
+		t.Run(name, func(t *testing.T) {
+			c := startBrokers(t, now, "-session", "18s")
+			cl, znodes := c.connect(t), connectTo(t, c.ensemble.addrs()...)
+			topic := c.topic(t, cl, kill9Partitions)
+			goOn := start(t, c, topic)
+			goOn()
+			var producer, consumer [2][]int64
+			for i := range kills {
+				awaitPreferredLeaders(t, cl, topic, "__consumer_offsets")
+				info, err := cl.Cluster(testContext(t))
+				require.NoError(t, err)
+				victim := c.members[(int(info.Controller)-1+i%2)%c.brokers]
+				goOn()
+				victim.kill()
+				p, q := goOn()
+				producer[i%2], consumer[i%2] = append(producer[i%2], p), append(consumer[i%2], q)
+				_, _, err = znodes.Get(testContext(t), fmt.Sprint("/brokers/ids/", victim.id))
+				require.NoError(t, err, "the clients have waited for the end of the session")
+				c.start(now, victim)
+			}
+			for i, victim := range []string{"the controller", "another broker"} {
+				t.Logf("kill -9 of %s: the producer paused for %v ms, the slowest consumer for %v ms", victim, producer[i], consumer[i])
+			}
+		})
+	}
+}
+
+// awaitPreferredLeaders waits until all replicas are in sync and the first of each partition leads.
+func awaitPreferredLeaders(t *testing.T, cl *mq.Client, topics ...string) {
+	for _, topic := range topics {
+		eventually(t, "the preferred replicas lead "+topic, func() bool {
+			info, err := cl.DescribeTopic(testContext(t), topic)
+			return err == nil && !slices.ContainsFunc(info.Partitions, func(p mq.PartitionInfo) bool {
+				_ = cl.ElectLeaders(testContext(t), mq.ElectPreferred, mq.TopicPartition{Topic: topic, Partition: p.Partition}) // refused until the replica is in sync
+				return p.Leader != p.Replicas[0] || len(p.ISR) < len(p.Replicas)
+			})
+		})
+	}
+}
+
+func javaPauses(t *testing.T, c *brokerCluster, topic string) pauses {
+	jars := filepath.Join(kafkaArtifact(t, "kafka-clients", "4.4.0"), "*")
+	ctx, cancel := context.WithTimeout(t.Context(), 5*programPatience)
+	t.Cleanup(cancel)
+	cmd := exec.CommandContext(ctx, "java", "-Xmx192m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Dorg.slf4j.simpleLogger.defaultLogLevel=off",
+		"-cp", jars, "testdata/Failover.java", strings.Join(c.seeds, ","), topic, fmt.Sprint(kill9Partitions), fmt.Sprint(kill9Groups))
+	cmd.Stderr = t.Output()
+	in, err := cmd.StdinPipe()
+	require.NoError(t, err)
+	out, err := cmd.StdoutPipe()
+	require.NoError(t, err)
+	require.NoError(t, cmd.Start())
+	t.Cleanup(func() { _ = cmd.Wait() })
+	return func() (producer, consumer int64) {
+		fmt.Fprintln(in)
+		_, err := fmt.Fscanln(out, &producer, &consumer)
+		require.NoError(t, err, "the JVM has ended")
+		return producer, consumer
+	}
+}
+
+// roundCount counts rounds, in each of which every partition gets one record.
+type roundCount struct {
+	mu      sync.Mutex
+	rounds  int64
+	last    time.Time
+	longest time.Duration
+}
+
+func (r *roundCount) reach(round int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if round > r.rounds {
+		r.rounds, r.last, r.longest = round, time.Now(), max(r.longest, time.Since(r.last))
+	}
+}
+
+// take returns the rounds so far, and the longest pause since the last call in milliseconds.
+func (r *roundCount) take() (rounds, longest int64) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	longest, r.longest = r.longest.Milliseconds(), 0
+	return r.rounds, longest
+}
+
+// ourPauses does with our client what testdata/Failover.java does.
+func ourPauses(t *testing.T, c *brokerCluster, topic string) pauses {
+	g, ctx := errgroup.WithContext(t.Context())
+	var produced roundCount
+	var consumed [kill9Groups]roundCount
+	p, err := c.connect(t).NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner, Linger: 5 * time.Millisecond})
+	require.NoError(t, err)
+	g.Go(func() error { return produceRounds(ctx, p, topic, &produced) })
+	for i := range consumed {
+		k, err := c.connect(t).NewConsumer(mq.ConsumerConfig{Group: fmt.Sprint("ours-", i), Topics: []string{topic}})
+		require.NoError(t, err)
+		g.Go(func() error { return consumeRounds(ctx, k, &consumed[i]) })
+	}
+	t.Cleanup(func() { _ = g.Wait() })
+	return func() (producer, consumer int64) {
+		begin, producer := produced.take()
+		for i := range consumed {
+			eventually(t, "the group goes on", func() bool {
+				require.NoError(t, context.Cause(ctx))
+				rounds, longest := consumed[i].take()
+				consumer = max(consumer, longest)
+				return rounds >= begin+20
+			})
+		}
+		_, longest := produced.take()
+		return max(producer, longest), consumer
+	}
+}
+
+func produceRounds(ctx context.Context, p *mq.Producer, topic string, count *roundCount) error {
+	for round := int64(0); ; round++ {
+		count.reach(round)
+		var records []*mq.Record
+		for n := range int32(kill9Partitions) {
+			records = append(records, &mq.Record{Topic: topic, Partition: n, Value: fmt.Append(nil, round)})
+		}
+		if err := p.SendSync(ctx, records...); err != nil {
+			return err
+		}
+	}
+}
+
+func consumeRounds(ctx context.Context, k *mq.Consumer, count *roundCount) error {
+	next := make([]int64, kill9Partitions)
+	for r, err := range k.Records(ctx) {
+		if err != nil {
+			return err
+		}
+		if string(r.Value) != fmt.Sprint(next[r.Partition]) {
+			return fmt.Errorf("partition %d has record %s in place of %d", r.Partition, r.Value, next[r.Partition])
+		}
+		if next[r.Partition]++; next[r.Partition] == slices.Min(next) {
+			if err := k.Commit(ctx); err != nil {
+				return err
+			}
+			count.reach(next[r.Partition])
+		}
+	}
+	return nil
+}
