@@ -83,6 +83,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	c.pool = newConnPool(cfg, func(addr string) { c.meta.doubt(addr) })
 	c.pool.expected = c.expected
 	c.meta = newMetadataKeeper(c)
+	c.pool.onLost = c.meta.connectionLost
 	c.meta.start()
 	if err := c.meta.refresh(ctx); err != nil {
 		_ = c.Close()

@@ -76,6 +76,7 @@ type metadataKeeper struct {
 	view   atomic.Pointer[clusterView]
 	wake   chan struct{} // capacity 1
 	urgent chan struct{} // capacity 1: somebody waits for a refresh
+	lost   atomic.Bool   // a connection has broken since the last pause began
 
 	mu struct {
 		sync.Mutex
@@ -123,6 +124,20 @@ func (k *metadataKeeper) kick() {
 	}
 }
 
+// hurry cuts a long pause between refreshes short.
+func (k *metadataKeeper) hurry() {
+	select {
+	case k.urgent <- struct{}{}:
+	default:
+	}
+}
+
+// connectionLost makes the pauses short again: a broker may have died, which is news however long something else has been amiss.
+func (k *metadataKeeper) connectionLost() {
+	k.lost.Store(true)
+	k.hurry()
+}
+
 // doubt asks for a refresh soon, from other brokers than the one at addr if there are any: it may be cut off from them, and think that all is as it was.
 func (k *metadataKeeper) doubt(addr string) {
 	k.mu.Lock()
@@ -168,10 +183,7 @@ func (k *metadataKeeper) refresh(ctx context.Context) error {
 		updated := k.mu.updated
 		k.mu.Unlock()
 		k.kick()
-		select {
-		case k.urgent <- struct{}{}:
-		default:
-		}
+		k.hurry()
 		select {
 		case <-updated:
 		case <-ctx.Done():
@@ -212,9 +224,10 @@ func (k *metadataKeeper) run() {
 		if time.Since(last) > metadataQuietTime {
 			streak = 0
 		}
-		if streak == 0 {
+		if k.lost.Swap(false) || streak == 0 {
 			began = time.Now()
-		} else if k.pause(ctx, streak, time.Since(began)) != nil {
+		}
+		if streak > 0 && k.pause(ctx, streak, time.Since(began)) != nil {
 			return
 		}
 		if ctx.Err() != nil {

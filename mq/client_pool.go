@@ -4,6 +4,7 @@ import (
 	"context"
 	"crypto/rand"
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"log/slog"
 	"maps"
@@ -48,6 +49,8 @@ type connPool struct {
 	cancel context.CancelFunc
 	wg     sync.WaitGroup    // all goroutines of the pool and of its connections
 	onSlow func(addr string) // called every now and then while the broker there owes an answer
+	// onLost, if set, is called when a connection that was in use breaks.
+	onLost func()
 	// expected, if set, says which broker a new connection is meant for.
 	expected func(connKey) expectedBroker
 
@@ -237,6 +240,9 @@ func (p *connPool) onFail(c *clientConn, err error) {
 	p.mu.Lock()
 	if slot := p.mu.slots[connKey{c.addr, c.lane}]; slot != nil && slot.conn == c {
 		slot.conn = nil
+		if p.onLost != nil && !errors.Is(err, net.ErrClosed) {
+			p.onLost()
+		}
 	}
 	closed := p.mu.closed
 	p.mu.Unlock()

@@ -15,6 +15,9 @@ import (
 func (s *Server) metadata(cl *call) {
 	req := cl.req.(*kmsg.MetadataRequest)
 	resp := response[*kmsg.MetadataResponse](cl)
+	if s.cfg.AwaitFailover != nil {
+		s.cfg.AwaitFailover()
+	}
 	img := s.backend.Metadata.Image()
 	resp.ControllerID = img.Controller
 	if img.ClusterID != "" {

@@ -42,6 +42,8 @@ type Config struct {
 	Authorizer *Authorizer
 	// AutoCreates says that Admin.AutoCreate does.
 	AutoCreates bool
+	// AwaitFailover may hold up Metadata for a moment, while leaders are about to change. It may be nil.
+	AwaitFailover func()
 	// Logger is told of connections that misbehave.
 	Logger *slog.Logger
 }

@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
@@ -26,6 +27,8 @@ type controllerRunner struct {
 	wg  *sync.WaitGroup
 	// rewatch wakes watchPeers.
 	rewatch chan struct{}
+	// doubt is the latest one; nil before the first.
+	doubt atomic.Pointer[doubt]
 
 	mu struct {
 		sync.Mutex

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
 const (
@@ -17,9 +18,36 @@ const (
 	redialPauseMax = time.Second
 	// refuteAfter is how long a suspected broker waits before it says that it is alive. Its port does refuse, so its partitions should move first.
 	refuteAfter = time.Second
+	// doubtMax is how long after a broker has hung up answers wait for its successors.
+	doubtMax = 250 * time.Millisecond
 	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
 	errWindowsRefused = syscall.Errno(10061)
 )
+
+// doubt says that a broker has hung up and may be dead. Its context ends when the broker accepts a connection, or after doubtMax.
+type doubt struct {
+	ctx    context.Context
+	broker int32
+}
+
+// raiseDoubt returns the function that ends the doubt.
+func (r *controllerRunner) raiseDoubt(ctx context.Context, broker int32) context.CancelFunc {
+	ctx, cancel := context.WithTimeout(ctx, doubtMax)
+	r.doubt.Store(&doubt{ctx, broker})
+	return cancel
+}
+
+// awaitFailover holds up an answer that would name a broker which has just died. Clients ask the moment their connection breaks, and Java's waits
+// 0.1 to 1 s before it asks again.
+func (b *Broker) awaitFailover() {
+	session := b.session.Load()
+	if session == nil {
+		return
+	}
+	if d := session.ctrl.doubt.Load(); d != nil && d.ctx.Err() == nil {
+		_ = b.image.await(d.ctx, func(img *meta.Image) bool { return !img.Replaceable(d.broker) })
+	}
+}
 
 // watchPeers runs watchPeer for each broker that the core names, and refutes suspicions of this broker, until the session ends.
 func (r *controllerRunner) watchPeers() {
@@ -68,17 +96,22 @@ func (r *controllerRunner) watchPeer(ctx context.Context, p controller.Peer) {
 	if i < 0 {
 		return
 	}
+	endDoubt := func() {}
 	for wait := redialPause; ctx.Err() == nil; wait = min(2*wait, redialPauseMax) {
 		conn, err := dialPeer(ctx, r.cfg.Network, hostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peerResponseSlack)
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
 		r.step(report)
 		if err == nil {
+			endDoubt()
 			since := time.Now()
 			conn.awaitEnd(ctx)
-			r.step(report)
 			if time.Since(since) >= redialPauseMax {
 				wait = redialPause
 			}
+			if wait < doubtMax/8 { // else it hangs up on every connection, or has only just become reachable
+				endDoubt = r.raiseDoubt(ctx, p.Broker)
+			}
+			r.step(report)
 		}
 		pause(ctx, wait)
 	}

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"syscall"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -126,8 +127,9 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 			group++
 		}
 		require.NoError(t, s.c.Kill(s.victim))
+		synctest.Wait()
+		require.NotEqual(t, s.victim, coordinator(group), "the first answer names the successor")
 		s.produceToAll()
-		require.NotEqual(t, s.victim, coordinator(group))
 		s.create("later", 3, 3, nil)
 		md := s.metadata()
 		require.Len(t, md.Brokers, 2)
@@ -153,9 +155,13 @@ func TestSuspectedBrokerKeepsWhatNoOtherHas(t *testing.T) {
 	withVictims(t, nil, func(_ context.Context, t *testing.T, s failoverStage) {
 		s.create("single", 3, 1, nil)
 		require.NoError(t, s.c.Kill(s.victim))
-		s.produceToAll()
-		require.True(t, s.leads("single"))
-		require.Len(t, s.metadata().Brokers, 3)
+		synctest.Wait()
+		md := s.metadata() // waits for the elections
+		require.Len(t, md.Brokers, 3)
+		for _, topic := range md.Topics {
+			leads := slices.ContainsFunc(topic.Partitions, func(p kmsg.MetadataResponseTopicPartition) bool { return p.Leader == s.victim })
+			require.Equal(t, *topic.Topic == "single", leads, *topic.Topic)
+		}
 	})
 }
 

@@ -91,6 +91,7 @@ func (b *Broker) serve() {
 		HostConnectionsMax: b.cfg.hostLimits(b.ctx),
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
+		AwaitFailover: b.awaitFailover,
 	}, backend)
 	for _, l := range b.bound {
 		b.server.Serve(l.nl, l.how)

@@ -8,9 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// A killed process keeps its registration until its session ends, but its address refuses connections at once. So the controller keeps a connection to
-// every broker, and every broker one to the controller. A broker that refuses twice in a row is suspected: it loses what other in-sync replicas can take
-// over, and the controllership.
+// A killed process keeps its registration until its session ends, but its address refuses connections at once. So every broker keeps a connection to
+// every other. A broker that refuses the controller twice in a row is suspected, and loses what other in-sync replicas can take over. A controller that
+// refuses another broker is suspected too, and replaced by that broker.
 //
 // A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and controller epoch. Against flapping,
 // a broker that has seen a suspicion of another raises no second one until the other has accepted a connection from it.
@@ -179,9 +179,14 @@ func (c *Controller) planFailover() {
 	case self != nil && self.refuted:
 		c.writing = true
 		c.send("this broker is alive", pending{failover: true, ops: []layout.Op{layout.Delete(layout.SuspicionPath(c.cfg.Broker), layout.AnyVersion)}})
-	case c.accuses(c.entry.Broker) && !c.Suspected():
+	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker) && !c.Suspected():
 		c.depose()
 	}
+}
+
+// controls reports whether a live broker holds /controller, in the session of the registration that is known.
+func (c *Controller) controls(b int32) bool {
+	return c.hasEntry && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
 }
 
 // watch updates Watched. It is empty while a live broker lacks the ability: that broker would not refute a suspicion, or honor one as the controller.
@@ -192,8 +197,7 @@ func (c *Controller) watch() {
 			peers = nil
 			break
 		}
-		controls := c.hasEntry && c.entry.Broker == b && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
-		if b != c.cfg.Broker && (c.role.Active || controls) {
+		if b != c.cfg.Broker {
 			peers = append(peers, Peer{b, c.brokers[b]})
 		}
 	}

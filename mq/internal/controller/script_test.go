@@ -57,6 +57,17 @@ func (s *stage) run(c *script.Cmd) {
 		s.set(c)
 	case "broker":
 		s.put(layout.BrokerPath(int32(c.Int("id"))), layout.EncodeBroker(layout.Broker{Incarnation: int64(c.IntOr("incarnation", 1))}), 9, true)
+		if c.Has("failover") {
+			s.announce(int32(c.Int("id")), int32(c.IntOr("incarnation", 1)))
+		}
+	case "dial":
+		for _, outcome := range c.Positional() {
+			s.c.Dialed(Peer{int32(c.Int("id")), int64(c.IntOr("incarnation", 1))}, map[string]Dial{"accepted": DialAccepted, "refused": DialRefused, "failed": DialFailed}[outcome])
+		}
+	case "watched":
+		s.printf("%v", s.c.Watched())
+	case "refute":
+		s.c.Refute()
 	case "gone":
 		for _, p := range c.Positional() {
 			s.remove(p, true)
@@ -81,6 +92,13 @@ func (s *stage) run(c *script.Cmd) {
 	if c.Name != "do" && c.Name != "tree" {
 		s.drain()
 	}
+}
+
+// announce writes the incarnation of a broker that knows suspicions.
+func (s *stage) announce(broker, incarnation int32) {
+	path := layout.IncarnationPath(broker)
+	s.nodes[path] = Node{Version: incarnation - 1}
+	s.put(path, layout.EncodeIncarnation(layout.Incarnation{Abilities: layout.Abilities{Failover: true}}), 0, true)
 }
 
 func (s *stage) request(c *script.Cmd) {

@@ -1,6 +1,10 @@
 package meta
 
-import "slices"
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
 
 // Suspected reports whether a registered broker is taken for dead because it refuses connections.
 func (img *Image) Suspected(id int32) bool {
@@ -16,13 +20,20 @@ func (img *Image) Offline(p *Partition, id int32) bool {
 // Advertised returns the brokers that clients are told of, ascending. A suspected broker is among them while it is the controller or in an ISR:
 // the suspicion may be wrong, and clients need the address of every broker that an answer names.
 func (img *Image) Advertised() []int32 {
-	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool { return img.Suspected(id) && id != img.Controller && !img.inAnyISR(id) })
+	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
+		return img.Suspected(id) && id != img.Controller && !img.anyState(func(s *layout.PartitionState) bool { return slices.Contains(s.ISR, id) })
+	})
 }
 
-func (img *Image) inAnyISR(id int32) bool {
+// Replaceable reports whether a broker has a role that another would take over if it died.
+func (img *Image) Replaceable(id int32) bool {
+	return img.Controller == id || img.anyState(func(s *layout.PartitionState) bool { return s.Leader == id && len(s.ISR) > 1 })
+}
+
+func (img *Image) anyState(fits func(*layout.PartitionState) bool) bool {
 	for _, t := range img.Topics {
 		for i := range t.Partitions {
-			if slices.Contains(t.Partitions[i].State.ISR, id) {
+			if fits(&t.Partitions[i].State) {
 				return true
 			}
 		}

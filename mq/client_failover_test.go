@@ -1,0 +1,29 @@
+package mq
+
+import (
+	"context"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// A client that has long been looking for a missing topic refreshes its metadata rarely. It must not be that patient when a broker dies.
+func TestFailoverWhileATopicIsMissing(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 3, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1, Replicas: 3}))
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t"}))
+		_, err = client.NewConsumer(ConsumerConfig{Topics: []string{"missing"}})
+		require.NoError(t, err)
+		<-time.After(40 * time.Second)
+		view := client.meta.current()
+		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.meta.current() != view })
+
+		require.NoError(t, c.Kill(c.Leader("t", 0)))
+		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // of the bubble's time
+		defer cancel()
+		require.NoError(t, p.SendSync(soon, &Record{Topic: "t"}))
+	})
+}
