@@ -14,6 +14,7 @@ var kafkaJudgedElsewhere = map[kmsg.Key]string{
 
 	kmsg.AlterPartitionAssignments:  "TestReassignAsApache",
 	kmsg.ListPartitionReassignments: "TestReassignAsApache",
+	kmsg.AlterReplicaLogDirs:        "TestLogDirsAsApache",
 	kmsg.DescribeLogDirs:            "TestReassignAsApache",
 
 	kmsg.ListConfigResources: "TestKafkaCommands",

@@ -99,6 +99,7 @@ var accessCases = []accessCase{
 	{key: kmsg.ListConfigResources, needs: "CLUSTER.DESCRIBE_CONFIGS", set: map[string]any{"ResourceTypes": []int8{2}}},
 	{key: kmsg.AlterPartitionAssignments, needs: "CLUSTER.ALTER"},
 	{key: kmsg.ListPartitionReassignments, needs: "CLUSTER.DESCRIBE"},
+	{key: kmsg.AlterReplicaLogDirs, needs: "CLUSTER.ALTER"},
 	{key: kmsg.DescribeLogDirs, needs: "CLUSTER.DESCRIBE", from: 3},
 	{key: kmsg.DescribeACLs, needs: "CLUSTER.DESCRIBE", set: noACL},
 	{key: kmsg.CreateACLs, needs: "CLUSTER.ALTER", set: noACL},

@@ -47,6 +47,7 @@ var rules = map[kmsg.Key]rule{
 	kmsg.ElectLeaders:                 ruled(2, (*access).electLeaders),
 	kmsg.AlterPartitionAssignments:    ruled(1, (*access).alterReassignments),
 	kmsg.ListPartitionReassignments:   ruled(0, (*access).listReassignments),
+	kmsg.AlterReplicaLogDirs:          ruled(2, (*access).alterReplicaLogDirs),
 	kmsg.DescribeLogDirs:              ruled(5, (*access).describeLogDirs),
 	kmsg.ControlledShutdown:           ruled(3, (*access).controlledShutdown),
 	kmsg.Envelope:                     ruled(0, (*access).envelope),

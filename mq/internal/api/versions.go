@@ -34,6 +34,7 @@ const (
 	keyTxnOffsetCommit         int16 = 28
 	keyDescribeConfigs         int16 = 32
 	keyAlterConfigs            int16 = 33
+	keyAlterReplicaLogDirs     int16 = 34
 	keyDescribeLogDirs         int16 = 35
 	keyCreatePartitions        int16 = 37
 	keyDeleteGroups            int16 = 42
@@ -106,6 +107,7 @@ var apis = map[int16]*api{
 	keyTxnOffsetCommit:         {min: 0, max: 6, handle: (*Server).txnOffsetCommit},
 	keyDescribeConfigs:         {min: 0, max: 4, handle: (*Server).describeConfigs},
 	keyAlterConfigs:            {min: 0, max: 2, handle: (*Server).alterConfigs},
+	keyAlterReplicaLogDirs:     {min: 0, max: 2, handle: (*Server).alterReplicaLogDirs},
 	keyDescribeLogDirs:         {min: 0, max: 5, handle: (*Server).describeLogDirs},
 	keyCreatePartitions:        {min: 0, max: 3, handle: (*Server).createPartitions},
 	keyDeleteGroups:            {min: 0, max: 3, handle: (*Server).deleteGroups},

@@ -1,12 +1,9 @@
 package broker
 
 import (
-	"cmp"
 	"context"
 	"fmt"
 	"slices"
-
-	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
@@ -43,31 +40,4 @@ func (a *brokerAdmin) Reassign(ctx context.Context, topic string, partition int3
 		})
 	}
 	return out
-}
-
-// LogDirs implements api.Placement.
-func (a *brokerAdmin) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsResponseDir {
-	all := slices.DeleteFunc(a.b.host.partitions(), func(p *localReplica) bool { return !wanted(p.topic, p.key.index) })
-	slices.SortFunc(all, func(p, q *localReplica) int {
-		return cmp.Or(cmp.Compare(p.topic, q.topic), cmp.Compare(p.key.index, q.key.index))
-	})
-	dirs := make([]kmsg.DescribeLogDirsResponseDir, len(a.b.disks.all))
-	for i, d := range a.b.disks.all {
-		dirs[i].Default()
-		if dirs[i].Dir = d.label; d.failure() != nil {
-			dirs[i].ErrorCode = int16(kerr.KafkaStorageError)
-		}
-	}
-	for _, p := range all {
-		dir := &dirs[slices.Index(a.b.disks.all, p.disk.Load())]
-		if dir.ErrorCode != 0 {
-			continue
-		}
-		if n := len(dir.Topics); n == 0 || dir.Topics[n-1].Topic != p.topic {
-			dir.Topics = append(dir.Topics, kmsg.DescribeLogDirsResponseDirTopic{Topic: p.topic})
-		}
-		t := &dir.Topics[len(dir.Topics)-1]
-		t.Partitions = append(t.Partitions, kmsg.DescribeLogDirsResponseDirTopicPartition{Partition: p.key.index, Size: p.log.StoredSize()})
-	}
-	return dirs
 }

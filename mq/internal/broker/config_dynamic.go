@@ -51,7 +51,7 @@ func allBrokerKeys() []topicConfig {
 		whole("num.recovery.threads.per.data.dir", "1"), whole("num.replica.fetchers", "1"), whole("log.cleaner.threads", "1"),
 		rate("follower.replication.throttled.rate", "bytes a second that throttled replicas here copy while they catch up"),
 		rate("leader.replication.throttled.rate", "bytes a second that throttled leaders here send to replicas that catch up"),
-		rate("replica.alter.log.dirs.io.max.bytes.per.second", stored),
+		rate("replica.alter.log.dirs.io.max.bytes.per.second", "bytes a second that are copied between data directories"),
 	}
 	for _, name := range []string{
 		"log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size", "log.cleaner.io.buffer.load.factor", "log.cleaner.io.buffer.size",

@@ -72,6 +72,7 @@ type brokerDisk struct {
 	packs    atomic.Bool // the identity file has packedVersion
 	crowded  func() bool // says whether new partitions are to be packed
 	relaxed  relaxedTopics
+	stages   stages
 	reserve  *reserve // nil in memory
 	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
 	watermarks map[partitionKey]int64
@@ -145,7 +146,7 @@ func (d *brokerDisk) scan() error {
 			d.found[key] = true
 		}
 	}
-	return nil
+	return d.loadStages()
 }
 
 // partitionsOf lists the partitions of a topic that have files here.
@@ -334,6 +335,11 @@ func (d *brokerDisk) joinCluster(id string) error {
 // partitionDir is where a partition lives.
 func (d *brokerDisk) partitionDir(k partitionKey) string {
 	return d.name(topicsDir, k.topic.String(), strconv.Itoa(int(k.index)))
+}
+
+// logConfig says where a partition's log is.
+func (d *brokerDisk) logConfig(key partitionKey) partition.Config {
+	return partition.Config{Dir: d.partitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.topic}
 }
 
 // close gives the directory back; clean says that every log is closed and the end graceful.

@@ -25,9 +25,12 @@ func (d *brokerDisk) failure() error {
 }
 
 // doubt has watch find out whether an operation failed because of one file, or of the whole directory.
-func (d *brokerDisk) doubt() {
+func (d *brokerDisk) doubt() { signal(d.doubted) }
+
+// signal wakes the goroutine that waits on a channel with room for one, now or when it next looks.
+func signal(wake chan<- struct{}) {
 	select {
-	case d.doubted <- struct{}{}:
+	case wake <- struct{}{}:
 	default:
 	}
 }

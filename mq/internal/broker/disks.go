@@ -14,6 +14,15 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
+// preferredMax bounds how many directories are remembered for replicas to come.
+const preferredMax = 10_000
+
+// topicIndex names a partition by its topic's name.
+type topicIndex struct {
+	topic string
+	index int32
+}
+
 // errOffline is why a replica whose data directory has failed is not opened.
 var errOffline = errors.New("its data directory is offline")
 
@@ -25,8 +34,9 @@ type brokerDisks struct {
 		sync.Mutex
 		// homes keeps a replica that was reassigned elsewhere: the directory's files may still name it when it comes back.
 		homes      map[partitionKey]*brokerDisk
-		load       map[*brokerDisk]int    // how many homes each is
-		refused    map[partitionKey]error // replicas that get no home while this process runs
+		load       map[*brokerDisk]int        // how many homes each is
+		refused    map[partitionKey]error     // replicas that get no home while this process runs
+		preferred  map[topicIndex]*brokerDisk // for replicas that the broker does not have yet
 		registered []layout.Directory
 	}
 }
@@ -180,6 +190,46 @@ func (ds *brokerDisks) setHomeLocked(key partitionKey, d *brokerDisk) {
 		ds.mu.load[d]++
 		ds.mu.homes[key] = d
 	}
+}
+
+// rehome notes that a replica has moved.
+func (ds *brokerDisks) rehome(key partitionKey, d *brokerDisk) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	ds.setHomeLocked(key, d)
+}
+
+func (ds *brokerDisks) refuse(key partitionKey, why error) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	ds.mu.refused[key] = why
+}
+
+func (ds *brokerDisks) isRefused(key partitionKey) bool {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	return ds.mu.refused[key] != nil
+}
+
+// prefer notes where a replica is to go if the broker gets it.
+func (ds *brokerDisks) prefer(topic string, index int32, d *brokerDisk) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	if ds.mu.preferred == nil || len(ds.mu.preferred) >= preferredMax {
+		ds.mu.preferred = map[topicIndex]*brokerDisk{}
+	}
+	ds.mu.preferred[topicIndex{strings.Clone(topic), index}] = d
+}
+
+// placePreferred gives a new replica the home that was asked for, if one was.
+func (ds *brokerDisks) placePreferred(topic string, key partitionKey) {
+	ds.mu.Lock()
+	defer ds.mu.Unlock()
+	name := topicIndex{topic, key.index}
+	if d := ds.mu.preferred[name]; d != nil && d.failure() == nil && ds.mu.homes[key] == nil {
+		ds.setHomeLocked(key, d)
+	}
+	delete(ds.mu.preferred, name)
 }
 
 // forget forgets the replicas of a deleted topic.

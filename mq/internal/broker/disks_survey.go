@@ -44,6 +44,8 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 		for _, a := range absent {
 			now = append(now, layout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
 		}
+	} else {
+		s.adoptReady()
 	}
 	ds.mu.Lock()
 	defer ds.mu.Unlock()
@@ -60,6 +62,17 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 	return s
 }
 
+// adoptReady takes the complete copy that an interrupted move has left for the replica, unless the source still is.
+func (s *survey) adoptReady() {
+	for _, d := range s.online {
+		for _, key := range d.stages.ready {
+			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) }) {
+				d.found[key] = true
+			}
+		}
+	}
+}
+
 // judge says what a replica of this broker may have lost with a directory; nothing if it has lost nothing, or has to wait for one. found is the
 // directory that has its files, if it is to be believed.
 func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
@@ -73,6 +86,8 @@ func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
 	switch {
 	case ds.mu.refused[key] != nil:
 		return nil, "unknown: it is in two data directories"
+	case home.adopted(key) && s.absent:
+		return nil, "unknown: it was being moved, perhaps from a data directory that is gone"
 	case !slices.Contains(s.trusted, home):
 		return nil, "what was written while the broker ran without the data directory " + home.dir
 	}

@@ -36,12 +36,7 @@ func (p *localReplica) failWithDisk() {
 }
 
 // markSoon has markOffline look at the replicas.
-func (h *localReplicas) markSoon() {
-	select {
-	case h.wakeMarks <- struct{}{}:
-	default:
-	}
-}
+func (h *localReplicas) markSoon() { signal(h.wakeMarks) }
 
 // markOffline keeps the partitions' states saying which of this broker's replicas are offline: the controller elects none of those, and clients are told.
 func (h *localReplicas) markOffline() {

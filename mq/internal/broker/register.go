@@ -223,6 +223,9 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 		return fmt.Errorf("registering: %w", err)
 	}
 	s.b.host.register(s.incarnation())
+	if first {
+		s.b.host.resumeMoves()
+	}
 	s.b.registered()
 	s.ctrl.start(time.Now().UnixMilli())
 	return nil

@@ -18,12 +18,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// topicIndex names a partition by its topic's name.
-type topicIndex struct {
-	topic string
-	index int32
-}
-
 // localReplicas keeps the broker's replicas: it opens, configures and closes partitions as the image says, ticks them, and runs
 // a fetcher for each broker that partitions are copied from.
 type localReplicas struct {
@@ -78,6 +72,7 @@ type localReplicas struct {
 	wakeMarks     chan struct{}
 	compaction    compactionProgress
 
+	moves           dirMoves
 	sending, taking *throttle // as a leader, and as a follower
 
 	ticks atomic.Int64 // the time of the replicas' cores
@@ -94,6 +89,7 @@ func newLocalReplicas(ctx context.Context, cfg *Config, disks *brokerDisks) *loc
 	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
 	h.wakeStale = make(chan struct{}, 1)
+	h.moves.wake, h.moves.turn = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.sending, h.taking = newThrottle("leader"), newThrottle("follower")
 	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
@@ -121,6 +117,7 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)
+	h.wg.Go(h.runMoves)
 	for _, d := range h.disks.online() {
 		if d.reserve != nil {
 			h.wg.Go(func() { d.reserve.watch(h.ctx, h.shrink) })
@@ -152,12 +149,7 @@ func (h *localReplicas) changedAll() {
 	h.nudge()
 }
 
-func (h *localReplicas) nudge() {
-	select {
-	case h.wake <- struct{}{}:
-	default:
-	}
-}
+func (h *localReplicas) nudge() { signal(h.wake) }
 
 // run follows the image until the host ends.
 func (h *localReplicas) run() {
@@ -240,16 +232,19 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 
 // openLog opens a partition's log.
 func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
-	return partition.Open(partition.Config{
-		Dir: d.partitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.topic,
-		Settings: s.log, OnSynced: onSynced, OnError: onError, Logger: h.log,
-	})
+	cfg := d.logConfig(key)
+	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.log, onSynced, onError, h.log
+	return partition.Open(cfg)
 }
 
 // host opens a partition and puts it where requests find it.
 func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
 	p := &localReplica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
+	h.disks.placePreferred(name, key)
 	d, err := h.disks.home(key)
+	if err == nil {
+		err = d.unstage(key)
+	}
 	if err != nil {
 		return nil, err
 	}

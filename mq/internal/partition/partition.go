@@ -20,7 +20,8 @@ const noEpoch = -1
 // Partition is one replica's log of one partition. See the package's
 // documentation for who may call what when.
 type Partition struct {
-	cfg      Config
+	cfg      Config // Move changes the place, under every lock
+	inMemory bool
 	settings atomic.Pointer[Settings]
 
 	leo       atomic.Int64
@@ -82,7 +83,7 @@ func Open(cfg Config) (*Partition, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
-	p := &Partition{cfg: cfg, epoch: noEpoch, checkpoints: -1}
+	p := &Partition{cfg: cfg, inMemory: vfs.InMemory(cfg.FS), epoch: noEpoch, checkpoints: -1}
 	p.settings.Store(&cfg.Settings)
 	p.onSynced = p.synced
 	p.packed.Store(cfg.Pack.Find(cfg.Dir))
@@ -227,8 +228,15 @@ func (p *Partition) wal() (*wal.Log, error) {
 	if p.isClosed() {
 		return nil, ErrClosed
 	}
-	l, err := wal.Open(p.path(logDir), wal.Config{
-		FS: p.cfg.FS, SegmentBytes: p.segmentBytes(p.settings.Load()), Flusher: p.cfg.Flusher, Logger: p.cfg.Logger, NoLock: true,
+	l, err := p.openLog(&p.cfg)
+	p.log.Store(l)
+	return l, err
+}
+
+// openLog opens the log in the place that at names.
+func (p *Partition) openLog(at *Config) (*wal.Log, error) {
+	l, err := wal.Open(filepath.Join(at.Dir, logDir), wal.Config{
+		FS: at.FS, SegmentBytes: p.segmentBytes(p.settings.Load()), Flusher: at.Flusher, Logger: p.cfg.Logger, NoLock: true,
 	})
 	if err != nil {
 		return nil, err
@@ -236,7 +244,6 @@ func (p *Partition) wal() (*wal.Log, error) {
 	if err := p.verify(l); err != nil {
 		return nil, errors.Join(err, l.Close())
 	}
-	p.log.Store(l)
 	return l, nil
 }
 
@@ -359,10 +366,11 @@ func (p *Partition) fail(err error) error {
 		p.mu.Unlock()
 		return err
 	}
-	err = fmt.Errorf("partition %s: log failed: %w", p.cfg.Dir, err)
+	dir := p.cfg.Dir
+	err = fmt.Errorf("partition %s: log failed: %w", dir, err)
 	p.mu.err = err
 	p.mu.Unlock()
-	p.cfg.Logger.Error("partition log failed", "dir", p.cfg.Dir, "err", err)
+	p.cfg.Logger.Error("partition log failed", "dir", dir, "err", err)
 	if p.cfg.OnError != nil {
 		p.cfg.OnError(err)
 	}
@@ -410,7 +418,7 @@ func (p *Partition) Flush() error {
 	if err := p.usable(); err != nil {
 		return err
 	}
-	if err := l.Sync(); err != nil {
+	if err := l.Sync(); err != nil && !p.interrupted(err) { // a move has synced it
 		return p.fail(err)
 	}
 	return nil

@@ -41,7 +41,7 @@ func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 			return dst, ErrClosed
 		}
 		// Truncated while reading: the range is checked anew.
-		if !errors.Is(err, wal.ErrGone) {
+		if !p.interrupted(err) {
 			return dst, err
 		}
 	}

@@ -7,7 +7,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/wal"
 )
 
 // OffsetForTimestamp returns the first record below upTo, at or above the log
@@ -18,7 +17,7 @@ import (
 func (p *Partition) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
 	for range readTries {
 		found, ok, err = p.offsetForTimestamp(ts, upTo)
-		if !errors.Is(err, wal.ErrGone) {
+		if !p.interrupted(err) {
 			break
 		}
 	}

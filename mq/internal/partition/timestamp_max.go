@@ -5,7 +5,6 @@ import (
 	"io"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/wal"
 )
 
 // OffsetOfMaxTimestamp returns the first of the records with the largest timestamp
@@ -14,7 +13,7 @@ import (
 func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
 	for range readTries {
 		found, err = p.offsetOfMaxTimestamp(min(upTo, p.leo.Load()))
-		if !errors.Is(err, wal.ErrGone) {
+		if !p.interrupted(err) {
 			break
 		}
 	}

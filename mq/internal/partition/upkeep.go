@@ -5,7 +5,6 @@ import (
 	"fmt"
 
 	"github.com/vivarium-go/vivarium/wal"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // checkpointBytes is how much is appended between checkpoints: what an unclean
@@ -159,7 +158,7 @@ const memorySegmentBytes = 4 << 20
 // segmentBytes is the size of a segment that the settings ask for.
 func (p *Partition) segmentBytes(s *Settings) int64 {
 	n := s.SegmentBytes
-	if vfs.InMemory(p.cfg.FS) && (n == 0 || n > memorySegmentBytes) {
+	if p.inMemory && (n == 0 || n > memorySegmentBytes) {
 		n = memorySegmentBytes
 	}
 	return n

@@ -127,3 +127,11 @@ func (r *Replica) EndReset(start int64) {
 	r.start, r.end, r.synced, r.hw = start, start, start, start
 	r.endChange()
 }
+
+// Lag is how far a follower's log ends below the high watermark that its leader sent with the last records.
+func (r *Replica) Lag() int64 {
+	if r.role.Kind != Follower {
+		return 0
+	}
+	return max(r.leaderHW-r.end, 0)
+}

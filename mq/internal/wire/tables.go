@@ -90,7 +90,8 @@ var requests = [...]*layout{
 		ElectionType int8 1+, Topics [Topic string, Partitions []int32]?, TimeoutMillis int32`),
 	kmsg.IncrementalAlterConfigs: parse(1, `
 		Resources [ResourceType int8, ResourceName string, Configs [Name string, Op int8, Value string?]], ValidateOnly bool`),
-	kmsg.DescribeLogDirs: parse(2, `Topics [Topic string, Partitions []int32]?`),
+	kmsg.AlterReplicaLogDirs: parse(2, `Dirs [Dir string, Topics [Topic string, Partitions []int32]]`),
+	kmsg.DescribeLogDirs:     parse(2, `Topics [Topic string, Partitions []int32]?`),
 	kmsg.AlterPartitionAssignments: parse(0, `
 		TimeoutMillis int32, AllowReplicationFactorChange bool 1+, Topics [Topic string, Partitions [Partition int32, Replicas []int32?]]`),
 	kmsg.ListPartitionReassignments: parse(0, `
@@ -235,6 +236,7 @@ var responses = [...]*layout{
 		ErrorMessage string?]]`),
 	kmsg.IncrementalAlterConfigs: parse(1, `
 		ThrottleMillis int32, Resources [ErrorCode int16, ErrorMessage string?, ResourceType int8, ResourceName string]`),
+	kmsg.AlterReplicaLogDirs: parse(2, `ThrottleMillis int32, Topics [Topic string, Partitions [Partition int32, ErrorCode int16]]`),
 	kmsg.DescribeLogDirs: parse(2, `
 		ThrottleMillis int32, ErrorCode int16 3+, Dirs [ErrorCode int16, Dir string, Topics [Topic string, Partitions [Partition int32,
 		Size int64, OffsetLag int64, IsFuture bool]], TotalBytes int64 4+, UsableBytes int64 4+, IsCordoned bool 5+]`),

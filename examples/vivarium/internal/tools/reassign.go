@@ -13,7 +13,7 @@ import (
 )
 
 var reassignTool = &Tool{
-	Name: "reassign-partitions", Script: "kafka-reassign-partitions", about: "moves replicas between brokers", run: reassign,
+	Name: "reassign-partitions", Script: "kafka-reassign-partitions", about: "moves replicas between brokers and between their directories", run: reassign,
 	flags: []flag{
 		serversFlag, configFileFlag, controllerFlag,
 		{"generate", "", "print a plan that spreads topics over brokers"},
@@ -29,8 +29,8 @@ var reassignTool = &Tool{
 		{"additional", "", "start although partitions are moving"},
 		{"preserve-throttles", "", "leave the throttles"},
 		{"disallow-replication-factor-change", "", "refuse a plan that changes how many replicas a partition has"},
-		{"replica-alter-log-dirs-throttle", "LONG", noEffect},
-		{"timeout", "LONG", noEffect},
+		{"replica-alter-log-dirs-throttle", "LONG", "bytes a second that each broker may copy between its directories"},
+		{"timeout", "LONG", "milliseconds to wait until moves between directories can start (10000)"},
 	},
 	failed: func(c *call, err error) int {
 		c.printf("Error: %v\n", err)
@@ -44,6 +44,7 @@ type mover struct {
 	brokers       []int32
 	moving        map[mq.TopicPartition]reassignment
 	current, plan placement
+	dirs          dirMoves
 }
 
 func reassign(c *call) error {
@@ -79,12 +80,8 @@ func (m *mover) read() (err error) {
 		if err != nil {
 			return err
 		}
-		var dirs bool
-		if m.plan, dirs, err = parsePlacement(text); err != nil {
+		if m.plan, m.dirs.plan, err = parsePlacement(text); err != nil {
 			return fmt.Errorf("%s: %w", c.text(name), err)
-		}
-		if dirs {
-			c.complain(errors.New(`"log_dirs" is ignored: each broker chooses the directory`))
 		}
 	}
 	if err := c.connect("reassign-partitions-tool"); err != nil {
@@ -95,6 +92,9 @@ func (m *mover) read() (err error) {
 	}
 	if m.moving, err = reassignments(c); err == nil {
 		m.current, err = currentPlacement(c)
+	}
+	if err == nil {
+		err = m.readDirs()
 	}
 	return err
 }
@@ -143,15 +143,27 @@ func (m *mover) execute() error {
 			return fmt.Errorf("%s would have %d replicas instead of %d", dashed(tp), len(m.plan[tp]), len(m.sources(tp)))
 		}
 	}
-	c.printf("Current partition replica assignment\n\n%s\n\nSave this to use as the --reassignment-json-file option during rollback\n", before.json())
-	if c.number("throttle", -1) >= 0 {
+	c.printf("Current partition replica assignment\n\n%s\n\nSave this to use as the --reassignment-json-file option during rollback\n", before.json(m.dirs.current))
+	dirThrottle := c.number("replica-alter-log-dirs-throttle", -1)
+	if c.number("throttle", -1) >= 0 || dirThrottle >= 0 {
 		c.printf("Warning: You must run --verify periodically, until the reassignment completes, to ensure the throttle is removed.\n")
+	}
+	if c.number("throttle", -1) >= 0 {
 		if err := m.throttle(c.text("throttle")); err != nil {
 			return err
 		}
 		c.printf("The inter-broker throttle limit was set to %s B/s\n", c.text("throttle"))
 	}
-	return m.alter(m.plan, "Successfully started partition reassignment%s for %s\n")
+	if dirThrottle >= 0 {
+		if err := m.alterBrokers(m.dirs.plan.brokers(), configChange{set: map[string]string{dirRate: fmt.Sprint(dirThrottle)}}); err != nil {
+			return err
+		}
+		c.printf("The replica-alter-dir throttle limit was set to %d B/s\n", dirThrottle)
+	}
+	if err := m.alter(m.plan, "Successfully started partition reassignment%s for %s\n"); err != nil {
+		return err
+	}
+	return m.moveDirs(m.dirs.plan)
 }
 
 // alter starts moves, or cancels those without replicas.
@@ -195,7 +207,7 @@ func (m *mover) verify() error {
 			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", dashed(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
 		}
 	}
-	if c.printf("\n"); len(m.moving) > 0 {
+	if m.verifyDirs() || len(m.moving) > 0 {
 		return nil
 	}
 	return m.unthrottle()
@@ -213,13 +225,16 @@ func (m *mover) cancel() error {
 	} else if err := m.alter(active, "Successfully cancelled partition reassignment%s for: %s\n"); err != nil {
 		return err
 	}
-	m.c.printf("None of the specified partition moves are active.%s", since(m.c, kafka3, "", "\n"))
+	if err := m.cancelDirs(); err != nil {
+		return err
+	}
 	return m.unthrottle()
 }
 
 // The configurations of throttles: of brokers, and of topics.
 const (
 	leaderRate, followerRate         = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
+	dirRate                          = "replica.alter.log.dirs.io.max.bytes.per.second"
 	leaderReplicas, followerReplicas = "leader.replication.throttled.replicas", "follower.replication.throttled.replicas"
 )
 
@@ -266,7 +281,7 @@ func (m *mover) unthrottle() error {
 		return nil
 	}
 	m.c.printf("Clearing broker-level throttles on broker%s %s\n", plural(len(m.brokers)), joinIDs(m.brokers))
-	err := m.alterBrokers(m.brokers, configChange{remove: []string{leaderRate, followerRate, "replica.alter.log.dirs.io.max.bytes.per.second"}})
+	err := m.alterBrokers(m.brokers, configChange{remove: []string{leaderRate, followerRate, dirRate}})
 	var names []string
 	for name := range byTopic(sortedPartitions(m.plan)) {
 		names = append(names, name)

@@ -1,6 +1,7 @@
 package tools
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"maps"
@@ -12,16 +13,20 @@ import (
 // placement has the replicas of some partitions.
 type placement map[mq.TopicPartition][]int32
 
-func (p placement) json() []byte {
+func (p placement) json(known replicaDirs) []byte {
 	all := []object{}
 	for _, tp := range sortedPartitions(p) {
-		all = append(all, object{"topic", tp.Topic, "partition", tp.Partition, "replicas", p[tp], "log_dirs", slices.Repeat([]string{"any"}, len(p[tp]))})
+		var dirs []string
+		for _, id := range p[tp] {
+			dirs = append(dirs, cmp.Or(known[replicaName{tp, id}], "any"))
+		}
+		all = append(all, object{"topic", tp.Topic, "partition", tp.Partition, "replicas", p[tp], "log_dirs", dirs})
 	}
 	return jsonOf(object{"version", 1, "partitions", all})
 }
 
-// parsePlacement also reports whether the text names directories.
-func parsePlacement(text string) (_ placement, dirs bool, _ error) {
+// parsePlacement also returns the directories that the text names.
+func parsePlacement(text string) (placement, replicaDirs, error) {
 	var file struct {
 		Partitions []struct {
 			Topic     string
@@ -31,21 +36,29 @@ func parsePlacement(text string) (_ placement, dirs bool, _ error) {
 		}
 	}
 	if err := parseJSON(text, &file); err != nil {
-		return nil, false, err
+		return nil, nil, err
 	}
-	all := make(placement)
+	all, dirs := placement{}, replicaDirs{}
 	for i, p := range file.Partitions {
 		if p.Topic == "" || p.Partition == nil || len(p.Replicas) == 0 {
-			return nil, false, fmt.Errorf(`entry %d needs "topic", "partition" and "replicas"`, i+1)
+			return nil, nil, fmt.Errorf(`entry %d needs "topic", "partition" and "replicas"`, i+1)
 		}
 		tp := mq.TopicPartition{Topic: p.Topic, Partition: *p.Partition}
 		if all[tp] != nil || len(slices.Compact(slices.Sorted(slices.Values(p.Replicas)))) < len(p.Replicas) {
-			return nil, false, fmt.Errorf("entry %d names %s, or one of its brokers, again", i+1, dashed(tp))
+			return nil, nil, fmt.Errorf("entry %d names %s, or one of its brokers, again", i+1, dashed(tp))
 		}
-		all[tp], dirs = p.Replicas, dirs || slices.ContainsFunc(p.Dirs, func(d string) bool { return d != "any" })
+		if len(p.Dirs) != len(p.Replicas) && slices.ContainsFunc(p.Dirs, func(d string) bool { return d != "any" }) {
+			return nil, nil, fmt.Errorf(`entry %d has %d "replicas" and %d "log_dirs"`, i+1, len(p.Replicas), len(p.Dirs))
+		}
+		all[tp] = p.Replicas
+		for j, dir := range p.Dirs {
+			if dir != "any" {
+				dirs[replicaName{tp, p.Replicas[j]}] = dir
+			}
+		}
 	}
 	if len(all) == 0 {
-		return nil, false, errors.New(`"partitions" is missing or empty`)
+		return nil, nil, errors.New(`"partitions" is missing or empty`)
 	}
 	return all, dirs, nil
 }
@@ -89,7 +102,7 @@ func (m *mover) generate() error {
 	}
 	proposed, err := spread(m.current, m.brokers, racks)
 	if err == nil {
-		c.printf("Current partition replica assignment\n%s\n\nProposed partition reassignment configuration\n%s\n", m.current.json(), proposed.json())
+		c.printf("Current partition replica assignment\n%s\n\nProposed partition reassignment configuration\n%s\n", m.current.json(nil), proposed.json(nil))
 	}
 	return err
 }

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"maps"
 	"math/rand/v2"
+	"path/filepath"
 	"slices"
 	"strings"
 	"testing"
@@ -47,7 +48,7 @@ func TestPlansAreEvenAndCrossRacks(t *testing.T) {
 		}
 		proposed, err := spread(current, slices.Sorted(maps.Keys(racks)), racks)
 		require.NoError(t, err)
-		read, _, err := parsePlacement(string(proposed.json()))
+		read, _, err := parsePlacement(string(proposed.json(nil)))
 		require.NoError(t, err, seed)
 		require.Equal(t, proposed, read, seed)
 		held := make([]int, len(racks))
@@ -62,4 +63,29 @@ func TestPlansAreEvenAndCrossRacks(t *testing.T) {
 		}
 		require.LessOrEqual(t, slices.Max(held)-slices.Min(held), 2, seed)
 	}
+}
+
+func TestMoveBetweenDirectories(t *testing.T) {
+	withShell(t, mq.ClusterConfig{Broker: mq.Config{ExtraDataDirs: []string{"b"}}}, func(t *testing.T, sh *shell) {
+		plan := func(broker int, dir string) string {
+			return "reassign-partitions $B --reassignment-json-file " +
+				sh.file(fmt.Sprintf(`{"partitions": [{"topic": "a", "partition": 0, "replicas": [%d], "log_dirs": [%q]}]}`, broker, filepath.FromSlash(dir)))
+		}
+		sh.ok("topics $B --create --topic a --replica-assignment 1")
+		sh.ok("console-producer $B --topic a", "kept")
+		here := plan(1, "b/mq-1")
+		require.Contains(t, sh.ok(here+" --execute --replica-alter-log-dirs-throttle 1"), `"log_dirs":["broker"]`, "the way back")
+		require.Contains(t, sh.ok(here+" --verify"), "replica a-0-1 is still in progress")
+		require.Contains(t, sh.ok("log-dirs $B --describe"), `"offsetLag":1,"isFuture":true`)
+		sh.ok(here + " --cancel")
+		require.Contains(t, sh.ok(here+" --verify"), "is not being moved from log dir broker")
+		there := plan(2, "b/mq-2")
+		sh.ok(there + " --execute")
+		time.Sleep(5 * time.Second)
+		synctest.Wait()
+		require.Contains(t, sh.ok(there+" --verify"), "replica a-0-2 completed successfully")
+		require.Equal(t, "kept\n", sh.ok("console-consumer $B --topic a --from-beginning --max-messages 1"))
+	})
+	_, _, err := parsePlacement(`{"partitions": [{"topic": "a", "partition": 0, "replicas": [1], "log_dirs": ["any", "/b"]}]}`)
+	require.ErrorContains(t, err, `1 "replicas" and 2 "log_dirs"`)
 }

@@ -1,0 +1,244 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+)
+
+const (
+	moveRateKey = "replica.alter.log.dirs.io.max.bytes.per.second"
+	// moveRatePeriod is how soon a move that waits notices another rate.
+	moveRatePeriod = 200 * time.Millisecond
+)
+
+// dirMoves are the replicas on their way to another data directory of the broker (KIP-113). One goroutine moves them, one after the other.
+type dirMoves struct {
+	wake chan struct{}
+	turn chan struct{} // held while a move is asked for, committed or cleaned up after
+
+	mu    sync.Mutex
+	queue []*dirMove
+}
+
+// dirMove is one of them. It implements partition.Mover.
+type dirMove struct {
+	p         *localReplica
+	to        *brokerDisk
+	cancelled atomic.Bool
+	size, end atomic.Int64 // of the copy
+}
+
+func (ms *dirMoves) all() []*dirMove {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	return slices.Clone(ms.queue)
+}
+
+// of returns a partition's move; nil if it has none.
+func (ms *dirMoves) of(key partitionKey) *dirMove {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	if i := slices.IndexFunc(ms.queue, func(m *dirMove) bool { return m.p.key == key }); i >= 0 {
+		return ms.queue[i]
+	}
+	return nil
+}
+
+func (ms *dirMoves) add(m *dirMove) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.queue = append(ms.queue, m)
+}
+
+func (ms *dirMoves) remove(m *dirMove) {
+	ms.mu.Lock()
+	defer ms.mu.Unlock()
+	ms.queue = slices.DeleteFunc(ms.queue, func(other *dirMove) bool { return other == m })
+}
+
+// release gives the turn back, and has the moving goroutine look at what has changed.
+func (ms *dirMoves) release() {
+	<-ms.turn
+	signal(ms.wake)
+}
+
+// moveTo begins to move a replica, in place of any other move. To where the replica is, it only cancels that.
+func (h *localReplicas) moveTo(p *localReplica, to *brokerDisk) error {
+	h.moves.turn <- struct{}{}
+	defer h.moves.release()
+	if _, err := h.disks.home(p.key); err != nil {
+		return err
+	}
+	if h.ctx.Err() != nil {
+		return kerr.ErrClosed
+	}
+	if m := h.moves.of(p.key); m != nil {
+		if m.p == p && m.to == to {
+			return nil
+		}
+		m.cancelled.Store(true)
+		h.moves.remove(m)
+		_ = m.to.setStage(p.key, stageObsolete) // at worst the next start takes the move up again
+	}
+	if p.disk.Load() == to {
+		return nil
+	}
+	if h.byKey(p.key) != p {
+		return kerr.ErrClosed
+	}
+	if err := to.setStage(p.key, stageFuture); err != nil {
+		return err
+	}
+	h.moves.add(&dirMove{p: p, to: to})
+	return nil
+}
+
+// resumeMoves begins anew the moves that the last process did not finish.
+func (h *localReplicas) resumeMoves() {
+	h.moves.turn <- struct{}{}
+	defer h.moves.release()
+	for _, d := range h.disks.online() {
+		for key, s := range d.staged() {
+			p := h.byKey(key)
+			if s == stageObsolete || p == nil || p.disk.Load() == d || h.moves.of(key) != nil {
+				continue
+			}
+			if s == stageFuture || d.setStage(key, stageFuture) == nil {
+				h.moves.add(&dirMove{p: p, to: d})
+			}
+		}
+	}
+}
+
+// runMoves carries out moves until the host ends.
+func (h *localReplicas) runMoves() {
+	for {
+		select {
+		case <-h.moves.wake:
+		case <-h.ctx.Done():
+			return
+		}
+		if err := h.disks.each(h.sweep); err != nil && h.ctx.Err() == nil {
+			h.log.Warn("the copy that a move between data directories has left cannot be deleted", "err", err)
+		}
+		if all := h.moves.all(); len(all) > 0 && h.ctx.Err() == nil {
+			all[0].run()
+			signal(h.moves.wake)
+		}
+	}
+}
+
+// sweep deletes the copies in a directory that no move needs. Of a replica that the broker refuses to open, a copy may be the only one.
+func (h *localReplicas) sweep(d *brokerDisk) error {
+	h.moves.turn <- struct{}{}
+	defer func() { <-h.moves.turn }()
+	needed := map[partitionKey]bool{}
+	for _, m := range h.moves.all() {
+		needed[m.p.key] = m.to == d
+	}
+	for key := range d.staged() {
+		if needed[key] || h.disks.isRefused(key) || h.ctx.Err() != nil {
+			continue
+		}
+		if err := h.saveWatermarksOf(d); err != nil { // which must not name it when its stage is gone
+			return err
+		}
+		if err := d.unstage(key); err != nil {
+			return err
+		}
+		if h.image().TopicByID(key.topic) == nil {
+			_ = d.fs.Remove(d.name(topicsDir, key.topic.String())) // fails unless it is empty
+			h.nudge()                                              // the copy may have been in the way of the topic's deletion
+		}
+	}
+	return nil
+}
+
+func (m *dirMove) run() {
+	h, from := m.p.host, m.p.disk.Load()
+	defer h.moves.remove(m)
+	err := m.obstacle()
+	if err == nil {
+		err = m.to.removeCopy(m.p.key)
+	}
+	if err == nil {
+		err = m.p.log.Move(m.to.logConfig(m.p.key), m)
+	}
+	log := h.log.With("topic", m.p.topic, "partition", m.p.key.index, "from", from.label, "to", m.to.label)
+	switch {
+	case err == nil:
+		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
+		m.p.failWithDisk()
+		h.markSoon()
+	case !errors.Is(m.obstacle(), context.Canceled):
+		log.Error("a replica could not be moved to another data directory", "err", err)
+		from.doubt()
+		m.to.doubt()
+	}
+}
+
+// obstacle says why the move cannot go on.
+func (m *dirMove) obstacle() error {
+	switch h := m.p.host; {
+	case m.cancelled.Load() || h.byKey(m.p.key) != m.p || h.ctx.Err() != nil:
+		return context.Canceled
+	case m.to.full():
+		return errDiskFull
+	}
+	return errors.Join(m.p.disk.Load().failure(), m.to.failure())
+}
+
+// Copied implements partition.Mover: it keeps to the rate.
+func (m *dirMove) Copied(piece int, size, end int64) error {
+	m.size.Store(size)
+	m.end.Store(end)
+	h := m.p.host
+	for debt := float64(piece); debt > 0 && m.obstacle() == nil; {
+		now := h.cfg.changed(h.image())
+		value, limited := now.value(moveRateKey)
+		if !limited {
+			break
+		}
+		rate, _ := strconv.ParseFloat(value, 64)
+		rate = max(rate, 1)
+		pause(h.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
+		debt -= rate * moveRatePeriod.Seconds()
+	}
+	return m.obstacle()
+}
+
+// Commit implements partition.Mover, by the steps that stage lists.
+func (m *dirMove) Commit() error {
+	h, key := m.p.host, m.p.key
+	h.moves.turn <- struct{}{}
+	defer h.moves.release()
+	if err := errors.Join(m.obstacle(), m.to.checkIdentity()); err != nil {
+		return err
+	}
+	if err := m.to.setStage(key, stageReady); err != nil {
+		return err
+	}
+	defer h.moves.remove(m)
+	err := m.p.disk.Load().setStage(key, stageObsolete)
+	if err == nil {
+		err = m.to.setStage(key, stageCurrent)
+	}
+	if err != nil {
+		err = fmt.Errorf("%w: %w", partition.ErrInDoubt, err)
+		h.disks.refuse(key, err)
+		return err
+	}
+	h.disks.rehome(key, m.to)
+	m.p.disk.Store(m.to)
+	h.moved.Store(true)
+	return nil
+}

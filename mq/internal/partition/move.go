@@ -1,0 +1,245 @@
+package partition
+
+import (
+	"errors"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	// movePiece is how much is copied at a time, and moveSyncBytes after how much it is synced: other logs' syncs wait behind it.
+	movePiece     = 256 << 10
+	moveSyncBytes = 16 << 20
+	// Appends wait while the last movePiece is copied, or up to moveRestMax if the copy no longer gains on them.
+	moveRestMax = 32 << 20
+)
+
+// ErrInDoubt is what a Mover's Commit wraps if it does not know which directory the next start will use. The partition fails then, which
+// keeps the two equal.
+var ErrInDoubt = errors.New("partition: the move may have taken effect")
+
+// Mover is the caller's part in a Move. An error ends the move.
+type Mover interface {
+	// Copied is told of each piece, with the size of the copy and an estimate of its end offset. It may take its time.
+	Copied(piece int, size, end int64) error
+	// Commit decides for the copy, which is complete and durable. Appends and reads wait meanwhile.
+	Commit() error
+}
+
+// Move copies the partition to the empty place that Dir, FS, Pack and Flusher of to name, and goes on there. It stays in use all the while.
+// The caller removes the directory that is left over: the old one, or after an error the new one. One Move at a time.
+//
+// The bytes of a segment of some id never change. So whatever truncation, retention and compaction do meanwhile, the list of segments says what
+// the copy lacks.
+func (p *Partition) Move(to Config, mover Mover) error {
+	if p.LEO() == p.LogStart() {
+		p.Warm(0) // it may have no files yet
+	}
+	if err := p.usable(); err != nil {
+		return err
+	}
+	l, err := p.wal()
+	if err != nil {
+		return err
+	}
+	if err := vfs.MakeDir(to.FS, filepath.Join(to.Dir, logDir)); err != nil {
+		return err
+	}
+	m := &move{p: p, log: l, to: to, mover: mover, copies: map[string]wal.SegmentInfo{}, buf: make([]byte, movePiece)}
+	for before := int64(math.MaxInt64); ; {
+		if err := m.copySegments(); err != nil {
+			return err
+		}
+		p.compacting.lock()
+		rest := m.rest()
+		if rest <= movePiece || rest >= before && rest <= moveRestMax {
+			break
+		}
+		p.compacting.unlock()
+		before = rest
+	}
+	defer p.compacting.unlock()
+	return m.finish()
+}
+
+type move struct {
+	p      *Partition
+	log    *wal.Log
+	to     Config
+	mover  Mover
+	copies map[string]wal.SegmentInfo // by file; Bytes is how much is copied and synced
+	size   int64
+	final  bool
+	buf    []byte
+}
+
+// copied returns how much of a segment the copy has.
+func (m *move) copied(s wal.SegmentInfo) int64 {
+	if c := m.copies[s.File]; c.ID == s.ID {
+		return min(c.Bytes, s.Bytes)
+	}
+	return 0
+}
+
+func (m *move) rest() (bytes int64) {
+	for _, s := range m.log.Segments() {
+		bytes += s.Bytes - m.copied(s)
+	}
+	return bytes
+}
+
+// copySegments brings the copy to where the log is now.
+func (m *move) copySegments() error {
+	segments, live := m.log.Segments(), map[string]bool{}
+	m.size = 0
+	for _, s := range segments {
+		live[s.File] = true
+		m.size += m.copied(s)
+	}
+	for name := range m.copies {
+		if !live[name] {
+			if err := removeFile(m.to.FS, filepath.Join(m.to.Dir, logDir, name)); err != nil {
+				return err
+			}
+			delete(m.copies, name)
+		}
+	}
+	for _, s := range segments {
+		if c := m.copies[s.File]; c.ID == s.ID && c.Bytes == s.Bytes {
+			continue
+		}
+		if err := m.copySegment(s); err != nil {
+			if slices.ContainsFunc(m.log.Segments(), func(now wal.SegmentInfo) bool { return now.ID == s.ID && now.Bytes >= s.Bytes }) {
+				return err
+			}
+			s.Bytes = 0 // it was freed or cut meanwhile
+		}
+		m.copies[s.File] = s
+	}
+	return nil
+}
+
+func (m *move) copySegment(s wal.SegmentInfo) (err error) {
+	src, err := m.p.cfg.FS.OpenFile(filepath.Join(m.p.path(logDir), s.File), os.O_RDONLY, 0)
+	if err != nil {
+		return err
+	}
+	defer src.Close()
+	dst, err := m.to.FS.OpenFile(filepath.Join(m.to.Dir, logDir, s.File), os.O_RDWR|os.O_CREATE, 0o600)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, dst.Close()) }()
+	from := m.copied(s)
+	err = dst.Truncate(from)
+	for at := from; err == nil && at < s.Bytes; {
+		piece := m.buf[:min(movePiece, s.Bytes-at)]
+		if _, err := io.ReadFull(io.NewSectionReader(src, at, movePiece), piece); err != nil {
+			return err
+		}
+		if _, err := dst.WriteAt(piece, at); err != nil {
+			return err
+		}
+		at, m.size = at+int64(len(piece)), m.size+int64(len(piece))
+		if at == s.Bytes || (at-from)%moveSyncBytes == 0 {
+			err = dst.Sync()
+		}
+		if err == nil && !m.final {
+			end := int64(s.First) + int64(float64(s.Last-s.First)*float64(at)/float64(s.Bytes))
+			err = errors.Join(m.mover.Copied(len(piece), m.size, end), m.p.usable())
+		}
+	}
+	if err == nil && from == s.Bytes {
+		err = dst.Sync()
+	}
+	return err
+}
+
+// copyOthers copies the small files of a directory. Index files are left behind: they are caches, and as many as the segments.
+func (m *move) copyOthers(dir string) error {
+	names, err := m.p.cfg.FS.ReadDir(m.p.path(dir))
+	if err != nil && (dir != logDir || len(m.copies) > 0 || !errors.Is(err, fs.ErrNotExist)) { // a log has no directory before its first record
+		return err
+	}
+	for _, name := range names {
+		if ext := filepath.Ext(name); ext == ".seg" || ext == ".idx" || ext == ".tmp" || name == logDir {
+			continue
+		}
+		data, err := vfs.ReadFile(m.p.cfg.FS, filepath.Join(m.p.path(dir), name), stateFileMax)
+		if err != nil {
+			return err
+		}
+		if err := vfs.WriteFile(m.to.FS, filepath.Join(m.to.Dir, dir, name), data); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// finish closes the log, copies the rest, and opens the copy. The caller holds compacting.
+func (m *move) finish() error {
+	p := m.p
+	_ = m.log.Sync() // so that Close, which reports a failure too, has little to do
+	for _, lock := range []*ioMutex{&p.upkeep, &p.change, &p.opening} {
+		lock.lock()
+		defer lock.unlock()
+	}
+	if err := p.usable(); err != nil {
+		return err
+	}
+	if !p.exists {
+		return errors.New("partition: its directory cannot be created")
+	}
+	p.mu.Lock()
+	p.mu.gen++
+	p.mu.Unlock()
+	closeCursors(p.takeCursors())
+	if err := m.log.Close(); err != nil {
+		return p.fail(err)
+	}
+	l, err := m.commit()
+	if p.log.Store(l); errors.Is(err, ErrInDoubt) { // nil has the old one opened again
+		return errors.Join(err, p.fail(err))
+	}
+	if err != nil {
+		return err
+	}
+	p.packed.Store(nil)
+	p.mu.Lock()
+	p.cfg.Dir, p.cfg.FS, p.cfg.Pack, p.cfg.Flusher = m.to.Dir, m.to.FS, m.to.Pack, m.to.Flusher
+	p.mu.Unlock()
+	_ = l.SetSegmentBytes(p.segmentBytes(p.settings.Load())) // Configure may have found the closed log
+	return nil
+}
+
+func (m *move) commit() (*wal.Log, error) {
+	m.final = true
+	if err := errors.Join(m.copySegments(), m.copyOthers(logDir), m.copyOthers("")); err != nil {
+		return nil, err
+	}
+	l, err := m.p.openLog(&m.to)
+	if err != nil {
+		return nil, err
+	}
+	if err := m.mover.Commit(); err != nil {
+		return nil, errors.Join(err, l.Close())
+	}
+	return l, nil
+}
+
+// interrupted reports whether a use of the log is to begin anew, since that was truncated or has moved. It waits for the move to end.
+func (p *Partition) interrupted(err error) bool {
+	if !errors.Is(err, wal.ErrClosed) {
+		return errors.Is(err, wal.ErrGone)
+	}
+	p.opening.lock()
+	defer p.opening.unlock()
+	return p.usable() == nil
+}
