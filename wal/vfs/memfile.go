@@ -44,17 +44,16 @@ type fileOp struct {
 // grow makes the chunks hold bytes up to end.
 func (n *inode) grow(end int64) {
 	for int64(len(n.chunks))*chunkBytes < end {
+		var chunk []byte
 		if k := len(n.chunks); k > 0 {
 			n.chunks[k-1] = extend(n.chunks[k-1], chunkBytes)
+			chunk = make([]byte, 0, chunkBytes) // a file beyond its first chunk will fill this one too
+			adviseHuge(chunk)
 		}
-		n.chunks = append(n.chunks, nil)
+		n.chunks = append(n.chunks, chunk)
 	}
 	if k := len(n.chunks); k > 0 {
 		if want := end - int64(k-1)*chunkBytes; want > 0 {
-			if k > 1 && n.chunks[k-1] == nil {
-				// A file beyond its first chunk will fill this one too.
-				n.chunks[k-1] = make([]byte, 0, chunkBytes)
-			}
 			n.chunks[k-1] = extend(n.chunks[k-1], int(want))
 		}
 	}
