@@ -15,6 +15,13 @@ const (
 	readBufMin   = 4 << 10
 )
 
+// What a Reader says of a damaged record.
+const (
+	badHeader  = "record header checksum mismatch"
+	badPayload = "record payload checksum mismatch"
+	beyondEnd  = "record reaches beyond the end of its segment"
+)
+
 // Reader iterates over a log's records from a key on, those not yet synced
 // included, and tails it. It holds no file and, before the first Next, no
 // buffer. Not safe for concurrent use, but many Readers and the Log are.
@@ -30,6 +37,10 @@ type Reader struct {
 	back   *backBlock // what Prev read; nil: it was not called
 	gone   bool
 	closed bool
+
+	// Of AppendNext:
+	borrowed *[]byte // what buf came in from scanBufs
+	long     bool    // the last record was
 }
 
 // NewReader returns a Reader positioned at the first record whose key is at
@@ -45,7 +56,8 @@ func (r *Reader) Seek(from uint64) {
 
 // Close releases the buffer. The reader then fails with ErrClosed. Idempotent.
 func (r *Reader) Close() error {
-	r.closed = true
+	r.closed, r.w = true, r.r
+	r.returnDrained()
 	r.seg, r.buf, r.back = nil, nil, nil
 	return nil
 }
@@ -73,7 +85,7 @@ func (r *Reader) Next() (Record, error) {
 // under it.
 func (r *Reader) parse() (Record, bool, error) {
 	if r.w-r.r < recHeaderBytes {
-		if ok, err := r.fill(recHeaderBytes); !ok {
+		if ok, err := r.fill(recHeaderBytes, readBufBytes); !ok {
 			return Record{}, false, err
 		}
 	}
@@ -81,20 +93,20 @@ func (r *Reader) parse() (Record, bool, error) {
 	seed := r.seg.seed
 	h, ok := parseRecordHeader(r.buf[r.r:r.w], seed, at)
 	if !ok {
-		return Record{}, false, r.corrupt(at, "record header checksum mismatch")
+		return Record{}, false, r.corrupt(at, badHeader)
 	}
 	size := int(h.size())
 	if r.w-r.r < size {
 		if at+h.size() > r.limit {
-			return Record{}, false, r.corrupt(at, "record reaches beyond the end of its segment")
+			return Record{}, false, r.corrupt(at, beyondEnd)
 		}
-		if ok, err := r.fill(size); !ok {
+		if ok, err := r.fill(size, readBufBytes); !ok {
 			return Record{}, false, err
 		}
 	}
 	body := r.buf[r.r+recHeaderBytes : r.r+size]
 	if !h.payloadOK(body, seed, at) {
-		return Record{}, false, r.corrupt(at, "record payload checksum mismatch")
+		return Record{}, false, r.corrupt(at, badPayload)
 	}
 	r.r += size
 	r.from = h.key + 1
@@ -204,30 +216,35 @@ func (r *Reader) seekLocked() error {
 	}
 }
 
-// fill makes n bytes available at the position, reading ahead as far as there
+// fill makes n bytes available at the position, and up to ahead as far as there
 // are records. It returns false without an error if the log changed.
-func (r *Reader) fill(n int) (bool, error) {
-	l := r.l
-	at := r.off + int64(r.r)
-	if at+int64(n) > r.limit {
-		return false, r.corrupt(at, "record reaches beyond the end of its segment")
+func (r *Reader) fill(n, ahead int) (bool, error) {
+	if at := r.off + int64(r.r); at+int64(n) > r.limit {
+		return false, r.corrupt(at, beyondEnd)
 	}
+	r.makeRoom(n, ahead)
+	end := min(int64(min(len(r.buf), n+ahead)), r.limit-r.off)
+	got, ok, err := r.readAt(r.buf[r.w:end], r.off+int64(r.w), n-r.w)
+	r.w += got
+	return ok, err
+}
+
+// readAt reads from the segment into p, need bytes at least. It returns false
+// without an error if the log changed.
+func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err error) {
+	l, s := r.l, r.seg
 	l.mu.Lock()
 	if l.closed || r.gen != l.gen.Load() {
 		l.mu.Unlock()
-		return false, nil
+		return 0, false, nil
 	}
-	s := r.seg
 	r.limit = s.end
 	s.users++
 	l.mu.Unlock()
 
-	r.makeRoom(n)
-	want := int(min(int64(len(r.buf)-r.w), r.limit-r.off-int64(r.w)))
 	f, err := l.flusher.files.pin(&s.file, 0)
-	got := 0
 	if err == nil {
-		got, err = f.ReadAt(r.buf[r.w:r.w+want], r.off+int64(r.w))
+		got, err = f.ReadAt(p, off)
 		l.flusher.files.unpin(&s.file)
 	}
 
@@ -235,28 +252,25 @@ func (r *Reader) fill(n int) (bool, error) {
 	s.users--
 	changed := l.closed || r.gen != l.gen.Load()
 	l.mu.Unlock()
-	switch {
+	switch at := r.off + int64(r.r); {
 	case changed:
-		return false, nil
-	case err == nil || got == want:
+		return 0, false, nil
+	case err == nil || got == len(p) || err == io.EOF && got >= need:
+		return got, true, nil
 	case errors.Is(err, fs.ErrNotExist):
-		return false, r.corrupt(at, "segment is missing")
-	case err == io.EOF && r.w+got >= n:
+		err = r.corrupt(at, "segment is missing")
 	case err == io.EOF:
-		return false, r.corrupt(at, errShort.Error())
-	default:
-		return false, err
+		err = r.corrupt(at, errShort.Error())
 	}
-	r.w += got
-	return true, nil
+	return 0, false, err
 }
 
 // makeRoom moves what is not yet returned to the front of the buffer, and grows
 // it to hold n bytes, or what is there to be read.
-func (r *Reader) makeRoom(n int) {
+func (r *Reader) makeRoom(n, ahead int) {
 	rest := r.buf[r.r:r.w]
 	avail := r.limit - (r.off + int64(r.r))
-	size := max(n, int(min(avail, readBufBytes)))
+	size := max(n, int(min(avail, int64(ahead))))
 	if size > len(r.buf) {
 		// Doubling, so that a tail that grows a little each time does not make
 		// a new buffer each time.

@@ -72,6 +72,9 @@ func search(f vfs.File, s *segment, x sparseIndex, end int64, key uint64) (p pla
 	if i < len(x.entries) {
 		hi = min(hi, x.entries[i].off)
 	}
+	if x.from <= lo.off && hi <= x.covered {
+		hi = lo.off // the index has no gap here: what makes it wide is one long record
+	}
 	buf := scanBufs.Get().(*[]byte)
 	defer scanBufs.Put(buf)
 	w := window{f: f, end: end, buf: *buf}

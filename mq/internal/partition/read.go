@@ -18,10 +18,6 @@ type cursor struct {
 	r    *wal.Reader
 	gen  uint64
 	next int64 // r yields the batch that begins there next
-	// A batch that was read and did not fit, valid until r moves.
-	pending bool
-	rec     wal.Record
-	head    batch.Header
 }
 
 // Read appends to dst whole batches as they are in the log, beginning with the
@@ -76,49 +72,45 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 		return dst, err
 	}
 	start := len(dst)
-	for {
-		h, rec, err := c.peek()
-		if err != nil {
+	for c.next < upTo && (len(dst) == start || len(dst)-start < maxBytes) {
+		room := wal.RecordBytesMax
+		if len(dst) > start {
+			room = maxBytes - (len(dst) - start)
+		}
+		out, key, err := c.r.AppendNext(dst, room)
+		if errors.Is(err, io.ErrShortBuffer) {
+			break
+		}
+		var h batch.Header
+		if err == nil {
+			h, err = recordHeader(wal.Record{Key: key, Payload: out[len(dst):]})
+		}
+		if err == nil && len(dst) == start && h.BaseOffset > from {
+			err = p.inRange(from) // retention may have passed by
+		}
+		if err != nil || h.NextOffset() > upTo {
 			p.dropCursor(c)
-			if errors.Is(err, io.EOF) || errors.Is(err, wal.ErrGone) && len(dst) > start {
+			if err == nil || errors.Is(err, io.EOF) || errors.Is(err, wal.ErrGone) && len(dst) > start {
 				return dst, nil
 			}
 			return dst[:start], err
 		}
-		if h.NextOffset() > upTo || len(dst) > start && len(dst)-start+len(rec.Payload) > maxBytes {
-			break
-		}
-		if h.NextOffset() > from {
-			if len(dst) == start && h.BaseOffset > from {
-				if err := p.inRange(from); err != nil { // retention passed by
-					p.dropCursor(c)
-					return dst, err
-				}
-			}
-			dst = append(dst, rec.Payload...)
-		}
-		c.pending, c.next = false, h.NextOffset()
-		if len(dst)-start >= maxBytes && len(dst) > start {
-			break
+		if c.next = h.NextOffset(); c.next > from {
+			dst = out
 		}
 	}
 	p.putCursor(c)
 	return dst, nil
 }
 
-// peek returns the next batch without moving on.
-func (c *cursor) peek() (*batch.Header, wal.Record, error) {
-	if !c.pending {
-		rec, err := c.r.Next()
-		if err != nil {
-			return nil, wal.Record{}, err
-		}
-		if c.head, err = recordHeader(rec); err != nil {
-			return nil, wal.Record{}, err
-		}
-		c.rec, c.pending = rec, true
+// scan returns the next batch, valid until the cursor moves again.
+func (c *cursor) scan() (batch.Header, wal.Record, error) {
+	rec, err := c.r.Next()
+	if err != nil {
+		return batch.Header{}, rec, err
 	}
-	return &c.head, c.rec, nil
+	h, err := recordHeader(rec)
+	return h, rec, err
 }
 
 // takeCursor returns a cursor that yields the batch containing from next, or one
@@ -158,7 +150,7 @@ func (p *Partition) takeCursor(from int64) (*cursor, error) {
 	} else {
 		c.r.Seek(key)
 	}
-	c.next, c.pending = int64(key), false
+	c.next = int64(key)
 	return c, nil
 }
 

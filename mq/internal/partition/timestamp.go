@@ -56,7 +56,7 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 	}
 	defer p.dropCursor(c)
 	for {
-		h, rec, err := c.peek()
+		h, rec, err := c.scan()
 		if errors.Is(err, io.EOF) {
 			return Found{}, false, nil
 		}
@@ -67,7 +67,7 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 			return Found{}, false, nil
 		}
 		if h.MaxTimestamp >= ts || h.MaxTimestamp == batch.NoTimestamp {
-			found, ok, err := searchBatch(h, rec.Payload, ts, logStart, upTo)
+			found, ok, err := searchBatch(&h, rec.Payload, ts, logStart, upTo)
 			if err != nil && h.MaxTimestamp >= ts { // it arrived like this: the batch is as exact as it gets
 				return Found{Offset: max(h.BaseOffset, logStart), Timestamp: h.MaxTimestamp, LeaderEpoch: h.LeaderEpoch}, true, nil
 			}
@@ -75,7 +75,6 @@ func (p *Partition) offsetForTimestamp(ts, upTo int64) (found Found, ok bool, er
 				return found, true, nil
 			}
 		}
-		c.pending = false
 	}
 }
 

@@ -58,8 +58,8 @@ func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
 		return best, err
 	}
 	defer p.dropCursor(c)
-	for ; ; c.pending = false {
-		h, rec, err := c.peek()
+	for {
+		h, rec, err := c.scan()
 		if errors.Is(err, io.EOF) {
 			return best, nil
 		}
@@ -69,7 +69,7 @@ func (p *Partition) scanForMax(from, upTo int64) (Found, error) {
 		if h.MaxTimestamp <= best.Timestamp && h.MaxTimestamp != batch.NoTimestamp {
 			continue
 		}
-		err = eachTime(h, rec.Payload, func(f Found) bool {
+		err = eachTime(&h, rec.Payload, func(f Found) bool {
 			if f.Timestamp > best.Timestamp && f.Offset >= from && f.Offset < upTo {
 				best = f
 			}

@@ -1,0 +1,105 @@
+package wal
+
+import (
+	"hash/crc32"
+	"io"
+	"slices"
+)
+
+const (
+	// longBytes is from what length on a record makes AppendNext expect another long one, and read little ahead.
+	longBytes = 16 << 10
+	// pieceBytes are read at a time, so that the processor's cache still has them for the checksum.
+	pieceBytes = 256 << 10
+)
+
+// AppendNext is Next for a caller that would copy the payload: it appends it to dst,
+// a long one straight from the file, and returns the extended slice and the key.
+// If the payload is longer than bytesMax it returns io.ErrShortBuffer, and the reader
+// stays before that record. With any error it returns dst as it was; what lies behind
+// its length may have been overwritten. A reader that is used only so holds no buffer
+// at the end of the log.
+func (r *Reader) AppendNext(dst []byte, bytesMax int) (out []byte, key uint64, err error) {
+	defer r.returnDrained()
+	for {
+		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
+			if err := r.position(); err != nil {
+				return dst, 0, err
+			}
+		}
+		h, ok, err := r.peekHeader()
+		if ok && h.len > bytesMax {
+			return dst, 0, io.ErrShortBuffer
+		}
+		if ok {
+			out, ok, err = r.appendPayload(dst, &h)
+		}
+		if ok {
+			return out, h.key, nil
+		}
+		if err != nil {
+			return dst, 0, err
+		}
+	}
+}
+
+// returnDrained gives a borrowed buffer back when nothing in it is left to return.
+func (r *Reader) returnDrained() {
+	if r.borrowed != nil && r.r >= r.w {
+		scanBufs.Put(r.borrowed)
+		r.off += int64(r.r)
+		r.borrowed, r.buf, r.r, r.w = nil, nil, 0, 0
+	}
+}
+
+// peekHeader returns the header at the position; false without an error if the log changed.
+func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
+	if r.w-r.r < recHeaderBytes {
+		if r.buf == nil {
+			r.borrowed = scanBufs.Get().(*[]byte)
+			r.buf = *r.borrowed
+		}
+		ahead := scanBufBytes
+		if r.long {
+			ahead = readBufMin
+		}
+		if ok, err := r.fill(recHeaderBytes, ahead); !ok {
+			return h, false, err
+		}
+	}
+	at := r.off + int64(r.r)
+	if h, ok = parseRecordHeader(r.buf[r.r:r.w], r.seg.seed, at); !ok {
+		return h, false, r.corrupt(at, badHeader)
+	}
+	if at+h.size() > r.limit {
+		return h, false, r.corrupt(at, beyondEnd)
+	}
+	return h, true, nil
+}
+
+// appendPayload appends the payload of the record at the position, what the buffer has of it and
+// the rest from the file, and moves on; false without an error if the log changed.
+func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
+	at, n := r.off+int64(r.r), padded(h.len)
+	if cap(dst)-len(dst) < n {
+		dst = slices.Grow(dst, max(n, len(dst)/2))
+	}
+	body := dst[len(dst):][:n]
+	buffered := copy(body, r.buf[r.r+recHeaderBytes:r.w])
+	sum := crc32.Update(initOf(r.seg.seed, at), castagnoli, body[:buffered])
+	for done := buffered; done < n; done += pieceBytes {
+		piece := body[done:min(done+pieceBytes, n)]
+		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
+			return nil, false, err
+		}
+		sum = crc32.Update(sum, castagnoli, piece)
+	}
+	if sum != h.pcrc {
+		return nil, false, r.corrupt(at, badPayload)
+	}
+	if r.r += int(h.size()); r.r > r.w {
+		r.off, r.r, r.w = at+h.size(), 0, 0
+	}
+	r.from, r.long = h.key+1, h.len >= longBytes
+	return dst[:len(dst)+h.len], true, nil
+}
