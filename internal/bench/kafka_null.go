@@ -4,23 +4,61 @@ import (
 	"bufio"
 	"context"
 	"encoding/binary"
+	"errors"
 	"io"
 	"net"
+	"os"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
 )
 
-// nullBroker acknowledges what is produced without looking at it, and keeps nothing: what a client and its connection cost alone.
-type nullBroker struct{ addr *net.TCPAddr }
+// nullBroker acknowledges what is produced without looking at it: what a client and its connections cost alone. If it has files, it
+// keeps raw batches there, and answers fetches by sendfile(2), unchecked.
+type nullBroker struct {
+	addr  *net.TCPAddr
+	files []nullFile // by partition
+}
 
-func startNullBroker(context.Context, *Env) (messageLog, error) {
+// nullFile holds raw batches from offset 1 on. The client has one request about it in flight at a time.
+type nullFile struct {
+	*os.File
+	batches, batchBytes atomic.Int64
+}
+
+func startNullBroker(context.Context, *Env) (messageLog, error) { return nullBroker{}.start() }
+
+func startSendfile(_ context.Context, env *Env) (messageLog, error) {
+	b := nullBroker{files: make([]nullFile, mqPartitions)}
+	for i := range b.files {
+		f, err := os.CreateTemp(env.Dir, "")
+		if err != nil {
+			return nil, errors.Join(err, b.closeFiles())
+		}
+		b.files[i].File = f
+	}
+	return b.start()
+}
+
+func (b nullBroker) closeFiles() (err error) {
+	for i := range b.files {
+		if f := b.files[i].File; f != nil {
+			err = errors.Join(err, f.Close(), os.Remove(f.Name()))
+		}
+	}
+	return err
+}
+
+func (b nullBroker) start() (messageLog, error) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	if err != nil {
-		return nil, err
+		return nil, errors.Join(err, b.closeFiles())
 	}
-	b := nullBroker{l.Addr().(*net.TCPAddr)}
+	b.addr = l.Addr().(*net.TCPAddr)
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for c, err := l.Accept(); err == nil; c, err = l.Accept() {
@@ -28,9 +66,13 @@ func startNullBroker(context.Context, *Env) (messageLog, error) {
 			wg.Go(func() { b.serve(c) })
 		}
 	})
-	return &kafka{seeds: []string{b.addr.String()}, stop: func() error {
+	var topic mq.TopicInfo
+	for p := range int32(mqPartitions) {
+		topic.Partitions = append(topic.Partitions, mq.PartitionInfo{Leader: p % 3})
+	}
+	return &kafka{topic: topic, seeds: []string{b.addr.String()}, stop: func() error {
 		defer wg.Wait()
-		return l.Close()
+		return errors.Join(l.Close(), b.closeFiles())
 	}}, nil
 }
 
@@ -54,6 +96,13 @@ func (b nullBroker) serve(c net.Conn) {
 		if req.Key() != kmsg.ApiVersions.Int16() && req.ReadFrom(in[10+be.Uint16(in[8:]):]) != nil {
 			return
 		}
+		if fetch, ok := req.(*kmsg.FetchRequest); ok {
+			asked := &fetch.Topics[0].Partitions[0]
+			if b.files[asked.Partition].send(c, append(out[:4], in[4:8]...), asked) != nil {
+				return
+			}
+			continue
+		}
 		out = b.answer(req).AppendTo(append(out[:4], in[4:8]...))
 		be.PutUint32(out, uint32(len(out)-4))
 		if _, err := c.Write(out); err != nil {
@@ -66,7 +115,7 @@ func (b nullBroker) answer(req kmsg.Request) kmsg.Response {
 	resp := req.ResponseKind()
 	switch resp := resp.(type) {
 	case *kmsg.ApiVersionsResponse:
-		for key, version := range map[kmsg.Key]int16{kmsg.Produce: 8, kmsg.Metadata: 8, kmsg.InitProducerID: 1} {
+		for key, version := range map[kmsg.Key]int16{kmsg.Produce: 8, kmsg.Fetch: 4, kmsg.Metadata: 8, kmsg.InitProducerID: 1} {
 			resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MaxVersion: version})
 		}
 	case *kmsg.InitProducerIDResponse:
@@ -84,10 +133,41 @@ func (b nullBroker) answer(req kmsg.Request) kmsg.Response {
 		topic := kmsg.ProduceResponseTopic{Topic: mqTopic}
 		for _, t := range req.(*kmsg.ProduceRequest).Topics {
 			for _, p := range t.Partitions {
-				topic.Partitions = append(topic.Partitions, kmsg.ProduceResponseTopicPartition{Partition: p.Partition, BaseOffset: -1, LogAppendTime: -1})
+				out := kmsg.ProduceResponseTopicPartition{Partition: p.Partition, BaseOffset: -1, LogAppendTime: -1}
+				if b.files != nil && b.files[p.Partition].keep(p.Records) != nil {
+					out.ErrorCode = -1
+				}
+				topic.Partitions = append(topic.Partitions, out)
 			}
 		}
 		resp.Topics = append(resp.Topics, topic)
 	}
 	return resp
+}
+
+func (f *nullFile) keep(batch []byte) error {
+	f.batchBytes.Store(int64(len(batch)))
+	binary.BigEndian.PutUint64(batch, uint64(1+(f.batches.Add(1)-1)*rawRecords))
+	_, err := f.Write(batch)
+	return err
+}
+
+// send answers a fetch of version 4, which ends with the records. head has room for the size, and the correlation id.
+func (f *nullFile) send(c net.Conn, head []byte, asked *kmsg.FetchRequestTopicPartition) error {
+	first, all, each := (asked.FetchOffset-1)/rawRecords, f.batches.Load(), f.batchBytes.Load()
+	n := min(all-first, int64(asked.PartitionMaxBytes)/each) * each
+	resp := kmsg.FetchResponse{Version: 4, Topics: []kmsg.FetchResponseTopic{{
+		Topic: mqTopic, Partitions: []kmsg.FetchResponseTopicPartition{{Partition: asked.Partition, HighWatermark: 1 + all*rawRecords}},
+	}}}
+	head = resp.AppendTo(head)
+	binary.BigEndian.PutUint32(head, uint32(int64(len(head))-4+n))
+	binary.BigEndian.PutUint32(head[len(head)-4:], uint32(n))
+	_, err := f.Seek(first*each, io.SeekStart)
+	if err == nil {
+		_, err = c.Write(head)
+	}
+	if err == nil {
+		_, err = io.CopyN(c, f.File, n)
+	}
+	return err
 }

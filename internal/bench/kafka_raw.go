@@ -127,6 +127,7 @@ func megabytes(env *Env, n int, dur time.Duration, limit int64, fn func(goroutin
 // writeBatches keeps one request in flight for each partition.
 func writeBatches(_ context.Context, env *Env, l messageLog) (*Bench, error) {
 	c, err := newRawClient(l)
+	backMemory(3 * env.BytesMax)
 	return &Bench{Close: c.close, Run: func(ctx context.Context) (float64, error) {
 		return megabytes(env, mqPartitions, env.Dur, env.BytesMax, func(p int) (int, error) { return c.write(ctx, p) })
 	}}, err
@@ -152,6 +153,7 @@ func readBatches(ctx context.Context, env *Env, l messageLog) (*Bench, error) {
 func threeFiles(_ context.Context, env *Env) (*Bench, error) {
 	dir, remove, err := env.TempDir()
 	batch := rawBatch()
+	backMemory(3 * env.BytesMax)
 	return &Bench{Close: remove, Run: func(context.Context) (rate float64, err error) {
 		var files [3]*os.File
 		for i := range files {

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"golang.org/x/sys/unix"
 )
 
 // payload is n bytes that are neither all the same nor random.
@@ -116,4 +118,16 @@ func await(ctx context.Context, fn func() error) error {
 		case <-time.After(time.Millisecond):
 		}
 	}
+}
+
+// backMemory touches n bytes of memory and gives them back to the system. A virtual machine returns free memory to its host, and
+// the first use of a page then costs up to ten times as much: without this, a figure depends on what the subject before has freed.
+func backMemory(n int64) {
+	b, err := unix.Mmap(-1, 0, int(n), unix.PROT_READ|unix.PROT_WRITE, unix.MAP_PRIVATE|unix.MAP_ANON)
+	if err != nil {
+		return // the figures are noisier
+	}
+	_ = unix.Madvise(b, unix.MADV_HUGEPAGE)
+	_ = unix.Madvise(b, unix.MADV_POPULATE_WRITE)
+	_ = unix.Munmap(b)
 }

@@ -130,6 +130,7 @@ func produceMany(size int) messageWork {
 		if err != nil {
 			return nil, err
 		}
+		backMemory(4 * env.BytesMax)
 		run := func(ctx context.Context) (float64, error) {
 			left := env.BytesMax
 			begin, seconds := time.Now(), env.stopwatch()
