@@ -60,6 +60,10 @@ type fakePartition struct {
 
 func (p *fakePartition) Cold(int) bool { return false }
 
+func (p *fakePartition) AppendAlone(records []byte, acks int16, done func(AppendResult)) {
+	p.Append(records, acks, done)
+}
+
 func (p *fakePartition) Append(_ []byte, acks int16, done func(AppendResult)) {
 	if acks == -1 { // as if followers took their time
 		time.AfterFunc(10*time.Millisecond, func() { done(AppendResult{BaseOffset: 7, LogAppendTime: -1}) })

@@ -95,6 +95,8 @@ type Partition interface {
 	// Append appends record batches as the leader. done is called once, inline or later on any goroutine; it must be quick.
 	// records may be changed, and are not used after Append returns.
 	Append(records []byte, acks int16, done func(AppendResult))
+	// AppendAlone is Append when the broker has nothing else to do: it passes the followers that watch to Serve.
+	AppendAlone(records []byte, acks int16, done func(AppendResult))
 	// Cold says that an append of size bytes has files to create, and waits for the disk.
 	Cold(size int) bool
 	// AppendMarker ends a producer's transaction, as the leader; done is called when that is replicated. strict is partition.AppendMarker's.

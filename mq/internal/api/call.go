@@ -28,8 +28,10 @@ type call struct {
 	arrived time.Duration
 	// decoded is what req holds of the server's budget for requests, until the handler returns or its background is over.
 	decoded int64
-	// inline says that the answer comes from the reading goroutine. A handler that lets others answer clears it first.
+	// inline says that the answer comes from the goroutine that reads or polls. A handler that lets others answer clears it first.
 	inline bool
+	// prompt has any goroutine that answers try to write, too, rather than wake the writer.
+	prompt bool
 	// waiting is the fetch that waits for data, if this is one. The handler sets it.
 	waiting longPoll
 	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request that has come in an envelope.

@@ -4,10 +4,12 @@ import (
 	"container/list"
 	"log/slog"
 	"net"
+	"slices"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
@@ -23,6 +25,7 @@ const (
 type conn struct {
 	s        *Server
 	nc       net.Conn
+	now      nowait.Conn // of nc; nil if that can only wait
 	listener string
 	remote   string
 	host     string // the client's address without its port
@@ -40,6 +43,8 @@ type conn struct {
 	shares *shareWaits
 	// relay is set by the first relay request. It belongs to the goroutine that reads.
 	relay *relayLink
+	// polls takes fetches to the goroutine of startPolls. The goroutine that reads makes it, and closes it when the session has ended.
+	polls chan func()
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64
@@ -47,6 +52,7 @@ type conn struct {
 	mu struct {
 		sync.Mutex
 		queue    []*call // in order; the head is the next to be written
+		due      []*call // scratch of the goroutine that writes
 		unsent   int     // bytes of done calls in queue
 		writing  bool
 		closed   bool
@@ -62,6 +68,7 @@ func newConn(s *Server, nc net.Conn, l *Listener) *conn {
 		nc = tlsconn.Server(nc, l.TLS)
 	}
 	c := &conn{s: s, nc: nc, listener: l.Name, via: l, opened: s.ticks.Load(), remote: nc.RemoteAddr().String()}
+	c.now, _ = nowait.New(nc)
 	c.host = c.remote
 	if host, _, err := net.SplitHostPort(c.remote); err == nil {
 		c.host = host
@@ -122,7 +129,29 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	return "", 0
 }
 
-// finish takes a call's answer. The reader (inline) writes it itself if nothing is before it.
+// startPolls starts the goroutine for fetches that were not answered at once, unless it runs. It lasts as long as the connection is
+// read: a new one would have to grow its stack each time. Only the goroutine that reads calls it.
+func (c *conn) startPolls() {
+	if c.polls == nil {
+		c.polls = make(chan func(), 1)
+		c.s.wg.Go(func() {
+			for fn := range c.polls {
+				fn()
+			}
+		})
+	}
+}
+
+// poll has fn called on that goroutine, or on a new one if a client that does not read holds it up. It never blocks.
+func (c *conn) poll(fn func()) {
+	select {
+	case c.polls <- fn:
+	default:
+		c.s.wg.Go(fn)
+	}
+}
+
+// finish takes a call's answer. A goroutine of the connection (inline) writes it itself if nothing is before it.
 func (c *conn) finish(cl *call, inline bool) {
 	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
 	c.mu.Lock()
@@ -138,12 +167,36 @@ func (c *conn) finish(cl *call, inline bool) {
 		return
 	}
 	if !inline {
+		if cl.prompt && c.now != nil && len(c.mu.queue) == 1 && len(*cl.buf) <= coalesceBytes {
+			c.writeNowLocked(cl)
+		}
+		more := len(c.mu.queue) > 0 && c.mu.queue[0].done || c.mu.draining
 		c.mu.Unlock()
-		c.ready.Signal()
+		if more {
+			c.ready.Signal()
+		}
 		return
 	}
 	c.flushLocked()
 	c.mu.Unlock()
+}
+
+// writeNowLocked writes as much of the only answer as the connection takes without waiting. The rest, and any error, are left to the
+// writer. The mutex is released while writing.
+func (c *conn) writeNowLocked(cl *call) {
+	c.mu.writing, c.mu.queue = true, c.mu.queue[:0]
+	c.mu.Unlock()
+	n, _ := c.now.WriteNow(*cl.buf)
+	c.mu.Lock()
+	c.mu.writing = false
+	c.mu.unsent -= n
+	if n < len(*cl.buf) && !c.mu.closed {
+		*cl.buf = slices.Delete(*cl.buf, 0, n)
+		c.mu.queue = slices.Insert(c.mu.queue, 0, cl)
+		return
+	}
+	cl.release()
+	c.room.Broadcast()
 }
 
 // write writes the answers that other goroutines completed, until the connection is closed or drained.
@@ -175,14 +228,16 @@ func (c *conn) flushLocked() {
 		for n < len(c.mu.queue) && c.mu.queue[n].done {
 			n++
 		}
-		due := append([]*call(nil), c.mu.queue[:n]...)
+		due := append(c.mu.due[:0], c.mu.queue[:n]...)
 		c.mu.queue = append(c.mu.queue[:0], c.mu.queue[n:]...)
 		for _, cl := range due {
 			c.mu.unsent -= len(*cl.buf)
 		}
 		c.mu.Unlock()
 		err := c.send(due)
+		clear(due)
 		c.mu.Lock()
+		c.mu.due = due
 		c.room.Broadcast()
 		if err != nil && !c.mu.closed {
 			c.closeLocked()

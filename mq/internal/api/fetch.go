@@ -119,10 +119,11 @@ func (s *Server) fetch(cl *call) {
 	}
 	op.waiter = NewWaiter()
 	cl.waiting = op
-	cl.inline = false
-	s.wg.Go(func() { // not in the background: others would wait for what a long poll holds
-		defer s.parked.put(parked)
-		op.answer(op.wait(s.ctx))
+	cl.c.startPolls()
+	cl.c.poll(func() { // not in the background: others would wait for what a long poll holds
+		body := op.wait(s.ctx)
+		s.parked.put(parked)
+		op.answer(body)
 	})
 }
 

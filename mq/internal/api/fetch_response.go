@@ -25,6 +25,7 @@ import (
 type fetchWriter struct {
 	b       []byte
 	version int16
+	read    Read        // what the last partition was asked; here, it is not allocated for each
 	res     ReadResult  // of the last partition
 	hints   leaderHints // the zero value gives none
 }
@@ -128,13 +129,14 @@ func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, b
 	start := len(w.b)
 	res := ReadResult{Code: part.code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	if part.p != nil {
-		r := part.read
+		w.read = part.read
+		r := &w.read
 		r.MaxBytes = min(r.MaxBytes, room)
 		r.Whole = first
 		if room <= 0 && !first {
 			r.MaxBytes = 0
 		}
-		w.b, res = part.p.Read(w.b, &r)
+		w.b, res = part.p.Read(w.b, r)
 	}
 	n, w.res = len(w.b)-start, res
 	w.fixed(w.b[at:start], part.index, &res, n)

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -31,7 +30,7 @@ type fetchSession struct {
 	joining map[*question]struct{}
 	joinAt  time.Time
 	held    int64 // of the server's budget
-	waiter  *Waiter
+	parking parking
 
 	changed struct {
 		sync.Mutex
@@ -72,7 +71,7 @@ func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 // Wake implements Watcher.
 func (q *question) Wake() {
 	q.of.note(q, true)
-	q.of.waiter.Wake()
+	q.of.parking.wake()
 }
 
 // Note implements Watcher.
@@ -126,7 +125,7 @@ func (s *Server) fetchInSession(cl *call) bool {
 	f := c.session
 	if req.SessionEpoch == 0 {
 		c.endSession()
-		f = &fetchSession{s: s, id: newSessionID(), turn: make(chan struct{}, 1), waiter: NewWaiter()}
+		f = &fetchSession{s: s, id: newSessionID(), turn: make(chan struct{}, 1)}
 		f.questions, f.joining = map[partitionKey]*question{}, map[*question]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
@@ -144,15 +143,14 @@ func (s *Server) fetchInSession(cl *call) bool {
 	c.session = f
 	f.epoch++
 	f.take(req)
-	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, wait: time.Duration(req.MaxWaitMillis) * time.Millisecond}
+	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)
+	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: time.Now().Add(beat.Within(wait))}
 	if req.MaxBytes > 0 {
 		op.bytesMax = min(op.bytesMax, int(req.MaxBytes))
 	}
-	if op.try(op.wait <= 0) {
-		return true
-	}
-	cl.waiting, cl.inline = op, false
-	s.wg.Go(func() { op.await(s.ctx) })
+	cl.waiting = op
+	c.startPolls()
+	op.run()
 	return true
 }
 
@@ -229,6 +227,7 @@ func (c *conn) endSession() {
 	for key := range f.questions {
 		f.forget(key)
 	}
+	f.parking.close()
 	f.s.parked.put(f.held)
 	<-f.turn
 }
@@ -238,38 +237,12 @@ type sessionFetch struct {
 	*fetchSession
 	cl       *call
 	bytesMax int
-	wait     time.Duration
+	until    time.Time
 	cutShort atomic.Bool
 	w        fetchWriter
 	told     int // partitions in the answer
 	total    int // bytes of records in it
 	room     int
-}
-
-// cut has it answer now.
-func (op *sessionFetch) cut() {
-	op.cutShort.Store(true)
-	op.waiter.Wake()
-}
-
-// await answers when there is something to say, or no more time.
-func (op *sessionFetch) await(ctx context.Context) {
-	timer := time.NewTimer(beat.Within(min(op.wait, fetchWaitMax)))
-	defer timer.Stop()
-	for over := false; !op.try(over); {
-		var join <-chan time.Time
-		if len(op.joining) > 0 {
-			join = time.After(time.Until(op.joinAt))
-		}
-		select {
-		case <-op.waiter.Woken():
-		case <-join:
-		case <-timer.C:
-			over = true
-		case <-ctx.Done():
-			over = true
-		}
-	}
 }
 
 // try looks at what has changed and answers, if there is an answer to a question, or if it is to answer anyway. It gives the turn back then.

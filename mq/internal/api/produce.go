@@ -47,6 +47,8 @@ func (s *Server) produce(cl *call) {
 	req := cl.req.(*kmsg.ProduceRequest)
 	op := &produceOp{cl: cl, resp: response[*kmsg.ProduceResponse](cl), left: 1}
 	cl.inline = false
+	// Waking a goroutine takes longer than a small write. Under load it pays, since the goroutine finds more to do.
+	cl.prompt = s.producing.Add(1) == 1 && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	refuse := kerr.None
 	switch {
 	case cl.version < produceVersionMin:
@@ -136,6 +138,8 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	case p.Cold(len(rp.Records)):
 		cold := p // a variable that is assigned twice would be captured on the heap, by every append
 		op.cold.Go(func() { appendJoined(cold, join, rp.Records, acks, done) })
+	case op.cl.prompt && join == nil && len(rp.Records) < coalesceBytes:
+		p.AppendAlone(rp.Records, acks, done)
 	default:
 		appendJoined(p, join, rp.Records, acks, done)
 	}
@@ -196,7 +200,7 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r AppendResul
 	}
 	out.ErrorCode, out.BaseOffset, out.LogAppendTime, out.LogStartOffset = int16(r.Code), r.BaseOffset, r.LogAppendTime, r.LogStart
 	if r.Message != "" {
-		out.ErrorMessage = &r.Message
+		out.ErrorMessage = new(r.Message)
 	}
 	for _, at := range r.Records {
 		rec := kmsg.NewProduceResponseTopicPartitionErrorRecord()
@@ -239,6 +243,7 @@ func (op *produceOp) expire() {
 
 // answer sends the response. Nobody else touches it any more.
 func (op *produceOp) answer(acks int16) {
+	op.cl.c.s.producing.Add(-1)
 	if acks != 0 {
 		if op.cl.version >= produceHintsVersion {
 			op.hintLeaders()

@@ -54,6 +54,9 @@ func (r *reader) read() {
 	}
 	r.cutWaiting()
 	r.endSession()
+	if r.polls != nil {
+		close(r.polls)
+	}
 	if r.shares != nil {
 		close(r.shares.work)
 		r.s.backend.Queues.Disconnected(r.conn)

@@ -65,6 +65,8 @@ type Server struct {
 	relays relays
 	// ticks counts the janitor's rounds: the clock of idle and stalled connections.
 	ticks atomic.Int64
+	// producing counts the Produce requests that have no answer yet.
+	producing atomic.Int32
 	// turningAway counts the connections that are being told that there is no room.
 	turningAway atomic.Int32
 	meter       meter

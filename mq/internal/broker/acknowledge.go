@@ -10,7 +10,7 @@ import (
 
 // effects is what a call of the core wants done after the mutex is released.
 type effects struct {
-	acks  []func()
+	acks  []ackWaiter
 	write *replica.StateWrite
 	read  bool
 	role  bool
@@ -40,7 +40,7 @@ func (p *localReplica) drainLocked() effects {
 				if a.Code != kerr.None {
 					w.res = api.AppendResult{Code: a.Code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
 				}
-				fx.acks = append(fx.acks, func() { w.done(w.res) })
+				fx.acks = append(fx.acks, w)
 			}
 		}
 	}
@@ -74,7 +74,7 @@ func (p *localReplica) wakeLocked(all bool) {
 // carryOut does what the core wants. What it calls needs neither the log's lock nor the mutex, except on goroutines of its own.
 func (p *localReplica) carryOut(fx *effects) {
 	for _, ack := range fx.acks {
-		ack()
+		ack.done(ack.res)
 	}
 	if fx.role {
 		p.host.wg.Go(func() { // the next to lock the log settles it; this makes sure that there is one

@@ -27,6 +27,24 @@ func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendRe
 	p.appendInspected(-1, in, acks, done)
 }
 
+// AppendAlone implements api.Partition.
+func (p *localReplica) AppendAlone(records []byte, acks int16, done func(api.AppendResult)) {
+	p.serving.Add(1)
+	p.Append(records, acks, done)
+	followers := make([]api.Watcher, 0, 4)
+	p.mu.Lock()
+	p.serving.Add(-1)
+	for _, w := range p.mu.watchers {
+		if w.follower {
+			followers = append(followers, w.w)
+		}
+	}
+	p.mu.Unlock()
+	for _, w := range followers {
+		api.Serve(w)
+	}
+}
+
 // appendInspected appends in a leader epoch, -1 for whatever it is. The records were read before the log is locked, so that no other append waits for that.
 func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(api.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
@@ -116,7 +134,7 @@ func (p *localReplica) finishAppend(epoch int32, a partition.Appended, err error
 			}
 		}
 		for _, w := range p.mu.watchers {
-			if w.follower {
+			if w.follower && p.serving.Load() == 0 {
 				w.w.Wake()
 			}
 		}

@@ -2,8 +2,11 @@ package broker
 
 import (
 	"context"
+	"net"
+	"os"
 	"sync"
 	"sync/atomic"
+	"time"
 )
 
 // fetcher copies partitions from one leader: one connection, one request at a time for all partitions (replicate.go).
@@ -19,6 +22,8 @@ type fetcher struct {
 		parts map[*localReplica]struct{}
 		// stirred are those that may have something else to ask than when they were looked at last, and those that have left parts.
 		stirred map[*localReplica]struct{}
+		// listening is the connection on which the fetcher waits for an answer to begin; a nudge ends that wait.
+		listening net.Conn
 	}
 }
 
@@ -39,24 +44,51 @@ func (f *fetcher) stir(p *localReplica) {
 	}
 }
 
-// takeStirred returns what was stirred since the last time, and whether the fetcher still copies it.
-func (f *fetcher) takeStirred() map[*localReplica]bool {
+// stirredReplica is a partition to look at, and whether the fetcher still copies it.
+type stirredReplica struct {
+	p      *localReplica
+	copied bool
+}
+
+// takeStirred appends what was stirred since the last time.
+func (f *fetcher) takeStirred(out []stirredReplica) []stirredReplica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	if len(f.mu.stirred) == 0 {
-		return nil
-	}
-	out := make(map[*localReplica]bool, len(f.mu.stirred))
 	for p := range f.mu.stirred {
-		_, out[p] = f.mu.parts[p]
+		_, copied := f.mu.parts[p]
+		out = append(out, stirredReplica{p, copied})
 	}
 	clear(f.mu.stirred)
 	return out
 }
 
+// nudge wakes the fetcher, wherever it waits.
 func (f *fetcher) nudge() {
+	f.mu.Lock()
+	if f.mu.listening != nil {
+		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0)) // under the mutex, or it might hit the reading of the answer
+		f.mu.listening = nil
+	}
+	f.mu.Unlock()
 	select {
 	case f.wake <- struct{}{}:
 	default:
 	}
+}
+
+// listen waits until an answer begins to arrive. It returns os.ErrDeadlineExceeded at the deadline, and as soon as a partition is stirred.
+func (f *fetcher) listen(c *peerConn, deadline time.Time) error {
+	_ = c.nc.SetReadDeadline(deadline)
+	f.mu.Lock()
+	if len(f.mu.stirred) > 0 {
+		f.mu.Unlock()
+		return os.ErrDeadlineExceeded
+	}
+	f.mu.listening = c.nc
+	f.mu.Unlock()
+	_, err := c.br.Peek(1)
+	f.mu.Lock()
+	f.mu.listening = nil
+	f.mu.Unlock()
+	return err
 }

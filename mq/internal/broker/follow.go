@@ -11,8 +11,8 @@ import (
 )
 
 // takeFetched takes a leader's answer for this follower: it appends, truncates or starts over as the core says. It returns whether the leader
-// is to be asked again only after a pause.
-func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition) (failed bool) {
+// is to be asked again only after a pause. With syncNow the caller waits for the sync.
+func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
 	ans := replica.FetchAnswer{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
@@ -34,7 +34,7 @@ func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchRespo
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	failed = action.Kind == replica.Stale || ans.Code != kerr.None
-	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches); err != nil {
+	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
 		failed = true
 		if !errors.Is(err, errDiskFull) { // which is logged once
 			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.index, "err", err)
@@ -69,11 +69,16 @@ func (p *localReplica) followStart(start int64) {
 }
 
 // change changes the log as the core decided and tells it. The log is locked.
-func (p *localReplica) change(action replica.Action, epoch int32, records []byte) (err error) {
+func (p *localReplica) change(action replica.Action, epoch int32, records []byte, syncNow bool) (err error) {
 	var end int64
 	switch action.Kind {
 	case replica.Append:
-		if err = errDiskFull; !p.disk.Load().refuses(p.topic) {
+		switch {
+		case p.disk.Load().refuses(p.topic):
+			err = errDiskFull
+		case syncNow:
+			_, err = p.log.AppendAsFollowerNow(epoch, records)
+		default:
 			_, err = p.log.AppendAsFollower(epoch, records)
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))

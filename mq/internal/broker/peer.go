@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"bufio"
 	"context"
 	"crypto/tls"
 	"encoding/binary"
@@ -29,7 +30,8 @@ const (
 // peerConn is a connection to another broker. One goroutine uses it at a time, except close.
 type peerConn struct {
 	nc       net.Conn
-	clientID string
+	br       *bufio.Reader // of nc
+	format   *kmsg.RequestFormatter
 	corr     int32
 	out      []byte
 	in       []byte
@@ -56,13 +58,14 @@ func dialPeer(ctx context.Context, nw Network, addr, clientID string, bytesMax i
 	if err != nil {
 		return nil, err
 	}
-	c := &peerConn{nc: nc, clientID: clientID, bytesMax: bytesMax}
+	c := &peerConn{nc: nc, br: bufio.NewReader(nc), format: kmsg.NewRequestFormatter(kmsg.FormatterClientID(clientID)), bytesMax: bytesMax}
 	secured, ok := nw.(*peerNetwork)
 	if !ok {
 		return c, nil
 	}
 	if secured.tls != nil {
 		c.nc, err = tlsconn.Client(ctx, nc, addr, secured.tls)
+		c.br.Reset(c.nc)
 	}
 	if c.login = secured.login; err == nil && c.login != nil {
 		err = c.logIn(ctx)
@@ -111,8 +114,7 @@ func (c *peerConn) send(req kmsg.Request) error {
 		}
 	}
 	c.corr++
-	f := kmsg.NewRequestFormatter(kmsg.FormatterClientID(c.clientID))
-	c.out = f.AppendRequest(c.out[:0], req, c.corr)
+	c.out = c.format.AppendRequest(c.out[:0], req, c.corr)
 	_, err := c.nc.Write(c.out)
 	return err
 }
@@ -121,7 +123,7 @@ func (c *peerConn) send(req kmsg.Request) error {
 // receive.
 func (c *peerConn) receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 	var head [4]byte
-	if _, err := io.ReadFull(c.nc, head[:]); err != nil {
+	if _, err := io.ReadFull(c.br, head[:]); err != nil {
 		return nil, err
 	}
 	size := int(int32(binary.BigEndian.Uint32(head[:])))
@@ -129,10 +131,10 @@ func (c *peerConn) receive(req kmsg.Request, corr int32) (kmsg.Response, error) 
 		return nil, fmt.Errorf("mq: broker's response has %d bytes, want 4 to %d", size, c.bytesMax)
 	}
 	if cap(c.in) < size {
-		c.in = make([]byte, size)
+		c.in = make([]byte, size+size/4) // the next may be a little longer
 	}
 	c.in = c.in[:size]
-	if _, err := io.ReadFull(c.nc, c.in); err != nil {
+	if _, err := io.ReadFull(c.br, c.in); err != nil {
 		return nil, err
 	}
 	if got := int32(binary.BigEndian.Uint32(c.in)); got != corr {

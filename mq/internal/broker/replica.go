@@ -26,6 +26,7 @@ type localReplica struct {
 	relaxed atomic.Bool             // the topic leaves acknowledged records to the page cache
 	fetcher atomic.Pointer[fetcher] // that copies it, nil if none does
 	used    atomic.Bool             // among the host's used
+	serving atomic.Int32            // calls of AppendAlone that will tell the followers of all that is appended
 	traffic trafficCounters
 
 	mu struct {

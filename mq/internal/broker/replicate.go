@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"slices"
 	"time"
 
@@ -34,6 +35,8 @@ const (
 type fetchLoop struct {
 	*fetcher
 	conn *peerConn
+	// unwatch ends the watch that closes conn with the context.
+	unwatch func() bool
 	// session is the leader's name for the session on this connection, epoch the next request's number in it; 0 and 0: none yet, 0 and -1: it keeps none.
 	session, epoch int32
 
@@ -44,6 +47,9 @@ type fetchLoop struct {
 	paused    map[*localReplica]*fetchPause
 	retry     *time.Timer // runs while retrying
 	retrying  bool
+	retryAt   time.Time // when it ends
+	syncWait  *time.Timer
+	stirred   []stirredReplica // scratch
 }
 
 // question is what a partition asks.
@@ -66,9 +72,10 @@ type fetchPause struct {
 func newFetchLoop(f *fetcher) *fetchLoop {
 	l := &fetchLoop{
 		fetcher: f, told: map[partitionKey]*question{}, untold: map[partitionKey]*question{}, forgotten: map[partitionKey]struct{}{},
-		syncing: map[*localReplica]struct{}{}, paused: map[*localReplica]*fetchPause{}, retry: time.NewTimer(time.Hour),
+		syncing: map[*localReplica]struct{}{}, paused: map[*localReplica]*fetchPause{}, retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
 	}
 	l.retry.Stop()
+	l.syncWait.Stop()
 	return l
 }
 
@@ -95,13 +102,13 @@ func (f *fetchLoop) run(ctx context.Context) {
 	}
 }
 
-// await waits until a partition may have something new to ask; false: ctx or done has ended.
-func (f *fetchLoop) await(ctx context.Context, done <-chan struct{}) bool {
+// await waits until a partition may have something new to ask; false: ctx has ended, or the time is over.
+func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
 	select {
 	case <-f.wake:
 	case <-f.retry.C:
 		f.resume()
-	case <-done:
+	case <-over:
 		return false
 	case <-ctx.Done():
 		return false
@@ -111,19 +118,20 @@ func (f *fetchLoop) await(ctx context.Context, done <-chan struct{}) bool {
 
 // waitSynced gives logs a moment to be synced.
 func (f *fetchLoop) waitSynced(ctx context.Context) {
-	over := make(chan struct{})
-	t := time.AfterFunc(syncWaitMax, func() { close(over) })
-	defer t.Stop()
-	for len(f.syncing) > 0 && f.await(ctx, over) {
+	f.syncWait.Reset(syncWaitMax)
+	defer f.syncWait.Stop()
+	for len(f.syncing) > 0 && f.await(ctx, f.syncWait.C) {
 		f.look()
 	}
 }
 
 // look looks at the partitions that were stirred.
 func (f *fetchLoop) look() {
-	for p, copied := range f.takeStirred() {
-		f.lookAt(p, copied)
+	f.stirred = f.takeStirred(f.stirred[:0])
+	for _, s := range f.stirred {
+		f.lookAt(s.p, s.copied)
 	}
+	clear(f.stirred)
 }
 
 // lookAt finds out what a partition asks now.
@@ -185,7 +193,7 @@ func (f *fetchLoop) pauseAt(p *localReplica, epoch int32) {
 
 func (f *fetchLoop) retryLater() {
 	if !f.retrying {
-		f.retrying = true
+		f.retrying, f.retryAt = true, time.Now().Add(fetchRetryPause)
 		f.retry.Reset(fetchRetryPause)
 	}
 }
@@ -228,7 +236,7 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	f.conn = c
+	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.close)
 	return nil
 }
 
@@ -236,6 +244,7 @@ func (f *fetchLoop) disconnect() {
 	if f.conn == nil {
 		return
 	}
+	f.unwatch()
 	f.conn.close()
 	f.conn, f.session, f.epoch = nil, 0, 0
 	clear(f.forgotten)
@@ -258,28 +267,20 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 		return err
 	}
 	c := f.conn
-	stop := context.AfterFunc(ctx, c.close)
-	defer stop()
 	req := f.request()
 	// A dead leader whose connection hangs is noticed by this deadline.
-	_ = c.nc.SetReadDeadline(time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peerDialTimeout))
+	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peerDialTimeout)
+	_ = c.nc.SetReadDeadline(deadline)
 	if err := c.send(req); err != nil {
 		return err
 	}
 	corr := c.corr
-	done := make(chan struct{})
-	var resp kmsg.Response
-	var err error
-	f.host.wg.Go(func() {
-		defer close(done)
-		resp, err = c.receive(req, corr)
-	})
-	cut, err2 := f.awaitOrCut(done)
-	if err2 != nil {
-		c.close()
-		<-done
-		return err2
+	cut, err := f.awaitOrCut(deadline)
+	if err != nil {
+		return err
 	}
+	_ = c.nc.SetReadDeadline(deadline)
+	resp, err := c.receive(req, corr)
 	if err == nil {
 		err = f.take(resp.(*kmsg.FetchResponse))
 	}
@@ -289,19 +290,25 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	return err
 }
 
-// awaitOrCut waits for the answer. If there is something new to ask, it has the leader answer at once.
-func (f *fetchLoop) awaitOrCut(done <-chan struct{}) (cut kmsg.Request, err error) {
-	for f.await(context.Background(), done) {
-		if f.look(); cut != nil || len(f.untold) == 0 {
-			continue
+// awaitOrCut waits for the answer to begin. If there is something new to ask, it has the leader answer at once, and returns by what.
+func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error) {
+	for len(f.untold) == 0 {
+		until := deadline
+		if f.retrying && f.retryAt.Before(until) {
+			until = f.retryAt
 		}
-		req := kmsg.NewPtrApiVersionsRequest()
-		if err := f.conn.send(req); err != nil {
+		err := f.listen(f.conn, until)
+		if e, ok := errors.AsType[net.Error](err); !ok || !e.Timeout() || !time.Now().Before(deadline) {
 			return nil, err
 		}
-		cut = req
+		if f.retrying && !time.Now().Before(f.retryAt) {
+			f.retry.Stop()
+			f.resume()
+		}
+		f.look()
 	}
-	return cut, nil
+	cut = kmsg.NewPtrApiVersionsRequest()
+	return cut, f.conn.send(cut)
 }
 
 // request is the Fetch for what the leader does not know yet, and tells it.
@@ -353,14 +360,16 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
-	f.warm(resp)
+	// With records of one partition, the fetcher has nothing to do but wait for their sync, and makes it itself; unless a disk that
+	// hangs would then hold up the partitions of another.
+	syncNow := f.warm(resp) == 1 && len(f.host.cfg.ExtraDataDirs) == 0
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := partitionKey{t.TopicID, rp.Partition}
 			if q := f.told[key]; q != nil {
-				f.takePartition(q, rp)
+				f.takePartition(q, rp, syncNow)
 			}
 		}
 	}
@@ -370,22 +379,24 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	return nil
 }
 
-// warm prepares, side by side, the logs that need new files for the records of an answer.
-func (f *fetchLoop) warm(resp *kmsg.FetchResponse) {
+// warm prepares, side by side, the logs that need new files for the records of an answer. It returns how many partitions get records.
+func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 	var cold burst.Group
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
+			fed += min(size, 1)
 			if q := f.told[partitionKey{t.TopicID, index}]; q != nil && size > 0 && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}
 	}
 	cold.Wait()
+	return fed
 }
 
-func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition) {
+func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
 	if api.Answered(rp) {
 		delete(f.told, q.p.key) // asked anew when it has been looked at
 		f.stir(q.p)
@@ -393,7 +404,7 @@ func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartit
 	if q.outside {
 		f.host.taking.spend(q.p, len(rp.RecordBatches))
 	}
-	if q.p.takeFetched(q.req, rp) {
+	if q.p.takeFetched(q.req, rp, syncNow) {
 		f.pauseAt(q.p, q.req.LeaderEpoch)
 	} else if f.paused[q.p] != nil && rp.ErrorCode == 0 {
 		delete(f.paused, q.p)

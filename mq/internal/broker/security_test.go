@@ -234,7 +234,7 @@ func TestPrincipalsTravel(t *testing.T) {
 	withGuarded(t, ClusterConfig{Brokers: 2, Broker: Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		controller := g.c.Controller()
 		ann := g.dial(3-controller, anybody("ann"))
-		ann.clientID = forwardClientID
+		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(forwardClientID))
 		g.only("ann", acl.Create, acl.Topic, "hers")
 		both := creating("hers", 1)
 		both.Topics = append(both.Topics, creating("his", 1).Topics...)
@@ -266,7 +266,7 @@ func TestPrincipalsTravel(t *testing.T) {
 			require.Equal(t, op == acl.All, g.c.Leader("auto", 0) > 0)
 		}
 		g.only("ann", acl.Write, acl.Topic, "*")
-		ann.clientID = "__admin_client"
+		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("__admin_client"))
 		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, api.OffsetsTopic)).Topics[0].Partitions[0].ErrorCode)
 	})
 }
@@ -390,7 +390,7 @@ func TestThrottleTimes(t *testing.T) {
 		require.Zero(t, pauses(producing(1, "secret")))
 		g.limit(quota.Entity{Client: quota.Named("test")}, "producer_byte_rate", "50")
 		require.Greater(t, pauses(producing(1, "secret")), time.Second)
-		ann.clientID = "other"
+		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("other"))
 		require.Zero(t, pauses(producing(1, "secret")))
 		g.limit(user, "controller_mutation_rate", "2")
 		require.Equal(t, 2*time.Second, pauses(creating("six", 6)))

@@ -54,7 +54,7 @@ func (p *Partition) appendLeading(epoch int32, in *Inspected, now int64) (Append
 		res.Duplicate = true
 		return res, nil
 	}
-	return res, p.write(s)
+	return res, p.write(s, false)
 }
 
 // place decides about each batch, gives those to append their offsets and fills
@@ -138,8 +138,8 @@ func (p *Partition) stage(h *batch.Header) {
 }
 
 // write appends p.records with p.headers to the log, then to the state, and asks
-// for a sync if it is due. The state is touched only when the log has them (K22).
-func (p *Partition) write(s *Settings) error {
+// for a sync if it is due, or with now makes it. The state is touched only when the log has them (K22).
+func (p *Partition) write(s *Settings, now bool) error {
 	size := 0
 	for i := range p.records {
 		size += len(p.records[i].Payload)
@@ -172,7 +172,8 @@ func (p *Partition) write(s *Settings) error {
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true
 	}
-	if sync || !kept {
+	now = now && s.durable() && kept
+	if !now && (sync || !kept) {
 		p.mu.pending = append(p.mu.pending, end)
 	}
 	if sync {
@@ -181,6 +182,13 @@ func (p *Partition) write(s *Settings) error {
 	p.mu.Unlock()
 	clear(p.records) // the caller's bytes
 	switch {
+	case now:
+		if err := l.Sync(); err != nil {
+			return p.fail(err)
+		}
+		p.mu.Lock()
+		p.syncedEnd.Store(end)
+		p.mu.Unlock()
 	case sync:
 		l.SyncAsync(p.onSynced)
 	case !kept:
@@ -215,6 +223,16 @@ func (p *Partition) countCached(s *Settings, end int64) {
 // be inside a batch (KIP-107). CRCs are
 // verified. Errors are otherwise AppendAsLeader's.
 func (p *Partition) AppendAsFollower(epoch int32, records []byte) (int64, error) {
+	return p.appendCopy(epoch, records, false)
+}
+
+// AppendAsFollowerNow is AppendAsFollower for a caller that would only wait for the sync: that is usually done on its
+// goroutine. SyncedEnd has then moved on return, and OnSynced is not called.
+func (p *Partition) AppendAsFollowerNow(epoch int32, records []byte) (int64, error) {
+	return p.appendCopy(epoch, records, true)
+}
+
+func (p *Partition) appendCopy(epoch int32, records []byte, now bool) (int64, error) {
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		if errors.Is(err, batch.ErrPartial) {
@@ -231,7 +249,7 @@ func (p *Partition) AppendAsFollower(epoch int32, records []byte) (int64, error)
 	}
 	s := p.settings.Load()
 	p.change.lock()
-	err := p.appendFollowing(epoch, records, s)
+	err := p.appendFollowing(epoch, records, s, now)
 	end := p.leo.Load()
 	p.change.unlock()
 	if err == nil && len(records) > 0 {
@@ -241,7 +259,7 @@ func (p *Partition) AppendAsFollower(epoch int32, records []byte) (int64, error)
 }
 
 // appendFollowing is AppendAsFollower under change.
-func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings) error {
+func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings, now bool) error {
 	if err := p.may("replicate", epoch, false); err != nil {
 		return err
 	}
@@ -279,7 +297,7 @@ func (p *Partition) appendFollowing(epoch int32, records []byte, s *Settings) er
 		p.headers = append(p.headers, h)
 		p.records = append(p.records, wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	}
-	return p.write(s)
+	return p.write(s, now)
 }
 
 // restartAt lets an empty log begin at an offset below its log start.

@@ -57,7 +57,7 @@ func (p *Partition) appendMarker(epoch int32, producer int64, producerEpoch int1
 	res.BaseOffset, res.NextOffset = base, base+1
 	p.headers = append(p.headers[:0], h)
 	p.records = append(p.records[:0], wal.Record{Key: uint64(base), Payload: b})
-	if err := p.write(s); err != nil {
+	if err := p.write(s, false); err != nil {
 		return res, err
 	}
 	p.mu.Lock()
