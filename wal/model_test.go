@@ -103,6 +103,12 @@ func (m *model) roll() error {
 	return m.settle(m.l.Roll(), o)
 }
 
+func (m *model) checkpoint() error {
+	o := m.now()
+	o.durable = len(o.recs)
+	return m.settle(m.l.Checkpoint(), o)
+}
+
 func (m *model) sync() error {
 	o := m.now()
 	o.durable = len(o.recs)

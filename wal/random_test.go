@@ -32,7 +32,11 @@ func (m *model) randomly(rng *rand.Rand) error {
 			}
 			err = m.append(10+30*rng.IntN(6), keys...)
 		case n < 13:
-			err = m.sync()
+			if m.done%4 == 0 {
+				err = m.checkpoint()
+			} else {
+				err = m.sync()
+			}
 		case n < 15:
 			err = m.commit(10 + 30*rng.IntN(6))
 		case n < 17:

@@ -23,7 +23,7 @@
 //	groups.go consumer_groups.go queues.go txns.go txn_markers.go txn_confirm.go      coordinators of consumer groups and of transactions, on package coordinator
 //	coordinator_find.go coordinator_log.go courier.go    where they are, their logs, and the way to other brokers
 //	admin.go admin_configs.go admin_defaults.go admin_dirs.go admin_security.go admin_offsets.go admin_placement.go producer_ids.go            what requests change about the cluster
-//	compact.go find.go moves.go offline.go replicas.go relaxed.go strays.go topics.go upkeep.go  the broker's replicas as its metadata has them
+//	compact.go find.go moves.go offline.go replicas.go relaxed.go settle.go strays.go topics.go upkeep.go  the broker's replicas as its metadata has them
 //	fetchers.go replicate.go append.go append_txn.go follow.go read.go  what reads and changes a replica's log
 //	replica.go acknowledge.go replica_state.go replica_set.go fetcher.go retention.go throttle.go traffic.go  one replica: its core, its log, the requests that wait, who copies it
 //	session.go metadata.go metadata_cache.go controller.go failover.go  one ZooKeeper session

@@ -114,6 +114,7 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.tick)
 	h.wg.Go(h.readStates)
 	h.wg.Go(h.upkeep)
+	h.wg.Go(h.settleLogs)
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)

@@ -168,6 +168,7 @@ func (p *Partition) write(s *Settings, now bool) error {
 	p.sinceCkpt += int64(size)
 	end := st.end
 	p.leo.Store(end)
+	p.unsettled.Add(int64(size))
 	p.grown.Add(int64(size))
 	if !sync && p.unsynced >= s.FlushMessages {
 		sync = true

@@ -30,7 +30,8 @@ type Partition struct {
 	erased    atomic.Int64             // meta.erased
 	log       atomic.Pointer[wal.Log]  // nil until needed
 	packed    atomic.Pointer[pack.Dir] // nil unless the directory was packed in this run
-	grown     atomic.Int64             // bytes appended since RetentionDue said yes
+	unsettled atomic.Int64
+	grown     atomic.Int64 // bytes appended since RetentionDue said yes
 
 	compacting ioMutex // a compaction; taken before upkeep
 	upkeep     ioMutex // checkpoints, log start, truncation; taken before change

@@ -43,6 +43,9 @@ func (p *Partition) recover() error {
 	if err := p.dropCheckpoints(st.end); err != nil {
 		return err
 	}
+	if p.checkpoints != st.end {
+		p.unsettled.Store(l.Size())
+	}
 	p.adopt(st, logStart)
 	return nil
 }

@@ -1,0 +1,47 @@
+package broker
+
+import (
+	"context"
+	"strings"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// A start after a kill reads a log's new records, and not those that are a minute old. That holds for recovered ones too.
+func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
+	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: packing})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		r.create("t", 1, 1, nil)
+		const batches, size = 400, 50_000
+		for range batches {
+			r.mustProduce("t", 0, -1, records(nil, strings.Repeat("x", size)))
+		}
+		readAtAStart := func() int {
+			var read atomic.Int64
+			b := c.Broker(1)
+			d := newDisk(vfs.Inject(c.mu.brokers[1].disk.Clone(), func(op vfs.Op) error {
+				if op.Kind == vfs.OpRead {
+					read.Add(int64(op.Len))
+				}
+				return nil
+			}), b.disks.all[0].dir)
+			log, err := b.host.openLog(d, b.host.ofTopic("t")[0].key, &topicSettings{}, nil, nil)
+			require.NoError(t, err)
+			defer log.Abort()
+			require.EqualValues(t, batches, log.LEO())
+			return int(read.Load())
+		}
+		require.Greater(t, readAtAStart(), batches*size)
+		require.NoError(t, c.Kill(1))
+		require.NoError(t, c.Restart(ctx, 1))
+		pause(ctx, settlePeriod+time.Second)
+		require.Less(t, readAtAStart(), batches*size/3)
+	})
+}
