@@ -3,6 +3,7 @@
 // nothing was lost.
 //
 //	go run ./examples/quickstart [-data DIR] [FILE…]
+//	go run ./examples/quickstart -console [-console-port PORT] [-data DIR]
 //
 // It starts three ZooKeeper servers and three Kafka brokers in memory (or below
 // DIR). An idempotent producer sends each line, keyed by its file, to a topic of
@@ -12,6 +13,9 @@
 // before two thirds are. At the end the counts that came through the bus are
 // compared with counts made from the files, and what the restarted servers hold
 // with what the others hold. Any difference makes it exit 1.
+//
+// With -console it leaves the killing to you: a small shop runs on the cluster
+// until Ctrl-C, and a browser opens the console, with its buttons for faults.
 package main
 
 import (
@@ -39,13 +43,26 @@ func run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	flags := flag.NewFlagSet("quickstart", flag.ContinueOnError)
 	flags.SetOutput(io.Discard)
 	data := flags.String("data", "", "directory for the data; empty: memory")
+	page := flags.Bool("console", false, "run a shop and open the console")
+	port := flags.Int("console-port", 0, "port of the console; 0: a free one")
 	if err := flags.Parse(args); err != nil {
 		if errors.Is(err, flag.ErrHelp) {
-			fmt.Fprintln(stderr, "usage: quickstart [-data DIR] [FILE…]")
+			fmt.Fprintln(stderr, "usage: quickstart [-data DIR] [FILE… | -console [-console-port PORT]]")
 			return 0
 		}
 		fmt.Fprintln(stderr, "quickstart:", err)
 		return 2
+	}
+	if *page || *port != 0 {
+		if flags.NArg() > 0 {
+			fmt.Fprintf(stderr, "quickstart: -console takes no files, such as %q\n", flags.Arg(0))
+			return 2
+		}
+		if err := showConsole(ctx, *data, *port, stdout); ctx.Err() == nil {
+			fmt.Fprintln(stderr, "quickstart:", err)
+			return 1
+		}
+		return 0
 	}
 	in, err := readInput(flags.Args())
 	if err != nil {

@@ -3,6 +3,7 @@
 //
 //	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE] [-kafka-config FILE]
 //	vivarium node -id N -hosts HOST,… -data DIR [-tls-cert FILE -tls-ca FILE | -allow-insecure] [-kafka-config FILE]
+//	            [-console-port PORT [-console-writes] [-console-faults]]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
 //	vivarium broker -config server.properties
 //	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify]

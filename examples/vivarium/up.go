@@ -30,6 +30,7 @@ type upFlags struct {
 	zkPort, kafkaPort     int
 	data                  string
 	zkConfig, kafkaConfig string
+	console               upConsole
 	monitor               *monitor
 }
 
@@ -44,6 +45,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
 	set.StringVar(&f.kafkaConfig, "kafka-config", "", "a server.properties whose settings every broker takes; id, addresses, directories and zookeeper.connect do not count")
 	f.monitor = newMonitor(set)
+	f.console.addFlags(set)
 	if err := parseFlags(set, args, stderr); err != nil {
 		return f, err
 	}
@@ -75,6 +77,10 @@ func up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+	if err := f.console.listen(); err != nil {
+		return err
+	}
+	defer f.console.close()
 	log := newLog(stderr)
 	stopMonitor, err := f.monitor.listen(log)
 	if err != nil {
@@ -88,6 +94,7 @@ func up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	f.monitor.show(cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
+	addrs += f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
 	manager.tell("READY=1")
 	unfollow := manager.follow(func() string {
@@ -100,6 +107,7 @@ func up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	unfollow()
 	manager.tell("STOPPING=1", "STATUS=stopping")
 	log.Info("stopping")
+	f.console.close()
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
@@ -111,6 +119,7 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 	if err != nil {
 		return nil, nil, err
 	}
+	f.console.cfg.Zookeeper.SASL = login
 	shared, err := brokerSettings(f.kafkaConfig, log)
 	if err != nil {
 		return nil, nil, err
@@ -132,10 +141,8 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 		return nil, nil, err
 	}
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
-		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: login}, Network: &struct {
-			net.Dialer
-			net.ListenConfig
-		}{}, DataDir: below(f.data, "mq"), Logger: log,
+		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: login}, Network: f.console.network(),
+		DataDir: below(f.data, "mq"), Logger: log,
 		Broker: shared,
 		Listen: func(id int32) []mq.Listener {
 			all := slices.Clone(shared.Listeners) // further ones get free ports

@@ -37,7 +37,7 @@ type host struct {
 
 // link returns the two ends of a new connection in memory. It waits while the cable is cut.
 func (h *host) link(ctx context.Context) (near, far net.Conn, err error) {
-	l, err := h.links.Listen(ctx, "tcp", Outside+":0")
+	l, err := h.links.Host(Outside).Listen(ctx, "tcp", Outside+":0")
 	if err != nil {
 		return nil, nil, err
 	}

@@ -1,0 +1,71 @@
+package main
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"net/http"
+	"os"
+	"os/exec"
+	"runtime"
+	"strconv"
+	"time"
+
+	"golang.org/x/sync/errgroup"
+	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/console"
+)
+
+// showConsole runs a shop on a cluster, and a console with all its buttons, until ctx ends.
+func showConsole(ctx context.Context, data string, port int, stdout io.Writer) error {
+	listener, err := net.Listen("tcp", net.JoinHostPort("127.0.0.1", strconv.Itoa(port)))
+	if err != nil {
+		return err
+	}
+	defer listener.Close()
+	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{DataDir: data})
+	if err != nil {
+		return err
+	}
+	defer cluster.Close()
+	business, err := openShop(ctx, cluster)
+	if err != nil {
+		return err
+	}
+	page, err := console.New(console.Config{Cluster: cluster, AllowWrites: true, AllowFaults: true})
+	if err != nil {
+		return err
+	}
+	server := &http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second}
+	running, ctx := errgroup.WithContext(ctx)
+	running.Go(func() error { return server.Serve(listener) })
+	running.Go(func() error { business.run(ctx); return nil })
+
+	url := "http://" + listener.Addr().String() + "/"
+	fmt.Fprintf(stdout, "The console is at %s\nKill a broker there, and watch the cluster heal. Ctrl-C stops.\n", url)
+	if f, ok := stdout.(*os.File); ok && term.IsTerminal(int(f.Fd())) {
+		openBrowser(url)
+	}
+	<-ctx.Done()
+	return errors.Join(server.Close(), page.Close(), cluster.Close(), running.Wait())
+}
+
+// openBrowser may fail: the address has been printed.
+func openBrowser(url string) {
+	opener := "xdg-open"
+	switch {
+	case runtime.GOOS == "darwin":
+		opener = "open"
+	case runtime.GOOS == "windows":
+		opener = "explorer"
+	case os.Getenv("DISPLAY")+os.Getenv("WAYLAND_DISPLAY") == "":
+		return
+	}
+	if cmd := exec.Command(opener, url); cmd.Start() == nil {
+		_ = cmd.Process.Release()
+	}
+}

@@ -1,0 +1,97 @@
+package console
+
+import (
+	"context"
+	"iter"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/errgroup"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// ask asks one broker once. The client's own methods wait until every broker has answered, and a console is needed most when one does not.
+func ask[R kmsg.Response](ctx context.Context, client *mq.Client, broker int32, req kmsg.Request) (R, error) {
+	resp, err := client.RoundTrip(ctx, broker, req)
+	typed, _ := resp.(R)
+	return typed, err
+}
+
+func codeError(code int16) error {
+	if code == 0 {
+		return nil
+	}
+	return mq.Error(code)
+}
+
+// sideBySide calls do for each item, 32 at a time, with a context that ends after askMax.
+func sideBySide[T any](ctx context.Context, items []T, do func(ctx context.Context, i int, item T)) {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	var running errgroup.Group
+	running.SetLimit(32)
+	for i, item := range items {
+		running.Go(func() error { do(ctx, i, item); return nil })
+	}
+	_ = running.Wait()
+}
+
+// listOffsets asks a leader for the offsets at a time, mq.OffsetEarliest or mq.OffsetLatest. The partitions of one topic follow one another.
+// Those that the leader refuses are left out.
+func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*partition, at int64) (iter.Seq2[*partition, exact], error) {
+	req := &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1}
+	asked := make(map[mq.TopicPartition]*partition, len(parts))
+	for i, p := range parts {
+		if i == 0 || parts[i-1].Topic != p.Topic {
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: p.Topic})
+		}
+		t := &req.Topics[len(req.Topics)-1]
+		t.Partitions = append(t.Partitions, kmsg.ListOffsetsRequestTopicPartition{Partition: p.Partition, Timestamp: at})
+		asked[p.name()] = p
+	}
+	resp, err := ask[*kmsg.ListOffsetsResponse](ctx, client, leader, req)
+	if err != nil {
+		return nil, err
+	}
+	return func(yield func(*partition, exact) bool) {
+		for _, t := range resp.Topics {
+			for _, answer := range t.Partitions {
+				p := asked[mq.TopicPartition{Topic: t.Topic, Partition: answer.Partition}]
+				if p != nil && answer.ErrorCode == 0 && !yield(p, exact(answer.Offset)) {
+					return
+				}
+			}
+		}
+	}, nil
+}
+
+// measure sets End and Start of the partitions whose leaders answer. Start is the first offset from a time on, or mq.OffsetEarliest.
+func measure(ctx context.Context, client *mq.Client, parts []*partition, since int64) {
+	var leaders []int32
+	led := map[int32][]*partition{}
+	for _, p := range parts {
+		if led[p.Leader] = append(led[p.Leader], p); p.Leader >= 0 && !slices.Contains(leaders, p.Leader) {
+			leaders = append(leaders, p.Leader)
+		}
+	}
+	sideBySide(ctx, leaders, func(ctx context.Context, _ int, leader int32) {
+		ends, err := listOffsets(ctx, client, leader, led[leader], mq.OffsetLatest)
+		if err != nil {
+			return
+		}
+		for p, end := range ends {
+			p.End, p.answers = end, p.answers+1
+		}
+		starts, err := listOffsets(ctx, client, leader, led[leader], since)
+		if err != nil {
+			return
+		}
+		for p, start := range starts {
+			if start < 0 || start > p.End { // no record is that young
+				start = p.End
+			}
+			p.Start, p.answers = start, p.answers+1
+		}
+	})
+}

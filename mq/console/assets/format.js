@@ -1,0 +1,28 @@
+// Numbers, sizes and times as text. 64-bit numbers arrive as strings, and -1 is "not known".
+
+const grouped = new Intl.NumberFormat('en');
+const pad = (n, width = 2) => String(n).padStart(width, '0');
+
+export const byText = new Intl.Collator('en', { numeric: true }).compare;
+export const count = n => (/^\d+$/.test(n) ? grouped.format(BigInt(n)) : '–');
+export const offset = n => (n >= 0 ? n : '–');
+export const plural = (n, noun) => `${count(n)} ${noun}${Number(n) === 1 ? '' : 's'}`;
+export const rate = (n = 0) => (n > 0 && n < 1 ? n.toFixed(1) : count(Math.round(n)));
+
+export function size(bytes) {
+  if (bytes < 0) return '–';
+  const units = ['B', 'KiB', 'MiB', 'GiB', 'TiB'];
+  const power = Math.min(Math.floor(Math.log2(Math.max(bytes, 1)) / 10), units.length - 1);
+  return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
+}
+
+export const clock = date => [date.getHours(), date.getMinutes(), date.getSeconds()].map(n => pad(n)).join(':');
+
+/** Local time. With brief, today's date is left out. */
+export function time(millis, brief = false) {
+  const date = new Date(Number(millis));
+  if (millis <= 0 || Number.isNaN(date.getTime())) return String(millis);
+  const day = `${date.getFullYear()}-${pad(date.getMonth() + 1)}-${pad(date.getDate())}`;
+  const exact = `${clock(date)}.${pad(date.getMilliseconds(), 3)}`;
+  return brief && date.toDateString() === new Date().toDateString() ? exact : `${day} ${exact}`;
+}

@@ -1,0 +1,78 @@
+// Brokers and servers as cards, with the buttons for faults.
+
+import { Action } from './action.js';
+import { h } from './dom.js';
+import { count, plural } from './format.js';
+import { all, offers, row } from './store.js';
+import { badge } from './widgets.js';
+
+const byID = (a, b) => a.id - b.id;
+const actions = new Map(); // by title
+
+// A state is a word and its tone.
+function processState({ down, link, problem }) {
+  if (down) return ['down', 'bad'];
+  if (link === 'cut') return ['cut off', 'bad'];
+  return problem && ['unhealthy', 'bad'];
+}
+
+function brokerState(broker, status) {
+  if (status.problem || broker.problem) return ['silent', 'bad'];
+  if (!broker.address) return ['absent', 'bad'];
+  if (broker.inSync < broker.replicas) return ['catching up', 'warn'];
+  return [broker.id === status.controller ? 'controller' : 'up', 'good'];
+}
+
+/** The brokers that the cluster knows, and those in the console's process. */
+export function brokerList() {
+  const status = row('status');
+  if (!status) return [];
+  const known = new Map([...all('broker').map(({ id }) => ({ id })), ...status.brokers ?? []].map(broker => [broker.id, broker]));
+  return [...known.values()].sort(byID).map(broker => {
+    const process = row(`broker/${broker.id}`) ?? {};
+    return {
+      title: `Broker ${broker.id}`,
+      process,
+      state: processState(process) || brokerState(broker, status),
+      summary: `leads ${plural(broker.leads ?? 0, 'partition')}`,
+      details: [
+        `${count(broker.inSync ?? 0)} of ${plural(broker.replicas ?? 0, 'replica')} in sync`,
+        broker.address, broker.rack && `rack ${broker.rack}`, process.problem ?? broker.problem,
+      ],
+    };
+  });
+}
+
+export function serverList() {
+  return all('server').sort(byID).map(server => ({
+    title: server.address ?? `Server ${server.id}`,
+    process: server,
+    state: processState(server) || [server.role, /leader|follower|observer|standalone/.test(server.role) ? 'good' : 'warn'],
+    summary: `zxid ${server.zxid ?? '–'}`,
+    details: [server.zxid && plural(server.znodes, 'znode'), server.zxid && plural(server.connections, 'connection'), server.problem],
+  }));
+}
+
+function faultButtons({ title, process: { kind, id, down, link } }) {
+  if (!actions.has(title)) actions.set(title, new Action());
+  const fault = actions.get(title);
+  const button = (text, action, cure) =>
+    fault.button(text, { class: cure && 'primary', 'aria-label': `${text} ${title}`, onclick: () => fault.run('fault', () => ({ kind, id, action })) });
+  const toggle = (text, action) => link && !down && (link === action ? button('Heal', 'heal', true) : button(text, action));
+  return [
+    h('div.buttons', down ? button('Restart', 'restart', true) : button('Kill', 'kill'), toggle('Cut off', 'cut'), toggle('Slow', 'slow')),
+    fault.draw(),
+  ];
+}
+
+export function machineCards(list, { detailed = false } = {}) {
+  return h('div.machines', list.map(machine => {
+    const [state, tone] = machine.state;
+    const slow = machine.process.link === 'slow' && !machine.process.down;
+    return h('section.machine', { key: machine.title, class: slow ? 'warn' : tone, 'aria-label': machine.title },
+      h('header', h('b.name', machine.title), badge(state, tone)),
+      h('p', slow && 'slow · ', machine.summary),
+      detailed && machine.details.map(line => line && h('p', line)),
+      offers('faults') && machine.process.kind && !machine.process.address && faultButtons(machine));
+  }));
+}

@@ -1,0 +1,82 @@
+// The frame of the page: which view the address names, the bar above it, and the keys.
+
+import { drawWith, h, redraw, render } from './dom.js';
+import { noteChanges } from './journal.js';
+import { connection, offers, row } from './store.js';
+import { themeButton } from './theme.js';
+import { brokers } from './view-brokers.js';
+import { ensemble } from './view-ensemble.js';
+import { group } from './view-group.js';
+import { groups } from './view-groups.js';
+import { topic } from './view-topic.js';
+import { topics } from './view-topics.js';
+import { znode } from './view-znode.js';
+import { badge, href, loading, notice } from './widgets.js';
+
+// A view is a function of the address's query and of a signal that aborts when the viewer leaves. It returns the function that describes it.
+const sections = [
+  { title: 'Topics', needs: 'kafka', views: { topics, topic } },
+  { title: 'Groups', needs: 'kafka', views: { groups, group } },
+  { title: 'Brokers', needs: 'kafka', views: { brokers } },
+  { title: 'Ensemble', needs: 'zookeeper', views: { ensemble } },
+  { title: 'Znodes', needs: 'zookeeper', views: { znode } },
+];
+
+const offered = () => sections.filter(section => offers(section.needs));
+const home = section => href(Object.keys(section.views)[0]);
+const focusMain = () => document.querySelector('main')?.focus({ preventScroll: true });
+let current;
+
+function navigate() {
+  const [, name, search] = location.hash.match(/^#?([^?]*)(.*)$/s);
+  const query = new URLSearchParams(search);
+  const section = sections.find(s => Object.hasOwn(s.views, name));
+  const leaving = new AbortController();
+  current?.leaving.abort();
+  current = { key: location.hash, section: section ?? sections[0], leaving, draw: (section?.views[name] ?? topics)(query, leaving.signal) };
+  document.title = `${query.get('name') || current.section.title} · vivarium`;
+  focusMain();
+  redraw();
+}
+
+function bar() {
+  const stale = connection.problem || row('status')?.problem;
+  return h('header.bar',
+    h('button.skip', { onclick: focusMain }, 'Skip to the content'),
+    h('span.brand', h('img', { src: 'assets/icon.svg', alt: '' }), 'vivarium'),
+    h('nav', { 'aria-label': 'Views' }, offered().map(section =>
+      h('a', { href: home(section), 'aria-current': section === current.section && 'page' }, section.title))),
+    h('span.mode',
+      row('console') && !offers('writes') && !offers('faults') && badge('read-only'),
+      stale ? badge('out of date', 'bad') : row('console') && badge('live', 'good'),
+      themeButton));
+}
+
+function draw() {
+  if (row('console') && !offers(current.section.needs)) location.replace(home(offered()[0]));
+  const status = row('status');
+  const ready = connection.current && (status || current.section.needs !== 'kafka');
+  noteChanges();
+  render(document.getElementById('app'), [
+    bar(),
+    h('main', { tabindex: -1 },
+      h('div.alerts', { role: 'alert' },
+        connection.problem && notice([connection.problem, ' Trying again.'], 'bad'),
+        status?.problem && notice(`The brokers do not answer, so their figures are the last ones known: ${status.problem}`, 'bad')),
+      ready ? h('div.view', { key: current.key }, current.draw()) : loading()),
+  ]);
+}
+
+function onKey(event) {
+  if (event.ctrlKey || event.metaKey || event.altKey || event.target.matches('input, textarea, select')) return;
+  const section = offered()[event.key - 1];
+  const filter = event.key === '/' && document.querySelector('input[type=search]');
+  if (section) location.hash = home(section);
+  if (filter) filter.focus();
+  if (section || filter) event.preventDefault();
+}
+
+drawWith(draw);
+addEventListener('hashchange', navigate);
+addEventListener('keydown', onKey);
+navigate();

@@ -1,0 +1,167 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/netip"
+	"path"
+	"strings"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Config says what a console shows, to whom, and what they may do. It needs Cluster, Kafka.Seeds or Zookeeper.Servers.
+type Config struct {
+	// Cluster is a cluster in this process. The console shows its ensemble too, if that is in this process.
+	Cluster *mq.Cluster
+	// Kafka is how the console connects to brokers, ours or Apache's. No Seeds: by Cluster.Connect, with the brokers' own login.
+	Kafka mq.ClientConfig
+	// Zookeeper is how the console connects to the ensemble. No Servers: to that of Cluster, with SASL and Auth from here.
+	Zookeeper zk.ClientConfig
+	// AllowWrites lets viewers produce records and redrive dead letters.
+	AllowWrites bool
+	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two need a network in memory or,
+	// for brokers, that of NewFaultNetwork.
+	AllowFaults bool
+	// Hosts are names or IP addresses, without ports, under which the console answers any machine or proxy that reaches it. Put a login in front of
+	// it then. Nil: it answers only requests from loopback for localhost or a loopback address.
+	Hosts []string
+	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0: 64.
+	RequestsMax int
+}
+
+func (c *Config) validate() error {
+	var errs []error
+	if !c.hasKafka() && !c.hasZookeeper() {
+		errs = append(errs, errors.New("console: nothing to show: Config needs Cluster, Kafka.Seeds or Zookeeper.Servers"))
+	}
+	if c.AllowFaults && c.Cluster == nil {
+		errs = append(errs, errors.New("console: Config.AllowFaults needs Config.Cluster"))
+	}
+	if c.RequestsMax < 0 {
+		errs = append(errs, fmt.Errorf("console: Config.RequestsMax is %d", c.RequestsMax))
+	}
+	for _, entry := range c.Zookeeper.Servers {
+		if _, _, err := zk.ParseConnectString(entry); err != nil {
+			errs = append(errs, fmt.Errorf("console: Config.Zookeeper.Servers: %w", err))
+		}
+	}
+	for _, host := range c.Hosts {
+		if _, err := netip.ParseAddr(host); err != nil && (host == "" || strings.ContainsAny(host, ":/*, ")) {
+			errs = append(errs, fmt.Errorf("console: Config.Hosts has %q, which is not a name or an IP address without a port", host))
+		}
+	}
+	return errors.Join(errs...)
+}
+
+func (c *Config) hasKafka() bool     { return c.Cluster != nil || len(c.Kafka.Seeds) > 0 }
+func (c *Config) hasZookeeper() bool { return c.ensemble() != nil || len(c.Zookeeper.Servers) > 0 }
+
+// ensemble is the one in this process, or nil.
+func (c *Config) ensemble() *zk.Ensemble {
+	if c.Cluster == nil {
+		return nil
+	}
+	return c.Cluster.Ensemble()
+}
+
+// Handler serves the page. It is safe for concurrent use.
+type Handler struct {
+	cfg       Config
+	faults    *faults
+	ctx       context.Context // ends with Close
+	cancel    context.CancelFunc
+	wg        sync.WaitGroup // requests and visits
+	redriving chan struct{}  // one at a time, or letters would go back twice
+
+	mu struct {
+		sync.Mutex
+		requests int
+		visit    *visit // nil while nobody looks
+	}
+}
+
+// New returns a console. It connects when the first viewer comes, so a cluster that is down is no error here.
+func New(cfg Config) (*Handler, error) {
+	if err := cfg.validate(); err != nil {
+		return nil, err
+	}
+	if cfg.RequestsMax == 0 {
+		cfg.RequestsMax = 64
+	}
+	h := &Handler{cfg: cfg, faults: newFaults(cfg.Cluster), redriving: make(chan struct{}, 1)}
+	h.ctx, h.cancel = context.WithCancel(context.Background())
+	return h, nil
+}
+
+// Close ends the viewers' streams and the console's connections, and heals what viewers have cut off or slowed down. Call it before
+// http.Server.Shutdown, which would wait for the streams, and before closing the cluster. It is idempotent.
+func (h *Handler) Close() error {
+	h.mu.Lock()
+	h.cancel()
+	h.mu.Unlock()
+	h.faults.close()
+	h.wg.Wait()
+	return nil
+}
+
+// routes are the requests below api/.
+var routes = map[string]struct {
+	method string
+	serve  func(*visit, http.ResponseWriter, *http.Request) error
+}{
+	"watch":   {http.MethodGet, (*visit).serveWatch},
+	"tail":    {http.MethodGet, (*visit).serveTail},
+	"search":  {http.MethodGet, (*visit).serveSearch},
+	"record":  {http.MethodGet, (*visit).serveRecord},
+	"produce": {http.MethodPost, (*visit).serveProduce},
+	"redrive": {http.MethodPost, (*visit).serveRedrive},
+	"fault":   {http.MethodPost, (*visit).serveFault},
+}
+
+// ServeHTTP goes by the last two elements of the path, so any prefix may come before them, stripped or not.
+func (h *Handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
+	protect(w.Header())
+	dir, name := path.Split(r.URL.Path)
+	err := admit(r, h.cfg.Hosts)
+	switch {
+	case err != nil:
+	case name == "":
+		err = servePage(w, r)
+	case path.Base(dir) == "assets":
+		err = serveAsset(w, r, name)
+	case path.Base(dir) == "api":
+		err = h.serveAPI(w, r, name)
+	default:
+		err = errNotFound
+	}
+	if err != nil {
+		http.Error(w, err.Error(), statusOf(err))
+	}
+}
+
+func (h *Handler) serveAPI(w http.ResponseWriter, r *http.Request, name string) error {
+	route, ok := routes[name]
+	if !ok {
+		return errNotFound
+	}
+	if err := needMethod(w, r, route.method); err != nil {
+		return err
+	}
+	if err := needOwnPage(r); err != nil {
+		return err
+	}
+	v, err := h.enter()
+	if err != nil {
+		return err
+	}
+	defer h.leave(v)
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	defer context.AfterFunc(h.ctx, cancel)()
+	return route.serve(v, w, r.WithContext(ctx))
+}

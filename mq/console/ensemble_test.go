@@ -1,0 +1,80 @@
+package console
+
+import (
+	"fmt"
+	"testing"
+	"testing/synctest"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func TestZnodesWithoutSecrets(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		ctx := b.Context()
+		z := must(b.cluster.Ensemble().Connect(ctx))
+		defer z.Close()
+		owner := zk.DigestACL(zk.PermAll, "ann", "hunter2")
+		must(z.Create(ctx, "/app", []byte("one"), zk.Persistent, owner, zk.WorldACL(zk.PermAll)))
+		v := b.watch("znode&name=/app")
+		require.NotContains(b, v.until("detail", `'text':'one'.*'digest','ann:\(hidden\)','cdrwa'`), owner.ID.ID)
+		must(z.Set(ctx, "/app", []byte{0xff}, -1))
+		v.until("detail", `'hex':'ff'.*'version','1'`)
+		for i := range listMax + 1 {
+			must(z.Create(ctx, fmt.Sprintf("/app/n%03d", i), nil, zk.Persistent))
+		}
+		v.until("detail", `'n499'\],'count':501`)
+		b.watch("znode&name=/app&filter=N5").until("detail", `\['n500'\],'count':1`)
+		require.NoError(b, z.DeleteAll(ctx, "/app"))
+		v.until("problem", "/app")
+
+		must(z.Create(ctx, "/closed", []byte("x"), zk.Persistent, owner))
+		b.watch("znode&name=/closed").until("detail", `'data':null,'withheld':'The ACL`)
+		require.NoError(b, b.client.SetSCRAMPassword(ctx, mq.SCRAMUser{Name: "ann", Mechanism: "SCRAM-SHA-256"}, "hunter2"))
+		b.watch("znode&name=/config/users/ann").until("detail", `'data':null,'withheld':'Hidden`)
+	})
+}
+
+func TestSecretSigns(t *testing.T) {
+	for _, data := range []string{
+		`{"SCRAM-SHA-512":"salt=…"}`, `{"ssl.keystore.key":"x"}`, "DB_PASSWORD=x", "p\x00a\x00s\x00s\x00w\x00d\x00", "-----BEGIN EC PRIVATE KEY-----",
+		"postgres://ann:x@db/shop", "redis://:x@cache", "ann:x@tcp(db)/shop", "apiKey: x",
+	} {
+		require.True(t, isSecret("/app", []byte(data)), data)
+	}
+	for _, path := range []string{"/kafka/config/users/ann", "/delegation_token/tokens/1", "/app/Secrets/db"} {
+		require.True(t, isSecret(path, []byte("x")), path)
+	}
+	require.False(t, isSecret("/brokers/ids/1", []byte(`{"endpoints":["SASL_SSL://mq-1:9092"]}`)))
+}
+
+func TestSessionsInThisProcess(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.watch("ensemble").until("detail", `'client':'mq-1:.*'watches':{'count':[1-9].*'/brokers/ids/1'`)
+	})
+}
+
+func TestEnsembleElsewhere(t *testing.T) {
+	for _, words := range [][]string{{"*"}, nil} {
+		synctest.Test(t, func(t *testing.T) {
+			e := must(zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Server: zk.Config{FourLetterWords: words}}))
+			defer e.Close()
+			z := must(e.Connect(t.Context()))
+			defer z.Close()
+			must(z.Create(t.Context(), "/mine", nil, zk.Ephemeral))
+			must(z.Exists(t.Context(), "/zookeeper", zk.Watch(func(zk.Event) {})))
+			v, leader := open(t, Config{Zookeeper: e.ClientConfig()}).watch("ensemble"), fmt.Sprint("server/", e.Leader()-1)
+			v.until("console", `'kafka':false`)
+			v.until(leader, `'role':'leader','zxid':'0x\w+','znodes':'\d`)
+			if words == nil {
+				v.until("detail", `cons is not in its 4lw.commands.whitelist`)
+			} else {
+				v.until("detail", hexID(z.SessionID())+`'.*'timeout':'10000'.*\['/zookeeper'\].*\['/mine'\]`)
+			}
+			require.NoError(t, e.Kill(e.Leader()))
+			v.until(leader, `'down':true`)
+		})
+	}
+}

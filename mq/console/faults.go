@@ -1,0 +1,174 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/cable"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// NewFaultNetwork returns TCP on which a console can cut off and slow down the brokers of one cluster: use it as mq.ClusterConfig.Network. Every byte
+// takes a detour through memory, so it is for development.
+func NewFaultNetwork() mq.Network { return &cable.Network{Links: zk.NewMemoryNetwork()} }
+
+// slowness is the delay, each way, of a machine that is slowed down. Sessions of one second survive it.
+const slowness = 100 * time.Millisecond
+
+// machine names a broker or a server in this process.
+type machine struct {
+	Kind string `json:"kind"` // broker or server
+	ID   int64  `json:"id"`
+}
+
+// host is its name on a network in memory.
+func (m machine) host() string {
+	if m.Kind == "broker" {
+		return fmt.Sprint("mq-", m.ID)
+	}
+	return fmt.Sprint("zk-", m.ID)
+}
+
+// faults is what viewers have done to the network of a cluster.
+type faults struct {
+	cluster *mq.Cluster
+	mu      struct {
+		sync.Mutex
+		links map[machine]string // cut or slow; nil once closed
+	}
+}
+
+func newFaults(cluster *mq.Cluster) *faults {
+	f := &faults{cluster: cluster}
+	f.mu.links = map[machine]string{}
+	return f
+}
+
+func (f *faults) machines() (all []machine) {
+	if f.cluster == nil {
+		return nil
+	}
+	for _, id := range f.cluster.IDs() {
+		all = append(all, machine{"broker", int64(id)})
+	}
+	if e := f.cluster.Ensemble(); e != nil {
+		for _, id := range e.IDs() {
+			all = append(all, machine{"server", id})
+		}
+	}
+	return all
+}
+
+// network is the one on which a machine can be cut off, or nil.
+func (f *faults) network(m machine) *zk.MemoryNetwork {
+	network := f.cluster.Network()
+	if m.Kind == "server" {
+		network = f.cluster.Ensemble().Network()
+	} else if cabled, ok := network.(*cable.Network); ok {
+		return cabled.Links
+	}
+	memory, _ := network.(*zk.MemoryNetwork)
+	return memory
+}
+
+// link is whole, cut or slow; empty if it cannot be changed.
+func (f *faults) link(m machine) string {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if link := f.mu.links[m]; link != "" || f.network(m) == nil {
+		return link
+	}
+	return "whole"
+}
+
+func (f *faults) setLink(m machine, link string) error {
+	if f.network(m) == nil {
+		return refuse(http.StatusConflict, "the network of %s %d has no faults: see Config.AllowFaults", m.Kind, m.ID)
+	}
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	if f.mu.links == nil {
+		return errClosed
+	}
+	f.mu.links[m] = link
+	f.shapeLocked(m)
+	return nil
+}
+
+// shapeLocked gives each way to a machine the worse state of its two ends.
+func (f *faults) shapeLocked(m machine) {
+	others := map[string]string{"": "", cable.Outside: ""} // the first is the host of this program's clients
+	for _, o := range f.machines() {
+		if o != m {
+			others[o.host()] = f.mu.links[o]
+		}
+	}
+	network, own := f.network(m), f.mu.links[m]
+	for host, link := range others {
+		network.Delay(m.host(), host, slowness*time.Duration(count(own == "slow" || link == "slow")))
+		if own == "cut" || link == "cut" {
+			network.Partition(m.host(), host)
+		} else {
+			network.Join(m.host(), host)
+		}
+	}
+}
+
+func (f *faults) close() {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	touched := f.mu.links
+	f.mu.links = nil
+	for m := range touched {
+		f.shapeLocked(m)
+	}
+}
+
+func (f *faults) apply(ctx context.Context, m machine, action string) error {
+	if !slices.Contains(f.machines(), m) {
+		return refuse(http.StatusNotFound, "there is no %.20s %d", m.Kind, m.ID)
+	}
+	switch action {
+	case "cut", "slow":
+		return f.setLink(m, action)
+	case "heal":
+		return f.setLink(m, "")
+	case "kill":
+		if m.Kind == "server" {
+			return f.cluster.Ensemble().Kill(m.ID)
+		}
+		return f.cluster.Kill(int32(m.ID))
+	case "restart":
+		_ = f.setLink(m, "") // cut off, it could not start
+		if m.Kind == "server" {
+			return f.cluster.Ensemble().Restart(ctx, m.ID)
+		}
+		return f.cluster.Restart(ctx, int32(m.ID))
+	}
+	return badRequest("there is no fault %.20q: only kill, restart, cut, slow and heal", action)
+}
+
+func (v *visit) serveFault(w http.ResponseWriter, r *http.Request) error {
+	if !v.cfg.AllowFaults {
+		return refuse(http.StatusForbidden, "this console allows no faults")
+	}
+	var in struct {
+		machine
+		Action string
+	}
+	if err := readBody(w, r, &in); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(v.ctx, actionMax)
+	defer cancel()
+	if err := v.faults.apply(ctx, in.machine, in.Action); err != nil {
+		return err
+	}
+	reply(w, in.machine)
+	return nil
+}

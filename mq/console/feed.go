@@ -1,0 +1,45 @@
+package console
+
+import (
+	"context"
+	"sync/atomic"
+	"time"
+)
+
+// feed is a value that one goroutine renews and many read. A slow reader misses values and holds nobody up.
+type feed[T any] struct{ last atomic.Pointer[issue[T]] }
+
+type issue[T any] struct {
+	value    T             // never changed
+	outdated chan struct{} // closed when there is a newer one
+}
+
+func newFeed[T any]() *feed[T] {
+	f := &feed[T]{}
+	f.last.Store(&issue[T]{outdated: make(chan struct{})})
+	return f
+}
+
+// latest returns the zero value until the first look is done.
+func (f *feed[T]) latest() (T, <-chan struct{}) {
+	last := f.last.Load()
+	return last.value, last.outdated
+}
+
+// run looks again and again, with a pause in between, until ctx ends.
+func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(context.Context) T) {
+	for more := true; more; more = wait(ctx, pause) {
+		if value := look(ctx); ctx.Err() == nil {
+			close(f.last.Swap(&issue[T]{value, make(chan struct{})}).outdated)
+		}
+	}
+}
+
+// wait says whether ctx outlasts d.
+func wait(ctx context.Context, d time.Duration) bool {
+	select {
+	case <-time.After(d):
+	case <-ctx.Done():
+	}
+	return ctx.Err() == nil
+}

@@ -1,0 +1,63 @@
+package console
+
+import (
+	"net/http"
+	"net/netip"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// policy lets the page load nothing but its own files, and makes the browser refuse any string as markup.
+const policy = "default-src 'none'; script-src 'self'; style-src 'self'; img-src 'self'; connect-src 'self'; base-uri 'none'; form-action 'none'; " +
+	"frame-ancestors 'none'; require-trusted-types-for 'script'; trusted-types 'none'"
+
+func protect(h http.Header) {
+	h.Set("Content-Security-Policy", policy)
+	h.Set("Cross-Origin-Resource-Policy", "same-origin")
+	h.Set("X-Content-Type-Options", "nosniff")
+	h.Set("Referrer-Policy", "same-origin")
+	h.Set("Cache-Control", "no-store")
+}
+
+// admit refuses requests from elsewhere. The Host header counts too, since any site can point its own name at 127.0.0.1; and a proxy on this machine
+// speaks for others.
+func admit(r *http.Request, hosts []string) error {
+	host := hostOf(r.Host)
+	if slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) }) {
+		return nil
+	}
+	if !strings.EqualFold(host, "localhost") && !isLoopback(host) {
+		return refuse(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
+	}
+	proxied := r.Header.Get("Forwarded")+r.Header.Get("X-Forwarded-For")+r.Header.Get("X-Real-Ip") != ""
+	if proxied || !isLoopback(hostOf(r.RemoteAddr)) {
+		return refuse(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
+	}
+	return nil
+}
+
+func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }
+
+func isLoopback(host string) bool {
+	addr, err := netip.ParseAddr(host)
+	return err == nil && addr.IsLoopback()
+}
+
+// needOwnPage refuses what another site makes a browser ask. That includes reads: they cost work, and their duration tells what a search has found.
+func needOwnPage(r *http.Request) error {
+	asChange := *r
+	asChange.Method = http.MethodPost // Check lets every GET pass
+	if err := new(http.CrossOriginProtection).Check(&asChange); err != nil {
+		return refuse(http.StatusForbidden, "%v", err)
+	}
+	return nil
+}
+
+func needMethod(w http.ResponseWriter, r *http.Request, methods ...string) error {
+	if slices.Contains(methods, r.Method) {
+		return nil
+	}
+	w.Header().Set("Allow", strings.Join(methods, ", "))
+	return refuse(http.StatusMethodNotAllowed, "this address takes %s, not %s", methods[0], r.Method)
+}

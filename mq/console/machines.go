@@ -1,0 +1,58 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"strconv"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// process is a server, or a broker in this process. These have a feed of their own, which goes on while a sample waits for a broker.
+type process struct {
+	machine
+	Address string `json:"address,omitempty"` // of a server elsewhere
+	Down    bool   `json:"down,omitempty"`
+	Link    string `json:"link,omitempty"`
+	Problem string `json:"problem,omitempty"`
+	// Of servers:
+	Role        string `json:"role,omitempty"`
+	Zxid        string `json:"zxid,omitempty"`
+	Znodes      string `json:"znodes,omitempty"`
+	Connections string `json:"connections,omitempty"`
+}
+
+func (v *visit) lookAtMachines(ctx context.Context) rows {
+	var all []process
+	if v.cfg.ensemble() == nil {
+		addresses, _ := v.servers()
+		all = make([]process, len(addresses))
+		sideBySide(ctx, addresses, func(ctx context.Context, i int, address string) {
+			all[i] = v.remoteServer(ctx, address)
+			all[i].machine = machine{"server", int64(i)}
+		})
+	}
+	for _, m := range v.faults.machines() {
+		all = append(all, v.localProcess(m))
+	}
+	out := rows{}
+	for _, p := range all {
+		out[fmt.Sprint(p.Kind, "/", p.ID)] = encode(p)
+	}
+	return out
+}
+
+func (v *visit) localProcess(m machine) process {
+	p := process{machine: m, Link: v.faults.link(m), Down: true}
+	if m.Kind == "broker" {
+		if b := v.cfg.Cluster.Broker(int32(m.ID)); b != nil {
+			p.Down, p.Problem = false, explain(b.Health())
+		}
+	} else if s := v.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
+		stats := s.Stats()
+		p.Down, p.Problem, p.Role, p.Zxid = false, explain(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
+		p.Znodes, p.Connections = strconv.FormatInt(stats.Znodes, 10), strconv.Itoa(stats.Connections)
+	}
+	return p
+}

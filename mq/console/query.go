@@ -1,0 +1,97 @@
+package console
+
+import (
+	"bytes"
+	"errors"
+	"fmt"
+	"maps"
+	"net/url"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// query says which records a viewer wants.
+type query struct {
+	topic     string
+	partition int64  // -1: all
+	offset    int64  // the first; -1: any
+	since     int64  // milliseconds, or mq.OffsetEarliest
+	key       []byte // the whole key; nil: any
+	text      []byte // part of the key, the value or a header
+	cursor    cursor // nil: the first page
+}
+
+func parseQuery(in url.Values) (*query, error) {
+	q := &query{topic: in.Get("topic"), text: []byte(in.Get("text"))}
+	if q.topic == "" {
+		return nil, badRequest("the topic is missing")
+	}
+	var errs [5]error
+	q.partition, errs[0] = number("partition", in.Get("partition"), -1)
+	q.offset, errs[1] = number("offset", in.Get("offset"), -1)
+	q.since, errs[2] = number("time", in.Get("time"), mq.OffsetEarliest)
+	q.cursor, errs[3] = parseCursor(in.Get("cursor"))
+	if in.Has("key") || in.Has("keyHex") {
+		q.key, errs[4] = (&blob{Text: in.Get("key"), Hex: in.Get("keyHex")}).bytes("key")
+	}
+	return q, errors.Join(errs[:]...)
+}
+
+// number reads a field that may be blank.
+func number(field, text string, blank int64) (int64, error) {
+	if text = strings.TrimSpace(text); text == "" {
+		return blank, nil
+	}
+	n, err := strconv.ParseUint(text, 10, 63)
+	if err != nil {
+		return 0, badRequest("the %s %.40q is not a whole number from 0 to 2^63-1", field, text)
+	}
+	return int64(n), nil
+}
+
+func (q *query) matches(r *found) bool {
+	if q.key != nil && (r.Key == nil || !bytes.Equal(r.Key, q.key)) || q.since >= 0 && r.Timestamp < q.since {
+		return false
+	}
+	if bytes.Contains(r.Key, q.text) || bytes.Contains(r.Value, q.text) {
+		return true
+	}
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		if bytes.Contains(k, q.text) || bytes.Contains(v, q.text) {
+			return true
+		}
+	}
+	return false
+}
+
+// cursor is the offsets from which partitions are still to be read.
+type cursor map[int32]int64
+
+// String writes partition:offset,…
+func (c cursor) String() string {
+	var pairs []string
+	for _, index := range slices.Sorted(maps.Keys(c)) {
+		pairs = append(pairs, fmt.Sprintf("%d:%d", index, c[index]))
+	}
+	return strings.Join(pairs, ",")
+}
+
+func parseCursor(text string) (cursor, error) {
+	if text == "" {
+		return nil, nil
+	}
+	c := cursor{}
+	for pair := range strings.SplitSeq(text, ",") {
+		left, right, _ := strings.Cut(pair, ":")
+		index, badIndex := strconv.ParseUint(left, 10, 31)
+		offset, badOffset := strconv.ParseUint(right, 10, 63)
+		if badIndex != nil || badOffset != nil {
+			return nil, badRequest("the cursor has %.40q, not partition:offset", pair)
+		}
+		c[int32(index)] = int64(offset)
+	}
+	return c, nil
+}

@@ -1,0 +1,162 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"encoding/json"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// settingsAgeMax is how long the settings of a queue are not asked for again.
+const settingsAgeMax = 10 * time.Second
+
+// queue is what a share group has beyond other groups.
+type queue struct {
+	DeadLetters string `json:"deadLetters,omitempty"`
+	// Dead counts the records in DeadLetters that no redrive has read.
+	Dead     exact     `json:"dead"`
+	Settings []setting `json:"settings,omitempty"`
+
+	asked time.Time
+}
+
+func (g *group) readShareMembers(ctx context.Context, client *mq.Client) error {
+	resp, err := ask[*kmsg.ShareGroupDescribeResponse](ctx, client, g.Coordinator, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{g.id}})
+	if err != nil {
+		return err
+	}
+	for _, told := range resp.Groups {
+		g.State, err = told.GroupState, codeError(told.ErrorCode)
+		for _, in := range told.Members {
+			m := g.join(in.MemberID, in.ClientID, in.ClientHost)
+			for _, t := range in.Assignment.TopicPartitions {
+				g.assign(m, t.Topic, t.Partitions)
+			}
+		}
+	}
+	return err
+}
+
+func shareOffsetsRequest(groups ...*group) *kmsg.DescribeShareGroupOffsetsRequest {
+	req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
+	for _, g := range groups {
+		req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: g.id})
+	}
+	return req
+}
+
+func (g *group) readShareOffsets(ctx context.Context, client *mq.Client) error {
+	resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, g.Coordinator, shareOffsetsRequest(g))
+	if err != nil {
+		return err
+	}
+	for _, told := range resp.Groups {
+		err = codeError(told.ErrorCode)
+		for _, t := range told.Topics {
+			for _, in := range t.Partitions {
+				if in.ErrorCode == 0 {
+					p := g.at(t.Topic, in.Partition)
+					p.Offset, p.Lag = exact(in.StartOffset), exact(in.Lag)
+				}
+			}
+		}
+	}
+	return err
+}
+
+// readQueues adds settings, dead letters and the states of messages to the share groups.
+func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *sample) {
+	var queues []*group
+	for _, g := range s.groups {
+		if g.shares() {
+			queues = append(queues, g)
+		}
+	}
+	if len(queues) == 0 {
+		return
+	}
+	sideBySide(ctx, queues, func(ctx context.Context, _ int, g *group) {
+		g.Queue = &queue{Dead: unknown}
+		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
+			*g.Queue = *old.Queue
+		}
+		if g.err == nil && s.at.Sub(g.Queue.asked) >= settingsAgeMax {
+			if entries, err := client.DescribeGroupConfigs(ctx, g.id); err == nil {
+				entries = slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { // those of other types of groups
+					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
+				})
+				g.Queue.Settings, g.Queue.DeadLetters, g.Queue.asked = settingsOf(entries), deadLetterTopic(entries), s.at
+			}
+		}
+	})
+	for _, g := range queues {
+		s.countDead(g)
+	}
+	s.readCensus(ctx, client, queues)
+}
+
+func deadLetterTopic(entries []mq.ConfigEntry) string {
+	return cmp.Or(valueOf(entries, share.KeyDeadLetters), valueOf(entries, share.KeyLetterTopic))
+}
+
+// countDead goes by the group in which Queue.Redrive keeps its progress. That group never has members, so it is not listed as standing still.
+func (s *sample) countDead(g *group) {
+	t, progress := s.topics[g.Queue.DeadLetters], s.groups[legible(g.id+".redrive")]
+	if progress != nil && len(progress.members) == 0 {
+		delete(s.groups, progress.Name)
+	}
+	if progress == nil && s.unlisted != nil || progress != nil && progress.err != nil {
+		return // the last count stands
+	}
+	if g.Queue.Dead = unknown; t == nil {
+		return
+	}
+	for _, p := range t.parts {
+		from := p.Start
+		if progress != nil && progress.positions[p.name()] != nil {
+			from = max(from, progress.positions[p.name()].Offset)
+		}
+		if p.Start >= 0 {
+			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-from, 0))
+		}
+	}
+}
+
+// readCensus asks the leaders about locks and waits. Apache's brokers ignore the question.
+func (s *sample) readCensus(ctx context.Context, client *mq.Client, queues []*group) {
+	brokers := s.answering()
+	answers := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
+	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
+		req := shareOffsetsRequest(queues...)
+		req.UnknownTags.Set(share.CensusTag, []byte{1})
+		if resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
+			answers[i] = resp.Groups
+		}
+	})
+	for _, groups := range answers {
+		for _, told := range groups {
+			if g := s.groups[legible(told.GroupID)]; g != nil {
+				g.noteCensus(told.Topics)
+			}
+		}
+	}
+}
+
+func (g *group) noteCensus(topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			p.UnknownTags.Each(func(tag uint32, value []byte) {
+				if c := new(share.Census); tag == share.CensusTag && json.Unmarshal(value, c) == nil {
+					g.at(t.Topic, p.Partition).Census = c
+				}
+			})
+		}
+	}
+}

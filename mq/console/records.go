@@ -1,0 +1,146 @@
+package console
+
+import (
+	"context"
+	"fmt"
+	"net/http"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// pageRecords is the most records in a page of a search, and in an event of a tail.
+	pageRecords = 100
+	// previewBytes is how much a list has of a record's key, of its value and of its headers; wholeBytes is the same for a record by itself.
+	previewBytes = 2 << 10
+	wholeBytes   = 1 << 20
+	// readMax bounds the reading for one page or event.
+	readMax = 5 * time.Second
+)
+
+type record struct {
+	Partition   int32      `json:"partition"`
+	Offset      exact      `json:"offset"`
+	Time        exact      `json:"time"`
+	Key         *blob      `json:"key"`
+	Value       *blob      `json:"value"`
+	Headers     [][2]*blob `json:"headers,omitempty"`
+	Transaction string     `json:"transaction,omitempty"`
+	Clipped     bool       `json:"clipped,omitempty"`
+}
+
+// shown copies up to limit bytes each of key, value and headers.
+func (f *found) shown(limit int) *record {
+	const perHeader = 64 // so that empty ones count too
+	r := &record{Partition: f.partition, Offset: exact(f.Offset), Time: exact(f.Timestamp), Transaction: f.transaction}
+	r.Key, r.Value, r.Clipped = newBlob(f.Key, limit), newBlob(f.Value, limit), max(len(f.Key), len(f.Value)) > limit
+	for k, v, rest, ok := f.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		r.Headers = append(r.Headers, [2]*blob{newBlob(k, limit), newBlob(v, limit)})
+		if limit -= perHeader + len(k) + len(v); limit < 0 {
+			r.Clipped = true
+			break
+		}
+	}
+	return r
+}
+
+// merge joins two lists by time. Each keeps its own order, also where producers' clocks have gone back.
+func merge(a, b []*record) []*record {
+	out := make([]*record, 0, len(a)+len(b))
+	for len(a) > 0 && len(b) > 0 {
+		if b[0].Time < a[0].Time {
+			out, b = append(out, b[0]), b[1:]
+		} else {
+			out, a = append(out, a[0]), a[1:]
+		}
+	}
+	return append(append(out, a...), b...)
+}
+
+// scan finds the partitions of a query, waits for its turn, and has them read within a budget of bytes and within readMax.
+func (v *visit) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
+	client, err := v.kafka.get(ctx)
+	if err != nil {
+		return err
+	}
+	t, err := describe(ctx, client, q.topic, q.partition)
+	if err != nil {
+		return err
+	}
+	measure(ctx, client, t.parts, q.since)
+	select {
+	case v.readers <- struct{}{}:
+		defer func() { <-v.readers }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	ctx, cancel := context.WithTimeout(ctx, readMax)
+	defer cancel()
+	read(ctx, &scanner{client: client, fetchBytes: 256 << 10, budget: budget}, t)
+	return nil
+}
+
+// describe returns a topic with one of its partitions, or with all if index is negative.
+func describe(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	info, err := client.DescribeTopic(ctx, name)
+	if err != nil {
+		return nil, err
+	}
+	t := newTopic(info, nil)
+	if index >= int64(len(t.parts)) {
+		return nil, badRequest("%s has no partition %d: its last one is %d", name, index, len(t.parts)-1)
+	}
+	if index >= 0 {
+		t.parts = t.parts[index : index+1]
+	}
+	return t, nil
+}
+
+func errSilent(p *partition) error {
+	return fmt.Errorf("partition %d has no leader that answers", p.Partition)
+}
+
+// serveRecord answers with one record, or with the bytes of its value as a file.
+func (v *visit) serveRecord(w http.ResponseWriter, r *http.Request) error {
+	q, err := parseQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+	if q.partition < 0 || q.offset < 0 {
+		return badRequest("a record needs a partition and an offset")
+	}
+	failed := refuse(http.StatusNotFound, "partition %d of %s has no record at offset %d", q.partition, q.topic, q.offset)
+	err = v.scan(r.Context(), q, batchBytesMax, func(ctx context.Context, s *scanner, t *topic) {
+		p := t.parts[0]
+		if !p.measured() {
+			failed = errSilent(p)
+			return
+		}
+		_, err := s.read(ctx, p, max(q.offset, int64(p.Start)), func(f *found) bool {
+			if f.Offset == q.offset {
+				failed = nil
+				sendRecord(w, f, r.URL.Query().Has("download"))
+			}
+			return false
+		})
+		if err != nil {
+			failed = err
+		}
+	})
+	if err != nil {
+		return err
+	}
+	return failed
+}
+
+func sendRecord(w http.ResponseWriter, f *found, download bool) {
+	if !download {
+		reply(w, f.shown(wholeBytes))
+		return
+	}
+	w.Header().Set("Content-Disposition", fmt.Sprintf(`attachment; filename="record-%d-%d.bin"`, f.partition, f.Offset))
+	write(w, "application/octet-stream", f.Value)
+}

@@ -1,0 +1,110 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"net/url"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// listMax bounds a list in the details of a view: copies, sessions, children of a znode.
+const listMax = 500
+
+func (s *sample) ailingPartitions(string) rows {
+	out := rows{}
+	for _, t := range s.topics {
+		for _, p := range t.parts {
+			if p.Leader < 0 || p.underReplicated() {
+				out["partition/"+p.name().String()] = encode(p)
+			}
+		}
+	}
+	return out
+}
+
+// copying is a replica on a running broker that is not in sync yet.
+type copying struct {
+	Topic      string `json:"topic"`
+	Partition  int32  `json:"partition"`
+	From       int32  `json:"from"`
+	To         int32  `json:"to"`
+	Bytes      exact  `json:"bytes"`
+	Total      exact  `json:"total"`
+	Reassigned bool   `json:"reassigned,omitempty"`
+}
+
+type logDir struct {
+	Broker  int32  `json:"broker"`
+	Path    string `json:"path"`
+	Bytes   exact  `json:"bytes"`
+	Free    exact  `json:"free"`
+	Problem string `json:"problem,omitempty"`
+}
+
+// storage is what one broker says of its disks.
+type storage struct {
+	dirs  []logDir
+	sizes map[mq.TopicPartition]exact
+}
+
+func (st *storage) read(ctx context.Context, client *mq.Client, id int32) {
+	resp, err := ask[*kmsg.DescribeLogDirsResponse](ctx, client, id, &kmsg.DescribeLogDirsRequest{Version: 4})
+	if err == nil {
+		err = codeError(resp.ErrorCode)
+	}
+	if err != nil {
+		st.dirs = []logDir{{Broker: id, Bytes: unknown, Free: unknown, Problem: explain(err)}}
+		return
+	}
+	st.sizes = map[mq.TopicPartition]exact{}
+	for _, in := range resp.Dirs {
+		dir := logDir{Broker: id, Path: in.Dir, Free: exact(in.UsableBytes), Problem: explain(codeError(in.ErrorCode))}
+		for _, t := range in.Topics {
+			for _, p := range t.Partitions {
+				if dir.Bytes += exact(p.Size); !p.IsFuture {
+					st.sizes[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = exact(p.Size)
+				}
+			}
+		}
+		st.dirs = append(st.dirs, dir)
+	}
+}
+
+// copies tells the brokers' directories, and how far the replicas are that they copy.
+func (v *visit) copies(ctx context.Context, _ url.Values) (any, error) {
+	client, err := v.kafka.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	s, err := v.awaitSample(ctx)
+	if err != nil {
+		return nil, err
+	}
+	brokers, stored := s.answering(), map[int32]*storage{}
+	for _, b := range brokers {
+		stored[b.ID] = &storage{}
+	}
+	sideBySide(ctx, brokers, func(ctx context.Context, _ int, b *broker) { stored[b.ID].read(ctx, client, b.ID) })
+	moves, _ := client.Reassignments(ctx) // without a controller the copies are still worth showing
+	dirs, copies := []logDir{}, []copying{}
+	for _, b := range brokers {
+		dirs = append(dirs, stored[b.ID].dirs...)
+	}
+	for _, t := range s.topics {
+		for _, p := range t.parts {
+			for _, id := range p.Replicas {
+				if from, to, tp := stored[p.Leader], stored[id], p.name(); from != nil && to != nil && !slices.Contains(p.ISR, id) {
+					copies = append(copies, copying{p.Topic, p.Partition, p.Leader, id, to.sizes[tp], from.sizes[tp], slices.Contains(moves[tp].Adding, id)})
+				}
+			}
+		}
+	}
+	slices.SortFunc(copies, func(a, b copying) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition), cmp.Compare(a.To, b.To))
+	})
+	return map[string]any{"dirs": dirs, "copies": firstOf(copies, listMax), "count": len(copies)}, nil
+}

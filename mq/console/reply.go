@@ -1,0 +1,93 @@
+package console
+
+import (
+	"encoding/json"
+	"errors"
+	"fmt"
+	"io"
+	"mime"
+	"net/http"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// transferMax is how long a browser may take to send a request's body, or to take an answer or an event.
+	transferMax = 15 * time.Second
+	// bodyBytesMax has room for a record of 1 MB in hex, with blanks.
+	bodyBytesMax = 4 << 20
+)
+
+// refusal is an error that is not the cluster's.
+type refusal struct {
+	error
+	status int
+}
+
+func refuse(status int, format string, args ...any) error {
+	return &refusal{fmt.Errorf(format, args...), status}
+}
+
+func badRequest(format string, args ...any) error {
+	return refuse(http.StatusBadRequest, format, args...)
+}
+
+var (
+	errNotFound = refuse(http.StatusNotFound, "not found: the console is at the path that ends in a slash")
+	errClosed   = refuse(http.StatusServiceUnavailable, "the console is closed")
+)
+
+func statusOf(err error) int {
+	if r, ok := errors.AsType[*refusal](err); ok {
+		return r.status
+	}
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		return http.StatusNotFound
+	}
+	return http.StatusBadGateway
+}
+
+// readBody decodes a request's JSON. No form of another site can send that content type.
+func readBody(w http.ResponseWriter, r *http.Request, into any) error {
+	if kind, _, _ := mime.ParseMediaType(r.Header.Get("Content-Type")); kind != "application/json" {
+		return refuse(http.StatusUnsupportedMediaType, "the body is %q, not application/json", kind)
+	}
+	control := http.NewResponseController(w)
+	_ = control.SetReadDeadline(time.Now().Add(transferMax))
+	body, err := io.ReadAll(http.MaxBytesReader(w, r.Body, bodyBytesMax))
+	if _, large := errors.AsType[*http.MaxBytesError](err); large {
+		return refuse(http.StatusRequestEntityTooLarge, "the request is larger than %d bytes", bodyBytesMax)
+	}
+	if err == nil {
+		_ = control.SetReadDeadline(time.Time{})
+		err = json.Unmarshal(body, into)
+	}
+	if err != nil {
+		return badRequest("the request's body: %v", err)
+	}
+	return nil
+}
+
+// write sends bytes at once, and says whether the browser is still there. Its deadline replaces the server's, which would end a stream.
+func write(w http.ResponseWriter, contentType string, b []byte) bool {
+	w.Header().Set("Content-Type", contentType)
+	control := http.NewResponseController(w)
+	_ = control.SetWriteDeadline(time.Now().Add(transferMax))
+	_, err := w.Write(b)
+	return err == nil && control.Flush() == nil
+}
+
+func reply(w http.ResponseWriter, answer any) { write(w, "application/json", encode(answer)) }
+
+// push sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event arrives, and the page asks again.
+func push(w http.ResponseWriter, event any) bool {
+	w.Header().Set("X-Accel-Buffering", "no")
+	return write(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encode(event)))
+}
+
+// encode is for this package's own types, which cannot fail.
+func encode(value any) json.RawMessage {
+	b, _ := json.Marshal(value)
+	return b
+}

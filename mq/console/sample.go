@@ -1,0 +1,279 @@
+package console
+
+import (
+	"context"
+	"maps"
+	"math"
+	"net"
+	"slices"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// sample is the cluster at one moment. It does not change once it is published. What a broker fails to tell is taken from the sample before.
+type sample struct {
+	at     time.Time
+	status status
+	topics map[string]*topic
+	groups map[string]*group // by legible name
+	// unlisted says why some coordinator has not listed its groups.
+	unlisted error
+	// The long lists are encoded once for all viewers.
+	topicRows, groupRows func() rows
+}
+
+// status is what every view is told.
+type status struct {
+	// Problem says why the rest is out of date.
+	Problem         string    `json:"problem,omitempty"`
+	ID              string    `json:"id"`
+	Controller      int32     `json:"controller"`
+	Brokers         []*broker `json:"brokers,omitempty"`
+	Topics          int       `json:"topics"`
+	Partitions      int       `json:"partitions"`
+	Offline         int       `json:"offline"`
+	UnderReplicated int       `json:"underReplicated"`
+	Groups          int       `json:"groups"`
+	Stalled         int       `json:"stalled"`
+	Lag             exact     `json:"lag"`
+	Rate            float64   `json:"rate"`
+	Lags            trend     `json:"lags,omitempty"`
+	Rates           trend     `json:"rates,omitempty"`
+}
+
+type broker struct {
+	ID       int32  `json:"id"`
+	Address  string `json:"address,omitempty"` // empty: it has replicas, and is not registered
+	Rack     string `json:"rack,omitempty"`
+	Problem  string `json:"problem,omitempty"` // why it does not answer
+	Leads    int    `json:"leads"`
+	Replicas int    `json:"replicas"`
+	InSync   int    `json:"inSync"`
+}
+
+type topic struct {
+	Name            string    `json:"name"`
+	Internal        bool      `json:"internal,omitempty"`
+	Partitions      int       `json:"partitions"`
+	Replicas        int       `json:"replicas"`
+	Offline         int       `json:"offline,omitempty"`
+	UnderReplicated int       `json:"underReplicated,omitempty"`
+	Records         exact     `json:"records"`
+	Rate            float64   `json:"rate,omitempty"`
+	Readers         []*reader `json:"readers,omitempty"`
+
+	id    [16]byte
+	parts []*partition
+}
+
+type partition struct {
+	Topic     string  `json:"topic"`
+	Partition int32   `json:"partition"`
+	Leader    int32   `json:"leader"`
+	Replicas  []int32 `json:"replicas,omitempty"`
+	ISR       []int32 `json:"isr,omitempty"`
+	Start     exact   `json:"start"`
+	End       exact   `json:"end"`
+
+	answers   int // for Start and End
+	endBefore exact
+}
+
+func (p *partition) name() mq.TopicPartition {
+	return mq.TopicPartition{Topic: p.Topic, Partition: p.Partition}
+}
+
+// measured says that Start and End are of this moment.
+func (p *partition) measured() bool { return p.answers == 2 }
+
+func (p *partition) underReplicated() bool { return len(p.ISR) < len(p.Replicas) }
+
+// trend is the values of the last samples, for a chart. It is one value while all are the same, so that quiet rows are small and not sent again.
+type trend []float64
+
+const trendLength = 40
+
+func (t trend) with(value float64) trend {
+	if !slices.ContainsFunc(t, func(v float64) bool { return v != value }) {
+		return trend{value}
+	}
+	return slices.Concat(t[max(len(t)-trendLength+1, 0):], trend{value})
+}
+
+func newSample() *sample {
+	s := &sample{topics: map[string]*topic{}, groups: map[string]*group{}}
+	s.topicRows = sync.OnceValue(func() rows { return rowsOf("topic/", s.topics) })
+	s.groupRows = sync.OnceValue(func() rows { return rowsOf("group/", s.groups) })
+	return s
+}
+
+func rowsOf[T any](prefix string, all map[string]T) rows {
+	out := make(rows, len(all))
+	for name, row := range all {
+		out[prefix+name] = encode(row)
+	}
+	return out
+}
+
+func newTopic(info mq.TopicInfo, before *topic) *topic {
+	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
+	for i, in := range info.Partitions {
+		p := &partition{Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR, Start: unknown, End: unknown}
+		if before != nil && before.id == t.id && i < len(before.parts) {
+			p.Start, p.End = before.parts[i].Start, before.parts[i].End
+		}
+		p.endBefore = p.End
+		t.parts = append(t.parts, p)
+	}
+	return t
+}
+
+// partition returns nil if there is no such partition.
+func (s *sample) partition(tp mq.TopicPartition) *partition {
+	if t := s.topics[tp.Topic]; t != nil && tp.Partition >= 0 && int(tp.Partition) < len(t.parts) {
+		return t.parts[tp.Partition]
+	}
+	return nil
+}
+
+// answering are the registered brokers that have not failed this sample.
+func (s *sample) answering() []*broker {
+	return slices.DeleteFunc(slices.Clone(s.status.Brokers), func(b *broker) bool { return b.Address == "" || b.Problem != "" })
+}
+
+func (v *visit) takeSample(ctx context.Context) *sample {
+	before, _ := v.samples.latest()
+	if before == nil {
+		before = newSample()
+	}
+	s := newSample()
+	client, err := v.kafka.get(ctx)
+	if err == nil {
+		if err = s.readMetadata(ctx, client, before); err != nil {
+			v.kafka.discard(client) // the brokers that it knows may all be gone, while others have come
+		}
+	}
+	if err != nil {
+		stale := *before
+		stale.status.Problem = explain(err)
+		return &stale
+	}
+	s.readGroups(ctx, client, before) // before the ends, so that no group seems to be ahead of them
+	s.readEnds(ctx, client)
+	s.at = time.Now()
+	s.readQueues(ctx, client, before)
+	s.judgeGroups(ctx, client, before)
+	s.sum(before)
+	return s
+}
+
+func (s *sample) readMetadata(ctx context.Context, client *mq.Client, before *sample) error {
+	ctx, cancel := context.WithTimeout(ctx, 2*askMax)
+	defer cancel()
+	cluster, err := client.Cluster(ctx)
+	if err != nil {
+		return err
+	}
+	infos, err := client.Topics(ctx)
+	if err != nil {
+		return err
+	}
+	brokers := map[int32]*broker{}
+	for _, b := range cluster.Brokers {
+		brokers[b.ID] = &broker{ID: b.ID, Address: net.JoinHostPort(b.Host, strconv.Itoa(int(b.Port))), Rack: b.Rack}
+	}
+	for _, info := range infos {
+		s.topics[info.Name] = newTopic(info, before.topics[info.Name])
+		for _, p := range info.Partitions {
+			for _, id := range p.Replicas {
+				if brokers[id] == nil {
+					brokers[id] = &broker{ID: id}
+				}
+				brokers[id].Replicas++
+				brokers[id].Leads += count(p.Leader == id)
+				brokers[id].InSync += count(slices.Contains(p.ISR, id))
+			}
+		}
+	}
+	s.status = status{ID: cluster.ID, Controller: cluster.Controller}
+	for _, id := range slices.Sorted(maps.Keys(brokers)) {
+		s.status.Brokers = append(s.status.Brokers, brokers[id])
+	}
+	return nil
+}
+
+func count(yes bool) int {
+	if yes {
+		return 1
+	}
+	return 0
+}
+
+func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
+	answers := map[int32]bool{}
+	for _, b := range s.answering() {
+		answers[b.ID] = true
+	}
+	var parts []*partition
+	for _, t := range s.topics {
+		for _, p := range t.parts {
+			if answers[p.Leader] {
+				parts = append(parts, p)
+			}
+		}
+	}
+	measure(ctx, client, parts, mq.OffsetEarliest)
+}
+
+// sum works out the totals of topics and of the cluster.
+func (s *sample) sum(before *sample) {
+	all, seconds := &s.status, max(s.at.Sub(before.at), time.Millisecond).Seconds()
+	for _, t := range s.topics {
+		var appended exact
+		for _, p := range t.parts {
+			t.Replicas = max(t.Replicas, len(p.Replicas))
+			t.Offline += count(p.Leader < 0)
+			t.UnderReplicated += count(p.underReplicated())
+			if p.Start >= 0 {
+				t.Records = t.Records.plus(p.End - p.Start)
+			}
+			if p.endBefore >= 0 {
+				appended += max(p.End-p.endBefore, 0)
+			}
+		}
+		t.Rate = math.Round(10*float64(appended)/seconds) / 10
+		all.Offline += t.Offline
+		all.UnderReplicated += t.UnderReplicated
+		if !t.Internal {
+			all.Topics++
+			all.Partitions += t.Partitions
+			all.Rate += t.Rate
+		}
+	}
+	for _, g := range s.groups {
+		all.Groups++
+		all.Stalled += count(g.Stall != nil)
+		all.Lag = all.Lag.plus(g.Lag)
+	}
+	if all.Lags = before.status.Lags.with(float64(all.Lag)); !before.at.IsZero() {
+		all.Rates = before.status.Rates.with(math.Round(all.Rate))
+	}
+}
+
+// awaitSample returns the latest sample, once there is one.
+func (v *visit) awaitSample(ctx context.Context) (*sample, error) {
+	for {
+		s, outdated := v.samples.latest()
+		if s != nil {
+			return s, nil
+		}
+		select {
+		case <-outdated:
+		case <-ctx.Done():
+			return nil, ctx.Err()
+		}
+	}
+}

@@ -1,0 +1,68 @@
+package console
+
+import (
+	"context"
+	"net/http"
+	"slices"
+)
+
+// searchBytesMax is what one page of a search reads at most.
+const searchBytesMax = 64 << 20
+
+// page is the oldest matches that a search has found. With Cursor it goes on, and neither repeats nor misses a record.
+type page struct {
+	Records []*record `json:"records,omitempty"`
+	Scanned int       `json:"scanned"`
+	Cursor  string    `json:"cursor,omitempty"`
+	Problem string    `json:"problem,omitempty"`
+}
+
+func (v *visit) serveSearch(w http.ResponseWriter, r *http.Request) error {
+	q, err := parseQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+	var out page
+	if err := v.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.parts) }); err != nil {
+		return err
+	}
+	reply(w, out)
+	return nil
+}
+
+func search(ctx context.Context, s *scanner, q *query, parts []*partition) (out page) {
+	rest := cursor{}
+	for _, p := range parts {
+		from, open := q.cursor[p.Partition]
+		if q.cursor != nil && !open {
+			continue
+		}
+		if !p.measured() {
+			rest[p.Partition], out.Problem = from, explain(errSilent(p))
+			continue
+		}
+		var matches []*record
+		next, err := s.read(ctx, p, max(from, q.offset, int64(p.Start)), func(r *found) bool {
+			if len(matches) == pageRecords || len(out.Records) == pageRecords && exact(r.Timestamp) >= out.Records[pageRecords-1].Time {
+				return false
+			}
+			if q.matches(r) {
+				matches = append(matches, r.shown(previewBytes))
+			}
+			return true
+		})
+		if err != nil && ctx.Err() == nil {
+			out.Problem = explain(err)
+		}
+		if next < int64(p.End) {
+			rest[p.Partition] = next
+		}
+		all := merge(out.Records, matches)
+		out.Records = firstOf(all, pageRecords)
+		for _, later := range slices.Backward(all[len(out.Records):]) {
+			rest[later.Partition] = int64(later.Offset)
+		}
+	}
+	out.Scanned, out.Cursor = s.scanned, rest.String()
+	return out
+}

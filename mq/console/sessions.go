@@ -1,0 +1,108 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"net/http"
+	"net/url"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// session is one that is connected to a server.
+type session struct {
+	ID         string `json:"id"`
+	Server     string `json:"server"`
+	Client     string `json:"client"`
+	Timeout    string `json:"timeout"` // milliseconds
+	Watches    paths  `json:"watches"`
+	Ephemerals paths  `json:"ephemerals"`
+}
+
+type paths struct {
+	Count int      `json:"count"`
+	First []string `json:"first,omitempty"`
+}
+
+func newPaths(all []string) paths {
+	slices.Sort(all)
+	return paths{len(all), firstOf(all, 10)}
+}
+
+func (v *visit) sessions(ctx context.Context, _ url.Values) (any, error) {
+	servers, chroot := v.servers()
+	read := v.remoteSessions
+	if e := v.cfg.ensemble(); e != nil {
+		running := map[string]*zk.Server{}
+		servers, read = nil, func(_ context.Context, name string) ([]session, error) { return localSessions(running[name]) }
+		for _, id := range e.IDs() {
+			if s, name := e.Server(id), fmt.Sprint(id); s != nil && s.Err() == nil {
+				servers, running[name] = append(servers, name), s
+			}
+		}
+	}
+	lists, errs := make([][]session, len(servers)), make([]error, len(servers))
+	sideBySide(ctx, servers, func(ctx context.Context, i int, server string) { lists[i], errs[i] = read(ctx, server) })
+	all, problems := []session{}, []string{}
+	for i, server := range servers {
+		for _, s := range lists[i] {
+			s.Server = server
+			all = append(all, s)
+		}
+		if errs[i] != nil {
+			problems = append(problems, fmt.Sprintf("Server %s: %s", server, explain(errs[i])))
+		}
+	}
+	slices.SortFunc(all, func(a, b session) int { return cmp.Compare(a.ID, b.ID) })
+	return map[string]any{"sessions": firstOf(all, listMax), "count": len(all), "problems": problems, "chroot": chroot}, nil
+}
+
+// localSessions asks the AdminServer's commands, for which a server in this process needs no whitelist.
+func localSessions(s *zk.Server) (all []session, _ error) {
+	type connection struct {
+		Remote  string      `json:"remote_socket_address"`
+		Session int64       `json:"session_id"`
+		Timeout json.Number `json:"session_timeout"`
+	}
+	var told struct {
+		Error   string
+		Plain   []connection       `json:"connections"`
+		Secure  []connection       `json:"secure_connections"`
+		Watched map[int64][]string `json:"session_id_to_watched_paths"`
+		Owned   map[int64][]string `json:"session_id_to_ephemeral_paths"`
+	}
+	for _, command := range []string{"connections", "watches", "dump"} {
+		var answer bodyOnly
+		s.AdminHandler().ServeHTTP(&answer, &http.Request{Method: http.MethodGet, URL: &url.URL{Path: "/commands/" + command}})
+		if err := json.Unmarshal(answer.Bytes(), &told); err != nil {
+			return nil, err
+		}
+		if told.Error != "" {
+			return nil, errors.New(told.Error)
+		}
+	}
+	for _, c := range slices.Concat(told.Plain, told.Secure) {
+		if c.Session != 0 {
+			all = append(all, session{
+				ID: hexID(c.Session), Client: strings.TrimPrefix(c.Remote, "/"), Timeout: c.Timeout.String(),
+				Watches: newPaths(told.Watched[c.Session]), Ephemerals: newPaths(told.Owned[c.Session]),
+			})
+		}
+	}
+	return all, nil
+}
+
+// bodyOnly is an http.ResponseWriter that keeps the body.
+type bodyOnly struct{ bytes.Buffer }
+
+// Header implements http.ResponseWriter.
+func (*bodyOnly) Header() http.Header { return http.Header{} }
+
+// WriteHeader implements http.ResponseWriter.
+func (*bodyOnly) WriteHeader(int) {}

@@ -1,0 +1,91 @@
+package console
+
+import (
+	"context"
+	"net/http"
+	"slices"
+	"time"
+)
+
+const (
+	tailPause = 300 * time.Millisecond
+	// tailBytesMax is what a tail reads for one event at most.
+	tailBytesMax = 8 << 20
+)
+
+// tail follows the ends of a topic. It passes over what no viewer could read, so a busy topic costs no more than pageRecords a partition and event.
+type tail struct {
+	topic [16]byte
+	next  cursor
+	turn  int // the partition to begin with: the first that the last budget did not reach
+}
+
+type tailEvent struct {
+	Records []*record `json:"records,omitempty"`
+	Skipped exact     `json:"skipped,omitempty"`
+	Problem string    `json:"problem,omitempty"`
+}
+
+// serveTail streams the newest records of a topic, and those that follow.
+func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
+	q, err := parseQuery(r.URL.Query())
+	if err != nil {
+		return err
+	}
+	var (
+		followed tail
+		sent     time.Time
+		problem  string
+	)
+	for more := true; more; more = wait(r.Context(), tailPause) {
+		var event tailEvent
+		err := v.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) { event = followed.advance(ctx, s, t) })
+		if err != nil && sent.IsZero() {
+			return err
+		} else if err != nil {
+			event.Problem = explain(err)
+		}
+		if sent.IsZero() {
+			event.Skipped = 0 // those are simply older
+		}
+		if len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem || time.Since(sent) >= heartbeat {
+			if r.Context().Err() != nil || !push(w, event) {
+				break
+			}
+			sent, problem = time.Now(), event.Problem
+		}
+	}
+	return nil
+}
+
+func (f *tail) advance(ctx context.Context, s *scanner, t *topic) (event tailEvent) {
+	if f.next == nil || f.topic != t.id || f.turn >= len(t.parts) {
+		*f = tail{topic: t.id, next: cursor{}}
+	}
+	for _, p := range slices.Concat(t.parts[f.turn:], t.parts[:f.turn]) {
+		if s.spent(ctx) {
+			break
+		}
+		if f.turn = (f.turn + 1) % len(t.parts); !p.measured() {
+			event.Problem = explain(errSilent(p))
+			continue
+		}
+		last, known := f.next[p.Partition]
+		from := max(min(last, int64(p.End)), int64(p.Start), int64(p.End)-pageRecords)
+		if known {
+			event.Skipped += exact(max(from-last, 0))
+		}
+		var fresh []*record
+		next, err := s.read(ctx, p, from, func(r *found) bool {
+			fresh = append(fresh, r.shown(previewBytes))
+			return true
+		})
+		if f.next[p.Partition] = next; err != nil {
+			event.Problem = explain(err)
+		}
+		all := merge(event.Records, fresh)
+		surplus := max(len(all)-pageRecords, 0)
+		event.Records, event.Skipped = all[surplus:], event.Skipped+exact(surplus)
+	}
+	return event
+}

@@ -1,0 +1,59 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"net/url"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+func (s *sample) oneTopic(name string) rows {
+	t := s.topics[name]
+	if t == nil {
+		return nil
+	}
+	out := rows{"topic": encode(t)}
+	for _, p := range t.parts {
+		out["partition/"+p.name().String()] = encode(p)
+	}
+	return out
+}
+
+func (v *visit) topicSettings(ctx context.Context, query url.Values) (any, error) {
+	client, err := v.kafka.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	entries, err := client.DescribeTopicConfigs(ctx, query.Get("name"))
+	return settingsOf(entries), err
+}
+
+// setting is one of a topic or a queue.
+type setting struct {
+	Name    string `json:"name"`
+	Value   string `json:"value"`
+	Default bool   `json:"default,omitempty"`
+}
+
+// settingsOf puts those first that somebody has set.
+func settingsOf(entries []mq.ConfigEntry) []setting {
+	out := []setting{}
+	for _, e := range entries {
+		if !e.Sensitive {
+			out = append(out, setting{e.Name, e.Value, e.Default})
+		}
+	}
+	slices.SortFunc(out, func(a, b setting) int {
+		return cmp.Or(count(a.Default)-count(b.Default), cmp.Compare(a.Name, b.Name))
+	})
+	return out
+}
+
+func valueOf(entries []mq.ConfigEntry, name string) string {
+	if i := slices.IndexFunc(entries, func(e mq.ConfigEntry) bool { return e.Name == name }); i >= 0 {
+		return entries[i].Value
+	}
+	return ""
+}

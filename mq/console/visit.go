@@ -1,0 +1,164 @@
+package console
+
+import (
+	"context"
+	"io"
+	"net/http"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// linger is how long a visit outlasts its last request, so that a viewer who follows a link finds it running.
+	linger = 15 * time.Second
+	// askMax bounds one round of questions to a broker or a server.
+	askMax = 4 * time.Second
+	// readersMax bounds the tails and searches that hold fetched records at one moment.
+	readersMax = 4
+)
+
+// visit is all that the console has while somebody looks: clients, and two feeds that all viewers share.
+type visit struct {
+	*Handler
+	kafka     *onDemand[*mq.Client]
+	zookeeper *onDemand[*zk.Client]
+	samples   *feed[*sample]
+	machines  *feed[rows]
+	readers   chan struct{}
+	end       context.CancelFunc
+	idle      *time.Timer // guarded by Handler.mu
+}
+
+// enter counts a request, and begins a visit if there is none.
+func (h *Handler) enter() (*visit, error) {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	if h.ctx.Err() != nil {
+		return nil, errClosed
+	}
+	if h.mu.requests >= h.cfg.RequestsMax {
+		return nil, refuse(http.StatusTooManyRequests, "too many viewers: the console serves %d requests at once", h.cfg.RequestsMax)
+	}
+	if h.mu.visit == nil {
+		h.mu.visit = h.beginVisit()
+	}
+	h.mu.requests++
+	h.wg.Add(1)
+	return h.mu.visit, nil
+}
+
+func (h *Handler) leave(v *visit) {
+	defer h.wg.Done()
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	h.mu.requests--
+	v.idle.Reset(linger)
+}
+
+func (h *Handler) beginVisit() *visit {
+	ctx, cancel := context.WithCancel(h.ctx)
+	v := &visit{
+		Handler: h, end: cancel, readers: make(chan struct{}, readersMax),
+		kafka: newOnDemand(h.connectKafka), zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
+	}
+	v.idle = time.AfterFunc(linger, v.endIfIdle)
+	h.wg.Go(func() {
+		var feeds sync.WaitGroup
+		if h.cfg.hasKafka() {
+			feeds.Go(func() { v.samples.run(ctx, time.Second, v.takeSample) })
+		}
+		v.machines.run(ctx, time.Second/2, v.lookAtMachines)
+		feeds.Wait()
+		v.kafka.close()
+		v.zookeeper.close()
+	})
+	return v
+}
+
+func (v *visit) endIfIdle() {
+	v.mu.Lock()
+	defer v.mu.Unlock()
+	if v.mu.visit == v && v.mu.requests == 0 {
+		v.mu.visit = nil
+		v.end()
+	}
+}
+
+func (h *Handler) connectKafka(ctx context.Context) (*mq.Client, error) {
+	switch {
+	case len(h.cfg.Kafka.Seeds) > 0:
+		return mq.Connect(ctx, h.cfg.Kafka)
+	case h.cfg.Cluster == nil:
+		return nil, refuse(http.StatusNotFound, "this console has no brokers")
+	case len(h.cfg.Cluster.Addrs()) == 0:
+		return nil, refuse(http.StatusBadGateway, "no broker is running")
+	}
+	return h.cfg.Cluster.Connect(ctx)
+}
+
+func (h *Handler) connectZookeeper(ctx context.Context) (*zk.Client, error) {
+	cfg := h.cfg.Zookeeper
+	if !h.cfg.hasZookeeper() {
+		return nil, refuse(http.StatusNotFound, "this console has no ensemble")
+	}
+	if len(cfg.Servers) == 0 {
+		own := h.cfg.ensemble().ClientConfig()
+		cfg.Servers, cfg.Network = own.Servers, own.Network
+	}
+	return zk.Connect(ctx, cfg)
+}
+
+type closable interface {
+	comparable
+	io.Closer
+}
+
+// onDemand is a client that connects when it is first needed, and again after it was discarded.
+type onDemand[C closable] struct {
+	connect func(context.Context) (C, error)
+	slot    chan C // holds the client or nil; empty while a caller connects, and closed in the end
+}
+
+func newOnDemand[C closable](connect func(context.Context) (C, error)) *onDemand[C] {
+	d := &onDemand[C]{connect, make(chan C, 1)}
+	d.slot <- *new(C)
+	return d
+}
+
+func (d *onDemand[C]) get(ctx context.Context) (none C, err error) {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	select {
+	case client, open := <-d.slot:
+		if !open {
+			return none, errClosed
+		}
+		if client == none {
+			client, err = d.connect(ctx)
+		}
+		d.slot <- client
+		return client, err
+	case <-ctx.Done():
+		return none, ctx.Err()
+	}
+}
+
+func (d *onDemand[C]) discard(broken C) {
+	if client, open := <-d.slot; open {
+		if client == broken {
+			client = *new(C)
+		}
+		d.slot <- client
+	}
+	_ = broken.Close()
+}
+
+func (d *onDemand[C]) close() {
+	if client := <-d.slot; client != *new(C) {
+		_ = client.Close()
+	}
+	close(d.slot)
+}

@@ -1,0 +1,120 @@
+package console
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"net/http"
+	"net/url"
+	"sync"
+	"time"
+)
+
+// rows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and null for those that are gone.
+type rows map[string]json.RawMessage
+
+// note adds the difference between two states.
+func (event rows) note(before, after rows) {
+	for key, row := range after {
+		if !bytes.Equal(before[key], row) {
+			event[key] = row
+		}
+	}
+	for key := range before {
+		if after[key] == nil {
+			event[key] = nil
+		}
+	}
+}
+
+// view is one screen. It picks rows from the shared sample, and may ask for details of its own, again after each pause.
+type view struct {
+	pick   func(s *sample, name string) rows
+	detail func(v *visit, ctx context.Context, query url.Values) (any, error)
+	pause  time.Duration
+}
+
+var views = map[string]view{
+	"topics":   {pick: func(s *sample, _ string) rows { return s.topicRows() }},
+	"groups":   {pick: func(s *sample, _ string) rows { return s.groupRows() }},
+	"topic":    {pick: (*sample).oneTopic, detail: (*visit).topicSettings, pause: 5 * time.Second},
+	"group":    {pick: (*sample).oneGroup},
+	"brokers":  {pick: (*sample).ailingPartitions, detail: (*visit).copies, pause: 2 * time.Second},
+	"ensemble": {detail: (*visit).sessions, pause: 3 * time.Second},
+	"znode":    {detail: (*visit).znode, pause: time.Second},
+}
+
+// heartbeat is the longest silence on a stream: proxies end idle ones, and the page takes them for broken.
+const heartbeat = 5 * time.Second
+
+// serveWatch streams a view.
+func (v *visit) serveWatch(w http.ResponseWriter, r *http.Request) error {
+	query := r.URL.Query()
+	shown, ok := views[query.Get("view")]
+	if !ok {
+		return badRequest("there is no view %q", query.Get("view"))
+	}
+	var asking sync.WaitGroup
+	defer asking.Wait()
+	ctx, cancel := context.WithCancel(r.Context())
+	defer cancel()
+	details := newFeed[rows]()
+	if shown.detail != nil {
+		asking.Go(func() {
+			details.run(ctx, shown.pause, func(ctx context.Context) rows { return v.detailRows(ctx, shown, query) })
+		})
+	}
+	v.stream(ctx, w, details, func(s *sample) rows {
+		if shown.pick == nil {
+			return nil
+		}
+		return shown.pick(s, query.Get("name"))
+	})
+	return nil
+}
+
+func (v *visit) detailRows(ctx context.Context, shown view, query url.Values) rows {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	detail, err := shown.detail(v, ctx, query)
+	if err != nil {
+		return rows{"problem": encode(explain(err))}
+	}
+	return rows{"detail": encode(detail)}
+}
+
+func (v *visit) stream(ctx context.Context, w http.ResponseWriter, details *feed[rows], pick func(*sample) rows) {
+	var sent struct {
+		sample                   *sample
+		picked, machines, detail rows
+		at                       time.Time
+	}
+	event := rows{"console": encode(map[string]bool{
+		"kafka": v.cfg.hasKafka(), "zookeeper": v.cfg.hasZookeeper(), "writes": v.cfg.AllowWrites, "faults": v.cfg.AllowFaults,
+	})}
+	for ctx.Err() == nil {
+		s, newSample := v.samples.latest()
+		machines, newMachines := v.machines.latest()
+		detail, newDetail := details.latest()
+		if s != sent.sample {
+			picked := pick(s)
+			event.note(sent.picked, picked)
+			event["status"], sent.sample, sent.picked = encode(s.status), s, picked
+		}
+		event.note(sent.machines, machines)
+		event.note(sent.detail, detail)
+		sent.machines, sent.detail = machines, detail
+		if len(event) > 0 || time.Since(sent.at) >= heartbeat {
+			if !push(w, event) {
+				return
+			}
+			event, sent.at = rows{}, time.Now()
+		}
+		select {
+		case <-newSample:
+		case <-newMachines:
+		case <-newDetail:
+		case <-ctx.Done():
+		}
+	}
+}

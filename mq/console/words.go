@@ -1,0 +1,109 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io"
+	"net"
+	"regexp"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// wordBytesMax bounds the answer to a four-letter word.
+const wordBytesMax = 8 << 20
+
+// servers returns those of Config.Zookeeper, and the chroot without a slash at its end.
+func (h *Handler) servers() (addresses []string, chroot string) {
+	chroot = h.cfg.Zookeeper.Chroot
+	for _, entry := range h.cfg.Zookeeper.Servers {
+		servers, root, _ := zk.ParseConnectString(entry) // New has checked it
+		addresses, chroot = append(addresses, servers...), cmp.Or(chroot, root)
+	}
+	return addresses, strings.TrimSuffix(chroot, "/")
+}
+
+// say sends a four-letter word to a server elsewhere: ZooKeeper's client protocol tells nothing about servers and sessions.
+func (h *Handler) say(ctx context.Context, address, word string) (string, error) {
+	dial := new(net.Dialer).DialContext
+	if network := h.cfg.Zookeeper.Network; network != nil {
+		dial = network.DialContext
+	}
+	plain, err := dial(ctx, "tcp", address)
+	if err != nil {
+		return "", err
+	}
+	defer plain.Close()
+	defer context.AfterFunc(ctx, func() { _ = plain.Close() })()
+	conn := plain
+	if secure := h.cfg.Zookeeper.TLS.Clone(); secure != nil {
+		secure.ServerName = cmp.Or(secure.ServerName, hostOf(address))
+		conn = tls.Client(plain, secure)
+	}
+	if _, err := io.WriteString(conn, word); err != nil {
+		return "", cmp.Or(ctx.Err(), err)
+	}
+	b, err := io.ReadAll(io.LimitReader(conn, wordBytesMax))
+	switch answer := string(b); {
+	case err != nil && !errors.Is(err, io.ErrUnexpectedEOF):
+		return "", cmp.Or(ctx.Err(), err)
+	case len(b) == wordBytesMax:
+		return "", fmt.Errorf("the answer to %s is longer than %d bytes", word, wordBytesMax)
+	case strings.HasPrefix(answer, word+" is not executed"):
+		return "", fmt.Errorf("%s is not in its 4lw.commands.whitelist", word)
+	default:
+		return answer, nil
+	}
+}
+
+func (h *Handler) remoteServer(ctx context.Context, address string) process {
+	answer, err := h.say(ctx, address, "srvr")
+	if err != nil {
+		return process{Address: address, Down: true, Problem: explain(err)}
+	}
+	told := map[string]string{}
+	for line := range strings.Lines(answer) {
+		name, value, _ := strings.Cut(line, ":")
+		told[name] = strings.TrimSpace(value)
+	}
+	return process{Address: address, Role: cmp.Or(told["Mode"], "not serving"), Zxid: told["Zxid"], Znodes: told["Node count"], Connections: told["Connections"]}
+}
+
+// remoteSessions returns what a server tells, beside an error for the first word that it refuses.
+func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session, error) {
+	connections, err := h.say(ctx, address, "cons")
+	if err != nil {
+		return nil, err
+	}
+	watches, noWatches := h.say(ctx, address, "wchc")
+	dump, noDump := h.say(ctx, address, "dump")
+	return parseSessions(connections, watches, dump), cmp.Or(noWatches, noDump)
+}
+
+var connectionLine = regexp.MustCompile(`/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\bto=(\d+)`)
+
+// parseSessions reads the answers to cons, wchc and dump.
+func parseSessions(connections, watches, dump string) (all []session) {
+	watched, owned := pathsBySession(watches), pathsBySession(dump)
+	for _, m := range connectionLine.FindAllStringSubmatch(connections, -1) {
+		all = append(all, session{Client: m[1], ID: m[2], Timeout: m[3], Watches: newPaths(watched[m[2]]), Ephemerals: newPaths(owned[m[2]])})
+	}
+	return all
+}
+
+// pathsBySession reads lines with a session id, each followed by indented paths.
+func pathsBySession(text string) map[string][]string {
+	out, id := map[string][]string{}, ""
+	for line := range strings.Lines(text) {
+		if line = strings.TrimRight(line, "\r\n"); strings.HasPrefix(line, "\t/") {
+			out[id] = append(out[id], line[1:])
+		} else {
+			id = strings.TrimSuffix(line, ":")
+		}
+	}
+	return out
+}

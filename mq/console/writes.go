@@ -1,0 +1,131 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"net/http"
+	"strconv"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	produceMax = 15 * time.Second
+	// actionMax bounds a redrive and a restart.
+	actionMax = 2 * time.Minute
+)
+
+// beginWrite reads the request of a viewer who wants to write, if viewers may.
+func (v *visit) beginWrite(w http.ResponseWriter, r *http.Request, body any) (*mq.Client, error) {
+	if !v.cfg.AllowWrites {
+		return nil, refuse(http.StatusForbidden, "this console is read-only")
+	}
+	if err := readBody(w, r, body); err != nil {
+		return nil, err
+	}
+	return v.kafka.get(r.Context())
+}
+
+// draft is a record as a viewer has typed it.
+type draft struct {
+	Topic      string
+	Partition  string // blank: by the key
+	Key, Value *blob
+	Headers    [][2]string
+}
+
+func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
+	var in draft
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	index, badIndex := number("partition", in.Partition, -1)
+	key, badKey := in.Key.bytes("key")
+	value, badValue := in.Value.bytes("value")
+	if err := errors.Join(badIndex, badKey, badValue); err != nil {
+		return err
+	}
+	t, err := describe(r.Context(), client, in.Topic, index)
+	if err != nil {
+		return err
+	}
+	if t.Internal {
+		return badRequest("%s belongs to the brokers", t.Name)
+	}
+	out, cfg := &mq.Record{Topic: t.Name, Key: key, Value: value}, mq.ProducerConfig{DeliveryTimeout: produceMax}
+	for _, h := range in.Headers {
+		out.Headers = append(out.Headers, mq.Header{Key: h[0], Value: []byte(h[1])})
+	}
+	if index >= 0 {
+		out.Partition, cfg.Partitioner = int32(index), mq.ManualPartitioner
+	}
+	producer, err := client.NewProducer(cfg)
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	if err := producer.SendSync(r.Context(), out); err != nil {
+		return err
+	}
+	reply(w, map[string]any{"partition": out.Partition, "offset": exact(out.Offset)})
+	return nil
+}
+
+func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
+	var in struct{ Queue string }
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	select {
+	case v.redriving <- struct{}{}:
+		defer func() { <-v.redriving }()
+	default:
+		return refuse(http.StatusConflict, "a redrive is running")
+	}
+	ctx, cancel := context.WithTimeout(v.ctx, actionMax) // it goes on if the viewer leaves: cut short, it may send letters twice
+	defer cancel()
+	cfg, err := v.queueConfig(ctx, client, in.Queue)
+	if err != nil {
+		return err
+	}
+	q, err := client.NewQueue(cfg)
+	if err != nil {
+		return err
+	}
+	defer q.Close()
+	n, err := q.Redrive(ctx)
+	if err != nil {
+		return refuse(http.StatusBadGateway, "after %d messages: %s", n, explain(err))
+	}
+	reply(w, map[string]int{"sent": n})
+	return nil
+}
+
+// queueConfig works out as much of a queue's configuration as a redrive needs.
+func (v *visit) queueConfig(ctx context.Context, client *mq.Client, name string) (none mq.QueueConfig, _ error) {
+	s, err := v.awaitSample(ctx)
+	if err != nil {
+		return none, err
+	}
+	g := s.groups[name]
+	if g == nil || !g.shares() || len(g.Topics) == 0 {
+		return none, refuse(http.StatusNotFound, "there is no queue %q", name)
+	}
+	for level, topic := range g.Topics {
+		if level > 0 && topic != g.Topics[0]+".priority"+strconv.Itoa(level) {
+			return none, refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", name, g.Topics[0], topic)
+		}
+	}
+	entries, err := client.DescribeGroupConfigs(ctx, g.id)
+	if err != nil {
+		return none, err
+	}
+	if valueOf(entries, share.KeyDeadLetters) == "" && valueOf(entries, share.KeyLetterCopy) != "true" {
+		return none, refuse(http.StatusConflict, "%s keeps no dead letters with their messages", name)
+	}
+	return mq.QueueConfig{Name: g.id, Topic: g.Topics[0], Priorities: len(g.Topics), DeadLetters: deadLetterTopic(entries)}, nil
+}

@@ -1,0 +1,104 @@
+package console
+
+import (
+	"bytes"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"net/url"
+	"regexp"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const znodeBytesMax = 64 << 10
+
+type znode struct {
+	Data     *blob       `json:"data"`
+	Withheld string      `json:"withheld,omitempty"` // why there is no Data
+	Stat     [][2]string `json:"stat,omitempty"`
+	ACL      [][3]string `json:"acl,omitempty"` // scheme, id, permissions
+	Children []string    `json:"children,omitempty"`
+	Count    int         `json:"count"` // of the children that pass the filter
+}
+
+func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
+	client, err := v.zookeeper.get(ctx)
+	if err != nil {
+		return nil, err
+	}
+	path := cmp.Or(query.Get("name"), "/")
+	var out znode
+	data, stat, err := client.Get(ctx, path)
+	switch {
+	case client.Err() != nil:
+		v.zookeeper.discard(client)
+		return nil, client.Err()
+	case errors.Is(err, zk.ErrNoAuth):
+		out.Withheld = "The ACL does not let the console read this znode or list its children."
+		if stat, err = client.Exists(ctx, path); errors.Is(err, zk.ErrNoAuth) { // older servers tell the Stat to anybody
+			return out, nil
+		}
+	case err == nil:
+		if out.Data = newBlob(data, znodeBytesMax); isSecret(path, data) {
+			out.Data, out.Withheld = nil, "Hidden: this znode may hold a password or a key."
+		}
+		out.Children, _, err = client.Children(ctx, path)
+	}
+	if err != nil {
+		return nil, err
+	}
+	filter := strings.ToLower(query.Get("filter"))
+	out.Children = slices.DeleteFunc(out.Children, func(name string) bool { return !strings.Contains(strings.ToLower(name), filter) })
+	slices.Sort(out.Children)
+	out.Children, out.Count, out.Stat = firstOf(out.Children, listMax), len(out.Children), statFields(stat)
+	acl, _, err := client.ACL(ctx, path)
+	if err != nil && !errors.Is(err, zk.ErrNoAuth) {
+		return nil, err
+	}
+	for _, entry := range acl {
+		out.ACL = append(out.ACL, [3]string{entry.ID.Scheme, publicID(entry.ID), entry.Perms.String()})
+	}
+	return out, nil
+}
+
+func statFields(s zk.Stat) [][2]string {
+	return [][2]string{
+		{"czxid", hexID(s.Czxid)},
+		{"ctime", fmt.Sprint(s.Ctime)},
+		{"mzxid", hexID(s.Mzxid)},
+		{"mtime", fmt.Sprint(s.Mtime)},
+		{"pzxid", hexID(s.Pzxid)},
+		{"version", fmt.Sprint(s.Version)},
+		{"cversion", fmt.Sprint(s.Cversion)},
+		{"aversion", fmt.Sprint(s.Aversion)},
+		{"ephemeralOwner", hexID(s.EphemeralOwner)},
+		{"dataLength", fmt.Sprint(s.DataLength)},
+		{"numChildren", fmt.Sprint(s.NumChildren)},
+	}
+}
+
+// secretSigns are Kafka's places for credentials under any chroot, the usual words, and a URL or a DSN with a password.
+var secretSigns = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
+	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`)
+
+// isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of UTF-16.
+func isSecret(path string, data []byte) bool {
+	text := bytes.ReplaceAll(firstOf(data, 2*znodeBytesMax), []byte{0}, nil)
+	return len(data) > 0 && (secretSigns.MatchString(strings.ToLower(path)) || secretSigns.Match(bytes.ToLower(text)))
+}
+
+// publicID leaves out the hash of a digest, and the id under a scheme that is not known to have only names.
+func publicID(id zk.ID) string {
+	switch id.Scheme {
+	case "world", "ip", "sasl", "x509":
+		return id.ID
+	case "digest":
+		user, _, _ := strings.Cut(id.ID, ":")
+		return user + ":(hidden)"
+	}
+	return "(hidden)"
+}
