@@ -39,6 +39,10 @@ type QueueConfig struct {
 	DeadLetters string
 	// DeliveriesMax is how often a message is delivered before it is given up. Brokers allow 2 to 10 unless told otherwise. 0: as it is set, at first 5.
 	DeliveriesMax int
+	// DurableLocks has the brokers replicate each lock before the receiver gets its message. Locks and delivery counts then outlast leaders and connections: no
+	// message goes to a second receiver before the first one's lock has run out. It costs a write for each fetch, and after a failure the messages that were
+	// in flight wait for up to LockDuration.
+	DurableLocks bool
 	// LockDuration is how long a receiver that has gone silent keeps its messages from others. Brokers allow 15 s to 60 s unless told otherwise. 0: as
 	// it is set, at first 30 s.
 	LockDuration time.Duration
@@ -64,10 +68,7 @@ type Filter struct {
 	AnyHeader bool
 }
 
-const (
-	prioritiesMax  = 8
-	concurrencyMax = 100_000
-)
+const concurrencyMax = 100_000
 
 // withDefaults checks the configuration and fills in what is zero.
 func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
@@ -75,7 +76,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 		name        string
 		value, most int64
 	}{
-		{"Priorities", int64(cfg.Priorities), prioritiesMax},
+		{"Priorities", int64(cfg.Priorities), share.PrioritiesMax},
 		{"DuplicateWindow", int64(cfg.DuplicateWindow), math.MaxInt64},
 		{"DeliveriesMax", int64(cfg.DeliveriesMax), math.MaxInt16},
 		{"LockDuration", int64(cfg.LockDuration), math.MaxInt64},

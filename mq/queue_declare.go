@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -108,6 +109,7 @@ func (q *Queue) settings(has configsByName) []queueSetting {
 		{share.KeyRenew, "true", ""},
 		{share.KeyFilter, q.filter, asked(q.filter != "", "Filter")},
 		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), asked(cfg.OrderByKey, "OrderByKey")},
+		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
 		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
 	}
 	if has[share.KeyReset].Default { // else an administrator has chosen
@@ -158,18 +160,22 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 	}
 	// Every broker has to know before it is asked for messages: else it would begin at the topic's end, or without the filter.
 	err = q.c.retry(ctx, func() error {
+		var missing []ConfigChange
 		for id := range q.c.meta.current().brokers {
 			if has, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
 				return err
 			}
-			if changes, _ := has.changes(q.settings(has)); len(changes) > 0 {
-				if err := q.c.AlterGroupConfigs(ctx, q.cfg.Name, changes...); err != nil {
-					return err
-				}
-				return fmt.Errorf("broker %d does not have %s yet", id, changes[0].Name)
+			changes, err := has.changes(q.settings(has))
+			if err != nil { // this one is of an earlier release
+				return final(err)
+			} else if len(changes) > 0 {
+				missing = changes
 			}
 		}
-		return nil
+		if len(missing) == 0 {
+			return nil
+		}
+		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...), fmt.Errorf("a broker does not have %s yet", missing[0].Name))
 	})
 	return has, err
 }

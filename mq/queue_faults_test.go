@@ -167,7 +167,7 @@ func TestDelayedMessagesOutlastTheBrokers(t *testing.T) {
 		runtime.GC()
 		runtime.ReadMemStats(&memory)
 		t.Logf("%d messages wait, and the heap has %d MB", n, memory.HeapAlloc>>20)
-		require.NoError(t, c.sleep(ctx, 6*time.Second+123*time.Microsecond)) // between two rounds, so that none comes twice
+		require.NoError(t, c.sleep(ctx, 6*time.Second))
 		restart()
 		require.NoError(t, c.sleep(ctx, 8*time.Second))
 		arrived := t.records("orders")

@@ -26,7 +26,6 @@ type shareMember struct {
 	assigned []share.Part
 	sessions map[int32]*shareSession
 	ready    []*lease // fetched, oldest first
-	turns    int      // taken since a lower priority had one
 	started  time.Time
 }
 

@@ -36,7 +36,8 @@ type Message struct {
 	Partition int32
 	Offset    int64
 	Timestamp time.Time
-	// Deliveries counts those of a received message, this one included. One that a change of the partition's leader has cut short is not counted.
+	// Deliveries counts those of a received message, this one included. One that a change of the partition's leader has cut short is counted only with
+	// QueueConfig.DurableLocks.
 	Deliveries int
 
 	replyTo string

@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"iter"
 	"runtime/debug"
-	"slices"
 	"strconv"
 	"sync"
 	"time"
@@ -117,13 +116,11 @@ type receiver struct {
 	changed   sync.Cond
 	err       error
 	forgotten []error
+	turns     share.Turns
 	// stalled says that fetched messages were given back because no handler came for them. Nothing is fetched until one comes.
 	stalled bool
 	idle    int // goroutines that wait for a message
 }
-
-// turnsMax is how many messages of a priority go first before one from below has its turn.
-const turnsMax = 8
 
 // receive starts a receiver. Without one and without an error, ctx has ended.
 func (q *Queue) receive(ctx context.Context) (*receiver, error) {
@@ -257,17 +254,16 @@ func (r *receiver) waitLocked() {
 
 // turnLocked returns the member whose message is next; nil if there is none, or a more urgent one is on its way.
 func (r *receiver) turnLocked() *shareMember {
-	for level, m := range slices.Backward(r.members) {
-		below := slices.ContainsFunc(r.members[:level], func(m *shareMember) bool { return len(m.ready) > 0 })
-		switch {
-		case below && m.turns >= turnsMax:
-			m.turns = 0
-		case len(m.ready) > 0:
-			m.turns++
-			return m
-		case !below || m.expectsLocked():
-			return nil
+	var ready, expected uint
+	for level, m := range r.members {
+		if len(m.ready) > 0 {
+			ready |= 1 << level
+		} else if ready != 0 && m.expectsLocked() {
+			expected |= 1 << level
 		}
+	}
+	if level, ok := r.turns.Next(ready, expected); ok {
+		return r.members[level]
 	}
 	return nil
 }

@@ -30,9 +30,11 @@ type queueTest struct {
 
 const testLock = 3 * time.Second
 
-func withQueues(t *testing.T, brokers int, fn func(t *queueTest)) {
+func withQueues(t *testing.T, brokers int, fn func(t *queueTest)) { withQueuesOn(t, brokers, nil, fn) }
+
+func withQueuesOn(t *testing.T, brokers int, network Network, fn func(t *queueTest)) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
-		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Broker: Config{Properties: map[string]string{
+		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Network: network, Broker: Config{Properties: map[string]string{
 			"group.share.record.lock.duration.ms": "3000", "group.share.min.record.lock.duration.ms": "3000",
 		}}})
 		c, err := cluster.Connect(ctx)
@@ -364,7 +366,7 @@ func TestQueueBadInput(t *testing.T) {
 		} {
 			require.ErrorContains(t, q.Send(t.ctx, m), want)
 		}
-		require.ErrorIs(t, q.producer.SendSync(t.ctx, &Record{Topic: delay.Topic, Key: []byte(delay.ProgressKey), Value: make([]byte, 48)}), ErrInvalidRecord)
+		require.ErrorIs(t, q.producer.SendSync(t.ctx, &Record{Topic: delay.Topic, Key: []byte("plan.v1"), Value: make([]byte, 48)}), ErrInvalidRecord)
 		require.ErrorIs(t, q.producer.SendSync(t.ctx, &Record{Topic: delay.Topic, Headers: []Header{
 			{delay.HeaderTopic, []byte("__consumer_offsets")}, numberHeader(delay.HeaderPartition, 0), numberHeader(delay.HeaderWait, 0),
 		}}), ErrInvalidTopicException)

@@ -30,6 +30,7 @@ var shareKeys = []groupKey{
 	boundedKey("share.assignment.interval.ms", "", stored),
 	switchKey(share.KeyRenew, "true", "whether members may renew locks"),
 	switchKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
+	switchKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
 	switchKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
 	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", letterTopicWanted, isLetterTopic),
 	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
@@ -117,7 +118,7 @@ func (c *Config) shareSettings(img *meta.Image, group string) *share.Settings {
 		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(g.number(share.KeyDeliveriesMax)),
 		LockDuration: g.number(share.KeyLockDuration), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
-		Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
+		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // value returns valid ones only
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))

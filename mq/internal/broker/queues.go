@@ -46,7 +46,7 @@ func (q *queueHost) close() {
 func (q *queueHost) roleChanged(p *localReplica, role replica.Role) {
 	switch leads := role.Kind == replica.Leader; {
 	case p.topic == delay.Topic && leads:
-		q.LeadDelays(p, role.Epoch)
+		q.LeadDelays(p, coordinatorLog{p}, role.Epoch)
 	case p.topic == api.ShareTopic && leads:
 		q.Stores.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
 	case p.topic == api.ShareTopic:

@@ -1,7 +1,6 @@
 package delay
 
 import (
-	"encoding/binary"
 	"math"
 	"strconv"
 
@@ -69,23 +68,4 @@ type Progress struct {
 
 func (p *Progress) left(offset, due int64) bool {
 	return offset < p.Floor || p.Done.has(offset, due) || offset < p.At && p.Round.has(offset, due)
-}
-
-// ProgressKey is the key of a Progress's record. That has no headers, so that no client can write one. Its value is the six numbers, big-endian.
-const ProgressKey = "progress.v1"
-
-// Encode returns the record's value.
-func (p *Progress) Encode() []byte {
-	b, _ := binary.Append(nil, binary.BigEndian, p) // fails only for a type without a fixed size
-	return b
-}
-
-// ProgressOf reads a record; false if it is a message.
-func ProgressOf(r *batch.Record) (Progress, bool) {
-	if r.Headers.Len() > 0 || string(r.Key) != ProgressKey {
-		return Progress{}, false
-	}
-	var p Progress
-	_, err := binary.Decode(r.Value, binary.BigEndian, &p)
-	return p, err == nil
 }

@@ -127,8 +127,7 @@ func (s *Schedule) Wants() (int64, bool) {
 	return 0, false
 }
 
-// Leaving is a message that counts as having left. The caller appends it to its topic if it is Ripe, else or failing that to this log again, before it
-// writes the Progress.
+// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if it is Ripe, else into this log again.
 type Leaving struct {
 	*share.Record
 	Address

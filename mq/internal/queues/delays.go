@@ -2,15 +2,12 @@ package queues
 
 import (
 	"cmp"
-	"errors"
 	"fmt"
-	"slices"
-	"strconv"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -21,8 +18,6 @@ var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
 const (
 	// spanBytes is how much a round reads at a time: mostly it wants few records of it.
 	spanBytes = 16 << 10
-	// refusedWait is how much longer a message waits whose partition has not taken it, in milliseconds.
-	refusedWait = 1000
 	// trimPeriod is how often the log's start follows the messages that have left, in milliseconds.
 	trimPeriod = 1000
 )
@@ -31,13 +26,15 @@ const (
 type mover struct {
 	s     *Service
 	log   api.Partition
+	own   coordinator.Log // the same log
 	epoch int32
 	*delay.Schedule
+	outbox          *delay.Outbox
 	trimmed, trimAt int64
 }
 
 // LeadDelays says that this broker leads a partition of delay.Topic, until the log says otherwise. It does not block.
-func (s *Service) LeadDelays(log api.Partition, epoch int32) {
+func (s *Service) LeadDelays(log api.Partition, own coordinator.Log, epoch int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed || s.mu.movers[leadership{log, epoch}] {
@@ -50,7 +47,7 @@ func (s *Service) LeadDelays(log api.Partition, epoch int32) {
 		defer log.Unwatch(grown)
 		for wait := retryPause; ; wait = min(2*wait, letterPauseMax) {
 			// After an error memory is ahead of the log, so the next mover begins with the log.
-			err := (&mover{s: s, log: log, epoch: epoch}).run(grown)
+			err := (&mover{s: s, log: log, own: own, epoch: epoch}).run(grown)
 			if !pause(s.ctx, wait) || s.resigned(leadership{log, epoch}) {
 				return
 			}
@@ -76,25 +73,37 @@ func (s *Service) resigned(l leadership) bool {
 }
 
 func (m *mover) run(grown *api.Waiter) error {
-	// A new leader does not know at first how much of its log is replicated, and would miss the last progress.
-	for m.log.ListOffset(m.epoch, int64(share.Latest), false, false).Code == kerr.OffsetNotAvailable && pause(m.s.ctx, retryPause) {
+	// A new leader does not know at first how much of its log is replicated, and would miss the last plan.
+	replicated := make(chan bool, 1)
+	_, end := m.own.Bounds()
+	m.own.Replicated(m.epoch, end, func(ok bool) { replicated <- ok })
+	select {
+	case ok := <-replicated:
+		if !ok {
+			return errorOf(kerr.NotLeaderOrFollower)
+		}
+	case <-m.s.ctx.Done():
+		return m.s.ctx.Err()
 	}
-	var last delay.Progress
+	var last delay.Plan
 	err := m.scan(0, func(g *share.Page) {
 		for i := range g.Records {
-			if p, ok := delay.ProgressOf(&g.Records[i].Record); ok {
+			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
 				last = p
 			}
 		}
 	})
-	m.Schedule = delay.New(delayLimits, last)
+	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Shipments)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for err == nil {
+		if err = m.ship(nil); err != nil {
+			break
+		}
 		if err = m.scan(m.Indexed(), m.Index); err != nil {
 			break
 		}
-		wakeAt := min(m.trim(), m.WakeAt(millis()))
+		wakeAt := min(m.trim(), m.WakeAt(millis()), m.outbox.WakeAt(millis()))
 		if m.Begin(millis()) {
 			err = m.round()
 			continue
@@ -125,13 +134,14 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 
 // trim deletes what is below the floor, and returns when to come again. The record that has the floor is above it.
 func (m *mover) trim() int64 {
-	if now := millis(); m.Floor > m.trimmed && now >= m.trimAt {
-		if _, code := m.log.DeleteRecords(m.Floor); code == kerr.None {
-			m.trimmed = m.Floor
+	floor := m.outbox.Plan(m.Progress).Start()
+	if now := millis(); floor > m.trimmed && now >= m.trimAt {
+		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
+			m.trimmed = floor
 		}
 		m.trimAt = now + trimPeriod
 	}
-	if m.Floor > m.trimmed {
+	if floor > m.trimmed {
 		return m.trimAt
 	}
 	return share.Never
@@ -158,70 +168,6 @@ func (m *mover) round() error {
 		out = m.Read(out, &g.Page)
 	}
 	return m.send(out)
-}
-
-// send appends ripe messages to their partitions, then the others and the progress to this log. A partition that is away so holds up no other for long.
-func (m *mover) send(out []delay.Leaving) error {
-	type target struct {
-		topic     string
-		partition int32
-	}
-	slices.SortStableFunc(out, func(a, b delay.Leaving) int { return cmp.Compare(a.Due, b.Due) })
-	ripe := map[target][]*delay.Leaving{}
-	for i := range out {
-		if l := &out[i]; l.Ripe {
-			to := target{string(l.Topic), l.Partition}
-			ripe[to] = append(ripe[to], l)
-		}
-	}
-	var wg sync.WaitGroup
-	for to, list := range ripe {
-		wg.Go(func() { m.deliver(to.topic, to.partition, list) })
-	}
-	wg.Wait()
-	var again []message
-	for _, l := range out {
-		if !l.Ripe {
-			next := messageOf(l.Record, delay.HeaderWait)
-			next.add(delay.HeaderWait, strconv.FormatInt(max(l.Due-millis(), 0), 10))
-			again = append(again, next)
-		}
-	}
-	_, err := inBatches(append(again, message{key: []byte(delay.ProgressKey), value: m.Encode()}), pageBytes, func(records []byte) error {
-		result := make(chan kerr.Code, 1)
-		m.log.Append(records, -1, func(r api.AppendResult) { result <- r.Code })
-		select {
-		case code := <-result:
-			return errorOf(code)
-		case <-m.s.ctx.Done():
-			return m.s.ctx.Err()
-		}
-	})
-	return err
-}
-
-// deliver appends a partition's messages. Those that it does not take are no longer ripe afterwards.
-func (m *mover) deliver(topic string, index int32, list []*delay.Leaving) {
-	t := m.s.cfg.Cluster.Image().Topics[topic]
-	if t == nil || len(t.Partitions) == 0 {
-		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", topic, "messages", len(list))
-		return
-	}
-	messages := make([]message, len(list))
-	for i, l := range list {
-		messages[i] = messageOf(l.Record, delay.HeaderPrefix)
-	}
-	n, err := m.s.produce(t, index%int32(len(t.Partitions)), messages)
-	if err != nil && m.s.ctx.Err() == nil {
-		m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", topic, "partition", index, "err", err)
-	}
-	due := millis() + refusedWait
-	for _, l := range list[n:] {
-		l.Ripe, l.Due = false, due
-	}
-	if code, ok := errors.AsType[codeError](err); ok && !code.Retriable() { // it may be this one message, which must not hold up the others for ever
-		list[n].Due += 10 * refusedWait
-	}
 }
 
 // CheckDelayed implements api.Queues: the sender hears now of what the message's topic would refuse later.

@@ -8,7 +8,7 @@
 //	line.go       which waiting fetch is woken
 //	page.go       reads a log, and makes batches of the records that a member has locked
 //	letters.go    writes dead letters
-//	delays.go     moves delayed messages to their topics
+//	delays.go     finds the delayed messages that are due; shipments.go takes them to their topics
 //
 // Lock order: session.mu, Service.mu, partition.mu, line.mu. None is held while a log is read or another broker is asked. A replica calls line.Wake with
 // its own mutex held.

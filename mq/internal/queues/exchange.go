@@ -3,6 +3,8 @@ package queues
 import (
 	"slices"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -20,11 +22,12 @@ type exchange struct {
 	unsaved []unsaved
 }
 
-// unsaved are the acknowledgements of a result that wait for a change.
+// unsaved are the acknowledgements of a result, or its durable locks, that wait for a change.
 type unsaved struct {
 	p      *partition
 	change int64
 	result int
+	locks  bool
 }
 
 // Begin implements api.Queues.
@@ -51,7 +54,7 @@ func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
 		x.results = append(x.results, result)
 	}
 	if x.named = len(x.results); r.Epoch == api.ShareClose {
-		m.end()
+		m.end(true)
 	}
 	return x, kerr.None
 }
@@ -73,7 +76,7 @@ func (x *exchange) acknowledge(named api.ShareAcks) (kerr.Code, string) {
 	}
 	change, code, why := p.acknowledge(x.m.holder, named.Acks)
 	if change > 0 {
-		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results)})
+		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results), false})
 	}
 	return code, why
 }
@@ -86,27 +89,35 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		i := (turn + n) % len(x.parts)
 		out := packer{ranges: x.Batch}
 		p, code := x.use(x.parts[i])
+		f := share.Fetch{Holder: x.m.holder, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
 			x.stand(i, p)
-			f := share.Fetch{Holder: x.m.holder, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 			var sure bool
 			sure, code = p.fetch(&f, &out, x.Waiter)
 			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
+			if code != kerr.None || len(out.records) > 0 {
+				p.log.Fetched(len(out.records), code)
+			}
 		}
 		if code != kerr.None || len(out.acquired) > 0 {
-			r := x.result(x.parts[i])
+			at := x.result(x.parts[i])
+			r := &x.results[at]
 			r.Code, r.Records, r.Acquired, due = code, out.records, out.acquired, true
+			if f.Change > 0 {
+				x.unsaved = append(x.unsaved, unsaved{p, f.Change, at, true})
+			}
 		}
 	}
 	return bytes, due, unsure
 }
 
-func (x *exchange) result(part share.Part) *api.ShareResult {
+// result returns the place of a partition in results.
+func (x *exchange) result(part share.Part) int {
 	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, api.ShareResult.Compare); ok {
-		return &x.results[i]
+		return i
 	}
 	x.results = append(x.results, api.ShareResult{Part: part})
-	return &x.results[len(x.results)-1]
+	return len(x.results) - 1
 }
 
 // stand puts the request into the line of p, or into none, for one of its partitions.
@@ -127,8 +138,13 @@ func (x *exchange) Settled() bool {
 	for i := range x.lines {
 		x.stand(i, nil)
 	}
-	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) (known bool) {
-		x.results[u.result].AckCode, known = u.p.outcome(u.change, x.Waiter)
+	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) bool {
+		code, known := u.p.outcome(u.change, x.Waiter)
+		if r := &x.results[u.result]; !u.locks {
+			r.AckCode = code
+		} else if known && code != kerr.None {
+			r.Code, r.Records, r.Acquired = code, nil, nil
+		}
 		return known
 	})
 	return len(x.unsaved) == 0
@@ -137,6 +153,19 @@ func (x *exchange) Settled() bool {
 // End implements api.ShareExchange.
 func (x *exchange) End() ([]api.ShareResult, int32) {
 	x.Settled()
+	for _, u := range x.unsaved {
+		if r := &x.results[u.result]; u.locks {
+			u.p.withdraw(x.m.holder, r.Acquired)
+			r.Records, r.Acquired = nil, nil
+		}
+	}
 	slices.SortFunc(x.results, func(a, b api.ShareResult) int { return a.Compare(b.Part) })
 	return x.results, int32(x.m.settings.of(x.s.cfg.Cluster, x.Group).LockDuration)
+}
+
+// withdraw takes back records that their member is not going to get, so that a store that is away uses up no deliveries.
+func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
+	for _, a := range acquired {
+		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}})
+	}
 }

@@ -7,70 +7,77 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 const (
-	// lettersMax bounds the dead letters that are written together; heldBytesMax the pages that they, or delayed messages, keep in memory.
+	// lettersMax bounds the dead letters that are written together; heldBytesMax what they, or delayed messages, keep in memory.
 	lettersMax   = 1000
 	heldBytesMax = 8 << 20
 	// letterPauseMax is the longest pause after dead letters could not be written.
 	letterPauseMax = 10 * time.Second
 )
 
-// bury writes dead letters until none is left. A record stays unfinished for as long as its letter cannot be written, and a leader that fails may leave a
-// letter to be written twice.
+// bury has dead letters stamped and writes them, until none is ready. A record stays unfinished for as long as its letter cannot be written.
 func (p *partition) bury() {
-	wait := retryPause
 	for p.alive() {
 		set := p.lock()
-		letters := p.mu.core.Letters(lettersMax)
+		letters, ticket := p.mu.core.Letters(lettersMax)
 		p.mu.burying = len(letters) > 0
 		p.mu.Unlock()
 		if len(letters) == 0 {
 			return
 		}
-		n, err := p.write(set, letters)
+		n, err := p.write(set, letters, ticket)
 		p.lock()
-		if p.mu.core.Buried(n); err != nil {
-			p.mu.core.Postpone()
-			p.mu.core.Confirm() // the group may have been deleted
+		switch c, outcome := p.mu.core, outcomeOf(err); {
+		case err == nil && ticket == 0:
+			c.Stamp(n, p.ticket)
+			p.ticket++
+		case err == nil:
+			c.Buried()
+			p.letterPause = 0
+		case ticket == 0 || outcome == delay.Refused || outcome == delay.Fenced:
+			c.Postpone()
+			p.ticket = p.ticket.Skip()
 		}
-		p.unlock()
-		if n > 0 {
-			wait = retryPause
+		p.mu.core.Confirm() // also after a failure: the group may have been deleted
+		if p.unlock(); err == nil {
 			continue
 		}
-		if wait = min(2*wait, letterPauseMax); wait > time.Second {
+		if p.letterPause = min(2*max(p.letterPause, retryPause), letterPauseMax); p.letterPause > time.Second {
 			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err)
 		}
-		if !pause(p.s.ctx, wait) {
+		if !pause(p.s.ctx, p.letterPause) {
 			return
 		}
 	}
 }
 
-// write writes the first letters, and returns how many.
-func (p *partition) write(set *share.Settings, letters []share.Letter) (int, error) {
+// write writes letters as one batch. Without a ticket it only returns how many fit into one.
+func (p *partition) write(set *share.Settings, letters []share.Letter, ticket share.Ticket) (int, error) {
 	if set.DeadLetters == "" { // no longer wanted
 		return len(letters), nil
 	}
 	to, err := p.s.letterTopic(set)
-	from := p.s.cfg.Cluster.Image().TopicByID(p.Topic)
+	img := p.s.cfg.Cluster.Image()
+	from := img.TopicByID(p.Topic)
 	if err != nil || from == nil {
 		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
 	}
-	var messages []message
+	var b batch.Builder
 	var g *page
-	for held := 0; len(messages) < len(letters) && held < heldBytesMax; {
-		l, m := letters[len(messages)], message{}
+	now, bytesMax := millis(), min(p.s.cfg.Cluster.Rules(img, to).BatchBytesMax, heldBytesMax)
+	for _, l := range letters {
+		var m message
 		if set.LetterCopies && !g.covers(l.Offset) {
 			read, code := readPage(p.log, p.epoch, l.Offset, pageBytes, false)
 			if g = read; g == nil {
 				return 0, fmt.Errorf("offset %d cannot be read yet: %v", l.Offset, code)
 			}
-			held += g.bytes
 		}
 		if set.LetterCopies {
 			if r := g.At(l.Offset); r != nil {
@@ -79,10 +86,17 @@ func (p *partition) write(set *share.Settings, letters []share.Letter) (int, err
 				l.Reason = share.ReasonGone
 			}
 		}
-		l.Headers(p.group, from.Name, p.Index, m.add)
-		messages = append(messages, m)
+		if l.Headers(p.group, from.Name, p.Index, m.add); ticket == 0 && b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
+			break
+		}
+		if err := b.Append(now, m.key, m.value, m.headers); err != nil {
+			return 0, err
+		}
 	}
-	return p.s.produce(to, p.Index%int32(len(to.Partitions)), messages)
+	if ticket != 0 {
+		err = p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), b.Build(ticket.Spec(0)))
+	}
+	return b.Count(), err
 }
 
 // letterTopic returns a group's topic for dead letters if it meets the rules of KIP-1191, which keep a group from writing to just any topic.

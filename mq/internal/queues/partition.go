@@ -2,8 +2,6 @@ package queues
 
 import (
 	"context"
-	"crypto/rand"
-	"encoding/binary"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,6 +28,9 @@ type partition struct {
 	line     line
 	work     *api.Waiter // wakes run
 	ended    atomic.Bool
+	// These belong to bury: the next ticket, and the last pause after a failure.
+	ticket      share.Ticket
+	letterPause time.Duration
 
 	mu struct {
 		sync.Mutex
@@ -48,7 +49,7 @@ type partition struct {
 const pagesPerLook = 64
 
 func newPartition(s *Service, key partitionKey, log api.Partition, epoch int32) *partition {
-	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: api.NewWaiter()}
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: api.NewWaiter(), ticket: share.FirstTicket(random())}
 	p.mu.users = map[share.Holder]bool{}
 	return p
 }
@@ -104,11 +105,11 @@ func (p *partition) confirm() {
 	}
 }
 
-func (p *partition) leave(h share.Holder) {
+func (p *partition) leave(h share.Holder, closed bool) {
 	p.lock()
 	defer p.unlock()
 	if delete(p.mu.users, h); p.mu.core != nil {
-		p.mu.core.Leave(h)
+		p.mu.core.Leave(h, closed)
 	}
 }
 
@@ -209,9 +210,7 @@ func (p *partition) claim() (owner uint64, ok bool) {
 			start = p.start(set)
 		}
 		if end := logEnd(p.log, p.epoch); start >= 0 && end.Code == kerr.None {
-			var random [8]byte
-			_, _ = rand.Read(random[:])
-			owner = binary.BigEndian.Uint64(random[:]) | 1
+			owner = random() | 1
 			a := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
 			})
@@ -252,7 +251,7 @@ func (p *partition) step() (*share.Call, int64) {
 		c.Tick(now)
 		p.line.Wake()
 	}
-	if !p.mu.burying && len(c.Letters(1)) > 0 {
+	if !p.mu.burying && c.HasLetters() {
 		p.mu.burying = true
 		p.s.wg.Go(p.bury)
 	}

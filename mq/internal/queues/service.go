@@ -2,6 +2,8 @@ package queues
 
 import (
 	"context"
+	"crypto/rand"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
@@ -101,6 +103,12 @@ func (s *Service) Close() {
 	s.wg.Wait()
 }
 
+func random() uint64 {
+	var b [8]byte
+	_, _ = rand.Read(b[:])
+	return binary.BigEndian.Uint64(b[:])
+}
+
 func millis() int64 { return time.Now().UnixMilli() }
 
 // until is how long it is until a time in milliseconds, a minute at most: the clock may be set meanwhile.
@@ -187,11 +195,13 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
 	return a
 }
 
+var errNoLeader = errors.New("has no leader")
+
 func (s *Service) askLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
 	img := s.cfg.Cluster.Image()
 	p := img.Partition(topic, index)
 	if p == nil || img.Leader(p) < 0 {
-		return nil, fmt.Errorf("partition %d of %s has no leader", index, topic)
+		return nil, fmt.Errorf("partition %d of %s %w", index, topic, errNoLeader)
 	}
 	ctx, cancel := context.WithTimeout(ctx, askMax)
 	defer cancel()
@@ -235,42 +245,19 @@ func (m *message) add(key, value string) {
 	m.headers = append(m.headers, batch.RecordHeader{Key: key, Value: []byte(value)})
 }
 
-// inBatches has messages written in batches of up to bytesMax, and returns how many were before the first error.
-func inBatches(messages []message, bytesMax int, write func(records []byte) error) (written int, err error) {
-	for written < len(messages) {
-		var b batch.Builder
-		now := millis()
-		for _, m := range messages[written:] {
-			if b.Count() > 0 && b.Size()+batch.SizeOf(m.key, m.value, m.headers) > bytesMax {
-				break
-			}
-			if err := b.Append(now, m.key, m.value, m.headers); err != nil {
-				return written, err
-			}
-		}
-		if err := write(b.Build(batch.NewSpec())); err != nil {
-			return written, err
-		}
-		written += b.Count()
-	}
-	return written, nil
-}
-
-// produce appends messages to a partition, wherever it is led, and returns how many are known to be replicated.
-func (s *Service) produce(t *meta.Topic, index int32, messages []message) (int, error) {
-	return inBatches(messages, s.cfg.Cluster.Rules(s.cfg.Cluster.Image(), t).BatchBytesMax, func(records []byte) error {
-		resp, err := s.askLeader(s.ctx, t.Name, index, &kmsg.ProduceRequest{
-			Version: 9, Acks: -1, TimeoutMillis: int32(askMax.Milliseconds()),
-			Topics: []kmsg.ProduceRequestTopic{{Topic: t.Name, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
-		})
-		if err != nil {
-			return err
-		}
-		if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
-			return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
-		}
-		return errors.New("the leader's answer does not name the partition")
+// produce appends a batch to a partition, wherever it is led, and returns when it is replicated.
+func (s *Service) produce(topic string, index int32, records []byte) error {
+	resp, err := s.askLeader(s.ctx, topic, index, &kmsg.ProduceRequest{
+		Version: 9, Acks: -1, TimeoutMillis: int32(askMax.Milliseconds()),
+		Topics: []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
 	})
+	if err != nil {
+		return err
+	}
+	if r := resp.(*kmsg.ProduceResponse); len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
+		return errorOf(kerr.Code(r.Topics[0].Partitions[0].ErrorCode))
+	}
+	return errors.New("the leader's answer does not name the partition")
 }
 
 type codeError struct{ kerr.Code }

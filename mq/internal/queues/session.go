@@ -149,13 +149,13 @@ func (s *Service) use(m *session, part share.Part) (*partition, kerr.Code) {
 	return p, kerr.None
 }
 
-// end releases the session's records.
-func (m *session) end() {
+// end releases the session's records. closed says that its member has asked for that.
+func (m *session) end(closed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	m.ended.Store(true)
 	for _, p := range m.mu.used {
-		p.leave(m.holder)
+		p.leave(m.holder, closed)
 	}
 	clear(m.mu.used)
 }
@@ -172,6 +172,6 @@ func (s *Service) Disconnected(conn any) {
 	}
 	s.mu.Unlock()
 	for _, m := range ended {
-		m.end()
+		m.end(false)
 	}
 }

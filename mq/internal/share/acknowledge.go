@@ -80,8 +80,7 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 			switch e := &p.entries[j]; {
 			case !e.heldBy(h):
 			case a.verdict(e.offset) == Renew:
-				e.due = now + p.set.LockDuration
-				p.wakeAt = min(p.wakeAt, e.due)
+				change = max(change, p.hold(now, e))
 			default:
 				p.judge(now, e, a)
 				change = p.sent + 1
@@ -135,6 +134,16 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 	}
 }
 
+// hold begins or renews a lock. It returns the change that has to be saved before the member is told, or 0.
+func (p *Partition) hold(now int64, e *entry) (change int64) {
+	e.due = now + p.set.LockDuration
+	if p.wakeAt = min(p.wakeAt, e.due); !p.set.DurableLocks {
+		return 0
+	}
+	p.held = append(p.held, e.offset)
+	return p.Confirm()
+}
+
 // unlock ends a delivery.
 func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.locks--
@@ -142,41 +151,14 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.decide(e, fate, due)
 }
 
-// Leave releases the records of a session that has ended.
-func (p *Partition) Leave(h Holder) {
+// Leave releases the records of a session that has ended. If its member has not closed it, that may still be at work on them, and durable locks are left to run out.
+func (p *Partition) Leave(h Holder, closed bool) {
+	if p.set.DurableLocks && !closed {
+		return
+	}
 	for i := range p.entries {
 		if e := &p.entries[i]; e.heldBy(h) {
 			p.unlock(e, Open, 0)
 		}
 	}
 }
-
-// Letter is a record whose dead letter is to be written.
-type Letter struct {
-	Offset int64
-	Fate   Fate
-	Count  int
-	Reason string
-}
-
-// Letters returns the oldest n of them at most, and the same ones again until Buried.
-func (p *Partition) Letters(n int) []Letter {
-	var out []Letter
-	for _, offset := range p.dying[:min(n, len(p.dying))] {
-		e := p.at(offset)
-		out = append(out, Letter{offset, e.fate, int(e.count), p.reasons[offset]})
-	}
-	return out
-}
-
-// Buried says that the first n Letters are written.
-func (p *Partition) Buried(n int) {
-	for _, offset := range p.dying[:n] {
-		delete(p.reasons, offset)
-		p.decide(p.at(offset), Done, 0)
-	}
-	p.dying = p.dying[n:]
-}
-
-// Postpone puts the first of the Letters behind the others, so that one which cannot be written holds up no other.
-func (p *Partition) Postpone() { p.dying = append(p.dying[1:], p.dying[0]) }

@@ -42,6 +42,8 @@ type Fetch struct {
 	Strict         bool
 	// Got is what the last call of Acquire has locked.
 	Got []Delivery
+	// Change has to be saved before the member gets the records; 0 unless locks are durable.
+	Change int64
 
 	from  int64
 	taken int
@@ -187,8 +189,8 @@ func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels) 
 		p.decide(e, Expired, 0)
 		return
 	}
-	e.phase, e.holder, e.since, e.due = locked, f.Holder, now, now+p.set.LockDuration
-	p.wakeAt = min(p.wakeAt, e.due)
+	e.phase, e.holder, e.since = locked, f.Holder, now
+	f.Change = max(f.Change, p.hold(now, e))
 	p.locks++
 	f.taken++
 	f.Records--

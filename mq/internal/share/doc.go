@@ -9,15 +9,18 @@
 //	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
 //	                                    due                                                          dying
 //
-// A verdict takes effect when it is saved: only then does the record come again, or the next one of its key. Locks are not saved, and end with the leader.
+// A verdict takes effect when it is saved: only then does the record come again, or the next one of its key. Locks end with the leader, unless
+// they are durable: then each is saved before its member hears of it.
 //
 // The Store keeps what Partitions save, as the tenant of __share_group_state (package coordinator). A Partition begins by claiming its State, which
 // fences the one before it.
 //
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
-//	acknowledge.go  verdicts and dead letters
+//	acknowledge.go  verdicts
+//	letters.go      dead letters; ticket.go has them written once
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	state.go        what is saved; store.go keeps it, codec.go has its formats
+//	turns.go        which priority a receiver serves next
 //	settings.go     the settings of a group
 package share

@@ -48,7 +48,9 @@ type Partition struct {
 	entries     []entry
 	gone, locks int
 	free        []int64          // offsets of the free entries, ascending
-	dying       []int64          // offsets of the dying ones, oldest first
+	dying       []int64          // offsets of the dying ones without a ticket, oldest first
+	stamped     []int64          // and of those with one
+	stampedIn   int64            // the change that has the last ticket
 	reasons     map[int64]string // what members have said of dying records
 	lastOfKey   map[uint64]int64
 	ids         sightings
@@ -60,6 +62,7 @@ type Partition struct {
 	sentNext        int64
 	wanted          bool    // another change is to be sent
 	changed, flying []int64 // entries that are saving: with the next change, with change sent
+	held            []int64 // entries whose locks go with the next change
 }
 
 // NewPartition continues from a state that the Store has returned.
@@ -108,15 +111,20 @@ func (p *Partition) place(now int64, e *entry) {
 	case e.fate == Done:
 		e.phase = gone
 		p.gone++
+		delete(p.reasons, e.offset)
 		if e.behind != 0 {
 			p.place(now, p.at(e.behind))
 		} else if e.key != 0 {
 			delete(p.lastOfKey, e.key)
 		}
+	case e.fate != Open && e.due != 0:
+		e.phase, p.stamped = dying, append(p.stamped, e.offset)
 	case e.fate != Open:
 		e.phase, p.dying = dying, append(p.dying, e.offset)
 	case e.due > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, e.due)
+	case p.set.DurableLocks && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery
+		p.decide(e, Exhausted, 0)
 	default:
 		e.phase, p.free = free, append(p.free, e.offset)
 	}
@@ -125,7 +133,7 @@ func (p *Partition) place(now int64, e *entry) {
 // decide gives an entry a fate, which takes effect once it is saved.
 func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	if fate == Open && e.count >= p.set.DeliveriesMax {
-		fate = Exhausted
+		fate, due = Exhausted, 0
 	}
 	if fate != Open && p.set.DeadLetters == "" {
 		fate = Done
@@ -170,26 +178,31 @@ func (p *Partition) Unsaved() bool { return p.wanted && p.sent == p.saved }
 func (p *Partition) Change() (State, int64) {
 	s := State{Next: p.next, Recall: p.ids.oldest(p.recall)}
 	slices.Sort(p.changed)
-	for _, offset := range p.changed {
+	p.held = append(p.held, p.changed...)
+	slices.Sort(p.held)
+	for _, offset := range slices.Compact(p.held) {
 		if offset < p.sentNext {
-			s.add(p.at(offset).run())
+			s.add(p.run(p.at(offset)))
 		}
 	}
 	for i := p.index(p.sentNext); i < len(p.entries); i++ {
-		s.add(p.entries[i].run())
+		s.add(p.run(&p.entries[i]))
 	}
-	p.flying, p.changed = p.changed, p.flying[:0]
+	p.flying, p.changed, p.held = p.changed, p.flying[:0], p.held[:0]
 	p.sentNext, p.wanted = p.next, false
 	p.sent++
 	return s, p.sent
 }
 
-func (e *entry) run() Run {
+// run saves a durable lock as what it comes to if it runs out: one more delivery, and none before its end.
+func (p *Partition) run(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate != Done {
 		r.Count, r.Key = e.count, e.key
 	}
-	if e.fate == Open && e.phase != locked {
+	if e.phase == locked && p.set.DurableLocks {
+		r.Count, r.Due = e.count+1, e.due
+	} else if e.phase != locked && e.fate != Done {
 		r.Due = e.due
 	}
 	return r
@@ -215,5 +228,5 @@ func (p *Partition) Has(change int64) bool { return change <= p.saved }
 
 // Idle says that dropping the Partition loses nothing and leaves no dead letter unwritten.
 func (p *Partition) Idle() bool {
-	return p.locks == 0 && !p.wanted && p.sent == p.saved && len(p.dying) == 0
+	return p.locks == 0 && !p.wanted && p.sent == p.saved && len(p.dying)+len(p.stamped) == 0
 }

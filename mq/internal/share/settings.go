@@ -17,6 +17,7 @@ const (
 	KeyLetterCopy      = "errors.deadletterqueue.copy.record.enable"
 	KeyDeadLetters     = "queue.dead.letters"
 	KeyDuplicateWindow = "queue.duplicate.window.ms"
+	KeyDurableLocks    = "queue.durable.locks"
 	KeyFilter          = "queue.filter"
 	KeyOrdered         = "queue.order.by.key"
 )
@@ -35,6 +36,7 @@ type Settings struct {
 	LockDuration    int64
 	LocksMax        int
 	Renew           bool
+	DurableLocks    bool
 	DeadLetters     string // the topic; empty: records are given up without a letter
 	LetterCopies    bool   // a letter has the record's key, value and headers
 	LetterPrefix    string // what the topic's name must begin with

@@ -121,7 +121,7 @@ func TestFailingRecordsComeInSmallerCompany(t *testing.T) {
 		f := Fetch{Records: 1, Bytes: 1}
 		p.Acquire(0, &f, g)
 		require.Len(t, f.Got, want)
-		p.Leave(0)
+		p.Leave(0, true)
 		p.Change()
 		p.Saved(0)
 	}

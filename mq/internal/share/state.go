@@ -39,7 +39,7 @@ type Run struct {
 	First, Last int64
 	Fate        Fate
 	Count       int16  // deliveries that have ended
-	Due         int64  // no delivery before this time, in milliseconds
+	Due         int64  // no delivery before this time, in milliseconds; for a dead letter its Ticket
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 }
 

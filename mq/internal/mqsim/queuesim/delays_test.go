@@ -13,22 +13,23 @@ var limits = delay.Limits{Spans: 8, Slack: 50}
 // delays is one partition of the topic of delayed messages.
 type delays struct {
 	*world
-	log      topic
-	s        *delay.Schedule
-	inRound  bool
-	skew     int64
-	messages map[string]*delayed
+	log         topic
+	s           *delay.Schedule
+	outbox      *delay.Outbox
+	own, orders producers
+	inRound     bool
+	skew        int64
+	messages    map[string]*delayed
 }
 
 type delayed struct {
 	due      int64
 	reached  bool // the clock has shown due, since the message was sent
 	arrivals int
-	excuses  int // leaders that have failed between sending it and noting that
 }
 
 func newDelays(w *world) *delays {
-	d := &delays{world: w, messages: map[string]*delayed{}}
+	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}}
 	d.load()
 	w.every(20*time.Millisecond, func() {
 		if w.calm {
@@ -55,67 +56,90 @@ func (d *delays) jump() {
 }
 
 func (d *delays) put(name []byte, wait int64) {
-	d.log.add(d.clock(), name, nil, delay.HeaderTopic, "orders", delay.HeaderPartition, "0", delay.HeaderWait, fmt.Sprint(wait))
+	d.log.add(d.clock(), name, nil, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.r.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))
 }
 
 // load is a new leader. The log is trimmed as far as it may be.
 func (d *delays) load() {
-	var last delay.Progress
+	var last delay.Plan
 	for i := range d.log {
-		if p, ok := delay.ProgressOf(&d.log[i].Record); ok {
+		if p, ok := delay.PlanOf(&d.log[i].Record); ok {
 			last = p
 		}
 	}
-	if clear(d.log[:last.Floor]); last.At > 0 {
+	if clear(d.log[:last.Start()]); last.At > 0 {
 		d.e.Mark("round resumed")
 	}
-	d.s, d.inRound = delay.New(limits, last), false
+	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Shipments), false
 }
 
-// step reads one page of a round, and sends what leaves.
+// step does one thing that a mover does, and may be its last.
 func (d *delays) step() {
-	if !d.inRound {
+	switch lines := d.outbox.Lines(d.clock()); {
+	case d.mishap(0.005):
+		d.load()
+	case d.outbox.Unsaved:
+		key, value := d.outbox.Plan(d.s.Progress).Encode()
+		d.log.add(d.clock(), key, value)
+		d.outbox.Unsaved = false
+	case len(lines) > 0:
+		for _, l := range lines {
+			l.Send(d.attempt)
+		}
+		d.outbox.Report(d.clock(), lines)
+	case d.inRound:
+		var out []delay.Leaving
+		for n := 1 + d.r.IntN(8); n > 0 && d.inRound; n-- {
+			var from int64
+			if from, d.inRound = d.s.Wants(); d.inRound {
+				out = d.s.Read(out, d.log.page(d.r, from))
+			}
+		}
+		d.outbox.Add(d.clock(), out, func(string) int { return 300 })
+	default:
 		for g := d.log.page(d.r, d.s.Indexed()); g != nil; g = d.log.page(d.r, d.s.Indexed()) {
 			d.s.Index(g)
 		}
 		d.inRound = d.s.Begin(d.clock())
-		return
 	}
-	var out []delay.Leaving
-	for n := 1 + d.r.IntN(8); n > 0 && d.inRound; n-- {
-		var from int64
-		if from, d.inRound = d.s.Wants(); d.inRound {
-			out = d.s.Read(out, d.log.page(d.r, from))
+}
+
+// attempt sends a shipment. Both partitions that messages name are the same one.
+func (d *delays) attempt(s *delay.Shipment) delay.Outcome {
+	var records []share.Record
+	for _, offset := range s.Offsets {
+		if records = append(records, d.log[offset]); d.log[offset].Raw == nil {
+			d.want(false, "offset %d was deleted before it had arrived", offset)
+			return delay.Away
 		}
 	}
-	crash := d.mishap(0.01)
-	for _, l := range out {
-		m := d.messages[string(l.Key)]
-		if crash {
-			m.excuses++
-		}
-		if !l.Ripe || d.mishap(0.05) {
-			d.put(l.Key, max(l.Due-d.clock(), 0))
-			if !l.Ripe {
-				d.e.Mark("moved")
+	if d.mishap(0.03) {
+		return []delay.Outcome{delay.Away, delay.Refused}[d.r.IntN(2)]
+	}
+	if s.Topic == "" {
+		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
+			for _, r := range records {
+				a, _ := delay.AddressOf(&r.Record)
+				if d.put(r.Key, max(max(a.Due, s.NotBefore)-d.clock(), 0)); s.NotBefore == 0 {
+					d.e.Mark("moved")
+				}
 			}
-			continue
+		})
+	}
+	return d.orders.send(d.world, s.Ticket.Spec(s.Partition), len(records), func() {
+		for _, r := range records {
+			m := d.messages[string(r.Key)]
+			m.arrivals++
+			d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
+			d.want(m.arrivals == 1, "message %s arrives twice", r.Key)
 		}
-		m.arrivals++
-		d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", l.Key, m.due-d.clock())
-		d.want(m.arrivals <= 1+m.excuses, "message %s arrives twice", l.Key)
-	}
-	if crash {
-		d.load()
-	} else {
-		d.log.add(d.clock(), []byte(delay.ProgressKey), d.s.Encode())
-	}
+	})
 }
 
 func (d *delays) final() {
 	for i := range len(d.messages) {
 		d.want(d.messages[fmt.Sprint(i)].arrivals > 0, "delayed message %d is lost", i)
 	}
-	d.want(d.s.WakeAt(d.clock()) == share.Never, "something still waits")
+	d.want(min(d.s.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
 	d.e.Count("delayed", uint64(len(d.messages)))
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -27,6 +28,9 @@ type queue struct {
 	lastKey map[string]*fact
 	leaders []*leader // the newest, and the one before it, which has not heard of that
 	epoch   int32
+	dead    producers
+	// receive, if set, takes the handling of each delivery, to run it in its turn.
+	receive func(handle func())
 }
 
 type fact struct {
@@ -35,6 +39,9 @@ type fact struct {
 	before    *fact // the last wanted one of its key
 	finished  bool  // a member has accepted it, or its letter is written
 	delivered int16
+	buried    bool
+	// With durable locks: the last one that a member was told of, by any leader.
+	lock *held
 	// What members have been told is saved:
 	over  bool
 	count int16
@@ -45,6 +52,7 @@ type fact struct {
 type leader struct {
 	epoch  int32
 	owner  uint64
+	ticket share.Ticket
 	p      *share.Partition
 	change *share.Call
 	askAt  int64
@@ -55,13 +63,15 @@ type leader struct {
 type held struct {
 	holder share.Holder // 0: given back
 	until  int64
+	told   int64 // until, as far as the member knows
 	count  int16
+	epoch  int32
 }
 
-func newQueue(w *world) *queue {
-	q := &queue{world: w, store: &store{world: w, m: share.NewStore()}, lastID: map[string]int64{}, lastKey: map[string]*fact{}}
+func newQueue(w *world, receive func(func())) *queue {
+	q := &queue{world: w, receive: receive, dead: producers{}, store: &store{world: w, m: share.NewStore()}, lastID: map[string]int64{}, lastKey: map[string]*fact{}}
 	q.set = share.Settings{
-		DeliveriesMax: int16(2 + w.r.IntN(4)), LockDuration: lock, LocksMax: 10 + w.r.IntN(50), Renew: true, DeadLetters: "dead",
+		DeliveriesMax: int16(2 + w.r.IntN(4)), LockDuration: lock, LocksMax: 10 + w.r.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.r, 0.5),
 		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
 	q.elect()
@@ -148,7 +158,7 @@ func (q *queue) keep(l *leader) {
 
 func (q *queue) claim(l *leader) {
 	owner := q.r.Uint64()
-	l.owner = owner
+	l.owner, l.ticket = owner, share.FirstTicket(q.r.Uint64())
 	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Answer) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
 			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, &q.set, a.State), map[int64]*held{}, map[int64][]func(){}
@@ -157,19 +167,28 @@ func (q *queue) claim(l *leader) {
 }
 
 func (q *queue) bury(l *leader) {
-	letters := l.p.Letters(3)
-	if len(letters) > 0 && q.mishap(0.5) {
+	letters, ticket := l.p.Letters(3)
+	switch {
+	case len(letters) == 0:
+	case ticket == 0 && q.mishap(0.5):
 		l.p.Postpone()
-		return
+	case ticket == 0:
+		l.p.Stamp(1+q.r.IntN(len(letters)), l.ticket)
+		l.ticket++
+	case q.dead.send(q.world, ticket.Spec(0), len(letters), func() { q.buried(letters) }) == delay.Arrived:
+		l.p.Buried()
 	}
+}
+
+func (q *queue) buried(letters []share.Letter) {
 	for _, letter := range letters {
 		f := q.facts[letter.Offset]
 		q.want(letter.Fate != share.Exhausted || letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax, "%+v is given up early", letter)
 		q.want(letter.Fate != share.Expired || q.now() > f.expires, "%+v has not expired", letter)
+		q.want(!f.buried, "%+v is written twice", letter)
 		q.e.Mark(fmt.Sprint("letter ", letter.Fate))
-		f.finished = true
+		f.finished, f.buried = true, true
 	}
-	l.p.Buried(len(letters))
 }
 
 func (q *queue) fetch(l *leader, h share.Holder) {
@@ -177,9 +196,10 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 		return
 	}
 	if q.mishap(0.02) {
-		l.p.Leave(h)
+		closed := sim.Chance(q.r, 0.5)
+		l.p.Leave(h, closed)
 		for _, k := range l.locks {
-			if k.holder == h {
+			if k.holder == h && (closed || !q.set.DurableLocks) {
 				k.holder = 0
 			}
 		}
@@ -189,14 +209,15 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 	for from, ok := l.p.Wants(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.p.Wants(&f) {
 		l.p.Acquire(q.now(), &f, q.log.page(q.r, from))
 		for _, d := range f.Got {
-			q.delivered(l, h, d)
+			k := q.delivered(l, h, d)
+			l.once(f.Change, func() { q.hand(l, h, d, k) })
 			offsets = append(offsets, d.Offset)
 		}
 	}
 	q.want(slices.IsSorted(offsets) && (!f.Strict || f.Records >= 0), "a fetch has got %v", offsets)
 }
 
-func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) {
+func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) *held {
 	f, now := q.facts[d.Offset], q.now()
 	q.e.Count("deliveries", 1)
 	f.delivered++
@@ -219,8 +240,36 @@ func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) {
 		f.before.over = true
 		q.e.Mark("behind its key")
 	}
-	l.locks[d.Offset] = &held{h, now + lock, d.Count}
-	q.handle(l, h, d.Offset)
+	l.locks[d.Offset] = &held{h, now + lock, now + lock, d.Count, l.epoch}
+	return l.locks[d.Offset]
+}
+
+// once tells a member something when a change is saved.
+func (l *leader) once(change int64, tell func()) {
+	if l.p.Has(change) {
+		tell()
+	} else {
+		l.saved[change] = append(l.saved[change], tell)
+	}
+}
+
+// hand gives a member its record. A durable lock holds across leaders, and every delivery that a member has begun is counted.
+func (q *queue) hand(l *leader, h share.Holder, d share.Delivery, k *held) {
+	if f := q.facts[d.Offset]; q.set.DurableLocks && k.holder != 0 && q.now() < k.told {
+		if last := f.lock; last != nil {
+			q.want(last.holder == 0 || last.told <= q.now(), "%d has two holders, under two leaders", d.Offset)
+			q.want(d.Count > last.count, "%d has the count %d again", d.Offset, d.Count)
+			if last.holder != 0 && last.epoch != k.epoch {
+				q.e.Mark("lock inherited")
+			}
+		}
+		f.lock = k
+	}
+	if q.receive == nil {
+		q.handle(l, h, d.Offset)
+	} else {
+		q.receive(func() { q.handle(l, h, d.Offset) })
+	}
 }
 
 // handle has a member give a verdict, perhaps too late.
@@ -250,6 +299,7 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	}
 	if verdict == share.Renew {
 		k.until = now + lock
+		l.once(change, func() { k.told = now + lock })
 		q.e.Mark("renewed")
 		q.handle(l, h, a.First)
 		return
@@ -258,7 +308,7 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	if k.holder, f.finished = 0, f.finished || verdict == share.Accept; a.Untouched {
 		k.count--
 	}
-	l.saved[change] = append(l.saved[change], func() {
+	l.once(change, func() {
 		f.over, f.count = f.over || verdict != share.Release, max(f.count, k.count)
 		if a.Wait > 0 {
 			f.due = max(f.due, now+a.Wait)

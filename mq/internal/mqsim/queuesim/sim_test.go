@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -26,7 +27,8 @@ func TestSim(t *testing.T) {
 		Package: "./mq/internal/mqsim/queuesim", Name: "TestSim", Seeds: seeds, RequiredSeeds: 40, Run: run,
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
-			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back",
+			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
+			"turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 		},
 	}.Test(t)
 }
@@ -45,14 +47,24 @@ type world struct {
 
 func run(e *sim.Engine) error {
 	w := &world{e: e, r: e.Rand("world")}
-	q, d := newQueue(w), newDelays(w)
 	fault := func(name string, mean time.Duration, do func()) sim.Fault {
 		return sim.Fault{Name: name, Mean: mean, Do: func(*rand.Rand) bool { do(); return true }}
 	}
-	nemesis := sim.NewNemesis(e, chaos, 60, []sim.Fault{
-		fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
-		fault("mover", time.Second, d.load), fault("clock", 4*time.Second, d.jump),
-	})
+	var faults []sim.Fault
+	var finals []func()
+	if sim.Chance(w.r, 0.2) { // these take longer, and have fewer ways to go wrong
+		p, h := newPriorities(w), newRelays(w)
+		finals, faults = []func(){p.final, h.final}, []sim.Fault{
+			fault("leader", time.Second, p.elect), fault("hub", 2*time.Second, h.move), fault("connection", time.Second, h.disconnect),
+		}
+	} else {
+		q, d := newQueue(w, nil), newDelays(w)
+		finals, faults = []func(){q.final, d.final}, []sim.Fault{
+			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
+			fault("mover", time.Second, d.load), fault("clock", 4*time.Second, d.jump),
+		}
+	}
+	nemesis := sim.NewNemesis(e, chaos, 60, faults)
 	check := func() error { return w.err }
 	if err := e.RunUntil(chaos, check); err != nil {
 		return err
@@ -62,8 +74,9 @@ func run(e *sim.Engine) error {
 	if err := e.RunUntil(chaos+heal, check); err != nil {
 		return err
 	}
-	q.final()
-	d.final()
+	for _, final := range finals {
+		final()
+	}
 	return w.err
 }
 
@@ -123,4 +136,37 @@ func (t topic) page(r *rand.Rand, from int64) *share.Page {
 		}
 	}
 	return g
+}
+
+// producers is what a partition remembers of idempotent producers that send one batch in each epoch.
+type producers map[int64]lastBatch
+
+type lastBatch struct {
+	epoch   int16
+	records int
+}
+
+// send offers the partition a batch, and calls appended if it is new there. The batch or its answer may be lost or late.
+func (p producers) send(w *world, spec batch.Spec, records int, appended func()) delay.Outcome {
+	arrive := func() delay.Outcome {
+		switch last, known := p[spec.ProducerID]; {
+		case !known || last.epoch < spec.ProducerEpoch:
+			p[spec.ProducerID] = lastBatch{spec.ProducerEpoch, records}
+			appended()
+		case last.epoch > spec.ProducerEpoch:
+			w.e.Mark("ticket fenced")
+			return delay.Fenced
+		default:
+			w.want(last.records == records, "a ticket has %d records, and then %d", last.records, records)
+			w.e.Mark("ticket repeated")
+		}
+		return delay.Arrived
+	}
+	if !w.mishap(0.05) {
+		return arrive()
+	}
+	if w.mishap(0.6) {
+		w.travel(func() { arrive() })
+	}
+	return delay.Unknown
 }

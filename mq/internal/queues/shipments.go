@@ -1,0 +1,158 @@
+package queues
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+	"strconv"
+	"sync"
+
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// send takes messages to their partitions, or back into this log.
+func (m *mover) send(out []delay.Leaving) error {
+	img := m.s.cfg.Cluster.Image()
+	m.outbox.Add(millis(), out, func(topic string) int {
+		if t := img.Topics[topic]; t != nil {
+			return m.s.cfg.Cluster.Rules(img, t).BatchBytesMax
+		}
+		return delay.MessageBytesMax
+	})
+	read := make(map[int64]*share.Record, len(out))
+	for _, l := range out {
+		read[l.Offset] = l.Record
+	}
+	return m.ship(read)
+}
+
+// ship works the outbox off, but for shipments in doubt. read has the records that need not be read again.
+func (m *mover) ship(read map[int64]*share.Record) error {
+	for {
+		if m.outbox.Unsaved {
+			var b batch.Builder
+			key, value := m.outbox.Plan(m.Progress).Encode()
+			if err := b.Append(millis(), key, value, nil); err != nil {
+				return err
+			}
+			if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
+				return err
+			}
+			m.outbox.Unsaved = false
+		}
+		lines := m.outbox.Lines(millis())
+		if len(lines) == 0 {
+			return nil
+		}
+		var wg sync.WaitGroup
+		var own error // one line is for this log
+		for _, line := range lines {
+			wg.Go(func() {
+				line.Send(func(s *delay.Shipment) delay.Outcome {
+					err := m.attempt(s, read)
+					switch outcome := outcomeOf(err); {
+					case outcome == delay.Arrived || outcome == delay.Fenced:
+					case s.Topic == "":
+						own = err
+					case m.s.ctx.Err() == nil:
+						m.s.cfg.Logger.Warn("delayed messages cannot be appended, and are tried again", "topic", s.Topic, "partition", s.Partition, "err", err)
+					}
+					return outcomeOf(err)
+				})
+			})
+		}
+		if wg.Wait(); own != nil {
+			return own
+		}
+		m.outbox.Report(millis(), lines)
+	}
+}
+
+// appendOwn appends to this log while the mover's epoch lasts.
+func (m *mover) appendOwn(records []byte) error {
+	result := make(chan kerr.Code, 1)
+	m.own.Append(m.epoch, records, 0, func(_ int64, code kerr.Code) { result <- code })
+	select {
+	case code := <-result:
+		return errorOf(code)
+	case <-m.s.ctx.Done():
+		return m.s.ctx.Err()
+	}
+}
+
+func (m *mover) attempt(s *delay.Shipment, read map[int64]*share.Record) (err error) {
+	t := m.s.cfg.Cluster.Image().Topics[s.Topic]
+	if s.Topic != "" && (t == nil || len(t.Partitions) == 0) {
+		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", s.Topic, "messages", len(s.Offsets))
+		return nil
+	}
+	if read[s.Offsets[0]] == nil {
+		if read, err = m.reread(s.Offsets); err != nil {
+			return err
+		}
+	}
+	var b batch.Builder
+	now := millis()
+	for _, offset := range s.Offsets {
+		var next message
+		if r := read[offset]; r == nil { // an administrator has deleted it
+			continue
+		} else if s.Topic != "" {
+			next = messageOf(r, delay.HeaderPrefix)
+		} else {
+			a, _ := delay.AddressOf(&r.Record)
+			next = messageOf(r, delay.HeaderWait)
+			next.add(delay.HeaderWait, strconv.FormatInt(max(a.Due, s.NotBefore, now)-now, 10))
+		}
+		if err := b.Append(now, next.key, next.value, next.headers); err != nil {
+			return err
+		}
+	}
+	// The partition as it was named is the lane: in a topic that has become smaller, two lines lead to one partition.
+	switch records := b.Build(s.Ticket.Spec(s.Partition)); {
+	case b.Count() == 0:
+		return nil
+	case s.Topic == "":
+		return m.appendOwn(records)
+	default:
+		return m.s.produce(t.Name, s.Partition%int32(len(t.Partitions)), records)
+	}
+}
+
+// reread returns copies of records, which keep no pages in memory.
+func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
+	read := make(map[int64]*share.Record, len(offsets))
+	var g *page
+	for _, offset := range slices.Sorted(slices.Values(offsets)) {
+		if !g.covers(offset) {
+			var code kerr.Code
+			if g, code = readPage(m.log, m.epoch, offset, spanBytes, false); g == nil {
+				return nil, fmt.Errorf("offset %d cannot be read: %v", offset, code)
+			}
+		}
+		if r := g.At(offset); r != nil {
+			clone := batch.NewReader(g.batches[r.Batch].Header, slices.Clone(r.Raw))
+			clone.Next()
+			read[offset] = &share.Record{Record: clone.Record()}
+		}
+	}
+	return read, nil
+}
+
+// outcomeOf says what an append's error, which may be nil, means for its batch.
+func outcomeOf(err error) delay.Outcome {
+	switch code, answered := errors.AsType[codeError](err); {
+	case err == nil:
+		return delay.Arrived
+	case errors.Is(err, errNoLeader), code.Code == kerr.NotEnoughReplicas:
+		return delay.Away
+	case code.Code == kerr.InvalidProducerEpoch:
+		return delay.Fenced
+	case answered && !code.Retriable():
+		return delay.Refused
+	}
+	return delay.Unknown
+}
