@@ -38,7 +38,8 @@ type requestReader struct {
 	writes  slab[clientWrite]
 	txns    byteSlab
 	tally   tally
-	taken   int // requests of what was read last
+	taken   int  // requests of what was read last
+	synced  bool // the leader has answered a sync that was asked after the last read
 
 	stranger bool // see admit
 	attempt  saslAttempt
@@ -65,7 +66,7 @@ func (q *requestReader) serve() error {
 		}
 		q.tell()
 		q.flush()
-		q.taken = 0
+		q.taken, q.synced = 0, false
 		q.c.waitForRoom()
 		if err := q.fill(); err != nil {
 			if nowait.HungUp(err) {
@@ -377,7 +378,8 @@ func (q *requestReader) unknown(h *jute.RequestHeader) error {
 var errUnknownOp = errors.New("zk: client sent an unknown operation")
 
 // sync waits until this server has seen all that was committed when the leader
-// was asked. Nothing of this client goes on meanwhile.
+// was asked. Nothing of this client goes on meanwhile. Syncs that one read brought
+// share the answer: the client had sent them all before the leader was asked.
 func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	path := strings.Clone(body.String())
 	if body.Err() != nil {
@@ -387,9 +389,12 @@ func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	if !q.c.waitIdle() {
 		return io.EOF
 	}
-	o, ok := q.c.s.ask(q.c.ctx, &submission{kind: workSync, session: q.c.session})
-	if !ok || o.code != jute.CodeOK {
-		return fmt.Errorf("%w: sync: %w", errRejected, o.code)
+	if !q.synced {
+		o, ok := q.c.s.ask(q.c.ctx, &submission{kind: workSync, session: q.c.session})
+		if !ok || o.code != jute.CodeOK {
+			return fmt.Errorf("%w: sync: %w", errRejected, o.code)
+		}
+		q.synced = true
 	}
 	q.c.reply(h.Xid, jute.CodeOK, &jute.SyncResponse{Path: path})
 	return nil

@@ -111,7 +111,9 @@ func (st *serverStats) proposed(n int) {
 	size := int64(n) + 1
 	st.proposals.Add(1)
 	st.proposalLast.Store(size)
-	st.proposalMost.Store(max(st.proposalMost.Load(), size))
+	if size > st.proposalMost.Load() {
+		st.proposalMost.Store(size)
+	}
 	if least := st.proposalLeast.Load(); least == 0 || size < least {
 		st.proposalLeast.Store(size)
 	}

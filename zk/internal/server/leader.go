@@ -33,6 +33,7 @@ type leadership struct {
 	token    uint64
 	backlog  []admitted // waits for room in the protocol's queue
 	lastTime int64      // ms, of the newest entry
+	timed    bool       // the clock was read for it in this round of the loop
 	secret   bool       // proposed
 	entries  byteSlab
 }
@@ -388,7 +389,9 @@ func (s *loop) reap(now time.Duration) {
 // leaderTime is the time that the next entry bears, in ms since 1970: the clock of
 // this leader, but never before an earlier entry's of its epoch.
 func (s *loop) leaderTime() int64 {
-	s.lead.lastTime = max(s.lead.lastTime, time.Now().UnixMilli())
+	if !s.lead.timed {
+		s.lead.lastTime, s.lead.timed = max(s.lead.lastTime, time.Now().UnixMilli()), true
+	}
 	return s.lead.lastTime
 }
 

@@ -81,6 +81,9 @@ func (s *loop) run() {
 	var events []event
 	s.drain()
 	for {
+		if s.lead != nil {
+			s.lead.timed = false
+		}
 		few, first := true, zab.ServerID(0)
 		select {
 		case <-s.ctx.Done():

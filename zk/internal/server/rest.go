@@ -91,7 +91,7 @@ func (e *event) signOfLife() bool {
 
 // hear notes that the client lives. The first connection to do so since touchSessions tells the loop.
 func (c *conn) hear() {
-	if !c.heard.Swap(true) && !c.s.heard.Swap(true) {
+	if !c.heard.Load() && !c.heard.Swap(true) && !c.s.heard.Swap(true) {
 		c.s.inbox.push(event{kind: eventClientHeard})
 	}
 }

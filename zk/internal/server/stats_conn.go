@@ -34,7 +34,9 @@ func (l *latencies) observe(v, n int64) {
 	l.count.Add(n)
 	l.sum.Add(v * n)
 	l.last.Store(v)
-	l.most.Store(max(l.most.Load(), v))
+	if v > l.most.Load() {
+		l.most.Store(v)
+	}
 	if least := l.least.Load(); least == 0 || v+1 < least {
 		l.least.Store(v + 1)
 	}

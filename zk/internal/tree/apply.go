@@ -109,10 +109,14 @@ func (t *Tree) rollBack() {
 
 // checkSession reports whether the caller's session may write.
 func (t *Tree) checkSession(txn *Txn) jute.Code {
-	if txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0 || t.session(txn.Session) != nil {
+	if txn.Features&(FeatureInternal|FeatureLocalSession) != 0 || txn.Session == 0 || txn.Session == t.lastSession {
 		return jute.CodeOK
 	}
-	return jute.CodeSessionExpired
+	if t.session(txn.Session) == nil {
+		return jute.CodeSessionExpired
+	}
+	t.lastSession = txn.Session
+	return jute.CodeOK
 }
 
 // checkACL reports whether the caller has perm under a.

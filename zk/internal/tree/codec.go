@@ -118,7 +118,9 @@ func appendOp(dst []byte, o *jute.Op) []byte {
 // reused. The error wraps ErrMalformed or ErrUnknownVersion; t is then undefined.
 func DecodeTxn(b []byte, t *Txn) error {
 	d := decoder{buf: b}
-	*t = Txn{Auth: t.Auth[:0], Ops: t.Ops[:0], Op: jute.Op{ACL: t.Op.ACL[:0]}}
+	auth, ops, acl := t.Auth[:0], t.Ops[:0], t.Op.ACL[:0]
+	*t = Txn{} // in place: a literal that reads t is built aside and copied
+	t.Auth, t.Ops, t.Op.ACL = auth, ops, acl
 	t.Version = d.byte()
 	if d.err == nil && (t.Version == 0 || t.Version > ApplyVersion) {
 		return fmt.Errorf("%w: %d, this server knows up to %d", ErrUnknownVersion, t.Version, ApplyVersion)
@@ -201,6 +203,10 @@ func (d *decoder) fixed64() int64 {
 }
 
 func (d *decoder) uvarint() uint64 {
+	if b := d.buf; len(b) > 0 && b[0] < 0x80 {
+		d.buf = d.buf[1:]
+		return uint64(b[0])
+	}
 	v, n := binary.Uvarint(d.buf)
 	if n <= 0 {
 		d.fail("bad number")
@@ -259,6 +265,10 @@ func (d *decoder) bytes(n uint64) []byte {
 }
 
 func (d *decoder) text() string {
+	if b := d.buf; len(b) > 1 && b[0] < 0x80 && int(b[0]) < len(b) {
+		d.buf = d.buf[1+int(b[0]):]
+		return unsafe.String(&b[1], b[0])
+	}
 	b := d.bytes(d.uvarint())
 	return unsafe.String(unsafe.SliceData(b), len(b))
 }
@@ -286,7 +296,9 @@ func (d *decoder) acl(list []jute.ACL) []jute.ACL {
 }
 
 func (d *decoder) op(o *jute.Op) {
-	*o = jute.Op{ACL: o.ACL[:0]}
+	acl := o.ACL[:0]
+	*o = jute.Op{}
+	o.ACL = acl
 	o.Type, o.Path = jute.OpCode(d.byte()), d.text()
 	switch o.Type {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:

@@ -23,13 +23,12 @@ func mix(a, b uint64) uint64 {
 // hashBytes hashes s, in the manner of wyhash: 16 bytes a multiplication.
 func hashBytes[T string | []byte](s T) uint64 {
 	h := uint64(len(s)) ^ mixC
-	var tail [16]byte
 	for len(s) > 16 {
-		copy(tail[:], s[:16])
-		h = mix(binary.LittleEndian.Uint64(tail[:8])^mixA, binary.LittleEndian.Uint64(tail[8:])^h)
+		b := []byte(s[:16])
+		h = mix(binary.LittleEndian.Uint64(b)^mixA, binary.LittleEndian.Uint64(b[8:])^h)
 		s = s[16:]
 	}
-	tail = [16]byte{}
+	var tail [16]byte
 	copy(tail[:], s)
 	return mix(binary.LittleEndian.Uint64(tail[:8])^mixA^h, binary.LittleEndian.Uint64(tail[8:])^mixB)
 }

@@ -1,7 +1,6 @@
 package tree
 
 import (
-	"bytes"
 	"strconv"
 	"strings"
 
@@ -89,7 +88,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	}
 	e.parent = pe
 	v := &version{znode: znode{
-		data: bytes.Clone(op.Data), acl: acl, kind: kind,
+		data: cloneData(op.Data), acl: acl, kind: kind,
 		czxid: t.zxid, mzxid: t.zxid, pzxid: t.zxid, ctime: txn.Time, mtime: txn.Time,
 	}}
 	switch kind {
@@ -270,8 +269,7 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	}
 	v = t.writable(e)
 	t.stats.DataBytes += diff
-	v.data = bytes.Clone(op.Data)
-	v.dataSum = hashData(v.data)
+	v.data, v.dataSum = cloneData(op.Data), hashData(op.Data)
 	v.version, v.mzxid, v.mtime = next, t.zxid, txn.Time
 	t.resum(e, v)
 	res.Path, res.Stat = e.path, v.stat()
@@ -330,4 +328,14 @@ func (t *Tree) check(txn *Txn, op *jute.Op) jute.Code {
 	}
 	_, code := nextVersion(v.version, op.Version)
 	return code
+}
+
+// cloneData is bytes.Clone without its detour through append.
+func cloneData(b []byte) []byte {
+	if b == nil {
+		return nil
+	}
+	c := make([]byte, len(b))
+	copy(c, b)
+	return c
 }

@@ -42,6 +42,7 @@ func (t *Tree) closeSession(id int64, res *Result) {
 	if e == nil {
 		return
 	}
+	t.lastSession = 0
 	doomed := e.head.Load().kids.after(t.doomed[:0], nil, e.head.Load().kids.len()+1)
 	for _, d := range doomed {
 		t.deleteNode(d, d.head.Load(), res)

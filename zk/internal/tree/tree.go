@@ -37,6 +37,8 @@ type Tree struct {
 	pathBuf []byte
 	doomed  []*entry // by a closeSession
 
+	lastSession int64 // the last one found open, or 0: a session's writes come in runs
+
 	quotas     map[string]quota // by the path that they are on; nil: none
 	quotasUndo []quotaUndo      // of the current multi
 
