@@ -51,10 +51,12 @@ func (k coordinatorKind) is(t Target) coordinatorKind {
 
 var (
 	oursInMemory    = coordinatorKind{name: "vivarium in memory", start: startOurs(false, false)}
+	oursAlone       = coordinatorKind{name: "one server, not replicated", start: startAlone}
 	oursOverTCP     = coordinatorKind{name: "vivarium", start: startOurs(true, false)}
 	oursOnDisk      = coordinatorKind{name: "vivarium, fsync", start: startOurs(true, true)}
 	raftInMemory    = coordinatorKind{name: "hashicorp/raft", role: Peer, start: startRaft(false)}
 	null            = coordinatorKind{name: "null server", role: Ceiling, start: startNull}
+	nullInMemory    = coordinatorKind{name: "null server", role: Ceiling, start: startNullInMemory}
 	zookeeper       = coordinatorKind{name: "ZooKeeper", role: Peer, start: startApache(false)}
 	zookeeperOnDisk = coordinatorKind{name: "ZooKeeper, fsync", role: Peer, start: startApache(true)}
 	etcd            = coordinatorKind{name: "etcd", role: Peer, start: startEtcd(false)}
@@ -90,19 +92,19 @@ func zkRows() []Row {
 	disk := func(name, title, unit string, work coordinatorWork, t Target) Row {
 		return row("fsync/"+name, title+", TCP, fsync", unit, work, oursOnDisk.is(t), zookeeperOnDisk, etcdOnDisk)
 	}
-	memory := func(name, title, unit string, work coordinatorWork, t Target) Row {
-		return row("memory/"+name, title+", in process", unit, work, oursInMemory.is(t), raftInMemory)
+	memory := func(name, title, unit string, work coordinatorWork, t Target, more ...coordinatorKind) Row {
+		return row("memory/"+name, title+", in process", unit, work, append([]coordinatorKind{oursInMemory.is(t), raftInMemory, nullInMemory}, more...)...)
 	}
 	return []Row{
 		memory("set-1-leader", "set, 1 client on the leader, p50", "µs", oneClient(0, doSet), Target{Ratio: 1.7, Figure: "15"}),
 		memory("set-1-follower", "set, 1 client on a follower, p50", "µs", oneClient(1, doSet), Target{Ratio: 1, Figure: "25"}),
-		memory("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 3.2, Figure: "250k"}),
-		memory("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 3.8, Figure: "250k"}),
+		memory("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 3.2, Figure: "250k"}, oursAlone),
+		memory("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 3.8, Figure: "250k"}, oursAlone),
 		memory("read-64", "linearizable get (ours: sync and get), 64 goroutines", rate, goroutines(64, doRead), Target{}),
 		row("memory/get-64", "get, 64 goroutines, in process", rate, goroutines(64, doGet),
-			oursInMemory.is(Target{Figure: "1M"}), coordinatorKind{name: "map and mutex", role: Ceiling, start: startRaft(false)}),
-		row("memory/pipelined-set", "set, 6 pipelined sessions, in process", rate, pipeline(doGoSet), oursInMemory.is(Target{Figure: "300k"})),
-		row("memory/pipelined-get", "get, 6 pipelined sessions, in process", rate, pipeline(doGoGet), oursInMemory.is(Target{Figure: "1.5M"})),
+			oursInMemory.is(Target{Ratio: 0.8, OfCeiling: true, Figure: "1M"}), nullInMemory),
+		row("memory/pipelined-set", "set, 6 pipelined sessions, in process", rate, pipeline(doGoSet), oursInMemory.is(Target{Figure: "300k"}), nullInMemory),
+		row("memory/pipelined-get", "get, 6 pipelined sessions, in process", rate, pipeline(doGoGet), oursInMemory.is(Target{Figure: "1.5M"}), nullInMemory),
 		tcp("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet), Target{Ratio: 8, Figure: "65"}, etcd),
 		tcp("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 5, Figure: "60k"}, etcd),
 		tcp("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 5, Figure: "80k"}, etcd),
@@ -113,7 +115,7 @@ func zkRows() []Row {
 		row("tcp/watch-1000", "watch: 1 set → 1,000 sessions, the last one, TCP, no fsync", "ms", fanOut,
 			oursOverTCP.is(Target{Ratio: 0.83, OfCeiling: true}), zookeeper, null),
 		row("memory/watch-1000", "watch: 1 set → 1,000 sessions, the last one, in process", "ms", fanOut,
-			oursInMemory.is(Target{Figure: "1"})),
+			oursInMemory.is(Target{Ratio: 0.83, OfCeiling: true, Figure: "1"}), nullInMemory),
 		disk("set-1", "set, 1 client, p50", "µs", oneOnEach(doSet), Target{Ratio: 1.8, Figure: "500"}),
 		disk("set-64", "set, 64 goroutines", rate, goroutines(64, doSet), Target{Ratio: 5, Figure: "45k"}),
 		disk("set-256", "set, 256 goroutines", rate, goroutines(256, doSet), Target{Ratio: 4.5, Figure: "60k"}),

@@ -14,6 +14,7 @@ import (
 // over a map: no replication, no sessions, no order among clients. It is what
 // the protocol and the client cost alone.
 type nullServer struct {
+	network  zk.Network
 	listener net.Listener
 	conns    sync.WaitGroup
 
@@ -32,13 +33,19 @@ type nullConn struct {
 	out []byte     // of the reader's goroutine
 }
 
-func startNull(ctx context.Context, _ *Env) (coordinator, error) {
-	l, err := (&tcp{}).Listen(ctx, "tcp", "127.0.0.1:0")
+func startNull(ctx context.Context, _ *Env) (coordinator, error) { return startNullOn(ctx, &tcp{}) }
+
+func startNullInMemory(ctx context.Context, _ *Env) (coordinator, error) {
+	return startNullOn(ctx, zk.NewMemoryNetwork())
+}
+
+func startNullOn(ctx context.Context, network zk.Network) (coordinator, error) {
+	l, err := network.Listen(ctx, "tcp", "127.0.0.1:0")
 	if err != nil {
 		return nil, err
 	}
 	s := &nullServer{
-		listener: l, data: make(map[string][]byte), watches: make(map[string][]*nullConn), open: make(map[*nullConn]struct{}),
+		network: network, listener: l, data: make(map[string][]byte), watches: make(map[string][]*nullConn), open: make(map[*nullConn]struct{}),
 	}
 	s.conns.Go(s.accept)
 	return s, nil
@@ -47,7 +54,7 @@ func startNull(ctx context.Context, _ *Env) (coordinator, error) {
 func (s *nullServer) leader() int { return 0 }
 
 func (s *nullServer) connect(ctx context.Context, _ int) (session, error) {
-	return connectZK(ctx, zk.ClientConfig{Servers: []string{s.listener.Addr().String()}})
+	return connectZK(ctx, zk.ClientConfig{Servers: []string{s.listener.Addr().String()}, Network: s.network})
 }
 
 func (s *nullServer) Close() error {
@@ -175,7 +182,9 @@ func (s *nullServer) answer(c *nullConn, frame []byte) error {
 		s.data[string(path)] = append([]byte(nil), data...)
 		c.out = append(c.out, make([]byte, nullStatBytes)...)
 		s.tell(string(path))
-	case 11, 0xfffffff5: // ping, closeSession
+	case 9: // sync
+		c.out = append(binary.BigEndian.AppendUint32(c.out, uint32(len(path))), path...)
+	case 11, 17, 0xfffffff5: // ping, checkWatches (a client's first request), closeSession
 	default:
 		return errNull
 	}

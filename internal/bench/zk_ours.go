@@ -44,6 +44,15 @@ func startOurs(overTCP, onDisk bool) func(context.Context, *Env) (coordinator, e
 	}
 }
 
+// startAlone starts one server in memory: all the work of a write but replication.
+func startAlone(ctx context.Context, _ *Env) (coordinator, error) {
+	e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1})
+	if err != nil {
+		return nil, err
+	}
+	return &ourEnsemble{e, func() error { return nil }}, nil
+}
+
 // withPlacesToSync does what zk.Config.DataDir advises, until undo is called.
 func withPlacesToSync(undo func() error) func() error {
 	before := runtime.GOMAXPROCS(runtime.NumCPU() + 2)
