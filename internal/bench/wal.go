@@ -5,8 +5,10 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // walLog is an open write-ahead log.
@@ -45,12 +47,14 @@ type walKind struct {
 }
 
 var walKinds = []walKind{
-	{"vivarium", Ours, true, true, openOurs},
+	{"vivarium", Ours, true, true, openOurs(vfs.OS)},
 	{"tidwall/wal", Peer, true, true, openTidwall},
 	{"etcd wal", Peer, true, false, openEtcd},
 	{"raft-wal", Peer, false, false, openRaftWAL},
 	{"raw file", Ceiling, true, true, openRaw},
 }
+
+var walMapped = walKind{"vivarium on vfs.Mapped", Ours, true, true, openOurs(vfs.Mapped)}
 
 const (
 	walBatch   = 100 // records of one append in the batched rows
@@ -73,9 +77,9 @@ const (
 type walWork func(env *Env, l walLog) (float64, error)
 
 func walRows() []Row {
-	row := func(name, title, unit string, syncs syncing, trimmed bool, target Target, work walWork) Row {
+	row := func(name, title, unit string, syncs syncing, trimmed bool, target Target, work walWork, more ...walKind) Row {
 		r := Row{Name: "wal/" + name, Title: "WAL: " + title, Unit: unit, Lower: unit == "µs"}
-		for _, k := range walKinds {
+		for _, k := range slices.Concat(walKinds, more) {
 			if syncs == never && !k.unsynced || trimmed && !k.trims {
 				continue
 			}
@@ -106,7 +110,8 @@ func walRows() []Row {
 	return []Row{
 		row("append-100B", "append 100 B, no sync, 100 at a time", rate, never, false, Target{Value: 8e6}, walAppend(100, walBatch)),
 		row("append-1KB", "append 1 KB, no sync, 100 at a time", rate, never, false, Target{Value: 2e6}, walAppend(1000, walBatch)),
-		row("append-100B-single", "append 100 B, no sync, one at a time", rate, never, false, Target{Value: 1.5e6}, walAppend(100, 1)),
+		row("append-100B-single", "append 100 B, no sync, one at a time", rate, never, false, Target{Value: 1.5e6}, walAppend(100, 1), walMapped),
+		row("append-1KB-single", "append 1 KB, no sync, one at a time", rate, never, false, Target{}, walAppend(1000, 1), walMapped),
 		row("recycle-100B", "append 100 B, no sync, 100 at a time, trimmed", rate, never, true, Target{Value: 8e6}, walTrimmed(100, walBatch)),
 		row("recycle-1KB", "append 1 KB, no sync, 100 at a time, trimmed", rate, never, true, Target{Value: 2e6}, walTrimmed(1000, walBatch)),
 		row("sync-1", "append 100 B, sync each, 1 goroutine, p50", "µs", always, false, Target{Ratio: 0.95, OfCeiling: true}, walPut(100, 1)),
@@ -212,9 +217,11 @@ type ourLog struct {
 	batch   []wal.Record
 }
 
-func openOurs(dir string, o walOptions) (walLog, error) {
-	l, err := wal.Open(dir, wal.Config{SegmentBytes: o.segmentBytes})
-	return &ourLog{log: l, durable: o.durable}, err
+func openOurs(disk vfs.FS) func(string, walOptions) (walLog, error) {
+	return func(dir string, o walOptions) (walLog, error) {
+		l, err := wal.Open(dir, wal.Config{FS: disk, SegmentBytes: o.segmentBytes})
+		return &ourLog{log: l, durable: o.durable}, err
+	}
 }
 
 func (o *ourLog) Append(records [][]byte) error {

@@ -1,5 +1,6 @@
 // Package vfs is the disk as the logs of this module see it: the operating
-// system's ([OS]), or one in memory ([Mem]) that can lose power.
+// system's ([OS]), or one in memory ([Mem]) that can lose power. [Mapped] is OS
+// with cheaper small writes.
 //
 // [FS] and [File] name the few operations that a durable log needs, with the
 // two that make things durable spelled out: [File] Sync for what a file holds,

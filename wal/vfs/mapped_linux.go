@@ -1,0 +1,126 @@
+package vfs
+
+import (
+	"runtime/debug"
+	"sync"
+	"sync/atomic"
+	"syscall"
+)
+
+const (
+	// windowBytes is how much of a file is mapped at a time.
+	windowBytes = 1 << 20
+	// storeBytesMax is the longest write that goes through the mapping. Each page costs
+	// a fault, which has to be shared by several writes.
+	storeBytesMax = 1280
+	// storeAfter is how many small writes after a Sync are system calls still: each
+	// Sync makes the next store a fault.
+	storeAfter = 16
+)
+
+// mappedFile stores small writes that lie within the file into a mapping. Whatever goes
+// wrong with that, the write is made by a system call, which reports the reason.
+type mappedFile struct {
+	osFile
+	small atomic.Int32 // writes since the last Sync, up to storeAfter
+
+	mu struct {
+		sync.Mutex
+		window []byte // nil: none
+		base   int64  // where it begins in the file
+		size   int64  // the file is at least so long
+		off    bool   // closed, or mapping has failed
+	}
+}
+
+func mapWrites(f osFile) File { return &mappedFile{osFile: f} }
+
+func (f *mappedFile) WriteAt(p []byte, off int64) (int, error) {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	switch {
+	case len(p) > storeBytesMax || off < 0 || f.mu.off:
+	case f.small.Load() < storeAfter:
+		f.small.Add(1)
+	case f.storeLocked(p, off):
+		return len(p), nil
+	}
+	n, err := f.osFile.WriteAt(p, off)
+	if n > 0 {
+		f.mu.size = max(f.mu.size, off+int64(n))
+	}
+	return n, err
+}
+
+// storeLocked reports whether it has written p through the mapping.
+func (f *mappedFile) storeLocked(p []byte, off int64) bool {
+	at, n := off%windowBytes, int64(len(p))
+	if f.mu.window == nil || f.mu.base != off-at {
+		f.mu.off = f.mapLocked(off-at) != nil
+	}
+	if f.mu.off || at+n > windowBytes || off > f.mu.size-n {
+		return false
+	}
+	f.mu.off = !store(f.mu.window[at:], p)
+	return !f.mu.off
+}
+
+// store copies into a mapping. It returns false after a fault: an I/O error, a full
+// disk, or a file that another process has cut.
+func store(dst, src []byte) (ok bool) {
+	was := debug.SetPanicOnFault(true)
+	defer func() {
+		debug.SetPanicOnFault(was)
+		ok = recover() == nil
+	}()
+	copy(dst, src)
+	return true
+}
+
+func (f *mappedFile) mapLocked(base int64) (err error) {
+	f.unmapLocked()
+	if f.mu.size, err = f.Size(); err != nil {
+		return err
+	}
+	f.mu.base = base
+	return control(f.File, "mmap", func(fd int) (err error) {
+		f.mu.window, err = syscall.Mmap(fd, base, windowBytes, syscall.PROT_READ|syscall.PROT_WRITE, syscall.MAP_SHARED)
+		return err
+	})
+}
+
+func (f *mappedFile) unmapLocked() {
+	if f.mu.window != nil {
+		_ = syscall.Munmap(f.mu.window) // fails only for what is no mapping
+		f.mu.window = nil
+	}
+}
+
+// Sync covers the mapping too: its pages are those of the page cache.
+func (f *mappedFile) Sync() error {
+	f.small.Store(0)
+	return f.osFile.Sync()
+}
+
+func (f *mappedFile) Truncate(size int64) error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.unmapLocked() // the next mapping asks for the size
+	return f.osFile.Truncate(size)
+}
+
+// DropCache implements CacheDropper. The kernel keeps pages that are mapped.
+func (f *mappedFile) DropCache() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.unmapLocked()
+	return f.osFile.DropCache()
+}
+
+func (f *mappedFile) Close() error {
+	f.mu.Lock()
+	defer f.mu.Unlock()
+	f.unmapLocked()
+	f.mu.off = true
+	return f.osFile.Close()
+}
