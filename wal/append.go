@@ -23,6 +23,10 @@ const (
 	preallocMin     = 64 << 10
 	preallocDefault = 4 << 20
 	preallocUpTo    = 256 << 10
+	// The disk takes those zeros and then the records. That costs more than it saves
+	// while syncs carry more than bulkSyncBytes, on average over about syncsAveraged.
+	bulkSyncBytes = 96 << 10
+	syncsAveraged = 8
 	// In a log that nobody syncs, zeros up to the next multiple of a step precede
 	// a write behind the end of the file: the system keeps in one piece what is
 	// written in one piece, and writes into that cost half as much as many small
@@ -117,13 +121,8 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	l.writing = true
 	w := &l.w
 	w.begin(l.activeLocked(), payload+len(recs)*(recHeaderBytes+recAlign))
-	prealloc := l.prealloc
-	if prealloc > 0 && !l.syncing {
-		w.aheadTo = l.segmentBytes
-	}
-	if !l.syncing || payload > preallocUpTo {
-		prealloc = 0
-	}
+	var prealloc int64
+	prealloc, w.aheadTo = l.planZerosLocked(payload, len(recs))
 	l.mu.Unlock()
 
 	err = l.write(w, recs, prealloc)
@@ -159,6 +158,25 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 		l.idleCond.Broadcast()
 	}
 	return err
+}
+
+// planZerosLocked says which zeros go with an append: the greatest step of those
+// that make syncs cheaper, or up to where those may go that make writes cheaper.
+func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
+	switch {
+	case l.prealloc <= 0:
+	case !l.syncing:
+		if payload/aheadStepLong < records { // a longer record is one piece by itself
+			aheadTo = l.segmentBytes
+		}
+	case l.syncBytes > bulkSyncBytes:
+		if payload < aheadLong {
+			aheadTo = l.segmentBytes
+		}
+	case payload <= preallocUpTo:
+		prealloc = l.prealloc
+	}
+	return prealloc, aheadTo
 }
 
 // checkRecords returns the payloads' length together.

@@ -29,8 +29,8 @@ type Config struct {
 	SegmentBytes int64
 	// PreallocateBytes is how far ahead of the records zeros are written once
 	// the log is being synced, which makes a sync cheaper. The step begins at
-	// 64 KiB and doubles up to this. 0: 4 MiB on a disk, none on vfs.Mem;
-	// negative: none.
+	// 64 KiB and doubles up to this; logs with large syncs do without.
+	// 0: 4 MiB on a disk, none on vfs.Mem; negative: none.
 	PreallocateBytes int64
 	// Flusher serves SyncAsync and bounds open files. Thousands of logs may
 	// share one; whoever made it closes it after the logs. nil: one of the

@@ -103,10 +103,11 @@ type logState struct {
 	hasSynced   bool
 
 	async     asyncQueue
-	scheduled bool // in the flusher's queue or being served
-	wantFlush bool // a flush that nobody waits for
-	orphaned  bool // the flusher was closed too early: callers serve themselves
-	syncing   bool // somebody asked for durability since Open
+	scheduled bool  // in the flusher's queue or being served
+	wantFlush bool  // a flush that nobody waits for
+	orphaned  bool  // the flusher was closed too early: callers serve themselves
+	syncing   bool  // somebody asked for durability since Open
+	syncBytes int64 // what recent syncs made durable: a moving average
 
 	tail  chan struct{} // closed at the next append; nil: nobody waits
 	stats Stats

@@ -6,6 +6,7 @@ import (
 	"io"
 	"math/rand/v2"
 	"slices"
+	"sync/atomic"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -99,4 +100,42 @@ func TestZerosAhead(t *testing.T) {
 	}
 	require.Positive(t, zeroed)
 	require.Positive(t, images)
+}
+
+// Zeros double what is written, so they go only with writes and syncs that they make cheaper.
+func TestZerosOnlyWhereTheyPay(t *testing.T) {
+	var written atomic.Int64
+	l := openT(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+		if op.Kind == vfs.OpWrite {
+			written.Add(int64(op.Len))
+		}
+		return nil
+	}), Config{PreallocateBytes: preallocMin})
+	defer l.Close()
+	for _, c := range []struct {
+		bytes, appends int
+		sync           bool
+		factor         float64
+	}{
+		{aheadStepLong, 1, false, 1},
+		{40_000, 1, false, 2},
+		{40_000, 4, true, 1},
+		{10_000, 1, true, 2},
+		{150_000, 1, true, 1},
+	} {
+		const rounds = 3 * syncsAveraged
+		payload := make([]byte, c.bytes)
+		for i := range 2 * rounds {
+			if i == rounds { // the average has settled
+				written.Store(0)
+			}
+			for range c.appends {
+				require.NoError(t, l.Append(Record{l.Next(), payload}))
+			}
+			if c.sync {
+				require.NoError(t, l.Sync())
+			}
+		}
+		require.InDelta(t, c.factor, float64(written.Load())/float64(rounds*c.appends*c.bytes), 0.3, "%+v", c)
+	}
 }

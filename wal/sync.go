@@ -212,6 +212,7 @@ func (l *Log) flushTokenLocked() error {
 	}
 	active, crowded := l.activeLocked(), false
 	for _, d := range dirty {
+		l.syncBytes += (min(d.end-d.seg.synced, syncsAveraged*bulkSyncBytes) - l.syncBytes) / syncsAveraged
 		d.seg.synced = d.end
 		if d.seg.end == d.end && !(l.writing && d.seg == active) {
 			crowded = l.flusher.files.settle(&d.seg.file)
