@@ -77,6 +77,13 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		}
 		items = items[n:]
 	}
+	// The member may have given a partition up meanwhile, got it back in the same epoch, and read its offset before these arrived. From here on
+	// it would have to wait for the transaction's end.
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.txn.lost {
+		return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: ErrIllegalGeneration}
+	}
 	return nil
 }
 

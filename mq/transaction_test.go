@@ -292,3 +292,43 @@ func TestProcessAfterAnUnknownOutcome(t *testing.T) {
 		})
 	}
 }
+
+// A member gives its partitions up while its offsets are on their way, joins again and reads where the group is. A coordinator that never dropped it
+// takes the offsets after that. The member consumes those records again, so their transaction must not commit.
+func TestPartitionsLostDuringTheCommit(t *testing.T) {
+	bothProtocols(t, func(t *testing.T, f *fakeCluster) {
+		f.topic("in", 1)
+		f.fill("in", 0, 1)
+		c, assigned, commits := f.connect(), 0, 0
+		k, err := c.NewConsumer(ConsumerConfig{
+			Group: "g", Topics: []string{"in"}, HeartbeatInterval: 10 * time.Millisecond,
+			OnAssigned: func(context.Context, *Consumer, []TopicPartition) { f.with(func() { assigned++ }) },
+		})
+		require.NoError(t, err)
+		f.with(func() {
+			f.hook = func(_ int32, req kmsg.Request) (act fakeAction) {
+				switch req.(type) {
+				case *kmsg.HeartbeatRequest:
+					if commits == 1 {
+						commits, act.code = 2, ErrIllegalGeneration
+					}
+				case *kmsg.TxnOffsetCommitRequest:
+					if commits = max(commits, 1); assigned < 2 {
+						return fakeAction{code: ErrCoordinatorLoadInProgress}
+					}
+					act.edit = func(resp kmsg.Response) { resp.(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode = 0 }
+				}
+				return act
+			}
+		})
+		err = txnProducer(t, c).Transact(t.Context(), func(tx *Transaction) error {
+			for r, err := range tx.Records(k) {
+				require.NoError(t, err)
+				require.NoError(t, tx.Send(&Record{Topic: "t", Value: r.Value}))
+			}
+			return nil
+		})
+		require.ErrorIs(t, err, ErrIllegalGeneration)
+		require.Empty(t, f.readCommitted("t"))
+	})
+}
