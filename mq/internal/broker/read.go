@@ -147,7 +147,9 @@ func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadRe
 		return dst, res
 	}
 	var ans replica.FetchAnswer
-	if r.Again {
+	if p.withholds(r.Follower) {
+		ans = replica.FetchAnswer{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
+	} else if r.Again {
 		hw, _ := p.mu.core.HighWatermark()
 		end, _ := p.mu.core.LogEnd()
 		ans = replica.FetchAnswer{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}

@@ -114,6 +114,19 @@ func (p *Partition) LastStable(hw int64) int64 {
 	return max(p.mu.st.txns.lastStable(hw), min(hw, p.logStart.Load()))
 }
 
+// HasTransactions reports whether the log has an aborted transaction, or a producer
+// that has used transactions and is still remembered.
+func (p *Partition) HasTransactions() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for _, producer := range p.mu.st.producers {
+		if producer.txnStart >= 0 || producer.marker >= 0 {
+			return true
+		}
+	}
+	return len(p.mu.st.txns.aborted) > 0
+}
+
 // Aborted appends the aborted transactions with records in [from, to), in the order
 // in which they were aborted.
 func (p *Partition) Aborted(dst []batch.AbortedTxn, from, to int64) []batch.AbortedTxn {
