@@ -93,6 +93,10 @@ func TestCompactionOfTransactions(t *testing.T) {
 	got, _ := b.entries(t, 0)
 	require.Equal(t, []entry{{0, "a", "1"}, {41, "b", "2"}, {45, "c", "3"}, {47, "last", "0"}}, got)
 	require.Equal(t, 23, b.markers())
+	b.cfg.Settings.Compaction.DirtyRatio = 0
+	b.Configure(b.cfg.Settings)
+	compact(999)
+	require.Equal(t, 23, b.markers(), "delete.retention.ms is not over")
 	compact(2000)
 	require.Equal(t, 3, b.markers(), "of b, of c, and the last of producer 7")
 	require.Len(t, b.Aborted(nil, 0, b.LEO()), 1)
