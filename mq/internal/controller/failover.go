@@ -12,8 +12,12 @@ import (
 // every other. A broker that refuses the controller twice in a row is suspected, and loses what other in-sync replicas can take over. A controller that
 // refuses another broker is suspected too, and replaced by that broker.
 //
-// A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and controller epoch. Against flapping,
-// a broker that has seen a suspicion of another raises no second one until the other has accepted a connection from it.
+// A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and controller epoch. Against flapping
+// and duels, a broker's refusals stop counting until it accepts a connection again, as soon as
+//
+//   - it has been suspected, by any broker;
+//   - it has won an election for controller in spite of them;
+//   - the broker that is refused is suspected itself, which points to the network.
 
 // refusedDials is how many dials in a row must be refused.
 const refusedDials = 2
@@ -51,7 +55,7 @@ type contact struct {
 	endpoints []layout.Endpoint
 	session   int64
 	refused   int  // dials in a row
-	spent     bool // it has been suspected, and has not accepted a connection since
+	spent     bool // its refusals do not count
 }
 
 // suspicion is a znode below /brokers/suspicions.
@@ -130,6 +134,13 @@ func (c *Controller) accuses(broker int32) bool {
 	return c.refuses(broker) && !c.contacts[broker].spent && !c.isLeaving(broker)
 }
 
+// noteElected follows the election of a controller, which shows that its broker is alive.
+func (c *Controller) noteElected(broker int32) {
+	if c.refuses(broker) {
+		c.contacts[broker].spent = true
+	}
+}
+
 // showSuspicion takes a suspicion's znode. One that cannot be read is deleted.
 func (c *Controller) showSuspicion(broker int32, data []byte) error {
 	v, err := layout.DecodeSuspicion(data)
@@ -169,7 +180,7 @@ func (c *Controller) planFailover() {
 	c.watch()
 	reading := c.blocked > 0
 	for b, k := range c.contacts {
-		k.spent = k.spent || c.suspected(b)
+		k.spent = k.spent || c.suspected(b) || c.Suspected() && c.refuses(b)
 		reading = reading || c.reads[layout.SuspicionPath(b)] > 0
 	}
 	switch self := c.suspicions[c.cfg.Broker]; {
@@ -179,7 +190,7 @@ func (c *Controller) planFailover() {
 	case self != nil && self.refuted:
 		c.writing = true
 		c.send("this broker is alive", pending{failover: true, ops: []layout.Op{layout.Delete(layout.SuspicionPath(c.cfg.Broker), layout.AnyVersion)}})
-	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker) && !c.Suspected():
+	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker):
 		c.depose()
 	}
 }

@@ -180,6 +180,7 @@ func (c *Controller) decode(ref layout.Ref, n Node) (err error) {
 	case layout.KindController:
 		c.entry, err = layout.DecodeController(n.Data)
 		c.hasEntry, c.entryOwner = true, n.Owner
+		c.noteElected(c.entry.Broker)
 		c.consider()
 	case layout.KindControllerEpoch:
 		c.epoch, err = layout.DecodeControllerEpoch(n.Data)

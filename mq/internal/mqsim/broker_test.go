@@ -37,6 +37,7 @@ type broker struct {
 	topicID     layout.ID
 	parts       map[int32]*partition
 	stopping    bool
+	opened      int // replicas so far
 
 	released bool // of a release that knows no suspicions
 	dark     bool // its machine is down too, and refuses nothing
@@ -290,7 +291,7 @@ func (b *broker) showState(p *partition, n nodeView) {
 	p.r.SetState(s, n.version)
 }
 
-// host opens the partitions assigned to this broker.
+// host opens the partitions assigned to this broker, and releases the others.
 func (b *broker) host(n nodeView) {
 	t, err := layout.DecodeTopic(n.data)
 	if err != nil {
@@ -300,9 +301,15 @@ func (b *broker) host(n nodeView) {
 	b.topicID = t.ID
 	for i, replicas := range t.Replicas {
 		n := int32(i)
-		if b.parts[n] != nil || !slices.Contains(replicas, b.id) {
+		if !slices.Contains(replicas, b.id) {
+			b.release(n)
 			continue
 		}
+		if p := b.parts[n]; p != nil {
+			p.r.Configure(b.c.config(b, replicas))
+			continue
+		}
+		b.opened++
 		if b.disk.logs[n] == nil {
 			b.disk.logs[n] = &modelLog{}
 		}

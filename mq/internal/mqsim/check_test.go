@@ -27,6 +27,8 @@ type truth struct {
 	ended     map[int32]int64 // leader epoch: how many were committed when the next one began
 	state     layout.PartitionState
 	known     bool
+	replicas  []int32
+	deleted   map[int32]int32 // reassigned replicas: leaders below this epoch may count on a log that is gone
 	tainted   map[int32]bool  // replicas that lost something since they joined the ISR, if they ever did
 	pending   map[int32]bool  // replicas that lost something in a life that has not registered since
 	verified  map[int32]int64 // replicas: below this offset its log is known to equal committed
@@ -58,7 +60,7 @@ func newChecker(c *cluster) *checker {
 	for range c.partitions {
 		k.truth = append(k.truth, &truth{
 			written: map[place]entry{}, leaders: map[int32]tenure{}, ended: map[int32]int64{}, tainted: map[int32]bool{}, pending: map[int32]bool{}, verified: map[int32]int64{},
-			observed: map[int32]int64{}, acked: map[int64]int64{}, stale: map[int32]bool{},
+			observed: map[int32]int64{}, acked: map[int64]int64{}, stale: map[int32]bool{}, deleted: map[int32]int32{},
 		})
 	}
 	return k
@@ -87,6 +89,7 @@ func (k *checker) reign(b *broker, r controller.Role) {
 
 // committedTxn checks what ZooKeeper has committed: TypeOk, LeaderInIsr, StrongIsr.
 func (k *checker) committedTxn(t txn) {
+	k.committedAssignment(t)
 	for _, ch := range t.changes {
 		if ch.path == layout.ControllerEpochPath && ch.node != nil {
 			k.epoch, _ = layout.DecodeControllerEpoch(ch.node.data)
@@ -114,10 +117,12 @@ func (k *checker) newState(n int32, s layout.PartitionState) {
 		t.ended[old.LeaderEpoch] = int64(len(t.committed))
 	}
 	switch {
-	case len(s.ISR) == 0 || len(s.ISR) > k.c.replicas:
+	case len(s.ISR) == 0 || len(s.ISR) > len(k.c.brokers):
 		k.failf("TypeOk: partition %d: ISR %v", n, s.ISR)
 	case s.Leader >= 0 && !slices.Contains(s.ISR, s.Leader):
 		k.failf("LeaderInIsr: partition %d: leader %d, ISR %v", n, s.Leader, s.ISR)
+	case s.Leader >= 0 && t.removed(s.Leader):
+		k.failf("partition %d: leader %d is not among the replicas %v", n, s.Leader, t.replicas)
 	case s.Leader >= 0 && slices.Contains(s.Suspect, s.Leader):
 		k.failf("K13: partition %d: suspect leader %d", n, s.Leader)
 	case had && (s.LeaderEpoch < old.LeaderEpoch || s.LeaderEpoch > old.LeaderEpoch+1):
@@ -131,7 +136,7 @@ func (k *checker) newState(n int32, s layout.PartitionState) {
 		k.failf("TypeOk: partition %d: epoch %d has leaders %d and %d", n, s.LeaderEpoch, old.Leader, s.Leader)
 	}
 	for _, b := range s.ISR {
-		if had && !slices.Contains(old.ISR, b) {
+		if had && !slices.Contains(old.ISR, b) && !t.removed(b) {
 			if t.pending[b] {
 				t.tainted[b] = true // let in by what its former life had fetched; it leaves before it registers
 				k.c.e.Mark("isr.joined.dead")
@@ -187,7 +192,7 @@ func (k *checker) strongISR(n int32) {
 		return
 	}
 	for _, b := range t.state.ISR {
-		if t.tainted[b] {
+		if t.tainted[b] || t.removed(b) {
 			continue
 		}
 		if held := k.held(b, n); held < int64(len(t.committed)) {
@@ -246,7 +251,7 @@ func (k *checker) observe(b *broker, p *partition) {
 	}
 	k.equal(b.id, p.n, hw)
 	for _, m := range s.ISR { // WeakIsr
-		if !t.tainted[m] && k.held(m, p.n) < hw {
+		if !t.tainted[m] && s.LeaderEpoch >= t.deleted[m] && k.held(m, p.n) < hw {
 			k.failf("WeakIsr: partition %d: broker %d leads with high watermark %d; %d of its ISR %v has %d", p.n, b.id, hw, m, s.ISR, k.held(m, p.n))
 		}
 	}
@@ -417,6 +422,9 @@ func (k *checker) finalPartition(n int32) error {
 	s := t.state
 	if !t.known || s.Leader < 0 || len(s.ISR) != k.c.replicas {
 		return fmt.Errorf("P17: partition %d is not whole after the heal: %+v", n, s)
+	}
+	if err := k.reassigned(n); err != nil {
+		return err
 	}
 	lead := k.c.broker(s.Leader)
 	p := lead.parts[n]

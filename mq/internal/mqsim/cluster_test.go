@@ -49,7 +49,7 @@ func draw(e *sim.Engine) *cluster {
 		c.slowWrites = sim.LogUniform(r, 0.01, 0.3)
 	}
 	lag, net := time.Duration(sim.LogUniform(r, 1e5, 1e8)), time.Duration(sim.LogUniform(r, 1e5, 5e6))
-	c.build(3+r.IntN(2), lag, net, sim.DrawNetFaults(e.Rand("swarm")))
+	c.build(3+r.IntN(3), lag, net, sim.DrawNetFaults(e.Rand("swarm")))
 	if sim.Chance(r, 0.5) {
 		c.zk.snap = sim.LogUniform(r, 0.01, 0.3)
 	}

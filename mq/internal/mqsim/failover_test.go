@@ -156,7 +156,11 @@ func (c *cluster) drill(r *rand.Rand) error {
 func (c *cluster) drillRefusals(r *rand.Rand) error {
 	epoch := c.check.epoch
 	c.shutGates(r, controller.DialRefused)
-	if err := c.runFor(9 * time.Second); err != nil {
+	if err := c.runFor(500 * time.Millisecond); err != nil {
+		return err
+	}
+	settled := c.check.epoch
+	if err := c.runFor(8 * time.Second); err != nil {
 		return err
 	}
 	zxid := c.zk.store.zxid()
@@ -164,8 +168,8 @@ func (c *cluster) drillRefusals(r *rand.Rand) error {
 		return err
 	}
 	switch {
-	case int(c.check.epoch-epoch) > len(c.brokers):
-		return fmt.Errorf("controllers duel: %d elections among %d brokers", c.check.epoch-epoch, len(c.brokers))
+	case int(settled-epoch) > len(c.brokers) || c.check.epoch != settled:
+		return fmt.Errorf("controllers duel: %d elections at once, %d later", settled-epoch, c.check.epoch-settled)
 	case c.zk.store.zxid() != zxid:
 		return fmt.Errorf("refused connections still cause writes, such as of %s", c.zk.store.log[zxid].changes[0].path)
 	case c.zk.store.children[layout.SuspicionsPath] > 0:

@@ -30,7 +30,7 @@ func TestSim(t *testing.T) {
 			"state.election", "state.offline", "state.isr.grew", "state.isr.alone", "state.suspect", "isr.shrink", "isr.expand", "isr.settle",
 			"isr.expand.unknown", "isr.expand.refused", "truncate", "crash.lost.tail", "lost.committed", "rejoin.left.isr", "zk.expired",
 			"zk.reconnect", "zk.write.late", "zk.write.unknown.took.effect", "scan.deletion", "register.waits.for.former", "human.loss",
-			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone",
+			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone", "reassign.deleted",
 			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
 		},
 		Run: run,
@@ -133,7 +133,7 @@ func (c *cluster) later(b *broker, r *rand.Rand, mean time.Duration) {
 func (c *cluster) mayWipe(b *broker) bool {
 	for _, n := range c.nums {
 		t := c.check.truth[n]
-		if t.known && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.tainted[m] }) {
+		if t.known && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.tainted[m] && !t.removed(m) }) {
 			return false
 		}
 	}
@@ -184,6 +184,7 @@ func (c *cluster) faults() []sim.Fault {
 		{Name: "depose", Mean: 8 * time.Second, Do: func(*rand.Rand) bool {
 			return c.zk.commit([]layout.Op{layout.Delete(layout.ControllerPath, layout.AnyVersion)}, 0)
 		}},
+		{Name: "reassign", Mean: 3 * time.Second, Do: c.reassign},
 		{Name: "retention", Mean: 5 * time.Second, Do: c.retain},
 	}
 }
