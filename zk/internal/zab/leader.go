@@ -347,6 +347,8 @@ func (p *Peer) tickLeading() {
 	}
 	switch {
 	case !established && p.now-p.ld.progress > uint64(p.cfg.InitLimitTicks),
+		// Its voters have had nothing to copy yet. They may have found an established leader, and will not say so.
+		p.ld.phase == leaderDiscovery && p.now-p.ld.progress > uint64(p.cfg.FinalizeTicks+p.cfg.SyncLimitTicks),
 		established && (p.now-p.quorumContact(false) > uint64(p.cfg.SyncLimitTicks) || p.deserted()),
 		p.ld.draining && p.delivered == p.win.end():
 		p.look()
