@@ -14,6 +14,7 @@
 //	kafkajs                node and npm
 //	kafka-go, old sarama   the Go module proxy
 //	Apache Curator         maven and a JVM
+//	Burrow                 Debian package burrow
 //	kazoo                  python3 with venv, pip
 //	the C client           Debian package libzookeeper-mt-dev, gcc
 //

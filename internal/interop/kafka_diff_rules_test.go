@@ -56,6 +56,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 	{field: "Resources.ErrorCode", ours: "42", theirs: "0", seldom: true, reason: "unknown configurations of brokers"},
 	{api: "ElectLeaders", field: "Topics", theirs: "there", reason: "elections everywhere"},
 
+	{api: "ListOffsets", field: "Topics.Partitions.OldStyleOffsets*", when: byTime, seldom: true, reason: "old offsets"},
 	{api: "ListOffsets", field: codeInPartition, theirs: "74", reason: "negative epochs"},
 	{api: "OffsetForLeaderEpoch", field: codeInPartition, theirs: "74", reason: "negative epochs"},
 	{api: "OffsetForLeaderEpoch", field: "Topics.Partitions.EndOffset", ours: "-1", theirs: "0", reason: "negative epochs"},
@@ -207,4 +208,8 @@ func (r *kafkaDiffRule) matches(d *kafkaDifference) bool {
 		return strings.HasPrefix(d.field(), all)
 	}
 	return r.field == "" || r.field == d.field() || strings.HasSuffix(d.field(), "."+r.field)
+}
+
+func byTime(d *kafkaDifference) bool {
+	return d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp >= 0
 }

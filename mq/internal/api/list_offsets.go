@@ -57,6 +57,9 @@ func (s *Server) listOffsets(cl *call) {
 					r.Code = kerr.LeaderNotAvailable // as Kafka says it to those who do not know the other, and would give up
 				}
 				po.ErrorCode, po.Offset, po.Timestamp, po.LeaderEpoch = int16(r.Code), r.Offset, r.Timestamp, r.LeaderEpoch
+				if cl.version == 0 && r.Offset >= 0 && rp.MaxNumOffsets > 0 { // monitors such as Burrow still ask so
+					po.OldStyleOffsets = []int64{r.Offset}
+				}
 			}
 			out.Partitions = append(out.Partitions, po)
 		}

@@ -83,7 +83,7 @@ const apiRequestBytesMax = 4 << 20
 var apis = map[int16]*api{
 	keyProduce:                 {min: 0, max: 13, requestBytesMax: -1, handle: (*Server).produce},
 	keyFetch:                   {min: 4, max: 18, handle: (*Server).fetch},
-	keyListOffsets:             {min: 1, max: 11, handle: (*Server).listOffsets},
+	keyListOffsets:             {min: 0, max: 11, handle: (*Server).listOffsets},
 	keyMetadata:                {min: 0, max: 13, handle: (*Server).metadata},
 	keyOffsetCommit:            {min: 0, max: 10, handle: (*Server).offsetCommit},
 	keyOffsetFetch:             {min: 0, max: 10, handle: (*Server).offsetFetch},
