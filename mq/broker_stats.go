@@ -96,7 +96,7 @@ type BrokerStats struct {
 
 // Traffic counts what went into and out of logs. Bytes are those of record batches, compressed if they are.
 type Traffic struct {
-	// RecordsIn and BytesIn were appended as a leader, without repetitions of idempotent producers. BytesOut went to consumers.
+	// RecordsIn and BytesIn were appended as a leader, without repetitions of idempotent producers. BytesOut went to consumers, or were read for queues.
 	RecordsIn, BytesIn, BytesOut int64
 	// ReplicationBytesIn came from leaders, ReplicationBytesOut went to followers.
 	ReplicationBytesIn, ReplicationBytesOut int64

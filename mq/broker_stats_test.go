@@ -4,6 +4,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"log/slog"
+	"strings"
 	"testing"
 	"time"
 
@@ -81,4 +83,23 @@ func TestBrokerStats(t *testing.T) {
 		eventually(t, ctx, "deleted", func() bool { return len(b.Stats().Topics) == 0 })
 		require.EqualValues(t, 5, b.Stats().Traffic.RecordsIn)
 	})
+}
+
+func TestUncleanElectionIsTold(t *testing.T) {
+	var log strings.Builder
+	cfg := ClusterConfig{Servers: 1, Broker: Config{UncleanLeaderElectionEnable: true}, Logger: slog.New(slog.NewTextHandler(&log, nil))}
+	withClient(t, cfg, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Assignment: [][]int32{{1, 2}}}))
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		for _, id := range []int32{2, 1} {
+			require.NoError(t, p.SendSync(ctx, &Record{Topic: "t"}))
+			require.NoError(t, c.Stop(ctx, id))
+		}
+		require.NoError(t, c.Restart(ctx, 2))
+		eventually(t, ctx, "counted", func() bool { return c.Broker(2).Stats().UncleanElections == 1 })
+		require.NoError(t, c.Restart(ctx, 1))
+		require.NoError(t, c.Ready(ctx))
+	})
+	require.Regexp(t, `WARN msg="dropping acknowledged .* broker=1 topic=t partition=0 from=1 end=2`, log.String())
 }

@@ -33,6 +33,12 @@
 // [LoadConfig] reads a server.properties for [StartBroker], which runs one broker
 // of a cluster of several machines: see docs/deploy.md.
 //
+// # Several machines
+//
+// [StartNode] starts a ZooKeeper server and a broker from an id, the hosts and a
+// directory: see docs/node.md. [Broker.Health], [Broker.Ready], [Broker.Stats],
+// [Broker.MetricsHandler] and [Consumer.Lag] tell how they are doing: see docs/monitoring.md.
+//
 // # Producing
 //
 // [Client.NewProducer] gives a [Producer]:

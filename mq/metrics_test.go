@@ -85,6 +85,7 @@ func TestMetrics(t *testing.T) {
 			`kafka_server_brokertopicmetrics_messagesin_total{topic="orders"}`: 10, `kafka_log_log_logendoffset{` + orders: 10,
 			`kafka_controller_kafkacontroller_activecontrollercount`: 0, `vivarium_broker_healthy`: 1, `vivarium_compaction_failures_total`: 0,
 		})
+		require.Positive(t, own[`kafka_server_brokertopicmetrics_bytesout_total{topic="orders"}`])
 		whole[fmt.Sprintf(`kafka_controller_kafkacontroller_activecontrollercount{broker="%d"}`, controller.ID())] = 1
 		require.Subset(t, scrape(t, c.MetricsHandler(), ""), whole)
 

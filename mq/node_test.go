@@ -7,10 +7,12 @@ import (
 	"flag"
 	"fmt"
 	"math/rand/v2"
+	"os"
 	"strconv"
 	"sync"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -35,7 +37,9 @@ type machines struct {
 }
 
 func withMachines(t *testing.T, fn func(m *machines)) {
-	inBubble(t, 3*time.Minute, func(ctx context.Context, t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+		defer cancel()
 		log, mute := testwatch.Logger(t)
 		m := &machines{T: t, ctx: ctx, network: zk.NewMemoryNetwork(), rng: rand.New(rand.NewPCG(1, 1))}
 		m.cfg = NodeConfig{Hosts: []string{"a", "b", "c"}, DataDir: "data", Network: m.network, Logger: log}
@@ -303,5 +307,60 @@ func TestNodeOnTheDirectoryOfACluster(t *testing.T) {
 		require.ErrorIs(m, m.nodes[1].Err(), zk.ErrServerClosed)
 		require.ErrorIs(m, m.nodes[1].Broker().Err(), ErrClosed)
 		m.nodes[1] = nil
+	})
+}
+
+// The authority changes under running nodes: they must dial a restarted one with their new certificates.
+func TestNodesRenewCertificates(t *testing.T) {
+	old, next := testcert.New(t.TempDir()), testcert.New(t.TempDir())
+	keys, renewed := old.Issue("node", "a", "b", "c"), next.Issue("node", "a", "b", "c")
+	both := ""
+	for _, file := range []string{old.File, next.File} {
+		pem, err := os.ReadFile(file)
+		require.NoError(t, err)
+		both += string(pem)
+	}
+	withMachines(t, func(m *machines) {
+		m.cfg.TLS = loaded(m.T, TLSStores{KeyStore: keys, TrustStorePEM: both, ClientAuth: tls.RequireAndVerifyClientCert})
+		m.start(1, 2, 3)
+		require.NoError(m, os.Rename(renewed, keys))
+		m.kill(1)
+		m.cfg.TLS = loaded(m.T, TLSStores{KeyStore: keys, TrustStore: next.File, ClientAuth: tls.RequireAndVerifyClientCert})
+		m.start(1)
+	})
+}
+
+func TestNodesCompleteInternalTopics(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		require.NoError(m, m.nodes[3].Shutdown(m.ctx))
+		m.kill(3)
+		l := m.load()
+		m.start(3)
+		m.ready(3)
+		topics := m.nodes[3].Broker().Stats().Topics
+		require.Contains(m, topics, "__consumer_offsets")
+		require.Contains(m, topics, "__transaction_state")
+		require.NotContains(m, topics, "t")
+		l.finish()
+	})
+}
+
+func TestNodesWithoutAMajority(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.cfg.Server.Bootstrap = true
+		m.start(1, 2)
+		m.cfg.Server.Bootstrap = false
+		m.start(3)
+		m.ready(1, 2, 3)
+		l := m.load()
+		m.kill(1, 2, 3)
+		m.disks[1], m.disks[2] = vfs.NewMem(), vfs.NewMem()
+		require.ErrorIs(m, m.tryAll(3*time.Second, 1, 2, 3), context.DeadlineExceeded)
+		_, err := zk.Recover(zk.Config{ID: 3, Servers: []zk.ServerSpec{{ID: 3, Peer: "localhost:0"}}, DataDir: "data/zk-3", FS: m.disks[3]})
+		require.NoError(m, err)
+		m.start(1, 2, 3)
+		m.ready(1, 2, 3)
+		l.finish()
 	})
 }

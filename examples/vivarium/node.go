@@ -1,18 +1,22 @@
 package main
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"math"
+	"path/filepath"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
-// parseNode reads the command line of node, and the files that it names.
+// parseNode reads the command line of node, and the files that it names. It carries -survivor out.
 func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeConfig, m *monitor, err error) {
 	set, stores := newFlags("node"), mq.TLSStores{ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}
 	id := set.Uint("id", 0, "this node's place in -hosts, from 1")
@@ -23,6 +27,8 @@ func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeCo
 	set.StringVar(&stores.KeyFile, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
 	set.StringVar(&stores.TrustStore, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
 	set.BoolVar(&cfg.AllowInsecure, "allow-insecure", false, "serve other machines without TLS")
+	set.BoolVar(&cfg.Server.Bootstrap, "new", false, "at the very first start only: a majority begins while other hosts are missing")
+	survivor := set.Bool("survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
 	kafkaConfig := set.String("kafka-config", "", "a server.properties with the broker's settings; id, addresses, directories and zookeeper.connect do not count")
 	m = newMonitor(set)
 	switch err = parseFlags(set, args, stderr); {
@@ -45,13 +51,30 @@ func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeCo
 		return cfg, nil, fmt.Errorf("%s has %d listeners, and -hosts has an address for one", *kafkaConfig, n)
 	}
 	cfg.Broker.Listeners[0].Name, cfg.Broker.InterBrokerListenerName = "", "" // the protocol's, which -tls-cert may change
-	return cfg, m, nil
+	if *survivor {
+		err = recoverNode(&cfg)
+	}
+	return cfg, m, err
 }
+
+// recoverNode makes a stopped node's znodes those of a new ensemble, and returns errRecovered. The node does not start, so that the flag
+// cannot stay in a service's command line.
+func recoverNode(cfg *mq.NodeConfig) error {
+	id := int64(cfg.ID)
+	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id))})
+	return cmp.Or(err, errRecovered)
+}
+
+var errRecovered = errors.New("recovered: start this node without -survivor, and the others with empty directories")
 
 // node runs a ZooKeeper server and a broker of a cluster of several machines in the foreground.
 func node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	log := newLog(stderr)
 	cfg, monitor, err := parseNode(args, stderr, log)
+	if errors.Is(err, errRecovered) {
+		fmt.Fprintln(stdout, err)
+		return nil
+	}
 	if err != nil {
 		return err
 	}

@@ -120,5 +120,8 @@ func TestNodeProcesses(t *testing.T) {
 		}
 	}
 	require.Equal(t, sent.Load(), read)
+	for data, code := range map[string]int{dir: 0, t.TempDir(): 1} {
+		require.Equal(t, code, run(ctx, []string{"node", "-id", "1", "-hosts", hosts[0], "-data", data, "-survivor"}, io.Discard, io.Discard))
+	}
 	t.Logf("%d records; the first node after its kill:\n%s", read, first.log)
 }

@@ -72,7 +72,7 @@ func (n *Node) start(ctx context.Context) error {
 	if err := n.checkStart(ctx, fresh); err != nil {
 		return err
 	}
-	n.cfg.Server.Bootstrap = fresh && len(n.hosts) == 1
+	n.cfg.Server.Bootstrap = fresh && (len(n.hosts) == 1 || n.cfg.Server.Bootstrap)
 	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
 		return err
 	}
@@ -87,7 +87,9 @@ func (n *Node) start(ctx context.Context) error {
 	}
 	n.wg.Go(n.keep)
 	// Topics get replicas on the brokers that are there, and the caller is about to create some.
-	n.awaitBrokers(ctx, ensembleTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
+	if fresh && !n.cfg.Server.Bootstrap {
+		n.awaitBrokers(ctx, ensembleTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
+	}
 	n.awaitBrokers(ctx, nodePatience, func(img *meta.Image, id int32) bool { return img.Brokers[id] != nil })
 	return ctx.Err()
 }

@@ -43,6 +43,7 @@ type pageBatch struct {
 // readPage reads a log from an offset on; nil at its end, and with a code.
 func readPage(log api.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
 	buf, res := log.Read(nil, &api.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
+	log.Fetched(len(buf), res.Code)
 	switch res.Code {
 	case kerr.None:
 	case kerr.OffsetOutOfRange:

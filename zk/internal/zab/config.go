@@ -43,6 +43,7 @@ type Config struct {
 	// from its leader. 0: DefaultSyncLimitTicks.
 	SyncLimitTicks int
 	// InitLimitTicks is how long discovery and synchronization may make no progress. 0: DefaultInitLimitTicks.
+	// A leader waits for the first word of a quorum only for FinalizeTicks and SyncLimitTicks.
 	InitLimitTicks int
 	// FinalizeTicks is how long a looking server that sees a quorum for its vote waits for a better vote from those
 	// voters that have neither voted nor are known to be unreachable. 0: DefaultFinalizeTicks.
