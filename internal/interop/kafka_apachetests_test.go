@@ -43,9 +43,6 @@ var apacheClientTestsFail = func() map[string]string {
 		"wants no start offset before the first verdict": "ShareConsumerTest.testDescribeShareGroupOffsetsForEmptySharePartition",
 		"reads a metric of brokers in its own JVM": `ShareConsumerTest.testRenewAcknowledgementOnPoll ShareConsumerTest.testRenewAcknowledgementOnCommitSync
 			ShareConsumerTest.testRenewAcknowledgementInvalidStateRecord ShareConsumerTest.testRenewAcknowledgementNoResultInPoll`,
-		"open: an acknowledgement across a restart fails, as it should, but with another exception": `ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeImplicitAcknowledgement
-			ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeExplicitAcknowledgementSync
-			ShareConsumerTest.testLeaderRestartWithoutLeadershipChangeExplicitAcknowledgementAsync`,
 		"looks inside the brokers": `DeleteTopicTest.testDeleteTopicWithCleaner PlaintextConsumerTest.testClassicConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			PlaintextConsumerTest.testAsyncConsumerQuotaMetricsNotCreatedIfNoQuotasConfigured
 			ConsumerIntegrationTest.testSingleCoordinatorOwnershipAfterPartitionReassignment ProducerFailureHandlingTest.testCannotSendToInternalTopic`,

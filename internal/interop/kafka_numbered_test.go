@@ -191,6 +191,10 @@ func (c *numberedCluster) close() error {
 	return errors.Join(append(errs, c.ensemble.Close())...)
 }
 
+// javaRestart is how long a restart seems to take. Ours takes milliseconds, and Java's client then still fails every request by itself, within its
+// reconnect.backoff.max.ms of one second. Apache's tests count on a broker that is slower than that.
+const javaRestart = 1300 * time.Millisecond
+
 // serveCluster does what the lines of a connection say. The tests have one cluster at a time.
 func serveCluster(conn net.Conn) (err error) {
 	defer conn.Close()
@@ -221,6 +225,7 @@ func serveCluster(conn net.Conn) (err error) {
 				err = c.stop(ctx, id)
 			case "restart":
 				err = c.start(ctx, id)
+				<-time.After(javaRestart)
 			default:
 				answer = c.tell(verb, id, partition)
 			}

@@ -30,13 +30,15 @@ func TestShareDiff(t *testing.T) {
 		require.Equal(t, strings.Join(want, "\n"), strings.Join(tellShareStory(t, ours), "\n"))
 		t.Logf("%d answers agree", len(want))
 	})
-	t.Run("queue on ours", func(t *testing.T) { t.Parallel(); flowQueue(t, ours) })
-	t.Run("queue on apache", func(t *testing.T) { t.Parallel(); flowQueue(t, apache) })
+	t.Run("queue on ours", func(t *testing.T) { t.Parallel(); flowQueue(t, ours, "dlq.jobs") })
+	t.Run("queue on apache", func(t *testing.T) { t.Parallel(); flowQueue(t, apache, "dlq.jobs") })
+	t.Run("relay on ours", func(t *testing.T) { flowRelay(t, ours) })
+	t.Run("relay on apache", func(t *testing.T) { flowRelay(t, apache) })
 	t.Run("what apache lacks", func(t *testing.T) {
 		cl, ctx := apache.connect(t), testContext(t)
 		for field, cfg := range map[string]mq.QueueConfig{
 			"Filter": {Filter: mq.Filter{Subjects: []string{"a"}}}, "OrderByKey": {OrderByKey: true}, "DuplicateWindow": {DuplicateWindow: time.Second},
-			"DeadLetters": {DeadLetters: "no.prefix"},
+			"DeadLetters": {DeadLetters: "no.prefix"}, "DurableLocks": {DurableLocks: true},
 		} {
 			cfg.Name, cfg.Topic = "lacks", "lacks"
 			q, err := cl.NewQueue(cfg)
@@ -47,14 +49,55 @@ func TestShareDiff(t *testing.T) {
 	})
 }
 
-// flowQueue uses all that a Queue can do on Apache Kafka.
-func flowQueue(t *testing.T, tg *kafkaTarget) {
+// TestQueueOnKafka42 runs the program on the first release that has what a Queue needs. It has no dead letters, and one limit of deliveries for all groups.
+func TestQueueOnKafka42(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM, and waits for a lock of 15 s")
+	}
+	apache := &kafkaTarget{name: "apache", seeds: startKraftKafkasAs(t, "4.2.1", 1, true).addrs, brokers: 1, replication: 1}
+	for field, cfg := range map[string]mq.QueueConfig{"DeadLetters": {DeadLetters: "dlq.jobs"}, "DeliveriesMax": {DeliveriesMax: 2}} {
+		cfg.Name, cfg.Topic = "lacks", "lacks"
+		q, err := apache.connect(t).NewQueue(cfg)
+		require.NoError(t, err)
+		err = q.Receive(testContext(t), func(context.Context, *mq.Message) error { return nil })
+		require.ErrorIs(t, err, errors.ErrUnsupported)
+		require.ErrorContains(t, err, "QueueConfig."+field)
+	}
+	flowQueue(t, apache, "")
+	flowRelay(t, apache)
+}
+
+// flowRelay uses all that a Relay can do on Apache Kafka.
+func flowRelay(t *testing.T, tg *kafkaTarget) {
+	ctx, heard := testContext(t), ""
+	asker, err := tg.connect(t).OpenRelay(ctx, "news")
+	require.NoError(t, err)
+	responder, err := tg.connect(t).OpenRelay(ctx, "news")
+	require.NoError(t, err)
+	_, err = responder.Subscribe(ctx, mq.SubscriptionConfig{Filter: mq.Filter{Subjects: []string{"eu.*"}}}, func(ctx context.Context, m *mq.Message) error {
+		if heard += m.Subject + " "; m.Subject != "eu.what" {
+			return nil
+		}
+		return m.Reply(ctx, &mq.Message{Value: []byte(heard)})
+	})
+	require.NoError(t, errors.Join(err, asker.Publish(ctx, &mq.Message{Subject: "us.rain"}), asker.Publish(ctx, &mq.Message{Subject: "eu.snow"}), asker.Flush(ctx)))
+	answer, err := asker.Request(ctx, &mq.Message{Subject: "eu.what"})
+	require.NoError(t, err)
+	require.Equal(t, "eu.snow eu.what ", string(answer.Value))
+}
+
+// flowQueue uses all that a Queue can do on Apache Kafka, with a topic for dead letters or without.
+func flowQueue(t *testing.T, tg *kafkaTarget, letters string) {
 	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
 	defer cancel()
 	cl := tg.connect(t)
-	q, err := cl.NewQueue(mq.QueueConfig{
-		Name: "mail:eu", Topic: "jobs", DeadLetters: "dlq.jobs", DeliveriesMax: 2, LockDuration: 15 * time.Second, Priorities: 2, Concurrency: 3,
-	})
+	cfg := mq.QueueConfig{Name: "mail:eu", Topic: "jobs", LockDuration: 15 * time.Second, Priorities: 2, Concurrency: 3}
+	want := strings.Fields("slow1 failing1 failing2 failing3 failing4 failing5 rejected1 question1")
+	if letters != "" {
+		cfg.DeadLetters, cfg.DeliveriesMax = letters, 2
+		want = strings.Fields("slow1 failing1 failing2 failing1 rejected1 rejected1 question1")
+	}
+	q, err := cl.NewQueue(cfg)
 	require.NoError(t, err)
 	require.NoError(t, q.Send(ctx, &mq.Message{ID: "slow"}, &mq.Message{ID: "failing"}, &mq.Message{ID: "rejected", Priority: 1}))
 	seen, ended := make(chan string, 100), make(chan error)
@@ -78,19 +121,19 @@ func flowQueue(t *testing.T, tg *kafkaTarget) {
 	eventually(t, "two dead letters are sent back", func() bool {
 		n, _ := q.Redrive(ctx) // their topic may not be there yet
 		back += n
-		return back == 2
+		return back == 2 || letters == ""
 	})
 	answer, err := cl.Request(ctx, "jobs", &mq.Message{ID: "question"})
 	require.NoError(t, err)
 	require.Equal(t, "answer", answer.ID)
-	eventually(t, "all is handled", func() bool { return len(seen) >= 7 })
+	eventually(t, "all is handled", func() bool { return len(seen) >= len(want) })
 	cancel()
 	require.NoError(t, <-ended)
 	var got []string
 	for len(seen) > 0 {
 		got = append(got, strings.TrimSuffix(<-seen, " <nil>"))
 	}
-	require.ElementsMatch(t, strings.Fields("slow1 failing1 failing2 failing1 rejected1 rejected1 question1"), got)
+	require.ElementsMatch(t, want, got)
 }
 
 // shareStory is one group on one partition.
