@@ -1,7 +1,6 @@
 package mq
 
 import (
-	"context"
 	"errors"
 	"fmt"
 	"time"
@@ -35,8 +34,7 @@ type lease struct {
 	locked, rested time.Time
 	renewing       bool
 	unattended     bool // the loop's body has ended, and the lock is not renewed
-	ctx            context.Context
-	cancel         context.CancelCauseFunc
+	ctx            leaseContext
 }
 
 // verdict is an acknowledgement on its way, for the offsets up to last.
@@ -48,13 +46,13 @@ type verdict struct {
 	renews *lease
 	// result is set if Settle waits. The message's context then ends behind the result, since Settle may have been given it.
 	result chan<- error
-	cancel context.CancelCauseFunc
+	ctx    *leaseContext
 }
 
 func (v *verdict) finish(err error) {
 	if v.result != nil {
 		v.result <- err
-		v.cancel(err)
+		v.ctx.end(err)
 	}
 }
 
@@ -69,9 +67,10 @@ func (l *lease) beginLocked() bool {
 		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}})
 	default:
 		l.state = leaseHanded
-		l.ctx, l.cancel = context.WithCancelCause(l.s.r.ctx)
+		l.ctx.Context = l.s.r.ctx
 		return true
 	}
+	signal(l.s.wake)
 	return false
 }
 
@@ -84,7 +83,7 @@ func (l *lease) overdue(now time.Time) bool {
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.s.r
 	v, wait := l.verdictOf(failure)
-	v.result, v.cancel = result, l.cancel
+	v.result, v.ctx = result, &l.ctx
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {
@@ -97,11 +96,15 @@ func (l *lease) settle(failure error, result chan<- error) {
 	case wait > 0 && !r.ours && l.deliveries != r.deliveriesMax:
 		l.state, l.rested, l.unattended = leaseResting, time.Now().Add(wait), false
 		l.s.resting++
-		signal(l.s.wake)
 		v.finish(nil)
-		l.cancel(nil)
+		l.ctx.end(nil)
 	default:
 		l.judgeLocked(v)
+	}
+	if result != nil {
+		l.s.sendLocked()
+	} else { // the handler has the next message to see to, and its verdict may go along
+		signal(l.s.wake)
 	}
 }
 
@@ -131,8 +134,8 @@ func (l *lease) String() string {
 func (l *lease) judgeLocked(v verdict) {
 	v.leaseKey, v.last = l.leaseKey, l.offset
 	l.s.verdicts = append(l.s.verdicts, v)
-	if l.endLocked(leaseJudged); l.cancel != nil && v.result == nil {
-		l.cancel(nil)
+	if l.endLocked(leaseJudged); v.result == nil {
+		l.ctx.end(nil)
 	}
 }
 
@@ -141,16 +144,14 @@ func (l *lease) loseLocked() {
 		r.forgotten = append(r.forgotten, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
 		r.changed.Signal()
 	}
-	if l.endLocked(leaseLost); l.cancel != nil {
-		l.cancel(ErrLockLost)
-	}
+	l.endLocked(leaseLost)
+	l.ctx.end(ErrLockLost)
 }
 
 func (l *lease) endLocked(state leaseState) {
 	l.s.resting -= btoi(l.state == leaseResting)
 	l.state = state
 	delete(l.s.held, l.leaseKey)
-	signal(l.s.wake)
 }
 
 // tickLocked does what is due.

@@ -62,7 +62,7 @@ func (m *Message) Context() context.Context {
 	if m.lease == nil {
 		return context.Background()
 	}
-	return m.lease.ctx
+	return &m.lease.ctx
 }
 
 // Settle gives a received message its verdict, which means what a handler's result does, and returns when the cluster has replicated that. (On Apache Kafka a

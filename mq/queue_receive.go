@@ -38,7 +38,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 		wg.Go(func() {
 			q.handlers.run(func() {
 				for l, _ := r.next(); l != nil; l, _ = r.next() {
-					l.settle(guarded(l.ctx, q.c, handle, &l.message), nil)
+					l.settle(guarded(&l.ctx, q.c, handle, &l.message), nil)
 				}
 			})
 		})
@@ -244,7 +244,7 @@ func (r *receiver) waitLocked() {
 	for _, s := range r.members[0].sessions {
 		if s.lazy {
 			s.lazy = false
-			signal(s.wake)
+			s.sendLocked()
 		}
 	}
 	r.idle++

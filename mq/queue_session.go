@@ -24,12 +24,16 @@ const (
 )
 
 // shareSession is a member's session with one broker, over a connection of its own. One ShareFetch and one ShareAcknowledge may be on their way.
+//
+// Its goroutine connects and keeps time. The connection's reader takes the answers, and a caller that is going to wait sends the request itself.
 type shareSession struct {
 	r      *receiver
 	m      *shareMember
 	broker int32
 	wake   chan struct{}
 
+	conn          *promptConn  // nil unless requests may be sent
+	err           error        // why it has become nil
 	wanted, known []share.Part // the partitions to fetch from, and those that the broker has been told
 	held          map[leaseKey]*lease
 	resting       int // of held
@@ -47,12 +51,12 @@ type shareSession struct {
 
 // shareCall is a request on its way.
 type shareCall struct {
+	s        *shareSession
+	conn     *promptConn
 	req      kmsg.Request
 	verdicts []verdict
 	records  int
 	sent     time.Time
-	body     []byte
-	err      error
 }
 
 func newShareSession(m *shareMember, broker int32) *shareSession {
@@ -114,46 +118,59 @@ func (s *shareSession) converse(addr string) error {
 		return err
 	}
 	defer conn.fail(ErrClosed)
-	answers, stopping := make(chan *shareCall, 2), r.stopping
-	ticker := time.NewTicker(sessionTick)
+	stopping, ticker := r.stopping, time.NewTicker(sessionTick)
 	defer ticker.Stop()
-	for err == nil {
-		r.mu.Lock()
-		call, over := s.nextLocked()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	s.conn, s.err = newPromptConn(conn), nil
+	for s.sendLocked(); s.conn != nil; s.sendLocked() {
 		r.mu.Unlock()
-		if over {
-			return nil
-		}
-		if call != nil {
-			err = s.send(conn, call, answers)
-			continue
-		}
 		select {
-		case call := <-answers:
-			err = s.take(conn, call)
 		case <-s.wake:
 		case <-ticker.C:
 			s.tick()
 			err = conn.failed()
 		case <-stopping:
-			s.stopping, stopping = true, nil
+			stopping = nil
 		case <-r.talk.Done():
 			err = ErrClosed
 		}
+		r.mu.Lock()
+		if s.stopping = stopping == nil; err != nil {
+			s.hangUpLocked(err)
+		}
 	}
-	return err
+	return s.err
 }
 
-func (s *shareSession) send(conn *clientConn, call *shareCall, answers chan<- *shareCall) error {
-	if err := conn.setVersion(call.req); err != nil {
-		return err
+// hangUpLocked has converse return.
+func (s *shareSession) hangUpLocked(err error) {
+	if s.conn != nil {
+		s.conn, s.err = nil, err
+		signal(s.wake)
 	}
-	f := newFrame()
-	f.b, call.sent = appendRequest(f.b, call.req, conn.clientID), time.Now()
-	return conn.send(f, pollWait+slowAfter, pollWait+s.r.q.c.cfg.RequestTimeout, func(body []byte, err error) {
-		call.body, call.err = body, err
-		answers <- call
-	})
+}
+
+// sendLocked sends the requests that are due.
+func (s *shareSession) sendLocked() {
+	for s.conn != nil {
+		call, over := s.nextLocked()
+		if over {
+			s.hangUpLocked(nil)
+		}
+		if call == nil {
+			return
+		}
+		err := s.conn.setVersion(call.req)
+		if err == nil {
+			f := newFrame()
+			f.b, call.s, call.conn, call.sent = appendRequest(f.b, call.req, s.conn.clientID), s, s.conn, time.Now()
+			err = s.conn.sendNow(f, pollWait+slowAfter, pollWait+s.r.q.c.cfg.RequestTimeout, call.take)
+		}
+		if err != nil {
+			s.hangUpLocked(err)
+		}
+	}
 }
 
 func (s *shareSession) tick() {
@@ -178,8 +195,8 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	room, moved := most-len(s.held)+s.resting, !slices.Equal(s.wanted, s.known)
 	fetch := s.fetch == nil && !s.paused && !s.lazy && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
 		room > 0 && (2*room >= most || len(s.m.ready) == 0)
-	// Verdicts ride on a fetch, unless the answer is awaited: that of a fetch may take its time.
-	ride := fetch && !moved && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil || v.renews != nil })
+	// Verdicts ride on a fetch, unless the answer is awaited and that of the fetch may take its time.
+	ride := fetch && !moved && (!s.awaitedLocked() || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
 	switch {
 	case s.ack == nil && (len(s.verdicts) > 0 && !ride || moved && s.fetch != nil):
 		return s.acknowledgeLocked(s.nextEpoch()), false
@@ -188,6 +205,14 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	}
 	return nil, false
 }
+
+// awaitedLocked says that Settle waits for one of the verdicts.
+func (s *shareSession) awaitedLocked() bool {
+	return slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil })
+}
+
+// promptLocked says that a fetch is worth sending without a wait.
+func (s *shareSession) promptLocked() bool { return s.r.ours && !s.expecting.IsZero() }
 
 // closeLocked gives back what is held, also what the last fetch still brings, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
@@ -213,36 +238,64 @@ func (s *shareSession) nextEpoch() int32 {
 	return epoch
 }
 
-// take reads an answer.
-func (s *shareSession) take(conn *clientConn, call *shareCall) error {
-	if call.err != nil {
-		return call.err
+// take reads the answer. Records are unpacked before the mutex is locked.
+func (call *shareCall) take(body []byte, err error) {
+	var resp kmsg.Response
+	if err == nil {
+		resp, err = call.conn.decode(call.req, body, true)
 	}
-	resp, err := conn.decode(call.req, call.body, true)
-	if err != nil {
-		return err
-	}
-	if fetched, ok := resp.(*kmsg.ShareFetchResponse); ok {
-		return s.fetched(call, fetched)
-	}
-	acked := resp.(*kmsg.ShareAcknowledgeResponse)
-	if err := explained(acked.ErrorCode, acked.ErrorMessage); err != nil {
-		return err
-	}
-	refused := map[share.Part]error{}
-	for _, t := range acked.Topics {
-		for _, p := range t.Partitions {
-			refused[share.Part{Topic: t.TopicID, Index: p.Partition}] = explained(p.ErrorCode, p.ErrorMessage)
-		}
+	var h haul
+	s := call.s
+	fetched, _ := resp.(*kmsg.ShareFetchResponse)
+	if fetched != nil {
+		err = s.unpackAll(&h, fetched)
 	}
 	s.r.mu.Lock()
 	defer s.r.mu.Unlock()
+	switch {
+	case s.conn != call.conn:
+		return
+	case err != nil:
+	case fetched != nil:
+		err = s.fetchedLocked(call, &h, fetched.AcquisitionLockTimeoutMillis)
+	default:
+		err = s.acknowledgedLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
+	}
+	if err != nil {
+		s.hangUpLocked(err)
+	}
+	s.sendLocked()
+}
+
+// partErrors has the partitions with an error. It is nil as a rule.
+type partErrors map[share.Part]error
+
+func (e *partErrors) note(part share.Part, err error) {
+	if err == nil {
+		return
+	}
+	if *e == nil {
+		*e = partErrors{}
+	}
+	(*e)[part] = err
+}
+
+func (s *shareSession) acknowledgedLocked(call *shareCall, acked *kmsg.ShareAcknowledgeResponse) error {
+	if err := explained(acked.ErrorCode, acked.ErrorMessage); err != nil {
+		return err
+	}
+	var refused partErrors
+	for _, t := range acked.Topics {
+		for _, p := range t.Partitions {
+			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, explained(p.ErrorCode, p.ErrorMessage))
+		}
+	}
 	s.ack = nil
 	return s.answeredLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
 }
 
 // answeredLocked finishes the verdicts of a call. An error says that the broker and the session disagree about the locks, and have to start over.
-func (s *shareSession) answeredLocked(call *shareCall, refused map[share.Part]error, lockMillis int32) (err error) {
+func (s *shareSession) answeredLocked(call *shareCall, refused partErrors, lockMillis int32) (err error) {
 	if lockMillis > 0 {
 		s.lock = time.Duration(lockMillis) * time.Millisecond
 	}

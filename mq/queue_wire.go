@@ -22,22 +22,26 @@ func (s *shareSession) takeVerdictsLocked() []verdict {
 	return taken
 }
 
-// shareTopics lists verdicts as ShareFetch does, neighbours of the same kind as one. Remarks are for our brokers.
-func shareTopics(verdicts []verdict, remarks bool) (topics []kmsg.ShareFetchRequestTopic) {
-	for i := range verdicts {
-		v := &verdicts[i]
-		batches := &namePartition(&topics, v.Part).AcknowledgementBatches
-		if n := len(*batches); n > 0 && verdicts[i-1].last+1 == v.offset && verdicts[i-1].kind == v.kind && verdicts[i-1].Remark == v.Remark {
-			(*batches)[n-1].LastOffset = v.last
-			continue
+// verdictKinds has each kind at its own index, for the lists of one kind that requests have.
+var verdictKinds = [...]int8{share.Gap, share.Accept, share.Release, share.Reject, share.Renew}
+
+// acknowledgements yields verdicts as requests list them, neighbours of the same kind as one. Remarks are for our brokers.
+func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch)) {
+	for len(verdicts) > 0 {
+		v := &verdicts[0]
+		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.last, AcknowledgeTypes: verdictKinds[v.kind:][:1]}
+		for verdicts = verdicts[1:]; len(verdicts) > 0; verdicts = verdicts[1:] {
+			next := &verdicts[0]
+			if next.Part != v.Part || next.offset != b.LastOffset+1 || next.kind != v.kind || next.Remark != v.Remark {
+				break
+			}
+			b.LastOffset = next.last
 		}
-		b := kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch{FirstOffset: v.offset, LastOffset: v.last, AcknowledgeTypes: []int8{v.kind}}
 		if remarks && v.Remark != (share.Remark{}) {
 			b.UnknownTags.Set(share.RemarkTag, v.Encode())
 		}
-		*batches = append(*batches, b)
+		yield(v.Part, b)
 	}
-	return topics
 }
 
 // namePartition appends a partition to a request's, unless it is the last one.
@@ -56,17 +60,19 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	req := &kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: epoch}
 	s.ack = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
-	for _, ft := range shareTopics(s.ack.verdicts, s.r.ours) {
-		t := kmsg.ShareAcknowledgeRequestTopic{TopicID: ft.TopicID}
-		for _, fp := range ft.Partitions {
-			p := kmsg.ShareAcknowledgeRequestTopicPartition{Partition: fp.Partition}
-			for _, b := range fp.AcknowledgementBatches {
-				p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
-			}
-			t.Partitions = append(t.Partitions, p)
+	var t *kmsg.ShareAcknowledgeRequestTopic
+	var p *kmsg.ShareAcknowledgeRequestTopicPartition
+	acknowledgements(s.ack.verdicts, s.r.ours, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+		if t == nil || t.TopicID != part.Topic {
+			req.Topics = append(req.Topics, kmsg.ShareAcknowledgeRequestTopic{TopicID: part.Topic})
+			t, p = &req.Topics[len(req.Topics)-1], nil
 		}
-		req.Topics = append(req.Topics, t)
-	}
+		if p == nil || p.Partition != part.Index {
+			t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: part.Index})
+			p = &t.Partitions[len(t.Partitions)-1]
+		}
+		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
+	})
 	return s.ack
 }
 
@@ -74,7 +80,7 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 func (s *shareSession) fetchLocked(records int, ride bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
-	case s.m.level > 0 && !s.expecting.IsZero() && s.r.ours: // lower priorities wait for the answer
+	case (s.m.level > 0 || ride && s.awaitedLocked()) && s.promptLocked(): // lower priorities or a caller wait for the answer
 		wait = 0
 	case !s.r.ours && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
@@ -85,7 +91,10 @@ func (s *shareSession) fetchLocked(records int, ride bool) *shareCall {
 	}
 	if s.fetch = (&shareCall{req: req, records: records}); ride {
 		s.fetch.verdicts = s.takeVerdictsLocked()
-		req.Topics = shareTopics(s.fetch.verdicts, s.r.ours)
+		acknowledgements(s.fetch.verdicts, s.r.ours, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+			p := namePartition(&req.Topics, part)
+			p.AcknowledgementBatches = append(p.AcknowledgementBatches, b)
+		})
 		for i := range s.fetch.verdicts { // naming a partition adds it to the session again
 			if part := s.fetch.verdicts[i].Part; !s.wants(part) && !slices.Contains(s.known, part) {
 				s.known = append(slices.Clip(s.known), part)
@@ -114,35 +123,36 @@ func (s *shareSession) wants(part share.Part) bool {
 type haul struct {
 	leases []lease
 	passed []verdict
+	// refused are the errors of the verdicts that have ridden on it.
+	refused, failed partErrors
 }
 
-// fetched takes the answer to a fetch.
-func (s *shareSession) fetched(call *shareCall, resp *kmsg.ShareFetchResponse) error {
+func (s *shareSession) unpackAll(h *haul, resp *kmsg.ShareFetchResponse) error {
 	if err := explained(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
-	var h haul
-	refused, failed := map[share.Part]error{}, map[share.Part]error{}
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			p, part := &t.Partitions[i], share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
-			if refused[part] = explained(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage); p.ErrorCode != 0 {
-				failed[part] = explained(p.ErrorCode, p.ErrorMessage)
-			} else if err := s.unpack(&h, part, p.Records, p.AcquiredRecords); err != nil {
-				failed[part] = fmt.Errorf("%w: %w", ErrCorruptMessage, err)
+			if h.refused.note(part, explained(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage)); p.ErrorCode != 0 {
+				h.failed.note(part, explained(p.ErrorCode, p.ErrorMessage))
+			} else if err := s.unpack(h, part, p.Records, p.AcquiredRecords); err != nil {
+				h.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
 			}
 		}
 	}
-	now := time.Now()
-	s.r.mu.Lock()
-	defer s.r.mu.Unlock()
+	return nil
+}
+
+// fetchedLocked takes the answer to a fetch.
+func (s *shareSession) fetchedLocked(call *shareCall, h *haul, lockMillis int32) error {
 	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
-		s.expecting = now
+		s.expecting = time.Now()
 	}
-	if err := s.answeredLocked(call, refused, resp.AcquisitionLockTimeoutMillis); err != nil {
+	if err := s.answeredLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}
-	for part, cause := range failed {
+	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
 	s.verdicts = append(s.verdicts, h.passed...)
@@ -190,7 +200,7 @@ func (s *shareSession) unpack(h *haul, part share.Part, records []byte, locked [
 				continue
 			}
 			pass(locked[0].FirstOffset, rec.Offset-1, share.Gap)
-			h.leases = slices.Grow(h.leases, int(min(uint64(locked[0].LastOffset-rec.Offset), uint64(header.LastOffset()-rec.Offset), verdictsMax))+1)
+			h.leases = slices.Grow(h.leases, int(min(uint64(locked[0].LastOffset-rec.Offset), verdictsMax))+1)
 			locked[0].FirstOffset = rec.Offset + 1
 			m := Message{Topic: s.m.topic, Partition: part.Index, Priority: s.m.level, Deliveries: int(locked[0].DeliveryCount)}
 			if queue := m.read(&rec); queue != nil && string(queue) != s.r.q.cfg.Name {

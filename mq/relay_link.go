@@ -73,7 +73,7 @@ func (r *Relay) connect() error {
 	if _, relays := conn.versions[relay.Key]; !relays {
 		return r.runStored()
 	}
-	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
+	l := &relayLink{r: r, conn: newPromptConn(conn), next: relay.Request{Topic: []byte(r.topic)}}
 	l.done = l.take
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -96,7 +96,7 @@ func (r *Relay) connect() error {
 // relayLink is a connection to a broker that relays. Callers send its requests, and the connection's reader takes the answers. The relay's mutex guards it.
 type relayLink struct {
 	r        *Relay
-	conn     *clientConn
+	conn     *promptConn
 	done     func([]byte, error) // take
 	next     relay.Request
 	refusals relay.Refusals
@@ -121,7 +121,7 @@ func (l *relayLink) sendLocked() {
 	f.b = appendRequest(f.b, &l.next, l.conn.clientID)
 	l.next.Ops = l.next.Ops[:0]
 	l.sent++
-	if err := l.conn.send(f, relayPoll+slowAfter, relayPoll+l.r.c.cfg.RequestTimeout, l.done); err != nil {
+	if err := l.conn.sendNow(f, relayPoll+slowAfter, relayPoll+l.r.c.cfg.RequestTimeout, l.done); err != nil {
 		l.failLocked(err)
 	}
 	l.r.changedLocked()

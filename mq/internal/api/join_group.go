@@ -23,7 +23,7 @@ func optional(s string) *string {
 	if s == "" {
 		return nil
 	}
-	return &s
+	return new(s) // &s would allocate for the empty ones too
 }
 
 // joinGroup answers JoinGroup when the group's rebalance is complete.

@@ -173,7 +173,10 @@ func (op *shareOp) run(wait time.Duration) {
 	if cl.c.shares == nil {
 		cl.c.shares = &shareWaits{work: make(chan func())}
 	}
-	op.Conn, op.Waiter, op.Readable = cl.c, NewWaiter(), cl.readable
+	if cl.c.shares.spare == nil {
+		cl.c.shares.spare = NewWaiter()
+	}
+	op.Conn, op.Waiter, op.Readable = cl.c, cl.c.shares.spare, cl.readable
 	var code kerr.Code
 	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
 		op.refuse(code, "")
@@ -184,7 +187,7 @@ func (op *shareOp) run(wait time.Duration) {
 		op.answer()
 		return
 	}
-	cl.waiting, cl.inline = op, false
+	cl.waiting, cl.inline, cl.c.shares.spare = op, false, nil
 	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
 		op.wait(wait)
@@ -198,6 +201,8 @@ func (op *shareOp) run(wait time.Duration) {
 type shareWaits struct {
 	work chan func()
 	kept int
+	// spare serves one request after the other, until one has to wait. A late wake makes that look once more.
+	spare *Waiter
 }
 
 func (w *shareWaits) run(s *Server, fn func()) {
@@ -261,6 +266,10 @@ func (op *shareOp) wait(wait time.Duration) {
 
 func (op *shareOp) answer() {
 	results, lock := op.End()
+	if !op.Adds {
+		op.cl.reply(op.acknowledged(results, lock))
+		return
+	}
 	resp := &kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
@@ -268,60 +277,57 @@ func (op *shareOp) answer() {
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{
 			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: optional(r.AckMessage),
-			Records: r.Records, AcquiredRecords: r.Acquired,
+			Records: r.Records, AcquiredRecords: r.Acquired, CurrentLeader: op.leaderOf(&r, &resp.NodeEndpoints),
 		}
 		if p.Records == nil {
 			p.Records = []byte{}
 		}
-		if p.CurrentLeader.LeaderID, p.CurrentLeader.LeaderEpoch = -1, -1; r.Code == kerr.NotLeaderOrFollower || r.AckCode == kerr.NotLeaderOrFollower {
-			op.nameLeader(resp, r.Part, &p.CurrentLeader)
-		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
-	if op.Adds {
-		op.cl.reply(resp)
-	} else {
-		op.cl.reply(acknowledged(resp))
-	}
+	op.cl.reply(resp)
 }
 
-// nameLeader tells the client which other broker leads a partition, if one does.
-func (op *shareOp) nameLeader(resp *kmsg.ShareFetchResponse, part share.Part, out *kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
-	metadata := op.cl.c.s.backend.Metadata
-	img := metadata.Image()
-	t := img.TopicByID(part.Topic)
-	if t == nil || img.Partition(t.Name, part.Index) == nil {
-		return
-	}
-	p := &t.Partitions[part.Index]
-	b := img.Brokers[img.Leader(p)]
-	if b == nil || b.ID == metadata.Self() {
-		return
-	}
-	if e, ok := b.Endpoint(op.cl.c.listener); ok {
-		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
-		if !slices.ContainsFunc(resp.NodeEndpoints, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
-			resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)})
+func (op *shareOp) acknowledged(results []ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
+	resp := &kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock}
+	var nodes []kmsg.ShareFetchResponseNodeEndpoint
+	for i, r := range results {
+		if i == 0 || results[i-1].Topic != r.Topic {
+			resp.Topics = append(resp.Topics, kmsg.ShareAcknowledgeResponseTopic{TopicID: r.Topic})
 		}
+		t := &resp.Topics[len(resp.Topics)-1]
+		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
+			Partition: r.Index, ErrorCode: int16(r.AckCode), ErrorMessage: optional(r.AckMessage),
+			CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(op.leaderOf(&r, &nodes)),
+		})
 	}
-}
-
-// acknowledged is the part of an answer that ShareAcknowledge has.
-func acknowledged(f *kmsg.ShareFetchResponse) *kmsg.ShareAcknowledgeResponse {
-	resp := &kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: f.AcquisitionLockTimeoutMillis}
-	for _, ft := range f.Topics {
-		t := kmsg.ShareAcknowledgeResponseTopic{TopicID: ft.TopicID}
-		for _, p := range ft.Partitions {
-			t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{
-				Partition: p.Partition, ErrorCode: p.AcknowledgeErrorCode, ErrorMessage: p.AcknowledgeErrorMessage,
-				CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(p.CurrentLeader),
-			})
-		}
-		resp.Topics = append(resp.Topics, t)
-	}
-	for _, n := range f.NodeEndpoints {
+	for _, n := range nodes {
 		resp.NodeEndpoints = append(resp.NodeEndpoints, kmsg.ShareAcknowledgeResponseNodeEndpoint(n))
 	}
 	return resp
+}
+
+// leaderOf names the other broker that leads a partition which this one has refused, if there is one, and adds it to nodes.
+func (op *shareOp) leaderOf(r *ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
+	if out.LeaderID, out.LeaderEpoch = -1, -1; r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
+		return out
+	}
+	metadata := op.cl.c.s.backend.Metadata
+	img := metadata.Image()
+	t := img.TopicByID(r.Topic)
+	if t == nil || img.Partition(t.Name, r.Index) == nil {
+		return out
+	}
+	p := &t.Partitions[r.Index]
+	b := img.Brokers[img.Leader(p)]
+	if b == nil || b.ID == metadata.Self() {
+		return out
+	}
+	if e, ok := b.Endpoint(op.cl.c.listener); ok {
+		out.LeaderID, out.LeaderEpoch = b.ID, p.State.LeaderEpoch
+		if !slices.ContainsFunc(*nodes, func(n kmsg.ShareFetchResponseNodeEndpoint) bool { return n.NodeID == b.ID }) {
+			*nodes = append(*nodes, kmsg.ShareFetchResponseNodeEndpoint{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)})
+		}
+	}
+	return out
 }

@@ -120,6 +120,7 @@ func (l *memoryLog) Read(dst []byte, from int64, _ int, _ int64) ([]byte, error)
 }
 
 func (l *memoryLog) Append(epoch int32, records []byte, guard uint64, done func(int64, kerr.Code)) {
+	records = append([]byte(nil), records...)
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if epoch != l.epoch {

@@ -16,7 +16,7 @@ type Log interface {
 	// Read appends whole batches from an offset on to dst: one at least, about bytesMax, and none that begins at upTo or later.
 	Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error)
 	// Append appends a batch if the partition is in this leader epoch, and calls done once it is replicated, or is not: on any goroutine. guard is
-	// that of a batch which is part of a transaction (tenant.Txn), else 0.
+	// that of a batch which is part of a transaction (tenant.Txn), else 0. records are not used after Append returns.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
 	// Replicated calls done, on any goroutine, once the records below end are replicated; with false if the leader epoch is over first.
 	Replicated(epoch int32, end int64, done func(ok bool))
@@ -27,6 +27,9 @@ type Log interface {
 // batchBytes is how large a batch becomes, unless one write alone is larger: that one may be refused, and then nothing else may be in its
 // batch.
 const batchBytes = 256 << 10
+
+// keptBytes is the largest batch whose memory is kept for the next.
+const keptBytes = 4 << 10
 
 // run loads the machine and then appends what is queued, until the shard is closed.
 func (s *Shard[M]) run() {
@@ -53,14 +56,11 @@ func (s *Shard[M]) run() {
 	}
 }
 
-// appendQueued appends everything queued, in order, as few batches. A write of a transaction is one of its own.
+// appendQueued appends the oldest writes as one batch, and leaves the rest to run. A write of a transaction is a batch of its own. The caller is appending.
 func (s *Shard[M]) appendQueued() {
-	for {
-		s.mu.Lock()
-		if len(s.mu.queue) == 0 {
-			s.mu.Unlock()
-			return
-		}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if len(s.mu.queue) > 0 {
 		n, bytes := 1, size(s.mu.queue[0])
 		for n < len(s.mu.queue) && s.mu.queue[0].Txn == nil && s.mu.queue[n].Txn == nil && bytes+size(s.mu.queue[n]) <= batchBytes {
 			bytes += size(s.mu.queue[n])
@@ -70,7 +70,10 @@ func (s *Shard[M]) appendQueued() {
 		s.mu.queue = s.mu.queue[n:]
 		s.mu.Unlock()
 		s.appendBatch(writes)
+		s.mu.Lock()
 	}
+	s.mu.appending = false
+	s.wakeLocked()
 }
 
 // size is how many bytes of keys and values a write has.
@@ -90,7 +93,13 @@ type appended struct {
 
 // appendBatch appends some writes as one batch, and tells the machine what becomes of it.
 func (s *Shard[M]) appendBatch(writes []tenant.Write) {
-	var b batch.Builder
+	b := &s.builder
+	defer func() {
+		if b.Size() > keptBytes {
+			*b = batch.Builder{}
+		}
+		b.Reset()
+	}()
 	now, a := time.Now().UnixMilli(), &appended{writes, -1}
 	for _, w := range writes {
 		for _, r := range w.Records {

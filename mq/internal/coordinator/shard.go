@@ -4,13 +4,14 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // Shard is one machine, on one partition, for one leader epoch. All methods are safe for concurrent use.
 //
-// Its mutex guards the machine and is never held while anything is appended or answered: one goroutine appends what was queued, in order, and
+// Its mutex guards the machine and is never held while anything is appended or answered: one goroutine at a time appends what was queued, in order, and
 // replies are delivered by the goroutine that called the machine, after the mutex is released.
 type Shard[M tenant.Machine] struct {
 	role
@@ -19,6 +20,7 @@ type Shard[M tenant.Machine] struct {
 	partition int32
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
+	builder   batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
 		sync.Mutex
@@ -30,6 +32,8 @@ type Shard[M tenant.Machine] struct {
 		waiting map[tenant.Token]func(any)
 		// queue are writes to be appended, oldest first.
 		queue []tenant.Write
+		// appending says that a goroutine takes from queue, and looks at it again afterwards.
+		appending bool
 		// appended are the batches that the log has not told of, and those behind them; oldest first.
 		appended []*appended
 		// reports wait for the machine to be loaded.
@@ -98,22 +102,49 @@ func (s *Shard[M]) Report(fn func(m M, now int64)) {
 // Ask is Do for a request whose reply comes later, perhaps at once: done is called with it, on any goroutine. If Ask returns another code than
 // None, done is never called.
 func Ask[R any, M tenant.Machine](s *Shard[M], request func(m M, now int64, token tenant.Token), done func(R)) kerr.Code {
-	return s.Do(func(m M, now int64) {
-		s.mu.token++
-		s.mu.waiting[s.mu.token] = func(reply any) { done(reply.(R)) }
-		request(m, now, s.mu.token)
+	return s.Do(func(m M, now int64) { request(m, now, expectLocked(s, done)) })
+}
+
+// AskNow is Ask for a caller that may wait for the disk: unless another goroutine is appending, it appends one batch itself.
+func AskNow[R any, M tenant.Machine](s *Shard[M], request func(m M, now int64, token tenant.Token), done func(R)) kerr.Code {
+	mine := false
+	code := s.Do(func(m M, now int64) {
+		mine, s.mu.appending = !s.mu.appending, true
+		request(m, now, expectLocked(s, done))
 	})
+	if mine {
+		s.appendQueued()
+	}
+	return code
+}
+
+func expectLocked[R any, M tenant.Machine](s *Shard[M], done func(R)) tenant.Token {
+	s.mu.token++
+	s.mu.waiting[s.mu.token] = func(reply any) { done(reply.(R)) }
+	return s.mu.token
+}
+
+// wakeLocked has run append what is queued, unless a goroutine is at it.
+func (s *Shard[M]) wakeLocked() {
+	if len(s.mu.queue) > 0 && !s.mu.appending {
+		s.mu.appending = true
+		s.wake <- struct{}{} // it has room: run has taken the last one before appending ended
+	}
 }
 
 // unlock releases the mutex, once it has queued what the machine wants written, and then delivers the machine's replies and carries out its
 // effects.
 func (s *Shard[M]) unlock() {
-	var replies []func()
+	type reply struct {
+		deliver func(any)
+		value   any
+	}
+	replies := make([]reply, 0, 4)
 	for rd, ok := s.mu.machine.Ready(); ok; rd, ok = s.mu.machine.Ready() {
 		for _, r := range rd.Replies {
 			if deliver := s.mu.waiting[r.Token]; deliver != nil {
 				delete(s.mu.waiting, r.Token)
-				replies = append(replies, func() { deliver(r.Value) })
+				replies = append(replies, reply{deliver, r.Value})
 			}
 		}
 		if s.mu.closed {
@@ -122,18 +153,15 @@ func (s *Shard[M]) unlock() {
 		s.mu.effects = append(s.mu.effects, rd.Effects...)
 		if len(rd.Writes) > 0 {
 			s.mu.queue = append(s.mu.queue, rd.Writes...)
-			select {
-			case s.wake <- struct{}{}:
-			default:
-			}
+			s.wakeLocked()
 		}
 	}
 	if len(s.mu.waiting) > 0 {
 		s.alarm.ring()
 	}
 	s.mu.Unlock()
-	for _, reply := range replies {
-		reply()
+	for _, r := range replies {
+		r.deliver(r.value)
 	}
 	s.act()
 }

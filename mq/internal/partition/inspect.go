@@ -130,19 +130,19 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64) (latest i
 	if !untimely && !s.Compacts {
 		return latest, nil
 	}
-	refused := &RecordsError{Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
-	if untimely {
-		refused.Err = fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)
-	}
+	var refused []int32
 	for r := batch.NewReader(*h, section); r.Next(); {
 		if rec := r.Record(); s.Compacts && rec.Key == nil || untimely && s.untimely(rec.Timestamp, now) {
-			refused.Records = append(refused.Records, int32(rec.Offset-h.BaseOffset))
+			refused = append(refused, int32(rec.Offset-h.BaseOffset))
 		}
 	}
-	if len(refused.Records) > 0 {
-		return 0, refused
+	switch {
+	case len(refused) == 0:
+		return latest, nil
+	case untimely:
+		return 0, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
 	}
-	return latest, nil
+	return 0, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
 }
 
 // untimely says that a record may not have the timestamp ts: it is too far from

@@ -20,6 +20,9 @@ type exchange struct {
 	results []api.ShareResult
 	named   int // so many of results, ascending, are of partitions that the request names
 	unsaved []unsaved
+	// Most requests are about one partition, and need no more memory than this.
+	oneResult  [1]api.ShareResult
+	oneUnsaved [1]unsaved
 }
 
 // unsaved are the acknowledgements of a result, or its durable locks, that wait for a change.
@@ -37,6 +40,7 @@ func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
 		return nil, code
 	}
 	x := &exchange{ShareRequest: r, s: s, m: m}
+	x.results, x.unsaved = x.oneResult[:0], x.oneUnsaved[:0]
 	if r.Adds && r.Epoch != api.ShareClose {
 		x.parts = m.update(r, s.cfg.Cluster.Image())
 		x.lines = make([]*partition, len(x.parts))
@@ -74,7 +78,7 @@ func (x *exchange) acknowledge(named api.ShareAcks) (kerr.Code, string) {
 	if code != kerr.None {
 		return code, ""
 	}
-	change, code, why := p.acknowledge(x.m.holder, named.Acks)
+	change, code, why := p.acknowledge(x.m.holder, named.Acks, len(x.Parts) == 1) // the changes of several partitions are better appended together
 	if change > 0 {
 		x.unsaved = append(x.unsaved, unsaved{p, change, len(x.results), false})
 	}
@@ -166,6 +170,6 @@ func (x *exchange) End() ([]api.ShareResult, int32) {
 // withdraw takes back records that their member is not going to get, so that a store that is away uses up no deliveries.
 func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
 	for _, a := range acquired {
-		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}})
+		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}}, false)
 	}
 }

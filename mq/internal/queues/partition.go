@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -38,6 +40,8 @@ type partition struct {
 		users map[share.Holder]bool
 		// confirmed is the change that has to be saved before records are handed out.
 		confirmed int64
+		change    share.Call    // the last one
+		failed    bool          // it is to be sent again
 		saving    []*api.Waiter // requests that wait for the change on its way, or the next
 		wakeAt    int64         // when run wakes by itself
 		burying   bool
@@ -80,7 +84,7 @@ func (p *partition) lock() *share.Settings {
 
 // unlock unlocks the mutex, and wakes run if it has something new to do.
 func (p *partition) unlock() {
-	if c := p.mu.core; c != nil && (c.Unsaved() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || !p.mu.burying && c.HasLetters() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
 		p.work.Wake()
 	}
 	p.mu.Unlock()
@@ -113,13 +117,43 @@ func (p *partition) leave(h share.Holder, closed bool) {
 	}
 }
 
-func (p *partition) acknowledge(h share.Holder, acks []share.Ack) (change int64, code kerr.Code, why string) {
-	p.lock()
-	defer p.unlock()
-	if p.mu.core == nil {
+// acknowledge takes verdicts. If direct is set and the store is on this broker, the caller takes them there itself, which saves four changes of goroutine.
+func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (change int64, code kerr.Code, why string) {
+	var shard *coordinator.Shard[*share.Store]
+	if direct {
+		shard = p.s.Stores.Shard(p.s.storeOf(p.group))
+	}
+	if p.lock(); p.mu.core == nil {
+		p.unlock()
 		return 0, kerr.InvalidRecordState, "the locks have ended with the partition's last leader"
 	}
-	return p.mu.core.Acknowledge(millis(), h, acks)
+	if change, code, why = p.mu.core.Acknowledge(millis(), h, acks); shard == nil || !p.mu.core.Unsaved() {
+		p.unlock()
+		return change, code, why
+	}
+	c := p.changeLocked()
+	p.unlock()
+	if away := coordinator.AskNow(shard, func(m *share.Store, now int64, token tenant.Token) { m.Serve(now, token, c) }, p.answered); away != kerr.None {
+		p.answered(share.Answer{Code: away})
+	}
+	return change, code, why
+}
+
+// changeLocked returns the next change, which is the caller's until it calls answered.
+func (p *partition) changeLocked() *share.Call {
+	c := &p.mu.change
+	c.State, c.Number = p.mu.core.Change()
+	return c
+}
+
+// answered takes the store's answer to a change. After a failure run sends it again.
+func (p *partition) answered(a share.Answer) {
+	p.mu.Lock()
+	defer p.unlock()
+	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
+		p.mu.core.Saved(millis())
+		p.wakeLocked(p.mu.change.Number == p.mu.confirmed)
+	}
 }
 
 // outcome says what has become of a change. If that is not known yet, w is woken when it may be.
@@ -163,6 +197,8 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *api.Waiter) (sure bool
 			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // an answer has no batch twice
 				return true, kerr.None
 			}
+		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
+			return true, kerr.None
 		} else if read, code = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); read == nil {
 			if len(out.acquired) > 0 { // the next fetch meets the error
 				code = kerr.None
@@ -178,13 +214,12 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *api.Waiter) (sure bool
 func (p *partition) run() {
 	p.log.Watch(&p.line, false)
 	defer p.end()
-	owner, ok := p.claim()
+	ok := p.claim()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for ok && p.alive() {
 		c, wakeAt := p.step()
 		if c != nil {
-			c.Owner = owner
 			ok = p.save(c)
 			continue
 		}
@@ -199,7 +234,7 @@ func (p *partition) run() {
 }
 
 // claim tries until the store has given the partition its state.
-func (p *partition) claim() (owner uint64, ok bool) {
+func (p *partition) claim() bool {
 	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not heard of it would begin at the end, and skip records for good.
 	ctx, cancel := context.WithTimeout(p.s.ctx, askMax)
 	p.s.cfg.CatchUp(ctx, p.group)
@@ -210,23 +245,24 @@ func (p *partition) claim() (owner uint64, ok bool) {
 			start = p.start(set)
 		}
 		if end := logEnd(p.log, p.epoch); start >= 0 && end.Code == kerr.None {
-			owner = random() | 1
+			owner := random() | 1
 			a := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
 			})
 			if a.Code == kerr.None {
 				p.mu.Lock()
 				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
+				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
 				p.mu.Unlock()
 				p.line.wakeAll()
-				return owner, true
+				return true
 			}
 		}
 		if !pause(p.s.ctx, retryPause) {
 			break
 		}
 	}
-	return 0, false
+	return false
 }
 
 // start is where a group without a state begins; -1 while the leader cannot tell.
@@ -255,9 +291,11 @@ func (p *partition) step() (*share.Call, int64) {
 		p.mu.burying = true
 		p.s.wg.Go(p.bury)
 	}
-	if p.mu.wakeAt = c.WakeAt(); c.Unsaved() {
-		change, number := c.Change()
-		return &share.Call{Op: share.Save, Group: p.group, Part: p.Part, Number: number, State: change}, 0
+	if p.mu.wakeAt = c.WakeAt(); p.mu.failed {
+		p.mu.failed = false
+		return &p.mu.change, 0
+	} else if c.Unsaved() {
+		return p.changeLocked(), 0
 	}
 	if len(p.mu.users) == 0 && c.Idle() {
 		p.ended.Store(true)
@@ -273,10 +311,7 @@ func (p *partition) save(c *share.Call) bool {
 			return false
 		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.mu.core.Saved(millis())
-	p.wakeLocked(c.Number == p.mu.confirmed)
+	p.answered(share.Answer{})
 	return true
 }
 

@@ -58,9 +58,10 @@ type Progress struct {
 // snapshot and every change behind it; the changes that it leaves of earlier snapshots come before the last one, which replaces them.
 type kept struct {
 	version
-	slot, slots int  // the last slot written, and the highest that may have a record
-	gone        bool // there is no snapshot, or its tombstone is on its way
-	orphan      bool // the last Sweep did not find the topic
+	key         []byte // of slot 0, once that was written
+	slot, slots int    // the last slot written, and the highest that may have a record
+	gone        bool   // there is no snapshot, or its tombstone is on its way
+	orphan      bool   // the last Sweep did not find the topic
 }
 
 // version is the value of a record.
@@ -206,11 +207,24 @@ func (s *Store) write(now int64, token tenant.Token, c *Call, k *kept, slot int,
 	if c.Op == Claim {
 		reply = func(code kerr.Code) any { return Answer{Code: code, State: state} }
 	}
+	key := k.key
+	if key == nil || slot > 0 {
+		if key = encodeKey(c.Group, c.Part, slot); slot == 0 {
+			k.key = key
+		}
+	}
 	s.Send(&tenant.Flight{Token: token, Deadline: now + answerMax, Reply: reply},
-		tenant.Record{Key: encodeKey(c.Group, c.Part, slot), Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
+		tenant.Record{Key: key, Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
 }
 
-func bareAnswer(code kerr.Code) any { return Answer{Code: code} }
+func bareAnswer(code kerr.Code) any {
+	if code == kerr.None {
+		return success
+	}
+	return Answer{Code: code}
+}
+
+var success any = Answer{}
 
 // delete writes the tombstones of some states, one write for each: all together may not fit into a batch.
 func (s *Store) delete(now int64, token tenant.Token, group string, doomed func(Part) bool) {
