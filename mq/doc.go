@@ -115,6 +115,8 @@
 // the end goes to the dead letters. [Message] has delays, priorities and a time to live, [QueueConfig] filters, order by key and a window for duplicates.
 // [Client.Request] asks a queue's receivers, and [Consumer.Handle] has retries and dead letters for streams. See docs/queues.md.
 //
+// A [Relay] stores nothing: it publishes to the subscribers that are connected, and asks them questions, at most once. See docs/relay.md.
+//
 // # What is promised
 //
 //   - A record acknowledged with [AcksAll], the default, was synced to disk by

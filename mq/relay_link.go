@@ -16,6 +16,8 @@ const (
 	relayUnsentBytes = 1 << 20
 	relayFlyingMax   = 4
 	relayPoll        = relay.PollMillis * time.Millisecond
+	// relayDoubt is how often other brokers are asked for the leader. One that is cut off from them goes on relaying, and no request fails.
+	relayDoubt = 5 * time.Second
 )
 
 // run connects the relay to its topic's leader, again and again, until the relay ends.
@@ -81,6 +83,8 @@ func (r *Relay) connect() error {
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
+		case <-time.After(time.Until(time.Now().Truncate(relayDoubt).Add(relayDoubt))): // all relays at once, for one refresh
+			r.c.meta.doubt(addr)
 		case <-r.ctx.Done():
 		}
 		r.mu.Lock()

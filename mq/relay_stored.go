@@ -59,13 +59,15 @@ func (r *Relay) setProducer(p *Producer) {
 	r.changedLocked()
 }
 
-func (r *Relay) leaderRelays() (relays bool) {
+func (r *Relay) leaderRelays() bool {
 	if addr := r.leader(); addr != "" {
 		if conn, err := r.c.pool.get(r.ctx, addr, r.lane); err == nil {
-			_, relays = conn.versions[relay.Key]
+			_, relays := conn.versions[relay.Key]
+			return relays
 		}
 	}
-	return relays
+	r.c.meta.kick() // an idle producer does not notice that the leader is gone
+	return false
 }
 
 // confirmStored answers the new subscriptions, and says whether some have to wait until the topic is read.
