@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -31,6 +32,7 @@ type clientConn struct {
 	addr     string
 	lane     int32
 	conn     net.Conn
+	now      nowait.Conn // of conn; nil if that can only wait
 	clientID string
 	limit    int // of one response
 	versions map[int16]versionRange
@@ -165,6 +167,7 @@ func (c *clientConn) throttled(d time.Duration) {
 
 // start begins reading. wg counts the connection's goroutines.
 func (c *clientConn) start() {
+	c.now, _ = nowait.New(c.conn)
 	c.wg.Go(c.read)
 }
 
@@ -183,10 +186,32 @@ func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([
 		return err
 	}
 	if s := (sending{f, expected, timeout, done}); c.mu.renewAt.IsZero() || !c.holdLocked(s, now) {
-		c.enqueueLocked(s, now)
+		if c.now != nil && done != nil && !c.mu.flushing && len(c.mu.pending) == 0 && len(f.b) <= coalesceBytes {
+			c.writeNowLocked(s, now)
+		} else {
+			c.enqueueLocked(s, now)
+		}
 	}
 	c.mu.Unlock()
 	return nil
+}
+
+// writeNowLocked is enqueueLocked on an idle connection, where a goroutine would find nothing to join the frame with: the caller
+// writes what is taken without waiting, and leaves the rest, and any error, to flush. The mutex is released while writing.
+func (c *clientConn) writeNowLocked(s sending, now time.Time) {
+	c.mu.flushing = true
+	c.enqueueLocked(s, now)
+	c.mu.out = slices.Delete(c.mu.out, 0, 1)
+	c.mu.Unlock()
+	n, _ := c.now.WriteNow(s.f.b)
+	c.mu.Lock()
+	c.mu.flushing = false
+	if s.f.b = s.f.b[:copy(s.f.b, s.f.b[n:])]; len(s.f.b) > 0 && c.mu.err == nil {
+		c.mu.out = slices.Insert(c.mu.out, 0, s.f)
+	} else {
+		s.f.release()
+	}
+	c.startFlushLocked()
 }
 
 // enqueueLocked gives a frame its place in the order, and has it written.
@@ -202,8 +227,11 @@ func (c *clientConn) enqueueLocked(s sending, now time.Time) {
 		f.timeout = 0 // watched by overdue
 		c.mu.pending = append(c.mu.pending, pendingCall{c.mu.correlation, now.Add(s.expected), now.Add(s.timeout), s.done})
 	}
-	start := !c.mu.flushing
-	if start {
+	c.startFlushLocked()
+}
+
+func (c *clientConn) startFlushLocked() {
+	if !c.mu.flushing && len(c.mu.out) > 0 {
 		c.mu.flushing = true
 		c.wg.Add(1) // not wg.Go: its closure would be an allocation a request
 		go c.flush()
@@ -277,6 +305,7 @@ func (c *clientConn) writeFrames(frames []*frame, buf []byte) ([]byte, error) {
 func (c *clientConn) read() {
 	r := bufio.NewReaderSize(c.conn, 64<<10)
 	var head [frameHeaderBytes]byte
+	trusted := responseChunk
 	for {
 		if _, err := io.ReadFull(r, head[:]); err != nil {
 			c.fail(fmt.Errorf("mq: connection to %s: %w", c.addr, err))
@@ -287,11 +316,12 @@ func (c *clientConn) read() {
 			c.fail(fmt.Errorf("%w: %s announced a response of %d bytes; the limit is %d", ErrProtocol, c.addr, size, c.limit))
 			return
 		}
-		body, err := readBody(r, size)
+		body, err := readBody(r, size, trusted)
 		if err != nil {
 			c.fail(fmt.Errorf("mq: connection to %s: %w", c.addr, err))
 			return
 		}
+		trusted = max(trusted, size+size/2)
 		call, ok := c.take(int32(binary.BigEndian.Uint32(body)))
 		if !ok {
 			c.fail(fmt.Errorf("%w: %s answered out of order", ErrProtocol, c.addr))
@@ -301,9 +331,9 @@ func (c *clientConn) read() {
 	}
 }
 
-// readBody reads size bytes; memory grows with what has arrived, so an announced length alone costs little.
-func readBody(r io.Reader, size int) ([]byte, error) {
-	body := make([]byte, min(size, responseChunk))
+// readBody reads size bytes; beyond trusted, memory grows with what has arrived, so an announced length alone costs little.
+func readBody(r io.Reader, size, trusted int) ([]byte, error) {
+	body := make([]byte, min(size, trusted))
 	for filled := 0; ; {
 		if _, err := io.ReadFull(r, body[filled:]); err != nil {
 			return nil, err

@@ -16,8 +16,8 @@ import (
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
 	partitionChunksMax = 2
-	// starvedWait replaces FetchWaitMax while partitions of the broker are left out of a fetch because their records wait to be yielded: they must
-	// not wait for the others' silence.
+	// starvedWait is the longest pause after a fetch that left out partitions because their records wait to be yielded. Such a fetch does
+	// not wait at the broker: the others' silence would hold those up when they have room again.
 	starvedWait = 20 * time.Millisecond
 	// consumerErrorsMax bounds the errors that wait to be yielded; the oldest go first.
 	consumerErrorsMax = 64
@@ -181,12 +181,15 @@ func (f *consumerFetcher) run() {
 		if f.locate() {
 			continue
 		}
-		req, items, pause := f.plan()
+		req, items, pause, starved := f.plan()
 		if len(items) == 0 {
 			f.rest(pause)
 			continue
 		}
 		err := f.fetch(req, items)
+		if err == nil && starved {
+			f.rest(starvedWait)
+		}
 		if err == nil || c.ctx.Err() != nil {
 			continue
 		}
@@ -226,8 +229,8 @@ func (f *consumerFetcher) rest(pause time.Duration) {
 	}
 }
 
-// plan makes a fetch for what can be fetched now. pause is how long the first backoff still runs.
-func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration) {
+// plan makes a fetch for what can be fetched now. pause is how long the first backoff still runs; starved: a partition has no room.
+func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, starved bool) {
 	c := f.c
 	now := time.Now()
 	c.mu.Lock()
@@ -250,7 +253,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 			pause = time.Millisecond
 			continue
 		case pp.chunks >= partitionChunksMax || c.mu.buffered >= c.cfg.PrefetchBytesMax:
-			req.MaxWaitMillis = min(req.MaxWaitMillis, int32(starvedWait/time.Millisecond))
+			req.MaxWaitMillis, starved = 0, true
 			continue
 		}
 		items = append(items, fetchItem{pp, pp.version, pp.next})
@@ -275,7 +278,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
-	return req, items, pause
+	return req, items, pause, starved
 }
 
 // request sends a request on the consumer's own lane; hurryLocked ends it early if interruptible.
@@ -419,6 +422,7 @@ func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResp
 	chunk.size = len(chunk.bytes)
 	c.mu.buffered += chunk.size
 	c.mu.chunks = append(c.mu.chunks, chunk)
+	signal(f.wake) // there may be more
 	signal(c.more)
 	return false
 }

@@ -30,8 +30,10 @@ type producerBatch struct {
 	entries []producerEntry
 
 	created     time.Time
-	size        int64 // accounted in the producer's buffer
-	callbacks   int   // entries with one
+	stamp       time.Time     // what now returned last
+	stampUntil  time.Duration // how long after created that holds
+	size        int64         // accounted in the producer's buffer
+	callbacks   int           // entries with one
 	state       batchState
 	sealed      bool // takes no more records
 	busy        bool // being encoded
@@ -71,6 +73,16 @@ func (b *producerBatch) recycle() {
 	b.builder.Reset()
 	*b = producerBatch{builder: b.builder, entries: b.entries[:0]}
 	batchPool.Put(b)
+}
+
+// now is the time of day in whole milliseconds. Until the next one begins it reads the monotonic clock only, which is half the work.
+func (b *producerBatch) now() time.Time {
+	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
+		now := time.Now()
+		b.stamp = time.UnixMilli(now.UnixMilli())
+		b.stampUntil = now.Sub(b.created) + time.Millisecond - now.Sub(b.stamp)
+	}
+	return b.stamp
 }
 
 // append adds a record. The caller has checked that it fits.

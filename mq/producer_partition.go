@@ -71,9 +71,6 @@ func (pp *producerPartition) add(r *Record, entry producerEntry, size int) error
 		return pp.closed
 	}
 	r.Partition, r.Offset, r.LeaderEpoch = pp.number, -1, -1
-	if r.Timestamp.IsZero() {
-		r.Timestamp = time.UnixMilli(time.Now().UnixMilli())
-	}
 	var b *producerBatch
 	if n := len(pp.queue); n > 0 && !pp.queue[n-1].sealed {
 		b = pp.queue[n-1]
@@ -85,6 +82,9 @@ func (pp *producerPartition) add(r *Record, entry producerEntry, size int) error
 	fresh := b == nil
 	if fresh {
 		b = newProducerBatch(pp)
+	}
+	if r.Timestamp.IsZero() {
+		r.Timestamp = b.now()
 	}
 	if err := b.append(r, entry, size, pp.headersOf(r)); err != nil {
 		return err

@@ -166,6 +166,9 @@ func consumeAll(size int) messageWork {
 		if err = errors.Join(err, p.Close()); err != nil {
 			return nil, err
 		}
+		if err := l.consume(ctx, n+1); err != nil { // the heap grows to its working size
+			return nil, err
+		}
 		run := func(ctx context.Context) (float64, error) {
 			return rate(env, 1, func() (int, bool, error) {
 				return n + 1, true, l.consume(ctx, n+1) // and the one that warmed up

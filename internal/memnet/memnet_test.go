@@ -3,6 +3,7 @@ package memnet_test
 import (
 	"context"
 	"io"
+	"math/rand/v2"
 	"net"
 	"os"
 	"syscall"
@@ -176,4 +177,30 @@ func BenchmarkRoundTrip(b *testing.B) {
 		}
 	}
 	require.NoError(b, near.Close())
+}
+
+// A write that is longer than the ring arrives in order, however it is read, and says how much of it has.
+func TestLongWrite(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := pair(t, memnet.New())
+		sent := make([]byte, 8<<20)
+		_, _ = rand.NewChaCha8([32]byte{}).Read(sent)
+		require.NoError(t, near.SetWriteDeadline(time.Now().Add(time.Second)))
+		written := make(chan int)
+		go func() {
+			n, _ := near.Write(sent)
+			_ = near.Close()
+			written <- n
+		}()
+		got := ""
+		for _, n := range []int{1, 2 << 20, 100_000, 512 << 10, 700_000} {
+			synctest.Wait()
+			got += read(t, far, n)
+		}
+		n := <-written
+		rest, err := io.ReadAll(far)
+		require.NoError(t, err)
+		require.True(t, got+string(rest) == string(sent[:n]))
+		require.NoError(t, far.Close())
+	})
 }

@@ -31,6 +31,8 @@ type half struct {
 	writeLate bool // the writer's
 	ring      []byte
 	r, n      int
+	// lent is the rest of a Write that waits for room. When the ring is empty the reader takes from here, which saves a copy.
+	lent []byte
 
 	cutLeft int64         // bytes until the connection is cut; negative: never
 	total   int64         // bytes ever written
@@ -140,7 +142,8 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 			return 0, nil
 		}
 		if ready := h.arrivedLocked(); ready > 0 {
-			return h.takeLocked(p[:min(len(p), ready)]), nil
+			n := h.takeLocked(p[:min(len(p), ready)])
+			return n + h.borrowLocked(p[n:]), nil
 		}
 		if h.finished && h.n == 0 && !h.stalled {
 			return 0, io.EOF
@@ -208,6 +211,17 @@ func (h *half) takeLocked(p []byte) int {
 	return c
 }
 
+// borrowLocked takes what a waiting Write has lent, unless bytes are before it or a fault has to count them.
+func (h *half) borrowLocked(p []byte) int {
+	if len(h.lent) == 0 || h.n > 0 || h.latency > 0 || h.cutLeft >= 0 || h.writeErrorLocked() != nil {
+		return 0
+	}
+	n := copy(p, h.lent)
+	h.lent = h.lent[n:]
+	h.total += int64(n)
+	return n
+}
+
 func (h *half) write(p []byte) (written int, err error) {
 	written, hit, err := h.fill(p)
 	if hit != nil {
@@ -244,7 +258,12 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 		}
 		room := ringMax - h.n
 		if room == 0 {
+			h.lent = p
 			h.cond.Wait()
+			written += len(p) - len(h.lent)
+			if p, h.lent = h.lent, nil; len(p) == 0 {
+				return written, nil, nil
+			}
 			continue
 		}
 		c := min(room, len(p))

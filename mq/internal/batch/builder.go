@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"math"
 	"math/bits"
+	"slices"
 )
 
 // ErrFull is returned by Builder.Append when a batch can take no more: its
@@ -121,6 +122,9 @@ func appendRecord(buf []byte, ts, delta int64, key, value []byte, headers []Reco
 	n := 1 + varintLen(ts) + varintLen(delta) + bytesLen(key) + bytesLen(value) + varintLen(int64(len(headers)))
 	for i := range headers {
 		n += varintLen(int64(len(headers[i].Key))) + len(headers[i].Key) + bytesLen(headers[i].Value)
+	}
+	if need := n + binary.MaxVarintLen32; cap(buf)-len(buf) < need {
+		buf = slices.Grow(buf, max(need, len(buf))) // append would grow a large batch by a quarter, and copy it five times over
 	}
 	buf = binary.AppendVarint(buf, int64(n))
 	buf = append(buf, 0)

@@ -78,7 +78,7 @@ func (r *Reader) Next() bool {
 		return false
 	}
 	r.left--
-	return r.read()
+	return r.readShort() || r.read()
 }
 
 // Record returns the record that Next found. It is valid until the section's
@@ -87,6 +87,42 @@ func (r *Reader) Record() Record { return r.rec }
 
 // Err returns what ended the iteration early, wrapping ErrCorrupt, or nil.
 func (r *Reader) Err() error { return r.err }
+
+// readShort is read for the usual record, which has no headers and only short varints. It
+// reports false, and has changed nothing, for any other, and for one that is wrong.
+func (r *Reader) readShort() bool {
+	b := r.d.b
+	n, body := shortVarint(b, 0)
+	ts, p := shortVarint(b, body+1)
+	delta, q := shortVarint(b, p)
+	if q == 0 {
+		delta, q = longVarint(b, p)
+	}
+	key, keyAt := shortVarint(b, q)
+	keyEnd := skipBytes(b, keyAt, key)
+	value, valueAt := shortVarint(b, keyEnd)
+	end := skipBytes(b, valueAt, value)
+	if body == 0 || p == 0 || keyAt == 0 || valueAt == 0 || (n|ts|delta)&1 != 0 || end >= len(b) || b[end] != 0 || end+1 != body+int(n/2) {
+		return false
+	}
+	offset, stamp := int64(delta/2), r.h.BaseTimestamp+int64(ts/2)
+	if offset <= r.last || offset > int64(r.h.LastOffsetDelta) || stamp < r.h.BaseTimestamp {
+		return false
+	}
+	if r.h.IsLogAppendTime() {
+		stamp = r.h.MaxTimestamp
+	}
+	rec := &r.rec
+	rec.Offset, rec.Timestamp, rec.Key, rec.Value, rec.Headers = r.h.BaseOffset+offset, stamp, nil, nil, Headers{raw: b[:0]}
+	if key != nullLength {
+		rec.Key = b[keyAt:keyEnd:keyEnd]
+	}
+	if value != nullLength {
+		rec.Value = b[valueAt:end:end]
+	}
+	r.last, r.d.b = offset, b[end+1:]
+	return true
+}
 
 func (r *Reader) read() bool {
 	n := r.d.varint()
