@@ -1,7 +1,10 @@
 package mq
 
 import (
+	"bytes"
 	"context"
+	"math/rand/v2"
+	"net"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -44,4 +47,49 @@ func TestSendStampsEachRecord(t *testing.T) {
 			require.Equal(t, time.UnixMilli(time.Now().UnixMilli()), r.Timestamp)
 		}
 	})
+}
+
+// TestLongBatchesFromFiles reads short and long batches over TCP from a disk: on Linux the kernel sends the long ones.
+func TestLongBatchesFromFiles(t *testing.T) {
+	t.Parallel()
+	ctx, cancel := context.WithTimeout(t.Context(), 2*time.Minute)
+	defer cancel()
+	cluster := startTestCluster(ctx, t, ClusterConfig{
+		Brokers: 1, Servers: 1, DataDir: t.TempDir(), Broker: Config{LogSegmentBytes: 2 << 20, ZookeeperSessionTimeout: 30 * time.Second},
+		Network: &struct {
+			net.Dialer
+			net.ListenConfig
+		}{},
+	})
+	client, err := cluster.Connect(ctx)
+	require.NoError(t, err)
+	require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 3}))
+	p, err := client.NewProducer(ProducerConfig{Partitioner: ManualPartitioner})
+	require.NoError(t, err)
+	random, values := rand.NewChaCha8([32]byte{}), make([][]byte, 36)
+	for i := range values {
+		values[i] = make([]byte, []int{900_000, 10, 200_000, 70_000}[i%4]+i)
+		_, _ = random.Read(values[i])
+		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Partition: int32(i % 3), Value: values[i]}))
+	}
+	for _, cfg := range []ConsumerConfig{
+		{PartitionBytesMax: 8 << 20},
+		{FetchBytesMax: 300_000},                                      // a batch that was read does not fit
+		{FetchBytesMin: 15 << 20, FetchWaitMax: 5 * time.Millisecond}, // answers are built again
+		{Isolation: ReadCommitted},
+	} {
+		cfg.Topics = []string{"t"}
+		c, err := client.NewConsumer(cfg)
+		require.NoError(t, err)
+		left := len(values)
+		for r, err := range c.Records(ctx) {
+			require.NoError(t, err)
+			require.True(t, bytes.Equal(values[r.Offset*3+int64(r.Partition)], r.Value))
+			if left--; left == 0 {
+				break
+			}
+		}
+		require.Zero(t, left)
+		require.NoError(t, c.Close())
+	}
 }

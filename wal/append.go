@@ -519,6 +519,7 @@ func (p *leftover) publish(now int64) {
 	if p.end == p.seg.end {
 		return
 	}
+	p.seg.recent.note(p.seg.end, now)
 	p.seg.index.goOn(p.seg.end)
 	p.seg.index.add(p.marks, p.end)
 	p.seg.end, p.seg.last, p.seg.lastAppend = p.end, p.last, now

@@ -132,9 +132,11 @@ type segment struct {
 	dropped    bool // no longer in the log
 	// droppedAtHead: a reader at its end has lost nothing and goes on.
 	droppedAtHead bool
-	users         int // reads under way; their file is not recycled
+	users         int  // reads under way; their file is not recycled
+	lent          bool // sockets may refer to its pages: the file is not recycled, and no record is cut off it
 	alloc         int64
 	noAhead       bool // no more zeros: the disk was full. The writer's, as alloc
+	recent        recent
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
 	indexLoaded   bool  // index comes from it

@@ -6,6 +6,8 @@ import (
 	"io"
 	"io/fs"
 	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/sendfile"
 )
 
 // readBufBytes is how much a Reader reads at a time; a longer record makes it
@@ -41,6 +43,7 @@ type Reader struct {
 	// Of AppendNext:
 	borrowed *[]byte // what buf came in from scanBufs
 	long     bool    // the last record was
+	sendable bool    // the kernel can send the file that was read last
 }
 
 // NewReader returns a Reader positioned at the first record whose key is at
@@ -245,6 +248,7 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	f, err := l.flusher.files.pin(&s.file, 0)
 	if err == nil {
 		got, err = f.ReadAt(p, off)
+		r.sendable = sendfile.Of(f) != nil
 		l.flusher.files.unpin(&s.file)
 	}
 

@@ -4,6 +4,7 @@ import (
 	"hash/crc32"
 	"io"
 	"slices"
+	"sync"
 )
 
 const (
@@ -11,7 +12,13 @@ const (
 	longBytes = 16 << 10
 	// pieceBytes are read at a time, so that the processor's cache still has them for the checksum.
 	pieceBytes = 256 << 10
+	// AppendHead appends headBytes of a payload that has extentMin at least. Shorter ones are copied faster than they are sent one by one.
+	headBytes = 512
+	extentMin = 128 << 10
 )
+
+// pieces holds buffers for bytes that are only checked.
+var pieces = sync.Pool{New: func() any { return new([pieceBytes]byte) }}
 
 // AppendNext is Next for a caller that would copy the payload: it appends it to dst,
 // a long one straight from the file, and returns the extended slice and the key.
@@ -20,6 +27,22 @@ const (
 // its length may have been overwritten. A reader that is used only so holds no buffer
 // at the end of the log.
 func (r *Reader) AppendNext(dst []byte, bytesMax int) (out []byte, key uint64, err error) {
+	return r.appendNext(dst, bytesMax, nil)
+}
+
+// AppendHead is AppendNext for a caller that sends the payload to a TCP connection.
+// Of a long one, in a file that the kernel can send, it appends only the first 512
+// bytes and returns the rest as an Extent.
+//
+// It checks the whole payload, with one exception: the sum of such a long one that
+// this Log appended less than 30 s ago may not be computed again. So it is for payloads
+// that carry a checksum for their receiver.
+func (r *Reader) AppendHead(dst []byte, bytesMax int) (out []byte, rest Extent, key uint64, err error) {
+	out, key, err = r.appendNext(dst, bytesMax, &rest)
+	return out, rest, key, err
+}
+
+func (r *Reader) appendNext(dst []byte, bytesMax int, rest *Extent) (out []byte, key uint64, err error) {
 	defer r.returnDrained()
 	for {
 		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
@@ -31,10 +54,13 @@ func (r *Reader) AppendNext(dst []byte, bytesMax int) (out []byte, key uint64, e
 		if ok && h.len > bytesMax {
 			return dst, 0, io.ErrShortBuffer
 		}
-		if ok {
+		if ok && rest != nil && r.sendable && h.len >= extentMin {
+			out, ok, err = r.checkPayload(dst, &h, rest)
+		} else if ok {
 			out, ok, err = r.appendPayload(dst, &h)
 		}
 		if ok {
+			r.pass(&h)
 			return out, h.key, nil
 		}
 		if err != nil {
@@ -78,7 +104,7 @@ func (r *Reader) peekHeader() (h recHeader, ok bool, err error) {
 }
 
 // appendPayload appends the payload of the record at the position, what the buffer has of it and
-// the rest from the file, and moves on; false without an error if the log changed.
+// the rest from the file; false without an error if the log changed.
 func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 	at, n := r.off+int64(r.r), padded(h.len)
 	if cap(dst)-len(dst) < n {
@@ -97,9 +123,38 @@ func (r *Reader) appendPayload(dst []byte, h *recHeader) ([]byte, bool, error) {
 	if sum != h.pcrc {
 		return nil, false, r.corrupt(at, badPayload)
 	}
+	return dst[:len(dst)+h.len], true, nil
+}
+
+// checkPayload is appendPayload that keeps only the head, and says where the rest is.
+func (r *Reader) checkPayload(dst []byte, h *recHeader, rest *Extent) ([]byte, bool, error) {
+	buf := pieces.Get().(*[pieceBytes]byte)
+	defer pieces.Put(buf)
+	at, n := r.off+int64(r.r), padded(h.len)
+	sum, trusted := initOf(r.seg.seed, at), r.l.appendedRecently(r.seg, at)
+	if trusted {
+		n = headBytes
+	}
+	for done := 0; done < n; done += pieceBytes {
+		piece := buf[:min(pieceBytes, n-done)]
+		if _, ok, err := r.readAt(piece, at+recHeaderBytes+int64(done), len(piece)); !ok {
+			return nil, false, err
+		}
+		if sum = crc32.Update(sum, castagnoli, piece); done == 0 {
+			dst = append(dst, piece[:headBytes]...)
+		}
+	}
+	if !trusted && sum != h.pcrc {
+		return nil, false, r.corrupt(at, badPayload)
+	}
+	*rest = Extent{r.l, r.seg, at + recHeaderBytes + headBytes, int64(h.len - headBytes)}
+	return dst, true, nil
+}
+
+// pass moves behind the record at the position.
+func (r *Reader) pass(h *recHeader) {
 	if r.r += int(h.size()); r.r > r.w {
-		r.off, r.r, r.w = at+h.size(), 0, 0
+		r.off, r.r, r.w = r.off+int64(r.r), 0, 0
 	}
 	r.from, r.long = h.key+1, h.len >= longBytes
-	return dst[:len(dst)+h.len], true, nil
 }

@@ -307,7 +307,7 @@ func (l *Log) disposeLocked(segs []*segment) {
 	for _, s := range segs {
 		s.dropped, s.droppedAtHead = true, s.dropping
 		l.doomed = append(l.doomed, s)
-		if l.free == 0 && s.users == 0 && !l.inMemory {
+		if l.free == 0 && s.users == 0 && !s.lent && !l.inMemory {
 			l.free = s.num
 		} else {
 			l.surplus = append(l.surplus, s.num)

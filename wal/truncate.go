@@ -56,7 +56,7 @@ func (l *Log) TruncateAfter(key uint64) error {
 		l.syncedKey = s.last
 	}
 	l.reapLocked()
-	if cut != nil {
+	if cut != nil && !cut.lent {
 		l.giveBackLocked(cut)
 	}
 	return nil

@@ -11,7 +11,7 @@ import (
 // prefix of a package's path decides.
 var layers = map[string][]string{
 	"wal/vfs":                {"internal/descriptors", "internal/invariant"},
-	"wal":                    {"wal/vfs", "internal/descriptors", "internal/invariant"},
+	"wal":                    {"wal/vfs", "internal/descriptors", "internal/invariant", "internal/sendfile"},
 	"internal":               {"internal"},
 	"internal/tidy":          {},
 	"zk":                     {"zk/internal", "wal/vfs", "internal"},
@@ -25,7 +25,7 @@ var layers = map[string][]string{
 	"mq/internal/pack":       {"wal", "internal"},
 	"mq/internal/meta":       {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/invariant"},
 	"mq/internal/metrics":    {"mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta"},
-	"mq/internal/burst":      {"wal/vfs", "internal/descriptors"},
+	"mq/internal/burst":      {"wal/vfs", "internal/descriptors", "internal/sendfile"},
 	"mq/internal/kafkacfg":   {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":       {},
 	"examples":               {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},

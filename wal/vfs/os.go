@@ -69,6 +69,9 @@ type osFile struct{ *os.File }
 
 func (f osFile) Sync() error { return syncData(f.File) }
 
+// SendfileSource implements sendfile.Source.
+func (f osFile) SendfileSource() *os.File { return f.File }
+
 // Reserve implements Reserver.
 func (f osFile) Reserve(n int64) error { return reserve(f.File, n) }
 

@@ -172,6 +172,8 @@ type Read struct {
 	Committed    bool  // read_committed
 	// Rack is the consumer's, if it may be sent to a follower there that has its Listener.
 	Rack, Listener string
+	// Holes says that the connection can take records from the files.
+	Holes bool
 	// Again says that this is another look on behalf of a request that was looked at before: no news of the follower.
 	Again bool
 }
@@ -187,6 +189,8 @@ type ReadResult struct {
 	DivergingEnd   int64
 	// Aborted are the aborted transactions with records in what was read, for who reads committed records only.
 	Aborted []batch.AbortedTxn
+	// Holes are in what was read, in order, if Read.Holes allows them. There are none with Committed.
+	Holes []Hole
 	// Erased, for followers: tombstones may be missing below this offset; 0: none that the follower has not seen.
 	Erased int64
 	// Outside, for followers: the fetching one is not among the in-sync replicas.

@@ -40,8 +40,9 @@ type call struct {
 	forwarded *acl.Client
 
 	// buf is the answer, frame size included; empty if there is none. done is guarded by the connection's mutex.
-	buf  *[]byte
-	done bool
+	buf   *[]byte
+	done  bool
+	holes []Hole // in buf
 	// held is what a fetch answer holds of the server's budget for them.
 	held int64
 	// relayed is what an answer with relayed messages holds of the budget for those.
@@ -131,6 +132,7 @@ func (cl *call) end(b []byte) {
 // release gives back the answer's buffer, and what it holds of the budget.
 func (cl *call) release() {
 	putBuffer(cl.buf)
+	cl.holes = nil
 	if cl.held > 0 {
 		cl.c.s.answers.put(cl.held)
 	}

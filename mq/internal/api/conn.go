@@ -256,13 +256,13 @@ func (c *conn) send(due []*call) error {
 	var err error
 	for i := 0; i < len(due); i++ {
 		first := due[i]
-		for len(*first.buf) < coalesceBytes && i+1 < len(due) {
+		for len(*first.buf) < coalesceBytes && i+1 < len(due) && len(due[i+1].holes) == 0 {
 			*first.buf = append(*first.buf, *due[i+1].buf...)
 			due[i+1].release()
 			i++
 		}
-		if err == nil && len(*first.buf) > 0 {
-			_, err = c.nc.Write(*first.buf)
+		if err == nil {
+			err = first.writeTo(c.nc)
 		}
 		first.release()
 	}

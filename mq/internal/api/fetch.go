@@ -2,6 +2,7 @@ package api
 
 import (
 	"context"
+	"net"
 	"strings"
 	"sync/atomic"
 	"time"
@@ -160,8 +161,10 @@ func fetchParts(req *kmsg.FetchRequest) []*fetchPart {
 // find looks the partitions up, and completes their questions by what the request says of its sender.
 func (op *fetchOp) find(s *Server, who *Read) {
 	asked := 0
+	_, plain := op.cl.c.nc.(*net.TCPConn)
 	for _, part := range op.parts {
 		r := &part.read
+		r.Holes = plain && !op.follower
 		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
 		if part.p, part.code = nil, op.cl.access.needFetch(part.topicRef, op.follower); part.code == kerr.None {
 			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
@@ -198,6 +201,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 				continue
 			}
 			total, settled = total+n, settled || bad
+			op.cl.holes = append(op.cl.holes, w.res.Holes...)
 			partitions++
 		}
 		if partitions == 0 {

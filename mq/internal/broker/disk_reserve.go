@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/internal/sendfile"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -166,6 +167,9 @@ type reservedFile struct {
 	disk             *reservedDisk
 	segment, journal bool
 }
+
+// SendfileSource implements sendfile.Source.
+func (f *reservedFile) SendfileSource() *os.File { return sendfile.Of(f.File) }
 
 // WriteAt lets small writes to segments have half of the reserve: with commits and markers, groups go on reading from a full disk.
 func (f *reservedFile) WriteAt(p []byte, off int64) (n int, err error) {

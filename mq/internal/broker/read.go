@@ -108,9 +108,15 @@ func (p *localReplica) readLog(dst []byte, r *api.Read, upTo int64, res api.Read
 	at := len(dst)
 	var out []byte
 	var err error
-	if r.Committed && r.Follower < 0 {
+	var holes []api.Hole
+	switch {
+	case r.Committed && r.Follower < 0:
 		out, res.Aborted, err = p.log.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
-	} else {
+	case r.Holes:
+		out, err = p.log.ReadWithHoles(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
+			holes = append(holes, api.Hole{At: at, Len: rest.Len(), From: rest})
+		})
+	default:
 		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
 	}
 	switch {
@@ -134,6 +140,7 @@ func (p *localReplica) readLog(dst []byte, r *api.Read, upTo int64, res api.Read
 		res.Aborted = nil
 		return out[:at], res // the first batch alone is longer than what is left of the answer
 	}
+	res.Holes = holes
 	return out, res
 }
 

@@ -6,6 +6,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/sendfile"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -56,6 +57,7 @@ type osFile interface {
 	vfs.File
 	vfs.CacheDropper
 	vfs.Reserver
+	sendfile.Source
 	Stat() (fs.FileInfo, error)
 }
 

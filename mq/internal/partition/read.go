@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal"
@@ -28,8 +29,14 @@ type cursor struct {
 // reader may see: high watermark, last stable offset or the log end.
 // ErrOffsetOutOfRange if from is below LogStart or above LEO.
 func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
+	return p.ReadWithHoles(dst, from, maxBytes, upTo, nil)
+}
+
+// ReadWithHoles is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their headers, and other bytes in
+// the place of the rest; hole, unless it is nil, is told where. After an error what it was told is void.
+func (p *Partition) ReadWithHoles(dst []byte, from int64, maxBytes int, upTo int64, hole func(at int, rest wal.Extent)) ([]byte, error) {
 	for range readTries {
-		out, err := p.read(dst, from, maxBytes, upTo)
+		out, err := p.read(dst, from, maxBytes, upTo, hole)
 		if err == nil {
 			return out, nil
 		}
@@ -57,7 +64,7 @@ func (p *Partition) inRange(from int64) error {
 	return nil
 }
 
-func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
+func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, hole func(int, wal.Extent)) ([]byte, error) {
 	if p.isClosed() {
 		return dst, ErrClosed
 	}
@@ -77,7 +84,7 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 		if len(dst) > start {
 			room = maxBytes - (len(dst) - start)
 		}
-		out, key, err := c.r.AppendNext(dst, room)
+		out, rest, key, err := c.append(dst, room, hole != nil)
 		if errors.Is(err, io.ErrShortBuffer) {
 			break
 		}
@@ -96,11 +103,26 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 			return dst[:start], err
 		}
 		if c.next = h.NextOffset(); c.next > from {
-			dst = out
+			if dst = out; rest.Len() > 0 {
+				hole(len(dst)-rest.Len(), rest)
+			}
 		}
 	}
 	p.putCursor(c)
 	return dst, nil
+}
+
+// append extends dst by the next batch, if that has room bytes at most.
+func (c *cursor) append(dst []byte, room int, holes bool) (out []byte, rest wal.Extent, key uint64, err error) {
+	if !holes {
+		out, key, err = c.r.AppendNext(dst, room)
+		return out, rest, key, err
+	}
+	out, rest, key, err = c.r.AppendHead(dst, room)
+	if cap(out)-len(out) < rest.Len() {
+		out = slices.Grow(out, max(rest.Len(), len(out)/2))
+	}
+	return out[:len(out)+rest.Len()], rest, key, err
 }
 
 // scan returns the next batch, valid until the cursor moves again.

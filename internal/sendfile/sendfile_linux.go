@@ -1,0 +1,40 @@
+package sendfile
+
+import (
+	"io"
+	"net"
+	"os"
+	"syscall"
+)
+
+const supported = true
+
+// Send sends up to n bytes at off of f, which may be nil, if w is a TCP connection. The caller reads and writes the rest, and
+// so learns of any error. The socket refers to the file's pages until its peer has them: they must never be overwritten.
+func Send(w io.Writer, f *os.File, off, n int64) (sent int64) {
+	c, ok := w.(*net.TCPConn)
+	if !ok || f == nil {
+		return 0
+	}
+	socket, err := c.SyscallConn()
+	if err != nil {
+		return 0
+	}
+	file, err := f.SyscallConn()
+	if err != nil {
+		return 0
+	}
+	_ = file.Control(func(from uintptr) {
+		_ = socket.Write(func(to uintptr) (done bool) {
+			for sent < n {
+				k, err := syscall.Sendfile(int(to), int(from), &off, int(n-sent))
+				if k <= 0 && err != syscall.EINTR {
+					return err != syscall.EAGAIN
+				}
+				sent += int64(max(k, 0))
+			}
+			return true
+		})
+	})
+	return sent
+}
