@@ -139,34 +139,42 @@ func readBatches(ctx context.Context, env *Env, l messageLog) (*Bench, error) {
 	if err != nil {
 		return nil, err
 	}
-	if _, err := megabytes(env, mqPartitions, time.Hour, env.BytesMax, func(p int) (int, error) { return c.write(ctx, p) }); err != nil {
+	offsets := slices.Repeat([]int64{1}, mqPartitions)
+	read := func(p int) (int, error) { return c.read(ctx, p, &offsets[p]) }
+	if _, err = megabytes(env, mqPartitions, time.Hour, env.BytesMax, func(p int) (int, error) { return c.write(ctx, p) }); err == nil {
+		_, err = megabytes(env, mqPartitions, env.Dur/4, env.BytesMax, read) // buffers grow to their working size
+	}
+	if err != nil {
 		c.Close()
 		return nil, err
 	}
-	return &Bench{Close: c.close, Run: func(ctx context.Context) (float64, error) {
-		offsets := slices.Repeat([]int64{1}, mqPartitions)
-		return megabytes(env, mqPartitions, env.Dur, math.MaxInt64, func(p int) (int, error) { return c.read(ctx, p, &offsets[p]) })
+	return &Bench{Close: c.close, Run: func(context.Context) (float64, error) {
+		return megabytes(env, mqPartitions, env.Dur, math.MaxInt64, read)
 	}}, nil
 }
 
-// threeFiles appends raw batches to three files at once, and syncs each. As with three replicas, a byte counts when it is there three times.
-func threeFiles(_ context.Context, env *Env) (*Bench, error) {
-	dir, remove, err := env.TempDir()
-	batch := rawBatch()
-	backMemory(3 * env.BytesMax)
-	return &Bench{Close: remove, Run: func(context.Context) (rate float64, err error) {
-		var files [3]*os.File
-		for i := range files {
-			if files[i], err = os.Create(filepath.Join(dir, fmt.Sprint(i))); err != nil {
-				return 0, err
+// threeFiles appends raw batches to three files at once, syncs each, and says how many units of so many bytes that was a second. As
+// with three replicas, a byte counts when it is there three times.
+func threeFiles(unitBytes float64) func(context.Context, *Env) (*Bench, error) {
+	return func(_ context.Context, env *Env) (*Bench, error) {
+		dir, remove, err := env.TempDir()
+		batch := rawBatch()
+		backMemory(3 * env.BytesMax)
+		return &Bench{Close: remove, Run: func(context.Context) (rate float64, err error) {
+			var files [3]*os.File
+			for i := range files {
+				if files[i], err = os.Create(filepath.Join(dir, fmt.Sprint(i))); err != nil {
+					return 0, err
+				}
+				defer files[i].Close()
 			}
-			defer files[i].Close()
-		}
-		return megabytes(env, len(files), env.Dur, env.BytesMax, func(i int) (int, error) {
-			n, err := files[i].Write(batch)
-			return n / len(files), errors.Join(err, unix.Fdatasync(int(files[i].Fd())))
-		})
-	}}, err
+			rate, err = megabytes(env, len(files), env.Dur, env.BytesMax, func(i int) (int, error) {
+				n, err := files[i].Write(batch)
+				return n / len(files), errors.Join(err, unix.Fdatasync(int(files[i].Fd())))
+			})
+			return rate * 1e6 / unitBytes, err
+		}}, err
+	}
 }
 
 // threeSyncs writes a record over zeros in three files at once, and waits until all are synced.
