@@ -36,6 +36,7 @@ func startKraftKafkasAs(t testing.TB, release string, n int, newest bool) *kafka
 
 type kraftOptions struct {
 	newest  bool
+	twoDirs bool   // with newest, of one broker
 	feature string // name=level: an exception to newest
 	racks   bool   // broker N is in the rack rackN, and consumers are sent to theirs
 }
@@ -83,6 +84,9 @@ group.consumer.assignor.offload.enable=false
 offsets.retention.check.interval.ms=86400000
 max.incremental.fetch.session.cache.slots=100000
 `, b.id, ports[n], logs, n, kafkaSession(n).Milliseconds())
+		if o.twoDirs {
+			props += fmt.Sprintf("log.dirs=%s,%s/more\n", logs, b.dir)
+		}
 		if o.racks {
 			props += fmt.Sprintf("broker.rack=rack%d\nreplica.selector.class=org.apache.kafka.common.replica.RackAwareReplicaSelector\n", b.id)
 		}

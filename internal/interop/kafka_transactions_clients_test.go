@@ -125,11 +125,16 @@ func javaProgram(t *testing.T, artifact, release, class string) []string {
 }
 
 func librdkafkaDriver(t *testing.T) txnDriver {
+	return programDriver(confluentPython(t), "stories/transactions/driver.py")
+}
+
+// confluentPython returns a Python that has librdkafka.
+func confluentPython(t *testing.T) string {
 	dir := t.TempDir()
 	python := filepath.Join(dir, "bin", "python")
 	had(t, dir, "python3", "-m", "venv", dir)
 	had(t, dir, python, "-m", "pip", "install", "-q", "confluent-kafka==2.16.1")
-	return programDriver(python, "stories/transactions/driver.py")
+	return python
 }
 
 func kafkajsDriver(t *testing.T) txnDriver {
@@ -142,7 +147,7 @@ func kafkajsDriver(t *testing.T) txnDriver {
 // programDriver drives a program that answers each line with a line.
 func programDriver(program ...string) txnDriver {
 	return func(t *testing.T, seeds []string, topic string) func(string) string {
-		ctx, cancel := context.WithTimeout(t.Context(), 3*time.Minute)
+		ctx, cancel := context.WithTimeout(t.Context(), 10*time.Minute)
 		cmd := exec.CommandContext(ctx, program[0], slices.Concat(program[1:], []string{strings.Join(seeds, ","), topic})...)
 		var errs bytes.Buffer
 		cmd.Stderr = &errs

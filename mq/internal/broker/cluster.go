@@ -12,8 +12,10 @@ import (
 	"path/filepath"
 	"slices"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/cable"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -48,6 +50,8 @@ type Cluster struct {
 		rng     *rand.Rand
 		brokers map[int32]*clusterBroker
 	}
+	lastID atomic.Int32
+	ending atomic.Bool
 }
 
 // clusterBroker is one broker of a cluster, running or not.
@@ -85,13 +89,8 @@ func (c *Cluster) start(ctx context.Context) error {
 	if err := c.join(ctx); err != nil {
 		return err
 	}
-	for i := range c.cfg.Brokers {
-		m := &clusterBroker{id: int32(i + 1), op: make(chan struct{}, 1)}
-		if c.cfg.DataDir == "" {
-			m.disk = vfs.NewMem()
-		}
-		m.listen = c.listeners(m.id)
-		c.mu.brokers[m.id] = m
+	for range c.cfg.Brokers {
+		c.enrol()
 	}
 	errs := make(chan error, c.cfg.Brokers)
 	// There is no controller before all have registered: it would give the first broker every partition, and take the others out of sync.
@@ -388,6 +387,9 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if c.Broker(id) != nil {
 		return nil
 	}
+	if !slices.Contains(c.IDs(), id) { // it was removed meanwhile
+		return kerr.ErrClosed
+	}
 	b, err := startWith(ctx, c.config(m), registered)
 	if err != nil {
 		return err
@@ -401,8 +403,94 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	return nil
 }
 
+// enrol gives the cluster another broker, which does not run yet.
+func (c *Cluster) enrol() int32 {
+	m := &clusterBroker{id: c.lastID.Add(1), op: make(chan struct{}, 1)}
+	if c.cfg.DataDir == "" {
+		m.disk = vfs.NewMem()
+	}
+	m.listen = c.listeners(m.id)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.brokers[m.id] = m
+	return m.id
+}
+
+// dismiss forgets a broker, and ends it if it runs.
+func (c *Cluster) dismiss(id int32) error {
+	m, err := c.take(id)
+	if err != nil {
+		return err
+	}
+	defer func() { <-m.op }()
+	if b := c.detach(m); b != nil {
+		err = b.Close()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	delete(c.mu.brokers, id)
+	return err
+}
+
+// Add starts one more broker.
+func (c *Cluster) Add(ctx context.Context) (int32, error) {
+	id, err := c.enrol(), kerr.ErrClosed
+	if !c.ending.Load() {
+		err = c.Restart(ctx, id)
+	}
+	if c.ending.Load() { // Close may have passed it by
+		err = kerr.ErrClosed
+	}
+	if err != nil {
+		return -1, errors.Join(err, c.dismiss(id))
+	}
+	return id, c.Settle(ctx)
+}
+
+// Remove has a broker drained, stops it and forgets it. It begins anew if a new topic has got a replica there in between.
+func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) error {
+	if !slices.Contains(c.IDs(), id) {
+		return fmt.Errorf("mq: the cluster has no broker %d", id)
+	}
+	if !slices.ContainsFunc(c.IDs(), func(other int32) bool { return other != id && c.Broker(other) != nil }) {
+		return fmt.Errorf("mq: broker %d is the last one that runs", id)
+	}
+	for ran := c.Broker(id) != nil; ; {
+		if err := drain(); err != nil {
+			return err
+		}
+		if err := c.Stop(ctx, id); err != nil {
+			return err
+		}
+		if !ran || !c.assigned(ctx, id) {
+			return c.dismiss(id)
+		}
+		if err := c.Restart(ctx, id); err != nil {
+			return err
+		}
+	}
+}
+
+// assigned reports whether a broker that has been stopped may have replicas, by metadata that is from after its end.
+func (c *Cluster) assigned(ctx context.Context, id int32) bool {
+	for _, other := range c.IDs() {
+		b := c.Broker(other)
+		if b == nil || b.image.await(ctx, func(img *meta.Image) bool { return img.Brokers[id] == nil }) != nil {
+			continue
+		}
+		for _, t := range b.image.Load().Topics {
+			if slices.ContainsFunc(t.Partitions, func(p meta.Partition) bool { return slices.Contains(p.Replicas, id) }) {
+				return true
+			}
+		}
+		return false
+	}
+	return true
+}
+
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
 func (c *Cluster) Shutdown(ctx context.Context) error {
+	c.ending.Store(true)
 	var errs []error
 	for _, id := range c.IDs() {
 		errs = append(errs, c.Stop(ctx, id))
@@ -422,6 +510,7 @@ func (c *Cluster) Close() error {
 			}
 		}
 	}
+	c.ending.Store(true)
 	var errs []error
 	for _, id := range c.IDs() {
 		m, err := c.take(id)

@@ -62,11 +62,11 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 	return s
 }
 
-// adoptReady takes the complete copy that an interrupted move has left for the replica, unless the source still is.
+// adoptReady takes the complete copy that an interrupted move has left for the replica, unless the source may still be.
 func (s *survey) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) }) {
+			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) || o.pack.Err() != nil }) {
 				d.found[key] = true
 			}
 		}

@@ -32,6 +32,7 @@ type shelf struct {
 	hook  atomic.Pointer[func(vfs.Op) error]
 	acked map[int32]map[int64]string
 	sent  int
+	packs bool // from the next start on
 }
 
 func withShelf(t *testing.T, brokers int, fn func(t *testing.T, s *shelf)) {
@@ -76,6 +77,9 @@ func (s *shelf) stop() {
 func (s *shelf) config(dirs ...string) Config {
 	cfg := s.c.config(s.c.mu.brokers[1])
 	cfg.DataDir, cfg.ExtraDataDirs, cfg.FS = dirs[0], dirs[1:], vfs.Inject(s.mem, func(op vfs.Op) error { return (*s.hook.Load())(op) })
+	if s.packs {
+		cfg.Properties = packing.Properties
+	}
 	return cfg
 }
 
@@ -263,6 +267,9 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 func TestMoveIsInterruptedEverywhere(t *testing.T) {
 	for _, fault := range []string{"power", "operation", "directory"} {
 		t.Run(fault, func(t *testing.T) {
+			if testing.Short() && fault != "power" {
+				t.Skip("some hundred starts")
+			}
 			withShelf(t, 1, func(t *testing.T, s *shelf) {
 				s.create("t", 1, 1, nil)
 				step := int64(1)
@@ -341,6 +348,8 @@ func TestDirectoriesInChaos(t *testing.T) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withShelf(t, 1+int(seed%2), func(t *testing.T, s *shelf) {
 				rng, dirs := rand.New(rand.NewPCG(seed, 0)), []string{"a", "b", "c"}
+				s.packs = seed%4 > 1
+				s.restart(dirs...)
 				s.create("t", 8, int16(len(s.c.IDs())), nil)
 				for range 12 {
 					for range 4 {

@@ -1,0 +1,140 @@
+package mq
+
+import (
+	"context"
+	"fmt"
+	"math/rand/v2"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
+)
+
+// pipelineLoad writes numbers to the topic in, and copies them to out in transactions. The function that it returns ends it, and checks that no call
+// failed and that out has each number once.
+func pipelineLoad(ctx context.Context, t *testing.T, client *Client) (check func()) {
+	require.NoError(t, client.CreateTopics(ctx, TopicSpec{Name: "in", Partitions: 3, Replicas: 3}, TopicSpec{Name: "out", Partitions: 1, Replicas: 3}))
+	plain, err := client.NewProducer(ProducerConfig{})
+	require.NoError(t, err)
+	copier, err := client.NewProducer(ProducerConfig{TransactionalID: "copier"})
+	require.NoError(t, err)
+	in, err := client.NewConsumer(ConsumerConfig{Group: "copier", Topics: []string{"in"}, Isolation: ReadCommitted})
+	require.NoError(t, err)
+	sent := 0
+	round := func() error {
+		value := []byte(strconv.Itoa(sent))
+		if err := plain.SendSync(ctx, &Record{Topic: "in", Key: value, Value: value}); err != nil {
+			return err
+		}
+		sent++
+		return copier.Transact(ctx, func(tx *Transaction) error {
+			for r, err := range tx.Records(in) {
+				if err == nil {
+					err = tx.Send(&Record{Topic: "out", Value: r.Value})
+				}
+				if err != nil {
+					return err
+				}
+			}
+			return nil
+		})
+	}
+	require.NoError(t, round())
+	running, stop := context.WithCancel(ctx)
+	var load errgroup.Group
+	load.Go(func() (err error) {
+		for tick := time.Tick(50 * time.Millisecond); err == nil && running.Err() == nil; <-tick {
+			err = round()
+		}
+		return err
+	})
+	t.Cleanup(func() { _ = load.Wait() })
+	return func() {
+		stop()
+		require.NoError(t, load.Wait())
+		out, err := client.NewConsumer(ConsumerConfig{Topics: []string{"out"}, Isolation: ReadCommitted})
+		require.NoError(t, err)
+		read := 0
+		for r, err := range out.Records(ctx) {
+			require.NoError(t, err)
+			require.Equal(t, strconv.Itoa(read), string(r.Value))
+			if read++; read == sent {
+				break
+			}
+		}
+		require.Equal(t, sent, read)
+	}
+}
+
+// Under load every broker is restarted, has its replicas moved between its directories, and is replaced by a new one.
+func TestAdministrationUnderLoad(t *testing.T) {
+	for seed := range *reassignSeeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			cfg := ClusterConfig{Servers: 1, Seed: seed + 1, Broker: Config{ExtraDataDirs: []string{"b"}, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}}
+			withClient(t, cfg, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+				rng := rand.New(rand.NewPCG(seed, 0))
+				check := pipelineLoad(ctx, t, client)
+				began := time.Now()
+				amidRound := func() {
+					<-time.After(time.Duration(1+rng.IntN(3))*50*time.Millisecond - time.Since(began)%(50*time.Millisecond))
+				}
+				require.ErrorIs(t, c.RemoveBroker(ctx, 1), ErrInvalidReplicationFactor)
+				require.ErrorContains(t, c.RemoveBroker(ctx, 9), "no broker 9")
+				for _, id := range c.IDs() {
+					amidRound()
+					require.NoError(t, c.Stop(ctx, id))
+					amidRound()
+					require.NoError(t, c.Restart(ctx, id))
+					require.NoError(t, c.Ready(ctx))
+					amidRound()
+					require.NoError(t, client.ElectLeaders(ctx, ElectPreferred))
+					amidRound()
+					emptyFirstDir(ctx, t, client, id)
+					_, err := c.AddBroker(ctx)
+					require.NoError(t, err)
+					if amidRound(); id == 3 {
+						require.NoError(t, c.Stop(ctx, id))
+					}
+					require.NoError(t, c.RemoveBroker(ctx, id))
+				}
+				check()
+				require.Equal(t, []int32{4, 5, 6}, c.IDs())
+				require.Equal(t, c.IDs(), c.InSync("__consumer_offsets", 0))
+				_, err := client.LogDirs(ctx, 1)
+				require.ErrorIs(t, err, ErrBrokerNotAvailable)
+			})
+		})
+	}
+}
+
+func emptyFirstDir(ctx context.Context, t *testing.T, client *Client, broker int32) {
+	dirs, err := client.LogDirs(ctx, broker)
+	require.NoError(t, err)
+	require.Len(t, dirs[0].Replicas, 3)
+	for p := range dirs[0].Replicas {
+		require.ErrorIs(t, client.MoveToLogDir(ctx, broker, p, "elsewhere"), ErrLogDirNotFound)
+		require.NoError(t, client.MoveToLogDir(ctx, broker, p, dirs[1].Path))
+	}
+	eventually(t, ctx, "all replicas are in the second directory", func() bool {
+		dirs, err := client.LogDirs(ctx, broker)
+		return err == nil && len(dirs[0].Replicas) == 0 && len(dirs[1].Replicas) == 6
+	})
+}
+
+func TestResizeAtTheEnds(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
+		require.ErrorContains(t, c.RemoveBroker(ctx, 1), "the last")
+		require.NoError(t, c.Close())
+		_, err := c.AddBroker(ctx)
+		require.ErrorIs(t, err, ErrClosed)
+	})
+}
+
+func TestSuccessorKeepsRacksApart(t *testing.T) {
+	live := []BrokerInfo{{ID: 1, Rack: "a"}, {ID: 2, Rack: "b"}, {ID: 3, Rack: "b"}, {ID: 4, Rack: "a"}, {ID: 5, Rack: "a"}}
+	id, _ := successor(live, []int32{1, 2}, 1, map[int32]int{4: 9, 5: 8})
+	require.EqualValues(t, 5, id)
+}
