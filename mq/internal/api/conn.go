@@ -48,6 +48,7 @@ type conn struct {
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64
+	writerUntil                       atomic.Int64 // see HasWriters
 
 	mu struct {
 		sync.Mutex

@@ -110,6 +110,7 @@ func (r *reader) readOne() error {
 	if limit := a.requestBytesMax; limit >= 0 && size > apiRequestBytesMax {
 		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, apiRequestBytesMax)
 	}
+	r.noteWriter(kmsg.Key(key), now)
 	// Nothing is held that others wait for while this connection waits for itself.
 	r.frameSince.Store(0)
 	r.cutWaiting()

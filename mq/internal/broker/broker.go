@@ -247,6 +247,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 	b.stopping.Store(true)
 	if b.cfg.enabled("controlled.shutdown.enable") {
 		b.handOver(ctx)
+		b.linger(ctx)
 	}
 	b.groups.shards.Retire() // members wait for one another as long as they like, and their answers would be waited for
 	b.txns.shards.Retire()
@@ -333,6 +334,22 @@ const (
 	handOverMax   = 5 * time.Second
 	handOverTries = 3
 )
+
+const lingerKey = "controlled.shutdown.linger.ms"
+
+// linger goes on answering after the handover, so that busy clients are told of their new leaders and coordinators. Those that find the broker gone
+// instead back off for seconds, and librdkafka 2.16 keeps waiting for a group's former coordinator in a transaction.
+func (b *Broker) linger(ctx context.Context) {
+	most := b.cfg.duration(lingerKey)
+	if deadline, ok := ctx.Deadline(); ok {
+		most = min(most, time.Until(deadline)/4) // the rest is for closing the logs
+	}
+	ctx, cancel := context.WithTimeout(ctx, most)
+	defer cancel()
+	for ctx.Err() == nil && b.ctx.Err() == nil && len(b.image.Load().Brokers) > 1 && b.server.HasWriters() {
+		pause(ctx, zkRetryPause)
+	}
+}
 
 // askShutdown asks the controller once.
 func (b *Broker) askShutdown(ctx context.Context, session *brokerSession) (remaining int, code kerr.Code) {

@@ -159,6 +159,8 @@ func hostName(id int32) string { return fmt.Sprintf("mq-%d", id) }
 func (c *Cluster) config(m *clusterBroker) Config {
 	cfg := c.cfg.Broker
 	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listen, c.cfg.Logger
+	cfg.Properties = map[string]string{lingerKey: "0"} // tests stop brokers often
+	maps.Copy(cfg.Properties, c.cfg.Broker.Properties)
 	cfg.Network = c.network
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {

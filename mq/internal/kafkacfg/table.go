@@ -126,6 +126,7 @@ var propertyKeys = []Key{
 	{Name: "controlled.shutdown.enable", Type: boolean, Default: "true"},
 	{Name: "delete.topic.enable", Type: boolean, Default: "true"},
 	{Name: "fast.failover.enable", Type: boolean, Default: "true"},
+	{Name: "controlled.shutdown.linger.ms", Type: int32s, Default: "2000", least: "0"},
 	{Name: "group.coordinator.rebalance.protocols", Type: list, Default: "classic,consumer", among: []string{"classic", "consumer", "share", "streams"}},
 	{Name: "leader.imbalance.check.interval.seconds", Type: int64s, Default: "300", least: "1"},
 	{Name: "leader.imbalance.per.broker.percentage", Type: int32s, Default: "10"},
