@@ -77,7 +77,8 @@ type brokerDisk struct {
 	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
 	watermarks map[partitionKey]int64
 	found      map[partitionKey]bool
-	saving     chan struct{} // held while high watermarks are saved, or the version
+	unlisted   map[layout.ID]error // topics whose directories could not be read then
+	saving     chan struct{}       // held while high watermarks are saved, or the version
 	// failed says that a write or sync has: the boot is not noted any more.
 	failed atomic.Bool
 	// offline says why the directory is not used any more.
@@ -96,7 +97,7 @@ var errForeign = errors.New("belongs to broker")
 
 func newDisk(disk vfs.FS, dir string) *brokerDisk {
 	d := &brokerDisk{fs: disk, dir: dir, label: filepath.Clean(dir), doubted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	d.watermarks, d.found = map[partitionKey]int64{}, map[partitionKey]bool{}
+	d.watermarks, d.found, d.unlisted = map[partitionKey]int64{}, map[partitionKey]bool{}, map[layout.ID]error{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
 	}
@@ -120,11 +121,13 @@ func (d *brokerDisk) open(cfg *Config, rng *rand.Rand) (err error) {
 		_ = d.release()
 		return err
 	}
-	if err := d.scan(); err != nil {
-		_ = d.close(false)
-		return err
+	if err = d.scan(); err == nil && len(cfg.ExtraDataDirs) > 0 {
+		err = d.probe()
 	}
-	return nil
+	if err != nil {
+		_ = d.close(false)
+	}
+	return err
 }
 
 // scan finds the replicas that have files here.
@@ -140,13 +143,18 @@ func (d *brokerDisk) scan() error {
 		}
 		keys, err := d.partitionsOf(id)
 		if err != nil {
-			return err
+			d.unlisted[id] = err
 		}
 		for _, key := range keys {
 			d.found[key] = true
 		}
 	}
 	return d.loadStages()
+}
+
+// hides says why a replica may be here although it was not found; nil if it cannot.
+func (d *brokerDisk) hides(key partitionKey) error {
+	return errors.Join(d.pack.Err(), d.unlisted[key.topic])
 }
 
 // partitionsOf lists the partitions of a topic that have files here.

@@ -44,7 +44,7 @@ func (d *brokerDisk) watch(ctx context.Context) error {
 			err = d.checkIdentity()
 		case <-d.doubted:
 			if err = d.checkIdentity(); err == nil {
-				err = vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n"))
+				err = d.probe()
 			}
 		case <-ctx.Done():
 			return nil
@@ -53,6 +53,14 @@ func (d *brokerDisk) watch(ctx context.Context) error {
 			return err
 		}
 	}
+}
+
+// probe tries a durable write.
+func (d *brokerDisk) probe() error {
+	if err := vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
+		return err
+	}
+	return nil
 }
 
 // checkIdentity notices what writes to open files do not: that those have lost their names.

@@ -66,7 +66,7 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 func (s *survey) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) || o.pack.Err() != nil }) {
+			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) || o.hides(key) != nil }) {
 				d.found[key] = true
 			}
 		}
@@ -97,7 +97,7 @@ func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
 func (s *survey) judgeUnfoundLocked(key partitionKey) (missing string) {
 	ds := s.disks
 	for _, d := range s.online {
-		if err := d.pack.Err(); err != nil { // the replica may be in that journal
+		if err := d.hides(key); err != nil {
 			ds.mu.refused[key] = err
 			return ""
 		}

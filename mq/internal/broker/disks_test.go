@@ -15,6 +15,7 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -54,6 +55,15 @@ func within(op vfs.Op, dir string) bool {
 func (s *shelf) fail(dir string) {
 	s.hook.Store(new(func(op vfs.Op) error {
 		if within(op, dir) && op.Kind != vfs.OpClose {
+			return errDeadDisk
+		}
+		return nil
+	}))
+}
+
+func (s *shelf) failWrites(dir string) {
+	s.hook.Store(new(func(op vfs.Op) error {
+		if within(op, dir) && op.Kind == vfs.OpWrite {
 			return errDeadDisk
 		}
 		return nil
@@ -153,6 +163,7 @@ func TestOneDirectoryIsLost(t *testing.T) {
 		"fails in use":       {func(s *shelf) { s.fail("a"); s.write(0) }, true},
 		"fails while idle":   {func(s *shelf) { s.fail("a") }, true},
 		"fails at the start": {func(s *shelf) { s.stop(); s.fail("a"); s.restart("a", "b"); s.restart("b", "a", "c") }, true},
+		"takes no writes":    {func(s *shelf) { s.stop(); s.failWrites("a"); s.restart("a", "b") }, true},
 		"wiped in use":       {func(s *shelf) { s.wipe("a") }, false},
 		"wiped":              {func(s *shelf) { s.stop(); s.wipe("a"); s.restart("a", "b") }, false},
 		"dropped":            {func(s *shelf) { s.restart("b") }, false},
@@ -208,6 +219,33 @@ func TestPartitionFilesAreGone(t *testing.T) {
 		s.wipe("a/topics")
 		s.restart("a", "b")
 		require.Equal(t, []int32{1, 2, 3}, s.led())
+	})
+}
+
+func TestTopicIsRecreatedWithADirectoryOffline(t *testing.T) {
+	withShelf(t, 1, func(t *testing.T, s *shelf) {
+		s.fill()
+		s.fail("a")
+		s.do(1, &kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"t"}}) // before the broker has noticed
+		pause(s.ctx, 2*probePeriod)
+		s.create("t", 4, 1, nil)
+		clear(s.acked)
+		require.Len(t, s.led(), 4)
+	})
+}
+
+func TestUnreadableTopicDirectory(t *testing.T) {
+	withShelf(t, 1, func(t *testing.T, s *shelf) {
+		s.fill()
+		id := s.c.Broker(1).image.Load().Topics["t"].ID
+		s.stop()
+		s.fail("a/topics/" + id.String())
+		s.restart("a", "b")
+		require.Equal(t, []int32{1}, s.led())
+		require.Len(t, s.c.Broker(1).disks.online(), 2)
+		s.fail("none")
+		s.restart("a", "b")
+		require.Len(t, s.led(), 4)
 	})
 }
 

@@ -25,6 +25,7 @@ func (h *localReplicas) watchDisk(d *brokerDisk) {
 		p.failWithDisk()
 	}
 	h.markSoon()
+	h.nudge()        // a deletion may have failed there
 	_ = d.distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
 }
 

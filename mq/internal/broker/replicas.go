@@ -326,9 +326,6 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 			continue
 		}
 		session.confirming.Store(id, nil)
-		if len(h.disks.online()) < len(h.disks.all) {
-			continue // the tombstone stays for the directory that is offline
-		}
 		session.zk.Go(session.ctx, h.cfg.createOp(layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
 			session.confirming.Delete(id)
 			if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
@@ -339,7 +336,7 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 	}
 }
 
-// deleteTopic deletes the data of a topic's partitions.
+// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files: waiting for it would block the topic's name.
 func (h *localReplicas) deleteTopic(name string, id layout.ID, partitions int) error {
 	for _, p := range h.ofTopic(name) {
 		if p.key.topic == id {
