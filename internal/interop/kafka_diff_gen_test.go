@@ -63,12 +63,12 @@ func tourKafka(versions kafkaVersions, version int16) []kafkaStep {
 	return stepsNear(versions, version, 0, reqs...)
 }
 
-// tourKafkaNew does the same for what came after Kafka 2.8, and for transactions. Older judges have only markers to decide.
+// tourKafkaNew does the same for what came after Kafka 2.8, and for transactions. Older judges have only markers and ListOffsets 0 to decide.
 func tourKafkaNew(versions kafkaVersions, version int16, newest bool) []kafkaStep {
 	const topic = "§b"
 	steps := stepsNear(versions, version, 0, kafkaCreate(topic, 2, 1), kafkaInitProducer(-1, -1), kafkaMarker(0, topic, 1, false))
 	if !newest {
-		return steps
+		return append(steps, stepsNear(versions, version, 0, kafkaListOffsets(topic, 0, -3, -1), kafkaListOffsets(topic, 9, -1, -1))...)
 	}
 	expects := kafkaApiVersions().(*kmsg.ApiVersionsRequest)
 	expects.ClusterID, expects.NodeID = new("‹cluster›"), 1
