@@ -27,7 +27,8 @@ func showConsole(ctx context.Context, data string, port int, stdout io.Writer) e
 		return err
 	}
 	defer listener.Close()
-	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{DataDir: data})
+	soonBack := map[string]string{"leader.imbalance.check.interval.seconds": "5"} // a restarted broker gets its partitions while the viewer looks
+	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{DataDir: data, Broker: mq.Config{Properties: soonBack}})
 	if err != nil {
 		return err
 	}

@@ -6,10 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 	"net"
-	"net/http"
 	"strconv"
-	"sync"
-	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/console"
@@ -24,7 +21,7 @@ type upConsole struct {
 }
 
 func (c *upConsole) addFlags(set *flag.FlagSet) {
-	set.Func("console-port", "serve the console, a web page, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
+	set.Func("console-port", "serve the console, a web page without a login, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
 		port, err := strconv.ParseUint(text, 10, 16)
 		if err != nil {
 			return errors.New("not a port")
@@ -69,17 +66,8 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	}
 	c.cfg.Cluster = cluster
 	page, _ := console.New(c.cfg) // a cluster is all that it needs
-	server := &http.Server{Handler: page, ReadHeaderTimeout: 10 * time.Second, IdleTimeout: time.Minute}
-	var serving sync.WaitGroup
-	serving.Go(func() {
-		if err := server.Serve(c.listener); !errors.Is(err, http.ErrServerClosed) {
-			log.Error("the console has stopped", "err", err)
-		}
-	})
-	c.stop = func() {
-		_, _ = server.Close(), page.Close()
-		serving.Wait()
-	}
+	server := serveHTTP(c.listener, "console", page, log)
+	c.stop = func() { _, _ = server.Close(), page.Close() }
 	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())
 }
 

@@ -26,11 +26,13 @@ const markup = `"'><img src=x onerror=alert(1)><u>&amp;#?%41+ü`
 // consoleStage is a cluster over TCP, its console below a prefix, and the browser.
 type consoleStage struct {
 	*chromium
-	cluster  *mq.Cluster
-	client   *mq.Client
-	producer *mq.Producer
-	server   *httptest.Server
-	url      string
+	cluster   *mq.Cluster // nil: Apache's
+	zookeeper zk.ClientConfig
+	replicas  int
+	client    *mq.Client
+	producer  *mq.Producer
+	server    *httptest.Server
+	url       string
 }
 
 func serveConsole(t *testing.T, cfg console.Config) (*httptest.Server, string) {
@@ -47,24 +49,33 @@ func serveConsole(t *testing.T, cfg console.Config) (*httptest.Server, string) {
 }
 
 func newConsoleStage(t *testing.T, browser *chromium, size int) *consoleStage {
-	s := &consoleStage{chromium: browser}
+	s := &consoleStage{chromium: browser, replicas: size}
 	ensemble, err := zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: size})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = ensemble.Close() })
-	s.cluster, err = mq.StartCluster(t.Context(), mq.ClusterConfig{Brokers: size, Ensemble: ensemble, Network: console.NewFaultNetwork(), Broker: mq.Config{Rack: markup}})
+	s.cluster, err = mq.StartCluster(t.Context(), mq.ClusterConfig{
+		Brokers: size, Ensemble: ensemble, Network: console.NewFaultNetwork(),
+		Broker: mq.Config{Rack: markup, ZookeeperSessionTimeout: 3 * time.Second}, // the browser takes the processors at times
+	})
 	require.NoError(t, err)
 	t.Cleanup(func() { _ = s.cluster.Close() })
-	s.client, err = mq.Connect(t.Context(), mq.ClientConfig{Seeds: s.cluster.Addrs(), ClientID: markup})
-	require.NoError(t, err)
-	t.Cleanup(func() { _ = s.client.Close() })
-	s.producer, err = s.client.NewProducer(mq.ProducerConfig{})
-	require.NoError(t, err)
+	s.zookeeper = ensemble.ClientConfig()
+	s.connect(t, s.cluster.Addrs())
 	s.server, s.url = serveConsole(t, console.Config{Cluster: s.cluster, AllowWrites: true, AllowFaults: true})
 	return s
 }
 
+func (s *consoleStage) connect(t *testing.T, seeds []string) {
+	var err error
+	s.client, err = mq.Connect(t.Context(), mq.ClientConfig{Seeds: seeds, ClientID: markup})
+	require.NoError(t, err)
+	t.Cleanup(func() { _ = s.client.Close() })
+	s.producer, err = s.client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+}
+
 func (s *consoleStage) create(topic string) {
-	require.NoError(s.t, s.client.CreateTopic(s.t.Context(), mq.TopicSpec{Name: topic, Partitions: 1, Replicas: 3}))
+	require.NoError(s.t, s.client.CreateTopic(s.t.Context(), mq.TopicSpec{Name: topic, Partitions: 1, Replicas: s.replicas}))
 }
 
 func (s *consoleStage) produce(records ...*mq.Record) {
@@ -187,7 +198,7 @@ func (s *consoleStage) testRecords(t *testing.T) {
 }
 
 func (s *consoleStage) testQueue(t *testing.T) {
-	q, err := s.client.NewQueue(mq.QueueConfig{Name: "q" + markup, Topic: "jobs", DeadLetters: "jobs.dead"})
+	q, err := s.client.NewQueue(mq.QueueConfig{Name: "q" + markup, Topic: "jobs", DeadLetters: "dlq.jobs"})
 	require.NoError(t, err)
 	require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte(markup)}))
 	var receiving sync.WaitGroup
@@ -206,16 +217,18 @@ func (s *consoleStage) testQueue(t *testing.T) {
 	s.until(`all('[aria-label="Dead letters"] b').some(e => parseInt(e.innerText) > 0)`)
 	s.use("button", "Redrive")
 	s.sees("[aria-label='Dead letters']", "Sent ", "0 letters")
-	s.until(`all('.tile', 'Locked').some(e => /[1-9]/.test(e.innerText))`)
+	if s.cluster != nil {
+		s.until(`all('.tile', 'Locked').some(e => /[1-9]/.test(e.innerText))`)
+	}
 	s.sound()
-	s.use("a", "jobs.dead")
+	s.use("a", "dlq.jobs")
 	s.use(".record summary", "0 / 0")
 	s.sees(".headers", "q"+markup)
 	s.sound()
 }
 
 func (s *consoleStage) testEnsemble(t *testing.T) {
-	z, err := s.cluster.Ensemble().Connect(t.Context())
+	z, err := zk.Connect(t.Context(), s.zookeeper)
 	require.NoError(t, err)
 	defer z.Close()
 	_, err = z.Create(t.Context(), "/"+markup, []byte(markup), zk.Ephemeral, zk.WorldACL(zk.PermAll), zk.DigestACL(zk.PermRead, markup, "x"))
@@ -224,10 +237,10 @@ func (s *consoleStage) testEnsemble(t *testing.T) {
 	session := fmt.Sprintf("0x%x", uint64(z.SessionID()))
 	s.press("4")
 	s.sees("tr", session, "/watched"+markup, "/"+markup)
-	s.sees(".machine", "leader", "zxid 0x")
+	s.until(`all('.machine', 'zxid 0x').some(e => /leader|standalone/.test(e.innerText))`)
 	s.sound()
 	s.press("5")
-	s.sees(".children", "brokers", markup)
+	s.sees(".children", "zookeeper", markup)
 	s.press("/")
 	s.write("<IMG")
 	s.until(`all('.children a').length === 1`)

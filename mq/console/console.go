@@ -116,7 +116,7 @@ var routes = map[string]struct {
 }{
 	"watch":   {http.MethodGet, (*visit).serveWatch},
 	"tail":    {http.MethodGet, (*visit).serveTail},
-	"search":  {http.MethodGet, (*visit).serveSearch},
+	"search":  {http.MethodPost, (*visit).serveSearch}, // a cursor over many partitions does not fit into an address
 	"record":  {http.MethodGet, (*visit).serveRecord},
 	"produce": {http.MethodPost, (*visit).serveProduce},
 	"redrive": {http.MethodPost, (*visit).serveRedrive},

@@ -1,6 +1,7 @@
 package console
 
 import (
+	"bufio"
 	"context"
 	"errors"
 	"io/fs"
@@ -69,7 +70,7 @@ func TestReadOnlyAndOwnPageOnly(t *testing.T) {
 			r.Header.Set(header[0], header[1])
 			require.Contains(t, serve(b.handler, r).Body.String(), "cross-origin", name)
 		}
-		if route.method == http.MethodPost {
+		if route.method == http.MethodPost && name != "search" {
 			b.call(name, "{}", http.StatusForbidden)
 			b.call(name, "", http.StatusMethodNotAllowed)
 		}
@@ -175,5 +176,19 @@ func TestCloseEndsStreams(t *testing.T) {
 		require.NoError(t, errors.Join(b.handler.Close(), b.handler.Close()))
 		require.Contains(t, <-streamed, "connection refused")
 		b.call("watch?view=topics", "", http.StatusServiceUnavailable)
+	})
+}
+
+func TestStreamsOutlastTheServersTimeouts(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		server := &http.Server{Handler: open(t, Config{Kafka: nowhere(), Hosts: []string{"ops"}}).handler, ReadTimeout: time.Second, WriteTimeout: time.Second}
+		go server.Serve(must(network.Listen(t.Context(), "tcp", "ops:80")))
+		defer server.Close()
+		resp := must((&http.Client{Transport: &http.Transport{DialContext: network.DialContext}}).Get("http://ops/api/watch?view=topics"))
+		defer resp.Body.Close()
+		for lines, start := bufio.NewScanner(resp.Body), time.Now(); time.Since(start) < 2*transferMax; {
+			require.True(t, lines.Scan(), "the stream ended after %v", time.Since(start))
+		}
 	})
 }

@@ -105,7 +105,7 @@ func newGroup(id, kind, state string, coordinator int32) *group {
 }
 
 // readGroups asks each broker about the groups that it coordinates.
-func (s *sample) readGroups(ctx context.Context, client *mq.Client, before *sample) {
+func (s *sample) readGroups(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client], before *sample) {
 	brokers := s.answering()
 	lists, errs := make([][]*group, len(brokers)), make([]error, len(brokers))
 	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
@@ -118,7 +118,8 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, before *samp
 		for _, listed := range resp.Groups {
 			lists[i] = append(lists[i], newGroup(listed.Group, listed.GroupType, listed.GroupState, b.ID))
 		}
-		sideBySide(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client) })
+		slices.SortFunc(lists[i], func(a, b *group) int { return count(a.shares()) - count(b.shares()) }) // those that may hang come last
+		sideBySide(ctx, lists[i], func(ctx context.Context, _ int, g *group) { g.err = g.read(ctx, client, shares) })
 	})
 	for _, g := range slices.Concat(lists...) {
 		s.groups[g.Name] = g
@@ -136,24 +137,23 @@ func (s *sample) readGroups(ctx context.Context, client *mq.Client, before *samp
 	}
 }
 
-func (g *group) read(ctx context.Context, client *mq.Client) error {
-	members, offsets := g.readClassicMembers, g.readCommits
-	switch g.Type {
-	case "classic":
-	case "consumer":
-		members = g.readConsumerMembers
-	case "share":
-		members, offsets = g.readShareMembers, g.readShareOffsets
-	default:
-		members = nil
+func (g *group) read(ctx context.Context, client *mq.Client, shares *onDemand[*mq.Client]) (err error) {
+	switch {
+	case g.State == "Empty":
+	case g.Type == "classic":
+		err = g.readClassicMembers(ctx, client)
+	case g.Type == "consumer":
+		err = g.readConsumerMembers(ctx, client)
+	case g.shares():
+		err = g.readShareMembers(ctx, client)
 	}
-	if members != nil && g.State != "Empty" {
-		if err := members(ctx, client); err != nil {
-			return err
-		}
-		slices.SortFunc(g.members, func(a, b *member) int { return cmp.Compare(a.ID, b.ID) })
+	if err != nil {
+		return err
 	}
-	return offsets(ctx, client)
+	if g.shares() {
+		return g.readShareOffsets(ctx, shares)
+	}
+	return g.readCommits(ctx, client)
 }
 
 func (g *group) readClassicMembers(ctx context.Context, client *mq.Client) error {

@@ -6,11 +6,13 @@ import (
 	"net/http"
 	"sync/atomic"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
 func (b *bench) commit(group, topic string, offset int64) {
@@ -139,5 +141,27 @@ func TestQueueStatesAndRedrive(t *testing.T) {
 		require.JSONEq(b, `{"sent":0}`, b.call("redrive", `{"queue":"q"}`, http.StatusOK))
 		v.until("group", `'dead':'0'`)
 		v.until("status", `'groups':1,`)
+	})
+}
+
+// Brokers hold a question about a queue back while its store is offline. They must not seem silent for that.
+func TestAnOfflineQueueStoreHidesNothingElse(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cluster := mqtest.Start(t, mq.ClusterConfig{Servers: 1, Broker: mq.Config{Properties: map[string]string{
+			"share.coordinator.state.topic.num.partitions": "1", "share.coordinator.state.topic.replication.factor": "1",
+		}}})
+		b := open(t, Config{Cluster: cluster.Cluster})
+		b.cluster, b.client = cluster, cluster.Connect()
+		b.create("t", 1)
+		go must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})).Receive(t.Context(), func(context.Context, *mq.Message) error { return nil })
+		v := b.watch("topics")
+		v.until("topic/t", `'q'.*'lag':'0'`)
+		cluster.Kill(cluster.Leader("__share_group_state", 0))
+		v.until("topic/t", `'no answer'.*DescribeShareGroupOffsets`)
+		for _, records := range []string{"1", "2", "3"} {
+			b.send(numbered("t", 1)...)
+			v.until("topic/t", `'records':'`+records)
+			require.NotContains(t, string(v.rows["status"]), "problem")
+		}
 	})
 }

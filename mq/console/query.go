@@ -29,13 +29,12 @@ func parseQuery(in url.Values) (*query, error) {
 	if q.topic == "" {
 		return nil, badRequest("the topic is missing")
 	}
-	var errs [5]error
+	var errs [4]error
 	q.partition, errs[0] = number("partition", in.Get("partition"), -1)
 	q.offset, errs[1] = number("offset", in.Get("offset"), -1)
 	q.since, errs[2] = number("time", in.Get("time"), mq.OffsetEarliest)
-	q.cursor, errs[3] = parseCursor(in.Get("cursor"))
 	if in.Has("key") || in.Has("keyHex") {
-		q.key, errs[4] = (&blob{Text: in.Get("key"), Hex: in.Get("keyHex")}).bytes("key")
+		q.key, errs[3] = (&blob{Text: in.Get("key"), Hex: in.Get("keyHex")}).bytes("key")
 	}
 	return q, errors.Join(errs[:]...)
 }

@@ -52,7 +52,11 @@ func shareOffsetsRequest(groups ...*group) *kmsg.DescribeShareGroupOffsetsReques
 	return req
 }
 
-func (g *group) readShareOffsets(ctx context.Context, client *mq.Client) error {
+func (g *group) readShareOffsets(ctx context.Context, shares *onDemand[*mq.Client]) error {
+	client, err := shares.get(ctx)
+	if err != nil {
+		return err
+	}
 	resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, g.Coordinator, shareOffsetsRequest(g))
 	if err != nil {
 		return err
@@ -79,9 +83,6 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 			queues = append(queues, g)
 		}
 	}
-	if len(queues) == 0 {
-		return
-	}
 	sideBySide(ctx, queues, func(ctx context.Context, _ int, g *group) {
 		g.Queue = &queue{Dead: unknown}
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
@@ -99,7 +100,11 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 	for _, g := range queues {
 		s.countDead(g)
 	}
-	s.readCensus(ctx, client, queues)
+	ours := func(set setting) bool { return set.Name == share.KeyFilter }
+	queues = slices.DeleteFunc(queues, func(g *group) bool { return g.err != nil || !slices.ContainsFunc(g.Queue.Settings, ours) })
+	if len(queues) > 0 {
+		s.readCensus(ctx, client, queues)
+	}
 }
 
 func deadLetterTopic(entries []mq.ConfigEntry) string {
@@ -129,7 +134,7 @@ func (s *sample) countDead(g *group) {
 	}
 }
 
-// readCensus asks the leaders about locks and waits. Apache's brokers ignore the question.
+// readCensus asks the leaders about locks and waits. Apache's brokers could not tell.
 func (s *sample) readCensus(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.answering()
 	answers := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))

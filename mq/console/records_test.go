@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-func (b *bench) search(query string) page {
-	return decoded[page](b.call("search?topic=t&"+query, "", http.StatusOK))
+func (b *bench) search(query string, cursor ...string) page {
+	return decoded[page](b.call("search?topic=t&"+query, fmt.Sprintf(`{"cursor":%q}`, strings.Join(cursor, "")), http.StatusOK))
 }
 
 // Whatever the timestamps, the pages have each match once, and in the order of its partition.
@@ -49,7 +49,7 @@ func TestSearchFindsEachMatchOnce(t *testing.T) {
 					}
 				}
 				for p, more := (page{}), true; more; more = p.Cursor != "" {
-					p = b.search(query + "&cursor=" + p.Cursor)
+					p = b.search(query, p.Cursor)
 					require.Empty(b, p.Problem)
 					require.LessOrEqual(b, len(p.Records), pageRecords)
 					for _, r := range p.Records {
@@ -69,7 +69,7 @@ func TestLargeRecordsAreClippedAndBudgeted(t *testing.T) {
 		for range 3 {
 			b.send(&mq.Record{Topic: "t", Value: large, Headers: make([]mq.Header, 1000)})
 		}
-		require.Less(b, len(b.call("search?topic=t", "", http.StatusOK)), 12_000)
+		require.Less(b, len(b.call("search?topic=t", "{}", http.StatusOK)), 12_000)
 		require.True(b, b.search("").Records[0].Clipped)
 		whole := decoded[record](b.call("record?topic=t&partition=0&offset=1", "", http.StatusOK))
 		require.Equal(b, &blob{Text: string(large), Size: len(large)}, whole.Value)
@@ -100,8 +100,8 @@ func TestProduceKeepsBytes(t *testing.T) {
 			{"produce", `{"topic":"missing"}`, 404, "missing"},
 			{"produce", `{"topic":`, 400, "body"},
 			{"produce", strings.Repeat(" ", bodyBytesMax+1), 413, "larger"},
-			{"search?topic=t&offset=1e3", "", 400, `offset "1e3"`},
-			{"search?topic=t&cursor=0:-1", "", 400, "cursor"},
+			{"search?topic=t&offset=1e3", "{}", 400, `offset "1e3"`},
+			{"search?topic=t", `{"cursor":"0:-1"}`, 400, "cursor"},
 			{"tail?topic=missing", "", 404, "missing"},
 			{"record?topic=t&partition=1&offset=3", "", 404, "no record at offset 3"},
 			{"record?topic=t", "", 400, "needs a partition"},
@@ -159,9 +159,10 @@ func FuzzParsers(f *testing.F) {
 		require.Equal(t, len(back) < len(text), sent.Clipped)
 
 		values, _ := url.ParseQuery(text)
-		if q, err := parseQuery(values); err == nil {
-			require.Equal(t, q.cursor, must(parseCursor(q.cursor.String())))
-		} else {
+		if c, err := parseCursor(values.Get("cursor")); err == nil {
+			require.Equal(t, c, must(parseCursor(c.String())))
+		}
+		if _, err := parseQuery(values); err != nil {
 			require.Equal(t, http.StatusBadRequest, statusOf(err))
 		}
 		for _, s := range parseSessions(text, text, text) {

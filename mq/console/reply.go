@@ -74,6 +74,7 @@ func write(w http.ResponseWriter, contentType string, b []byte) bool {
 	w.Header().Set("Content-Type", contentType)
 	control := http.NewResponseController(w)
 	_ = control.SetWriteDeadline(time.Now().Add(transferMax))
+	defer func() { _ = control.SetWriteDeadline(time.Time{}) }() // in HTTP/2 it would also end a stream that is idle
 	_, err := w.Write(b)
 	return err == nil && control.Flush() == nil
 }

@@ -33,7 +33,6 @@ type status struct {
 	Controller      int32     `json:"controller"`
 	Brokers         []*broker `json:"brokers,omitempty"`
 	Topics          int       `json:"topics"`
-	Partitions      int       `json:"partitions"`
 	Offline         int       `json:"offline"`
 	UnderReplicated int       `json:"underReplicated"`
 	Groups          int       `json:"groups"`
@@ -122,10 +121,12 @@ func newTopic(info mq.TopicInfo, before *topic) *topic {
 	t := &topic{Name: info.Name, Internal: info.Internal, Partitions: len(info.Partitions), Records: unknown, id: info.ID}
 	for i, in := range info.Partitions {
 		p := &partition{Topic: t.Name, Partition: in.Partition, Leader: in.Leader, Replicas: in.Replicas, ISR: in.ISR, Start: unknown, End: unknown}
-		if before != nil && before.id == t.id && i < len(before.parts) {
-			p.Start, p.End = before.parts[i].Start, before.parts[i].End
+		if p.endBefore = unknown; before != nil && before.id == t.id && i < len(before.parts) {
+			old := before.parts[i]
+			if p.Start, p.End = old.Start, old.End; old.measured() {
+				p.endBefore = old.End
+			}
 		}
-		p.endBefore = p.End
 		t.parts = append(t.parts, p)
 	}
 	return t
@@ -150,10 +151,13 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 		before = newSample()
 	}
 	s := newSample()
-	client, err := v.kafka.get(ctx)
+	client, err := v.sampler.get(ctx)
 	if err == nil {
 		if err = s.readMetadata(ctx, client, before); err != nil {
-			v.kafka.discard(client) // the brokers that it knows may all be gone, while others have come
+			// The brokers that the clients know may all be gone, while others have come.
+			v.sampler.discard()
+			v.shares.discard()
+			v.kafka.discard()
 		}
 	}
 	if err != nil {
@@ -161,7 +165,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 		stale.status.Problem = explain(err)
 		return &stale
 	}
-	s.readGroups(ctx, client, before) // before the ends, so that no group seems to be ahead of them
+	s.readGroups(ctx, client, v.shares, before) // before the ends, so that no group seems to be ahead of them
 	s.readEnds(ctx, client)
 	s.at = time.Now()
 	s.readQueues(ctx, client, before)
@@ -249,7 +253,6 @@ func (s *sample) sum(before *sample) {
 		all.UnderReplicated += t.UnderReplicated
 		if !t.Internal {
 			all.Topics++
-			all.Partitions += t.Partitions
 			all.Rate += t.Rate
 		}
 	}

@@ -22,6 +22,13 @@ func (v *visit) serveSearch(w http.ResponseWriter, r *http.Request) error {
 	if err != nil {
 		return err
 	}
+	var in struct{ Cursor string }
+	if err := readBody(w, r, &in); err != nil {
+		return err
+	}
+	if q.cursor, err = parseCursor(in.Cursor); err != nil {
+		return err
+	}
 	var out page
 	if err := v.scan(r.Context(), q, searchBytesMax, func(ctx context.Context, s *scanner, t *topic) { out = search(ctx, s, q, t.parts) }); err != nil {
 		return err

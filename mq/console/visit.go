@@ -23,7 +23,10 @@ const (
 // visit is all that the console has while somebody looks: clients, and two feeds that all viewers share.
 type visit struct {
 	*Handler
-	kafka     *onDemand[*mq.Client]
+	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes, and another for the offsets
+	// of share groups, which a broker holds back while their store is offline.
+	kafka, sampler, shares *onDemand[*mq.Client]
+
 	zookeeper *onDemand[*zk.Client]
 	samples   *feed[*sample]
 	machines  *feed[rows]
@@ -62,7 +65,8 @@ func (h *Handler) beginVisit() *visit {
 	ctx, cancel := context.WithCancel(h.ctx)
 	v := &visit{
 		Handler: h, end: cancel, readers: make(chan struct{}, readersMax),
-		kafka: newOnDemand(h.connectKafka), zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
+		kafka: newOnDemand(h.connectKafka), sampler: newOnDemand(h.connectKafka), shares: newOnDemand(h.connectKafka),
+		zookeeper: newOnDemand(h.connectZookeeper), samples: newFeed[*sample](), machines: newFeed[rows](),
 	}
 	v.idle = time.AfterFunc(linger, v.endIfIdle)
 	h.wg.Go(func() {
@@ -70,9 +74,15 @@ func (h *Handler) beginVisit() *visit {
 		if h.cfg.hasKafka() {
 			feeds.Go(func() { v.samples.run(ctx, time.Second, v.takeSample) })
 		}
-		v.machines.run(ctx, time.Second/2, v.lookAtMachines)
+		pause := time.Second / 2
+		if len(h.cfg.Zookeeper.Servers) > 0 { // each look is a new connection to each server
+			pause = 2 * time.Second
+		}
+		v.machines.run(ctx, pause, v.lookAtMachines)
 		feeds.Wait()
 		v.kafka.close()
+		v.sampler.close()
+		v.shares.close()
 		v.zookeeper.close()
 	})
 	return v
@@ -146,14 +156,12 @@ func (d *onDemand[C]) get(ctx context.Context) (none C, err error) {
 	}
 }
 
-func (d *onDemand[C]) discard(broken C) {
+func (d *onDemand[C]) discard() {
 	if client, open := <-d.slot; open {
-		if client == broken {
-			client = *new(C)
+		if d.slot <- *new(C); client != *new(C) {
+			_ = client.Close()
 		}
-		d.slot <- client
 	}
-	_ = broken.Close()
 }
 
 func (d *onDemand[C]) close() {

@@ -35,7 +35,7 @@ func (v *visit) znode(ctx context.Context, query url.Values) (any, error) {
 	data, stat, err := client.Get(ctx, path)
 	switch {
 	case client.Err() != nil:
-		v.zookeeper.discard(client)
+		v.zookeeper.discard()
 		return nil, client.Err()
 	case errors.Is(err, zk.ErrNoAuth):
 		out.Withheld = "The ACL does not let the console read this znode or list its children."

@@ -17,13 +17,13 @@ async function request(url, options) {
   return response;
 }
 
-export async function get(route, query, signal) {
-  return (await request(address(route, query), { signal })).json();
+export async function get(route, query) {
+  return (await request(address(route, query))).json();
 }
 
-export async function post(route, body) {
-  const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body) };
-  return (await request(address(route), options)).json();
+export async function post(route, body, { query, signal } = {}) {
+  const options = { method: 'POST', headers: { 'Content-Type': 'application/json' }, body: JSON.stringify(body), signal };
+  return (await request(address(route, query), options)).json();
 }
 
 // EventSource would give up at an error status, and not tell its text.

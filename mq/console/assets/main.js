@@ -35,6 +35,7 @@ function navigate() {
   current?.leaving.abort();
   current = { key: location.hash, section: section ?? sections[0], leaving, draw: (section?.views[name] ?? topics)(query, leaving.signal) };
   document.title = `${query.get('name') || current.section.title} · vivarium`;
+  scrollTo(0, 0);
   focusMain();
   redraw();
 }

@@ -1,6 +1,6 @@
 // A topic's records: the live tail, or the pages of a search.
 
-import { follow, get } from './api.js';
+import { follow, post } from './api.js';
 import { h, redraw } from './dom.js';
 import { count, plural } from './format.js';
 import { recordHead, RecordRow } from './record.js';
@@ -69,7 +69,7 @@ class Search {
     this.#busy = true;
     redraw();
     try {
-      const { records = [], cursor = '', scanned, problem } = await get('search', { ...this.query, cursor: this.#cursor }, this.signal);
+      const { records = [], cursor = '', scanned, problem } = await post('search', { cursor: this.#cursor }, { query: this.query, signal: this.signal });
       this.rows = records.map(record => new RecordRow(this.query.topic, record));
       this.summary = `Page ${++this.#page}, oldest first: ${count(records.length)} of ${plural(scanned, 'record')} read`;
       this.#cursor = cursor;

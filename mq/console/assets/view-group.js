@@ -30,7 +30,7 @@ const memberTable = () => new Table({
   key: member => member.id,
   none: 'The group has no member.',
   columns: [
-    { title: 'Client', cell: m => m.client, order: (a, b) => byText(a.client, b.client) },
+    { title: 'Client', cell: m => m.client, order: (a, b) => byText(a.client + a.id, b.client + b.id) },
     { title: 'Host', cell: m => m.host },
     { title: 'Member id', classes: 'wide', cell: m => h('code', m.id) },
     { title: 'Partitions', classes: 'number', cell: m => count(m.partitions) },
