@@ -67,7 +67,12 @@ func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	c.cfg.Cluster = cluster
 	page, _ := console.New(c.cfg) // a cluster is all that it needs
 	server := serveHTTP(c.listener, "console", page, log)
-	c.stop = func() { _, _ = server.Close(), page.Close() }
+	c.stop = func() {
+		_, _ = server.Close(), page.Close()
+		if c.cfg.AllowFaults && cluster.Ensemble().Leader() == 0 {
+			_ = cluster.Close() // viewers have left no quorum, without which brokers cannot hand anything over
+		}
+	}
 	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())
 }
 

@@ -303,7 +303,13 @@ func (s *consoleStage) testFaults(t *testing.T) {
 	if testing.Short() {
 		return
 	}
+	const hide = `Object.defineProperty(document, 'hidden', {value: %s, configurable: true}); document.dispatchEvent(new Event('visibilitychange'))`
+	s.eval(`const plain = fetch; window.signals = []; window.fetch = (url, options) => { signals.push(options.signal); return plain(url, options) }`)
 	s.server.CloseClientConnections()
+	s.until(`signals.length >= 2`)
+	s.eval(hide, true)
+	s.until(`signals.every(signal => signal.aborted)`)
+	s.eval(hide, false)
 	s.produce(&mq.Record{Topic: "hardy", Value: []byte("after the break")})
 	s.until(`all('.record', 'after the break').length === 1 && all('.record').length === 2`)
 	for _, id := range s.cluster.IDs() {

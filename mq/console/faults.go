@@ -145,10 +145,13 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 		return f.cluster.Kill(int32(m.ID))
 	case "restart":
 		_ = f.setLink(m, "") // cut off, it could not start
-		if m.Kind == "server" {
-			return f.cluster.Ensemble().Restart(ctx, m.ID)
+		if m.Kind == "broker" {
+			return f.cluster.Restart(ctx, int32(m.ID))
 		}
-		return f.cluster.Restart(ctx, int32(m.ID))
+		if s := f.cluster.Ensemble().Server(m.ID); s != nil && s.Err() == nil {
+			return nil // a second press
+		}
+		return f.cluster.Ensemble().Restart(ctx, m.ID)
 	}
 	return badRequest("there is no fault %.20q: only kill, restart, cut, slow and heal", action)
 }

@@ -39,6 +39,7 @@ func TestFaultsAndHealing(t *testing.T) {
 			v.until(fmt.Sprint("server/", leader), `'whole','role':'(follower|leader)'`)
 			require.NoError(b, b.cluster.Ready(b.Context()))
 		}
+		b.fault("restart", "server", 1) // it runs
 		b.call("fault", `{"action":"kill","kind":"broker","id":4294967297}`, http.StatusNotFound)
 		b.call("fault", `{"action":"wipe","kind":"broker","id":1}`, http.StatusBadRequest)
 

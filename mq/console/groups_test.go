@@ -165,3 +165,25 @@ func TestAnOfflineQueueStoreHidesNothingElse(t *testing.T) {
 		}
 	})
 }
+
+func TestATopicThatTheGroupHasLeft(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		b.create("t", 1)
+		b.create("former", 1)
+		b.send(numbered("former", 2)...)
+		b.commit("g", "former", 1)
+		b.consume(mq.ConsumerConfig{}, func(*mq.Record) {})
+		v := b.watch("topics")
+		v.until("topic/former", `'not assigned'`)
+		require.NotContains(b, v.until("topic/t", `'members':1,'lag':'0'`), "stall")
+	})
+}
+
+func TestDeadLettersWithoutTheirTopic(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", DeadLetters: "dead"}))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{}))
+		go q.Receive(b.Context(), func(ctx context.Context, _ *mq.Message) error { return mq.Reject(b.client.DeleteTopics(ctx, "dead")) })
+		b.watch("groups").until("group/q", `'dead letters stuck'`)
+	})
+}

@@ -51,7 +51,7 @@ func (v *visit) localProcess(m machine) process {
 		}
 	} else if s := v.cfg.ensemble().Server(m.ID); s != nil && !errors.Is(s.Err(), zk.ErrServerClosed) {
 		stats := s.Stats()
-		p.Down, p.Problem, p.Role, p.Zxid = false, explain(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
+		p.Down, p.Problem, p.Role, p.Zxid = s.Err() != nil, explain(s.Err()), stats.Status.State, hexID(stats.Status.Zxid)
 		p.Znodes, p.Connections = strconv.FormatInt(stats.Znodes, 10), strconv.Itoa(stats.Connections)
 	}
 	return p

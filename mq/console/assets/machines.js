@@ -18,7 +18,7 @@ function processState({ down, link, problem }) {
 
 function brokerState(broker, status) {
   if (status.problem || broker.problem) return ['silent', 'bad'];
-  if (!broker.address) return ['absent', 'bad'];
+  if (!broker.address) return row(`broker/${broker.id}`) ? ['joining', 'warn'] : ['absent', 'bad'];
   if (broker.inSync < broker.replicas) return ['catching up', 'warn'];
   return [broker.id === status.controller ? 'controller' : 'up', 'good'];
 }
