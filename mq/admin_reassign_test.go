@@ -11,7 +11,6 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
-	"github.com/twmb/franz-go/pkg/kmsg"
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -101,9 +100,10 @@ func TestReassignThrottled(t *testing.T) {
 			setRate("20000")
 			require.NoError(t, moveTo(ctx, client, 1, 2))
 			<-time.After(10 * time.Second) // of the bubble
-			resp, err := client.RoundTrip(ctx, 2, kmsg.NewPtrDescribeLogDirsRequest())
+			dirs, err := client.LogDirs(ctx, 2)
 			require.NoError(t, err)
-			require.InDelta(t, 220_000, resp.(*kmsg.DescribeLogDirsResponse).Dirs[0].Topics[0].Partitions[0].Size, 30_000, side)
+			require.InDelta(t, 220_000, dirs[0].Replicas[moved].Bytes, 30_000, side)
+			require.InDelta(t, 78, dirs[0].Replicas[moved].Lag, 3, side)
 			setRate("1000000")
 			awaitMoved(ctx, t, c, client, moved, 1, 2)
 			setRate("1")

@@ -59,7 +59,7 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	fill(reflect.ValueOf(&cfg.Broker).Elem())
 	cfg.Broker.Properties = map[string]string{"a": "b"}
 	cfg.Broker.InterBrokerTLS, cfg.Broker.InterBrokerSASL, cfg.Broker.Authorizer = &tls.Config{}, &SASLLogin{}, &AuthorizerConfig{}
-	cfg.Broker.omitted = []string{"a"}
+	cfg.Broker.omitted, cfg.Broker.ExtraDataDirs = []string{"a"}, []string{"b"}
 	taken := cfg.machinery()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
 	samePlaces(t, cfg.Broker, taken.Broker, "Omitted", "Listeners", "InterBrokerSASL", "Authorizer")

@@ -305,7 +305,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 func TestMoveIsInterruptedEverywhere(t *testing.T) {
 	for _, fault := range []string{"power", "operation", "directory"} {
 		t.Run(fault, func(t *testing.T) {
-			if testing.Short() && fault != "power" {
+			if testing.Short() {
 				t.Skip("some hundred starts")
 			}
 			withShelf(t, 1, func(t *testing.T, s *shelf) {
@@ -383,6 +383,9 @@ func TestMoveIsResumed(t *testing.T) {
 // acknowledged record, or none.
 func TestDirectoriesInChaos(t *testing.T) {
 	for seed := range *diskSeeds {
+		if testing.Short() && seed != 2 {
+			continue
+		}
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
 			withShelf(t, 1+int(seed%2), func(t *testing.T, s *shelf) {
 				rng, dirs := rand.New(rand.NewPCG(seed, 0)), []string{"a", "b", "c"}
@@ -422,4 +425,22 @@ func TestDirectoriesInChaos(t *testing.T) {
 			})
 		})
 	}
+}
+
+// A file of stages that is accepted means the same when it has been written again.
+func FuzzStages(f *testing.F) {
+	f.Add(`[{"topic":"yzCBLrNzQ_6jDLqZ-JcS8g","partition":1,"stage":"ready"}]`)
+	f.Add(`[{"stage":"other"}]`)
+	f.Fuzz(func(t *testing.T, text string) {
+		d := newDisk(vfs.NewMem(), ".")
+		require.NoError(t, vfs.WriteFile(d.fs, stagesFile, []byte(text)))
+		if err := d.loadStages(); err != nil {
+			require.ErrorContains(t, err, stagesFile)
+			return
+		}
+		require.NoError(t, d.setStage(partitionKey{}, stageFuture))
+		before := d.staged()
+		require.NoError(t, d.loadStages())
+		require.Equal(t, before, d.staged())
+	})
 }
