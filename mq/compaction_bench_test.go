@@ -12,14 +12,14 @@ import (
 
 // BenchmarkCoordinatorAfterKill commits 10 million offsets, 100 at a time, of 1,000 groups on three brokers on disk. An operation lasts from the
 // kill of a coordinator until groups of every partition of __consumer_offsets have told their last offsets. Of that, ms-load come after the
-// election, which waits for the dead broker's session to end.
+// election. The broker stays dead, and registered, until they have.
 //
 //	go test ./mq -run '^$' -bench CoordinatorAfterKill -benchtime 3x
 func BenchmarkCoordinatorAfterKill(b *testing.B) {
 	const groups, partitions, rounds, offsetsTopic = 1000, 100, 100, "__consumer_offsets"
 	ctx, cancel := context.WithTimeout(b.Context(), 10*time.Minute)
 	defer cancel()
-	cluster, err := StartCluster(ctx, ClusterConfig{Brokers: 3, Servers: 1, DataDir: b.TempDir()})
+	cluster, err := StartCluster(ctx, ClusterConfig{Brokers: 3, Servers: 1, DataDir: b.TempDir(), Broker: Config{ZookeeperSessionTimeout: 18 * time.Second}})
 	require.NoError(b, err)
 	defer cluster.Close()
 	c, err := cluster.Connect(ctx)

@@ -2,6 +2,7 @@ package interop
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os/exec"
 	"path/filepath"
@@ -22,16 +23,20 @@ const (
 	kill9Groups     = 4 // one for each partition of __consumer_offsets, so that every broker coordinates one
 )
 
+// kill9Calm is by default the longest backoff of Java's client, which the elections before a kill have started.
+var kill9Calm = flag.Duration("calm", 1200*time.Millisecond, "TestKafkaKill9: how long the clients work undisturbed before each kill")
+
 // pauses waits until a producer and its consumers have gone on, and returns their longest pauses since the last call, in milliseconds.
 type pauses func() (producer, consumer int64)
 
-// TestKafkaKill9 kills broker processes, by turns the controller and another one. Clients must go on while the dead broker is still registered,
-// and see every record once. With -v it prints how long they paused.
+// TestKafkaKill9 kills broker processes, also together with a ZooKeeper server, as when one process is both. Clients must go on while the dead broker
+// is still registered, and see every record once. With -v it prints how long they paused.
 func TestKafkaKill9(t *testing.T) {
 	now := buildPrograms(t, filepath.Join("..", ".."))
-	kills := 10
+	victims := [...]string{"the controller", "another broker", "the controller and the ensemble's leader"}
+	kills := 5 * len(victims)
 	if testing.Short() {
-		kills = 2
+		kills = len(victims)
 	}
 	for name, start := range map[string]func(*testing.T, *brokerCluster, string) pauses{"java": javaPauses, "ours": ourPauses} {
 		t.Run(name, func(t *testing.T) {
@@ -40,21 +45,31 @@ func TestKafkaKill9(t *testing.T) {
 			topic := c.topic(t, cl, kill9Partitions)
 			goOn := start(t, c, topic)
 			goOn()
-			var producer, consumer [2][]int64
+			var producer, consumer [len(victims)][]int64
 			for i := range kills {
+				kind, server := i%len(victims), c.ensemble.leader()
 				awaitPreferredLeaders(t, cl, topic, "__consumer_offsets")
 				info, err := cl.Cluster(testContext(t))
 				require.NoError(t, err)
-				victim := c.members[(int(info.Controller)-1+i%2)%c.brokers]
-				goOn()
+				victim := c.members[(int(info.Controller)-1+kind%2)%c.brokers]
+				calm := time.Now().Add(*kill9Calm)
+				for goOn(); !testing.Short() && time.Now().Before(calm); {
+					goOn()
+				}
+				if kind == 2 {
+					server.kill()
+				}
 				victim.kill()
 				p, q := goOn()
-				producer[i%2], consumer[i%2] = append(producer[i%2], p), append(consumer[i%2], q)
+				producer[kind], consumer[kind] = append(producer[kind], p), append(consumer[kind], q)
 				_, _, err = znodes.Get(testContext(t), fmt.Sprint("/brokers/ids/", victim.id))
 				require.NoError(t, err, "the clients have waited for the end of the session")
+				if kind == 2 {
+					c.ensemble.start(server, now)
+				}
 				c.start(now, victim)
 			}
-			for i, victim := range []string{"the controller", "another broker"} {
+			for i, victim := range victims {
 				t.Logf("kill -9 of %s: the producer paused for %v ms, the slowest consumer for %v ms", victim, producer[i], consumer[i])
 			}
 		})

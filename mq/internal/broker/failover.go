@@ -20,11 +20,13 @@ const (
 	refuteAfter = time.Second
 	// doubtMax is how long after a broker has hung up answers wait for its successors.
 	doubtMax = 250 * time.Millisecond
+	// dyingMax is how long a killed process may still accept connections: the kernel closes its sockets one by one.
+	dyingMax = 30 * time.Millisecond
 	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
 	errWindowsRefused = syscall.Errno(10061)
 )
 
-// doubt says that a broker has hung up and may be dead. Its context ends when the broker accepts a connection, or after doubtMax.
+// doubt says that a broker has hung up and may be dead. Its context ends when a new connection has lasted dyingMax, or after doubtMax.
 type doubt struct {
 	ctx    context.Context
 	broker int32
@@ -102,13 +104,13 @@ func (r *controllerRunner) watchPeer(ctx context.Context, p controller.Peer) {
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
 		r.step(report)
 		if err == nil {
-			endDoubt()
-			since := time.Now()
+			since, lasted := time.Now(), time.AfterFunc(dyingMax, endDoubt)
 			conn.awaitEnd(ctx)
+			lasted.Stop()
 			if time.Since(since) >= redialPauseMax {
 				wait = redialPause
 			}
-			if wait < doubtMax/8 { // else it hangs up on every connection, or has only just become reachable
+			if wait < dyingMax { // else it hangs up on every connection, or has only just become reachable
 				endDoubt = r.raiseDoubt(ctx, p.Broker)
 			}
 			r.step(report)

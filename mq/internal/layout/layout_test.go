@@ -34,6 +34,7 @@ func TestEncode(t *testing.T) {
 			EncodeBroker(Broker{Incarnation: NoIncarnation, Endpoints: []Endpoint{{"SSL", "h", 1, "SSL"}}}),
 		},
 		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
+		{"suspicion", `{"version":1,"incarnation":3,"by":2}`, EncodeSuspicion(Suspicion{Incarnation: 3, By: 2})},
 		{"sparse", `{"version":1,"directories":[],"sparse":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true}})},
 		{"transactions", `{"version":1,"directories":[],"sparse":true,"transactions":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true, Transactions: true}})},
 		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{ConsumerGroups: true}})},
@@ -106,6 +107,7 @@ func TestDecodeOthers(t *testing.T) {
 func TestDecodeRefuses(t *testing.T) {
 	for name, fn := range map[string]func([]byte) error{
 		"broker":      func(b []byte) error { _, err := DecodeBroker(b); return err },
+		"suspicion":   func(b []byte) error { _, err := DecodeSuspicion(b); return err },
 		"incarnation": func(b []byte) error { _, err := DecodeIncarnation(b); return err },
 		"topic":       func(b []byte) error { _, err := DecodeTopic(b); return err },
 		"state":       func(b []byte) error { _, err := DecodeState(b); return err },
@@ -145,6 +147,7 @@ func TestPaths(t *testing.T) {
 		ClusterIDPath:                              {Kind: KindClusterID},
 		ProducerIDPath:                             {Kind: KindProducerID},
 		BrokerPath(12):                             {Kind: KindBroker, Broker: 12},
+		SuspicionPath(3):                           {Kind: KindSuspicion, Broker: 3},
 		IncarnationPath(0):                         {Kind: KindIncarnation},
 		TopicPath("t.x"):                           {Kind: KindTopic, Topic: "t.x"},
 		TopicMarkPath("t", id):                     {Kind: KindTopicMark, Topic: "t", ID: id},
@@ -216,6 +219,7 @@ func FuzzDecode(f *testing.F) {
 	f.Fuzz(func(t *testing.T, b []byte) {
 		again(t, b, DecodeBroker, EncodeBroker)
 		again(t, b, DecodeIncarnation, EncodeIncarnation)
+		again(t, b, DecodeSuspicion, EncodeSuspicion)
 		again(t, b, DecodeTopic, EncodeTopic)
 		again(t, b, DecodeState, EncodeState)
 		again(t, b, DecodeController, EncodeController)
