@@ -23,6 +23,9 @@ const (
 
 // conn is one client's connection.
 type conn struct {
+	// working says that the client has produced or fetched here. It belongs to the reader.
+	working bool
+
 	s        *Server
 	nc       net.Conn
 	now      nowait.Conn // of nc; nil if that can only wait

@@ -16,7 +16,7 @@ func (s *Server) metadata(cl *call) {
 	req := cl.req.(*kmsg.MetadataRequest)
 	resp := response[*kmsg.MetadataResponse](cl)
 	if s.cfg.AwaitFailover != nil {
-		s.cfg.AwaitFailover()
+		s.cfg.AwaitFailover(cl.c.working)
 	}
 	img := s.backend.Metadata.Image()
 	resp.ControllerID = img.Controller

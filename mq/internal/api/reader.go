@@ -189,6 +189,7 @@ func (r *reader) awaitRoom(key kmsg.Key) error {
 		limit = 1
 	}
 	r.last = key
+	r.working = r.working || key == kmsg.Produce || key == kmsg.Fetch || key == kmsg.ShareFetch
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) >= limit || r.mu.unsent > unsentBytesMax) {

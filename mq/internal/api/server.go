@@ -42,8 +42,9 @@ type Config struct {
 	Authorizer *Authorizer
 	// AutoCreates says that Admin.AutoCreate does.
 	AutoCreates bool
-	// AwaitFailover may hold up Metadata for a moment, while leaders are about to change. It may be nil.
-	AwaitFailover func()
+	// AwaitFailover may hold up Metadata for a moment, while leaders are about to change. working says that the client has produced or fetched
+	// on the same connection. It may be nil.
+	AwaitFailover func(working bool)
 	// Logger is told of connections that misbehave.
 	Logger *slog.Logger
 }

@@ -39,7 +39,7 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 	if code != kerr.None {
 		return -1, kerr.CoordinatorNotAvailable
 	}
-	b.awaitFailover()
+	b.awaitFailover(false)
 	leader := int32(-1)
 	err := b.image.await(ctx, func(img *meta.Image) bool {
 		index, ok := statePartition(img, topic, name)

@@ -22,6 +22,8 @@ const (
 	doubtMax = 250 * time.Millisecond
 	// dyingMax is how long a killed process may still accept connections: the kernel closes its sockets one by one.
 	dyingMax = 30 * time.Millisecond
+	// noticeLag is how much later than a client a broker may notice that another has hung up.
+	noticeLag = 4 * time.Millisecond
 	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
 	errWindowsRefused = syscall.Errno(10061)
 )
@@ -40,11 +42,14 @@ func (r *controllerRunner) raiseDoubt(ctx context.Context, broker int32) context
 }
 
 // awaitFailover holds up an answer that would name a broker which has just died. Clients ask the moment their connection breaks, and Java's waits
-// 0.1 to 1 s before it asks again.
-func (b *Broker) awaitFailover() {
+// 0.1 to 1 s before it asks again. A working client asks rarely for any other reason, so its question also waits for this broker to notice.
+func (b *Broker) awaitFailover(working bool) {
 	session := b.session.Load()
 	if session == nil {
 		return
+	}
+	if working && len(b.image.Load().Brokers) > 1 && b.cfg.enabled("fast.failover.enable") {
+		pause(b.ctx, noticeLag)
 	}
 	if d := session.ctrl.doubt.Load(); d != nil && d.ctx.Err() == nil {
 		_ = b.image.await(d.ctx, func(img *meta.Image) bool { return !img.Replaceable(d.broker) })

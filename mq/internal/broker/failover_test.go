@@ -151,6 +151,21 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 	})
 }
 
+// A producer can notice a kill, and ask for metadata, before the broker that it asks has noticed.
+func TestFailoverThatAClientNoticesFirst(t *testing.T) {
+	withVictims(t, nil, func(_ context.Context, t *testing.T, s failoverStage) {
+		conn, req := s.conns[s.other], &kmsg.MetadataRequest{Version: 9}
+		require.NoError(t, conn.send(req))
+		synctest.Wait()
+		require.NoError(t, s.c.Kill(s.victim))
+		resp, err := conn.receive(req, conn.corr)
+		require.NoError(t, err)
+		for _, p := range resp.(*kmsg.MetadataResponse).Topics[0].Partitions {
+			require.NotContains(t, []int32{-1, s.victim}, p.Leader)
+		}
+	})
+}
+
 func TestSuspectedBrokerKeepsWhatNoOtherHas(t *testing.T) {
 	withVictims(t, nil, func(_ context.Context, t *testing.T, s failoverStage) {
 		s.create("single", 3, 1, nil)

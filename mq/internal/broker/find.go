@@ -18,7 +18,7 @@ func (h *localReplicas) Find(topic string, index int32) (api.Partition, kerr.Cod
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
-	img := h.image()
+	img := h.settledImage()
 	mp := img.Partition(topic, index)
 	if mp == nil { // a deleted topic's replica may be there for another moment
 		return nil, kerr.UnknownTopicOrPartition
@@ -39,7 +39,7 @@ func (h *localReplicas) FindByID(topic layout.ID, index int32) (api.Partition, k
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
-	t := h.image().TopicByID(topic)
+	t := h.settledImage().TopicByID(topic)
 	switch {
 	case t == nil:
 		return nil, kerr.UnknownTopicID
@@ -60,6 +60,14 @@ func (h *localReplicas) Replica(topic layout.ID, index int32) api.Partition {
 		return p
 	}
 	return nil
+}
+
+// settledImage is the image after a failover that is under way: another broker may have told the client already that this one leads.
+func (h *localReplicas) settledImage() *meta.Image {
+	if session := h.session(); session != nil {
+		session.b.awaitFailover(false)
+	}
+	return h.image()
 }
 
 // aboutToLead says whether the image has this broker lead a partition, as it is registered: its replica is about to, if it does not.

@@ -173,9 +173,6 @@ func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
 
 // planFailover decides which brokers to watch, and starts the next write about suspicions.
 func (c *Controller) planFailover() {
-	if c.role.Active {
-		c.Refute()
-	}
 	c.stirred = false
 	c.watch()
 	reading := c.blocked > 0

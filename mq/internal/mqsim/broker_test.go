@@ -235,6 +235,14 @@ func (b *broker) event(path string) {
 		b.buffered = append(b.buffered, path)
 		return
 	}
+	if conn := b.conn; path == layout.TopicPath(topicName) && !b.topicID.IsZero() && sim.Chance(b.c.r, 0.4) {
+		b.after(sim.Exp(b.c.r, 100*time.Millisecond), func() { // a new assignment is read later than the states that changed with it
+			if b.conn == conn {
+				b.event(path)
+			}
+		})
+		return
+	}
 	b.conn.read(false, func(nodes []nodeView, ok bool) {
 		if ok {
 			b.show(nodes[0])
