@@ -245,7 +245,7 @@ func (p *Producer) warn(msg, partition string, err error) {
 	p.c.cfg.Logger.LogAttrs(p.ctx, slog.LevelWarn, msg, slog.String("partition", partition), slog.Any("err", err))
 }
 
-// producerSink sends to one broker. Its drain goroutine lives while there is something to send and a free place in flight.
+// producerSink sends to one broker. Its goroutine begins with the first batch and ends with the producer.
 type producerSink struct {
 	p      *Producer
 	broker int32
@@ -253,6 +253,7 @@ type producerSink struct {
 	mu struct {
 		sync.Mutex
 		ready    []*producerPartition // with something to send; twice if its leader left and returned
+		more     chan struct{}        // capacity 1: draining has become true; nil: there is no goroutine yet
 		draining bool
 		closed   bool
 		inFlight int // requests
@@ -279,8 +280,17 @@ func (s *producerSink) startLocked() {
 		return
 	}
 	s.mu.draining = true
-	s.p.wg.Add(1)
-	go s.drain()
+	if s.mu.more == nil {
+		more := make(chan struct{}, 1)
+		s.mu.more = more
+		s.p.wg.Go(func() {
+			var spare []*producerPartition
+			for range more {
+				spare = s.drain(spare)
+			}
+		})
+	}
+	signal(s.mu.more)
 }
 
 // finished gives a place in flight back.
@@ -294,19 +304,19 @@ func (s *producerSink) finished() {
 func (s *producerSink) close() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.mu.closed = true
+	if s.mu.closed = true; s.mu.more != nil {
+		close(s.mu.more)
+	}
 }
 
-// drain sends until there is nothing ready or no place in flight.
-func (s *producerSink) drain() {
-	defer s.p.wg.Done()
-	var ready []*producerPartition
+// drain sends until there is nothing ready or no place in flight. It takes a spare list, and returns one.
+func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
 	for {
 		s.mu.Lock()
 		if len(s.mu.ready) == 0 || s.mu.inFlight >= s.p.cfg.InFlightMax || s.mu.closed {
 			s.mu.draining = false
 			s.mu.Unlock()
-			return
+			return ready
 		}
 		s.mu.inFlight++
 		clear(ready)

@@ -75,6 +75,7 @@ type deadline struct {
 	late       *bool
 	timer      *time.Timer
 	generation uint64
+	at         time.Time // of timer
 }
 
 func (d *deadline) set(t time.Time) {
@@ -82,6 +83,9 @@ func (d *deadline) set(t time.Time) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if d.timer != nil {
+		if t.Equal(d.at) && time.Until(t) > 0 {
+			return
+		}
 		d.timer.Stop()
 		d.timer = nil
 	}
@@ -93,6 +97,7 @@ func (d *deadline) set(t time.Time) {
 			*d.late = true
 		} else {
 			generation := d.generation
+			d.at = t
 			d.timer = time.AfterFunc(wait, func() { d.expire(generation) })
 		}
 	}

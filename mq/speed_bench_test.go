@@ -1,0 +1,43 @@
+package mq
+
+import (
+	"fmt"
+	"net"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// BenchmarkReplicatedRecord counts what the client and three brokers in memory allocate for one record that is waited for.
+func BenchmarkReplicatedRecord(b *testing.B) {
+	for _, tcp := range []bool{false, true} {
+		for _, size := range []int{100, 500_000} {
+			b.Run(fmt.Sprintf("tcp=%t/bytes=%d", tcp, size), func(b *testing.B) {
+				ctx, cfg := b.Context(), ClusterConfig{Broker: Config{LogRetentionBytes: 16 << 20, ZookeeperSessionTimeout: 30 * time.Second}}
+				if tcp {
+					cfg.Network = &struct {
+						net.Dialer
+						net.ListenConfig
+					}{}
+				}
+				cluster, err := StartCluster(ctx, cfg)
+				require.NoError(b, err)
+				defer cluster.Close()
+				client, err := cluster.Connect(ctx)
+				require.NoError(b, err)
+				require.NoError(b, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
+				p, err := client.NewProducer(ProducerConfig{})
+				require.NoError(b, err)
+				r := &Record{Topic: "t", Value: make([]byte, size)}
+				require.NoError(b, p.SendSync(ctx, r))
+				b.ReportAllocs()
+				for b.Loop() {
+					if err := p.SendSync(ctx, r); err != nil {
+						b.Fatal(err)
+					}
+				}
+			})
+		}
+	}
+}
