@@ -176,6 +176,17 @@ func (c *clientConn) start() {
 // answered; then f.written is called once instead. If the answer takes longer than expected suspicion is raised, if it takes timeout the
 // connection is closed.
 func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([]byte, error)) error {
+	return c.submit(sending{f, expected, timeout, done}, false)
+}
+
+// sendNow is send for a connection with one user, whose requests are few and waited for: the caller tries to write even while others
+// are unanswered.
+func (c *clientConn) sendNow(f *frame, expected, timeout time.Duration, done func([]byte, error)) error {
+	return c.submit(sending{f, expected, timeout, done}, true)
+}
+
+func (c *clientConn) submit(s sending, prompt bool) error {
+	f := s.f
 	binary.BigEndian.PutUint32(f.b, uint32(len(f.b)-frameHeaderBytes))
 	now := time.Now()
 	c.mu.Lock()
@@ -185,8 +196,8 @@ func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([
 		f.release()
 		return err
 	}
-	if s := (sending{f, expected, timeout, done}); c.mu.renewAt.IsZero() || !c.holdLocked(s, now) {
-		if c.now != nil && done != nil && !c.mu.flushing && len(c.mu.pending) == 0 && len(f.b) <= coalesceBytes {
+	if c.mu.renewAt.IsZero() || !c.holdLocked(s, now) {
+		if c.now != nil && s.done != nil && !c.mu.flushing && (prompt || len(c.mu.pending) == 0) && len(f.b) <= coalesceBytes {
 			c.writeNowLocked(s, now)
 		} else {
 			c.enqueueLocked(s, now)
@@ -196,7 +207,7 @@ func (c *clientConn) send(f *frame, expected, timeout time.Duration, done func([
 	return nil
 }
 
-// writeNowLocked is enqueueLocked on an idle connection, where a goroutine would find nothing to join the frame with: the caller
+// writeNowLocked is enqueueLocked where a goroutine would find nothing to join the frame with: the caller
 // writes what is taken without waiting, and leaves the rest, and any error, to flush. The mutex is released while writing.
 func (c *clientConn) writeNowLocked(s sending, now time.Time) {
 	c.mu.flushing = true

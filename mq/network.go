@@ -10,7 +10,7 @@ import (
 //
 // A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
 // concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and must
-// support port 0 in Listen.
+// support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
 type Network interface {
 	// Listen announces on address. network is "tcp" for every call this package makes.
 	Listen(ctx context.Context, network, address string) (net.Listener, error)

@@ -32,7 +32,7 @@ type shareSession struct {
 	broker int32
 	wake   chan struct{}
 
-	conn          *promptConn  // nil unless requests may be sent
+	conn          *clientConn  // nil unless requests may be sent
 	err           error        // why it has become nil
 	wanted, known []share.Part // the partitions to fetch from, and those that the broker has been told
 	held          map[leaseKey]*lease
@@ -52,7 +52,7 @@ type shareSession struct {
 // shareCall is a request on its way.
 type shareCall struct {
 	s        *shareSession
-	conn     *promptConn
+	conn     *clientConn
 	req      kmsg.Request
 	verdicts []verdict
 	records  int
@@ -122,7 +122,7 @@ func (s *shareSession) converse(addr string) error {
 	defer ticker.Stop()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s.conn, s.err = newPromptConn(conn), nil
+	s.conn, s.err = conn, nil
 	for s.sendLocked(); s.conn != nil; s.sendLocked() {
 		r.mu.Unlock()
 		select {

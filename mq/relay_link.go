@@ -75,7 +75,7 @@ func (r *Relay) connect() error {
 	if _, relays := conn.versions[relay.Key]; !relays {
 		return r.runStored()
 	}
-	l := &relayLink{r: r, conn: newPromptConn(conn), next: relay.Request{Topic: []byte(r.topic)}}
+	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
 	l.done = l.take
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -100,7 +100,7 @@ func (r *Relay) connect() error {
 // relayLink is a connection to a broker that relays. Callers send its requests, and the connection's reader takes the answers. The relay's mutex guards it.
 type relayLink struct {
 	r        *Relay
-	conn     *promptConn
+	conn     *clientConn
 	done     func([]byte, error) // take
 	next     relay.Request
 	refusals relay.Refusals
