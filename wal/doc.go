@@ -38,7 +38,8 @@
 // known-synced mark, which a crash may leave torn, is cut. (Each record carries
 // the mark of what was synced before it, so the last group before a crash is
 // covered only by its checksums.) [Check] reads a whole directory and says what
-// it found.
+// it found. One read checks less, and says so: [Reader.AppendHead], which has the
+// kernel send long payloads to a socket.
 //
 // After any failed write or fsync the log is poisoned: every later Append, Sync
 // and truncation fails with [ErrPoisoned] and the first cause, nothing is

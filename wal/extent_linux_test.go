@@ -85,3 +85,23 @@ func TestAppendHeadTrustsRecentAppendsOnly(t *testing.T) {
 		require.NoError(t, err)
 	})
 }
+
+// TestTruncateLentSegment leaves truncated records in their file. They do not come back.
+func TestTruncateLentSegment(t *testing.T) {
+	l := longLog(t)
+	_, rest, _, err := l.NewReader(2).AppendHead(nil, RecordBytesMax)
+	require.NoError(t, err)
+	_, err = rest.WriteTo(io.Discard)
+	require.NoError(t, err)
+	require.NoError(t, l.TruncateAfter(1))
+	killed := filepath.Join(t.TempDir(), "log")
+	require.NoError(t, os.CopyFS(killed, os.DirFS(l.dir)))
+	require.NoError(t, os.Chmod(killed, 0o700))
+	require.NoError(t, l.Close())
+	for _, dir := range []string{l.dir, killed} {
+		again, err := Open(dir, Config{})
+		require.NoError(t, err)
+		require.Equal(t, []uint64{1}, keysOf(contents(t, again)))
+		require.NoError(t, again.Close())
+	}
+}

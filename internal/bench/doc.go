@@ -51,8 +51,8 @@
 // sync it writes and syncs 64 records at a time for nobody. Trimmed logs drop
 // old segments between appends, which is not measured.
 //
-// A subject runs only while it is measured; Apache ZooKeeper alone, each server
-// a process, is started once and warmed up (-warm), but for the rows on failover
+// A subject runs only while it is measured; Apache ZooKeeper and Kafka, each server
+// a process, are started once and warmed up (-warm), but for the rows on failover
 // and cold start. "Killed" is SIGKILL for Apache ZooKeeper; a member in this
 // process loses its connections and its disk at once. The file streams of NATS
 // are not synced at each message unless the row says fsync, and kfake replicates
@@ -63,7 +63,9 @@
 // zk.Config.DataDir advises and the command vivarium does. The one client of the
 // rows over TCP spends a third of its time on each member.
 //
-// Everything is on loopback, in this process but for Apache ZooKeeper, and load
+// The rows kafka/ are explained in mq/docs/speed.md.
+//
+// Everything is on loopback, in this process but for these and Apache ZooKeeper, and load
 // and servers share the same cores. A peer that is not installed is left out and
 // its place says so.
 package bench

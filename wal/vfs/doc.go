@@ -17,6 +17,9 @@
 // make names durable in other ways. Bytes next to a write are
 // never harmed by it (powersafe overwrite).
 //
+// On Linux, once Mems have made the heap grow by 32 MiB, they ask for transparent
+// huge pages where it grows further. GODEBUG=disablethp=1 in the environment prevents that.
+//
 // [Inject] puts a function in front of every operation, which may fail it.
 //
 // All of it may be used by several goroutines at once, and inside a

@@ -9,7 +9,7 @@
 // request arrives behind it, so nothing ever waits for a long poll.
 //
 // A second goroutine per connection writes answers that were completed by others; those completed by the reading goroutine
-// itself, with nothing before them, are written by it directly.
+// itself, with nothing before them, are written by it directly. So are those of a third one, on which fetches wait.
 //
 // # Buffers
 //
