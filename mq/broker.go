@@ -50,8 +50,8 @@ func (b *Broker) Err() error { return b.broker.Err() }
 // ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
 func (b *Broker) Shutdown(ctx context.Context) error { return b.broker.Shutdown(ctx) }
 
-// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when the
-// session times out. It returns when no goroutine and no file of the broker is left.
+// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when its
+// port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
 func (b *Broker) Close() error { return b.broker.Close() }
 
 // ReplicaStatus is what a broker holds of one partition.

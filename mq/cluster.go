@@ -160,7 +160,7 @@ func (c *Cluster) InSync(topic string, partition int32) []int32 {
 func (c *Cluster) Controller() int32 { return c.cluster.Controller() }
 
 // Kill ends a broker without warning: connections break and its session is left to expire. On disk it leaves what kill -9 leaves, in
-// memory what a power failure does. Killing a broker that does not run does nothing.
+// memory what a power failure does. Other in-sync replicas take over at once (docs/failover.md). Killing a broker that does not run does nothing.
 func (c *Cluster) Kill(id int32) error { return c.cluster.Kill(id) }
 
 // Stop ends a broker gracefully.

@@ -61,7 +61,7 @@ type Config struct {
 	// ZookeeperSessionTimeout, its OnState and ReadOnly fields are ignored.
 	Zookeeper zk.ClientConfig
 	// ZookeeperSessionTimeout (zookeeper.session.timeout.ms) is how long the broker may be silent before the cluster considers
-	// it dead. 0: 1 s, for one process; across machines 6-18 s is usual.
+	// it dead. 0: 1 s, for one process; across machines 6-18 s is usual. A broker whose port refuses is replaced sooner (docs/failover.md).
 	ZookeeperSessionTimeout time.Duration
 	// ZookeeperSetACL (zookeeper.set.acl) has the znodes that this broker creates be changed only by who logs in to the ensemble as it does, by SASL or Auth of
 	// Zookeeper; others may read them, but for the configurations of brokers and users. All brokers must log in as the same user then, and the ones before this version

@@ -128,6 +128,9 @@
 //     its replicas get what they lack from others; a partition whose last in-sync
 //     replica was there stays without a leader until [Client.ElectLeaders] accepts
 //     what it has.
+//   - A record that only its leader has acknowledged is lost if another replica
+//     takes over before it has copied it, as it does within milliseconds of a kill
+//     (docs/failover.md).
 //   - Offsets are given once and rise; an idempotent producer's records are in the
 //     log once, and in the order of Send.
 //   - A consumer sees only what every in-sync replica has, and under

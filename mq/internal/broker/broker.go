@@ -255,8 +255,8 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
 }
 
-// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when the
-// session times out. It returns when no goroutine and no file of the broker is left.
+// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when its
+// port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
 func (b *Broker) Close() error { return b.end(kerr.ErrClosed, false) }
 
 // drop breaks every connection at once without ending the broker: from here on nothing it does reaches anybody. What follows is

@@ -89,6 +89,7 @@ func withVictims(t *testing.T, properties map[string]string, fn func(ctx context
 				s.zk = c.Broker(s.other).session.Load().zk
 				s.create("t", 3, 3, nil)
 				s.produceToAll()
+				synctest.Wait() // for the brokers to have dialed each other
 				fn(ctx, t, s)
 			})
 		})
