@@ -72,6 +72,10 @@ func (v *clusterView) leader(topic string, partition int32) (id, epoch int32, ok
 // metadataKeeper keeps the client's view of the cluster fresh. Its run goroutine lives until close; it asks when the view is old and
 // when kick says that something is wrong, and backs off while that goes on.
 type metadataKeeper struct {
+	// answered is the address that last answered a request to any broker. A broker that is about to register lists neither itself nor,
+	// after a restart of all, any other that runs.
+	answered atomic.Pointer[string]
+
 	c      *Client
 	view   atomic.Pointer[clusterView]
 	wake   chan struct{} // capacity 1
@@ -349,6 +353,9 @@ func (k *metadataKeeper) candidates() []string {
 		if !slices.Contains(addrs, seed) {
 			addrs = append(addrs, seed)
 		}
+	}
+	if last := k.answered.Load(); last != nil && !slices.Contains(addrs, *last) {
+		addrs = append(addrs, *last)
 	}
 	slices.SortStableFunc(addrs, func(a, b string) int {
 		return cmp.Or(cmp.Compare(btoi(doubted[a]), btoi(doubted[b])), cmp.Compare(btoi(k.c.pool.connected(b)), btoi(k.c.pool.connected(a))))

@@ -148,6 +148,7 @@ func (c *Client) requestAny(ctx context.Context, build func() kmsg.Request) (kms
 	ctx, cancel := context.WithTimeout(ctx, c.cfg.RequestTimeout)
 	defer cancel()
 	type answer struct {
+		addr string
 		resp kmsg.Response
 		err  error
 	}
@@ -156,7 +157,7 @@ func (c *Client) requestAny(ctx context.Context, build func() kmsg.Request) (kms
 	ask := func(addr string) bool {
 		return c.pool.spawn(func() {
 			resp, err := c.requestAddr(ctx, addr, quickLane, build(), 0)
-			answers <- answer{resp, err}
+			answers <- answer{addr, resp, err}
 		})
 	}
 	hedge := time.NewTicker(hedgeAfter)
@@ -172,6 +173,7 @@ func (c *Client) requestAny(ctx context.Context, build func() kmsg.Request) (kms
 		select {
 		case a := <-answers:
 			if a.err == nil {
+				c.meta.answered.Store(&a.addr)
 				return a.resp, nil
 			}
 			if !turnedAway(last) { // which says more than a broker that is down

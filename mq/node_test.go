@@ -364,3 +364,22 @@ func TestNodesWithoutAMajority(t *testing.T) {
 		l.finish()
 	})
 }
+
+// After a restart of all nodes there is a moment at which they answer and none is registered. The client's only seed may stay away.
+func TestClientOutlivesAnEmptyListOfBrokers(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		c, err := Connect(m.ctx, ClientConfig{Seeds: []string{"a"}, Network: m.network, RetryBackoff: time.Millisecond, RetryBackoffMax: 8 * time.Millisecond})
+		require.NoError(m, err)
+		defer c.Close()
+		m.kill(1, 2, 3)
+		go func() {
+			for c.meta.refresh(m.ctx) == nil { // so as not to miss the moment
+			}
+		}()
+		m.start(2, 3)
+		ctx, cancel := context.WithTimeout(m.ctx, time.Second)
+		defer cancel()
+		require.NoError(m, c.meta.refresh(ctx), "the client knows %v", c.meta.current().brokers)
+	})
+}
