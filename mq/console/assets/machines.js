@@ -7,7 +7,7 @@ import { all, offers, row } from './store.js';
 import { badge } from './widgets.js';
 
 const byID = (a, b) => a.id - b.id;
-const actions = new Map(); // by title
+const pressed = new Map(); // each machine's last button, by its title
 
 // A state is a word and its tone.
 function processState({ down, link, problem }) {
@@ -54,14 +54,19 @@ export function serverList() {
 }
 
 function faultButtons({ title, process: { kind, id, down, link } }) {
-  if (!actions.has(title)) actions.set(title, new Action());
-  const fault = actions.get(title);
-  const button = (text, action, cure) =>
-    fault.button(text, { class: cure && 'primary', 'aria-label': `${text} ${title}`, onclick: () => fault.run('fault', () => ({ kind, id, action })) });
+  const last = pressed.get(title);
+  function button(text, action, cure) {
+    const request = last?.action === action ? last.request : new Action(); // only the same button waits for its request
+    const onclick = () => {
+      pressed.set(title, { action, request });
+      request.run('fault', () => ({ kind, id, action }));
+    };
+    return request.button(text, { class: cure && 'primary', 'aria-label': `${text} ${title}`, onclick });
+  }
   const toggle = (text, action) => link && !down && (link === action ? button('Heal', 'heal', true) : button(text, action));
   return [
     h('div.buttons', down ? button('Restart', 'restart', true) : button('Kill', 'kill'), toggle('Cut off', 'cut'), toggle('Slow', 'slow')),
-    fault.draw(),
+    (last?.request ?? new Action()).draw(),
   ];
 }
 
