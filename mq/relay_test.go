@@ -7,6 +7,7 @@ import (
 	"net"
 	"strconv"
 	"strings"
+	"sync"
 	"sync/atomic"
 	"testing"
 	"time"
@@ -273,5 +274,36 @@ func TestRelayRightsAndQuotas(t *testing.T) {
 		revoke(ACLRead)
 		t.pass(2 * time.Second)
 		require.Equal(t, "ended", heard())
+	})
+}
+
+func TestRelayKeepsOrderUnderLoad(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		const publishers, each = 4, 1500
+		a, err := t.c.OpenRelay(t.ctx, "news")
+		require.NoError(t, err)
+		b, err := t.c.OpenRelay(t.ctx, "news")
+		require.NoError(t, err)
+		var next [publishers]int
+		_, err = b.Subscribe(t.ctx, SubscriptionConfig{}, func(ctx context.Context, m *Message) error {
+			if m.Subject == "count" {
+				return m.Reply(ctx, &Message{ID: strconv.Itoa(next[m.Key[0]])})
+			}
+			next[m.Key[0]] += btoi(m.ID == strconv.Itoa(next[m.Key[0]]))
+			return nil
+		})
+		require.NoError(t, err)
+		var wg sync.WaitGroup
+		defer wg.Wait()
+		for p := range byte(publishers) {
+			wg.Go(func() {
+				for i := range each {
+					require.NoError(t, a.Publish(t.ctx, &Message{Key: []byte{p}, ID: strconv.Itoa(i), Value: make([]byte, i)}))
+				}
+				answer, err := a.Request(t.ctx, &Message{Key: []byte{p}, Subject: "count"})
+				require.NoError(t, err)
+				require.Equal(t, strconv.Itoa(each), answer.ID)
+			})
+		}
 	})
 }

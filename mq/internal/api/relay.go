@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -47,6 +48,7 @@ type relayLink struct {
 	hub    *relayHub
 	member *relay.Member
 	timer  *time.Timer
+	cheap  bool // writing to the connection costs less than waking its writer
 
 	// The hub's mutex guards the rest.
 	rights   relay.Rights
@@ -112,6 +114,7 @@ func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 			return nil, code
 		}
 		c.relay = &relayLink{c: c, topic: name, log: log}
+		_, c.relay.cheap = nowait.New(c.nc)
 		c.relay.join()
 	}
 	if c.relay.topic != string(topic) {
@@ -188,11 +191,11 @@ func (l *relayLink) takeLocked() (*call, []byte) {
 	return cl, resp.AppendTo(cl.begin())
 }
 
-// answerLocked has the connection's writer answer the poll, if there is one.
+// answerLocked answers the poll, if there is one, without waiting for the connection.
 func (l *relayLink) answerLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
-		cl.inline = false
+		cl.inline, cl.prompt = false, l.cheap
 		cl.end(frame)
 	}
 }
