@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/sim"
 )
 
-// TestMutants breaks rules of failover whose occasions are too rare for package mqsim, and demands that a script notices. Without the flag it only
+// TestMutants breaks rules whose occasions are too rare for package mqsim, and demands that a script notices. Without the flag it only
 // checks that the mutants still apply.
 //
 //	go test ./mq/internal/controller -run TestMutants -v -mutants all

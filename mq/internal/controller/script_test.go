@@ -119,6 +119,9 @@ func (s *stage) request(c *script.Cmd) {
 			a = parseAssignment(c, text)
 		}
 		s.c.CreatePartitions(token, name, c.Int("total"), a, c.Has("validate"))
+	case "reassign":
+		to, _ := c.Lookup("to")
+		s.c.Reassign(token, Move{TopicPartition: TopicPartition{Topic: name}, Replicas: parseAssignment(c, to)[0]})
 	case "delete":
 		s.c.DeleteTopic(token, name, layout.ID{})
 	case "elect":
