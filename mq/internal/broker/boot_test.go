@@ -134,7 +134,7 @@ func TestRelaxedReplicaLeavesAfterItsMachine(t *testing.T) {
 			eventually(t, ctx, "all are in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
 			sameLogs(t, ctx, c, "t", 0)
 		})
-		require.Contains(t, d.log.String(), "gets them from the others")
+		require.Contains(t, d.log.String(), "copies what it lacks from the others")
 		require.NotContains(t, d.log.String(), "a partition is offline")
 	})
 }
