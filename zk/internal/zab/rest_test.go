@@ -1,0 +1,25 @@
+package zab
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// Connections that end during a rest leave followers as long to come back as if the leader had pinged all along.
+func TestDesertedAtRest(t *testing.T) {
+	l := newTrio(t, 3, nil).leader()
+	l.cfg.PingTicks, l.cfg.SyncLimitTicks = 2, 50
+	require.False(t, l.MayRest(25), "a limit could run out")
+	require.True(t, l.MayRest(10))
+	l.Rested(9)
+	l.Unreachable(l.others[0].id)
+	require.True(t, l.MayRest(10), "a quorum is left")
+	l.Unreachable(l.others[1].id)
+	require.False(t, l.MayRest(10))
+	for range l.cfg.PingTicks + 1 {
+		require.Equal(t, Leading, l.state)
+		l.Tick()
+	}
+	require.Equal(t, Looking, l.state)
+}
