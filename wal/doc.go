@@ -76,6 +76,11 @@
 // tells how far it has come. With Config.ReadOnly it changes nothing, and neither
 // does the log then.
 //
+// # Many small appends
+//
+// Each Append is a system call. Pass many records at once where you can. Where they
+// come one at a time and are seldom synced, [vfs.Mapped] as Config.FS spares the call.
+//
 // # Who owns the bytes
 //
 // Append, Commit and [Replacement.Append] have written or copied the payloads

@@ -54,7 +54,11 @@ var walKinds = []walKind{
 	{"raw file", Ceiling, true, true, openRaw},
 }
 
-var walMapped = walKind{"vivarium on vfs.Mapped", Ours, true, true, openOurs(vfs.Mapped)}
+// Other ways to run our log, for the rows where they matter.
+var (
+	walMapped    = walKind{"vivarium on vfs.Mapped", Ours, true, true, openOurs(vfs.Mapped)}
+	walRecycling = walKind{"vivarium, trimmed", Ours, true, true, openRecycling}
+)
 
 const (
 	walBatch   = 100 // records of one append in the batched rows
@@ -116,7 +120,7 @@ func walRows() []Row {
 		row("recycle-1KB", "append 1 KB, no sync, 100 at a time, trimmed", rate, never, true, Target{Value: 2e6}, walTrimmed(1000, walBatch)),
 		row("sync-1", "append 100 B, sync each, 1 goroutine, p50", "µs", always, false, Target{Ratio: 0.95, OfCeiling: true}, walPut(100, 1)),
 		row("sync-64", "append 100 B, sync each, 64 goroutines", rate, always, false, Target{Ratio: 40, Figure: "180k"}, walPut(100, walWriters)),
-		row("sync-64-1KB", "append 1 KB, sync each, 64 goroutines", rate, always, false, Target{Ratio: 40, Figure: "140k"}, walPut(1000, walWriters)),
+		row("sync-64-1KB", "append 1 KB, sync each, 64 goroutines", rate, always, false, Target{Ratio: 40, Figure: "140k"}, walPut(1000, walWriters), walRecycling),
 		row("read-100B", "sequential read, 100 B", rate, ifItMust, false, Target{Value: 15e6}, walRead(100)),
 		row("read-1KB", "sequential read, 1 KB", rate, ifItMust, false, Target{Value: 3.5e6}, walRead(1000)),
 	}
@@ -257,3 +261,32 @@ func (o *ourLog) ReadAll() (int, error) {
 }
 
 func (o *ourLog) Close() error { return o.log.Close() }
+
+// recyclingLog has lived for a while and drops old segments as it goes, so it writes
+// into recycled files. Its rolls and truncations are measured with the rest.
+type recyclingLog struct{ *ourLog }
+
+const (
+	recyclingSegment = 16 << 20
+	recyclingKeys    = 4096 // between truncations
+)
+
+func openRecycling(dir string, _ walOptions) (walLog, error) {
+	l, err := wal.Open(dir, wal.Config{SegmentBytes: recyclingSegment})
+	if err != nil {
+		return nil, err
+	}
+	o := &ourLog{log: l, durable: true}
+	if err := errors.Join(o.Append(copies(recyclingSegment, 2)), o.Trim()); err != nil {
+		return nil, errors.Join(err, o.Close())
+	}
+	return recyclingLog{o}, nil
+}
+
+func (r recyclingLog) Put(record []byte) error {
+	key, err := r.log.Commit(record)
+	if err == nil && key%recyclingKeys == 0 {
+		err = r.Trim()
+	}
+	return err
+}
