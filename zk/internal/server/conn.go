@@ -128,6 +128,13 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 // identity is who the client is by now; not to be changed.
 func (c *conn) identity() []jute.ID { return *c.ids.Load() }
 
+// hear notes that the client lives. The first connection to do so since touchSessions tells the loop.
+func (c *conn) hear() {
+	if !c.heard.Load() && !c.heard.Swap(true) && !c.s.heard.Swap(true) {
+		c.s.inbox.push(event{kind: eventClientHeard})
+	}
+}
+
 // close ends the connection at once; what is not sent is lost. Idempotent.
 func (c *conn) close(why error) {
 	c.closeOutput()

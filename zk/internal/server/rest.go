@@ -89,13 +89,6 @@ func (e *event) signOfLife() bool {
 	return e.kind == eventClientHeard
 }
 
-// hear notes that the client lives. The first connection to do so since touchSessions tells the loop.
-func (c *conn) hear() {
-	if !c.heard.Load() && !c.heard.Swap(true) && !c.s.heard.Swap(true) {
-		c.s.inbox.push(event{kind: eventClientHeard})
-	}
-}
-
 // onClientHeard tells the leader at once if the next tick is far away, but no more often than ticks would.
 func (s *loop) onClientHeard() {
 	if s.rest.touches == 0 {
