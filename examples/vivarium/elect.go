@@ -5,7 +5,6 @@ import (
 	"fmt"
 	"io"
 	"strconv"
-	"strings"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -20,6 +19,7 @@ func elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	server := set.String("server", "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	kind := set.String("type", "preferred", "preferred: the first replica, if it is in sync; unclean: any that is alive, where there is no leader, accepting that what it does not have is lost")
 	all := set.Bool("all", false, "all partitions that need an election of this type")
+	commandConfig := set.String("command-config", "", commandConfigUsage)
 	_ = set.Parse(args) // to find out where the flags end
 	flags, names := args[:len(args)-set.NArg()], set.Args()
 	if err := parseFlags(set, flags, stderr); err != nil {
@@ -32,9 +32,13 @@ func elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if *all == (len(names) > 0) {
 		return fmt.Errorf("%w: elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]", errUsage)
 	}
+	cfg, err := kafkaClient(*server, *commandConfig)
+	if err != nil {
+		return err
+	}
 	ctx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
-	c, err := mq.Connect(ctx, mq.ClientConfig{Seeds: strings.Split(*server, ",")})
+	c, err := mq.Connect(ctx, cfg)
 	if err != nil {
 		return err
 	}

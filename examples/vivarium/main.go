@@ -2,14 +2,15 @@
 // or one ZooKeeper server of a zoo.cfg, or one broker of a server.properties, and looks after them.
 //
 //	vivarium up [-servers 3] [-brokers 3] [-zk-port 2181] [-kafka-port 9092] [-data DIR] [-zk-config FILE] [-kafka-config FILE]
-//	vivarium node -id N -hosts HOST,… -data DIR [-tls-cert FILE -tls-ca FILE | -allow-insecure] [-kafka-config FILE]
 //	            [-console-port PORT [-console-writes] [-console-faults]]
+//	vivarium node -id N -hosts HOST,… -data DIR [-tls-cert FILE -tls-ca FILE | -allow-insecure] [-kafka-config FILE]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
 //	vivarium broker -config server.properties
+//	vivarium console [-kafka HOST:PORT,…] [-zookeeper HOST:PORT,…] [-port 8080] [-command-config FILE] [-writes]
 //	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify]
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
 //	vivarium status [-server HOST:PORT] [-client-configuration FILE]
-//	vivarium elect [-server HOST:PORT,…] [-type preferred|unclean] -all | TOPIC [PARTITION…]
+//	vivarium elect [-server HOST:PORT,…] [-command-config FILE] [-type preferred|unclean] -all | TOPIC [PARTITION…]
 //	vivarium wal check|dump DIR
 //	vivarium version
 //	vivarium topics|console-producer|console-consumer|consumer-groups|configs|acls FLAGS
@@ -43,6 +44,7 @@ import (
 var commands = map[string]func(ctx context.Context, args []string, stdout, stderr io.Writer) error{
 	"broker":  broker,
 	"cli":     cli,
+	"console": serveConsole,
 	"elect":   elect,
 	"links":   links,
 	"node":    node,
@@ -53,7 +55,7 @@ var commands = map[string]func(ctx context.Context, args []string, stdout, stder
 	"zk":      server,
 }
 
-const usage = "usage: vivarium up|node|zk|broker|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
+const usage = "usage: vivarium up|node|zk|broker|console|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags"
 
 // syncingThreads is how many threads wait for the disk most of the time. The
 // runtime takes a while to notice that such a thread does not need its place.
