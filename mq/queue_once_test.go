@@ -120,3 +120,16 @@ func TestQueueDurableLocks(t *testing.T) {
 		require.Len(t, t.records("dead"), 1)
 	})
 }
+
+func TestDeadLetterThatIsRefusedHoldsUpNoOther(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "dead", Configs: map[string]string{"max.message.bytes": "1000"}}))
+		q := t.queue(QueueConfig{DeadLetters: "dead", InFlightMax: 20})
+		require.NoError(t, q.Send(t.ctx, append([]*Message{{Value: make([]byte, 2000)}}, numbered(10)...)...))
+		t.receive(q, time.Second, func(context.Context, *Message) error { return Reject(nil) })
+		require.Len(t, t.records("dead"), 10)
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "dead", ConfigChange{Name: "max.message.bytes", Delete: true}))
+		t.pass(5 * time.Second)
+		require.Len(t, t.records("dead"), 11)
+	})
+}
