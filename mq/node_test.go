@@ -9,6 +9,7 @@ import (
 	"math/rand/v2"
 	"os"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"testing"
@@ -314,14 +315,14 @@ func TestNodeOnTheDirectoryOfACluster(t *testing.T) {
 func TestNodesRenewCertificates(t *testing.T) {
 	old, next := testcert.New(t.TempDir()), testcert.New(t.TempDir())
 	keys, renewed := old.Issue("node", "a", "b", "c"), next.Issue("node", "a", "b", "c")
-	both := ""
+	var both strings.Builder
 	for _, file := range []string{old.File, next.File} {
 		pem, err := os.ReadFile(file)
 		require.NoError(t, err)
-		both += string(pem)
+		both.WriteString(string(pem))
 	}
 	withMachines(t, func(m *machines) {
-		m.cfg.TLS = loaded(m.T, TLSStores{KeyStore: keys, TrustStorePEM: both, ClientAuth: tls.RequireAndVerifyClientCert})
+		m.cfg.TLS = loaded(m.T, TLSStores{KeyStore: keys, TrustStorePEM: both.String(), ClientAuth: tls.RequireAndVerifyClientCert})
 		m.start(1, 2, 3)
 		require.NoError(m, os.Rename(renewed, keys))
 		m.kill(1)

@@ -6,6 +6,7 @@ import (
 	"math/rand/v2"
 	"net"
 	"os"
+	"strings"
 	"syscall"
 	"testing"
 	"testing/synctest"
@@ -192,15 +193,15 @@ func TestLongWrite(t *testing.T) {
 			_ = near.Close()
 			written <- n
 		}()
-		got := ""
+		var got strings.Builder
 		for _, n := range []int{1, 2 << 20, 100_000, 512 << 10, 700_000} {
 			synctest.Wait()
-			got += read(t, far, n)
+			got.WriteString(read(t, far, n))
 		}
 		n := <-written
 		rest, err := io.ReadAll(far)
 		require.NoError(t, err)
-		require.True(t, got+string(rest) == string(sent[:n]))
+		require.True(t, got.String()+string(rest) == string(sent[:n]))
 		require.NoError(t, far.Close())
 	})
 }

@@ -4,6 +4,7 @@ import (
 	"crypto/tls"
 	"fmt"
 	"math/rand/v2"
+	"strings"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -41,11 +42,11 @@ func TestParseHost(t *testing.T) {
 	}
 	rng, parts := rand.New(rand.NewPCG(1, 1)), []string{"a", "B", ".", ":", "::1", "[", "]", ":9093", ":1", ":70000", "%", ";", " ", "1.2.3.4"}
 	for range 5000 {
-		text := ""
+		var text strings.Builder
 		for range rng.IntN(6) {
-			text += parts[rng.IntN(len(parts))]
+			text.WriteString(parts[rng.IntN(len(parts))])
 		}
-		checkHost(t, text)
+		checkHost(t, text.String())
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"math/rand/v2"
 	"os"
+	"strings"
 	"sync/atomic"
 	"testing"
 
@@ -38,11 +39,12 @@ func dump(t *testing.T, disk vfs.FS, name string) string {
 	}
 	names, err := disk.ReadDir(name)
 	require.NoError(t, err)
-	text := name + "/\n"
+	var text strings.Builder
+	text.WriteString(name + "/\n")
 	for _, base := range names {
-		text += dump(t, disk, name+"/"+base)
+		text.WriteString(dump(t, disk, name+"/"+base))
 	}
-	return text
+	return text.String()
 }
 
 // user does what a seed says to a file system, and tells what came of it.
