@@ -270,6 +270,7 @@ func TestUncleanElectionPassesOverOffline(t *testing.T) {
 		s.fail("a")
 		pause(s.ctx, 2*probePeriod)
 		require.NoError(t, s.c.Restart(s.ctx, 2))
+		require.NoError(t, s.c.Settle(s.ctx))
 		s.close()
 		require.Equal(t, []int32{1, 3}, s.led())
 		s.electUnclean("t", 0)

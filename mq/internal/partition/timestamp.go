@@ -7,6 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/wal"
 )
 
 // OffsetForTimestamp returns the first record below upTo, at or above the log
@@ -15,7 +16,7 @@ import (
 // decompressed, but that each batch of an old log whose header does not tell its
 // time is read. Of a batch that cannot be read it is the first record.
 func (p *Partition) OffsetForTimestamp(ts, upTo int64) (found Found, ok bool, err error) {
-	for range readTries {
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
 		found, ok, err = p.offsetForTimestamp(ts, upTo)
 		if !p.interrupted(err) {
 			break

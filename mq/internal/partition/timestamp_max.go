@@ -5,13 +5,14 @@ import (
 	"io"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/wal"
 )
 
 // OffsetOfMaxTimestamp returns the first of the records with the largest timestamp
 // among those below upTo and at or above the log start; ok is false if none has a
 // timestamp.
 func (p *Partition) OffsetOfMaxTimestamp(upTo int64) (found Found, ok bool, err error) {
-	for range readTries {
+	for tries := 0; tries < readTries || errors.Is(err, wal.ErrClosed); tries++ { // moves do not count
 		found, err = p.offsetOfMaxTimestamp(min(upTo, p.leo.Load()))
 		if !p.interrupted(err) {
 			break

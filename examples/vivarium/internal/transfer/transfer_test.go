@@ -223,7 +223,7 @@ func TestCrashes(t *testing.T) {
 
 // The target's leader has records that it has not acknowledged when the copy gives up, and shows them only later.
 func TestWritesThatArriveLate(t *testing.T) {
-	withPair(t, mq.Config{}, mq.Config{ZookeeperSessionTimeout: 9 * time.Second}, func(t *testing.T, p *pair) {
+	withPair(t, mq.Config{}, mq.Config{ZookeeperSessionTimeout: 9 * time.Second, Properties: map[string]string{"fast.failover.enable": "false"}}, func(t *testing.T, p *pair) {
 		p.create(p.Source, 1, nil)
 		leader := p.target.Controller()
 		require.NoError(t, p.Target.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{leader, 3 - leader}}}))
