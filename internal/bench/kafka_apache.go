@@ -113,12 +113,12 @@ func (a *apacheKafka) warm(ctx context.Context, env *Env) error {
 		for _, w := range []struct {
 			work messageWork
 			dur  time.Duration
-		}{{produceMany(100), env.Warm / 40}, {readBatches, env.Warm / 120}, {produceOneByOne, env.Warm * 9 / 20}} {
+		}{{produceMany(100), env.Warm / 30}, {readBatches, env.Warm / 120}, {produceOneByOne, env.Warm / 6}} {
 			l, err := a.topic(ctx, 3, false)
 			if err != nil {
 				return err
 			}
-			b, err := w.work(ctx, &Env{Dur: w.dur, BytesMax: env.BytesMax}, l)
+			b, err := w.work(ctx, &Env{Dur: min(w.dur, env.Warm-time.Since(begin)), BytesMax: env.BytesMax}, l)
 			if err != nil {
 				return errors.Join(err, l.Close())
 			}
