@@ -17,7 +17,7 @@ import (
 )
 
 // promised are the packages whose exported API is kept: programs that compile today compile with the next version.
-var promised = []string{"mq", "mq/mqtest", "wal", "wal/vfs", "zk", "zk/recipes", "zk/zktest"}
+var promised = []string{"mq", "mq/console", "mq/mqtest", "wal", "wal/vfs", "zk", "zk/recipes", "zk/zktest"}
 
 const apiFile = "testdata/api.txt"
 
