@@ -74,7 +74,7 @@ func (s *Server) joinTxn(asked *kmsg.AddPartitionsToTxnRequestTransaction, bumps
 	case r.ID == "":
 		all(kerr.InvalidRequest)
 	case asked.VerifyOnly:
-		answer <- s.backend.Txns.VerifyTxn(r)
+		s.backend.Txns.VerifyTxn(r, func(codes []kerr.Code) { answer <- codes })
 	default:
 		s.backend.Txns.JoinTxn(r, all)
 	}

@@ -252,7 +252,7 @@ type Transactions interface {
 	InitTxns(r txn.Init, done func(txn.Granted))
 	// JoinTxn has partitions take part, VerifyTxn says for each whether it does.
 	JoinTxn(r txn.Join, done func(kerr.Code))
-	VerifyTxn(r txn.Join) []kerr.Code
+	VerifyTxn(r txn.Join, done func([]kerr.Code))
 	EndTxn(r txn.End, done func(txn.Granted))
 	DescribeTxn(id string) (txn.Transaction, kerr.Code)
 	// ListTxns returns the transactions that this broker coordinates.

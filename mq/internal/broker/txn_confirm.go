@@ -44,7 +44,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 	case add:
 		t.JoinTxn(p.join, p.done)
 	default:
-		p.done(t.VerifyTxn(p.join)[0])
+		t.VerifyTxn(p.join, func(codes []kerr.Code) { p.done(codes[0]) })
 	}
 }
 

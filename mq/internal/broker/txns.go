@@ -2,14 +2,17 @@ package broker
 
 import (
 	"context"
+	"slices"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // txnCoordinator coordinates the transactions of those partitions of __transaction_state that this broker leads. It implements
@@ -82,14 +85,51 @@ func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
 }
 
 // askTxns asks the transactions among which one is. failed makes a reply of a code.
-func askTxns[R any](t *txnCoordinator, id string, request func(m *txn.Transactions, now int64, token tenant.Token), done func(R), failed func(kerr.Code) R) {
+func askTxns[R kerr.Code | txn.Granted](t *txnCoordinator, id string, request func(m *txn.Transactions, now int64, token tenant.Token), done func(R), failed func(kerr.Code) R) {
 	s, code := t.shard(id)
 	if code == kerr.None {
-		code = coordinator.Ask(s, request, done)
+		code = coordinator.Ask(s, request, func(reply R) {
+			if fatalRefusal(reply) {
+				t.ifCurrent(s, func() { done(reply) }, func(code kerr.Code) { done(failed(code)) })
+			} else {
+				done(reply)
+			}
+		})
 	}
 	if code != kerr.None {
 		done(failed(code))
 	}
+}
+
+// fatalRefusal reports whether a reply costs the producer its transaction, or its life.
+func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
+	code, bare := any(reply).(kerr.Code)
+	if !bare {
+		code = any(reply).(txn.Granted).Code
+	}
+	switch code {
+	case kerr.InvalidTxnState, kerr.TransactionAbortable, kerr.ProducerFenced, kerr.InvalidProducerEpoch, kerr.InvalidProducerIDMapping:
+		return true
+	}
+	return false
+}
+
+// ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, else failed. A refusal writes nothing, so that no follower
+// would tell a replaced coordinator that the transaction has gone on elsewhere.
+func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
+	session, p := t.b.session.Load(), t.b.image.Load().Partition(api.TxnTopic, s.Partition())
+	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
+		failed(kerr.NotCoordinator)
+		return
+	}
+	ctx, cancel := context.WithTimeout(session.ctx, t.b.cfg.ZookeeperSessionTimeout)
+	session.zk.GoMulti(ctx, func(_ []zk.OpResult, err error) {
+		if cancel(); err != nil {
+			failed(kerr.NotCoordinator)
+		} else {
+			refuse()
+		}
+	}, zk.CheckOp(layout.StatePath(api.TxnTopic, s.Partition()), p.Version))
 }
 
 func notGranted(code kerr.Code) txn.Granted {
@@ -112,19 +152,21 @@ func (t *txnCoordinator) JoinTxn(r txn.Join, done func(kerr.Code)) {
 }
 
 // VerifyTxn implements api.Transactions.
-func (t *txnCoordinator) VerifyTxn(r txn.Join) []kerr.Code {
+func (t *txnCoordinator) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
 	var codes []kerr.Code
+	failed := func(code kerr.Code) { done(slices.Repeat([]kerr.Code{code}, len(r.Partitions))) }
 	s, code := t.shard(r.ID)
 	if code == kerr.None {
 		code = s.Do(func(m *txn.Transactions, _ int64) { codes = m.Verify(r) })
 	}
-	if code != kerr.None {
-		codes = make([]kerr.Code, len(r.Partitions))
-		for i := range codes {
-			codes[i] = code
-		}
+	switch {
+	case code != kerr.None:
+		failed(code)
+	case slices.ContainsFunc(codes, fatalRefusal):
+		t.ifCurrent(s, func() { done(codes) }, failed)
+	default:
+		done(codes)
 	}
-	return codes
 }
 
 // EndTxn implements api.Transactions.

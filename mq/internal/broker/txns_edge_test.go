@@ -110,3 +110,31 @@ func TestProducersExpire(t *testing.T) {
 		eventually(t, ctx, "the producer is forgotten", func() bool { return len(log.Producers()) == 0 })
 	})
 }
+
+// A coordinator has been replaced, and has not heard of it. The transaction has begun at its successor, so it must not call the commit invalid,
+// nor the producer's next epoch fenced.
+func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
+	withTopic(t, ClusterConfig{}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		x := r.newTxnProducer("x", true, time.Minute)
+		old := c.Broker(r.txnCoordinator("x"))
+		codes := make(chan kerr.Code, 1)
+		ask := func() (end, join, verify kerr.Code) {
+			old.txns.EndTxn(txn.End{ID: "x", Producer: x.p.id, Epoch: x.p.epoch, Commit: true, Bumps: true}, func(g txn.Granted) { codes <- g.Code })
+			end = <-codes
+			next := txn.Join{ID: "x", Producer: x.p.id, Epoch: x.p.epoch + 1, Partitions: []txn.Partition{{Topic: "t"}}, Bumps: true}
+			old.txns.JoinTxn(next, func(code kerr.Code) { codes <- code })
+			join = <-codes
+			old.txns.VerifyTxn(next, func(all []kerr.Code) { codes <- all[0] })
+			return end, join, <-codes
+		}
+		end, join, verify := ask()
+		require.Equal(t, []kerr.Code{kerr.InvalidTxnState, kerr.ProducerFenced, kerr.ProducerFenced}, []kerr.Code{end, join, verify})
+		for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
+			c.memory.Partition(hostName(old.ID()), server)
+		}
+		index, _ := statePartition(old.image.Load(), api.TxnTopic, "x")
+		eventually(t, ctx, "it is replaced", func() bool { l := c.Leader(api.TxnTopic, index); return l >= 0 && l != old.ID() })
+		end, join, verify = ask()
+		require.Equal(t, []kerr.Code{kerr.NotCoordinator, kerr.NotCoordinator, kerr.NotCoordinator}, []kerr.Code{end, join, verify})
+	})
+}
