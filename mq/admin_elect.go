@@ -34,7 +34,7 @@ func (p *PartitionInfo) noLeader() string {
 }
 
 // ElectLeaders has the leaders of partitions elected. Each election succeeds or fails for itself; the errors are joined, each an *OpError
-// that names its partition. One that is not needed is no error.
+// that names its partition. One that is not needed is no error. Without partitions it does nothing.
 // Errors: ErrUnknownTopicOrPartition; ErrPreferredLeaderNotAvailable; ErrEligibleLeadersNotAvailable if no replica is alive.
 func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...TopicPartition) error {
 	if len(partitions) == 0 {

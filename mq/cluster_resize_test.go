@@ -89,7 +89,7 @@ func TestAdministrationUnderLoad(t *testing.T) {
 					require.NoError(t, c.Restart(ctx, id))
 					require.NoError(t, c.Ready(ctx))
 					amidRound()
-					require.NoError(t, client.ElectLeaders(ctx, ElectPreferred))
+					electAllPreferred(ctx, t, c, client, id)
 					amidRound()
 					emptyFirstDir(ctx, t, client, id)
 					_, err := c.AddBroker(ctx)
@@ -106,6 +106,18 @@ func TestAdministrationUnderLoad(t *testing.T) {
 				require.ErrorIs(t, err, ErrBrokerNotAvailable)
 			})
 		})
+	}
+}
+
+// electAllPreferred elects the first replica of each partition that a broker has.
+func electAllPreferred(ctx context.Context, t *testing.T, c *Cluster, client *Client, broker int32) {
+	replicas := c.Broker(broker).Stats().Replicas
+	require.NotEmpty(t, replicas)
+	for _, r := range replicas {
+		require.NoError(t, client.ElectLeaders(ctx, ElectPreferred, TopicPartition{r.Topic, r.Partition}))
+		info, err := client.DescribeTopic(ctx, r.Topic)
+		require.NoError(t, err)
+		eventually(t, ctx, "the first replica leads", func() bool { return c.Leader(r.Topic, r.Partition) == info.Partitions[r.Partition].Replicas[0] })
 	}
 }
 

@@ -136,12 +136,20 @@ func TestRollingRestart(t *testing.T) {
 	tg := &kafkaTarget{seeds: side.addrs}
 	cl := tg.connect(t)
 	l := startRounds(t, side.addrs, cl)
+	var all []mq.TopicPartition
+	for _, topic := range append([]string{"__consumer_offsets", "__transaction_state"}, l.topics...) {
+		info, err := cl.DescribeTopic(testContext(t), topic)
+		require.NoError(t, err)
+		for _, p := range info.Partitions {
+			all = append(all, mq.TopicPartition{Topic: topic, Partition: p.Partition})
+		}
+	}
 	restart := func(id int32) {
 		l.do(fmt.Sprint("the stop of broker ", id), func() { side.stop(id) })
 		l.do(fmt.Sprint("the return of broker ", id), func() {
 			side.start(id)
 			tg.awaitInSync(t, cl, l.topics...)
-			eventually(t, "preferred leaders are elected", func() bool { return cl.ElectLeaders(testContext(t), mq.ElectPreferred) == nil })
+			eventually(t, "preferred leaders are elected", func() bool { return cl.ElectLeaders(testContext(t), mq.ElectPreferred, all...) == nil })
 		})
 	}
 	for i := range int32(3 * *rollingTimes) {
