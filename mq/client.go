@@ -35,6 +35,7 @@ type ClientConfig struct {
 	// jittered by half of itself. 0: 5 ms and 200 ms.
 	RetryBackoff, RetryBackoffMax time.Duration
 	// MetadataMaxAge is how old the client's idea of topics, leaders and brokers may become while nothing fails. 0: 5 minutes.
+	// A client of a single vivarium broker also asks each second whether more have joined.
 	MetadataMaxAge time.Duration
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.

@@ -218,13 +218,7 @@ func (k *metadataKeeper) run() {
 	ctx := k.c.pool.ctx
 	streak := 0 // refreshes in quick succession, and failures
 	for last, began := time.Now(), time.Now(); ; {
-		age := time.NewTimer(k.c.cfg.MetadataMaxAge)
-		select {
-		case <-k.wake:
-		case <-age.C:
-		case <-ctx.Done():
-		}
-		age.Stop()
+		k.awaitNeed(ctx)
 		if time.Since(last) > metadataQuietTime {
 			streak = 0
 		}

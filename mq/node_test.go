@@ -224,6 +224,27 @@ func TestNodesMove(t *testing.T) {
 	})
 }
 
+// No request of this client fails while the cluster grows, so no error tells it of the other nodes.
+func TestQuietClientOutlivesTheFirstNode(t *testing.T) {
+	for phase := range time.Duration(4) {
+		withMachines(t, func(m *machines) {
+			m.startAlone()
+			time.Sleep(phase * 250 * time.Millisecond) // virtual
+			c, err := Connect(m.ctx, ClientConfig{Seeds: []string{"a:9092"}, Network: m.network})
+			require.NoError(m, err)
+			defer c.Close()
+			require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 1}))
+			p, err := c.NewProducer(ProducerConfig{})
+			require.NoError(m, err)
+			require.NoError(m, p.SendSync(m.ctx, &Record{Topic: "t"}))
+			m.start(2, 3)
+			m.ready(3)
+			m.kill(1)
+			require.NoError(m, p.SendSync(m.ctx, &Record{Topic: "t"}))
+		})
+	}
+}
+
 func TestNodesGrow(t *testing.T) {
 	ca := testcert.New(t.TempDir())
 	stores := TLSStores{KeyStore: ca.Issue("node", "a", "b", "c", "d", "e"), TrustStore: ca.File, ClientAuth: tls.RequireAndVerifyClientCert}

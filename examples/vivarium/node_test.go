@@ -87,7 +87,10 @@ func TestNodeProcesses(t *testing.T) {
 	kill := func(p *process) {
 		p.end(t, syscall.SIGKILL)
 		want := sent.Load() + 20
-		require.Eventually(t, func() bool { return sent.Load() > want }, time.Minute, 10*time.Millisecond)
+		require.Eventually(t, func() bool { return sent.Load() > want || len(ended) > 0 }, time.Minute, 10*time.Millisecond)
+		if len(ended) > 0 {
+			t.Fatalf("the producer failed: %v", <-ended)
+		}
 	}
 
 	second, third := start(2, t.TempDir(), hosts), start(3, t.TempDir(), hosts)

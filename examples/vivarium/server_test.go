@@ -71,7 +71,12 @@ func startProcessOn(t *testing.T, in io.Reader, args ...string) *process {
 	require.NoError(t, err)
 	p.out = bufio.NewReader(out)
 	require.NoError(t, p.cmd.Start())
-	t.Cleanup(func() { _ = p.cmd.Process.Kill(); _ = p.cmd.Wait() })
+	t.Cleanup(func() {
+		_ = p.cmd.Process.Kill()
+		if _ = p.cmd.Wait(); t.Failed() {
+			t.Logf("vivarium %s:\n%s", strings.Join(args, " "), p.log)
+		}
+	})
 	return p
 }
 

@@ -34,6 +34,8 @@ type Node struct {
 	password string
 	// grown is the value of nodesPath as keep last saw it.
 	grown atomic.Int64
+	// joined is when keep, which owns it, first saw a second broker.
+	joined time.Time
 
 	ctx    context.Context // ends when the node begins to
 	cancel context.CancelCauseFunc

@@ -19,6 +19,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
+// LookoutPeriod is how often a client that knows one broker asks for more.
+const LookoutPeriod = time.Second
+
 const (
 	// keepPeriod is how often a node looks at a cluster that does not grow.
 	keepPeriod = time.Second
@@ -83,6 +86,9 @@ func liveNodes(members zk.Membership, img *meta.Image) []int32 {
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
 	img := n.Broker.image.Load()
 	live, voters := liveNodes(members, img), 0
+	if len(live) > 1 && n.joined.IsZero() {
+		n.joined = time.Now()
+	}
 	var promoted []zk.ServerSpec
 	for _, s := range members.Servers {
 		if voters += oneIf(!s.Observer); s.Observer && slices.Contains(live, int32(s.ID)) {
@@ -102,6 +108,9 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	}
 	if lacking > 0 || grown == len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
+	}
+	if grown == 1 && time.Since(n.joined) < 2*LookoutPeriod {
+		return nil // the first node must not fail before its clients know another
 	}
 	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
 	pause(ctx, nodeTick)
