@@ -122,15 +122,12 @@ func (a *brokerAdmin) awaitTopic(ctx context.Context, name string, there bool) {
 	})
 }
 
-// replicationFactor is factor, or the default for the brokers that are alive.
-func (a *brokerAdmin) replicationFactor(factor, configured int16) int {
-	switch {
-	case factor > 0:
-		return int(factor)
-	case configured > 0:
-		return int(configured)
+// replicationFactor is the configured one, or else the default for the brokers that are alive.
+func (a *brokerAdmin) replicationFactor(configured int16) int16 {
+	if configured > 0 {
+		return configured
 	}
-	return max(min(defaultReplicas, len(a.Image().Brokers)), 1)
+	return int16(max(min(defaultReplicas, len(a.Image().Brokers)), 1))
 }
 
 // CreateTopic implements api.Topics.
@@ -146,8 +143,9 @@ func (a *brokerAdmin) CreateTopic(ctx context.Context, t api.NewTopic) api.Outco
 	if t.Partitions == -1 {
 		spec.Partitions = int(a.b.cfg.NumPartitions)
 	}
+	a.meetBrokers(ctx)
 	if t.Replicas == -1 {
-		spec.Replicas = a.replicationFactor(-1, a.b.cfg.DefaultReplicationFactor)
+		spec.Replicas = int(a.replicationFactor(a.b.cfg.DefaultReplicationFactor))
 	}
 	out := outcome(session.ctrl.ask(ctx, func(c *controller.Controller, token uint64) { c.CreateTopic(token, spec) }))
 	if out.Code == kerr.None && !t.ValidateOnly {
@@ -162,6 +160,7 @@ func (a *brokerAdmin) CreatePartitions(ctx context.Context, topic string, total 
 	if session == nil {
 		return api.Outcome{Code: kerr.NotController}
 	}
+	a.meetBrokers(ctx)
 	return outcome(session.ctrl.ask(ctx, func(c *controller.Controller, token uint64) {
 		c.CreatePartitions(token, topic, total, assignment, validateOnly)
 	}))
@@ -232,9 +231,13 @@ func (a *brokerAdmin) AutoCreate(topic string) bool {
 // autoCreateMax bounds the topics that are being created because clients asked about them.
 const autoCreateMax = 100
 
-// ensureTopic creates a topic through the controller, unless it exists.
+// ensureTopic creates a topic through the controller, unless it exists. With 0 replicas it gets as many as suit the brokers that are alive.
 func (a *brokerAdmin) ensureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
 	for a.Image().Topics[name] == nil {
+		if replicas == 0 {
+			a.meetBrokers(ctx)
+			replicas = a.replicationFactor(0)
+		}
 		if a.Controls() {
 			out := a.CreateTopic(ctx, api.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
 			if out.Code != kerr.None && out.Code != kerr.TopicAlreadyExists {

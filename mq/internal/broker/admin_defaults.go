@@ -31,5 +31,5 @@ func (a *brokerAdmin) ensureDefaultTopic(ctx context.Context, topic string) kerr
 	replicas := cmp.Or(int16(c.number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
 	config := map[string]string{}
 	api.GuardConfig(topic, config)
-	return a.ensureTopic(ctx, topic, partitions, int16(a.replicationFactor(-1, replicas)), config)
+	return a.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)
 }

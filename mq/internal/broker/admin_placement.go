@@ -4,18 +4,42 @@ import (
 	"context"
 	"fmt"
 	"slices"
+	"strconv"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
+
+// meetBrokers waits until the image, and with it the controller, has every broker that registered before the call. A program that has seen its
+// third broker start expects three replicas, and the news of that start may be slower than the program's request.
+func (a *brokerAdmin) meetBrokers(ctx context.Context) {
+	ctx, cancel := context.WithTimeout(ctx, imageLag)
+	defer cancel()
+	session := a.b.session.Load()
+	if session == nil || session.zk.Sync(ctx, layout.BrokerIDsPath) != nil {
+		return
+	}
+	names, _, _ := session.zk.Children(ctx, layout.BrokerIDsPath)
+	_ = a.b.image.await(ctx, func(img *meta.Image) bool {
+		names = slices.DeleteFunc(names, func(name string) bool {
+			id, err := strconv.ParseInt(name, 10, 32)
+			return err != nil || img.Brokers[int32(id)] != nil
+		})
+		return len(names) == 0
+	})
+}
 
 // Reassign implements api.Placement.
 func (a *brokerAdmin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) api.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
 		return api.Outcome{Code: kerr.NotController}
+	}
+	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
+		a.meetBrokers(ctx)
 	}
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {

@@ -27,14 +27,13 @@ func statePartition(img *meta.Image, topic, name string) (int32, bool) {
 func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
-	replicas = int16(b.admin.replicationFactor(-1, replicas))
 	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(stateSegmentBytes)}
 	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == api.TxnTopic {
 		config["min.insync.replicas"] = least
 	}
-	code := b.admin.ensureTopic(ctx, topic, partitions, replicas, config)
+	code := b.admin.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)
 	if code == kerr.InvalidReplicationFactor {
-		b.admin.reportTooFewBrokers(topic, replicas)
+		b.admin.reportTooFewBrokers(topic, b.admin.replicationFactor(replicas))
 	}
 	if code != kerr.None {
 		return -1, kerr.CoordinatorNotAvailable
