@@ -36,11 +36,11 @@ func (k *metadataKeeper) awaitNeed(ctx context.Context) {
 	}
 }
 
-// lookOut asks for the list of brokers alone, over a connection that is open and idle, and has the view refreshed if there are more than one.
+// lookOut asks for the list of brokers alone, over a connection that is open, and has the view refreshed if there are more than one.
 // It leaves Apache's brokers in peace, which do not grow into a cluster by themselves.
 func (k *metadataKeeper) lookOut() {
 	for _, conn := range k.c.pool.conns() {
-		if _, ours := conn.versions[relay.Key]; !ours || conn.lane != quickLane || conn.owes() {
+		if _, ours := conn.versions[relay.Key]; !ours || conn.lane != quickLane {
 			continue
 		}
 		k.c.pool.spawn(func() {
