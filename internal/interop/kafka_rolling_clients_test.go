@@ -4,7 +4,6 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"slices"
 	"strings"
 	"testing"
 	"time"
@@ -78,7 +77,6 @@ func franzRounds(t *testing.T, seeds []string, topic string) func(string) string
 		return []kgo.Opt{
 			kgo.SeedBrokers(seeds...), kgo.RecordPartitioner(kgo.ManualPartitioner()), kgo.ConsumerGroup(topic), kgo.ConsumeTopics(topic),
 			kgo.FetchIsolationLevel(kgo.ReadCommitted()), kgo.DisableAutoCommit(), kgo.FetchMaxWait(500 * time.Millisecond),
-			kgo.KeepControlRecords(), // else it passes a marker without its leader epoch, and takes the next election for a loss
 		}
 	}
 	plain := (&kafkaTarget{seeds: seeds}).franz(t, member(topic+"-out")...)
@@ -90,7 +88,6 @@ func franzRounds(t *testing.T, seeds []string, topic string) func(string) string
 			for len(records) < 3 && err == nil {
 				fetches := poll(ctx)
 				records, err = append(records, fetches.Records()...), fetches.Err()
-				records = slices.DeleteFunc(records, func(r *kgo.Record) bool { return r.Attrs.IsControl() })
 			}
 			return records
 		}
