@@ -57,6 +57,7 @@ type roundLoad struct {
 	topics  []string
 	rounds  map[string]*atomic.Int64 // -1 when the client has stopped
 	step    atomic.Value
+	resting sync.RWMutex // no round begins while it is locked
 	ended   atomic.Bool
 	playing sync.WaitGroup
 }
@@ -95,7 +96,9 @@ func startRounds(t *testing.T, seeds []string, cl *mq.Client) *roundLoad {
 				t.Logf("%s: %d rounds, the longest of %v", name, rounds.Swap(-1), longest.Round(time.Millisecond))
 			}()
 			for n := int64(0); !l.ended.Load(); n = rounds.Add(1) {
+				l.resting.RLock()
 				began := time.Now()
+				l.resting.RUnlock()
 				if answer := play(fmt.Sprint(n)); answer != fmt.Sprint(n, n, n) {
 					t.Errorf("%s, round %d, at %s: %s", name, n, l.step.Load(), answer)
 					return
@@ -121,18 +124,47 @@ func (l *roundLoad) do(step string, take func()) {
 	l.t.Logf("%s: %v", step, time.Since(began).Round(time.Millisecond))
 }
 
-// TestRollingRestart restarts every broker under a roundLoad, then replaces one and moves replicas between directories. No client sees an error.
-func TestRollingRestart(t *testing.T) {
-	if testing.Short() {
-		t.Skip("starts JVMs")
-	}
-	var side *kafkaSide
+func startRolling(t *testing.T) (side *kafkaSide) {
 	if *rollingApache {
 		side = startKraftKafkas(t, "4.4.0", 3)
 	} else {
 		side = startTwoDirBrokers(t, linkScripts(t), 3)
 	}
 	awaitMembers(side, 3)
+	return side
+}
+
+// librdkafka sends no offsets while a group's coordinator stops, and has made its new connections by the time it does. With -rolling.apache this fails.
+func TestRestartOfAnIdleCoordinator(t *testing.T) {
+	if testing.Short() {
+		t.Skip("waits for librdkafka")
+	}
+	const topic, groups = "idle", "a b c d" // one for each partition of the offsets
+	side := startRolling(t)
+	tg := &kafkaTarget{seeds: side.addrs}
+	cl := tg.connect(t)
+	require.NoError(t, cl.CreateTopic(testContext(t), mq.TopicSpec{Name: topic, Partitions: 3, Replicas: 3}))
+	transact := programDriver(confluentPython(t), "stories/transactions/idle.py")(t, side.addrs, topic)
+	require.Equal(t, "committed", transact(groups))
+	side.stop(2)
+	require.Equal(t, "committed", transact(""))
+	require.Equal(t, "committed", transact(groups), "while the broker is down")
+	side.start(2)
+	tg.awaitInSync(t, cl, topic)
+	side.stop(3)
+	require.Equal(t, "committed", transact(""))
+	side.start(3)
+	require.Equal(t, "committed", transact(""))
+	require.Equal(t, "committed", transact(groups), "when it is back")
+}
+
+// TestRollingRestart restarts every broker under a roundLoad, and again while its clients are idle. Then it throttles, cancels, elects uncleanly,
+// replaces a broker and moves replicas between directories. No client sees an error.
+func TestRollingRestart(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts JVMs")
+	}
+	side := startRolling(t)
 	tg := &kafkaTarget{seeds: side.addrs}
 	cl := tg.connect(t)
 	l := startRounds(t, side.addrs, cl)
@@ -144,20 +176,29 @@ func TestRollingRestart(t *testing.T) {
 			all = append(all, mq.TopicPartition{Topic: topic, Partition: p.Partition})
 		}
 	}
-	restart := func(id int32) {
-		l.do(fmt.Sprint("the stop of broker ", id), func() { side.stop(id) })
+	restart := func(id int32, idle bool) {
+		l.do(fmt.Sprintf("the stop of broker %d (idle: %v)", id, idle), func() {
+			if idle {
+				l.resting.Lock()
+				defer l.resting.Unlock()
+			}
+			side.stop(id)
+		})
 		l.do(fmt.Sprint("the return of broker ", id), func() {
 			side.start(id)
 			tg.awaitInSync(t, cl, l.topics...)
 			eventually(t, "preferred leaders are elected", func() bool { return cl.ElectLeaders(testContext(t), mq.ElectPreferred, all...) == nil })
 		})
 	}
-	for i := range int32(3 * *rollingTimes) {
-		restart(i%3 + 1)
+	for i := range int32(6 * *rollingTimes) {
+		restart(i%3+1, i/3%2 == 1)
 	}
 	if !*rollingApache {
+		l.do("the start of broker 4", func() { side.start(4) })
+		l.placeInRacks(cl)
+		l.throttleAndCancel(cl)
+		l.electUncleanly(cl, side)
 		l.do("the replacement of broker 1", func() {
-			side.start(4)
 			eventually(t, "broker 1 is drained", func() bool { return cl.DrainBroker(testContext(t), 1) == nil })
 			side.stop(1)
 		})

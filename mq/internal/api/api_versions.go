@@ -26,6 +26,7 @@ func (cl *call) apiVersions(body []byte) error {
 		resp.ErrorCode, resp.ApiKeys = int16(code), nil
 	} else if cl.version >= 3 {
 		cl.c.s.addFeatures(resp)
+		cl.c.librdkafka = isLibrdkafka(cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName)
 		offerRelay(cl.req.(*kmsg.ApiVersionsRequest), resp)
 	}
 	if cl.version < 4 { // Java clients before Kafka 3.9 fail on a feature that may be switched off (KAFKA-17011)

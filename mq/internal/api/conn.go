@@ -25,6 +25,9 @@ const (
 type conn struct {
 	// working says that the client has produced or fetched here. It belongs to the reader.
 	working bool
+	// librdkafka belongs to the reader too; see librdkafka.go for both.
+	librdkafka  bool
+	owesOffsets atomic.Bool
 
 	s        *Server
 	nc       net.Conn
@@ -129,6 +132,9 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	defer c.mu.Unlock()
 	if len(c.mu.queue) == 0 && now-c.lastFrame.Load() > idle {
 		return "idle", slog.LevelInfo
+	}
+	if len(c.mu.queue) == 0 && c.owesOffsets.Load() && now-c.lastFrame.Load() > offsetsTicks {
+		return "librdkafka may be waiting for a group's former coordinator", slog.LevelInfo
 	}
 	return "", 0
 }

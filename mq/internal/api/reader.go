@@ -111,6 +111,7 @@ func (r *reader) readOne() error {
 		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, apiRequestBytesMax)
 	}
 	r.noteWriter(kmsg.Key(key), now)
+	r.noteOffsets(kmsg.Key(key))
 	// Nothing is held that others wait for while this connection waits for itself.
 	r.frameSince.Store(0)
 	r.cutWaiting()

@@ -338,7 +338,7 @@ const (
 const lingerKey = "controlled.shutdown.linger.ms"
 
 // linger goes on answering after the handover, so that busy clients are told of their new leaders and coordinators. Those that find the broker gone
-// instead back off for seconds, and librdkafka 2.16 keeps waiting for a group's former coordinator in a transaction.
+// instead back off for seconds.
 func (b *Broker) linger(ctx context.Context) {
 	most := b.cfg.duration(lingerKey)
 	if deadline, ok := ctx.Deadline(); ok {
