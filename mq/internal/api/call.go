@@ -76,9 +76,10 @@ func (cl *call) parseHeader(frame []byte) ([]byte, error) {
 	if n > len(rest) || n < -1 {
 		return nil, fmt.Errorf("%w: api key %d: client id of %d bytes", errMalformed, cl.key, n)
 	}
-	if n > 0 {
-		cl.clientID, rest = string(rest[:n]), rest[n:]
+	if n = max(n, 0); cl.clientID != string(rest[:n]) {
+		cl.clientID = string(rest[:n])
 	}
+	rest = rest[n:]
 	cl.req = requestFor(cl.key)
 	cl.req.SetVersion(cl.version)
 	cl.flexible = cl.req.IsFlexible()

@@ -31,7 +31,10 @@ var errDraining = errors.New("draining")
 type reader struct {
 	*conn
 	br    *bufio.Reader
+	head  [8]byte
 	frame []byte
+	// clientID is that of the latest request, and as a rule of the next.
+	clientID string
 	// waiting is the fetch that waits for data, to be cut short by the next request.
 	waiting longPoll
 	// last is the API of the latest request.
@@ -80,7 +83,7 @@ func quietEnd(err error) bool {
 
 // readOne takes one request and has it handled.
 func (r *reader) readOne() error {
-	var head [8]byte
+	head := &r.head
 	if _, err := io.ReadFull(r.br, head[:4]); err != nil {
 		return r.readEnd(err)
 	}
@@ -218,11 +221,12 @@ func (r *reader) enqueue(cl *call) error {
 
 // handle decodes the request in the frame and calls its handler.
 func (r *reader) handle(a *api) error {
-	cl := &call{c: r.conn, api: a, inline: true}
+	cl := &call{c: r.conn, api: a, inline: true, clientID: r.clientID}
 	body, err := cl.parseHeader(r.frame)
 	if err != nil {
 		return err
 	}
+	r.clientID = cl.clientID
 	cl.kind, cl.arrived = min(cl.key, relayKind), time.Since(r.s.meter.began)
 	if err := r.enqueue(cl); err != nil {
 		return err
