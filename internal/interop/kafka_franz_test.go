@@ -33,7 +33,11 @@ func TestFranzTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}
-	tg := startOurKafka(t, 3, false)
+	// The consumers of TestShareGroupETL release records on purpose, and what they have fetched ahead when they close. At times that adds up to five
+	// deliveries of one record, which the test then misses.
+	tg := startOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) {
+		cfg.Broker.Properties = map[string]string{"group.share.delivery.count.limit": "10"}
+	})
 	cmd := exec.Command("go", "test", "-count=1", "-v", "github.com/twmb/franz-go/pkg/kgo")
 	cmd.Args = append(cmd.Args, "-run="+franzClusterTests(t))
 	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
