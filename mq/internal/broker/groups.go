@@ -223,6 +223,9 @@ func (g *groupCoordinator) MetadataBytesMax() int { return g.b.cfg.OffsetMetadat
 
 // Commit implements api.Offsets.
 func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
+	if s, code := g.shard(c.Group); code == kerr.CoordinatorLoadInProgress {
+		s.AwaitLoad(coordinatorWait) // librdkafka tries a commit three times, and hands this code to its caller
+	}
 	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token tenant.Token) { groups.Commit(now, token, c) }, done)
 	if code != kerr.None {
 		done(code)

@@ -231,10 +231,12 @@ func TestLoadingAndMoving(t *testing.T) {
 		synctest.Wait()
 		s := c.Shard(0)
 		require.Equal(t, counted{code: kerr.CoordinatorLoadInProgress}, <-ask(s, "a", 1))
-		for s.Available() != kerr.None {
-			synctest.Wait()
-			<-time.After(coordinator.TickPeriod)
-		}
+		s.AwaitLoad(time.Millisecond)
+		require.Equal(t, kerr.CoordinatorLoadInProgress, s.Available())
+		late := time.Now().Add(time.Hour) // virtual
+		s.AwaitLoad(time.Hour)
+		require.Zero(t, s.Available())
+		require.True(t, time.Now().Before(late))
 		log.hold()
 		waiting := ask(s, "a", 1)
 		c.Retire()

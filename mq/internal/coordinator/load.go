@@ -66,6 +66,7 @@ func (s *Shard[M]) load() error {
 		report(m, now)
 	}
 	s.mu.machine, s.mu.loaded, s.mu.reports = m, true, nil
+	close(s.loaded)
 	s.unlock()
 	return nil
 }

@@ -20,6 +20,7 @@ type Shard[M tenant.Machine] struct {
 	partition int32
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
+	loaded    chan struct{} // closed when the machine is
 	builder   batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
@@ -45,7 +46,7 @@ type Shard[M tenant.Machine] struct {
 }
 
 func newShard[M tenant.Machine](cfg *Config[M], alarm *alarm, partition int32, r role) *Shard[M] {
-	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{})}
+	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
 	s.mu.machine, s.mu.waiting = cfg.New(), map[tenant.Token]func(any){}
 	return s
 }
@@ -61,6 +62,15 @@ func (s *Shard[M]) Available() kerr.Code {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return s.availableLocked()
+}
+
+// AwaitLoad waits, within a limit, while the machine is being loaded.
+func (s *Shard[M]) AwaitLoad(limit time.Duration) {
+	select {
+	case <-s.loaded:
+	case <-s.done:
+	case <-time.After(limit):
+	}
 }
 
 func (s *Shard[M]) availableLocked() kerr.Code {
