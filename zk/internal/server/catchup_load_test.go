@@ -29,6 +29,7 @@ func TestSnapshotWhileClientsWrite(t *testing.T) {
 			for range 800 {
 				_, err := c.Create(t.Context(), "/n-", make([]byte, 10_000), zk.PersistentSequential)
 				require.NoError(t, err)
+				synctest.Wait() // else a follower may fall behind, and get a snapshot that would be counted
 			}
 			set := func(bytes int) {
 				c.Go(t.Context(), zk.SetOp("/n-0000000000", make([]byte, bytes), zk.AnyVersion), func(r zk.OpResult) {
@@ -39,6 +40,7 @@ func TestSnapshotWhileClientsWrite(t *testing.T) {
 			}
 			for range 1000 { // the log is longer than the tree is large
 				set(10_000)
+				synctest.Wait()
 			}
 			require.NoError(t, c.Sync(t.Context(), "/"))
 			require.NoError(t, f.servers[lost].Close())
