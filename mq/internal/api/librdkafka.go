@@ -18,9 +18,9 @@ func isLibrdkafka(software string) bool {
 	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-")
 }
 
-// noteOffsets notes whether the latest request announces offsets. Only the goroutine that reads calls it.
+// noteOffsets notes whether the open transaction has announced offsets. Only the goroutine that reads calls it.
 func (c *conn) noteOffsets(key kmsg.Key) {
-	if c.librdkafka {
+	if c.librdkafka && (key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID) {
 		c.owesOffsets.Store(key == kmsg.AddOffsetsToTxn)
 	}
 }
