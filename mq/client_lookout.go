@@ -6,8 +6,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // awaitNeed returns when a refresh is due, or ctx has ended.
@@ -19,7 +19,7 @@ func (k *metadataKeeper) awaitNeed(ctx context.Context) {
 	defer age.Stop()
 	var look <-chan time.Time
 	if len(k.current().brokers) == 1 {
-		tick := time.NewTicker(broker.LookoutPeriod)
+		tick := time.NewTicker(wire.LookoutMillis * time.Millisecond)
 		defer tick.Stop()
 		look = tick.C
 	}

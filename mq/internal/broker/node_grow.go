@@ -16,11 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// LookoutPeriod is how often a client that knows one broker asks for more.
-const LookoutPeriod = time.Second
 
 const (
 	// keepPeriod is how often a node looks at a cluster that does not grow.
@@ -109,7 +107,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if lacking > 0 || grown == len(members.Servers) || len(live) < len(members.Servers) {
 		return nil
 	}
-	if grown == 1 && time.Since(n.joined) < 2*LookoutPeriod {
+	if grown == 1 && time.Since(n.joined) < 2*wire.LookoutMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
 	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
