@@ -22,6 +22,7 @@ type clientState struct {
 	outstanding int             // requests submitted and not answered
 	waiters     []chan struct{} // calls that wait for outstanding to fall
 	refuse      error           // why nothing more is accepted, once closing
+	closeLost   bool            // a connection broke with the request to close on it
 
 	contexts map[<-chan struct{}]*contextWatch // by their Done
 	idle     *contextWatch                     // the one of contexts that no request has, if there is one

@@ -304,6 +304,7 @@ func (c *Client) dismiss(cn *clientConn) {
 				blamed = true
 				r.lost++
 			}
+			c.mu.closeLost = c.mu.closeLost || r.typ == jute.OpCloseSession && !endedBy(cn.err).Final()
 			hangsUp := c.hangsUp(r)
 			if r.again && !r.abandoned && r.lost < lostMax && !hangsUp {
 				r.phase = phaseQueued
@@ -339,6 +340,9 @@ func (c *Client) dismiss(cn *clientConn) {
 // calls it, last.
 func (c *Client) end(state State) {
 	c.mu.Lock()
+	if state == StateExpired && c.mu.closeLost { // servers say so of a session that they have closed, too
+		state = StateClosed
+	}
 	err := finalError(state)
 	c.mu.refuse = err
 	var items []item
