@@ -92,8 +92,12 @@ func flowKcatCodecs(t *testing.T, tg *kafkaTarget) {
 		got := consumeN(t, cl, 400, fromTopic(topic)) // and ours reads what librdkafka compressed
 		require.Equal(t, "value-0399", string(got[399].Value), codec)
 		if _, lacks := tg.lacks["old Produce"]; !lacks {
-			sent := franzN(t, tg.franz(t, kgo.ConsumeTopics(topic)), 400)
-			require.EqualValues(t, i+1, sent[0].Attrs.CompressionType(), codec)
+			seen := map[int]bool{}
+			for _, r := range franzN(t, tg.franz(t, kgo.ConsumeTopics(topic)), 400) {
+				seen[int(r.Attrs.CompressionType())] = true
+			}
+			delete(seen, 0) // librdkafka sends a batch as it is if compression would make it larger
+			require.Equal(t, map[int]bool{i + 1: true}, seen, codec)
 		}
 	}
 }
