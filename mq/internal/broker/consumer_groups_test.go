@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"slices"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -115,6 +116,7 @@ func TestConsumerGroupSurvivesItsCoordinator(t *testing.T) {
 		require.Equal(t, "Stable", d.State)
 		require.Len(t, d.Members, 2)
 		require.Equal(t, "t", d.Members[0].Assignment.TopicPartitions[0].Topic)
+		synctest.Wait() // for all partitions to be loaded
 		list := kmsg.NewPtrListGroupsRequest()
 		list.SetVersion(5)
 		list.TypesFilter = []string{"Consumer"}

@@ -514,6 +514,7 @@ func offsetsPartition(c *Cluster, name string) *localReplica {
 func TestEmptyGroupsAreForgotten(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("kept", "", -1, 5))
+		synctest.Wait() // for the other partitions to be loaded
 		groups := c.Broker(1).groups
 		r.coordinator("g")
 		for _, name := range []string{"a", "b"} {
