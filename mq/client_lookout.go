@@ -12,7 +12,7 @@ import (
 
 // awaitNeed returns when a refresh is due, or ctx has ended.
 //
-// A client that knows one broker looks out for a second. No error would tell it that the cluster has grown, and once that broker is dead it has
+// A client that knows one broker looks out for others. No error would tell it that the cluster has grown, and once that broker is dead it has
 // none to ask.
 func (k *metadataKeeper) awaitNeed(ctx context.Context) {
 	age := time.NewTimer(k.c.cfg.MetadataMaxAge)

@@ -20,7 +20,7 @@ type Shard[M tenant.Machine] struct {
 	partition int32
 	wake      chan struct{}
 	done      chan struct{} // closed by Close
-	loaded    chan struct{} // closed when the machine is
+	loaded    chan struct{} // closed when the machine is loaded
 	builder   batch.Builder // belongs to the goroutine that is appending
 
 	mu struct {
