@@ -142,6 +142,7 @@ type segment struct {
 	indexLoaded   bool  // index comes from it
 	indexSaved    int64 // how much of the segment it covers
 	indexSaving   bool
+	sought        indexEntry // what a Reader searched last: those at the tail all want the same
 }
 
 func (l *Log) newSegment(num uint32, id, first uint64) *segment {

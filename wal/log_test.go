@@ -357,3 +357,19 @@ func TestReaderAcrossTruncation(t *testing.T) {
 	_, err = fresh.Next()
 	require.ErrorIs(t, err, ErrClosed)
 }
+
+// A segment remembers where the last reader began. That must not outlast the record.
+func TestReadersAtTheSameKey(t *testing.T) {
+	l := openT(t, vfs.NewMem(), Config{})
+	require.NoError(t, l.Append(recs(0, 50, 0, 1, 2)...))
+	for life := range 3 {
+		want := recs(life, 50+100*life, 3, 5, 6)
+		require.NoError(t, l.Append(want...))
+		for _, key := range []uint64{4, 4, 5, 5} {
+			rec, err := l.NewReader(key).Next()
+			require.NoError(t, err)
+			require.Equal(t, want[1], rec)
+		}
+		require.NoError(t, l.TruncateAfter(2))
+	}
+}

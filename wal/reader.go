@@ -202,6 +202,9 @@ func (r *Reader) seekLocked() error {
 			}
 			r.enter(l.segs[i+1], segHeaderBytes)
 			return nil
+		case r.from == s.sought.key: // records do not move, and a segment that was cut is sealed
+			r.enter(s, s.sought.off)
+			return nil
 		}
 		gen := l.gen.Load()
 		p, err := l.locateLocked(s, r.from)
@@ -214,6 +217,7 @@ func (r *Reader) seekLocked() error {
 		if err != nil {
 			return err
 		}
+		s.sought = indexEntry{r.from, p.off}
 		r.enter(s, p.off)
 		return nil
 	}
