@@ -1,0 +1,209 @@
+package wire
+
+import (
+	"encoding/binary"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// The limits of a message that Steady takes: its size, and the elements of one type in all its arrays.
+const (
+	SteadyBytesMax    = 8 << 10
+	steadyElementsMax = 32
+)
+
+// Steady decodes the messages that a connection repeats all day: Produce, Fetch, ShareFetch and ShareAcknowledge. It needs one pass and reuses its memory,
+// where Decode needs two and allocates every array.
+//
+// It takes small messages of flexible versions that have nothing rare in them, such as an error's text. For any other bytes, also malformed ones, it returns
+// nil, and the caller turns to Decode. A message may be changed, and is valid until the next call. Its strings may be kept, but not pointers to them.
+// Its records alias the input. The zero value is ready. It is not safe for concurrent use.
+type Steady struct {
+	produce      *produceRequest
+	fetch        *fetchRequest
+	shareFetch   *shareFetchRequest
+	acknowledge  *acknowledgeRequest
+	produced     *produceResponse
+	fetched      *fetchResponse
+	shareFetched *shareFetchResponse
+	acknowledged *acknowledgeResponse
+}
+
+// Request decodes b, which begins with the tagged fields of the request's header.
+func (s *Steady) Request(key, version int16, b []byte) (m kmsg.Request) {
+	r, ok := scan(key, version, b)
+	if !ok {
+		return nil
+	}
+	switch kmsg.Key(key) {
+	case kmsg.Produce:
+		m = made(&s.produce).read(&r)
+	case kmsg.Fetch:
+		m = made(&s.fetch).read(&r)
+	case kmsg.ShareFetch:
+		m = made(&s.shareFetch).read(&r)
+	case kmsg.ShareAcknowledge:
+		m = made(&s.acknowledge).read(&r)
+	}
+	if r.declined {
+		return nil
+	}
+	return m
+}
+
+// Response decodes b, which begins with the tagged fields of the response's header.
+func (s *Steady) Response(key, version int16, b []byte) (m kmsg.Response) {
+	r, ok := scan(key, version, b)
+	if !ok {
+		return nil
+	}
+	switch kmsg.Key(key) {
+	case kmsg.Produce:
+		m = made(&s.produced).read(&r)
+	case kmsg.Fetch:
+		m = made(&s.fetched).read(&r)
+	case kmsg.ShareFetch:
+		m = made(&s.shareFetched).read(&r)
+	case kmsg.ShareAcknowledge:
+		m = made(&s.acknowledged).read(&r)
+	}
+	if r.declined {
+		return nil
+	}
+	return m
+}
+
+func made[T any](p **T) *T {
+	if *p == nil {
+		*p = new(T)
+	}
+	return *p
+}
+
+// steadyVersion says that Steady knows the fields of a version.
+func steadyVersion(key, version int16) bool {
+	switch kmsg.Key(key) {
+	case kmsg.Produce:
+		return 9 <= version && version <= 13
+	case kmsg.Fetch:
+		return 12 <= version && version <= 18
+	case kmsg.ShareFetch, kmsg.ShareAcknowledge:
+		return 1 <= version && version <= 2
+	}
+	return false
+}
+
+// scanner reads fields. Once it has declined the message they are all zero.
+type scanner struct {
+	b        []byte
+	version  int16
+	declined bool
+}
+
+func scan(key, version int16, b []byte) (r scanner, ok bool) {
+	r = scanner{b: b, version: version}
+	r.expect(noTags)
+	return r, len(b) <= SteadyBytesMax && steadyVersion(key, version)
+}
+
+// The bytes for what is not there.
+const (
+	noTags     = 0
+	null       = 0
+	noElements = 1
+)
+
+var zeros [16]byte
+
+func (r *scanner) decline() { r.b, r.declined = nil, true }
+
+// fixed returns n bytes, at most 16.
+func (r *scanner) fixed(n int) []byte {
+	b := r.b
+	if len(b) < n {
+		r.decline()
+		return zeros[:]
+	}
+	r.b = b[n:]
+	return b
+}
+
+func (r *scanner) int8() int8     { return int8(r.fixed(1)[0]) }
+func (r *scanner) int16() int16   { return int16(binary.BigEndian.Uint16(r.fixed(2))) }
+func (r *scanner) int32() int32   { return int32(binary.BigEndian.Uint32(r.fixed(4))) }
+func (r *scanner) int64() int64   { return int64(binary.BigEndian.Uint64(r.fixed(8))) }
+func (r *scanner) uuid() [16]byte { return [16]byte(r.fixed(16)) }
+
+// skip takes the next byte if it is c.
+func (r *scanner) skip(c byte) bool {
+	if len(r.b) == 0 || r.b[0] != c {
+		return false
+	}
+	r.b = r.b[1:]
+	return true
+}
+
+func (r *scanner) expect(c byte) {
+	if !r.skip(c) {
+		r.decline()
+	}
+}
+
+// length returns a compact length that is not null.
+func (r *scanner) length() int {
+	u, n := binary.Uvarint(r.b)
+	if n <= 0 || n > binary.MaxVarintLen32 || u == null || u-1 > uint64(len(r.b)-n) {
+		r.decline()
+		return 0
+	}
+	r.b = r.b[n:]
+	return int(u - 1)
+}
+
+func (r *scanner) bytes() []byte {
+	n := r.length()
+	b := r.b[:n:n]
+	r.b = r.b[n:]
+	return b
+}
+
+// text reads a string into last, which as a rule has it already, and returns last.
+func (r *scanner) text(last *string) *string {
+	if b := r.bytes(); *last != string(b) {
+		*last = string(b)
+	}
+	return last
+}
+
+// topic reads the name of a topic in Produce or Fetch, or the id that has replaced it.
+func (r *scanner) topic(last *string) (name string, id [16]byte) {
+	if r.version >= 13 {
+		return "", r.uuid()
+	}
+	return *r.text(last), id
+}
+
+// elements reads the length of an array and takes that many elements from the end of store. They hold what an earlier message left there.
+func elements[T any](r *scanner, store *[]T) []T {
+	n, at := r.length(), len(*store)
+	switch {
+	case n == 0:
+		return nil
+	case at+n > steadyElementsMax:
+		r.decline()
+		return nil
+	case at+n > cap(*store):
+		*store = make([]T, min(at+n+cap(*store), steadyElementsMax))
+	}
+	*store = (*store)[:at+n]
+	return (*store)[at : at+n : at+n]
+}
+
+// Extend makes a list of a message that is built again and again one longer, and returns the last element as an earlier message left it, with the memory of
+// its own lists.
+func Extend[T any](list *[]T) *T {
+	n := len(*list)
+	*list = slices.Grow(*list, 1)[:n+1]
+	return &(*list)[n]
+}

@@ -1,0 +1,156 @@
+package wire
+
+import (
+	"math"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// Each type here is a request with the memory for its strings and arrays.
+
+type produceRequest struct {
+	m          kmsg.ProduceRequest
+	txn, topic string
+	topics     []kmsg.ProduceRequestTopic
+	partitions []kmsg.ProduceRequestTopicPartition
+}
+
+func (s *produceRequest) read(r *scanner) kmsg.Request {
+	clear(s.partitions) // each could keep another large frame alive
+	m := &s.m
+	*m, s.topics, s.partitions = kmsg.ProduceRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
+	if !r.skip(null) {
+		m.TransactionID = r.text(&s.txn)
+	}
+	m.Acks, m.TimeoutMillis, m.Topics = r.int16(), r.int32(), elements(r, &s.topics)
+	for i := range m.Topics {
+		name, id := r.topic(&s.topic)
+		partitions := elements(r, &s.partitions)
+		m.Topics[i] = kmsg.ProduceRequestTopic{Topic: name, TopicID: id, Partitions: partitions}
+		for j := range partitions {
+			partitions[j] = kmsg.ProduceRequestTopicPartition{Partition: r.int32(), Records: r.bytes()}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noTags)
+	return m
+}
+
+type fetchRequest struct {
+	m           kmsg.FetchRequest
+	topic, rack string
+	topics      []kmsg.FetchRequestTopic
+	partitions  []kmsg.FetchRequestTopicPartition
+}
+
+func (s *fetchRequest) read(r *scanner) kmsg.Request {
+	m := &s.m
+	*m, s.topics, s.partitions = kmsg.FetchRequest{Version: r.version}, s.topics[:0], s.partitions[:0]
+	if m.Default(); r.version <= 14 {
+		m.ReplicaID = r.int32()
+	}
+	m.MaxWaitMillis, m.MinBytes, m.MaxBytes, m.IsolationLevel = r.int32(), r.int32(), r.int32(), r.int8()
+	m.SessionID, m.SessionEpoch, m.Topics = r.int32(), r.int32(), elements(r, &s.topics)
+	for i := range m.Topics {
+		name, id := r.topic(&s.topic)
+		partitions := elements(r, &s.partitions)
+		m.Topics[i] = kmsg.FetchRequestTopic{Topic: name, TopicID: id, Partitions: partitions}
+		for j := range partitions {
+			partitions[j] = kmsg.FetchRequestTopicPartition{
+				Partition: r.int32(), CurrentLeaderEpoch: r.int32(), FetchOffset: r.int64(), LastFetchedEpoch: r.int32(),
+				LogStartOffset: r.int64(), PartitionMaxBytes: r.int32(), HighWatermark: math.MaxInt64,
+			}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noElements) // forgotten topics
+	m.Rack = *r.text(&s.rack)
+	if r.skip(1) { // a follower sends one tagged field: its number, its size, its value
+		r.expect(1)
+		r.expect(4 + 8 + 1)
+		m.ReplicaState.ID, m.ReplicaState.Epoch = r.int32(), r.int64()
+	}
+	r.expect(noTags)
+	return m
+}
+
+type shareFetchRequest struct {
+	m             kmsg.ShareFetchRequest
+	group, member string
+	topics        []kmsg.ShareFetchRequestTopic
+	partitions    []kmsg.ShareFetchRequestTopicPartition
+	batches       []kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch
+	verdicts      []int8
+}
+
+func (s *shareFetchRequest) read(r *scanner) kmsg.Request {
+	s.topics, s.partitions, s.batches, s.verdicts = s.topics[:0], s.partitions[:0], s.batches[:0], s.verdicts[:0]
+	m := &s.m
+	*m = kmsg.ShareFetchRequest{
+		Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32(),
+		MaxWaitMillis: r.int32(), MinBytes: r.int32(), MaxBytes: r.int32(), MaxRecords: r.int32(), BatchSize: r.int32(),
+	}
+	if r.version >= 2 {
+		m.ShareAcquireMode, m.IsRenewAck = r.int8(), r.int8() != 0
+	}
+	m.Topics = elements(r, &s.topics)
+	for i := range m.Topics {
+		t := &m.Topics[i]
+		*t = kmsg.ShareFetchRequestTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		for j := range t.Partitions {
+			p := &t.Partitions[j]
+			*p = kmsg.ShareFetchRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
+			for k := range p.AcknowledgementBatches {
+				p.AcknowledgementBatches[k] = kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch(r.acknowledgement(&s.verdicts))
+			}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noElements) // forgotten topics
+	r.expect(noTags)
+	return m
+}
+
+type acknowledgeRequest struct {
+	m             kmsg.ShareAcknowledgeRequest
+	group, member string
+	topics        []kmsg.ShareAcknowledgeRequestTopic
+	partitions    []kmsg.ShareAcknowledgeRequestTopicPartition
+	batches       []kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch
+	verdicts      []int8
+}
+
+func (s *acknowledgeRequest) read(r *scanner) kmsg.Request {
+	s.topics, s.partitions, s.batches, s.verdicts = s.topics[:0], s.partitions[:0], s.batches[:0], s.verdicts[:0]
+	m := &s.m
+	*m = kmsg.ShareAcknowledgeRequest{Version: r.version, GroupID: r.text(&s.group), MemberID: r.text(&s.member), ShareSessionEpoch: r.int32()}
+	m.IsRenewAck = r.version >= 2 && r.int8() != 0
+	m.Topics = elements(r, &s.topics)
+	for i := range m.Topics {
+		t := &m.Topics[i]
+		*t = kmsg.ShareAcknowledgeRequestTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		for j := range t.Partitions {
+			p := &t.Partitions[j]
+			*p = kmsg.ShareAcknowledgeRequestTopicPartition{Partition: r.int32(), AcknowledgementBatches: elements(r, &s.batches)}
+			for k := range p.AcknowledgementBatches {
+				p.AcknowledgementBatches[k] = r.acknowledgement(&s.verdicts)
+			}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noTags)
+	return m
+}
+
+func (r *scanner) acknowledgement(verdicts *[]int8) (b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) {
+	b.FirstOffset, b.LastOffset, b.AcknowledgeTypes = r.int64(), r.int64(), elements(r, verdicts)
+	for i := range b.AcknowledgeTypes {
+		b.AcknowledgeTypes[i] = r.int8()
+	}
+	r.expect(noTags)
+	return b
+}

@@ -1,0 +1,145 @@
+package wire
+
+import "github.com/twmb/franz-go/pkg/kmsg"
+
+// Each type here is a response with the memory for its strings and arrays.
+
+type produceResponse struct {
+	m          kmsg.ProduceResponse
+	topic      string
+	topics     []kmsg.ProduceResponseTopic
+	partitions []kmsg.ProduceResponseTopicPartition
+}
+
+func (s *produceResponse) read(r *scanner) kmsg.Response {
+	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	m := &s.m
+	*m = kmsg.ProduceResponse{Version: r.version, Topics: elements(r, &s.topics)}
+	for i := range m.Topics {
+		name, id := r.topic(&s.topic)
+		partitions := elements(r, &s.partitions)
+		m.Topics[i] = kmsg.ProduceResponseTopic{Topic: name, TopicID: id, Partitions: partitions}
+		for j := range partitions {
+			p := &partitions[j]
+			*p = kmsg.NewProduceResponseTopicPartition()
+			p.Partition, p.ErrorCode, p.BaseOffset, p.LogAppendTime, p.LogStartOffset = r.int32(), r.int16(), r.int64(), r.int64(), r.int64()
+			r.expect(noElements) // records with errors
+			r.expect(null)       // the error's text
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	m.ThrottleMillis = r.int32()
+	r.expect(noTags)
+	return m
+}
+
+type fetchResponse struct {
+	m          kmsg.FetchResponse
+	topic      string
+	topics     []kmsg.FetchResponseTopic
+	partitions []kmsg.FetchResponseTopicPartition
+}
+
+func (s *fetchResponse) read(r *scanner) kmsg.Response {
+	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	m := &s.m
+	*m = kmsg.FetchResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.int16(), SessionID: r.int32(), Topics: elements(r, &s.topics)}
+	for i := range m.Topics {
+		name, id := r.topic(&s.topic)
+		partitions := elements(r, &s.partitions)
+		m.Topics[i] = kmsg.FetchResponseTopic{Topic: name, TopicID: id, Partitions: partitions}
+		for j := range partitions {
+			p := &partitions[j]
+			*p = kmsg.NewFetchResponseTopicPartition()
+			p.Partition, p.ErrorCode, p.HighWatermark, p.LastStableOffset, p.LogStartOffset = r.int32(), r.int16(), r.int64(), r.int64(), r.int64()
+			if !r.skip(null) {
+				r.expect(noElements)
+				p.AbortedTransactions = []kmsg.FetchResponseTopicPartitionAbortedTransaction{}
+			}
+			p.PreferredReadReplica, p.RecordBatches = r.int32(), r.bytes()
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noTags)
+	return m
+}
+
+type shareFetchResponse struct {
+	m          kmsg.ShareFetchResponse
+	topics     []kmsg.ShareFetchResponseTopic
+	partitions []kmsg.ShareFetchResponseTopicPartition
+	acquired   []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
+}
+
+func (s *shareFetchResponse) read(r *scanner) kmsg.Response {
+	s.topics, s.partitions, s.acquired = s.topics[:0], s.partitions[:0], s.acquired[:0]
+	m := &s.m
+	*m = kmsg.ShareFetchResponse{
+		Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code(), AcquisitionLockTimeoutMillis: r.int32(), Topics: elements(r, &s.topics),
+	}
+	for i := range m.Topics {
+		t := &m.Topics[i]
+		*t = kmsg.ShareFetchResponseTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		for j := range t.Partitions {
+			p := &t.Partitions[j]
+			*p = kmsg.ShareFetchResponseTopicPartition{
+				Partition: r.int32(), ErrorCode: r.code(), AcknowledgeErrorCode: r.code(), CurrentLeader: r.leader(),
+				Records: r.bytes(), AcquiredRecords: elements(r, &s.acquired),
+			}
+			for k := range p.AcquiredRecords {
+				p.AcquiredRecords[k] = kmsg.ShareFetchResponseTopicPartitionAcquiredRecord{FirstOffset: r.int64(), LastOffset: r.int64(), DeliveryCount: r.int16()}
+				r.expect(noTags)
+			}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noElements) // addresses of leaders
+	r.expect(noTags)
+	return m
+}
+
+type acknowledgeResponse struct {
+	m          kmsg.ShareAcknowledgeResponse
+	topics     []kmsg.ShareAcknowledgeResponseTopic
+	partitions []kmsg.ShareAcknowledgeResponseTopicPartition
+}
+
+func (s *acknowledgeResponse) read(r *scanner) kmsg.Response {
+	s.topics, s.partitions = s.topics[:0], s.partitions[:0]
+	m := &s.m
+	*m = kmsg.ShareAcknowledgeResponse{Version: r.version, ThrottleMillis: r.int32(), ErrorCode: r.code()}
+	if r.version >= 2 {
+		m.AcquisitionLockTimeoutMillis = r.int32()
+	}
+	m.Topics = elements(r, &s.topics)
+	for i := range m.Topics {
+		t := &m.Topics[i]
+		*t = kmsg.ShareAcknowledgeResponseTopic{TopicID: r.uuid(), Partitions: elements(r, &s.partitions)}
+		for j := range t.Partitions {
+			t.Partitions[j] = kmsg.ShareAcknowledgeResponseTopicPartition{
+				Partition: r.int32(), ErrorCode: r.code(), CurrentLeader: kmsg.ShareAcknowledgeResponseTopicPartitionCurrentLeader(r.leader()),
+			}
+			r.expect(noTags)
+		}
+		r.expect(noTags)
+	}
+	r.expect(noElements) // addresses of leaders
+	r.expect(noTags)
+	return m
+}
+
+// code reads an error code without a text.
+func (r *scanner) code() int16 {
+	code := r.int16()
+	r.expect(null)
+	return code
+}
+
+func (r *scanner) leader() (l kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
+	l.LeaderID, l.LeaderEpoch = r.int32(), r.int32()
+	r.expect(noTags)
+	return l
+}

@@ -1,0 +1,130 @@
+package wire
+
+import (
+	"math/rand/v2"
+	"reflect"
+	"runtime"
+	"slices"
+	"testing"
+	"weak"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+type keyed interface {
+	Key() int16
+	GetVersion() int16
+}
+
+func steadySamples() []sample {
+	return slices.DeleteFunc(samples(), func(s sample) bool {
+		m, ok := s.make().(keyed)
+		return !ok || !steadyVersion(m.Key(), m.GetVersion())
+	})
+}
+
+// everyday takes out of a filled message what Steady declines.
+func everyday(v reflect.Value) {
+	usual := reflect.New(v.Type())
+	usual.Interface().(interface{ Default() }).Default()
+	for i := range v.NumField() {
+		switch f := v.Field(i); v.Type().Field(i).Name {
+		case "UnknownTags", "ErrorMessage", "AcknowledgeErrorMessage", "ErrorRecords", "Brokers", "NodeEndpoints", "ForgottenTopics", "ForgottenTopicsData",
+			"ClusterID", "ReplicaDirectoryID", "HighWatermark", "DivergingEpoch", "CurrentLeader", "SnapshotID":
+			f.Set(usual.Elem().Field(i))
+		case "AbortedTransactions":
+			f.SetLen(0)
+		case "GroupID", "MemberID":
+			if f.IsNil() {
+				f.Set(reflect.ValueOf(new(string)))
+			}
+		case "Records", "RecordBatches":
+			f.SetBytes(append([]byte{}, f.Bytes()...))
+		case "ReplicaState":
+			everyday(f)
+		case "Topics", "Partitions", "AcknowledgementBatches", "AcquiredRecords":
+			f.SetLen(min(f.Len(), 2))
+			for j := range f.Len() {
+				everyday(f.Index(j))
+			}
+		}
+	}
+}
+
+func (s *sample) everyday(rng *rand.Rand) []byte {
+	m := s.make()
+	fill(rng, reflect.ValueOf(m).Elem())
+	everyday(reflect.ValueOf(m).Elem())
+	return m.AppendTo([]byte{noTags})
+}
+
+func (s *Steady) like(m encoder, b []byte) any {
+	if r, ok := m.(kmsg.Request); ok {
+		return s.Request(r.Key(), r.GetVersion(), b)
+	}
+	return s.Response(m.(keyed).Key(), m.(keyed).GetVersion(), b)
+}
+
+// agrees checks that Steady declines b or decodes it as Decode does, and returns its message.
+func agrees(t *testing.T, steady *Steady, s *sample, b []byte) any {
+	want := s.make()
+	got := steady.like(want, b)
+	if got != nil {
+		body, err := SkipTags(b)
+		require.NoError(t, err)
+		require.NoError(t, Decode(want, body), "%s % x", s.name, b)
+		require.Equal(t, want, got, "%s % x", s.name, b)
+	}
+	return got
+}
+
+func TestSteadyAgreesWithDecode(t *testing.T) {
+	rng, all := rand.New(rand.NewPCG(5, 6)), steadySamples()
+	var steady Steady
+	for range 1000 {
+		s := &all[rng.IntN(len(all))]
+		b := s.everyday(rng)
+		got := agrees(t, &steady, s, b)
+		require.NotNil(t, got, "%s % x", s.name, b)
+		if topics := reflect.ValueOf(got).Elem().FieldByName("Topics"); topics.Len() > 1 {
+			topics.Index(0).Set(topics.Index(1)) // as the broker does when it refuses the first
+		}
+		for i := range b {
+			require.Nil(t, agrees(t, &steady, s, b[:i]))
+			damaged := slices.Clone(b)
+			damaged[i] = byte(rng.Uint32()) >> rng.IntN(8)
+			agrees(t, &steady, s, damaged)
+		}
+		agrees(t, &steady, s, append([]byte{noTags}, s.random(rng)...))
+	}
+}
+
+func TestSteadyMemory(t *testing.T) {
+	var steady Steady
+	produce := func(partitions, bytes int) []byte {
+		parts := slices.Repeat([]kmsg.ProduceRequestTopicPartition{{Records: make([]byte, bytes)}}, partitions)
+		return (&kmsg.ProduceRequest{Version: 9, Topics: []kmsg.ProduceRequestTopic{{Topic: "orders", Partitions: parts}}}).AppendTo([]byte{noTags})
+	}
+	b := produce(steadyElementsMax, 100)
+	require.NotNil(t, steady.Request(0, 9, b))
+	require.Zero(t, testing.AllocsPerRun(100, func() { steady.Request(0, 9, b) }))
+	earlier := weak.Make(&b[0])
+	require.NotNil(t, steady.Request(0, 9, produce(1, 100)))
+	runtime.GC()
+	require.Nil(t, earlier.Value(), "only the last input is kept alive")
+	require.Nil(t, steady.Request(0, 9, produce(steadyElementsMax+1, 100)))
+	require.Nil(t, steady.Request(0, 9, produce(1, SteadyBytesMax)))
+}
+
+func FuzzSteady(f *testing.F) {
+	rng, all := rand.New(rand.NewPCG(7, 8)), steadySamples()
+	for i := range all {
+		f.Add(uint8(i), all[i].everyday(rng), all[i].everyday(rng))
+	}
+	f.Fuzz(func(t *testing.T, i uint8, first, second []byte) {
+		var steady Steady
+		agrees(t, &steady, &all[int(i)%len(all)], first)
+		agrees(t, &steady, &all[int(i)%len(all)], second)
+	})
+}
