@@ -24,6 +24,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 func TestMain(m *testing.M) {
@@ -548,7 +549,7 @@ func FuzzRequest(f *testing.F) {
 			return
 		}
 		cl := &call{api: a}
-		body, err := cl.parseHeader(b)
+		body, err := cl.parseHeader(b, new(wire.Steady))
 		if err != nil || !a.serves(cl.version) {
 			return
 		}

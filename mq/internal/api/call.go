@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"slices"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -22,7 +23,9 @@ type call struct {
 	corr     int32
 	clientID string
 	flexible bool
-	req      kmsg.Request
+	// steady says that req is in the reader's memory, which the next request overwrites.
+	steady bool
+	req    kmsg.Request
 	// kind is where the request is counted, arrived when it came, by the server's clock.
 	kind    int16
 	arrived time.Duration
@@ -62,8 +65,8 @@ func (cl *call) malformed(err error) error {
 	return fmt.Errorf("%w: api key %d version %d: %w", errMalformed, cl.key, cl.version, err)
 }
 
-// parseHeader reads a request header, version 1 or 2, and returns what follows.
-func (cl *call) parseHeader(frame []byte) ([]byte, error) {
+// parseHeader reads a request header, version 1 or 2, and returns what is left to decode: nothing, if memory has taken the request.
+func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	cl.key = int16(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
 	cl.corr = int32(binary.BigEndian.Uint32(frame[4:]))
@@ -80,6 +83,10 @@ func (cl *call) parseHeader(frame []byte) ([]byte, error) {
 		cl.clientID = string(rest[:n])
 	}
 	rest = rest[n:]
+	if cl.req = memory.Request(cl.key, cl.version, rest); cl.req != nil {
+		cl.flexible, cl.steady = true, true
+		return nil, nil
+	}
 	cl.req = requestFor(cl.key)
 	cl.req.SetVersion(cl.version)
 	cl.flexible = cl.req.IsFlexible()
@@ -94,8 +101,11 @@ func (cl *call) parseHeader(frame []byte) ([]byte, error) {
 }
 
 // decode reads the request's body. Bytes alias the frame, which the next request overwrites, and so do the strings of Produce and
-// Fetch: who keeps them copies them.
+// Fetch: see keep.
 func (cl *call) decode(body []byte) error {
+	if cl.steady {
+		return nil
+	}
 	decode := wire.Decode
 	if cl.key == keyProduce || cl.key == keyFetch {
 		decode = wire.DecodeAlias
@@ -107,6 +117,14 @@ func (cl *call) decode(body []byte) error {
 		return cl.malformed(errNoTopics)
 	}
 	return nil
+}
+
+// keep returns a string of the request that outlasts the frame.
+func (cl *call) keep(s string) string {
+	if cl.steady {
+		return s
+	}
+	return strings.Clone(s)
 }
 
 // begin starts the answer's frame: its size, to be set by end, and the response header.

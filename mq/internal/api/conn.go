@@ -42,14 +42,15 @@ type conn struct {
 	stranger *list.Element
 	opened   int64
 
-	// The fetch sessions of a follower and of a consumer. They belong to the goroutine that reads.
+	// The fetch sessions of a follower and of a consumer, and what serves a consumer's fetches. They belong to the goroutine that reads.
 	session  *fetchSession
 	consumer *consumerSession
+	fetch    *fetchOp
 	// shares is set if share sessions may depend on the connection. It belongs to the goroutine that reads.
 	shares *shareWaits
 	// relay is set by the first relay request. It belongs to the goroutine that reads.
 	relay *relayLink
-	// polls takes fetches to the goroutine of startPolls. The goroutine that reads makes it, and closes it when the session has ended.
+	// polls takes fetches to the goroutine of startPolls. The goroutine that reads makes it, and closes it when none waits any more.
 	polls chan func()
 
 	// The janitor's clocks, in rounds; 0 means not waiting.
@@ -143,7 +144,7 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 // read: a new one would have to grow its stack each time. Only the goroutine that reads calls it.
 func (c *conn) startPolls() {
 	if c.polls == nil {
-		c.polls = make(chan func(), 1)
+		c.polls = make(chan func())
 		c.s.wg.Go(func() {
 			for fn := range c.polls {
 				fn()

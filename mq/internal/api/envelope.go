@@ -56,7 +56,7 @@ func (r *reader) openEnvelope(cl *call) error {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
 	}
 	cl.api = apis[int16(binary.BigEndian.Uint16(data))]
-	body, err := cl.parseHeader(data)
+	body, err := cl.parseHeader(data, &r.steady)
 	if err != nil {
 		return err
 	}

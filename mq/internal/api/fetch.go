@@ -1,9 +1,8 @@
 package api
 
 import (
-	"context"
 	"net"
-	"strings"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -46,17 +45,32 @@ const (
 	fetchHintsVersion        = 16 // a refusal names the leader
 )
 
-// fetchOp is a Fetch request, unless it is one of a follower's session.
+// fetchOp serves a connection's Fetch requests, other than those of a follower's session, one after the other. It goes on watching their
+// partitions in between: a consumer asks for the same ones again.
+//
+// A request holds the turn from when it is read until it is answered, and owns the fields below parking meanwhile.
 type fetchOp struct {
+	turn     chan struct{}
+	again    func()      // run, bound once
+	cutShort atomic.Bool // another request has arrived behind this one
+	parking  parking
+
+	fetchAsk
+	follower bool
+	watched  []Partition
+	named    []*fetchPart // by the request; they are in store
+	store    []fetchPart
+	w        fetchWriter
+}
+
+// fetchAsk is one request of a fetchOp.
+type fetchAsk struct {
 	cl                 *call
-	follower           bool
 	bytesMin, bytesMax int
-	waitMax            time.Duration
+	until              time.Time
+	parked             int64            // what it holds of that budget while it waits
 	parts              []*fetchPart     // in the order of the answer
-	session            *consumerSession // whose turn the request holds; nil if there is none
-	// cutShort has been set and waiter woken when another request arrived behind this one.
-	cutShort atomic.Bool
-	waiter   *Waiter
+	session            *consumerSession // nil if there is none
 }
 
 // fetchPart is one partition of the request.
@@ -91,41 +105,36 @@ func (s *Server) fetch(cl *call) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
 		cl.kind = followerFetch
 	}
-	who := Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: strings.Clone(req.Rack), Listener: cl.c.listener}
+	who := Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
 	if cl.version >= fetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl) {
 			return
 		}
 	}
-	op := &fetchOp{
-		cl: cl, follower: who.Follower >= 0, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))),
-		waitMax: min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax), parts: fetchParts(req),
+	op := cl.c.beginFetch()
+	if follower := who.Follower >= 0; follower != op.follower {
+		op.unwatch()
+		op.follower = follower
 	}
+	op.fetchAsk = fetchAsk{
+		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parked: cl.decoded,
+	}
+	op.parts = op.partsOf(req)
 	if code := op.enterSession(req); code != kerr.None {
+		op.finish()
 		refuseFetch(cl, code)
 		return
 	}
 	op.find(s, &who)
 	body, total, settled := op.build(cl.begin())
-	parked := cl.decoded
-	if settled || total >= op.bytesMin || op.waitMax <= 0 || !s.parked.all(parked) {
+	if settled || total >= op.bytesMin || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
 		op.answer(body)
 		return
 	}
 	*cl.buf = body
 	cl.release()
-	for _, part := range op.parts {
-		part.read.Again = true
-	}
-	op.waiter = NewWaiter()
-	cl.waiting = op
-	cl.c.startPolls()
-	cl.c.poll(func() { // not in the background: others would wait for what a long poll holds
-		body := op.wait(s.ctx)
-		s.parked.put(parked)
-		op.answer(body)
-	})
+	op.wait(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 }
 
 // refuseFetch refuses a request as a whole.
@@ -135,19 +144,19 @@ func refuseFetch(cl *call, code kerr.Code) {
 	cl.reply(resp)
 }
 
-// fetchParts returns the partitions that a request names. They keep nothing of its frame.
-func fetchParts(req *kmsg.FetchRequest) []*fetchPart {
+// partsOf returns the partitions that a request names. They keep nothing of its frame.
+func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	n := 0
 	for i := range req.Topics {
 		n += len(req.Topics[i].Partitions)
 	}
-	store, parts := make([]fetchPart, n), make([]*fetchPart, 0, n)
+	store, parts := slices.Grow(op.store[:0], n)[:n], slices.Grow(op.named[:0], n)
 	for i := range req.Topics {
 		t := &req.Topics[i]
-		topic := topicRef{strings.Clone(t.Topic), t.TopicID}
+		topic := topicRef{op.cl.keep(t.Topic), t.TopicID}
 		for j := range t.Partitions {
 			rp, part := &t.Partitions[j], &store[len(parts)]
-			part.partitionRef = partitionRef{topic, rp.Partition}
+			*part = fetchPart{partitionRef: partitionRef{topic, rp.Partition}}
 			part.read = Read{ // epochs that the version lacks are decoded as -1
 				Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
@@ -155,6 +164,7 @@ func fetchParts(req *kmsg.FetchRequest) []*fetchPart {
 			parts = append(parts, part)
 		}
 	}
+	op.store, op.named = store, parts
 	return parts
 }
 
@@ -182,7 +192,8 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		op.cl.held = min(int64(total), room)
 		answers.put(room - op.cl.held)
 	}()
-	w := fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
+	w := &op.w
+	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
 	id := int32(0)
 	if op.session != nil {
 		id = op.session.id
@@ -214,7 +225,8 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 	}
 	w.setCount(topicsAt, topics)
 	w.trailer()
-	return w.b, total, settled
+	body, w.b, w.res = w.b, nil, ReadResult{}
+	return body, total, settled
 }
 
 // answer sends what build made last.
@@ -227,55 +239,7 @@ func (op *fetchOp) answer(body []byte) {
 	if op.session != nil {
 		op.session.answered()
 	}
-	op.cl.end(body)
-}
-
-// cut has a waiting fetch answer now.
-func (op *fetchOp) cut() {
-	op.cutShort.Store(true)
-	op.waiter.Wake()
-}
-
-// rereadPause is the least time between two looks of a fetch that wants more than one byte, so that small appends do not have
-// it read everything again and again.
-const rereadPause = 2 * time.Millisecond
-
-// wait returns the answer when there is enough to read, or no more time.
-func (op *fetchOp) wait(ctx context.Context) []byte {
-	for _, p := range op.parts {
-		if p.p != nil {
-			p.p.Watch(op.waiter, op.follower)
-		}
-	}
-	defer func() {
-		for _, p := range op.parts {
-			if p.p != nil {
-				p.p.Unwatch(op.waiter)
-			}
-		}
-	}()
-	timer := time.NewTimer(op.waitMax)
-	defer timer.Stop()
-	over := false
-	for {
-		// Once before the first wait: something may have come since the first look.
-		body, total, settled := op.build(op.cl.begin())
-		if over || settled || total >= op.bytesMin || op.cutShort.Load() || ctx.Err() != nil {
-			return body
-		}
-		*op.cl.buf = body
-		op.cl.release()
-		if op.bytesMin > 1 && total > 0 {
-			select {
-			case <-time.After(rereadPause):
-			case <-ctx.Done():
-			}
-		}
-		select {
-		case <-op.waiter.Woken():
-		case <-timer.C:
-			over = true
-		case <-ctx.Done():
-		}
-	}
+	cl := op.cl
+	op.finish()
+	cl.end(body)
 }

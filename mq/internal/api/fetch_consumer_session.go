@@ -13,13 +13,12 @@ import (
 // before, and an answer those with records, an error or other offsets than before. Unlike a follower's questions (fetchSession), a
 // consumer's stay open after records have answered them.
 //
-// A connection has one session at most, which ends with it: no other client can use or evict it. A request holds the session's turn from
-// when it is read until it is answered, and owns parts and byKey meanwhile. The rest belongs to the connection's reader.
+// A connection has one session at most, which ends with it: no other client can use or evict it. The request that holds the turn of
+// the connection's fetchOp owns parts and byKey. The rest belongs to the connection's reader.
 type consumerSession struct {
-	id, epoch int32 // epoch is the next request's
-	byID      bool  // topics go by their ids
-	held      int64 // of the server's budget
-	turn      chan struct{}
+	id, epoch int32        // epoch is the next request's
+	byID      bool         // topics go by their ids
+	held      int64        // of the server's budget
 	parts     []*fetchPart // those that had records longest ago come first
 	byKey     map[partitionRef]*fetchPart
 }
@@ -43,7 +42,7 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		return kerr.None
 	case begins:
 		c.endConsumerSession()
-		f, forgotten = &consumerSession{id: newSessionID(), byID: byID, turn: make(chan struct{}, 1), byKey: map[partitionRef]*fetchPart{}}, nil
+		f, forgotten = &consumerSession{id: newSessionID(), byID: byID, byKey: map[partitionRef]*fetchPart{}}, nil
 		c.consumer = f
 	case !known:
 		return kerr.FetchSessionIDNotFound
@@ -52,7 +51,6 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	case byID != f.byID:
 		return kerr.FetchSessionTopicIDError
 	}
-	f.turn <- struct{}{} // the request before has been cut short
 	fits := f.add(op.parts, &c.s.parked)
 	f.forget(forgotten, &c.s.parked)
 	if fits && (begins || len(f.parts) > 0) {
@@ -60,7 +58,6 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 		op.session, op.parts = f, f.parts
 		return kerr.None
 	}
-	<-f.turn
 	if c.endConsumerSession(); !fits && !begins {
 		return kerr.FetchSessionIDNotFound
 	}
@@ -103,7 +100,7 @@ func (f *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, room 
 	}
 }
 
-// answered notes what the consumer is told, and gives the turn back. Partitions with records go to the end, so that one which fills every
+// answered notes what the consumer is told. Partitions with records go to the end, so that one which fills every
 // answer does not starve the others.
 func (f *consumerSession) answered() {
 	var served []*fetchPart
@@ -116,7 +113,6 @@ func (f *consumerSession) answered() {
 		}
 	}
 	f.parts = append(others, served...)
-	<-f.turn
 }
 
 // endConsumerSession ends the connection's session, if it has one. Only the goroutine that reads the connection calls it.

@@ -5,16 +5,29 @@ import (
 	"time"
 )
 
-// parking is where the request of a follower's session waits, without a goroutine. The goroutine that takes the request out owns it.
+// parking is where a Fetch request waits, without a goroutine. The goroutine that takes the request out owns it.
 type parking struct {
 	mu    sync.Mutex
-	op    *sessionFetch
+	op    resumable
 	woken bool        // while op was nil: its owner is to look again
 	timer *time.Timer // wakes it
 }
 
+// resumable is a request that can be parked.
+type resumable interface {
+	// resume has it look again, on a goroutine of its connection. It never blocks.
+	resume()
+}
+
+// forget drops a wake that came for an earlier request. The caller looks afterwards.
+func (p *parking) forget() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.woken = false
+}
+
 // park leaves a request for at most d. It reports false, and the request stays the caller's, if it was woken meanwhile.
-func (p *parking) park(op *sessionFetch, d time.Duration) bool {
+func (p *parking) park(op resumable, d time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.woken {
@@ -30,7 +43,7 @@ func (p *parking) park(op *sessionFetch, d time.Duration) bool {
 }
 
 // unpark returns the request that waits, or nil.
-func (p *parking) unpark() *sessionFetch {
+func (p *parking) unpark() resumable {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	op := p.op
@@ -38,11 +51,10 @@ func (p *parking) unpark() *sessionFetch {
 	return op
 }
 
-// wake has the request look again, on a goroutine of its connection. It never blocks.
+// wake resumes the request. It never blocks.
 func (p *parking) wake() {
 	if op := p.unpark(); op != nil {
-		op.cl.inline = true
-		op.cl.c.poll(op.run)
+		op.resume()
 	}
 }
 
@@ -64,10 +76,15 @@ func Serve(w Watcher) {
 		return
 	}
 	q.of.note(q, true)
-	if op := q.of.parking.unpark(); op != nil {
+	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
 		op.cl.inline, op.cl.prompt = false, true
 		op.run()
 	}
+}
+
+func (op *sessionFetch) resume() {
+	op.cl.inline = true
+	op.cl.c.poll(op.run)
 }
 
 // run answers if there is something to say, or no more time; else it parks the request.

@@ -33,7 +33,7 @@ func turnAway(nc net.Conn) {
 		return
 	}
 	cl := call{api: apis[keyApiVersions]}
-	body, err := cl.parseHeader(frame)
+	body, err := cl.parseHeader(frame, new(wire.Steady))
 	if err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
 		return
 	}

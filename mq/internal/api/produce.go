@@ -2,7 +2,6 @@ package api
 
 import (
 	"encoding/binary"
-	"strings"
 	"sync"
 	"time"
 
@@ -16,7 +15,7 @@ import (
 // produceOp is a Produce request whose partitions answer one by one.
 type produceOp struct {
 	cl   *call
-	resp *kmsg.ProduceResponse
+	resp kmsg.ProduceResponse
 	cold burst.Group // appends that wait for the disk; the handler's
 
 	mu      sync.Mutex
@@ -45,7 +44,7 @@ const produceTimeoutMax = 10 * time.Minute
 // Kafka does, so that the client notices.
 func (s *Server) produce(cl *call) {
 	req := cl.req.(*kmsg.ProduceRequest)
-	op := &produceOp{cl: cl, resp: response[*kmsg.ProduceResponse](cl), left: 1}
+	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
 	// Waking a goroutine takes longer than a small write. Under load it pays, since the goroutine finds more to do.
 	cl.prompt = s.producing.Add(1) == 1 && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
@@ -63,7 +62,7 @@ func (s *Server) produce(cl *call) {
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		*out = kmsg.NewProduceResponseTopic()
-		out.Topic = strings.Clone(rt.Topic) // the frame is reused before the answer is written
+		out.Topic = cl.keep(rt.Topic)
 		if cl.version >= produceIDsVersion {
 			out.Topic, out.TopicID = topicName(s.backend.Metadata.Image(), rt.TopicID), rt.TopicID
 		}
@@ -248,7 +247,7 @@ func (op *produceOp) answer(acks int16) {
 		if op.cl.version >= produceHintsVersion {
 			op.hintLeaders()
 		}
-		op.cl.reply(op.resp)
+		op.cl.reply(&op.resp)
 		return
 	}
 	for i := range op.resp.Topics {

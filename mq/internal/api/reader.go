@@ -30,9 +30,10 @@ var errDraining = errors.New("draining")
 // goroutine may do one of conn.
 type reader struct {
 	*conn
-	br    *bufio.Reader
-	head  [8]byte
-	frame []byte
+	br     *bufio.Reader
+	head   [8]byte
+	frame  []byte
+	steady wire.Steady
 	// clientID is that of the latest request, and as a rule of the next.
 	clientID string
 	// waiting is the fetch that waits for data, to be cut short by the next request.
@@ -57,6 +58,7 @@ func (r *reader) read() {
 	}
 	r.cutWaiting()
 	r.endSession()
+	r.endFetches()
 	if r.polls != nil {
 		close(r.polls)
 	}
@@ -134,7 +136,7 @@ func (r *reader) readOne() error {
 	r.frameSince.Store(0)
 	err := r.handle(a)
 	if cap(r.frame) > frameKeepBytes {
-		r.frame = nil
+		r.frame, r.steady = nil, wire.Steady{}
 	}
 	return err
 }
@@ -222,7 +224,7 @@ func (r *reader) enqueue(cl *call) error {
 // handle decodes the request in the frame and calls its handler.
 func (r *reader) handle(a *api) error {
 	cl := &call{c: r.conn, api: a, inline: true, clientID: r.clientID}
-	body, err := cl.parseHeader(r.frame)
+	body, err := cl.parseHeader(r.frame, &r.steady)
 	if err != nil {
 		return err
 	}

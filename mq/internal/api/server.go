@@ -318,6 +318,9 @@ func (b *budget) some(n int64) int64 {
 
 // all takes n bytes if there are as many, without waiting.
 func (b *budget) all(n int64) bool {
+	if n == 0 {
+		return true
+	}
 	got := b.some(n)
 	if got < n {
 		b.put(got)
@@ -327,6 +330,9 @@ func (b *budget) all(n int64) bool {
 
 // put gives n bytes back.
 func (b *budget) put(n int64) {
+	if n == 0 {
+		return
+	}
 	b.mu.Lock()
 	b.left += min(n, b.max)
 	b.mu.Unlock()

@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // Queues hands the records of the partitions that the broker leads to the members of share groups, and keeps delayed messages.
@@ -45,6 +46,8 @@ type ShareRequest struct {
 	Readable func(layout.ID) kerr.Code
 	// Waiter is woken when the exchange may get further.
 	Waiter *Waiter
+	// Ended is nil, or an exchange whose answer has been sent. Begin may reuse its memory.
+	Ended ShareExchange
 }
 
 // ShareAcks is a partition that a request names.
@@ -76,7 +79,7 @@ type ShareResult struct {
 // shareSettleMax is how long an answer waits for a store, beyond the time that the client asks for.
 const shareSettleMax = 5 * time.Second
 
-// shareOp carries a ShareExchange.
+// shareOp carries a ShareExchange. Once it has answered it serves another request of its connection.
 type shareOp struct {
 	ShareRequest
 	ShareExchange
@@ -84,6 +87,33 @@ type shareOp struct {
 	bytesMax int
 	fetching bool
 	cutShort atomic.Bool
+	// Memory for answers.
+	fetched kmsg.ShareFetchResponse
+	acked   kmsg.ShareAcknowledgeResponse
+}
+
+// newShareOp returns an op for a request. A late wake for the last one makes it look once more.
+func newShareOp(cl *call, r ShareRequest) *shareOp {
+	if cl.c.shares == nil {
+		cl.c.shares = &shareWaits{work: make(chan func())}
+	}
+	op := cl.c.shares.spare.Swap(nil)
+	if op == nil {
+		made := &shareOp{}
+		made.Waiter, made.Readable = NewWaiter(), func(id layout.ID) kerr.Code { return made.cl.readable(id) }
+		op = made
+	}
+	r.Conn, r.Waiter, r.Readable, r.Parts, r.Ended = cl.c, op.Waiter, op.Readable, op.Parts[:0], op.ShareExchange
+	op.ShareRequest, op.cl, op.fetching = r, cl, false
+	op.cutShort.Store(false)
+	return op
+}
+
+// name adds a partition without acknowledgements.
+func (op *shareOp) name(topic layout.ID, index int32) *ShareAcks {
+	named := wire.Extend(&op.Parts)
+	named.Part, named.Acks = share.Part{Topic: topic, Index: index}, named.Acks[:0]
+	return named
 }
 
 // shareAck reads an acknowledgement. One with a damaged remark is left without verdicts, for which it is refused.
@@ -101,18 +131,19 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 // shareFetch answers ShareFetch as soon as there is a record, whatever MinBytes says: a record that is locked should not wait.
 func (s *Server) shareFetch(cl *call) {
 	req := cl.req.(*kmsg.ShareFetchRequest)
-	op := &shareOp{cl: cl, bytesMax: min(int(req.MaxBytes), s.cfg.FetchBytesMax), ShareRequest: ShareRequest{
+	op := newShareOp(cl, ShareRequest{
 		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
-	}}
+	})
+	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
 	acks := 0
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			named := ShareAcks{Part: share.Part{Topic: t.TopicID, Index: p.Partition}}
+			named := op.name(t.TopicID, p.Partition)
 			for _, b := range p.AcknowledgementBatches {
 				named.Acks = append(named.Acks, shareAck(kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b)))
 			}
-			op.Parts, acks = append(op.Parts, named), acks+len(named.Acks)
+			acks += len(named.Acks)
 		}
 	}
 	for _, t := range req.ForgottenTopicsData {
@@ -134,14 +165,13 @@ func (s *Server) shareFetch(cl *call) {
 // shareAcknowledge answers ShareAcknowledge.
 func (s *Server) shareAcknowledge(cl *call) {
 	req := cl.req.(*kmsg.ShareAcknowledgeRequest)
-	op := &shareOp{cl: cl, ShareRequest: ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck}}
+	op := newShareOp(cl, ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
-			named := ShareAcks{Part: share.Part{Topic: t.TopicID, Index: p.Partition}}
+			named := op.name(t.TopicID, p.Partition)
 			for _, b := range p.AcknowledgementBatches {
 				named.Acks = append(named.Acks, shareAck(b))
 			}
-			op.Parts = append(op.Parts, named)
 		}
 	}
 	if op.Epoch == ShareOpen {
@@ -170,13 +200,6 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(kerr.UnsupportedVersion, sharesNotYet)
 		return
 	}
-	if cl.c.shares == nil {
-		cl.c.shares = &shareWaits{work: make(chan func())}
-	}
-	if cl.c.shares.spare == nil {
-		cl.c.shares.spare = NewWaiter()
-	}
-	op.Conn, op.Waiter, op.Readable = cl.c, cl.c.shares.spare, cl.readable
 	var code kerr.Code
 	if op.ShareExchange, code = s.backend.Queues.Begin(&op.ShareRequest); code != kerr.None {
 		op.refuse(code, "")
@@ -187,7 +210,7 @@ func (op *shareOp) run(wait time.Duration) {
 		op.answer()
 		return
 	}
-	cl.waiting, cl.inline, cl.c.shares.spare = op, false, nil
+	cl.waiting, cl.inline = op, false
 	cl.c.shares.run(s, func() {
 		defer s.parked.put(parked)
 		op.wait(wait)
@@ -201,8 +224,8 @@ func (op *shareOp) run(wait time.Duration) {
 type shareWaits struct {
 	work chan func()
 	kept int
-	// spare serves one request after the other, until one has to wait. A late wake makes that look once more.
-	spare *Waiter
+	// spare has answered a small request. Any goroutine may set it.
+	spare atomic.Pointer[shareOp]
 }
 
 func (w *shareWaits) run(s *Server, fn func()) {
@@ -266,14 +289,28 @@ func (op *shareOp) wait(wait time.Duration) {
 
 func (op *shareOp) answer() {
 	results, lock := op.End()
-	if !op.Adds {
+	if op.Adds {
+		op.cl.reply(op.delivered(results, lock))
+		for i := range op.fetched.Topics {
+			clear(op.fetched.Topics[i].Partitions)
+		}
+	} else {
 		op.cl.reply(op.acknowledged(results, lock))
-		return
 	}
-	resp := &kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock}
+	if clear(results); op.cl.steady && len(results) <= keptPartsMax {
+		shares := op.cl.c.shares
+		op.cl = nil
+		shares.spare.Store(op)
+	}
+}
+
+func (op *shareOp) delivered(results []ShareResult, lock int32) *kmsg.ShareFetchResponse {
+	resp := &op.fetched
+	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
-			resp.Topics = append(resp.Topics, kmsg.ShareFetchResponseTopic{TopicID: r.Topic})
+			t := wire.Extend(&resp.Topics)
+			t.TopicID, t.Partitions = r.Topic, t.Partitions[:0]
 		}
 		p := kmsg.ShareFetchResponseTopicPartition{
 			Partition: r.Index, ErrorCode: int16(r.Code), AcknowledgeErrorCode: int16(r.AckCode), AcknowledgeErrorMessage: optional(r.AckMessage),
@@ -285,15 +322,17 @@ func (op *shareOp) answer() {
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, p)
 	}
-	op.cl.reply(resp)
+	return resp
 }
 
 func (op *shareOp) acknowledged(results []ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
-	resp := &kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock}
+	resp := &op.acked
+	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	var nodes []kmsg.ShareFetchResponseNodeEndpoint
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
-			resp.Topics = append(resp.Topics, kmsg.ShareAcknowledgeResponseTopic{TopicID: r.Topic})
+			t := wire.Extend(&resp.Topics)
+			t.TopicID, t.Partitions = r.Topic, t.Partitions[:0]
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeResponseTopicPartition{

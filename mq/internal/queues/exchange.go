@@ -20,9 +20,6 @@ type exchange struct {
 	results []api.ShareResult
 	named   int // so many of results, ascending, are of partitions that the request names
 	unsaved []unsaved
-	// Most requests are about one partition, and need no more memory than this.
-	oneResult  [1]api.ShareResult
-	oneUnsaved [1]unsaved
 }
 
 // unsaved are the acknowledgements of a result, or its durable locks, that wait for a change.
@@ -39,16 +36,19 @@ func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
 	if code != kerr.None {
 		return nil, code
 	}
-	x := &exchange{ShareRequest: r, s: s, m: m}
-	x.results, x.unsaved = x.oneResult[:0], x.oneUnsaved[:0]
+	x, _ := r.Ended.(*exchange)
+	if x == nil {
+		x = new(exchange)
+	}
+	*x = exchange{ShareRequest: r, s: s, m: m, lines: x.lines[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
 	if r.Adds && r.Epoch != api.ShareClose {
 		x.parts = m.update(r, s.cfg.Cluster.Image())
-		x.lines = make([]*partition, len(x.parts))
+		x.lines = append(x.lines, make([]*partition, len(x.parts))...)
 	}
 	slices.SortStableFunc(r.Parts, func(a, b api.ShareAcks) int { return a.Compare(b.Part) })
 	for i, named := range r.Parts {
 		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
-			r.Parts[i+1].Acks = append(named.Acks, r.Parts[i+1].Acks...)
+			r.Parts[i].Acks, r.Parts[i+1].Acks = nil, append(named.Acks, r.Parts[i+1].Acks...)
 			continue
 		}
 		result := api.ShareResult{Part: named.Part}

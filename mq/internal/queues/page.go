@@ -158,7 +158,9 @@ func (k *packer) add(g *page, got []share.Delivery) {
 		for ; n < len(got) && got[n].Batch == got[0].Batch; n++ {
 			k.list(got[n], n == 0)
 		}
-		if b := &g.batches[got[0].Batch]; n == int(b.Count) {
+		if b := &g.batches[got[0].Batch]; n == int(b.Count) && k.records == nil {
+			k.records = slices.Clip(b.whole)
+		} else if n == int(b.Count) {
 			k.records = append(k.records, b.whole...)
 		} else {
 			k.section = k.section[:0]

@@ -1,0 +1,174 @@
+package api
+
+import (
+	"net"
+	"slices"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// growingLog is a partition with a byte for each offset.
+type growingLog struct {
+	fakePartition
+	mu       sync.Mutex
+	end      int64
+	watchers []Watcher
+	sly      bool // it grows right after the next read
+}
+
+func (p *growingLog) Read(dst []byte, r *Read) ([]byte, ReadResult) {
+	p.mu.Lock()
+	end, sly := p.end, p.sly
+	p.sly = false
+	if p.mu.Unlock(); sly {
+		p.grow()
+	}
+	return append(dst, make([]byte, end-r.Offset)...), ReadResult{HighWatermark: end, DivergingEpoch: -1}
+}
+
+func (p *growingLog) grow() {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.end++
+	for _, w := range p.watchers {
+		w.Wake()
+	}
+}
+
+func (p *growingLog) Watch(w Watcher, _ bool) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.watchers = append(p.watchers, w)
+}
+
+func (p *growingLog) Unwatch(w Watcher) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.watchers = slices.DeleteFunc(p.watchers, func(x Watcher) bool { return x == w })
+}
+
+// tailing is a consumer's connection to a broker with such logs.
+type tailing struct {
+	Logs
+	t    *testing.T
+	c    net.Conn
+	logs [keptPartsMax + 1]growingLog
+}
+
+func (f *tailing) Find(_ string, i int32) (Partition, kerr.Code) { return &f.logs[i], kerr.None }
+
+// ask fetches from the end of the partitions from up to to.
+func (f *tailing) ask(bytesMin, from, to int32) {
+	topic := kmsg.FetchRequestTopic{Topic: "t"}
+	for i := from; i < to; i++ {
+		p := kmsg.NewFetchRequestTopicPartition()
+		p.Partition, p.FetchOffset, p.PartitionMaxBytes = i, f.logs[i].end, 100
+		topic.Partitions = append(topic.Partitions, p)
+	}
+	req := kmsg.NewPtrFetchRequest()
+	req.Version, req.MinBytes, req.MaxWaitMillis, req.Topics = 12, bytesMin, 1000, []kmsg.FetchRequestTopic{topic}
+	_, err := f.c.Write(kmsg.NewRequestFormatter().AppendRequest(nil, req, 42))
+	require.NoError(f.t, err)
+	synctest.Wait()
+}
+
+// gets expects so many bytes of the first partition, after so much virtual time.
+func (f *tailing) gets(bytes int, after time.Duration) {
+	f.t.Helper()
+	began := time.Now()
+	resp := receive(f.t, f.c, &kmsg.FetchRequest{Version: 12}).(*kmsg.FetchResponse)
+	require.Len(f.t, resp.Topics[0].Partitions[0].RecordBatches, bytes)
+	require.Equal(f.t, after, time.Since(began))
+}
+
+func (f *tailing) watches() (n int) {
+	synctest.Wait()
+	for i := range f.logs {
+		n += len(f.logs[i].watchers)
+	}
+	return n
+}
+
+func TestFetchesThatWait(t *testing.T) {
+	for name, story := range map[string]func(*tailing){
+		"a record between the look and the wait": func(f *tailing) {
+			for range 2 { // with a new watch, and with one that was kept
+				f.logs[0].sly = true
+				f.ask(1, 0, 1)
+				f.gets(1, 0)
+			}
+		},
+		"a record between two fetches": func(f *tailing) {
+			for range 2 {
+				f.ask(1, 0, 1)
+				f.gets(0, time.Second)
+				f.logs[0].grow()
+			}
+		},
+		"other partitions than before": func(f *tailing) {
+			for i := range int32(3) {
+				f.ask(1, i, i+1)
+				f.logs[i].grow()
+				f.gets(1, 0)
+				require.Equal(f.t, 1, f.watches())
+			}
+		},
+		"too many partitions to keep": func(f *tailing) {
+			f.ask(1, 0, keptPartsMax+1)
+			f.logs[keptPartsMax].grow()
+			f.gets(0, 0)
+			require.Zero(f.t, f.watches())
+		},
+		"a fetch behind a fetch": func(f *tailing) {
+			f.ask(1, 0, 1)
+			f.ask(1, 0, 1)
+			f.gets(0, 0)
+			f.gets(0, time.Second)
+		},
+		"too few bytes": func(f *tailing) {
+			f.ask(2, 0, 1)
+			f.logs[0].grow()
+			f.gets(1, time.Second)
+			f.ask(2, 0, 1)
+			f.logs[0].grow()
+			synctest.Wait()
+			f.logs[0].grow()
+			f.gets(2, rereadPause)
+		},
+		"the client asks on before it reads": func(f *tailing) {
+			const long = 1 << 20 // more than the connection holds
+			f.ask(1, 0, 1)
+			f.logs[0].end = long - 1
+			f.logs[0].grow()
+			synctest.Wait()
+			f.ask(1, 0, 1)
+			f.ask(1, 0, 2)
+			require.Equal(f.t, 2, f.watches(), "the last request was handled")
+			f.gets(long, 0)
+			f.gets(0, 0)
+		},
+		"the client leaves": func(f *tailing) {
+			f.ask(1, 0, 3)
+			require.Equal(f.t, 3, f.watches())
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				s, dial, _ := startServer(t, nil)
+				f := &tailing{t: t}
+				s.backend.Logs = f
+				f.c = dial()
+				story(f)
+				require.NoError(t, f.c.Close())
+				require.Zero(t, f.watches())
+			})
+		})
+	}
+}
