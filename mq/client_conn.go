@@ -41,6 +41,7 @@ type clientConn struct {
 	wg       *sync.WaitGroup
 	onFail   func(*clientConn, error)
 	renew    func(c *clientConn, last time.Time) // logs in again, behind requests that may take until last
+	steady   wire.Steady                         // belongs to the reading goroutine
 
 	mu struct {
 		sync.Mutex
@@ -144,12 +145,27 @@ func decodeResponse(req kmsg.Request, body []byte, unsafe bool) (kmsg.Response, 
 // decode is decodeResponse that heeds the answer's throttle time: for so long the broker reads nothing from this connection (KIP-219), and is not late.
 func (c *clientConn) decode(req kmsg.Request, body []byte, unsafe bool) (kmsg.Response, error) {
 	resp, err := decodeResponse(req, body, unsafe)
-	if t, ok := resp.(kmsg.ThrottleResponse); ok && err == nil {
+	c.heed(resp)
+	return resp, err
+}
+
+// decodeIn is decode for an answer that aliases body, and is valid until memory is used again.
+func (c *clientConn) decodeIn(memory *wire.Steady, key, version int16, body []byte) (kmsg.Response, error) {
+	if resp := memory.Response(key, version, body); resp != nil {
+		c.heed(resp)
+		return resp, nil
+	}
+	req := kmsg.RequestForKey(key)
+	req.SetVersion(version)
+	return c.decode(req, body, true)
+}
+
+func (c *clientConn) heed(resp kmsg.Response) {
+	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		if millis, after := t.Throttle(); after && millis > 0 {
 			c.throttled(time.Duration(millis) * time.Millisecond)
 		}
 	}
-	return resp, err
 }
 
 // throttled gives the broker so much more time for every answer.

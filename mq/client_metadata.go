@@ -33,6 +33,7 @@ type clusterView struct {
 	clusterID  string
 	controller int32
 	brokers    map[int32]BrokerInfo
+	addrs      map[int32]string // of brokers
 	topics     map[string]*topicView
 }
 
@@ -52,8 +53,8 @@ type partitionView struct {
 
 // addr returns the address of a broker.
 func (v *clusterView) addr(id int32) (string, bool) {
-	b, ok := v.brokers[id]
-	return joinAddr(b.Host, b.Port), ok
+	addr, ok := v.addrs[id]
+	return addr, ok
 }
 
 func joinAddr(host string, port int32) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
@@ -383,6 +384,7 @@ func metadataRequest(topics []string, all bool) *kmsg.MetadataRequest {
 // back to an older leader epoch (KIP-320), since the answer may come from a broker that is behind.
 func mergeMetadata(old *clusterView, resp *kmsg.MetadataResponse) *clusterView {
 	v := &clusterView{
+		addrs:     make(map[int32]string, len(resp.Brokers)),
 		clusterID: old.clusterID, controller: resp.ControllerID,
 		brokers: make(map[int32]BrokerInfo, len(resp.Brokers)), topics: make(map[string]*topicView, len(resp.Topics)),
 	}
@@ -394,7 +396,7 @@ func mergeMetadata(old *clusterView, resp *kmsg.MetadataResponse) *clusterView {
 		if b.Rack != nil {
 			info.Rack = *b.Rack
 		}
-		v.brokers[b.NodeID] = info
+		v.brokers[b.NodeID], v.addrs[b.NodeID] = info, joinAddr(info.Host, info.Port)
 	}
 	maps.Copy(v.topics, old.topics)
 	for i := range resp.Topics {

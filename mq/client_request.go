@@ -81,19 +81,34 @@ func (c *clientConn) setVersion(req kmsg.Request) error {
 
 // roundTripBytes sends req as it is and returns the body of the answer.
 func (c *clientConn) roundTripBytes(ctx context.Context, req kmsg.Request, expected, timeout time.Duration) ([]byte, error) {
-	type answer struct {
-		body []byte
-		err  error
-	}
-	answers := make(chan answer, 1)
+	return newAnswerBox().roundTrip(ctx, c, req, expected, timeout)
+}
+
+// answerBox takes the answer to one request after the other. Once a context has ended a wait it is of no more use: that answer may still come.
+type answerBox struct {
+	answers chan rawAnswer
+	put     func([]byte, error)
+}
+
+type rawAnswer struct {
+	body []byte
+	err  error
+}
+
+func newAnswerBox() answerBox {
+	answers := make(chan rawAnswer, 1)
+	return answerBox{answers, func(body []byte, err error) { answers <- rawAnswer{body, err} }}
+}
+
+func (box answerBox) roundTrip(ctx context.Context, c *clientConn, req kmsg.Request, expected, timeout time.Duration) ([]byte, error) {
 	f := newFrame()
 	f.b = appendRequest(f.b, req, c.clientID)
 	size := len(f.b) - frameHeaderBytes
-	if err := c.send(f, expected, timeout, func(body []byte, err error) { answers <- answer{body, err} }); err != nil {
+	if err := c.send(f, expected, timeout, box.put); err != nil {
 		return nil, &notSentError{err}
 	}
 	select {
-	case a := <-answers:
+	case a := <-box.answers:
 		return a.body, blameSize(a.err, req, size)
 	case <-ctx.Done():
 		return nil, ctx.Err()

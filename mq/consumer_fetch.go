@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 const (
@@ -28,9 +29,18 @@ const (
 type consumerFetcher struct {
 	c      *Consumer
 	broker int32
-	wake   chan struct{}      // capacity 1: partitions may have become fetchable
-	cancel context.CancelFunc // of the request in progress; guarded by Consumer.mu
-	rushed bool               // a request in progress should not hold up what was just added; guarded by Consumer.mu
+	wake   chan struct{} // capacity 1: partitions may have become fetchable
+	// fetching says that a fetch is planned or on its way. It is guarded by Consumer.mu.
+	fetching bool
+
+	// Requests share these until hurryLocked cancels a fetch.
+	ctx    context.Context
+	cancel context.CancelFunc
+	box    answerBox
+	// Memory for each fetch.
+	req    kmsg.FetchRequest
+	items  []fetchItem
+	steady wire.Steady
 }
 
 // fetchItem is a partition in a fetch.
@@ -50,8 +60,7 @@ func (c *Consumer) wakeLocked(pp *consumerPartition) {
 // hurryLocked is wakeLocked for a partition that should not wait until the fetch in progress is answered.
 func (c *Consumer) hurryLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
-		if f.cancel != nil {
-			f.rushed = true
+		if f.fetching {
 			f.cancel()
 		}
 		signal(f.wake)
@@ -178,6 +187,10 @@ func (c *Consumer) identifyLocked(pp *consumerPartition, topic [16]byte) {
 func (f *consumerFetcher) run() {
 	c := f.c
 	for c.ctx.Err() == nil {
+		if f.ctx == nil || f.ctx.Err() != nil {
+			f.ctx, f.cancel = context.WithCancel(c.ctx)
+			f.box = newAnswerBox()
+		}
 		if f.locate() {
 			continue
 		}
@@ -190,15 +203,10 @@ func (f *consumerFetcher) run() {
 		if err == nil && starved {
 			f.rest(starvedWait)
 		}
-		if err == nil || c.ctx.Err() != nil {
+		if err == nil || f.ctx.Err() != nil {
 			continue
 		}
 		c.mu.Lock()
-		if f.rushed {
-			f.rushed = false
-			c.mu.Unlock()
-			continue
-		}
 		if turnedAway(err) {
 			c.refusedLocked(err)
 		}
@@ -235,7 +243,9 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	now := time.Now()
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	req = kmsg.NewPtrFetchRequest()
+	req, items = &f.req, f.items[:0]
+	*req = kmsg.FetchRequest{Topics: req.Topics[:0]}
+	req.Default()
 	req.MaxWaitMillis = int32(c.cfg.FetchWaitMax / time.Millisecond)
 	req.MinBytes, req.MaxBytes = int32(c.cfg.FetchBytesMin), int32(c.cfg.FetchBytesMax)
 	req.IsolationLevel = int8(c.cfg.Isolation)
@@ -271,66 +281,53 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		rp.CurrentLeaderEpoch, rp.PartitionMaxBytes = it.pp.leaderEpoch, int32(c.cfg.PartitionBytesMax)
 		i := slices.IndexFunc(req.Topics, func(t kmsg.FetchRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
 		if i < 0 {
-			t := kmsg.NewFetchRequestTopic()
-			t.Topic = it.pp.tp.Topic
-			req.Topics = append(req.Topics, t)
+			t := wire.Extend(&req.Topics)
+			t.Topic, t.Partitions = it.pp.tp.Topic, t.Partitions[:0]
 			i = len(req.Topics) - 1
 		}
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
+	f.items, f.fetching = items, len(items) > 0
 	return req, items, pause, starved
 }
 
-// request sends a request on the consumer's own lane; hurryLocked ends it early if interruptible.
-func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration, interruptible bool) (kmsg.Response, error) {
+// request sends a request on the consumer's own lane. The answer is valid until the next one.
+func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
 	c := f.c
 	addr, ok := c.c.meta.current().addr(f.broker)
 	if !ok {
 		return nil, ErrBrokerNotAvailable
 	}
-	ctx, cancel := context.WithCancel(c.ctx)
-	defer cancel()
-	conn, err := c.c.pool.get(ctx, addr, c.lane)
+	conn, err := c.c.pool.get(f.ctx, addr, c.lane)
 	if err != nil {
 		return nil, err
 	}
-	if err := conn.setVersion(req); err != nil {
+	if err := cmp.Or(conn.setVersion(req), f.ctx.Err()); err != nil {
 		return nil, err
 	}
-	if interruptible {
-		c.mu.Lock()
-		f.cancel = cancel
-		c.mu.Unlock()
-		defer func() {
-			c.mu.Lock()
-			f.cancel = nil
-			c.mu.Unlock()
-		}()
-	}
-	body, err := conn.roundTripBytes(ctx, req, wait+slowAfter, wait+c.c.cfg.RequestTimeout)
+	body, err := f.box.roundTrip(f.ctx, conn, req, wait+slowAfter, wait+c.c.cfg.RequestTimeout)
 	if err != nil {
-		if ctx.Err() != nil {
+		if f.ctx.Err() != nil {
 			conn.fail(context.Canceled) // its answer would hold up the next request
 		}
 		return nil, err
 	}
-	return conn.decode(req, body, true)
+	return conn.decodeIn(&f.steady, req.Key(), req.GetVersion(), body)
 }
 
 // fetch sends the request and files the answer.
 func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error {
 	c := f.c
-	resp, err := f.request(req, c.cfg.FetchWaitMax, true)
-	if err != nil {
+	resp, err := f.request(req, c.cfg.FetchWaitMax)
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if f.fetching = false; err != nil {
 		return err
 	}
 	r := resp.(*kmsg.FetchResponse)
 	if err := codeError(r.ErrorCode); err != nil {
 		return err
 	}
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	f.rushed = false
 	kick := false
 	for ti := range r.Topics {
 		t := &r.Topics[ti]

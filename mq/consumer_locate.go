@@ -69,7 +69,7 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the meanings of -1 and -2 are the protocol's
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
-	resp, err := f.request(req, 0, false)
+	resp, err := f.request(req, 0)
 	if err != nil {
 		return err
 	}
@@ -105,7 +105,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 		rp.CurrentLeaderEpoch = -1
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
-	resp, err := f.request(req, 0, false)
+	resp, err := f.request(req, 0)
 	if err != nil && !errors.Is(err, ErrVersion) {
 		return err
 	}

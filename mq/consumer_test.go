@@ -5,8 +5,10 @@ import (
 	"context"
 	"fmt"
 	"log/slog"
+	"net"
 	"slices"
 	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -576,4 +578,40 @@ func TestConsumerNamesMissingTopics(t *testing.T) {
 		require.Equal(t, 1, strings.Count(log.String(), "waiting for a topic that the cluster does not know"), log.String())
 		require.Contains(t, log.String(), "topic=later")
 	})
+}
+
+// A Seek while the fetcher connects does not wait for a long poll at the old offset.
+func TestConsumerSeekWhileItConnects(t *testing.T) {
+	bubble(t, func(t *testing.T) {
+		f := newFakeCluster(t, 1)
+		f.topic("t", 1)
+		f.fill("t", 0, 10)
+		dials := &gatedNetwork{Network: f.net.Host("client"), open: make(chan struct{})}
+		client := f.connect(func(cfg *ClientConfig) { cfg.Network = dials })
+		client.meta.want(false, "t")
+		require.NoError(t, client.meta.refresh(t.Context()))
+		dials.shut.Store(true)
+		c, err := client.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{"t", 0}: 10}})
+		require.NoError(t, err)
+		synctest.Wait()
+		require.NoError(t, c.Seek(TopicPartition{"t", 0}, 0))
+		close(dials.open)
+		began := time.Now()
+		require.Equal(t, wantValues(1), take(t, c, 1))
+		require.Zero(t, time.Since(began), "virtual time")
+	})
+}
+
+// gatedNetwork has dials wait for open once it is shut.
+type gatedNetwork struct {
+	Network
+	shut atomic.Bool
+	open chan struct{}
+}
+
+func (n *gatedNetwork) DialContext(ctx context.Context, network, addr string) (net.Conn, error) {
+	if n.shut.Load() {
+		<-n.open
+	}
+	return n.Network.DialContext(ctx, network, addr)
 }

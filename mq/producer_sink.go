@@ -11,6 +11,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // producerTopic holds a topic's partitions.
@@ -249,6 +251,7 @@ func (p *Producer) warn(msg, partition string, err error) {
 type producerSink struct {
 	p      *Producer
 	broker int32
+	req    kmsg.ProduceRequest // memory for each request
 
 	mu struct {
 		sync.Mutex
@@ -339,7 +342,8 @@ func (s *producerSink) request(ready []*producerPartition) (rest []*producerPart
 	if ok {
 		conn, err = p.c.pool.get(p.ctx, addr, produceLane)
 	}
-	req := kmsg.NewPtrProduceRequest()
+	req := &s.req
+	*req = kmsg.ProduceRequest{Topics: req.Topics[:0]}
 	var tx *Transaction
 	if p.txns != nil && err == nil {
 		if tx = p.txns.use(); tx == nil { // what was to be sent has been given up
@@ -425,14 +429,12 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 			req.Topics[n-1].Partitions = append(req.Topics[n-1].Partitions, part)
 			continue
 		}
-		t := kmsg.NewProduceRequestTopic()
-		t.Topic = pp.topic.name
 		if j := slices.IndexFunc(req.Topics, func(t kmsg.ProduceRequestTopic) bool { return t.Topic == pp.topic.name }); j >= 0 {
 			req.Topics[j].Partitions = append(req.Topics[j].Partitions, part)
 			continue
 		}
-		t.Partitions = append(t.Partitions, part)
-		req.Topics = append(req.Topics, t)
+		t := wire.Extend(&req.Topics)
+		t.Topic, t.Partitions = pp.topic.name, append(t.Partitions[:0], part)
 	}
 	return items, nil
 }
@@ -449,7 +451,11 @@ func (s *producerSink) send(conn *clientConn, req *kmsg.ProduceRequest, items []
 	for _, it := range items {
 		it.pp.encoded(it.b, it.attempt)
 	}
-	done := func(body []byte, err error) { s.answered(conn, req, items, body, err) }
+	for i := range req.Topics {
+		clear(req.Topics[i].Partitions)
+	}
+	version := req.Version
+	done := func(body []byte, err error) { s.answered(conn, version, items, body, err) }
 	if req.Acks == 0 {
 		done = nil
 		f.written = func(err error) {
@@ -470,11 +476,11 @@ func (s *producerSink) settle(items []sinkItem, r producerResult) {
 }
 
 // answered hands each batch its part of the answer. It runs on the connection's reading goroutine.
-func (s *producerSink) answered(conn *clientConn, req *kmsg.ProduceRequest, items []sinkItem, body []byte, err error) {
+func (s *producerSink) answered(conn *clientConn, version int16, items []sinkItem, body []byte, err error) {
 	var resp *kmsg.ProduceResponse
 	if err == nil {
 		var r kmsg.Response
-		if r, err = conn.decode(req, body, true); err == nil {
+		if r, err = conn.decodeIn(&conn.steady, int16(kmsg.Produce), version, body); err == nil {
 			resp = r.(*kmsg.ProduceResponse)
 		}
 	}

@@ -3,6 +3,7 @@ package mq
 import (
 	"context"
 	"slices"
+	"sync"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -49,4 +50,42 @@ func BenchmarkQueueBacklog(b *testing.B) {
 		}
 		return nil
 	}))
+}
+
+// BenchmarkFanOut sends a record and waits until each of a hundred consumers has it.
+func BenchmarkFanOut(b *testing.B) {
+	const consumers = 100
+	q, record := benchQueue(b, 8)
+	require.NoError(b, q.Send(b.Context()))
+	var got sync.WaitGroup
+	for range consumers {
+		c, err := q.c.NewConsumer(ConsumerConfig{Topics: q.topics})
+		require.NoError(b, err)
+		go func() {
+			for _, err := range c.Records(b.Context()) {
+				if err == nil {
+					got.Done()
+				}
+			}
+		}()
+	}
+	for b.Loop() {
+		got.Add(consumers)
+		require.NoError(b, q.Send(b.Context(), record))
+		got.Wait()
+	}
+}
+
+// BenchmarkQueueRequest asks a question that is stored, as its answer is.
+func BenchmarkQueueRequest(b *testing.B) {
+	q, text := benchQueue(b, 8)
+	require.NoError(b, q.Send(b.Context()))
+	ctx, fail := context.WithCancelCause(b.Context())
+	go func() {
+		fail(q.Receive(ctx, func(ctx context.Context, m *Message) error { return m.Reply(ctx, text) }))
+	}()
+	for b.Loop() {
+		_, err := q.c.Request(ctx, q.cfg.Topic, text)
+		require.NoError(b, err)
+	}
 }

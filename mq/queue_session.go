@@ -42,7 +42,10 @@ type shareSession struct {
 	expecting     time.Time // since when the broker is thought to have messages; zero if it is not
 	epoch         int32
 	fetch, ack    *shareCall
-	paused        bool // a partition has failed: no fetch until the next tick
+	// Memory for requests, which are encoded at once.
+	fetchRequest kmsg.ShareFetchRequest
+	ackRequest   kmsg.ShareAcknowledgeRequest
+	paused       bool // a partition has failed: no fetch until the next tick
 	// lazy says that the broker has no more, and every handler has work: no fetch until one is idle, or the next tick. New messages go to idle receivers
 	// meanwhile, and the next verdict finds no long poll to cut short.
 	lazy     bool
@@ -51,12 +54,13 @@ type shareSession struct {
 
 // shareCall is a request on its way.
 type shareCall struct {
-	s        *shareSession
-	conn     *clientConn
-	req      kmsg.Request
-	verdicts []verdict
-	records  int
-	sent     time.Time
+	s            *shareSession
+	conn         *clientConn
+	req          kmsg.Request // until it is encoded
+	key, version int16
+	verdicts     []verdict
+	records      int
+	sent         time.Time
 }
 
 func newShareSession(m *shareMember, broker int32) *shareSession {
@@ -164,6 +168,7 @@ func (s *shareSession) sendLocked() {
 		err := s.conn.setVersion(call.req)
 		if err == nil {
 			f := newFrame()
+			call.key, call.version = call.req.Key(), call.req.GetVersion()
 			f.b, call.s, call.conn, call.sent = appendRequest(f.b, call.req, s.conn.clientID), s, s.conn, time.Now()
 			err = s.conn.sendNow(f, pollWait+slowAfter, pollWait+s.r.q.c.cfg.RequestTimeout, call.take)
 		}
@@ -242,7 +247,7 @@ func (s *shareSession) nextEpoch() int32 {
 func (call *shareCall) take(body []byte, err error) {
 	var resp kmsg.Response
 	if err == nil {
-		resp, err = call.conn.decode(call.req, body, true)
+		resp, err = call.conn.decodeIn(&call.conn.steady, call.key, call.version, body)
 	}
 	var h haul
 	s := call.s
@@ -317,6 +322,9 @@ func (s *shareSession) answeredLocked(call *shareCall, refused partErrors, lockM
 		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts that came with the wrong one were refused too, and their locks would stay
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
+	}
+	if clear(call.verdicts); cap(s.verdicts) == 0 {
+		s.verdicts = call.verdicts[:0]
 	}
 	return err
 }

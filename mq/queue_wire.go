@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // takeVerdictsLocked returns the verdicts for one request, in the order that it wants them in.
@@ -47,29 +48,32 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 // namePartition appends a partition to a request's, unless it is the last one.
 func namePartition(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
 	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
-		*topics = append(*topics, kmsg.ShareFetchRequestTopic{TopicID: part.Topic})
+		t := wire.Extend(topics)
+		t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
 	}
 	t := &(*topics)[len(*topics)-1]
 	if n := len(t.Partitions); n == 0 || t.Partitions[n-1].Partition != part.Index {
-		t.Partitions = append(t.Partitions, kmsg.ShareFetchRequestTopicPartition{Partition: part.Index})
+		p := wire.Extend(&t.Partitions)
+		p.Partition, p.AcknowledgementBatches = part.Index, p.AcknowledgementBatches[:0]
 	}
 	return &t.Partitions[len(t.Partitions)-1]
 }
 
 func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
-	req := &kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: epoch}
+	req := &s.ackRequest
+	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
 	s.ack = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
 	acknowledgements(s.ack.verdicts, s.r.ours, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 		if t == nil || t.TopicID != part.Topic {
-			req.Topics = append(req.Topics, kmsg.ShareAcknowledgeRequestTopic{TopicID: part.Topic})
-			t, p = &req.Topics[len(req.Topics)-1], nil
+			t, p = wire.Extend(&req.Topics), nil
+			t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
 		}
 		if p == nil || p.Partition != part.Index {
-			t.Partitions = append(t.Partitions, kmsg.ShareAcknowledgeRequestTopicPartition{Partition: part.Index})
-			p = &t.Partitions[len(t.Partitions)-1]
+			p = wire.Extend(&t.Partitions)
+			p.Partition, p.AcknowledgementBatches = part.Index, p.AcknowledgementBatches[:0]
 		}
 		p.AcknowledgementBatches = append(p.AcknowledgementBatches, kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch(b))
 	})
@@ -85,9 +89,10 @@ func (s *shareSession) fetchLocked(records int, ride bool) *shareCall {
 	case !s.r.ours && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
 	}
-	req := &kmsg.ShareFetchRequest{
+	req := &s.fetchRequest
+	*req = kmsg.ShareFetchRequest{
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
-		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1,
+		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
 	if s.fetch = (&shareCall{req: req, records: records}); ride {
 		s.fetch.verdicts = s.takeVerdictsLocked()
