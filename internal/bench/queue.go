@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/nats-io/nats.go"
 	"github.com/nats-io/nats.go/jetstream"
@@ -249,7 +250,8 @@ func (b *natsBus) job(ctx context.Context, waiting int) (func() error, error) {
 	if err != nil {
 		return nil, err
 	}
-	jobs, err := c.Messages(jetstream.PullMaxMessages(jobsAhead))
+	// Now and then a pull stalls. The client then pulls again after two missed heartbeats, and one slow job leaves the median alone.
+	jobs, err := c.Messages(jetstream.PullMaxMessages(jobsAhead), jetstream.PullHeartbeat(time.Second/2), jetstream.WithMessagesErrOnMissingHeartbeat(false))
 	if err != nil {
 		return nil, err
 	}
