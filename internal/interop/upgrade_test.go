@@ -17,6 +17,7 @@ var releases = []string{
 	"d40ad9c14c2b37cf3efe7bd43e3b49e0cc7df098",
 	"3e8eee3a82367205f8085cb9321824b81e1b1f07",
 	"93ff1dd22e3cee5b9a5e3231aba22e58432642f5",
+	"9b918ced98a8ee6330100b7149ffeb2d9d33864d",
 }
 
 // build is one version's programs.
