@@ -25,7 +25,7 @@ var (
 
 // startTwoDirBrokers starts n processes of vivarium broker, each with two log.dirs and in one of three racks. One more can be started.
 func startTwoDirBrokers(t *testing.T, links string, n int) *kafkaSide {
-	zookeeper, root, ports, running := startOurs(t, 1, false).servers[0], t.TempDir(), killPorts(t, n+1), map[int32]*program{}
+	zookeeper, root, ports, running := startOurs(t, 1, false).servers[0], t.TempDir(), freePorts(t, n+1), map[int32]*program{}
 	side := &kafkaSide{stop: func(id int32) { running[id].stop(t) }, kill: func(id int32) { running[id].kill() }}
 	side.start = func(id int32) {
 		base := filepath.Join(root, fmt.Sprint(id))

@@ -41,7 +41,7 @@ func startBrokers(t *testing.T, b build, flags ...string) *brokerCluster {
 		t: t, ensemble: startMembers(t, 3, b), flags: flags,
 		kafkaTarget: &kafkaTarget{name: "processes", brokers: 3, replication: 3, lacks: map[string]string{}},
 	}
-	for i, port := range killPorts(t, c.brokers) {
+	for i, port := range freePorts(t, c.brokers) {
 		m := &brokerProcess{id: int32(i + 1), dir: t.TempDir(), addr: fmt.Sprintf("127.0.0.1:%d", port)}
 		c.members = append(c.members, m)
 		c.seeds = append(c.seeds, m.addr)

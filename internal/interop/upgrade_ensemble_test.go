@@ -33,7 +33,7 @@ type ensemble struct {
 func startMembers(t *testing.T, n int, b build) *ensemble {
 	t.Helper()
 	e := &ensemble{t: t}
-	ports := killPorts(t, 3*n)
+	ports := freePorts(t, 3*n)
 	var lines strings.Builder
 	for i := range n {
 		if n > 1 {

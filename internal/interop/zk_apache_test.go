@@ -168,16 +168,3 @@ func fourLetterWord(addr, word string) (string, error) {
 		}
 	}
 }
-
-// freePorts finds ports of loopback that are free now.
-func freePorts(t testing.TB, n int) []int {
-	t.Helper()
-	ports := make([]int, n)
-	for i := range n {
-		l, err := net.Listen("tcp", "127.0.0.1:0")
-		require.NoError(t, err)
-		defer l.Close()
-		ports[i] = l.Addr().(*net.TCPAddr).Port
-	}
-	return ports
-}

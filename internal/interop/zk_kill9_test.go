@@ -8,14 +8,12 @@ import (
 	"fmt"
 	"io"
 	"math/rand/v2"
-	"net"
 	"os"
 	"os/exec"
 	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
-	"sync/atomic"
 	"syscall"
 	"testing"
 	"time"
@@ -86,7 +84,7 @@ type killServer struct {
 
 func startKillServers(t testing.TB, n int) []*killServer {
 	t.Helper()
-	ports := killPorts(t, 3*n)
+	ports := freePorts(t, 3*n)
 	var members strings.Builder
 	for i := range n {
 		fmt.Fprintf(&members, "server.%d=127.0.0.1:%d:%d\n", i+1, ports[3*i], ports[3*i+1])
@@ -107,30 +105,6 @@ func startKillServers(t testing.TB, n int) []*killServer {
 		s.await(t)
 	}
 	return servers
-}
-
-var killPort atomic.Int32
-
-// killPorts returns ports that are free and stay so while their server is down:
-// none that the system gives to outgoing connections, none twice.
-func killPorts(t testing.TB, n int) []int {
-	t.Helper()
-	const first, last = 12_000, 32_000
-	killPort.CompareAndSwap(0, first+int32(os.Getpid())%(last-first)) // other processes' are elsewhere
-	ports := make([]int, 0, n)
-	for range last {
-		port := int(killPort.Add(1)-first)%(last-first) + first
-		l, err := net.Listen("tcp", fmt.Sprintf("127.0.0.1:%d", port))
-		if err != nil {
-			continue
-		}
-		require.NoError(t, l.Close())
-		if ports = append(ports, port); len(ports) == n {
-			return ports
-		}
-	}
-	t.Fatal("no free ports")
-	return nil
 }
 
 func (s *killServer) start(t testing.TB) {

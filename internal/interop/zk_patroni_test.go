@@ -96,7 +96,7 @@ func newDatabase(t *testing.T, name string, zookeeper []string) *database {
 	d.dir, err = os.MkdirTemp("", "patroni-") // the test's own directory is closed to other users
 	require.NoError(t, err)
 	t.Cleanup(func() { os.RemoveAll(d.dir) })
-	ports := killPorts(t, 2)
+	ports := freePorts(t, 2)
 	d.port, d.rest = ports[0], ports[1]
 	if os.Getuid() == 0 {
 		u, err := user.Lookup("postgres")
