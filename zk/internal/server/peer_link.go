@@ -3,6 +3,7 @@ package server
 import (
 	"context"
 	"errors"
+	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -56,6 +57,7 @@ type link struct {
 		connected bool
 		cards     bool // the peer takes them
 		broken    bool // the queue overflowed: start over
+		ended     bool // see watch
 		closed    bool
 		conn      net.Conn
 		at        string      // where conn was made to
@@ -268,8 +270,11 @@ func (l *link) run(ctx context.Context) {
 		conn, err := l.dial(ctx)
 		if err == nil {
 			since := time.Now()
+			var watcher sync.WaitGroup
+			watcher.Go(func() { l.watch(conn) })
 			err = l.drain(conn)
 			_ = conn.Close()
+			watcher.Wait()
 			if time.Since(since) > peerRedialMax { // else it may have been refused
 				wait, l.turn = peerRedialMin, l.turn-1
 			}
@@ -348,6 +353,16 @@ func (l *link) sendCard(c *peerCard) {
 	}
 }
 
+// watch has drain return when the peer ends the connection. Without it a link with
+// nothing to write would not dial again, and would lose its next message.
+func (l *link) watch(conn net.Conn) {
+	_, _ = io.Copy(io.Discard, conn) // the peer sends nothing after the hello
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	l.mu.ended = true
+	l.mu.cond.Broadcast()
+}
+
 // drain writes what is queued, all of it at a time, until the connection ends.
 func (l *link) drain(conn net.Conn) error {
 	for {
@@ -372,13 +387,13 @@ func (l *link) drain(conn net.Conn) error {
 func (l *link) take() (batch []outgoing, ok bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	for !l.mu.broken && !l.mu.closed && (l.mu.writing || len(l.mu.queue) == 0) {
+	for !l.mu.broken && !l.mu.ended && !l.mu.closed && (l.mu.writing || len(l.mu.queue) == 0) {
 		l.mu.cond.Wait()
 		l.mu.Unlock()
 		nowait.Gather()
 		l.mu.Lock()
 	}
-	if l.mu.broken || l.mu.closed {
+	if l.mu.broken || l.mu.ended || l.mu.closed {
 		return nil, false
 	}
 	batch, l.mu.queue, l.mu.bytes = l.mu.queue, nil, 0
@@ -440,7 +455,7 @@ func (l *link) disconnect() {
 		o.snapshot.release()
 	}
 	l.mu.queue, l.mu.bytes, l.mu.room, l.mu.connected, l.mu.conn = nil, 0, 0, false, nil
-	l.mu.direct, l.mu.writing, l.mu.full = nil, false, false
+	l.mu.direct, l.mu.writing, l.mu.full, l.mu.ended = nil, false, false, false
 }
 
 func (l *link) close() {
