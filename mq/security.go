@@ -34,12 +34,17 @@ type TLSStores struct {
 	SkipHostnameVerification bool
 	// Protocols (ssl.enabled.protocols) and CipherSuites (ssl.cipher.suites) are lists with commas, by Java's names. Empty: TLSv1.2 and TLSv1.3, with Go's suites.
 	Protocols, CipherSuites string
-	// Logger is told when the files were read again, or could not be. Nil: nothing is logged.
+	// Logger is told when the files were read again, or could not be. Nil: the log of a broker or server that uses them.
 	Logger *slog.Logger
 }
 
-// Load reads the stores and returns a configuration for Listener.TLS or ClientConfig.TLS. New connections, one a second at most, look whether the files have
-// changed, and use what they hold then; while they cannot be read, the former content stays in use. The error names the file.
+// Load reads the stores and returns a configuration for any listener or dialer of mq and zk. The error names the file.
+//
+// New connections, one a second at most, read the files again and use what they hold then. While a store is unreadable,
+// half written, or has a key that does not fit its certificate, its former content stays in use.
+//
+// The caller may change the result, or a Clone of it, before it is used: every setting takes effect, and renewal goes
+// on. Certificates and pools that the caller replaces or adds to are the caller's, and are not renewed.
 func (s TLSStores) Load() (*tls.Config, error) {
 	c, err := tlsconn.Load(tlsconn.Stores(s))
 	if err != nil {

@@ -25,7 +25,8 @@ type ClientConfig struct {
 
 	// TLS encrypts connections; its ServerName, if empty, is each server's host.
 	// With a certificate in it the client is whom that names, under the scheme
-	// x509. nil: plain.
+	// x509. If it has GetConfigForClient, that is asked for the certificates and
+	// authorities of each new connection. nil: plain.
 	TLS *tls.Config
 
 	// SessionTimeout is how long the ensemble keeps the session without hearing

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/nowait"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/internal/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -216,10 +217,9 @@ func (c *Client) dial(ctx context.Context, server string) (net.Conn, error) {
 	if err != nil || c.cfg.TLS == nil {
 		return nc, err
 	}
-	cfg := c.cfg.TLS
-	if cfg.ServerName == "" {
-		cfg = cfg.Clone()
-		cfg.ServerName, _, _ = net.SplitHostPort(server) // every one has a port
+	cfg, err := tlsrenew.Dialing(c.cfg.TLS, nc, server)
+	if err != nil {
+		return nil, errors.Join(fmt.Errorf("TLS: %w", err), nc.Close())
 	}
 	tc := tls.Client(nc, cfg)
 	if err := tc.HandshakeContext(ctx); err != nil {

@@ -51,7 +51,8 @@ type Config struct {
 	// PeerTLS encrypts connections between servers. Both sides show a certificate,
 	// which must be valid for the host of the server's address in the
 	// configuration. RootCAs, ClientCAs and Certificates (or their callbacks) are the
-	// caller's; ServerName and ClientAuth are set here.
+	// caller's; ServerName and ClientAuth are set here. A GetConfigForClient is also
+	// asked for the certificates and authorities that the server dials with.
 	PeerTLS *tls.Config
 	// PeerSecret, the same on every server, is what peers prove to each other that
 	// they know, without showing it. It authenticates; it does not encrypt.

@@ -135,7 +135,8 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 
 // ClientTLS returns what the keys ssl.* say of clients' connections to
 // secureClientPort, nil if there are none. It reads the files that they name:
-// stores in JKS, PKCS12 or PEM, whatever they are called.
+// stores in JKS, PKCS12 or PEM, whatever they are called. New connections use
+// renewed files within a second, unless the file says client.certReload=false.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 	c, err := f.machinery().ClientTLS()
 	return c, configErrorOf(err)
@@ -143,6 +144,8 @@ func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 
 // PeerTLS returns what the keys ssl.quorum.* say of connections between servers,
 // nil without sslQuorum=true. Where they say nothing the keys ssl.* do not count.
+// New connections use renewed files within a second, unless the file says
+// sslQuorumReloadCertFiles=false.
 func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 	c, err := f.machinery().PeerTLS()
 	return c, configErrorOf(err)
@@ -166,9 +169,9 @@ func (f *FileConfig) Explain(err error) error { return configErrorOf(f.machinery
 // and returns what ClientConfig.TLS wants: nil unless zookeeper.client.secure is
 // true. The keys are zookeeper.ssl.keyStore.location, which a server may demand,
 // zookeeper.ssl.trustStore.location, without which the system's authorities count,
-// zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there. The
-// error joins a *ConfigError for each wrong value; keys that mean nothing here are
-// passed over.
+// zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there,
+// and are read again when they change. The error joins a *ConfigError for each wrong
+// value; keys that mean nothing here are passed over.
 func ClientTLSFromProperties(path string) (*tls.Config, error) {
 	c, err := zoocfg.ClientTLS(path)
 	return c, configErrorOf(err)

@@ -1,6 +1,7 @@
 package testcert
 
 import (
+	"cmp"
 	"crypto/ecdsa"
 	"crypto/elliptic"
 	"crypto/rand"
@@ -17,6 +18,8 @@ import (
 type Authority struct {
 	// File has its own certificate, as PEM.
 	File string
+	// NotBefore and NotAfter are the dates of the certificates that it issues next. Zero: 1999, and a century later.
+	NotBefore, NotAfter time.Time
 
 	cert *x509.Certificate
 	key  *ecdsa.PrivateKey
@@ -48,11 +51,23 @@ func (a *Authority) Issue(name string, hosts ...string) string {
 	return path
 }
 
+// Join writes the contents of some files into the one at path, and returns path.
+func Join(path string, files ...string) string {
+	var all []byte
+	for _, file := range files {
+		data, err := os.ReadFile(file)
+		check(err)
+		all = append(all, data...)
+	}
+	check(os.WriteFile(path, all, 0o600))
+	return path
+}
+
 func (a *Authority) sign(c *x509.Certificate) (*x509.Certificate, *ecdsa.PrivateKey) {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	check(err)
-	c.NotBefore = time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC)
-	c.NotAfter = c.NotBefore.AddDate(100, 0, 0)
+	c.NotBefore = cmp.Or(a.NotBefore, time.Date(1999, 1, 1, 0, 0, 0, 0, time.UTC))
+	c.NotAfter = cmp.Or(a.NotAfter, c.NotBefore.AddDate(100, 0, 0))
 	parent, signer := a.cert, a.key
 	if parent == nil {
 		parent, signer = c, key

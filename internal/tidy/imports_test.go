@@ -52,13 +52,13 @@ var layers = map[string][]string{
 	"mq/internal/layout":     {"internal/invariant"},
 	"mq/internal/controller": {"mq/internal/kerr", "mq/internal/layout", "internal/invariant"},
 
-	"mq/console":        {"mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk"},
+	"mq/console":        {"internal/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk"},
 	"mq/internal/cable": {"zk"},
 
 	"mq/internal/acl":     {"mq/internal/layout"},
 	"mq/internal/quota":   {"mq/internal/layout"},
-	"mq/internal/sasl":    {"mq/internal/kerr", "internal/tlskeys"},
-	"mq/internal/tlsconn": {"internal/keystore", "internal/tlskeys"},
+	"mq/internal/sasl":    {"mq/internal/kerr", "internal/tlskeys", "internal/tlsrenew"},
+	"mq/internal/tlsconn": {"internal/keystore", "internal/tlskeys", "internal/tlsrenew"},
 
 	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/beat"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},

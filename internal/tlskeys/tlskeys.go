@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/keystore"
 	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 // fileBytesMax bounds a file that a setting names.
@@ -35,17 +36,16 @@ func Check(key, value string) error {
 	return err
 }
 
-// Server builds what the keys describe for a server, of which they demand more
-// than of a client. Every file named is read now. The error is an *Error.
-func (k Keys) Server() (*tls.Config, error) {
-	c, err := k.Either()
+// Server builds what the keys describe for a server, of which they demand more than of a client. Every file named is
+// read now and, if reload is set, again when it changes. The error is an *Error.
+func (k Keys) Server(reload bool) (*tls.Config, error) {
+	c, err := k.load(tlsrenew.Files{Once: !reload})
 	if err != nil {
 		return nil, err
 	}
 	if c.Certificates == nil {
 		return nil, &Error{"keyStore.location", errors.New("is missing, the server's certificate and key")}
 	}
-	c.ClientCAs = c.RootCAs
 	if c.ClientAuth, err = clientAuth(k["clientAuth"]); err != nil {
 		return nil, &Error{"clientAuth", err}
 	}
@@ -55,17 +55,53 @@ func (k Keys) Server() (*tls.Config, error) {
 	return c, nil
 }
 
-// Either builds what a connection's two ends have in common. Without a key store
-// there is no certificate.
-func (k Keys) Either() (*tls.Config, error) {
+// Client builds what the keys describe for a client. Without a key store there is no certificate. The files are read
+// now, and again when they change. The error is an *Error.
+func (k Keys) Client() (*tls.Config, error) {
+	return k.load(tlsrenew.Files{SkipHostname: strings.EqualFold(k["hostnameVerification"], "false")})
+}
+
+// load completes f with the stores that the keys name, and loads them.
+func (k Keys) load(f tlsrenew.Files) (*tls.Config, error) {
+	c, err := k.Protocols()
+	if err != nil {
+		return nil, err
+	}
+	f.Keys = store(k, "keyStore", func(data []byte, password string) (tls.Certificate, error) {
+		return Certificate(keystore.Read(data, password))
+	})
+	f.Trust = store(k, "trustStore", func(data []byte, password string) (*x509.CertPool, error) {
+		return Pool(data, func() (*keystore.Store, error) { return keystore.Read(data, password) })
+	})
+	if err := tlsrenew.Load(c, f); err != nil {
+		return nil, err
+	}
+	return c, nil
+}
+
+// store describes the key store or the trust store of the keys.
+func store[T any](k Keys, kind string, parse func(data []byte, password string) (T, error)) tlsrenew.Store[T] {
+	path := k[kind+".location"]
+	return tlsrenew.Store[T]{
+		Name: path,
+		Read: func() (tlsrenew.Raw, error) {
+			data, password, err := k.read(kind)
+			return tlsrenew.Raw{Data: string(data), Password: password}, err
+		},
+		Parse: func(raw tlsrenew.Raw) (T, error) {
+			value, err := parse([]byte(raw.Data), raw.Password)
+			if err != nil {
+				return value, &Error{kind + ".location", fmt.Errorf("%s: %w", path, err)}
+			}
+			return value, nil
+		},
+	}
+}
+
+// Protocols returns a configuration with the keys' versions and cipher suites, and without stores.
+func (k Keys) Protocols() (*tls.Config, error) {
 	c := &tls.Config{MinVersion: tls.VersionTLS12}
 	var err error
-	if c.Certificates, err = k.certificates(); err != nil {
-		return nil, err
-	}
-	if c.RootCAs, err = k.trusted(); err != nil {
-		return nil, err
-	}
 	for _, key := range []string{"enabledProtocols", "protocol"} {
 		if k[key] == "" {
 			continue
@@ -92,47 +128,20 @@ func (e *Error) Error() string { return e.Key + ": " + e.Err.Error() }
 // Unwrap returns what is wrong.
 func (e *Error) Unwrap() error { return e.Err }
 
-// certificates returns what a key store has for this side: its first key, as Java
-// takes the first one that fits.
-func (k Keys) certificates() ([]tls.Certificate, error) {
-	data, password, err := k.store("keyStore")
-	if err != nil || data == nil {
-		return nil, err
-	}
-	certs, err := Certificates(keystore.Read(data, password))
+// Certificate returns the first key of a store that was just read, with its chain, as Java takes the first that fits.
+func Certificate(s *keystore.Store, err error) (tls.Certificate, error) {
 	if err != nil {
-		return nil, &Error{"keyStore.location", fmt.Errorf("%s: %w", k["keyStore.location"], err)}
-	}
-	return certs, nil
-}
-
-// Certificates returns the first key of a store that was just read, with its chain.
-func Certificates(s *keystore.Store, err error) ([]tls.Certificate, error) {
-	if err != nil {
-		return nil, err
+		return tls.Certificate{}, err
 	}
 	if len(s.Keys) == 0 {
-		return nil, errors.New("no private key in it")
+		return tls.Certificate{}, errors.New("no private key in it")
 	}
 	key := s.Keys[0]
 	cert := tls.Certificate{PrivateKey: key.Private, Leaf: key.Chain[0]}
 	for _, c := range key.Chain {
 		cert.Certificate = append(cert.Certificate, c.Raw)
 	}
-	return []tls.Certificate{cert}, nil
-}
-
-// trusted returns the certificates of a trust store, but for those of keys.
-func (k Keys) trusted() (*x509.CertPool, error) {
-	data, password, err := k.store("trustStore")
-	if err != nil || data == nil {
-		return nil, err
-	}
-	pool, err := Pool(data, func() (*keystore.Store, error) { return keystore.Read(data, password) })
-	if err != nil {
-		return nil, &Error{"trustStore.location", fmt.Errorf("%s: %w", k["trustStore.location"], err)}
-	}
-	return pool, nil
+	return cert, nil
 }
 
 // Pool returns the trusted certificates of a store; open reads one that is not PEM.
@@ -159,9 +168,9 @@ func Pool(data []byte, open func() (*keystore.Store, error)) (*x509.CertPool, er
 
 var errNoCertificate = errors.New("no trusted certificate in it")
 
-// store reads a key store or trust store and its password; nil if none is named. The
+// read reads a key store or trust store and its password; nil if none is named. The
 // error is an *Error.
-func (k Keys) store(kind string) (data []byte, password string, err error) {
+func (k Keys) read(kind string) (data []byte, password string, err error) {
 	path := k[kind+".location"]
 	if path == "" {
 		return nil, "", nil

@@ -13,7 +13,7 @@ const stores = "../keystore/testdata/"
 
 func TestServer(t *testing.T) {
 	keys := Keys{"keyStore.location": stores + "java.p12", "keyStore.password": "changeit", "trustStore.location": stores + "java_trust.jks", "trustStore.password": "changeit"}
-	c, err := keys.Server()
+	c, err := keys.Server(true)
 	require.NoError(t, err)
 	require.Len(t, c.Certificates, 1)
 	require.Equal(t, tls.RequireAndVerifyClientCert, c.ClientAuth)
@@ -22,7 +22,7 @@ func TestServer(t *testing.T) {
 	password := filepath.Join(t.TempDir(), "password")
 	require.NoError(t, os.WriteFile(password, []byte("changeit\r\n"), 0o600))
 	keys["keyStore.password"], keys["keyStore.passwordPath"], keys["protocol"] = "other", password, "TLSv1.3"
-	c, err = keys.Server()
+	c, err = keys.Server(true)
 	require.NoError(t, err)
 	require.EqualValues(t, tls.VersionTLS13, c.MinVersion)
 }
@@ -35,7 +35,7 @@ func TestErrors(t *testing.T) {
 		"keyStore.type":       {"keyStore.location": stores + "java.p12", "keyStore.password": "changeit", "keyStore.type": "PEM"},
 		"protocol":            {"keyStore.location": stores + "java.p12", "keyStore.password": "changeit", "protocol": "SSLv3"},
 	} {
-		_, err := keys.Server()
+		_, err := keys.Server(true)
 		var wrong *Error
 		require.ErrorAs(t, err, &wrong, key)
 		require.Equal(t, key, wrong.Key)

@@ -11,6 +11,7 @@ import (
 	"regexp"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -40,8 +41,10 @@ func (h *Handler) say(ctx context.Context, address, word string) (string, error)
 	defer plain.Close()
 	defer context.AfterFunc(ctx, func() { _ = plain.Close() })()
 	conn := plain
-	if secure := h.cfg.Zookeeper.TLS.Clone(); secure != nil {
-		secure.ServerName = cmp.Or(secure.ServerName, hostOf(address))
+	if secure := h.cfg.Zookeeper.TLS; secure != nil {
+		if secure, err = tlsrenew.Dialing(secure, plain, address); err != nil {
+			return "", err
+		}
 		conn = tls.Client(plain, secure)
 	}
 	if _, err := io.WriteString(conn, word); err != nil {

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -76,6 +77,9 @@ func (r *reader) greet() error {
 		if tlsconn.Refused(err) { // else it would pass for an end of the socket, which is not logged
 			return fmt.Errorf("TLS handshake: %v", err)
 		}
+		return fmt.Errorf("TLS handshake: %w", err)
+	}
+	if err := tlsrenew.CheckClient(r.via.TLS, new(secure.ConnectionState())); err != nil {
 		return fmt.Errorf("TLS handshake: %w", err)
 	}
 	if r.login != nil {

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
@@ -116,6 +117,7 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 		return
 	}
 	s.mu.listeners[l] = struct{}{}
+	how.TLS = tlsrenew.Serving(how.TLS)
 	s.wg.Go(func() { s.accept(l, &how) })
 }
 

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
@@ -38,11 +39,33 @@ func (c *Config) credentials(listener string) (secure *tls.Config, login *sasl.L
 	return secure, login
 }
 
+// Certificate is one that a broker shows.
+type Certificate struct {
+	Use      string // listener, inter-broker or zookeeper
+	Listener string // the name of the listener, for that use
+	Expiry   time.Time
+}
+
+// Certificates returns those that the broker shows on new connections.
+func (b *Broker) Certificates() (all []Certificate) {
+	add := func(use, listener string, c *tls.Config) {
+		if end, ok := tlsrenew.Expiry(c); ok {
+			all = append(all, Certificate{use, listener, end})
+		}
+	}
+	for _, l := range b.cfg.Listeners {
+		add("listener", l.Name, l.TLS)
+	}
+	add("inter-broker", "", b.cfg.InterBrokerTLS)
+	add("zookeeper", "", b.cfg.Zookeeper.TLS)
+	return all
+}
+
 // validateSecurity checks TLS, SASL and the authorizer; defaults are filled in.
 func (c *Config) validateSecurity(v *violations) {
 	v.notNegative("MaxConnectionCreationRate", c.MaxConnectionCreationRate, "QuotaWindow", c.QuotaWindow)
 	for i, l := range c.Listeners {
-		if t := l.TLS; t != nil && !tlsconn.CanServe(t) {
+		if t := l.TLS; t != nil && !tlsrenew.CanServe(t) {
 			v.addf("Listeners[%d].TLS has no certificate", i)
 		}
 		if _, err := tlsconn.ParseRules(l.PrincipalMappingRules); err != nil {

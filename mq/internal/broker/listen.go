@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -27,7 +28,10 @@ type boundListener struct {
 // listen binds every listener.
 func (b *Broker) listen(ctx context.Context) error {
 	b.securePeers()
+	tlsrenew.LogTo(b.cfg.InterBrokerTLS, b.cfg.Logger)
+	tlsrenew.LogTo(b.cfg.Zookeeper.TLS, b.cfg.Logger)
 	for _, l := range b.cfg.Listeners {
+		tlsrenew.LogTo(l.TLS, b.cfg.Logger)
 		how, err := b.secure(ctx, &l)
 		if err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)

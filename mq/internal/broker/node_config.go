@@ -139,9 +139,6 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 		c.FS = vfs.NewMem()
 	}
 	c.FS, c.DataDir = cmp.Or(c.FS, vfs.OS), cmp.Or(c.DataDir, "node")
-	if c.TLS != nil && c.TLS.GetConfigForClient != nil && c.TLS.GetClientCertificate == nil {
-		c.TLS = renewing(c.TLS)
-	}
 
 	s := &c.Server
 	s.ID, s.Servers, s.ReconfigEnabled, s.Standalone = int64(c.ID), nil, true, false
@@ -166,19 +163,6 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	}
 	l := &b.Listeners[0]
 	l.Network, l.Address, l.Advertised, l.TLS = nil, hostPort(listen, own.kafka), hostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
-}
-
-// renewing has the server dial with the certificate that it would serve with now, as the broker does: stores are read again when their files change.
-func renewing(secure *tls.Config) *tls.Config {
-	out := secure.Clone()
-	out.GetClientCertificate = func(*tls.CertificateRequestInfo) (*tls.Certificate, error) {
-		now, err := secure.GetConfigForClient(&tls.ClientHelloInfo{})
-		if now = cmp.Or(now, secure); len(now.Certificates) == 0 {
-			return &tls.Certificate{}, err
-		}
-		return &now.Certificates[0], err
-	}
-	return out
 }
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.

@@ -46,6 +46,10 @@ var brokerColumns = []column[*brokerState]{
 	{"vivarium_compaction_removed_records_total", "Records removed by compaction.", func(s *brokerState) int64 { return s.Compaction.RecordsRemoved }},
 }
 
+var certificateColumns = []column[time.Time]{
+	{"vivarium_broker_certificate_expiry_seconds", "Time until a certificate in use expires.", func(end time.Time) int64 { return end.Unix() - time.Now().Unix() }},
+}
+
 // As in Kafka, the series without a topic is the sum.
 var trafficColumns = []column[broker.Traffic]{
 	{topicMetrics + "messagesin_total", "Records appended as a leader.", func(t broker.Traffic) int64 { return t.RecordsIn }},
@@ -90,6 +94,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		replicas    []row[*broker.ReplicaStats]
 		requests    []row[api.RequestStats]
 		connections []row[int]
+		expiries    []row[time.Time]
 	)
 	for _, b := range all {
 		s, l := &brokerState{b.Stats(), b.Health() == nil}, none
@@ -99,6 +104,13 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		states = append(states, row[*brokerState]{l, s})
 		traffic = appendRows(append(traffic, row[broker.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
 		requests, connections = appendRows(requests, l, "request", s.Requests), appendRows(connections, l, "listener", s.Connections)
+		for _, c := range b.Certificates() {
+			named := l.with("use", c.Use)
+			if c.Listener != "" {
+				named = named.with("listener", c.Listener)
+			}
+			expiries = append(expiries, row[time.Time]{named, c.Expiry})
+		}
 		for i := range s.Replicas {
 			r := &s.Replicas[i]
 			replicas = append(replicas, row[*broker.ReplicaStats]{l.partition(r.Topic, r.Partition), r})
@@ -110,6 +122,9 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		p.float(s.labels, s.of.Compaction.Time.Seconds())
 	}
 	counts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
+	if len(expiries) > 0 {
+		table(p, expiries, certificateColumns)
+	}
 	p.requests(requests)
 	table(p, traffic, trafficColumns)
 	table(p, replicas, replicaColumns)

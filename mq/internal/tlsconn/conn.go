@@ -8,6 +8,8 @@ import (
 	"fmt"
 	"net"
 	"sync"
+
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 const (
@@ -25,17 +27,16 @@ type Conn struct {
 	socket socket
 }
 
-// Server returns the server's end of a connection, before its handshake.
+// Server returns the server's end of a connection, before its handshake. cfg is a result of tlsrenew.Serving.
 func Server(nc net.Conn, cfg *tls.Config) *Conn {
 	c := &Conn{socket: socket{Conn: nc}}
 	c.Conn = tls.Server(&c.socket, cfg)
 	return c
 }
 
-// Client does the handshake with the server at addr, and closes nc if it fails. A configuration with GetConfigForClient is asked for its certificates and
-// authorities, as a server would ask it.
+// Client does the handshake with the server at addr, and closes nc if it fails.
 func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Conn, error) {
-	cfg, err := forDialing(nc, addr, cfg)
+	cfg, err := tlsrenew.Dialing(cfg, nc, addr)
 	c := &Conn{socket: socket{Conn: nc}}
 	if err == nil {
 		c.Conn = tls.Client(&c.socket, cfg)
@@ -46,24 +47,6 @@ func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Co
 		return nil, fmt.Errorf("TLS handshake with %s: %w", addr, err)
 	}
 	return c, nil
-}
-
-func forDialing(nc net.Conn, addr string, cfg *tls.Config) (*tls.Config, error) {
-	cfg = cfg.Clone()
-	if cfg.ServerName == "" {
-		cfg.ServerName, _, _ = net.SplitHostPort(addr)
-	}
-	if cfg.GetConfigForClient == nil {
-		return cfg, nil
-	}
-	now, err := cfg.GetConfigForClient(&tls.ClientHelloInfo{ServerName: cfg.ServerName, Conn: nc})
-	if now != nil && len(now.Certificates) > 0 {
-		cfg.Certificates = now.Certificates
-	}
-	if now != nil && now.RootCAs != nil {
-		cfg.RootCAs = now.RootCAs
-	}
-	return cfg, err
 }
 
 // Refused says that one end has refused the other's certificate or settings, so that another attempt would end the same way.

@@ -1,3 +1,3 @@
-// Package tlsconn is TLS as brokers and clients need it: stores that are read again when they change (stores.go), connections that move large
+// Package tlsconn is TLS as brokers and clients need it: Kafka's key stores and trust stores (stores.go), connections that move large
 // messages in few system calls (conn.go), and the rules that make a user of a certificate's subject (rules.go).
 package tlsconn

@@ -10,11 +10,10 @@ import (
 	"regexp"
 	"slices"
 	"strings"
-	"sync/atomic"
-	"time"
 
 	"github.com/vivarium-go/vivarium/internal/keystore"
 	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 // Stores is mq.TLSStores, where every field is documented.
@@ -31,59 +30,24 @@ type Stores struct {
 	Logger                        *slog.Logger
 }
 
-// lookInterval is the least time between two looks at the files.
-const lookInterval = time.Second
-
-// content is what the stores hold, as bytes. Times of modification would miss a file that was moved into place.
-type content struct{ keys, trust string }
-
-// loaded is what the stores hold.
-type loaded struct {
-	certs []tls.Certificate
-	pool  *x509.CertPool
-}
-
-// watched are stores that are read again. It has no goroutine: a handshake does the looking, and others do not wait for it.
-type watched struct {
-	Stores
-	now atomic.Pointer[loaded]
-
-	// The handshake that sets looking owns the fields below.
-	looking atomic.Bool
-	looked  time.Time
-	seen    content
-}
-
 // Load is mq.TLSStores.Load.
 func Load(s Stores) (*tls.Config, error) {
 	if err := s.check(); err != nil {
 		return nil, err
 	}
-	c, err := tlskeys.Keys{"enabledProtocols": safeProtocols(s.Protocols), "ciphersuites": s.CipherSuites}.Either()
+	c, err := tlskeys.Keys{"enabledProtocols": safeProtocols(s.Protocols), "ciphersuites": s.CipherSuites}.Protocols()
 	if err != nil {
 		return nil, errors.Unwrap(err)
 	}
-	w := &watched{Stores: s, looked: time.Now()}
-	if w.seen, err = s.read(); err != nil {
-		return nil, err
-	}
-	first, err := s.parse(w.seen)
+	c.ClientAuth = s.ClientAuth
+	err = tlsrenew.Load(c, tlsrenew.Files{
+		Keys:         tlsrenew.Store[tls.Certificate]{Name: s.KeyStore, Read: s.readKeys, Parse: s.parseKeys},
+		Trust:        tlsrenew.Store[*x509.CertPool]{Name: s.TrustStore, Read: s.readTrust, Parse: s.parseTrust},
+		SkipHostname: s.SkipHostnameVerification,
+		Logger:       s.Logger,
+	})
 	if err != nil {
 		return nil, err
-	}
-	w.now.Store(first)
-	c.Certificates, c.RootCAs, c.ClientCAs, c.ClientAuth = first.certs, first.pool, first.pool, s.ClientAuth
-	c.SessionTicketsDisabled = true // a ticket would outlive the trust that it was given in
-	c.GetConfigForClient = func(*tls.ClientHelloInfo) (*tls.Config, error) {
-		now, fresh := w.current(), c.Clone()
-		fresh.Certificates, fresh.RootCAs, fresh.ClientCAs = now.certs, now.pool, now.pool
-		if s.SkipHostnameVerification {
-			fresh.VerifyPeerCertificate = nil // it is for dialing
-		}
-		return fresh, nil
-	}
-	if s.SkipHostnameVerification {
-		c.InsecureSkipVerify, c.VerifyPeerCertificate = true, w.verifyChain
 	}
 	return c, nil
 }
@@ -115,99 +79,52 @@ func safeProtocols(list string) string {
 // pemMark is the line that begins or ends a block of PEM.
 var pemMark = regexp.MustCompile(`\s*(-----(BEGIN|END) [A-Z0-9 ]+-----)\s*`)
 
-// read returns what the files hold now.
-func (s *Stores) read() (content, error) {
-	var errs []error
-	file := func(path string) string {
-		if path == "" {
-			return ""
-		}
-		data, err := tlskeys.ReadFile(path)
-		if err == nil && len(data) == 0 {
-			err = fmt.Errorf("%s is empty", path)
-		}
-		errs = append(errs, err)
-		return string(data)
+// readStore returns a store that is given as a file or as text; "" if it is given as neither.
+func readStore(path, text string) (string, error) {
+	if path == "" {
+		return pemMark.ReplaceAllString(text, "\n$1\n"), nil
 	}
-	c := content{
-		keys:  file(s.KeyStore) + pemMark.ReplaceAllString(s.KeyStorePEM, "\n$1\n"),
-		trust: file(s.TrustStore) + pemMark.ReplaceAllString(s.TrustStorePEM, "\n$1\n"),
+	data, err := tlskeys.ReadFile(path)
+	if err == nil && len(data) == 0 {
+		err = fmt.Errorf("%s is empty", path)
 	}
-	if s.KeyFile != "" {
-		c.keys += "\n" + file(s.KeyFile)
-	}
-	return c, errors.Join(errs...)
+	return string(data), err
 }
 
-func (s *Stores) parse(c content) (l *loaded, err error) {
-	l = &loaded{certs: []tls.Certificate{}}
-	if c.keys != "" {
-		l.certs, err = tlskeys.Certificates(keystore.ReadWith([]byte(c.keys), s.KeyStorePassword, cmp.Or(s.KeyPassword, s.KeyStorePassword)))
-		if err != nil {
-			return nil, fmt.Errorf("key store %s: %w", cmp.Or(s.KeyStore, s.KeyFile, "given as text"), err)
-		}
+func (s *Stores) readKeys() (tlsrenew.Raw, error) {
+	data, err := readStore(s.KeyStore, s.KeyStorePEM)
+	if err == nil && s.KeyFile != "" {
+		var key string
+		key, err = readStore(s.KeyFile, "")
+		data += "\n" + key
 	}
-	if data := []byte(c.trust); len(data) > 0 {
-		keyPassword := s.TrustStorePassword
-		if c.trust == c.keys {
+	return tlsrenew.Raw{Data: data, Password: s.KeyStorePassword}, err
+}
+
+func (s *Stores) readTrust() (tlsrenew.Raw, error) {
+	data, err := readStore(s.TrustStore, s.TrustStorePEM)
+	return tlsrenew.Raw{Data: data, Password: s.TrustStorePassword}, err
+}
+
+func (s *Stores) parseKeys(raw tlsrenew.Raw) (tls.Certificate, error) {
+	cert, err := tlskeys.Certificate(keystore.ReadWith([]byte(raw.Data), raw.Password, cmp.Or(s.KeyPassword, raw.Password)))
+	if err != nil {
+		return cert, fmt.Errorf("key store %s: %w", cmp.Or(s.KeyStore, s.KeyFile, "given as text"), err)
+	}
+	return cert, nil
+}
+
+func (s *Stores) parseTrust(raw tlsrenew.Raw) (*x509.CertPool, error) {
+	data := []byte(raw.Data)
+	pool, err := tlskeys.Pool(data, func() (*keystore.Store, error) {
+		keyPassword := raw.Password
+		if keys, err := s.readKeys(); err == nil && keys.Data == raw.Data { // one store serves as both
 			keyPassword = cmp.Or(s.KeyPassword, s.KeyStorePassword)
 		}
-		l.pool, err = tlskeys.Pool(data, func() (*keystore.Store, error) { return keystore.ReadWith(data, s.TrustStorePassword, keyPassword) })
-		if err != nil {
-			return nil, fmt.Errorf("trust store %s: %w", cmp.Or(s.TrustStore, "given as text"), err)
-		}
-	}
-	return l, nil
-}
-
-// current returns what the stores hold, after a look at the files if one is due.
-func (w *watched) current() *loaded {
-	if w.looking.CompareAndSwap(false, true) {
-		if time.Since(w.looked) >= lookInterval {
-			w.look()
-			w.looked = time.Now()
-		}
-		w.looking.Store(false)
-	}
-	return w.now.Load()
-}
-
-func (w *watched) look() {
-	c, err := w.read()
-	if c == w.seen {
-		return
-	}
-	w.seen = c
-	var next *loaded
-	if err == nil {
-		next, err = w.parse(c)
-	}
-	log := cmp.Or(w.Logger, slog.New(slog.DiscardHandler))
+		return keystore.ReadWith(data, raw.Password, keyPassword)
+	})
 	if err != nil {
-		log.Warn("TLS stores have changed and cannot be read: the former ones stay in use", "err", err)
-		return
+		return nil, fmt.Errorf("trust store %s: %w", cmp.Or(s.TrustStore, "given as text"), err)
 	}
-	w.now.Store(next)
-	log.Info("TLS stores were read again", "key store", w.KeyStore, "trust store", w.TrustStore)
-}
-
-// verifyChain verifies a server's certificate as crypto/tls does, but for the host that it names.
-func (w *watched) verifyChain(raw [][]byte, _ [][]*x509.Certificate) error {
-	chain, err := x509.ParseCertificates(slices.Concat(raw...))
-	if err != nil || len(chain) == 0 {
-		return cmp.Or(err, errors.New("the server has shown no certificate"))
-	}
-	opts := x509.VerifyOptions{Roots: w.current().pool, Intermediates: x509.NewCertPool()}
-	for _, c := range chain[1:] {
-		opts.Intermediates.AddCert(c)
-	}
-	if _, err := chain[0].Verify(opts); err != nil {
-		return &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err}
-	}
-	return nil
-}
-
-// CanServe says that a configuration has a certificate, or a function that may give one. That of stores without a key gives none; Load marks them by an empty list.
-func CanServe(c *tls.Config) bool {
-	return len(c.Certificates) > 0 || c.GetCertificate != nil || c.GetConfigForClient != nil && c.Certificates == nil
+	return pool, nil
 }

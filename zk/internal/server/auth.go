@@ -15,6 +15,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -125,7 +126,7 @@ func ValidateSASL(user, password string) error {
 func validateTLS(t *tls.Config) error {
 	switch {
 	case t == nil:
-	case len(t.Certificates) == 0 && t.GetCertificate == nil && t.GetConfigForClient == nil:
+	case !tlsrenew.CanServe(t):
 		return errors.New("TLS without a certificate")
 	case t.MinVersion != 0 && t.MinVersion < tls.VersionTLS12:
 		return fmt.Errorf("%s is too old: TLS 1.2 at least", tls.VersionName(t.MinVersion))

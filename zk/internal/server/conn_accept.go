@@ -10,6 +10,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
@@ -21,6 +22,7 @@ const (
 
 // acceptClients is a goroutine for each client listener.
 func (s *Server) acceptClients(l net.Listener, at Endpoint) {
+	at.TLS = tlsrenew.Serving(at.TLS)
 	for {
 		nc, err := l.Accept()
 		if err != nil {

@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
@@ -37,11 +38,15 @@ func (c *conn) startTLS(cfg *tls.Config) error {
 		return nil
 	}
 	t := tls.Server(c.net, cfg)
-	if err := t.HandshakeContext(c.ctx); err != nil {
+	err := t.HandshakeContext(c.ctx)
+	state := t.ConnectionState()
+	if err == nil {
+		err = tlsrenew.CheckClient(cfg, &state)
+	}
+	if err != nil {
 		c.s.stats.handshakes.Add(1)
 		return fmt.Errorf("TLS: %w", err)
 	}
-	state := t.ConnectionState()
 	c.net, c.tls = t, &state
 	if len(state.VerifiedChains) == 0 {
 		return nil

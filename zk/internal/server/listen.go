@@ -8,6 +8,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 // moveRetryPause is the time between tries to listen at an address that the
@@ -70,7 +72,9 @@ func (s *Server) addresses() addresses {
 
 // listen begins where the server was told to at its start.
 func (s *Server) listen(ctx context.Context) error {
+	tlsrenew.LogTo(s.cfg.PeerTLS, s.log)
 	for i := range s.cfg.Clients {
+		tlsrenew.LogTo(s.cfg.Clients[i].TLS, s.log)
 		l, err := s.listenClients(ctx, i, s.cfg.Clients[i].Address)
 		if err != nil {
 			return err

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"crypto/tls"
 	"fmt"
 	"math"
 	"net/http"
@@ -11,6 +12,9 @@ import (
 	"slices"
 	"strconv"
 	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 // metricValues are the gauges and counters that mean something here.
@@ -231,8 +235,25 @@ func (s *Server) MetricsHandler() http.Handler {
 		}
 		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
 		st := s.Stats()
-		_, _ = w.Write(appendProcess(appendPrometheus(nil, &st))) // who went away does not read it
+		_, _ = w.Write(appendProcess(s.appendCertificates(appendPrometheus(nil, &st)))) // who went away does not read it
 	})
+}
+
+// appendCertificates adds the time until the certificate of each port with TLS expires. ZooKeeper has no such metric.
+func (s *Server) appendCertificates(b []byte) []byte {
+	const name = "vivarium_zookeeper_certificate_expiry_seconds"
+	header := "# HELP " + name + " Time until a certificate in use expires.\n# TYPE " + name + " gauge\n"
+	add := func(labels string, c *tls.Config) {
+		if end, ok := tlsrenew.Expiry(c); ok {
+			b = fmt.Appendf(b, "%s%s{%s} %d\n", header, name, labels, end.Unix()-time.Now().Unix())
+			header = ""
+		}
+	}
+	for i, e := range s.cfg.Clients {
+		add(fmt.Sprintf(`use="client",endpoint="%d"`, i), e.TLS)
+	}
+	add(`use="quorum"`, s.cfg.PeerTLS)
+	return b
 }
 
 func appendPrometheus(b []byte, s *Stats) []byte {

@@ -14,6 +14,7 @@ import (
 	"os"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -122,6 +123,9 @@ func (s *Server) sayHello(ctx context.Context, conn net.Conn, to zab.ServerID, a
 			return nil, nil, err
 		}
 		cfg.ServerName = host
+		if cfg, err = tlsrenew.Dialing(cfg, conn, address); err != nil {
+			return nil, nil, err
+		}
 		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
 		t := tls.Client(conn, cfg)
 		if err := t.HandshakeContext(ctx); err != nil {
@@ -191,9 +195,12 @@ func (s *Server) hearHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, er
 		cfg := s.cfg.PeerTLS.Clone()
 		cfg.ClientAuth = tls.RequireAndVerifyClientCert
 		cfg.MinVersion = max(cfg.MinVersion, tls.VersionTLS12)
-		shown = tls.Server(conn, cfg)
+		shown = tls.Server(conn, tlsrenew.Serving(cfg))
 		if err := shown.HandshakeContext(s.ctx); err != nil {
 			return nil, 0, nil, err
+		}
+		if err := tlsrenew.CheckClient(cfg, new(shown.ConnectionState())); err != nil {
+			return nil, 0, nil, fmt.Errorf("%w: %w", errPeerRefused, err)
 		}
 		conn = shown
 	}

@@ -54,8 +54,11 @@ type FileConfig struct {
 
 	tls, peerTLS tlskeys.Keys
 	sslQuorum    bool
-	sasl         saslConfig
-	ensemble     struct {
+	// reloadClientTLS and reloadPeerTLS are true unless the file says false.
+	reloadClientTLS, reloadPeerTLS bool
+
+	sasl     saslConfig
+	ensemble struct {
 		asks  bool // there is an EnsembleAuthenticationProvider
 		names string
 	}
@@ -134,7 +137,7 @@ func (f *FileConfig) MembersFile() string { return cmp.Or(f.DynamicConfigFile, f
 
 func newFileConfig(file string) *FileConfig {
 	return &FileConfig{
-		File: file, Properties: make(map[string]string),
+		File: file, Properties: make(map[string]string), reloadClientTLS: true, reloadPeerTLS: true,
 		lines: make(map[string]int), files: make(map[string]string), groups: make(map[string]string),
 	}
 }

@@ -96,6 +96,9 @@ var configKeys = map[string]configKey{
 	"portUnification":        forbidden("true", "one port is either with TLS or without"),
 	"client.portUnification": forbidden("true", "one port is either with TLS or without"),
 
+	"sslQuorumReloadCertFiles": boolKey(func(f *FileConfig) *bool { return &f.reloadPeerTLS }),
+	"client.certReload":        boolKey(func(f *FileConfig) *bool { return &f.reloadClientTLS }),
+
 	// What would make a server less strict than its operator believes is an error.
 	"quorum.auth.enableSasl":         forbidden("true", noPeerSASL),
 	"quorum.auth.serverRequireSasl":  forbidden("true", noPeerSASL),
@@ -108,7 +111,7 @@ var configKeys = map[string]configKey{
 	"connectToLearnerMasterLimit": checkedInt, "clientPortListenBacklog": checkedInt, "observerMasterPort": checkedInt,
 	"syncEnabled": checkedBool, "cnxTimeout": checkedInt, "electionPortBindRetry": checkedInt, "commitLogCount": checkedInt,
 	"preAllocSize": checkedInt, "fsync.warningthresholdms": checkedInt, "maxResponseCacheSize": checkedInt,
-	"multiAddress.enabled": checkedBool, "sslQuorumReloadCertFiles": checkedBool, "digest.enabled": checkedBool,
+	"multiAddress.enabled": checkedBool, "digest.enabled": checkedBool,
 	"flushDelay": checkedInt, "maxBatchSize": checkedInt, "jvm.pause.monitor": checkedBool, "admin.idleTimeout": checkedInt,
 	"metricsProvider.exportJvmInfo": checkedBool, "leaderServes": oneOfKey("yes", "no"),
 }

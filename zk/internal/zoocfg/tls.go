@@ -42,7 +42,9 @@ func (f *FileConfig) takeTLS(key, value string) error {
 // ClientTLS returns what the keys ssl.* say of clients' connections to
 // secureClientPort, nil if there are none. It reads the files that they name:
 // stores in JKS, PKCS12 or PEM, whatever they are called.
-func (f *FileConfig) ClientTLS() (*tls.Config, error) { return f.buildTLS(f.tls, "ssl.") }
+func (f *FileConfig) ClientTLS() (*tls.Config, error) {
+	return f.buildTLS(f.tls, "ssl.", f.reloadClientTLS)
+}
 
 // PeerTLS returns what the keys ssl.quorum.* say of connections between servers,
 // nil without sslQuorum=true. Where they say nothing the keys ssl.* do not count.
@@ -50,14 +52,14 @@ func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 	if !f.sslQuorum {
 		return nil, nil
 	}
-	return f.buildTLS(f.peerTLS, "ssl.quorum.")
+	return f.buildTLS(f.peerTLS, "ssl.quorum.", f.reloadPeerTLS)
 }
 
-func (f *FileConfig) buildTLS(keys tlskeys.Keys, prefix string) (*tls.Config, error) {
+func (f *FileConfig) buildTLS(keys tlskeys.Keys, prefix string, reload bool) (*tls.Config, error) {
 	if keys == nil && prefix == "ssl." {
 		return nil, nil
 	}
-	c, err := keys.Server()
+	c, err := keys.Server(reload)
 	return c, f.wrongTLS(prefix, err)
 }
 

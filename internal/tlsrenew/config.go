@@ -1,0 +1,157 @@
+package tlsrenew
+
+import (
+	"crypto/tls"
+	"crypto/x509"
+	"log/slog"
+	"reflect"
+	"slices"
+	"time"
+)
+
+// origin marks a configuration as loaded, and says which of its values came from the files.
+type origin struct {
+	*source
+	first *content
+	pool  *x509.CertPool // the copy of first.pool that the caller has, and may add to
+}
+
+// originKey is where a configuration keeps its origin. tls.Config has no field for a caller's data, so the origin
+// travels in NameToCertificate, which Clone copies and which, being deprecated, callers do not replace. crypto/tls
+// looks names up in lower case and never finds this one.
+const originKey = "ORIGIN"
+
+// originOf returns nil for a configuration that is neither filled by Load nor a copy of such a one.
+func originOf(c *tls.Config) *origin {
+	//lint:ignore SA1019 see originKey
+	if holder := c.NameToCertificate[originKey]; holder != nil {
+		o, _ := holder.PrivateKey.(*origin)
+		return o
+	}
+	return nil
+}
+
+// Load reads the files and sets c's Certificates, RootCAs and ClientCAs. The errors are those of the stores' functions.
+func Load(c *tls.Config, f Files) error {
+	s := &source{Files: f, loaded: c}
+	s.mu.checked = time.Now()
+	if err := s.keys.first(f.Keys); err != nil {
+		return err
+	}
+	if err := s.trust.first(f.Trust); err != nil {
+		return err
+	}
+	o := &origin{source: s, first: &content{cert: s.keys.value, pool: s.trust.value}}
+	s.now.Store(o.first)
+	if o.first.cert.Leaf != nil {
+		c.Certificates = []tls.Certificate{o.first.cert}
+	}
+	if o.first.pool != nil {
+		o.pool = o.first.pool.Clone()
+	}
+	c.RootCAs, c.ClientCAs = o.pool, o.pool
+	c.SessionTicketsDisabled = true // a ticket would outlive the trust that it was given in
+	c.GetConfigForClient = s.configForClient
+	//lint:ignore SA1019 see originKey
+	c.NameToCertificate = map[string]*tls.Certificate{originKey: {PrivateKey: o}}
+	if f.SkipHostname {
+		// These serve dialers of other libraries; Dialing replaces them. Either one is enough, so the caller may set the other.
+		c.InsecureSkipVerify, c.VerifyPeerCertificate, c.VerifyConnection = true, s.verifyPeer, s.verifyConnection
+	}
+	return nil
+}
+
+// LogTo gives a logger to a configuration that was loaded without one. c may be nil.
+func LogTo(c *tls.Config, log *slog.Logger) {
+	if c != nil && originOf(c) != nil {
+		originOf(c).fallbackLog.Store(log)
+	}
+}
+
+// renewed returns a copy of c in which the values that came from files are what the files hold now.
+func renewed(c *tls.Config) *tls.Config {
+	c = c.Clone()
+	o := originOf(c)
+	if o == nil {
+		return c
+	}
+	now := o.current()
+	if now.cert.Leaf != o.first.cert.Leaf {
+		c.Certificates = slices.Clone(c.Certificates)
+		for i := range c.Certificates {
+			if c.Certificates[i].Leaf == o.first.cert.Leaf {
+				c.Certificates[i] = now.cert
+			}
+		}
+	}
+	if now.pool != o.first.pool && o.pool.Equal(o.first.pool) {
+		for _, pool := range []**x509.CertPool{&c.RootCAs, &c.ClientCAs} {
+			if *pool == o.pool {
+				*pool = now.pool
+			}
+		}
+	}
+	return c
+}
+
+// configForClient is GetConfigForClient of a loaded configuration and of its copies. Its result replaces the whole
+// configuration of a handshake, so it has to start from the copy that is in use.
+func (s *source) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+	asking, known := askingConfig(hello)
+	if !known {
+		return nil, nil // the handshake keeps its configuration, which Serving renews
+	}
+	if asking == nil || originOf(asking) == nil || originOf(asking).source != s {
+		asking = s.loaded // an unrelated configuration delegates to this one
+	}
+	return renewed(asking), nil
+}
+
+// askingConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made up.
+//
+// crypto/tls has no accessor for it, so the field is read by reflection. This is what lets a server of another library,
+// such as net/http's, have both a clone's settings and renewed files. Should the field go, known is false: such a
+// server then keeps its settings and loses renewal, and TestOtherServersKeepSettingsAndRenew fails.
+func askingConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
+	if hello == nil {
+		return nil, true
+	}
+	if d, ok := hello.Conn.(dialedConn); ok {
+		return d.config, true
+	}
+	field := reflect.ValueOf(hello).Elem().FieldByName("config")
+	if !field.IsValid() || field.Type() != reflect.TypeFor[*tls.Config]() {
+		return nil, false
+	}
+	return (*tls.Config)(field.UnsafePointer()), true
+}
+
+// sameMethod reports whether two method values are of one method, whatever their receivers.
+func sameMethod[F any](a, b F) bool {
+	return reflect.ValueOf(a).Pointer() == reflect.ValueOf(b).Pointer()
+}
+
+// CanServe reports whether c has a certificate, or a function of the caller that may give one.
+func CanServe(c *tls.Config) bool {
+	if len(c.Certificates) > 0 || c.GetCertificate != nil {
+		return true
+	}
+	o := originOf(c)
+	return c.GetConfigForClient != nil && (o == nil || !sameMethod(c.GetConfigForClient, o.configForClient))
+}
+
+// Expiry returns when the first of the certificates ends that c shows to a new connection, intermediates included.
+// It returns false if c is nil or has no Certificates.
+func Expiry(c *tls.Config) (end time.Time, ok bool) {
+	if c == nil {
+		return end, false
+	}
+	for _, chain := range renewed(c).Certificates {
+		for _, der := range chain.Certificate {
+			if cert, err := x509.ParseCertificate(der); err == nil && (!ok || cert.NotAfter.Before(end)) {
+				end, ok = cert.NotAfter, true
+			}
+		}
+	}
+	return end, ok
+}

@@ -1,0 +1,187 @@
+package tlsrenew
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"encoding/pem"
+	"errors"
+	"fmt"
+	"log/slog"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"time"
+)
+
+// checkInterval is the least time between two reads of the files, and the longest that a connection waits for the read
+// of another connection.
+const checkInterval = time.Second
+
+// Raw is a store before parsing. Changes are found by comparing Raw values, because modification times miss a file
+// that was moved into place.
+type Raw struct{ Data, Password string }
+
+// Store says how to read a key store or a trust store.
+type Store[T any] struct {
+	// Name is the store's file, for the log.
+	Name string
+	// Read returns what the files hold now. Empty Data without an error means that no store is configured.
+	Read  func() (Raw, error)
+	Parse func(Raw) (T, error)
+}
+
+// Files are the stores of one party.
+type Files struct {
+	Keys  Store[tls.Certificate]
+	Trust Store[*x509.CertPool]
+	// Once reads the files at Load only.
+	Once bool
+	// SkipHostname has dialers accept a trusted certificate whatever host it names.
+	SkipHostname bool
+	// Logger is told of renewals and of files that are refused. Nil: see LogTo.
+	Logger *slog.Logger
+}
+
+// content is one version of both stores. It is immutable.
+type content struct {
+	cert tls.Certificate // Leaf is nil without a key store
+	pool *x509.CertPool  // nil without a trust store
+}
+
+// source follows the files of one call of Load.
+type source struct {
+	Files
+	loaded      *tls.Config // what Load has filled
+	now         atomic.Pointer[content]
+	fallbackLog atomic.Pointer[slog.Logger]
+
+	mu struct {
+		sync.Mutex
+		checked  time.Time     // when the last check began
+		checking chan struct{} // closed when the running check ends; nil if none runs
+	}
+
+	// The connection that has set mu.checking owns these.
+	keys  tracked[tls.Certificate]
+	trust tracked[*x509.CertPool]
+}
+
+// tracked is what the last read of a store has found.
+type tracked[T any] struct {
+	raw     Raw
+	value   T
+	err     error  // why raw has no value
+	pending bool   // raw is not in use
+	logged  string // the last refusal that was logged
+}
+
+// first reads a store for the first time.
+func (t *tracked[T]) first(s Store[T]) (err error) {
+	if t.raw, err = s.Read(); err == nil && t.raw.Data != "" {
+		t.value, err = s.Parse(t.raw)
+	}
+	return err
+}
+
+// renew reads a store again. If it holds a new value that is complete and passes accept, renew stores that in inUse.
+func (t *tracked[T]) renew(s Store[T], inUse *T, accept func(T) error, log *slog.Logger) {
+	raw, err := s.Read()
+	if err == nil && raw != t.raw {
+		t.raw, t.pending, t.logged = raw, true, ""
+		if t.err = checkComplete(raw.Data); t.err == nil {
+			t.value, t.err = s.Parse(raw)
+		}
+	}
+	if err == nil && t.pending {
+		if err = t.err; err == nil {
+			err = accept(t.value)
+		}
+	}
+	switch {
+	case err == nil && t.pending:
+		*inUse, t.pending, t.logged = t.value, false, ""
+		log.Info("TLS store was read again", "store", s.Name)
+	case err == nil:
+		t.logged = ""
+	case err.Error() != t.logged:
+		t.logged = err.Error()
+		log.Warn("TLS store has changed and cannot be used: the former content stays in use", "store", s.Name, "err", err)
+	}
+}
+
+// checkComplete refuses PEM with a block that is cut or damaged. Parsers skip such a block, and would return a chain
+// without its intermediate or a bundle without its last authority. JKS and PKCS12 have lengths and checksums.
+func checkComplete(data string) error {
+	if data == "" {
+		return errors.New("the file is empty")
+	}
+	blocks, rest := 0, []byte(data)
+	for {
+		block, after := pem.Decode(rest)
+		if block == nil {
+			break
+		}
+		blocks, rest = blocks+1, after
+	}
+	if blocks > 0 && (strings.Count(data, "-----BEGIN ") > blocks || strings.Contains("\n"+string(rest), "\n-")) {
+		return errors.New("a PEM block is incomplete")
+	}
+	return nil
+}
+
+// checkValidity returns an error if peers would refuse the certificate for its dates.
+func checkValidity(leaf *x509.Certificate, now time.Time) error {
+	if now.Before(leaf.NotBefore) || now.After(leaf.NotAfter) {
+		return fmt.Errorf("the certificate is valid only from %s to %s", leaf.NotBefore.Format(time.RFC3339), leaf.NotAfter.Format(time.RFC3339))
+	}
+	return nil
+}
+
+// current returns what the stores hold, after a check of the files if one is due. Connections wait for a running
+// check, since the former certificate may have expired in a quiet period, but not for a file system that hangs.
+func (s *source) current() *content {
+	if s.Once {
+		return s.now.Load()
+	}
+	s.mu.Lock()
+	done, age := s.mu.checking, time.Since(s.mu.checked)
+	due := done == nil && age >= checkInterval
+	if due {
+		done = make(chan struct{})
+		s.mu.checking, s.mu.checked = done, time.Now()
+	}
+	s.mu.Unlock()
+	switch {
+	case due:
+		s.check()
+		s.mu.Lock()
+		s.mu.checking = nil
+		s.mu.Unlock()
+		close(done)
+	case done != nil:
+		select {
+		case <-done:
+		case <-time.After(checkInterval - age):
+		}
+	}
+	return s.now.Load()
+}
+
+// check renews each store by itself, so that a broken key file does not keep a withdrawn authority trusted.
+func (s *source) check() {
+	log := cmp.Or(s.Logger, s.fallbackLog.Load(), slog.New(slog.DiscardHandler))
+	next := *s.now.Load()
+	if former := next.cert.Leaf; former != nil {
+		s.keys.renew(s.Keys, &next.cert, func(c tls.Certificate) error {
+			if checkValidity(former, time.Now()) != nil {
+				return nil // nothing to lose
+			}
+			return checkValidity(c.Leaf, time.Now())
+		}, log)
+	}
+	if next.pool != nil {
+		s.trust.renew(s.Trust, &next.pool, func(*x509.CertPool) error { return nil }, log)
+	}
+	s.now.Store(&next)
+}

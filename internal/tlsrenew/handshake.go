@@ -1,0 +1,132 @@
+package tlsrenew
+
+import (
+	"cmp"
+	"crypto/tls"
+	"crypto/x509"
+	"errors"
+	"net"
+	"slices"
+	"time"
+)
+
+// Serving returns what a listener with the configuration c passes to tls.Server; nil for nil. Each handshake has c's
+// settings and the files' current content. If c requires a verified certificate, a GetConfigForClient cannot lift that.
+func Serving(c *tls.Config) *tls.Config {
+	if c == nil || c.GetConfigForClient == nil && originOf(c) == nil {
+		return c
+	}
+	outer := c.Clone()
+	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (chosen *tls.Config, err error) {
+		if c.GetConfigForClient != nil {
+			if chosen, err = c.GetConfigForClient(hello); err != nil {
+				return nil, err
+			}
+		}
+		chosen = renewed(cmp.Or(chosen, c))
+		if c.ClientAuth == tls.RequireAndVerifyClientCert && chosen.ClientAuth != c.ClientAuth {
+			chosen.ClientAuth, chosen.ClientCAs = c.ClientAuth, cmp.Or(chosen.ClientCAs, renewed(c).ClientCAs)
+		}
+		return chosen, nil
+	}
+	return outer
+}
+
+var errUnverified = errors.New("a certificate is required, and the client has shown none that was verified")
+
+// CheckClient judges a finished handshake of a listener with the configuration c. It returns an error if c requires a
+// verified certificate and the connection has none.
+func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
+	if c.ClientAuth == tls.RequireAndVerifyClientCert && len(state.VerifiedChains) == 0 {
+		return errUnverified
+	}
+	return nil
+}
+
+// dialedConn tells configForClient which configuration is dialing.
+type dialedConn struct {
+	net.Conn
+	config *tls.Config
+}
+
+// Dialing returns what a dialer with the configuration c passes to tls.Client for nc, a new connection to address: c's
+// settings and the files' current content. ServerName defaults to the host of address. A GetConfigForClient is asked
+// for certificates and authorities, as a server would ask it; the error is its error.
+func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
+	out := renewed(c)
+	if out.ServerName == "" {
+		out.ServerName, _, _ = net.SplitHostPort(address) // crypto/tls refuses an empty name
+	}
+	if c.GetConfigForClient != nil {
+		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: dialedConn{nc, c}})
+		if err != nil {
+			return nil, err
+		}
+		if chosen != nil {
+			chosen = renewed(chosen)
+			out.RootCAs = cmp.Or(chosen.RootCAs, out.RootCAs)
+			if len(chosen.Certificates) > 0 {
+				out.Certificates = chosen.Certificates
+			}
+		}
+	}
+	if o := originOf(c); o != nil && o.SkipHostname && out.InsecureSkipVerify {
+		o.verifyWithoutHostname(out)
+	}
+	return out, nil
+}
+
+// verifyWithoutHostname has c verify the server's chain by its own RootCAs, and then run the caller's checks.
+func (s *source) verifyWithoutHostname(c *tls.Config) {
+	if sameMethod(c.VerifyConnection, s.verifyConnection) {
+		c.VerifyConnection = nil
+	}
+	callers := c.VerifyPeerCertificate
+	c.VerifyPeerCertificate = func(raw [][]byte, _ [][]*x509.Certificate) error {
+		var now time.Time
+		if c.Time != nil {
+			now = c.Time()
+		}
+		chains, err := verifyChain(raw, c.RootCAs, now)
+		if err != nil || callers == nil || sameMethod(callers, s.verifyPeer) {
+			return err
+		}
+		return callers(raw, chains)
+	}
+}
+
+// verifyPeer verifies a server's chain by the files. On a server, where crypto/tls has verified the client's
+// certificate or none was shown, it does nothing.
+func (s *source) verifyPeer(raw [][]byte, verified [][]*x509.Certificate) error {
+	if len(raw) == 0 || len(verified) > 0 {
+		return nil
+	}
+	_, err := verifyChain(raw, renewed(s.loaded).RootCAs, time.Time{})
+	return err
+}
+
+// verifyConnection is verifyPeer as a VerifyConnection.
+func (s *source) verifyConnection(state tls.ConnectionState) error {
+	var raw [][]byte
+	for _, cert := range state.PeerCertificates {
+		raw = append(raw, cert.Raw)
+	}
+	return s.verifyPeer(raw, state.VerifiedChains)
+}
+
+// verifyChain verifies a server's certificate as crypto/tls does, except for the host that it names.
+func verifyChain(raw [][]byte, roots *x509.CertPool, now time.Time) ([][]*x509.Certificate, error) {
+	chain, err := x509.ParseCertificates(slices.Concat(raw...))
+	if err != nil || len(chain) == 0 {
+		return nil, cmp.Or(err, errors.New("the server has shown no certificate"))
+	}
+	opts := x509.VerifyOptions{Roots: roots, Intermediates: x509.NewCertPool(), CurrentTime: now}
+	for _, c := range chain[1:] {
+		opts.Intermediates.AddCert(c)
+	}
+	chains, err := chain[0].Verify(opts)
+	if err != nil {
+		return nil, &tls.CertificateVerificationError{UnverifiedCertificates: chain, Err: err}
+	}
+	return chains, nil
+}
