@@ -1,12 +1,16 @@
 package console
 
 import (
+	"crypto/tls"
 	"fmt"
+	"os"
+	"path/filepath"
 	"testing"
 	"testing/synctest"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -77,4 +81,25 @@ func TestEnsembleElsewhere(t *testing.T) {
 			v.until(leader, `'down':true`)
 		})
 	}
+}
+
+// The console's own connections to servers use the files as they are now, not as they were loaded.
+func TestEnsembleAfterAChangeOfAuthority(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		old, next, network := testcert.New(t.TempDir()), testcert.New(t.TempDir()), zk.NewMemoryNetwork()
+		keys, properties := old.Issue("console"), filepath.Join(t.TempDir(), "client.properties")
+		text := "zookeeper.client.secure=true\nzookeeper.ssl.keyStore.location=" + keys + "\nzookeeper.ssl.trustStore.location=" + old.File
+		require.NoError(t, os.WriteFile(properties, []byte(text), 0o600))
+		dialing := must(zk.ClientTLSFromProperties(properties))
+		serving := must(mq.TLSStores{KeyStore: next.Issue("zk", "zk-1"), TrustStore: next.File, ClientAuth: tls.RequireAndVerifyClientCert}.Load())
+		e := must(zk.StartEnsemble(t.Context(), zk.EnsembleConfig{Servers: 1, Network: network, Clients: func(int64) []zk.Endpoint {
+			return []zk.Endpoint{{Network: network, Address: "zk-1:2181", TLS: serving}}
+		}}))
+		defer e.Close()
+		testcert.Join(keys, next.Issue("console"))
+		testcert.Join(old.File, next.File)
+		cfg := e.ClientConfig()
+		cfg.TLS = dialing
+		open(t, Config{Zookeeper: cfg}).watch("ensemble").until("server/0", `'zxid':'0x\w+','znodes':'\d`)
+	})
 }

@@ -1,0 +1,156 @@
+package mq
+
+import (
+	"context"
+	"crypto/tls"
+	"errors"
+	"net/http"
+	"net/http/httptest"
+	"os"
+	"path/filepath"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testcert"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// admits reports for the Kafka, ZooKeeper and quorum port of node 1 whether it keeps a connection of this client open.
+func (m *machines) admits(client *tls.Config) (open []bool) {
+	client = client.Clone()
+	client.ServerName = "a"
+	for _, address := range []string{"a:9092", "a:2181", "a:2888"} {
+		nc, err := m.network.DialContext(m.ctx, "tcp", address)
+		require.NoError(m, err)
+		require.NoError(m, nc.SetDeadline(time.Now().Add(100*time.Millisecond)))
+		_, err = tls.Client(nc, client).Read(make([]byte, 1))
+		open = append(open, errors.Is(err, os.ErrDeadlineExceeded))
+		require.NoError(m, nc.Close())
+	}
+	return open
+}
+
+var allPorts, noPort = []bool{true, true, true}, []bool{false, false, false}
+
+func TestSettingsOfACloneGuardEveryPort(t *testing.T) {
+	ca, other := testcert.New(t.TempDir()), testcert.New(t.TempDir())
+	both := testcert.Join(filepath.Join(t.TempDir(), "both.pem"), ca.File, other.File)
+	withMachines(t, func(m *machines) {
+		client := func(keys string) *tls.Config { return loaded(m.T, TLSStores{KeyStore: keys, TrustStore: ca.File}) }
+		c := loaded(m.T, TLSStores{KeyStore: ca.Issue("node", "a", "b", "c"), TrustStore: both}).Clone()
+		c.ClientAuth, c.MinVersion, c.ClientCAs = tls.RequireAndVerifyClientCert, tls.VersionTLS13, client("").RootCAs
+		c.VerifyConnection = func(s tls.ConnectionState) error {
+			if s.PeerCertificates[0].Subject.CommonName == "banned" {
+				return errors.New("banned")
+			}
+			return nil
+		}
+		m.cfg.TLS = c
+		m.start(1, 2, 3)
+		good := client(ca.Issue("app"))
+		require.Equal(m, allPorts, m.admits(good))
+		require.Equal(m, noPort, m.admits(client("")))
+		require.Equal(m, noPort, m.admits(client(ca.Issue("banned"))))
+		require.Equal(m, noPort, m.admits(client(other.Issue("app"))))
+		good.MaxVersion = tls.VersionTLS12
+		require.Equal(m, noPort, m.admits(good))
+	})
+}
+
+func TestOwnGetConfigForClientLiftsNoRequirement(t *testing.T) {
+	ca := testcert.New(t.TempDir())
+	withMachines(t, func(m *machines) {
+		lax := loaded(m.T, TLSStores{KeyStore: ca.Issue("node", "a", "b", "c"), TrustStore: ca.File})
+		m.cfg.TLS = &tls.Config{
+			ClientAuth:         tls.RequireAndVerifyClientCert,
+			GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return lax, nil },
+		}
+		m.start(1, 2, 3)
+		require.Equal(m, allPorts, m.admits(lax))
+		require.Equal(m, noPort, m.admits(&tls.Config{RootCAs: lax.RootCAs}))
+	})
+}
+
+// Two nodes and a client run through a change of authority, with broken files on the way. The third node restarts
+// after each step, so that everybody has to dial and to accept with what the files hold then.
+func TestNodesChangeAuthority(t *testing.T) {
+	old, next := testcert.New(t.TempDir()), testcert.New(t.TempDir())
+	dir := t.TempDir()
+	first := old.Issue("node", "a", "b", "c")
+	stores := TLSStores{
+		KeyStore: testcert.Join(filepath.Join(dir, "cert"), first), TrustStore: testcert.Join(filepath.Join(dir, "ca"), old.File),
+		ClientAuth: tls.RequireAndVerifyClientCert,
+	}
+	withMachines(t, func(m *machines) {
+		m.cfg.TLS = loaded(m.T, stores)
+		m.start(1, 2, 3)
+		load := m.load()
+		restart := func() {
+			time.Sleep(time.Second) // virtual
+			m.kill(3)
+			m.start(3)
+			m.ready(1, 2, 3)
+			load.goesOn()
+		}
+		require.NoError(m, os.Truncate(stores.KeyStore, 400))
+		require.NoError(m, os.Truncate(stores.TrustStore, 0))
+		restart()
+
+		next.NotAfter = time.Now().Add(100 * time.Hour)
+		testcert.Join(stores.TrustStore, old.File, next.File)
+		testcert.Join(stores.KeyStore, next.Issue("node", "a", "b", "c"))
+		m.cfg.TLS = loaded(m.T, stores)
+		restart()
+		former := loaded(m.T, TLSStores{KeyStore: first, TrustStore: next.File})
+		require.Equal(m, allPorts, m.admits(former))
+
+		testcert.Join(stores.TrustStore, next.File)
+		m.cfg.TLS = loaded(m.T, stores)
+		restart()
+		require.Equal(m, noPort, m.admits(former))
+		load.finish()
+
+		broker, server := m.nodes[1].Broker().MetricsHandler(), m.nodes[1].Server().MetricsHandler()
+		require.Regexp(m, `\nvivarium_broker_certificate_expiry_seconds{use="listener",listener="SSL"} 359\d{3}\n`, pageOf(broker))
+		require.Regexp(m, `\nvivarium_zookeeper_certificate_expiry_seconds{use="client",endpoint="0"} 359\d{3}\n`, pageOf(server))
+		require.Regexp(m, `\nvivarium_zookeeper_certificate_expiry_seconds{use="quorum"} 359\d{3}\n`, pageOf(server))
+	})
+}
+
+func pageOf(h http.Handler) string {
+	w := httptest.NewRecorder()
+	h.ServeHTTP(w, httptest.NewRequest(http.MethodGet, "/metrics", nil))
+	return w.Body.String()
+}
+
+func TestBrokerRenewsItsCertificateForZookeeper(t *testing.T) {
+	ca := testcert.New(t.TempDir())
+	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
+		network := zk.NewMemoryNetwork()
+		serving := loaded(t, TLSStores{KeyStore: ca.Issue("zk", "zk-1"), TrustStore: ca.File, ClientAuth: tls.RequireAndVerifyClientCert})
+		e, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Network: network, Clients: func(int64) []zk.Endpoint {
+			return []zk.Endpoint{{Network: network, Address: "zk-1:2181", TLS: serving}}
+		}})
+		require.NoError(t, err)
+		defer e.Close()
+		ca.NotAfter = time.Now().Add(10 * time.Second)
+		b, err := StartBroker(ctx, Config{
+			BrokerID: 1, Network: network, Listeners: []Listener{{Address: "mq-1:9092"}},
+			Zookeeper: zk.ClientConfig{
+				Servers: []string{"zk-1:2181"}, Network: network, TLS: loaded(t, TLSStores{KeyStore: ca.Issue("broker"), TrustStore: ca.File}),
+			},
+		})
+		require.NoError(t, err)
+		defer b.Close()
+		time.Sleep(20 * time.Second) // virtual
+		require.Regexp(t, `certificate_expiry_seconds{use="zookeeper"} -1\d\n`, pageOf(b.MetricsHandler()))
+		ca.NotAfter = time.Time{}
+		ca.Issue("broker")
+		require.NoError(t, e.Kill(1))
+		eventually(t, ctx, "the broker misses no server", func() bool { return b.Health() != nil })
+		require.NoError(t, e.Restart(ctx, 1))
+		require.NoError(t, b.Ready(ctx))
+	})
+}
