@@ -36,6 +36,10 @@ func loaded(t *testing.T, s TLSStores) *tls.Config {
 }
 
 func withSecured(t *testing.T, brokers int, logins SASLConfig, fn func(ctx context.Context, t *testing.T, s *secured)) {
+	withAuthorizer(t, brokers, logins, &AuthorizerConfig{SuperUsers: []string{"User:broker"}}, fn)
+}
+
+func withAuthorizer(t *testing.T, brokers int, logins SASLConfig, authorizer *AuthorizerConfig, fn func(ctx context.Context, t *testing.T, s *secured)) {
 	ca := testcert.New(t.TempDir())
 	keys := ca.Issue("broker", securedHosts...)
 	logins.PlainUsers = map[string]string{"broker": "b", "alice": "a", "bob": "b"}
@@ -43,7 +47,7 @@ func withSecured(t *testing.T, brokers int, logins SASLConfig, fn func(ctx conte
 		s := &secured{t: t, ctx: ctx, ca: ca}
 		s.Cluster = startTestCluster(ctx, t, ClusterConfig{
 			Brokers: brokers, Servers: 1,
-			Broker: Config{InterBrokerSASL: plainLogin("broker"), Authorizer: &AuthorizerConfig{SuperUsers: []string{"User:broker"}}},
+			Broker: Config{InterBrokerSASL: plainLogin("broker"), Authorizer: authorizer},
 			Listen: func(id int32) []Listener {
 				return []Listener{
 					{Address: fmt.Sprintf("mq-%d:9092", id), TLS: loaded(t, TLSStores{KeyStore: keys, TrustStore: ca.File}), SASL: &logins},

@@ -93,3 +93,23 @@ func FuzzDecode(f *testing.F) {
 		require.Equal(t, entries, again)
 	})
 }
+
+// JudgeEvery agrees with Judge on all names that the ACLs can tell apart.
+func TestJudgeEvery(t *testing.T) {
+	rng, client := rand.New(rand.NewPCG(3, 4)), Client{Principal: "User:a"}
+	for range 5000 {
+		set := new(Set).Clone()
+		for range rng.IntN(5) {
+			r := pick(rng, Resource{Topic, Literal, Wildcard}, Resource{Topic, pick(rng, Literal, Prefixed), pick(rng, "a", "ab", "b")}, Resource{Group, Literal, "a"})
+			set.Put(r, append(set.Entries(r), Entry{pick(rng, "User:a", "User:b", everybody), Wildcard, pick(rng, Read, Write, All), pick(rng, Allow, Allow, Deny)}))
+		}
+		for _, open := range []bool{false, true} {
+			grants := func(v Verdict) bool { return v == Allowed || open && v == NoACL }
+			want := true
+			for _, name := range []string{"a", "ax", "ab", "abx", "b", "bx", "x"} {
+				want = want && grants(set.Judge(client, Read, Topic, name))
+			}
+			require.Equal(t, want, grants(set.JudgeEvery(client, Read, Topic)))
+		}
+	}
+}

@@ -127,6 +127,32 @@ func (s *Set) JudgeSome(c Client, op Operation, t Type) Verdict {
 	return v
 }
 
+// JudgeEvery returns Allowed if the client may do something to every resource of a type, whatever its name, and NoACL
+// if it may wherever there are ACLs.
+func (s *Set) JudgeEvery(c Client, op Operation, t Type) Verdict {
+	rest := s.judgeAll(c, op, t, "")
+	if rest != Allowed && rest != NoACL {
+		return rest
+	}
+	for r, l := range s.lists {
+		if r.Type == t && max(l.judge(c, op), s.judgeAll(c, op, t, r.Name)) != Allowed {
+			return NotAllowed
+		}
+	}
+	return rest
+}
+
+// JudgeNamed is Judge by those ACLs alone that name the resource literally, or by a prefix of more than stem bytes.
+func (s *Set) JudgeNamed(c Client, op Operation, t Type, name string, stem int) Verdict {
+	v := s.lists[Resource{t, Literal, name}].judge(c, op)
+	for _, n := range s.prefixes {
+		if stem < n && n <= len(name) {
+			v = max(v, s.lists[Resource{t, Prefixed, name[:n]}].judge(c, op))
+		}
+	}
+	return v
+}
+
 func (l *list) judge(c Client, op Operation) Verdict {
 	if l == nil {
 		return NoACL

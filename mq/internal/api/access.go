@@ -8,7 +8,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -19,7 +18,7 @@ type Authorizer struct {
 	AllowEveryoneIfNoACLFound bool
 }
 
-// access is what the client of a call may do, by the ACLs as they were when the request arrived. It is nil if the client may do everything: there is no
+// access is what the client of a call may do, by the ACLs as they were when the request arrived, or at the last renew. It is nil if the client may do everything: there is no
 // authorizer, or the client is a super user. can and need take a nil access.
 type access struct {
 	cl     *call
@@ -115,8 +114,8 @@ func passes(field *int16, code kerr.Code) bool {
 
 // can says whether the client may do something. It is for what is left out silently, or has another way.
 func (a *access) can(op acl.Operation, t acl.Type, name string) bool {
-	if a != nil && t == acl.Topic && name == delay.Topic && (op == acl.Write || op == acl.Describe) { // each message needs Write on its own topic
-		return a.img.ACLs.Judge(a.client, op, t, name) != acl.Denied
+	if a != nil && t == acl.Topic {
+		return a.canTopic(op, name)
 	}
 	return a == nil || a.grants(a.img.ACLs.Judge(a.client, op, t, name))
 }

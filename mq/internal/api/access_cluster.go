@@ -47,7 +47,7 @@ func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfi
 	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
 		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
 		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
-			code = a.needLetterTopic(r.Configs[i].Name, r.Configs[i].Value)
+			code = a.needLetterSetting(Resource{r.ResourceType, r.ResourceName}, r.Configs[i].Name, text(r.Configs[i].Value), false)
 		}
 		return code
 	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
@@ -60,7 +60,8 @@ func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsReques
 	no.Resources = sift(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
 		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
 		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
-			code = a.needLetterTopic(r.Configs[i].Name, r.Configs[i].Value)
+			c := &r.Configs[i]
+			code = a.needLetterSetting(Resource{r.ResourceType, r.ResourceName}, c.Name, text(c.Value), c.Op == kmsg.IncrementalAlterConfigOpDelete)
 		}
 		return code
 	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {

@@ -2,7 +2,6 @@ package api
 
 import (
 	"slices"
-	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -52,6 +51,7 @@ func (cl *call) readable(topic layout.ID) kerr.Code {
 	if cl.access == nil {
 		return kerr.None
 	}
+	cl.access.renew()
 	return cl.access.needTopic(acl.Read, "", topic, 0)
 }
 
@@ -61,14 +61,6 @@ func (cl *call) writable(topic string) kerr.Code {
 		return kerr.InvalidTopicException
 	}
 	return cl.access.need(acl.Write, acl.Topic, topic)
-}
-
-// needLetterTopic lets a client name a topic for dead letters only if it may write there itself.
-func (a *access) needLetterTopic(key string, value *string) kerr.Code {
-	if topic := strings.TrimSpace(text(value)); topic != "" && key == share.KeyDeadLetters {
-		return a.need(acl.Write, acl.Topic, topic)
-	}
-	return kerr.None
 }
 
 func (a *access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, no *kmsg.WriteShareGroupStateResponse) bool {

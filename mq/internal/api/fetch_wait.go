@@ -3,6 +3,8 @@ package api
 import (
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 const (
@@ -98,10 +100,23 @@ func (op *fetchOp) cut() {
 
 func (op *fetchOp) resume() { op.cl.c.poll(op.again) }
 
+// reauthorize refuses the partitions that have been closed to the client while the request waited.
+func (op *fetchOp) reauthorize() {
+	if !op.cl.access.renew() {
+		return
+	}
+	for _, part := range op.parts {
+		if code := op.cl.access.needFetch(part.topicRef, op.follower); code != kerr.None {
+			part.p, part.code = nil, code
+		}
+	}
+}
+
 // run looks at the partitions, and answers or parks the request again.
 func (op *fetchOp) run() {
 	for {
 		left := time.Until(op.until)
+		op.reauthorize()
 		body, total, settled := op.build(op.cl.begin())
 		if left <= 0 || settled || total >= op.bytesMin || op.cutShort.Load() {
 			op.cl.c.s.parked.put(op.parked)

@@ -178,6 +178,9 @@ func (l *relayLink) judgeLocked(a *access) {
 		return a.need(acl.Read, acl.Group, group)
 	}
 	if a != nil {
+		if l.rights.Ask = kerr.None; a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, l.topic+relay.RepliesSuffix) == acl.Denied {
+			l.rights.Ask = kerr.TopicAuthorizationFailed
+		}
 		l.judged = a.img
 		l.hub.core.Review(l.member, &l.rights)
 	}

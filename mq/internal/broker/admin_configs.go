@@ -17,6 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -196,6 +197,12 @@ func altered(config map[string]string, changes map[string]*string, replace bool)
 			delete(next, name)
 		} else {
 			next[name] = *v
+		}
+	}
+	// Only an explicit removal, which takes more rights, shortens the list of sources that guards dead letters.
+	if v, named := changes[share.KeyLetterSources]; !named || v != nil {
+		if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
+			next[share.KeyLetterSources] = sources
 		}
 	}
 	return next

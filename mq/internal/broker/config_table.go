@@ -103,6 +103,10 @@ var topicConfigs = []topicConfig{
 	},
 	{name: "preallocate", broker: "log.preallocate", kind: kmsg.ConfigTypeBoolean, def: fixed("false"), doc: stored},
 	{
+		name: share.KeyLetterSources, kind: kmsg.ConfigTypeString, def: fixed(""), anyText: true,
+		doc: "the topics whose dead letters are here, all of which a reader must be allowed to read; a new value is added to the list",
+	},
+	{
 		name: "retention.bytes", broker: "log.retention.bytes", kind: kmsg.ConfigTypeLong, min: math.MinInt64,
 		def: func(c *Config, _ int) string { return strconv.FormatInt(c.LogRetentionBytes, 10) }, doc: "bound of a partition's size, -1 none",
 	},

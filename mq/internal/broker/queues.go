@@ -89,6 +89,12 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	return q.b.admin.ensureTopic(ctx, topic, -1, -1, map[string]string{share.KeyTakesLetters: "true"})
 }
 
+// AddLetterSources implements queues.Cluster.
+func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string) kerr.Code {
+	of := api.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
+	return q.b.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
+}
+
 // askParcel is a request that travels as it is.
 type askParcel struct {
 	ctx  context.Context

@@ -179,6 +179,9 @@ func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.
 	if h.IsTransactional() || h.Codec() != batch.None {
 		return api.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages can be neither compressed nor part of a transaction"}
 	}
+	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
+		return api.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
+	}
 	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
 	r := batch.NewReader(h, batch.Section(records))
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {

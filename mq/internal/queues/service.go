@@ -34,6 +34,8 @@ type Cluster interface {
 	Rules(img *meta.Image, t *meta.Topic) Rules
 	// Create makes sure that api.ShareTopic exists, or a topic for dead letters.
 	Create(ctx context.Context, topic string) kerr.Code
+	// AddLetterSources adds to a topic's share.KeyLetterSources.
+	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
 }

@@ -66,6 +66,8 @@ type group struct {
 // Rights are those of a request's client.
 type Rights struct {
 	Refusals
+	// Ask says why it may not get answers, and so may not ask questions.
+	Ask kerr.Code
 	// Subscribe says why it may not subscribe in a group, which is empty for none.
 	Subscribe func(group string) kerr.Code
 }
@@ -116,6 +118,8 @@ func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 	h.woken = h.woken[:0]
 	for op, ok := ops.Next(); ok; op, ok = ops.Next() {
 		switch {
+		case op.Kind == Publish && op.ID != 0 && rights.Ask != kerr.None:
+			m.done(op.ID, rights.Ask)
 		case op.Kind == Publish && rights.Publish == kerr.None:
 			h.publish(m, op)
 		case op.Kind == Publish && op.ID != 0:

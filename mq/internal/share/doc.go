@@ -18,7 +18,7 @@
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
 //	acknowledge.go  verdicts
-//	letters.go      dead letters; ticket.go has them written once
+//	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	state.go        what is saved; store.go keeps it, codec.go has its formats
 //	turns.go        which priority a receiver serves next

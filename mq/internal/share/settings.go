@@ -22,6 +22,9 @@ const (
 	KeyOrdered         = "queue.order.by.key"
 )
 
+// PriorityInfix stands between a queue's topic and the level in the name of the topic of a higher priority.
+const PriorityInfix = ".priority"
+
 // KeyTakesLetters is the configuration by which a topic agrees to take dead letters.
 const KeyTakesLetters = "errors.deadletterqueue.group.enable"
 

@@ -12,15 +12,18 @@ type Ticket int64
 // epochBits of a ticket are the epoch; the others choose the producer id.
 const epochBits = 14
 
+// FirstProducerID is the lowest producer id that a ticket yields. Clients are given lower ones.
+const FirstProducerID = 1 << 62
+
 // FirstTicket makes a ticket of a random number.
 func FirstTicket(random uint64) Ticket { return Ticket(random>>3) + 1 }
 
 // Skip returns a later ticket that is of another producer.
 func (t Ticket) Skip() Ticket { return t + 1<<epochBits }
 
-// Spec is that of the ticket's batch. Batches of different lanes, 0 or more, may overtake each other. The producer ids are above those that clients are given.
+// Spec is that of the ticket's batch. Batches of different lanes, 0 or more, may overtake each other.
 func (t Ticket) Spec(lane int32) batch.Spec {
 	s := batch.NewSpec()
-	s.ProducerID, s.ProducerEpoch, s.BaseSequence = 1<<62|(int64(t)>>epochBits^int64(lane)<<31), int16(t%(1<<epochBits)), 0
+	s.ProducerID, s.ProducerEpoch, s.BaseSequence = FirstProducerID|(int64(t)>>epochBits^int64(lane)<<31), int16(t%(1<<epochBits)), 0
 	return s
 }

@@ -1,0 +1,115 @@
+package api
+
+import (
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// The rules for topics that hold the payloads of other topics: a payload is as closed there as in its own topic.
+
+// canTopic is can for a topic.
+func (a *access) canTopic(op acl.Operation, name string) bool {
+	switch {
+	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
+		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
+	case (name == delay.Topic || name == ShareTopic) && op != acl.Describe && op != acl.DescribeConfigs:
+		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
+	case op == acl.Read:
+		return a.readsOwn(name) && a.readsLetterSources(name)
+	}
+	return a.granted(op, name)
+}
+
+// granted says what the ACLs of a topic itself allow.
+func (a *access) granted(op acl.Operation, topic string) bool {
+	return a.grants(a.img.ACLs.Judge(a.client, op, acl.Topic, topic))
+}
+
+// canEveryTopic says whether no topic, present or future, is refused to the client.
+func (a *access) canEveryTopic(op acl.Operation) bool {
+	return a.grants(a.img.ACLs.JudgeEvery(a.client, op, acl.Topic))
+}
+
+// readsOwn says whether the client may read a topic, apart from dead letters. The topics of a queue's replies and
+// priorities are created on demand and often have no ACLs, so a wildcard or the lack of an ACL opens them only to the
+// users of the queue's topic. An ACL that names them is a decision, and holds.
+func (a *access) readsOwn(topic string) bool {
+	if !a.granted(acl.Read, topic) {
+		return false
+	}
+	queue, replies := queueTopicOf(topic)
+	return queue == "" || a.img.Topics[queue] == nil || a.granted(acl.Read, queue) || replies && a.granted(acl.Write, queue) ||
+		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
+}
+
+// queueTopicOf returns the topic whose replies, or messages of a higher priority, a topic has by its name; else "".
+func queueTopicOf(topic string) (queue string, replies bool) {
+	dot := strings.LastIndexByte(topic, '.')
+	if dot < 0 {
+		return "", false
+	}
+	if topic[dot:] == relay.RepliesSuffix {
+		return topic[:dot], true
+	}
+	if level, ok := strings.CutPrefix(topic[dot:], share.PriorityInfix); ok {
+		if _, err := strconv.ParseUint(level, 10, 31); err == nil {
+			return topic[:dot], false
+		}
+	}
+	return "", false
+}
+
+// readsLetterSources says whether the client may read every topic of which a topic holds dead letters.
+func (a *access) readsLetterSources(topic string) bool {
+	t := a.img.Topics[topic]
+	if t == nil {
+		return true
+	}
+	for source := range share.Sources(t.Config[share.KeyLetterSources]) {
+		if source == share.AllSources || InternalTopic(source) {
+			return a.canEveryTopic(acl.Read)
+		}
+		if !a.readsOwn(source) {
+			return false
+		}
+	}
+	return true
+}
+
+// renew moves the access to the newest image, and says whether that is another. A request that has waited for records
+// calls it before it reads: the records may be the first dead letters of a source, or an ACL may have changed.
+func (a *access) renew() bool {
+	if a == nil {
+		return false
+	}
+	before := a.img
+	a.img = a.cl.c.s.backend.Metadata.Image()
+	return a.img != before
+}
+
+// needLetterSetting says why the client may not give a key of a resource a value, or remove the key.
+func (a *access) needLetterSetting(of Resource, key, value string, removes bool) kerr.Code {
+	topic := ""
+	switch {
+	case key == share.KeyLetterSources && removes && !a.canEveryTopic(acl.Read):
+		// Judging the listed sources would not do: a broker may add one before the removal takes effect.
+		return kerr.TopicAuthorizationFailed
+	case removes || of.Type != kmsg.ConfigResourceTypeGroupConfig:
+	case key == share.KeyDeadLetters || key == share.KeyLetterTopic:
+		topic = value
+	case key == share.KeyLetterCopy && strings.EqualFold(strings.TrimSpace(value), "true"):
+		topic = a.img.GroupConfig(of.Name)[share.KeyLetterTopic]
+	}
+	if topic = strings.TrimSpace(topic); topic == "" {
+		return kerr.None
+	}
+	return a.need(acl.Write, acl.Topic, topic) // brokers write only where the client could write itself
+}
