@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -57,6 +58,11 @@ type Config struct {
 	// PeerSecret, the same on every server, is what peers prove to each other that
 	// they know, without showing it. It authenticates; it does not encrypt.
 	PeerSecret []byte
+	// PeerJoinSecret is what a server that is not in the configuration must prove to join (see ReconfigEnabled). Unlike
+	// PeerSecret it can be introduced one server at a time, because members need not prove it. Once a member has, its id
+	// is accepted without the proof only from a certificate with the same subject and alternative names; without
+	// PeerTLS, not at all once every member has. Empty: nobody is asked.
+	PeerJoinSecret []byte
 
 	// DataDir holds what the server must not forget. Empty: memory. On few cores a
 	// program that syncs much does better with a GOMAXPROCS two above their
@@ -168,6 +174,12 @@ type Config struct {
 	AuthSchemes map[string]AuthScheme
 	// SkipACL has nobody's permissions checked (skipACL). The same on every server.
 	SkipACL bool
+	// MayWrite is asked, before the ACLs, about each write of this server's clients: perm is PermCreate, PermDelete,
+	// PermWrite or PermAdmin, and path names the znode that is created, deleted, set or given an ACL. False refuses the
+	// request, a multi as a whole, with ErrNoAuth. It can protect one name below a parent that is open to all, which an
+	// ACL cannot. It is not asked about super users, or with SkipACL. It runs on many goroutines and must not wait.
+	// Nil: only ACLs count.
+	MayWrite func(who []ID, perm Perm, path string) bool
 	// EnforceQuota refuses what goes beyond a quota's hard limits with
 	// ErrQuotaExceeded (enforceQuota). Else quotas count and warn. The leader's counts.
 	EnforceQuota bool
@@ -205,6 +217,7 @@ func (c Config) machinery() server.Config {
 		Standalone:             c.Standalone,
 		PeerTLS:                c.PeerTLS,
 		PeerSecret:             c.PeerSecret,
+		PeerJoinSecret:         c.PeerJoinSecret,
 		DataDir:                c.DataDir,
 		DataLogDir:             c.DataLogDir,
 		FS:                     c.FS,
@@ -255,6 +268,11 @@ func (c Config) machinery() server.Config {
 	if tell := c.OnMembership; tell != nil {
 		out.OnMembership = func(m server.Membership) { tell(membershipOf(m)) }
 	}
+	if may := c.MayWrite; may != nil {
+		out.MayWrite = func(who []jute.ID, perm int32, path string) bool {
+			return may(converted(who, func(id jute.ID) ID { return ID(id) }), Perm(perm), path)
+		}
+	}
 	return out
 }
 
@@ -270,6 +288,7 @@ func configOf(c *server.Config) Config {
 		Standalone:             c.Standalone,
 		PeerTLS:                c.PeerTLS,
 		PeerSecret:             c.PeerSecret,
+		PeerJoinSecret:         c.PeerJoinSecret,
 		DataDir:                c.DataDir,
 		DataLogDir:             c.DataLogDir,
 		FS:                     c.FS,
@@ -319,6 +338,11 @@ func configOf(c *server.Config) Config {
 	}
 	if tell := c.OnMembership; tell != nil {
 		out.OnMembership = func(m Membership) { tell(m.machinery()) }
+	}
+	if may := c.MayWrite; may != nil {
+		out.MayWrite = func(who []ID, perm Perm, path string) bool {
+			return may(converted(who, func(id ID) jute.ID { return jute.ID(id) }), int32(perm), path)
+		}
 	}
 	return out
 }

@@ -16,6 +16,7 @@ import (
 	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )
 
@@ -80,6 +81,33 @@ func (c *Config) validateAuth(fail func(format string, args ...any)) {
 			fail("client address %q: %w", e.Address, err)
 		}
 	}
+}
+
+// mayWrite asks Config.MayWrite about each operation of a client's write.
+func (c *Config) mayWrite(txn *tree.Txn) bool {
+	refused := func(op jute.Op) bool {
+		var perm int32
+		switch op.Type {
+		case jute.OpCheck:
+			return false
+		case jute.OpDelete, jute.OpDeleteContainer:
+			perm = jute.PermDelete
+		case jute.OpSetData:
+			perm = jute.PermWrite
+		case jute.OpSetACL:
+			perm = jute.PermAdmin
+		default:
+			perm = jute.PermCreate
+		}
+		return !c.MayWrite(txn.Auth, perm, strings.Clone(op.Path)) // the path is in the connection's buffer
+	}
+	switch {
+	case c.SkipACL || slices.ContainsFunc(txn.Auth, func(id jute.ID) bool { return id.Scheme == tree.SchemeSuper }):
+		return true
+	case txn.Kind == tree.KindOp:
+		return !refused(txn.Op)
+	}
+	return !slices.ContainsFunc(txn.Ops, refused)
 }
 
 // saslNameBytesMax bounds names and passwords of SASL, so that a response fits a token.

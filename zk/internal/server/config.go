@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
 // ServerSpec is zk.ServerSpec.
@@ -55,6 +56,8 @@ type Config struct {
 
 	PeerTLS    *tls.Config
 	PeerSecret []byte
+
+	PeerJoinSecret []byte
 
 	DataDir    string
 	DataLogDir string
@@ -100,6 +103,7 @@ type Config struct {
 	DigestAlgorithm        string
 	AuthSchemes            map[string]AuthScheme
 	SkipACL                bool
+	MayWrite               func(who []jute.ID, perm int32, path string) bool
 	EnforceQuota           bool
 	ContainerCheckInterval time.Duration
 	ContainerNeverUsedMax  time.Duration

@@ -337,6 +337,9 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	if body.Err() != nil {
 		return q.answer(h, jute.CodeMarshallingError)
 	}
+	if c.s.cfg.MayWrite != nil && !c.s.cfg.mayWrite(&q.txn) {
+		q.txn.Kind, q.txn.Code = tree.KindError, jute.CodeNoAuth
+	}
 	if c.local.Load() && !q.localWrite() {
 		return io.EOF
 	}

@@ -33,7 +33,7 @@
 //	metrics.go                                               counters under ZooKeeper's names
 //	stats.go                                                 counters as users read them
 //	conn.go conn_read.go conn_output.go output_budget.go     one client: what waits, is read and is sent
-//	peer_receive.go peer_hello.go peer_link.go peer_card.go  other servers
+//	peer_receive.go peer_hello.go peer_admit.go peer_link.go peer_card.go  other servers
 //	snapshot.go counters.go stats_conn.go local.go           snapshots; what is counted; local sessions
 //	state.go mailbox.go                                      what every part of a server shares
 //	config.go member.go auth.go identity.go peer_codec.go limits.go stats_summary.go  what needs nothing of the above

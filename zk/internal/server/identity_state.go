@@ -56,6 +56,7 @@ func (s *loop) tellCard() {
 	set(cardSure, s.identity.sure || untouched)
 	set(cardEmpty, st.LastZxid == 0)
 	set(cardVoters, s.votersSet)
+	set(cardJoinSecret, s.admission != nil)
 	rec, _ := s.peer.Recovered()
 	set(cardPart, st.LastZxid != 0 && !rec.HasEpochs)
 	ms := s.peer.Memberships()

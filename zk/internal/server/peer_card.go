@@ -45,6 +45,8 @@ const (
 	cardConfigured             // who votes stands in the history, see Config.ReconfigEnabled
 	cardPart                   // the history is a part of another server's, which has not given it all yet
 
+	cardJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
+
 	cardHead         = 1 + 8 + 4 + 16 + 8 + 4 + 4 + 8 + 1 // bytes behind the length, at least
 	cardBytesMax     = 8 << 10
 	cardDirectoryMax = 4 << 10

@@ -25,6 +25,7 @@ import (
 //	→ mac(32)                                                               with a secret only
 //	→ card                                                                  see peerCard
 //	← card
+//	⇄ proofs                                                                if both cards say so: see package admission
 //
 // where address is the sender's for its peers, so that a server that is not in
 // the configuration can be answered. A mac is HMAC-SHA256 under the secret of who
@@ -158,6 +159,9 @@ func (s *Server) sayHello(ctx context.Context, conn net.Conn, to zab.ServerID, a
 		}
 	}
 	if version == peerVersionOld {
+		if err := s.admitPeer(conn, &h, nil); err != nil {
+			return nil, nil, err
+		}
 		s.hearCard(to, nil)
 		return conn, nil, conn.SetDeadline(time.Time{})
 	}
@@ -169,7 +173,7 @@ func (s *Server) sayHello(ctx context.Context, conn net.Conn, to zab.ServerID, a
 	if err != nil {
 		return nil, nil, asOldPeer(err)
 	}
-	if err := s.checkCard(to, theirs); err != nil {
+	if err := s.acceptCard(conn, &h, to, theirs); err != nil {
 		return nil, nil, err
 	}
 	s.hearCard(to, theirs)
@@ -233,7 +237,7 @@ func (s *Server) hearHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, er
 // other side says of itself, nil if that is of an older version.
 func (s *Server) exchangeCards(conn net.Conn, h *peerHello) (*peerCard, error) {
 	if h.version == peerVersionOld {
-		return nil, nil
+		return nil, s.admitPeer(conn, h, nil)
 	}
 	theirs, err := readCard(conn)
 	if err != nil {
@@ -242,7 +246,15 @@ func (s *Server) exchangeCards(conn net.Conn, h *peerHello) (*peerCard, error) {
 	if _, err := conn.Write(s.card.Load().append(nil)); err != nil {
 		return nil, err
 	}
-	return theirs, s.checkCard(h.from, theirs)
+	return theirs, s.acceptCard(conn, h, h.from, theirs)
+}
+
+// acceptCard ends a hello with cards, on either side. A peer's card counts only once the peer is admitted.
+func (s *Server) acceptCard(conn net.Conn, h *peerHello, peer zab.ServerID, theirs *peerCard) error {
+	if err := s.admitPeer(conn, h, theirs); err != nil {
+		return err
+	}
+	return s.checkCard(peer, theirs)
 }
 
 // mayJoin says who the other side claims to be: a server of the configuration

@@ -93,6 +93,7 @@ func (s *loop) recover() error {
 		return errors.Join(fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir), store.Close())
 	}
 	s.store = store
+	s.openAdmission()
 	if err := s.recoverIdentity(&rec); err != nil {
 		return errors.Join(err, store.Close())
 	}

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/digestmd5"
+	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -63,6 +64,7 @@ type Server struct {
 	active    atomic.Pointer[Membership]
 	places    atomic.Pointer[[]*Membership] // configurations that say where servers are, the newest first
 	receivers receivers
+	admission *admission.Gate // nil without Config.PeerJoinSecret
 	refusals  refusals
 	listeners listeners
 	inbox     mailbox

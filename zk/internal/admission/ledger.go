@@ -1,0 +1,68 @@
+package admission
+
+import (
+	"crypto/sha256"
+	"crypto/tls"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"net"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// names is a hash of a certificate's subject and alternative names, which a renewal keeps. It is zero without TLS.
+type names [sha256.Size]byte
+
+func namesOf(conn net.Conn) names {
+	secure, ok := conn.(*tls.Conn)
+	if !ok || len(secure.ConnectionState().PeerCertificates) == 0 {
+		return names{}
+	}
+	c := secure.ConnectionState().PeerCertificates[0]
+	return sha256.Sum256(fmt.Appendf(nil, "%q %q %q %q %q", c.Subject.String(), c.DNSNames, c.IPAddresses, c.URIs, c.EmailAddresses))
+}
+
+// ledger holds the servers that have proved the secret, by id. Its file has the same bytes as its part of the hello.
+type ledger map[uint8]names
+
+const (
+	entryBytes     = 1 + len(names{})
+	ledgerBytesMax = 1 + 255*entryBytes
+)
+
+func (l ledger) append(dst []byte) []byte {
+	dst = append(dst, byte(len(l)))
+	for _, id := range slices.Sorted(maps.Keys(l)) {
+		entry := l[id]
+		dst = append(append(dst, id), entry[:]...)
+	}
+	return dst
+}
+
+func decodeLedger(b []byte) (ledger, error) {
+	if len(b) == 0 || len(b) != 1+int(b[0])*entryBytes {
+		return nil, fmt.Errorf("%d bytes are not a list of servers that have proved the join secret", len(b))
+	}
+	l := ledger{}
+	for entry := range slices.Chunk(b[1:], entryBytes) {
+		if entry[0] == 0 {
+			return nil, errors.New("server 0 is listed as having proved the join secret")
+		}
+		l[entry[0]] = names(entry[1:])
+	}
+	return l, nil
+}
+
+func loadLedger(fsys vfs.FS, path string) (ledger, error) {
+	data, err := vfs.ReadFile(fsys, path, int64(ledgerBytesMax))
+	if errors.Is(err, fs.ErrNotExist) {
+		return ledger{}, nil
+	}
+	if err != nil {
+		return nil, err
+	}
+	return decodeLedger(data)
+}
