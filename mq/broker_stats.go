@@ -18,6 +18,10 @@ var ErrNotServing = broker.ErrNotServing
 // off from the ensemble, or has a replica that is offline or on a full disk. It does not wait.
 func (b *Broker) Health() error { return b.broker.Health() }
 
+// HealthDetails returns what an operator should mend although Health may be nil, one sentence each: that the broker
+// has an Authorizer and its znodes are open to other clients of the ensemble (docs/security.md). It does not wait.
+func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
+
 // Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its partitions that has a leader, apart
 // from those that a reassignment is adding. A rolling restart may then stop the next broker.
 //
@@ -35,6 +39,16 @@ func (c *Cluster) Health() error {
 		}
 	}
 	return errors.Join(errs...)
+}
+
+// HealthDetails are those of every broker that runs.
+func (c *Cluster) HealthDetails() (details []string) {
+	for _, id := range c.IDs() {
+		if b := c.Broker(id); b != nil {
+			details = append(details, b.HealthDetails()...)
+		}
+	}
+	return details
 }
 
 // Ready waits until every broker that runs is Ready. It returns ErrClosed if none runs.

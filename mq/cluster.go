@@ -21,7 +21,7 @@ type ClusterConfig struct {
 	// Ensemble is a running ensemble to use; it is the caller's to close. Of Zookeeper SASL and Auth count then. Nil: see Zookeeper.
 	Ensemble *zk.Ensemble
 	// Zookeeper is an ensemble elsewhere, any ZooKeeper 3.6 or later. No Servers: the cluster starts an ensemble of its own,
-	// and closes it with itself.
+	// and closes it with itself; only Auth counts then.
 	Zookeeper zk.ClientConfig
 	// Network carries the brokers', the clients' and the own ensemble's connections. Nil: the Ensemble's if there is one, else
 	// one in memory. For TCP say &struct{ net.Dialer; net.ListenConfig }{} and brokers listen on 127.0.0.1.

@@ -63,9 +63,10 @@ type Config struct {
 	// ZookeeperSessionTimeout (zookeeper.session.timeout.ms) is how long the broker may be silent before the cluster considers
 	// it dead. 0: 1 s, for one process; across machines 6-18 s is usual. A broker whose port refuses is replaced sooner (docs/failover.md).
 	ZookeeperSessionTimeout time.Duration
-	// ZookeeperSetACL (zookeeper.set.acl) has the znodes that this broker creates be changed only by who logs in to the ensemble as it does, by SASL or Auth of
-	// Zookeeper; others may read them, but for the configurations of brokers and users. All brokers must log in as the same user then, and the ones before this version
-	// have gone. Znodes that are there already stay as they are.
+	// ZookeeperSetACL (zookeeper.set.acl) lets only clients with this broker's login to the ensemble (SASL, Auth or TLS of
+	// Zookeeper) change the brokers' znodes. Others may read them, except for the configurations of brokers and users; on
+	// a node they may not. All brokers need the same login. In a running cluster it can be set one broker at a time:
+	// when every broker that runs or holds a replica has it, the znodes that exist are closed. See docs/security.md.
 	ZookeeperSetACL bool
 
 	// NumPartitions (num.partitions) of topics created without a number of their own. 0: 1.

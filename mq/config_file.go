@@ -5,9 +5,11 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -73,8 +75,51 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 
 // SharedConfig returns what the file says of every broker, for ClusterConfig.Broker. Id, directories, addresses and ensemble are left
 // out: Listeners have no addresses, and serve ClusterConfig.Listen as a pattern. Where the file says nothing the defaults of Config
-// hold, but topics are created on demand, as in Kafka. The error is as BrokerConfig's.
+// hold, but topics are created on demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS
+// section Client. The error is as BrokerConfig's.
 func (f *FileConfig) SharedConfig() (Config, error) {
+	c, err := f.shared()
+	for i := range c.Listeners {
+		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
+	}
+	return c, err
+}
+
+// NodeConfig returns the Broker and the Server of a node; the caller adds the other fields. It is SharedConfig, but
+// listeners after the first keep their addresses. The first is named for its protocol, which NodeConfig.TLS may change.
+// With zookeeper.set.acl the users of the JAAS section Server may log in to the node's server.
+func (f *FileConfig) NodeConfig() (NodeConfig, error) {
+	c, err := f.shared()
+	if err != nil {
+		return NodeConfig{}, err
+	}
+	node := NodeConfig{Logger: f.Logger}
+	first, further := &c.Listeners[0], c.Listeners[1:]
+	// The name must not change when a running cluster gets a second listener: brokers find one another by it.
+	taken := func(l Listener) bool {
+		return l.Name == sasl.Protocol(true, first.SASL != nil) || l.Name == sasl.Protocol(first.TLS != nil, first.SASL != nil)
+	}
+	if !slices.ContainsFunc(further, taken) {
+		if c.InterBrokerListenerName == first.Name {
+			c.InterBrokerListenerName = ""
+		}
+		first.Name = ""
+	}
+	if read := f.begin(); c.ZookeeperSetACL {
+		if c.Zookeeper.SASL == nil {
+			read.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file")
+		}
+		node.Server.SASLUsers = read.ZookeeperUsers()
+		if err := configErrors(&read); err != nil {
+			return NodeConfig{}, err
+		}
+	}
+	node.Broker = c
+	return node, nil
+}
+
+// shared is SharedConfig with the listeners' addresses, whose hosts may be empty.
+func (f *FileConfig) shared() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
@@ -82,10 +127,11 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 	c.BrokerID = 0
 	c.setAccess(&read)
 	c.setListeners(&read, func() string { return "" })
-	for i := range c.Listeners {
-		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
+	if c.ZookeeperSetACL {
+		c.setZookeeperLogin(&read)
 	}
 	complete := c
+	complete.AllowInsecureNonLoopback = true // whoever gives the listeners their hosts decides
 	complete.Zookeeper.Servers = []string{"localhost"}
 	if err := complete.validateFile(&read); err != nil {
 		return Config{}, err
@@ -123,11 +169,15 @@ func (c *Config) setListeners(f *kafkacfg.File, hostname func() string) {
 	}
 }
 
-func (c *Config) setZookeeper(f *kafkacfg.File) {
-	c.Zookeeper.TLS = f.ZookeeperTLS()
+func (c *Config) setZookeeperLogin(f *kafkacfg.File) {
 	if user, password := f.ZookeeperLogin(); user != "" {
 		c.Zookeeper.SASL = &zk.SASLLogin{User: user, Password: password}
 	}
+}
+
+func (c *Config) setZookeeper(f *kafkacfg.File) {
+	c.Zookeeper.TLS = f.ZookeeperTLS()
+	c.setZookeeperLogin(f)
 	if c.ZookeeperSetACL && c.Zookeeper.SASL == nil && c.Zookeeper.TLS == nil {
 		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file, or a certificate by zookeeper.ssl.*")
 	}

@@ -37,7 +37,12 @@ type NodeConfig struct {
 	AllowInsecure bool
 
 	// Broker has the broker's other settings. The node sets its id, directory, network, ensemble and logger, and the addresses of its first listener,
-	// which gets TLS unless it has its own. ZookeeperSessionTimeout is 6 s if zero.
+	// which gets TLS unless it has its own. ZookeeperSessionTimeout is 6 s if zero. A further listener whose Address is only a port, such as
+	// ":9094", is at the node's host; it has no TLS but its own.
+	//
+	// ZookeeperSetACL closes the ensemble (docs/security.md). It needs a login in Zookeeper.SASL or Zookeeper.Auth, the
+	// same on all nodes, which the node's server learns by itself. Other clients can then neither read nor change the
+	// brokers' znodes, and a server that is not a member must prove the login to join.
 	Broker Config
 	// Server has the ZooKeeper server's other settings. The node sets its id, members, directory, network and logger; Clients are further addresses.
 	// TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300. SuperDigest, DisableDigest and DigestAlgorithm must not be set.
@@ -89,11 +94,14 @@ func (n *Node) Connect(ctx context.Context) (*Client, error) {
 	return connectWithin(ctx, n.ctx, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
 }
 
-// ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process. Close that client before the node.
+// ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the brokers' login. Close that client before the node.
 func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 
 // Health is nil while server and broker serve in full. Else it is what Err says, or an ErrNotServing with the reason. It does not wait.
 func (n *Node) Health() error { return n.node.Health() }
+
+// HealthDetails are those of the node's broker.
+func (n *Node) HealthDetails() []string { return n.broker.HealthDetails() }
 
 // Ready waits until the broker is Ready and the cluster has finished growing: all Hosts have joined, and have their votes and replicas. When three
 // nodes are ready, any one of them may fail. Errors are as those of Broker.Ready.

@@ -58,14 +58,17 @@ func broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}, stdout, log)
 }
 
-// loadProperties makes a configuration of a server.properties, and logs its warnings.
-func loadProperties(path string, log *slog.Logger, as func(*mq.FileConfig) (mq.Config, error)) (mq.Config, error) {
+// loadProperties makes a configuration of a server.properties, and logs its warnings. No path is an empty file.
+func loadProperties[C mq.Config | mq.NodeConfig](path string, log *slog.Logger, as func(*mq.FileConfig) (C, error)) (cfg C, err error) {
+	if path == "" {
+		return as(new(mq.FileConfig))
+	}
 	file, err := mq.LoadConfig(path)
 	if err != nil {
-		return mq.Config{}, err
+		return cfg, err
 	}
 	file.JAASFile, file.Logger = tools.JavaOption(os.Getenv, tools.JAASOption), log
-	cfg, err := as(file)
+	cfg, err = as(file)
 	for _, w := range file.Warnings {
 		log.Warn(w)
 	}

@@ -62,6 +62,7 @@ func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 // checked is a broker, a cluster or a node.
 type checked interface {
 	Health() error
+	HealthDetails() []string
 	Ready(context.Context) error
 }
 
@@ -69,7 +70,12 @@ type checked interface {
 func (m *monitor) show(s checked, metrics http.Handler) *http.ServeMux {
 	routes := http.NewServeMux()
 	routes.Handle("/metrics", metrics)
-	routes.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) { answerProbe(w, s.Health()) })
+	routes.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) {
+		answerProbe(w, s.Health())
+		for _, detail := range s.HealthDetails() {
+			fmt.Fprintln(w, "warning:", detail)
+		}
+	})
 	routes.HandleFunc("GET /ready", func(w http.ResponseWriter, r *http.Request) {
 		once, cancel := context.WithCancel(r.Context())
 		cancel()

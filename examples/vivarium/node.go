@@ -29,7 +29,7 @@ func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeCo
 	set.BoolVar(&cfg.AllowInsecure, "allow-insecure", false, "serve other machines without TLS")
 	set.BoolVar(&cfg.Server.Bootstrap, "new", false, "at the very first start only: a majority begins while other hosts are missing")
 	survivor := set.Bool("survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
-	kafkaConfig := set.String("kafka-config", "", "a server.properties with the broker's settings; id, addresses, directories and zookeeper.connect do not count")
+	kafkaConfig := set.String("kafka-config", "", "a server.properties with the broker's settings; id, directories, zookeeper.connect and the first listener's address do not count")
 	m = newMonitor(set)
 	switch err = parseFlags(set, args, stderr); {
 	case err != nil:
@@ -44,13 +44,11 @@ func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeCo
 		return cfg, nil, err
 	}
 	cfg.ID, cfg.Hosts, cfg.Logger = int32(*id), strings.Split(*hosts, ","), log
-	if cfg.Broker, err = brokerSettings(*kafkaConfig, log); err != nil {
+	settings, err := loadProperties(*kafkaConfig, log, (*mq.FileConfig).NodeConfig)
+	if err != nil {
 		return cfg, nil, err
 	}
-	if n := len(cfg.Broker.Listeners); n > 1 {
-		return cfg, nil, fmt.Errorf("%s has %d listeners, and -hosts has an address for one", *kafkaConfig, n)
-	}
-	cfg.Broker.Listeners[0].Name, cfg.Broker.InterBrokerListenerName = "", "" // the protocol's, which -tls-cert may change
+	cfg.Broker, cfg.Server.SASLUsers = settings.Broker, settings.Server.SASLUsers
 	if *survivor {
 		err = recoverNode(&cfg)
 	}
@@ -90,7 +88,7 @@ func node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return unlessStopped(ctx, err, log)
 	}
 	monitor.show(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
-	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", n.Server().Addrs()[0], n.Broker().Addr())
+	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", n.Server().Addrs()[0], strings.Join(n.Broker().Addrs(), ","))
 	return serve(ctx, service{
 		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"net"
 	"os"
 	"path/filepath"
@@ -119,11 +120,19 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 	if err != nil {
 		return nil, nil, err
 	}
-	f.console.cfg.Zookeeper.SASL = login
-	shared, err := brokerSettings(f.kafkaConfig, log)
+	shared, err := loadProperties(f.kafkaConfig, log, (*mq.FileConfig).SharedConfig)
 	if err != nil {
 		return nil, nil, err
 	}
+	if own := shared.Zookeeper.SASL; login == nil && own != nil { // of zookeeper.set.acl
+		users := map[string]string{own.User: own.Password}
+		maps.Copy(users, settings.SASLUsers)
+		login, settings.SASLUsers = own, users
+	}
+	if shared.ZookeeperSetACL && login == nil {
+		return nil, nil, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", f.kafkaConfig)
+	}
+	f.console.cfg.Zookeeper.SASL = login
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	memory := zk.NewMemoryNetwork()
@@ -154,14 +163,6 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 		return nil, nil, errors.Join(err, ensemble.Close())
 	}
 	return ensemble, cluster, nil
-}
-
-// brokerSettings reads what a server.properties says of every broker.
-func brokerSettings(path string, log *slog.Logger) (mq.Config, error) {
-	if path == "" {
-		return new(mq.FileConfig).SharedConfig()
-	}
-	return loadProperties(path, log, (*mq.FileConfig).SharedConfig)
 }
 
 // serverSettings reads what a zoo.cfg says of every server and, if clients must

@@ -38,6 +38,8 @@ var layers = map[string][]string{
 	"zk/internal/watch":      {"zk/internal/jute", "internal/invariant"},
 	"zk/internal/zab":        {"internal/invariant"},
 	"zk/internal/migrate":    {"zk/internal/apache", "zk/internal/tree", "zk/internal/zab", "wal/vfs"},
+	"zk/internal/admission":  {"wal/vfs"},
+	"mq/internal/znodeacl":   {"mq/internal/acl", "mq/internal/layout", "zk"},
 	"zk/internal/owner":      {"wal/vfs"},
 	"zk/internal/apache":     {"zk/internal/jute", "internal/invariant"},
 	"internal/digestmd5":     {},

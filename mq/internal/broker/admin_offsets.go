@@ -15,7 +15,7 @@ import (
 )
 
 // consumersPath is where consumers before Kafka 0.9 keep their groups. As in Kafka, znodes below it are open to every client of the
-// ensemble: those consumers write there themselves.
+// ensemble, except on nodes: those consumers write there themselves.
 const consumersPath = "/consumers"
 
 // offsetPath names the znode that holds an offset, as a decimal number.
@@ -49,7 +49,7 @@ func (a *brokerAdmin) withOffsetZnodes(ctx context.Context, name string, do func
 func (a *brokerAdmin) CommitToZnodes(ctx context.Context, name string, offsets []group.OffsetCommit) kerr.Code {
 	return a.withOffsetZnodes(ctx, name, func(ctx context.Context, c *zk.Client) error {
 		for _, o := range offsets {
-			if err := putZnode(ctx, c, offsetPath(name, o.TopicPartition), strconv.AppendInt(nil, o.Offset.Offset, 10)); err != nil {
+			if err := a.b.cfg.putZnode(ctx, c, offsetPath(name, o.TopicPartition), strconv.AppendInt(nil, o.Offset.Offset, 10)); err != nil {
 				return err
 			}
 		}
@@ -58,15 +58,15 @@ func (a *brokerAdmin) CommitToZnodes(ctx context.Context, name string, offsets [
 }
 
 // putZnode sets a znode, or creates it with its parents. It is never there without its data.
-func putZnode(ctx context.Context, c *zk.Client, at string, data []byte) error {
+func (c *Config) putZnode(ctx context.Context, client *zk.Client, at string, data []byte) error {
 	for {
-		if _, err := c.Set(ctx, at, data, zk.AnyVersion); !errors.Is(err, zk.ErrNoNode) {
+		if _, err := client.Set(ctx, at, data, zk.AnyVersion); !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}
-		if err := c.EnsurePath(ctx, path.Dir(at)); err != nil {
+		if err := c.ensurePaths(ctx, client, path.Dir(at)); err != nil {
 			return err
 		}
-		if _, err := c.Create(ctx, at, data, zk.Persistent); !errors.Is(err, zk.ErrNodeExists) {
+		if _, err := client.Create(ctx, at, data, zk.Persistent, c.acl(at)...); !errors.Is(err, zk.ErrNodeExists) {
 			return err
 		}
 	}

@@ -79,7 +79,7 @@ func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, err
 	b.image = newMetadataCache(b.ctx)
 	if err := b.start(ctx); err != nil {
 		_ = b.end(err, false)
-		return nil, fmt.Errorf("mq: starting broker %d: %w", cfg.BrokerID, err)
+		return nil, fmt.Errorf("mq: starting broker %d: %w", cfg.BrokerID, explainNoAuth(err))
 	}
 	return b, nil
 }
@@ -116,6 +116,9 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 	b.logListening()
+	if open := b.openZnodes(); open != "" {
+		b.cfg.Logger.Warn(open)
+	}
 	b.wg.Go(func() { b.keepAlive(session) })
 	return b.image.await(ctx, func(img *meta.Image) bool {
 		self, now := img.Brokers[b.cfg.BrokerID], b.session.Load() // by now perhaps another session than the first

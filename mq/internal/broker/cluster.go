@@ -165,8 +165,8 @@ func (c *Cluster) config(m *clusterBroker) Config {
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
 		cfg.Zookeeper = c.ensemble.ClientConfig()
-		if !c.owned {
-			cfg.Zookeeper.SASL, cfg.Zookeeper.Auth = c.cfg.Zookeeper.SASL, c.cfg.Zookeeper.Auth
+		if cfg.Zookeeper.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the own ensemble has no users of SASL
+			cfg.Zookeeper.SASL = c.cfg.Zookeeper.SASL
 		}
 	}
 	if c.memory != nil {

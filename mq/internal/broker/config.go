@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/znodeacl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -40,6 +41,8 @@ type Config struct {
 	Zookeeper               zk.ClientConfig
 	ZookeeperSessionTimeout time.Duration
 	ZookeeperSetACL         bool
+	znodes                  *znodeacl.Policy // carries out ZookeeperSetACL; a node sets its own
+	skipsACLs               bool             // the node's server checks none
 
 	NumPartitions               int32
 	DefaultReplicationFactor    int16
@@ -173,6 +176,9 @@ func (c Config) withDefaults() Config {
 	}
 	c.InterBrokerListenerName = orDefault(c.InterBrokerListenerName, c.Listeners[0].Name)
 	c.ZookeeperSessionTimeout = orDefault(c.ZookeeperSessionTimeout, defaultZookeeperSession)
+	if c.ZookeeperSetACL && c.znodes == nil {
+		c.znodes = znodeacl.New(c.chroot())
+	}
 	c.QuotaWindow = orDefault(c.QuotaWindow, defaultQuotaWindow)
 	c.NumPartitions = orDefault(c.NumPartitions, 1)
 	c.ReplicaLagTimeMax = orDefault(c.ReplicaLagTimeMax, defaultReplicaLagTimeMax)

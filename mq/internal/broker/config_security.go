@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // defaultQuotaWindow is what Kafka's eleven windows of a second come to.
@@ -59,6 +60,16 @@ func (b *Broker) Certificates() (all []Certificate) {
 	add("inter-broker", "", b.cfg.InterBrokerTLS)
 	add("zookeeper", "", b.cfg.Zookeeper.TLS)
 	return all
+}
+
+// chroot is where the broker's znodes begin. A connect string among the servers may name it.
+func (c *Config) chroot() string {
+	for _, server := range c.Zookeeper.Servers {
+		if _, chroot, err := zk.ParseConnectString(server); err == nil && chroot != "" {
+			return chroot
+		}
+	}
+	return c.Zookeeper.Chroot
 }
 
 // validateSecurity checks TLS, SASL and the authorizer; defaults are filled in.

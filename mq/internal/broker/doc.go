@@ -15,7 +15,7 @@
 // Each line is a layer. Calls go down or stay: what a layer tells those above it, it tells through functions that it was given.
 // A test in internal/tidy checks that.
 //
-//	node.go node_config.go node_join.go node_grow.go     a broker with a server of the ensemble beside it
+//	node.go node_config.go node_join.go node_grow.go node_login.go     a broker with a server of the ensemble beside it
 //	cluster.go                                           several brokers in this process
 //	broker.go                                            start, sessions one after another, end
 //	health.go stats.go survey.go                         what operators see

@@ -17,6 +17,26 @@ var ErrNotServing = errors.New("mq: not serving in full")
 // Health is nil while the broker serves in full.
 func (b *Broker) Health() error { return b.check(false) }
 
+// HealthDetails returns what an operator should mend although the broker may serve in full.
+func (b *Broker) HealthDetails() (details []string) {
+	if open := b.openZnodes(); open != "" {
+		details = append(details, fmt.Sprintf("broker %d: %s", b.cfg.BrokerID, open))
+	}
+	return details
+}
+
+// openZnodes describes the risk if the broker has an authorizer that other clients of the ensemble can get around.
+func (b *Broker) openZnodes() string {
+	why := b.cfg.znodes.WhyOpen()
+	if b.cfg.skipsACLs {
+		why = "the node's server has SkipACL"
+	}
+	if b.cfg.Authorizer == nil || why == "" {
+		return ""
+	}
+	return "the znodes with ACLs and users are open, so any client of ZooKeeper can grant itself any topic: " + why
+}
+
 // Ready waits until the broker is healthy and has caught up.
 func (b *Broker) Ready(ctx context.Context) error {
 	return awaitServing(ctx, func() error { return b.check(true) })

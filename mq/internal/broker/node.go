@@ -52,6 +52,9 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	}
 	n := &Node{cfg: cfg, hosts: hosts, password: rand.Text(), ended: make(chan struct{})}
 	n.cfg.fillIn(hosts, n.password)
+	if err := n.cfg.closeEnsemble(); err != nil {
+		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", cfg.ID, err)
+	}
 	if err := n.cfg.Broker.Validate(); err != nil {
 		return nil, err
 	}

@@ -157,12 +157,30 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
 	b.DataDir, b.FS = filepath.Join(c.DataDir, hostName(c.ID)), c.FS
 	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{ownServer}, private, nil
+	b.skipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
 	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
 		b.Listeners = []Listener{{}}
 	}
 	l := &b.Listeners[0]
 	l.Network, l.Address, l.Advertised, l.TLS = nil, hostPort(listen, own.kafka), hostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
+	for i := range b.Listeners[1:] {
+		b.Listeners[1+i].placeAt(listen, own.name)
+	}
+}
+
+// placeAt completes a further listener of a node that gives only a port, or listens everywhere without saying what to
+// advertise. The node listens at one host and is known by another.
+func (l *Listener) placeAt(listen, name string) {
+	host, port, err := net.SplitHostPort(l.Address)
+	if err != nil || l.Network != nil {
+		return
+	}
+	told, toldPort, err := net.SplitHostPort(cmp.Or(l.Advertised, l.Address))
+	if ip, _ := netip.ParseAddr(told); err != nil || told != "" && !ip.IsUnspecified() {
+		return
+	}
+	l.Address, l.Advertised = net.JoinHostPort(cmp.Or(host, listen), port), net.JoinHostPort(name, toldPort)
 }
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.

@@ -16,7 +16,7 @@ import (
 
 // nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named by an id, holds the line
 // that a node at a new address wants in the ensemble's configuration.
-const nodesPath = "/cluster/nodes"
+const nodesPath = layout.NodesPath
 
 // nodePatience is how long a start waits for other nodes that may not be there. It is longer than a server's pause between two dials.
 const nodePatience = 1500 * time.Millisecond
@@ -116,6 +116,9 @@ func (n *Node) claimPlace(ctx context.Context) error {
 	deadline := time.Now().Add(2*n.cfg.Broker.ZookeeperSessionTimeout + nodePatience) // a dead broker's registration has gone by then
 	asking, cancel := context.WithDeadline(ctx, deadline.Add(nodePatience))
 	defer cancel()
+	if err := n.cfg.Broker.znodes.Probe(asking, c); errors.Is(err, zk.ErrNoAuth) {
+		return explainNoAuth(err)
+	}
 	for ; ; pause(asking, nodeTick) {
 		members, _, err := c.Config(asking)
 		was, ok := memberOf(members, own.ID)
@@ -125,8 +128,11 @@ func (n *Node) claimPlace(ctx context.Context) error {
 		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && time.Now().After(deadline) {
 			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
 		}
-		if _, err := c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.acl(nodesPath)...); err == nil {
+		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.acl(nodesPath)...)
+		if err == nil {
 			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
+		} else if errors.Is(err, zk.ErrNoAuth) {
+			return explainNoAuth(err)
 		}
 	}
 }
@@ -167,6 +173,9 @@ func passing(err error) bool {
 func (n *Node) enter(ctx context.Context) error {
 	for ; ; pause(ctx, zkRetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
+			if err := n.cfg.Broker.znodes.Probe(ctx, n.super); err != nil {
+				return err
+			}
 			if _, err := n.readGrown(ctx, members); err != nil {
 				return err
 			}

@@ -227,6 +227,7 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 		s.b.host.resumeMoves()
 	}
 	s.b.registered()
+	s.keepZnodesClosed()
 	s.ctrl.start(time.Now().UnixMilli())
 	return nil
 }

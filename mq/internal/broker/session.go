@@ -3,6 +3,8 @@ package broker
 import (
 	"context"
 	"fmt"
+	"maps"
+	"slices"
 	"sync"
 	"sync/atomic"
 
@@ -44,6 +46,11 @@ func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
 		defer cancel()
 	}
 	client, err := zk.Connect(bounded, cfg)
+	if err == nil {
+		if err = c.znodes.Probe(bounded, client); err != nil {
+			_ = client.Close()
+		}
+	}
 	switch {
 	case err == nil:
 		return client, nil
@@ -87,6 +94,26 @@ func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []s
 	}
 	s.end(false)
 	return nil, fmt.Errorf("reading the cluster's metadata: %w", err)
+}
+
+// keepZnodesClosed carries out ZookeeperSetACL for as long as the session lasts. The broker is registered.
+func (s *brokerSession) keepZnodesClosed() {
+	cfg := &s.b.cfg
+	if cfg.znodes == nil {
+		return
+	}
+	brokers := func() []int32 {
+		img, ids := s.b.image.Load(), map[int32]bool{}
+		for _, t := range img.Topics {
+			for i := range t.Partitions {
+				for _, id := range t.Partitions[i].Replicas {
+					ids[id] = true
+				}
+			}
+		}
+		return slices.AppendSeq(img.BrokerIDs(), maps.Keys(ids))
+	}
+	s.wg.Go(func() { cfg.znodes.Keep(s.ctx, s.zk, cfg.BrokerID, brokers, cfg.Logger) })
 }
 
 // end ends the session. Unless closeSession is set it is left to expire, as a killed process leaves it.

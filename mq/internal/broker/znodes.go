@@ -3,7 +3,7 @@ package broker
 import (
 	"context"
 	"errors"
-	"strings"
+	"fmt"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
@@ -12,14 +12,14 @@ import (
 )
 
 // acl is that of a znode to be created: nil, and thereby everybody's, unless the configuration says otherwise.
-func (c *Config) acl(path string) []zk.ACL {
-	switch {
-	case !c.ZookeeperSetACL:
-		return nil
-	case strings.HasPrefix(path, layout.BrokerConfigsPath), strings.HasPrefix(path, layout.UserConfigsPath): // passwords are kept there
-		return []zk.ACL{zk.AuthACL(zk.PermAll)}
+func (c *Config) acl(path string) []zk.ACL { return c.znodes.ACL(path) }
+
+// explainNoAuth adds the remedy to the error of a broker that the cluster's znodes keep out.
+func explainNoAuth(err error) error {
+	if !errors.Is(err, zk.ErrNoAuth) {
+		return err
 	}
-	return []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
+	return fmt.Errorf("the cluster's znodes are closed to this broker: it needs ZookeeperSetACL (zookeeper.set.acl) and the login of the others: %w", err)
 }
 
 // createOp creates a znode.

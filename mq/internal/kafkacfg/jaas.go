@@ -134,3 +134,12 @@ func (f *File) ZookeeperLogin() (user, secret string) {
 	}
 	return user, l.option("", "password")
 }
+
+// ZookeeperUsers returns the users of the JAAS file's section Server, who may log in to a node's server, with their passwords.
+func (f *File) ZookeeperUsers() map[string]string {
+	l := f.login("", "Server")
+	if l == nil {
+		return nil
+	}
+	return l.prefixed("DigestLoginModule", "user_")
+}

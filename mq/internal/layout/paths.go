@@ -20,6 +20,7 @@ const (
 	BrokerConfigsPath   = "/config/brokers"
 	ConfigChangesPath   = "/config/changes"
 	ClusterIDPath       = "/cluster/id"
+	NodesPath           = "/cluster/nodes"
 	ProducerIDPath      = "/latest_producer_id_block"
 	FeaturePath         = "/feature"
 	// DefaultEntity is the name of the znode under /config/brokers that speaks for every broker.

@@ -1,0 +1,136 @@
+package znodeacl
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"strings"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Policy says which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
+type Policy struct {
+	chroot string
+	// owners are the identities of a node's broker, who alone may read and write. Empty for a broker on its own, which
+	// follows Kafka: the session's identities write, and everybody reads what holds no passwords.
+	owners []zk.ID
+
+	waiting atomic.Bool            // the cluster is open, and some broker may have no login
+	open    atomic.Pointer[string] // why znodes are open; nil if none is known to be
+}
+
+// New returns the policy of a broker whose client has this chroot. A node names the identities of its broker's login.
+func New(chroot string, owners ...zk.ID) *Policy {
+	return &Policy{chroot: strings.TrimSuffix(chroot, "/"), owners: owners}
+}
+
+func (p *Policy) private() bool { return len(p.owners) > 0 }
+
+// ACL returns the ACL for a znode that is about to be created; nil is open to all.
+func (p *Policy) ACL(path string) []zk.ACL {
+	switch {
+	case p == nil:
+		return nil
+	case !p.waiting.Load():
+		return p.closedACL(path)
+	case layout.ParsePath(path).Kind == layout.KindBroker:
+		return append(p.ownersACL(), zk.WorldACL(zk.PermRead))
+	}
+	return nil
+}
+
+func (p *Policy) closedACL(path string) []zk.ACL {
+	switch {
+	case p.private() || holdsPasswords(path):
+		return p.ownersACL()
+	case strings.HasPrefix(path, consumersPath+"/"):
+		return nil
+	}
+	return append(p.ownersACL(), zk.WorldACL(zk.PermRead))
+}
+
+func (p *Policy) ownersACL() (list []zk.ACL) {
+	if !p.private() {
+		return []zk.ACL{zk.AuthACL(zk.PermAll)}
+	}
+	for _, id := range p.owners {
+		list = append(list, zk.ACL{Perms: zk.PermAll, ID: id})
+	}
+	return list
+}
+
+// isClosed reports whether a znode with this ACL needs no change. On its own a broker keeps what an operator has
+// granted to named identities.
+func (p *Policy) isClosed(path string, list []zk.ACL) bool {
+	want := p.closedACL(path)
+	if p.private() {
+		return len(list) == len(want) && !slices.ContainsFunc(want, func(a zk.ACL) bool { return !slices.Contains(list, a) })
+	}
+	return worldPerms(list)&^worldPerms(want) == 0
+}
+
+var world = zk.WorldACL(0).ID
+
+func worldPerms(list []zk.ACL) (perms zk.Perm) {
+	for _, a := range list {
+		if a.ID == world {
+			perms |= a.Perms
+		}
+	}
+	return perms
+}
+
+func worldWrites(list []zk.ACL) bool { return worldPerms(list)&^zk.PermRead != 0 }
+
+// Probe finds out whether the cluster is closed. Call it with each new session, before ACL.
+func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
+	if p == nil {
+		return nil
+	}
+	if err := c.Sync(ctx, "/"); err != nil {
+		return err
+	}
+	list, _, err := c.ACL(ctx, layout.BrokerIDsPath)
+	if err != nil && !errors.Is(err, zk.ErrNoNode) {
+		return err
+	}
+	if !p.waiting.Swap(worldWrites(list)) && worldWrites(list) {
+		p.open.Store(new("they are closed once all brokers run with ZookeeperSetACL (zookeeper.set.acl) and the same login"))
+	}
+	return nil
+}
+
+// WhyOpen says why other clients of the ensemble may have access to the brokers' znodes; empty if they have none.
+func (p *Policy) WhyOpen() string {
+	if p == nil {
+		return "give all brokers a login to the ensemble, and set ZookeeperSetACL (zookeeper.set.acl)"
+	}
+	if why := p.open.Load(); why != nil {
+		return *why
+	}
+	return ""
+}
+
+// MayWrite is a node's zk.Config.MayWrite. The root stays open, for the znodes of applications, so no ACL stops an
+// application from creating or deleting /controller, from changing the root's ACL, or from setting a quota on /brokers.
+func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
+	if p.waiting.Load() || slices.ContainsFunc(who, func(id zk.ID) bool { return slices.Contains(p.owners, id) }) {
+		return true
+	}
+	if path == "/" {
+		return perm != zk.PermAdmin
+	}
+	if limits, ok := strings.CutPrefix(path, "/zookeeper/quota"); ok {
+		if path, ok = strings.CutSuffix(limits, "/zookeeper_limits"); !ok {
+			return true
+		}
+	}
+	if within(p.chroot, path) {
+		return false
+	}
+	path, ok := strings.CutPrefix(path, p.chroot)
+	return !ok || !slices.Contains(sharedParents, path) && !slices.ContainsFunc(roots, func(root string) bool { return within(path, root) })
+}
