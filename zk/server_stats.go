@@ -75,6 +75,7 @@ type Stats struct {
 	Snapshots           int64
 	SnapshotErrors      int64
 	DigestMismatches    int64
+	HistoriesSetAside   int64 // times that it set aside writes which the ensemble lacks and which may have been acknowledged
 	FilesOpen, FilesMax int64 // of the process; -1: not known
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
@@ -134,7 +135,8 @@ func statsOf(s *server.Stats) Stats {
 		ElectionTime: Distribution(s.ElectionTime), LeaderElectionTime: Distribution(s.LeaderElectionTime), LoadTime: Distribution(s.LoadTime),
 		FsyncTime: Distribution(s.FsyncTime), BatchSize: Distribution(s.BatchSize), SnapshotTime: Distribution(s.SnapshotTime), Snapshots: s.Snapshots,
 		SnapshotErrors: s.SnapshotErrors, DigestMismatches: s.DigestMismatches, FilesOpen: s.FilesOpen, FilesMax: s.FilesMax,
-		LastSnapshot: s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
+		HistoriesSetAside: s.HistoriesSetAside,
+		LastSnapshot:      s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
 		Quotas: converted(s.Quotas, func(q server.QuotaStats) QuotaStats { return QuotaStats(q) }),
 	}
 }

@@ -29,7 +29,7 @@ type serverStats struct {
 	diffs, snaps, learnerCommits        atomic.Int64
 	leadSince                           atomic.Int64 // since Server.started, plus one; 0: does not lead
 	expired                             atomic.Int64
-	digestMismatches                    atomic.Int64
+	digestMismatches, historiesSetAside atomic.Int64
 	pendingSyncs                        atomic.Int64
 	progress                            progress
 

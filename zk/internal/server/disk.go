@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -52,8 +53,14 @@ func (s *Server) persist(w *zab.Write) error {
 	case zab.WriteAcceptedEpoch, zab.WriteCurrentEpoch:
 		return s.store.SetEpochs(w.Epochs)
 	case zab.WriteTruncate:
+		if err := s.setAside(txnlog.Tail{After: w.Truncate, Committed: w.Committed}); err != nil {
+			return err
+		}
 		return s.store.Truncate(w.Truncate)
 	case zab.WriteSnapshot:
+		if err := s.setAside(txnlog.Tail{After: w.Truncate, Gaps: gapsOf(w.Snapshot), Committed: w.Committed}); err != nil {
+			return err
+		}
 		snap := &snapshotHandle{snap: w.Snapshot.(*installedSnapshot).tree.Snapshot()}
 		return s.store.InstallSnapshot(w.Truncate, snap.Zxid(), snap.writeTo)
 	}

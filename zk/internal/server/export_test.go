@@ -19,6 +19,7 @@ const (
 	PeerNonceBytes    = peerNonceBytes
 	SecretProperty    = secretProperty
 	SecretBytes       = secretBytes
+	StartWait         = startWait
 )
 
 var (

@@ -67,6 +67,7 @@ func (s *loop) becomeLeader() {
 			s.lead.owners[e.ID] = zab.ServerID(e.Owner)
 		}
 	}
+	s.noteGap()
 	s.ensureMembership()
 	s.ensureIdentity()
 	s.ensureSecret()
@@ -308,7 +309,7 @@ func (s *loop) onRole(r *zab.Role) {
 	was := s.role
 	s.role = *r
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
-	if r.State == zab.Failed {
+	if r.State == zab.Failed && !s.mayStartOver(r.Err) {
 		s.fail(r.Err)
 		return
 	}

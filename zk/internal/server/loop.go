@@ -45,6 +45,7 @@ type loop struct {
 	reading  map[zab.ServerID]*zab.HistoryWanted // from the log, for whom; of the present role; may be nil
 	digestState
 	identityState
+	asideState
 
 	ticker  beat.Timer
 	ticks   int // that the loop was woken for
@@ -241,7 +242,9 @@ func (s *loop) onTick() {
 		return
 	}
 	s.housekept = now
+	s.startOver()
 	s.settleIn()
+	s.noteAwaited()
 	s.repeatCard()
 	s.explainWaiting(now)
 	s.unswept = s.tree.Load().Sweep(sweepPerTick)
@@ -254,4 +257,5 @@ func (s *loop) onTick() {
 	s.checkPoll(now)
 	s.snapshotIfDue()
 	s.purgeIfDue(now)
+	s.pruneAsideIfDue(now)
 }

@@ -108,6 +108,7 @@ func (s *loop) recover() error {
 		InitLimitTicks:   ticks(s.cfg.TickTime * time.Duration(s.cfg.InitLimit)),
 		FinalizeTicks:    ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		ResendTicks:      ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
+		StartWaitTicks:   ticks(startWait),
 		WindowEntriesMax: historyEntriesMax, WindowEntriesIdle: historyEntriesIdle,
 		// A learner that gets the whole window, and what is proposed meanwhile, must not
 		// overflow its link's queue: it would start over for ever.

@@ -83,6 +83,7 @@ type Stats struct {
 	Snapshots           int64
 	SnapshotErrors      int64
 	DigestMismatches    int64
+	HistoriesSetAside   int64
 	FilesOpen, FilesMax int64 // of the process; -1: not known
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
@@ -152,7 +153,7 @@ func (s *Server) counters() Stats {
 		LocalSessions: int64(s.locals.len()),
 		FsyncTime:     distribution(&st.fsync), BatchSize: distribution(&st.batch),
 		SnapshotTime: distribution(&st.snapshot), SnapshotErrors: st.snapshotErrors.Load(),
-		DigestMismatches: st.digestMismatches.Load(), LastSnapshot: st.lastSnap.Load(),
+		HistoriesSetAside: st.historiesSetAside.Load(), DigestMismatches: st.digestMismatches.Load(), LastSnapshot: st.lastSnap.Load(),
 	}
 	if since := st.leadSince.Load(); since > 0 {
 		out.LeaderUptime = now - time.Duration(since-1)

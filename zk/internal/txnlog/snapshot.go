@@ -1,7 +1,6 @@
 package txnlog
 
 import (
-	"bufio"
 	"errors"
 	"fmt"
 	"io"
@@ -47,16 +46,8 @@ func (s *Store) named(prefix string) ([]zab.Zxid, error) {
 
 // SaveSnapshot writes the snapshot at z, durably, with what write produces.
 func (s *Store) SaveSnapshot(z zab.Zxid, write func(io.Writer) error) error {
-	name := s.snapshotPath(z)
-	err := vfs.ReplaceFile(s.cfg.FS, name, func(f vfs.File) error {
-		w := bufio.NewWriterSize(&offsetWriter{f: f}, 256<<10)
-		if err := write(w); err != nil {
-			return err
-		}
-		return w.Flush()
-	})
-	if err != nil {
-		return errors.Join(err, s.remove(name+temporary))
+	if err := s.writeFile(s.snapshotPath(z), write); err != nil {
+		return err
 	}
 	s.noteValid(z, true)
 	return nil
@@ -124,6 +115,16 @@ func (s *Store) valid(z zab.Zxid) bool {
 	}
 	s.noteValid(z, true)
 	return true
+}
+
+// newestSnapshot returns the zxid of the newest snapshot that was read or written since Open, 0 if there is none.
+func (s *Store) newestSnapshot() (newest zab.Zxid) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for z := range s.mu.valid {
+		newest = max(newest, z)
+	}
+	return newest
 }
 
 func (s *Store) noteValid(z zab.Zxid, valid bool) {

@@ -25,6 +25,7 @@ const (
 	lockFile       = "lock"
 	initializeFile = "initialize"
 	epochsFile     = "epochs"
+	clearFile      = "clearing"
 	votersFile     = "voters"
 	snapshotPrefix = "snapshot."
 	basePrefix     = "base."
@@ -33,8 +34,6 @@ const (
 
 	smallFileMax = 256 // bytes of a file that holds a few numbers
 )
-
-const epochsFormat = "accepted=%d\ncurrent=%d\nvoter=%t\n"
 
 // Config says where a Store lives and whose it is.
 type Config struct {
@@ -58,6 +57,9 @@ type Store struct {
 	lock io.Closer
 	log  *wal.Log
 	recs []wal.Record // scratch of Append
+
+	epochs     zab.Epochs // as in the epochs file
+	epochStart zab.Zxid   // likewise
 
 	mu struct {
 		sync.Mutex
@@ -130,14 +132,14 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			return s, rec, err
 		}
 	}
+	if err := s.openLog(); err != nil {
+		return s, rec, err
+	}
 	if rec, err = s.recoverEpochs(); err != nil {
 		return s, rec, err
 	}
 	bases, err := s.named(basePrefix)
 	if err != nil {
-		return s, rec, err
-	}
-	if err := s.openLog(len(bases) > 0); err != nil {
 		return s, rec, err
 	}
 	if rec.Snapshot, err = s.restore(bases); err != nil {
@@ -169,10 +171,14 @@ func (s *Store) finishInstall(z zab.Zxid) error {
 }
 
 // openLog opens the log, which must be there if it ever was: without it the server
-// would have forgotten what it acknowledged, and vote (R3).
-func (s *Store) openLog(was bool) (err error) {
+// would have forgotten what it acknowledged, and vote (R3). It finishes a Clear that was interrupted.
+func (s *Store) openLog() error {
+	bases, err := s.named(basePrefix)
+	if err != nil {
+		return err
+	}
 	dir := filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir)
-	if _, err := s.cfg.FS.ReadDir(dir); was && errors.Is(err, fs.ErrNotExist) {
+	if _, err := s.cfg.FS.ReadDir(dir); len(bases) > 0 && errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: the log is missing", dir)
 	}
 	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
@@ -180,7 +186,10 @@ func (s *Store) openLog(was bool) (err error) {
 	}
 	// The lock on Dir keeps nobody away from a directory of its own: servers of one host may name the same.
 	s.log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == ""})
-	return err
+	if err != nil {
+		return err
+	}
+	return s.finishClear()
 }
 
 // rebase notes, before the log gives up what it holds up to z, that history goes on
@@ -222,26 +231,6 @@ func (s *Store) identify(dir string) error {
 		return fmt.Errorf("%s: directory belongs to server %d, not %d", path, id, s.cfg.ID)
 	}
 	return nil
-}
-
-func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
-	data, err := vfs.ReadFile(s.cfg.FS, s.path(epochsFile), smallFileMax)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-	case err != nil:
-		return rec, err
-	default:
-		n, err := fmt.Sscanf(string(data), epochsFormat, &rec.AcceptedEpoch, &rec.CurrentEpoch, &rec.HasEpochs)
-		if err != nil || n != 3 {
-			return rec, fmt.Errorf("%s: not an epochs file: %q", s.path(epochsFile), data)
-		}
-	}
-	_, err = vfs.ReadFile(s.cfg.FS, s.path(initializeFile), smallFileMax)
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return rec, err
-	}
-	rec.Bootstrap = err == nil
-	return rec, nil
 }
 
 // restore loads the newest snapshot that can be read. An older one serves only
@@ -329,16 +318,13 @@ func (s *Store) Append(entries []zab.Entry) error {
 }
 
 // Truncate removes the entries above z (TRUNC).
-func (s *Store) Truncate(z zab.Zxid) error { return s.log.TruncateAfter(uint64(z)) }
-
-// SetEpochs replaces the epochs file. Once it bears the voter mark, a bootstrap
-// mark has done its work and goes.
-func (s *Store) SetEpochs(e zab.Epochs) error {
-	text := fmt.Appendf(nil, epochsFormat, e.Accepted, e.Current, e.Voter)
-	if err := vfs.WriteFile(s.cfg.FS, s.path(epochsFile), text); err != nil || !e.Voter {
-		return err
+func (s *Store) Truncate(z zab.Zxid) error {
+	if z < s.epochStart { // first, or the next start would take the truncation for a loss
+		if err := s.writeEpochs(s.epochs, z); err != nil {
+			return err
+		}
 	}
-	return s.remove(s.path(initializeFile))
+	return s.log.TruncateAfter(uint64(z))
 }
 
 // Close releases the directory. After an error it makes nothing durable.

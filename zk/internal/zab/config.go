@@ -14,6 +14,7 @@ const (
 	DefaultInitLimitTicks     = 40
 	DefaultFinalizeTicks      = 4
 	DefaultResendTicks        = 4
+	DefaultEpochGapSpread     = 4096
 	DefaultBatchBytesMax      = 1 << 20
 	DefaultBatchEntriesMax    = 4096
 	DefaultWindowEntriesMax   = 16384
@@ -51,6 +52,12 @@ type Config struct {
 	// ResendTicks is the time between two notifications of a looking server, and between two attempts of a learner to
 	// get an answer. 0: DefaultResendTicks.
 	ResendTicks int
+	// StartWaitTicks is how long a voter that has started, and has not been synchronized since, holds up an election
+	// that needs its vote until it has heard all other voters. 0: it trusts its disk, and does not wait.
+	StartWaitTicks int
+	// EpochGapSpread is the number of values from which a server whose wait has failed draws how many epochs it skips
+	// beyond EpochGapMin. 0: DefaultEpochGapSpread.
+	EpochGapSpread int
 
 	// BatchBytesMax and BatchEntriesMax bound one PROPOSAL and one append; a single entry may exceed the former.
 	// 0: DefaultBatchBytesMax, DefaultBatchEntriesMax.
@@ -92,6 +99,9 @@ type Recovered struct {
 	Least Vote
 	// AcceptedEpoch and CurrentEpoch are the last durable ones; zero if none.
 	AcceptedEpoch, CurrentEpoch uint32
+	// EpochStart is where the log ended when CurrentEpoch was written, or where a truncation has cut it since, if that
+	// is less; zero if unknown. A log that ends before it has lost synced entries.
+	EpochStart Zxid
 	// Snapshot is the zxid of the state machine's state; zero for an empty one.
 	Snapshot Zxid
 	// Membership is the configuration as of Snapshot; nil: Config.Initial.
@@ -112,7 +122,7 @@ var (
 	// ErrRollover is returned by Propose when the epoch's counters are used up. The leader drains and stands for a new
 	// epoch by itself; retry when a role is established again.
 	ErrRollover = errors.New("zab: zxid counter used up, a new epoch is on its way")
-	// ErrDiverged is wrapped by the error of a peer that was told to give up entries that it knows to be committed.
+	// ErrDiverged is wrapped by DivergedError.
 	ErrDiverged = errors.New("zab: leader's history lacks entries committed here")
 	// ErrRecovered is wrapped by New when Recovered is no state that a peer could have left behind.
 	ErrRecovered = errors.New("zab: recovered state is inconsistent")
@@ -131,6 +141,7 @@ func (c Config) withDefaults() Config {
 	def(&c.InitLimitTicks, DefaultInitLimitTicks)
 	def(&c.FinalizeTicks, DefaultFinalizeTicks)
 	def(&c.ResendTicks, DefaultResendTicks)
+	def(&c.EpochGapSpread, DefaultEpochGapSpread)
 	def(&c.BatchBytesMax, DefaultBatchBytesMax)
 	def(&c.BatchEntriesMax, DefaultBatchEntriesMax)
 	def(&c.WindowEntriesMax, DefaultWindowEntriesMax)
@@ -167,6 +178,7 @@ func (c Config) validate() error {
 		{"InitLimitTicks", c.InitLimitTicks},
 		{"FinalizeTicks", c.FinalizeTicks},
 		{"ResendTicks", c.ResendTicks},
+		{"EpochGapSpread", c.EpochGapSpread},
 		{"BatchBytesMax", c.BatchBytesMax},
 		{"BatchEntriesMax", c.BatchEntriesMax},
 		{"WindowEntriesMax", c.WindowEntriesMax},
@@ -177,6 +189,7 @@ func (c Config) validate() error {
 	} {
 		bad(f.value > 0, "%s %d is negative", f.name, f.value)
 	}
+	bad(c.StartWaitTicks >= 0, "StartWaitTicks %d is negative", c.StartWaitTicks)
 	bad(c.WindowEntriesIdle <= c.WindowEntriesMax, "WindowEntriesIdle %d is above WindowEntriesMax %d", c.WindowEntriesIdle, c.WindowEntriesMax)
 	bad(c.SyncLimitTicks > c.PingTicks, "SyncLimitTicks %d is not above PingTicks %d", c.SyncLimitTicks, c.PingTicks)
 	return errors.Join(errs...)

@@ -47,7 +47,7 @@
 // Any state but FAILED goes to LOOKING: a follower when its leader is unreachable, silent for SyncLimitTicks,
 // looking itself, or proposes an epoch below the accepted one; a leader without a quorum for SyncLimitTicks
 // (InitLimitTicks before it is established) or, if their connections have ended, for two pings, or meeting a learner
-// that is ahead of it (before it is established) or has accepted a later epoch, or whose own disk is so far behind the
+// that is ahead of it (before it is established) or has accepted a later epoch (but see "After a start"), or whose own disk is so far behind the
 // quorum's that it would run out of memory.
 //
 // # Events and effects
@@ -118,7 +118,28 @@
 // # What a server does not give up
 //
 // Recovered.Committed is how far a server knows its log to be committed when it starts. TRUNC and SNAP below that are
-// refused, and the peer fails: the leader that sends them has another history, or one that lost its quorum's disks.
+// refused, and the peer fails with a DivergedError: the leader that sends them has another history. The shell decides
+// whether to set its own aside and start over with an empty one.
+//
+// # After a start
+//
+// A disk may be an older copy, or may have lost synced entries, and its server cannot tell. So until a voter has been
+// synchronized once since its start, it leads or follows only if one of these holds (start.go):
+//
+//   - A quorum without it follows that leader already.
+//   - It has heard every voter, and none is ahead of the leader. The leader's epoch must be above all that any of them
+//     has accepted, since this server may have forgotten a promise.
+//   - It has held up an election for Config.StartWaitTicks. It then claims in FOLLOWERINFO to have accepted an epoch
+//     that is EpochGapMin and a random number further on. A missing voter may hold entries of the epochs in between, and
+//     a zxid must never stand for two entries.
+//
+// A log that ends before Recovered.EpochStart has lost a part of what its current epoch stands for. The server then
+// votes with the epoch of its last entry.
+//
+// A voter that comes after the wait holds entries that the ensemble has gone on without. If its current epoch is below
+// the leader's, TRUNC or SNAP tell it so. If it is above, the leader might be a deposed one. The leader stays while it
+// has a quorum, and the late server probes: it asks for a session as a wiped server does (R3). A LEADERINFO proves that
+// a quorum of others still follows, so that the later epoch was abandoned, and the peer fails with a DivergedError.
 //
 // # Elections
 //
@@ -176,9 +197,10 @@
 // # Tests
 //
 // Scripts in testdata tell the stories that broke other systems, by their ids. TestSim runs ensembles that begin with 1, 3
-// or 5 voters, and servers that may join them, under message, crash, disk, wipe and partition faults and random
+// or 5 voters, and servers that may join them, under message, crash, disk, wipe, older-copy, lost-tail and partition faults and random
 // reconfigurations with all invariants after every step
-// (siminvariants_test.go), then demands that a healed majority and then everybody converge. TestMutants puts
+// (siminvariants_test.go), then demands that a healed majority and then everybody converge, and that servers which
+// return too late set aside what the others lack (simdamage_test.go). TestMutants puts
 // known bugs back (testdata/mutants) and demands that the simulator sees their outcome.
 //
 //	go test ./zk/internal/zab -run TestSim -v -seeds 1-10000

@@ -50,7 +50,7 @@ func (p *Peer) startElection() {
 func (p *Peer) propose(v Vote) {
 	p.el.vote, p.el.finalize = v, 0
 	for i := range p.others {
-		p.others[i].ballot = ballot{}
+		p.others[i].ballot, p.others[i].offer.Type = ballot{}, 0
 	}
 	p.notifyAll(FlagAsk)
 }
@@ -76,7 +76,7 @@ func (p *Peer) notify(to ServerID, flags Flags) {
 	}
 	p.send(Message{
 		Type: MsgNotification, To: to, State: p.state, Flags: flags, Round: p.el.round, Epoch: epoch, Vote: p.el.vote,
-		Commit: p.rules[0].m.Version,
+		Commit: p.rules[0].m.Version, Prev: MakeZxid(p.epochs.Current, p.epochs.Accepted), Zxid: p.win.last(),
 	})
 }
 
@@ -91,6 +91,7 @@ func (p *Peer) tickLooking() {
 }
 
 func (p *Peer) stepNotification(c *contact, i int, m Message) {
+	c.noteReport(&m)
 	if p.prove(m.Commit) && p.state == Looking && p.drained == drainedNothing {
 		p.startElection() // by what is now known
 		if p.state != Looking {
@@ -173,16 +174,17 @@ func (p *Peer) lookingHearsOther(c *contact, m Message) {
 	}
 	join := p.voter() && !p.el.own.ahead(m.Vote)
 	if m.Flags.has(FlagEstablished) {
-		join = m.Epoch >= p.epochs.Accepted
+		join = m.Epoch >= p.epochs.Accepted || m.Epoch < p.epochs.Current
 	}
 	if join {
-		p.el.round, p.el.vote = m.Round, m.Vote
-		p.follow(m.From)
+		c.offer = m // for tally
 	}
 }
 
-// tally ends the election if a quorum votes as this server does, and nobody is left who might know better.
+// tally ends the election if there is a leader to join, or if a quorum votes as this server does and nobody is left who
+// might know better.
 func (p *Peer) tally() {
+	p.takeOffers()
 	if p.state != Looking || p.el.vote.Leader == 0 {
 		return
 	}
@@ -202,12 +204,12 @@ func (p *Peer) tally() {
 	case p.el.finalize == 0:
 		p.el.finalize = p.now + uint64(p.cfg.FinalizeTicks)
 	}
-	if waiting && p.now < p.el.finalize {
+	if !p.maySupport(p.el.vote) || waiting && p.now < p.el.finalize {
 		return
 	}
 	if p.el.vote.Leader == p.cfg.ID {
 		p.lead()
 	} else {
-		p.follow(p.el.vote.Leader)
+		p.follow(p.el.vote.Leader, false)
 	}
 }

@@ -1,7 +1,5 @@
 package zab
 
-import "fmt"
-
 // followerPhase is how far a follower has come with its leader.
 type followerPhase uint8
 
@@ -31,32 +29,37 @@ type following struct {
 	leaderHas uint64 // position up to which the leader's disk has the history
 	commits   uint64 // position up to which it is committed once the outstanding write is durable
 	held      []Message
+
+	// probe: the leader's epoch is below this server's current one. The session only finds out whether a quorum of
+	// others confirms the leader, and where the two histories part.
+	probe bool
 }
 
 // follow joins a leader. No write is outstanding.
-func (p *Peer) follow(leader ServerID) {
+func (p *Peer) follow(leader ServerID, probe bool) {
 	p.state, p.leader, p.established = Following, leader, false
-	p.fl = following{progress: p.now, heard: p.now}
+	p.fl = following{progress: p.now, heard: p.now, probe: probe}
 	p.openSession()
 }
 
 // openSession begins the handshake with p.leader under a fresh nonce.
 func (p *Peer) openSession() {
 	p.fl = following{
-		session: p.cfg.Rand.Uint64() | 1, phase: followerDiscovery, heard: p.now, progress: p.fl.progress,
+		session: p.cfg.Rand.Uint64() | 1, phase: followerDiscovery, heard: p.now, progress: p.fl.progress, probe: p.fl.probe,
 	}
 	p.sendFollowerInfo()
 }
 
 func (p *Peer) sendFollowerInfo() {
-	var flags Flags
-	if p.voter() {
-		flags = FlagVoter
+	m := Message{Type: MsgFollowerInfo, To: p.leader, Session: p.fl.session, Round: p.el.round}
+	if !p.fl.probe { // a probe asks as a wiped server does, so that a quorum confirms the leader first (R3)
+		m.Epoch = max(p.epochs.Accepted, p.start.claim)
+		if p.voter() {
+			m.Flags = FlagVoter
+		}
 	}
 	p.fl.resend = p.now + uint64(p.cfg.ResendTicks)
-	p.send(Message{
-		Type: MsgFollowerInfo, To: p.leader, Session: p.fl.session, Epoch: p.epochs.Accepted, Round: p.el.round, Flags: flags,
-	})
+	p.send(m)
 }
 
 // resync gives up the session, in which something was lost, and opens another with the same leader.
@@ -67,7 +70,7 @@ func (p *Peer) resync() {
 	if p.fl.phase == followerActive {
 		progress = p.now
 	}
-	p.fl = following{progress: progress, heard: p.now}
+	p.fl = following{progress: progress, heard: p.now, probe: p.fl.probe}
 	p.whenDrained(drainedJoin)
 }
 
@@ -159,13 +162,17 @@ func (p *Peer) onLeaderInfo(m Message) {
 	if p.fl.phase != followerDiscovery {
 		return
 	}
-	if m.Epoch < p.epochs.Accepted || m.Epoch == 0 {
+	stale := m.Epoch < p.epochs.Accepted
+	if p.fl.probe {
+		stale = m.Epoch >= p.epochs.Current // another leadership than the one that was probed
+	}
+	if stale || m.Epoch == 0 {
 		p.look()
 		return
 	}
 	p.fl.epoch, p.fl.progress = m.Epoch, p.now
 	p.fl.resend = p.now + uint64(p.cfg.ResendTicks)
-	if m.Epoch == p.epochs.Accepted {
+	if m.Epoch == p.epochs.Accepted || p.fl.probe {
 		p.fl.phase = followerSync
 		p.send(p.ackEpoch())
 		return
@@ -180,7 +187,7 @@ func (p *Peer) onLeaderInfo(m Message) {
 // ackEpoch describes the durable log, which is all of the window as nothing is outstanding.
 func (p *Peer) ackEpoch() Message {
 	var flags Flags
-	if p.acceptedFrom == p.leader {
+	if p.acceptedFrom == p.leader && !p.fl.probe {
 		flags = FlagPromise
 	}
 	return Message{
@@ -192,6 +199,15 @@ func (p *Peer) ackEpoch() Message {
 
 // onSync handles the leader's decision how to bring this server's log to its own.
 func (p *Peer) onSync(m Message) {
+	committed := p.win.zxid(p.committed)
+	if m.Type == MsgSnap && (m.Snapshot == nil || m.Snapshot.Zxid() != m.Zxid || m.Zxid < m.Prev || m.Zxid.Epoch() > p.fl.epoch) {
+		p.look()
+		return
+	}
+	if p.fl.probe || m.Type != MsgDiff && m.Zxid < committed {
+		p.diverged(&m)
+		return
+	}
 	switch m.Type {
 	case MsgDiff:
 		if m.Zxid != p.win.last() {
@@ -200,10 +216,6 @@ func (p *Peer) onSync(m Message) {
 		}
 	case MsgTrunc:
 		pos := p.win.pos(m.Zxid)
-		if m.Zxid < p.win.zxid(p.committed) {
-			p.fail(fmt.Errorf("%w: TRUNC to %v, committed %v", ErrDiverged, m.Zxid, p.win.zxid(p.committed)))
-			return
-		}
 		if p.win.zxid(pos) != m.Zxid {
 			p.look()
 			return
@@ -211,22 +223,14 @@ func (p *Peer) onSync(m Message) {
 		if pos < p.win.end() {
 			p.issued, p.durable, p.committed = pos, pos, min(p.committed, pos)
 			p.cut(pos)
-			p.issue(Write{Kind: WriteTruncate, Truncate: m.Zxid})
+			p.issue(Write{Kind: WriteTruncate, Truncate: m.Zxid, Committed: committed})
 		}
 	case MsgSnap:
-		if m.Snapshot == nil || m.Snapshot.Zxid() != m.Zxid || m.Zxid < m.Prev || m.Zxid.Epoch() > p.fl.epoch {
-			p.look()
-			return
-		}
-		if m.Zxid < p.win.zxid(p.committed) {
-			p.fail(fmt.Errorf("%w: SNAP of %v, committed %v", ErrDiverged, m.Zxid, p.win.zxid(p.committed)))
-			return
-		}
 		p.win.reset(m.Zxid)
 		pos := p.win.start
 		p.issued, p.durable, p.committed, p.delivered = pos, pos, pos, pos
 		p.rebase(m.Snapshot.Membership())
-		p.issue(Write{Kind: WriteSnapshot, Truncate: m.Prev, Snapshot: m.Snapshot})
+		p.issue(Write{Kind: WriteSnapshot, Truncate: m.Prev, Snapshot: m.Snapshot, Committed: committed})
 	}
 	p.fl.phase, p.fl.progress = followerHistory, p.now
 }
@@ -283,6 +287,7 @@ func (p *Peer) onUpToDate(m Message) {
 }
 
 func (p *Peer) activate() {
+	p.start = startup{}
 	p.fl.phase, p.established = followerActive, true
 	p.onCommit(p.fl.commit)
 }

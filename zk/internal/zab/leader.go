@@ -166,7 +166,7 @@ func (p *Peer) chooseEpoch() {
 	if p.ld.phase != leaderDiscovery {
 		return
 	}
-	e := max(p.epochs.Accepted, p.el.epochSeen)
+	e := max(p.epochs.Accepted, p.el.epochSeen, p.start.claim)
 	for i := range p.ld.learners {
 		if l := &p.ld.learners[i]; l.phase == learnerWaiting {
 			e = max(e, l.accepted)
@@ -294,6 +294,7 @@ func (p *Peer) countSynced() {
 		return
 	}
 	p.ld.phase, p.established = leaderEstablished, true
+	p.start = startup{}
 	p.ld.contact = p.ld.contact[:0]
 	for range p.others {
 		p.ld.contact = append(p.ld.contact, p.now)
@@ -325,7 +326,7 @@ func (p *Peer) leadingHears(i int, m Message) {
 	p.ld.learners[i].phase = learnerGone
 	switch {
 	case p.ld.phase < leaderEstablished && m.Flags.has(FlagVoter) && p.counts(i) && m.Vote.ahead(p.ld.vote) && m.Vote.Epoch != p.ld.epoch,
-		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch:
+		p.ld.phase > leaderDiscovery && m.Epoch > p.ld.epoch && !p.outvoted(&m):
 		p.look()
 	default:
 		p.notify(m.From, 0)

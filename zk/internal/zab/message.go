@@ -8,7 +8,9 @@ type MessageType uint8
 // The messages between peers. In brackets the fields used besides Type, From and To.
 const (
 	// MsgNotification: what the sender thinks in the election [State, Round, Vote, Epoch (of its leader), Commit (the
-	// version of the newest configuration that it knows to be committed), Flags: FlagAsk, FlagVoter, FlagEstablished].
+	// version of the newest configuration that it knows to be committed), Prev (its own current and accepted epoch,
+	// as epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished]. Older releases leave
+	// Prev and Zxid zero, and ignore them.
 	MsgNotification MessageType = iota + 1
 	// MsgFollowerInfo, learner → leader: opens a session [Session, Epoch (accepted), Round, Flags: FlagVoter].
 	MsgFollowerInfo

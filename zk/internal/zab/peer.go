@@ -22,6 +22,8 @@ type contact struct {
 	ballot      ballot
 	held        Message // a notification that arrived before the election began here; Type 0 if none
 	info        Message // a FOLLOWERINFO that arrived before this peer led; Type 0 if none
+	offer       Message // its last notification, if it leads and this peer has not joined it yet; Type 0 if none
+	report      report
 }
 
 // Peer is one server's part in the protocol. It is a value in memory: it does no I/O and starts nothing. All
@@ -71,6 +73,8 @@ type Peer struct {
 	reported    Role // what Ready last returned
 	role        Role // storage for Ready.Role
 
+	start startup
+
 	el election
 	fl following
 	ld leading
@@ -100,6 +104,11 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	}
 	for _, e := range rec.Entries {
 		p.win.bytes += len(e.Data)
+	}
+	p.start.active = rec.HasEpochs && cfg.StartWaitTicks > 0
+	if last := p.win.last(); last < rec.EpochStart {
+		// The log has lost a part of the history that the current epoch stands for. It must not win by that epoch.
+		p.epochs.Current = min(p.epochs.Current, last.Epoch())
 	}
 	for _, m := range cfg.Initial.Members {
 		p.contact(m.ID) // members or not, they may know who is
@@ -159,7 +168,7 @@ func (p *Peer) Unreachable(id ServerID) {
 		return
 	}
 	c := &p.others[i]
-	c.unreachable, c.held.Type, c.info.Type = true, 0, 0
+	c.unreachable, c.held.Type, c.info.Type, c.offer.Type, c.report.leader = true, 0, 0, 0, 0
 	switch {
 	case p.state == Following && p.leader == id:
 		p.look()

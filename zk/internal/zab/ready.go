@@ -55,6 +55,8 @@ type Write struct {
 	Epochs   Epochs   // WriteAcceptedEpoch, WriteCurrentEpoch
 	Truncate Zxid     // WriteTruncate, WriteSnapshot
 	Snapshot Snapshot // WriteSnapshot
+	// Committed is how far the log was known to be committed before a WriteTruncate or WriteSnapshot.
+	Committed Zxid
 }
 
 // Barrier is an answered Peer.Barrier: when it was asked this peer led, and everything committed by then by

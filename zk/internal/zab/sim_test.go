@@ -30,6 +30,8 @@ func simBatch(name string) sim.Batch {
 			"fault.one-way", "fault.isolate-leader", "fault.reset", "fault.usurp", "fault.pause", "fault.disk-error", "fault.slow-disk",
 			"servers.1", "servers.3", "servers.5", "reconfig.proposed", "reconfig.committed", "reconfig.refused", "reconfig.groups",
 			"reconfig.leader-leaves", "reconfig.joins", "reconfig.pending-start", "history.wanted", "history.read", "propose.reconfig", "servers.grown", "disk.committed",
+			"fault.older-copy", "fault.lost-tail", "damage.full-outage", "damage.running", "damage.lost-committed", "damage.below-epoch-start",
+			"late.returned", "late.diverged", "late.later-epoch", "late.snapshot",
 		},
 	}
 }
@@ -63,6 +65,8 @@ func simSeed(e *sim.Engine) error {
 	c.fsync = time.Duration(sim.LogUniform(r, 1e5, 2e7))
 	if n > 1 && !c.reconf && sim.Chance(r, 0.3) {
 		c.growFromOne(r)
+	} else {
+		c.damageable = n > 1 && !c.reconf
 	}
 	for _, nd := range c.nodes {
 		e.After(sim.Exp(c.rPeer, 100*time.Millisecond), func() { c.start(nd) })
@@ -83,7 +87,10 @@ func simSeed(e *sim.Engine) error {
 	if c.accepted < simProposals || nem.Effects() < simFaultsMin {
 		return fmt.Errorf("an empty run: %d proposals accepted, %d faults took effect in %v", c.accepted, nem.Effects(), e.Now())
 	}
-	return c.settle(r, check)
+	if err := c.settle(r, check); err != nil || !c.damageable {
+		return err
+	}
+	return c.returnLate(r, check)
 }
 
 func drawConfig(r *rand.Rand) Config {
@@ -93,6 +100,8 @@ func drawConfig(r *rand.Rand) Config {
 		InFlightEntriesMax: int(sim.LogUniform(r, 4, 500)),
 	}
 	cfg.WindowEntriesIdle = int(sim.LogUniform(r, 2, float64(cfg.WindowEntriesMax)))
+	// With the default spread one pair of skips in 4,096 would meet, which only the shell's digests notice.
+	cfg.StartWaitTicks, cfg.EpochGapSpread = 1+r.IntN(20), 1<<22
 	cfg.LogHistory = sim.Chance(r, 0.6)
 	cfg.PersistFirst = sim.Chance(r, 0.5)
 	if sim.Chance(r, 0.3) {
@@ -126,6 +135,9 @@ func (c *simCluster) load() {
 		if sim.Chance(r, 0.1) && nd.writing == nil {
 			nd.compact(r)
 		}
+		if c.damageable && sim.Chance(r, 0.1) {
+			nd.backUp()
+		}
 		if nd.role.State == Leading && nd.role.Established {
 			c.barrier(nd)
 		}
@@ -145,7 +157,7 @@ func (c *simCluster) settle(r *rand.Rand, check func() error) error {
 	for _, i := range perm {
 		nd := c.nodes[i]
 		nd.fuse, nd.failNext = 0, false
-		if !c.enough(core) || sim.Chance(r, 0.5) {
+		if !c.enough(core) || c.damaged() > 0 || sim.Chance(r, 0.5) {
 			core = append(core, nd)
 			c.start(nd)
 		} else {
@@ -240,7 +252,7 @@ func traceMessage(m *Message) string {
 		name string
 		z    Zxid
 	}{{"zxid", m.Zxid}, {"prev", m.Prev}, {"commit", m.Commit}} {
-		if z.z != 0 {
+		if z.z != 0 && (m.Type != MsgNotification || z.name == "commit") {
 			fmt.Fprintf(&b, " %s %v", z.name, z.z)
 		}
 	}

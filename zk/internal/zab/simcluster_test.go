@@ -3,6 +3,7 @@ package zab
 import (
 	"encoding/binary"
 	"errors"
+	"math"
 	"math/rand/v2"
 	"slices"
 	"time"
@@ -43,6 +44,8 @@ type simNode struct {
 	barriers    map[uint64]int
 	drift       float64
 	proving     bool
+	backup      *simDisk // an earlier state of disk; may be nil
+	aside       []Entry  // committed entries that it has set aside
 }
 
 // simCluster is an ensemble, and all that an omniscient observer knows about it.
@@ -58,6 +61,10 @@ type simCluster struct {
 	rDisk  *rand.Rand
 	rLoad  *rand.Rand
 	codec  bool // messages go through their encoding
+
+	damageable bool    // disks may go back to an earlier state
+	abandoned  bool    // a quorum has gone on without some committed entries, see returnLate
+	lost       []Entry // those entries
 
 	calm     bool          // the chaos is over
 	fsync    time.Duration // mean
@@ -105,6 +112,9 @@ func (c *simCluster) start(nd *simNode) {
 	if nd.incarnation == 0 && nd.disk.boot && len(c.nodes)%2 == 0 {
 		// It has not heard of the others, but learns of them before it starts again.
 		cfg.Initial.Members = slices.DeleteFunc(slices.Clone(cfg.Initial.Members), func(m Member) bool { return m.Observer })
+	}
+	if nd.disk.damaged && !c.abandoned {
+		cfg.StartWaitTicks = math.MaxInt32 // whenever the others answer, that is in time
 	}
 	p, err := New(cfg, c.recovered(nd))
 	if err != nil {
@@ -285,7 +295,14 @@ func (c *simCluster) roleChanged(nd *simNode, r Role) {
 		c.e.Mark("role.resync")
 	}
 	nd.role = r
+	if r.Established {
+		nd.disk.damaged = false
+	}
 	if r.State != Failed {
+		return
+	}
+	if d, ok := errors.AsType[*DivergedError](r.Err); ok && c.abandoned {
+		c.startOver(nd, d)
 		return
 	}
 	if !errors.Is(r.Err, errSimDisk) {

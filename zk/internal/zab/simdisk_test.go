@@ -38,11 +38,15 @@ type simDisk struct {
 	// newcomer: it has not been synchronized yet, and nobody ever counted its vote
 	newcomer bool
 	least    Vote // a newcomer's
-	epochs   Epochs
-	snap     stateSnap
-	log      []Entry // above snap
-	older    []Entry // what the log holds up to snap
-	matched  int     // how many entries of the global history it holds as its prefix
+	// damaged: it is an older copy or has lost synced entries, and has not been synchronized since
+	damaged    bool
+	abandoned  bool // it holds committed entries that the ensemble has gone on without
+	epochStart Zxid // see Recovered
+	epochs     Epochs
+	snap       stateSnap
+	log        []Entry // above snap
+	older      []Entry // what the log holds up to snap
+	matched    int     // how many entries of the global history it holds as its prefix
 }
 
 func (d *simDisk) count() int { return d.snap.count + len(d.log) }
@@ -54,6 +58,11 @@ func (d *simDisk) last() Zxid {
 	return d.snap.zxid
 }
 
+// claims reports whether a server with this disk may give epoch as its current one.
+func (d *simDisk) claims(epoch uint32) bool {
+	return epoch == d.epochs.Current || d.damaged && epoch < d.epochs.Current
+}
+
 func (d *simDisk) voter() bool { return d.boot || d.has && d.epochs.Voter }
 
 func (c *simCluster) recovered(nd *simNode) Recovered {
@@ -62,7 +71,7 @@ func (c *simCluster) recovered(nd *simNode) Recovered {
 		HasEpochs: d.has && d.epochs.Voter, Bootstrap: d.boot && !d.has,
 		// Once there is a leader others may count on what it acknowledges, which it would forget with its disk.
 		Newcomer: d.newcomer && len(c.terms) == 0, Least: d.least,
-		AcceptedEpoch: d.epochs.Accepted, CurrentEpoch: d.epochs.Current,
+		AcceptedEpoch: d.epochs.Accepted, CurrentEpoch: d.epochs.Current, EpochStart: d.epochStart,
 		Snapshot: d.snap.zxid, Membership: d.snap.Membership(), Entries: slices.Clone(d.log), Committed: d.snap.zxid,
 	}
 	for _, e := range d.log {
@@ -97,6 +106,9 @@ func (c *simCluster) perform(nd *simNode, w *Write, n int) {
 	case WriteAcceptedEpoch, WriteCurrentEpoch:
 		if n > 0 {
 			c.checkEpochs(nd, w)
+			if w.Epochs.Current != d.epochs.Current {
+				d.epochStart = d.last()
+			}
 			d.epochs, d.has, d.boot = w.Epochs, true, false
 			d.forgot, d.newcomer = d.forgot && !d.voter(), d.newcomer && !d.voter()
 		}
@@ -111,6 +123,7 @@ func (c *simCluster) perform(nd *simNode, w *Write, n int) {
 		if n > 1 {
 			s := w.Snapshot.(stateSnap)
 			c.checkSnapshot(nd, s)
+			c.setAsideForSnapshot(nd)
 			d.log, d.older, d.snap = nil, nil, s
 			d.matched = min(s.count, len(c.history))
 		}
@@ -126,12 +139,15 @@ func (c *simCluster) truncate(nd *simNode, z Zxid) {
 	}
 	if n < len(d.log) {
 		c.e.Mark("disk.truncated")
-		if z < nd.state.zxid {
+		if c.abandoned {
+			nd.aside = append(nd.aside, d.log[n:]...)
+		} else if z < nd.state.zxid {
 			c.failf("node %d truncates to %v below its state %v", nd.id, z, nd.state.zxid)
 		}
 	}
-	d.log = d.log[:n:n]
+	d.log, d.epochStart = d.log[:n:n], min(d.epochStart, z)
 	d.matched = min(d.matched, d.count())
+	d.abandoned = d.abandoned && d.count() > d.matched
 }
 
 // compact writes a local snapshot of the state and drops the log below it.

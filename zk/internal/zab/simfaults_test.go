@@ -21,6 +21,11 @@ func (c *simCluster) faults() []sim.Fault {
 	if len(c.nodes) == 1 {
 		return fs
 	}
+	if c.damageable {
+		fs = append(fs,
+			sim.Fault{Name: "older-copy", Mean: 6 * time.Second, Do: func(r *rand.Rand) bool { return c.damageOne(r, c.restoreCopy) }},
+			sim.Fault{Name: "lost-tail", Mean: 6 * time.Second, Do: func(r *rand.Rand) bool { return c.damageOne(r, c.loseTail) }})
+	}
 	return append(fs, []sim.Fault{
 		{Name: "wipe", Mean: 8 * time.Second, Do: c.wipeOne},
 		{Name: "partition", Mean: 6 * time.Second, Do: c.partition},
@@ -98,7 +103,7 @@ func (c *simCluster) wipeIfSafe(nd *simNode) bool {
 		return false
 	}
 	for _, e := range c.inPlay() {
-		if !e.quorum(func(at int) bool { return c.nodes[at] != nd && c.nodes[at].disk.voter() }) {
+		if !e.quorum(func(at int) bool { return c.nodes[at] != nd && c.nodes[at].disk.voter() && !c.nodes[at].disk.damaged }) {
 			return false
 		}
 	}

@@ -32,7 +32,7 @@ func (c *simCluster) checkAppend(nd *simNode, e Entry) {
 // checkEpochs: epochs never decrease; currentEpoch is written after the history that it stands for.
 func (c *simCluster) checkEpochs(nd *simNode, w *Write) {
 	d := &nd.disk
-	if w.Epochs.Accepted < d.epochs.Accepted || w.Epochs.Current < d.epochs.Current || w.Epochs.Current > w.Epochs.Accepted {
+	if w.Epochs.Accepted < d.epochs.Accepted || w.Epochs.Current < d.epochs.Current && !d.damaged || w.Epochs.Current > w.Epochs.Accepted {
 		c.failf("node %d writes epochs %+v over %+v", nd.id, w.Epochs, d.epochs)
 	}
 	if w.Epochs.Voter && !d.voter() {
@@ -49,7 +49,7 @@ func (c *simCluster) checkSnapshot(nd *simNode, s stateSnap) {
 	if nd.disk.last() > s.zxid {
 		c.failf("node %d installs a snapshot of %v under log entries up to %v", nd.id, s.zxid, nd.disk.last())
 	}
-	if s.count < nd.state.count {
+	if s.count < nd.state.count && !c.abandoned {
 		c.failf("CommittedLogMonotonicity: node %d goes back from %v to a snapshot of %v", nd.id, nd.state.zxid, s.zxid)
 	}
 }
@@ -97,7 +97,7 @@ func (c *simCluster) checkCommit(nd *simNode, e Entry) {
 // rematch extends the prefix of the global history known to be on a disk.
 func (c *simCluster) rematch(nd *simNode) {
 	d := &nd.disk
-	for d.matched < d.count() && d.matched < len(c.history) {
+	for !d.abandoned && d.matched < d.count() && d.matched < len(c.history) {
 		if d.matched >= d.snap.count && d.log[d.matched-d.snap.count].Zxid != c.history[d.matched].Zxid {
 			return
 		}
@@ -118,7 +118,7 @@ func (c *simCluster) checkDurability() {
 func (c *simCluster) held(e *electorate) bool {
 	return c.hand || e.quorum(func(at int) bool {
 		d := &c.nodes[at].disk
-		return d.matched >= len(c.history) || d.forgot || d.newcomer
+		return d.matched >= len(c.history) || d.forgot || d.damaged || d.newcomer
 	})
 }
 
@@ -175,7 +175,7 @@ func (c *simCluster) checkSend(nd *simNode, m *Message) {
 	d := &nd.disk
 	switch m.Type {
 	case MsgNotification:
-		if m.State == Looking && m.Vote.Leader == nd.id && (m.Vote.Zxid != d.last() || m.Vote.Epoch != d.epochs.Current) {
+		if m.State == Looking && m.Vote.Leader == nd.id && (m.Vote.Zxid != d.last() || !d.claims(m.Vote.Epoch)) {
 			c.failf("node %d votes for itself with %v, its disk holds epoch %d and %v", nd.id, m.Vote, d.epochs.Current, d.last())
 		}
 		if m.Flags.has(FlagVoter) && !d.voter() && !d.newcomer {
@@ -186,7 +186,7 @@ func (c *simCluster) checkSend(nd *simNode, m *Message) {
 			c.failf("R3: node %d joins as a voter with a wiped disk", nd.id)
 		}
 	case MsgAckEpoch:
-		if d.epochs.Accepted < m.Epoch || m.Vote.Epoch != d.epochs.Current || m.Vote.Zxid != d.last() {
+		if d.epochs.Accepted < m.Epoch || !d.claims(m.Vote.Epoch) || m.Vote.Zxid != d.last() {
 			c.failf("node %d sends ACKEPOCH of %d with %v, its disk holds %+v and %v", nd.id, m.Epoch, m.Vote, d.epochs, d.last())
 		}
 	case MsgProposal:

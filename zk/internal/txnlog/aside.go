@@ -1,0 +1,187 @@
+package txnlog
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A file in asideDir is named <time>.<zxid>-<zxid><suffix>: when it was written, where the histories part, and where
+// this server's ended.
+const (
+	asideDir        = "set-aside"
+	asideTimeLayout = "20060102T150405Z"
+
+	suffixEntries     = ".entries"     // text; clients may have been told that these took place
+	suffixSnapshot    = ".snapshot"    // a snapshot that contains such entries
+	suffixUncommitted = ".uncommitted" // text; proposals that no quorum is known to have had
+)
+
+// Bounds of asideDir. Only the age applies to the newest files with entries that may have been acknowledged: those are
+// no larger than the log and the snapshot that they replace.
+const (
+	asideAgeMax   = 7 * 24 * time.Hour
+	asideFilesMax = 32
+	asideBytesMax = 256 << 20
+)
+
+// Gap is a stretch of zxids in which a history has no entry: all above After and below the first of Epoch.
+type Gap struct {
+	After zab.Zxid
+	Epoch uint32
+}
+
+// Tail describes the part of this server's history that its leader lacks.
+type Tail struct {
+	After     zab.Zxid // the leader has none of the entries above it
+	Gaps      []Gap    // nor any in these, which ascend
+	Committed zab.Zxid // how far this server knew its history to be committed
+	Epoch     uint32   // the leader's; 0: the accepted one
+
+	// AppendEntry appends the line that stands for an entry.
+	AppendEntry func(dst []byte, e zab.Entry) []byte
+}
+
+// Aside says what SetAside has kept.
+type Aside struct {
+	After, Last zab.Zxid // the histories part behind After, and this server's ended at Last
+	Entries     int
+	Files       []string // none if the leader lacks nothing
+	// Acknowledged says that clients may have been told that the entries took place: this server knew one to be
+	// committed, or the leader's epoch was elected by servers that had just started and did not hear all voters.
+	Acknowledged bool
+}
+
+// SetAside durably copies the tail into files, and the newest snapshot too if that contains a part of the tail. It
+// changes nothing else. The Aside is filled in as far as it is known even after an error.
+func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
+	snapshot := s.newestSnapshot()
+	if a.After, err = s.forkPoint(t, snapshot); err != nil {
+		return Aside{Acknowledged: true}, err
+	}
+	if a.Last = s.last(); a.Last <= a.After {
+		return a, nil
+	}
+	epoch := t.Epoch
+	if epoch == 0 {
+		epoch = s.epochs.Accepted
+	}
+	a.Acknowledged = a.After < max(t.Committed, snapshot) || epoch < s.epochs.Current || epoch-s.epochs.Current >= zab.EpochGapMin
+	if err := vfs.MakeDir(s.cfg.FS, s.path(asideDir)); err != nil {
+		return a, err
+	}
+	stem := filepath.Join(s.path(asideDir), fmt.Sprintf("%s.%x-%x", now.UTC().Format(asideTimeLayout), uint64(a.After), uint64(a.Last)))
+	a.Files = []string{stem + suffixUncommitted}
+	if a.Acknowledged {
+		a.Files[0] = stem + suffixEntries
+	}
+	err = s.writeFile(a.Files[0], func(w io.Writer) (err error) {
+		a.Entries, err = s.printEntries(w, a.After, t.AppendEntry)
+		return err
+	})
+	if err == nil && snapshot > a.After {
+		a.Files = append(a.Files, stem+suffixSnapshot)
+		err = s.writeFile(stem+suffixSnapshot, func(w io.Writer) error {
+			return s.read(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
+		})
+	}
+	return a, err
+}
+
+// forkPoint returns the zxid behind which this server's history and the leader's part.
+func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
+	for _, g := range t.Gaps {
+		end := zab.MakeZxid(g.Epoch, 0)
+		z, _, err := s.floor(end)
+		if err != nil || z > g.After || g.After < snapshot && snapshot < end {
+			return min(g.After, t.After), err
+		}
+	}
+	return t.After, nil
+}
+
+// printEntries writes a line for each entry that the log holds above z, and returns their number.
+func (s *Store) printEntries(w io.Writer, z zab.Zxid, appendEntry func([]byte, zab.Entry) []byte) (n int, err error) {
+	first, _ := s.log.First()
+	var line []byte
+	for r, err := range s.log.All(max(uint64(z)+1, first)) {
+		if err == nil {
+			line = appendEntry(line[:0], zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
+			_, err = w.Write(line)
+		}
+		if err != nil {
+			return n, err
+		}
+		n++
+	}
+	return n, nil
+}
+
+// writeFile replaces a file, durably, with what write produces.
+func (s *Store) writeFile(name string, write func(io.Writer) error) error {
+	err := vfs.ReplaceFile(s.cfg.FS, name, func(f vfs.File) error {
+		w := bufio.NewWriterSize(&offsetWriter{f: f}, 256<<10)
+		if err := write(w); err != nil {
+			return err
+		}
+		return w.Flush()
+	})
+	if err != nil {
+		return errors.Join(err, s.remove(name+temporary))
+	}
+	return nil
+}
+
+// PruneAside removes the files of SetAside that are too old, too many or too large together: the oldest first, and
+// uncommitted proposals before all others. It leaves other files alone, and must not run beside SetAside.
+func (s *Store) PruneAside(now time.Time) error {
+	names, err := s.cfg.FS.ReadDir(s.path(asideDir))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	slices.Reverse(names)
+	var files int
+	var bytes int64
+	var newest string // stem of the newest files that may hold acknowledged entries
+	for _, suffixes := range [][]string{{suffixEntries, suffixSnapshot}, {suffixUncommitted, temporary}} {
+		for _, name := range names {
+			stamp, _, _ := strings.Cut(name, ".")
+			written, perr := time.Parse(asideTimeLayout, stamp)
+			suffix, path := filepath.Ext(name), filepath.Join(s.path(asideDir), name)
+			if perr != nil || !slices.Contains(suffixes, suffix) {
+				continue
+			}
+			stem := strings.TrimSuffix(name, suffix)
+			if newest == "" && suffixes[0] == suffixEntries {
+				newest = stem
+			}
+			size, serr := s.size(path)
+			err = errors.Join(err, serr)
+			fits := stem == newest || files < asideFilesMax && bytes+size <= asideBytesMax
+			if fits && suffix != temporary && now.Sub(written) < asideAgeMax {
+				files, bytes = files+1, bytes+size
+			} else {
+				err = errors.Join(err, s.remove(path))
+			}
+		}
+	}
+	return err
+}
+
+func (s *Store) size(path string) (int64, error) {
+	f, err := s.cfg.FS.OpenFile(path, readOnly, 0)
+	if err != nil {
+		return 0, err
+	}
+	size, err := f.Size()
+	return size, errors.Join(err, f.Close())
+}

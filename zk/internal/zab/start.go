@@ -1,0 +1,165 @@
+package zab
+
+import (
+	"fmt"
+	"math"
+)
+
+// EpochGapMin is the least number of epochs that a server skips when it takes part in an election without having heard
+// all voters since its start. Ordinary elections skip a few at most.
+const EpochGapMin = 256
+
+// report is what another server last said about itself in a notification.
+type report struct {
+	heard    bool
+	voter    bool
+	leader   ServerID // whom it follows, or itself if it leads; 0 while it looks or is unreachable
+	history  Vote     // its current epoch and last zxid; Leader is unused
+	accepted uint32
+}
+
+// startup is the state of a voter that has not been synchronized since it started. Its disk may be an older copy, or
+// may have lost synced entries, and it cannot tell. See "After a start" in doc.go.
+type startup struct {
+	active   bool
+	deadline uint64 // tick at which the wait for all voters ends; 0: no election has had to wait yet
+	skipTo   uint32 // the epoch that it claims to have accepted once the wait has failed; 0: not drawn yet
+	claim    uint32 // what FOLLOWERINFO gives as the accepted epoch, at least
+}
+
+// DivergedError is the error of a peer that holds another history than its leader, and cannot get there by truncating:
+// entries that it knows to be committed would go, or its epochs would go back. It wraps ErrDiverged.
+type DivergedError struct {
+	Leader ServerID
+	Epoch  uint32 // the leader's
+	// After is a zxid above which no entry of this server is in the leader's history. With a Snapshot, the two
+	// histories may part earlier.
+	After Zxid
+	// Committed is how far this server knew its own history to be committed.
+	Committed Zxid
+	// Snapshot is the leader's state if the leader sent SNAP, else nil.
+	Snapshot Snapshot
+}
+
+func (e *DivergedError) Error() string {
+	return fmt.Sprintf("%v: server %d of epoch %d has nothing of this log above %v, committed %v", ErrDiverged, e.Leader, e.Epoch, e.After, e.Committed)
+}
+
+// Unwrap returns ErrDiverged.
+func (e *DivergedError) Unwrap() error { return ErrDiverged }
+
+// noteReport records what a notification says about its sender.
+func (c *contact) noteReport(m *Message) {
+	r := report{heard: true, voter: m.Flags.has(FlagVoter), history: m.Vote, accepted: m.Epoch}
+	if m.Prev != 0 { // older releases send only their vote, which is not behind their history while they look
+		r.history = Vote{Epoch: m.Prev.Epoch(), Zxid: m.Zxid}
+		r.accepted = max(m.Epoch, m.Prev.Counter())
+	}
+	r.accepted = min(r.accepted, epochMax-1)
+	if m.State != Looking {
+		r.leader = m.Vote.Leader
+	}
+	c.report, c.offer.Type = r, 0
+}
+
+// backed reports whether a quorum without this server says that it follows or is the given leader.
+func (p *Peer) backed(leader ServerID) bool {
+	return p.quorate(func(at int) bool {
+		return at != self && p.others[at].report.voter && p.others[at].report.leader == leader
+	})
+}
+
+// maySupport reports whether this server may lead or follow now, with v as the leader's history. If a server that has
+// just started may, maySupport also sets the epoch that the leader has to exceed.
+func (p *Peer) maySupport(v Vote) bool {
+	s := &p.start
+	s.claim = 0
+	if !s.active || v.Leader != p.cfg.ID && p.backed(v.Leader) {
+		return true
+	}
+	complete, accepted := true, p.epochs.Accepted
+	for i := range p.others {
+		if r := &p.others[i].report; p.counts(i) {
+			complete = complete && r.heard && !(r.voter && r.history.ahead(v))
+			accepted = max(accepted, r.accepted)
+		}
+	}
+	if complete {
+		s.claim = accepted
+		return true
+	}
+	if s.deadline == 0 {
+		s.deadline = p.now + uint64(p.cfg.StartWaitTicks)
+	}
+	if p.now < s.deadline {
+		return false
+	}
+	if s.skipTo == 0 {
+		gap := EpochGapMin + p.cfg.Rand.Uint64N(uint64(p.cfg.EpochGapSpread))
+		s.skipTo = accepted
+		if to := uint64(accepted) + gap; to < epochMax/2 { // the upper half stays for ordinary elections
+			s.skipTo = uint32(to)
+		}
+	}
+	s.claim = max(s.skipTo, accepted)
+	return true
+}
+
+// takeOffer follows the leader whose notification is in c.offer, unless this server has to wait for other voters first.
+func (p *Peer) takeOffer(c *contact) {
+	m := c.offer
+	v := Vote{Epoch: m.Vote.Epoch, Zxid: m.Vote.Zxid, Leader: m.From}
+	established := m.Flags.has(FlagEstablished)
+	if established {
+		v.Epoch, v.Zxid = m.Epoch, math.MaxInt64 // it has all of its epoch
+	}
+	// Either that leader was deposed and does not know it yet, or this server's history was abandoned.
+	probe := established && m.Epoch < p.epochs.Current
+	if probe && !p.backed(m.From) || !p.maySupport(v) {
+		return
+	}
+	c.offer.Type = 0
+	p.el.round, p.el.vote = m.Round, m.Vote
+	p.follow(m.From, probe)
+}
+
+// takeOffers follows a leader that this server had to leave waiting, if it may by now.
+func (p *Peer) takeOffers() {
+	for i := 0; i < len(p.others) && p.state == Looking; i++ {
+		if c := &p.others[i]; c.offer.Type != 0 {
+			p.takeOffer(c)
+		}
+	}
+}
+
+// outvoted reports whether an established leader may go on although the server that sent m has a later current epoch.
+// If the leader was deposed, it loses its quorum by SyncLimitTicks. If it keeps the quorum, the later epoch was
+// abandoned, and that server finds this out by its probe.
+func (p *Peer) outvoted(m *Message) bool {
+	return p.established && m.Prev.Epoch() > p.ld.epoch && p.quorate(func(at int) bool {
+		return at == self || p.ld.learners[at].phase == learnerSynced && !p.others[at].unreachable
+	})
+}
+
+// diverged ends the peer's life because of the leader's DIFF, TRUNC or SNAP.
+func (p *Peer) diverged(m *Message) {
+	err := &DivergedError{Leader: p.leader, Epoch: p.fl.epoch, After: m.Zxid, Committed: p.win.zxid(p.committed)}
+	if m.Type == MsgSnap {
+		err.After, err.Snapshot = m.Prev, m.Snapshot
+	}
+	p.fail(err)
+}
+
+// Awaited returns the voters that a server which has just started is waiting for, or has given up waiting for, because
+// it has not heard them yet.
+func (p *Peer) Awaited() (ids []ServerID) {
+	if !p.start.active || p.start.deadline == 0 {
+		return nil
+	}
+	for i := range p.others {
+		if p.counts(i) && !p.others[i].report.heard {
+			ids = append(ids, p.others[i].id)
+		}
+	}
+	return ids
+}
