@@ -83,6 +83,12 @@
 //
 //   - A write that was acknowledged is in the synced log of a majority, and is
 //     never lost while a majority's disks survive.
+//   - That holds, too, if a minority returns from an outage with an older copy of
+//     its data directory or a shortened log: a server that has just started holds
+//     up an election until it has heard all voters, for 3 seconds at most. A server
+//     that comes later and has writes that the others lack saves them in the folder
+//     set-aside of its data directory for 7 days, logs an error, counts it in
+//     [Stats].HistoriesSetAside and joins the others.
 //   - Writes are linearizable. The requests of one session take effect in their
 //     order, and the zxids that it sees never decrease, on whatever server.
 //   - A read shows the state at the zxid that its reply carries. A read after

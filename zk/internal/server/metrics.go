@@ -262,7 +262,7 @@ func appendPrometheus(b []byte, s *Stats) []byte {
 	for _, name := range s.gauges() {
 		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s gauge\n%[1]s %s\n", name, javaDouble(value(name)))
 	}
-	for _, name := range counterNames {
+	for _, name := range slices.Concat(counterNames, ownCounterNames) {
 		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s counter\n%[1]s %s\n", name, javaDouble(value(name)))
 	}
 	b = s.appendPrometheusQuotas(b)
@@ -304,6 +304,9 @@ var gaugeNames = []string{
 	"leader_uptime", "local_sessions", "uptime", "max_latency", "learners", "min_client_response_size", "quorum_size",
 }
 
+// ownCounterNames are counters that ZooKeeper does not have. They are in /metrics only: mntr keeps ZooKeeper's list.
+var ownCounterNames = []string{"history_set_aside_count"}
+
 // leaderGauges are there on a leader only.
 var leaderGauges = []string{
 	"min_proposal_size", "max_proposal_size", "synced_followers", "synced_non_voting_followers", "synced_observers", "last_proposal_size",
@@ -317,7 +320,6 @@ var counterNames = []string{
 	"prep_processor_request_queued", "stale_replies", "response_bytes", "diff_count", "connection_revalidate_count",
 	"quit_leading_due_to_disloyal_voter", "unrecoverable_error_count", "unsuccessful_handshake", "commit_count", "proposal_count",
 	"large_requests_rejected", "restore_error_count", "looking_count", "snapshot_rate_limited_count", "learner_proposal_received_count",
-	"history_set_aside_count",
 	"digest_mismatches_count", "dead_watchers_cleared", "learner_commit_received_count", "snapshot_error_count", "connection_request_count",
 	"snap_count", "stale_sessions_expired", "restore_rate_limited_count", "sync_processor_request_queued", "tls_handshake_exceeded",
 	"revalidate_count",

@@ -17,7 +17,7 @@ import (
 
 // Whatever is told has been measured: no name stands for a zero that nobody counted.
 func TestMetricsAreMeasured(t *testing.T) {
-	values := slices.Sorted(slices.Values(slices.Concat(gaugeNames, counterNames)))
+	values := slices.Sorted(slices.Values(slices.Concat(gaugeNames, counterNames, ownCounterNames)))
 	require.Equal(t, values, slices.Sorted(maps.Keys(metricValues)))
 	summaries := slices.Sorted(slices.Values(slices.Concat(summaryNames, percentileNames)))
 	require.Equal(t, summaries, slices.Sorted(maps.Keys(metricSummaries)))
