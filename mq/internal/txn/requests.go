@@ -48,7 +48,7 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 		m.Answer(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
 		m.Answer(token, refused(kerr.ProducerFenced))
-	case e.State == Ongoing && r.Epoch != None && e.Epoch < LastEpoch: // the producer goes on after an error (KIP-360), and must not fence itself
+	case e.State == Ongoing && r.Epoch != None: // the producer goes on after an error (KIP-360), and must not fence itself
 		m.abortFor(e)
 		m.park(e, token, again, refuse)
 	case e.State == Ongoing:
@@ -63,12 +63,7 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 			return
 		}
 		next.Timeout, next.Updated = r.Timeout, now
-		m.move(e, next, token, func(code kerr.Code) any {
-			if code != kerr.None {
-				return refused(code)
-			}
-			return Granted{kerr.None, next.Producer, next.Epoch}
-		})
+		m.grant(e, next, token, Granted{kerr.None, next.Producer, next.Epoch})
 	}
 }
 
@@ -82,7 +77,7 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next := *t
 	next.State, next.Start, next.Partitions, next.Before = Empty, None, nil, r.Epoch
 	switch {
-	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch):
+	case t.Epoch >= LastEpoch && (r.Epoch == None || r.Epoch == t.Epoch), t.awaitsID(r.Epoch):
 		next.Previous, next.Producer, next.Epoch = t.Producer, r.Fresh, 0
 	case t.Epoch == None || r.Epoch == None || r.Epoch == t.Epoch:
 		next.Epoch = t.Epoch + 1
@@ -91,6 +86,12 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 		return next, false
 	}
 	return next, true
+}
+
+// awaitsID says that the coordinator has aborted a transaction of the last epoch on behalf of the producer with that epoch, which has not
+// been given its next id yet. A producer that was fenced has no Before.
+func (t *Transaction) awaitsID(epoch int16) bool {
+	return t.Epoch > LastEpoch && t.Next == None && t.Before == LastEpoch && epoch == LastEpoch
 }
 
 // Join is an AddPartitionsToTxn request: partitions take part in the producer's transaction, which begins with the first.
@@ -193,11 +194,16 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 		m.Answer(token, refused(code))
 		return
 	}
-	if done {
+	next := e.Transaction
+	switch {
+	case done && e.awaitsID(r.Epoch):
+		next.Previous, next.Producer, next.Epoch, next.Updated = e.Producer, r.Fresh, 0, now
+		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
+		return
+	case done:
 		m.Answer(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
-	next := e.Transaction
 	// Bumps is this request's, however the partitions have joined: they refuse a marker that claims a new epoch and has the old one.
 	next.State, next.Updated, next.Bumps = PrepareAbort, now, r.Bumps
 	if r.Commit {
@@ -216,6 +222,11 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 			after.Producer, after.Epoch = r.Fresh, 0
 		}
 	}
+	m.grant(e, next, token, after)
+}
+
+// grant has a transaction become next, and answers with after once that is replicated.
+func (m *Transactions) grant(e *entry, next Transaction, token tenant.Token, after Granted) {
 	m.move(e, next, token, func(code kerr.Code) any {
 		if code != kerr.None {
 			return refused(code)
@@ -226,7 +237,7 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 
 // mayEnd says whether a transaction can end as asked, or has done so already: then the request is a repetition.
 func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
-	bumped := r.Bumps && e.Producer == r.Producer && e.Epoch == r.Epoch+1 && (r.Epoch < LastEpoch || e.Next != None)
+	bumped := r.Bumps && e.Producer == r.Producer && e.Epoch == r.Epoch+1 && (r.Epoch < LastEpoch || e.Next != None || e.awaitsID(r.Epoch))
 	overflowed := r.Bumps && e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
 	repeated := e.Bumps && (bumped || overflowed)
 	decided := e.State != Empty && e.State != Ongoing

@@ -195,14 +195,14 @@ func (m *Transactions) fence(e *entry) {
 // timeOut aborts a transaction whose time is up. For a producer with an epoch for each transaction that is as if it had asked for the abort: once
 // it does, it learns its next epoch and goes on. Other producers are fenced.
 func (m *Transactions) timeOut(e *entry) {
-	if !e.Bumps || e.Epoch >= LastEpoch {
+	if !e.Bumps {
 		m.fence(e)
 		return
 	}
 	m.abortFor(e)
 }
 
-// abortFor aborts a transaction on behalf of its producer, which may go on in the next epoch.
+// abortFor aborts a transaction on behalf of its producer, which may go on in the next epoch or, after the last, with another id.
 func (m *Transactions) abortFor(e *entry) {
 	next := e.Transaction
 	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.now, e.Epoch, e.Epoch+1

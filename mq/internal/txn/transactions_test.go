@@ -236,6 +236,46 @@ func TestLastEpoch(t *testing.T) {
 	}
 }
 
+// A producer whose transaction of the last epoch was aborted for it goes on with another id, unless it has a successor.
+func TestAbortedAtLastEpoch(t *testing.T) {
+	begin := func(bumps bool) (*desk, Granted) {
+		d := newDesk(t, nil)
+		p := d.init(None, None)
+		d.byID["a"].Epoch, p.Epoch = LastEpoch, LastEpoch
+		require.Equal(t, kerr.None, d.join(p, bumps, one))
+		return d, p
+	}
+	abort := func(d *desk, p Granted) Granted { return d.end(p, false, true) }
+	initAgain := func(d *desk, p Granted) Granted { return d.init(p.Producer, p.Epoch) }
+	for _, goOn := range []func(*desk, Granted) Granted{abort, initAgain} {
+		for _, succeeded := range []bool{false, true} {
+			d, p := begin(true)
+			d.tick(60_000 + lookPeriod)
+			require.Equal(t, kerr.ConcurrentTransactions, goOn(d, p).Code)
+			require.Len(t, d.mark(), 1)
+			require.Equal(t, kerr.InvalidTxnState, d.end(p, true, true).Code, "it cannot commit")
+			if succeeded {
+				require.Equal(t, kerr.None, d.init(None, None).Code)
+				require.Equal(t, kerr.ProducerFenced, goOn(d, p).Code)
+				continue
+			}
+			after := goOn(d, p)
+			require.Equal(t, Granted{kerr.None, after.Producer, 0}, after)
+			require.NotEqual(t, p.Producer, after.Producer)
+			require.Equal(t, after, goOn(d, p), "the answer was lost")
+			require.Equal(t, kerr.None, d.join(after, true, one))
+		}
+	}
+	for _, bumps := range []bool{false, true} { // after an error, in the midst of a transaction
+		d, p := begin(bumps)
+		require.Equal(t, kerr.ConcurrentTransactions, initAgain(d, p).Code)
+		require.Len(t, d.mark(), 1)
+		after := initAgain(d, p)
+		require.Equal(t, Granted{kerr.None, after.Producer, 0}, after)
+		require.Equal(t, kerr.None, d.join(after, bumps, one))
+	}
+}
+
 // A transaction is aborted when its time is up, and an id is forgotten when it has not been used for long.
 func TestTimes(t *testing.T) {
 	d := newDesk(t, nil)
