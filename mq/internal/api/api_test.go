@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -61,11 +62,11 @@ type fakePartition struct {
 
 func (p *fakePartition) Cold(int) bool { return false }
 
-func (p *fakePartition) AppendAlone(records []byte, acks int16, done func(AppendResult)) {
-	p.Append(records, acks, done)
+func (p *fakePartition) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
+	p.Append(records, budget, acks, done)
 }
 
-func (p *fakePartition) Append(_ []byte, acks int16, done func(AppendResult)) {
+func (p *fakePartition) Append(_ []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
 	if acks == -1 { // as if followers took their time
 		time.AfterFunc(10*time.Millisecond, func() { done(AppendResult{BaseOffset: 7, LogAppendTime: -1}) })
 		return

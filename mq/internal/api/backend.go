@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -93,17 +94,17 @@ type Logs interface {
 // Partition is the broker's replica of one partition. Its methods may be called concurrently.
 type Partition interface {
 	// Append appends record batches as the leader. done is called once, inline or later on any goroutine; it must be quick.
-	// records may be changed, and are not used after Append returns.
-	Append(records []byte, acks int16, done func(AppendResult))
+	// records may be changed, and are not used after Append returns. budget is the request's.
+	Append(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// AppendAlone is Append when the broker has nothing else to do: it passes the followers that watch to Serve.
-	AppendAlone(records []byte, acks int16, done func(AppendResult))
+	AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// Cold says that an append of size bytes has files to create, and waits for the disk.
 	Cold(size int) bool
 	// AppendMarker ends a producer's transaction, as the leader; done is called when that is replicated. strict is partition.AppendMarker's.
 	AppendMarker(producer int64, epoch int16, m batch.Marker, strict bool, done func(kerr.Code))
 	// Join asks whether a producer's batch may be part of its transaction here, and AppendTxn appends it then.
 	Join(t *Txn, done func(Joined))
-	AppendTxn(j Joined, records []byte, acks int16, done func(AppendResult))
+	AppendTxn(j Joined, records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// Read appends record batches to dst for a consumer or a follower.
 	Read(dst []byte, r *Read) ([]byte, ReadResult)
 	// Fetched counts what a consumer was sent. A fetch that waits reads more often than it answers.

@@ -8,15 +8,17 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // produceOp is a Produce request whose partitions answer one by one.
 type produceOp struct {
-	cl   *call
-	resp kmsg.ProduceResponse
-	cold burst.Group // appends that wait for the disk; the handler's
+	cl     *call
+	resp   kmsg.ProduceResponse
+	cold   burst.Group  // appends that wait for the disk; the handler's
+	budget codec.Budget // of what its batches inflate to
 
 	mu      sync.Mutex
 	left    int  // partitions without an answer, and one for the handler itself
@@ -136,19 +138,19 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 		done(AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
 	case p.Cold(len(rp.Records)):
 		cold := p // a variable that is assigned twice would be captured on the heap, by every append
-		op.cold.Go(func() { appendJoined(cold, join, rp.Records, acks, done) })
+		op.cold.Go(func() { appendJoined(cold, join, rp.Records, &op.budget, acks, done) })
 	case op.cl.prompt && join == nil && len(rp.Records) < coalesceBytes:
-		p.AppendAlone(rp.Records, acks, done)
+		p.AppendAlone(rp.Records, &op.budget, acks, done)
 	default:
-		appendJoined(p, join, rp.Records, acks, done)
+		appendJoined(p, join, rp.Records, &op.budget, acks, done)
 	}
 }
 
-func appendJoined(p Partition, join *Joined, records []byte, acks int16, done func(AppendResult)) {
+func appendJoined(p Partition, join *Joined, records []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
 	if join != nil {
-		p.AppendTxn(*join, records, acks, done)
+		p.AppendTxn(*join, records, budget, acks, done)
 	} else {
-		p.Append(records, acks, done)
+		p.Append(records, budget, acks, done)
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -18,8 +19,8 @@ const acksOwn = -2
 func (p *localReplica) Cold(size int) bool { return p.log.Cold(size) }
 
 // Append implements api.Partition.
-func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendResult)) {
-	in, err := p.log.Inspect(records, time.Now().UnixMilli())
+func (p *localReplica) Append(records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
+	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
@@ -28,9 +29,9 @@ func (p *localReplica) Append(records []byte, acks int16, done func(api.AppendRe
 }
 
 // AppendAlone implements api.Partition.
-func (p *localReplica) AppendAlone(records []byte, acks int16, done func(api.AppendResult)) {
+func (p *localReplica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
 	p.serving.Add(1)
-	p.Append(records, acks, done)
+	p.Append(records, budget, acks, done)
 	followers := make([]api.Watcher, 0, 4)
 	p.mu.Lock()
 	p.serving.Add(-1)
@@ -175,6 +176,8 @@ func appendCode(err error) kerr.Code {
 		return kerr.CorruptMessage
 	case errors.Is(err, partition.ErrMessageTooLarge):
 		return kerr.MessageTooLarge
+	case errors.Is(err, codec.ErrBudget):
+		return kerr.RequestTimedOut // every producer sends the batch again
 	case errors.Is(err, partition.ErrInvalidTimestamp):
 		return kerr.InvalidTimestamp
 	case errors.Is(err, partition.ErrInvalidRecord):

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -59,8 +60,8 @@ func (p *localReplica) Join(t *api.Txn, done func(api.Joined)) {
 }
 
 // AppendTxn implements api.Partition.
-func (p *localReplica) AppendTxn(j api.Joined, records []byte, acks int16, done func(api.AppendResult)) {
-	in, err := p.log.Inspect(records, time.Now().UnixMilli())
+func (p *localReplica) AppendTxn(j api.Joined, records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
+	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return

@@ -311,7 +311,7 @@ func TestGroupsOutliveABadBatch(t *testing.T) {
 		})
 		require.NoError(t, err)
 		p := c.Broker(1).host.ofTopic(api.OffsetsTopic)[0]
-		in, err := p.log.Inspect(bad, 1)
+		in, err := p.log.Inspect(bad, 1, nil)
 		require.NoError(t, err)
 		copy(batch.Section(bad), "no gzip")
 		batch.SetMaxTimestamp(bad, 1) // new CRC

@@ -48,17 +48,21 @@ func Compress(dst, src []byte, c batch.Codec, level int) ([]byte, error) {
 //
 // How much src shrank does not matter: a producer may write a batch of zeros.
 func Decompress(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {
+	return decompressLimited(dst, src, c, limit, anyForm)
+}
+
+func decompressLimited(dst, src []byte, c batch.Codec, limit int, strict strictness) ([]byte, error) {
 	if limit <= 0 {
 		limit = DefaultLimit
 	}
-	out, err := decompress(dst, src, c, limit)
+	out, err := decompress(dst, src, c, limit, strict)
 	if err != nil {
 		return dst, err
 	}
 	return out, nil
 }
 
-func decompress(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {
+func decompress(dst, src []byte, c batch.Codec, limit int, strict strictness) ([]byte, error) {
 	switch c {
 	case batch.None:
 		if len(src) > limit {
@@ -66,9 +70,9 @@ func decompress(dst, src []byte, c batch.Codec, limit int) ([]byte, error) {
 		}
 		return append(dst, src...), nil
 	case batch.Gzip:
-		return decompressGzip(dst, src, limit)
+		return decompressGzip(dst, src, limit, strict)
 	case batch.Snappy:
-		return decompressSnappy(dst, src, limit)
+		return decompressSnappy(dst, src, limit, strict)
 	case batch.LZ4:
 		return decompressLZ4(dst, src, limit)
 	case batch.Zstd:

@@ -7,6 +7,16 @@
 //	lz4     LZ4 frames
 //	zstd    Zstandard frames
 //
+// Decompress reads all that its libraries do, since brokers have stored such batches. DecompressPortable, for what
+// producers send, refuses what Apache Kafka's Java client cannot read:
+//
+//	gzip    an empty member before another
+//	snappy  S2's extensions
+//	lz4     linked blocks, dictionaries, reserved bits, legacy and skippable frames, anything after the first
+//	        frame, empty blocks, blocks that break the format's rules for their end
+//
+// Both refuse trailing bytes, and zstd frames with a dictionary or a window above 128 MiB.
+//
 // Decompress bounds what it produces before and while producing it, so that a
 // small request cannot take much memory: by the caller's limit. All functions are safe for concurrent use.
 package codec

@@ -52,11 +52,12 @@ func grow(dst []byte, n int) []byte {
 var (
 	errShort  = errors.New("ends early")
 	errLength = errors.New("bad length")
+	errS2     = errors.New("a copy with offset 0: that is S2, not snappy")
 )
 
-func decompressSnappy(dst, src []byte, limit int) ([]byte, error) {
+func decompressSnappy(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	if !bytes.HasPrefix(src, xerialMagic) {
-		return snappyBlock(dst, src, limit)
+		return snappyBlock(dst, src, limit, strict)
 	}
 	if len(src) < len(xerialHeader) {
 		return dst, corrupt(batch.Snappy, errShort)
@@ -73,7 +74,7 @@ func decompressSnappy(dst, src []byte, limit int) ([]byte, error) {
 			return dst, corrupt(batch.Snappy, errLength)
 		}
 		var err error
-		if dst, err = snappyBlock(dst, src[:n], limit-(len(dst)-start)); err != nil {
+		if dst, err = snappyBlock(dst, src[:n], limit-(len(dst)-start), strict); err != nil {
 			return dst, err
 		}
 		src = src[n:]
@@ -81,13 +82,16 @@ func decompressSnappy(dst, src []byte, limit int) ([]byte, error) {
 	return dst, nil
 }
 
-func snappyBlock(dst, src []byte, limit int) ([]byte, error) {
+func snappyBlock(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	n, err := s2.DecodedLen(src)
 	if err != nil {
 		return dst, corrupt(batch.Snappy, err)
 	}
 	if n > limit {
 		return dst, ErrTooLarge
+	}
+	if strict == portableOnly && hasS2Repeat(src) {
+		return dst, corrupt(batch.Snappy, errS2)
 	}
 	at := len(dst)
 	out := grow(dst, n)
@@ -96,3 +100,36 @@ func snappyBlock(dst, src []byte, limit int) ([]byte, error) {
 	}
 	return out, nil
 }
+
+// hasS2Repeat reports whether a block uses the one element that S2 adds to snappy: a short copy with offset 0. Other
+// faults are left to the decoder.
+func hasS2Repeat(b []byte) bool {
+	_, at := binary.Uvarint(b) // the decoded length
+	for at >= 0 && at+1 < len(b) {
+		tag := b[at]
+		if tag&0xe3 == 1 && b[at+1] == 0 {
+			return true
+		}
+		size := int(snappyElementSize[tag])
+		if size == 0 { // literals, whose length less one is in the next 1 to 4 bytes
+			var length [4]byte
+			n := copy(length[:tag>>2-59], b[at+1:])
+			size = 2 + n + int(min(int64(binary.LittleEndian.Uint32(length[:])), int64(len(b))))
+		}
+		at += size
+	}
+	return false
+}
+
+// snappyElementSize is the size of an element by its tag, 0 if the tag does not tell.
+var snappyElementSize = func() (sizes [256]uint8) {
+	for tag := range sizes {
+		switch kind, n := tag&3, tag>>2; {
+		case kind != 0:
+			sizes[tag] = [...]uint8{1: 2, 2: 3, 3: 5}[kind]
+		case n < 60:
+			sizes[tag] = uint8(2 + n)
+		}
+	}
+	return sizes
+}()

@@ -85,22 +85,38 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	return dst, err
 }
 
-func decompressGzip(dst, src []byte, limit int) ([]byte, error) {
+func decompressGzip(dst, src []byte, limit int, strict strictness) ([]byte, error) {
 	r := gzipReaders.Get().(*gzipReader)
 	defer func() {
 		r.src.Reset(nil)
 		gzipReaders.Put(r)
 	}()
 	r.src.Reset(src)
-	if err := r.zr.Reset(&r.src); err != nil {
-		return dst, corrupt(batch.Gzip, err)
+	for start := len(dst); ; {
+		if err := r.zr.Reset(&r.src); err != nil {
+			return dst, corrupt(batch.Gzip, err)
+		}
+		r.zr.Multistream(strict == anyForm)
+		before, hint := len(dst), 0
+		if before == start {
+			hint = 4 * len(src)
+		}
+		var err error
+		switch dst, err = appendAll(dst, &r.zr, hint, limit-(before-start)); {
+		case errors.Is(err, ErrTooLarge):
+			return dst, err
+		case err != nil:
+			return dst, corrupt(batch.Gzip, err)
+		case r.src.Len() == 0:
+			return dst, nil
+		case len(dst) == before:
+			return dst, corrupt(batch.Gzip, errEmptyMember)
+		}
 	}
-	out, err := appendAll(dst, &r.zr, 4*len(src), limit)
-	if err != nil && !errors.Is(err, ErrTooLarge) {
-		err = corrupt(batch.Gzip, err)
-	}
-	return out, err
 }
+
+// errEmptyMember: Java's reader calls itself for each such member, so that a run of them overflows its stack.
+var errEmptyMember = errors.New("an empty member before another")
 
 type lz4Reader struct {
 	zr  *lz4.Reader

@@ -88,7 +88,7 @@ func BenchmarkInspect(b *testing.B) {
 			b.SetBytes(int64(bb.Size()))
 			b.ReportAllocs()
 			for b.Loop() {
-				if _, err := p.Inspect(rec, 0); err != nil {
+				if _, err := p.Inspect(rec, 0, nil); err != nil {
 					b.Fatal(err)
 				}
 			}

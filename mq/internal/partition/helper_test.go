@@ -116,7 +116,7 @@ func (b *bench) follow(epoch int32) *bench {
 
 // produce appends what a producer sent, as a broker does.
 func (p *Partition) produce(epoch int32, records []byte, now int64) (Appended, error) {
-	in, err := p.Inspect(records, now)
+	in, err := p.Inspect(records, now, nil)
 	if err != nil {
 		return Appended{}, err
 	}

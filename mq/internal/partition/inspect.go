@@ -29,18 +29,19 @@ func (in Inspected) Len() int { return len(in.records) }
 // Any number of calls may be at work at once, whatever else the partition does:
 // this is the part of an append that takes time. Errors are batch.ErrCorrupt,
 // ErrMessageTooLarge, ErrInvalidRecord, ErrInvalidTimestamp, ErrUnsupportedCodec
-// and ErrUnsupportedMagic.
-func (p *Partition) Inspect(records []byte, now int64) (Inspected, error) {
-	return p.inspect(records, now, false)
+// and ErrUnsupportedMagic, and codec.ErrBudget if the other batches of the request
+// have used up its budget, which may be nil.
+func (p *Partition) Inspect(records []byte, now int64, budget *codec.Budget) (Inspected, error) {
+	return p.inspect(records, now, false, budget)
 }
 
 // InspectOwn is Inspect for batches that a broker itself makes. Those that belong to a
 // producer's transaction have no sequence: the producer knows nothing of them.
 func (p *Partition) InspectOwn(records []byte, now int64) (Inspected, error) {
-	return p.inspect(records, now, true)
+	return p.inspect(records, now, true, nil)
 }
 
-func (p *Partition) inspect(records []byte, now int64, own bool) (Inspected, error) {
+func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.Budget) (Inspected, error) {
 	s := p.settings.Load()
 	if len(records) == 0 {
 		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
@@ -55,7 +56,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool) (Inspected, err
 		case err != nil:
 			return Inspected{}, err
 		}
-		if err := inspect(&h, b, s, now, own); err != nil {
+		if err := inspect(&h, b, s, now, own, budget); err != nil {
 			return Inspected{}, err
 		}
 		rest = after
@@ -64,7 +65,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool) (Inspected, err
 }
 
 // inspect is Inspect for the batch b with header h.
-func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool) error {
+func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) error {
 	if len(b) > s.maxMessageBytes() {
 		return fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), s.maxMessageBytes())
 	}
@@ -76,7 +77,7 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool) error 
 	}
 	stamped := h.IsLogAppendTime()
 	h.Attributes &^= batch.LogAppendTime // whose time counts is the topic's to say
-	latest, err := inspectRecords(h, b, s, now)
+	latest, err := inspectRecords(h, b, s, now, budget)
 	if err != nil {
 		return err
 	}
@@ -106,18 +107,20 @@ func asSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidRecord, err
 
 // inspectRecords returns the latest timestamp of a producer's records, if the
 // topic takes all of them.
-func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64) (latest int64, err error) {
+func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, err error) {
 	section := batch.Section(b)
 	if c := h.Codec(); c != batch.None {
 		unpacking <- struct{}{}
 		defer func() { <-unpacking }()
 		buf := sections.Get().(*[]byte)
 		defer putSection(buf)
-		*buf, err = codec.Decompress((*buf)[:0], section, c, 0)
-		if errors.Is(err, codec.ErrTooLarge) {
+		*buf, err = budget.Decompress((*buf)[:0], section, c)
+		switch {
+		case errors.Is(err, codec.ErrBudget):
+			return 0, err
+		case errors.Is(err, codec.ErrTooLarge):
 			return 0, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // which has producers divide it
-		}
-		if err != nil {
+		case err != nil:
 			return 0, asSent(err)
 		}
 		section = *buf

@@ -122,7 +122,7 @@ func TestInspectAllocations(t *testing.T) {
 	for c := batch.None; c <= batch.Zstd; c++ {
 		rec := build(batch.NewSpec(), 2000, 100, 1000, c)
 		require.Less(t, testing.AllocsPerRun(10, func() {
-			if _, err := b.Inspect(rec, 5000); err != nil {
+			if _, err := b.Inspect(rec, 5000, nil); err != nil {
 				panic(err)
 			}
 		}), 100.0, c)

@@ -25,7 +25,7 @@ func (b *bench) produceTxn(epoch int32, id int64, producerEpoch int16, seq int32
 }
 
 func (b *bench) guarded(epoch int32, guard uint64, records []byte) (Appended, error) {
-	in, err := b.Inspect(records, 0)
+	in, err := b.Inspect(records, 0, nil)
 	if err != nil {
 		return Appended{}, err
 	}
@@ -311,7 +311,7 @@ func TestAppendMarker(t *testing.T) {
 func TestOwnBatches(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	records := inTxn(5, 2, batch.NoSequence, 1)
-	_, err := b.Inspect(records, 0)
+	_, err := b.Inspect(records, 0, nil)
 	require.ErrorIs(t, err, ErrInvalidRecord)
 	_, err = b.InspectOwn(idempotent(5, 2, batch.NoSequence, 1), 0)
 	require.ErrorIs(t, err, ErrInvalidRecord)

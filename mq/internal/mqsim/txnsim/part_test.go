@@ -203,7 +203,7 @@ func (p *part) appended(a partition.Appended, err error, reply func(kerr.Code)) 
 // produce appends a client's batch.
 func (p *part) produce(c *client, spec batch.Spec, records []byte, reply func(kerr.Code)) {
 	p.join(c, spec, reply, func(guard uint64) {
-		in, err := p.leader().Inspect(records, p.w.now())
+		in, err := p.leader().Inspect(records, p.w.now(), nil)
 		p.w.must(err)
 		a, err := p.leader().AppendAsLeader(p.epoch, in.Guarded(guard), p.w.now())
 		p.appended(a, err, reply)
