@@ -65,6 +65,9 @@ type SASLLogin struct {
 	Token func(ctx context.Context) (string, error)
 	// TokenURL (sasl.oauthbearer.token.endpoint.url) issues tokens for client credentials (RFC 6749 4.4), of Scope if that is set. A file: URL holds the token itself.
 	TokenURL, Scope string
+	// TokenTLS (the options ssl.* of sasl.jaas.config) is for an https TokenURL with a private authority, or one that asks
+	// for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	TokenTLS *tls.Config
 	// Extensions are sent with the token (KIP-342).
 	Extensions map[string]string
 	// Custom logs in by a mechanism of the program's own: exchange sends a message and returns the broker's answer. It is called concurrently.
@@ -99,6 +102,9 @@ type SASLStep = func(ctx context.Context, message []byte) (answer []byte, user s
 type OAuthConfig struct {
 	// JWKSURL (sasl.oauthbearer.jwks.endpoint.url; https:, http: or file:) has the public keys that sign tokens.
 	JWKSURL string
+	// JWKSTLS (the options ssl.* of sasl.jaas.config) is for an https JWKSURL with a private authority, or one that asks
+	// for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	JWKSTLS *tls.Config
 	// JWKSRefresh (sasl.oauthbearer.jwks.endpoint.refresh.ms) is how long keys are used before they are read again. 0: an hour.
 	JWKSRefresh time.Duration
 	// Issuer (sasl.oauthbearer.expected.issuer) must be the token's. Empty: any.
@@ -111,7 +117,8 @@ type OAuthConfig struct {
 	ClockSkew time.Duration
 	// CheckToken decides in the place of all the above. A zero expiry means never.
 	CheckToken func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
-	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is for tests.
+	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is for tests; beyond
+	// loopback the broker warns of it at its start.
 	Unsigned bool
 }
 

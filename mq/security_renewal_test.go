@@ -9,6 +9,7 @@ import (
 	"os"
 	"path/filepath"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -145,6 +146,7 @@ func TestBrokerRenewsItsCertificateForZookeeper(t *testing.T) {
 		require.NoError(t, err)
 		defer b.Close()
 		time.Sleep(20 * time.Second) // virtual
+		synctest.Wait()
 		require.Regexp(t, `certificate_expiry_seconds{use="zookeeper"} -1\d\n`, pageOf(b.MetricsHandler()))
 		ca.NotAfter = time.Time{}
 		ca.Issue("broker")

@@ -4,9 +4,12 @@ import (
 	"cmp"
 	"crypto/x509"
 	"encoding/asn1"
+	"encoding/binary"
 	"fmt"
 	"slices"
 	"strings"
+	"unicode/utf16"
+	"unicode/utf8"
 )
 
 // Subject is a certificate's subject by RFC 2253, as X500Principal.getName
@@ -48,13 +51,12 @@ var attributeNames = map[string]string{
 
 func (a *attribute) write(b *strings.Builder) {
 	name := attributeNames[a.Type.String()]
-	text := []int{asn1.TagPrintableString, asn1.TagUTF8String, asn1.TagT61String, asn1.TagIA5String, asn1.TagGeneralString, asn1.TagBMPString, 28}
-	if name == "" || a.Value.Class != asn1.ClassUniversal || !slices.Contains(text, a.Value.Tag) {
+	value, ok := decodeText(&a.Value)
+	if name == "" || !ok {
 		fmt.Fprintf(b, "%s=#%x", cmp.Or(name, a.Type.String()), a.Value.FullBytes)
 		return
 	}
 	b.WriteString(name + "=")
-	value := strings.ToValidUTF8(string(a.Value.Bytes), "\uFFFD")
 	lead, trail := len(value)-len(strings.TrimLeft(value, " \r")), len(strings.TrimRight(value, " \r"))
 	for i, c := range value {
 		switch {
@@ -66,4 +68,31 @@ func (a *attribute) write(b *strings.Builder) {
 		}
 		b.WriteRune(c)
 	}
+}
+
+// decodeText returns the text of a string value. It returns false for other types and for malformed strings, which are
+// then written in hexadecimal: a replacement character would give different names one principal.
+func decodeText(v *asn1.RawValue) (string, bool) {
+	if v.Class != asn1.ClassUniversal || v.IsCompound {
+		return "", false
+	}
+	var text []rune
+	switch v.Tag {
+	case asn1.TagUTF8String, asn1.TagPrintableString, asn1.TagIA5String:
+		return string(v.Bytes), utf8.Valid(v.Bytes)
+	case asn1.TagT61String, asn1.TagGeneralString: // Latin-1, as Java and crypto/x509 read them
+		for _, c := range v.Bytes {
+			text = append(text, rune(c))
+		}
+	case asn1.TagBMPString: // UCS-2, big-endian
+		for unit := range slices.Chunk(v.Bytes, 2) {
+			if len(unit) < 2 || utf16.IsSurrogate(rune(binary.BigEndian.Uint16(unit))) {
+				return "", false
+			}
+			text = append(text, rune(binary.BigEndian.Uint16(unit)))
+		}
+	default:
+		return "", false
+	}
+	return string(text), true
 }

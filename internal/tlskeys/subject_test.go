@@ -43,3 +43,46 @@ func TestSubjectName(t *testing.T) {
 	_, err := Subject(&x509.Certificate{RawSubject: []byte("?")})
 	require.Error(t, err)
 }
+
+func subjectOf(t testing.TB, tag int, value string) string {
+	raw, err := asn1.Marshal(pkix.RDNSequence{{{Type: []int{2, 5, 4, 3}, Value: asn1.RawValue{Tag: tag, Bytes: []byte(value)}}}})
+	require.NoError(t, err)
+	subject, err := Subject(&x509.Certificate{RawSubject: raw})
+	require.NoError(t, err)
+	return subject
+}
+
+// The names of well-formed strings are those of Java 25. Malformed ones, where Java has U+FFFD, stay distinct.
+func TestSubjectStringTypes(t *testing.T) {
+	const universalString = 28
+	for _, c := range []struct {
+		tag         int
+		value, want string
+	}{
+		{asn1.TagT61String, "M\xfcller", "CN=Müller"},
+		{asn1.TagT61String, "M\xf6ller", "CN=Möller"},
+		{asn1.TagT61String, "Mü", "CN=MÃ¼"},
+		{asn1.TagGeneralString, "M\xfc", "CN=Mü"},
+		{asn1.TagBMPString, "\x00a\x00n\x00n", "CN=ann"},
+		{asn1.TagBMPString, "\x00 gN\x00,", `CN=\ 李\,`},
+		{asn1.TagBMPString, "an", "CN=慮"},
+		{universalString, "\x00\x00\x00a", "CN=#1c0400000061"},
+		{asn1.TagBMPString, "\x00a\x00", "CN=#1e03006100"},
+		{asn1.TagBMPString, "\xd8\x00", "CN=#1e02d800"},
+		{asn1.TagUTF8String, "M\xfc", "CN=#0c024dfc"},
+	} {
+		require.Equal(t, c.want, subjectOf(t, c.tag, c.value))
+	}
+}
+
+// Different values of one type never have one name.
+func FuzzSubjectsDiffer(f *testing.F) {
+	f.Add("M\xfcller", "M\xf6ller")
+	f.Add("\xd8\x00", "\xd8\x01")
+	f.Add("\x00", `\00`)
+	f.Fuzz(func(t *testing.T, a, b string) {
+		for _, tag := range []int{asn1.TagUTF8String, asn1.TagIA5String, asn1.TagT61String, asn1.TagBMPString} {
+			require.Equal(t, a == b, subjectOf(t, tag, a) == subjectOf(t, tag, b))
+		}
+	})
+}

@@ -192,3 +192,16 @@ func TestStreamsOutlastTheServersTimeouts(t *testing.T) {
 		}
 	})
 }
+
+func TestSignsOfAProxy(t *testing.T) {
+	b := open(t, Config{Kafka: nowhere(), Hosts: []string{"ops.test"}})
+	for _, name := range []string{"Forwarded", "Via", "X-Forwarded-For", "X-Forwarded-Host", "X-Forwarded-Proto", "X-Real-IP"} {
+		for host, status := range map[string]int{"localhost": 403, "ops.test": 200} {
+			r := request("/", "")
+			r.Host, r.RemoteAddr = host, "127.0.0.1:1"
+			r.Header.Add(name, "")
+			r.Header.Add(name, "proxy")
+			require.Equal(t, status, serve(b.handler, r).Code, name)
+		}
+	}
+}

@@ -30,11 +30,21 @@ func admit(r *http.Request, hosts []string) error {
 	if !strings.EqualFold(host, "localhost") && !isLoopback(host) {
 		return refuse(http.StatusForbidden, "this console does not answer for the host %q: open it as localhost, or add the name to Config.Hosts", host)
 	}
-	proxied := r.Header.Get("Forwarded")+r.Header.Get("X-Forwarded-For")+r.Header.Get("X-Real-Ip") != ""
-	if proxied || !isLoopback(hostOf(r.RemoteAddr)) {
+	if isProxied(r.Header) || !isLoopback(hostOf(r.RemoteAddr)) {
 		return refuse(http.StatusForbidden, "this console answers other machines and proxies only for the names in Config.Hosts")
 	}
 	return nil
+}
+
+// isProxied reports whether a request has a header that proxies add.
+func isProxied(header http.Header) bool {
+	for name, values := range header {
+		sign := name == "Forwarded" || name == "Via" || name == "X-Real-Ip" || strings.HasPrefix(name, "X-Forwarded-")
+		if sign && strings.Join(values, "") != "" {
+			return true
+		}
+	}
+	return false
 }
 
 func hostOf(address string) string { return (&url.URL{Host: address}).Hostname() }

@@ -80,7 +80,7 @@ type Server struct {
 		sync.Mutex
 		closed    bool
 		draining  bool
-		listeners map[net.Listener]struct{}
+		listeners []net.Listener
 		conns     map[*conn]struct{}
 		hosts     map[string]int // how many of them are from each host
 		strangers list.List      // those that have not authenticated, the oldest first
@@ -102,7 +102,6 @@ func New(cfg Config, backend Backend) *Server {
 	s.parked.init(cfg.QueuedBytesMax)
 	s.relays.room.init(cfg.QueuedBytesMax)
 	s.relays.hubs = map[Partition]*relayHub{}
-	s.mu.listeners = map[net.Listener]struct{}{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.wg.Go(s.janitor)
 	return s
@@ -116,7 +115,7 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 		_ = l.Close()
 		return
 	}
-	s.mu.listeners[l] = struct{}{}
+	s.mu.listeners = append(s.mu.listeners, l)
 	how.TLS = tlsrenew.Serving(how.TLS)
 	s.wg.Go(func() { s.accept(l, &how) })
 }
@@ -201,7 +200,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 func (s *Server) Drop() {
 	s.mu.Lock()
 	s.mu.closed = true
-	for l := range s.mu.listeners {
+	for _, l := range s.mu.listeners {
 		_ = l.Close()
 	}
 	for c := range s.mu.conns {
@@ -224,7 +223,7 @@ func (s *Server) Close() {
 func (s *Server) Drain(ctx context.Context) error {
 	s.mu.Lock()
 	s.mu.draining = true
-	for l := range s.mu.listeners {
+	for _, l := range s.mu.listeners {
 		_ = l.Close()
 	}
 	for c := range s.mu.conns {

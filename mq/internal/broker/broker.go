@@ -134,9 +134,14 @@ func (b *Broker) firstSession(ctx context.Context) (*brokerSession, error) {
 		if err == nil {
 			b.session.Store(session)
 			if b.server == nil {
-				b.serve() // not before there is metadata to tell
+				if err = b.shareSaltSecret(ctx, session.zk); err == nil {
+					b.serve() // not before there is metadata to tell
+				}
 			}
-			if err = session.join(ctx, true); err == nil {
+			if err == nil {
+				err = session.join(ctx, true)
+			}
+			if err == nil {
 				return session, nil
 			}
 			b.session.Store(nil)

@@ -19,7 +19,7 @@
 //	cluster.go                                           several brokers in this process
 //	broker.go                                            start, sessions one after another, end
 //	health.go stats.go survey.go                         what operators see
-//	identify.go listen.go register.go register_former.go start_log.go status.go                      clients come; the ensemble is told of the broker
+//	identify.go listen.go scram_secret.go register.go register_former.go start_log.go status.go                      clients come; the ensemble is told of the broker
 //	groups.go consumer_groups.go queues.go txns.go txn_markers.go txn_confirm.go      coordinators of consumer groups and of transactions, on package coordinator
 //	coordinator_find.go coordinator_log.go courier.go    where they are, their logs, and the way to other brokers
 //	admin.go admin_configs.go admin_defaults.go admin_dirs.go admin_security.go admin_offsets.go admin_placement.go producer_ids.go            what requests change about the cluster

@@ -40,6 +40,9 @@ func (b *Broker) listen(ctx context.Context) error {
 		if err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)
 		}
+		if at, ok := nl.Addr().(*net.TCPAddr); ok && !at.IP.IsLoopback() && how.SASL != nil && how.SASL.TakesUnsignedTokens() {
+			b.cfg.Logger.Warn("INSECURE: other machines reach a listener that takes unsigned tokens: any client can be any user", "listener", l.Name, "address", at.String())
+		}
 		bl := boundListener{cfg: l, how: how, nl: nl}
 		b.bound = append(b.bound, bl)
 		host, port, err := net.SplitHostPort(nl.Addr().String())

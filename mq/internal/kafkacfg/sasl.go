@@ -75,8 +75,9 @@ func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 	const url, handler = "sasl.oauthbearer.jwks.endpoint.url", "sasl.server.callback.handler.class"
 	if s.value(url) != "" {
 		return &sasl.OAuthConfig{
-			JWKSURL: s.value(url), JWKSRefresh: s.duration("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
-			Issuer: s.value("sasl.oauthbearer.expected.issuer"), Audiences: split(s.value("sasl.oauthbearer.expected.audience"), ","),
+			JWKSURL: s.value(url), JWKSTLS: s.providerTLS(modules, s.value(url)),
+			JWKSRefresh: s.duration("sasl.oauthbearer.jwks.endpoint.refresh.ms"),
+			Issuer:      s.value("sasl.oauthbearer.expected.issuer"), Audiences: split(s.value("sasl.oauthbearer.expected.audience"), ","),
 			SubjectClaim: s.value("sasl.oauthbearer.sub.claim.name"), ClockSkew: cmp.Or(s.duration("sasl.oauthbearer.clock.skew.seconds"), -1),
 		}
 	}
@@ -118,6 +119,7 @@ func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
 	default:
 		l.User = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.id"), option("clientId"))
 		l.Password = cmp.Or(s.value("sasl.oauthbearer.client.credentials.client.secret"), option("clientSecret"))
+		l.TokenTLS = s.providerTLS(modules, url)
 		l.TokenURL, l.Scope, l.Extensions = url, cmp.Or(s.value("sasl.oauthbearer.scope"), option("scope")), modules.prefixed(moduleOf[mechanism], "extension_")
 	}
 	if option("tokenauth") == "true" {

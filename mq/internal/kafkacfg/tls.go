@@ -2,8 +2,10 @@ package kafkacfg
 
 import (
 	"crypto/tls"
+	"fmt"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
@@ -95,4 +97,30 @@ func (f *File) ZookeeperTLS() *tls.Config {
 		return nil
 	}
 	return scope{f, []string{"zookeeper."}}.tls(tls.NoClientCert)
+}
+
+// providerTLS returns what the options ssl.* of OAuthBearerLoginModule say of connections to the identity provider at
+// url; nil if there are none. As in Kafka, the keys ssl.* of the file itself do not count for the provider.
+func (f *File) providerTLS(modules *login, url string) *tls.Config {
+	values := map[string]string{}
+	for name, value := range modules.prefixed(moduleOf[sasl.OAuthBearer], "ssl.") {
+		values["ssl."+name] = value
+		if Find("ssl."+name) == nil {
+			f.warn(modules.place.Key, "the option ssl.%.60s is not known", name)
+		}
+	}
+	if len(values) == 0 {
+		return nil
+	}
+	if !sasl.IsHTTPS(url) {
+		f.warn(modules.place.Key, "the options ssl.* do not count for a URL of the identity provider that is not https")
+		return nil
+	}
+	options := OfClient(values)
+	options.Logger = f.Logger
+	c := scope{options, []string{""}}.tls(tls.NoClientCert)
+	for _, e := range options.Errors {
+		f.failAt(modules.place, fmt.Errorf("option %s: %w", e.Key, e.Err))
+	}
+	return c
 }

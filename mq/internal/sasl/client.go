@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"context"
 	"crypto/rand"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"maps"
@@ -22,6 +23,7 @@ type Login struct {
 	User, Password  string
 	Token           func(ctx context.Context) (string, error)
 	TokenURL, Scope string
+	TokenTLS        *tls.Config
 	Extensions      map[string]string
 	Custom          func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
 }
@@ -40,6 +42,8 @@ func (l *Login) Name() string {
 // Validate says what is wrong with the login.
 func (l *Login) Validate() error {
 	switch name := l.Name(); {
+	case l.TokenTLS != nil && !IsHTTPS(l.TokenURL):
+		return errors.New("TokenTLS is set, but TokenURL is not https")
 	case l.Custom != nil && l.Mechanism == "":
 		return errors.New("a custom mechanism needs its name")
 	case l.Custom != nil:

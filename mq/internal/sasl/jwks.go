@@ -6,6 +6,7 @@ import (
 	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/rsa"
+	"crypto/tls"
 	"encoding/base64"
 	"encoding/json"
 	"errors"
@@ -26,6 +27,7 @@ const rereadInterval = 10 * time.Second
 // keySet has an issuer's public keys (RFC 7517). Logins read them again, when they are old or lack a token's; while that fails, the former ones hold.
 type keySet struct {
 	url     *url.URL
+	secure  *tls.Config
 	refresh time.Duration
 	now     atomic.Pointer[readKeys]
 	reading chan struct{} // full while a login reads
@@ -33,17 +35,17 @@ type keySet struct {
 
 // readKeys are the keys by id, and under the empty id all of them.
 type readKeys struct {
-	byID        map[string][]jwt.VerificationKey
+	byID        map[string][]issuerKey
 	read, tried time.Time
 	err         error // of the last try
 }
 
-func newKeySet(ctx context.Context, address string, refresh time.Duration) (*keySet, error) {
+func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh time.Duration) (*keySet, error) {
 	u, err := parseURL(address)
 	if err != nil {
 		return nil, err
 	}
-	s := &keySet{url: u, refresh: refresh, reading: make(chan struct{}, 1)}
+	s := &keySet{url: u, secure: secure, refresh: refresh, reading: make(chan struct{}, 1)}
 	s.now.Store(&readKeys{})
 	s.read(ctx)
 	return s, s.now.Load().err
@@ -55,8 +57,8 @@ func (s *keySet) read(ctx context.Context) {
 	if time.Since(next.tried) < min(rereadInterval, s.refresh) {
 		return
 	}
-	data, err := load(ctx, s.url, nil)
-	var keys map[string][]jwt.VerificationKey
+	data, err := load(ctx, s.url, s.secure, nil)
+	var keys map[string][]issuerKey
 	if err == nil {
 		keys, err = parseKeys(data)
 	}
@@ -68,8 +70,8 @@ func (s *keySet) read(ctx context.Context) {
 	s.now.Store(&next)
 }
 
-// find returns the keys that a token with this key id may be signed by.
-func (s *keySet) find(ctx context.Context, id string) (jwt.VerificationKeySet, error) {
+// find returns the keys that a token with this key id and algorithm may be signed by.
+func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
 	now := s.now.Load()
 	if now.byID[id] == nil || time.Since(now.read) >= s.refresh && len(s.reading) == 0 {
 		select {
@@ -81,25 +83,47 @@ func (s *keySet) find(ctx context.Context, id string) (jwt.VerificationKeySet, e
 		now = s.now.Load()
 	}
 	if now.byID[id] == nil {
-		return jwt.VerificationKeySet{}, errors.Join(fmt.Errorf("the issuer has no key %.60q", id), now.err)
+		return set, errors.Join(fmt.Errorf("the issuer has no key %.60q", id), now.err)
 	}
-	return jwt.VerificationKeySet{Keys: now.byID[id]}, nil
+	for _, k := range now.byID[id] {
+		if k.verifies && (k.alg == "" || k.alg == alg) {
+			set.Keys = append(set.Keys, k.public)
+		}
+	}
+	if set.Keys == nil {
+		return set, fmt.Errorf("alg or key_ops of the issuer's key %.60q forbid signatures by %s", id, alg)
+	}
+	return set, nil
 }
 
 // webKey is one key of a set.
-type webKey struct{ Kty, Kid, Use, Crv, N, E, X, Y string }
+type webKey struct {
+	Kty, Kid, Use, Alg, Crv, N, E, X, Y string
+	KeyOps                              []string `json:"key_ops"`
+}
 
-// parseKeys reads a key set. Keys that are not for signatures, or of unknown types, are passed over.
-func parseKeys(data []byte) (map[string][]jwt.VerificationKey, error) {
-	var set struct{ Keys []webKey }
+// issuerKey is a public key, and what its issuer permits it for (RFC 7517 4.3 and 4.4, RFC 8725 3.1).
+type issuerKey struct {
+	public   jwt.VerificationKey
+	alg      string // empty: any that fits the key
+	verifies bool
+}
+
+// parseKeys reads a key set. Keys that are not for signatures, malformed or of unknown types are passed over.
+func parseKeys(data []byte) (map[string][]issuerKey, error) {
+	var set struct{ Keys []json.RawMessage }
 	if err := json.Unmarshal(data, &set); err != nil {
 		return nil, err
 	}
-	byID := map[string][]jwt.VerificationKey{}
-	for _, k := range set.Keys {
+	byID := map[string][]issuerKey{}
+	for _, text := range set.Keys {
+		var k webKey
+		if json.Unmarshal(text, &k) != nil {
+			continue
+		}
 		if key := k.public(); key != nil && (k.Use == "" || k.Use == "sig") {
 			for _, id := range slices.Compact([]string{"", k.Kid}) {
-				byID[id] = append(byID[id], key)
+				byID[id] = append(byID[id], issuerKey{key, k.Alg, k.KeyOps == nil || slices.Contains(k.KeyOps, "verify")})
 			}
 		}
 	}

@@ -3,6 +3,7 @@ package sasl
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"io"
@@ -12,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 const (
@@ -28,8 +30,15 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
+// IsHTTPS reports whether a URL of keys or tokens is reached by TLS.
+func IsHTTPS(text string) bool {
+	u, err := parseURL(text)
+	return err == nil && u.Scheme == "https"
+}
+
 // load returns what is at a URL, or what it answers to a form. Redirections are not followed: only the configured host is trusted.
-func load(ctx context.Context, u *url.URL, form url.Values) ([]byte, error) {
+// secure is for https; nil trusts the authorities of the operating system.
+func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) ([]byte, error) {
 	if u.Scheme == "file" {
 		return tlskeys.ReadFile(cmp.Or(u.Path, u.Opaque))
 	}
@@ -44,6 +53,14 @@ func load(ctx context.Context, u *url.URL, form url.Values) ([]byte, error) {
 		req.Header.Set("Content-Type", "application/x-www-form-urlencoded")
 	}
 	client := http.Client{Timeout: loadTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
+	if secure != nil {
+		secure = secure.Clone()
+		secure.GetConfigForClient = nil // there is no connection to ask it about yet
+		if secure, err = tlsrenew.Dialing(secure, nil, ""); err != nil {
+			return nil, err
+		}
+		client.Transport = &http.Transport{Proxy: http.ProxyFromEnvironment, TLSClientConfig: secure, DisableKeepAlives: true, ForceAttemptHTTP2: true}
+	}
 	resp, err := client.Do(req)
 	if err != nil {
 		return nil, err

@@ -82,7 +82,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 		return "", err
 	}
 	if u.Scheme == "file" {
-		data, err := load(ctx, u, nil)
+		data, err := load(ctx, u, nil, nil)
 		return strings.TrimSpace(string(data)), err
 	}
 	form := url.Values{"grant_type": {"client_credentials"}}
@@ -90,7 +90,7 @@ func (c *Client) token(ctx context.Context) (string, error) {
 		form.Set("scope", c.Scope)
 	}
 	u.User = url.UserPassword(c.User, c.Password)
-	data, err := load(ctx, u, form)
+	data, err := load(ctx, u, c.TokenTLS, form)
 	if err != nil {
 		return "", err
 	}

@@ -3,6 +3,7 @@ package sasl
 import (
 	"cmp"
 	"context"
+	"crypto/tls"
 	"errors"
 	"fmt"
 	"strings"
@@ -14,6 +15,7 @@ import (
 // OAuthConfig is mq.OAuthConfig, where every field is documented.
 type OAuthConfig struct {
 	JWKSURL      string
+	JWKSTLS      *tls.Config
 	JWKSRefresh  time.Duration
 	Issuer       string
 	Audiences    []string
@@ -37,6 +39,8 @@ func (c *OAuthConfig) validate() error {
 		return fmt.Errorf("OAuth.JWKSRefresh is %v, want 0 or more", c.JWKSRefresh)
 	case c.JWKSURL != "" && err != nil:
 		return fmt.Errorf("OAuth.JWKSURL: %w", err)
+	case c.JWKSTLS != nil && !IsHTTPS(c.JWKSURL):
+		return errors.New("OAuth.JWKSTLS is set, but JWKSURL is not https")
 	}
 	return nil
 }
@@ -60,7 +64,7 @@ func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err e
 	methods := []string{jwt.SigningMethodNone.Alg()}
 	if !c.Unsigned {
 		methods = signatures
-		t.keys, err = newKeySet(ctx, c.JWKSURL, cmp.Or(c.JWKSRefresh, time.Hour))
+		t.keys, err = newKeySet(ctx, c.JWKSURL, c.JWKSTLS, cmp.Or(c.JWKSRefresh, time.Hour))
 	}
 	t.parser = jwt.NewParser(jwt.WithValidMethods(methods), jwt.WithExpirationRequired(), jwt.WithIssuedAt(), jwt.WithLeeway(t.ClockSkew),
 		jwt.WithIssuer(c.Issuer), jwt.WithAudience(c.Audiences...))
@@ -81,7 +85,7 @@ func (t *tokenChecker) begin() Exchange {
 		r.User, r.Expiry, refused = t.CheckToken(ctx, token, extensions)
 		switch {
 		case refused != nil:
-		case r.User == "":
+		case strings.TrimSpace(r.User) == "":
 			refused = errors.New("the token names no user")
 		case !r.Expiry.IsZero() && !r.Expiry.After(time.Now()):
 			refused = jwt.ErrTokenExpired
@@ -118,11 +122,14 @@ func parseBearer(message string) (actAs, token string, extensions map[string]str
 func (t *tokenChecker) checkJWT(ctx context.Context, text string, _ map[string]string) (user string, expiry time.Time, err error) {
 	claims := jwt.MapClaims{}
 	_, err = t.parser.ParseWithClaims(text, claims, func(token *jwt.Token) (any, error) {
+		if _, critical := token.Header["crit"]; critical { // no extension is understood here (RFC 7515 4.1.11)
+			return nil, errors.New("the token's header has critical extensions (crit)")
+		}
 		if t.Unsigned {
 			return jwt.UnsafeAllowNoneSignatureType, nil
 		}
 		id, _ := token.Header["kid"].(string)
-		return t.keys.find(ctx, id)
+		return t.keys.find(ctx, id, token.Method.Alg())
 	})
 	if err != nil {
 		return "", expiry, err

@@ -7,6 +7,7 @@ import (
 	"crypto/ed25519"
 	"crypto/elliptic"
 	"crypto/rand"
+	"crypto/rsa"
 	"encoding/base64"
 	"fmt"
 	"maps"
@@ -184,4 +185,50 @@ func FuzzMessages(f *testing.F) {
 		_, _ = parseKeys([]byte(second))
 		ParseCredential(second)
 	})
+}
+
+func TestForbiddenTokens(t *testing.T) {
+	key, err := rsa.GenerateKey(rand.Reader, 2048)
+	require.NoError(t, err)
+	file := filepath.Join(t.TempDir(), "keys")
+	for _, c := range []struct {
+		members, subject string // of the key, of the token
+		crit             any
+		refusal          string
+	}{
+		{subject: "ann"},
+		{members: `,"alg":"RS256","key_ops":["sign","verify"]`, subject: "ann"},
+		{members: `,"alg":"PS256"`, subject: "ann", refusal: "forbid"},
+		{members: `,"alg":"RSA-OAEP"`, subject: "ann", refusal: "forbid"},
+		{members: `,"key_ops":["encrypt"]`, subject: "ann", refusal: "forbid"},
+		{members: `,"key_ops":[]`, subject: "ann", refusal: "forbid"},
+		{subject: "ann", crit: []string{"b64"}, refusal: "crit"},
+		{subject: "ann", crit: []string{}, refusal: "crit"},
+		{subject: "ann", crit: "exp", refusal: "crit"},
+		{subject: "", refusal: "no user"},
+		{subject: " \t\u00a0", refusal: "no user"},
+	} {
+		n := base64.RawURLEncoding.EncodeToString(key.N.Bytes())
+		keys := fmt.Appendf(nil, `{"keys":[{"key_ops":"malformed"},{"kty":"RSA","kid":"1","e":"AQAB","n":%q%s}]}`, n, c.members)
+		require.NoError(t, os.WriteFile(file, keys, 0o600))
+		s := newServer(t, Config{OAuth: &OAuthConfig{JWKSURL: "file:" + file}})
+		for _, id := range []string{"1", ""} {
+			token := jwt.NewWithClaims(jwt.SigningMethodRS256, jwt.MapClaims{"sub": c.subject, "exp": time.Now().Unix() + 600})
+			if token.Header["kid"] = id; c.crit != nil {
+				token.Header["crit"] = c.crit
+			}
+			text, err := token.SignedString(key)
+			require.NoError(t, err)
+			step := s.Begin(OAuthBearer)
+			r, err := step(t.Context(), []byte("n,,\x01auth=Bearer "+text+"\x01\x01"))
+			require.NoError(t, err)
+			if c.refusal == "" {
+				require.Equal(t, "ann", r.User)
+				continue
+			}
+			require.Empty(t, r.User, c)
+			_, err = step(t.Context(), []byte(separator))
+			require.ErrorContains(t, err, c.refusal)
+		}
+	}
 }

@@ -137,8 +137,8 @@ type scramUsers struct {
 	secret     []byte                       // makes up salts
 }
 
-func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]string) (*scramUsers, error) {
-	u := &scramUsers{stored: stored, configured: map[string]map[string]string{}, secret: []byte(rand.Text())}
+func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]string, secret []byte) (*scramUsers, error) {
+	u := &scramUsers{stored: stored, configured: map[string]map[string]string{}, secret: secret}
 	for user, password := range passwords {
 		u.configured[user] = map[string]string{}
 		for _, m := range SCRAMs {
@@ -153,9 +153,12 @@ func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]s
 	return u, nil
 }
 
+// saltBytes is the length of rand.Text, of which our client makes salts.
+const saltBytes = 26
+
 // salt is the same for a user each time, and looks like those that our client makes.
 func (u *scramUsers) salt(m *SCRAM, user string) []byte {
-	return base32.StdEncoding.AppendEncode(nil, m.mac(u.secret, user))[:len(u.secret)]
+	return base32.StdEncoding.AppendEncode(nil, m.mac(u.secret, user))[:saltBytes]
 }
 
 // find returns a user's credential. An unknown user gets one that no proof fits, so that the login fails where a wrong password does.

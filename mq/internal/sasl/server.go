@@ -2,6 +2,7 @@ package sasl
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/sha256"
 	"crypto/subtle"
 	"errors"
@@ -92,11 +93,33 @@ type Server struct {
 // Keys of tokens are read now.
 func NewServer(ctx context.Context, c Config, stored func(user string) map[string]string) (s *Server, err error) {
 	c.Mechanisms, c.PlainUsers, c.Custom = slices.Clone(c.Enabled()), maps.Clone(c.PlainUsers), maps.Clone(c.Custom)
+	c.SCRAMUsers = maps.Clone(c.SCRAMUsers)
 	s = &Server{Config: c}
-	if s.users, err = newSCRAMUsers(c.SCRAMUsers, stored); err == nil && c.OAuth != nil {
+	if s.users, err = newSCRAMUsers(c.SCRAMUsers, stored, []byte(rand.Text())); err == nil && c.OAuth != nil {
 		s.tokens, err = newTokenChecker(ctx, *c.OAuth)
 	}
 	return s, err
+}
+
+// HasSCRAM reports whether clients may log in by SCRAM.
+func (s *Server) HasSCRAM() bool {
+	return slices.Contains(s.Mechanisms, SCRAMSHA256) || slices.Contains(s.Mechanisms, SCRAMSHA512)
+}
+
+// TakesUnsignedTokens reports whether any client can be any user.
+func (s *Server) TakesUnsignedTokens() bool {
+	return s.OAuth != nil && s.OAuth.Unsigned && slices.Contains(s.Mechanisms, OAuthBearer)
+}
+
+// SetSaltSecret sets the secret from which the salts of unknown and of configured users are made. A stored user has one
+// salt on every broker and at every start, so a salt that varied would show that its user does not exist. The caller
+// sets the secret before the first login.
+func (s *Server) SetSaltSecret(secret []byte) error {
+	users, err := newSCRAMUsers(s.SCRAMUsers, s.users.stored, secret)
+	if err == nil {
+		s.users = users
+	}
+	return err
 }
 
 // Result is a server's answer to one message.

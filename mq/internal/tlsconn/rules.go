@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"regexp"
 	"strings"
+	"unicode/utf8"
 
 	"github.com/vivarium-go/vivarium/internal/tlskeys"
 )
@@ -12,7 +13,11 @@ import (
 type Rules []rule
 
 type rule struct {
-	pattern  *regexp.Regexp // nil: DEFAULT
+	pattern *regexp.Regexp // nil: DEFAULT
+	whole   *regexp.Regexp // matches if pattern matches all of a text
+	// behind finds the first match of pattern behind a text's first character, as group 1. That character is context
+	// for ^ and \b, which package regexp has no other way to take when a search begins inside a text.
+	behind   *regexp.Regexp
 	template string
 	letters  string // L or U: the case of the result
 }
@@ -33,14 +38,20 @@ func ParseRules(text string) (Rules, error) {
 			rules = append(rules, rule{})
 			continue
 		}
-		pattern, err := regexp.Compile(m[2]) // by itself first: a stray parenthesis would escape the anchors
+		r := rule{letters: m[4]}
+		var err error
+		r.pattern, err = regexp.Compile(m[2]) // by itself first: a stray parenthesis would escape the anchors
 		if err == nil {
-			pattern, err = regexp.Compile(`^(?:` + m[2] + `)$`)
+			r.whole, err = regexp.Compile(`^(?:` + m[2] + `)$`)
+		}
+		if err == nil {
+			r.behind, err = regexp.Compile(`(?s:.)(` + m[2] + `)`)
 		}
 		if err != nil {
 			return nil, fmt.Errorf("rule %d: %w", len(rules)+1, err)
 		}
-		rules = append(rules, rule{pattern, template(m[3], pattern.NumSubexp()), m[4]})
+		r.template = template(m[3], r.pattern.NumSubexp())
+		rules = append(rules, r)
 	}
 	return rules, nil
 }
@@ -84,11 +95,10 @@ func (rules Rules) Apply(subject string) (string, error) {
 		if r.pattern == nil {
 			return subject, nil
 		}
-		m := r.pattern.FindStringSubmatchIndex(subject)
-		if m == nil {
+		if !r.whole.MatchString(subject) {
 			continue
 		}
-		user := string(r.pattern.ExpandString(nil, r.template, subject, m))
+		user := r.replaceAll(subject)
 		switch r.letters {
 		case "L":
 			user = strings.ToLower(user)
@@ -98,6 +108,37 @@ func (rules Rules) Apply(subject string) (string, error) {
 		return user, nil
 	}
 	return "", fmt.Errorf("no principal mapping rule applies to %.200q", subject)
+}
+
+// replaceAll is Java's String.replaceAll, which Kafka applies to a subject that matches as a whole. Its matches need
+// not be that whole match, and unlike Go's ReplaceAll it also replaces an empty match that follows another match.
+func (r *rule) replaceAll(subject string) string {
+	var out []byte
+	copied := 0
+	for m := r.pattern.FindStringSubmatchIndex(subject); m != nil; m = r.next(subject, m) {
+		out = r.pattern.ExpandString(append(out, subject[copied:m[0]]...), r.template, subject, m)
+		copied = m[1]
+	}
+	return string(out) + subject[copied:]
+}
+
+// next returns the first match from the end of last on, or from one character further if last is empty.
+func (r *rule) next(subject string, last []int) []int {
+	from := last[1]
+	if last[0] < last[1] {
+		_, size := utf8.DecodeLastRuneInString(subject[:from])
+		from -= size
+	}
+	m := r.behind.FindStringSubmatchIndex(subject[from:])
+	if m == nil {
+		return nil
+	}
+	for i := range m {
+		if m[i] >= 0 {
+			m[i] += from
+		}
+	}
+	return m[2:]
 }
 
 // User returns the user of the client's certificate; ok is false if it has shown none that was verified.

@@ -138,3 +138,29 @@ func FuzzRules(f *testing.F) {
 		}
 	})
 }
+
+// The users are what String.replaceAll of Java 17 returns.
+func TestRulesWithoutAnchors(t *testing.T) {
+	for _, c := range []struct{ rule, subject, want string }{
+		{`(.*)/x$1`, "CN=a", "xCN=ax"},
+		{`.*/svc`, "CN=a", "svcsvc"},
+		{`.*$/svc`, "CN=a", "svcsvc"},
+		{`^.*/svc`, "CN=a", "svc"},
+		{`^.*$/svc`, "CN=a", "svc"},
+		{`CN=(.*?)/$1`, "CN=ann,O=X", "ann,O=X"},
+		{`CN=(.*?),.*?/$1@`, "CN=ann,O=X,CN=b,C=D", "ann@O=X,b@C=D"},
+		{`CN=a|CN=ab/u`, "CN=ab", "ub"},
+		{`.*?/-`, "CN=é", "-C-N-=-é-"},
+		{`(?<k>\w+)=(\w+?),?.*?/${k}:$2;`, "CN=ab,O=cd", "CN:a;b,O:c;d"},
+		{`\b\w.*?/_`, "CN=ab cd", "_N=_b _d"},
+		{`^C.*?|N/_`, "CN=CN", "__=C_"},
+		{`(?i)cn=(.*?)(,.*)?/$1`, "CN=ann,O=X", "ann,O=X"},
+		{`.*CN=([^,]*).*/$1`, "O=X,CN=ann,C=D", "ann"},
+	} {
+		rules, err := ParseRules("RULE:" + c.rule + "/")
+		require.NoError(t, err)
+		got, err := rules.Apply(c.subject)
+		require.NoError(t, err)
+		require.Equal(t, c.want, got, c.rule)
+	}
+}
