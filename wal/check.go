@@ -139,7 +139,8 @@ func (r *Report) addErr(err error) error {
 // Check reads all that there is in a log's directory, every record with its
 // checksums, and says what it found; it writes nothing. Damage is in the Report,
 // and Check goes on behind it; an error means that it could not look: ErrLocked
-// where the log is open for writing, or one of the file system. fsys nil: vfs.OS.
+// where the log is open for writing, one of the file system, or that the directory
+// holds something else than a log. It does not descend. fsys nil: vfs.OS.
 func Check(fsys vfs.FS, dir string) (*Report, error) {
 	l, err := newLog(dir, Config{FS: fsys, ReadOnly: true})
 	if err != nil {
@@ -170,7 +171,7 @@ type checker struct {
 
 func (c *checker) run() error {
 	l, r := c.l, c.r
-	if err := l.takeLock(); err != nil {
+	if err := l.takeLock(); err != nil && !errors.Is(err, errors.ErrUnsupported) { // without locks, no writer holds one
 		return err
 	}
 	names, err := l.fs.ReadDir(l.dir)
@@ -179,6 +180,9 @@ func (c *checker) run() error {
 	}
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {
+		if len(names) > 0 && !slices.ContainsFunc(names, isLogFile) {
+			return errors.New("it is no log: it has other files, and neither a manifest nor segments")
+		}
 		m = &manifest{}
 		if err = l.checkOrphans(names); err == nil {
 			r.add(Note, manifestName, 0, "there is none: nothing was ever synced")
@@ -200,6 +204,13 @@ func (c *checker) run() error {
 	r.Clean = m.clean && !l.unclean && r.Err() == nil
 	c.others(names, live)
 	return nil
+}
+
+// isLogFile says whether a log may have a file of this name.
+func isLogFile(name string) bool {
+	_, segment := parseSegName(name)
+	_, index := parseIndexName(name)
+	return segment || index || name == lockName || name == manifestName || name == manifestName+".tmp"
 }
 
 // others tells of the files that are not the log's.

@@ -107,6 +107,8 @@ func TestCheckNothing(t *testing.T) {
 	_, err = Check(mem, "d/log")
 	require.ErrorIs(t, err, ErrLocked)
 	require.NoError(t, l.Append(recs(0, 1, 1)...))
+	_, err = Check(mem, "d")
+	require.ErrorContains(t, err, "it is no log")
 	dir := t.TempDir()
 	r, err := Check(nil, dir)
 	require.NoError(t, err)

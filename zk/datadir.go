@@ -94,3 +94,13 @@ func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 	done, err := server.ExportSnapshot(r, dir)
 	return Exported(done), err
 }
+
+// CheckDataDir reads a stopped server's log and every snapshot with their checksums, and checks that they are a history
+// without a hole. It changes nothing. The directories are on the operating system's disk; dataLogDir is empty unless
+// the server has one.
+//
+// It calls checked for the log and for each file that it has read: with lines for people, which may be none, and with
+// the damage or the reason why it could not be read. Files that it does not name are not checked.
+func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
+	server.CheckDataDir(dataDir, dataLogDir, checked)
+}

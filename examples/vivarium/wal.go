@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"os"
 	"strconv"
 
 	"github.com/vivarium-go/vivarium/wal"
@@ -13,19 +14,17 @@ import (
 // dumpBytesMax is how much of a payload wal dump shows.
 const dumpBytesMax = 64
 
-// walTool looks at a log that no process has open: check says whether it is
-// whole, dump prints its records.
+// walTool looks at data that no process has open: check says whether the logs and data directories below some paths
+// are whole, dump prints the records of one log.
 func walTool(ctx context.Context, args []string, stdout, _ io.Writer) error {
-	if len(args) != 2 || args[0] != "check" && args[0] != "dump" {
-		return fmt.Errorf("%w: wal check|dump DIR", errUsage)
+	if len(args) >= 2 && args[0] == "check" {
+		return checkData(ctx, args[1:], stdout)
 	}
-	if args[0] == "check" {
-		report, err := wal.Check(nil, args[1])
-		if err != nil {
-			return err
-		}
-		fmt.Fprint(stdout, report)
-		return report.Err()
+	if len(args) != 2 || args[0] != "dump" {
+		return fmt.Errorf("%w: wal check DIR… | wal dump DIR", errUsage)
+	}
+	if _, err := os.Stat(args[1]); err == nil && !isLog(args[1]) {
+		return fmt.Errorf("%s is no log; wal check lists the logs below it", args[1])
 	}
 	l, err := wal.Open(args[1], wal.Config{ReadOnly: true})
 	if err != nil {

@@ -158,6 +158,9 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 	}
 	packed := f.packedIn(at.name, math.MaxInt) // first: one that is being unpacked is then in either list, or in both
 	names, err := f.disk.ReadDir(name)
+	if f.cfg.ReadOnly && len(packed) > 0 && errors.Is(err, fs.ErrNotExist) { // a parent that Open would have created
+		err = nil
+	}
 	if err != nil {
 		return nil, f.doubt(at, err)
 	}

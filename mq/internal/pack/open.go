@@ -31,6 +31,8 @@ type Config struct {
 	DirBytes, TotalBytes int64
 	// SegmentBytes is the journal's; 0: 2 MiB.
 	SegmentBytes int64
+	// ReadOnly is for a look at the directories: Open changes nothing, and no packed directory can be changed.
+	ReadOnly bool
 }
 
 // Open reads the journal, or creates none until a directory is added. If it cannot be read, Err says why, and so does every use of a directory that
@@ -75,7 +77,7 @@ func (f *FS) Close() (err error) {
 
 func (f *FS) replay() (err error) {
 	j := &f.journal
-	j.log, err = wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true})
+	j.log, err = wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true, ReadOnly: f.cfg.ReadOnly})
 	if err != nil {
 		return err
 	}
@@ -127,6 +129,9 @@ func (f *FS) compare() error {
 	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {
 		onDisk, err := f.disk.ReadDir(f.path(name))
+		if errors.Is(err, fs.ErrNotExist) && f.cfg.ReadOnly {
+			continue
+		}
 		if errors.Is(err, fs.ErrNotExist) {
 			err = f.disk.MkdirAll(f.path(name), 0o700)
 		}
@@ -149,10 +154,12 @@ func (d *Dir) compare() error {
 		d.remains = true
 		return err
 	}
-	if err := vfs.SyncName(f.disk, d.path(f.cfg.Keystone)); err != nil {
-		return err
+	if !f.cfg.ReadOnly {
+		if err := vfs.SyncName(f.disk, d.path(f.cfg.Keystone)); err != nil {
+			return err
+		}
+		f.journal.forget(d.name)
 	}
-	f.journal.forget(d.name)
 	d.apply(0, change{kind: drop})
 	return nil
 }

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"log/slog"
 	"math/bits"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -286,4 +287,15 @@ func readState(cfg *Config) (t *tree.Tree, epochs zab.Epochs, err error) {
 func exported(t *tree.Tree) Exported {
 	stats := t.Stats()
 	return Exported{Zxid: t.Applied(), Znodes: int(stats.Znodes), Sessions: int(stats.Sessions), Options: migrate.Options(t)}
+}
+
+// CheckDataDir is zk.CheckDataDir.
+func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
+	txnlog.Check(txnlog.Config{FS: vfs.OS, Dir: dataDir, LogDir: dataLogDir, Logger: slog.New(slog.DiscardHandler), Check: func(z zab.Zxid, r io.Reader) error {
+		t, err := readTree(r, tree.Config{})
+		if err == nil && t.Applied() != int64(z) {
+			err = fmt.Errorf("snapshot is at %v", zab.Zxid(t.Applied()))
+		}
+		return err
+	}}, checked)
 }

@@ -71,7 +71,7 @@ func (d *dump) printf(format string, args ...any) { fmt.Fprintf(d.out, format, a
 func (d *dump) file(path string) error {
 	info, err := os.Stat(path)
 	if err != nil && filepath.Ext(path) == "" {
-		return fmt.Errorf("%w; a partition gets its directory with its first record", errors.Unwrap(err))
+		return fmt.Errorf("%w; a partition gets its directory with its first record, unless it is packed: vivarium wal check reads those", errors.Unwrap(err))
 	}
 	if err == nil && info.IsDir() {
 		if _, err := os.Stat(filepath.Join(path, "log")); err == nil {
