@@ -64,9 +64,14 @@ func startProcess(t *testing.T, args ...string) *process { return startProcessOn
 func startProcessOn(t *testing.T, in io.Reader, args ...string) *process {
 	exe, err := os.Executable()
 	require.NoError(t, err)
-	p := &process{cmd: exec.CommandContext(t.Context(), exe, args...), log: new(lockedBuffer)}
-	p.cmd.Env = append(os.Environ(), asVivarium+"=1")
-	p.cmd.Stdin, p.cmd.Stderr = in, p.log
+	cmd := exec.CommandContext(t.Context(), exe, args...)
+	cmd.Env, cmd.Stdin = append(os.Environ(), asVivarium+"=1"), in
+	return startCommand(t, cmd)
+}
+
+func startCommand(t *testing.T, cmd *exec.Cmd) *process {
+	p := &process{cmd: cmd, log: new(lockedBuffer)}
+	p.cmd.Stderr = p.log
 	out, err := p.cmd.StdoutPipe()
 	require.NoError(t, err)
 	p.out = bufio.NewReader(out)
@@ -74,7 +79,7 @@ func startProcessOn(t *testing.T, in io.Reader, args ...string) *process {
 	t.Cleanup(func() {
 		_ = p.cmd.Process.Kill()
 		if _ = p.cmd.Wait(); t.Failed() {
-			t.Logf("vivarium %s:\n%s", strings.Join(args, " "), p.log)
+			t.Logf("vivarium %s:\n%s", strings.Join(cmd.Args[1:], " "), p.log)
 		}
 	})
 	return p
