@@ -137,6 +137,16 @@ func TestClosedNodes(t *testing.T) {
 		m.logIn()
 		m.start(3) // a new machine at a new address
 		m.ready(3)
+
+		m.cfg.Hosts = append(m.cfg.Hosts, "x")
+		m.cfg.Broker.ZookeeperSetACL, m.cfg.Broker.Zookeeper = false, zk.ClientConfig{}
+		require.ErrorContains(m, m.tryAll(time.Minute, 4), "closed to this broker")
+		m.cfg.Broker.ZookeeperSetACL, m.cfg.Broker.Zookeeper.SASL = true, &zk.SASLLogin{User: "kafka", Password: "the next"}
+		require.ErrorContains(m, m.tryAll(time.Minute, 4), "refuse this broker's login")
+		m.cfg.Hosts = m.cfg.Hosts[:3]
+		for id := range int32(3) { // the password changes
+			m.restart(id + 1)
+		}
 		l.finish()
 	})
 }

@@ -164,7 +164,7 @@ func (m *manual) requireClosed(shop *mq.Client) {
 	for i, node := range m.nodes {
 		require.Equal(m, "ok\n", node.answers(m.T, "/health", http.StatusOK))
 		c := m.zookeeper(i)
-		for _, path := range []string{"/config/users/shop", "/kafka-acl/Topic/orders", "/brokers/topics/orders", "/controller_epoch", "/cluster/nodes"} {
+		for _, path := range []string{"/config/users/shop", "/kafka-acl/Topic/orders", "/kafka-acl/Topic/ann", "/brokers/topics/orders", "/controller_epoch", "/cluster/nodes"} {
 			_, _, err := c.Get(m.ctx, path)
 			require.ErrorIs(m, err, zk.ErrNoAuth, path)
 			require.ErrorIs(m, c.Delete(m.ctx, path, zk.AnyVersion), zk.ErrNoAuth, path)
@@ -233,6 +233,9 @@ func TestSecurityManual(t *testing.T) {
 		require.NotContains(t, node.log.String(), "WARN")
 	}
 	m.do(m.steps[3])
+	m.do("sed s/shop/admin/ shop/zookeeper.properties >admin/zookeeper.properties")
+	m.do("KAFKA_OPTS=-Djava.security.auth.login.config=mq1/jaas.conf vivarium acls --zk-tls-config-file admin/zookeeper.properties " +
+		"--authorizer-properties zookeeper.connect=" + m.at(zookeeperPorts) + " --add --allow-principal User:ann --operation Read --topic ann")
 	require.NoError(t, m.kafka("admin/kafka.properties").CreateTopic(ctx, mq.TopicSpec{Name: "secret"}))
 	shop := m.kafka("shop/kafka.properties")
 	goesOn, stop := m.produce(shop)

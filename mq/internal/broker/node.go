@@ -81,7 +81,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
 		return err
 	}
-	if err := n.awaitEnsemble(ctx); err != nil {
+	if err := n.awaitEnsemble(ctx, fresh); err != nil {
 		return err
 	}
 	if err := n.enter(ctx); err != nil {

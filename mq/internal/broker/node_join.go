@@ -44,7 +44,7 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 		return err
 	}
 	if _ = l.Close(); len(n.hosts) > 1 {
-		return n.claimPlace(ctx)
+		return n.claimPlace(ctx, true)
 	}
 	return n.checkAlone(ctx, network)
 }
@@ -74,7 +74,7 @@ func (n *Node) checkAlone(ctx context.Context, network Network) error {
 }
 
 // awaitEnsemble waits until the server has a leader.
-func (n *Node) awaitEnsemble(ctx context.Context) error {
+func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 	for {
 		bounded, cancel := context.WithTimeout(ctx, nodePatience)
 		err := n.Server.Ready(bounded)
@@ -90,15 +90,15 @@ func (n *Node) awaitEnsemble(ctx context.Context) error {
 		if was, ok := memberOf(n.Server.Membership(), n.spec().ID); ok && portOf(was.Peer) != portOf(n.spec().Peer) {
 			return fmt.Errorf("its data was at %s, and it cannot go to another port with it: keep the ports, or start it with an empty directory", was.Peer)
 		}
-		if err := n.claimPlace(ctx); err != nil {
+		if err := n.claimPlace(ctx, fresh); err != nil {
 			return err
 		}
 	}
 }
 
 // claimPlace asks the other nodes, if they serve, to look for this one at its present address. Servers answer a member at the address that the
-// configuration has, so the node has to ask as a client. It is an error if another node runs under the id.
-func (n *Node) claimPlace(ctx context.Context) error {
+// configuration has, so the node has to ask as a client. It is an error if another node runs under the id, or if a fresh node lacks the brokers' login.
+func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
 	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
 	for _, s := range n.cfg.Server.Servers {
@@ -109,6 +109,9 @@ func (n *Node) claimPlace(ctx context.Context) error {
 	connecting, cancel := context.WithTimeout(ctx, 2*nodeTick)
 	defer cancel()
 	c, err := zk.Connect(connecting, cfg)
+	if errors.Is(err, zk.ErrAuthFailed) && fresh && n.cfg.Broker.ZookeeperSetACL {
+		return fmt.Errorf("the other nodes refuse this broker's login to the ensemble: %w", err)
+	}
 	if err != nil {
 		return nil
 	}
@@ -116,8 +119,12 @@ func (n *Node) claimPlace(ctx context.Context) error {
 	deadline := time.Now().Add(2*n.cfg.Broker.ZookeeperSessionTimeout + nodePatience) // a dead broker's registration has gone by then
 	asking, cancel := context.WithDeadline(ctx, deadline.Add(nodePatience))
 	defer cancel()
-	if err := n.cfg.Broker.znodes.Probe(asking, c); errors.Is(err, zk.ErrNoAuth) {
+	// The quorum port of closed nodes would refuse this one without saying why.
+	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
 		return explainNoAuth(err)
+	}
+	if n.cfg.Broker.znodes.Probe(asking, c) != nil {
+		return nil
 	}
 	for ; ; pause(asking, nodeTick) {
 		members, _, err := c.Config(asking)

@@ -89,13 +89,14 @@ type call struct {
 	env     Env
 	release release
 
-	props      *settings // of the client
-	client     *mq.Client
-	cluster    mq.ClusterInfo // empty: to be asked for
-	zookeeper  *zk.Client
-	identified bool               // to ZooKeeper, by a password or a certificate
-	timeout    time.Duration      // of one step
-	endStep    context.CancelFunc // of the last one
+	props        *settings // of the client
+	client       *mq.Client
+	cluster      mq.ClusterInfo // empty: to be asked for
+	zookeeper    *zk.Client
+	identified   bool               // to ZooKeeper, by a password or a certificate
+	znodesHidden bool               // the brokers' znodes are not for everybody to read
+	timeout      time.Duration      // of one step
+	endStep      context.CancelFunc // of the last one
 }
 
 // Run runs the command and returns its exit status.

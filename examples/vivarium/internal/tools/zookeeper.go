@@ -29,7 +29,12 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	if c.zookeeper, err = zk.Connect(c.step(), cfg); err != nil {
 		return err
 	}
-	return c.zookeeper.Sync(c.step(), "/") // the last command may have spoken to another server
+	if err := c.zookeeper.Sync(c.step(), "/"); err != nil { // the last command may have spoken to another server
+		return err
+	}
+	list, _, err := c.zookeeper.ACL(c.step(), "/brokers")
+	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
+	return nil // what matters about an error shows at the command's own znodes
 }
 
 // JAASOption names the JAAS file.
@@ -164,12 +169,13 @@ func (c *call) makeParents(path string) error {
 	return nil
 }
 
-// znodeACL is what Kafka's tools give a new znode: with an identity only they may change it, and only they may read passwords.
+// znodeACL is what Kafka's tools give a new znode: with an identity only they may change it, and only they may read passwords. The znodes of
+// closed nodes are all hidden, and so is a new one there.
 func (c *call) znodeACL(path string) []zk.ACL {
 	switch {
 	case !c.identified:
 		return nil
-	case strings.HasPrefix(path, "/config/users"):
+	case strings.HasPrefix(path, "/config/users"), c.znodesHidden:
 		return []zk.ACL{zk.AuthACL(zk.PermAll)}
 	}
 	return []zk.ACL{zk.AuthACL(zk.PermAll), zk.WorldACL(zk.PermRead)}
