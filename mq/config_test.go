@@ -30,11 +30,12 @@ func fill(v reflect.Value) {
 	}
 }
 
-// samePlaces checks that two structs have the same fields with the same values, none of them zero.
+// samePlaces checks that two structs have the same fields with the same values, none of them zero. The unexported fields of taken are its package's own.
 func samePlaces(t *testing.T, given, taken any, except ...string) {
 	t.Helper()
 	g, k := reflect.ValueOf(given), reflect.ValueOf(taken)
-	require.Equal(t, g.NumField(), k.NumField())
+	settable := slices.DeleteFunc(slices.Collect(k.Type().Fields()), func(f reflect.StructField) bool { return !f.IsExported() })
+	require.Len(t, settable, g.NumField())
 	for field, f := range g.Fields() {
 		name := strings.ToUpper(field.Name[:1]) + field.Name[1:]
 		require.False(t, k.FieldByName(name).IsZero(), name)

@@ -53,6 +53,7 @@ func withGuarded(t *testing.T, cfg ClusterConfig, fn func(t *testing.T, g *guard
 		}
 		g.rawClient = newRawClient(t.Context(), t, startTestCluster(t.Context(), t, cfg))
 		defer g.close()
+		require.Contains(t, g.log.take()[0], "the znodes with ACLs and users are open")
 		g.only("broker", acl.ClusterAction, acl.Cluster, acl.ClusterName)
 		g.create("secret", 1, -1, nil)
 		g.mustProduce("secret", 0, -1, records(nil, "classified"))
