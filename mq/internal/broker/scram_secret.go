@@ -20,7 +20,7 @@ func (b *Broker) shareSaltSecret(ctx context.Context, c *zk.Client) error {
 	secret, err := saltSecret(ctx, c)
 	if errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded) {
 		b.cfg.Logger.Warn("the secret for SCRAM salts is out of reach: a client that knows the cluster's id can tell which users exist", "err", err)
-		secret, err = []byte(b.ClusterID()), nil
+		secret, err = []byte(*b.clusterID.Load()), nil
 	}
 	if err != nil {
 		return fmt.Errorf("the secret for SCRAM salts: %w", err)
