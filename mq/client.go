@@ -132,6 +132,9 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 			return cfg, fmt.Errorf("mq: ClientConfig.%s is negative", d.name)
 		}
 	}
+	if err := checkName("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
+		return cfg, err
+	}
 	if cfg.Network == nil {
 		cfg.Network = &tcpNetwork{}
 	}

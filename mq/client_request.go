@@ -104,6 +104,9 @@ func (box answerBox) roundTrip(ctx context.Context, c *clientConn, req kmsg.Requ
 	f := newFrame()
 	f.b = appendRequest(f.b, req, c.clientID)
 	size := len(f.b) - frameHeaderBytes
+	if err := checkStrings(req, size); err != nil {
+		return nil, &notSentError{err}
+	}
 	if err := c.send(f, expected, timeout, box.put); err != nil {
 		return nil, &notSentError{err}
 	}
@@ -252,7 +255,8 @@ func temporary(err error) bool {
 	if code, ok := errors.AsType[Error](err); ok {
 		return code.Retriable() || code == ErrBrokerNotAvailable
 	}
-	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errRequestTooLarge) && !turnedAway(err)
+	return !errors.Is(err, ErrClosed) && !errors.Is(err, ErrVersion) && !errors.Is(err, ErrProtocol) && !errors.Is(err, errRequestTooLarge) &&
+		!errors.Is(err, errNameTooLong) && !turnedAway(err)
 }
 
 // finalError ends Client.retry.

@@ -137,6 +137,11 @@ type Config struct {
 	GroupMaxSessionTimeout time.Duration
 	// GroupMaxSize (group.max.size) bounds the members of a group. 0: 10,000.
 	GroupMaxSize int
+	// GroupsMax (max.groups) bounds the groups of each kind (classic, consumer, queue) in one partition of __consumer_offsets. A new one beyond
+	// it gets ErrPolicyViolation; those that exist go on. 0: 100,000.
+	GroupsMax int
+	// TransactionalIDsMax (max.transactional.ids) likewise bounds the transactional ids in one partition of __transaction_state. 0: 100,000.
+	TransactionalIDsMax int
 	// GroupConsumerSessionTimeout (group.consumer.session.timeout.ms) is how long a member of the consumer group protocol (KIP-848) may say nothing.
 	// 0: 45 s.
 	GroupConsumerSessionTimeout time.Duration
@@ -243,6 +248,8 @@ func (c Config) machinery() broker.Config {
 		GroupMinSessionTimeout:         c.GroupMinSessionTimeout,
 		GroupMaxSessionTimeout:         c.GroupMaxSessionTimeout,
 		GroupMaxSize:                   c.GroupMaxSize,
+		GroupsMax:                      c.GroupsMax,
+		TransactionalIDsMax:            c.TransactionalIDsMax,
 		GroupConsumerSessionTimeout:    c.GroupConsumerSessionTimeout,
 		GroupConsumerHeartbeatInterval: c.GroupConsumerHeartbeatInterval,
 		OffsetsTopicNumPartitions:      c.OffsetsTopicNumPartitions,

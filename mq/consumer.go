@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"slices"
@@ -99,8 +100,6 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 		return cfg, fmt.Errorf("mq: ConsumerConfig.AutoCommitInterval without a Group")
 	case cfg.AutoOffsetReset < ResetEarliest || cfg.AutoOffsetReset > ResetNone:
 		return cfg, fmt.Errorf("mq: ConsumerConfig.AutoOffsetReset: %d is none of ResetEarliest, ResetLatest, ResetNone", cfg.AutoOffsetReset)
-	case len(cfg.Rack) > 1<<15-1:
-		return cfg, fmt.Errorf("mq: ConsumerConfig.Rack has %d bytes, more than a request can hold", len(cfg.Rack))
 	case cfg.Isolation != ReadUncommitted && cfg.Isolation != ReadCommitted:
 		return cfg, fmt.Errorf("mq: ConsumerConfig.Isolation: %d is neither ReadUncommitted nor ReadCommitted", cfg.Isolation)
 	}
@@ -109,7 +108,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 			return cfg, fmt.Errorf("mq: ConsumerConfig.Partitions: %s cannot start at offset %d", tp, offset)
 		}
 	}
-	if err := cfg.checkProtocol(); err != nil {
+	if err := cmp.Or(cfg.checkNames(), cfg.checkProtocol()); err != nil {
 		return cfg, err
 	}
 	if cfg.OnLost == nil {

@@ -49,7 +49,7 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	}
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := codeError(r.ErrorCode); err != nil {
-		return "", err
+		return "", nameCoordinatorLimit(err, k.group, k.transactions)
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
@@ -72,7 +72,7 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 	}
 	resp, err := k.c.requestAddr(ctx, addr, k.lane, req, wait)
 	if err == nil {
-		err = check(resp)
+		err = nameCoordinatorLimit(check(resp), k.group, k.transactions)
 	}
 	if err != nil && lostCoordinator(err) {
 		k.forget()

@@ -147,7 +147,12 @@
 // 100,000 partitions. A Produce request has 100 MiB at most
 // (Config.SocketRequestBytesMax), which also bounds max.message.bytes, and any other
 // 4 MiB. A broker keeps 10,000 connections (Config.MaxConnections); [Connect] fails
-// at once if it has no room. Each refusal names its limit. The others are fields of
+// at once if it has no room. The compressed batches of a Produce request inflate to
+// 64 MiB each, and together to about 128 MiB plus 8 times their size; producers send
+// the rest again. Each partition of the coordinators' topics holds 100,000 groups of
+// a kind or queues (Config.GroupsMax), or transactional ids
+// (Config.TransactionalIDsMax). Their names have 1,024 bytes at most, a topic's 249.
+// Each refusal names its limit. The others are fields of
 // [Config] too.
 //
 // # Errors

@@ -83,6 +83,9 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond):
 		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
 	}
+	if err := checkName("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
+		return cfg, err
+	}
 	if cfg.Partitioner == nil {
 		cfg.Partitioner = DefaultPartitioner
 	}

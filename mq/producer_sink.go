@@ -50,6 +50,9 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	if p.isClosed() {
 		return nil, ErrClosed
 	}
+	if err := checkTopicNames(name); err != nil {
+		return nil, err
+	}
 	p.c.meta.want(p.cfg.AutoCreateTopics, name)
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()

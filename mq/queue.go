@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -99,6 +100,9 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 		return cfg, errors.New("mq: QueueConfig needs a Name and a Topic")
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):
 		return cfg, fmt.Errorf("mq: QueueConfig.DeadLetters is %q, which the queue itself reads", cfg.DeadLetters)
+	}
+	if err := cmp.Or(checkName("Name", cfg.Name), checkTopicNames(cfg.topics()...), checkTopicNames(cfg.DeadLetters)); err != nil {
+		return cfg, fmt.Errorf("mq: QueueConfig: %w", err)
 	}
 	return cfg, nil
 }

@@ -74,6 +74,8 @@ type Config struct {
 	GroupMinSessionTimeout         time.Duration
 	GroupMaxSessionTimeout         time.Duration
 	GroupMaxSize                   int
+	GroupsMax                      int
+	TransactionalIDsMax            int
 	GroupConsumerSessionTimeout    time.Duration
 	GroupConsumerHeartbeatInterval time.Duration
 	OffsetsTopicNumPartitions      int32
@@ -136,6 +138,7 @@ const (
 	defaultQueuedRequestBytesMax = 256 << 20
 	defaultGroupMinSession       = time.Second
 	defaultGroupMaxSession       = 30 * time.Minute
+	defaultIDsMax                = 100_000
 	defaultGroupMaxSize          = 10_000
 	defaultConsumerSession       = 45 * time.Second
 	defaultConsumerHeartbeat     = 5 * time.Second
@@ -201,6 +204,7 @@ func (c Config) withDefaults() Config {
 	c.GroupMinSessionTimeout = orDefault(c.GroupMinSessionTimeout, defaultGroupMinSession)
 	c.GroupMaxSessionTimeout = orDefault(c.GroupMaxSessionTimeout, defaultGroupMaxSession)
 	c.GroupMaxSize = orDefault(c.GroupMaxSize, defaultGroupMaxSize)
+	c.GroupsMax, c.TransactionalIDsMax = orDefault(c.GroupsMax, defaultIDsMax), orDefault(c.TransactionalIDsMax, defaultIDsMax)
 	c.GroupConsumerSessionTimeout = orDefault(c.GroupConsumerSessionTimeout, defaultConsumerSession)
 	c.GroupConsumerHeartbeatInterval = orDefault(c.GroupConsumerHeartbeatInterval, defaultConsumerHeartbeat)
 	c.OffsetsTopicNumPartitions = orDefault(c.OffsetsTopicNumPartitions, defaultOffsetsPartitions)
@@ -270,7 +274,7 @@ func (c Config) Violations() []error {
 		"FetchBytesMax", c.FetchBytesMax, "ClusterPartitionsMax", c.ClusterPartitionsMax, "MaxConnections", c.MaxConnections, "ConnectionsIdleMax", c.ConnectionsIdleMax,
 		"MaxInFlightRequests", c.MaxInFlightRequests, "QueuedRequestBytesMax", c.QueuedRequestBytesMax,
 		"GroupInitialRebalanceDelay", c.GroupInitialRebalanceDelay, "GroupMinSessionTimeout", c.GroupMinSessionTimeout,
-		"GroupMaxSessionTimeout", c.GroupMaxSessionTimeout, "GroupMaxSize", c.GroupMaxSize,
+		"GroupMaxSessionTimeout", c.GroupMaxSessionTimeout, "GroupMaxSize", c.GroupMaxSize, "GroupsMax", c.GroupsMax, "TransactionalIDsMax", c.TransactionalIDsMax,
 		"GroupConsumerSessionTimeout", c.GroupConsumerSessionTimeout, "GroupConsumerHeartbeatInterval", c.GroupConsumerHeartbeatInterval,
 		"OffsetsTopicNumPartitions", c.OffsetsTopicNumPartitions,
 		"OffsetsTopicReplicationFactor", c.OffsetsTopicReplicationFactor,

@@ -44,7 +44,7 @@ func newGroupCoordinator(b *Broker) *groupCoordinator {
 	cfg := group.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
 		SessionTimeoutMax: b.cfg.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: b.cfg.GroupInitialRebalanceDelay.Milliseconds(),
-		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(),
+		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(), GroupsMax: b.cfg.GroupsMax,
 	}
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
 		New: func() *consumergroup.Groups { return consumergroup.NewGroups(b.consumerGroupConfig(), cfg) },
@@ -158,6 +158,9 @@ func askGroups[R any](g *groupCoordinator, name string, request func(groups *con
 
 // Coordinator implements api.Groups: the leader of the group's partition. The first question creates the topic.
 func (g *groupCoordinator) Coordinator(ctx context.Context, name string) (int32, kerr.Code) {
+	if len(name) > api.GroupNameMax {
+		return -1, kerr.InvalidGroupID
+	}
 	return g.b.coordinatorOf(ctx, name, api.OffsetsTopic, g.b.cfg.OffsetsTopicNumPartitions, g.b.cfg.OffsetsTopicReplicationFactor)
 }
 

@@ -29,7 +29,7 @@ type queueHost struct {
 func startQueues(b *Broker) *queueHost {
 	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
 	q.Service = queues.Start(b.ctx, queues.Config{
-		Cluster: q, Logs: b.host, CatchUp: q.catchUp,
+		Cluster: q, Logs: b.host, CatchUp: q.catchUp, GroupsMax: b.cfg.GroupsMax,
 		SessionsMax: int(b.cfg.number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q

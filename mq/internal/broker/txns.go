@@ -34,7 +34,7 @@ type txnShard = coordinator.Shard[*txn.Transactions]
 
 func newTxnCoordinator(b *Broker) *txnCoordinator {
 	t := &txnCoordinator{b: b}
-	cfg := txn.Config{TimeoutMax: b.cfg.TxnTimeoutMax.Milliseconds(), Expiration: b.cfg.TxnIDExpiration.Milliseconds()}
+	cfg := txn.Config{TimeoutMax: b.cfg.TxnTimeoutMax.Milliseconds(), Expiration: b.cfg.TxnIDExpiration.Milliseconds(), IDsMax: b.cfg.TransactionalIDsMax}
 	t.shards = coordinator.New(coordinator.Config[*txn.Transactions]{
 		New:        func() *txn.Transactions { return txn.New(cfg) },
 		Effect:     func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },

@@ -179,6 +179,8 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case refusal.Code != kerr.None:
 	case g.topics == nil:
 		refusal.Code = kerr.CoordinatorLoadInProgress
+	case hb.Epoch == JoinEpoch && g.cfg.classic.Full(len(g.byName)) && g.byName[name] == nil && !g.Has(name):
+		refusal = g.tooMany()
 	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		e, refusal = g.open(name, &hb)
 	case e == nil && len(g.Handover(name).Members) > 0:
@@ -194,6 +196,11 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 		return
 	}
 	g.answer(e, hb.Token, e.heartbeat(&hb))
+}
+
+// tooMany refuses a member whose group would be one too many.
+func (g *Groups) tooMany() HeartbeatReply {
+	return refused(kerr.PolicyViolation, fmt.Sprintf("the coordinator's partition has %d groups of this kind (max.groups)", g.cfg.classic.GroupsMax))
 }
 
 // search finds a name's place in the order.

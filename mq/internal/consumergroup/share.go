@@ -60,6 +60,11 @@ func (g *Groups) shareGroup(name string, create bool) *shareGroup {
 	return g.shares.byName[name]
 }
 
+// refusesNewShare says that there is no share group of this name, and no room for another.
+func (g *Groups) refusesNewShare(name string) bool {
+	return g.cfg.classic.Full(len(g.shares.byName)) && g.shares.byName[name] == nil
+}
+
 // ShareHeartbeat takes the heartbeat of a share group's member, after SetTopics. The reply is a HeartbeatReply.
 func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	limits := g.cfg.Share(name)
@@ -104,6 +109,8 @@ func (g *Groups) admitShare(name string, hb *Heartbeat, membersMax int) (*shareG
 		return nil, refused(kerr.InvalidRequest, "a member that joins must name its topics")
 	case hb.Bytes()+int64(len(hb.Topics)) > profileBytesMax:
 		return nil, refused(kerr.InvalidRequest, fmt.Sprintf("the subscription has more than %d bytes", profileBytesMax))
+	case hb.Epoch == JoinEpoch && g.refusesNewShare(name):
+		return nil, g.tooMany()
 	}
 	s := g.shareGroup(name, hb.Epoch == JoinEpoch)
 	if s == nil {
@@ -167,7 +174,9 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 
 // VacantShare replies None if the name is that of a share group without members, which it makes if create is set.
 func (g *Groups) VacantShare(now int64, token tenant.Token, name string, create bool) {
-	if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
+	if create && g.refusesNewShare(name) {
+		g.shares.Answer(token, kerr.PolicyViolation)
+	} else if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
 		g.shares.write(now, name, &tenant.Flight{Token: token, Reply: codeReply}, s.record(name))
 	}
 }

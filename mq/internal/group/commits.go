@@ -73,6 +73,9 @@ func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
 		g.now = now
 		return k.ValidateCommit(c, inTxn)
 	}
+	if c.Generation < 0 && g.refusesNew(c.Group) {
+		return kerr.PolicyViolation
+	}
 	e := g.find(now, c.Group, c.Generation < 0)
 	switch {
 	case e == nil && c.Epochs:

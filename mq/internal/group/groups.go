@@ -253,6 +253,11 @@ func (g *Groups) forget(e *entry) {
 	}
 }
 
+// refusesNew says that there is no group of this name, and no room for another.
+func (g *Groups) refusesNew(name string) bool {
+	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
+}
+
 // find returns a group for a request at now, nil if there is none.
 func (g *Groups) find(now int64, name string, create bool) *entry {
 	g.now = now
@@ -299,6 +304,10 @@ func (g *Groups) MetadataBytes() int64 { return g.metadata }
 // Join passes a join to its group. A newcomer makes the group if need be.
 func (g *Groups) Join(now int64, name string, j Join) {
 	made := g.byName[name] == nil
+	if j.MemberID == "" && g.refusesNew(name) {
+		g.reply(j.Token, JoinReply{Code: kerr.PolicyViolation, Generation: -1})
+		return
+	}
 	e := g.find(now, name, j.MemberID == "")
 	if e == nil {
 		g.reply(j.Token, JoinReply{Code: kerr.UnknownMemberID, Generation: -1, MemberID: j.MemberID})

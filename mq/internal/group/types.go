@@ -37,6 +37,8 @@ func (s State) String() string {
 type Config struct {
 	// MembersMax bounds the members of a group; 0 means no bound.
 	MembersMax int
+	// GroupsMax bounds the groups that requests may make in one partition; 0 means no bound.
+	GroupsMax int
 	// SessionTimeoutMin and SessionTimeoutMax bound what members may ask for, in milliseconds; a zero maximum means no bound.
 	SessionTimeoutMin, SessionTimeoutMax int64
 	// InitialRebalanceDelay in milliseconds: how long the first member of an empty group waits for others. 0: not at all.
@@ -44,6 +46,9 @@ type Config struct {
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
 }
+
+// Full says whether a partition that has so many groups takes no further one.
+func (c *Config) Full(groups int) bool { return c.GroupsMax > 0 && groups >= c.GroupsMax }
 
 // AllowsSession says whether a member may ask for a session timeout.
 func (c *Config) AllowsSession(timeout int64) bool {

@@ -48,8 +48,10 @@ type Rules struct {
 
 // Config says what a Service runs on.
 type Config struct {
-	Cluster Cluster
-	Logs    api.Logs
+	// GroupsMax is share.Store.GroupsMax.
+	GroupsMax int
+	Cluster   Cluster
+	Logs      api.Logs
 	// CatchUp waits until the image has what has been set for a group through any broker, or ctx ends.
 	CatchUp     func(ctx context.Context, group string)
 	SessionsMax int
@@ -90,7 +92,12 @@ const (
 func Start(ctx context.Context, cfg Config) *Service {
 	s := &Service{cfg: cfg, ctx: ctx}
 	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
-	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: share.NewStore, Replicated: true, Logger: cfg.Logger.With("topic", api.ShareTopic)})
+	newStore := func() *share.Store {
+		store := share.NewStore()
+		store.GroupsMax = cfg.GroupsMax
+		return store
+	}
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", api.ShareTopic)})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)
 	return s

@@ -20,6 +20,21 @@ import (
 
 var sample = State{Next: 300, Recall: 7, Runs: []Run{{First: 5, Last: 9, Count: 2, Due: 1000}, {First: 200, Last: 200, Fate: Rejected, Key: 77}}}
 
+// A fetch needs no membership, so the store has a limit of its own.
+func TestStoreBoundsGroups(t *testing.T) {
+	s := NewStore()
+	s.GroupsMax = 1
+	for i, group := range []string{"a", "b", "a"} {
+		s.Serve(0, 1, &Call{Op: Claim, Group: group, Part: Part{Index: int32(i)}, Owner: 1})
+		rd, _ := s.Ready()
+		if group == "a" {
+			require.Len(t, rd.Writes, 1)
+		} else {
+			require.Equal(t, Answer{Code: kerr.PolicyViolation}, rd.Replies[0].Value)
+		}
+	}
+}
+
 func TestStoredFormat(t *testing.T) {
 	require.Equal(t, "7631"+"0167"+"09000000000000000000000000000000"+"0203", hex.EncodeToString(encodeKey("g", Part{layout.ID{9}, 2}, 3)))
 	require.Equal(t, "7631"+"010203"+"ac02a50202"+"05040002e80700"+"be01000200004d", hex.EncodeToString(encodeVersion(&version{1, 2, 3, sample})))

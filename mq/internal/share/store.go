@@ -88,7 +88,9 @@ const (
 // or a Reset, each of which writes a snapshot: so no change follows one that the log lacks.
 type Store struct {
 	tenant.Outbox
-	groups map[string]map[Part]*kept
+	// GroupsMax bounds the groups that calls may give a state, since a fetch needs no membership. 0: no bound.
+	GroupsMax int
+	groups    map[string]map[Part]*kept
 }
 
 // NewStore returns the store of an empty partition.
@@ -143,6 +145,8 @@ func (s *Store) Serve(now int64, token tenant.Token, c *Call) {
 	switch {
 	case s.Flying() >= flyingMax:
 		s.Answer(token, Answer{Code: kerr.CoordinatorNotAvailable})
+	case (c.Op == Claim || c.Op == Reset) && s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax && s.groups[c.Group] == nil:
+		s.Answer(token, Answer{Code: kerr.PolicyViolation})
 	case c.Op == Claim:
 		s.claim(now, token, c)
 	case c.Op == Save:

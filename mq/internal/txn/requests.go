@@ -36,7 +36,15 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 		return
 	}
 	e := m.byID[r.ID]
-	if e == nil {
+	switch {
+	case e != nil:
+	case len(r.ID) > idBytesMax:
+		m.Answer(token, refused(kerr.InvalidRequest))
+		return
+	case len(m.all) >= m.cfg.IDsMax:
+		m.Answer(token, refused(kerr.PolicyViolation))
+		return
+	default:
 		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: now})
 	}
 	again := func() { m.Init(m.now, token, r) }

@@ -9,15 +9,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Config holds the limits, in milliseconds.
+// Config holds the limits. Times are in milliseconds.
 type Config struct {
 	// TimeoutMax bounds the timeout that a producer may ask for (transaction.max.timeout.ms).
 	TimeoutMax int64
 	// Expiration is how long a transactional id is kept after its last transaction (transactional.id.expiration.ms); 0: for ever.
 	Expiration int64
+	// IDsMax bounds the transactional ids that producers may add; 0: no bound.
+	IDsMax int
 }
 
 const (
+	// idBytesMax bounds a new transactional id. Longer ones that older releases have stored go on working.
+	idBytesMax = 1024
 	// writeTimeout is how long a request waits for its record to be replicated; its client may try again then.
 	writeTimeout = 5000
 	// lookPeriod is how often transactions are looked at whose time may be up.
@@ -60,6 +64,7 @@ type entry struct {
 // New returns the transactions of an empty partition.
 func New(cfg Config) *Transactions {
 	cfg.Expiration = cmp.Or(cfg.Expiration, math.MaxInt64)
+	cfg.IDsMax = cmp.Or(cfg.IDsMax, math.MaxInt)
 	return &Transactions{cfg: cfg, byID: map[string]*entry{}}
 }
 

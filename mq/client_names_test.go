@@ -1,0 +1,159 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/assert"
+	"github.com/stretchr/testify/require"
+)
+
+// firstRecord returns the first error of a consumer with that configuration.
+func firstRecord(ctx context.Context, client *Client, cfg ConsumerConfig) error {
+	c, err := client.NewConsumer(cfg)
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for _, err := range c.Records(ctx) {
+		return err
+	}
+	return ctx.Err()
+}
+
+// firstMessage returns the first error of a queue with that configuration.
+func firstMessage(ctx context.Context, client *Client, cfg QueueConfig) error {
+	q, err := client.NewQueue(cfg)
+	if err != nil {
+		return err
+	}
+	defer q.Close()
+	return cmp.Or(q.Receive(ctx, func(context.Context, *Message) error { return nil }), ctx.Err())
+}
+
+// firstSend returns the error of one record, sent in a transaction if there is an id.
+func firstSend(ctx context.Context, client *Client, transactionalID, topic string) error {
+	p, err := client.NewProducer(ProducerConfig{TransactionalID: transactionalID})
+	if err != nil {
+		return err
+	}
+	defer p.Close()
+	if transactionalID == "" {
+		return p.SendSync(ctx, &Record{Topic: topic})
+	}
+	return p.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: topic}) })
+}
+
+// A name that is too long for the broker, or for the protocol, is refused before the caller's deadline, and harms no other call.
+func TestLongNamesAreRefused(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
+		require.NoError(t, firstSend(ctx, client, "", "t"))
+		topics, offsets := []string{"t"}, map[TopicPartition]CommittedOffset{{"t", 0}: {}}
+		type call func(ctx context.Context, name string) error
+		consume := func(edit func(cfg *ConsumerConfig, name string)) call {
+			return func(ctx context.Context, name string) error {
+				cfg := ConsumerConfig{Topics: topics}
+				edit(&cfg, name)
+				return firstRecord(ctx, client, cfg)
+			}
+		}
+		refused := func(what string, do call, sizes ...int) {
+			for _, size := range sizes {
+				ctx, cancel := context.WithTimeout(ctx, 3*time.Second)
+				err := do(ctx, strings.Repeat("n", size))
+				if assert.Error(t, err, "%s of %d bytes", what, size) {
+					assert.NoError(t, ctx.Err(), "%s of %d bytes: %.200v", what, size, err)
+				}
+				cancel()
+			}
+			require.NoError(t, firstSend(ctx, client, "", "t"), what)
+		}
+		for what, do := range map[string]call{
+			"created topic":  func(ctx context.Context, n string) error { return client.CreateTopic(ctx, TopicSpec{Name: n}) },
+			"deleted topic":  func(ctx context.Context, n string) error { return client.DeleteTopics(ctx, n) },
+			"grown topic":    func(ctx context.Context, n string) error { return client.CreatePartitions(ctx, n, 2) },
+			"topic sent to":  func(ctx context.Context, n string) error { return firstSend(ctx, client, "", n) },
+			"topic in a txn": func(ctx context.Context, n string) error { return firstSend(ctx, client, "id", n) },
+			"consumed topic": consume(func(cfg *ConsumerConfig, n string) { cfg.Topics = []string{n} }),
+			"group's topic":  consume(func(cfg *ConsumerConfig, n string) { cfg.Group, cfg.Topics = "g", []string{n} }),
+			"partition": consume(func(cfg *ConsumerConfig, n string) {
+				cfg.Topics, cfg.Partitions = nil, map[TopicPartition]int64{{n, 0}: 0}
+			}),
+			"committed topic": func(ctx context.Context, n string) error {
+				return client.CommitOffsets(ctx, "other", map[TopicPartition]CommittedOffset{{n, 0}: {}})
+			},
+			"queue's topic": func(ctx context.Context, n string) error {
+				return firstMessage(ctx, client, QueueConfig{Name: "q", Topic: n})
+			},
+			"dead letters": func(ctx context.Context, n string) error {
+				return firstMessage(ctx, client, QueueConfig{Name: "q", Topic: "t", DeadLetters: n})
+			},
+		} {
+			refused(what, do, 250, 40_000, 70_000)
+		}
+		for what, do := range map[string]call{
+			"group":           consume(func(cfg *ConsumerConfig, n string) { cfg.Group = n }),
+			"classic group":   consume(func(cfg *ConsumerConfig, n string) { cfg.Group, cfg.GroupProtocol = n, GroupProtocolClassic }),
+			"committed group": func(ctx context.Context, n string) error { return client.CommitOffsets(ctx, n, offsets) },
+			"described group": func(ctx context.Context, n string) error { _, err := client.DescribeGroup(ctx, n); return err },
+			"queue": func(ctx context.Context, n string) error {
+				return firstMessage(ctx, client, QueueConfig{Name: n, Topic: "t"})
+			},
+			"transactional id": func(ctx context.Context, n string) error { return firstSend(ctx, client, n, "t") },
+		} {
+			refused(what, do, 1025, 32_767, 40_000, 70_000)
+		}
+		refused("instance id", consume(func(cfg *ConsumerConfig, n string) { cfg.Group, cfg.InstanceID = "static", n }), 32_768, 70_000)
+		refused("client id", func(ctx context.Context, n string) error {
+			_, err := Connect(ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), ClientID: n})
+			return err
+		}, 32_768, 70_000)
+	})
+}
+
+// A coordinator takes no new group, queue or transactional id beyond its limit. Those that exist go on, and a deletion makes room.
+func TestCoordinatorsHaveLimits(t *testing.T) {
+	cfg := Config{GroupsMax: 1, TransactionalIDsMax: 1, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
+		require.NoError(t, firstSend(ctx, client, "", "t"))
+		commit := func(name string) error {
+			return client.CommitOffsets(ctx, name, map[TopicPartition]CommittedOffset{{"t", 0}: {}})
+		}
+		join := func(protocol GroupProtocol) func(string) error {
+			return func(name string) error {
+				return firstRecord(ctx, client, ConsumerConfig{Group: name, Topics: []string{"t"}, GroupProtocol: protocol})
+			}
+		}
+		receive := func(name string) error {
+			ctx, cancel := context.WithTimeout(ctx, time.Second)
+			defer cancel()
+			if err := firstMessage(ctx, client, QueueConfig{Name: name, Topic: "t"}); ctx.Err() == nil {
+				return err
+			}
+			return nil
+		}
+		for _, c := range []struct {
+			name, limit string
+			use         func(name string) error
+		}{
+			{"a", "max.groups", commit},
+			{"a", "max.groups", join(GroupProtocolClassic)},
+			{"b", "max.groups", join(GroupProtocolConsumer)},
+			{"c", "max.groups", receive},
+			{"d", "max.transactional.ids", func(id string) error { return firstSend(ctx, client, id, "t") }},
+		} {
+			require.NoError(t, c.use(c.name))
+			err := c.use("one too many")
+			require.ErrorIs(t, err, ErrPolicyViolation, c.name)
+			require.ErrorContains(t, err, c.limit)
+			require.NoError(t, c.use(c.name))
+		}
+		require.NoError(t, client.DeleteGroups(ctx, "a", "b"))
+		require.NoError(t, commit("one too many"))
+	})
+}
