@@ -89,6 +89,7 @@ func TestLongNamesAreRefused(t *testing.T) {
 			"queue's topic": func(ctx context.Context, n string) error {
 				return firstMessage(ctx, client, QueueConfig{Name: "q", Topic: n})
 			},
+			"relay's topic": func(ctx context.Context, n string) error { _, err := client.OpenRelay(ctx, n); return err },
 			"dead letters": func(ctx context.Context, n string) error {
 				return firstMessage(ctx, client, QueueConfig{Name: "q", Topic: "t", DeadLetters: n})
 			},

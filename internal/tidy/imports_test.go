@@ -20,7 +20,7 @@ var layers = map[string][]string{
 	"mq":                     {"internal/testwatch", "mq/internal", "internal/beat", "internal/nowait", "zk", "wal/vfs", "internal/nowait"},
 	"mq/mqtest":              {"internal/testwatch", "mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/partition":  {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
 	"mq/internal/dircheck":   {"mq/internal/batch", "mq/internal/layout", "mq/internal/pack", "mq/internal/partition", "wal"},
 	"mq/internal/pack":       {"wal", "internal"},

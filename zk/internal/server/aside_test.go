@@ -72,6 +72,7 @@ type outage struct {
 	name       string
 	writes     int  // that only servers 1 and 3 acknowledge
 	cut        bool // server 3 keeps its epochs and loses the end of its log; else it gets an older copy
+	torn       bool // with cut: server 3 is killed, and its segment file ends in the midst of an entry
 	restarts   int  // of server 3 before those writes, each of which begins an epoch that server 2 does not know
 	snapshots  bool
 	laterBytes int // of each of the ten writes of the second quorum
@@ -81,6 +82,7 @@ var outages = []outage{
 	{name: "older copy", writes: 20},
 	{name: "one write", writes: 1},
 	{name: "cut", writes: 20, cut: true},
+	{name: "segment file cut", writes: 20, cut: true, torn: true},
 	{name: "older copy with an older epoch", writes: 20, restarts: 1},
 	{name: "older copy, many epochs", writes: 20, restarts: 20},
 	{name: "cut with the highest epoch", writes: 20, cut: true, restarts: 1},
@@ -118,10 +120,16 @@ func (o outage) strike(t *testing.T) *house {
 		require.NoError(t, err)
 	}
 	time.Sleep(time.Second)
+	killed := h.disks[3].Clone()
 	h.stop(1, 3)
 	_ = c.Close()
 	if !o.cut {
 		h.disks[3] = older
+		return h
+	}
+	if o.torn {
+		h.disks[3] = killed
+		cutSegments(t, killed, "/lost0")
 		return h
 	}
 	log, err := wal.Open("data/log", wal.Config{FS: h.disks[3]})
@@ -129,6 +137,19 @@ func (o outage) strike(t *testing.T) *house {
 	require.NoError(t, log.TruncateAfter(uint64(last)))
 	require.NoError(t, log.Close())
 	return h
+}
+
+// cutSegments truncates the files of a log where they contain text.
+func cutSegments(t *testing.T, disk *vfs.Mem, text string) {
+	names, err := disk.ReadDir("data/log")
+	require.NoError(t, err)
+	for _, name := range names {
+		data, err := vfs.ReadFile(disk, path.Join("data/log", name), 1<<30)
+		require.NoError(t, err)
+		if at := bytes.Index(data, []byte(text)); at >= 0 {
+			require.NoError(t, vfs.WriteFile(disk, path.Join("data/log", name), data[:at]))
+		}
+	}
 }
 
 // Nothing is lost if the server with the whole history answers within the wait.

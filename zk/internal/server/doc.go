@@ -26,8 +26,8 @@
 //	admin.go admin_commands.go                               the AdminServer's commands
 //	server.go                                                start and end
 //	loop.go rest.go                                          what happens to a server, one thing after another; when it sleeps
-//	identity_state.go membership.go apply.go leader.go request.go reconfig.go digest.go serving.go  what the loop does about it
-//	disk.go listen.go                                        durable writes; where the server is heard
+//	identity_state.go membership.go apply.go leader.go request.go reconfig.go digest.go serving.go start_over.go  what the loop does about it
+//	disk.go aside.go listen.go                               durable writes; entries that a leader lacks; where the server is heard
 //	conn_accept.go conn_session.go conn_request.go conn_auth.go  clients come, and ask
 //	fourletter.go                                            four-letter words
 //	metrics.go                                               counters under ZooKeeper's names

@@ -283,7 +283,7 @@ func (s *loop) startProtocol(rec zab.Recovered) {
 		s.fail(fmt.Errorf("zk: %w", err))
 		return
 	}
-	s.peer = peer
+	s.peer, s.diverged = peer, nil
 	if s.role != (zab.Role{}) {
 		s.onRole(&zab.Role{}) // the new peer says nothing of what the old one was
 	}

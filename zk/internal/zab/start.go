@@ -74,7 +74,7 @@ func (p *Peer) backed(leader ServerID) bool {
 func (p *Peer) maySupport(v Vote) bool {
 	s := &p.start
 	s.claim = 0
-	if !s.active || v.Leader != p.cfg.ID && p.backed(v.Leader) {
+	if !s.active || !p.votes() || v.Leader != p.cfg.ID && p.backed(v.Leader) {
 		return true
 	}
 	complete, accepted := true, p.epochs.Accepted
