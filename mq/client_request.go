@@ -59,6 +59,9 @@ var clientVersions = map[kmsg.Key]versionRange{
 	kmsg.ShareFetch:          {2, 2}, // 1 cannot renew locks
 	kmsg.ShareAcknowledge:    {2, 2},
 
+	kmsg.DescribeShareGroupOffsets: {0, 0},
+	kmsg.AlterShareGroupOffsets:    {0, 0},
+
 	kmsg.AlterPartitionAssignments:  {0, 0},
 	kmsg.ListPartitionReassignments: {0, 0},
 }

@@ -7,7 +7,7 @@
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
 //	vivarium broker -config server.properties
 //	vivarium console [-kafka HOST:PORT,…] [-zookeeper HOST:PORT,…] [-port 8080] [-command-config FILE] [-writes]
-//	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify]
+//	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify [--accept KINDS]]
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
 //	vivarium status [-server HOST:PORT] [-client-configuration FILE]
 //	vivarium elect [-server HOST:PORT,…] [-command-config FILE] [-type preferred|unclean] -all | TOPIC [PARTITION…]

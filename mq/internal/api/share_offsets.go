@@ -7,7 +7,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -43,7 +45,12 @@ func (s *Server) describeShareGroupOffsets(cl *call) {
 				rg.Topics = sharedTopics(img, a.Progress)
 			}
 			for _, rt := range rg.Topics {
-				g.Topics = append(g.Topics, s.shareOffsetsOf(ctx, img, rt, a.Progress))
+				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
+				// A state has the hashes of keys, so Describe on the topic is not enough.
+				if Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.can(acl.Read, acl.Topic, t.Topic) {
+					s.addShareStates(ctx, rg.GroupID, &t)
+				}
+				g.Topics = append(g.Topics, t)
 			}
 			resp.Groups = append(resp.Groups, g)
 		}
@@ -83,6 +90,22 @@ func (s *Server) shareOffsetsOf(ctx context.Context, img *meta.Image, rt kmsg.De
 	return t
 }
 
+// addShareStates adds the whole state to each partition in which the group has one.
+func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+	for i := range t.Partitions {
+		p := &t.Partitions[i]
+		if p.StartOffset < 0 {
+			continue
+		}
+		switch a := s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Read, Group: group, Part: share.Part{Topic: t.TopicID, Index: p.Partition}}); a.Code {
+		case kerr.None:
+			p.UnknownTags.Set(share.StateTag, a.State.Encode())
+		case kerr.CoordinatorNotAvailable:
+			p.ErrorCode = int16(a.Code)
+		}
+	}
+}
+
 // vacantShare says why a group's offsets may not be changed.
 func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string, create bool) kerr.Code {
 	switch {
@@ -94,7 +117,8 @@ func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string,
 	return s.backend.ShareMembers.VacantShare(ctx, group, create)
 }
 
-// alterShareGroupOffsets answers AlterShareGroupOffsets: the group starts over at these offsets, without delivery counts.
+// alterShareGroupOffsets answers AlterShareGroupOffsets: the group starts over at these offsets, without delivery counts,
+// or with the state in share.StateTag.
 func (s *Server) alterShareGroupOffsets(cl *call) {
 	req := cl.req.(*kmsg.AlterShareGroupOffsetsRequest)
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
@@ -107,17 +131,9 @@ func (s *Server) alterShareGroupOffsets(cl *call) {
 			t := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: rt.Topic}
 			t.TopicID, _, _ = img.Topic(rt.Topic)
 			for _, rp := range rt.Partitions {
-				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition}
-				switch {
-				case img.Partition(rt.Topic, rp.Partition) == nil:
-					p.ErrorCode = int16(kerr.UnknownTopicOrPartition)
-				case rp.StartOffset < 0:
-					p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the start offset is negative")
-				default:
-					p.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{
-						Op: share.Reset, Group: req.GroupID, Part: share.Part{Topic: t.TopicID, Index: rp.Partition},
-						State: share.State{Next: rp.StartOffset, Recall: rp.StartOffset},
-					}).Code)
+				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
+				if img.Partition(rt.Topic, rp.Partition) != nil {
+					p = s.resetShare(ctx, req.GroupID, t.TopicID, &rp)
 				}
 				t.Partitions = append(t.Partitions, p)
 			}
@@ -125,6 +141,26 @@ func (s *Server) alterShareGroupOffsets(cl *call) {
 		}
 		return resp
 	})
+}
+
+// resetShare replaces a group's state in one partition.
+func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
+	p.Partition = rp.Partition
+	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
+	if tag := Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
+		var err error
+		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
+			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the state is malformed, or has another start offset")
+			return p
+		}
+		p.UnknownTags.Set(share.StateTag, []byte{1})
+	}
+	if rp.StartOffset < 0 {
+		p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the start offset is negative")
+		return p
+	}
+	p.ErrorCode = int16(s.backend.ShareStates.Call(ctx, &share.Call{Op: share.Reset, Group: group, Part: share.Part{Topic: topic, Index: rp.Partition}, State: state}).Code)
+	return p
 }
 
 // deleteShareGroupOffsets answers DeleteShareGroupOffsets.

@@ -143,7 +143,7 @@ func (c *Call) Encode() []byte {
 // ParseCall reads another broker's call.
 func ParseCall(b []byte) (Call, error) {
 	r := newReader(b)
-	c := Call{Op(r.upTo(int64(List))), r.text(math.MaxInt16), r.part(), r.int32(), r.bits(), r.int64(), r.int64(), r.state()}
+	c := Call{Op(r.upTo(int64(Read))), r.text(math.MaxInt16), r.part(), r.int32(), r.bits(), r.int64(), r.int64(), r.state()}
 	return c, r.err
 }
 

@@ -20,7 +20,7 @@
 //	acknowledge.go  verdicts
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
-//	state.go        what is saved; store.go keeps it, codec.go has its formats
+//	state.go        what is saved; store.go keeps it, codec.go has its formats, export.go shows it to clients
 //	turns.go        which priority a receiver serves next
 //	settings.go     the settings of a group
 package share

@@ -24,6 +24,8 @@ const (
 	Delete
 	// List returns the group's Progress.
 	List
+	// Read returns the State. A store of an earlier release refuses it, and the client then gets the start offset alone.
+	Read
 )
 
 // Call is a request to the Store. Its sender may repeat it.
@@ -157,6 +159,12 @@ func (s *Store) Serve(now int64, token tenant.Token, c *Call) {
 		s.write(now, token, c, k, 0, k.state)
 	case c.Op == Delete:
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
+	case c.Op == Read:
+		if k := s.groups[c.Group][c.Part]; k != nil && !k.gone {
+			s.Answer(token, Answer{State: k.state})
+		} else {
+			s.Answer(token, Answer{Code: kerr.UnknownTopicOrPartition})
+		}
 	default:
 		var a Answer
 		for _, part := range s.parts(c.Group) {

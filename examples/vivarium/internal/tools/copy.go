@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"log/slog"
 	"regexp"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/transfer"
@@ -13,7 +14,7 @@ import (
 
 // copyTool stands in for no script, and so is not among All.
 var copyTool = &Tool{
-	Name: "copy", about: "copies topics to another cluster, with their settings and the positions of their groups", run: copyTopics,
+	Name: "copy", about: "copies topics to another cluster, with their settings, delayed messages, groups and queues", run: copyTopics,
 	flags: []flag{
 		{"from", "HOST:PORT", "brokers of the source"},
 		{"to", "HOST:PORT", "brokers of the target"},
@@ -25,6 +26,7 @@ var copyTool = &Tool{
 		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
 		{"follow", "", "go on with new records, topics and positions until interrupted"},
 		{"verify", "", "copy nothing: compare what was copied"},
+		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,settings"},
 		{"timeout-ms", "INT", "give up when nothing has advanced for so long; 120000"},
 	},
 }
@@ -61,6 +63,7 @@ func copyTopics(c *call) error {
 		sum, err := transfer.Verify(c.ctx, cfg)
 		if err == nil {
 			c.printf("verified %s removed=%d behind=%d\n", counts(sum), sum.Removed, sum.Behind)
+			c.printLeft(sum)
 		}
 		return err
 	}
@@ -68,6 +71,7 @@ func copyTopics(c *call) error {
 	switch {
 	case err == nil:
 		c.printf("copied %s\n", counts(sum))
+		c.printLeft(sum)
 	case c.ctx.Err() != nil: // Run prints nothing then
 		c.complain(err)
 	}
@@ -75,7 +79,31 @@ func copyTopics(c *call) error {
 }
 
 func counts(s transfer.Summary) string {
-	return fmt.Sprintf("topics=%d partitions=%d records=%d positions=%d", s.Topics, s.Partitions, s.Records, s.Positions)
+	text := fmt.Sprintf("topics=%d partitions=%d records=%d positions=%d", s.Topics, s.Partitions, s.Records, s.Positions)
+	if s.Delayed > 0 || s.Queues > 0 {
+		text += fmt.Sprintf(" delayed=%d queue-positions=%d", s.Delayed, s.Queues)
+	}
+	return text
+}
+
+func (c *call) printLeft(s transfer.Summary) {
+	for _, left := range s.Left {
+		c.printf("%s\n", left)
+	}
+}
+
+// accepted reads --accept.
+func (c *call) accepted() (kinds []transfer.Kind, _ error) {
+	if c.has("accept") && !c.has("verify") {
+		return nil, usagef("--accept goes with --verify")
+	}
+	for _, word := range commaList(c.text("accept")) {
+		if !slices.Contains(transfer.Kinds, transfer.Kind(word)) {
+			return nil, usagef("--accept: %q is none of %v", word, transfer.Kinds)
+		}
+		kinds = append(kinds, transfer.Kind(word))
+	}
+	return kinds, nil
 }
 
 // copyConfig reads the flags that are about neither cluster.
@@ -89,11 +117,12 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	c.timeout = milliseconds(c.number("timeout-ms", 120_000))
 	topics, errTopics := c.chooser("topics")
 	groups, errGroups := c.chooser("groups")
+	accept, errAccept := c.accepted()
 	cfg := transfer.Config{
 		Dir: c.text("state"), Topics: topics, Groups: groups, Replicas: int(c.number("replication-factor", 0)), Follow: c.has("follow"),
-		Timeout: c.timeout, Progress: c.copyProgress(), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
+		Accept: accept, Timeout: c.timeout, Progress: c.copyProgress(), Logger: slog.New(slog.NewTextHandler(warnings{c.screen}, nil)),
 	}
-	return cfg, cmp.Or(errTopics, errGroups, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
+	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
 }
 
 // chooser returns the test of names that a flag gives.

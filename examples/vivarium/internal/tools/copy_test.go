@@ -3,6 +3,7 @@ package tools
 import (
 	"fmt"
 	"testing"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -33,5 +34,17 @@ func TestCopy(t *testing.T) {
 		require.Equal(t, "copied topics=2 partitions=2 records=0 positions=1\n", sh.ok(line))
 		require.Equal(t, "verified topics=2 partitions=2 records=2 positions=1 removed=0 behind=0\n", sh.ok(line+" --verify"))
 		require.Equal(t, "two\n", sh.ok("console-consumer --bootstrap-server other:9092 --topic a --group g --max-messages 1"))
+
+		sh.fails(line+" --accept delayed", "goes with --verify")
+		sh.fails(line+" --verify --accept all", `"all" is none of [delayed queues records settings]`)
+		q, err := sh.Connect().NewQueue(mq.QueueConfig{Name: "mail", Topic: "a"})
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Delay: time.Hour}))
+		const left = "left behind (delayed, count 1): delayed messages for topic a: they were not copied"
+		line += " --groups="
+		sh.fails(line+" --verify", left+"; --accept delayed allows that")
+		require.Contains(t, sh.ok(line+" --verify --accept queues,delayed"), "behind=0\n"+left+"\n")
+		require.Equal(t, "copied topics=2 partitions=2 records=0 positions=0 delayed=1 queue-positions=0\n", sh.ok(line))
+		sh.ok(line + " --verify")
 	})
 }

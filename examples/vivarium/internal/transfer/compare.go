@@ -18,6 +18,8 @@ type cursor struct {
 	to      int64
 	records []*mq.Record
 	err     error
+	// passes, if set, says which records next leaves out.
+	passes func(*mq.Record) bool
 }
 
 func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
@@ -33,6 +35,26 @@ func (c *copier) newCursor(cluster *mq.Client, p *partition, s span) *cursor {
 
 // next returns nil at the end, and after an error.
 func (cur *cursor) next(ctx context.Context) *mq.Record {
+	for r := cur.peek(ctx); r != nil; r = cur.peek(ctx) {
+		if cur.records = cur.records[1:]; cur.passes == nil || !cur.passes(r) {
+			return r
+		}
+	}
+	return nil
+}
+
+// at returns the record at an offset, or nil, and forgets the records below it.
+func (cur *cursor) at(ctx context.Context, offset int64) *mq.Record {
+	for r := cur.peek(ctx); r != nil && r.Offset <= offset; r = cur.peek(ctx) {
+		if r.Offset == offset {
+			return r
+		}
+		cur.records = cur.records[1:]
+	}
+	return nil
+}
+
+func (cur *cursor) peek(ctx context.Context) *mq.Record {
 	for passed := int64(1); len(cur.records) == 0 && cur.err == nil && cur.reader != nil && len(cur.reader.left) > 0; {
 		if tp, offset := cur.reader.awaited(); passed > 0 {
 			cur.c.begin("reading %s at offset %d of the %s", tp, offset, cur.side)
@@ -44,9 +66,7 @@ func (cur *cursor) next(ctx context.Context) *mq.Record {
 	if cur.err != nil || len(cur.records) == 0 || cur.records[0].Offset >= cur.to {
 		return nil
 	}
-	r := cur.records[0]
-	cur.records = cur.records[1:]
-	return r
+	return cur.records[0]
 }
 
 func (cur *cursor) close() {
@@ -72,13 +92,22 @@ func (c *copier) compare(ctx context.Context, p comparison) (equal int64, err er
 	first = max(first, p.from, p.held.from)
 	before := c.done
 	c.done += max(p.end-p.from, 0)
-	if c.total = max(c.total, c.done); first >= p.end {
+	if c.total = max(c.total, c.done); p.find(first) == len(p.runs) {
 		return 0, nil
 	}
-	source := c.newCursor(c.Source, p.partition, span{p.toSource(first), min(p.sourceEnd(), p.available.to)})
+	originals := span{p.toSource(first), min(p.sourceEnd(), p.available.to)}
+	if c.readOnly && p.compacted && first <= p.runs[0].target { // records without a key may come before the first copy
+		originals.from = p.available.from
+	}
+	source := c.newCursor(c.Source, p.partition, originals)
 	defer source.close()
 	target := c.newCursor(c.Target, p.partition, span{first, p.end})
 	defer target.close()
+	source.passes = func(r *mq.Record) bool {
+		_, planned := p.toTarget(r.Offset)
+		return !planned && (c.journal.ledger.of(p.TopicPartition).source.at[r.Offset] != nil || c.readOnly && c.keyless(r))
+	}
+	target.passes = func(r *mq.Record) bool { return !p.isCopy(r.Offset) }
 	original, copied := source.next(ctx), target.next(ctx)
 	for (original != nil || copied != nil) && source.err == nil && target.err == nil {
 		place, planned := p.end, false

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"errors"
 	"fmt"
+	"slices"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
@@ -11,11 +12,13 @@ import (
 
 const (
 	journalVersion = 1
+	// ledgerVersion marks the entries of the ledger, so that earlier releases refuse a journal that has any.
+	ledgerVersion = 2
 	// journalSlackBytes is how much the journal may grow, beyond twice its size, before it is written anew.
 	journalSlackBytes = 16 << 20
 )
 
-// entry is a record of the journal, in JSON. Without a topic it names the two clusters. With one it is about a partition.
+// entry is a record of the journal, in JSON. It has handovers, or is about a partition, or else names the two clusters.
 type entry struct {
 	Version int    `json:"version,omitempty"`
 	Source  string `json:"source,omitempty"` // the id of a cluster, or of a topic if that has one
@@ -27,6 +30,8 @@ type entry struct {
 	From      int64  `json:"from,omitempty"`  // the target's offset at which Runs begin
 	Runs      []byte `json:"runs,omitempty"`
 	Sure      int64  `json:"sure,omitempty"`
+
+	Handovers []handover `json:"handovers,omitempty"`
 }
 
 // partition is what is known of the copy of one partition.
@@ -59,6 +64,7 @@ type journal struct {
 	log        *wal.Log
 	clusters   entry
 	partitions map[mq.TopicPartition]*partition
+	ledger     ledger
 	sizeMax    int64
 }
 
@@ -98,6 +104,11 @@ func (j *journal) apply(payload []byte) error {
 	}
 	tp := mq.TopicPartition{Topic: e.Topic, Partition: e.Partition}
 	switch {
+	case e.Version == ledgerVersion && len(e.Handovers) > 0:
+		for _, h := range e.Handovers {
+			j.ledger.load(h)
+		}
+		return nil
 	case e.Topic == "" && e.Version != journalVersion:
 		return fmt.Errorf("its version is %d, and this release reads %d", e.Version, journalVersion)
 	case e.Topic == "" && (e.Source != j.clusters.Source || e.Target != j.clusters.Target):
@@ -124,12 +135,21 @@ func (j *journal) begin(tp mq.TopicPartition, sourceID, targetID string, at int6
 	return p
 }
 
-// write makes changes of the partitions durable.
+// write makes the ledger's changes durable, and after them those of the partitions, which may rest on them.
 func (j *journal) write(entries []entry) error {
 	if j.log.Size() > j.sizeMax {
 		return j.rewrite()
 	}
-	return j.append(entries)
+	return j.append(append(j.takeChanges(), entries...))
+}
+
+// takeChanges returns the ledger's changes as entries.
+func (j *journal) takeChanges() (entries []entry) {
+	for chunk := range slices.Chunk(j.ledger.changed, handoverChunk) {
+		entries = append(entries, entry{Version: ledgerVersion, Handovers: chunk})
+	}
+	j.ledger.changed = nil
+	return entries
 }
 
 func (j *journal) append(entries []entry) error {
@@ -150,7 +170,10 @@ func (j *journal) rewrite() error {
 	if err := j.log.Roll(); err != nil {
 		return err
 	}
-	first, entries := j.log.Next(), []entry{j.clusters}
+	for _, h := range j.ledger.byID { // after the changes, which may drop some
+		j.ledger.changed = append(j.ledger.changed, *h)
+	}
+	first, entries := j.log.Next(), append([]entry{j.clusters}, j.takeChanges()...)
 	for _, p := range j.partitions {
 		entries = append(entries, p.whole())
 	}

@@ -9,7 +9,8 @@ import (
 // run is a stretch of records that have consecutive offsets on both sides.
 type run struct{ source, target, count int64 }
 
-// offsetMap says where the records of a partition are in the target, which has them from start to end without gaps.
+// offsetMap says where the records of a partition are in the target, which has them from start to end. The offsets
+// there that belong to no run are those of delayed messages that the target has delivered itself.
 type offsetMap struct {
 	start, end int64
 	runs       []run
@@ -17,12 +18,23 @@ type offsetMap struct {
 
 // add appends count records that begin at an offset of the source, which is sourceEnd or later.
 func (m *offsetMap) add(source, count int64) {
-	if len(m.runs) > 0 && source == m.sourceEnd() {
+	if n := len(m.runs); n > 0 && source == m.sourceEnd() && m.runs[n-1].target+m.runs[n-1].count == m.end {
 		m.runs[len(m.runs)-1].count += count
 	} else {
 		m.runs = append(m.runs, run{source, m.end, count})
 	}
 	m.end += count
+}
+
+// skip appends offsets of the target that have no copies.
+func (m *offsetMap) skip(count int64) { m.end += count }
+
+// count returns the number of records.
+func (m *offsetMap) count() (n int64) {
+	for _, r := range m.runs {
+		n += r.count
+	}
+	return n
 }
 
 // sourceEnd is the source's offset after the last record; 0 if there is none.
@@ -49,10 +61,19 @@ func (m *offsetMap) find(target int64) int {
 	return sort.Search(len(m.runs), func(i int) bool { return target < m.runs[i].target+m.runs[i].count })
 }
 
-// toSource returns the source's offset of a record between start and end.
+// isCopy says whether an offset of the target belongs to a run.
+func (m *offsetMap) isCopy(target int64) bool {
+	i := m.find(target)
+	return i < len(m.runs) && m.runs[i].target <= target
+}
+
+// toSource returns the source's offset of the first record at or after an offset of the target, or sourceEnd.
 func (m *offsetMap) toSource(target int64) int64 {
-	r := m.runs[m.find(target)]
-	return r.source + target - r.target
+	i := m.find(target)
+	if i == len(m.runs) {
+		return m.sourceEnd()
+	}
+	return m.runs[i].source + max(target-m.runs[i].target, 0)
 }
 
 // cut forgets the records from an offset of the target on, which is between start and end.
@@ -66,15 +87,22 @@ func (m *offsetMap) cut(target int64) {
 }
 
 // encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run, and its count.
-// The first gap is from offset 0.
+// The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
 func (m *offsetMap) encode(target int64) (b []byte) {
 	after := int64(0)
+	gapUpTo := func(end int64) {
+		if end > target {
+			b = append(binary.AppendUvarint(b, uint64(end-target)), 0)
+		}
+	}
 	for _, r := range m.runs[m.find(target):] {
+		gapUpTo(r.target)
 		skip := max(target-r.target, 0)
 		b = binary.AppendUvarint(b, uint64(r.source+skip-after))
 		b = binary.AppendUvarint(b, uint64(r.count-skip))
-		after = r.source + r.count
+		after, target = r.source+r.count, r.target+r.count
 	}
+	gapUpTo(m.end)
 	return b
 }
 
@@ -89,14 +117,18 @@ func (m *offsetMap) decode(target int64, b []byte) error {
 		return errRuns
 	}
 	m.cut(target)
-	for after := int64(0); len(b) > 0; after = m.sourceEnd() {
+	for after := int64(0); len(b) > 0; {
 		gap, i := binary.Uvarint(b)
 		count, j := binary.Uvarint(b[max(i, 0):])
-		if i <= 0 || j <= 0 || count == 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || after+int64(gap) < m.sourceEnd() {
+		if i <= 0 || j <= 0 || max(gap, count, uint64(after), uint64(m.end)) > offsetMax || count > 0 && after+int64(gap) < m.sourceEnd() {
 			return errRuns
 		}
+		if b = b[i+j:]; count == 0 {
+			m.skip(int64(gap))
+			continue
+		}
 		m.add(after+int64(gap), int64(count))
-		b = b[i+j:]
+		after = m.sourceEnd()
 	}
 	return nil
 }

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"encoding/base64"
 	"math/rand/v2"
 	"slices"
 	"testing"
@@ -46,14 +47,27 @@ func TestJournalFormat(t *testing.T) {
 	require.ErrorContains(t, j.apply([]byte(`{"version":2}`)), "its version is 2")
 }
 
+// The target has delivered messages of its own at offsets 1 and 3.
+func TestJournalFormatWithHandovers(t *testing.T) {
+	j := journal{partitions: map[mq.TopicPartition]*partition{}}
+	const runs = "AAEBAAEBAQA="
+	require.NoError(t, j.apply([]byte(`{"version":2,"handovers":[{"id":"0/7","topic":"t","digest":"d","due":9,"sure":true,"source":-1,"target":1}]}`)))
+	require.NoError(t, j.apply([]byte(`{"topic":"t","whole":true,"runs":"`+runs+`","sure":4}`)))
+	tp := mq.TopicPartition{Topic: "t"}
+	require.Equal(t, offsetMap{0, 4, []run{{0, 0, 1}, {2, 2, 1}}}, j.partitions[tp].offsetMap)
+	require.Equal(t, runs, base64.StdEncoding.EncodeToString(j.partitions[tp].encode(0)))
+	require.Equal(t, &handover{ID: "0/7", Topic: "t", Digest: "d", Due: 9, Sure: true, Source: undelivered, Target: 1}, j.ledger.of(tp).target.at[1])
+	require.Equal(t, "GbECRve1SjUYYDByOC9vew", digestOf(&mq.Record{Value: []byte("v"), Headers: []mq.Header{{Key: "h"}, {Key: headerWait}}}))
+}
+
 func FuzzOffsetMap(f *testing.F) {
 	f.Add(int64(1), []byte{5, 2, 2, 1})
 	f.Fuzz(func(t *testing.T, from int64, runs []byte) {
 		var m, again offsetMap
 		m.add(1, 2)
-		if m.decode(from, runs) == nil && m.sourceEnd() < offsetMax {
+		if m.decode(from, runs) == nil && max(m.sourceEnd(), m.end) < offsetMax {
 			require.NoError(t, again.decode(0, m.encode(0)))
-			require.True(t, slices.Equal(m.runs, again.runs))
+			require.True(t, slices.Equal(m.runs, again.runs) && m.end == again.end)
 		}
 	})
 }

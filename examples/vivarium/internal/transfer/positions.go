@@ -23,19 +23,24 @@ type group struct {
 	offsets offsets
 }
 
-// positions reads the committed offsets of the chosen groups.
-func (c *copier) positions(ctx context.Context) (all []group, err error) {
+// positions reads the committed offsets of the chosen groups, and the states of those that are queues.
+func (c *copier) positions(ctx context.Context) (all []group, queues []*queue, err error) {
 	c.begin("listing the source's groups")
+	c.left.forget(Queues)
 	listed, err := c.Source.ListGroups(ctx)
 	if err != nil {
-		return nil, inSource(err)
+		return nil, nil, inSource(err)
 	}
 	for _, g := range listed {
 		if !c.Groups(g.Group) {
 			continue
 		}
 		if g.Type == "share" {
-			c.warn("the state of a share group is not copied", "group", g.Group)
+			if q, err := c.readQueue(ctx, g.Group); err != nil {
+				return nil, nil, err
+			} else if q != nil {
+				queues = append(queues, q)
+			}
 			continue
 		}
 		c.begin("asking the source for the positions of group %q", g.Group)
@@ -44,11 +49,11 @@ func (c *copier) positions(ctx context.Context) (all []group, err error) {
 			committed, err = c.Source.CommittedOffsets(ctx, g.Group)
 		}
 		if err != nil {
-			return nil, inSource(err)
+			return nil, nil, inSource(err)
 		}
 		all = append(all, group{g.Group, committed})
 	}
-	return all, nil
+	return all, queues, nil
 }
 
 // translate returns a group's positions in the target, for the topics of this run.
@@ -56,7 +61,7 @@ func (c *copier) translate(g group) offsets {
 	all := offsets{}
 	for tp, o := range g.offsets {
 		if p := c.journal.partitions[tp]; p != nil && p.resumed && o.Offset >= 0 {
-			o.Offset, _ = p.toTarget(o.Offset)
+			o.Offset = c.placeOf(p, o.Offset)
 			o.LeaderEpoch = -1 // the source's epochs mean nothing there
 			all[tp] = o
 		}

@@ -41,7 +41,7 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 		if passed > 0 {
 			c.begin("writing to the target")
 		}
-		if err := c.write(slices.DeleteFunc(records, c.leftOut)); err != nil {
+		if err := c.write(slices.DeleteFunc(records, c.notCopied)); err != nil {
 			return err
 		}
 		c.done += passed
@@ -56,12 +56,18 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 	return c.journal.write(entries)
 }
 
-// leftOut reports whether a record has no key though its topic has become a compacted one. No broker takes it, and compaction removes it.
-func (c *copier) leftOut(r *mq.Record) bool {
+// notCopied reports whether a record of the source is not to be written to the target.
+func (c *copier) notCopied(r *mq.Record) bool {
+	return c.journal.ledger.sourceDelivered(r) || c.keyless(r)
+}
+
+// keyless counts a record as left behind if it has no key though its topic has become a compacted one. No broker takes
+// such a record.
+func (c *copier) keyless(r *mq.Record) bool {
 	if r.Key != nil || !c.topics[r.Topic].compacted {
 		return false
 	}
-	c.warn("records without a key are left out of a compacted topic", "topic", r.Topic)
+	c.left.add(Records, 1, "records without a key in topic "+r.Topic, "the topic is compacted")
 	return true
 }
 
@@ -108,15 +114,20 @@ func (c *copier) write(records []*mq.Record) error {
 	if ctx.Err() != nil {
 		return inTarget(context.Cause(ctx))
 	}
+	var mixed []*partition // with deliveries of the target among the records
 	for _, r := range records {
-		p := c.journal.partitions[partitionOf(r)]
-		if r.Offset != p.sure && r.Offset >= 0 { // a broker need not tell the offset of a batch that it was sent twice
+		switch p := c.journal.partitions[partitionOf(r)]; {
+		case slices.Contains(mixed, p):
+		case r.Offset != p.sure && c.journal.ledger.interleaves(p):
+			mixed = append(mixed, p)
+		case r.Offset != p.sure && r.Offset >= 0: // a broker need not tell the offset of a batch that it was sent twice
 			return fmt.Errorf("%s: a record got offset %d in the target, not %d, so something else writes there: %s", p, r.Offset, p.sure, startOver)
+		default:
+			p.sure++
 		}
-		p.sure++
 		c.sum.Records++
 	}
-	return nil
+	return c.reconcileAll(ctx, mixed)
 }
 
 // send hands a record to the producer whose batches fit the topic. A larger one travels alone, and compressed.

@@ -69,7 +69,7 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 		switch {
 		case e.IsNull || slices.Contains(local, name):
 		case own(e) && !known:
-			c.warn("the target does not know a setting", "topic", target.Name, "setting", name, "value", e.Value)
+			c.leaveSetting(target.Name, name, "the target does not know it")
 		case own(e), known && slices.Contains(vital, name) && (own(there) || there.Value != e.Value):
 			s.want[name] = e.Value
 		}
@@ -79,6 +79,11 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 		c.warn("min.insync.replicas is lowered to the number of replicas", "topic", target.Name, "was", n)
 	}
 	return s, nil
+}
+
+// leaveSetting notes a setting as left behind, once however often its topic is prepared.
+func (c *copier) leaveSetting(topic, name, why string) {
+	c.left[Left{Kind: Settings, What: fmt.Sprintf("setting %s of topic %s", name, topic), Why: why}] = 1
 }
 
 // applySettings gives the target's topic the settings that hold while records are copied.
@@ -101,7 +106,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 		}
 		err := c.alter(ctx, t, mq.ConfigChange{Name: name, Value: during[name]})
 		if errors.Is(err, mq.ErrInvalidConfig) && !slices.Contains(vital, name) {
-			c.warn("the target refuses a setting", "topic", t.Name, "setting", name, "err", err)
+			c.leaveSetting(t.Name, name, "the target refuses it: "+err.Error())
 		} else if err != nil {
 			return inTarget(err)
 		}

@@ -109,6 +109,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 		}
 	}
 	c.topics[source.Name] = t
+	delete(c.adopted, source.Name)
 	c.sum.Topics = len(c.topics)
 	return c.applySettings(ctx, t)
 }
@@ -167,13 +168,25 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 	for i, has := range held {
 		tp := mq.TopicPartition{Topic: t.Name, Partition: int32(i)}
 		p := c.journal.partitions[tp]
+		if p != nil && has.to < p.sure {
+			c.journal.ledger.cut(tp, has.to)
+		}
 		if p == nil || !p.resumed {
 			c.sum.Partitions++
 		}
 		switch unknown := p == nil || replaced(p.targetID, target) || has.to < p.start; {
 		case has.to == 0, unknown && has.from == has.to:
+			if p != nil && (unknown || p.sure > p.start || replaced(p.sourceID, t.TopicInfo)) {
+				c.journal.ledger.restart(tp)
+			}
 			p = c.journal.begin(tp, idOf(t.TopicInfo), idOf(target), has.to)
 			entries = append(entries, p.whole())
+		case !unknown && !replaced(p.sourceID, t.TopicInfo) && c.journal.ledger.interleaves(p):
+			from := min(p.sure, has.to)
+			if err := c.reconcile(ctx, p, available[i], has); err != nil {
+				return fmt.Errorf("%w: %s", err, startOver)
+			}
+			entries = append(entries, p.since(from))
 		case unknown, has.to > p.end:
 			return fmt.Errorf("partition %d has records in the target that the state in %s does not know: name the state that they were copied with, or, %s", i, c.Dir, startOver)
 		case replaced(p.sourceID, t.TopicInfo):
@@ -201,7 +214,7 @@ func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, erro
 		complete := true
 		for i, has := range held {
 			p := c.journal.partitions[mq.TopicPartition{Topic: target.Name, Partition: int32(i)}]
-			if p != nil && has.to < p.end && !replaced(p.targetID, target) {
+			if p != nil && (has.to < p.end || p.sure < p.end && c.journal.ledger.interleaves(p)) && !replaced(p.targetID, target) {
 				complete = complete && waited && c.logEndsAt(ctx, p.TopicPartition, has.to)
 			}
 		}

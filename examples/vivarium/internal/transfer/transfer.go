@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
+	"slices"
 	"sync/atomic"
 	"time"
 
@@ -13,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Config says what to copy or verify. Only FS, Replicas, Compression and Follow may be zero.
+// Config says what to copy or verify. Only FS, Replicas, Compression, Follow and Accept may be zero.
 type Config struct {
 	Source, Target *mq.Client
 	// Dir holds the journal, on FS; nil is the operating system's.
@@ -26,6 +27,8 @@ type Config struct {
 	Compression mq.Compression
 	// Follow has Copy go on with new records, topics and positions until its context ends.
 	Follow bool
+	// Accept are the kinds of data that Verify allows to be left behind.
+	Accept []Kind
 	// Timeout is how long nothing may advance.
 	Timeout time.Duration
 	// Progress is told how many offsets are done, of how many.
@@ -39,6 +42,10 @@ type Summary struct {
 	Records                       int64
 	// Of Verify: Removed are the copied records that a side has removed since, Behind the offsets of the source that are left to copy.
 	Removed, Behind int64
+	// Delayed counts the messages that were handed over, or that wait in the target; Queues the partitions of queues.
+	Delayed, Queues int
+	// Left is what the target lacks. Of Copy it has the records of this call only.
+	Left []Left
 }
 
 // followPause lies between two rounds of Config.Follow.
@@ -52,9 +59,13 @@ type copier struct {
 	topics    map[string]*topic
 	producers map[int]*mq.Producer // by the size of their batches
 	committed map[position]int64   // what this run has committed in the target
-	warned    map[string]bool
-	brokers   int  // of the target
-	altered   bool // a setting has changed that the target's leaders may not apply yet
+	queued    map[position]int64   // the same for queues: the finished offsets
+	left      leftovers
+	readOnly  bool // it verifies
+	delays
+	warned  map[string]bool
+	brokers int  // of the target
+	altered bool // a setting has changed that the target's leaders may not apply yet
 	// done of total offsets have been read.
 	done, total int64
 
@@ -64,7 +75,8 @@ type copier struct {
 	step     atomic.Value // a string: what is waited for
 }
 
-// Copy copies what the source has when it is called, and then the positions that its groups had. It goes on where an earlier call with the same
+// Copy copies the records and delayed messages that the source has when it is called, and then the progress that its groups and queues had.
+// It goes on where an earlier call with the same
 // Dir has ended, however that came about. Nothing else may write to the target's topics until the last call has returned.
 // When ctx ends, Copy completes what it has sent and returns without an error.
 func Copy(ctx context.Context, cfg Config) (Summary, error) {
@@ -87,7 +99,10 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 
 // with runs fn with a copier, and a context that also ends with its patience.
 func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
-	c := &copier{Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, warned: map[string]bool{}}
+	c := &copier{
+		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, queued: map[position]int64{},
+		left: leftovers{}, readOnly: readOnly, delays: delays{adopted: map[string]bool{}}, warned: map[string]bool{},
+	}
 	patience, giveUp := context.WithCancelCause(context.WithoutCancel(ctx))
 	defer giveUp(nil)
 	ctx, cancel := context.WithCancel(ctx)
@@ -98,13 +113,14 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 		cancel()
 	})
 	defer c.watchdog.Stop()
-	err := c.open(ctx, readOnly)
+	err := c.open(ctx)
 	if err == nil {
 		err = errors.Join(fn(ctx, c), c.journal.log.Close())
 	}
 	if err != nil && patience.Err() != nil {
 		err = context.Cause(patience)
 	}
+	c.sum.Left = c.left.list()
 	return c.sum, err
 }
 
@@ -114,7 +130,7 @@ func (c *copier) begin(format string, args ...any) {
 	c.watchdog.Reset(c.Timeout)
 }
 
-func (c *copier) open(ctx context.Context, readOnly bool) error {
+func (c *copier) open(ctx context.Context) error {
 	source, err := c.Source.Cluster(ctx)
 	if err != nil {
 		return inSource(err)
@@ -127,7 +143,7 @@ func (c *copier) open(ctx context.Context, readOnly bool) error {
 		return fmt.Errorf("source and target are the same cluster, %s", source.ID)
 	}
 	c.brokers = len(target.Brokers)
-	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: readOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
+	if c.journal, err = openJournal(c.Dir, wal.Config{FS: c.FS, ReadOnly: c.readOnly, PreallocateBytes: -1}, source.ID, target.ID); err != nil {
 		return fmt.Errorf("the state in %s: %w", c.Dir, err)
 	}
 	return nil
@@ -139,16 +155,12 @@ func (c *copier) round(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	positions, err := c.positions(ctx)
+	positions, queues, err := c.positions(ctx)
 	if err != nil {
 		return err
 	}
-	spans := map[mq.TopicPartition]span{}
 	for _, info := range chosen {
-		if err = c.prepare(ctx, info); err == nil {
-			err = c.addSpans(ctx, info.Name, spans)
-		}
-		if err != nil {
+		if err := c.prepare(ctx, info); err != nil {
 			return fmt.Errorf("topic %s: %w", info.Name, err)
 		}
 	}
@@ -158,10 +170,42 @@ func (c *copier) round(ctx context.Context) error {
 			return err
 		}
 	}
-	if err := c.copyRecords(ctx, spans); err != nil {
+	if err := c.copyMessages(ctx, chosen); err != nil {
 		return err
 	}
-	return c.copyPositions(ctx, positions)
+	if err := c.copyPositions(ctx, positions); err != nil {
+		return err
+	}
+	c.sum.Queues = 0
+	for _, q := range queues {
+		if err := c.copyQueue(ctx, q); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// copyMessages copies the records and the delayed messages of prepared topics.
+func (c *copier) copyMessages(ctx context.Context, topics []mq.TopicInfo) error {
+	records := func(ctx context.Context) error {
+		spans := map[mq.TopicPartition]span{}
+		for _, info := range topics {
+			if err := c.addSpans(ctx, info.Name, spans); err != nil {
+				return fmt.Errorf("topic %s: %w", info.Name, err)
+			}
+		}
+		return c.copyRecords(ctx, spans)
+	}
+	steps := []func(context.Context) error{c.adopt, records, c.copyDelayed, records, c.awaitDeliveries}
+	if c.Follow { // the next round copies the records
+		steps = slices.Delete(steps, 3, 4)
+	}
+	for _, step := range steps {
+		if err := step(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // warn logs something once.

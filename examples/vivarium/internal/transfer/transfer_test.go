@@ -3,6 +3,7 @@ package transfer
 import (
 	"context"
 	"errors"
+	"flag"
 	"fmt"
 	"log/slog"
 	"math/rand/v2"
@@ -19,6 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
+
+var seeds = flag.Int("seeds", 2, "how many runs TestDelayedMessagesThroughCrashes makes")
 
 // pair is two clusters and a copy between them.
 type pair struct {
@@ -61,9 +64,17 @@ func numbered(partition int32, from, to int) (all []*mq.Record) {
 
 // read returns what a consumer sees of the topic t, by partition: from the start, or from where a group is.
 func (p *pair) read(c *mq.Client, group string) map[int32][]string {
+	seen := map[int32][]string{}
+	for _, r := range p.records(c, group) {
+		seen[r.Partition] = append(seen[r.Partition], fmt.Sprintf("%#v %#v %#v %d", r.Key, r.Value, r.Headers, r.Timestamp.UnixMilli()))
+	}
+	return seen
+}
+
+func (p *pair) records(c *mq.Client, group string) (seen []*mq.Record) {
 	info, err := c.DescribeTopic(p.t.Context(), "t")
 	require.NoError(p.t, err)
-	starts, seen := map[mq.TopicPartition]int64{}, map[int32][]string{}
+	starts := map[mq.TopicPartition]int64{}
 	for _, part := range info.Partitions {
 		starts[mq.TopicPartition{Topic: "t", Partition: part.Partition}] = map[bool]int64{true: mq.OffsetEarliest, false: mq.OffsetCommitted}[group == ""]
 	}
@@ -74,7 +85,7 @@ func (p *pair) read(c *mq.Client, group string) map[int32][]string {
 	defer cancel()
 	for r, err := range consumer.Records(ctx) {
 		require.NoError(p.t, err)
-		seen[r.Partition] = append(seen[r.Partition], fmt.Sprintf("%#v %#v %#v %d", r.Key, r.Value, r.Headers, r.Timestamp.UnixMilli()))
+		seen = append(seen, r)
 	}
 	return seen
 }
@@ -172,8 +183,11 @@ func TestCompactedTopic(t *testing.T) {
 		for i := range 20 {
 			p.send(p.Source, numbered(0, 20*i, 20*i+20)...)
 		}
-		require.EqualValues(t, 401, p.copy().Records)
-		require.Contains(t, p.log.String(), "without a key")
+		copied := p.copy()
+		require.EqualValues(t, 401, copied.Records)
+		require.Equal(t, []Left{{Records, "records without a key in topic t", "the topic is compacted", 1}}, copied.Left)
+		p.fails(Verify, copied.Left[0].String())
+		p.Accept = []Kind{Records}
 		<-time.After(11 * time.Second)
 		sum, err := Verify(t.Context(), p.Config)
 		require.NoError(t, err)

@@ -10,8 +10,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings and positions as they are now.
-// The error joins the differences, of records the first in each partition.
+// Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings, positions,
+// delayed messages and queues as they are now. The error joins the differences, of records the first in each partition, and what is left
+// behind but for the kinds of Config.Accept.
 func Verify(ctx context.Context, cfg Config) (Summary, error) {
 	return with(ctx, cfg, true, func(ctx context.Context, c *copier) error {
 		chosen, err := c.chosen(ctx)
@@ -23,6 +24,14 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 				c.total += p.end - p.start
 			}
 		}
+		for _, info := range chosen {
+			c.topics[info.Name] = &topic{TopicInfo: info}
+		}
+		// A message that is delivered meanwhile is then found among the records.
+		waiting, err := c.verifyDelayed(ctx)
+		if err != nil {
+			return err
+		}
 		var errs []error
 		for _, info := range chosen {
 			for _, err := range c.verifyTopic(ctx, info) {
@@ -32,7 +41,13 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 				return ctx.Err()
 			}
 		}
-		return errors.Join(append(errs, c.verifyPositions(ctx)...)...)
+		errs = slices.Concat(errs, c.verifyHandovers(waiting), c.verifyPositions(ctx))
+		for _, left := range c.left.list() {
+			if !slices.Contains(c.Accept, left.Kind) {
+				errs = append(errs, fmt.Errorf("%s; --accept %s allows that", left, left.Kind))
+			}
+		}
+		return errors.Join(errs...)
 	})
 }
 
@@ -50,10 +65,15 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 		return []error{err}
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.want)) {
-		if !sameValue(s.want[name], s.has[name].Value) {
+		switch {
+		case sameValue(s.want[name], s.has[name].Value):
+		case slices.Contains(vital, name):
 			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.has[name].Value))
+		default:
+			c.leaveSetting(source.Name, name, fmt.Sprintf("it is %q in the source and %q in the target", s.want[name], s.has[name].Value))
 		}
 	}
+	c.topics[source.Name].settings = s
 	c.sum.Topics++
 	return append(errs, c.verifyRecords(ctx, source, target, s.compacted)...)
 }
@@ -77,7 +97,12 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 			errs = append(errs, fmt.Errorf("partition %d ends at offset %d in the target, and was copied up to %d", i, has.to, p.sure))
 			continue
 		}
-		p.cut(min(has.to, p.end))
+		if !c.journal.ledger.interleaves(p) {
+			p.cut(min(has.to, p.end))
+		} else if err := c.reconcile(ctx, p, available[i], has); err != nil {
+			errs = append(errs, err)
+			continue
+		}
 		equal, err := c.compare(ctx, comparison{p, p.start, available[i], has, compacted})
 		if err == nil {
 			err = c.countBehind(ctx, p, available[i])
@@ -88,7 +113,7 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 		p.resumed = true
 		c.sum.Partitions++
 		c.sum.Records += equal
-		c.sum.Removed += p.end - p.start - equal
+		c.sum.Removed += p.count() - equal
 	}
 	return errs
 }
@@ -97,6 +122,7 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 func (c *copier) countBehind(ctx context.Context, p *partition, available span) error {
 	rest := c.newCursor(c.Source, p, span{max(available.from, p.sourceEnd()), available.to})
 	defer rest.close()
+	rest.passes = c.notCopied
 	if r := rest.next(ctx); r != nil {
 		c.sum.Behind += available.to - r.Offset
 	}
@@ -104,9 +130,14 @@ func (c *copier) countBehind(ctx context.Context, p *partition, available span) 
 }
 
 func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
-	groups, err := c.positions(ctx)
+	groups, queues, err := c.positions(ctx)
 	if err != nil {
 		return []error{err}
+	}
+	for _, q := range queues {
+		if err := c.verifyQueue(ctx, q); err != nil {
+			errs = append(errs, err)
+		}
 	}
 	for _, g := range groups {
 		want := c.translate(g)

@@ -1,0 +1,348 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// followHorizon is how soon a message may be due for Config.Follow to leave it to the source. It then arrives as
+	// a record, in the source's order.
+	followHorizon = 10 * time.Second
+	// scanShare is the inverse of the share of its time in which Config.Follow reads delayed messages.
+	scanShare = 10
+	// handoverChunk is how many messages go into one entry of the journal.
+	handoverChunk = 1000
+	// delayedBatchBytes has room for the largest delayed message.
+	delayedBatchBytes = 1<<20 + 4<<10
+)
+
+// delays is what a run knows of the two clusters' delayed messages.
+type delays struct {
+	// noDelays says that the target has no such thing.
+	noDelays bool
+	adopted  map[string]bool // the topics whose waiting messages in the target have been looked at
+	scanAt   time.Time       // when Config.Follow next reads those of the source
+}
+
+func idOfMessage(m *mq.DelayedMessage) string { return fmt.Sprintf("%d/%d", m.WaitsIn, m.Offset) }
+
+func (c *copier) prepared(topic string) bool { return c.topics[topic] != nil }
+
+// handoverOf returns the handover of a message that no cluster has delivered.
+func (c *copier) handoverOf(m *mq.DelayedMessage, id string) handover {
+	return handover{
+		ID: id, Topic: m.Topic, Partition: m.Partition % int32(len(c.topics[m.Topic].Partitions)), Digest: digestOf(&m.Record),
+		Due: m.Due.UnixMilli(), Source: undelivered, Target: undelivered,
+	}
+}
+
+// waitingInTarget returns the messages that a copy from the source has handed over and that still wait, by their IDs.
+func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) (map[string]*mq.DelayedMessage, error) {
+	c.begin("reading the target's delayed messages")
+	all, err := c.Target.DelayedMessages(ctx, topics)
+	if c.noDelays = errors.Is(err, errors.ErrUnsupported); err != nil && !c.noDelays {
+		return nil, inTarget(err)
+	}
+	waiting := map[string]*mq.DelayedMessage{}
+	for i := range all {
+		origin, _ := all[i].Header(headerOrigin)
+		if id, ok := strings.CutPrefix(string(origin), c.journal.clusters.Source+"/"); ok {
+			waiting[id] = &all[i]
+		}
+	}
+	return waiting, nil
+}
+
+// adopt brings the ledger into line with what waits in the target, once for each topic: an earlier run may have ended
+// amid a handover, or have had another state.
+func (c *copier) adopt(ctx context.Context) error {
+	ledger := &c.journal.ledger
+	fresh := func(topic string) bool { return c.prepared(topic) && !c.adopted[topic] }
+	if len(c.adopted) == len(c.topics) {
+		return nil
+	}
+	unsure := func(h *handover) bool { return !h.Sure && fresh(h.Topic) }
+	doubts := len(ledger.all(unsure)) > 0
+	if doubts {
+		if err := c.awaitLateHandovers(ctx); err != nil {
+			return inTarget(err)
+		}
+		if err := c.noteDeliveries(ctx, unsure); err != nil {
+			return err
+		}
+	}
+	waiting, err := c.waitingInTarget(ctx, fresh)
+	if err != nil && (doubts || !errors.Is(err, mq.ErrTopicAuthorizationFailed)) {
+		return err
+	}
+	for id, m := range waiting {
+		if h := ledger.byID[id]; h == nil {
+			adopted := c.handoverOf(m, id)
+			adopted.Sure, adopted.Due = true, adopted.Due-stampSlack // the source's due time is a little earlier
+			ledger.put(adopted)
+		} else if !h.Sure {
+			ledger.change(h, func(h *handover) { h.Sure = true })
+		}
+	}
+	ledger.align(waiting)
+	if err := c.noteDeliveries(ctx, unsure); err != nil { // what does not wait has been delivered, or has never arrived
+		return err
+	}
+	for _, h := range ledger.all(unsure) {
+		ledger.drop(h)
+	}
+	for name := range c.topics {
+		c.adopted[name] = true
+	}
+	return c.journal.write(nil)
+}
+
+// awaitLateHandovers waits until the last writes of an earlier run have arrived that are going to.
+func (c *copier) awaitLateHandovers(ctx context.Context) error {
+	c.begin("waiting for the delayed messages of an earlier run")
+	for complete := false; !complete; {
+		if err := pause(ctx, settleTime); err != nil {
+			return err
+		}
+		info, err := onceKnown(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
+		var held []span
+		if err == nil {
+			held, err = extents(ctx, c.Target, info)
+		}
+		if err != nil {
+			return err
+		}
+		complete = true
+		for i, has := range held {
+			complete = complete && c.logEndsAt(ctx, mq.TopicPartition{Topic: delayTopic, Partition: int32(i)}, has.to)
+		}
+	}
+	return nil
+}
+
+// notHandedOver returns the source's waiting messages that the ledger lacks, the earliest due first.
+func (c *copier) notHandedOver(ctx context.Context) ([]*mq.DelayedMessage, error) {
+	c.begin("reading the source's delayed messages")
+	c.left.forget(Delayed)
+	all, err := c.Source.DelayedMessages(ctx, c.prepared)
+	switch {
+	case errors.Is(err, mq.ErrTopicAuthorizationFailed):
+		c.left.add(Delayed, 0, "the source's delayed messages", "reading "+delayTopic+" takes Read on every topic")
+	case err != nil && !errors.Is(err, errors.ErrUnsupported):
+		return nil, inSource(err)
+	}
+	var others []*mq.DelayedMessage
+	inPlace := map[string]bool{}
+	for i := range all {
+		if id := idOfMessage(&all[i]); c.journal.ledger.byID[id] != nil {
+			inPlace[id] = true
+		} else {
+			others = append(others, &all[i])
+		}
+	}
+	slices.SortStableFunc(others, func(a, b *mq.DelayedMessage) int { return a.Due.Compare(b.Due) })
+	return c.withoutMoved(others, inPlace), nil
+}
+
+// withoutMoved removes the handovers that the source has moved to other offsets. Such a message is equal to a handover
+// that is no longer in its place in the same partition, and is not due before it.
+func (c *copier) withoutMoved(messages []*mq.DelayedMessage, inPlace map[string]bool) []*mq.DelayedMessage {
+	type likeness struct {
+		mq.TopicPartition
+		waitsIn, digest string
+	}
+	likenessOf := func(h *handover) likeness {
+		waitsIn, _, _ := strings.Cut(h.ID, "/")
+		return likeness{h.partition(), waitsIn, h.Digest}
+	}
+	gone := c.journal.ledger.all(func(h *handover) bool { return h.Source == undelivered && !inPlace[h.ID] })
+	slices.SortFunc(gone, func(a, b *handover) int { return cmp.Compare(a.Due, b.Due) })
+	dues := map[likeness][]int64{}
+	for _, h := range gone {
+		dues[likenessOf(h)] = append(dues[likenessOf(h)], h.Due)
+	}
+	return slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
+		if !m.Moved {
+			return false
+		}
+		h := c.handoverOf(m, idOfMessage(m))
+		like := likenessOf(&h)
+		if len(dues[like]) == 0 || dues[like][0] > h.Due {
+			return false
+		}
+		dues[like] = dues[like][1:]
+		return true
+	})
+}
+
+func (c *copier) leaveDelayed(m *mq.DelayedMessage, why string) {
+	c.left.add(Delayed, 1, "delayed messages for topic "+m.Topic, why)
+}
+
+const whyNoDelays = "the target has no delayed messages; a copy after they are due takes them as records"
+
+// copyDelayed hands the source's waiting messages over. The caller copies records before and after: before, so that
+// the ledger knows which handovers the source has delivered, and after, for the messages that have left meanwhile.
+func (c *copier) copyDelayed(ctx context.Context) error {
+	began := time.Now()
+	if began.Before(c.scanAt) {
+		return nil
+	}
+	messages, err := c.notHandedOver(ctx)
+	c.scanAt = began.Add(scanShare * time.Since(began))
+	messages = slices.DeleteFunc(messages, func(m *mq.DelayedMessage) bool {
+		switch {
+		case c.noDelays:
+			c.leaveDelayed(m, whyNoDelays)
+		case c.Follow && time.Until(m.Due) < followHorizon:
+			c.leaveDelayed(m, "they were about to be due; the next copy takes them")
+		default:
+			return false
+		}
+		return true
+	})
+	for chunk := range slices.Chunk(messages, handoverChunk) {
+		if err = cmp.Or(err, ctx.Err()); err == nil {
+			err = c.handOver(chunk)
+		}
+	}
+	return err
+}
+
+// handOver writes messages to the ledger, and then to the target.
+func (c *copier) handOver(messages []*mq.DelayedMessage) error {
+	c.begin("writing delayed messages to the target")
+	ledger := &c.journal.ledger
+	for _, m := range messages {
+		ledger.put(c.handoverOf(m, idOfMessage(m)))
+	}
+	if err := c.journal.write(nil); err != nil {
+		return err
+	}
+	producer, err := c.Target.NewProducer(mq.ProducerConfig{BatchBytesMax: delayedBatchBytes, DeliveryTimeout: neverExpire, Linger: time.Millisecond})
+	if err != nil {
+		return err
+	}
+	defer producer.Close()
+	outcomes := make([]error, len(messages))
+	for i, m := range messages {
+		if err := producer.Send(c.patience, c.recordOf(m), func(_ *mq.Record, err error) { outcomes[i] = err }); err != nil {
+			outcomes[i] = err
+		}
+	}
+	if err := producer.Flush(c.patience); c.patience.Err() != nil { // other errors are among the outcomes
+		return inTarget(cmp.Or(err, c.patience.Err()))
+	}
+	for i, m := range messages {
+		switch h, outcome := ledger.byID[idOfMessage(m)], outcomes[i]; {
+		case outcome == nil:
+			ledger.change(h, func(h *handover) { h.Sure = true })
+			c.sum.Delayed++
+		case refusal(outcome) != nil:
+			ledger.drop(h)
+			c.leaveDelayed(m, "the target refuses them: "+refusal(outcome).Error())
+		default:
+			err = inTarget(outcome)
+		}
+	}
+	return cmp.Or(err, c.journal.write(nil))
+}
+
+// refusal returns the code by which a cluster has refused something for good; nil if err is none of those.
+func refusal(err error) error {
+	for _, code := range []error{
+		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidConfig,
+		mq.ErrNonEmptyGroup, mq.ErrGroupIDNotFound, mq.ErrUnsupportedVersion, mq.ErrVersion,
+	} {
+		if errors.Is(err, code) {
+			return code
+		}
+	}
+	return nil
+}
+
+// recordOf returns the record that makes a message wait in the target until it is due by this machine's clock.
+func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
+	h := c.journal.ledger.byID[idOfMessage(m)]
+	wait := max(h.Due-time.Now().UnixMilli()-1, 0) // a broker adds a millisecond
+	headers := slices.DeleteFunc(slices.Clone(m.Headers), func(h mq.Header) bool { return strings.HasPrefix(h.Key, delayPrefix) })
+	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(headers,
+		mq.Header{Key: headerOrigin, Value: []byte(c.journal.clusters.Source + "/" + h.ID)},
+		mq.Header{Key: headerTopic, Value: []byte(h.Topic)},
+		mq.Header{Key: headerPartition, Value: strconv.AppendInt(nil, int64(h.Partition), 10)},
+		mq.Header{Key: headerWait, Value: strconv.AppendInt(nil, wait, 10)},
+	)}
+}
+
+// awaitDeliveries notes what the target has delivered. Unless the copy follows, it waits for the messages that the
+// source has delivered, since a group may have passed them.
+func (c *copier) awaitDeliveries(ctx context.Context) error {
+	c.begin("waiting for the target to deliver delayed messages that are due")
+	late := func(h *handover) bool {
+		return h.Source != undelivered && h.Target == undelivered && c.prepared(h.Topic)
+	}
+	for {
+		now := time.Now().UnixMilli()
+		err := c.noteDeliveries(ctx, func(h *handover) bool { return h.Due <= now || h.Source != undelivered })
+		if err != nil || c.Follow || len(c.journal.ledger.all(late)) == 0 {
+			return cmp.Or(err, c.journal.write(nil))
+		}
+		if err := pause(ctx, retryPause); err != nil {
+			return err
+		}
+	}
+}
+
+// verifyDelayed counts the source's messages that were not handed over, and returns those that wait in the target.
+func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.DelayedMessage, _ error) {
+	waiting, refused := c.waitingInTarget(ctx, c.prepared)
+	if refused != nil && !errors.Is(refused, mq.ErrTopicAuthorizationFailed) {
+		return nil, refused
+	}
+	messages, err := c.notHandedOver(ctx)
+	why := "they were not copied"
+	if c.noDelays {
+		why = whyNoDelays
+	}
+	for _, m := range messages {
+		c.leaveDelayed(m, why)
+	}
+	return waiting, err
+}
+
+// dueSlack is how much later than in the source a message may be due in the target.
+const dueSlack = time.Minute
+
+// verifyHandovers checks that the target has each message that was handed over: it waited before the target's records
+// were read, or is among those. waiting is nil if the target does not tell.
+func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
+	c.journal.ledger.align(waiting)
+	wrong := map[string]int{}
+	for _, h := range c.journal.ledger.all(func(h *handover) bool { return h.Target == undelivered && c.prepared(h.Topic) }) {
+		m, due := waiting[h.ID], time.UnixMilli(h.Due)
+		switch {
+		case waiting == nil:
+			c.left.add(Delayed, 1, "delayed messages for topic "+h.Topic, "they cannot be verified: reading the target's "+delayTopic+" takes Read on every topic")
+		case m == nil || c.handoverOf(m, h.ID).Digest != h.Digest:
+			wrong[fmt.Sprintf("topic %s: delayed messages that the target lacks", h.Topic)]++
+		case m.Due.Before(due.Add(-stampSlack*time.Millisecond)) || m.Due.After(due.Add(dueSlack)) && m.Due.After(time.Now().Add(dueSlack)):
+			wrong[fmt.Sprintf("topic %s: delayed messages with another due time in the target", h.Topic)]++
+		default:
+			c.sum.Delayed++
+		}
+	}
+	for _, what := range slices.Sorted(maps.Keys(wrong)) {
+		errs = append(errs, fmt.Errorf("%s: %d", what, wrong[what]))
+	}
+	return errs
+}

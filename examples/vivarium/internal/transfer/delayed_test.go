@@ -1,0 +1,287 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+func (p *pair) queue(c *mq.Client, cfg mq.QueueConfig) *mq.Queue {
+	cfg.Name, cfg.Topic = "mail", "t"
+	q, err := c.NewQueue(cfg)
+	require.NoError(p.t, err)
+	return q
+}
+
+func (p *pair) post(q *mq.Queue, delay time.Duration, values ...string) {
+	var all []*mq.Message
+	for _, v := range values {
+		all = append(all, &mq.Message{Value: []byte(v), Delay: delay})
+	}
+	require.NoError(p.t, q.Send(p.t.Context(), all...))
+}
+
+// values returns the values of the topic t, from the start, or from where a group is.
+func (p *pair) values(c *mq.Client, group string) (all []string) {
+	for _, r := range p.records(c, group) {
+		all = append(all, string(r.Value))
+	}
+	return all
+}
+
+func (p *pair) waiting(c *mq.Client) []mq.DelayedMessage {
+	all, err := c.DelayedMessages(p.t.Context(), p.Topics)
+	require.NoError(p.t, err)
+	return all
+}
+
+func (p *pair) verified() Summary {
+	p.t.Helper()
+	sum, err := Verify(p.t.Context(), p.Config)
+	require.NoError(p.t, err)
+	require.Zero(p.t, sum.Behind)
+	require.Zero(p.t, sum.Removed)
+	return sum
+}
+
+func TestDelayedMessagesKeepTheirTime(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.create(p.Source, 3, nil)
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.copy()
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte("k"), Value: []byte("later"), Subject: "s", Delay: 2 * time.Minute}))
+		p.post(q, time.Second, "soon")
+		<-time.After(time.Minute)
+		p.fails(Verify, "left behind (delayed, count 1): delayed messages for topic t: they were not copied")
+		p.Accept = []Kind{Delayed}
+		sum, err := Verify(t.Context(), p.Config)
+		require.NoError(t, err)
+		require.Len(t, sum.Left, 1)
+		p.Accept = nil
+
+		require.Equal(t, Summary{Topics: 1, Partitions: 3, Records: 1, Delayed: 1}, p.copy())
+		require.Zero(t, p.copy().Delayed)
+		require.Equal(t, 1, p.verified().Delayed)
+		original, copied := p.waiting(p.Source)[0], p.waiting(p.Target)[0]
+		require.WithinRange(t, copied.Due, original.Due, original.Due.Add(100*time.Millisecond))
+		require.Equal(t, []string{"soon"}, p.values(p.Target, ""))
+		<-time.After(time.Minute)
+		p.verified()
+		delivered := p.records(p.Target, "")
+		later := delivered[slices.IndexFunc(delivered, func(r *mq.Record) bool { return r.Key != nil })]
+		require.Equal(t, original.Partition, later.Partition)
+		require.Equal(t, []mq.Header{{Key: "vivarium.subject", Value: []byte("s")}}, later.Headers)
+		require.Zero(t, p.copy().Records)
+		require.ElementsMatch(t, []string{"soon", "later"}, p.values(p.Target, ""))
+		require.Empty(t, p.waiting(p.Target))
+		p.verified()
+	})
+}
+
+// The target delivers a message while the copy pauses, and so before records that come earlier in the source.
+func TestDeliveryInAnotherOrder(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, 0, "a")
+		p.post(q, 20*time.Second, "m")
+		p.copy()
+		p.post(q, 0, "m", "b") // equal to the delayed message, and early
+		require.Len(t, p.receive(q, nil), 3)
+		<-time.After(20 * time.Second)
+		p.post(q, 0, "c")
+		for offset := range int64(6) {
+			p.commit(p.Source, fmt.Sprint(offset), offset)
+		}
+		require.Empty(t, p.copy().Left)
+		p.verified()
+		require.Equal(t, []string{"a", "m", "b", "m", "c"}, p.values(p.Source, ""))
+		require.Equal(t, []string{"a", "m", "m", "b", "c"}, p.values(p.Target, ""))
+		for offset, want := range []string{"ammbc", "mmbc", "mmbc", "mmbc", "c", ""} { // a group repeats rather than misses
+			require.Equal(t, want, strings.Join(p.values(p.Target, fmt.Sprint(offset)), ""), offset)
+		}
+		require.Equal(t, []string{"c/1", "m/1"}, p.receive(p.queue(p.Target, mq.QueueConfig{}), nil)) // a queue does neither
+	})
+}
+
+// A queue with a filter reads the delayed message itself, and the repeated messages are counted.
+func TestDeliveryInAnotherOrderWithFilter(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		cfg := mq.QueueConfig{Filter: mq.Filter{Subjects: []string{"wanted"}}}
+		q := p.queue(p.Source, cfg)
+		p.post(q, 20*time.Second, "unwanted")
+		p.copy()
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Value: []byte("b"), Subject: "wanted"}))
+		require.Len(t, p.receive(q, nil), 1)
+		<-time.After(20 * time.Second)
+		require.Len(t, p.copy().Left, 1)
+		p.fails(Verify, `(queues, count 1): what queue "mail" knows of messages that it reads again`)
+		require.Equal(t, []string{"b/1"}, p.receive(p.queue(p.Target, cfg), nil))
+	})
+}
+
+// The source moves a waiting message to another offset when most of its log has left.
+func TestMovedMessageIsHandedOverOnce(t *testing.T) {
+	one := mq.Config{Properties: map[string]string{"share.coordinator.state.topic.num.partitions": "1"}}
+	withPair(t, one, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, time.Hour, "twin")
+		require.Equal(t, 1, p.copy().Delayed)
+		p.post(q, 2*time.Hour, "twin")
+		for _, n := range []int{10_100, 1} {
+			p.post(q, time.Millisecond, make([]string, n)...)
+			<-time.After(2 * time.Second)
+		}
+		require.True(t, p.waiting(p.Source)[0].Moved)
+		require.Equal(t, 1, p.copy().Delayed)
+		require.Zero(t, p.copy().Delayed)
+		require.Equal(t, 2, p.verified().Delayed)
+	})
+}
+
+func TestDelayedMessagesAfterStartingOver(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, 10*time.Second, "dropped")
+		p.post(q, time.Minute, "kept")
+		require.Equal(t, 2, p.copy().Delayed)
+		for _, state := range []vfs.FS{p.FS, vfs.NewMem()} {
+			require.NoError(t, p.Target.DeleteTopics(t.Context(), "t"))
+			<-time.After(11 * time.Second)
+			if p.FS == state {
+				p.fails(Verify, "delayed messages that the target lacks: 1")
+			}
+			p.FS = state
+			require.Equal(t, Summary{Topics: 1, Partitions: 1, Records: 1}, p.copy())
+			require.Equal(t, 1, p.verified().Delayed)
+		}
+		<-time.After(time.Minute)
+		require.Zero(t, p.copy().Records)
+		require.Equal(t, []string{"dropped", "kept"}, p.values(p.Target, ""))
+	})
+}
+
+// The copier follows, and loses power at every kind of step, while delayed messages fall due in both clusters. Some
+// are equal to one another and to plain records.
+func TestDelayedMessagesThroughCrashes(t *testing.T) {
+	for seed := range uint64(*seeds) {
+		withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+			p.create(p.Source, 2, nil)
+			q, rng := p.queue(p.Source, mq.QueueConfig{}), rand.New(rand.NewPCG(seed, 1))
+			var sent []string
+			var writer sync.WaitGroup
+			var stop atomic.Bool
+			writer.Go(func() {
+				for rng := rand.New(rand.NewPCG(seed, 2)); !stop.Load(); <-time.After(time.Duration(rng.IntN(3)) * 250 * time.Millisecond) {
+					value := []string{"same", fmt.Sprint(len(sent))}[rng.IntN(2)]
+					p.post(q, time.Duration(rng.IntN(2)*rng.IntN(100))*250*time.Millisecond, value)
+					sent = append(sent, value)
+				}
+			})
+			handed := 0
+			for range 25 {
+				disk, cfg, power := p.FS.(*vfs.Mem), p.Config, rng.Int32N(80)
+				var ops atomic.Int32
+				cfg.Follow = rng.IntN(4) > 0
+				cfg.FS = vfs.Inject(disk, func(op vfs.Op) error {
+					if op.Changes() && ops.Add(1) > power {
+						return errors.New("no power")
+					}
+					return nil
+				})
+				sum, err := Copy(t.Context(), cfg)
+				if handed += sum.Delayed; err != nil {
+					require.ErrorContains(t, err, "no power", "seed %d", seed)
+				}
+				p.FS = disk.CrashClone(rng)
+				<-time.After(time.Duration(rng.IntN(4)) * time.Second)
+			}
+			stop.Store(true)
+			writer.Wait()
+			t.Log("seed", seed)
+			require.Empty(t, p.copy().Left)
+			p.verified()
+			<-time.After(30 * time.Second)
+			require.Equal(t, slices.Sorted(slices.Values(sent)), slices.Sorted(slices.Values(p.values(p.Target, ""))))
+			require.Greater(t, handed, 10)
+			p.verified()
+		})
+	}
+}
+
+// The target delivers a message between the plan and the write of a record.
+func TestDeliveryAmidWrites(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, 20*time.Second, "m")
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		p.Follow = true
+		var writer sync.WaitGroup
+		writer.Go(func() {
+			for range 100 {
+				p.post(q, 0, "x")
+				<-time.After(250 * time.Millisecond)
+			}
+		})
+		sum, err := Copy(ctx, p.Config)
+		writer.Wait()
+		require.NoError(t, err)
+		require.Equal(t, Summary{Topics: 1, Partitions: 1, Records: 100, Delayed: 1}, sum)
+		require.ElementsMatch(t, p.values(p.Source, ""), p.values(p.Target, ""))
+		p.verified()
+	})
+}
+
+// While a message waits, the target's partition may have one record that is no copy, and no more.
+func TestOtherRecordsBesideDeliveries(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, 20*time.Second, "removed")
+		p.post(q, time.Hour, "later")
+		p.copy()
+		<-time.After(21 * time.Second)
+		_, err := p.Target.DeleteRecords(t.Context(), "t", map[int32]int64{0: 1})
+		require.NoError(t, err)
+		require.Zero(t, p.copy().Records)
+		p.send(p.Target, numbered(0, 0, 1)...)
+		require.Equal(t, 1, p.verified().Delayed)
+		p.fails(Copy, "the record at offset 1 of the target is neither a copy nor a delayed message")
+	})
+}
+
+// The header that names a message's origin makes one message too large for its topic.
+func TestRefusedDelayedMessageIsCounted(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.create(p.Source, 1, map[string]string{"max.message.bytes": "1000"})
+		q := p.queue(p.Source, mq.QueueConfig{})
+		p.post(q, time.Minute, "small", strings.Repeat("x", 830), "small")
+		sum := p.copy()
+		require.Equal(t, []Left{{Delayed, "delayed messages for topic t", "the target refuses them: INVALID_RECORD", 1}}, sum.Left)
+		require.Equal(t, 2, sum.Delayed)
+		p.fails(Verify, "(delayed, count 1)")
+		<-time.After(time.Minute)
+		require.EqualValues(t, 1, p.copy().Records)
+		p.verified()
+	})
+}
+
+func TestEqualMessagesAreAligned(t *testing.T) {
+	var l ledger
+	l.put(handover{ID: "first", Due: 1, Sure: true, Source: undelivered, Target: 5})
+	l.put(handover{ID: "second", Due: 2, Source: undelivered, Target: undelivered})
+	l.align(map[string]*mq.DelayedMessage{"first": {}})
+	require.EqualValues(t, undelivered, l.byID["first"].Target)
+	require.Equal(t, &handover{ID: "second", Due: 2, Sure: true, Source: undelivered, Target: 5}, l.of(mq.TopicPartition{}).target.at[5])
+}

@@ -1,0 +1,63 @@
+package transfer
+
+import (
+	"cmp"
+	"fmt"
+	"maps"
+	"slices"
+)
+
+// Kind is a kind of data that a copy may leave behind.
+type Kind string
+
+// The kinds, as --accept names them.
+const (
+	Delayed  Kind = "delayed"
+	Queues   Kind = "queues"
+	Records  Kind = "records"
+	Settings Kind = "settings"
+)
+
+// Kinds lists every Kind.
+var Kinds = []Kind{Delayed, Queues, Records, Settings}
+
+// Left is data of the source that the target lacks.
+type Left struct {
+	Kind Kind
+	// What names the data, and Why says why it was left behind.
+	What, Why string
+	// Count is the number of messages or settings; 0 if it cannot be known.
+	Count int64
+}
+
+// String returns a line for people.
+func (l Left) String() string {
+	count := "unknown"
+	if l.Count > 0 {
+		count = fmt.Sprint(l.Count)
+	}
+	return fmt.Sprintf("left behind (%s, count %s): %s: %s", l.Kind, count, l.What, l.Why)
+}
+
+// leftovers counts what is left behind. Its keys have no Count.
+type leftovers map[Left]int64
+
+func (l leftovers) add(kind Kind, count int64, what, why string) {
+	l[Left{Kind: kind, What: what, Why: why}] += count
+}
+
+// forget drops a kind, which is about to be counted anew.
+func (l leftovers) forget(kind Kind) {
+	maps.DeleteFunc(l, func(key Left, _ int64) bool { return key.Kind == kind })
+}
+
+func (l leftovers) list() (all []Left) {
+	for key, count := range l {
+		key.Count = count
+		all = append(all, key)
+	}
+	slices.SortFunc(all, func(a, b Left) int {
+		return cmp.Or(cmp.Compare(a.Kind, b.Kind), cmp.Compare(a.What, b.What), cmp.Compare(a.Why, b.Why))
+	})
+	return all
+}

@@ -1,0 +1,109 @@
+package transfer
+
+import (
+	"cmp"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// unfinishedMax bounds mq.ShareState.Unfinished.
+const unfinishedMax = 20_000
+
+// selectingKeys are the settings by which a queue judges a record when it first reads it.
+var selectingKeys = []string{"queue.filter", "queue.order.by.key", "queue.duplicate.window.ms"}
+
+// finished counts the offsets that a queue has left behind it.
+func finished(s mq.ShareState) int64 {
+	if !s.Detailed {
+		return s.Start
+	}
+	return s.Next - int64(len(s.Unfinished))
+}
+
+// sameState compares two states as far as both are known.
+func sameState(a, b mq.ShareState) bool {
+	return a.Start == b.Start && (!a.Detailed || !b.Detailed || a.Next == b.Next && a.Recall == b.Recall && slices.Equal(a.Unfinished, b.Unfinished))
+}
+
+// translateState returns a queue's state in the target's offsets.
+func (c *copier) translateState(q *queue, p *partition, s mq.ShareState) mq.ShareState {
+	if !s.Detailed {
+		start := c.placeOf(p, s.Start)
+		if start < p.end {
+			c.left.add(Queues, p.end-start, fmt.Sprintf("what queue %q knows of the messages from its first unfinished one on", q.name),
+				"the source tells only that offset, so finished messages may come again")
+		}
+		return mq.ShareState{Start: start}
+	}
+	page := c.journal.ledger.of(p.TopicPartition)
+	out := mq.ShareState{Detailed: true}
+	for _, r := range s.Unfinished {
+		at, ok := p.toTarget(r.Offset)
+		if h := page.source.at[r.Offset]; h != nil {
+			at, ok = h.Target, h.Target != undelivered
+		}
+		if r.Offset = at; ok {
+			out.Unfinished = append(out.Unfinished, r)
+		}
+	}
+	next, unread := readUpTo(p, page, s.Next)
+	selects := slices.ContainsFunc(selectingKeys, func(key string) bool { return !off(q.settings[key].Value) })
+	if len(unread) > 0 && (selects || q.settings == nil || len(unread)+len(out.Unfinished) > unfinishedMax) {
+		// An unfinished record is delivered without being judged, so the queue has to read these records itself.
+		out.Unfinished = slices.DeleteFunc(out.Unfinished, func(r mq.ShareRecord) bool { return r.Offset > unread[0] })
+		if again := next - unread[0] - int64(len(unread)); again > 0 {
+			c.left.add(Queues, again, fmt.Sprintf("what queue %q knows of messages that it reads again", q.name),
+				"the target has delivered a delayed message in another order than the source")
+		}
+		next, unread = unread[0], nil
+	}
+	for _, offset := range unread {
+		out.Unfinished = append(out.Unfinished, mq.ShareRecord{Offset: offset})
+	}
+	slices.SortFunc(out.Unfinished, func(a, b mq.ShareRecord) int { return cmp.Compare(a.Offset, b.Offset) })
+	out.Start, out.Next, out.Recall = next, next, next
+	if len(out.Unfinished) > 0 {
+		out.Start = out.Unfinished[0].Offset
+	}
+	if s.Recall < s.Next {
+		out.Recall = min(c.placeOf(p, s.Recall), next)
+	}
+	return out
+}
+
+// readUpTo takes a reader that has read the source up to an offset. It returns the target's offset after the last of
+// those records, and the offsets below that of records that it has not read, ascending. There are such only where the
+// target has delivered a delayed message in another place than the source.
+func readUpTo(p *partition, page *page, source int64) (next int64, unread []int64) {
+	first, _ := p.toTarget(source)
+	next = first
+	read := func(h *handover) bool { return h.Source != undelivered && h.Source < source }
+	for offset, h := range page.target.at {
+		if read(h) {
+			next = max(next, offset+1)
+		} else if offset < first {
+			unread = append(unread, offset)
+		}
+	}
+	for offset := first; offset < next; offset++ {
+		if h := page.target.at[offset]; h == nil || !read(h) {
+			unread = append(unread, offset)
+		}
+	}
+	slices.Sort(unread)
+	for len(unread) > 0 && unread[len(unread)-1] == next-1 {
+		next, unread = next-1, unread[:len(unread)-1]
+	}
+	return next, unread
+}
+
+// placeOf returns where a reader goes on in the target that has read the source up to an offset, so that it misses nothing.
+func (c *copier) placeOf(p *partition, source int64) int64 {
+	next, unread := readUpTo(p, c.journal.ledger.of(p.TopicPartition), source)
+	if len(unread) > 0 {
+		return unread[0]
+	}
+	return next
+}

@@ -1,0 +1,234 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+type (
+	shareStates  = map[mq.TopicPartition]mq.ShareState
+	configByName = map[string]mq.ConfigEntry
+)
+
+// queue is a share group of the source.
+type queue struct {
+	name     string
+	states   shareStates
+	settings configByName // nil if they may not be read
+}
+
+// vitalQueueSettings decide which messages a queue gives up. The target gets them also where the source has them from
+// its brokers.
+var vitalQueueSettings = []string{"share.delivery.count.limit"}
+
+// letterKeys are the settings that name a queue's topic of dead letters.
+var letterKeys = []string{"queue.dead.letters", "errors.deadletterqueue.topic.name"}
+
+func ownOfGroup(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
+
+// off says whether the value of a setting of ours asks for nothing that Apache Kafka lacks.
+func off(value string) bool { return value == "" || value == "0" || sameValue(value, "false") }
+
+func describeGroup(ctx context.Context, cluster *mq.Client, group string) (configByName, error) {
+	entries, err := cluster.DescribeGroupConfigs(ctx, group)
+	if err != nil {
+		return nil, err
+	}
+	all := configByName{}
+	for _, e := range entries {
+		all[e.Name] = e
+	}
+	return all, nil
+}
+
+// leaveQueue notes a part of a queue as left behind if a cluster has refused it, and returns any other error.
+func (c *copier) leaveQueue(q *queue, count int, part, side string, err error) error {
+	why := refusal(err)
+	switch {
+	case err == nil:
+		return nil
+	case errors.Is(err, mq.ErrVersion), errors.Is(err, mq.ErrUnsupportedVersion), errors.Is(err, mq.ErrInvalidRequest):
+		why = errors.New("it has no share groups")
+	case why == nil:
+		return fmt.Errorf("queue %q: %s: %w", q.name, side, err)
+	}
+	c.left.add(Queues, int64(count), fmt.Sprintf("%s of queue %q", part, q.name), fmt.Sprintf("%s: %v", side, why))
+	return nil
+}
+
+const (
+	partStates   = "partitions with progress"
+	partSettings = "settings"
+)
+
+// readQueue reads a share group of the source; nil if it reads only topics that are not chosen.
+func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err error) {
+	c.begin("asking the source for the state of queue %q", name)
+	q = &queue{name: name}
+	q.states, err = c.Source.ShareStates(ctx, name)
+	if err := c.leaveQueue(q, 0, partStates, "source", err); err != nil {
+		return nil, err
+	}
+	begun := len(q.states) > 0
+	if maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) }); begun && len(q.states) == 0 {
+		return nil, nil
+	}
+	q.settings, err = describeGroup(ctx, c.Source, name)
+	return q, c.leaveQueue(q, 0, partSettings, "source", err)
+}
+
+// countLetters notes the dead letters of a queue whose topic is not chosen.
+func (c *copier) countLetters(ctx context.Context, q *queue) error {
+	for _, key := range letterKeys {
+		name := q.settings[key].Value
+		if name == "" {
+			continue
+		}
+		if c.Topics(name) {
+			return nil
+		}
+		all, err := c.Source.Topics(ctx)
+		i := slices.IndexFunc(all, func(t mq.TopicInfo) bool { return t.Name == name })
+		if err != nil || i < 0 {
+			return c.leaveQueue(q, 0, "dead letters", "source", err)
+		}
+		available, err := extents(ctx, c.Source, all[i])
+		for _, has := range available {
+			if has.to > has.from {
+				c.left.add(Queues, has.to-has.from, fmt.Sprintf("dead letters of queue %q", q.name), "their topic "+name+" is not chosen")
+			}
+		}
+		return c.leaveQueue(q, 0, "dead letters", "source", err)
+	}
+	return nil
+}
+
+// settingChanges returns what makes a queue's settings in the target those of the source.
+func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.ConfigChange, _ error) {
+	if q.settings == nil {
+		return nil, nil
+	}
+	has, err := describeGroup(ctx, c.Target, q.name)
+	for _, name := range slices.Sorted(maps.Keys(q.settings)) {
+		e := q.settings[name]
+		switch there, known := has[name]; {
+		case known && e.Value == there.Value:
+		case known && (ownOfGroup(e) || slices.Contains(vitalQueueSettings, name)):
+			changes = append(changes, mq.ConfigChange{Name: name, Value: e.Value})
+		case ownOfGroup(there):
+			changes = append(changes, mq.ConfigChange{Name: name, Delete: true})
+		case err != nil && ownOfGroup(e):
+			if err := c.leaveQueue(q, 1, partSettings, "target", err); err != nil {
+				return nil, err
+			}
+		case ownOfGroup(e) && !off(e.Value):
+			c.left.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", name, q.name), "the target does not know it")
+		}
+	}
+	return changes, nil
+}
+
+// stateChanges returns a queue's states in the target where they differ from those that it should have.
+func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareStates, equal int, _ error) {
+	want = shareStates{}
+	for tp, s := range q.states {
+		if p := c.journal.partitions[tp]; p != nil && p.resumed {
+			want[tp] = c.translateState(q, p, s)
+		}
+	}
+	if len(want) == 0 {
+		return nil, nil, 0, nil
+	}
+	has, err := c.Target.ShareStates(ctx, q.name)
+	if err != nil {
+		return nil, nil, 0, c.leaveQueue(q, len(want), partStates, "target", err)
+	}
+	for tp, s := range want {
+		if there, ok := has[tp]; ok && sameState(s, there) {
+			if equal++; !there.Detailed {
+				c.leaveDetails(q, s)
+			}
+			delete(want, tp)
+		}
+	}
+	return want, has, equal, nil
+}
+
+// leaveDetails counts what a target loses that takes only the start offset.
+func (c *copier) leaveDetails(q *queue, s mq.ShareState) {
+	const why = "the target takes only the offset of the first unfinished message"
+	if n := finished(s) - s.Start; n > 0 {
+		c.left.add(Queues, n, fmt.Sprintf("finished messages of queue %q, which come again", q.name), why)
+	}
+	for _, r := range s.Unfinished {
+		if r.Deliveries > 0 || r.GivenUp != 0 {
+			c.left.add(Queues, 1, fmt.Sprintf("delivery counts and waits of queue %q", q.name), why)
+		}
+	}
+}
+
+// copyQueue gives a queue its progress and settings in the target, unless it has been used there.
+func (c *copier) copyQueue(ctx context.Context, q *queue) error {
+	c.begin("setting the state of queue %q in the target", q.name)
+	want, has, equal, err := c.stateChanges(ctx, q)
+	if err != nil {
+		return err
+	}
+	c.sum.Queues += equal
+	used := false
+	for tp, s := range want {
+		if there, ok := has[tp]; ok && finished(there) > finished(s) && finished(there) != c.queued[position{q.name, tp}] && (there.Detailed == s.Detailed || there.Start > s.Start) {
+			c.left.add(Queues, 1, fmt.Sprintf("%s of queue %q", partStates, q.name), "it is further in the target, and is not moved back")
+			delete(want, tp)
+			used = true
+		}
+	}
+	detailed, err := c.Target.SetShareStates(ctx, q.name, want)
+	if err != nil {
+		return c.leaveQueue(q, len(want), partStates, "target", err)
+	}
+	for tp, s := range want {
+		if c.queued[position{q.name, tp}] = finished(s); !detailed {
+			c.queued[position{q.name, tp}] = s.Start
+			c.leaveDetails(q, s)
+		}
+	}
+	c.sum.Queues += len(want)
+	changes, err := c.settingChanges(ctx, q)
+	if used && len(changes) > 0 {
+		c.left.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
+	} else if len(changes) > 0 && c.Target.AlterGroupConfigs(ctx, q.name, changes...) != nil { // together, as some bound others
+		for _, change := range changes {
+			err = errors.Join(err, c.leaveQueue(q, 1, "setting "+change.Name, "target", c.Target.AlterGroupConfigs(ctx, q.name, change)))
+		}
+	}
+	return errors.Join(err, c.countLetters(ctx, q))
+}
+
+// verifyQueue notes a queue's differences as left behind.
+func (c *copier) verifyQueue(ctx context.Context, q *queue) error {
+	c.begin("asking the target for the state of queue %q", q.name)
+	want, has, equal, err := c.stateChanges(ctx, q)
+	if err != nil {
+		return err
+	}
+	c.sum.Queues += equal
+	for tp, s := range want {
+		why := "the target has none"
+		if there, ok := has[tp]; ok {
+			why = fmt.Sprintf("it should be at offset %d with %d unfinished, and is at %d with %d, or their counts differ",
+				s.Start, len(s.Unfinished), there.Start, len(there.Unfinished))
+		}
+		c.left.add(Queues, 1, fmt.Sprintf("the progress of queue %q in %s", q.name, tp), why)
+	}
+	changes, err := c.settingChanges(ctx, q)
+	for _, change := range changes {
+		c.left.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", change.Name, q.name), "the target has another value")
+	}
+	return errors.Join(err, c.countLetters(ctx, q))
+}

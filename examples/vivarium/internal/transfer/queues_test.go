@@ -1,0 +1,132 @@
+package transfer
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// receive runs a handler, or accepts everything, for three seconds, and returns the deliveries as "value/count", sorted.
+func (p *pair) receive(q *mq.Queue, handle func(*mq.Message) error) (got []string) {
+	ctx, cancel := context.WithTimeout(p.t.Context(), 3*time.Second)
+	defer cancel()
+	var mu sync.Mutex
+	require.NoError(p.t, q.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+		mu.Lock()
+		defer mu.Unlock()
+		if got = append(got, fmt.Sprintf("%s/%d", m.Value, m.Deliveries)); handle == nil {
+			return nil
+		}
+		return handle(m)
+	}))
+	slices.Sort(got)
+	return got
+}
+
+func TestQueueGoesOnInTheTarget(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		cfg := mq.QueueConfig{DeadLetters: "t.dead", Priorities: 2, OrderByKey: true, DuplicateWindow: time.Hour, DeliveriesMax: 3}
+		q := p.queue(p.Source, cfg)
+		p.post(q, 0, "gap", "gap")
+		_, err := p.Source.DeleteRecords(t.Context(), "t", map[int32]int64{0: 2})
+		require.NoError(t, err)
+		message := func(value, key string) *mq.Message {
+			return &mq.Message{Value: []byte(value), Key: []byte(key), ID: value}
+		}
+		require.NoError(t, q.Send(t.Context(), message("retried", "k"), message("done", "d"), message("blocked", "k"), message("redriven", "r"),
+			&mq.Message{Value: []byte("urgent"), Priority: 1}))
+		verdicts := func(m *mq.Message) error {
+			return map[string]error{
+				"retried": mq.RetryAfter(time.Minute, errors.New("later")), "redriven": mq.Reject(errors.New("no")), "dead": mq.Reject(errors.New("no")),
+			}[string(m.Value)]
+		}
+		require.Equal(t, []string{"done/1", "redriven/1", "retried/1", "urgent/1"}, p.receive(q, verdicts))
+		n, err := q.Redrive(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+		require.Equal(t, []string{"redriven/1"}, p.receive(q, nil))
+		p.post(q, 0, "dead")
+		p.copy()
+		p.receive(q, verdicts)
+		p.fails(Verify, `(queues, count 1): the progress of queue "mail" in t/0`)
+		require.NoError(t, q.Send(t.Context(), message("new", "n"), message("done", "d"), &mq.Message{Value: []byte("urgent too"), Priority: 1}))
+
+		sum := p.copy()
+		require.Empty(t, sum.Left)
+		require.Equal(t, 2, sum.Queues)
+		require.Equal(t, 2, p.verified().Queues)
+		settings := func(c *mq.Client) []mq.ConfigEntry {
+			entries, err := c.DescribeGroupConfigs(t.Context(), "mail")
+			require.NoError(t, err)
+			return slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { return !ownOfGroup(e) })
+		}
+		require.Equal(t, settings(p.Source), settings(p.Target))
+		require.NoError(t, p.Target.AlterGroupConfigs(t.Context(), "mail", mq.ConfigChange{Name: "queue.order.by.key", Delete: true}))
+		p.fails(Verify, `setting queue.order.by.key of queue "mail": the target has another value`)
+		p.copy()
+
+		q = p.queue(p.Target, cfg)
+		require.Equal(t, []string{"new/1", "urgent too/1"}, p.receive(q, nil))
+		<-time.After(time.Minute)
+		require.Equal(t, []string{"blocked/1", "retried/2"}, p.receive(q, nil))
+		n, err = q.Redrive(t.Context())
+		require.NoError(t, err)
+		require.Equal(t, 1, n)
+		require.Equal(t, []string{"dead/1"}, p.receive(q, nil))
+
+		p.Topics = func(name string) bool { return name == "t.priority1" }
+		require.Contains(t, fmt.Sprint(p.copy().Left), "it is further in the target, and is not moved back")
+		require.Empty(t, p.receive(q, nil))
+	})
+}
+
+func TestWhatAQueueLeavesBehind(t *testing.T) {
+	narrow := mq.Config{Properties: map[string]string{"group.share.max.delivery.count.limit": "5"}}
+	withPair(t, mq.Config{}, narrow, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{DeadLetters: "t.dead", DeliveriesMax: 9})
+		p.post(q, 0, "a", "b")
+		p.receive(q, func(*mq.Message) error { return mq.Reject(errors.New("no")) })
+		p.Topics = func(name string) bool { return name == "t" }
+		require.Equal(t, []Left{
+			{Queues, `dead letters of queue "mail"`, "their topic t.dead is not chosen", 2},
+			{Queues, `setting share.delivery.count.limit of queue "mail"`, "target: INVALID_CONFIG", 1},
+		}, p.copy().Left)
+		p.Accept = []Kind{Delayed, Records, Settings}
+		p.fails(Verify, "--accept queues allows that")
+		p.Accept = []Kind{Queues}
+		require.Len(t, p.verified().Left, 2)
+	})
+}
+
+// The source's client is refused one other topic, and the queue's settings.
+func TestWhatMayNotBeRead(t *testing.T) {
+	open := mq.Config{Authorizer: &mq.AuthorizerConfig{AllowEveryoneIfNoACLFound: true}}
+	withPair(t, open, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{OrderByKey: true})
+		p.post(q, 0, "a")
+		p.post(q, time.Hour, "later")
+		p.receive(q, nil)
+		require.NoError(t, p.Source.CreateACLs(t.Context(),
+			mq.ACL{Principal: "User:other", Operation: mq.ACLRead, Resource: mq.ACLTopic, Name: "secret"},
+			mq.ACL{Principal: "User:*", Operation: mq.ACLDescribe, Resource: mq.ACLGroup, Name: "mail"}))
+		<-time.After(time.Second)
+		want := []Left{
+			{Delayed, "the source's delayed messages", "reading __delayed_messages takes Read on every topic", 0},
+			{Queues, `settings of queue "mail"`, "source: GROUP_AUTHORIZATION_FAILED", 0},
+		}
+		require.Equal(t, want, p.copy().Left)
+		p.fails(Verify, "left behind (delayed, count unknown)")
+
+		require.NoError(t, p.Source.CreateACLs(t.Context(), mq.ACL{Principal: "User:*", Operation: mq.ACLAll, Permission: mq.ACLDeny, Resource: mq.ACLTopic, Name: delayTopic}))
+		<-time.After(time.Second)
+		require.Equal(t, want, p.copy().Left, "a topic that is hidden is not taken for one that is missing")
+	})
+}

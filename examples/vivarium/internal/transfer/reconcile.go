@@ -1,0 +1,105 @@
+package transfer
+
+import (
+	"cmp"
+	"context"
+	"fmt"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// noteDeliveries reconciles the partitions for which the target has not been seen to deliver certain handovers.
+func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) error {
+	var partitions []*partition
+	seen := map[mq.TopicPartition]bool{}
+	for _, h := range c.journal.ledger.byID {
+		if tp := h.partition(); h.Target == undelivered && !seen[tp] && c.prepared(h.Topic) && test(h) {
+			seen[tp], partitions = true, append(partitions, c.journal.partitions[tp])
+		}
+	}
+	return c.reconcileAll(ctx, partitions)
+}
+
+// reconcileAll reconciles partitions of which every planned record has been acknowledged, and writes the journal.
+func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err error) {
+	var entries []entry
+	held := map[string][]span{}
+	for _, p := range partitions {
+		t := c.topics[p.Topic]
+		if held[t.Name] == nil {
+			if held[t.Name], err = extents(ctx, c.Target, t.TopicInfo); err != nil {
+				return inTarget(err)
+			}
+		}
+		has, from, sourceEnd := held[t.Name][p.Partition], p.sure, p.sourceEnd()
+		if has.to == p.sure && p.sure == p.end {
+			continue
+		}
+		var available span
+		if p.sure < p.end {
+			all, err := extents(ctx, c.Source, t.TopicInfo)
+			if err != nil {
+				return inSource(err)
+			}
+			available = all[p.Partition]
+		}
+		if err := c.reconcile(ctx, p, available, has); err != nil {
+			return fmt.Errorf("topic %s: %w: %s", t.Name, err, startOver)
+		}
+		if p.sourceEnd() != sourceEnd {
+			return fmt.Errorf("%s: the target lacks records that it has acknowledged", p)
+		}
+		entries = append(entries, p.since(from))
+	}
+	if len(entries) == 0 {
+		return nil
+	}
+	return c.journal.write(entries)
+}
+
+// reconcile reads the target's partition from p.sure on, where the planned records and the target's deliveries of
+// delayed messages may lie in any mixture, and corrects the map. Planned records that have not arrived leave it.
+func (c *copier) reconcile(ctx context.Context, p *partition, available, has span) error {
+	ledger := &c.journal.ledger
+	var planned []int64 // offsets of the source
+	for _, r := range p.runs[p.find(p.sure):] {
+		for i := max(p.sure-r.target, 0); i < r.count; i++ {
+			planned = append(planned, r.source+i)
+		}
+	}
+	var originals span
+	if len(planned) > 0 {
+		originals = span{max(planned[0], available.from), min(p.sourceEnd(), available.to)}
+	}
+	p.cut(min(p.sure, has.to))
+	source, target := c.newCursor(c.Source, p, originals), c.newCursor(c.Target, p, span{max(p.end, has.from), has.to})
+	defer source.close()
+	defer target.close()
+	for p.end < has.to {
+		copied := target.at(ctx, p.end)
+		var original *mq.Record
+		if len(planned) > 0 {
+			original = source.at(ctx, planned[0])
+		}
+		if err := cmp.Or(source.err, target.err); err != nil {
+			return err
+		}
+		comparable := copied != nil && original != nil // else a side has removed the record
+		equal := comparable && difference(original, copied) == ""
+		switch {
+		case ledger.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && ledger.targetDelivered(copied):
+			p.skip(1)
+		case equal, !comparable && len(planned) > 0:
+			p.add(planned[0], 1)
+			planned = planned[1:]
+		case copied == nil && ledger.targetRemoved(p.TopicPartition, p.end):
+			p.skip(1)
+		case c.readOnly: // applications may have begun to write to the target
+			p.skip(1)
+		default:
+			return fmt.Errorf("partition %d: the record at offset %d of the target is neither a copy nor a delayed message that was copied", p.Partition, p.end)
+		}
+	}
+	p.sure = p.end
+	return nil
+}

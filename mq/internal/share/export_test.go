@@ -1,0 +1,21 @@
+package share
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func FuzzParseState(f *testing.F) {
+	f.Add((&State{Next: 9, Recall: 2, Runs: []Run{{First: 3, Last: 4, Count: 1, Due: 7, Key: 5}, {First: 6, Last: 6, Fate: Rejected, Due: 8}}}).Encode())
+	f.Fuzz(func(t *testing.T, b []byte) {
+		s, err := ParseState(b)
+		if err != nil {
+			return
+		}
+		again, err := ParseState(s.Encode())
+		require.NoError(t, err)
+		require.Equal(t, s, again)
+		require.LessOrEqual(t, s.Pending(), int64(PendingMax))
+	})
+}
