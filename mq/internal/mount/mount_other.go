@@ -1,0 +1,6 @@
+//go:build !linux
+
+package mount
+
+// ID is empty: the system does not tell.
+func ID(string) string { return "" }
