@@ -105,6 +105,9 @@ type BrokerStats struct {
 	ISRShrinks, ISRExpands, UncleanElections int64
 	// SessionsExpired counts the broker's ZooKeeper sessions that have ended.
 	SessionsExpired int64
+	// RecordsSetAside counts records that may have been acknowledged, and that this broker moved from its logs to files
+	// because their leaders lacked them.
+	RecordsSetAside int64
 	Compaction      CompactionStats
 }
 
@@ -153,7 +156,7 @@ func (b *Broker) Stats() BrokerStats {
 		Leaders: s.Leaders, UnderReplicated: s.UnderReplicated, UnderMinInsync: s.UnderMinInsync,
 		OfflineReplicas: s.OfflineReplicas, OfflinePartitions: s.OfflinePartitions,
 		ISRShrinks: s.ISRShrinks, ISRExpands: s.ISRExpands, UncleanElections: s.UncleanElections,
-		SessionsExpired: s.SessionsExpired, Compaction: CompactionStats(s.Compaction),
+		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
 	}
 	for name, r := range s.Requests {
 		out.Requests[name] = RequestStats(r)

@@ -86,6 +86,8 @@ func (p *fakePartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
 	return append(dst, p.f.data...), res
 }
 
+func (p *fakePartition) LogEnd() ListedOffset { return p.ListOffset(-1, OffsetLatest, true, false) }
+
 func (p *fakePartition) ListOffset(int32, int64, bool, bool) ListedOffset {
 	return ListedOffset{Code: kerr.OffsetNotAvailable, Offset: -1}
 }

@@ -121,6 +121,8 @@ type Leader interface {
 	// ListOffset finds an offset: at is a time in milliseconds, or OffsetLatest or its like. The end of those who read committed records only is
 	// the last stable offset.
 	ListOffset(currentEpoch int32, at int64, follower, committed bool) ListedOffset
+	// LogEnd returns the log's end and the epoch of its last record, also on a replica that does not lead.
+	LogEnd() ListedOffset
 	// Producers describes the producers that the leader knows, in any order.
 	Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code)
 	// EpochEnd answers OffsetForLeaderEpoch.

@@ -334,7 +334,8 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 			op.w.b = op.w.b[:at]
 			return
 		}
-		if deleted := q.logStart >= 0 && res.LogStart > q.logStart; !news && !res.Urgent && !deleted {
+		// A follower that has started again counts as complete only after its first response.
+		if first, deleted := q.logStart < 0, res.LogStart > q.logStart; !news && !res.Urgent && !first && !deleted {
 			op.note(q, false)
 			op.w.b = op.w.b[:at]
 			return

@@ -49,10 +49,8 @@ func (s *Server) listOffsets(cl *call) {
 				po.ErrorCode = int16(kerr.InvalidRequest)
 			} else if since, ok := namedOffsetVersions[rp.Timestamp]; rp.Timestamp < 0 && (!ok || cl.version < since) {
 				po.ErrorCode = int16(kerr.UnsupportedVersion)
-			} else if p, code := s.backend.Logs.Find(rt.Topic, rp.Partition); p == nil {
-				po.ErrorCode = int16(code)
 			} else {
-				r := p.ListOffset(current, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted)
+				r := s.listOffset(req, rt.Topic, rp, current)
 				if r.Code == kerr.OffsetNotAvailable && cl.version < 5 {
 					r.Code = kerr.LeaderNotAvailable // as Kafka says it to those who do not know the other, and would give up
 				}
@@ -66,4 +64,22 @@ func (s *Server) listOffsets(cl *call) {
 		resp.Topics = append(resp.Topics, out)
 	}
 	cl.reply(resp)
+}
+
+// anyReplica is the replica id with which a tool asks a broker about its own replica, whether that leads or not.
+const anyReplica = -2
+
+func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32) ListedOffset {
+	if req.ReplicaID == anyReplica && rp.Timestamp == OffsetLatest {
+		if id, _, ok := s.backend.Metadata.Image().Topic(topic); ok {
+			if p := s.backend.Logs.Replica(id, rp.Partition); p != nil {
+				return p.LogEnd()
+			}
+		}
+	}
+	p, code := s.backend.Logs.Find(topic, rp.Partition)
+	if p == nil {
+		return ListedOffset{Code: code, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+	}
+	return p.ListOffset(epoch, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted)
 }

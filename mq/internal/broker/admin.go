@@ -191,7 +191,11 @@ func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition i
 	}
 	out := outcome(session.ctrl.ask(ctx, func(c *controller.Controller, token uint64) { c.ElectLeader(token, topic, partition, how) }))
 	if out.Code == kerr.None {
-		ctx, cancel := context.WithTimeout(ctx, imageLag)
+		wait := imageLag
+		if unclean { // the elected replica, and then the best one, may each wait for the others
+			wait += 2 * a.b.cfg.duration("replica.comparison.timeout.ms")
+		}
+		ctx, cancel := context.WithTimeout(ctx, wait)
 		defer cancel()
 		_ = a.b.image.await(ctx, func(img *meta.Image) bool {
 			p := img.Partition(topic, partition)

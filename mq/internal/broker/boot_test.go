@@ -8,12 +8,15 @@ import (
 	"log/slog"
 	"os"
 	"path/filepath"
+	"strings"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/mount"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -180,5 +183,55 @@ func TestRelaxedTopicsInMemory(t *testing.T) {
 		require.NoError(t, c.Restart(ctx, 1))
 		synctest.Wait()
 		require.Equal(t, int32(-1), c.Leader("t", 0))
+	})
+}
+
+// The page cache ends with the mount of its file system. Earlier releases do not note the mount, which is no reason to wait.
+func TestRelaxedTopicsWaitAfterAnotherMount(t *testing.T) {
+	inRelaxed(t, 1, func(ctx context.Context, t *testing.T, d *relaxed) {
+		name := filepath.Join(d.cfg.DataDir, hostName(1), mountFile)
+		require.NoError(t, os.RemoveAll(name))
+		d.run(ctx, t, func(c *Cluster, r *rawClient) { d.whole(ctx, t, c, r) })
+		noted, _ := os.ReadFile(name)
+		require.Equal(t, mount.ID(d.cfg.DataDir), string(noted))
+		require.NoError(t, os.WriteFile(name, []byte("another mount"), 0o600))
+		d.run(ctx, t, func(c *Cluster, _ *rawClient) {
+			synctest.Wait()
+			require.Equal(t, int32(-1), c.Leader("t", 0))
+		})
+		require.Contains(t, d.log.String(), "a partition is offline")
+	})
+}
+
+// A disk that takes no writes takes no note of that either. The partition's state keeps it.
+func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		var gone atomic.Bool
+		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+			if gone.Load() && strings.Contains(op.Name, hostName(1)) {
+				return errors.New("the volume is gone")
+			}
+			return nil
+		})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "data", FS: disk})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		r.create("t", 1, 1, map[string]string{"flush.messages": "1000"})
+		r.mustProduce("t", 0, -1, records(nil, "a"))
+		gone.Store(true)
+		refused, err := r.produce(1, "t", 0, -1, records(nil, "b"))
+		require.NoError(t, err)
+		require.NotZero(t, refused.ErrorCode)
+		eventually(t, ctx, "the replica is suspect", func() bool { return len(c.Broker(1).image.Load().Partition("t", 0).State.Suspect) == 1 })
+		_ = c.Kill(1) // which reports the disk
+		gone.Store(false)
+		require.NoError(t, c.Restart(ctx, 1))
+		synctest.Wait()
+		require.Equal(t, int32(-1), c.Leader("t", 0))
+		r.close()
+		clear(r.conns)
+		eventually(t, ctx, "the replica is back", func() bool { return len(c.Broker(1).image.Load().Partition("t", 0).State.Offline) == 0 })
+		r.electUnclean("t", 0)
+		require.Equal(t, int32(1), c.Leader("t", 0))
 	})
 }

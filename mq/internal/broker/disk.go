@@ -18,8 +18,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/descriptors"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/mount"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -32,6 +34,7 @@ const (
 	identityFile = "broker.json"
 	cleanFile    = "clean"   // there while nothing runs, after a graceful end
 	bootFile     = "boot"    // the machine's run in which partitions are written; see brokerDisk.survived
+	mountFile    = "mount"   // likewise, the mount of the file system
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
 	probeFile    = "probe"   // written to find out whether the directory works
@@ -43,7 +46,9 @@ const (
 const (
 	// identityBytesMax bounds the identity file when it is read, bootBytesMax the name of a boot.
 	identityBytesMax = 64 << 10
-	bootBytesMax     = 256
+	bootBytesMax     = 1 << 10
+
+	setAsideBytesKey = "log.set.aside.bytes"
 )
 
 // identity is whose data directory this is. It is written once; the cluster's id follows when it is known.
@@ -63,9 +68,12 @@ type brokerDisk struct {
 	id    identity
 	// clean says that the broker ended gracefully last time.
 	clean bool
-	// survived says that the machine has not gone down since the broker ran last, nor has the disk failed then: what it wrote is all
-	// there, synced or not, however the process ended.
+	// survived says that the machine has not gone down since the broker ran last, nor has the disk failed or been
+	// mounted anew: what the broker wrote is all there, synced or not, however the process ended.
 	survived bool
+	mount    string // see mount.ID
+	noted    bool   // the directory names this boot and this mount
+	aside    *aside.Store
 	flusher  *wal.Flusher
 	shared   *burst.FS   // below fs, on the system's disk
 	pack     *pack.FS    // fs, unless that is memory
@@ -173,6 +181,9 @@ func (d *brokerDisk) partitionsOf(topic layout.ID) (keys []partitionKey, err err
 
 // removeTopic deletes a topic's files, without a look at them: they may be damaged.
 func (d *brokerDisk) removeTopic(topic layout.ID) error {
+	if err := d.aside.DeleteTopic(topic); err != nil {
+		return err
+	}
 	keys, err := d.partitionsOf(topic)
 	for i := 0; i < len(keys) && err == nil; i++ {
 		err = partition.Remove(d.fs, d.partitionDir(keys[i]))
@@ -194,6 +205,10 @@ func (d *brokerDisk) prepare(cfg *Config, rng *rand.Rand) (err error) {
 	if d.reserve, err = openReserve(plain, d.name(reserveFile), cfg.Logger); err != nil {
 		return err
 	}
+	if plain == vfs.OS {
+		d.mount = mount.ID(d.dir)
+	}
+	d.aside = aside.New(plain, d.dir, cfg.number(setAsideBytesKey), cfg.duration("log.set.aside.ms")) // never from the reserve
 	d.fs = d.reserve.guard(plain)
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err
@@ -267,7 +282,10 @@ func (d *brokerDisk) load(broker int32, rng *rand.Rand) error {
 	}
 	// A note that is missing or cannot be read is that of another boot.
 	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
-	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs)
+	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
+	unnamed := errors.Is(err, fs.ErrNotExist) // by an earlier release, or where the system does not tell
+	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs) && (unnamed || err == nil && string(mounted) == d.mount)
+	d.noted = d.survived && string(mounted) == d.mount
 	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
 	if err := d.relaxed.load(d.clean); err != nil {
 		return err
@@ -296,16 +314,29 @@ func (d *brokerDisk) saveIdentity() error {
 func (d *brokerDisk) noteBoot() error {
 	boot := vfs.Boot(d.fs)
 	switch {
-	case d.survived:
+	case d.noted:
 		return nil
 	case boot == "":
 		return d.forgetBoot()
+	}
+	if err := d.noteMount(); err != nil {
+		return err
 	}
 	if err := vfs.WriteFile(d.fs, d.name(bootFile), []byte(boot)); err != nil {
 		return err
 	}
 	if d.failed.Load() {
 		return d.forgetBoot()
+	}
+	return nil
+}
+
+func (d *brokerDisk) noteMount() error {
+	if d.mount != "" {
+		return vfs.WriteFile(d.fs, d.name(mountFile), []byte(d.mount))
+	}
+	if err := d.fs.Remove(d.name(mountFile)); !errors.Is(err, fs.ErrNotExist) {
+		return err
 	}
 	return nil
 }

@@ -73,7 +73,7 @@ func (h *localReplicas) settledImage() *meta.Image {
 // aboutToLead says whether the image has this broker lead a partition, as it is registered: its replica is about to, if it does not.
 func (h *localReplicas) aboutToLead(mp *meta.Partition) bool {
 	session := h.session()
-	return session != nil && mp.Version >= 0 && mp.State.Leader == h.self && mp.State.LeaderIncarnation == session.incarnation()
+	return session != nil && mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == "" && mp.State.LeaderIncarnation == session.incarnation()
 }
 
 // leadWait is how long a request waits for a replica that is about to lead. Without it the first request after an election or a
@@ -100,12 +100,4 @@ func (h *localReplicas) awaitLeading(key partitionKey) *localReplica {
 			return p
 		}
 	}
-}
-
-// progressed wakes the requests that wait for a replica to lead.
-func (h *localReplicas) progressed() {
-	h.mu.Lock()
-	defer h.mu.Unlock()
-	close(h.mu.progress)
-	h.mu.progress = make(chan struct{})
 }

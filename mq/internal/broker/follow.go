@@ -2,7 +2,6 @@ package broker
 
 import (
 	"errors"
-	"log/slog"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -36,7 +35,7 @@ func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchRespo
 	failed = action.Kind == replica.Stale || ans.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
 		failed = true
-		if !errors.Is(err, errDiskFull) { // which is logged once
+		if !errors.Is(err, errDiskFull) && !errors.Is(err, errSetAsideLater) { // which are logged where they arise
 			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.index, "err", err)
 		}
 	}
@@ -45,6 +44,9 @@ func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchRespo
 	}
 	p.mu.Lock()
 	more := p.drainLocked()
+	if p.mu.savedMax > p.mu.core.Checkpoint() { // it had lost records, and has caught up with a leader that lacks them too
+		p.host.moved.Store(true)
+	}
 	p.mu.Unlock()
 	p.settle()
 	p.unlockLog()
@@ -70,6 +72,14 @@ func (p *localReplica) followStart(start int64) {
 
 // change changes the log as the core decided and tells it. The log is locked.
 func (p *localReplica) change(action replica.Action, epoch int32, records []byte, syncNow bool) (err error) {
+	if action.Kind == replica.Truncate || action.Kind == replica.Reset {
+		if err := p.prepareCut(action); err != nil {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.mu.core.CancelChange()
+			return err
+		}
+	}
 	var end int64
 	switch action.Kind {
 	case replica.Append:
@@ -83,11 +93,7 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))
 	case replica.Truncate:
-		level, text := slog.LevelDebug, "dropping records that the new leader never got"
-		if action.Offset < p.highWatermark() {
-			level, text = slog.LevelWarn, "dropping acknowledged records that the leader lacks, as after an unclean election"
-		}
-		p.host.log.Log(p.host.ctx, level, text, "topic", p.topic, "partition", p.key.index, "from", action.Offset, "end", p.log.LEO())
+		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replica.Reset:
 		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.index, "at", action.Offset, "end", p.log.LEO())

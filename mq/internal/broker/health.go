@@ -116,6 +116,8 @@ func (h *localReplicas) faultOf(img *meta.Image, t *meta.Topic, index int32, inS
 		return "is not in sync"
 	case img.Leader(mp) < 0 && slices.Contains(mp.State.ISR, h.self):
 		return "has no leader"
+	case img.Leader(mp) >= 0 && p != nil && !p.verified():
+		return "has not been compared with the others since the start"
 	}
 	return ""
 }

@@ -36,9 +36,6 @@ func (p *localReplica) failWithDisk() {
 	}
 }
 
-// markSoon has markOffline look at the replicas.
-func (h *localReplicas) markSoon() { signal(h.wakeMarks) }
-
 // markOffline keeps the partitions' states saying which of this broker's replicas are offline: the controller elects none of those, and clients are told.
 func (h *localReplicas) markOffline() {
 	for {
@@ -81,12 +78,14 @@ func (h *localReplicas) markDue(img *meta.Image, t *meta.Topic, index int32) ame
 	case p != nil && p.disk.Load().failure() != nil:
 		d := p.disk.Load()
 		suspect = d.relaxed.has(t.ID) || errors.Is(d.failure(), errVanished)
+	case p != nil && p.log.Err() != nil && p.disk.Load().relaxed.has(t.ID):
+		suspect = true
 	case p != nil && slices.Contains(mp.State.Offline, h.self):
 		return func(s layout.PartitionState) (layout.PartitionState, bool) { return replica.Online(s, h.self) }
 	case p != nil || !h.isBroken(key):
 		return nil
 	default:
-		if _, err := h.disks.home(key); err == nil {
+		if _, err := h.disks.home(key); err == nil && len(mp.Replicas) == 1 { // else an unclean election may take another
 			return nil
 		}
 	}

@@ -261,6 +261,17 @@ func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, commit
 	return out
 }
 
+// LogEnd implements api.Leader.
+func (p *localReplica) LogEnd() api.ListedOffset {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed || p.mu.core.Role().Kind == replica.Failed {
+		return api.ListedOffset{Code: kerr.KafkaStorageError, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+	}
+	end := p.mu.core.Position()
+	return api.ListedOffset{Offset: end.End, Timestamp: -1, LeaderEpoch: end.Epoch}
+}
+
 // searchByTime finds a record below upTo.
 func (p *localReplica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
 	if at == api.OffsetMaxTimestamp {

@@ -109,7 +109,7 @@ func (s *brokerSession) openReplicas(ctx context.Context) error {
 // offline logs what an operator has to know to decide about a partition that no other broker has in sync.
 func (s *brokerSession) offline(topic string, index int32, missing string) {
 	s.b.cfg.Logger.Error("a partition is offline: its last in-sync replica is this one, which may have lost records", "topic", topic, "partition", index,
-		"missing", missing, "to accept it as it is", fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index))
+		"missing", missing, "to accept it as it is", electAdvice(topic, index))
 }
 
 // unclean says which records a partition's log may have lost that were only in the page cache; empty if it has lost none.
@@ -125,7 +125,7 @@ func (b *Broker) unclean(d *brokerDisk, key partitionKey, s *topicSettings) (mis
 	if !log.Unclean() {
 		return ""
 	}
-	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed", log.LEO())
+	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
 }
 
 // leave takes the broker out of one in-sync set, or marks it suspect if it is alone there. missing says what its data may lack.
@@ -147,7 +147,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Failover: b.cfg.enabled("fast.failover.enable")}}
+	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.enabled("fast.failover.enable")}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()

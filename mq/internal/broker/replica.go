@@ -3,6 +3,7 @@ package broker
 import (
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -28,6 +29,8 @@ type localReplica struct {
 	used    atomic.Bool             // among the host's used
 	serving atomic.Int32            // calls of AppendAlone that will tell the followers of all that is appended
 	traffic trafficCounters
+	// setAsideAfter ends the pause after records could not be set aside. The log's lock guards it.
+	setAsideAfter time.Time
 
 	mu struct {
 		sync.Mutex
@@ -37,6 +40,7 @@ type localReplica struct {
 		// applied is the role that the log is in.
 		applied  replica.Role
 		version  int32         // of the partition's state, as those that watch know it
+		savedMax int64         // the high watermark on disk is no higher
 		behind   bool          // among the host's behind
 		settings topicSettings // what it was configured with
 		replicas []int32       // likewise: the assignment
@@ -85,10 +89,10 @@ func (p *localReplica) settle() {
 	var err error
 	switch role.Kind {
 	case replica.Leader:
-		err = p.log.StartEpoch(role.Epoch)
+		err = p.beginLeading(role)
 	case replica.Follower:
 		err = p.log.Follow(role.Epoch)
-	case replica.Waiting, replica.Failed:
+	case replica.Waiting, replica.Failed, replica.Comparing:
 		// Nothing changes the log. A waiting replica may turn out to lead this very epoch: it is elected as soon as its broker is
 		// registered, and hears of its new incarnation only then.
 	}
@@ -96,9 +100,26 @@ func (p *localReplica) settle() {
 		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.index, "role", role.Kind.String(), "err", err)
 	}
 	p.mu.Lock()
+	compared := p.mu.applied.Kind == replica.Comparing
 	p.mu.applied = *role
 	p.mu.Unlock()
 	p.host.settled(p, *role)
+	if compared {
+		p.host.progressed()
+	}
+}
+
+// beginLeading prepares the log for a leader's epoch. The log is locked.
+func (p *localReplica) beginLeading(role *replica.Role) error {
+	if err := p.log.StartEpoch(role.Epoch); err != nil {
+		return err
+	}
+	if role.LogStart > p.log.LogStart() {
+		if err := p.log.DeleteRecordsBefore(role.LogStart); err != nil {
+			return err
+		}
+	}
+	return p.lowerWatermark()
 }
 
 // lockSettled locks the mutex when the log is in the core's role. Until a new leader's log has begun its epoch it does not know
@@ -163,8 +184,9 @@ func (p *localReplica) failed(err error) {
 	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.index, "err", err)
 	p.with(func(c *replica.Replica) { c.Fail() })
 	if err := p.disk.Load().distrust(); err != nil {
-		p.host.log.Error("the disk cannot be marked as failed: restart the machine before this broker", "err", err)
+		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
+	p.host.markSoon() // a note on the disk that has failed may not last
 }
 
 // lost reports whether the replica has lost its log, and with it any prospect of leading.
@@ -172,6 +194,13 @@ func (p *localReplica) lost() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.core.Role().Kind == replica.Failed
+}
+
+// verified reports whether the log has caught up with a leader, or has won a comparison, since the broker started.
+func (p *localReplica) verified() bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	return p.mu.core.Verified()
 }
 
 // highWatermark is what the replica knows of the high watermark.

@@ -23,7 +23,18 @@ func (p *localReplica) writeState(w *replica.StateWrite) {
 	id := w.ID
 	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
 	ops := replica.StateOps(p.topic, p.key.topic, p.key.index, w.State, w.Version, w.Joins)
+	if w.Reason.ChoosesISR() {
+		check, assigned := p.assignmentCheck(w.State.ISR)
+		if !assigned {
+			p.with(func(c *replica.Replica) { c.WriteDone(id, layout.Refused) })
+			return
+		}
+		ops = append(ops, check)
+	}
 	session.zk.GoMulti(session.ctx, func(_ []zk.OpResult, err error) {
+		if outcomeOf(err) != layout.Refused {
+			p.logComparison(w)
+		}
 		p.with(func(c *replica.Replica) { c.WriteDone(id, outcomeOf(err)) })
 	}, p.host.cfg.zkOps(ops)...)
 }
@@ -132,4 +143,15 @@ func (p *localReplica) staleEpoch(code kerr.Code) {
 	if session := p.host.session(); session != nil {
 		session.reader.mark(layout.StatePath(p.topic, p.key.index))
 	}
+}
+
+// markSoon has markOffline look at the replicas.
+func (h *localReplicas) markSoon() { signal(h.wakeMarks) }
+
+// progressed wakes the requests that wait for a replica to lead.
+func (h *localReplicas) progressed() {
+	h.mu.Lock()
+	defer h.mu.Unlock()
+	close(h.mu.progress)
+	h.mu.progress = make(chan struct{})
 }

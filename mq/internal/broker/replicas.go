@@ -75,6 +75,8 @@ type localReplicas struct {
 	moves           dirMoves
 	sending, taking *throttle // as a leader, and as a follower
 
+	setAside atomic.Int64 // records
+
 	ticks atomic.Int64 // the time of the replicas' cores
 	moved atomic.Bool  // a high watermark has, since they were saved
 	// behind lead followers that lack records, used were read or written since the last checkpoint, and flushed may have a flush.ms.
@@ -208,6 +210,12 @@ func (h *localReplicas) isBroken(key partitionKey) bool {
 // lagTicks is replica.lag.time.max in ticks.
 func (h *localReplicas) lagTicks() int { return int(max(h.cfg.ReplicaLagTimeMax/replicaTick, 1)) }
 
+// live reports whether a broker is registered and not taken for dead.
+func (h *localReplicas) live(broker int32) bool {
+	img := h.image()
+	return img.Brokers[broker] != nil && !img.Suspected(broker)
+}
+
 // configure takes a changed configuration or assignment.
 func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks int) {
 	p.mu.Lock()
@@ -261,9 +269,20 @@ func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, re
 	p.mu.settings, p.mu.replicas = *s, replicas
 	p.flushLater()
 	p.relaxed.Store(!s.durable)
+	starting := incarnation < 0 || h.isBroken(key)
+	if starting { // else the replica was reassigned here, and what the start found is out of date
+		p.mu.savedMax = d.watermarks[key]
+	}
 	p.mu.core = replica.New(replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.minInsync, Durable: true, LagTicks: h.lagTicks(),
-	}, replica.Log{Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: d.watermarks[key]}, log)
+		CompareTicks: int((h.cfg.duration("replica.comparison.timeout.ms") + replicaTick - 1) / replicaTick), Live: h.live,
+	}, replica.Log{
+		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.found[key],
+	}, log)
+	if lost := p.mu.core.Lost(); lost > 0 {
+		h.log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them",
+			"topic", name, "partition", key.index, "end", log.LEO(), "acknowledged below", lost, "dir", d.partitionDir(key))
+	}
 	p.mu.applied = p.mu.core.Role()
 	h.mu.Lock()
 	if h.mu.closed {

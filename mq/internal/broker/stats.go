@@ -22,7 +22,7 @@ type Stats struct {
 	Leaders, UnderReplicated, UnderMinInsync int
 	OfflineReplicas, OfflinePartitions       int
 	ISRShrinks, ISRExpands, UncleanElections int64
-	SessionsExpired                          int64
+	SessionsExpired, RecordsSetAside         int64
 	Compaction                               CompactionStats
 }
 
@@ -71,7 +71,7 @@ func (b *Broker) Stats() Stats {
 		Uptime: time.Since(b.began), Controller: session != nil && session.ctrl.active(),
 		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.CompactionStats(),
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
-		SessionsExpired: b.events.expired.Load(),
+		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.setAside.Load(),
 	}
 	for _, l := range b.bound {
 		s.Connections[l.cfg.Name] += 0

@@ -2,7 +2,6 @@ package broker
 
 import (
 	"errors"
-	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/beat"
@@ -48,6 +47,7 @@ func (h *localReplicas) upkeep() {
 	round := h.cfg.duration("producer.id.expiration.check.interval.ms")
 	producers, rounds := time.NewTicker(round), int((h.cfg.duration("producer.id.expiration.ms")+round-1)/round)
 	defer producers.Stop()
+	h.expireSetAside() // a process may not live until the first check
 	for {
 		select {
 		case <-checkpoint.C:
@@ -55,6 +55,7 @@ func (h *localReplicas) upkeep() {
 			h.syncHardened()
 		case <-retention.C:
 			h.retain(h.partitions())
+			h.expireSetAside()
 		case <-producers.C:
 			for _, p := range h.partitions() {
 				p.log.ExpireProducers(rounds)
@@ -127,34 +128,6 @@ func (h *localReplicas) checkpoint() {
 	if h.moved.Swap(false) {
 		h.saveWatermarks()
 	}
-}
-
-// saveWatermarks writes the high watermarks. A stale one costs a follower or a new leader nothing but a moment.
-func (h *localReplicas) saveWatermarks() {
-	if err := h.disks.each(h.saveWatermarksOf); err != nil {
-		h.log.Warn("saving high watermarks failed", "err", err)
-	}
-}
-
-func (h *localReplicas) saveWatermarksOf(d *brokerDisk) error {
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
-	all := slices.DeleteFunc(h.partitions(), func(p *localReplica) bool { return p.disk.Load() != d })
-	offsets := make([]partition.Offset, 0, len(all))
-	for _, p := range all {
-		offsets = append(offsets, partition.Offset{TopicID: p.key.topic, Partition: p.key.index, Offset: p.highWatermark()})
-	}
-	slices.SortFunc(offsets, func(a, b partition.Offset) int {
-		if c := slices.Compare(a.TopicID[:], b.TopicID[:]); c != 0 {
-			return c
-		}
-		return int(a.Partition - b.Partition)
-	})
-	err := partition.SaveOffsets(d.fs, d.name(offsetsFile), offsets)
-	if err != nil {
-		d.doubt()
-	}
-	return err
 }
 
 // shrink has the logs give back the room that they can do without.

@@ -115,7 +115,7 @@ func (c *Controller) judge(t *topic, tp TopicPartition, e *election) (kerr.Code,
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
 	s := t.parts[tp.Partition].state
-	good := c.leads(s)
+	good := c.leads(s) && s.Pending != layout.PendingRecords
 	if e.how == Preferred {
 		good = good && slices.Index(t.value.Replicas[tp.Partition], s.Leader) == 0
 	}

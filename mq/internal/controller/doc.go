@@ -23,8 +23,8 @@
 //     new leader, in the same write, at once (R11).
 //   - A broker refuses connections ([Controller.Dialed]): the same, but only for partitions that have another in-sync replica. A controller that
 //     refuses is replaced. See failover.go.
-//   - A leader is the first assigned replica that is live, in the ISR and not suspect; with unclean election also the first live one,
-//     and then the ISR is that one. A leader that has registered anew since it was elected is no leader.
+//   - A leader is the first assigned replica that is live, in the ISR and not suspect; with unclean election any live one,
+//     which is then the whole ISR, and hands over to the best log (package replica). A leader that has registered anew since it was elected is no leader.
 //   - A topic without states gets them: leader the first live replica, ISR the live ones. One without id gets an id.
 //   - A partition that is being reassigned loses its old replicas once all that stay are in sync.
 //   - A topic under /admin/delete_topics is replaced by a tombstone, which goes when every assigned broker has confirmed (R12).

@@ -41,7 +41,6 @@ const (
 // failover is what a broker knows about the processes of the others.
 type failover struct {
 	contacts   map[int32]*contact // of live brokers
-	able       map[int32]bool     // layout.Abilities.Failover
 	suspicions map[int32]*suspicion
 	watched    []Peer
 
@@ -66,7 +65,7 @@ type suspicion struct {
 }
 
 func newFailover() failover {
-	return failover{contacts: make(map[int32]*contact), able: make(map[int32]bool), suspicions: make(map[int32]*suspicion)}
+	return failover{contacts: make(map[int32]*contact), suspicions: make(map[int32]*suspicion)}
 }
 
 // Watched returns the brokers to which the shell keeps a connection, ascending. The shell reports every dial to Dialed.
@@ -201,7 +200,7 @@ func (c *Controller) controls(b int32) bool {
 func (c *Controller) watch() {
 	var peers []Peer
 	for _, b := range slices.Sorted(maps.Keys(c.brokers)) {
-		if !c.standing || !c.able[b] || int64(c.seen[layout.IncarnationPath(b)].version) < c.brokers[b] {
+		if !c.standing || !c.features[b].Failover || int64(c.seen[layout.IncarnationPath(b)].version) < c.brokers[b] {
 			peers = nil
 			break
 		}

@@ -148,6 +148,12 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 		next, _ := c.restate(s, replicas)
 		return next, "replicas that are not assigned leave the ISR"
 	}
+	unclean := t.unclean || !t.uncleanSet && c.mayElectUncleanly()
+	if unclean && s.Pending == layout.PendingRecords {
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
+		}
+	}
 	if led && c.stays(s.Leader) {
 		return c.withoutDead(s)
 	}
@@ -157,9 +163,9 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 	switch {
 	case led:
 		return s, "" // it is about to stop or suspected, and nobody can take over
-	case t.unclean || !t.uncleanSet && c.mayElectUncleanly():
-		if leader, ok := c.anyLive(s, replicas); ok {
-			return uncleanly(c.elect(s, leader)), fmt.Sprintf("broker %d leads by unclean election", leader)
+	case unclean:
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election", next.Leader)
 		}
 	}
 	if s.Leader == layout.NoLeader {
@@ -213,19 +219,22 @@ func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32,
 	return 0, false
 }
 
-// anyLive returns a live replica, a suspect one only if there is no other.
-func (c *Controller) anyLive(s layout.PartitionState, replicas []int32) (int32, bool) {
-	if slices.ContainsFunc(s.ISR, c.suspected) {
-		return 0, false // it may be alive, and no records are given up on a suspicion
+// electUncleanly elects a live replica, whatever it holds. That replica finds the best log among the live ones and
+// hands the partition over to it, so one of a release that compares logs comes first. Of the others, a suspect one comes
+// last. Nobody but the leader stays in the ISR: what the others hold may differ below the high watermark.
+func (c *Controller) electUncleanly(s layout.PartitionState, replicas []int32) (layout.PartitionState, bool) {
+	live := slices.DeleteFunc(slices.Clone(replicas), func(b int32) bool { return !c.serves(s, b) })
+	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected broker may be alive: no records are given up
+		return s, false
 	}
-	for _, suspect := range [...]bool{false, true} {
-		for _, b := range replicas {
-			if c.serves(s, b) && slices.Contains(s.Suspect, b) == suspect {
-				return b, true
-			}
-		}
+	i := slices.IndexFunc(live, func(b int32) bool { return c.features[b].Comparisons })
+	if i < 0 {
+		i = max(0, slices.IndexFunc(live, func(b int32) bool { return !slices.Contains(s.Suspect, b) }))
 	}
-	return 0, false
+	s.Pending = layout.PendingUnclean
+	next := c.elect(s, live[i])
+	next.ISR, next.Overruled, next.LogStart = []int32{next.Leader}, without(replicas, live[i:i+1]), 0
+	return next, true
 }
 
 // elect makes a live broker the leader of a new epoch, with the live and trusted part of the ISR.
@@ -237,13 +246,10 @@ func (c *Controller) elect(s layout.PartitionState, leader int32) layout.Partiti
 		return b != leader && (!c.stays(b) || slices.Contains(s.Suspect, b))
 	})
 	next.Suspect = nil
+	if !c.features[leader].Comparisons { // an earlier release would never clear it
+		next.Pending = ""
+	}
 	return next
-}
-
-// uncleanly leaves nobody but the leader in the ISR: what the others hold may differ below the high watermark.
-func uncleanly(s layout.PartitionState) layout.PartitionState {
-	s.ISR = []int32{s.Leader}
-	return s
 }
 
 // electOnRequest serves ElectLeaders.
@@ -255,11 +261,11 @@ func (c *Controller) electOnRequest(s layout.PartitionState, replicas []int32, l
 			return c.elect(s, b), fmt.Sprintf("preferred broker %d leads", b)
 		}
 	default:
-		if _, clean := c.eligible(s, replicas); led || clean {
+		if _, clean := c.eligible(s, replicas); (led || clean) && s.Pending != layout.PendingRecords {
 			return s, ""
 		}
-		if b, ok := c.anyLive(s, replicas); ok {
-			return uncleanly(c.elect(s, b)), fmt.Sprintf("broker %d leads by unclean election, on request", b)
+		if next, ok := c.electUncleanly(s, replicas); ok {
+			return next, fmt.Sprintf("broker %d leads by unclean election, on request", next.Leader)
 		}
 	}
 	return s, ""

@@ -262,6 +262,10 @@ type stateJSON struct {
 	LeaderIncarnation *int64  `json:"leader_incarnation,omitempty"`
 	Suspect           []int32 `json:"suspect,omitempty"`
 	Offline           []int32 `json:"offline,omitempty"`
+	Pending           Pending `json:"pending,omitempty"`
+	Overruled         []int32 `json:"overruled,omitempty"`
+	Inherited         Tail    `json:"inherited,omitzero"`
+	LogStart          int64   `json:"log_start,omitempty"`
 }
 
 // EncodeState returns the value of a partition's state.
@@ -269,6 +273,7 @@ func EncodeState(s PartitionState) []byte {
 	v := stateJSON{
 		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
 		ISR: slices.Concat([]int32{}, s.ISR), Suspect: s.Suspect, Offline: s.Offline,
+		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart,
 	}
 	if s.LeaderIncarnation >= 0 {
 		v.LeaderIncarnation = &s.LeaderIncarnation
@@ -295,6 +300,7 @@ func DecodeState(data []byte) (PartitionState, error) {
 	s := PartitionState{
 		ControllerEpoch: v.ControllerEpoch, Leader: *v.Leader, LeaderEpoch: v.LeaderEpoch, ISR: v.ISR,
 		LeaderIncarnation: NoIncarnation, Suspect: v.Suspect, Offline: v.Offline,
+		Pending: v.Pending, Overruled: v.Overruled, Inherited: v.Inherited, LogStart: v.LogStart,
 	}
 	if v.LeaderIncarnation != nil && *v.LeaderIncarnation >= 0 && *v.LeaderIncarnation <= math.MaxInt32 {
 		s.LeaderIncarnation = *v.LeaderIncarnation

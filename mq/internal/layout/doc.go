@@ -6,7 +6,7 @@
 //
 //	/controller                            controller_epoch, controller_epoch_zk_version   the fencing tokens of this controller
 //	/brokers/ids/N                         incarnation                                     see Incarnation
-//	/brokers/topics/T/partitions/P/state   leader_incarnation, suspect                     see PartitionState
+//	/brokers/topics/T/partitions/P/state   leader_incarnation, suspect and others          see PartitionState
 //
 // and five kinds of znodes are added:
 //

@@ -68,6 +68,8 @@ type Abilities struct {
 	FollowerReads bool `json:"followerReads,omitempty"`
 	// Queues: it serves share groups, keeps their states, and moves delayed messages.
 	Queues bool `json:"queues,omitempty"`
+	// Comparisons: before it leads after a start or an unclean election, it compares its log with the other replicas'.
+	Comparisons bool `json:"comparisons,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.
@@ -92,18 +94,49 @@ type PartitionState struct {
 	Suspect []int32
 	// Offline are replicas whose data directories have failed. None of them is elected until its broker takes that back.
 	Offline []int32
+	// Pending says why the leader does not serve yet. Clients are told that the partition has no leader.
+	Pending Pending
+	// Overruled are replicas that may hold acknowledged records which the leader lacks. They set aside what they
+	// truncate. A replica leaves the list when it joins the ISR.
+	Overruled []int32
+	// Inherited is the latest tail that a leader committed without a record of its own epoch.
+	Inherited Tail
+	// LogStart is the highest log start offset that a comparison of logs has seen, if the best log began below it. The
+	// leader deletes the records below it. It is 0 again when the ISR grows.
+	LogStart int64
+}
+
+// Pending is a reason why an elected leader does not serve.
+type Pending string
+
+// The reasons. The empty string is none.
+const (
+	// PendingUnclean follows an unclean election, until the best of the live replicas has been found.
+	PendingUnclean Pending = "unclean"
+	// PendingRecords says that the leader lacks records which a replica that is absent may have.
+	PendingRecords Pending = "records"
+)
+
+// Tail says that the leader of LeaderEpoch committed a log that ends at End with a record of LastEpoch. Records of the
+// epochs in between were therefore never committed. The zero value says nothing.
+type Tail struct {
+	LeaderEpoch int32 `json:"leader_epoch"`
+	LastEpoch   int32 `json:"last_epoch"`
+	End         int64 `json:"end"`
 }
 
 // Clone returns a copy that shares nothing with s.
 func (s PartitionState) Clone() PartitionState {
 	s.ISR, s.Suspect, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Suspect), slices.Clone(s.Offline)
+	s.Overruled = slices.Clone(s.Overruled)
 	return s
 }
 
 // Equal reports whether both states say the same.
 func (s PartitionState) Equal(o PartitionState) bool {
 	return s.ControllerEpoch == o.ControllerEpoch && s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch &&
-		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline)
+		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) &&
+		s.Pending == o.Pending && slices.Equal(s.Overruled, o.Overruled) && s.Inherited == o.Inherited && s.LogStart == o.LogStart
 }
 
 // ControllerEntry is the value of /controller.

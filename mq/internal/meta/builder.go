@@ -41,6 +41,7 @@ type topicNodes struct {
 	created, czxid int64
 	marked         layout.ID // of the newest mark
 	markCzxid      int64
+	version        int32 // of the topic's znode
 	config         map[string]string
 	states         map[int32]stateNode
 }
@@ -159,7 +160,7 @@ func (b *Builder) put(ref layout.Ref, n *Node) error {
 			return err
 		}
 		nodes := b.topic(ref.Topic)
-		nodes.topic, nodes.created, nodes.czxid = &t, n.Ctime, n.Czxid
+		nodes.topic, nodes.created, nodes.czxid, nodes.version = &t, n.Ctime, n.Czxid, n.Version
 	case layout.KindTopicMark:
 		if nodes := b.topic(ref.Topic); n.Czxid >= nodes.markCzxid {
 			nodes.marked, nodes.markCzxid = ref.ID, n.Czxid
@@ -370,7 +371,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 		}
 		return
 	}
-	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
+	t := &Topic{Name: name, ID: n.topic.ID, Created: n.created, Czxid: n.czxid, Version: n.version, Config: n.config, Partitions: make([]Partition, len(n.topic.Replicas))}
 	if t.ID.IsZero() && n.markCzxid >= n.czxid { // a tool has left out the id, and the controller is about to restore it
 		t.ID = n.marked
 	}

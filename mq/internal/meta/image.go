@@ -57,7 +57,9 @@ type Topic struct {
 	// Created is when it was created, in milliseconds by the ensemble's clock.
 	Created int64
 	// Czxid is greater than that of every earlier topic of this name.
-	Czxid      int64
+	Czxid int64
+	// Version is the data version of the znode that holds the assignment.
+	Version    int32
 	Partitions []Partition
 	// Adding and Removing are the replicas that reassignments add and remove, by partition.
 	Adding, Removing map[int32][]int32
@@ -79,9 +81,9 @@ type Partition struct {
 	Version int32
 }
 
-// Leader is the partition's leader if it is alive, else layout.NoLeader.
+// Leader is the partition's leader if it is alive and nothing is pending, else layout.NoLeader.
 func (img *Image) Leader(p *Partition) int32 {
-	if p.Version < 0 || img.Brokers[p.State.Leader] == nil {
+	if p.Version < 0 || img.Brokers[p.State.Leader] == nil || p.State.Pending != "" {
 		return layout.NoLeader
 	}
 	return p.State.Leader

@@ -38,6 +38,7 @@ var brokerColumns = []column[*brokerState]{
 	{"kafka_server_sessionexpirelistener_zookeeperexpires_total", "ZooKeeper sessions that ended.", func(s *brokerState) int64 { return s.SessionsExpired }},
 	{topicMetrics + "replicationbytesin_total", "Bytes copied from leaders.", func(s *brokerState) int64 { return s.Traffic.ReplicationBytesIn }},
 	{topicMetrics + "replicationbytesout_total", "Bytes sent to followers.", func(s *brokerState) int64 { return s.Traffic.ReplicationBytesOut }},
+	{"vivarium_records_set_aside_total", "Records that a leader lacked, and that may have been acknowledged.", func(s *brokerState) int64 { return s.RecordsSetAside }},
 	{"vivarium_compaction_running", "1 while a log is being compacted.", func(s *brokerState) int64 { return oneIf(s.Compaction.Topic != "") }},
 	{"vivarium_compaction_dirty_bytes", "Size of the full segments that are not compacted.", func(s *brokerState) int64 { return s.Compaction.DirtyBytes }},
 	{"vivarium_compaction_runs_total", "Compactions that ended.", func(s *brokerState) int64 { return s.Compaction.Runs }},

@@ -24,6 +24,7 @@ type bench struct {
 	min     int
 	relaxed bool
 	lag     int
+	compare int              // ticks that a comparison of logs waits; 0: a broker that boots trusts its log, as earlier releases do
 	names   map[int64]string // values: what the script calls them
 	values  map[string]int64
 	held    map[string]func() // what a script has held back
@@ -70,7 +71,8 @@ func TestScripts(t *testing.T) {
 func newBench(c *script.Cmd) *bench {
 	n := &bench{
 		store: newStore(), id: layout.NewID(rand.New(rand.NewPCG(1, 1))), min: c.IntOr("min", 1), relaxed: c.Has("relaxed"), lag: c.IntOr("lag", 10),
-		names: map[int64]string{}, values: map[string]int64{}, held: map[string]func(){}, waiting: map[uint64]string{},
+		compare: c.IntOr("compare", 0),
+		names:   map[int64]string{}, values: map[string]int64{}, held: map[string]func(){}, waiting: map[uint64]string{},
 	}
 	count := c.IntOr("brokers", 3)
 	var replicas []int32
@@ -165,6 +167,10 @@ func (n *bench) run(c *script.Cmd) {
 	case "trim":
 		b.log.trim(c.Int64("to"))
 		b.r.SetLogStart(b.log.start)
+	case "lead": // an election as one on request is: the ISR stays
+		z, s := n.state()
+		s.Leader, s.LeaderIncarnation, s.LeaderEpoch = b.id, b.incarnation, s.LeaderEpoch+1
+		n.must(c, layout.Set(layout.StatePath(topicName, 0), layout.EncodeState(s), z.version))
 	case "controller":
 		n.control(c, b)
 	default:
@@ -284,6 +290,9 @@ func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
 
 func (n *bench) deliver(b *benchBroker, a replica.FetchAnswer, recs []rec, sync bool) {
 	act := b.r.HandleFetch(a, len(recs) > 0)
+	if act.SetAside {
+		n.printf("%d: sets aside from %d", b.id, act.AsideFrom)
+	}
 	switch act.Kind {
 	case replica.Append:
 		n.printf("%d: appends %d at %d", b.id, len(recs), act.Offset)
@@ -347,6 +356,7 @@ func (n *bench) crash(c *script.Cmd, b *benchBroker) {
 		keep = b.log.synced
 	}
 	b.log.lose(keep)
+	b.hw = int64(c.IntOr("saved", int(b.hw)))
 	if c.Has("wipe") {
 		b.log, b.hw, b.dir[1] = &modelLog{}, 0, b.dir[1]+1
 	}
@@ -360,8 +370,8 @@ func (n *bench) boot(b *benchBroker) {
 	for _, o := range n.brokers {
 		replicas = append(replicas, o.id)
 	}
-	b.r = replica.New(replica.Config{Broker: b.id, Incarnation: -1, Replicas: replicas, MinInsync: n.min, Durable: !n.relaxed, LagTicks: n.lag},
-		replica.Log{Start: b.log.start, End: b.log.end(), Synced: b.log.synced, HighWatermark: b.hw}, &b.log.epochs)
+	b.r = replica.New(replica.Config{Broker: b.id, Incarnation: -1, Replicas: replicas, MinInsync: n.min, Durable: !n.relaxed, LagTicks: n.lag, CompareTicks: n.compare},
+		replica.Log{Start: b.log.start, End: b.log.end(), Synced: b.log.synced, HighWatermark: b.hw, Reopened: n.compare > 0 && b.unclean}, &b.log.epochs)
 	n.show(b)
 }
 
@@ -406,7 +416,7 @@ func (n *bench) register(c *script.Cmd, b *benchBroker) {
 	}
 	_, version := n.former(b)
 	reg := layout.Broker{}
-	n.must(c, replica.RegisterOps(b.id, &reg, layout.Incarnation{Directories: []layout.Directory{{ID: b.dir}}}, version)...)
+	n.must(c, replica.RegisterOps(b.id, &reg, layout.Incarnation{Directories: []layout.Directory{{ID: b.dir}}, Abilities: layout.Abilities{Comparisons: n.compare > 0}}, version)...)
 	b.incarnation, b.unclean = reg.Incarnation, false
 	b.r.Register(b.incarnation)
 }

@@ -33,6 +33,9 @@ type broker struct {
 	registered  bool
 	incarnation int64
 	untrusted   bool // a fresh start with other data than before
+	reopening   bool // it has not registered since its start
+	startedAt   time.Duration
+	backup      *disk // an older copy of its directory
 	ctl         *controller.Controller
 	topicID     layout.ID
 	parts       map[int32]*partition
@@ -51,11 +54,13 @@ type partition struct {
 	log     *modelLog
 	syncing bool
 	failed  bool
-	target  int64 // what the sync under way covers
-	fetch   uint64
-	sentAt  time.Duration
-	asked   replica.FetchRequest
-	waiting map[uint64]func(code kerr.Code)
+	// evidence is the saved high watermark, if the log ended below it at the start and has not caught up since.
+	evidence int64
+	target   int64 // what the sync under way covers
+	fetch    uint64
+	sentAt   time.Duration
+	asked    replica.FetchRequest
+	waiting  map[uint64]func(code kerr.Code)
 }
 
 func (c *cluster) newBroker(id int32) *broker {
@@ -81,6 +86,7 @@ func (b *broker) start() {
 	b.up, b.stopping, b.registered, b.incarnation = true, false, false, layout.NoIncarnation
 	b.session, b.seen, b.conn = 0, 0, nil
 	b.image, b.parts, b.buffered = map[string]nodeView{}, map[int32]*partition{}, nil
+	b.reopening, b.startedAt = true, b.c.e.Now()
 	b.untrusted = !b.disk.clean && b.c.relaxed
 	b.disk.clean = false
 	b.ctl = controller.New(controller.Config{Broker: b.id, Rand: b.c.r, ChunkMax: 2, WritesMax: 4})
@@ -323,7 +329,9 @@ func (b *broker) host(n nodeView) {
 		}
 		l := b.disk.logs[n]
 		p := &partition{n: n, log: l, waiting: map[uint64]func(kerr.Code){}}
-		p.r = replica.New(b.c.config(b, replicas), replica.Log{Start: l.start, End: l.end(), Synced: l.synced, HighWatermark: b.disk.hw[n]}, &l.epochs)
+		found := replica.Log{Start: l.start, End: l.end(), Synced: l.synced, HighWatermark: b.disk.hw[n], Reopened: b.reopening || l.end() > 0}
+		p.r = replica.New(b.c.config(b, replicas), found, &l.epochs)
+		p.evidence = b.c.check.evidence(b, n)
 		b.parts[n] = p
 		if s, ok := b.image[layout.StatePath(topicName, n)]; ok {
 			b.showState(p, s)
@@ -430,7 +438,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := layout.Broker{Endpoints: []layout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Abilities: layout.Abilities{Failover: !b.released}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Abilities: layout.Abilities{Failover: !b.released, Comparisons: true}}
 	conn.multi(replica.RegisterOps(b.id, &reg, now, version), func(o layout.Outcome) {
 		step(func() {
 			if o == layout.Committed {
@@ -443,7 +451,7 @@ func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) fun
 }
 
 func (b *broker) register(incarnation int64) {
-	b.registered, b.incarnation, b.untrusted = true, incarnation, false
+	b.registered, b.incarnation, b.untrusted, b.reopening = true, incarnation, false, false
 	b.c.check.registered(b)
 	b.c.e.Tracef("broker %d registered, incarnation %d", b.id, incarnation)
 	for _, n := range b.c.numbers() {
@@ -555,6 +563,11 @@ func (b *broker) replicate(p *partition, rd replica.Ready) {
 		b.c.e.Tracef("broker %d partition %d: %s of epoch %d, leader %d, start %d, log end %d", b.id, p.n, rd.Role.Kind, rd.Role.Epoch, rd.Role.Leader, rd.Role.EpochStart, p.log.end())
 		if rd.Role.Kind == replica.Leader {
 			p.log.epochs.Assign(rd.Role.Epoch, rd.Role.EpochStart)
+			if rd.Role.LogStart > 0 {
+				b.c.e.Mark("leader.trims")
+				p.log.trim(rd.Role.LogStart)
+			}
+			b.lowerWatermark(p)
 			p.log.compaction.cut(p.log.end())
 			b.c.check.elected(b, p, *rd.Role)
 		}
@@ -566,10 +579,14 @@ func (b *broker) replicate(p *partition, rd replica.Ready) {
 	}
 	if rd.Write != nil {
 		w := *rd.Write
-		b.c.e.Mark("isr." + w.Reason)
+		b.c.e.Mark("isr." + string(w.Reason))
 		b.c.e.Tracef("broker %d partition %d: %s to %v at version %d", b.id, p.n, w.Reason, w.State.ISR, w.Version)
-		b.multi(replica.StateOps(topicName, b.topicID, p.n, w.State, w.Version, w.Joins), func(o layout.Outcome) {
-			b.c.e.Mark("isr." + w.Reason + "." + o.String())
+		ops := replica.StateOps(topicName, b.topicID, p.n, w.State, w.Version, w.Joins)
+		if w.Reason.ChoosesISR() {
+			ops = append(ops, b.assignmentCheck(p.n, w.State.ISR))
+		}
+		b.multi(ops, func(o layout.Outcome) {
+			b.c.e.Mark("isr." + string(w.Reason) + "." + o.String())
 			p.r.WriteDone(w.ID, o)
 		})
 	}
@@ -598,7 +615,7 @@ func (b *broker) tick(n int) {
 			p.r.Tick()
 		}
 		if n%32 == 0 {
-			b.disk.hw[i], _ = p.r.HighWatermark()
+			b.disk.hw[i] = p.r.Checkpoint()
 		}
 		b.kick(p)
 		b.sync(p)

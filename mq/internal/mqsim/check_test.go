@@ -37,6 +37,7 @@ type truth struct {
 	stale     map[int32]bool // replicas that have not given up yet what a person's election has lost
 	lossy     bool           // a person's election has lost records, perhaps those for which others were compacted away
 	human     bool           // a person has asked for an unclean election: the next leader's log becomes the truth
+	damage
 }
 
 type place struct {
@@ -61,6 +62,7 @@ func newChecker(c *cluster) *checker {
 		k.truth = append(k.truth, &truth{
 			written: map[place]entry{}, leaders: map[int32]tenure{}, ended: map[int32]int64{}, tainted: map[int32]bool{}, pending: map[int32]bool{}, verified: map[int32]int64{},
 			observed: map[int32]int64{}, acked: map[int64]int64{}, stale: map[int32]bool{}, deleted: map[int32]int32{},
+			damage: damage{damaged: map[int32]bool{}, givenUp: map[int64]rec{}},
 		})
 	}
 	return k
@@ -143,7 +145,10 @@ func (k *checker) newState(n int32, s layout.PartitionState) {
 				continue
 			}
 			delete(t.tainted, b)
-			if start := t.leaders[s.LeaderEpoch].start; !t.human && k.held(b, n) < start {
+			if s.Leader < 0 && len(t.damaged) > 0 && k.kept(b, n) < int64(len(t.committed)) {
+				t.damaged[b] = true // the best that a damaged replica has heard of; electedAfterDamage judges it
+			}
+			if start := t.leaders[s.LeaderEpoch].start; !t.human && !t.damaged[b] && k.held(b, n) < start {
 				k.failf("KIP-320 rule 4: partition %d: broker %d joins at %d, below %d, the start of epoch %d", n, b, k.held(b, n), start, s.LeaderEpoch)
 			}
 		}
@@ -192,7 +197,7 @@ func (k *checker) strongISR(n int32) {
 		return
 	}
 	for _, b := range t.state.ISR {
-		if t.tainted[b] || t.removed(b) {
+		if t.tainted[b] || t.damaged[b] || t.removed(b) {
 			continue
 		}
 		if held := k.held(b, n); held < int64(len(t.committed)) {
@@ -228,6 +233,7 @@ func (k *checker) observe(b *broker, p *partition) {
 	if t.stale[b.id] && hw <= int64(len(t.committed)) && p.log.agrees(t.committed) {
 		delete(t.stale, b.id) // a cut may take several rounds
 	}
+	k.observeDamage(b, p)
 	if hw <= was || t.stale[b.id] {
 		return
 	}
@@ -251,7 +257,7 @@ func (k *checker) observe(b *broker, p *partition) {
 	}
 	k.equal(b.id, p.n, hw)
 	for _, m := range s.ISR { // WeakIsr
-		if !t.tainted[m] && s.LeaderEpoch >= t.deleted[m] && k.held(m, p.n) < hw {
+		if !t.tainted[m] && !t.damaged[m] && s.LeaderEpoch >= t.deleted[m] && k.held(m, p.n) < hw {
 			k.failf("WeakIsr: partition %d: broker %d leads with high watermark %d; %d of its ISR %v has %d", p.n, b.id, hw, m, s.ISR, k.held(m, p.n))
 		}
 	}
@@ -271,11 +277,16 @@ func (k *checker) elected(b *broker, p *partition, role replica.Role) {
 	}
 	t.leaders[role.Epoch] = now
 	if t.human && role.Epoch >= t.state.LeaderEpoch {
+		k.c.e.Mark("human.loss")
+		k.bestOfLive(b, p)
 		k.forgive(t, p)
 		return
 	}
 	if t.tainted[b.id] {
 		k.failf("K13, K27: partition %d: broker %d leads though it lost what it had", p.n, b.id)
+	}
+	if k.electedAfterDamage(b, p, role) {
+		return
 	}
 	whole := int64(len(t.committed))
 	if role.Epoch < t.state.LeaderEpoch { // over before it began: others may have committed since
@@ -288,15 +299,17 @@ func (k *checker) elected(b *broker, p *partition, role replica.Role) {
 	k.equal(b.id, p.n, whole)
 }
 
-// forgive takes the log of a leader that a person made for the truth.
+// forgive takes the log of a leader for the truth, though it lacks committed records.
 func (k *checker) forgive(t *truth, p *partition) {
-	k.c.e.Mark("human.loss")
 	t.human, t.lossy = false, true
 	keep := min(int64(len(t.committed)), p.log.end())
 	for o := p.log.start; o < keep; o++ {
 		if p.log.at(o) != t.committed[o] {
 			keep = o
 		}
+	}
+	for o := keep; o < int64(len(t.committed)); o++ {
+		t.givenUp[o] = t.committed[o]
 	}
 	t.committed = t.committed[:keep]
 	for o := range t.acked {
@@ -357,7 +370,7 @@ func (k *checker) truncated(b *broker, p *partition, end int64) {
 	if end < t.observed[b.id] {
 		t.observed[b.id] = end
 	}
-	if slices.Contains(t.state.ISR, b.id) && !t.tainted[b.id] && end < int64(len(t.committed)) && !t.human && end > 0 {
+	if slices.Contains(t.state.ISR, b.id) && !t.tainted[b.id] && !t.damaged[b.id] && end < int64(len(t.committed)) && !t.human && end > 0 {
 		k.failf("partition %d: broker %d of the ISR cuts its log to %d, committed are %d", p.n, b.id, end, len(t.committed))
 	}
 }
@@ -367,7 +380,7 @@ func (k *checker) lost(b *broker, n int32, counted bool) {
 	t := k.truth[n]
 	t.observed[b.id] = 0
 	t.verified[b.id] = min(t.verified[b.id], k.held(b.id, n))
-	if k.held(b.id, n) < int64(len(t.committed)) && slices.Contains(t.state.ISR, b.id) {
+	if k.held(b.id, n) < int64(len(t.committed)) && slices.Contains(t.state.ISR, b.id) && !t.damaged[b.id] {
 		k.c.e.Mark("lost.committed")
 		counted = true
 	}

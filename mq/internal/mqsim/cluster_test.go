@@ -29,6 +29,7 @@ type cluster struct {
 	minInsync      int
 	relaxed        bool // the topic relaxes flush
 	lagTicks       int
+	compareTicks   int
 	sessionTimeout time.Duration
 	syncDelay      time.Duration
 	slowWrites     float64
@@ -53,6 +54,7 @@ func draw(e *sim.Engine) *cluster {
 	if sim.Chance(r, 0.5) {
 		c.zk.snap = sim.LogUniform(r, 0.01, 0.3)
 	}
+	c.compareTicks = 5 + e.Rand("comparison").IntN(35)
 	c.brokers[0].released = sim.Chance(r, 0.2)
 	return c
 }
@@ -77,6 +79,7 @@ func (c *cluster) numbers() []int32 { return c.nums }
 func (c *cluster) config(b *broker, replicas []int32) replica.Config {
 	return replica.Config{
 		Broker: b.id, Incarnation: b.incarnation, Replicas: replicas, MinInsync: c.minInsync, Durable: !c.relaxed, LagTicks: c.lagTicks,
+		CompareTicks: c.compareTicks, Live: func(id int32) bool { _, live := b.image[layout.BrokerPath(id)]; return live },
 	}
 }
 
@@ -239,6 +242,7 @@ func (b *broker) answered(p *partition, m msg) {
 		b.c.e.Tracef("broker %d partition %d truncates from %d to %d", b.id, p.n, p.log.end(), act.Offset)
 		b.write(p, func() {
 			b.c.check.truncated(b, p, act.Offset)
+			b.prepareCut(p, act, m.ans.LogStart)
 			p.log.truncate(act.Offset)
 			p.r.EndTruncate(act.Offset)
 		})
@@ -249,6 +253,7 @@ func (b *broker) answered(p *partition, m msg) {
 		}
 		b.write(p, func() {
 			b.c.check.truncated(b, p, 0)
+			b.prepareCut(p, act, m.ans.LogStart)
 			p.log.reset(act.Offset, act.Erased)
 			p.r.EndReset(act.Offset)
 		})

@@ -31,6 +31,7 @@ func TestSim(t *testing.T) {
 			"isr.expand.unknown", "isr.expand.refused", "truncate", "crash.lost.tail", "lost.committed", "rejoin.left.isr", "zk.expired",
 			"zk.reconnect", "zk.write.late", "zk.write.unknown.took.effect", "scan.deletion", "register.waits.for.former", "human.loss",
 			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone", "reassign.deleted",
+			"damage.lost.committed", "damage.evidence", "isr.yield", "isr.overrule", "isr.confirm", "isr.inherit",
 			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
 		},
 		Run: run,
@@ -48,6 +49,7 @@ func run(e *sim.Engine) error {
 		e.After(time.Second, k.run)
 	}
 	c.compactLater(e.Rand("compaction"))
+	c.backUpLater(e.Rand("backup"))
 	nem := sim.NewNemesis(e, chaos, 30, c.faults())
 	if err := e.RunUntil(chaos, c.check.error); err != nil {
 		return err
@@ -109,7 +111,7 @@ func (c *cluster) calm() {
 func (c *cluster) human() {
 	for _, n := range c.nums {
 		s, ok := c.state(n)
-		if b := c.controller(); ok && s.Leader < 0 && b != nil {
+		if b := c.controller(); ok && (s.Leader < 0 || s.Pending == layout.PendingRecords) && b != nil {
 			c.e.Mark("human.unclean.election")
 			c.check.truth[n].human = true
 			b.ctl.ElectLeader(c.token(), topicName, n, controller.Unclean)
@@ -133,7 +135,7 @@ func (c *cluster) later(b *broker, r *rand.Rand, mean time.Duration) {
 func (c *cluster) mayWipe(b *broker) bool {
 	for _, n := range c.nums {
 		t := c.check.truth[n]
-		if t.known && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.tainted[m] && !t.removed(m) }) {
+		if t.known && !slices.ContainsFunc(t.state.ISR, func(m int32) bool { return m != b.id && !t.tainted[m] && !t.damaged[m] && !t.removed(m) }) {
 			return false
 		}
 	}
@@ -171,6 +173,10 @@ func (c *cluster) faults() []sim.Fault {
 		down("power.bounce", 8*time.Second, 0, power),
 		down("wipe", 9*time.Second, 2*time.Second, wipe),
 		down("wipe.bounce", 9*time.Second, 0, wipe),
+		c.damageFault("restore", (*broker).restore),
+		c.damageFault("cut", (*broker).cutTail),
+		c.outageFault("outage.restore", (*broker).restore),
+		c.outageFault("outage.cut", (*broker).cutTail),
 		down("stop", 9*time.Second, time.Second, c.stop),
 		c.gateFault("port.refuses", controller.DialRefused),
 		c.gateFault("port.silent", controller.DialFailed),

@@ -8,6 +8,12 @@
 // one; older versions are ignored. The replica leads if the state names this broker in this incarnation; else it follows
 // the leader named, or waits if there is none. [Ready.Role] tells the shell what changed.
 //
+// # Trust in the log
+//
+// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). Until it has caught up with
+// a leader, an election makes its replica Comparing: the fetches of the others say where their logs end, and the replica
+// with the best log leads. So does an unclean election. compare.go has the rules, trust.go the evidence.
+//
 // # Changing the log
 //
 // The log belongs to the shell. Each change of it is bracketed, so that a role never changes in the middle:

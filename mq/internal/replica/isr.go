@@ -34,7 +34,7 @@ func (w *isrWrite) free() bool {
 }
 
 // propose makes s the state to write at the present version.
-func (r *Replica) propose(s layout.PartitionState, reason string, joins ...Join) {
+func (r *Replica) propose(s layout.PartitionState, reason Reason, joins ...Join) {
 	w := &r.isr
 	w.last++
 	w.inFlight, w.fresh = true, true
@@ -46,7 +46,7 @@ func (r *Replica) propose(s layout.PartitionState, reason string, joins ...Join)
 	}
 }
 
-// shrink proposes an ISR without the members that have been behind for too long.
+// shrink proposes an ISR without the members that have been behind for too long, or lack committed records.
 func (r *Replica) shrink() {
 	if !r.isr.free() {
 		return
@@ -54,7 +54,8 @@ func (r *Replica) shrink() {
 	var out []int32
 	for i := range r.members {
 		m := &r.members[i]
-		if m.end < r.end && r.now-m.caughtUp > r.cfg.LagTicks && slices.Contains(r.state.ISR, m.broker) {
+		lags, lost := m.end < r.end && r.now-m.caughtUp > r.cfg.LagTicks, m.end >= 0 && m.end < r.hw
+		if (lags || lost) && slices.Contains(r.state.ISR, m.broker) {
 			out = append(out, m.broker)
 		}
 	}
@@ -64,7 +65,7 @@ func (r *Replica) shrink() {
 	s := r.state.Clone()
 	s.ISR = slices.DeleteFunc(s.ISR, func(b int32) bool { return slices.Contains(out, b) })
 	s.Suspect = slices.DeleteFunc(s.Suspect, func(b int32) bool { return slices.Contains(out, b) })
-	r.propose(s, "shrink")
+	r.propose(s, Shrink)
 }
 
 // expand proposes an ISR with m, if it has what any consumer may have read and has reached this leader's epoch (K5).
@@ -80,16 +81,18 @@ func (r *Replica) expand(m *member) {
 	}
 	s := r.state.Clone()
 	s.ISR = append(s.ISR, m.broker)
-	r.propose(s, "expand", Join{m.broker, m.incarnation})
+	s.Overruled = slices.DeleteFunc(s.Overruled, func(b int32) bool { return b == m.broker || r.unassigned(b) })
+	s.LogStart = 0
+	r.propose(s, Expand, Join{m.broker, m.incarnation})
 }
 
-// resign leaves the ISR on behalf of a failed log, if others are in it; alone, nobody could take over.
+// resign leaves the ISR on behalf of a log that has failed or lost records, if others are in it; alone, nobody could take over.
 func (r *Replica) resign() {
 	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.free() {
 		return
 	}
 	if s, changed := Leave(r.state, r.cfg.Broker); changed {
-		r.propose(s, "resign")
+		r.propose(s, Resign)
 	}
 }
 
@@ -135,7 +138,7 @@ func (r *Replica) ReadDone(ok bool) {
 		}
 	}
 	if w.unknown {
-		r.propose(r.state.Clone(), "settle")
+		r.propose(r.state.Clone(), Settle)
 		return
 	}
 	r.resume()
@@ -148,6 +151,8 @@ func (r *Replica) resume() {
 		r.advance()
 	case Failed:
 		r.resign()
+	default:
+		r.review()
 	}
 }
 

@@ -9,14 +9,16 @@ import (
 // member is another replica of the partition, as the leader sees it.
 type member struct {
 	broker      int32
-	incarnation int64 // the newest that fetched; -1: none yet
-	end         int64 // how far its log counts, from its last fetch in this leader epoch; -1: it has not fetched yet
-	start       int64 // where its log begins, as of then
-	caughtUp    int   // it has everything that the leader had at this tick
-	goal        int64 // a log end of the leader that it is on its way to
-	goalAt      int   // tick at which the leader's log ended there
-	barred      int64 // incarnation that ZooKeeper did not let into the ISR; -1: none
-	barredAt    int   // tick at which it did not
+	incarnation int64    // the newest that fetched; -1: none yet
+	end         int64    // how far its log counts, from its last fetch in this leader epoch; -1: it has not fetched yet
+	start       int64    // where its log begins, as of then
+	caughtUp    int      // it has everything that the leader had at this tick
+	goal        int64    // a log end of the leader that it is on its way to
+	goalAt      int      // tick at which the leader's log ended there
+	barred      int64    // incarnation that ZooKeeper did not let into the ISR; -1: none
+	barredAt    int      // tick at which it did not
+	reported    bool     // it has fetched during the comparison of logs
+	log         Position // as of that fetch
 }
 
 func newMember(broker int32) member {
@@ -112,10 +114,13 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 }
 
 // Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset on if the answer is OK without a
-// diverging epoch.
+// diverging epoch. A Comparing replica notes where the follower's log ends, and refuses: the follower asks again.
 func (r *Replica) Fetch(req FetchRequest) FetchAnswer {
 	a := FetchAnswer{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
 	a.Code = r.admit(req)
+	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
+		r.report(req)
+	}
 	if a.Code != kerr.None {
 		return a
 	}
@@ -217,7 +222,7 @@ func (r *Replica) advance() {
 			hw = min(hw, m.end)
 		}
 	}
-	if hw > r.hw {
+	if hw > r.hw && r.mayCommit(hw) {
 		r.raise(hw)
 		for w, ok := r.all.pop(r.hw); ok; w, ok = r.all.pop(r.hw) {
 			r.acks = append(r.acks, Ack{w.token, kerr.None})

@@ -67,3 +67,10 @@ func StateOps(topic string, id layout.ID, partition int32, s layout.PartitionSta
 	}
 	return append(ops, layout.Set(layout.StatePath(topic, partition), layout.EncodeState(s), version))
 }
+
+// AssignmentCheck returns the operation that a write adds if its reason ChoosesISR. replicas is the partition's
+// assignment at this version of the topic's znode. False: a member of isr is not assigned, and may have deleted its log.
+func AssignmentCheck(topic string, replicas []int32, version int32, isr []int32) (layout.Op, bool) {
+	assigned := !slices.ContainsFunc(isr, func(b int32) bool { return !slices.Contains(replicas, b) })
+	return layout.Check(layout.TopicPath(topic), version), assigned
+}

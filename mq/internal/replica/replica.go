@@ -27,6 +27,7 @@ type Replica struct {
 	start, end, synced, hw int64
 	busy                   change
 	leaderHW               int64 // follower: what the leader said with the records being appended
+	cut                    int64 // where the log is being truncated or reset to
 
 	// The newest state that counts, and a newer one that waits for the end of a change of the log.
 	state        layout.PartitionState
@@ -42,6 +43,7 @@ type Replica struct {
 
 	members []member // the other replicas, as a leader sees them
 	isr     isrWrite
+	trust   trust
 
 	all   waiters // acks=all, by high watermark
 	one   waiters // acks=1, by the leader's synced end
@@ -60,6 +62,7 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 		hw: min(max(log.HighWatermark, log.Start), log.End), version: -1, laterVersion: -1,
 		role: Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: -1},
 	}
+	r.trust = newTrust(log)
 	r.Configure(cfg)
 	return r
 }
@@ -67,7 +70,9 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 // Register says that the broker has registered anew, as this incarnation. A leader elected in the
 // former one no longer leads.
 func (r *Replica) Register(incarnation int64) {
-	r.cfg.Incarnation = incarnation
+	if r.cfg.Incarnation = incarnation; incarnation >= 0 && r.trust.registeredAt < 0 {
+		r.trust.registeredAt = r.now
+	}
 	switch {
 	case r.version < 0 || r.laterVersion >= 0:
 	case r.busy != idle:
@@ -77,11 +82,12 @@ func (r *Replica) Register(incarnation int64) {
 	}
 }
 
-// Configure changes the assignment and the topic's configuration; Broker stays what it was in New, and Incarnation what
-// it was there or in Register.
+// Configure changes the assignment and the topic's configuration; Broker, CompareTicks and Live stay what they were
+// in New, and Incarnation what it was there or in Register.
 func (r *Replica) Configure(cfg Config) {
 	if r.cfg.Replicas != nil {
 		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
+		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
 	}
 	cfg.MinInsync = max(cfg.MinInsync, 1)
 	if cfg.LagTicks <= 0 {
@@ -106,6 +112,7 @@ func (r *Replica) Configure(cfg Config) {
 		r.checkMinInsync()
 		r.advance()
 	}
+	r.review()
 }
 
 // SetState hands over the partition's state znode as it has been seen; older versions are ignored.
@@ -122,6 +129,7 @@ func (r *Replica) SetState(s layout.PartitionState, version int32) {
 
 // adopt makes s the state that counts, and takes the role that it gives.
 func (r *Replica) adopt(s layout.PartitionState, version int32) {
+	wasSuspect := slices.Contains(r.state.Suspect, r.cfg.Broker)
 	r.state, r.version, r.laterVersion = s, version, -1
 	r.isr.settle()
 	if r.role.Kind == Failed {
@@ -131,8 +139,8 @@ func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	me := s.Leader == r.cfg.Broker
 	switch {
 	case me && s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0 && slices.Contains(s.ISR, r.cfg.Broker):
-		if r.role.Kind != Leader || r.role.Epoch != s.LeaderEpoch {
-			r.lead(s)
+		if r.role.Kind != Leader && r.role.Kind != Comparing || r.role.Epoch != s.LeaderEpoch {
+			r.elected(wasSuspect)
 		}
 		r.checkMinInsync()
 		r.advance()
@@ -141,11 +149,23 @@ func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	default:
 		r.step(Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: s.LeaderEpoch})
 	}
+	r.review()
 }
 
-// lead begins a leader epoch: nothing is known of any follower in it yet.
-func (r *Replica) lead(s layout.PartitionState) {
-	r.step(Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: s.LeaderEpoch, EpochStart: r.end})
+// lead begins a leader epoch. compared says that every other replica's log is known to be no better.
+func (r *Replica) lead(compared bool) {
+	role := Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch, EpochStart: r.end}
+	if start := min(r.state.LogStart, r.end); start > r.start {
+		role.LogStart = start
+		r.SetLogStart(start)
+	}
+	r.step(role)
+	r.trust.begin(r, compared)
+	r.forgetMembers()
+}
+
+// forgetMembers notes that nothing is known of any follower in this epoch yet.
+func (r *Replica) forgetMembers() {
 	for i := range r.members {
 		m := newMember(r.members[i].broker)
 		m.caughtUp = r.now
@@ -195,13 +215,16 @@ func (r *Replica) At(now int) {
 	}
 	if r.now = now; r.role.Kind == Leader {
 		r.shrink()
+	} else if r.role.Kind == Comparing {
+		r.review()
 	}
 }
 
-// Behind reports whether the replica leads and a member of the ISR lacks records, or has not been heard of.
+// Behind reports whether the replica waits for others: it compares logs, or it leads and a member of the ISR lacks
+// records or has not been heard of.
 func (r *Replica) Behind() bool {
 	if r.role.Kind != Leader {
-		return false
+		return r.role.Kind == Comparing
 	}
 	for i := range r.members {
 		if m := &r.members[i]; m.end < r.end && slices.Contains(r.state.ISR, m.broker) {
@@ -247,6 +270,7 @@ func (r *Replica) EndAppend(end int64) {
 	if r.role.Kind == Follower {
 		r.end = end
 		r.raise(min(r.leaderHW, r.end))
+		r.trust.reached(r.end)
 	} else {
 		for i := range r.members { // who has everything has nothing to ask for, and is behind only from now on
 			if m := &r.members[i]; m.end >= r.end {

@@ -25,6 +25,10 @@ type Config struct {
 	MinInsync   int     // min.insync.replicas; 0: 1. The high watermark needs at most as many as there are replicas
 	Durable     bool    // fsync before acknowledging; false on a topic that relaxes flush
 	LagTicks    int     // replica.lag.time.max in ticks; 0: 30
+	// CompareTicks is how long a comparison of logs waits for other replicas.
+	CompareTicks int
+	// Live reports whether a broker is registered and not taken for dead. Nil: none is.
+	Live func(broker int32) bool
 }
 
 // Log is the state of the local log when the replica starts.
@@ -32,23 +36,27 @@ type Log struct {
 	Start         int64 // log start offset
 	End           int64 // log end offset
 	Synced        int64 // everything below is on disk; at start usually End
-	HighWatermark int64 // as last checkpointed; bounded by Start and End
+	HighWatermark int64 // as last saved (Replica.Checkpoint); beyond End, it shows that records were lost
+	// Reopened says that an earlier process had this replica, so that the log may not be what it was.
+	Reopened bool
 }
 
 // Kind is a replica's role.
 type Kind uint8
 
-// The roles. A Waiting replica has no leader it could fetch from; a Failed one has lost its log.
+// The roles. A Waiting replica has no leader it could fetch from; a Failed one has lost its log; a Comparing one is
+// elected, and does not lead before it has seen that no other replica has a better log.
 const (
 	Waiting Kind = iota
 	Follower
 	Leader
 	Failed
+	Comparing
 )
 
 // String returns the role's name.
 func (k Kind) String() string {
-	return [...]string{"waiting", "follower", "leader", "failed"}[k&3]
+	return [...]string{"waiting", "follower", "leader", "failed", "comparing"}[k]
 }
 
 // Role says what a replica is at present.
@@ -57,6 +65,7 @@ type Role struct {
 	Leader     int32 // layout.NoLeader if there is none
 	Epoch      int32 // leader epoch; -1 before the first state
 	EpochStart int64 // a Leader's log end when it took over: its log assigns Epoch to it before anything else is done (K7)
+	LogStart   int64 // if not 0, a Leader's log deletes the records below it, as other replicas have done
 }
 
 // FetchRequest is what a follower asks its leader for.
@@ -105,6 +114,10 @@ type Action struct {
 	Kind   ActionKind
 	Offset int64
 	Erased int64 // of a Reset: the leader's, which holds for what the log is filled with now
+	// SetAside says that a Truncate or Reset removes records that may have been acknowledged: those from AsideFrom on.
+	// The shell saves them first, and calls CancelChange if it cannot.
+	SetAside  bool
+	AsideFrom int64
 }
 
 // StateWrite is a conditional write of the partition's state.
@@ -113,8 +126,30 @@ type StateWrite struct {
 	State   layout.PartitionState
 	Version int32  // the data version that the state must have
 	Joins   []Join // members let in: the multi checks that they have not registered anew
-	Reason  string // for the log: "shrink", "expand", "settle", "resign"
+	Reason  Reason
 }
+
+// Reason says why a replica writes the state.
+type Reason string
+
+// The reasons.
+const (
+	Shrink  Reason = "shrink"  // followers lag
+	Expand  Reason = "expand"  // a follower has caught up
+	Settle  Reason = "settle"  // an earlier write has an unknown outcome
+	Resign  Reason = "resign"  // this log has failed, or has lost records
+	Inherit Reason = "inherit" // the leader is about to commit records of an earlier epoch
+	// The outcomes of a comparison of logs.
+	Confirm  Reason = "confirm"  // this log is the best, and nothing is pending any more
+	Yield    Reason = "yield"    // another log is better
+	Overrule Reason = "overrule" // this log is the best, but replicas are absent
+	Await    Reason = "await"    // records are missing, and an absent replica may have them
+	Abandon  Reason = "abandon"  // records are missing from all replicas
+)
+
+// ChoosesISR reports whether the write makes replicas the ISR on the word of a comparison. The shell's multi must then
+// check that the topic's assignment holds all of them; if it cannot, the outcome is Refused.
+func (r Reason) ChoosesISR() bool { return r == Yield || r == Overrule || r == Abandon }
 
 // Join is a broker that a write lets into the ISR.
 type Join struct {
