@@ -4,7 +4,11 @@ import (
 	"context"
 	"fmt"
 	"io"
+	"slices"
 	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -13,11 +17,11 @@ import (
 var elections = map[string]mq.Election{"preferred": mq.ElectPreferred, "unclean": mq.ElectUnclean}
 
 // elect has leaders of partitions elected, where none can be without a person's
-// word too, and prints who leads.
+// word too, and prints who leads. Before an unclean election it prints what each replica has.
 func elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := newFlags("elect")
 	server := set.String("server", "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
-	kind := set.String("type", "preferred", "preferred: the first replica, if it is in sync; unclean: any that is alive, where there is no leader, accepting that what it does not have is lost")
+	kind := set.String("type", "preferred", "preferred: the first replica, if it is in sync; unclean: where there is no leader, the live replica with the best log, accepting that what it does not have is lost")
 	all := set.Bool("all", false, "all partitions that need an election of this type")
 	commandConfig := set.String("command-config", "", commandConfigUsage)
 	_ = set.Parse(args) // to find out where the flags end
@@ -47,21 +51,81 @@ func elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+	if how == mq.ElectUnclean {
+		if err := printReplicas(ctx, c, partitions, stdout); err != nil {
+			return err
+		}
+	}
 	if err := c.ElectLeaders(ctx, how, partitions...); err != nil {
 		return err
 	}
+	return describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
+		fmt.Fprintf(stdout, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
+	})
+}
+
+// describeEach calls visit for those of the partitions that exist. It describes each topic once.
+func describeEach(ctx context.Context, c *mq.Client, partitions []mq.TopicPartition, visit func(mq.TopicPartition, mq.PartitionInfo)) (err error) {
+	var info mq.TopicInfo
 	for _, tp := range partitions {
-		info, err := c.DescribeTopic(ctx, tp.Topic)
-		if err != nil {
-			return err
-		}
-		for _, p := range info.Partitions {
-			if p.Partition == tp.Partition {
-				fmt.Fprintf(stdout, "%s %d leader=%d\n", tp.Topic, p.Partition, p.Leader)
+		if info.Name != tp.Topic {
+			if info, err = c.DescribeTopic(ctx, tp.Topic); err != nil {
+				return err
 			}
+		}
+		if int(tp.Partition) < len(info.Partitions) {
+			visit(tp, info.Partitions[tp.Partition])
 		}
 	}
 	return nil
+}
+
+// printReplicas prints where the log of each replica ends.
+func printReplicas(ctx context.Context, c *mq.Client, partitions []mq.TopicPartition, stdout io.Writer) error {
+	silent := map[int32]error{} // brokers that have not responded are not asked again
+	return describeEach(ctx, c, partitions, func(tp mq.TopicPartition, p mq.PartitionInfo) {
+		for _, broker := range p.Replicas {
+			var has string
+			if silent[broker] == nil {
+				has, silent[broker] = logEnd(ctx, c, broker, tp)
+			}
+			if err := silent[broker]; err != nil {
+				has = fmt.Sprintf("unknown=%q", err)
+			}
+			fmt.Fprintf(stdout, "%s %d replica=%d in-sync=%t %s\n", tp.Topic, tp.Partition, broker, slices.Contains(p.ISR, broker), has)
+		}
+	})
+}
+
+const (
+	// anyReplica is the replica id with which ListOffsets asks a broker about its own replica, whether that leads or not.
+	anyReplica = -2
+	// logEndTimeout bounds the wait for one broker.
+	logEndTimeout = 3 * time.Second
+)
+
+// logEnd describes the end of a broker's replica. An error says that the broker has not responded.
+func logEnd(ctx context.Context, c *mq.Client, broker int32, tp mq.TopicPartition) (string, error) {
+	ctx, cancel := context.WithTimeout(ctx, logEndTimeout)
+	defer cancel()
+	asked := kmsg.NewListOffsetsRequestTopicPartition()
+	asked.Partition, asked.Timestamp = tp.Partition, mq.OffsetLatest
+	req := kmsg.NewPtrListOffsetsRequest()
+	req.Version, req.ReplicaID = 5, anyReplica
+	req.Topics = []kmsg.ListOffsetsRequestTopic{{Topic: tp.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{asked}}}
+	resp, err := c.RoundTrip(ctx, broker, req)
+	if err != nil {
+		return "", err
+	}
+	topics := resp.(*kmsg.ListOffsetsResponse).Topics
+	if len(topics) != 1 || len(topics[0].Partitions) != 1 {
+		return "", mq.ErrProtocol
+	}
+	p := topics[0].Partitions[0]
+	if p.ErrorCode != 0 {
+		return fmt.Sprintf("unknown=%q", mq.Error(p.ErrorCode).Error()), nil
+	}
+	return fmt.Sprintf("last-epoch=%d end=%d", p.LeaderEpoch, p.Offset), nil
 }
 
 // toElect returns the partitions that are named, those of the topic if it is named

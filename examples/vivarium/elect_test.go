@@ -45,7 +45,7 @@ func TestElect(t *testing.T) {
 	require.Equal(t, 1, code)
 	require.Contains(t, text, "t/7: UNKNOWN_TOPIC_OR_PARTITION")
 	code, text = elect("-type", "unclean", "t", "0")
-	require.Equal(t, "t 0 leader=1\n", text)
+	require.Regexp(t, `^t 0 replica=1 in-sync=true last-epoch=-?\d+ end=\d+\nt 0 leader=1\n$`, text)
 	require.Zero(t, code)
 	code, text = elect("-type", "unclean", "-all")
 	require.Zero(t, code, text)
@@ -56,4 +56,40 @@ func TestElect(t *testing.T) {
 		code, text = elect(args...)
 		require.Equal(t, 2, code, text)
 	}
+}
+
+// Before an unclean election elect prints what each replica has, and the best log leads.
+func TestElectPrintsTheReplicas(t *testing.T) {
+	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+	defer cancel()
+	tcp := &struct {
+		net.Dialer
+		net.ListenConfig
+	}{}
+	broker := mq.Config{Properties: map[string]string{"replica.comparison.timeout.ms": "2000"}}
+	c, err := mq.StartCluster(ctx, mq.ClusterConfig{Servers: 1, Network: tcp, Broker: broker})
+	require.NoError(t, err)
+	defer c.Close()
+	client, err := c.Connect(ctx)
+	require.NoError(t, err)
+	defer client.Close()
+	spec := mq.TopicSpec{Name: "t", Assignment: [][]int32{{1, 2, 3}}, Configs: map[string]string{"min.insync.replicas": "1"}}
+	require.NoError(t, client.CreateTopic(ctx, spec))
+	p, err := client.NewProducer(mq.ProducerConfig{})
+	require.NoError(t, err)
+	for _, id := range c.IDs() { // broker N has N records
+		require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "t", Value: []byte("x")}))
+		require.NoError(t, c.Stop(ctx, id))
+	}
+	require.NoError(t, c.Restart(ctx, 1))
+	require.NoError(t, c.Restart(ctx, 2))
+	require.NoError(t, c.Broker(1).Ready(ctx))
+	var out, errs bytes.Buffer
+	code := run(ctx, []string{"elect", "-server", c.Broker(2).Addr(), "-type", "unclean", "t"}, &out, &errs)
+	require.Zero(t, code, errs.String())
+	require.Regexp(t, `^t 0 replica=1 in-sync=false last-epoch=0 end=1
+t 0 replica=2 in-sync=false last-epoch=1 end=2
+t 0 replica=3 in-sync=true unknown=".*BROKER_NOT_AVAILABLE.*"
+t 0 leader=2
+$`, out.String())
 }
