@@ -16,8 +16,8 @@ type Election int8
 const (
 	// ElectPreferred elects the first replica of the assignment, if it is alive and in sync. Nothing is lost.
 	ElectPreferred Election = 0
-	// ElectUnclean elects any replica that is alive, where there is no leader. It accepts that what this replica does not have is lost, also if
-	// it was acknowledged.
+	// ElectUnclean elects a live replica where there is no leader: on our brokers, the one with the best log. It accepts
+	// that what this replica does not have is lost, also if it was acknowledged.
 	ElectUnclean Election = 1
 )
 
