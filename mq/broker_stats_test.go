@@ -98,8 +98,9 @@ func TestUncleanElectionIsTold(t *testing.T) {
 		}
 		require.NoError(t, c.Restart(ctx, 2))
 		eventually(t, ctx, "counted", func() bool { return c.Broker(2).Stats().UncleanElections == 1 })
+		eventually(t, ctx, "it has waited for the other", func() bool { return c.Leader("t", 0) == 2 })
 		require.NoError(t, c.Restart(ctx, 1))
 		require.NoError(t, c.Ready(ctx))
 	})
-	require.Regexp(t, `WARN msg="dropping acknowledged .* broker=1 topic=t partition=0 from=1 end=2`, log.String())
+	require.Regexp(t, `ERROR msg="dropping .* set aside" broker=1 topic=t partition=0 from=1 end=2 records=1`, log.String())
 }

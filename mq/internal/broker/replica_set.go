@@ -26,3 +26,14 @@ func (s *replicaSet) take() map[*localReplica]struct{} {
 	s.m = nil
 	return m
 }
+
+// partitions returns every replica.
+func (h *localReplicas) partitions() []*localReplica {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	out := make([]*localReplica, 0, len(h.mu.byID))
+	for _, p := range h.mu.byID {
+		out = append(out, p)
+	}
+	return out
+}

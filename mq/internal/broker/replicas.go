@@ -369,17 +369,6 @@ func (h *localReplicas) deleteTopic(name string, id layout.ID, partitions int) e
 	return h.disks.each(func(d *brokerDisk) error { return d.removeTopic(id) })
 }
 
-// partitions returns every replica.
-func (h *localReplicas) partitions() []*localReplica {
-	h.mu.RLock()
-	defer h.mu.RUnlock()
-	out := make([]*localReplica, 0, len(h.mu.byID))
-	for _, p := range h.mu.byID {
-		out = append(out, p)
-	}
-	return out
-}
-
 func (h *localReplicas) byKey(key partitionKey) *localReplica {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

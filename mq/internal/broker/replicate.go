@@ -142,7 +142,7 @@ func (f *fetchLoop) lookAt(p *localReplica, copied bool) {
 	end, synced := p.mu.core.LogEnd()
 	known, state := p.mu.core.State()
 	outside := !slices.Contains(known.ISR, f.host.self)
-	settled := !p.mu.closed && p.mu.role == nil
+	settled, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified()
 	p.mu.Unlock()
 	delete(f.syncing, p)
 	if w := f.paused[p]; w != nil && (!copied || ok && w.epoch != req.LeaderEpoch) {
@@ -166,6 +166,11 @@ func (f *fetchLoop) lookAt(p *localReplica, copied bool) {
 	case old == nil || old.p != p || old.req != req || old.state != state:
 		f.untold[p.key] = &question{p, req, state, outside}
 		delete(f.forgotten, p.key)
+		if !verified && f.session != 0 {
+			// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
+			// is new to the session, and forgets partitions before it adds any.
+			f.forgotten[p.key] = struct{}{}
+		}
 	}
 }
 

@@ -63,7 +63,7 @@ func (r *Replica) HandleFetch(a FetchAnswer, records bool) Action {
 		return r.truncate(a)
 	}
 	if a.Erased > r.end { // what a tombstone deleted that is gone would stay here for ever, and come back when this replica leads
-		return r.reset(a.LogStart, a)
+		return r.reset(a.LogStart, a.Erased)
 	}
 	r.trust.follow(a.LogEnd)
 	r.trust.reached(r.end)
@@ -80,34 +80,30 @@ func (r *Replica) HandleFetch(a FetchAnswer, records bool) Action {
 func (r *Replica) outOfRange(a FetchAnswer) Action {
 	switch {
 	case r.end < a.LogStart:
-		return r.reset(a.LogStart, a)
+		return r.reset(a.LogStart, a.Erased)
 	case r.end > a.LogEnd && r.start == r.end:
-		return r.reset(a.LogEnd, a)
+		return r.reset(a.LogEnd, a.Erased)
 	}
 	return Action{Kind: Stale}
 }
 
-func (r *Replica) reset(start int64, a FetchAnswer) Action {
-	r.trust.follow(a.LogEnd)
+func (r *Replica) reset(start, erased int64) Action {
 	r.busy, r.cut = resetting, start
-	return Action{Kind: Reset, Offset: start, Erased: a.Erased}
+	return Action{Kind: Reset, Offset: start, Erased: erased}
 }
 
 // truncate removes what differs from the leader's log (KIP-101, KIP-279): everything behind the end of the largest epoch
 // that both may have; everything at all if they have none in common. The next fetch compares again.
 func (r *Replica) truncate(a FetchAnswer) Action {
 	if a.DivergingEnd <= a.LogStart {
-		return r.preserving(r.reset(a.LogStart, a), a.LogStart)
+		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}
 	target := r.start
 	if epoch, end := r.epochs.EndOffsetFor(a.DivergingEpoch); epoch >= 0 {
 		target = min(end, a.DivergingEnd, r.end)
-		if epoch == a.DivergingEpoch { // what stays is the leader's, which may have nothing more to say
-			r.trust.follow(a.LogEnd)
-		}
 	}
 	if target < r.start {
-		return r.preserving(r.reset(a.LogStart, a), a.LogStart)
+		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}
 	r.busy, r.cut = truncating, target
 	return r.preserving(Action{Kind: Truncate, Offset: target}, target)
@@ -138,7 +134,6 @@ func (r *Replica) EndTruncate(end int64) {
 	invariant.Check(r.busy == truncating && end <= r.end, "replica: truncated to %d, log ended at %d, change %d", end, r.end, r.busy)
 	r.end, r.synced = end, min(r.synced, end)
 	r.hw = min(r.hw, r.end)
-	r.trust.reached(r.end)
 	r.endChange()
 }
 
@@ -149,7 +144,6 @@ func (r *Replica) EndReset(start int64) {
 	}
 	invariant.Check(r.busy == resetting, "replica: reset to %d, change %d", start, r.busy)
 	r.start, r.end, r.synced, r.hw = start, start, start, start
-	r.trust.reached(r.end)
 	r.endChange()
 }
 

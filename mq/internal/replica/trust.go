@@ -29,7 +29,7 @@ func newTrust(log Log) trust {
 	return t
 }
 
-// follow notes the log end of a leader whose log continues this one, or will after the change under way.
+// follow notes the log end of a leader whose log continues this one.
 func (t *trust) follow(leaderEnd int64) { t.goal = min(t.goal, leaderEnd) }
 
 // reached notes where a follower's log ends.
