@@ -18,6 +18,7 @@ var releases = []string{
 	"3e8eee3a82367205f8085cb9321824b81e1b1f07",
 	"93ff1dd22e3cee5b9a5e3231aba22e58432642f5",
 	"9b918ced98a8ee6330100b7149ffeb2d9d33864d",
+	"e6da48dbeda04da02f966cb287a871881a664dea",
 }
 
 // build is one version's programs.
