@@ -130,3 +130,31 @@ func TestWhatMayNotBeRead(t *testing.T) {
 		require.Equal(t, want, p.copy().Left, "a topic that is hidden is not taken for one that is missing")
 	})
 }
+
+// The source lists a topic as a source of dead letters when the copy follows already.
+func TestDeadLettersStayClosed(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{DeadLetters: "t.dead"})
+		p.receive(q, nil)
+		ctx, cancel := context.WithTimeout(t.Context(), 20*time.Second)
+		defer cancel()
+		var receiver sync.WaitGroup
+		receiver.Go(func() {
+			<-time.After(10 * time.Second)
+			p.post(q, 0, "a")
+			p.receive(q, func(*mq.Message) error { return mq.Reject(nil) })
+		})
+		p.Follow = true
+		_, err := Copy(ctx, p.Config)
+		receiver.Wait()
+		require.NoError(t, err)
+		has, err := describe(t.Context(), p.Target, "t.dead")
+		require.NoError(t, err)
+		require.Equal(t, "t", has[keyLetterSources].Value)
+
+		p.Follow = false
+		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t.dead", mq.ConfigChange{Name: keyLetterSources, Value: "other"}))
+		p.copy()
+		p.verified()
+	})
+}

@@ -41,6 +41,9 @@ func (c *copier) copyRecords(ctx context.Context, spans map[mq.TopicPartition]sp
 		if passed > 0 {
 			c.begin("writing to the target")
 		}
+		if err := c.closeLetters(ctx, records); err != nil {
+			return err
+		}
 		if err := c.write(slices.DeleteFunc(records, c.notCopied)); err != nil {
 			return err
 		}

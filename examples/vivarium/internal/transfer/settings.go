@@ -129,7 +129,7 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 	for err == nil {
 		t.has, err = describe(ctx, c.Target, t.Name)
 		now := t.has[change.Name]
-		if err != nil || change.Delete && !own(now) || !change.Delete && (now != before || sameValue(now.Value, change.Value)) {
+		if err != nil || change.Delete && !own(now) || !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value)) {
 			break
 		}
 		err = pause(ctx, retryPause)

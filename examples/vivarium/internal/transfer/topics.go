@@ -28,6 +28,7 @@ const startOver = "to copy the topic anew, delete it in the target"
 type topic struct {
 	mq.TopicInfo // in the source
 	settings
+	letterSources map[string]bool // of the dead letters that were copied
 }
 
 // span is the offsets from one up to, and without, another.
@@ -92,7 +93,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	if err != nil {
 		return inTarget(err)
 	}
-	t := &topic{TopicInfo: source}
+	t := &topic{TopicInfo: source, letterSources: map[string]bool{}}
 	if t.settings, err = c.readSettings(ctx, target); err != nil {
 		return err
 	}

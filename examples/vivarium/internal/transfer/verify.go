@@ -66,7 +66,7 @@ func (c *copier) verifyTopic(ctx context.Context, source mq.TopicInfo) (errs []e
 	}
 	for _, name := range slices.Sorted(maps.Keys(s.want)) {
 		switch {
-		case sameValue(s.want[name], s.has[name].Value):
+		case satisfies(name, s.has[name].Value, s.want[name]):
 		case slices.Contains(vital, name):
 			errs = append(errs, fmt.Errorf("%s is %q in the source and %q in the target", name, s.want[name], s.has[name].Value))
 		default:
