@@ -146,8 +146,8 @@ func cutSegments(t *testing.T, disk *vfs.Mem, text string) {
 	for _, name := range names {
 		data, err := vfs.ReadFile(disk, path.Join("data/log", name), 1<<30)
 		require.NoError(t, err)
-		if at := bytes.Index(data, []byte(text)); at >= 0 {
-			require.NoError(t, vfs.WriteFile(disk, path.Join("data/log", name), data[:at]))
+		if before, _, ok := bytes.Cut(data, []byte(text)); ok {
+			require.NoError(t, vfs.WriteFile(disk, path.Join("data/log", name), before))
 		}
 	}
 }
