@@ -115,6 +115,16 @@ ssl.trustStore.password=changeit
 	require.NoError(t, err)
 	require.NoError(t, cl.Close())
 
+	require.NoError(t, os.WriteFile(properties, []byte("zookeeper.ssl.client.enable=true\n"+ // as Kafka's scripts take it
+		"zookeeper.ssl.keystore.location="+storesDir+"openssl3.p12\nzookeeper.ssl.keystore.password=changeit\n"+
+		"zookeeper.ssl.truststore.location="+storesDir+"java_trust.jks\nzookeeper.ssl.truststore.password=changeit\n"), 0o600))
+	secure, err = zk.ClientTLSFromProperties(properties)
+	require.NoError(t, err)
+	require.NotNil(t, secure)
+	cl, err = zk.Connect(ctx, zk.ClientConfig{Servers: []string{s.Addrs()[1].String()}, TLS: secure})
+	require.NoError(t, err)
+	require.NoError(t, cl.Close())
+
 	conn, err := net.Dial("tcp", s.Addrs()[0].String())
 	require.NoError(t, err)
 	defer conn.Close()

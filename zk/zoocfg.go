@@ -171,7 +171,8 @@ func (f *FileConfig) Explain(err error) error { return configErrorOf(f.machinery
 // zookeeper.ssl.trustStore.location, without which the system's authorities count,
 // zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there,
 // and are read again when they change. The error joins a *ConfigError for each wrong
-// value; keys that mean nothing here are passed over.
+// value; keys that mean nothing here are passed over. A file for Kafka's scripts, with
+// zookeeper.ssl.client.enable=true and zookeeper.ssl.keystore.location, works too.
 func ClientTLSFromProperties(path string) (*tls.Config, error) {
 	c, err := zoocfg.ClientTLS(path)
 	return c, configErrorOf(err)

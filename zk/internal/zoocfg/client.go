@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"os"
+	"strconv"
 	"strings"
 )
 
@@ -19,10 +20,14 @@ func ClientTLS(path string) (*tls.Config, error) {
 	if err := f.read(path, file, false); err != nil {
 		return nil, err
 	}
+	kafka := strings.EqualFold(f.Properties["zookeeper.ssl.client.enable"], "true")
+	if kafka {
+		f.takeKafkaTLS(path)
+	}
 	if len(f.errs) > 0 {
 		return nil, errors.Join(f.errs...)
 	}
-	if !strings.EqualFold(f.Properties["zookeeper.client.secure"], "true") {
+	if !kafka && !strings.EqualFold(f.Properties["zookeeper.client.secure"], "true") {
 		return nil, nil
 	}
 	c, err := f.tls.Client()
@@ -30,4 +35,36 @@ func ClientTLS(path string) (*tls.Config, error) {
 		return nil, f.wrongTLS("ssl.", err)
 	}
 	return c, nil
+}
+
+// kafkaTLSNames pairs the keys below zookeeper.ssl. of Kafka's scripts with ZooKeeper's own.
+var kafkaTLSNames = [][2]string{
+	{"keystore.location", "keyStore.location"},
+	{"keystore.password", "keyStore.password"},
+	{"keystore.type", "keyStore.type"},
+	{"truststore.location", "trustStore.location"},
+	{"truststore.password", "trustStore.password"},
+	{"truststore.type", "trustStore.type"},
+	{"enabled.protocols", "enabledProtocols"},
+	{"cipher.suites", "ciphersuites"},
+	{"crl.enable", "crl"},
+	{"ocsp.enable", "ocsp"},
+	{"endpoint.identification.algorithm", "hostnameVerification"},
+}
+
+// takeKafkaTLS takes the settings of a file that was written for --zk-tls-config-file of Kafka's scripts.
+func (f *FileConfig) takeKafkaTLS(path string) {
+	for _, names := range kafkaTLSNames {
+		key := "zookeeper.ssl." + names[0]
+		value, given := f.Properties[key]
+		if !given {
+			continue
+		}
+		if names[1] == "hostnameVerification" {
+			value = strconv.FormatBool(value != "")
+		}
+		if err := f.takeTLS(names[1], value); err != nil {
+			f.errs = append(f.errs, &Error{File: path, Line: f.lines[key], Key: key, Err: err})
+		}
+	}
 }
