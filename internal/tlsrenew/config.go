@@ -1,6 +1,7 @@
 package tlsrenew
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"log/slog"
@@ -17,8 +18,8 @@ type origin struct {
 }
 
 // originKey is where a configuration keeps its origin. tls.Config has no field for a caller's data, so the origin
-// travels in NameToCertificate, which Clone copies and which, being deprecated, callers do not replace. crypto/tls
-// looks names up in lower case and never finds this one.
+// travels in NameToCertificate, which Clone copies. crypto/tls looks names up in lower case and never finds this one.
+// For a configuration that has lost the mark, see adopt.
 const originKey = "ORIGIN"
 
 // originOf returns nil for a configuration that is neither filled by Load nor a copy of such a one.
@@ -29,6 +30,11 @@ func originOf(c *tls.Config) *origin {
 		return o
 	}
 	return nil
+}
+
+func (o *origin) mark(c *tls.Config) {
+	//lint:ignore SA1019 see originKey
+	c.NameToCertificate = map[string]*tls.Certificate{originKey: {PrivateKey: o}}
 }
 
 // Load reads the files and sets c's Certificates, RootCAs and ClientCAs. The errors are those of the stores' functions.
@@ -51,9 +57,8 @@ func Load(c *tls.Config, f Files) error {
 	}
 	c.RootCAs, c.ClientCAs = o.pool, o.pool
 	c.SessionTicketsDisabled = true // a ticket would outlive the trust that it was given in
-	c.GetConfigForClient = s.configForClient
-	//lint:ignore SA1019 see originKey
-	c.NameToCertificate = map[string]*tls.Certificate{originKey: {PrivateKey: o}}
+	c.GetConfigForClient = o.configForClient
+	o.mark(c)
 	if f.SkipHostname {
 		// These serve dialers of other libraries; Dialing replaces them. Either one is enough, so the caller may set the other.
 		c.InsecureSkipVerify, c.VerifyPeerCertificate, c.VerifyConnection = true, s.verifyPeer, s.verifyConnection
@@ -70,11 +75,24 @@ func LogTo(c *tls.Config, log *slog.Logger) {
 
 // renewed returns a copy of c in which the values that came from files are what the files hold now.
 func renewed(c *tls.Config) *tls.Config {
-	c = c.Clone()
-	o := originOf(c)
-	if o == nil {
+	if hasLoadedCallback(c) {
+		c, _ = c.GetConfigForClient(&tls.ClientHelloInfo{Conn: askingConn{config: c}}) // never nil for an askingConn
 		return c
 	}
+	if o := originOf(c); o != nil {
+		return o.renew(c)
+	}
+	return c.Clone()
+}
+
+// hasLoadedCallback reports whether c's GetConfigForClient is one that Load has set, and not a function of the caller.
+func hasLoadedCallback(c *tls.Config) bool {
+	return sameMethod(c.GetConfigForClient, (*origin)(nil).configForClient)
+}
+
+// renew is renewed for the values that came from o's files.
+func (o *origin) renew(c *tls.Config) *tls.Config {
+	c = c.Clone()
 	now := o.current()
 	if now.cert.Leaf != o.first.cert.Leaf {
 		c.Certificates = slices.Clone(c.Certificates)
@@ -96,27 +114,71 @@ func renewed(c *tls.Config) *tls.Config {
 
 // configForClient is GetConfigForClient of a loaded configuration and of its copies. Its result replaces the whole
 // configuration of a handshake, so it has to start from the copy that is in use.
-func (s *source) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
+func (o *origin) configForClient(hello *tls.ClientHelloInfo) (*tls.Config, error) {
 	asking, known := askingConfig(hello)
-	if !known {
+	switch {
+	case !known:
 		return nil, nil // the handshake keeps its configuration, which Serving renews
+	case asking != nil && originOf(asking) == o:
+		return o.renew(asking), nil
+	case asking != nil && hasLoadedCallback(asking):
+		return o.adopt(asking), nil
 	}
-	if asking == nil || originOf(asking) == nil || originOf(asking).source != s {
-		asking = s.loaded // an unrelated configuration delegates to this one
+	return o.renew(o.loaded), nil // the caller's own callback has chosen these files
+}
+
+// adopt serves a configuration that has o's callback without o's mark: the caller has built it field by field, or has
+// called BuildNameToCertificate on a copy. The result has the settings of c, the loaded configuration's where c has
+// none, and the checks of both.
+func (o *origin) adopt(c *tls.Config) *tls.Config {
+	c, loaded := o.renew(c), o.renew(o.loaded)
+	//lint:ignore SA1019 see originKey
+	if c.NameToCertificate == nil && len(loaded.Certificates) > 0 { // beside a callback, c's own are placeholders
+		c.Certificates = loaded.Certificates
 	}
-	return renewed(asking), nil
+	if c.GetCertificate == nil {
+		c.GetCertificate = loaded.GetCertificate
+	}
+	o.mark(c)
+	if c.CipherSuites == nil {
+		c.CipherSuites = loaded.CipherSuites
+	}
+	if c.CurvePreferences == nil {
+		c.CurvePreferences = loaded.CurvePreferences
+	}
+	if c.NextProtos == nil {
+		c.NextProtos = loaded.NextProtos
+	}
+	c.RootCAs, c.ClientCAs = cmp.Or(c.RootCAs, loaded.RootCAs), cmp.Or(c.ClientCAs, loaded.ClientCAs)
+	c.MinVersion, c.MaxVersion = max(c.MinVersion, loaded.MinVersion), cmp.Or(c.MaxVersion, loaded.MaxVersion)
+	c.ClientAuth = max(c.ClientAuth, loaded.ClientAuth)
+	c.SessionTicketsDisabled = c.SessionTicketsDisabled || loaded.SessionTicketsDisabled
+	if own, base := c.VerifyConnection, loaded.VerifyConnection; own == nil {
+		c.VerifyConnection = base
+	} else if base != nil {
+		c.VerifyConnection = func(state tls.ConnectionState) error { return cmp.Or(own(state), base(state)) }
+	}
+	if own, base := c.VerifyPeerCertificate, loaded.VerifyPeerCertificate; own == nil {
+		c.VerifyPeerCertificate = base
+	} else if base != nil {
+		c.VerifyPeerCertificate = func(raw [][]byte, chains [][]*x509.Certificate) error {
+			return cmp.Or(own(raw, chains), base(raw, chains))
+		}
+	}
+	return c
 }
 
 // askingConfig returns the configuration of the handshake that hello belongs to; nil for a hello that a caller made up.
 //
 // crypto/tls has no accessor for it, so the field is read by reflection. This is what lets a server of another library,
-// such as net/http's, have both a clone's settings and renewed files. Should the field go, known is false: such a
-// server then keeps its settings and loses renewal, and TestOtherServersKeepSettingsAndRenew fails.
+// such as net/http's, have both a clone's settings and renewed files; Serving needs it only behind a callback of the
+// caller. Should the field go, known is false: such a server then keeps its settings and loses renewal, and
+// TestOtherServersKeepSettingsAndRenew fails.
 func askingConfig(hello *tls.ClientHelloInfo) (c *tls.Config, known bool) {
 	if hello == nil {
 		return nil, true
 	}
-	if d, ok := hello.Conn.(dialedConn); ok {
+	if d, ok := hello.Conn.(askingConn); ok {
 		return d.config, true
 	}
 	field := reflect.ValueOf(hello).Elem().FieldByName("config")
@@ -136,8 +198,11 @@ func CanServe(c *tls.Config) bool {
 	if len(c.Certificates) > 0 || c.GetCertificate != nil {
 		return true
 	}
-	o := originOf(c)
-	return c.GetConfigForClient != nil && (o == nil || !sameMethod(c.GetConfigForClient, o.configForClient))
+	if hasLoadedCallback(c) {
+		c = renewed(c)
+		return len(c.Certificates) > 0 || c.GetCertificate != nil
+	}
+	return c.GetConfigForClient != nil
 }
 
 // Expiry returns when the first of the certificates ends that c shows to a new connection, intermediates included.

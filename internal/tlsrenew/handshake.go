@@ -18,7 +18,7 @@ func Serving(c *tls.Config) *tls.Config {
 	}
 	outer := c.Clone()
 	outer.GetConfigForClient = func(hello *tls.ClientHelloInfo) (chosen *tls.Config, err error) {
-		if c.GetConfigForClient != nil {
+		if hasOwnCallback(c) {
 			if chosen, err = c.GetConfigForClient(hello); err != nil {
 				return nil, err
 			}
@@ -32,6 +32,9 @@ func Serving(c *tls.Config) *tls.Config {
 	return outer
 }
 
+// hasOwnCallback reports whether c has a GetConfigForClient of the caller.
+func hasOwnCallback(c *tls.Config) bool { return c.GetConfigForClient != nil && !hasLoadedCallback(c) }
+
 var errUnverified = errors.New("a certificate is required, and the client has shown none that was verified")
 
 // CheckClient judges a finished handshake of a listener with the configuration c. It returns an error if c requires a
@@ -43,26 +46,27 @@ func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
 	return nil
 }
 
-// dialedConn tells configForClient which configuration is dialing.
-type dialedConn struct {
+// askingConn tells configForClient which configuration asks, in a hello that this package makes up.
+type askingConn struct {
 	net.Conn
 	config *tls.Config
 }
 
 // Dialing returns what a dialer with the configuration c passes to tls.Client for nc, a new connection to address: c's
 // settings and the files' current content. ServerName defaults to the host of address. A GetConfigForClient is asked
-// for certificates and authorities, as a server would ask it; the error is its error.
+// for certificates and authorities, as a server would ask it. Such a callback may be written for servers only and refuse
+// a hello that names another host, so its error is returned only if c has neither certificates nor authorities.
 func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	out := renewed(c)
 	if out.ServerName == "" {
 		out.ServerName, _, _ = net.SplitHostPort(address) // crypto/tls refuses an empty name
 	}
-	if c.GetConfigForClient != nil {
-		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: dialedConn{nc, c}})
-		if err != nil {
+	if hasOwnCallback(c) {
+		chosen, err := c.GetConfigForClient(&tls.ClientHelloInfo{ServerName: out.ServerName, Conn: askingConn{nc, c}})
+		if err != nil && out.RootCAs == nil && len(out.Certificates) == 0 && out.GetClientCertificate == nil {
 			return nil, err
 		}
-		if chosen != nil {
+		if err == nil && chosen != nil {
 			chosen = renewed(chosen)
 			out.RootCAs = cmp.Or(chosen.RootCAs, out.RootCAs)
 			if len(chosen.Certificates) > 0 {
@@ -70,7 +74,7 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 			}
 		}
 	}
-	if o := originOf(c); o != nil && o.SkipHostname && out.InsecureSkipVerify {
+	if o := originOf(out); o != nil && o.SkipHostname && out.InsecureSkipVerify {
 		o.verifyWithoutHostname(out)
 	}
 	return out, nil

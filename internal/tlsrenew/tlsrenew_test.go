@@ -211,6 +211,64 @@ func TestOtherServersKeepSettingsAndRenew(t *testing.T) {
 	})
 }
 
+// A configuration may have the loaded callback without the mark. Its own checks and the loaded ones all hold, with our
+// listeners and with those of other libraries, and the files are followed.
+func TestConfigurationsWithoutTheMark(t *testing.T) {
+	ca, other := testcert.New(t.TempDir()), testcert.New(t.TempDir())
+	vetoPeer := func([][]byte, [][]*x509.Certificate) error { return errVeto }
+	for _, derive := range []func(loaded *tls.Config) *tls.Config{
+		func(loaded *tls.Config) *tls.Config {
+			return &tls.Config{GetConfigForClient: loaded.GetConfigForClient}
+		},
+		func(loaded *tls.Config) *tls.Config {
+			c := loaded.Clone()
+			//lint:ignore SA1019 programs still call it
+			c.BuildNameToCertificate()
+			return c
+		},
+	} {
+		synctest.Test(t, func(t *testing.T) {
+			p := newParty(t, ca, "first")
+			client := newParty(t, ca, "client").load()
+			client.ServerName, client.MaxVersion = "host", tls.VersionTLS12
+			for name, change := range map[string]func(*tls.Config){
+				"ClientCAs":             func(c *tls.Config) { c.ClientAuth, c.ClientCAs = tls.RequireAndVerifyClientCert, poolOf(t, other) },
+				"MinVersion":            func(c *tls.Config) { c.MinVersion = tls.VersionTLS13 },
+				"VerifyConnection":      func(c *tls.Config) { c.VerifyConnection = func(tls.ConnectionState) error { return errVeto } },
+				"VerifyPeerCertificate": func(c *tls.Config) { c.ClientAuth, c.VerifyPeerCertificate = tls.RequireAnyClientCert, vetoPeer },
+			} {
+				loaded, own := p.load(), derive(p.load())
+				change(loaded)
+				change(own)
+				for _, server := range []*tls.Config{own, derive(loaded)} {
+					require.Error(t, connect(t, server, client).err, name)
+					require.Error(t, handshake(t, server, client).err, name)
+				}
+			}
+
+			server := requiring(derive(p.load()))
+			put(p.keys, ca.Issue("second", "host"))
+			for _, got := range []outcome{connect(t, server, client), handshake(t, server, client)} {
+				require.NoError(t, got.err)
+				require.Equal(t, "second", got.server)
+			}
+			put(p.trust, other.File)
+			require.Error(t, connect(t, server, client).err)
+			require.Error(t, handshake(t, server, client).err)
+		})
+	}
+}
+
+// One configuration serves and dials, and its callback refuses the names of other hosts.
+func TestCallbackForServersOnly(t *testing.T) {
+	loaded := newParty(t, testcert.New(t.TempDir()), "peer").load()
+	c := &tls.Config{GetConfigForClient: func(*tls.ClientHelloInfo) (*tls.Config, error) { return nil, errVeto }}
+	_, err := tlsrenew.Dialing(c, nil, "host:1")
+	require.ErrorIs(t, err, errVeto)
+	c.Certificates, c.RootCAs = loaded.Certificates, loaded.RootCAs
+	require.NoError(t, connect(t, requiring(loaded), c).err)
+}
+
 func TestRequiredCertificateIsNotLifted(t *testing.T) {
 	ca := testcert.New(t.TempDir())
 	own := newParty(t, ca, "server").load()
