@@ -285,3 +285,31 @@ func TestEqualMessagesAreAligned(t *testing.T) {
 	require.EqualValues(t, undelivered, l.byID["first"].Target)
 	require.Equal(t, &handover{ID: "second", Due: 2, Sure: true, Source: undelivered, Target: 5}, l.of(mq.TopicPartition{}).target.at[5])
 }
+
+// A copier died before it sent the first of two equal messages, and the target has delivered the second.
+func TestDeliveryIsNotTakenForAnUnsureMessage(t *testing.T) {
+	var l ledger
+	r := &mq.Record{Offset: 5}
+	l.put(handover{ID: "unsure", Digest: digestOf(r), Due: 1, Source: undelivered, Target: undelivered})
+	l.put(handover{ID: "sure", Digest: digestOf(r), Due: 2, Sure: true, Source: undelivered, Target: undelivered})
+	require.True(t, l.targetDelivered(r))
+	require.EqualValues(t, 5, l.byID["sure"].Target)
+	require.False(t, l.byID["unsure"].Sure)
+}
+
+// A copier died before it sent a record, and the target has delivered an equal message with the same timestamp.
+func TestDeliveryIsNotTakenForACopy(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.post(p.queue(p.Source, mq.QueueConfig{}), 20*time.Second, "same")
+		p.copy()
+		record := &mq.Record{Topic: "t", Value: []byte("same"), Timestamp: p.waiting(p.Target)[0].Due}
+		p.send(p.Source, record)
+		_, err := with(t.Context(), p.Config, false, func(_ context.Context, c *copier) error { return c.plan([]*mq.Record{record}) })
+		require.NoError(t, err)
+		<-time.After(21 * time.Second)
+		require.Equal(t, record.Timestamp, p.records(p.Target, "")[0].Timestamp)
+		require.EqualValues(t, 1, p.copy().Records)
+		require.Equal(t, []string{"same", "same"}, p.values(p.Target, ""))
+		p.verified()
+	})
+}

@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sort"
 	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
 )
@@ -191,9 +192,24 @@ func (l *ledger) sourceDelivered(r *mq.Record) bool {
 func (l *ledger) targetDelivered(r *mq.Record) bool {
 	same := l.of(partitionOf(r)).target.awaited[digestOf(r)]
 	if len(same) > 0 {
-		l.change(same[0], func(h *handover) { h.Target, h.Sure = r.Offset, true })
+		l.change(likeliest(same), func(h *handover) { h.Target, h.Sure = r.Offset, true })
 	}
 	return len(same) > 0
+}
+
+// likeliest returns the one of some equal handovers, sorted by due time, that a delivery is taken for. One that the
+// target may never have got comes after those that are sure and due: otherwise it would pass for arrived, and be lost.
+func likeliest(same []*handover) *handover {
+	now := time.Now().UnixMilli()
+	for _, h := range same {
+		if h.Due > now {
+			break
+		}
+		if h.Sure {
+			return h
+		}
+	}
+	return same[0]
 }
 
 // targetRemoved takes an offset whose record the target has removed for the delivery of the handover that is due first.
@@ -214,9 +230,9 @@ func (l *ledger) targetRemoved(tp mq.TopicPartition, offset int64) bool {
 // records cannot be told apart, and the target need not deliver them in the order of the source's due times.
 func (l *ledger) align(waiting map[string]*mq.DelayedMessage) {
 	for _, h := range l.all(func(h *handover) bool { return h.Target != undelivered && waiting[h.ID] != nil }) {
-		same := l.of(h.partition()).target.awaited[h.Digest]
-		if i := slices.IndexFunc(same, func(other *handover) bool { return waiting[other.ID] == nil }); i >= 0 {
-			other := same[i]
+		same := slices.Clone(l.of(h.partition()).target.awaited[h.Digest])
+		if same = slices.DeleteFunc(same, func(other *handover) bool { return waiting[other.ID] != nil }); len(same) > 0 {
+			other := likeliest(same)
 			l.change(h, func(h *handover) { h.Target = undelivered })
 			l.change(other, func(other *handover) { other.Target, other.Sure = h.Target, true })
 		}

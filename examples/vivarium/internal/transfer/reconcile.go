@@ -5,6 +5,8 @@ import (
 	"context"
 	"fmt"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -86,6 +88,13 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 		}
 		comparable := copied != nil && original != nil // else a side has removed the record
 		equal := comparable && difference(original, copied) == ""
+		if equal && len(ledger.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the very timestamp
+			delivery, err := c.writtenByBroker(ctx, copied)
+			if err != nil {
+				return inTarget(err)
+			}
+			equal = !delivery
+		}
 		switch {
 		case ledger.of(p.TopicPartition).target.at[p.end] != nil, !equal && copied != nil && ledger.targetDelivered(copied):
 			p.skip(1)
@@ -102,4 +111,31 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 	}
 	p.sure = p.end
 	return nil
+}
+
+// firstBrokerProducerID is the lowest producer id under which brokers write batches.
+const firstBrokerProducerID = 1 << 62
+
+// writtenByBroker reports whether a record of the target is in a batch that a broker has written.
+func (c *copier) writtenByBroker(ctx context.Context, r *mq.Record) (bool, error) {
+	for {
+		t, err := c.Target.DescribeTopic(ctx, r.Topic)
+		if err != nil || int(r.Partition) >= len(t.Partitions) {
+			return false, cmp.Or(err, error(mq.ErrUnknownTopicOrPartition))
+		}
+		part := kmsg.NewFetchRequestTopicPartition()
+		part.Partition, part.FetchOffset, part.PartitionMaxBytes = r.Partition, r.Offset, 1 // the first batch comes whole
+		req := kmsg.NewPtrFetchRequest()
+		req.Version, req.Topics = 11, []kmsg.FetchRequestTopic{{Topic: r.Topic, Partitions: []kmsg.FetchRequestTopicPartition{part}}}
+		if resp, err := c.Target.RoundTrip(ctx, t.Partitions[r.Partition].Leader, req); err == nil {
+			var b kmsg.RecordBatch
+			topics := resp.(*kmsg.FetchResponse).Topics
+			if len(topics) == 1 && len(topics[0].Partitions) == 1 && b.ReadFrom(topics[0].Partitions[0].RecordBatches) == nil {
+				return b.ProducerID >= firstBrokerProducerID, nil
+			}
+		}
+		if err := pause(ctx, retryPause); err != nil {
+			return false, err
+		}
+	}
 }
