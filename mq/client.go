@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
@@ -78,6 +79,10 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
+	}
+	tlsrenew.LogTo(cfg.TLS, cfg.Logger)
+	if cfg.SASL != nil {
+		tlsrenew.LogTo(cfg.SASL.TokenTLS, cfg.Logger)
 	}
 	c := &Client{cfg: cfg, end: newEnding()}
 	c.mu.children = make(map[clientChild]struct{})

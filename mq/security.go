@@ -34,7 +34,7 @@ type TLSStores struct {
 	SkipHostnameVerification bool
 	// Protocols (ssl.enabled.protocols) and CipherSuites (ssl.cipher.suites) are lists with commas, by Java's names. Empty: TLSv1.2 and TLSv1.3, with Go's suites.
 	Protocols, CipherSuites string
-	// Logger is told when the files were read again, or could not be. Nil: the log of a broker or server that uses them.
+	// Logger is told when the files were read again, or could not be. Nil: the log of a broker, server or client that uses them.
 	Logger *slog.Logger
 }
 

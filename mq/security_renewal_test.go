@@ -4,10 +4,13 @@ import (
 	"context"
 	"crypto/tls"
 	"errors"
+	"io"
+	"log/slog"
 	"net/http"
 	"net/http/httptest"
 	"os"
 	"path/filepath"
+	"strings"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -117,6 +120,32 @@ func TestNodesChangeAuthority(t *testing.T) {
 		require.Regexp(m, `\nvivarium_broker_certificate_expiry_seconds{use="listener",listener="SSL"} 359\d{3}\n`, pageOf(broker))
 		require.Regexp(m, `\nvivarium_zookeeper_certificate_expiry_seconds{use="client",endpoint="0"} 359\d{3}\n`, pageOf(server))
 		require.Regexp(m, `\nvivarium_zookeeper_certificate_expiry_seconds{use="quorum"} 359\d{3}\n`, pageOf(server))
+	})
+}
+
+func TestClientsWarnOfUnusableFiles(t *testing.T) {
+	ca := testcert.New(t.TempDir())
+	withMachines(t, func(m *machines) {
+		m.cfg.TLS = loaded(m.T, TLSStores{KeyStore: ca.Issue("node", "a"), TrustStore: ca.File, ClientAuth: tls.RequireAndVerifyClientCert})
+		m.startAlone()
+		for name, connect := range map[string]func(*tls.Config, *slog.Logger) (io.Closer, error){
+			"mq": func(c *tls.Config, log *slog.Logger) (io.Closer, error) {
+				return Connect(m.ctx, ClientConfig{Seeds: []string{"a:9092"}, Network: m.network, TLS: c, Logger: log})
+			},
+			"zk": func(c *tls.Config, log *slog.Logger) (io.Closer, error) {
+				return zk.Connect(m.ctx, zk.ClientConfig{Servers: []string{"a"}, Network: m.network, TLS: c, Logger: log})
+			},
+		} {
+			keys := ca.Issue(name)
+			secure := loaded(m.T, TLSStores{KeyStore: keys, TrustStore: ca.File})
+			require.NoError(m, os.Truncate(keys, 400))
+			time.Sleep(time.Second) // virtual
+			var log strings.Builder
+			client, err := connect(secure, slog.New(slog.NewTextHandler(&log, nil)))
+			require.NoError(m, err)
+			require.NoError(m, client.Close())
+			require.Contains(m, log.String(), "the former content stays in use", name)
+		}
 	})
 }
 

@@ -10,6 +10,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/tlsrenew"
 )
 
 // ClientConfig says how a Client reaches its ensemble. Only Servers is needed.
@@ -138,6 +140,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
 	}
+	tlsrenew.LogTo(cfg.TLS, cfg.Logger)
 	c := newClient(cfg)
 	c.start()
 	if err := c.waitConnected(ctx); err != nil {

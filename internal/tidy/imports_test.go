@@ -17,7 +17,7 @@ var layers = map[string][]string{
 	"zk":                     {"zk/internal", "wal/vfs", "internal"},
 	"zk/recipes":             {"zk"},
 	"zk/zktest":              {"internal/testwatch", "zk", "wal/vfs"},
-	"mq":                     {"internal/testwatch", "mq/internal", "internal/beat", "internal/nowait", "zk", "wal/vfs", "internal/nowait"},
+	"mq":                     {"internal/testwatch", "mq/internal", "internal/beat", "internal/nowait", "internal/tlsrenew", "zk", "wal/vfs"},
 	"mq/mqtest":              {"internal/testwatch", "mq", "zk"},
 	"mq/internal/broker":     {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api":        {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},

@@ -66,9 +66,10 @@ func Load(c *tls.Config, f Files) error {
 	return nil
 }
 
-// LogTo gives a logger to a configuration that was loaded without one. c may be nil.
+// LogTo gives a logger to a configuration that was loaded without one. c may be nil. A logger that discards does
+// not displace that of another user of c.
 func LogTo(c *tls.Config, log *slog.Logger) {
-	if c != nil && originOf(c) != nil {
+	if c != nil && originOf(c) != nil && log.Handler() != slog.DiscardHandler {
 		originOf(c).fallbackLog.Store(log)
 	}
 }

@@ -30,8 +30,14 @@ func (b *Broker) listen(ctx context.Context) error {
 	b.securePeers()
 	tlsrenew.LogTo(b.cfg.InterBrokerTLS, b.cfg.Logger)
 	tlsrenew.LogTo(b.cfg.Zookeeper.TLS, b.cfg.Logger)
+	if login := b.cfg.InterBrokerSASL; login != nil {
+		tlsrenew.LogTo(login.TokenTLS, b.cfg.Logger)
+	}
 	for _, l := range b.cfg.Listeners {
 		tlsrenew.LogTo(l.TLS, b.cfg.Logger)
+		if l.SASL != nil && l.SASL.OAuth != nil {
+			tlsrenew.LogTo(l.SASL.OAuth.JWKSTLS, b.cfg.Logger)
+		}
 		how, err := b.secure(ctx, &l)
 		if err != nil {
 			return fmt.Errorf("listener %s: %w", l.Name, err)
