@@ -131,8 +131,8 @@ func (k *checker) newState(n int32, s layout.PartitionState) {
 		k.failf("TypeOk: partition %d: leader epoch %d after %d", n, s.LeaderEpoch, old.LeaderEpoch)
 	case had && s.ControllerEpoch < old.ControllerEpoch:
 		k.failf("K11: partition %d: controller epoch %d after %d", n, s.ControllerEpoch, old.ControllerEpoch)
-	case had && s.ControllerEpoch != k.epoch && (s.ControllerEpoch != old.ControllerEpoch || s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0):
-		// A broker that leaves keeps the epoch of the last election.
+	case had && s.ControllerEpoch != k.epoch && (s.ControllerEpoch != old.ControllerEpoch || s.LeaderEpoch != old.LeaderEpoch && s.Leader >= 0 && !overrules(old, s)):
+		// A broker that leaves or overrules keeps the epoch of the last election.
 		k.failf("K11: partition %d: leader %d was elected in controller epoch %d, which is over: it is %d", n, s.Leader, s.ControllerEpoch, k.epoch)
 	case had && s.LeaderEpoch == old.LeaderEpoch && (s.Leader != old.Leader || s.LeaderIncarnation != old.LeaderIncarnation):
 		k.failf("TypeOk: partition %d: epoch %d has leaders %d and %d", n, s.LeaderEpoch, old.Leader, s.Leader)

@@ -235,6 +235,12 @@ func (k *checker) electedAfterDamage(b *broker, p *partition, role replica.Role)
 	return true
 }
 
+// overrules reports whether s is the write with which an elected replica goes on without absent ones.
+func overrules(old, s layout.PartitionState) bool {
+	return s.Leader == old.Leader && s.LeaderIncarnation == old.LeaderIncarnation && (s.Pending == old.Pending || s.Pending == "") &&
+		slices.ContainsFunc(s.Overruled, func(b int32) bool { return !slices.Contains(old.Overruled, b) })
+}
+
 func stateOf(p *partition) layout.PartitionState {
 	s, _ := p.r.State()
 	return s

@@ -29,11 +29,19 @@ type candidate struct {
 	member *member // nil for this replica
 }
 
-// elected begins the epoch of a state that elects this replica. A replica that was suspect is elected only uncleanly,
-// also by the controller of an earlier release, which does not say so.
-func (r *Replica) elected(wasSuspect bool) {
-	if r.state.Pending == layout.PendingUnclean || wasSuspect {
-		r.trust.lost, r.leaderHW = 0, 0 // the loss is accepted
+// abandoned reports whether the whole ISR is suspect. Only an unclean election ends that, also if the controller is of
+// an earlier release and does not say so.
+func abandoned(s layout.PartitionState) bool {
+	return len(s.ISR) > 0 && !slices.ContainsFunc(s.ISR, func(b int32) bool { return !slices.Contains(s.Suspect, b) })
+}
+
+// acceptLoss drops the evidence of a loss, after an unclean election.
+func (r *Replica) acceptLoss() { r.trust.lost, r.leaderHW = 0, 0 }
+
+// elected begins the epoch of a state that elects this replica.
+func (r *Replica) elected() {
+	if r.state.Pending == layout.PendingUnclean {
+		r.acceptLoss()
 	}
 	if r.state.LeaderEpoch == 0 || r.trust.verified && r.state.Pending == "" { // no records precede the first epoch
 		r.lead(false)
@@ -161,12 +169,14 @@ func bestOf(all []candidate) []candidate {
 	})
 }
 
-// yield resigns, and makes those of the best candidates the ISR that are in it already; if none is, one joins. A replica
-// that is absent, or whose records may differ from theirs, is overruled.
+// yield ends the epoch, and makes those of the best candidates the ISR that are in it already; if none is, one joins. A
+// replica that is absent, or whose records may differ from theirs, is overruled.
 func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	s := r.state.Clone()
-	s.Leader, s.LeaderIncarnation, s.LeaderEpoch = layout.NoLeader, layout.NoIncarnation, s.LeaderEpoch+1
-	s.ISR, s.Suspect = nil, nil
+	if reason != Overrule { // else this replica stays elected: the controller of an earlier release would drop the list
+		s.Leader, s.LeaderIncarnation = layout.NoLeader, layout.NoIncarnation
+	}
+	s.LeaderEpoch, s.ISR, s.Suspect = s.LeaderEpoch+1, nil, nil
 	for _, c := range best {
 		if slices.Contains(r.state.ISR, c.broker) {
 			s.ISR = append(s.ISR, c.broker)
@@ -194,13 +204,23 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 		if c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch || c.broker == r.cfg.Broker && s.Pending != "" {
 			s.Overruled = append(s.Overruled, c.broker)
 		}
-		if slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End {
+		deleted := slices.ContainsFunc(best, func(b candidate) bool { return b.start < c.start }) && c.start <= best[0].log.End
+		if deleted && r.sameHistory(c, best[0]) {
 			s.LogStart = max(s.LogStart, c.start)
 		}
 	}
 	slices.Sort(s.Overruled)
 	s.Overruled = slices.DeleteFunc(slices.Compact(s.Overruled), func(b int32) bool { return slices.Contains(s.ISR, b) })
 	r.propose(s, reason, joins...)
+}
+
+// sameHistory reports whether the offsets that a candidate has deleted are known to hold the same records in the best
+// log. A history that was given up has used the same offsets for other records.
+func (r *Replica) sameHistory(c, best candidate) bool {
+	if c.log.Epoch >= 0 && c.log.Epoch == best.log.Epoch {
+		return true
+	}
+	return r.state.Pending != layout.PendingUnclean && !slices.Contains(r.state.Overruled, c.broker)
 }
 
 // miss follows up on better logs whose brokers have gone again. This replica now has evidence of a loss, and waits for

@@ -129,7 +129,9 @@ func (r *Replica) SetState(s layout.PartitionState, version int32) {
 
 // adopt makes s the state that counts, and takes the role that it gives.
 func (r *Replica) adopt(s layout.PartitionState, version int32) {
-	wasSuspect := slices.Contains(r.state.Suspect, r.cfg.Broker)
+	if abandoned(r.state) && !abandoned(s) {
+		r.acceptLoss()
+	}
 	r.state, r.version, r.laterVersion = s, version, -1
 	r.isr.settle()
 	if r.role.Kind == Failed {
@@ -140,7 +142,7 @@ func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	switch {
 	case me && s.LeaderIncarnation == r.cfg.Incarnation && s.LeaderIncarnation >= 0 && slices.Contains(s.ISR, r.cfg.Broker):
 		if r.role.Kind != Leader && r.role.Kind != Comparing || r.role.Epoch != s.LeaderEpoch {
-			r.elected(wasSuspect)
+			r.elected()
 		}
 		r.checkMinInsync()
 		r.advance()
