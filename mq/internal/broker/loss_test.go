@@ -267,14 +267,14 @@ func TestEvidenceOutlastsTheWaitAndARestart(t *testing.T) {
 		bad := s.order[0]
 		s.stop(s.order[2], s.order[1], bad)
 		s.cut(bad, 5)
-		for range 2 {
+		for i := range 2 {
 			s.start(bad)
 			pause(s.ctx, 3*compareWait)
+			require.Equal(t, i+1, s.count("vivarium elect -type unclean t 0"), "each process gives the advice")
 			require.EqualValues(t, -1, s.serving())
 			require.EqualValues(t, -1, s.c.Leader("t", 0))
 			s.stop(bad)
 		}
-		require.Positive(t, s.count("vivarium elect -type unclean t 0"))
 		s.start(bad)
 		pause(s.ctx, 3*compareWait)
 		s.start(s.order[1]) // however late, and without a person
@@ -346,6 +346,7 @@ func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 		eventually(t, s.ctx, "it is marked", func() bool {
 			return slices.Contains(s.c.Broker(s.c.Controller()).image.Load().Partition("t", 0).State.Offline, bad)
 		})
+		require.Equal(t, 1, s.count("vivarium elect -type unclean t 0"))
 		s.electUnclean("t", 0)
 		s.stop(bad)
 		s.expect(lossRecords)
@@ -353,6 +354,25 @@ func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, saved, 1)
 		require.EqualValues(t, lossRecords, saved[0].Offset, "the evidence stays for the day of a repair")
+	})
+}
+
+func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
+	withLossStage(t, nil, func(t *testing.T, s lossStage) {
+		back := s.order[2]
+		reassign := func(replicas []int32) {
+			eventually(t, s.ctx, "a controller takes the reassignment", func() bool {
+				b := s.c.Broker(s.c.Controller())
+				return b != nil && b.admin.Reassign(s.ctx, "t", 0, replicas, false).Code == kerr.None
+			})
+		}
+		reassign(s.order[:2])
+		pause(s.ctx, 2*checkpointPeriod)
+		s.kill(back)
+		reassign(s.order)
+		s.start(back)
+		eventually(t, s.ctx, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })
+		require.Zero(t, s.count(lossMessage))
 	})
 }
 

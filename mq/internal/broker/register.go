@@ -91,14 +91,20 @@ func (s *brokerSession) openReplicas(ctx context.Context) error {
 			s.b.host.mayHaveStrays(name)
 		}
 		for i := range t.Partitions {
-			isr, suspect := t.Partitions[i].State.ISR, t.Partitions[i].State.Suspect
-			if slices.Contains(suspect, s.b.cfg.BrokerID) {
+			state := t.Partitions[i].State
+			alone := slices.Equal(state.ISR, []int32{s.b.cfg.BrokerID})
+			if slices.Contains(state.Suspect, s.b.cfg.BrokerID) || alone && state.Pending == layout.PendingRecords {
 				s.offline(name, int32(i), "as an earlier start has said")
 			}
-			if !s.b.host.isBroken(partitionKey{t.ID, int32(i)}) || len(isr) < 2 && s.b.cfg.settingsOf(img, t).durable {
+			if !s.b.host.isBroken(partitionKey{t.ID, int32(i)}) {
 				continue
 			}
-			if err := s.leave(ctx, t, int32(i), "unknown: the log cannot be opened"); err != nil {
+			const missing = "unknown: the log cannot be opened"
+			if len(state.ISR) < 2 && s.b.cfg.settingsOf(img, t).durable {
+				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election takes another replica
+					s.offline(name, int32(i), missing)
+				}
+			} else if err := s.leave(ctx, t, int32(i), missing); err != nil {
 				return fmt.Errorf("leaving the in-sync set of %s-%d: %w", name, i, err)
 			}
 		}

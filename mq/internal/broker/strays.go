@@ -59,6 +59,7 @@ func (h *localReplicas) dropStraysOf(d *brokerDisk, t *meta.Topic, session *brok
 			return err
 		}
 		h.opened(key, nil)
+		h.moved.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
 		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.index, "replicas", now.Replicas[key.index])
 	}
 	if len(h.ofTopic(t.Name)) == 0 {
