@@ -158,3 +158,19 @@ func TestCoordinatorsHaveLimits(t *testing.T) {
 		require.NoError(t, commit("one too many"))
 	})
 }
+
+// A configuration is a znode, whether or not its group ever has a member.
+func TestGroupConfigsHaveALimit(t *testing.T) {
+	withClient(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{GroupsMax: 2}}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		set := func(group, value string) error {
+			return client.AlterGroupConfigs(ctx, group, ConfigChange{Name: "queue.order.by.key", Value: value, Delete: value == ""})
+		}
+		require.NoError(t, cmp.Or(set("a", "true"), set("b", "true")))
+		err := set("c", "true")
+		require.ErrorIs(t, err, ErrPolicyViolation)
+		require.ErrorContains(t, err, "max.groups")
+		require.NoError(t, set("a", "false"), "a configuration that exists can be changed")
+		require.NoError(t, set("c", ""), "a deletion adds none")
+		require.NoError(t, cmp.Or(set("a", ""), set("c", "true")))
+	})
+}

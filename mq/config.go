@@ -138,7 +138,8 @@ type Config struct {
 	// GroupMaxSize (group.max.size) bounds the members of a group. 0: 10,000.
 	GroupMaxSize int
 	// GroupsMax (max.groups) bounds the groups of each kind (classic, consumer, queue) in one partition of __consumer_offsets. A new one beyond
-	// it gets ErrPolicyViolation; those that exist go on. 0: 100,000.
+	// it gets ErrPolicyViolation; those that exist go on. It also bounds the groups of the cluster that have a configuration, as each
+	// queue has. 0: 100,000.
 	GroupsMax int
 	// TransactionalIDsMax (max.transactional.ids) likewise bounds the transactional ids in one partition of __transaction_state. 0: 100,000.
 	TransactionalIDsMax int

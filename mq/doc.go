@@ -150,8 +150,8 @@
 // at once if it has no room. The compressed batches of a Produce request inflate to
 // 64 MiB each, and together to about 128 MiB plus 8 times their size; producers send
 // the rest again. Each partition of the coordinators' topics holds 100,000 groups of
-// a kind or queues (Config.GroupsMax), or transactional ids
-// (Config.TransactionalIDsMax). Their names have 1,024 bytes at most, a topic's 249.
+// a kind (Config.GroupsMax), or transactional ids (Config.TransactionalIDsMax), and a
+// cluster as many queues. Their names have 1,024 bytes at most, a topic's 249.
 // Each refusal names its limit. The others are fields of
 // [Config] too.
 //

@@ -25,7 +25,7 @@ type QueueConfig struct {
 	// Topic holds the messages, for as long as its retention says, handled or not. It is created with the brokers' defaults if it is missing. A new
 	// queue begins with its oldest record, and sees committed records only.
 	Topic string
-	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic + share.PriorityInfix + n. While several levels have
+	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic + ".priority" + n. While several levels have
 	// messages, each leaves one turn in nine to those below it. 0: 1.
 	Priorities int
 

@@ -165,6 +165,11 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 			if err := (groupConfig{&a.b.cfg, next}).check(); err != nil {
 				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
+			if version == notThere && len(next) > 0 {
+				if err := a.b.cfg.admitGroupConfig(a.Image()); err != nil {
+					return api.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
+				}
+			}
 		}
 		if validateOnly || maps.Equal(config, next) {
 			return api.Outcome{}

@@ -80,6 +80,23 @@ func (c *Config) checkGroupConfig(config map[string]string) error {
 	return nil
 }
 
+// groupNameBytesMax bounds the names of all configured groups together. A broker lists them with one request to
+// ZooKeeper, whose reply may have 64 MiB.
+const groupNameBytesMax = 32 << 20
+
+// admitGroupConfig returns an error if no further group may get a configuration. Every queue has one, and every broker
+// keeps all of them in memory.
+func (c *Config) admitGroupConfig(img *meta.Image) error {
+	const advice = "delete all settings of a group that is no longer used"
+	switch groups, nameBytes := img.CountGroupConfigs(); {
+	case groups >= c.GroupsMax:
+		return fmt.Errorf("%d groups and queues have a configuration, which is all that max.groups allows: %s", groups, advice)
+	case nameBytes >= groupNameBytesMax:
+		return fmt.Errorf("the names of the groups and queues that have a configuration take %d bytes, the limit: %s", nameBytes, advice)
+	}
+	return nil
+}
+
 // groupConfig is the configuration of one group. Its methods take keys of groupKeys only.
 type groupConfig struct {
 	broker *Config

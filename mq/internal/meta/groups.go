@@ -15,3 +15,11 @@ func (img *Image) ConfiguredGroups() (groups []string) {
 	slices.Sort(groups)
 	return slices.Compact(groups)
 }
+
+// CountGroupConfigs returns how many groups have a configuration, and the bytes of their znodes' names.
+func (img *Image) CountGroupConfigs() (groups, nameBytes int) {
+	for entity := range img.groupConfigs {
+		nameBytes += len(entity)
+	}
+	return len(img.groupConfigs), nameBytes
+}
