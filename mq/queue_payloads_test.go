@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // payroll is a cluster in which alice may do everything, and bob everything but use the topic orders.
@@ -220,5 +221,27 @@ func TestRepliesAndPrioritiesAreClosed(t *testing.T) {
 		t.denyBob(ACLRead, "prices.replies")
 		_, err = r.Request(t.ctx, &Message{})
 		require.ErrorIs(t, err, ErrTopicAuthorizationFailed)
+	})
+}
+
+// The broker with the topic of dead letters learns of its sources late, and must not get a letter before that.
+func TestDeadLettersWaitForASlowBroker(t *testing.T) {
+	authorizer := &AuthorizerConfig{SuperUsers: []string{"User:broker"}, AllowEveryoneIfNoACLFound: true}
+	withAuthorizer(t, 2, SASLConfig{}, authorizer, func(ctx context.Context, t *testing.T, s *secured) {
+		p := &payroll{&queueTest{t, ctx, s.Cluster, s.as("alice")}, s, s.as("bob")}
+		require.NoError(t, p.c.CreateTopics(ctx,
+			TopicSpec{Name: "pay", Assignment: [][]int32{{2}}},
+			TopicSpec{Name: "loot", Assignment: [][]int32{{1}}, Configs: map[string]string{share.KeyTakesLetters: "true"}}))
+		s.allow("alice", ACLAll, ACLTopic, "pay")
+		q := p.queue(QueueConfig{Topic: "pay", DeadLetters: "loot"})
+		require.NoError(t, q.Send(ctx, &Message{Value: []byte("91,000")}))
+		waited := make(chan error, 1)
+		require.NotEmpty(t, p.receive(q, 5*time.Second, func(context.Context, *Message) error {
+			s.Network().(*zk.MemoryNetwork).Delay("mq-1", "zk-1", 50*time.Millisecond)
+			go func() { waited <- firstRecord(ctx, p.bob, ConsumerConfig{Topics: []string{"loot"}}) }()
+			return Reject(nil)
+		}))
+		require.ErrorIs(t, <-waited, ErrTopicAuthorizationFailed)
+		require.Len(t, p.records("loot"), 1)
 	})
 }

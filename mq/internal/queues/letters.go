@@ -70,7 +70,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		return 0, cmp.Or(err, errors.New("the topic of the records is deleted"))
 	}
 	if set.LetterCopies || slices.ContainsFunc(letters, func(l share.Letter) bool { return l.Reason != "" }) {
-		if err := p.s.noteSource(to, from); err != nil {
+		if err := p.noteSource(to, from); err != nil {
 			return 0, err
 		}
 	}
@@ -103,20 +103,6 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		err = p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), b.Build(ticket.Spec(0)))
 	}
 	return b.Count(), err
-}
-
-// noteSource closes a topic of dead letters to the clients that may not read their source, which may hold dead letters
-// itself. A handler's error counts as a payload: it often quotes the message.
-func (s *Service) noteSource(to, from *meta.Topic) error {
-	has := to.Config[share.KeyLetterSources]
-	want := share.JoinSources(has, from.Name, from.Config[share.KeyLetterSources])
-	if want == has {
-		return nil
-	}
-	if err := errorOf(s.cfg.Cluster.AddLetterSources(s.ctx, to.Name, want)); err != nil {
-		return fmt.Errorf("%s cannot be changed: %v", share.KeyLetterSources, err) // not wrapped: no batch was refused
-	}
-	return nil
 }
 
 // letterTopic returns a group's topic for dead letters if it meets the rules of KIP-1191, which keep a group from writing to just any topic.

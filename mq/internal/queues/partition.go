@@ -30,9 +30,10 @@ type partition struct {
 	line     line
 	work     *api.Waiter // wakes run
 	ended    atomic.Bool
-	// These belong to bury: the next ticket, and the last pause after a failure.
+	// These belong to bury: the next ticket, the last pause after a failure, and what noteSource has confirmed.
 	ticket      share.Ticket
 	letterPause time.Duration
+	closure     closure
 
 	mu struct {
 		sync.Mutex
