@@ -313,3 +313,24 @@ func TestDeliveryIsNotTakenForACopy(t *testing.T) {
 		p.verified()
 	})
 }
+
+// The target delivers a message while the copy pauses, and then gets a record with its key that is older in the source.
+func TestDeliveryInAnotherOrderOfACompactedTopic(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		p.create(p.Source, 1, map[string]string{"cleanup.policy": "compact"})
+		q := p.queue(p.Source, mq.QueueConfig{})
+		send := func(key, value string, delay time.Duration) {
+			require.NoError(t, q.Send(t.Context(), &mq.Message{Key: []byte(key), Value: []byte(value), Delay: delay}))
+		}
+		send("overtaken", "last", 20*time.Second)
+		send("alone", "last", 20*time.Second)
+		p.copy()
+		send("overtaken", "first", 0)
+		<-time.After(21 * time.Second)
+		p.copy()
+		p.fails(Verify, "(records, count 1): the newest values of keys in topic t")
+		send("overtaken", "last", 0)
+		p.copy()
+		p.verified()
+	})
+}

@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"regexp"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -20,6 +21,8 @@ type queue struct {
 	name     string
 	states   shareStates
 	settings configByName // nil if they may not be read
+	// priorities are the states in topics that are not chosen, and hold higher priorities of a chosen topic.
+	priorities shareStates
 }
 
 // vitalQueueSettings decide which messages a queue gives up. The target gets them also where the source has them from
@@ -28,6 +31,9 @@ var vitalQueueSettings = []string{"share.delivery.count.limit"}
 
 // letterKeys are the settings that name a queue's topic of dead letters.
 var letterKeys = []string{"queue.dead.letters", "errors.deadletterqueue.topic.name"}
+
+// priorityTopic matches the topic of a higher priority, and captures the queue's own.
+var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+$`)
 
 func ownOfGroup(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
 
@@ -69,10 +75,15 @@ const (
 // readQueue reads a share group of the source; nil if it reads only topics that are not chosen.
 func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err error) {
 	c.begin("asking the source for the state of queue %q", name)
-	q = &queue{name: name}
+	q = &queue{name: name, priorities: shareStates{}}
 	q.states, err = c.Source.ShareStates(ctx, name)
 	if err := c.leaveQueue(q, 0, partStates, "source", err); err != nil {
 		return nil, err
+	}
+	for tp, s := range q.states {
+		if m := priorityTopic.FindStringSubmatch(tp.Topic); m != nil && c.Topics(m[1]) && !c.Topics(tp.Topic) {
+			q.priorities[tp] = s
+		}
 	}
 	begun := len(q.states) > 0
 	if maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) }); begun && len(q.states) == 0 {
@@ -104,6 +115,29 @@ func (c *copier) countLetters(ctx context.Context, q *queue) error {
 			}
 		}
 		return c.leaveQueue(q, 0, "dead letters", "source", err)
+	}
+	return nil
+}
+
+// countPriorities notes the unfinished messages of a queue whose priority's topic is not chosen.
+func (c *copier) countPriorities(ctx context.Context, q *queue) error {
+	const part = "unfinished messages"
+	available := map[string][]span{}
+	for tp, s := range q.priorities {
+		if available[tp.Topic] == nil {
+			info, err := c.Source.DescribeTopic(ctx, tp.Topic)
+			if err == nil {
+				available[tp.Topic], err = extents(ctx, c.Source, info)
+			}
+			if err != nil {
+				return c.leaveQueue(q, 0, part, "source", err)
+			}
+		}
+		if spans := available[tp.Topic]; int(tp.Partition) < len(spans) {
+			if n := spans[tp.Partition].to - max(spans[tp.Partition].from, finished(s)); n > 0 {
+				c.left.add(Queues, n, fmt.Sprintf("%s of queue %q", part, q.name), "their topic "+tp.Topic+" is not chosen")
+			}
+		}
 	}
 	return nil
 }
@@ -207,7 +241,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 			err = errors.Join(err, c.leaveQueue(q, 1, "setting "+change.Name, "target", c.Target.AlterGroupConfigs(ctx, q.name, change)))
 		}
 	}
-	return errors.Join(err, c.countLetters(ctx, q))
+	return errors.Join(err, c.countLetters(ctx, q), c.countPriorities(ctx, q))
 }
 
 // verifyQueue notes a queue's differences as left behind.
@@ -230,5 +264,5 @@ func (c *copier) verifyQueue(ctx context.Context, q *queue) error {
 	for _, change := range changes {
 		c.left.add(Queues, 1, fmt.Sprintf("setting %s of queue %q", change.Name, q.name), "the target has another value")
 	}
-	return errors.Join(err, c.countLetters(ctx, q))
+	return errors.Join(err, c.countLetters(ctx, q), c.countPriorities(ctx, q))
 }

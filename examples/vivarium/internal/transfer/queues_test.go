@@ -158,3 +158,15 @@ func TestDeadLettersStayClosed(t *testing.T) {
 		p.verified()
 	})
 }
+
+func TestPrioritiesThatAreNotChosen(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		q := p.queue(p.Source, mq.QueueConfig{Priorities: 3})
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Priority: 1}, &mq.Message{Priority: 2}))
+		require.Len(t, p.receive(q, nil), 2)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{Priority: 1}, &mq.Message{Priority: 1}))
+		p.Topics = func(name string) bool { return name == "t" }
+		require.Equal(t, []Left{{Queues, `unfinished messages of queue "mail"`, "their topic t.priority1 is not chosen", 2}}, p.copy().Left)
+		p.fails(Verify, "--accept queues allows that")
+	})
+}

@@ -1,6 +1,7 @@
 package transfer
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -107,6 +108,9 @@ func (c *copier) verifyRecords(ctx context.Context, source, target mq.TopicInfo,
 		if err == nil {
 			err = c.countBehind(ctx, p, available[i])
 		}
+		if err == nil && compacted {
+			err = c.countOvertaken(ctx, p, available[i], has)
+		}
 		if err != nil {
 			errs = append(errs, err)
 		}
@@ -127,6 +131,49 @@ func (c *copier) countBehind(ctx context.Context, p *partition, available span) 
 		c.sum.Behind += available.to - r.Offset
 	}
 	return rest.err
+}
+
+// countOvertaken counts the keys of a compacted partition whose newest records differ, because the target has delivered
+// a delayed message in another place than the source. It looks at the records that both sides have been given.
+func (c *copier) countOvertaken(ctx context.Context, p *partition, available, has span) error {
+	page := c.journal.ledger.of(p.TopicPartition)
+	inBoth := func(h *handover) bool { return h != nil && h.Source != undelivered && h.Target != undelivered }
+	sourceFrom, targetFrom := available.to, p.end
+	for _, h := range page.source.at {
+		if inBoth(h) {
+			place, _ := p.toTarget(h.Source)
+			sourceFrom, targetFrom = min(sourceFrom, h.Source), min(targetFrom, h.Target, place)
+		}
+	}
+	if sourceFrom == available.to {
+		return nil
+	}
+	source := c.newCursor(c.Source, p, span{max(sourceFrom, available.from), available.to})
+	defer source.close()
+	newest := map[string]string{} // the source's digests, by the keys of delayed messages
+	for r := source.next(ctx); r != nil; r = source.next(ctx) {
+		if _, copied := p.toTarget(r.Offset); inBoth(page.source.at[r.Offset]) || copied && newest[string(r.Key)] != "" {
+			newest[string(r.Key)] = digestOf(r)
+		}
+	}
+	target := c.newCursor(c.Target, p, span{max(targetFrom, has.from), p.end})
+	defer target.close()
+	differing := map[string]bool{}
+	for r := target.next(ctx); r != nil; r = target.next(ctx) {
+		want := newest[string(r.Key)]
+		switch {
+		case want == "" || !p.isCopy(r.Offset) && !inBoth(page.target.at[r.Offset]):
+		case want == digestOf(r):
+			delete(differing, string(r.Key))
+		default:
+			differing[string(r.Key)] = true
+		}
+	}
+	if len(differing) > 0 {
+		c.left.add(Records, int64(len(differing)), "the newest values of keys in topic "+p.Topic,
+			"the target has delivered a delayed message in another order than the source; "+startOver)
+	}
+	return cmp.Or(source.err, target.err)
 }
 
 func (c *copier) verifyPositions(ctx context.Context) (errs []error) {
