@@ -152,9 +152,11 @@ func hasFile(dir string, named func(name string) bool) bool {
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
 }
 
-// isLog says whether a directory has files of package wal.
+// isLog says whether a directory has files of package wal. Other stores have a LOCK too, so that counts only alone.
 func isLog(dir string) bool {
-	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || name == "LOCK" || filepath.Ext(name) == ".seg" })
+	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
+		hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
+			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" })
 }
 
 // isServerDir says whether a directory is the dataDir of a ZooKeeper server of ours.

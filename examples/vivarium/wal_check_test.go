@@ -174,6 +174,8 @@ func TestCheckRefusesWhatIsNoLog(t *testing.T) {
 	require.NoError(t, os.WriteFile(name, []byte("Apache Kafka's"), 0o600))
 	checkFails(t, "is no log", dir)
 	checkFails(t, "is no log", name)
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "LOCK"), nil, 0o600)) // as LevelDB and RocksDB have
+	checkFails(t, "is no log", dir)
 	checkFails(t, "no such file", filepath.Join(dir, "missing"))
 	checkFails(t, "is no log", "../../mq/testdata/format1/killed", dir)
 	checkPasses(t, "../../mq/testdata/format1", "../../zk/testdata/format1")
