@@ -91,6 +91,13 @@ func (c *cluster) spoil(b *broker, r *rand.Rand, how func(*broker, *rand.Rand)) 
 	}
 }
 
+func (c *cluster) damageFaults() []sim.Fault {
+	return []sim.Fault{
+		c.damageFault("restore", (*broker).restore), c.damageFault("cut", (*broker).cutTail),
+		c.outageFault("outage.restore", (*broker).restore), c.outageFault("outage.cut", (*broker).cutTail),
+	}
+}
+
 // damageFault damages one broker while the others run.
 func (c *cluster) damageFault(name string, how func(*broker, *rand.Rand)) sim.Fault {
 	return sim.Fault{Name: name, Mean: 6 * time.Second, Do: func(r *rand.Rand) bool {

@@ -49,8 +49,12 @@ func run(e *sim.Engine) error {
 		e.After(time.Second, k.run)
 	}
 	c.compactLater(e.Rand("compaction"))
-	c.backUpLater(e.Rand("backup"))
-	nem := sim.NewNemesis(e, chaos, 30, c.faults())
+	faults := c.faults()
+	if r := e.Rand("damage"); sim.Chance(r, 0.5) { // not in all seeds: outages use up the number of faults
+		c.backUpLater(r)
+		faults = append(faults, c.damageFaults()...)
+	}
+	nem := sim.NewNemesis(e, chaos, 30, faults)
 	if err := e.RunUntil(chaos, c.check.error); err != nil {
 		return err
 	}
@@ -173,10 +177,6 @@ func (c *cluster) faults() []sim.Fault {
 		down("power.bounce", 8*time.Second, 0, power),
 		down("wipe", 9*time.Second, 2*time.Second, wipe),
 		down("wipe.bounce", 9*time.Second, 0, wipe),
-		c.damageFault("restore", (*broker).restore),
-		c.damageFault("cut", (*broker).cutTail),
-		c.outageFault("outage.restore", (*broker).restore),
-		c.outageFault("outage.cut", (*broker).cutTail),
 		down("stop", 9*time.Second, time.Second, c.stop),
 		c.gateFault("port.refuses", controller.DialRefused),
 		c.gateFault("port.silent", controller.DialFailed),
