@@ -276,10 +276,13 @@ func (k *checker) elected(b *broker, p *partition, role replica.Role) {
 		k.failf("partition %d: epoch %d is led by %v and %v", p.n, role.Epoch, was, now)
 	}
 	t.leaders[role.Epoch] = now
+	k.regain(b, p)
 	if t.human && role.Epoch >= t.state.LeaderEpoch {
 		k.c.e.Mark("human.loss")
 		k.bestOfLive(b, p)
 		k.forgive(t, p)
+		delete(t.tainted, b.id) // its log is the truth now
+		p.evidence = 0
 		return
 	}
 	if t.tainted[b.id] {

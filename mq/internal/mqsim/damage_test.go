@@ -248,6 +248,25 @@ func overrules(old, s layout.PartitionState) bool {
 		slices.ContainsFunc(s.Overruled, func(b int32) bool { return !slices.Contains(old.Overruled, b) })
 }
 
+// regain notes that records which were given up are committed again: nothing took their place, and a replica that has
+// them below its high watermark has won a later comparison.
+func (k *checker) regain(b *broker, p *partition) {
+	t := k.truth[p.n]
+	if !t.stale[b.id] || t.human || !p.log.agrees(t.committed) {
+		return
+	}
+	delete(t.stale, b.id)
+	for hw, _ := p.r.HighWatermark(); int64(len(t.committed)) < hw; {
+		was, ok := t.givenUp[int64(len(t.committed))]
+		if !ok {
+			k.failf("partition %d: broker %d leads with high watermark %d, beyond all that was ever committed", p.n, b.id, hw)
+			return
+		}
+		k.c.e.Mark("regained")
+		t.committed = append(t.committed, was)
+	}
+}
+
 func stateOf(p *partition) layout.PartitionState {
 	s, _ := p.r.State()
 	return s
