@@ -26,7 +26,7 @@ var copyTool = &Tool{
 		{"replication-factor", "INT", "of the topics that are created; without it the source's"},
 		{"follow", "", "go on with new records, topics and positions until interrupted"},
 		{"verify", "", "copy nothing: compare what was copied"},
-		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,settings"},
+		{"accept", "KINDS", "what --verify allows to be left behind, of delayed,queues,records,security,settings"},
 		{"timeout-ms", "INT", "give up when nothing has advanced for so long; 120000"},
 	},
 }

@@ -15,11 +15,12 @@ const (
 	Delayed  Kind = "delayed"
 	Queues   Kind = "queues"
 	Records  Kind = "records"
+	Security Kind = "security"
 	Settings Kind = "settings"
 )
 
 // Kinds lists every Kind.
-var Kinds = []Kind{Delayed, Queues, Records, Settings}
+var Kinds = []Kind{Delayed, Queues, Records, Security, Settings}
 
 // Left is data of the source that the target lacks.
 type Left struct {

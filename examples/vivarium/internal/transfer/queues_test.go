@@ -121,12 +121,14 @@ func TestWhatMayNotBeRead(t *testing.T) {
 		want := []Left{
 			{Delayed, "the source's delayed messages", "reading __delayed_messages takes Read on every topic", 0},
 			{Queues, `settings of queue "mail"`, "source: GROUP_AUTHORIZATION_FAILED", 0},
+			{Security, "ACLs", "the target does not show them, and copy takes none along; add them with vivarium acls", 2},
 		}
 		require.Equal(t, want, p.copy().Left)
 		p.fails(Verify, "left behind (delayed, count unknown)")
 
 		require.NoError(t, p.Source.CreateACLs(t.Context(), mq.ACL{Principal: "User:*", Operation: mq.ACLAll, Permission: mq.ACLDeny, Resource: mq.ACLTopic, Name: delayTopic}))
 		<-time.After(time.Second)
+		want[2].Count++
 		require.Equal(t, want, p.copy().Left, "a topic that is hidden is not taken for one that is missing")
 	})
 }

@@ -81,7 +81,10 @@ type copier struct {
 // When ctx ends, Copy completes what it has sent and returns without an error.
 func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	return with(ctx, cfg, false, func(ctx context.Context, c *copier) error {
-		err := c.round(ctx)
+		err := c.countSecurity(ctx)
+		if err == nil {
+			err = c.round(ctx)
+		}
 		for err == nil && cfg.Follow {
 			if err = pause(ctx, followPause); err == nil {
 				err = c.round(ctx)

@@ -42,7 +42,7 @@ func Verify(ctx context.Context, cfg Config) (Summary, error) {
 				return ctx.Err()
 			}
 		}
-		errs = slices.Concat(errs, c.verifyHandovers(waiting), c.verifyPositions(ctx))
+		errs = slices.Concat(errs, c.verifyHandovers(waiting), c.verifyPositions(ctx), []error{c.countSecurity(ctx)})
 		for _, left := range c.left.list() {
 			if !slices.Contains(c.Accept, left.Kind) {
 				errs = append(errs, fmt.Errorf("%s; --accept %s allows that", left, left.Kind))
