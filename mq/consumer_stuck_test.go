@@ -149,7 +149,7 @@ func TestConsumerSkipsWhatIsTooLarge(t *testing.T) {
 		f.topic("t", 1)
 		f.fill("t", 0, 2)
 		client := f.connect()
-		p, err := client.NewProducer(ProducerConfig{Compression: CompressionZstd})
+		p, err := client.NewProducer(ProducerConfig{Compression: CompressionZstd, Linger: time.Second}) // for one batch of two
 		require.NoError(t, err)
 		require.NoError(t, p.SendSync(t.Context(), &Record{Topic: "t", Value: make([]byte, 100_000)}, &Record{Topic: "t"}))
 		f.fill("t", 0, 2)
