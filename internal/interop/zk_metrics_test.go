@@ -52,6 +52,10 @@ func TestMetricsForPrometheus(t *testing.T) {
 		parser := expfmt.NewTextParser(model.LegacyValidation)
 		families, err := parser.TextToMetricFamilies(w.Body)
 		require.NoError(t, err)
+		const own = "vivarium_zookeeper_histories_set_aside_total" // what ZooKeeper does not have is named as ours
+		require.Equal(t, dto.MetricType_COUNTER, families[own].GetType())
+		require.Contains(t, families, own)
+		delete(families, own)
 		for name := range families {
 			require.True(t, there[name] || strings.HasPrefix(name, "process_") || strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "quota_"), "%s is no name of Apache ZooKeeper's", name)
 		}

@@ -194,7 +194,7 @@ func TestWholeServerComesLate(t *testing.T) {
 				require.EqualValues(t, 1, h.servers[1].Stats().HistoriesSetAside)
 				metrics := httptest.NewRecorder()
 				h.servers[1].MetricsHandler().ServeHTTP(metrics, httptest.NewRequest(http.MethodGet, "/metrics", nil))
-				require.Contains(t, metrics.Body.String(), "\nhistory_set_aside_count 1.0\n")
+				require.Contains(t, metrics.Body.String(), "\nvivarium_zookeeper_histories_set_aside_total 1.0\n")
 				require.Regexp(t, `level=ERROR.*set aside.*data/set-aside/`, h.logs[1].String())
 				entries, snapshot := h.setAside(1, ".entries"), h.setAside(1, ".snapshot")
 				require.Equal(t, o.snapshots, len(snapshot) > 0)

@@ -61,7 +61,7 @@ var metricValues = map[string]func(*Stats) float64{
 	"large_requests_rejected":       func(s *Stats) float64 { return float64(s.LargeRequestsRejected) },
 	"looking_count":                 func(s *Stats) float64 { return float64(s.Lookings) },
 	"digest_mismatches_count":       func(s *Stats) float64 { return float64(s.DigestMismatches) },
-	"history_set_aside_count":       func(s *Stats) float64 { return float64(s.HistoriesSetAside) },
+	setAsideMetric:                  func(s *Stats) float64 { return float64(s.HistoriesSetAside) },
 	"snap_count":                    func(s *Stats) float64 { return float64(s.SnapshotsSent) },
 	"diff_count":                    func(s *Stats) float64 { return float64(s.DiffsSent) },
 	"learner_commit_received_count": func(s *Stats) float64 { return float64(s.LearnerCommits) },
@@ -305,7 +305,9 @@ var gaugeNames = []string{
 }
 
 // ownCounterNames are counters that ZooKeeper does not have. They are in /metrics only: mntr keeps ZooKeeper's list.
-var ownCounterNames = []string{"history_set_aside_count"}
+var ownCounterNames = []string{setAsideMetric}
+
+const setAsideMetric = "vivarium_zookeeper_histories_set_aside_total"
 
 // leaderGauges are there on a leader only.
 var leaderGauges = []string{
