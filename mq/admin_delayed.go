@@ -25,7 +25,7 @@ type DelayedMessage struct {
 	Moved bool
 }
 
-// A fetch of DelayedMessages takes so many bytes, and waits so long for a shipment's end.
+// A fetch of DelayedMessages takes so many bytes, and waits so long for a pending batch.
 const (
 	delayedFetchBytes = 4 << 20
 	delayedFetchWait  = 50 * time.Millisecond

@@ -70,7 +70,7 @@ func (b *Backlog) Skip(start int64) {
 	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return w.Offset < start })
 }
 
-// Complete says that the log has been read up to end, and on to a point at which no shipment is on its way. There
+// Complete says that the log has been read up to end, and on to a point at which no batch is pending. There
 // each message either waits or is in its topic.
 func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.plan.Shipments) == 0 }
 
