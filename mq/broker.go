@@ -4,7 +4,7 @@ import (
 	"context"
 	"errors"
 
-	"github.com/vivarium-go/vivarium/internal/testwatch"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
 

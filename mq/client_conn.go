@@ -12,7 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 

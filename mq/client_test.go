@@ -15,7 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 )
 
 // TestConnectErrors covers what Connect says when it cannot.

@@ -18,7 +18,7 @@ import (
 
 // spelledOut writes what the files of these tests abbreviate.
 var spelledOut = strings.NewReplacer(
-	"$STORES", "ssl.keystore.location=../internal/keystore/testdata/key_password.jks\nssl.keystore.password=changeit\nssl.key.password=another\n"+trustLines,
+	"$STORES", "ssl.keystore.location=../internal/security/keystore/testdata/key_password.jks\nssl.keystore.password=changeit\nssl.key.password=another\n"+trustLines,
 	"$TRUST", trustLines,
 	"$SSL", "listeners=SSL://localhost:0\nsecurity.inter.broker.protocol=SSL",
 	"$SASL", "listeners=PLAINTEXT://localhost:0,SASL_PLAINTEXT://localhost:0",
@@ -27,7 +27,7 @@ var spelledOut = strings.NewReplacer(
 	"$OAUTH", "org.apache.kafka.common.security.oauthbearer.OAuthBearerLoginModule required",
 ).Replace
 
-const trustLines = "ssl.truststore.location=../internal/keystore/testdata/java_trust.p12\nssl.truststore.password=changeit\nssl.truststore.type=JKS"
+const trustLines = "ssl.truststore.location=../internal/security/keystore/testdata/java_trust.p12\nssl.truststore.password=changeit\nssl.truststore.type=JKS"
 
 func clientOf(lines string) (ClientConfig, error) {
 	all := map[string]string{}
@@ -124,7 +124,7 @@ func writeReplicated(ctx context.Context, cfg ClientConfig, topic string) error 
 }
 
 func TestKeysOfOneListener(t *testing.T) {
-	pem, err := os.ReadFile("../internal/keystore/testdata/pkcs8.pem")
+	pem, err := os.ReadFile("../internal/security/keystore/testdata/pkcs8.pem")
 	require.NoError(t, err)
 	c := mustBrokerOf(t, spelledOut(`listeners=SASL_SSL://a:1,SSL://a:2
 security.inter.broker.protocol=SASL_SSL

@@ -6,7 +6,7 @@ import (
 	"fmt"
 	"os"
 
-	"github.com/vivarium-go/vivarium/internal/testcert"
+	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )

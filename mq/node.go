@@ -5,7 +5,7 @@ import (
 	"crypto/tls"
 	"log/slog"
 
-	"github.com/vivarium-go/vivarium/internal/testwatch"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 

@@ -4,7 +4,7 @@ import (
 	"io"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sendfile"
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
 // Extent is the end of a payload that [Reader.AppendHead] has left in its

@@ -8,8 +8,8 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/descriptors"
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 

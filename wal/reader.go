@@ -7,7 +7,7 @@ import (
 	"io/fs"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/sendfile"
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
 // readBufBytes is how much a Reader reads at a time; a longer record makes it

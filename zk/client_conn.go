@@ -11,9 +11,9 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/beat"
-	"github.com/vivarium-go/vivarium/internal/nowait"
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 

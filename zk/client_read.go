@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 

@@ -5,7 +5,7 @@ import (
 	"errors"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/internal/digestmd5"
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 

@@ -13,9 +13,9 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/nowait"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 

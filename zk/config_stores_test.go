@@ -20,7 +20,7 @@ import (
 )
 
 const (
-	storesDir     = "../internal/keystore/testdata/" // with how they were made
+	storesDir     = "../internal/security/keystore/testdata/" // with how they were made
 	storePassword = "changeit"
 )
 

@@ -5,7 +5,7 @@ import (
 	"net"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
 )
 
 // MemoryNetwork is a Network inside this process: hosts by name, connections

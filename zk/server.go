@@ -6,7 +6,7 @@ import (
 	"net"
 	"net/http"
 
-	"github.com/vivarium-go/vivarium/internal/testwatch"
+	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 

@@ -5,7 +5,7 @@ import (
 	"os"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/mq"
 )
 

@@ -8,7 +8,7 @@ import (
 	"path/filepath"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/maven"
+	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 	"github.com/vivarium-go/vivarium/mq"
 )
 

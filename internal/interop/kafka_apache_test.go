@@ -14,7 +14,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/maven"
+	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 	"github.com/vivarium-go/vivarium/mq"
 )
 

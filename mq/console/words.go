@@ -11,7 +11,7 @@ import (
 	"regexp"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk"
 )
 

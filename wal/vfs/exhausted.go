@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 )
 
 // Exhausted says of an error that the system had run out of something that may be there

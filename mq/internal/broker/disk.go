@@ -16,7 +16,7 @@ import (
 	"strconv"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/internal/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"

@@ -3,7 +3,7 @@ package broker
 import (
 	"testing"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestMutants breaks the rules of compaction and failover that no core decides, and demands that a test notices. Without the flag it only checks

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )

@@ -6,7 +6,7 @@ import (
 	"path/filepath"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/internal/sendfile"
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 

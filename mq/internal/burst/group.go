@@ -3,7 +3,7 @@ package burst
 import (
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 )
 
 // inline is how many functions a Group runs on the caller's goroutine before it starts others: a few are no burst.

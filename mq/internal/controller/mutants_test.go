@@ -3,7 +3,7 @@ package controller
 import (
 	"testing"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestMutants breaks rules whose occasions are too rare for package mqsim, and demands that a script notices. Without the flag it only

@@ -11,7 +11,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
 // fileBytesMax bounds a file.

@@ -7,9 +7,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/jaas"
-	"github.com/vivarium-go/vivarium/internal/properties"
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
 // jaasKey names the JAAS file. To Apache Kafka it is a system property.

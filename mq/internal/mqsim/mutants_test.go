@@ -3,7 +3,7 @@ package mqsim
 import (
 	"testing"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestMutants puts known bugs back into the cores and demands that the simulator finds them. Without the flag it only checks that

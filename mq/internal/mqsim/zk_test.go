@@ -7,7 +7,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 

@@ -3,7 +3,7 @@ package replica
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 

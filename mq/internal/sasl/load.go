@@ -12,8 +12,8 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 const (

@@ -9,7 +9,7 @@ import (
 	"net"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 const (

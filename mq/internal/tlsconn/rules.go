@@ -6,7 +6,7 @@ import (
 	"strings"
 	"unicode/utf8"
 
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
 // Rules make a user of a certificate's subject (ssl.principal.mapping.rules, KIP-371). Without rules the subject is the user.

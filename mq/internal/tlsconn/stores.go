@@ -11,9 +11,9 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/keystore"
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/keystore"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 // Stores is mq.TLSStores, where every field is documented.

@@ -12,11 +12,11 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
-	"github.com/vivarium-go/vivarium/internal/testcert"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 )
 
-const stores = "../../../internal/keystore/testdata/"
+const stores = "../../../internal/security/keystore/testdata/"
 
 type counted struct {
 	net.Conn

@@ -11,9 +11,9 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/digestmd5"
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 )

@@ -1,7 +1,7 @@
 package server
 
 import (
-	"github.com/vivarium-go/vivarium/internal/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 )
 
 // notify queues a watch event. Events are never dropped: a client that does not

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"

@@ -9,7 +9,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 // moveRetryPause is the time between tries to listen at an address that the

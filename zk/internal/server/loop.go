@@ -4,8 +4,8 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/beat"
-	"github.com/vivarium-go/vivarium/internal/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"

@@ -14,7 +14,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 // metricValues are the gauges and counters that mean something here.

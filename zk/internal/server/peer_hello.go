@@ -14,7 +14,7 @@ import (
 	"os"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 

@@ -3,7 +3,7 @@ package server
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/beat"
+	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 

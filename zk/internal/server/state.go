@@ -13,7 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/digestmd5"
+	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"

@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/script"
+	"github.com/vivarium-go/vivarium/internal/testtools/script"
 	"github.com/vivarium-go/vivarium/zk/internal/session"
 )
 

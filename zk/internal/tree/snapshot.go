@@ -7,7 +7,7 @@ import (
 	"hash/crc32"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
 // The bytes of a snapshot. They are a function of the state alone and of the chunk size asked for.

@@ -4,7 +4,7 @@ import (
 	"hash/maphash"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 

@@ -4,7 +4,7 @@ import (
 	"flag"
 	"testing"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 var outcomesFlag = flag.Bool("outcomes", false, "simulate without the checks of single messages: only what becomes of the history counts")

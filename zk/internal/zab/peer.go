@@ -3,7 +3,7 @@ package zab
 import (
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
 // drained says what to do once no write is outstanding.

@@ -10,8 +10,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/script"
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/script"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestScripts runs the stories of testdata. All invariants of the simulator hold at every step. The commands:

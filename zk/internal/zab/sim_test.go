@@ -7,7 +7,7 @@ import (
 	"testing"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // TestSim runs ensembles of 1, 3 and 5 through chaos, healing and a final check.

@@ -8,7 +8,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 const simTick = 50 * time.Millisecond

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // faults are all that may strike; a seed's swarm has some of them.

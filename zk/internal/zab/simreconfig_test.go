@@ -7,7 +7,7 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
 // simConfigMark begins the data of a configuration.

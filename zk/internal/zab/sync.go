@@ -1,6 +1,6 @@
 package zab
 
-import "github.com/vivarium-go/vivarium/internal/invariant"
+import "github.com/vivarium-go/vivarium/internal/base/invariant"
 
 // tailsMax bounds the epochs that ACKEPOCH speaks of; a log with more of them may need SNAP where DIFF would do.
 const tailsMax = 128

@@ -1,6 +1,6 @@
 package zoocfg
 
-import "github.com/vivarium-go/vivarium/internal/properties"
+import "github.com/vivarium-go/vivarium/internal/base/properties"
 
 // Error is zk.ConfigError.
 type Error struct {

@@ -13,8 +13,8 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 

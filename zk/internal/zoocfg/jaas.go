@@ -8,8 +8,8 @@ import (
 	"slices"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/jaas"
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/security/jaas"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 

@@ -8,7 +8,7 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 

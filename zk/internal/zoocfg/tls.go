@@ -5,7 +5,7 @@ import (
 	"errors"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
 // takeTLS takes a key of ssl.* or ssl.quorum.*. The files that they name are

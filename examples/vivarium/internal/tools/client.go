@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 	"github.com/vivarium-go/vivarium/mq"
 )
 

@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/properties"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
 // fileBytesMax bounds a file that a command reads whole.

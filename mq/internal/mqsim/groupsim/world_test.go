@@ -6,7 +6,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/group"

@@ -3,7 +3,7 @@ package txnsim
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/sim"
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"

@@ -19,10 +19,10 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
-	"github.com/vivarium-go/vivarium/internal/testcert"
-	"github.com/vivarium-go/vivarium/internal/tlskeys"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 )
 
 // party has a key store and a trust store.

@@ -6,7 +6,7 @@ import (
 	"os"
 	"syscall"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // Conn is a connection that can write without waiting.

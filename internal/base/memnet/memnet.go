@@ -9,7 +9,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // backlogMax is how many connections a listener holds that nobody accepted.

@@ -11,9 +11,9 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
-	"github.com/vivarium-go/vivarium/internal/nowait"
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // called reads a connection without waiting, as nowait.Reader has it, and says what came

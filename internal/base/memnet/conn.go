@@ -7,7 +7,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // conn is one end of a connection. It reads from in and writes to out; its peer

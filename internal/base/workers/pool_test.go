@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 // Whatever is queued runs once, and when the last member has left nobody stays: the

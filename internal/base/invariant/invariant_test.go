@@ -5,7 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
 func TestCheck(t *testing.T) {

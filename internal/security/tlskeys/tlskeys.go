@@ -9,9 +9,9 @@ import (
 	"os"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/internal/keystore"
-	"github.com/vivarium-go/vivarium/internal/properties"
-	"github.com/vivarium-go/vivarium/internal/tlsrenew"
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+	"github.com/vivarium-go/vivarium/internal/security/keystore"
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
 // fileBytesMax bounds a file that a setting names.

@@ -8,7 +8,7 @@ import (
 	"syscall"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/workers"
+	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
 const (

@@ -14,8 +14,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/internal/memnet"
-	"github.com/vivarium-go/vivarium/internal/memnet/nettest"
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/internal/base/memnet/nettest"
 )
 
 func TestConformance(t *testing.T) {

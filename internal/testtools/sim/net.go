@@ -4,7 +4,7 @@ import (
 	"math/rand/v2"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/invariant"
+	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
 // Receiver is what a Net delivers to. Both methods are called from events, never

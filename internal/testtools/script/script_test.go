@@ -5,7 +5,7 @@ import (
 	"strings"
 	"testing"
 
-	"github.com/vivarium-go/vivarium/internal/script"
+	"github.com/vivarium-go/vivarium/internal/testtools/script"
 )
 
 func TestScript(t *testing.T) {
