@@ -11,16 +11,16 @@ import (
 // prefix of a package's path decides.
 var layers = map[string][]string{
 	"wal/vfs":                     {"internal/base/descriptors", "internal/base/invariant"},
-	"wal":                         {"wal/vfs", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile"},
+	"wal":                         {"wal/vfs", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry"},
 	"internal/base":               {"internal/base"},
 	"internal/security":           {"internal/base", "internal/security"},
 	"internal/testtools":          {"internal/base", "internal/security", "internal/testtools"},
 	"internal/tidy":               {},
 	"zk":                          {"zk/internal", "wal/vfs", "internal"},
-	"zk/recipes":                  {"zk"},
-	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs"},
-	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk"},
+	"zk/recipes":                  {"zk", "internal/base/retry"},
+	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
+	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry"},
+	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/api":             {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
@@ -32,7 +32,7 @@ var layers = map[string][]string{
 	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":            {},
 	"examples":                    {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
-	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs"},
+	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs", "internal/base/retry"},
 	"zk/internal/server":          {"zk/internal", "wal", "internal"},
 	"zk/internal/zoocfg":          {"zk/internal/server", "internal"},
 	"zk/internal/jute":            {"internal/base/invariant"},
@@ -42,7 +42,7 @@ var layers = map[string][]string{
 	"zk/internal/zab":             {"internal/base/invariant"},
 	"zk/internal/migrate":         {"zk/internal/apache", "zk/internal/tree", "zk/internal/zab", "wal/vfs"},
 	"zk/internal/admission":       {"wal/vfs"},
-	"mq/internal/znodeacl":        {"mq/internal/acl", "mq/internal/layout", "zk"},
+	"mq/internal/znodeacl":        {"mq/internal/acl", "mq/internal/layout", "zk", "internal/base/retry"},
 	"zk/internal/owner":           {"wal/vfs"},
 	"zk/internal/apache":          {"zk/internal/jute", "internal/base/invariant"},
 	"internal/security/digestmd5": {},
@@ -57,7 +57,7 @@ var layers = map[string][]string{
 	"mq/internal/layout":          {"internal/base/invariant"},
 	"mq/internal/controller":      {"mq/internal/kerr", "mq/internal/layout", "internal/base/invariant"},
 
-	"mq/console":        {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk"},
+	"mq/console":        {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/cable": {"zk"},
 
 	"mq/internal/acl":     {"mq/internal/layout"},
@@ -65,14 +65,14 @@ var layers = map[string][]string{
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
-	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/base/beat"},
+	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/base/beat", "internal/base/retry"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/base/invariant"},
 
 	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
-	"mq/internal/queues": {"mq/internal/api", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share"},
+	"mq/internal/queues": {"mq/internal/api", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 }
 
 // exactly are the entries above that do not cover what lies below them.
