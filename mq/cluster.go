@@ -7,6 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -83,7 +84,7 @@ func (c ClusterConfig) machinery() broker.ClusterConfig {
 		Logger:    c.Logger,
 	}
 	if listen := c.Listen; listen != nil {
-		out.Listen = func(id int32) []broker.Listener { return machineryListeners(listen(id)) }
+		out.Listen = func(id int32) []brokercfg.Listener { return machineryListeners(listen(id)) }
 	}
 	return out
 }

@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -204,8 +204,8 @@ type Listener struct {
 func (c Config) Validate() error { return c.machinery().Validate() }
 
 // machinery is the configuration as package broker takes it. Package broker cannot import this one, where users find what the fields mean.
-func (c Config) machinery() broker.Config {
-	return broker.Config{
+func (c Config) machinery() brokercfg.Config {
+	return brokercfg.Config{
 		BrokerID:                       c.BrokerID,
 		Rack:                           c.Rack,
 		Listeners:                      machineryListeners(c.Listeners),
@@ -268,13 +268,13 @@ func (c Config) machinery() broker.Config {
 	}
 }
 
-func machineryListeners(all []Listener) []broker.Listener {
+func machineryListeners(all []Listener) []brokercfg.Listener {
 	if all == nil {
 		return nil
 	}
-	out := make([]broker.Listener, len(all))
+	out := make([]brokercfg.Listener, len(all))
 	for i, l := range all {
-		out[i] = broker.Listener{
+		out[i] = brokercfg.Listener{
 			Name: l.Name, Network: l.Network, Address: l.Address, Advertised: l.Advertised,
 			TLS: l.TLS, SASL: l.SASL.machinery(), PrincipalMappingRules: l.PrincipalMappingRules,
 		}

@@ -8,6 +8,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/zk"
@@ -43,7 +44,7 @@ func LoadConfig(path string) (*FileConfig, error) {
 // the value: such values are refused. So is a key that protects something and cannot be honoured, such as a policy written in Java.
 // The error joins a *ConfigError for each wrong line. ParseConfig opens no file.
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
-	read := kafkacfg.Parse(file, r, broker.CheckProperty)
+	read := kafkacfg.Parse(file, r, brokercfg.CheckProperty)
 	read.Fill(new(Config), false)
 	if err := configErrors(read); err != nil {
 		return nil, err

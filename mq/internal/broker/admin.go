@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -127,7 +128,7 @@ func (a *brokerAdmin) replicationFactor(configured int16) int16 {
 	if configured > 0 {
 		return configured
 	}
-	return int16(max(min(defaultReplicas, len(a.Image().Brokers)), 1))
+	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
 }
 
 // CreateTopic implements api.Topics.
@@ -193,7 +194,7 @@ func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition i
 	if out.Code == kerr.None {
 		wait := imageLag
 		if unclean { // the elected replica, and then the best one, may each wait for the others
-			wait += 2 * a.b.cfg.duration("replica.comparison.timeout.ms")
+			wait += 2 * a.b.cfg.Duration("replica.comparison.timeout.ms")
 		}
 		ctx, cancel := context.WithTimeout(ctx, wait)
 		defer cancel()

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -23,28 +24,28 @@ import (
 
 // TopicDefaults implements api.Metadata.
 func (a *brokerAdmin) TopicDefaults(replicas int) []api.ConfigValue {
-	now := a.b.cfg.changed(a.Image())
-	return now.topicDefaults(replicas)
+	now := a.b.cfg.Dynamic(a.Image())
+	return now.TopicDefaults(replicas)
 }
 
 // BrokerConfigs implements api.Metadata.
 func (a *brokerAdmin) BrokerConfigs(all bool) []api.ConfigValue {
-	now := a.b.cfg.changed(a.Image())
+	now := a.b.cfg.Dynamic(a.Image())
 	if all {
-		return now.forAll()
+		return now.ClusterDefaults()
 	}
-	return now.brokerConfigs()
+	return now.BrokerConfigs()
 }
 
 // CheckConfig implements api.Metadata.
 func (a *brokerAdmin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
 	switch kind {
 	case kmsg.ConfigResourceTypeBroker:
-		return cmp.Or(checkBrokerConfig(config), a.checkBatchLimit(config, "message.max.bytes"))
+		return cmp.Or(brokercfg.CheckBroker(config), a.checkBatchLimit(config, "message.max.bytes"))
 	case kmsg.ConfigResourceTypeGroupConfig:
-		return a.b.cfg.checkGroupConfig(config)
+		return a.b.cfg.CheckGroup(config)
 	}
-	return cmp.Or(checkTopicConfig(config), a.checkBatchLimit(config, "max.message.bytes"))
+	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))
 }
 
 // checkBatchLimit refuses a limit for batches that no request could carry. The greatest number passes: programs say "no limit of its own" by it.
@@ -107,7 +108,7 @@ func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string,
 
 // write replaces the configuration of this version. That of brokers is announced as Apache Kafka's tools and brokers announce it, for programs that
 // watch it there. Brokers here watch the configuration itself, so a change that any tool writes counts, announced or not.
-func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *Config, config map[string]string, version int32) error {
+func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
 	value := layout.EncodeConfig(config)
 	if n.topic != "" {
 		_, err := c.Set(ctx, n.path, value, version)
@@ -115,7 +116,7 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *Config, confi
 	}
 	op := zk.SetOp(n.path, value, version)
 	if version == notThere {
-		op = cfg.createOp(n.path, value, zk.Persistent)
+		op = createOp(cfg, n.path, value, zk.Persistent)
 	}
 	if n.group != "" {
 		if len(config) == 0 { // groups come and go, and leave no znodes behind
@@ -125,7 +126,7 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *Config, confi
 		return err
 	}
 	news := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: "brokers/" + n.broker})
-	_, err := c.Multi(ctx, op, cfg.createOp(layout.ConfigChangePrefix, news, zk.PersistentSequential))
+	_, err := c.Multi(ctx, op, createOp(cfg, layout.ConfigChangePrefix, news, zk.PersistentSequential))
 	return err
 }
 
@@ -157,16 +158,16 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 				return out
 			}
 			// A contradiction that is in the znode already does not block other changes.
-			if err := checkCompactionLags(next); err != nil && checkCompactionLags(config) == nil {
+			if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(config) == nil {
 				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
 		}
 		if node.group != "" {
-			if err := (groupConfig{&a.b.cfg, next}).check(); err != nil {
+			if err := a.b.cfg.GroupWith(next).Check(); err != nil {
 				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
 			if version == notThere && len(next) > 0 {
-				if err := a.b.cfg.admitGroupConfig(a.Image()); err != nil {
+				if err := a.b.cfg.AdmitGroup(a.Image()); err != nil {
 					return api.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
 				}
 			}

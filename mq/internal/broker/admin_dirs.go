@@ -52,7 +52,7 @@ func (a *brokerAdmin) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLo
 		dirs[i].Default()
 		if dirs[i].Dir = d.label; d.failure() != nil {
 			dirs[i].ErrorCode = int16(kerr.KafkaStorageError)
-		} else if disk, _ := h.cfg.place(); disk == vfs.OS {
+		} else if disk, _ := h.cfg.Storage(); disk == vfs.OS {
 			dirs[i].TotalBytes, dirs[i].UsableBytes = volumeSize(d.dir)
 		}
 	}

@@ -8,6 +8,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -49,7 +50,7 @@ func (a *brokerAdmin) withOffsetZnodes(ctx context.Context, name string, do func
 func (a *brokerAdmin) CommitToZnodes(ctx context.Context, name string, offsets []group.OffsetCommit) kerr.Code {
 	return a.withOffsetZnodes(ctx, name, func(ctx context.Context, c *zk.Client) error {
 		for _, o := range offsets {
-			if err := a.b.cfg.putZnode(ctx, c, offsetPath(name, o.TopicPartition), strconv.AppendInt(nil, o.Offset.Offset, 10)); err != nil {
+			if err := putZnode(ctx, &a.b.cfg, c, offsetPath(name, o.TopicPartition), strconv.AppendInt(nil, o.Offset.Offset, 10)); err != nil {
 				return err
 			}
 		}
@@ -58,15 +59,15 @@ func (a *brokerAdmin) CommitToZnodes(ctx context.Context, name string, offsets [
 }
 
 // putZnode sets a znode, or creates it with its parents. It is never there without its data.
-func (c *Config) putZnode(ctx context.Context, client *zk.Client, at string, data []byte) error {
+func putZnode(ctx context.Context, c *brokercfg.Config, client *zk.Client, at string, data []byte) error {
 	for {
 		if _, err := client.Set(ctx, at, data, zk.AnyVersion); !errors.Is(err, zk.ErrNoNode) {
 			return err
 		}
-		if err := c.ensurePaths(ctx, client, path.Dir(at)); err != nil {
+		if err := ensurePaths(ctx, c, client, path.Dir(at)); err != nil {
 			return err
 		}
-		if _, err := client.Create(ctx, at, data, zk.Persistent, c.acl(at)...); !errors.Is(err, zk.ErrNodeExists) {
+		if _, err := client.Create(ctx, at, data, zk.Persistent, c.Znodes.ACL(at)...); !errors.Is(err, zk.ErrNodeExists) {
 			return err
 		}
 	}

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -105,7 +106,7 @@ func (a *brokerAdmin) update(ctx context.Context, u *znodeUpdate) api.Outcome {
 	}
 }
 
-func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *Config) (out api.Outcome, err error) {
+func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out api.Outcome, err error) {
 	if err := c.Sync(ctx, "/"); err != nil { // else an old value could make a revocation seem needless
 		return out, err
 	}
@@ -122,16 +123,16 @@ func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *Config) (out a
 	case len(next) > max(securityBytesMax, len(data)):
 		return api.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
 	case missing:
-		op = cfg.createOp(u.path, next, zk.Persistent)
+		op = createOp(cfg, u.path, next, zk.Persistent)
 	case next == nil && stat.NumChildren == 0:
 		op = zk.DeleteOp(u.path, stat.Version)
 	default:
 		op = zk.SetOp(u.path, next, stat.Version)
 	}
-	write := []zk.Op{op, cfg.createOp(u.newsPrefix, u.news, zk.PersistentSequential)}
+	write := []zk.Op{op, createOp(cfg, u.newsPrefix, u.news, zk.PersistentSequential)}
 	results, err := c.Multi(ctx, write...)
 	if errors.Is(err, zk.ErrNoNode) {
-		if err = cfg.ensurePaths(ctx, c, path.Dir(u.path), path.Dir(u.newsPrefix)); err == nil {
+		if err = ensurePaths(ctx, cfg, c, path.Dir(u.path), path.Dir(u.newsPrefix)); err == nil {
 			results, err = c.Multi(ctx, write...)
 		}
 	}

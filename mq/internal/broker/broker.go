@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -22,7 +23,7 @@ import (
 // the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts them together.
 // All methods are safe for concurrent use.
 type Broker struct {
-	cfg    Config
+	cfg    brokercfg.Config
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the session loop
@@ -59,20 +60,22 @@ type Broker struct {
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
 // directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
-func Start(ctx context.Context, cfg Config) (*Broker, error) { return startWith(ctx, cfg, func() {}) }
+func Start(ctx context.Context, cfg brokercfg.Config) (*Broker, error) {
+	return startWith(ctx, cfg, func() {})
+}
 
 // startWith is Start with a Broker.registered.
-func startWith(ctx context.Context, cfg Config, registered func()) (*Broker, error) {
+func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*Broker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
 	}
-	if cfg.BrokerID == anyID {
+	if cfg.BrokerID == brokercfg.AnyID {
 		var err error
-		if cfg.BrokerID, err = findID(ctx, cfg.withDefaults()); err != nil {
+		if cfg.BrokerID, err = findID(ctx, cfg.WithDefaults()); err != nil {
 			return nil, fmt.Errorf("mq: finding the broker's id: %w", err)
 		}
 	}
-	b := &Broker{cfg: cfg.withDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
+	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.began = time.Now()
@@ -205,7 +208,7 @@ func (b *Broker) rejoin() *brokerSession {
 // publish takes a new image.
 func (b *Broker) publish(img *meta.Image, changed []string) {
 	before := b.image.publish(img)
-	if was, now := b.cfg.changed(before), b.cfg.changed(img); was.equal(&now) {
+	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
 		b.host.changed(changed)
 	} else {
 		b.host.changedAll() // what holds where topics do not say
@@ -253,7 +256,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		return nil
 	}
 	b.stopping.Store(true)
-	if b.cfg.enabled("controlled.shutdown.enable") {
+	if b.cfg.Enabled("controlled.shutdown.enable") {
 		b.handOver(ctx)
 		b.linger(ctx)
 	}
@@ -348,7 +351,7 @@ const lingerKey = "controlled.shutdown.linger.ms"
 // linger goes on answering after the handover, so that busy clients are told of their new leaders and coordinators. Those that find the broker gone
 // instead back off for seconds.
 func (b *Broker) linger(ctx context.Context) {
-	most := b.cfg.duration(lingerKey)
+	most := b.cfg.Duration(lingerKey)
 	if deadline, ok := ctx.Deadline(); ok {
 		most = min(most, time.Until(deadline)/4) // the rest is for closing the logs
 	}

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -24,7 +25,7 @@ func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c
 			}
 			return nil
 		})
-		c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, DataDir: "data", FS: disks, Broker: Config{ReplicaLagTimeMax: 2 * time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, DataDir: "data", FS: disks, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 		workload(ctx, t, c, seed, func() {
 			rng := rand.New(rand.NewPCG(seed, 5))
 			chaosDelays(c, rng)

@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -52,7 +53,7 @@ func eachChaosSeed(t *testing.T, fn func(ctx context.Context, t *testing.T, seed
 func chaos(ctx context.Context, t *testing.T, seed uint64) {
 	const partitions = 3
 	rng := rand.New(rand.NewPCG(seed, 0))
-	c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: Config{ReplicaLagTimeMax: 2 * time.Second}})
+	c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 	admin := newRawClient(ctx, t, c)
 	defer admin.close()
 	admin.create("t", partitions, 3, map[string]string{"min.insync.replicas": "2"})

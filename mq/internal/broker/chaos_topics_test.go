@@ -12,6 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -34,7 +35,7 @@ const (
 func TestTopicChaos(t *testing.T) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
 		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[partitionKey]map[int64]string{}, last: map[string]layout.ID{}}
-		s.c = startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: Config{ReplicaLagTimeMax: 2 * time.Second}})
+		s.c = startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 		s.run()
 	})
 }

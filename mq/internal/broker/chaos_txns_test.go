@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -46,7 +47,7 @@ func TestTransactionChaos(t *testing.T) { eachChaosSeed(t, chaosTransactions) }
 func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	const partitions, producers = 4, 4
 	rng := rand.New(rand.NewPCG(seed, 1))
-	c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: Config{ReplicaLagTimeMax: 2 * time.Second}})
+	c := startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 	admin := newRawClient(ctx, t, c)
 	defer admin.close()
 	admin.create("t", partitions, 3, map[string]string{

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/cable"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -28,11 +29,11 @@ type ClusterConfig struct {
 	Servers   int
 	Ensemble  *zk.Ensemble
 	Zookeeper zk.ClientConfig
-	Network   Network
+	Network   brokercfg.Network
 	DataDir   string
 	FS        vfs.FS
-	Broker    Config
-	Listen    func(id int32) []Listener
+	Broker    brokercfg.Config
+	Listen    func(id int32) []brokercfg.Listener
 	Seed      uint64
 	Logger    *slog.Logger
 }
@@ -40,7 +41,7 @@ type ClusterConfig struct {
 // Cluster is what mq.Cluster does, but for clients.
 type Cluster struct {
 	cfg      ClusterConfig
-	network  Network
+	network  brokercfg.Network
 	memory   *zk.MemoryNetwork // network, if it is one in memory
 	ensemble *zk.Ensemble      // nil: elsewhere
 	owned    bool              // the ensemble is closed with the cluster
@@ -60,7 +61,7 @@ type clusterBroker struct {
 	// op is held while the broker is started or stopped.
 	op     chan struct{}
 	disk   *vfs.Mem // nil: not in memory
-	listen []Listener
+	listen []brokercfg.Listener
 	b      *Broker // nil: not running; guarded by the cluster's mutex
 }
 
@@ -70,7 +71,7 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	if cfg.Brokers < 0 || cfg.Servers < 0 {
 		return nil, fmt.Errorf("mq: a cluster of %d brokers on %d servers", cfg.Brokers, cfg.Servers)
 	}
-	cfg.Brokers = orDefault(cfg.Brokers, 3)
+	cfg.Brokers = cmp.Or(cfg.Brokers, 3)
 	if cfg.Seed == 0 {
 		cfg.Seed = rand.Uint64() //nolint:gosec // backoffs and crash simulation
 	}
@@ -142,21 +143,21 @@ func (c *Cluster) join(ctx context.Context) error {
 }
 
 // listeners are where a broker listens.
-func (c *Cluster) listeners(id int32) []Listener {
+func (c *Cluster) listeners(id int32) []brokercfg.Listener {
 	switch {
 	case c.cfg.Listen != nil:
 		return c.cfg.Listen(id)
 	case c.memory != nil:
-		return []Listener{{Address: fmt.Sprintf("%s:9092", hostName(id))}}
+		return []brokercfg.Listener{{Address: fmt.Sprintf("%s:9092", hostName(id))}}
 	}
-	return []Listener{{Address: "127.0.0.1:0"}}
+	return []brokercfg.Listener{{Address: "127.0.0.1:0"}}
 }
 
 // hostName is a broker's host on a network in memory.
 func hostName(id int32) string { return fmt.Sprintf("mq-%d", id) }
 
 // config is one broker's configuration.
-func (c *Cluster) config(m *clusterBroker) Config {
+func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg := c.cfg.Broker
 	cfg.BrokerID, cfg.Listeners, cfg.Logger = m.id, m.listen, c.cfg.Logger
 	cfg.Properties = map[string]string{lingerKey: "0"} // tests stop brokers often
@@ -211,14 +212,14 @@ func (c *Cluster) Addrs() []string {
 func (c *Cluster) Credentials() (*tls.Config, *sasl.Login) {
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {
-			return b.cfg.credentials(b.cfg.Listeners[0].Name)
+			return b.cfg.Credentials(b.cfg.Listeners[0].Name)
 		}
 	}
 	return nil, nil
 }
 
 // Network is what the cluster's connections are made over; a third-party client is given its DialContext.
-func (c *Cluster) Network() Network { return c.network }
+func (c *Cluster) Network() brokercfg.Network { return c.network }
 
 // Ensemble is the ensemble in this process that the brokers use, nil if it is elsewhere.
 func (c *Cluster) Ensemble() *zk.Ensemble { return c.ensemble }

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -55,7 +56,7 @@ func TestZnodesHaveACLs(t *testing.T) {
 		require.NoError(t, err)
 		t.Cleanup(func() { require.NoError(t, ens.Close()) })
 		c := startTestCluster(ctx, t, ClusterConfig{
-			Brokers: 1, Ensemble: ens, Zookeeper: zk.ClientConfig{SASL: &zk.SASLLogin{User: "kafka", Password: "secret"}}, Broker: Config{ZookeeperSetACL: true},
+			Brokers: 1, Ensemble: ens, Zookeeper: zk.ClientConfig{SASL: &zk.SASLLogin{User: "kafka", Password: "secret"}}, Broker: brokercfg.Config{ZookeeperSetACL: true},
 		})
 		r := newRawClient(ctx, t, c)
 		defer r.close()

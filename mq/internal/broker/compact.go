@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
@@ -58,8 +59,8 @@ func (h *localReplicas) compact() {
 }
 
 // compactLater has compact look at the replica, if its topic is compacted.
-func (p *localReplica) compactLater(s *topicSettings) {
-	if s.log.Compacts {
+func (p *localReplica) compactLater(s *brokercfg.TopicSettings) {
+	if s.Log.Compacts {
 		p.host.compacted.add(p)
 	}
 }
@@ -68,7 +69,7 @@ func (p *localReplica) compactLater(s *topicSettings) {
 func (h *localReplicas) toCompact() (all []*localReplica) {
 	for p := range h.compacted.take() {
 		p.mu.Lock()
-		if !p.mu.closed && p.mu.settings.log.Compacts {
+		if !p.mu.closed && p.mu.settings.Log.Compacts {
 			h.compacted.add(p)
 			all = append(all, p)
 		}

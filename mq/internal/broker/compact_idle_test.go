@@ -18,7 +18,7 @@ func TestCompactionVisitsCompactedTopicsOnly(t *testing.T) {
 		require.Len(t, all, 2)
 		p, s := all[0], all[0].mu.settings
 		for i, compacts := range []bool{false, true} {
-			s.log.Compacts = compacts
+			s.Log.Compacts = compacts
 			p.configure(&s, p.mu.replicas, h.lagTicks())
 			require.Len(t, h.toCompact(), 1+i)
 		}

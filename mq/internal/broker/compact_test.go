@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
@@ -89,7 +90,7 @@ func TestDeletedWhileAway(t *testing.T) {
 // Commits over and over do not make the next coordinator read for ever.
 func TestOffsetsAreCompacted(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsTopicNumPartitions: 1}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsTopicNumPartitions: 1}})
 		b := c.Broker(1)
 		_, code := b.groups.Coordinator(ctx, "g")
 		require.Equal(t, kerr.None, code)
@@ -110,11 +111,11 @@ func TestOffsetsAreCompacted(t *testing.T) {
 		for i := range int64(60) {
 			commit(i)
 		}
-		require.Greater(t, log.Size(), int64(2*stateSegmentBytes))
-		eventually(t, ctx, "full segments are compacted", func() bool { return log.Size() < 2*stateSegmentBytes })
+		require.Greater(t, log.Size(), int64(2*brokercfg.StateSegmentBytes))
+		eventually(t, ctx, "full segments are compacted", func() bool { return log.Size() < 2*brokercfg.StateSegmentBytes })
 		eventually(t, ctx, "the compaction is counted", func() bool { return b.CompactionStats().Runs == 1 })
 		stats := b.CompactionStats()
-		require.Greater(t, stats.DirtyBytes, int64(stateSegmentBytes))
+		require.Greater(t, stats.DirtyBytes, int64(brokercfg.StateSegmentBytes))
 		require.Greater(t, stats.BytesRead, stats.DirtyBytes, "in two passes")
 		require.Positive(t, stats.RecordsRemoved)
 		stats.DirtyBytes = 0

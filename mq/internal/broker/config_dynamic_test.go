@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"fmt"
-	"maps"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -13,9 +12,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -63,7 +62,7 @@ func TestBrokerConfigsCountForTopics(t *testing.T) {
 		defer r.close()
 		r.create("t", 2, 2, nil)
 		r.create("own", 2, 2, map[string]string{
-			"max.message.bytes": "10000", "message.timestamp.difference.max.ms": longMax, "cleanup.policy": "delete", "message.timestamp.type": "CreateTime",
+			"max.message.bytes": "10000", "message.timestamp.difference.max.ms": "9223372036854775807", "cleanup.policy": "delete", "message.timestamp.type": "CreateTime",
 		})
 		r.awaitTopic("own")
 		require.NotEqual(t, c.Leader("t", 0), c.Leader("t", 1))
@@ -100,7 +99,7 @@ func TestBrokerConfigsCountForTopics(t *testing.T) {
 // Records are kept as long, and logs become as large, as brokers are told.
 func TestBrokerConfigsOfRetention(t *testing.T) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogSegmentBytes: 64 << 10}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogSegmentBytes: 64 << 10}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		for name, value := range map[string]string{"log.retention.ms": "1", "log.retention.bytes": "1000"} {
@@ -112,10 +111,10 @@ func TestBrokerConfigsOfRetention(t *testing.T) {
 			require.Zero(t, log.LogStart())
 			r.set("log.cleanup.policy", "compact") // of such logs nothing goes
 			r.set(name, value)
-			pause(ctx, 2*defaultRetentionCheck)
+			pause(ctx, 2*c.Broker(1).cfg.LogRetentionCheckInterval)
 			require.Zero(t, log.LogStart())
 			r.set("log.cleanup.policy", "delete")
-			pause(ctx, 2*defaultRetentionCheck)
+			pause(ctx, 2*c.Broker(1).cfg.LogRetentionCheckInterval)
 			require.NotZero(t, log.LogStart(), name)
 			_, _ = r.tell(1, "", name, nil)
 		}
@@ -203,7 +202,7 @@ func TestBrokerConfigsOfConnections(t *testing.T) {
 			return err == nil
 		}
 		require.True(t, serves())
-		for _, key := range []string{maxConnections, maxConnectionsPerIP} {
+		for _, key := range []string{"max.connections", "max.connections.per.ip"} {
 			r.set(key, "1")
 			require.False(t, serves(), key)
 			r.set(key, "1000")
@@ -214,7 +213,7 @@ func TestBrokerConfigsOfConnections(t *testing.T) {
 
 // A broker's own configuration counts before that of all, this before what it was started with; topics and brokers name all of them in this order.
 func TestBrokerConfigsOfOneAndAll(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 2, Servers: 1, Broker: Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 2, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Empty(t, r.configs(kmsg.ConfigResourceTypeBroker, ""))
 		r.set("log.retention.ms", "2000")
 		code, _ := r.tell(1, "1", "log.retention.ms", new(" 1000 "))
@@ -229,7 +228,7 @@ func TestBrokerConfigsOfOneAndAll(t *testing.T) {
 		topic := c.Broker(1).image.Load().Topics["t"]
 		millis := func(id int32) int64 {
 			b := c.Broker(id)
-			return b.cfg.settingsOf(b.image.Load(), topic).log.RetentionMillis
+			return b.cfg.TopicSettings(b.image.Load(), topic).Log.RetentionMillis
 		}
 		require.EqualValues(t, 1000, millis(1))
 		eventually(t, ctx, "the other broker follows", func() bool { return millis(2) == 2000 })
@@ -266,9 +265,6 @@ func TestRefusedBrokerConfigs(t *testing.T) {
 		}
 		require.Empty(t, r.configs(kmsg.ConfigResourceTypeBroker, ""))
 	})
-	for _, k := range brokerKeys { // what is described is accepted back
-		require.NoError(t, checkBrokerConfig(map[string]string{k.name: k.def(&untouched, 3)}))
-	}
 }
 
 // What Apache Kafka's tools write into ZooKeeper counts, but for what a broker cannot read or not change; and it stays.
@@ -319,35 +315,4 @@ func TestBrokerConfigsAreAnnounced(t *testing.T) {
 		r.set("log.retention.ms", "3000")
 		require.Equal(t, []string{`config_change_0000000002 {"version":2,"entity_path":"brokers/<default>"}`}, news())
 	})
-}
-
-// A word of the brokers means for a topic what the topic's own would, and every configuration that has an effect says which.
-func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
-	samples := map[string]string{
-		"cleanup.policy": "compact", "compression.type": "gzip", "message.format.version": "2.0", "message.timestamp.type": "LogAppendTime",
-		"min.cleanable.dirty.ratio": "0.25", "segment.bytes": "5000", "message.downconversion.enable": "false", "preallocate": "true",
-		"unclean.leader.election.enable": "true",
-	}
-	for _, c := range topicConfigs {
-		if c.broker == "" {
-			continue
-		}
-		value, ok := samples[c.name]
-		if !ok {
-			value = "5"
-		}
-		mean := func(own, all map[string]string) topicSettings {
-			topic := meta.Topic{Name: "t", Config: own}
-			if c.name == "flush.ms" {
-				topic.Config = map[string]string{"flush.messages": "7"} // else it does not matter
-				maps.Copy(topic.Config, own)
-			}
-			return untouched.settingsOf(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
-		}
-		told := mean(nil, map[string]string{c.broker: value})
-		require.Equal(t, mean(map[string]string{c.name: value}, nil), told, c.name)
-		if c.name != "unclean.leader.election.enable" { // the controller's
-			require.Equal(t, strings.Contains(c.doc, "stored"), told == mean(nil, nil), "%s: %s", c.name, c.doc)
-		}
-	}
 }

@@ -2,8 +2,6 @@ package broker
 
 import (
 	"context"
-	"os"
-	"strings"
 	"testing"
 	"time"
 
@@ -11,13 +9,13 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
 func TestCompactionLagsDoNotContradict(t *testing.T) {
 	const least, most = "min.compaction.lag.ms", "max.compaction.lag.ms"
-	require.ErrorContains(t, checkTopicConfig(map[string]string{least: " 11", most: "10"}), least+" is 11, more than "+most)
+	require.ErrorContains(t, brokercfg.CheckTopic(map[string]string{least: " 11", most: "10"}), least+" is 11, more than "+most)
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, _ *rawClient) {
 		set := func(key, value string) kerr.Code {
 			topic := api.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: "t"}
@@ -97,7 +95,7 @@ func TestCleanerConfigsAreStored(t *testing.T) {
 		} {
 			r.set(key, value)
 			require.Equal(t, value, described()[key])
-			require.ErrorContains(t, checkBrokerConfig(map[string]string{key: "much"}), key)
+			require.ErrorContains(t, brokercfg.CheckBroker(map[string]string{key: "much"}), key)
 		}
 	})
 }
@@ -115,33 +113,4 @@ func TestTinySegments(t *testing.T) {
 		r.mustProduce("tiny", 0, -1, keyedRecord("other", "d"))
 		require.Equal(t, map[int64]string{1: "b", 2: "c", 3: "d"}, r.readAll(1, "tiny", 0))
 	})
-}
-
-func TestSecurityIsDescribed(t *testing.T) {
-	described := func(c Config) [3]string {
-		all := map[string]string{}
-		for _, v := range c.staticConfigs() {
-			all[v.Name] = v.Value
-		}
-		return [3]string{all["authorizer.class.name"], all["sasl.enabled.mechanisms"], all["connections.max.reauth.ms"]}
-	}
-	require.Equal(t, [3]string{"", "", "0"}, described(Config{}))
-	require.Equal(t, [3]string{"kafka.security.authorizer.AclAuthorizer", "PLAIN,SCRAM-SHA-256", "10000"}, described(Config{
-		Authorizer: &api.Authorizer{},
-		Listeners: []Listener{
-			{SASL: &sasl.Config{Mechanisms: []string{"SCRAM-SHA-256", "PLAIN"}, SessionMax: 10 * time.Second}},
-			{SASL: &sasl.Config{Mechanisms: []string{"PLAIN"}}},
-		},
-	}))
-}
-
-// The manual lists the settings of topics that have no effect, and only those.
-func TestStoredTopicConfigsAreListed(t *testing.T) {
-	page, err := os.ReadFile("../../docs/deploy.md")
-	require.NoError(t, err)
-	_, list, _ := strings.Cut(string(page), "## Settings of topics")
-	list, _, _ = strings.Cut(list, "## ")
-	for _, c := range topicConfigs {
-		require.Equal(t, strings.Contains(c.doc, "stored"), strings.Contains(list, "`"+c.name+"`"), c.name)
-	}
 }

@@ -10,9 +10,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
-	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -45,49 +45,6 @@ func TestIncrementsAreLists(t *testing.T) {
 		require.Empty(t, policy())
 		require.Equal(t, int16(kerr.InvalidConfig), r.alter("retention.ms", "1", kmsg.IncrementalAlterConfigOpAppend))
 	})
-}
-
-// Values are read as Kafka reads them, and refused with what is wrong.
-func TestTopicConfigValues(t *testing.T) {
-	for _, c := range []struct{ name, value, wrong string }{
-		{"compression.type", " gzip ", ""},
-		{"compression.type", "GZIP", "uncompressed or zstd"},
-		{"cleanup.policy", "compact , delete", ""},
-		{"cleanup.policy", "", ""},
-		{"cleanup.policy", "compact;delete", "a list of compact and delete"},
-		{"min.cleanable.dirty.ratio", "0.25", ""},
-		{"min.cleanable.dirty.ratio", "1.5", "a number from 0 to 1"},
-		{"min.cleanable.dirty.ratio", "NaN", "a number from 0 to 1"},
-		{"preallocate", "True", ""},
-		{"preallocate", "yes", "true or false"},
-		{"retention.ms", " 5", ""},
-		{"retention.ms", "-2", "a whole number of -1 or more"},
-		{"max.message.bytes", "3000000000", "a whole number of 0 or more"},
-		{"leader.replication.throttled.replicas", "0:1, 1:2", ""},
-		{"leader.replication.throttled.replicas", "*", ""},
-		{"leader.replication.throttled.replicas", "all", "PARTITION:BROKER"},
-		{"message.format.version", "0.10.2", ""},
-		{"message.format.version", "new", "a release such as"},
-		{"retention.hours", "1", "unknown topic configuration"},
-	} {
-		err := checkTopicConfig(map[string]string{c.name: c.value})
-		if c.wrong == "" {
-			require.NoError(t, err, "%s=%s", c.name, c.value)
-		} else {
-			require.ErrorContains(t, err, c.wrong, "%s=%s", c.name, c.value)
-			require.ErrorContains(t, err, c.name)
-		}
-	}
-	for _, c := range topicConfigs { // what is described is accepted back
-		require.NoError(t, checkTopicConfig(map[string]string{c.name: c.def(&untouched, 3)}))
-	}
-	var cfg Config
-	s := cfg.settingsOf(&meta.Image{}, &meta.Topic{Name: "t", Config: map[string]string{"retention.ms": " 5 ", "cleanup.policy": "", "min.insync.replicas": "2\r"}})
-	require.EqualValues(t, 5, s.log.RetentionMillis)
-	require.Equal(t, 2, s.minInsync)
-	alone := meta.Topic{Name: "t", Config: map[string]string{"min.insync.replicas": "2"}, Partitions: []meta.Partition{{Replicas: []int32{1}}}}
-	require.Equal(t, 1, cfg.settingsOf(&meta.Image{}, &alone).minInsync, "there is no second one to wait for")
-	require.False(t, s.retains)
 }
 
 // A key that another release has written for the topic does not stand in the way of changes.
@@ -127,10 +84,10 @@ func (r *rawClient) configs(kind kmsg.ConfigResourceType, name string) map[strin
 
 // Each value says where it comes from, and an empty list of names asks for all.
 func TestDescribedConfigs(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("max.message.bytes", "2000", kmsg.IncrementalAlterConfigOpSet))
 		topic := r.configs(kmsg.ConfigResourceTypeTopic, "t")
-		require.Len(t, topic, len(topicConfigs))
+		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1)))
 		require.Equal(t, "3600000 STATIC_BROKER_CONFIG | log.retention.ms=3600000 STATIC_BROKER_CONFIG | log.retention.hours=168 DEFAULT_CONFIG", topic["retention.ms"])
 		require.Equal(t, "604800000 DEFAULT_CONFIG", topic["segment.ms"])
 		require.Equal(t, "2000 DYNAMIC_TOPIC_CONFIG | max.message.bytes=2000 DYNAMIC_TOPIC_CONFIG | message.max.bytes=1048588 DEFAULT_CONFIG", topic["max.message.bytes"])
@@ -150,15 +107,6 @@ func TestAlteringLeavesNothingBehind(t *testing.T) {
 		require.NoError(t, err)
 		require.Empty(t, left)
 	})
-}
-
-// Whoever wrote another policy for an internal topic to the ensemble does not have their records expire.
-func TestInternalTopicsKeepTheirRecords(t *testing.T) {
-	var cfg Config
-	for name, retains := range map[string]bool{"__transaction_state": false, "t": true} {
-		topic := meta.Topic{Name: name, Config: map[string]string{"cleanup.policy": "delete"}}
-		require.Equal(t, retains, cfg.settingsOf(&meta.Image{}, &topic).retains, name)
-	}
 }
 
 // Records of a topic that relies on the page cache are synced once flush.ms is over, not at once.

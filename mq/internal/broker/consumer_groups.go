@@ -12,33 +12,26 @@ import (
 
 // offersConsumerGroups says whether the broker's operator wants the consumer protocol. The cluster offers it while every live broker does.
 func (b *Broker) offersConsumerGroups() bool {
-	return strings.Contains(strings.ToLower(b.cfg.property("group.coordinator.rebalance.protocols")), "consumer")
+	return strings.Contains(strings.ToLower(b.cfg.Property("group.coordinator.rebalance.protocols")), "consumer")
 }
 
 // consumerGroupConfig has the limits of groups of the consumer protocol.
 func (b *Broker) consumerGroupConfig() consumergroup.Config {
 	return consumergroup.Config{
-		Share:      func(group string) consumergroup.ShareLimits { return b.cfg.shareLimits(b.image.Load(), group) },
+		Share:      func(group string) consumergroup.ShareLimits { return b.cfg.ShareLimits(b.image.Load(), group) },
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeout: b.cfg.GroupConsumerSessionTimeout.Milliseconds(),
 		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(), Settings: b.consumerGroupSettings,
 	}
 }
 
 // consumerGroupSettings returns what is set for a group of the consumer protocol.
-func (b *Broker) consumerGroupSettings(group string) (s consumergroup.Settings) {
-	cfg := b.cfg.ofGroup(b.image.Load(), group)
-	if _, ok := cfg.given(consumerSessionTimeout); ok {
-		s.SessionTimeout = cfg.number(consumerSessionTimeout)
-	}
-	if _, ok := cfg.given(consumerHeartbeatInterval); ok {
-		s.HeartbeatInterval = cfg.number(consumerHeartbeatInterval)
-	}
-	return s
+func (b *Broker) consumerGroupSettings(group string) consumergroup.Settings {
+	return b.cfg.Group(b.image.Load(), group).ConsumerSettings()
 }
 
 // GroupConfigs implements api.Consumers.
 func (g *groupCoordinator) GroupConfigs(name string) []api.ConfigValue {
-	return g.b.cfg.ofGroup(g.b.image.Load(), name).describe()
+	return g.b.cfg.Group(g.b.image.Load(), name).Describe()
 }
 
 // ConsumerHeartbeat implements api.Consumers.

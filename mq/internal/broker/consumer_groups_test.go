@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
@@ -172,7 +173,7 @@ func TestThousandMembersSettle(t *testing.T) {
 		members = append(members, &rawConsumer{r: r, id: "newcomer"})
 		beats := run()
 		t.Logf("settled after %v and %d heartbeats", time.Since(joined), beats)
-		require.LessOrEqual(t, time.Since(joined), defaultConsumerHeartbeat)
+		require.LessOrEqual(t, time.Since(joined), brokercfg.Config{}.WithDefaults().GroupConsumerHeartbeatInterval)
 		require.Less(t, beats, 1100)
 	})
 }

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -20,7 +21,7 @@ import (
 //
 // The mutex guards the core. Effects are collected under it and carried out after it is released.
 type controllerRunner struct {
-	cfg *Config
+	cfg *brokercfg.Config
 	zk  *zk.Client
 	log *slog.Logger
 	ctx context.Context // ends with the session
@@ -39,11 +40,11 @@ type controllerRunner struct {
 	}
 }
 
-func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, cfg *Config, rng *rand.Rand) *controllerRunner {
+func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, cfg *brokercfg.Config, rng *rand.Rand) *controllerRunner {
 	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
-		KeepTopics: !cfg.enabled("delete.topic.enable"),
+		KeepTopics: !cfg.Enabled("delete.topic.enable"),
 	})
 	r.mu.waiting = map[uint64]chan controller.Reply{}
 	return r
@@ -62,7 +63,7 @@ func (r *controllerRunner) remove(path string) {
 func (r *controllerRunner) start(nowMillis int64) {
 	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
 	r.wg.Go(r.watchPeers)
-	if r.cfg.enabled("auto.leader.rebalance.enable") {
+	if r.cfg.Enabled("auto.leader.rebalance.enable") {
 		r.wg.Go(r.balance)
 	}
 }
@@ -70,11 +71,11 @@ func (r *controllerRunner) start(nowMillis int64) {
 // balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
 func (r *controllerRunner) balance() {
 	for {
-		if pause(r.ctx, r.cfg.duration("leader.imbalance.check.interval.seconds")); r.ctx.Err() != nil {
+		if pause(r.ctx, r.cfg.Duration("leader.imbalance.check.interval.seconds")); r.ctx.Err() != nil {
 			return
 		}
 		r.step(func(c *controller.Controller) {
-			c.Rebalance(int(r.cfg.number("leader.imbalance.per.broker.percentage")))
+			c.Rebalance(int(r.cfg.Number("leader.imbalance.per.broker.percentage")))
 		})
 	}
 }
@@ -149,7 +150,7 @@ func (r *controllerRunner) carryOut(rd *controller.Ready) {
 				r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
 			}
 			r.step(func(c *controller.Controller) { c.Done(id, outcome) })
-		}, r.cfg.zkOps(w.Ops)...)
+		}, zkOps(r.cfg, w.Ops)...)
 	}
 	if len(rd.Reads) > 0 {
 		paths := rd.Reads

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -27,7 +28,7 @@ func statePartition(img *meta.Image, topic, name string) (int32, bool) {
 func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
-	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(stateSegmentBytes)}
+	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(brokercfg.StateSegmentBytes)}
 	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == api.TxnTopic {
 		config["min.insync.replicas"] = least
 	}

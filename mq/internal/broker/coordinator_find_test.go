@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -17,7 +18,7 @@ func TestCoordinatorsWaitForEnoughBrokers(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		log := &sharedLog{}
 		c := startTestCluster(ctx, t, ClusterConfig{
-			Brokers: 2, Servers: 1, Logger: slog.New(slog.NewTextHandler(log, nil)), Broker: Config{OffsetsTopicReplicationFactor: 3, TxnTopicReplicationFactor: 3},
+			Brokers: 2, Servers: 1, Logger: slog.New(slog.NewTextHandler(log, nil)), Broker: brokercfg.Config{OffsetsTopicReplicationFactor: 3, TxnTopicReplicationFactor: 3},
 		})
 		find := func(id int32) (codes [2]kerr.Code) {
 			_, codes[0] = c.Broker(id).groups.Coordinator(ctx, "g")

@@ -19,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/mount"
@@ -113,7 +114,7 @@ func newDisk(disk vfs.FS, dir string) *brokerDisk {
 }
 
 // open locks the directory and finds out whose it is and what it holds; an empty one becomes this broker's.
-func (d *brokerDisk) open(cfg *Config, rng *rand.Rand) (err error) {
+func (d *brokerDisk) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
@@ -200,7 +201,7 @@ func (d *brokerDisk) removeTopic(topic layout.ID) error {
 }
 
 // prepare reads the locked directory, and makes what all partitions share.
-func (d *brokerDisk) prepare(cfg *Config, rng *rand.Rand) (err error) {
+func (d *brokerDisk) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	plain := d.fs
 	if d.reserve, err = openReserve(plain, d.name(reserveFile), cfg.Logger); err != nil {
 		return err
@@ -208,7 +209,7 @@ func (d *brokerDisk) prepare(cfg *Config, rng *rand.Rand) (err error) {
 	if plain == vfs.OS {
 		d.mount = mount.ID(d.dir)
 	}
-	d.aside = aside.New(plain, d.dir, cfg.number(setAsideBytesKey), cfg.duration("log.set.aside.ms")) // never from the reserve
+	d.aside = aside.New(plain, d.dir, cfg.Number(setAsideBytesKey), cfg.Duration("log.set.aside.ms")) // never from the reserve
 	d.fs = d.reserve.guard(plain)
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err

@@ -3,6 +3,7 @@ package broker
 import (
 	"path/filepath"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -13,10 +14,10 @@ import (
 const packedVersion = 1.1
 
 // openPack puts the packed partitions in their places on the disk.
-func (d *brokerDisk) openPack(cfg *Config) {
-	size := cfg.number("log.pack.partition.bytes")
+func (d *brokerDisk) openPack(cfg *brokercfg.Config) {
+	size := cfg.Number("log.pack.partition.bytes")
 	d.packs.Store(d.id.Version == packedVersion)
-	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.number("log.pack.min.replicas") > 0 {
+	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.Number("log.pack.min.replicas") > 0 {
 		return
 	}
 	d.pack = pack.Open(pack.Config{

@@ -11,6 +11,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -27,7 +28,7 @@ func packBySeed(cfg *ClusterConfig) {
 	cfg.Broker.Properties = all
 }
 
-var packing = Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
+var packing = brokercfg.Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
 
 func isPacked(b *Broker, topic string, index int32) bool {
 	p := b.host.byKey(partitionKey{b.image.Load().Topics[topic].ID, index})

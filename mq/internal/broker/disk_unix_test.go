@@ -10,6 +10,8 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
 // A volume that everybody may write to, as an emptyDir of Kubernetes, will do as DataDir. Whatever becomes of its mode, the broker never begins
@@ -18,7 +20,7 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (identity, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		ds, err := openDisks(&Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
+		ds, err := openDisks(&brokercfg.Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
 		if err != nil {
 			return identity{}, err
 		}

@@ -5,11 +5,11 @@ import (
 	"errors"
 	"fmt"
 	"math/rand/v2"
-	"path/filepath"
 	"slices"
 	"strings"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -41,38 +41,11 @@ type brokerDisks struct {
 	}
 }
 
-// place returns the broker's disk and its directories there.
-func (c *Config) place() (vfs.FS, []string) {
-	dirs := append([]string{orDefault(c.DataDir, "broker")}, c.ExtraDataDirs...)
-	switch {
-	case c.FS != nil:
-		return c.FS, dirs
-	case c.DataDir == "":
-		return vfs.NewMem(), dirs
-	}
-	return vfs.OS, dirs
-}
-
-func (c *Config) validateDirs(v *violations) {
-	if len(c.ExtraDataDirs) > 0 && c.DataDir == "" && c.FS == nil {
-		v.addf("ExtraDataDirs is set without DataDir, which means memory")
-	}
-	seen := map[string]bool{filepath.Clean(c.DataDir): c.DataDir != ""}
-	for i, dir := range c.ExtraDataDirs {
-		if dir == "" {
-			v.addf("ExtraDataDirs[%d] is empty, want a directory", i)
-		} else if seen[filepath.Clean(dir)] {
-			v.addf("ExtraDataDirs names %s, which is a data directory already", dir)
-		}
-		seen[filepath.Clean(dir)] = true
-	}
-}
-
 // openDisks opens the data directories. One that fails is offline, as long as another works. One that is not the broker's to use is an error.
-func openDisks(cfg *Config, rng *rand.Rand) (*brokerDisks, error) {
+func openDisks(cfg *brokercfg.Config, rng *rand.Rand) (*brokerDisks, error) {
 	ds := &brokerDisks{}
 	ds.mu.homes, ds.mu.load, ds.mu.refused = map[partitionKey]*brokerDisk{}, map[*brokerDisk]int{}, map[partitionKey]error{}
-	disk, dirs := cfg.place()
+	disk, dirs := cfg.Storage()
 	var used, empty []*brokerDisk
 	for _, dir := range dirs {
 		d := newDisk(disk, dir)

@@ -17,6 +17,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -38,7 +39,7 @@ type shelf struct {
 
 func withShelf(t *testing.T, brokers int, fn func(t *testing.T, s *shelf)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Broker: Config{MinInsyncReplicas: 1, LogRetention: -1}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Broker: brokercfg.Config{MinInsyncReplicas: 1, LogRetention: -1}})
 		s := &shelf{rawClient: newRawClient(ctx, t, c), mem: vfs.NewMem(), acked: map[int32]map[int64]string{}}
 		defer s.close()
 		s.fail("none")
@@ -84,7 +85,7 @@ func (s *shelf) stop() {
 	_ = s.c.Stop(s.ctx, 1) // a log that has failed says so again
 }
 
-func (s *shelf) config(dirs ...string) Config {
+func (s *shelf) config(dirs ...string) brokercfg.Config {
 	cfg := s.c.config(s.c.mu.brokers[1])
 	cfg.DataDir, cfg.ExtraDataDirs, cfg.FS = dirs[0], dirs[1:], vfs.Inject(s.mem, func(op vfs.Op) error { return (*s.hook.Load())(op) })
 	if s.packs {
@@ -295,7 +296,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		refused("b: belongs to broker 1, not 2", 2, "c", "b")
 		_, id, err := findIdentity(s.mem, "a")
 		require.NoError(t, errors.Join(err, vfs.MakeDir(s.mem, "copy"), vfs.WriteFile(s.mem, "copy/"+identityFile, id)))
-		refused("copy is a copy of a", anyID, "c", "a", "copy")
+		refused("copy is a copy of a", brokercfg.AnyID, "c", "a", "copy")
 		s.fail("x")
 		refused(errDeadDisk.Error(), 1, "x/1", "x/2")
 		s.restart("c", "b", "a")

@@ -27,5 +27,5 @@
 //	fetchers.go replicate.go append.go append_txn.go follow.go read.go read_released.go  what reads and changes a replica's log
 //	replica.go acknowledge.go replica_state.go replica_set.go loss.go watermarks.go fetcher.go retention.go throttle.go traffic.go  one replica: its core, its log, the requests that wait, who copies it
 //	session.go metadata.go metadata_cache.go controller.go failover.go  one ZooKeeper session
-//	config.go config_properties.go config_table.go config_topic.go config_security.go config_dynamic.go config_group.go config_share.go disks.go disks_survey.go disk.go disk_pack.go disk_probe.go disk_stages.go volume_statfs.go volume_other.go disk_relaxed.go disk_reserve.go peer.go random.go znodes.go  what needs nothing of the above
+//	disks.go disks_survey.go disk.go disk_pack.go disk_probe.go disk_stages.go volume_statfs.go volume_other.go disk_relaxed.go disk_reserve.go peer.go random.go znodes.go  what needs nothing of the above
 package broker

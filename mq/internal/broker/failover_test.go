@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
@@ -25,7 +26,7 @@ const longSession = 10 * time.Second
 
 // gatedNetwork is a network in memory whose dials to an address can be made to fail.
 type gatedNetwork struct {
-	Network
+	brokercfg.Network
 	mu    sync.Mutex
 	dials int
 	shut  map[string]error
@@ -82,7 +83,7 @@ func withVictims(t *testing.T, properties map[string]string, fn func(ctx context
 		t.Run(name, func(t *testing.T) {
 			inBubble(t, 2*time.Minute, func(ctx context.Context, t *testing.T) {
 				nw := &gatedNetwork{Network: zk.NewMemoryNetwork(), shut: map[string]error{}, conns: map[string][]net.Conn{}}
-				c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Network: nw, Broker: Config{ZookeeperSessionTimeout: longSession, Properties: properties}})
+				c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Network: nw, Broker: brokercfg.Config{ZookeeperSessionTimeout: longSession, Properties: properties}})
 				s := failoverStage{rawClient: newRawClient(ctx, t, c), net: nw, victim: (c.Controller()-1+int32(i))%3 + 1}
 				defer s.close()
 				s.other = s.victim%3 + 1

@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -251,7 +252,7 @@ func TestCommitsAreGrouped(t *testing.T) {
 
 // A commit that is too large for the topic is refused alone: others that wait with it are not.
 func TestLargeCommitFailsAlone(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 1))
 		groups := c.Broker(1).groups
 		commit := func(name string, offsets int) <-chan kerr.Code {
@@ -302,7 +303,7 @@ func TestLongTextFailsAlone(t *testing.T) {
 // A batch that cannot be decompressed, from before brokers looked at records, does not make the groups of its partition forget
 // their offsets.
 func TestGroupsOutliveABadBatch(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("before", "", -1, 5))
 		var b batch.Builder
 		require.NoError(t, b.Append(1, []byte("k"), make([]byte, 1000), nil))
@@ -408,7 +409,7 @@ func TestCommitBeforeADeletion(t *testing.T) {
 // An offset that is committed while the one before it expires, or is forgotten with its topic, stays.
 func TestCommitBeforeForgetting(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsRetention: time.Minute}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsRetention: time.Minute}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 1, nil)
@@ -434,7 +435,7 @@ func TestCommitBeforeForgetting(t *testing.T) {
 // Clients before Kafka 2.1 may say for how long an offset is to be kept: shorter than the broker would, or longer.
 func TestCommitWithRetention(t *testing.T) {
 	inBubble(t, 5*time.Hour, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsRetention: time.Hour}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsRetention: time.Hour}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 1, nil)
@@ -586,7 +587,7 @@ func TestGroupJoinedAfterAPause(t *testing.T) {
 // A coordinator may hear late that a topic was deleted: what was committed for a new one of its name since is not the old one's.
 func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ZookeeperSessionTimeout: 20 * time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{ZookeeperSessionTimeout: 20 * time.Second}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		controller, name := c.Controller(), "g"
@@ -612,7 +613,7 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 // What members tell of themselves is kept while they live: there is room for so much of it, and again when they are gone.
 func TestMembersMetadataIsBounded(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		cfg := Config{QueuedRequestBytesMax: 1 << 20, OffsetsTopicNumPartitions: 1}
+		cfg := brokercfg.Config{QueuedRequestBytesMax: 1 << 20, OffsetsTopicNumPartitions: 1}
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
@@ -656,7 +657,7 @@ func TestCommitToAResigningCoordinator(t *testing.T) {
 
 // A group with members is not deleted, and its offsets are not either; the client is told why.
 func TestGroupInUseIsNotDeleted(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.sync("g", r.join("g", ""))
 		groups := c.Broker(1).groups
 		require.Equal(t, kerr.NonEmptyGroup, groups.DeleteGroup(ctx, "g"))

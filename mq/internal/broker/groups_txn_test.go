@@ -12,13 +12,14 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // A commit whose client was told that it is not replicated may be so later, since its record stays in the log. The coordinator knows that, as the next one would.
 func TestCommitReplicatedLate(t *testing.T) {
-	withTopic(t, ClusterConfig{Broker: Config{ReplicaLagTimeMax: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 5))
 		leader := r.coordinator("g")
 		groups, partition := c.Broker(leader).groups, group.PartitionFor("g", 4)

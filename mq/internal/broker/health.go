@@ -27,8 +27,8 @@ func (b *Broker) HealthDetails() (details []string) {
 
 // openZnodes describes the risk if the broker has an authorizer that other clients of the ensemble can get around.
 func (b *Broker) openZnodes() string {
-	why := b.cfg.znodes.WhyOpen()
-	if b.cfg.skipsACLs {
+	why := b.cfg.Znodes.WhyOpen()
+	if b.cfg.SkipsACLs {
 		why = "the node's server has SkipACL"
 	}
 	if b.cfg.Authorizer == nil || why == "" {

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -115,7 +116,7 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 // Producers come and go; what is remembered of them does not stay for ever, whatever time they say it is.
 func TestProducersAreForgotten(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		cfg := Config{Properties: map[string]string{"producer.id.expiration.ms": "7000", "producer.id.expiration.check.interval.ms": "1000"}}
+		cfg := brokercfg.Config{Properties: map[string]string{"producer.id.expiration.ms": "7000", "producer.id.expiration.check.interval.ms": "1000"}}
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
@@ -132,7 +133,7 @@ func TestProducersAreForgotten(t *testing.T) {
 // 0 is not "no bound", which is -1: it is how people empty a topic.
 func TestRetentionOfNothing(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogSegmentBytes: 64 << 10}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogSegmentBytes: 64 << 10}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		h := c.Broker(1).host

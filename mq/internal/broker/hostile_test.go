@@ -19,6 +19,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -241,7 +242,7 @@ func TestRepeatedQuestionsAreAnsweredOnce(t *testing.T) {
 
 // A large request may take its time on a slow line as long as it gets on.
 func TestLargeRequestOnASlowLine(t *testing.T) {
-	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{MessageBytesMax: 30 << 20, LogRetention: -1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{MessageBytesMax: 30 << 20, LogRetention: -1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		nc, err := c.Network().DialContext(ctx, "tcp", c.Broker(1).Addr())
 		require.NoError(t, err)
 		defer nc.Close()

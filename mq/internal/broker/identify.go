@@ -9,13 +9,11 @@ import (
 	"math"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// anyID as BrokerID leaves the id to the data directory, or else to the cluster.
-const anyID = -1
 
 // IsDataDir reports whether a broker has used a directory of the operating system.
 func IsDataDir(dir string) bool {
@@ -24,8 +22,8 @@ func IsDataDir(dir string) bool {
 }
 
 // findID returns the id of a broker that was given none: the one in its directories, or a new one above reserved.broker.max.id.
-func findID(ctx context.Context, cfg Config) (int32, error) {
-	disk, dirs := cfg.place()
+func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
+	disk, dirs := cfg.Storage()
 	var unread error
 	for _, dir := range dirs {
 		name, data, err := findIdentity(disk, dir)
@@ -43,22 +41,22 @@ func findID(ctx context.Context, cfg Config) (int32, error) {
 	switch {
 	case unread != nil:
 		return 0, unread
-	case !cfg.enabled("broker.id.generation.enable"):
+	case !cfg.Enabled("broker.id.generation.enable"):
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
-	c, err := cfg.connect(ctx)
+	c, err := connect(ctx, &cfg)
 	if err != nil {
 		return 0, err
 	}
 	defer c.Close()
-	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.acl(layout.SeqIDPath)...); err != nil {
+	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.Znodes.ACL(layout.SeqIDPath)...); err != nil {
 		return 0, err
 	}
 	st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
 	if err != nil {
 		return 0, err
 	}
-	id := cfg.number("reserved.broker.max.id") + int64(st.Version)
+	id := cfg.Number("reserved.broker.max.id") + int64(st.Version)
 	if id > math.MaxInt32 {
 		return 0, errors.New("no id is left above reserved.broker.max.id")
 	}

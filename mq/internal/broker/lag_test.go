@@ -8,11 +8,12 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // oneBatchAFetch configures followers that copy one batch a round trip, and may trail by a second.
-var oneBatchAFetch = ClusterConfig{Broker: Config{ReplicaLagTimeMax: time.Second, ReplicaFetchBytesMax: 1}}
+var oneBatchAFetch = ClusterConfig{Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second, ReplicaFetchBytesMax: 1}}
 
 // slowFollowers makes a round trip to the leader of t take 20 ms, and returns the leader.
 func slowFollowers(c *Cluster, r *rawClient) int32 {

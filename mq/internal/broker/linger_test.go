@@ -7,12 +7,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // A broker that stops sends its producers on, and goes as soon as they have left.
 func TestStoppingBrokerRedirects(t *testing.T) {
-	cfg := ClusterConfig{Broker: Config{Properties: map[string]string{lingerKey: "20000"}}}
+	cfg := ClusterConfig{Broker: brokercfg.Config{Properties: map[string]string{lingerKey: "20000"}}}
 	withTopic(t, cfg, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader, stopped := c.Leader("t", 0), make(chan error, 1)

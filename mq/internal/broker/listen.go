@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"crypto/tls"
 	"fmt"
 	"net"
 	"strconv"
@@ -10,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -18,7 +20,7 @@ import (
 
 // boundListener is a listener with the address clients are told.
 type boundListener struct {
-	cfg  Listener
+	cfg  brokercfg.Listener
 	how  api.Listener
 	nl   net.Listener
 	host string
@@ -72,7 +74,7 @@ func (b *Broker) listen(ctx context.Context) error {
 }
 
 // secure sets up a listener's TLS and SASL. The one between brokers is exempt from the rate of connections if clients have another, as in Kafka.
-func (b *Broker) secure(ctx context.Context, l *Listener) (how api.Listener, err error) {
+func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Listener, err error) {
 	how = api.Listener{Name: l.Name, TLS: l.TLS, Unmetered: l.Name == b.cfg.InterBrokerListenerName && len(b.cfg.Listeners) > 1}
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
 		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
@@ -84,7 +86,7 @@ func (b *Broker) secure(ctx context.Context, l *Listener) (how api.Listener, err
 
 // securePeers has every connection to another broker authenticate. Listeners have their networks by now.
 func (b *Broker) securePeers() {
-	secure, login := b.cfg.credentials(b.cfg.InterBrokerListenerName)
+	secure, login := b.cfg.Credentials(b.cfg.InterBrokerListenerName)
 	var told atomic.Int64 // in which minute
 	b.cfg.Network = &peerNetwork{b.cfg.Network, secure, sasl.NewClient(login), func(addr string, err error) {
 		if minute := time.Now().Unix() / 60; told.Swap(minute) != minute {
@@ -101,7 +103,7 @@ func (b *Broker) serve() {
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,
-		HostConnectionsMax: b.cfg.hostLimits(b.ctx),
+		HostConnectionsMax: b.cfg.HostLimits(b.ctx),
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		AwaitFailover: b.awaitFailover,
@@ -113,14 +115,14 @@ func (b *Broker) serve() {
 
 // connectionsMax implements api.Config.
 func (b *Broker) connectionsMax() (all, host int) {
-	now := b.cfg.changed(b.image.Load())
-	return now.limit(maxConnections, b.cfg.MaxConnections), now.limit(maxConnectionsPerIP, int(b.cfg.number(maxConnectionsPerIP)))
+	now := b.cfg.Dynamic(b.image.Load())
+	return now.ConnectionLimits()
 }
 
 // connectionRate implements api.Config.
 func (b *Broker) connectionRate() int {
-	now := b.cfg.changed(b.image.Load())
-	return now.limit(maxConnectionRate, b.cfg.MaxConnectionCreationRate)
+	now := b.cfg.Dynamic(b.image.Load())
+	return now.ConnectionRate()
 }
 
 // stallMax is how long a frame may take to arrive, or to double what has arrived, and a response to be taken.
@@ -130,7 +132,29 @@ const stallMax = 30 * time.Second
 func (b *Broker) endpoints() []layout.Endpoint {
 	out := make([]layout.Endpoint, len(b.bound))
 	for i, l := range b.bound {
-		out[i] = layout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.protocol()}
+		out[i] = layout.Endpoint{Listener: l.cfg.Name, Host: l.host, Port: l.port, Protocol: l.cfg.Protocol()}
 	}
 	return out
+}
+
+// Certificate is one that a broker shows.
+type Certificate struct {
+	Use      string // listener, inter-broker or zookeeper
+	Listener string // the name of the listener, for that use
+	Expiry   time.Time
+}
+
+// Certificates returns those that the broker shows on new connections.
+func (b *Broker) Certificates() (all []Certificate) {
+	add := func(use, listener string, c *tls.Config) {
+		if end, ok := tlsrenew.Expiry(c); ok {
+			all = append(all, Certificate{use, listener, end})
+		}
+	}
+	for _, l := range b.cfg.Listeners {
+		add("listener", l.Name, l.TLS)
+	}
+	add("inter-broker", "", b.cfg.InterBrokerTLS)
+	add("zookeeper", "", b.cfg.Zookeeper.TLS)
+	return all
 }

@@ -15,6 +15,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -38,7 +39,7 @@ const (
 func withLossStage(t *testing.T, properties map[string]string, fn func(t *testing.T, s lossStage)) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		s := lossStage{log: &sharedLog{}, copies: map[int]map[int32]*vfs.Mem{}}
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{Properties: properties}, Logger: slog.New(slog.NewTextHandler(s.log, nil))})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{Properties: properties}, Logger: slog.New(slog.NewTextHandler(s.log, nil))})
 		s.rawClient = newRawClient(ctx, t, c)
 		defer s.close()
 		s.create("t", 1, 3, nil)

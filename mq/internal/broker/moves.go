@@ -203,8 +203,8 @@ func (m *dirMove) Copied(piece int, size, end int64) error {
 	m.end.Store(end)
 	h := m.p.host
 	for debt := float64(piece); debt > 0 && m.obstacle() == nil; {
-		now := h.cfg.changed(h.image())
-		value, limited := now.value(moveRateKey)
+		now := h.cfg.Dynamic(h.image())
+		value, limited := now.Value(moveRateKey)
 		if !limited {
 			break
 		}

@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -130,8 +131,8 @@ func (n *Node) Seeds() (seeds []string) {
 }
 
 // Access is how the node reaches the first listeners of brokers.
-func (n *Node) Access() (Network, *tls.Config, *sasl.Login) {
-	secure, login := n.Broker.cfg.credentials(n.Broker.cfg.Listeners[0].Name)
+func (n *Node) Access() (brokercfg.Network, *tls.Config, *sasl.Login) {
+	secure, login := n.Broker.cfg.Credentials(n.Broker.cfg.Listeners[0].Name)
 	return n.cfg.Network, secure, login
 }
 
@@ -161,7 +162,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := max(len(members.Servers), len(n.hosts)); int(n.grown.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", ErrNotServing, want, len(members.Servers))
 		}
-		if _, lacking := n.Broker.cfg.widen(n.Broker.image.Load(), nodesMax, liveNodes(members, n.Broker.image.Load())); lacking > 0 {
+		if _, lacking := widen(&n.Broker.cfg, n.Broker.image.Load(), nodesMax, liveNodes(members, n.Broker.image.Load())); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", ErrNotServing, lacking)
 		}
 		return n.Broker.check(true)

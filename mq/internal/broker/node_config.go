@@ -16,6 +16,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -26,11 +27,11 @@ type NodeConfig struct {
 	Hosts         []string
 	DataDir       string
 	FS            vfs.FS
-	Network       Network
+	Network       brokercfg.Network
 	ListenHost    string
 	TLS           *tls.Config
 	AllowInsecure bool
-	Broker        Config
+	Broker        brokercfg.Config
 	Server        zk.Config
 	Logger        *slog.Logger
 }
@@ -92,39 +93,39 @@ func (h nodeHost) spec(id int32) zk.ServerSpec {
 
 // hosts returns what Hosts says, or every violation.
 func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
-	var v violations
+	var errs []error
 	if len(c.Hosts) == 0 || len(c.Hosts) > nodesMax {
 		return nil, fmt.Errorf("there are %d hosts, want 1 to %d", len(c.Hosts), nodesMax)
 	}
 	if c.ID < 1 || int(c.ID) > len(c.Hosts) {
-		v.addf("the id is %d, want this node's place among the hosts, 1 to %d", c.ID, len(c.Hosts))
+		errs = append(errs, fmt.Errorf("the id is %d, want this node's place among the hosts, 1 to %d", c.ID, len(c.Hosts)))
 	}
 	taken := map[string]int{}
 	for i, text := range c.Hosts {
 		h, err := parseHost(text)
 		if hosts = append(hosts, h); err != nil {
-			v.addf("host %d, %q: %w", i+1, text, err)
+			errs = append(errs, fmt.Errorf("host %d, %q: %w", i+1, text, err))
 			continue
 		}
 		for _, port := range []int32{h.kafka, h.zookeeper, h.quorum} {
 			at := strings.ToLower(hostPort(h.name, port))
 			if taken[at] > 0 {
-				v.addf("host %d, %q: %s is taken by host %d", i+1, text, at, taken[at])
+				errs = append(errs, fmt.Errorf("host %d, %q: %s is taken by host %d", i+1, text, at, taken[at]))
 				break
 			}
 			taken[at] = i + 1
 		}
-		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !isLoopback(at) {
-			v.addf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at)
+		if at := cmp.Or(c.ListenHost, h.name); i+1 == int(c.ID) && c.Network == nil && c.TLS == nil && !c.AllowInsecure && !brokercfg.IsLoopback(at) {
+			errs = append(errs, fmt.Errorf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at))
 		}
 	}
 	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
-		v.addf("TLS does not require and verify client certificates, by which nodes know each other")
+		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes know each other"))
 	}
 	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
-		v.addf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate")
+		errs = append(errs, fmt.Errorf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate"))
 	}
-	return hosts, errors.Join(v.errs...)
+	return hosts, errors.Join(errs...)
 }
 
 // fillIn completes Server and Broker. The node's server lets the super user in who has this password.
@@ -157,21 +158,21 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
 	b.DataDir, b.FS = filepath.Join(c.DataDir, hostName(c.ID)), c.FS
 	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{ownServer}, private, nil
-	b.skipsACLs = s.SkipACL
+	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
 	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
-		b.Listeners = []Listener{{}}
+		b.Listeners = []brokercfg.Listener{{}}
 	}
 	l := &b.Listeners[0]
 	l.Network, l.Address, l.Advertised, l.TLS = nil, hostPort(listen, own.kafka), hostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
 	for i := range b.Listeners[1:] {
-		b.Listeners[1+i].placeAt(listen, own.name)
+		placeListener(&b.Listeners[1+i], listen, own.name)
 	}
 }
 
-// placeAt completes a further listener of a node that gives only a port, or listens everywhere without saying what to
+// placeListener completes a further listener of a node that gives only a port, or listens everywhere without saying what to
 // advertise. The node listens at one host and is known by another.
-func (l *Listener) placeAt(listen, name string) {
+func placeListener(l *brokercfg.Listener, listen, name string) {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil || l.Network != nil {
 		return

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -99,7 +100,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		return err
 	}
 	grown := int(n.grown.Load())
-	moves, lacking := n.Broker.cfg.widen(img, grown, live)
+	moves, lacking := widen(&n.Broker.cfg, img, grown, live)
 	if len(moves) > 0 {
 		n.log.Info("copying partitions to more nodes", "starting", len(moves), "left", lacking)
 		return n.reassign(ctx, moves)
@@ -112,7 +113,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	}
 	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
 	pause(ctx, nodeTick)
-	if _, lacking = n.Broker.cfg.widen(n.Broker.image.Load(), grown, live); lacking > 0 {
+	if _, lacking = widen(&n.Broker.cfg, n.Broker.image.Load(), grown, live); lacking > 0 {
 		return nil
 	}
 	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)
@@ -142,7 +143,7 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 }
 
 // usualFactor is how many replicas a topic gets by default where there are enough brokers.
-func (c *Config) usualFactor(topic string) int {
+func usualFactor(c *brokercfg.Config, topic string) int {
 	factor := c.DefaultReplicationFactor
 	switch {
 	case topic == api.OffsetsTopic:
@@ -150,18 +151,18 @@ func (c *Config) usualFactor(topic string) int {
 	case topic == api.TxnTopic:
 		factor = c.TxnTopicReplicationFactor
 	case api.InternalTopic(topic):
-		factor = cmp.Or(int16(c.number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
+		factor = cmp.Or(int16(c.Number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
 	}
-	return int(cmp.Or(factor, defaultReplicas))
+	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
 }
 
 // widen plans more replicas for the partitions that have fewer than usual only because there were no more nodes: those with a replica on each of
 // the nodes that the cluster had, and those of internal topics. lacking counts them, also those that are being copied or wait their turn.
-func (c *Config) widen(img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
+func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics {
 		if !img.Deleting[name] && (had < len(nodes) || api.InternalTopic(name)) {
-			factors[name] = min(c.usualFactor(name), len(nodes))
+			factors[name] = min(usualFactor(c, name), len(nodes))
 		}
 	}
 	holds, leads, copying := map[int32]int{}, map[int32]int{}, 0

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -38,7 +39,7 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 	if !fresh {
 		return nil
 	}
-	network := cmp.Or[Network](n.cfg.Network, &tcpNetwork{})
+	network := cmp.Or[brokercfg.Network](n.cfg.Network, &brokercfg.TCPNetwork{})
 	l, err := network.Listen(ctx, "tcp", n.cfg.Broker.Listeners[0].Address)
 	if err != nil {
 		return err
@@ -51,7 +52,7 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 
 // checkAlone listens for other servers. The first node of a cluster that has grown may have lost its disk, and still list only itself: it would begin a
 // second cluster at an address that clients know.
-func (n *Node) checkAlone(ctx context.Context, network Network) error {
+func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error {
 	l, err := network.Listen(ctx, "tcp", n.cfg.Server.PeerListen)
 	if err != nil {
 		return err
@@ -123,7 +124,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
 		return explainNoAuth(err)
 	}
-	if n.cfg.Broker.znodes.Probe(asking, c) != nil {
+	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
 		return nil
 	}
 	for ; ; pause(asking, nodeTick) {
@@ -135,7 +136,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && time.Now().After(deadline) {
 			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
 		}
-		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.acl(nodesPath)...)
+		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)
 		if err == nil {
 			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
 		} else if errors.Is(err, zk.ErrNoAuth) {
@@ -180,7 +181,7 @@ func passing(err error) bool {
 func (n *Node) enter(ctx context.Context) error {
 	for ; ; pause(ctx, zkRetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
-			if err := n.cfg.Broker.znodes.Probe(ctx, n.super); err != nil {
+			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
 				return err
 			}
 			if _, err := n.readGrown(ctx, members); err != nil {
@@ -215,8 +216,8 @@ func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, e
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err
 		}
-		if err = n.cfg.Broker.ensurePaths(ctx, n.super, path.Dir(nodesPath)); err == nil {
-			_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, len(members.Servers)), zk.Persistent, n.cfg.Broker.acl(nodesPath)...)
+		if err = ensurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err == nil {
+			_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, len(members.Servers)), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
 		}
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {
 			return st, err

@@ -44,7 +44,7 @@ func (c *NodeConfig) closeEnsemble() error {
 		return errors.New("ZookeeperSetACL needs a login: Broker.Zookeeper.SASL, or Broker.Zookeeper.Auth")
 	}
 	policy, own := znodeacl.New(client.Chroot, owners...), s.MayWrite
-	c.Broker.znodes = policy
+	c.Broker.Znodes = policy
 	s.MayWrite = func(who []zk.ID, perm zk.Perm, path string) bool {
 		return policy.MayWrite(who, perm, path) && (own == nil || own(who, perm, path))
 	}

@@ -121,7 +121,7 @@ func (s *brokerSession) amendState(ctx context.Context, t *meta.Topic, index int
 		if !changed {
 			return nil, nil
 		}
-		_, err = s.zk.Multi(ctx, s.b.cfg.zkOps(replica.StateOps(t.Name, t.ID, index, next, st.Version, nil))...)
+		_, err = s.zk.Multi(ctx, zkOps(&s.b.cfg, replica.StateOps(t.Name, t.ID, index, next, st.Version, nil))...)
 		if err == nil {
 			return &next, nil
 		}

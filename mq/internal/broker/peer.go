@@ -15,6 +15,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -43,7 +44,7 @@ type peerConn struct {
 
 // peerNetwork is a Network with what a broker shows to the others; nil for what their listener does not ask for.
 type peerNetwork struct {
-	Network
+	brokercfg.Network
 	tls   *tls.Config
 	login *sasl.Client
 	// refused is told when one broker does not accept the other: trying again, as callers do, will not help.
@@ -51,7 +52,7 @@ type peerNetwork struct {
 }
 
 // dialPeer connects to another broker, and over a peerNetwork authenticates.
-func dialPeer(ctx context.Context, nw Network, addr, clientID string, bytesMax int) (*peerConn, error) {
+func dialPeer(ctx context.Context, nw brokercfg.Network, addr, clientID string, bytesMax int) (*peerConn, error) {
 	ctx, cancel := context.WithTimeout(ctx, peerDialTimeout)
 	defer cancel()
 	nc, err := nw.DialContext(ctx, "tcp", addr)
@@ -164,7 +165,7 @@ func (c *peerConn) receive(req kmsg.Request, corr int32) (kmsg.Response, error) 
 const forwardClientID = "vivarium-forward"
 
 // askController is askPeer, in an envelope if the controller knows them.
-func askController(ctx context.Context, nw Network, addr string, req kmsg.Request, envelopes bool) (kmsg.Response, error) {
+func askController(ctx context.Context, nw brokercfg.Network, addr string, req kmsg.Request, envelopes bool) (kmsg.Response, error) {
 	if !envelopes {
 		return askPeer(ctx, nw, addr, req)
 	}
@@ -177,7 +178,7 @@ func askController(ctx context.Context, nw Network, addr string, req kmsg.Reques
 
 // askPeer sends one request on a connection of its own, and returns the answer. Once the request may have arrived, errors are
 // api.ErrAnswerLost.
-func askPeer(ctx context.Context, nw Network, addr string, req kmsg.Request) (kmsg.Response, error) {
+func askPeer(ctx context.Context, nw brokercfg.Network, addr string, req kmsg.Request) (kmsg.Response, error) {
 	c, err := dialPeer(ctx, nw, addr, forwardClientID, 64<<20)
 	if err != nil {
 		return nil, err

@@ -51,7 +51,7 @@ func (a *brokerAdmin) takeProducerIDs(ctx context.Context) (int64, error) {
 		data, st, err := session.zk.Get(ctx, layout.ProducerIDPath)
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
-			_, err = session.zk.Create(ctx, layout.ProducerIDPath, layout.EncodeProducerIDBlock(block), zk.Persistent, a.b.cfg.acl(layout.ProducerIDPath)...)
+			_, err = session.zk.Create(ctx, layout.ProducerIDPath, layout.EncodeProducerIDBlock(block), zk.Persistent, a.b.cfg.Znodes.ACL(layout.ProducerIDPath)...)
 		case err == nil:
 			last, derr := layout.DecodeProducerIDBlock(data)
 			if derr != nil {

@@ -30,7 +30,7 @@ func startQueues(b *Broker) *queueHost {
 	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Cluster: q, Logs: b.host, CatchUp: q.catchUp, GroupsMax: b.cfg.GroupsMax,
-		SessionsMax: int(b.cfg.number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
+		SessionsMax: int(b.cfg.Number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q
 }
@@ -59,7 +59,7 @@ func (q *queueHost) Image() *meta.Image { return q.b.image.Load() }
 
 // Settings implements queues.Cluster.
 func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
-	return q.b.cfg.shareSettings(img, group)
+	return q.b.cfg.ShareSettings(img, group)
 }
 
 // catchUp is queues.Config.CatchUp. Without ZooKeeper the image has to do.
@@ -75,7 +75,7 @@ func (q *queueHost) catchUp(ctx context.Context, group string) {
 
 // Rules implements queues.Cluster.
 func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
-	log := q.b.cfg.settingsOf(img, t).log
+	log := q.b.cfg.TopicSettings(img, t).Log
 	return queues.Rules{BatchBytesMax: log.MaxMessageBytes, NeedsKeys: log.Compacts}
 }
 

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
 // cutOff separates a broker from the ensemble.
@@ -92,7 +94,7 @@ func TestDeletedTopicsLeaveNoDirectories(t *testing.T) {
 // Cluster tells of the new topic, also when a broker has not heard yet that the old one is gone.
 func TestClusterKnowsTheNewTopic(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ZookeeperSessionTimeout: 20 * time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{ZookeeperSessionTimeout: 20 * time.Second}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		if c.Controller() == 1 {

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -31,7 +32,7 @@ func (s *brokerSession) fence(ctx context.Context) (former layout.Incarnation, v
 		case !errors.Is(err, zk.ErrNoNode):
 			return former, 0, err
 		}
-		_, err = s.zk.Multi(ctx, s.b.cfg.zkOps(replica.FenceOps(s.b.cfg.BrokerID, former, version))...)
+		_, err = s.zk.Multi(ctx, zkOps(&s.b.cfg, replica.FenceOps(s.b.cfg.BrokerID, former, version))...)
 		if err == nil {
 			return former, version + 1, nil
 		}
@@ -51,14 +52,14 @@ func (s *brokerSession) leaveUntrusted(ctx context.Context, found *survey) error
 		if t.ID.IsZero() {
 			continue
 		}
-		settings := s.b.cfg.settingsOf(img, t)
+		settings := s.b.cfg.TopicSettings(img, t)
 		for i := range t.Partitions {
 			p, key := &t.Partitions[i], partitionKey{t.ID, int32(i)}
 			if !slices.Contains(p.Replicas, s.b.cfg.BrokerID) || p.Version < 0 {
 				continue
 			}
 			d, missing := found.judge(key)
-			if d != nil && !d.survived && (!settings.durable || d.relaxed.has(t.ID)) {
+			if d != nil && !d.survived && (!settings.Durable || d.relaxed.has(t.ID)) {
 				missing = s.b.unclean(d, key, &settings)
 			}
 			if missing == "" {
@@ -100,7 +101,7 @@ func (s *brokerSession) openReplicas(ctx context.Context) error {
 				continue
 			}
 			const missing = "unknown: the log cannot be opened"
-			if len(state.ISR) < 2 && s.b.cfg.settingsOf(img, t).durable {
+			if len(state.ISR) < 2 && s.b.cfg.TopicSettings(img, t).Durable {
 				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election takes another replica
 					s.offline(name, int32(i), missing)
 				}
@@ -119,7 +120,7 @@ func (s *brokerSession) offline(topic string, index int32, missing string) {
 }
 
 // unclean says which records a partition's log may have lost that were only in the page cache; empty if it has lost none.
-func (b *Broker) unclean(d *brokerDisk, key partitionKey, s *topicSettings) (missing string) {
+func (b *Broker) unclean(d *brokerDisk, key partitionKey, s *brokercfg.TopicSettings) (missing string) {
 	log, err := (*partition.Partition)(nil), error(nil)
 	if p := b.host.byKey(key); p != nil { // opened by an attempt to start that lost its session
 		log = p.log
@@ -153,13 +154,13 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.enabled("fast.failover.enable")}}
+	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.Enabled("fast.failover.enable")}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()
 	told := false
 	for {
-		_, err := s.zk.Multi(ctx, s.b.cfg.zkOps(append(s.leftovers(ctx, former), ops...))...)
+		_, err := s.zk.Multi(ctx, zkOps(&s.b.cfg, append(s.leftovers(ctx, former), ops...))...)
 		if err == nil {
 			break
 		}

@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -15,7 +16,7 @@ import (
 func TestDeadProcessesAreNotWaitedFor(t *testing.T) {
 	inBubble(t, 20*time.Second, func(ctx context.Context, t *testing.T) {
 		const partitions = 30
-		cfg := ClusterConfig{DataDir: "data", FS: vfs.NewMem(), Broker: Config{ZookeeperSessionTimeout: 40 * time.Second}}
+		cfg := ClusterConfig{DataDir: "data", FS: vfs.NewMem(), Broker: brokercfg.Config{ZookeeperSessionTimeout: 40 * time.Second}}
 		for life := range 3 {
 			c := startTestCluster(ctx, t, cfg)
 			r := newRawClient(ctx, t, c)
@@ -37,7 +38,7 @@ func TestDeadProcessesAreNotWaitedFor(t *testing.T) {
 // The same directory at another address may be a copy, whose original runs.
 func TestAnotherAddressWaitsForTheSession(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{DataDir: "data", FS: vfs.NewMem(), Broker: Config{ZookeeperSessionTimeout: 40 * time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{DataDir: "data", FS: vfs.NewMem(), Broker: brokercfg.Config{ZookeeperSessionTimeout: 40 * time.Second}})
 		require.NoError(t, c.Kill(1))
 		c.mu.brokers[1].listen[0].Address = "mq-1:9093"
 		soon, cancel := context.WithTimeout(ctx, 10*time.Second)

@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -17,7 +18,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 		if t == nil || t.ID.IsZero() || h.disks.relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
-		if s := h.cfg.settingsOf(img, t); !s.durable {
+		if s := h.cfg.TopicSettings(img, t); !s.Durable {
 			relaxed = append(relaxed, t.ID)
 		}
 	}
@@ -30,10 +31,10 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 }
 
 // settingsOf is Config.settingsOf, but that a topic that is not noted as relaxed is not.
-func (h *localReplicas) settingsOf(img *meta.Image, t *meta.Topic) topicSettings {
-	s := h.cfg.settingsOf(img, t)
-	if !s.durable && !h.disks.relaxes(t.ID) {
-		s.harden()
+func (h *localReplicas) settingsOf(img *meta.Image, t *meta.Topic) brokercfg.TopicSettings {
+	s := h.cfg.TopicSettings(img, t)
+	if !s.Durable && !h.disks.relaxes(t.ID) {
+		s.Harden()
 	}
 	return s
 }

@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -39,11 +40,11 @@ type localReplica struct {
 		role *replica.Role
 		// applied is the role that the log is in.
 		applied  replica.Role
-		version  int32         // of the partition's state, as those that watch know it
-		savedMax int64         // the high watermark on disk is no higher
-		behind   bool          // among the host's behind
-		settings topicSettings // what it was configured with
-		replicas []int32       // likewise: the assignment
+		version  int32                   // of the partition's state, as those that watch know it
+		savedMax int64                   // the high watermark on disk is no higher
+		behind   bool                    // among the host's behind
+		settings brokercfg.TopicSettings // what it was configured with
+		replicas []int32                 // likewise: the assignment
 		acks     map[uint64]ackWaiter
 		token    uint64
 		watchers []watcher

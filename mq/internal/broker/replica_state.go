@@ -36,7 +36,7 @@ func (p *localReplica) writeState(w *replica.StateWrite) {
 			p.logComparison(w)
 		}
 		p.with(func(c *replica.Replica) { c.WriteDone(id, outcomeOf(err)) })
-	}, p.host.cfg.zkOps(ops)...)
+	}, zkOps(p.host.cfg, ops)...)
 }
 
 // readState has the partition's state read behind a sync, and shown to the core.

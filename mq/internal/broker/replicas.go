@@ -9,6 +9,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -21,7 +22,7 @@ import (
 // localReplicas keeps the broker's replicas: it opens, configures and closes partitions as the image says, ticks them, and runs
 // a fetcher for each broker that partitions are copied from.
 type localReplicas struct {
-	cfg     *Config
+	cfg     *brokercfg.Config
 	self    int32
 	log     *slog.Logger
 	disks   *brokerDisks
@@ -87,7 +88,7 @@ type localReplicas struct {
 	compacted replicaSet // may be of a topic whose policy is to compact
 }
 
-func newLocalReplicas(ctx context.Context, cfg *Config, disks *brokerDisks) *localReplicas {
+func newLocalReplicas(ctx context.Context, cfg *brokercfg.Config, disks *brokerDisks) *localReplicas {
 	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
 	h.wakeStale = make(chan struct{}, 1)
@@ -107,7 +108,7 @@ func newLocalReplicas(ctx context.Context, cfg *Config, disks *brokerDisks) *loc
 func (h *localReplicas) crowded() bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return int64(len(h.mu.byID)) >= h.cfg.number("log.pack.min.replicas") && h.image().Packs()
+	return int64(len(h.mu.byID)) >= h.cfg.Number("log.pack.min.replicas") && h.image().Packs()
 }
 
 // start runs the host's loops.
@@ -129,7 +130,7 @@ func (h *localReplicas) start() {
 			h.wg.Go(func() { h.watchDisk(d) })
 		}
 	}
-	if h.cfg.enabled("log.cleaner.enable") {
+	if h.cfg.Enabled("log.cleaner.enable") {
 		h.wg.Go(h.compact)
 	}
 }
@@ -217,7 +218,7 @@ func (h *localReplicas) live(broker int32) bool {
 }
 
 // configure takes a changed configuration or assignment.
-func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks int) {
+func (p *localReplica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTicks int) {
 	p.mu.Lock()
 	same := p.mu.settings == *s && slices.Equal(p.mu.replicas, replicas)
 	p.mu.settings, p.mu.replicas = *s, replicas
@@ -225,29 +226,29 @@ func (p *localReplica) configure(s *topicSettings, replicas []int32, lagTicks in
 	if same {
 		return
 	}
-	if !s.durable {
+	if !s.Durable {
 		p.relaxed.Store(true) // before a record is acknowledged so, and until none is
 	}
-	p.log.Configure(s.log)
-	p.relaxed.Store(!s.durable)
+	p.log.Configure(s.Log)
+	p.relaxed.Store(!s.Durable)
 	p.with(func(c *replica.Replica) {
-		p.mu.retains, p.mu.flushMillis = s.retains, s.flushMillis
+		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
 		p.flushLater()
 		p.compactLater(s)
 		// Durable on every topic: the log itself says what counts (partition.SyncedEnd).
-		c.Configure(replica.Config{Replicas: replicas, MinInsync: s.minInsync, Durable: true, LagTicks: lagTicks})
+		c.Configure(replica.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})
 	})
 }
 
 // openLog opens a partition's log.
-func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *topicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
+func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *brokercfg.TopicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	cfg := d.logConfig(key)
-	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.log, onSynced, onError, h.log
+	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.Log, onSynced, onError, h.log
 	return partition.Open(cfg)
 }
 
 // host opens a partition and puts it where requests find it.
-func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
+func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
 	p := &localReplica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
 	h.disks.placePreferred(name, key)
 	d, err := h.disks.home(key)
@@ -265,17 +266,17 @@ func (h *localReplicas) host(name string, key partitionKey, s *topicSettings, re
 	}
 	p.log = log
 	p.mu.acks = map[uint64]ackWaiter{}
-	p.mu.retains, p.mu.flushMillis = s.retains, s.flushMillis
+	p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
 	p.mu.settings, p.mu.replicas = *s, replicas
 	p.flushLater()
-	p.relaxed.Store(!s.durable)
+	p.relaxed.Store(!s.Durable)
 	starting := incarnation < 0 || h.isBroken(key)
 	if starting { // else the replica was reassigned here, and what the start found is out of date
 		p.mu.savedMax = d.watermarks[key]
 	}
 	p.mu.core = replica.New(replica.Config{
-		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.minInsync, Durable: true, LagTicks: h.lagTicks(),
-		CompareTicks: int((h.cfg.duration("replica.comparison.timeout.ms") + replicaTick - 1) / replicaTick), Live: h.live,
+		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
+		CompareTicks: int((h.cfg.Duration("replica.comparison.timeout.ms") + replicaTick - 1) / replicaTick), Live: h.live,
 	}, replica.Log{
 		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.found[key],
 	}, log)
@@ -345,7 +346,7 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 			continue
 		}
 		session.confirming.Store(id, nil)
-		session.zk.Go(session.ctx, h.cfg.createOp(layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
+		session.zk.Go(session.ctx, createOp(h.cfg, layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
 			session.confirming.Delete(id)
 			if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
 				pause(session.ctx, 0)

@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -172,7 +173,7 @@ func TestTopicCreatedWithoutABroker(t *testing.T) {
 // A follower that is cut off leaves the in-sync set when it lags too long, and comes back when it has caught up.
 func TestLaggingFollower(t *testing.T) {
 	inBubble(t, 2*time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ReplicaLagTimeMax: time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 3, nil)
@@ -326,7 +327,7 @@ func TestDeletionIsReplicatedBeforeItIsAnswered(t *testing.T) {
 // A topic may allow larger batches than the brokers do by default.
 func TestLargeBatchesAreReplicated(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{ReplicaFetchResponseBytesMax: 1 << 20, LogRetention: -1}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{ReplicaFetchResponseBytesMax: 1 << 20, LogRetention: -1}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 1, 3, map[string]string{"max.message.bytes": "10000000"})
@@ -347,7 +348,7 @@ func TestPreferredLeadersReturn(t *testing.T) {
 		require.NoError(t, c.Kill(leader))
 		eventually(t, ctx, "another one leads", func() bool { return c.Leader("t", 0) > 0 && c.Leader("t", 0) != leader })
 		require.NoError(t, c.Restart(ctx, leader))
-		pause(ctx, untouched.duration("leader.imbalance.check.interval.seconds"))
+		pause(ctx, c.Broker(1).cfg.Duration("leader.imbalance.check.interval.seconds"))
 		eventually(t, ctx, "the preferred one leads again", func() bool { return c.Leader("t", 0) == leader })
 	})
 }
@@ -364,7 +365,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 			}
 			return nil
 		})
-		c := startTestCluster(ctx, t, ClusterConfig{DataDir: "data", FS: disk, Broker: Config{ReplicaLagTimeMax: time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{DataDir: "data", FS: disk, Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second}})
 		defer close(release)
 		r := newRawClient(ctx, t, c)
 		defer r.close()

@@ -8,12 +8,14 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
 // Retention acts while records come, on every replica, and brokers in memory give back what it takes.
 func TestRetentionFollowsGrowth(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Broker: Config{LogRetentionCheckInterval: 24 * time.Hour}})
+		c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Broker: brokercfg.Config{LogRetentionCheckInterval: 24 * time.Hour}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		const retained, segment = 2 << 20, 256 << 10
@@ -44,7 +46,7 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 
 // A topic whose records have all expired gives their room back without another append, and goes on under another leader.
 func TestQuietTopicGivesItsRoomBack(t *testing.T) {
-	withTopic(t, ClusterConfig{Broker: Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+	withTopic(t, ClusterConfig{Broker: brokercfg.Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		for range 20 {
 			r.mustProduce("t", 0, -1, records(nil, strings.Repeat("a", 10_000)))
 		}

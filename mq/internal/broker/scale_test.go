@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
 // lookedAt is how many times the fetchers of a cluster have looked at a partition.
@@ -64,7 +66,7 @@ func TestIdlePartitionsAreNotLookedAt(t *testing.T) {
 // Leaders of the first releases keep no fetch sessions, nor do those that have no memory left for one.
 func TestReplicationWithoutSessions(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{QueuedRequestBytesMax: 100}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{QueuedRequestBytesMax: 100}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 5, 3, nil)

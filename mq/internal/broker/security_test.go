@@ -1,6 +1,7 @@
 package broker
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"fmt"
@@ -21,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -40,11 +42,11 @@ func withGuarded(t *testing.T, cfg ClusterConfig, fn func(t *testing.T, g *guard
 	synctest.Test(t, func(t *testing.T) {
 		g := &guarded{log: &warnings{}}
 		cfg.Servers, cfg.Logger = 1, slog.New(g.log)
-		cfg.Broker.Authorizer = orDefault(cfg.Broker.Authorizer, &api.Authorizer{})
+		cfg.Broker.Authorizer = cmp.Or(cfg.Broker.Authorizer, &api.Authorizer{})
 		cfg.Broker.Authorizer.SuperUsers = []string{acl.Anonymous}
 		cfg.Broker.InterBrokerListenerName, cfg.Broker.InterBrokerSASL = "SASL_PLAINTEXT", &anybody("broker").Login
-		cfg.Listen = func(id int32) []Listener {
-			return []Listener{{Address: hostName(id) + ":1"}, {Address: hostName(id) + ":2", SASL: &sasl.Config{
+		cfg.Listen = func(id int32) []brokercfg.Listener {
+			return []brokercfg.Listener{{Address: hostName(id) + ":1"}, {Address: hostName(id) + ":2", SASL: &sasl.Config{
 				PlainUsers: map[string]string{"ann": "a"}, SessionMax: time.Minute,
 				OAuth: &sasl.OAuthConfig{CheckToken: func(_ context.Context, user string, _ map[string]string) (string, time.Time, error) {
 					return user, map[string]time.Time{"brief": time.Now().Add(time.Second)}[user], nil
@@ -184,7 +186,7 @@ func TestLoginComesFirst(t *testing.T) {
 }
 
 func TestStrangersMakeRoom(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: Config{MaxConnections: 10}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{MaxConnections: 10}}, func(t *testing.T, g *guarded) {
 		early := g.dial(1, anybody("ann"))
 		for range 100 {
 			g.dial(1, nil)
@@ -206,8 +208,8 @@ func TestStrangersCostLittle(t *testing.T) {
 	ca := testcert.New(t.TempDir())
 	secure, err := tlsconn.Load(tlsconn.Stores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File})
 	require.NoError(t, err)
-	c := startTestCluster(t.Context(), t, ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []Listener {
-		return []Listener{{Address: "mq-1:1"}, {Network: &tcpNetwork{}, TLS: secure, SASL: &sasl.Config{}}}
+	c := startTestCluster(t.Context(), t, ClusterConfig{Brokers: 1, Servers: 1, Listen: func(int32) []brokercfg.Listener {
+		return []brokercfg.Listener{{Address: "mq-1:1"}, {Network: &brokercfg.TCPNetwork{}, TLS: secure, SASL: &sasl.Config{}}}
 	}})
 	held := func() int64 {
 		var m runtime.MemStats
@@ -232,7 +234,7 @@ func TestStrangersCostLittle(t *testing.T) {
 }
 
 func TestPrincipalsTravel(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 2, Broker: Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 2, Broker: brokercfg.Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		controller := g.c.Controller()
 		ann := g.dial(3-controller, anybody("ann"))
 		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(forwardClientID))
@@ -273,7 +275,7 @@ func TestPrincipalsTravel(t *testing.T) {
 }
 
 func TestRefusalsWithoutANameOrAnAnswer(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: Config{Authorizer: &api.Authorizer{AllowEveryoneIfNoACLFound: true}}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{Authorizer: &api.Authorizer{AllowEveryoneIfNoACLFound: true}}}, func(t *testing.T, g *guarded) {
 		ann, req := g.dial(1, anybody("ann")), fetchingSecret()
 		req.SessionEpoch = 0
 		first := answerOn[*kmsg.FetchResponse](t, ann, req)
@@ -333,7 +335,7 @@ func aim(rng *rand.Rand, v reflect.Value, id layout.ID) {
 
 // Whatever a user without permissions sends, in every version of every API, changes no znode and no log, and shows neither records nor a name that it has not said.
 func TestNoPermissionNoEffect(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		b, rng := g.c.Broker(1), rand.New(rand.NewPCG(1, 2))
 		g.only("ann", acl.Read, acl.Topic, "decoy")
 		g.do(1, &kmsg.FindCoordinatorRequest{CoordinatorKey: "secret"})
@@ -378,7 +380,7 @@ func TestNoPermissionNoEffect(t *testing.T) {
 
 // The times are the bubble's.
 func TestThrottleTimes(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: Config{QuotaWindow: time.Second}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{QuotaWindow: time.Second}}, func(t *testing.T, g *guarded) {
 		g.only("ann", acl.All, acl.Topic, "*")
 		ann, user := g.dial(1, anybody("ann")), quota.Entity{User: quota.Named("ann")}
 		pauses := func(req kmsg.Request) time.Duration { // as told, and as enforced on a client that does not listen
@@ -420,7 +422,7 @@ func TestThrottleTimes(t *testing.T) {
 		}
 		require.Equal(t, 4, served, "two at once, two within a second")
 	})
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: Config{QuotaWindow: time.Second, MaxConnectionCreationRate: 2}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{QuotaWindow: time.Second, MaxConnectionCreationRate: 2}}, func(t *testing.T, g *guarded) {
 		time.Sleep(time.Second)
 		began := time.Now()
 		for range 10 {

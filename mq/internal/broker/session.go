@@ -8,6 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -31,7 +32,7 @@ type brokerSession struct {
 func (s *brokerSession) incarnation() int64 { return s.inc.Load() }
 
 // connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
-func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
+func connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg := c.Zookeeper
 	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
 	if cfg.Logger == nil {
@@ -39,7 +40,7 @@ func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
 	} else {
 		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
 	}
-	bounded, timeout := ctx, c.duration("zookeeper.connection.timeout.ms")
+	bounded, timeout := ctx, c.Duration("zookeeper.connection.timeout.ms")
 	if timeout > 0 {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, timeout)
@@ -47,7 +48,7 @@ func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
 	}
 	client, err := zk.Connect(bounded, cfg)
 	if err == nil {
-		if err = c.znodes.Probe(bounded, client); err != nil {
+		if err = c.Znodes.Probe(bounded, client); err != nil {
 			_ = client.Close()
 		}
 	}
@@ -62,7 +63,7 @@ func (c *Config) connect(ctx context.Context) (*zk.Client, error) {
 
 // beginSession connects to the ensemble and reads the metadata. The broker is not registered yet.
 func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []string)) (*brokerSession, error) {
-	c, err := b.cfg.connect(ctx)
+	c, err := connect(ctx, &b.cfg)
 	if err != nil {
 		return nil, err
 	}
@@ -99,7 +100,7 @@ func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []s
 // keepZnodesClosed carries out ZookeeperSetACL for as long as the session lasts. The broker is registered.
 func (s *brokerSession) keepZnodesClosed() {
 	cfg := &s.b.cfg
-	if cfg.znodes == nil {
+	if cfg.Znodes == nil {
 		return
 	}
 	brokers := func() []int32 {
@@ -113,7 +114,7 @@ func (s *brokerSession) keepZnodesClosed() {
 		}
 		return slices.AppendSeq(img.BrokerIDs(), maps.Keys(ids))
 	}
-	s.wg.Go(func() { cfg.znodes.Keep(s.ctx, s.zk, cfg.BrokerID, brokers, cfg.Logger) })
+	s.wg.Go(func() { cfg.Znodes.Keep(s.ctx, s.zk, cfg.BrokerID, brokers, cfg.Logger) })
 }
 
 // end ends the session. Unless closeSession is set it is left to expire, as a killed process leaves it.

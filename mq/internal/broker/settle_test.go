@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -32,7 +33,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 				}
 				return nil
 			}), b.disks.all[0].dir)
-			log, err := b.host.openLog(d, b.host.ofTopic("t")[0].key, &topicSettings{}, nil, nil)
+			log, err := b.host.openLog(d, b.host.ofTopic("t")[0].key, &brokercfg.TopicSettings{}, nil, nil)
 			require.NoError(t, err)
 			defer log.Abort()
 			require.EqualValues(t, batches, log.LEO())

@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -60,7 +61,7 @@ func TestStartAfterAKill(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Server: zk.Config{TickTime: 2 * time.Second}})
 		require.NoError(t, err)
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Ensemble: ens, Broker: Config{ZookeeperSessionTimeout: 6 * time.Second}})
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Ensemble: ens, Broker: brokercfg.Config{ZookeeperSessionTimeout: 6 * time.Second}})
 		for id := range int32(8) {
 			cfg := c.config(&clusterBroker{id: id + 2, disk: vfs.NewMem(), listen: c.listeners(id + 2)})
 			b, err := Start(ctx, cfg)

@@ -113,7 +113,7 @@ func (h *localReplicas) replicaStats(t *meta.Topic, index int32) ReplicaStats {
 	}
 	p.mu.Lock()
 	role := p.mu.core.Role().Kind
-	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.minInsync
+	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.MinInsync
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
 	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.StoredSize()

@@ -31,8 +31,8 @@ func (t *throttle) rate(p *localReplica) float64 {
 	if topic == nil || topic.Config[t.replicasKey] == "" {
 		return 0
 	}
-	now := p.host.cfg.changed(img)
-	value, ok := now.value(t.rateKey)
+	now := p.host.cfg.Dynamic(img)
+	value, ok := now.Value(t.rateKey)
 	if !ok {
 		return 0
 	}

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -14,7 +15,7 @@ type hostedTopic struct {
 	// shown is the topic as the replicas were last made to be, with these settings; nil: not all of them were. Partitions that have not changed
 	// since need not be looked at.
 	shown    *meta.Topic
-	settings topicSettings
+	settings brokercfg.TopicSettings
 	released Traffic // of the replicas that are gone
 }
 
@@ -55,17 +56,17 @@ func (h *localReplicas) ofTopic(name string) []*localReplica {
 }
 
 // shownTopic returns how the replicas of a topic were last made to be.
-func (h *localReplicas) shownTopic(name string) (*meta.Topic, topicSettings) {
+func (h *localReplicas) shownTopic(name string) (*meta.Topic, brokercfg.TopicSettings) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	if t := h.mu.topics[name]; t != nil {
 		return t.shown, t.settings
 	}
-	return nil, topicSettings{}
+	return nil, brokercfg.TopicSettings{}
 }
 
 // setShown notes how they are now.
-func (h *localReplicas) setShown(name string, shown *meta.Topic, s *topicSettings) {
+func (h *localReplicas) setShown(name string, shown *meta.Topic, s *brokercfg.TopicSettings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if t := h.mu.topics[name]; t != nil {
@@ -137,7 +138,7 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 }
 
 // followPartition makes the replica of one partition what the image says; false: it cannot be opened.
-func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32, s *topicSettings, session *brokerSession) bool {
+func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32, s *brokercfg.TopicSettings, session *brokerSession) bool {
 	mp, key := &t.Partitions[i], partitionKey{t.ID, i}
 	p := h.byKey(key)
 	if !slices.Contains(mp.Replicas, h.self) {
@@ -151,7 +152,7 @@ func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32,
 	}
 	if t.Factor(i) != t.Factor(0) {
 		own := *s
-		own.minInsync = h.cfg.settingsFor(img, t, t.Factor(i)).minInsync
+		own.MinInsync = h.cfg.PartitionSettings(img, t, t.Factor(i)).MinInsync
 		s = &own
 	}
 	if p == nil {

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
@@ -18,7 +19,7 @@ import (
 // decide the other way.
 func TestDecisionThatIsNotReplicated(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
-		c := startTestCluster(ctx, t, ClusterConfig{Broker: Config{TxnTopicNumPartitions: 1, ReplicaLagTimeMax: time.Minute}})
+		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{TxnTopicNumPartitions: 1, ReplicaLagTimeMax: time.Minute}})
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.create("t", 3, 1, nil)
@@ -97,7 +98,7 @@ func TestTxnOffsetCommitByTopicID(t *testing.T) {
 
 // A partition forgets an idle producer, but not while its transaction is open.
 func TestProducersExpire(t *testing.T) {
-	cfg := Config{Properties: map[string]string{"producer.id.expiration.ms": "1000", "producer.id.expiration.check.interval.ms": "300"}}
+	cfg := brokercfg.Config{Properties: map[string]string{"producer.id.expiration.ms": "1000", "producer.id.expiration.check.interval.ms": "300"}}
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("x", true, time.Minute)
 		require.Equal(t, kerr.None, x.send("t", 0, "v"))

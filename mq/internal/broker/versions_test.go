@@ -8,6 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -63,7 +64,7 @@ func TestConsumerFetchSession(t *testing.T) {
 
 // Sessions take from a budget, and give back all that they took.
 func TestConsumerFetchSessionsAreBounded(t *testing.T) {
-	cfg := ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{QueuedRequestBytesMax: 2 << 20, SocketRequestBytesMax: 2 << 20}}
+	cfg := ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{QueuedRequestBytesMax: 2 << 20, SocketRequestBytesMax: 2 << 20}}
 	withTopic(t, cfg, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		many := make([][2]int32, 3000)
 		for i := range many {

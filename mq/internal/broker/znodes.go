@@ -7,12 +7,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// acl is that of a znode to be created: nil, and thereby everybody's, unless the configuration says otherwise.
-func (c *Config) acl(path string) []zk.ACL { return c.znodes.ACL(path) }
 
 // explainNoAuth adds the remedy to the error of a broker that the cluster's znodes keep out.
 func explainNoAuth(err error) error {
@@ -23,14 +21,14 @@ func explainNoAuth(err error) error {
 }
 
 // createOp creates a znode.
-func (c *Config) createOp(path string, data []byte, mode zk.CreateMode) zk.Op {
-	return zk.CreateOp(path, data, mode, c.acl(path)...)
+func createOp(c *brokercfg.Config, path string, data []byte, mode zk.CreateMode) zk.Op {
+	return zk.CreateOp(path, data, mode, c.Znodes.ACL(path)...)
 }
 
 // ensurePaths creates znodes without values, and their parents, where they are missing.
-func (c *Config) ensurePaths(ctx context.Context, client *zk.Client, paths ...string) error {
+func ensurePaths(ctx context.Context, c *brokercfg.Config, client *zk.Client, paths ...string) error {
 	for _, p := range paths {
-		if err := client.EnsurePath(ctx, p, c.acl(p)...); err != nil {
+		if err := client.EnsurePath(ctx, p, c.Znodes.ACL(p)...); err != nil {
 			return err
 		}
 	}
@@ -38,7 +36,7 @@ func (c *Config) ensurePaths(ctx context.Context, client *zk.Client, paths ...st
 }
 
 // zkOps turns operations of the cores into a multi.
-func (c *Config) zkOps(ops []layout.Op) []zk.Op {
+func zkOps(c *brokercfg.Config, ops []layout.Op) []zk.Op {
 	out := make([]zk.Op, len(ops))
 	for i, op := range ops {
 		switch op.Type {
@@ -49,7 +47,7 @@ func (c *Config) zkOps(ops []layout.Op) []zk.Op {
 			if op.Ephemeral {
 				mode = zk.Ephemeral
 			}
-			out[i] = c.createOp(op.Path, op.Data, mode)
+			out[i] = createOp(c, op.Path, op.Data, mode)
 		case layout.OpSet:
 			out[i] = zk.SetOp(op.Path, op.Data, op.Version)
 		case layout.OpDelete:
@@ -75,13 +73,13 @@ func outcomeOf(err error) layout.Outcome {
 }
 
 // prepareEnsemble creates the znodes that every cluster needs, and returns the cluster's id, which the first broker chooses.
-func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *Config, newID func() layout.ID) (string, error) {
-	if err := c.EnsurePath(ctx, "/", cfg.acl("/")...); err != nil {
+func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, newID func() layout.ID) (string, error) {
+	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil {
 		return "", err
 	}
 	missing := make(chan error, len(layout.RootPaths()))
 	for _, p := range layout.RootPaths() {
-		c.Go(ctx, cfg.createOp(p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
+		c.Go(ctx, createOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
 	}
 	for range layout.RootPaths() {
 		if err := <-missing; err != nil && !errors.Is(err, zk.ErrNodeExists) {
@@ -89,7 +87,7 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *Config, newID func(
 		}
 	}
 	if cfg.Authorizer != nil {
-		if err := cfg.ensurePaths(ctx, c, acl.Parents()...); err != nil {
+		if err := ensurePaths(ctx, cfg, c, acl.Parents()...); err != nil {
 			return "", err
 		}
 	}
@@ -101,7 +99,7 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *Config, newID func(
 		if !errors.Is(err, zk.ErrNoNode) {
 			return "", err
 		}
-		_, err = c.Create(ctx, layout.ClusterIDPath, layout.EncodeClusterID(newID().String()), zk.Persistent, cfg.acl(layout.ClusterIDPath)...)
+		_, err = c.Create(ctx, layout.ClusterIDPath, layout.EncodeClusterID(newID().String()), zk.Persistent, cfg.Znodes.ACL(layout.ClusterIDPath)...)
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrConnectionLoss) {
 			return "", err
 		}

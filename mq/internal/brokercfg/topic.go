@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"fmt"
@@ -15,18 +15,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
-// topicSettings is what a topic's configuration means for a broker.
-type topicSettings struct {
-	log       partition.Settings
-	minInsync int
-	durable   bool
-	retains   bool // the cleanup policy deletes old records
-	// flushMillis is how long records may stay unsynced, 0 for no bound.
-	flushMillis int64
+// TopicSettings is what a topic's configuration means for a broker.
+type TopicSettings struct {
+	Log       partition.Settings
+	MinInsync int
+	Durable   bool
+	Retains   bool // the cleanup policy deletes old records
+	// FlushMillis is how long records may stay unsynced, 0 for no bound.
+	FlushMillis int64
 }
 
-// harden has records synced before they are acknowledged, whatever the topic says.
-func (s *topicSettings) harden() { s.log.FlushMessages, s.flushMillis, s.durable = 1, 0, true }
+// Harden has records synced before they are acknowledged, whatever the topic says.
+func (s *TopicSettings) Harden() { s.Log.FlushMessages, s.FlushMillis, s.Durable = 1, 0, true }
 
 // parse returns a value as Kafka reads it, without the blanks around it, or what is wrong with it.
 func (t *topicConfig) parse(value string) (string, error) {
@@ -76,8 +76,8 @@ var (
 	release          = regexp.MustCompile(`^[0-9]+(\.[0-9]+){1,3}(-IV[0-9]+)?$`)
 )
 
-// checkTopicConfig says what is wrong with a topic's configuration.
-func checkTopicConfig(config map[string]string) error {
+// CheckTopic says what is wrong with a topic's configuration.
+func CheckTopic(config map[string]string) error {
 	names := make([]string, 0, len(config))
 	for name := range config {
 		names = append(names, name)
@@ -92,11 +92,11 @@ func checkTopicConfig(config map[string]string) error {
 			return err
 		}
 	}
-	return checkCompactionLags(config)
+	return CheckCompactionLags(config)
 }
 
-// checkCompactionLags refuses a configuration by which a record would have to be compacted before it may be.
-func checkCompactionLags(config map[string]string) error {
+// CheckCompactionLags refuses a configuration by which a record would have to be compacted before it may be.
+func CheckCompactionLags(config map[string]string) error {
 	least, errLeast := strconv.ParseInt(strings.TrimSpace(config["min.compaction.lag.ms"]), 10, 64)
 	most, errMost := strconv.ParseInt(strings.TrimSpace(config["max.compaction.lag.ms"]), 10, 64)
 	if errLeast == nil && errMost == nil && least > most {
@@ -108,9 +108,9 @@ func checkCompactionLags(config map[string]string) error {
 const (
 	// segmentBytesMin is the least size of a segment that a log takes. Each batch has a segment of its own then.
 	segmentBytesMin = 128
-	// stateSegmentBytes is the size of a segment of an internal topic, unless the topic says otherwise. Only full segments are compacted,
+	// StateSegmentBytes is the size of a segment of an internal topic, unless the topic says otherwise. Only full segments are compacted,
 	// and a new coordinator reads the rest record by record.
-	stateSegmentBytes = 4 << 20
+	StateSegmentBytes = 4 << 20
 )
 
 // unbounded is a number of milliseconds, 0 for one that stands for no bound.
@@ -121,17 +121,17 @@ func unbounded(ms int64) int64 {
 	return ms
 }
 
-// settingsOf works out what a topic's configuration means, in the cluster that img shows. Values that cannot be read count as not given.
-func (c *Config) settingsOf(img *meta.Image, t *meta.Topic) topicSettings {
+// TopicSettings works out what a topic's configuration means, in the cluster that img shows. Values that cannot be read count as not given.
+func (c *Config) TopicSettings(img *meta.Image, t *meta.Topic) TopicSettings {
 	if len(t.Partitions) == 0 {
-		return c.settingsFor(img, t, 0)
+		return c.PartitionSettings(img, t, 0)
 	}
-	return c.settingsFor(img, t, t.Factor(0))
+	return c.PartitionSettings(img, t, t.Factor(0))
 }
 
-// settingsFor is settingsOf for a partition with so many replicas.
-func (c *Config) settingsFor(img *meta.Image, t *meta.Topic, replicas int) topicSettings {
-	now := c.changed(img)
+// PartitionSettings is TopicSettings for a partition with so many replicas.
+func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int) TopicSettings {
+	now := c.Dynamic(img)
 	value := func(name string) string {
 		tc := findTopicConfig(name)
 		if own, ok := t.Config[name]; ok {
@@ -145,35 +145,35 @@ func (c *Config) settingsFor(img *meta.Image, t *meta.Topic, replicas int) topic
 		n, _ := strconv.ParseInt(value(name), 10, 64)
 		return n
 	}
-	s := topicSettings{minInsync: int(number("min.insync.replicas"))}
+	s := TopicSettings{MinInsync: int(number("min.insync.replicas"))}
 	if replicas > 0 {
-		s.minInsync = min(s.minInsync, replicas) // more there will never be: else nobody could write
+		s.MinInsync = min(s.MinInsync, replicas) // more there will never be: else nobody could write
 	}
-	s.log.MaxMessageBytes = max(int(number("max.message.bytes")), 1)
-	s.log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
+	s.Log.MaxMessageBytes = max(int(number("max.message.bytes")), 1)
+	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
-	s.log.Compaction = partition.Compaction{
+	s.Log.Compaction = partition.Compaction{
 		DirtyRatio: ratio, LagMin: number("min.compaction.lag.ms"), LagMax: unbounded(number("max.compaction.lag.ms")),
 		DeleteRetention: number("delete.retention.ms"),
 	}
-	s.log.SegmentBytes, s.log.SegmentMillis = max(number("segment.bytes"), segmentBytesMin), unbounded(number("segment.ms"))
+	s.Log.SegmentBytes, s.Log.SegmentMillis = max(number("segment.bytes"), segmentBytesMin), unbounded(number("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && api.InternalTopic(t.Name) {
-		s.log.SegmentBytes = min(s.log.SegmentBytes, stateSegmentBytes)
+		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
-	s.log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
+	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	if d := number("message.timestamp.difference.max.ms"); d != math.MaxInt64 {
-		s.log.TimestampDifferenceMax = max(d, 1) // to the log 0 means no bound
+		s.Log.TimestampDifferenceMax = max(d, 1) // to the log 0 means no bound
 	}
 	if api.InternalTopic(t.Name) { // these bound what clients send; commits of many groups travel as one batch, and have nowhere else to go
-		s.log.MaxMessageBytes, s.log.TimestampDifferenceMax = max(s.log.MaxMessageBytes, defaultMessageBytesMax), 0
+		s.Log.MaxMessageBytes, s.Log.TimestampDifferenceMax = max(s.Log.MaxMessageBytes, defaultMessageBytesMax), 0
 	}
-	s.log.FlushMessages = max(number("flush.messages"), 1)
+	s.Log.FlushMessages = max(number("flush.messages"), 1)
 	// Kafka keeps nothing where the configuration says 0; to the log 0 means no bound, and 1 as good as nothing.
-	s.log.RetentionBytes, s.log.RetentionMillis = max(orDefault(number("retention.bytes"), 1), -1), orDefault(number("retention.ms"), 1)
-	s.durable = s.log.FlushMessages <= 1
-	if ms := number("flush.ms"); !s.durable && ms != math.MaxInt64 {
-		s.flushMillis = max(ms, 1)
+	s.Log.RetentionBytes, s.Log.RetentionMillis = max(orDefault(number("retention.bytes"), 1), -1), orDefault(number("retention.ms"), 1)
+	s.Durable = s.Log.FlushMessages <= 1
+	if ms := number("flush.ms"); !s.Durable && ms != math.MaxInt64 {
+		s.FlushMillis = max(ms, 1)
 	}
-	s.retains = api.DeletesRecords(t, value("cleanup.policy"))
+	s.Retains = api.DeletesRecords(t, value("cleanup.policy"))
 	return s
 }

@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"fmt"
@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -66,8 +67,8 @@ func findGroupKey(name string) *groupKey {
 	return nil
 }
 
-// checkGroupConfig says what is wrong with values for a group, each taken by itself.
-func (c *Config) checkGroupConfig(config map[string]string) error {
+// CheckGroup says what is wrong with values for a group, each taken by itself.
+func (c *Config) CheckGroup(config map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(config)) {
 		k := findGroupKey(name)
 		if k == nil {
@@ -84,9 +85,9 @@ func (c *Config) checkGroupConfig(config map[string]string) error {
 // ZooKeeper, whose reply may have 64 MiB.
 const groupNameBytesMax = 32 << 20
 
-// admitGroupConfig returns an error if no further group may get a configuration. Every queue has one, and every broker
+// AdmitGroup returns an error if no further group may get a configuration. Every queue has one, and every broker
 // keeps all of them in memory.
-func (c *Config) admitGroupConfig(img *meta.Image) error {
+func (c *Config) AdmitGroup(img *meta.Image) error {
 	const advice = "delete all settings of a group that is no longer used"
 	switch groups, nameBytes := img.CountGroupConfigs(); {
 	case groups >= c.GroupsMax:
@@ -97,26 +98,40 @@ func (c *Config) admitGroupConfig(img *meta.Image) error {
 	return nil
 }
 
-// groupConfig is the configuration of one group. Its methods take keys of groupKeys only.
-type groupConfig struct {
+// Group is the configuration of one group. Its methods take keys of groupKeys only.
+type Group struct {
 	broker *Config
 	own    map[string]string
 }
 
-// ofGroup returns the configuration of a group as img has it.
-func (c *Config) ofGroup(img *meta.Image, group string) groupConfig {
-	return groupConfig{c, img.GroupConfig(group)}
+// Group returns the configuration of a group as img has it.
+func (c *Config) Group(img *meta.Image, group string) Group {
+	return Group{c, img.GroupConfig(group)}
+}
+
+// GroupWith returns the configuration that a group would have with these values.
+func (c *Config) GroupWith(values map[string]string) Group { return Group{c, values} }
+
+// ConsumerSettings returns the values that the group itself sets for the consumer protocol; the others are zero.
+func (g Group) ConsumerSettings() (s consumergroup.Settings) {
+	if _, ok := g.given(consumerSessionTimeout); ok {
+		s.SessionTimeout = g.number(consumerSessionTimeout)
+	}
+	if _, ok := g.given(consumerHeartbeatInterval); ok {
+		s.HeartbeatInterval = g.number(consumerHeartbeatInterval)
+	}
+	return s
 }
 
 // given returns the group's own value. An invalid one, which another program may have written into ZooKeeper, counts as not given.
-func (g groupConfig) given(key string) (value string, ok bool) {
+func (g Group) given(key string) (value string, ok bool) {
 	value, ok = g.own[key]
 	value = strings.TrimSpace(value)
 	return value, ok && findGroupKey(key).want(g.broker, value) == ""
 }
 
 // value returns the group's own value, or else the default.
-func (g groupConfig) value(key string) string {
+func (g Group) value(key string) string {
 	if v, ok := g.given(key); ok {
 		return v
 	}
@@ -124,13 +139,13 @@ func (g groupConfig) value(key string) string {
 }
 
 // number is value for a key whose values are whole numbers.
-func (g groupConfig) number(key string) int64 {
+func (g Group) number(key string) int64 {
 	n, _ := strconv.ParseInt(g.value(key), 10, 64)
 	return n
 }
 
-// check says which values do not go together.
-func (g groupConfig) check() error {
+// Check says which values do not go together.
+func (g Group) Check() error {
 	for i := range groupKeys {
 		if k := &groupKeys[i]; k.below != "" && g.number(k.name) >= g.number(k.below) {
 			return fmt.Errorf("configuration %s is %s, want less than %s, which is %s", k.name, g.value(k.name), k.below, g.value(k.below))
@@ -139,10 +154,10 @@ func (g groupConfig) check() error {
 	return nil
 }
 
-// describe lists every key with its value and where that comes from.
-func (g groupConfig) describe() []api.ConfigValue {
+// Describe lists every key with its value and where that comes from.
+func (g Group) Describe() []api.ConfigValue {
 	out := make([]api.ConfigValue, len(groupKeys))
-	static := changedConfig{Config: g.broker}
+	static := Dynamic{Config: g.broker}
 	for i := range groupKeys {
 		k := &groupKeys[i]
 		v := api.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&untouched), Type: k.kind, Doc: k.doc}

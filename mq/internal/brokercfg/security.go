@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"cmp"
@@ -16,8 +16,8 @@ import (
 // defaultQuotaWindow is what Kafka's eleven windows of a second come to.
 const defaultQuotaWindow = 10 * time.Second
 
-// protocol is the listener's security protocol, by Kafka's name.
-func (l *Listener) protocol() string {
+// Protocol is the listener's security protocol, by Kafka's name.
+func (l *Listener) Protocol() string {
 	return sasl.Protocol(l.TLS != nil, l.SASL != nil)
 }
 
@@ -27,8 +27,8 @@ func (c *Config) secures(l *Listener) bool {
 	return l.TLS != nil && (l.SASL != nil || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert || closed)
 }
 
-// credentials are what the broker shows to a listener like one of its own; nil for what that does not ask for.
-func (c *Config) credentials(listener string) (secure *tls.Config, login *sasl.Login) {
+// Credentials are what the broker shows to a listener like one of its own; nil for what that does not ask for.
+func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.Login) {
 	for _, l := range c.Listeners {
 		if l.Name == listener && l.TLS != nil {
 			secure = cmp.Or(c.InterBrokerTLS, l.TLS)
@@ -38,28 +38,6 @@ func (c *Config) credentials(listener string) (secure *tls.Config, login *sasl.L
 		}
 	}
 	return secure, login
-}
-
-// Certificate is one that a broker shows.
-type Certificate struct {
-	Use      string // listener, inter-broker or zookeeper
-	Listener string // the name of the listener, for that use
-	Expiry   time.Time
-}
-
-// Certificates returns those that the broker shows on new connections.
-func (b *Broker) Certificates() (all []Certificate) {
-	add := func(use, listener string, c *tls.Config) {
-		if end, ok := tlsrenew.Expiry(c); ok {
-			all = append(all, Certificate{use, listener, end})
-		}
-	}
-	for _, l := range b.cfg.Listeners {
-		add("listener", l.Name, l.TLS)
-	}
-	add("inter-broker", "", b.cfg.InterBrokerTLS)
-	add("zookeeper", "", b.cfg.Zookeeper.TLS)
-	return all
 }
 
 // chroot is where the broker's znodes begin. A connect string among the servers may name it.

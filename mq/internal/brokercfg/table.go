@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"math"
@@ -141,7 +141,7 @@ func retentionMillis(c *Config) int64 {
 }
 
 // untouched is the configuration of a broker that sets nothing.
-var untouched = Config{}.withDefaults()
+var untouched = Config{}.WithDefaults()
 
 // findTopicConfig returns the description of a configuration, or nil.
 func findTopicConfig(name string) *topicConfig {

@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"context"
@@ -8,6 +8,7 @@ import (
 	"log/slog"
 	"net"
 	"net/netip"
+	"path/filepath"
 	"strconv"
 	"time"
 
@@ -41,8 +42,8 @@ type Config struct {
 	Zookeeper               zk.ClientConfig
 	ZookeeperSessionTimeout time.Duration
 	ZookeeperSetACL         bool
-	znodes                  *znodeacl.Policy // carries out ZookeeperSetACL; a node sets its own
-	skipsACLs               bool             // the node's server checks none
+	Znodes                  *znodeacl.Policy // carries out ZookeeperSetACL; a node sets its own
+	SkipsACLs               bool             // the node's server checks none
 
 	NumPartitions               int32
 	DefaultReplicationFactor    int16
@@ -94,6 +95,9 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// AnyID as BrokerID leaves the id to the data directory, or else to the cluster.
+const AnyID = -1
+
 // Listener is mq.Listener.
 type Listener struct {
 	Name       string
@@ -112,8 +116,8 @@ type Network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// tcpNetwork is the Network that a zero configuration means.
-type tcpNetwork struct {
+// TCPNetwork is the Network that a zero configuration means.
+type TCPNetwork struct {
 	net.Dialer
 	net.ListenConfig
 }
@@ -148,8 +152,10 @@ const (
 	defaultTxnPartitions         = 4
 	defaultTxnTimeoutMax         = 15 * time.Minute
 	defaultTxnIDExpiration       = 7 * 24 * time.Hour
-	defaultReplicas              = 3
 )
+
+// DefaultReplicas is the replication factor where none is configured, if the cluster has that many brokers.
+const DefaultReplicas = 3
 
 // orDefault is v, or def where v is the zero value.
 func orDefault[T comparable](v, def T) T {
@@ -160,18 +166,18 @@ func orDefault[T comparable](v, def T) T {
 	return v
 }
 
-// withDefaults returns the configuration with every zero field replaced by what it means.
-func (c Config) withDefaults() Config {
+// WithDefaults returns the configuration with every zero field replaced by what it means.
+func (c Config) WithDefaults() Config {
 	if len(c.Listeners) == 0 {
 		c.Listeners = []Listener{{}}
 	}
 	c.Listeners = append([]Listener(nil), c.Listeners...)
 	if c.Network == nil {
-		c.Network = &tcpNetwork{}
+		c.Network = &TCPNetwork{}
 	}
 	for i := range c.Listeners {
 		l := &c.Listeners[i]
-		l.Name = orDefault(l.Name, l.protocol())
+		l.Name = orDefault(l.Name, l.Protocol())
 		l.Address = orDefault(l.Address, "127.0.0.1:0")
 		if l.Network == nil {
 			l.Network = c.Network
@@ -179,8 +185,8 @@ func (c Config) withDefaults() Config {
 	}
 	c.InterBrokerListenerName = orDefault(c.InterBrokerListenerName, c.Listeners[0].Name)
 	c.ZookeeperSessionTimeout = orDefault(c.ZookeeperSessionTimeout, defaultZookeeperSession)
-	if c.ZookeeperSetACL && c.znodes == nil {
-		c.znodes = znodeacl.New(c.chroot())
+	if c.ZookeeperSetACL && c.Znodes == nil {
+		c.Znodes = znodeacl.New(c.chroot())
 	}
 	c.QuotaWindow = orDefault(c.QuotaWindow, defaultQuotaWindow)
 	c.NumPartitions = orDefault(c.NumPartitions, 1)
@@ -261,7 +267,7 @@ func (c Config) Validate() error {
 // Violations returns what Validate joins.
 func (c Config) Violations() []error {
 	var v violations
-	if c.BrokerID < anyID {
+	if c.BrokerID < AnyID {
 		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
 	}
 	v.notNegative("ZookeeperSessionTimeout", c.ZookeeperSessionTimeout,
@@ -284,7 +290,7 @@ func (c Config) Violations() []error {
 	if len(c.Zookeeper.Servers) == 0 {
 		v.addf("Zookeeper.Servers is empty, want the address of at least one ZooKeeper server")
 	}
-	d := c.withDefaults()
+	d := c.WithDefaults()
 	if d.GroupMinSessionTimeout > d.GroupMaxSessionTimeout {
 		v.addf("GroupMinSessionTimeout %v exceeds GroupMaxSessionTimeout %v", d.GroupMinSessionTimeout, d.GroupMaxSessionTimeout)
 	}
@@ -315,8 +321,8 @@ func (c Config) validateListeners(v *violations) {
 				v.addf("Listeners[%d].Advertised: %w", i, err)
 			}
 		}
-		_, overTCP := l.Network.(*tcpNetwork)
-		if err == nil && overTCP && !isLoopback(host) && !c.secures(&l) && !c.AllowInsecureNonLoopback {
+		_, overTCP := l.Network.(*TCPNetwork)
+		if err == nil && overTCP && !IsLoopback(host) && !c.secures(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}
 	}
@@ -337,11 +343,38 @@ func checkHostPort(addr string) (string, error) {
 	return host, nil
 }
 
-// isLoopback reports whether host is this machine only. An empty host listens everywhere and is not.
-func isLoopback(host string) bool {
+// IsLoopback reports whether host is this machine only. An empty host listens everywhere and is not.
+func IsLoopback(host string) bool {
 	if host == "localhost" {
 		return true
 	}
 	ip, err := netip.ParseAddr(host)
 	return err == nil && ip.IsLoopback()
+}
+
+// Storage returns the broker's disk and its directories there.
+func (c *Config) Storage() (vfs.FS, []string) {
+	dirs := append([]string{orDefault(c.DataDir, "broker")}, c.ExtraDataDirs...)
+	switch {
+	case c.FS != nil:
+		return c.FS, dirs
+	case c.DataDir == "":
+		return vfs.NewMem(), dirs
+	}
+	return vfs.OS, dirs
+}
+
+func (c *Config) validateDirs(v *violations) {
+	if len(c.ExtraDataDirs) > 0 && c.DataDir == "" && c.FS == nil {
+		v.addf("ExtraDataDirs is set without DataDir, which means memory")
+	}
+	seen := map[string]bool{filepath.Clean(c.DataDir): c.DataDir != ""}
+	for i, dir := range c.ExtraDataDirs {
+		if dir == "" {
+			v.addf("ExtraDataDirs[%d] is empty, want a directory", i)
+		} else if seen[filepath.Clean(dir)] {
+			v.addf("ExtraDataDirs names %s, which is a data directory already", dir)
+		}
+		seen[filepath.Clean(dir)] = true
+	}
 }

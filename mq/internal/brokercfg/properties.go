@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"context"
@@ -49,8 +49,8 @@ func (c *Config) validateProperties(v *violations) {
 	}
 }
 
-// property returns what Properties give a key of kafkacfg's table, else Kafka's default.
-func (c *Config) property(name string) string {
+// Property returns what Properties give a key of kafkacfg's table, else Kafka's default.
+func (c *Config) Property(name string) string {
 	k := kafkacfg.Find(name)
 	value, given := c.Properties[name]
 	if !given {
@@ -61,22 +61,24 @@ func (c *Config) property(name string) string {
 }
 
 // enabled, number and duration are property for keys of these types. A key without value or default is zero.
-func (c *Config) enabled(name string) bool { return c.property(name) == "true" }
+func (c *Config) Enabled(name string) bool { return c.Property(name) == "true" }
 
-func (c *Config) number(name string) int64 {
-	n, _ := strconv.ParseInt(c.property(name), 10, 64)
+// Number is Property for an integer key.
+func (c *Config) Number(name string) int64 {
+	n, _ := strconv.ParseInt(c.Property(name), 10, 64)
 	return n
 }
 
-func (c *Config) duration(name string) time.Duration {
-	return kafkacfg.Find(name).Duration(c.number(name))
+// Duration is Property for a key whose name ends in a unit of time.
+func (c *Config) Duration(name string) time.Duration {
+	return kafkacfg.Find(name).Duration(c.Number(name))
 }
 
 // static is the value that the broker was started with for a key that can be changed, or for a configuration of topics.
 func (c *Config) static(t *topicConfig, replicas int) string {
 	name := orDefault(t.broker, t.name)
 	if _, given := c.Properties[name]; given {
-		return c.property(name)
+		return c.Property(name)
 	}
 	return t.def(c, replicas)
 }
@@ -130,12 +132,12 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	}
 	if k.Use == kafkacfg.InField {
 		if value = k.Value(c); value == "0" && strings.HasSuffix(k.Name, ".replication.factor") {
-			value = strconv.Itoa(defaultReplicas)
+			value = strconv.Itoa(DefaultReplicas)
 		}
 		return value, true
 	}
 	_, given := c.Properties[k.Name]
-	return c.property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
+	return c.Property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
 }
 
 // logins returns the SASL mechanisms of all listeners, and the longest bound that one of them sets on sessions.
@@ -174,9 +176,9 @@ func parseHostLimits(list string) (map[string]int, error) {
 	return limits, nil
 }
 
-// hostLimits returns the limits by the addresses that their hosts have now.
-func (c *Config) hostLimits(ctx context.Context) map[string]int {
-	named, _ := parseHostLimits(c.property(hostLimitsKey)) // Validate has done so
+// HostLimits returns the limits by the addresses that their hosts have now.
+func (c *Config) HostLimits(ctx context.Context) map[string]int {
+	named, _ := parseHostLimits(c.Property(hostLimitsKey)) // Validate has done so
 	limits := map[string]int{}
 	for host, n := range named {
 		addrs, err := net.DefaultResolver.LookupIP(ctx, "ip", host)

@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"slices"
@@ -62,9 +62,9 @@ func boundedKey(name, below, doc string) groupKey {
 	x := strings.TrimPrefix(name, "share.")
 	return groupKey{
 		name: name, broker: "group." + name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
-		def: func(c *Config) string { return c.property("group." + name) },
+		def: func(c *Config) string { return c.Property("group." + name) },
 		want: func(c *Config, v string) string {
-			return wantBetween(v, c.number("group.share.min."+x), c.number("group.share.max."+x))
+			return wantBetween(v, c.Number("group.share.min."+x), c.Number("group.share.max."+x))
 		},
 	}
 }
@@ -95,22 +95,24 @@ var letterBrokerKeys = []topicConfig{
 	{name: share.KeyLetterPrefix, kind: kmsg.ConfigTypeString, def: fixed("dlq."), anyText: true, doc: "what the name of a topic for dead letters begins with"},
 }
 
-func (c *Config) shareLimits(img *meta.Image, group string) consumergroup.ShareLimits {
-	g := c.ofGroup(img, group)
+// ShareLimits returns the limits on the members of a share group.
+func (c *Config) ShareLimits(img *meta.Image, group string) consumergroup.ShareLimits {
+	g := c.Group(img, group)
 	return consumergroup.ShareLimits{
-		MembersMax: int(c.number("group.share.max.size")), SessionTimeout: g.number(shareSessionTimeout), HeartbeatInterval: g.number(shareHeartbeatInterval),
+		MembersMax: int(c.Number("group.share.max.size")), SessionTimeout: g.number(shareSessionTimeout), HeartbeatInterval: g.number(shareHeartbeatInterval),
 	}
 }
 
-func (c *Config) shareSettings(img *meta.Image, group string) *share.Settings {
-	g, changed := c.ofGroup(img, group), c.changed(img)
+// ShareSettings returns how the records of a share group are delivered.
+func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
+	g, changed := c.Group(img, group), c.Dynamic(img)
 	on := func(key string) bool { return strings.EqualFold(g.value(key), "true") }
 	ofBroker := func(key string) (value string, set bool) {
-		if value, set = changed.value(key); set {
+		if value, set = changed.Value(key); set {
 			return value, true
 		}
 		_, set = c.Properties[key]
-		return c.property(key), set
+		return c.Property(key), set
 	}
 	creates, _ := ofBroker(letterTopicsCreated)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)

@@ -1,4 +1,4 @@
-package broker
+package brokercfg
 
 import (
 	"fmt"
@@ -103,8 +103,8 @@ func parseBrokerKey(name, value string) (string, error) {
 	return parsed, err
 }
 
-// checkBrokerConfig says what is wrong with changes of a broker's configuration.
-func checkBrokerConfig(config map[string]string) error {
+// CheckBroker says what is wrong with changes of a broker's configuration.
+func CheckBroker(config map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(config)) {
 		if _, err := parseBrokerKey(name, config[name]); err != nil {
 			return err
@@ -113,25 +113,25 @@ func checkBrokerConfig(config map[string]string) error {
 	return nil
 }
 
-// changedConfig is a broker's configuration with what has been changed since it was started. The znode of the broker itself counts before the
+// Dynamic is a broker's configuration with what has been changed since it was started. The znode of the broker itself counts before the
 // one for all brokers. What cannot be read there, or not be changed, counts as not given.
-type changedConfig struct {
+type Dynamic struct {
 	*Config
 	own, all map[string]string
 }
 
-// changed returns the configuration as img has it.
-func (c *Config) changed(img *meta.Image) changedConfig {
-	return changedConfig{c, img.BrokerConfigs[strconv.Itoa(int(c.BrokerID))], img.BrokerConfigs[layout.DefaultEntity]}
+// Dynamic returns the configuration as img has it.
+func (c *Config) Dynamic(img *meta.Image) Dynamic {
+	return Dynamic{c, img.BrokerConfigs[strconv.Itoa(int(c.BrokerID))], img.BrokerConfigs[layout.DefaultEntity]}
 }
 
-// equal says whether nothing has been changed between two images.
-func (c *changedConfig) equal(other *changedConfig) bool {
+// Equal says whether nothing has been changed between two images.
+func (c *Dynamic) Equal(other *Dynamic) bool {
 	return maps.Equal(c.own, other.own) && maps.Equal(c.all, other.all)
 }
 
-// value returns what a key has been changed to; ok is false if it has not.
-func (c *changedConfig) value(key string) (value string, ok bool) {
+// Value returns what a key has been changed to; ok is false if it has not.
+func (c *Dynamic) Value(key string) (value string, ok bool) {
 	for _, from := range [...]map[string]string{c.own, c.all} {
 		if v, given := from[key]; given {
 			if v, err := parseBrokerKey(key, v); err == nil {
@@ -143,9 +143,9 @@ func (c *changedConfig) value(key string) (value string, ok bool) {
 }
 
 // topicDefault is a configuration of topics where a topic does not say; replicas is the topic's replication factor.
-func (c *changedConfig) topicDefault(t *topicConfig, replicas int) string {
+func (c *Dynamic) topicDefault(t *topicConfig, replicas int) string {
 	if t.broker != "" {
-		if v, ok := c.value(t.broker); ok {
+		if v, ok := c.Value(t.broker); ok {
 			return v
 		}
 	}
@@ -153,11 +153,21 @@ func (c *changedConfig) topicDefault(t *topicConfig, replicas int) string {
 }
 
 // limit is the number that a key has been changed to, or else static.
-func (c *changedConfig) limit(key string, static int) int {
-	if v, ok := c.value(key); ok {
+func (c *Dynamic) limit(key string, static int) int {
+	if v, ok := c.Value(key); ok {
 		static, _ = strconv.Atoi(v)
 	}
 	return static
+}
+
+// ConnectionLimits returns how many connections may be open, in all and from one host.
+func (c *Dynamic) ConnectionLimits() (total, perHost int) {
+	return c.limit(maxConnections, c.MaxConnections), c.limit(maxConnectionsPerIP, int(c.Number(maxConnectionsPerIP)))
+}
+
+// ConnectionRate returns how many connections may be accepted per second; 0 means no limit.
+func (c *Dynamic) ConnectionRate() int {
+	return c.limit(maxConnectionRate, c.MaxConnectionCreationRate)
 }
 
 // fallbacks are the keys whose defaults hold in Kafka where one of another unit is not set.
@@ -169,7 +179,7 @@ var fallbacks = map[string]api.GivenConfig{
 }
 
 // given lists where a key is given a value: static is what the broker was started with, def the default.
-func (c *changedConfig) given(key, static, def string) []api.GivenConfig {
+func (c *Dynamic) given(key, static, def string) []api.GivenConfig {
 	var out []api.GivenConfig
 	add := func(value string, source kmsg.ConfigSource) {
 		out = append(out, api.GivenConfig{Name: key, Value: value, Source: source})
@@ -200,8 +210,8 @@ func valid(key, value string) bool {
 	return err == nil
 }
 
-// topicDefaults lists every configuration of topics with what holds where a topic does not say.
-func (c *changedConfig) topicDefaults(replicas int) []api.ConfigValue {
+// TopicDefaults lists every configuration of topics with what holds where a topic does not say.
+func (c *Dynamic) TopicDefaults(replicas int) []api.ConfigValue {
 	out := make([]api.ConfigValue, len(topicConfigs))
 	for i := range topicConfigs {
 		t := &topicConfigs[i]
@@ -214,8 +224,8 @@ func (c *changedConfig) topicDefaults(replicas int) []api.ConfigValue {
 	return out
 }
 
-// brokerConfigs lists the broker's configuration under the names of server.properties, sorted.
-func (c *changedConfig) brokerConfigs() []api.ConfigValue {
+// BrokerConfigs lists the broker's configuration under the names of server.properties, sorted.
+func (c *Dynamic) BrokerConfigs() []api.ConfigValue {
 	out := c.staticConfigs()
 	for i := range out {
 		v := &out[i]
@@ -223,9 +233,9 @@ func (c *changedConfig) brokerConfigs() []api.ConfigValue {
 	}
 	for i := range brokerKeys {
 		k := &brokerKeys[i]
-		v := api.ConfigValue{Name: k.name, Value: c.static(k, defaultReplicas), Default: k.def(&untouched, defaultReplicas), Type: k.kind, Doc: k.doc}
+		v := api.ConfigValue{Name: k.name, Value: c.static(k, DefaultReplicas), Default: k.def(&untouched, DefaultReplicas), Type: k.kind, Doc: k.doc}
 		v.Given = c.given(v.Name, v.Value, v.Default)
-		if changed, ok := c.value(k.name); ok {
+		if changed, ok := c.Value(k.name); ok {
 			v.Value = changed
 		}
 		out = append(out, v)
@@ -234,10 +244,10 @@ func (c *changedConfig) brokerConfigs() []api.ConfigValue {
 	return out
 }
 
-// forAll lists what all brokers have been told.
-func (c *changedConfig) forAll() (out []api.ConfigValue) {
-	all := changedConfig{Config: c.Config, all: c.all}
-	for _, v := range all.brokerConfigs() {
+// ClusterDefaults lists what all brokers have been told.
+func (c *Dynamic) ClusterDefaults() (out []api.ConfigValue) {
+	all := Dynamic{Config: c.Config, all: c.all}
+	for _, v := range all.BrokerConfigs() {
 		if len(v.Given) > 0 && v.Given[0].Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig {
 			v.Given = v.Given[:1]
 			out = append(out, v)

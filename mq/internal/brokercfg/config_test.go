@@ -1,0 +1,134 @@
+package brokercfg
+
+import (
+	"maps"
+	"os"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+)
+
+// Values are read as Kafka reads them, and refused with what is wrong.
+func TestTopicConfigValues(t *testing.T) {
+	for _, c := range []struct{ name, value, wrong string }{
+		{"compression.type", " gzip ", ""},
+		{"compression.type", "GZIP", "uncompressed or zstd"},
+		{"cleanup.policy", "compact , delete", ""},
+		{"cleanup.policy", "", ""},
+		{"cleanup.policy", "compact;delete", "a list of compact and delete"},
+		{"min.cleanable.dirty.ratio", "0.25", ""},
+		{"min.cleanable.dirty.ratio", "1.5", "a number from 0 to 1"},
+		{"min.cleanable.dirty.ratio", "NaN", "a number from 0 to 1"},
+		{"preallocate", "True", ""},
+		{"preallocate", "yes", "true or false"},
+		{"retention.ms", " 5", ""},
+		{"retention.ms", "-2", "a whole number of -1 or more"},
+		{"max.message.bytes", "3000000000", "a whole number of 0 or more"},
+		{"leader.replication.throttled.replicas", "0:1, 1:2", ""},
+		{"leader.replication.throttled.replicas", "*", ""},
+		{"leader.replication.throttled.replicas", "all", "PARTITION:BROKER"},
+		{"message.format.version", "0.10.2", ""},
+		{"message.format.version", "new", "a release such as"},
+		{"retention.hours", "1", "unknown topic configuration"},
+	} {
+		err := CheckTopic(map[string]string{c.name: c.value})
+		if c.wrong == "" {
+			require.NoError(t, err, "%s=%s", c.name, c.value)
+		} else {
+			require.ErrorContains(t, err, c.wrong, "%s=%s", c.name, c.value)
+			require.ErrorContains(t, err, c.name)
+		}
+	}
+	for _, c := range topicConfigs { // what is described is accepted back
+		require.NoError(t, CheckTopic(map[string]string{c.name: c.def(&untouched, 3)}))
+	}
+	var cfg Config
+	s := cfg.TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: map[string]string{"retention.ms": " 5 ", "cleanup.policy": "", "min.insync.replicas": "2\r"}})
+	require.EqualValues(t, 5, s.Log.RetentionMillis)
+	require.Equal(t, 2, s.MinInsync)
+	alone := meta.Topic{Name: "t", Config: map[string]string{"min.insync.replicas": "2"}, Partitions: []meta.Partition{{Replicas: []int32{1}}}}
+	require.Equal(t, 1, cfg.TopicSettings(&meta.Image{}, &alone).MinInsync, "there is no second one to wait for")
+	require.False(t, s.Retains)
+}
+
+// Whoever wrote another policy for an internal topic to the ensemble does not have their records expire.
+func TestInternalTopicsKeepTheirRecords(t *testing.T) {
+	var cfg Config
+	for name, retains := range map[string]bool{"__transaction_state": false, "t": true} {
+		topic := meta.Topic{Name: name, Config: map[string]string{"cleanup.policy": "delete"}}
+		require.Equal(t, retains, cfg.TopicSettings(&meta.Image{}, &topic).Retains, name)
+	}
+}
+
+// A word of the brokers means for a topic what the topic's own would, and every configuration that has an effect says which.
+func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
+	samples := map[string]string{
+		"cleanup.policy": "compact", "compression.type": "gzip", "message.format.version": "2.0", "message.timestamp.type": "LogAppendTime",
+		"min.cleanable.dirty.ratio": "0.25", "segment.bytes": "5000", "message.downconversion.enable": "false", "preallocate": "true",
+		"unclean.leader.election.enable": "true",
+	}
+	for _, c := range topicConfigs {
+		if c.broker == "" {
+			continue
+		}
+		value, ok := samples[c.name]
+		if !ok {
+			value = "5"
+		}
+		mean := func(own, all map[string]string) TopicSettings {
+			topic := meta.Topic{Name: "t", Config: own}
+			if c.name == "flush.ms" {
+				topic.Config = map[string]string{"flush.messages": "7"} // else it does not matter
+				maps.Copy(topic.Config, own)
+			}
+			return untouched.TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
+		}
+		told := mean(nil, map[string]string{c.broker: value})
+		require.Equal(t, mean(map[string]string{c.name: value}, nil), told, c.name)
+		if c.name != "unclean.leader.election.enable" { // the controller's
+			require.Equal(t, strings.Contains(c.doc, "stored"), told == mean(nil, nil), "%s: %s", c.name, c.doc)
+		}
+	}
+}
+
+func TestDescribedDefaultsAreAccepted(t *testing.T) {
+	for _, k := range brokerKeys { // what is described is accepted back
+		require.NoError(t, CheckBroker(map[string]string{k.name: k.def(&untouched, 3)}))
+	}
+}
+
+func TestSecurityIsDescribed(t *testing.T) {
+	described := func(c Config) [3]string {
+		all := map[string]string{}
+		for _, v := range c.staticConfigs() {
+			all[v.Name] = v.Value
+		}
+		return [3]string{all["authorizer.class.name"], all["sasl.enabled.mechanisms"], all["connections.max.reauth.ms"]}
+	}
+	require.Equal(t, [3]string{"", "", "0"}, described(Config{}))
+	require.Equal(t, [3]string{"kafka.security.authorizer.AclAuthorizer", "PLAIN,SCRAM-SHA-256", "10000"}, described(Config{
+		Authorizer: &api.Authorizer{},
+		Listeners: []Listener{
+			{SASL: &sasl.Config{Mechanisms: []string{"SCRAM-SHA-256", "PLAIN"}, SessionMax: 10 * time.Second}},
+			{SASL: &sasl.Config{Mechanisms: []string{"PLAIN"}}},
+		},
+	}))
+}
+
+// The manual lists the settings of topics that have no effect, and only those.
+func TestStoredTopicConfigsAreListed(t *testing.T) {
+	page, err := os.ReadFile("../../docs/deploy.md")
+	require.NoError(t, err)
+	_, list, _ := strings.Cut(string(page), "## Settings of topics")
+	list, _, _ = strings.Cut(list, "## ")
+	for _, c := range topicConfigs {
+		require.Equal(t, strings.Contains(c.doc, "stored"), strings.Contains(list, "`"+c.name+"`"), c.name)
+	}
+}
