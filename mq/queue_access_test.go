@@ -9,9 +9,9 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -68,7 +68,7 @@ func TestQueueRights(t *testing.T) {
 		require.NoError(t, err)
 		resp, err := conn.decode(call, body, false)
 		require.NoError(t, err)
-		answer, err := share.ParseAnswer(api.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, api.ShareCallTag))
+		answer, err := share.ParseAnswer(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 		require.NoError(t, err)
 		require.Equal(t, ErrClusterAuthorizationFailed, Error(answer.Code))
 	})

@@ -7,8 +7,8 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 func TestCensusNeedsDescribe(t *testing.T) {
@@ -33,7 +33,7 @@ func TestCensusNeedsDescribe(t *testing.T) {
 			require.Empty(t, census().Topics)
 			s.allow("bob", ACLDescribe, ACLTopic, "orders")
 			for _, topic := range census().Topics {
-				told = append(told, api.Tagged(&topic.Partitions[0].UnknownTags, share.CensusTag)...)
+				told = append(told, wire.Tagged(&topic.Partitions[0].UnknownTags, share.CensusTag)...)
 			}
 			break
 		}

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -97,7 +97,7 @@ func TestInternalTopicsOfQueuesAreClosed(t *testing.T) {
 		q := t.queue(QueueConfig{})
 		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("91,000"), Delay: time.Hour}))
 		t.rejectOne(QueueConfig{OrderByKey: true})
-		for _, topic := range []string{delay.Topic, api.ShareTopic} {
+		for _, topic := range []string{delay.Topic, backend.ShareTopic} {
 			t.closedToBob(topic)
 			err := t.bob.AlterTopicConfigs(t.ctx, topic, ConfigChange{Name: "flush.messages", Value: "1000"})
 			require.ErrorIs(t, err, ErrTopicAuthorizationFailed)

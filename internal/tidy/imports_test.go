@@ -22,8 +22,9 @@ var layers = map[string][]string{
 	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/api":             {"mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
-	"mq/internal/brokercfg":       {"mq/internal/acl", "mq/internal/api", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
+	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire"},
+	"mq/internal/api":             {"mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
+	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/api", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
 	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/pack", "mq/internal/partition", "wal"},
 	"mq/internal/pack":            {"wal", "internal"},
@@ -73,7 +74,7 @@ var layers = map[string][]string{
 	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
-	"mq/internal/queues": {"mq/internal/api", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+	"mq/internal/queues": {"mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 }
 
 // exactly are the entries above that do not cover what lies below them.

@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -47,7 +48,7 @@ func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfi
 	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
 		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
 		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
-			code = a.needLetterSetting(Resource{r.ResourceType, r.ResourceName}, r.Configs[i].Name, text(r.Configs[i].Value), false)
+			code = a.needLetterSetting(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, r.Configs[i].Name, text(r.Configs[i].Value), false)
 		}
 		return code
 	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
@@ -61,7 +62,7 @@ func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsReques
 		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
 		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
 			c := &r.Configs[i]
-			code = a.needLetterSetting(Resource{r.ResourceType, r.ResourceName}, c.Name, text(c.Value), c.Op == kmsg.IncrementalAlterConfigOpDelete)
+			code = a.needLetterSetting(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, c.Name, text(c.Value), c.Op == kmsg.IncrementalAlterConfigOpDelete)
 		}
 		return code
 	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {
@@ -117,7 +118,7 @@ func (a *access) describeClientQuotas(_ *kmsg.DescribeClientQuotasRequest, no *k
 func (a *access) alterClientQuotas(req *kmsg.AlterClientQuotasRequest, no *kmsg.AlterClientQuotasResponse) bool {
 	code := a.needCluster(acl.AlterConfigs)
 	for i := range req.Entries {
-		no.Entries = append(no.Entries, alteredQuota(&req.Entries[i], Outcome{Code: code}))
+		no.Entries = append(no.Entries, alteredQuota(&req.Entries[i], backend.Outcome{Code: code}))
 	}
 	return code == kerr.None
 }

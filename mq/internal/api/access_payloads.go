@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
@@ -20,7 +21,7 @@ func (a *access) canTopic(op acl.Operation, name string) bool {
 	switch {
 	case name == delay.Topic && (op == acl.Write || op == acl.Describe): // each message needs Write on its own topic
 		return a.img.ACLs.Judge(a.client, op, acl.Topic, name) != acl.Denied
-	case (name == delay.Topic || name == ShareTopic) && op != acl.Describe && op != acl.DescribeConfigs:
+	case (name == delay.Topic || name == backend.ShareTopic) && op != acl.Describe && op != acl.DescribeConfigs:
 		return a.canEveryTopic(op) // these hold the messages, and the hashes of the keys, of any topic
 	case op == acl.Read:
 		return a.readsOwn(name) && a.readsLetterSources(name)
@@ -74,7 +75,7 @@ func (a *access) readsLetterSources(topic string) bool {
 		return true
 	}
 	for source := range share.Sources(t.Config[share.KeyLetterSources]) {
-		if source == share.AllSources || InternalTopic(source) {
+		if source == share.AllSources || backend.InternalTopic(source) {
 			return a.canEveryTopic(acl.Read)
 		}
 		if !a.readsOwn(source) {
@@ -96,7 +97,7 @@ func (a *access) renew() bool {
 }
 
 // needLetterSetting says why the client may not give a key of a resource a value, or remove the key.
-func (a *access) needLetterSetting(of Resource, key, value string, removes bool) kerr.Code {
+func (a *access) needLetterSetting(of backend.Resource, key, value string, removes bool) kerr.Code {
 	topic := ""
 	switch {
 	case key == share.KeyLetterSources && removes && !a.canEveryTopic(acl.Read):

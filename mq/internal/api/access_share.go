@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -57,7 +58,7 @@ func (cl *call) readable(topic layout.ID) kerr.Code {
 
 // writable says why the client may not have a delayed message appended to a topic.
 func (cl *call) writable(topic string) kerr.Code {
-	if InternalTopic(topic) {
+	if backend.InternalTopic(topic) {
 		return kerr.InvalidTopicException
 	}
 	return cl.access.need(acl.Write, acl.Topic, topic)
@@ -65,7 +66,7 @@ func (cl *call) writable(topic string) kerr.Code {
 
 func (a *access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, no *kmsg.WriteShareGroupStateResponse) bool {
 	refusal := share.Answer{Code: a.needCluster(acl.ClusterAction)}
-	no.UnknownTags.Set(ShareCallTag, refusal.Encode())
+	no.UnknownTags.Set(share.CallTag, refusal.Encode())
 	return refusal.Code == kerr.None
 }
 

@@ -7,6 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -33,7 +34,7 @@ func (a *access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, no *kms
 	refused := whole != kerr.None
 	for _, t := range req.Topics {
 		code := cmp.Or(whole, a.need(acl.Write, acl.Topic, t.Topic))
-		if code == kerr.None && InternalTopic(t.Topic) {
+		if code == kerr.None && backend.InternalTopic(t.Topic) {
 			code = kerr.TopicAuthorizationFailed
 		}
 		refused = refused || code != kerr.None

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"slices"
 
@@ -9,34 +8,28 @@ import (
 	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
-
-// Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
-type Security interface {
-	// UpdateACLs replaces the entries of a resource by what change makes of them. change may be called again, with newer ones.
-	UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) Outcome
-	// UpdateClientConfig has change alter the configuration of an entity, likewise; nothing is written if it returns a refusal.
-	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
-}
 
 // aclsAtOnceMax is how many ACLs or filters a request may have.
 const aclsAtOnceMax = 10_000
 
-func invalid(err error) Outcome { return Outcome{Code: kerr.InvalidRequest, Text: err.Error()} }
+func invalid(err error) backend.Outcome {
+	return backend.Outcome{Code: kerr.InvalidRequest, Text: err.Error()}
+}
 
 // checkACLs says why one of n ACLs or filters is refused; err is what is wrong with it.
-func (s *Server) checkACLs(n int, err error) Outcome {
+func (s *Server) checkACLs(n int, err error) backend.Outcome {
 	switch {
 	case s.cfg.Authorizer == nil:
-		return Outcome{Code: kerr.SecurityDisabled, Text: "the broker has no authorizer"}
+		return backend.Outcome{Code: kerr.SecurityDisabled, Text: "the broker has no authorizer"}
 	case n > aclsAtOnceMax:
 		return invalid(fmt.Errorf("more than %d in one request", aclsAtOnceMax))
 	case err != nil:
 		return invalid(err)
 	}
-	return Outcome{}
+	return backend.Outcome{}
 }
 
 // describeACLs answers DescribeAcls from the broker's image.
@@ -75,7 +68,7 @@ func (s *Server) createACLs(cl *call) {
 	cl.background(func() {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
-		answer := func(at int, out Outcome) {
+		answer := func(at int, out backend.Outcome) {
 			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), optional(out.Text)
 		}
 		places, added := map[acl.Resource][]int{}, map[acl.Resource][]acl.Entry{}

@@ -3,6 +3,7 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
@@ -114,7 +115,7 @@ func (s *Server) addOffsetsToTxn(cl *call) {
 		return
 	}
 	cl.background(func() {
-		if s.backend.Metadata.Image().Topics[OffsetsTopic] == nil { // only the topic tells which partition it is
+		if s.backend.Metadata.Image().Topics[backend.OffsetsTopic] == nil { // only the topic tells which partition it is
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)
 				return

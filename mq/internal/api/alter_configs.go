@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -13,11 +14,13 @@ func (s *Server) alterConfigs(cl *call) {
 	req := cl.req.(*kmsg.AlterConfigsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.AlterConfigsResponse](cl)
-		again := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) Resource { return Resource{r.ResourceType, r.ResourceName} })
+		again := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) backend.Resource {
+			return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
+		})
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			changes := map[string]*string{}
-			out := namedOnce(again[Resource{rr.ResourceType, rr.ResourceName}], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
+			out := namedOnce(again[backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}], rr.Configs, func(c *kmsg.AlterConfigsRequestResourceConfig) string { return c.Name })
 			for j := range rr.Configs {
 				c := &rr.Configs[j]
 				if changes[c.Name] = c.Value; c.Value == nil {
@@ -25,7 +28,7 @@ func (s *Server) alterConfigs(cl *call) {
 				}
 			}
 			if out.Code == kerr.None {
-				out = s.alterConfig(Resource{rr.ResourceType, rr.ResourceName}, changes, true, req.ValidateOnly)
+				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, true, req.ValidateOnly)
 			}
 			r := kmsg.NewAlterConfigsResponseResource()
 			r.ResourceType, r.ResourceName, r.ErrorCode, r.ErrorMessage = rr.ResourceType, rr.ResourceName, int16(out.Code), optional(out.Text)
@@ -47,25 +50,25 @@ func repeated[T any, K comparable](list []T, key func(*T) K) map[K]bool {
 }
 
 // namedOnce refuses to change a resource that a request names twice, or of which it names a configuration twice: one of the two would be lost.
-func namedOnce[T any](resourceAgain bool, configs []T, name func(*T) string) Outcome {
+func namedOnce[T any](resourceAgain bool, configs []T, name func(*T) string) backend.Outcome {
 	if resourceAgain {
-		return Outcome{Code: kerr.InvalidRequest, Text: "the request names the resource more than once"}
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: "the request names the resource more than once"}
 	}
 	again := repeated(configs, name)
 	for i := range configs {
 		if n := name(&configs[i]); again[n] {
-			return Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the request names configuration %.256q more than once", n)}
+			return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the request names configuration %.256q more than once", n)}
 		}
 	}
-	return Outcome{}
+	return backend.Outcome{}
 }
 
-func withoutValue(config string) Outcome {
-	return Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("configuration %q has no value", config)}
+func withoutValue(config string) backend.Outcome {
+	return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("configuration %q has no value", config)}
 }
 
 // alterConfig changes the configuration of one resource.
-func (s *Server) alterConfig(of Resource, changes map[string]*string, replace, validateOnly bool) Outcome {
+func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
 	if out := s.checkResource(of); out.Code != kerr.None {
 		return out
 	}
@@ -80,30 +83,30 @@ func (s *Server) alterConfig(of Resource, changes map[string]*string, replace, v
 		if of.Type == kmsg.ConfigResourceTypeBroker {
 			code = kerr.InvalidRequest // as Apache Kafka has it
 		}
-		return Outcome{Code: code, Text: err.Error()}
+		return backend.Outcome{Code: code, Text: err.Error()}
 	}
 	return s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
 }
 
 // checkResource says why this broker does not change the configuration of a resource.
-func (s *Server) checkResource(of Resource) Outcome {
+func (s *Server) checkResource(of backend.Resource) backend.Outcome {
 	switch {
 	case of.Type == kmsg.ConfigResourceTypeBroker:
 		if why := s.anotherBroker(of.Name); why != "" {
-			return Outcome{Code: kerr.InvalidRequest, Text: why}
+			return backend.Outcome{Code: kerr.InvalidRequest, Text: why}
 		}
 	case of.Type == kmsg.ConfigResourceTypeGroupConfig:
-		if of.Name == "" || len(of.Name) > GroupNameMax {
-			return Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the group id has %d bytes, want 1 to %d", len(of.Name), GroupNameMax)}
+		if of.Name == "" || len(of.Name) > backend.GroupNameMax {
+			return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the group id has %d bytes, want 1 to %d", len(of.Name), backend.GroupNameMax)}
 		}
 	case of.Type != kmsg.ConfigResourceTypeTopic:
-		return Outcome{Code: kerr.InvalidRequest, Text: "only topics, groups and brokers have configurations here"}
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: "only topics, groups and brokers have configurations here"}
 	case of.Name == "":
-		return Outcome{Code: kerr.InvalidRequest, Text: "there are no configurations for all topics"}
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: "there are no configurations for all topics"}
 	default:
-		if why := CheckTopicName(of.Name); why != "" {
-			return Outcome{Code: kerr.InvalidTopicException, Text: why}
+		if why := backend.CheckTopicName(of.Name); why != "" {
+			return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 		}
 	}
-	return Outcome{}
+	return backend.Outcome{}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -35,47 +36,47 @@ func TestMain(m *testing.M) {
 
 // fakeBackend has one partition, t-0, that holds fixed bytes.
 type fakeBackend struct {
-	Metadata
+	backend.Metadata
 	img  *meta.Image
 	data []byte
 }
 
 func (f *fakeBackend) Image() *meta.Image { return f.img }
 
-func (f *fakeBackend) Find(topic string, partition int32) (Partition, kerr.Code) {
+func (f *fakeBackend) Find(topic string, partition int32) (backend.Partition, kerr.Code) {
 	if topic != "t" || partition != 0 {
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	return &fakePartition{f: f}, kerr.None
 }
 
-func (f *fakeBackend) FindByID(layout.ID, int32) (Partition, kerr.Code) {
+func (f *fakeBackend) FindByID(layout.ID, int32) (backend.Partition, kerr.Code) {
 	return &fakePartition{f: f}, kerr.None
 }
 
-func (f *fakeBackend) Replica(layout.ID, int32) Partition { return &fakePartition{f: f} }
+func (f *fakeBackend) Replica(layout.ID, int32) backend.Partition { return &fakePartition{f: f} }
 
 type fakePartition struct {
-	Partition
+	backend.Partition
 	f *fakeBackend
 }
 
 func (p *fakePartition) Cold(int) bool { return false }
 
-func (p *fakePartition) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
+func (p *fakePartition) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	p.Append(records, budget, acks, done)
 }
 
-func (p *fakePartition) Append(_ []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
+func (p *fakePartition) Append(_ []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	if acks == -1 { // as if followers took their time
-		time.AfterFunc(10*time.Millisecond, func() { done(AppendResult{BaseOffset: 7, LogAppendTime: -1}) })
+		time.AfterFunc(10*time.Millisecond, func() { done(backend.AppendResult{BaseOffset: 7, LogAppendTime: -1}) })
 		return
 	}
-	done(AppendResult{BaseOffset: 7, LogAppendTime: -1})
+	done(backend.AppendResult{BaseOffset: 7, LogAppendTime: -1})
 }
 
-func (p *fakePartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
-	res := ReadResult{HighWatermark: 5, LastStable: 5, LogStart: 1, DivergingEpoch: -1}
+func (p *fakePartition) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
+	res := backend.ReadResult{HighWatermark: 5, LastStable: 5, LogStart: 1, DivergingEpoch: -1}
 	if r.LastEpoch == 99 {
 		res.DivergingEpoch, res.DivergingEnd = 3, 4
 		return dst, res
@@ -86,19 +87,21 @@ func (p *fakePartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
 	return append(dst, p.f.data...), res
 }
 
-func (p *fakePartition) LogEnd() ListedOffset { return p.ListOffset(-1, OffsetLatest, true, false) }
-
-func (p *fakePartition) ListOffset(int32, int64, bool, bool) ListedOffset {
-	return ListedOffset{Code: kerr.OffsetNotAvailable, Offset: -1}
+func (p *fakePartition) LogEnd() backend.ListedOffset {
+	return p.ListOffset(-1, backend.OffsetLatest, true, false)
 }
 
-func (p *fakePartition) Watch(Watcher, bool)    {}
-func (p *fakePartition) Unwatch(Watcher)        {}
-func (p *fakePartition) Fetched(int, kerr.Code) {}
+func (p *fakePartition) ListOffset(int32, int64, bool, bool) backend.ListedOffset {
+	return backend.ListedOffset{Code: kerr.OffsetNotAvailable, Offset: -1}
+}
+
+func (p *fakePartition) Watch(backend.Watcher, bool) {}
+func (p *fakePartition) Unwatch(backend.Watcher)     {}
+func (p *fakePartition) Fetched(int, kerr.Code)      {}
 
 // fakeMembers keeps what it is given, and answers a sync with it. Who leaves is counted, and waits for open.
 type fakeMembers struct {
-	Members
+	backend.Members
 	metadata []byte
 	leaving  atomic.Int32
 	open     chan struct{}
@@ -160,7 +163,7 @@ func startServer(t *testing.T, data []byte) (s *Server, dial func() net.Conn, lo
 	s = New(Config{
 		RequestBytesMax: 1 << 20, FetchBytesMax: 1 << 20, ConnectionsMax: func() (int, int) { return 10, 10 }, InFlightMax: 10, QueuedBytesMax: 2 << 20,
 		IdleMax: time.Minute, StallMax: time.Minute, Logger: slog.New(slog.NewTextHandler(logged, nil)),
-	}, Backend{Metadata: f, Logs: f, Members: &fakeMembers{open: make(chan struct{})}})
+	}, backend.Backend{Metadata: f, Logs: f, Members: &fakeMembers{open: make(chan struct{})}})
 	nw := memnet.New()
 	l, err := nw.Listen(t.Context(), "tcp", "b:9092")
 	require.NoError(t, err)
@@ -413,7 +416,7 @@ func TestDenseRequests(t *testing.T) {
 
 // fakeGroups counts the groups that are being deleted, which takes until open is closed.
 type fakeGroups struct {
-	Groups
+	backend.Groups
 	deleting atomic.Int32
 	open     chan struct{}
 }
@@ -527,10 +530,10 @@ func TestCloseAfterDrain(t *testing.T) {
 func TestCheckTopicName(t *testing.T) {
 	t.Parallel()
 	for _, ok := range []string{"a", "A.b_c-9", "..."} {
-		require.Empty(t, CheckTopicName(ok))
+		require.Empty(t, backend.CheckTopicName(ok))
 	}
 	for _, bad := range []string{"", ".", "..", "a/b", "a b", "ü", string(bytes.Repeat([]byte("x"), 250))} {
-		require.NotEmpty(t, CheckTopicName(bad), "%q", bad)
+		require.NotEmpty(t, backend.CheckTopicName(bad), "%q", bad)
 	}
 }
 

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -45,7 +46,7 @@ type call struct {
 	// buf is the answer, frame size included; empty if there is none. done is guarded by the connection's mutex.
 	buf   *[]byte
 	done  bool
-	holes []Hole // in buf
+	holes []backend.Hole // in buf
 	// held is what a fetch answer holds of the server's budget for them.
 	held int64
 	// relayed is what an answer with relayed messages holds of the budget for those.

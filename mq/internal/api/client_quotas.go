@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
@@ -42,14 +43,14 @@ func (s *Server) describeClientQuotas(cl *call) {
 	}
 }
 
-func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) Outcome {
+func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 	var named quota.Entity
 	for _, c := range req.Components {
 		switch part := named.Part(c.EntityType); {
 		case c.EntityType == "", c.MatchType < 0, c.MatchType > kmsg.QuotasMatchTypeAny, c.MatchType == kmsg.QuotasMatchTypeExact && c.Match == nil:
 			return invalid(errors.New("a component of the filter lacks its type or its name, or has an unknown way to match"))
 		case part == nil:
-			return Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is no type of entities", c.EntityType)}
+			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("%.60q is no type of entities", c.EntityType)}
 		case part.Given:
 			return invalid(fmt.Errorf("the filter has two components of type %s", c.EntityType))
 		default:
@@ -59,7 +60,7 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) Outcome {
 	if named.IP.Given && len(req.Components) > 1 {
 		return invalid(quota.ErrMixed)
 	}
-	return Outcome{}
+	return backend.Outcome{}
 }
 
 // selectsEntity says whether a valid filter selects an entity.
@@ -86,7 +87,7 @@ func (s *Server) alterClientQuotas(cl *call) {
 	})
 }
 
-func alteredQuota(entry *kmsg.AlterClientQuotasRequestEntry, out Outcome) kmsg.AlterClientQuotasResponseEntry {
+func alteredQuota(entry *kmsg.AlterClientQuotasRequestEntry, out backend.Outcome) kmsg.AlterClientQuotasResponseEntry {
 	r := kmsg.AlterClientQuotasResponseEntry{ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
 	for _, part := range entry.Entity {
 		r.Entity = append(r.Entity, kmsg.AlterClientQuotasResponseEntryEntity{Type: part.Type, Name: part.Name})
@@ -95,7 +96,7 @@ func alteredQuota(entry *kmsg.AlterClientQuotasRequestEntry, out Outcome) kmsg.A
 }
 
 // alterQuota changes the quotas of one entity, all or none.
-func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateOnly bool) Outcome {
+func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateOnly bool) backend.Outcome {
 	e, err := quota.EntityOf(entry.Entity)
 	if err != nil {
 		return invalid(err)
@@ -114,11 +115,11 @@ func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateO
 		}
 	}
 	if validateOnly {
-		return Outcome{}
+		return backend.Outcome{}
 	}
-	return s.backend.Security.UpdateClientConfig(s.ctx, e, func(config map[string]string) Outcome {
+	return s.backend.Security.UpdateClientConfig(s.ctx, e, func(config map[string]string) backend.Outcome {
 		applyChanges(config, changes)
-		return Outcome{}
+		return backend.Outcome{}
 	})
 }
 

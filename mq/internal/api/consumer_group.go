@@ -13,23 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// GroupNameMax bounds the id of a group, in bytes.
-const GroupNameMax = 1024
-
-// Consumers is the group coordinator as members of the consumer protocol (KIP-848) see it, and those who look at their groups.
-type Consumers interface {
-	// ConsumerHeartbeat calls done once, on any goroutine.
-	ConsumerHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
-	// ValidateFetch says why a member may not ask for offsets; see consumergroup.Groups.ValidateFetch.
-	ValidateFetch(group, member string, epoch int32) kerr.Code
-	// DescribeConsumer describes a group; GroupIDNotFound if there is none of this protocol.
-	DescribeConsumer(group string) (consumergroup.Description, kerr.Code)
-	// DescribeAsClassic is Groups.Describe for clients that may know only classic groups; see consumergroup.Groups.DescribeAsClassic.
-	DescribeAsClassic(name string) (group.Snapshot, kerr.Code)
-	// GroupConfigs returns the configuration of any group, sorted by name.
-	GroupConfigs(group string) []ConfigValue
-}
-
 // consumerGroupHeartbeat answers ConsumerGroupHeartbeat.
 func (s *Server) consumerGroupHeartbeat(cl *call) {
 	req := cl.req.(*kmsg.ConsumerGroupHeartbeatRequest)

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -15,14 +16,14 @@ func (s *Server) createPartitions(cl *call) {
 		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
 		defer cancel()
 		resp := response[*kmsg.CreatePartitionsResponse](cl)
-		one := func(topic string, out Outcome) {
+		one := func(topic string, out backend.Outcome) {
 			r := kmsg.NewCreatePartitionsResponseTopic()
 			r.Topic, r.ErrorCode, r.ErrorMessage = topic, int16(out.Code), optional(out.Text)
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {
 			for i := range req.Topics {
-				one(req.Topics[i].Topic, Outcome{Code: code})
+				one(req.Topics[i].Topic, backend.Outcome{Code: code})
 			}
 			cl.reply(resp)
 		}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -26,13 +27,13 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 		fail(kerr.NotController)
 		return true
 	}
-	resp, err := s.backend.Admin.Forward(ctx, OnBehalf{cl.req, cl.c.client})
-	if errors.Is(err, ErrControls) {
+	resp, err := s.backend.Admin.Forward(ctx, backend.OnBehalf{Request: cl.req, Client: cl.c.client})
+	if errors.Is(err, backend.ErrControls) {
 		return false
 	}
 	if err != nil {
 		s.cfg.Logger.Info("forwarding to the controller failed", "key", cl.key, "err", err)
-		if errors.Is(err, ErrAnswerLost) {
+		if errors.Is(err, backend.ErrAnswerLost) {
 			fail(kerr.RequestTimedOut) // not NotController, after which clients send it again: the topic may be another by then
 		} else {
 			fail(kerr.NotController)
@@ -42,12 +43,6 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 	cl.reply(resp)
 	return true
 }
-
-// ErrControls is returned by Admin.Forward when this broker has become the controller.
-var ErrControls = errors.New("this broker is the controller")
-
-// ErrAnswerLost is returned by Admin.Forward when the controller may have done what it was asked.
-var ErrAnswerLost = errors.New("the controller's answer was lost")
 
 // createTopicsMax is how many topics a request may name. The description of each is a hundred times as long as its name, and
 // validating costs nothing else.
@@ -109,7 +104,7 @@ func (s *Server) createTopics(cl *call) {
 			case 1:
 				creating.Go(func() { *answer = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
 			default:
-				*answer = s.createdTopic(t, Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
+				*answer = s.createdTopic(t, backend.Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
 			}
 			names[t.Topic] = 0
 			n++
@@ -120,37 +115,37 @@ func (s *Server) createTopics(cl *call) {
 }
 
 // createTopic creates one topic of a request.
-func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) Outcome {
-	if why := CheckTopicName(t.Topic); why != "" {
-		return Outcome{Code: kerr.InvalidTopicException, Text: why}
+func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) backend.Outcome {
+	if why := backend.CheckTopicName(t.Topic); why != "" {
+		return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 	}
 	if s.backend.Metadata.Image().Topics[t.Topic] != nil { // else what is wrong with the new one would be told instead
-		return Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
+		return backend.Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
 	}
-	n := NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}
+	n := backend.NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}
 	for i := range t.Configs {
 		if t.Configs[i].Value == nil {
-			return Outcome{Code: kerr.InvalidConfig, Text: "configuration " + t.Configs[i].Name + " has no value"}
+			return backend.Outcome{Code: kerr.InvalidConfig, Text: "configuration " + t.Configs[i].Name + " has no value"}
 		}
 		n.Config[t.Configs[i].Name] = *t.Configs[i].Value
 	}
 	if err := s.backend.Metadata.CheckConfig(kmsg.ConfigResourceTypeTopic, n.Config); err != nil {
-		return Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+		return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 	}
 	if len(t.ReplicaAssignment) > 0 {
 		if t.NumPartitions != -1 || t.ReplicationFactor != -1 {
-			return Outcome{Code: kerr.InvalidRequest, Text: "with an assignment, partitions and replication factor must be -1"}
+			return backend.Outcome{Code: kerr.InvalidRequest, Text: "with an assignment, partitions and replication factor must be -1"}
 		}
 		n.Assignment = make([][]int32, len(t.ReplicaAssignment))
 		for i := range t.ReplicaAssignment {
 			a := &t.ReplicaAssignment[i]
 			if a.Partition < 0 || int(a.Partition) >= len(n.Assignment) || n.Assignment[a.Partition] != nil {
-				return Outcome{Code: 39, Text: "the assigned partitions are not numbered from 0 without a gap"}
+				return backend.Outcome{Code: 39, Text: "the assigned partitions are not numbered from 0 without a gap"}
 			}
 			n.Assignment[a.Partition] = append([]int32{}, a.Replicas...)
 		}
 	}
-	if out := GuardConfig(t.Topic, n.Config); out.Code != kerr.None {
+	if out := backend.GuardConfig(t.Topic, n.Config); out.Code != kerr.None {
 		return out
 	}
 	return s.backend.Admin.CreateTopic(ctx, n)
@@ -158,7 +153,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 
 // createdTopic describes a created topic. From version 5 on its configuration is part of the answer; Java's admin client fails
 // without.
-func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out Outcome) kmsg.CreateTopicsResponseTopic {
+func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outcome) kmsg.CreateTopicsResponseTopic {
 	r := kmsg.NewCreateTopicsResponseTopic()
 	r.Topic, r.ErrorCode, r.ErrorMessage = t.Topic, int16(out.Code), optional(out.Text)
 	if out.Code != kerr.None {
@@ -172,7 +167,7 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out Outcome) kms
 	for i := range t.Configs {
 		own[t.Configs[i].Name] = text(t.Configs[i].Value)
 	}
-	GuardConfig(t.Topic, own)
+	backend.GuardConfig(t.Topic, own)
 	for _, d := range s.backend.Metadata.TopicDefaults(int(r.ReplicationFactor)) {
 		c := kmsg.NewCreateTopicsResponseTopicConfig()
 		c.Name, c.Value, c.Source = d.Name, &d.Value, int8(sourceOf(d.Given))

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -25,21 +26,21 @@ func (s *Server) deleteTopics(cl *call) {
 			}
 		}
 		resp := response[*kmsg.DeleteTopicsResponse](cl)
-		one := func(t *kmsg.DeleteTopicsRequestTopic, out Outcome) {
+		one := func(t *kmsg.DeleteTopicsRequestTopic, out backend.Outcome) {
 			r := kmsg.NewDeleteTopicsResponseTopic()
 			r.Topic, r.TopicID, r.ErrorCode, r.ErrorMessage = t.Topic, t.TopicID, int16(out.Code), optional(out.Text)
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {
 			for i := range topics {
-				one(&topics[i], Outcome{Code: code})
+				one(&topics[i], backend.Outcome{Code: code})
 			}
 			cl.reply(resp)
 		}
 		if s.forward(ctx, cl, fail) {
 			return
 		}
-		outcomes := make([]Outcome, len(topics))
+		outcomes := make([]backend.Outcome, len(topics))
 		var deleting burst.Group
 		for i := range topics {
 			deleting.Go(func() { outcomes[i] = s.deleteTopic(ctx, &topics[i]) })
@@ -53,13 +54,13 @@ func (s *Server) deleteTopics(cl *call) {
 }
 
 // deleteTopic deletes one topic, named or by id; the answer carries both.
-func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) Outcome {
+func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) backend.Outcome {
 	img := s.backend.Metadata.Image()
 	var id layout.ID // zero: whatever topic has the name
 	if t.Topic == nil {
 		known := img.TopicByID(layout.ID(t.TopicID))
 		if known == nil {
-			return Outcome{Code: kerr.UnknownTopicID}
+			return backend.Outcome{Code: kerr.UnknownTopicID}
 		}
 		t.Topic, id = &known.Name, known.ID
 	} else if known := img.Topics[*t.Topic]; known != nil {

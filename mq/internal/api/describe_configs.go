@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -14,18 +15,20 @@ import (
 func (s *Server) describeConfigs(cl *call) {
 	req := cl.req.(*kmsg.DescribeConfigsRequest)
 	resp := response[*kmsg.DescribeConfigsResponse](cl)
-	req.Resources = once(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) Resource { return Resource{r.ResourceType, r.ResourceName} })
+	req.Resources = once(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
+		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
+	})
 	for i := range req.Resources {
 		rr := &req.Resources[i]
 		out := kmsg.NewDescribeConfigsResponseResource()
 		out.ResourceType, out.ResourceName = rr.ResourceType, rr.ResourceName
 		var own map[string]string
-		var values []ConfigValue
+		var values []backend.ConfigValue
 		code, why := kerr.None, ""
 		switch rr.ResourceType {
 		case kmsg.ConfigResourceTypeTopic:
 			img := s.backend.Metadata.Image()
-			if why = CheckTopicName(rr.ResourceName); why != "" {
+			if why = backend.CheckTopicName(rr.ResourceName); why != "" {
 				code = kerr.InvalidTopicException
 			} else if t := img.Topics[rr.ResourceName]; t == nil {
 				code = kerr.UnknownTopicOrPartition
@@ -43,7 +46,7 @@ func (s *Server) describeConfigs(cl *call) {
 				values = s.backend.Metadata.BrokerConfigs(rr.ResourceName == "")
 			}
 		case kmsg.ConfigResourceTypeGroupConfig:
-			refused := s.checkResource(Resource{rr.ResourceType, rr.ResourceName})
+			refused := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
 			if code, why = refused.Code, refused.Text; code == kerr.None {
 				values = s.backend.Consumers.GroupConfigs(rr.ResourceName)
 			}
@@ -68,7 +71,7 @@ func (s *Server) anotherBroker(name string) string {
 }
 
 // describedConfigs lists the values asked for: own ones, else the defaults.
-func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
+func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	for _, v := range values {
 		if len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name) {
@@ -82,7 +85,7 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 		given := v.Given
 		if o, ok := own[v.Name]; ok {
 			c.Value = &o
-			given = slices.Insert(slices.Clone(given), 0, GivenConfig{v.Name, o, kmsg.ConfigSourceDynamicTopicConfig})
+			given = slices.Insert(slices.Clone(given), 0, backend.GivenConfig{Name: v.Name, Value: o, Source: kmsg.ConfigSourceDynamicTopicConfig})
 		}
 		c.Source = sourceOf(given)
 		c.IsDefault = c.Source == kmsg.ConfigSourceDefaultConfig
@@ -96,4 +99,12 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 		out = append(out, c)
 	}
 	return out
+}
+
+// sourceOf says where a value comes from.
+func sourceOf(given []backend.GivenConfig) kmsg.ConfigSource {
+	if len(given) == 0 {
+		return kmsg.ConfigSourceDefaultConfig
+	}
+	return given[0].Source
 }

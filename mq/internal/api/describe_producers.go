@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -22,7 +23,7 @@ func (s *Server) describeProducers(cl *call) {
 			p, code := s.backend.Logs.Find(rt.Topic, index)
 			if p != nil {
 				po.ActiveProducers, code = p.Producers()
-			} else if CheckTopicName(rt.Topic) != "" {
+			} else if backend.CheckTopicName(rt.Topic) != "" {
 				code = kerr.InvalidTopicException
 			}
 			slices.SortFunc(po.ActiveProducers, func(a, b kmsg.DescribeProducersResponseTopicPartitionActiveProducer) int {

@@ -8,35 +8,9 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
-
-// Watcher is told of a partition that it watches.
-type Watcher interface {
-	// Wake says that there may be more to read, Note that nothing but what is told with records has changed. Neither blocks.
-	Wake()
-	Note()
-}
-
-// Waiter is woken when a partition it watches may have more to read.
-type Waiter struct{ c chan struct{} }
-
-// NewWaiter returns a waiter that nobody has woken.
-func NewWaiter() *Waiter { return &Waiter{c: make(chan struct{}, 1)} }
-
-// Wake wakes the waiter. It never blocks.
-func (w *Waiter) Wake() {
-	select {
-	case w.c <- struct{}{}:
-	default:
-	}
-}
-
-// Note implements Watcher.
-func (w *Waiter) Note() {}
-
-// Woken is received from when the waiter was woken.
-func (w *Waiter) Woken() <-chan struct{} { return w.c }
 
 // The versions of Fetch that change how a request is handled.
 const (
@@ -57,7 +31,7 @@ type fetchOp struct {
 
 	fetchAsk
 	follower bool
-	watched  []Partition
+	watched  []backend.Partition
 	named    []*fetchPart // by the request; they are in store
 	store    []fetchPart
 	w        fetchWriter
@@ -76,9 +50,9 @@ type fetchAsk struct {
 // fetchPart is one partition of the request.
 type fetchPart struct {
 	partitionRef
-	p    Partition
+	p    backend.Partition
 	code kerr.Code // why p is nil
-	read Read
+	read backend.Read
 	// seen is what the last look found, told what the last answer in a session said.
 	seen, told fetchMarks
 	// bytes of records and outcome are those of the last look.
@@ -105,7 +79,7 @@ func (s *Server) fetch(cl *call) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
 		cl.kind = followerFetch
 	}
-	who := Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
+	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
 	if cl.version >= fetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
 		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl) {
@@ -157,7 +131,7 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 		for j := range t.Partitions {
 			rp, part := &t.Partitions[j], &store[len(parts)]
 			*part = fetchPart{partitionRef: partitionRef{topic, rp.Partition}}
-			part.read = Read{ // epochs that the version lacks are decoded as -1
+			part.read = backend.Read{ // epochs that the version lacks are decoded as -1
 				Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
 			}
@@ -169,7 +143,7 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 }
 
 // find looks the partitions up, and completes their questions by what the request says of its sender.
-func (op *fetchOp) find(s *Server, who *Read) {
+func (op *fetchOp) find(s *Server, who *backend.Read) {
 	asked := 0
 	_, plain := op.cl.c.nc.(*net.TCPConn)
 	for _, part := range op.parts {
@@ -225,7 +199,7 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 	}
 	w.setCount(topicsAt, topics)
 	w.trailer()
-	body, w.b, w.res = w.b, nil, ReadResult{}
+	body, w.b, w.res = w.b, nil, backend.ReadResult{}
 	return body, total, settled
 }
 

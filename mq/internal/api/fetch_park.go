@@ -3,6 +3,8 @@ package api
 import (
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 )
 
 // parking is where a Fetch request waits, without a goroutine. The goroutine that takes the request out owns it.
@@ -67,14 +69,10 @@ func (p *parking) close() {
 	}
 }
 
-// Serve is w.Wake, but a follower that waits is answered on the calling goroutine, which must hold no lock. It may read logs, and never
-// waits for a connection.
-func Serve(w Watcher) {
-	q, ok := w.(*question)
-	if !ok {
-		w.Wake()
-		return
-	}
+var _ backend.InlineWatcher = (*question)(nil)
+
+// Serve implements backend.InlineWatcher.
+func (q *question) Serve() {
 	q.of.note(q, true)
 	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
 		op.cl.inline, op.cl.prompt = false, true

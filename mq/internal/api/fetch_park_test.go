@@ -8,6 +8,8 @@ import (
 	"time"
 
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 )
 
 // narrowConn takes only so many bytes without waiting.
@@ -22,11 +24,11 @@ func (c narrowConn) WriteNow(p []byte) (int, error) { return c.Write(p[:min(len(
 func TestServe(t *testing.T) {
 	for _, room := range []int{0, 9, 1000} {
 		synctest.Test(t, func(t *testing.T) {
-			p := &countedPartition{res: ReadResult{DivergingEpoch: -1}}
+			p := &countedPartition{res: backend.ReadResult{DivergingEpoch: -1}}
 			s := New(Config{
 				RequestBytesMax: 1 << 20, FetchBytesMax: 1 << 20, ConnectionsMax: func() (int, int) { return 9, 9 }, InFlightMax: 9, QueuedBytesMax: 1 << 20,
 				IdleMax: time.Hour, StallMax: time.Hour, Logger: slog.New(slog.DiscardHandler),
-			}, Backend{Logs: &countedLogs{parts: []*countedPartition{p}}})
+			}, backend.Backend{Logs: &countedLogs{parts: []*countedPartition{p}}})
 			defer s.Close()
 			near, far := net.Pipe()
 			s.admit(narrowConn{far, room}, &Listener{})
@@ -36,10 +38,10 @@ func TestServe(t *testing.T) {
 			for _, records := range []string{"first", "second"} {
 				p.set(nil, 0)
 				begin := time.Now()
-				time.AfterFunc(time.Second, func() { Serve(w) }) // nothing is there: the request is parked again
+				time.AfterFunc(time.Second, func() { backend.Serve(w) }) // nothing is there: the request is parked again
 				time.AfterFunc(2*time.Second, func() {
 					p.set([]byte(records), 0)
-					Serve(w)
+					backend.Serve(w)
 				})
 				got, _ := f.ask(time.Minute, 0, 0)
 				require.Equal(t, records, string(got[0].RecordBatches))

@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -25,9 +26,9 @@ import (
 type fetchWriter struct {
 	b       []byte
 	version int16
-	read    Read        // what the last partition was asked; here, it is not allocated for each
-	res     ReadResult  // of the last partition
-	hints   leaderHints // the zero value gives none
+	read    backend.Read       // what the last partition was asked; here, it is not allocated for each
+	res     backend.ReadResult // of the last partition
+	hints   leaderHints        // the zero value gives none
 }
 
 func (w *fetchWriter) flexible() bool { return w.version >= 12 }
@@ -127,7 +128,7 @@ func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, b
 	at := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
 	start := len(w.b)
-	res := ReadResult{Code: part.code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+	res := backend.ReadResult{Code: part.code, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	if part.p != nil {
 		w.read = part.read
 		r := &w.read
@@ -221,7 +222,7 @@ func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
 }
 
 // fixed writes a partition's fields before its n bytes of records.
-func (w *fetchWriter) fixed(b []byte, index int32, res *ReadResult, n int) {
+func (w *fetchWriter) fixed(b []byte, index int32, res *backend.ReadResult, n int) {
 	be := binary.BigEndian
 	be.PutUint32(b, uint32(index))
 	be.PutUint16(b[4:], uint16(res.Code))

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -48,8 +49,8 @@ type partitionKey struct {
 type question struct {
 	of   *fetchSession
 	key  partitionKey
-	p    Partition // nil: there is none
-	read Read      // Again is set once the partition has heard how far the follower is
+	p    backend.Partition // nil: there is none
+	read backend.Read      // Again is set once the partition has heard how far the follower is
 	open bool
 	// What the follower was told last.
 	highWatermark, logStart int64
@@ -107,16 +108,6 @@ func (f *fetchSession) takeChanged(urgent bool) []*question {
 		q.news = false
 	}
 	return list
-}
-
-// Answered reports whether what a leader says of a partition ends the follower's question about it.
-func Answered(p *kmsg.FetchResponseTopicPartition) bool {
-	return len(p.RecordBatches) > 0 || p.ErrorCode != 0 || p.DivergingEpoch.Epoch >= 0 || p.SnapshotID.EndOffset > 0
-}
-
-// answered is Answered on the leader's side; n is how many bytes of records there are.
-func answered(r *ReadResult, n int) bool {
-	return n > 0 || r.Code != kerr.None || r.DivergingEpoch >= 0 || r.Erased > 0
 }
 
 // fetchInSession answers a fetch of a session; false: there is no room for one, and the request is like any other.
@@ -194,7 +185,7 @@ func (f *fetchSession) take(req *kmsg.FetchRequest) {
 				}
 			}
 			q.open = true
-			q.read = Read{
+			q.read = backend.Read{
 				Follower: req.ReplicaState.ID, Incarnation: req.ReplicaState.Epoch, Offset: rp.FetchOffset, MaxBytes: int(max(rp.PartitionMaxBytes, 0)),
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
 			}
@@ -315,7 +306,7 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 		q.read.Again = false
 		op.w.b = op.w.b[:at]
 		return
-	case answered(res, n):
+	case res.Answered(n):
 		q.open = false
 		delete(op.joining, q)
 	default:

@@ -13,6 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -20,11 +21,11 @@ import (
 
 // countedLogs has partitions that count how often they are read.
 type countedLogs struct {
-	Logs
+	backend.Logs
 	parts []*countedPartition
 }
 
-func (l *countedLogs) Replica(_ layout.ID, i int32) Partition {
+func (l *countedLogs) Replica(_ layout.ID, i int32) backend.Partition {
 	if int(i) >= len(l.parts) {
 		return nil
 	}
@@ -32,15 +33,15 @@ func (l *countedLogs) Replica(_ layout.ID, i int32) Partition {
 }
 
 type countedPartition struct {
-	Partition
+	backend.Partition
 	mu      sync.Mutex
-	res     ReadResult
+	res     backend.ReadResult
 	records []byte
 	reads   int
-	w       Watcher
+	w       backend.Watcher
 }
 
-func (p *countedPartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
+func (p *countedPartition) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.reads++
@@ -50,9 +51,9 @@ func (p *countedPartition) Read(dst []byte, r *Read) ([]byte, ReadResult) {
 	return append(dst, p.records...), p.res
 }
 
-func (p *countedPartition) Watch(w Watcher, _ bool) { p.w = w }
-func (p *countedPartition) Unwatch(Watcher)         { p.w = nil }
-func (p *countedPartition) Fetched(int, kerr.Code)  {}
+func (p *countedPartition) Watch(w backend.Watcher, _ bool) { p.w = w }
+func (p *countedPartition) Unwatch(backend.Watcher)         { p.w = nil }
+func (p *countedPartition) Fetched(int, kerr.Code)          {}
 
 // set changes what there is to read.
 func (p *countedPartition) set(records []byte, hw int64) {
@@ -113,12 +114,12 @@ func TestFetchSession(t *testing.T) {
 	all := make([]int32, n)
 	for i := range all {
 		all[i] = int32(i)
-		logs.parts = append(logs.parts, &countedPartition{res: ReadResult{DivergingEpoch: -1}})
+		logs.parts = append(logs.parts, &countedPartition{res: backend.ReadResult{DivergingEpoch: -1}})
 	}
 	s := New(Config{
 		RequestBytesMax: 1 << 20, FetchBytesMax: 1 << 20, ConnectionsMax: func() (int, int) { return 9, 9 }, InFlightMax: 9, QueuedBytesMax: 1 << 20,
 		IdleMax: time.Minute, StallMax: time.Minute, Logger: slog.New(slog.DiscardHandler),
-	}, Backend{Logs: logs})
+	}, backend.Backend{Logs: logs})
 	defer s.Close()
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -19,18 +20,18 @@ type growingLog struct {
 	fakePartition
 	mu       sync.Mutex
 	end      int64
-	watchers []Watcher
+	watchers []backend.Watcher
 	sly      bool // it grows right after the next read
 }
 
-func (p *growingLog) Read(dst []byte, r *Read) ([]byte, ReadResult) {
+func (p *growingLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	p.mu.Lock()
 	end, sly := p.end, p.sly
 	p.sly = false
 	if p.mu.Unlock(); sly {
 		p.grow()
 	}
-	return append(dst, make([]byte, end-r.Offset)...), ReadResult{HighWatermark: end, DivergingEpoch: -1}
+	return append(dst, make([]byte, end-r.Offset)...), backend.ReadResult{HighWatermark: end, DivergingEpoch: -1}
 }
 
 func (p *growingLog) grow() {
@@ -42,27 +43,29 @@ func (p *growingLog) grow() {
 	}
 }
 
-func (p *growingLog) Watch(w Watcher, _ bool) {
+func (p *growingLog) Watch(w backend.Watcher, _ bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.watchers = append(p.watchers, w)
 }
 
-func (p *growingLog) Unwatch(w Watcher) {
+func (p *growingLog) Unwatch(w backend.Watcher) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
-	p.watchers = slices.DeleteFunc(p.watchers, func(x Watcher) bool { return x == w })
+	p.watchers = slices.DeleteFunc(p.watchers, func(x backend.Watcher) bool { return x == w })
 }
 
 // tailing is a consumer's connection to a broker with such logs.
 type tailing struct {
-	Logs
+	backend.Logs
 	t    *testing.T
 	c    net.Conn
 	logs [keptPartsMax + 1]growingLog
 }
 
-func (f *tailing) Find(_ string, i int32) (Partition, kerr.Code) { return &f.logs[i], kerr.None }
+func (f *tailing) Find(_ string, i int32) (backend.Partition, kerr.Code) {
+	return &f.logs[i], kerr.None
+}
 
 // ask fetches from the end of the partitions from up to to.
 func (f *tailing) ask(bytesMin, from, to int32) {

@@ -2,13 +2,6 @@ package api
 
 import "io"
 
-// Hole is a part of a consumer's fetch answer whose bytes are not in its buffer: the kernel sends them from the log's file. The buffer
-// has room for them all the same, so that lengths, budgets and quotas count them.
-type Hole struct {
-	At, Len int
-	From    io.WriterTo
-}
-
 // writeTo writes the call's answer. After an error the connection is of no more use.
 func (cl *call) writeTo(w io.Writer) error {
 	b, at := *cl.buf, 0

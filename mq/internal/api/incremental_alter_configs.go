@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -17,18 +18,18 @@ func (s *Server) incrementalAlterConfigs(cl *call) {
 	req := cl.req.(*kmsg.IncrementalAlterConfigsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.IncrementalAlterConfigsResponse](cl)
-		again := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) Resource {
-			return Resource{r.ResourceType, r.ResourceName}
+		again := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) backend.Resource {
+			return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 		})
 		for i := range req.Resources {
 			rr := &req.Resources[i]
 			var changes map[string]*string
-			out := namedOnce(again[Resource{rr.ResourceType, rr.ResourceName}], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
+			out := namedOnce(again[backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}], rr.Configs, func(c *kmsg.IncrementalAlterConfigsRequestResourceConfig) string { return c.Name })
 			if out.Code == kerr.None {
 				changes, out = s.increments(rr)
 			}
 			if out.Code == kerr.None {
-				out = s.alterConfig(Resource{rr.ResourceType, rr.ResourceName}, changes, false, req.ValidateOnly)
+				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, false, req.ValidateOnly)
 			}
 			r := kmsg.NewIncrementalAlterConfigsResponseResource()
 			r.ResourceType, r.ResourceName, r.ErrorCode, r.ErrorMessage = rr.ResourceType, rr.ResourceName, int16(out.Code), optional(out.Text)
@@ -39,14 +40,14 @@ func (s *Server) incrementalAlterConfigs(cl *call) {
 }
 
 // increments turns operations into values; APPEND and SUBTRACT change a list.
-func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (map[string]*string, Outcome) {
+func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (map[string]*string, backend.Outcome) {
 	changes := map[string]*string{}
 	present, lists := map[string]string{}, map[string]bool{}
 	// The name of a topic is looked at later, as in Kafka: what cannot be done to a configuration comes first.
-	if out := s.checkResource(Resource{rr.ResourceType, rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
+	if out := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return nil, out
 	}
-	known, own := s.configsOf(Resource{rr.ResourceType, rr.ResourceName})
+	known, own := s.configsOf(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
 	for _, d := range known {
 		present[d.Name], lists[d.Name] = d.Default, d.Type == kmsg.ConfigTypeList
 	}
@@ -58,9 +59,9 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	}
 	for i := range rr.Configs {
 		c := &rr.Configs[i]
-		list, given := elements(present[c.Name]), elements(text(c.Value))
+		list, given := backend.SplitList(present[c.Name]), backend.SplitList(text(c.Value))
 		if (c.Op == kmsg.IncrementalAlterConfigOpAppend || c.Op == kmsg.IncrementalAlterConfigOpSubtract) && !lists[c.Name] {
-			return nil, Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
+			return nil, backend.Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %q is no list to append to or to subtract from", c.Name)}
 		}
 		switch c.Op {
 		case kmsg.IncrementalAlterConfigOpSet:
@@ -78,16 +79,16 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 		case kmsg.IncrementalAlterConfigOpSubtract:
 			list = slices.DeleteFunc(list, func(v string) bool { return slices.Contains(given, v) })
 		default:
-			return nil, Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("unknown operation %d", c.Op)}
+			return nil, backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("unknown operation %d", c.Op)}
 		}
 		joined := strings.Join(list, ",")
 		changes[c.Name] = &joined
 	}
-	return changes, Outcome{}
+	return changes, backend.Outcome{}
 }
 
 // configsOf returns the keys that a resource can have, and the values that it has been given.
-func (s *Server) configsOf(of Resource) (known []ConfigValue, own map[string]string) {
+func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, own map[string]string) {
 	m := s.backend.Metadata
 	switch of.Type {
 	case kmsg.ConfigResourceTypeBroker:
@@ -99,16 +100,4 @@ func (s *Server) configsOf(of Resource) (known []ConfigValue, own map[string]str
 		own = t.Config
 	}
 	return m.TopicDefaults(0), own // no list depends on the number of replicas
-}
-
-// elements are those of a list as configurations have it.
-func elements(list string) []string {
-	if strings.TrimSpace(list) == "" {
-		return nil
-	}
-	all := strings.Split(list, ",")
-	for i := range all {
-		all[i] = strings.TrimSpace(all[i])
-	}
-	return all
 }

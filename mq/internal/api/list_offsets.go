@@ -3,23 +3,13 @@ package api
 import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-)
-
-// What ListOffsets asks for in the place of a time.
-const (
-	OffsetLatest        = -1
-	OffsetEarliest      = -2
-	OffsetMaxTimestamp  = -3 // the first of the records with the largest timestamp (KIP-734)
-	OffsetEarliestLocal = -4 // all records are local here
-	// Offsets in tiered storage, of which there are none.
-	OffsetLatestTiered  = -5
-	OffsetPendingUpload = -6
 )
 
 // namedOffsetVersions are the first versions that may ask for them.
 var namedOffsetVersions = map[int64]int16{
-	OffsetLatest: 0, OffsetEarliest: 0, OffsetMaxTimestamp: 7, OffsetEarliestLocal: 8, OffsetLatestTiered: 9, OffsetPendingUpload: 11,
+	backend.OffsetLatest: 0, backend.OffsetEarliest: 0, backend.OffsetMaxTimestamp: 7, backend.OffsetEarliestLocal: 8, backend.OffsetLatestTiered: 9, backend.OffsetPendingUpload: 11,
 }
 
 // listOffsets answers ListOffsets.
@@ -69,8 +59,8 @@ func (s *Server) listOffsets(cl *call) {
 // anyReplica is the replica id with which a tool asks a broker about its own replica, whether that leads or not.
 const anyReplica = -2
 
-func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32) ListedOffset {
-	if req.ReplicaID == anyReplica && rp.Timestamp == OffsetLatest {
+func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32) backend.ListedOffset {
+	if req.ReplicaID == anyReplica && rp.Timestamp == backend.OffsetLatest {
 		if id, _, ok := s.backend.Metadata.Image().Topic(topic); ok {
 			if p := s.backend.Logs.Replica(id, rp.Partition); p != nil {
 				return p.LogEnd()
@@ -79,7 +69,7 @@ func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg
 	}
 	p, code := s.backend.Logs.Find(topic, rp.Partition)
 	if p == nil {
-		return ListedOffset{Code: code, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+		return backend.ListedOffset{Code: code, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	}
 	return p.ListOffset(epoch, rp.Timestamp, req.ReplicaID >= 0, req.IsolationLevel == readCommitted)
 }

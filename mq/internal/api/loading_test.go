@@ -9,6 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -36,7 +37,7 @@ func (a away) MetadataBytesMax() int { return 100 }
 
 func (a away) Commit(_ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
 
-func (a away) CommitTxn(_ Txn, _ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
+func (a away) CommitTxn(_ backend.Txn, _ group.Commit, done func(kerr.Code)) { done(kerr.Code(a)) }
 
 func (a away) Fetch(string, []group.TopicPartition, bool) ([]group.OffsetFetched, kerr.Code) {
 	return nil, kerr.Code(a)
@@ -55,7 +56,7 @@ func (a away) DeleteGroup(context.Context, string) kerr.Code { return kerr.Code(
 func (a away) Coordinator(context.Context, string) (int32, kerr.Code) { return -1, kerr.Code(a) }
 
 // withTopicT is an image with the topic t.
-type withTopicT struct{ Metadata }
+type withTopicT struct{ backend.Metadata }
 
 func (withTopicT) Image() *meta.Image {
 	return &meta.Image{Topics: map[string]*meta.Topic{"t": {Partitions: make([]meta.Partition, 1)}}}

@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -108,7 +109,7 @@ func (s *Server) requestedTopic(img *meta.Image, req *kmsg.MetadataRequestTopic,
 		return topicFor(img, t, listener)
 	}
 	code := kerr.UnknownTopicOrPartition
-	if CheckTopicName(name) != "" {
+	if backend.CheckTopicName(name) != "" {
 		code = kerr.InvalidTopicException
 	} else if (create || name == delay.Topic) && s.backend.Admin.AutoCreate(name) {
 		code = kerr.LeaderNotAvailable
@@ -139,7 +140,7 @@ func brokerFor(b *meta.Broker, listener string) (kmsg.MetadataResponseBroker, bo
 // topicFor describes a topic with its partitions.
 func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResponseTopic {
 	r := kmsg.NewMetadataResponseTopic()
-	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, InternalTopic(t.Name)
+	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, backend.InternalTopic(t.Name)
 	r.Partitions = make([]kmsg.MetadataResponseTopicPartition, len(t.Partitions))
 	for i := range t.Partitions {
 		p, out := &t.Partitions[i], &r.Partitions[i]
@@ -164,27 +165,4 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 		}
 	}
 	return r
-}
-
-// topicNameMax is the longest name of a topic, in bytes.
-const topicNameMax = 249
-
-// CheckTopicName says what is wrong with a topic's name; empty if nothing is.
-func CheckTopicName(name string) string {
-	switch {
-	case name == "":
-		return "the topic name is empty"
-	case name == "." || name == "..":
-		return "the topic name cannot be . or .."
-	case len(name) > topicNameMax:
-		return "the topic name is longer than 249 characters"
-	}
-	for i := range len(name) {
-		switch ch := name[i]; {
-		case 'a' <= ch && ch <= 'z', 'A' <= ch && ch <= 'Z', '0' <= ch && ch <= '9', ch == '.', ch == '_', ch == '-':
-		default:
-			return "the topic name has a character other than letters, digits, '.', '_' and '-'"
-		}
-	}
-	return ""
 }

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -71,14 +72,14 @@ func (s *Server) produce(cl *call) {
 		out.Partitions = make([]kmsg.ProduceResponseTopicPartition, len(rt.Partitions))
 		op.left += len(rt.Partitions)
 	}
-	var joined []*Joined
+	var joined []*backend.Joined
 	if req.TransactionID != nil && refuse == kerr.None && transactional(req) {
 		joined = op.join(s, req)
 	}
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		for j := range rt.Partitions {
-			var join *Joined
+			var join *backend.Joined
 			if joined != nil {
 				join = joined[at]
 			}
@@ -115,14 +116,14 @@ func transactional(req *kmsg.ProduceRequest) bool {
 }
 
 // append has one partition append its batches; join is nil for batches that belong to no transaction.
-func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *Joined) {
+func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined) {
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition, out.ErrorCode = rp.Partition, pendingCode
-	done := func(r AppendResult) { op.done(out, r, acks) }
+	done := func(r backend.AppendResult) { op.done(out, r, acks) }
 	if refuse == kerr.None && join != nil {
 		refuse = join.Code
 	}
-	var p Partition
+	var p backend.Partition
 	if refuse == kerr.None {
 		p, refuse = op.target(s, topic, rp, acks)
 	}
@@ -135,7 +136,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	}
 	switch {
 	case refuse != kerr.None:
-		done(AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
+		done(backend.AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
 	case p.Cold(len(rp.Records)):
 		cold := p // a variable that is assigned twice would be captured on the heap, by every append
 		op.cold.Go(func() { appendJoined(cold, join, rp.Records, &op.budget, acks, done) })
@@ -146,7 +147,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	}
 }
 
-func appendJoined(p Partition, join *Joined, records []byte, budget *codec.Budget, acks int16, done func(AppendResult)) {
+func appendJoined(p backend.Partition, join *backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	if join != nil {
 		p.AppendTxn(*join, records, budget, acks, done)
 	} else {
@@ -155,7 +156,7 @@ func appendJoined(p Partition, join *Joined, records []byte, budget *codec.Budge
 }
 
 // target returns the partition that a batch is for; nil with why the request may not append it.
-func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, acks int16) (Partition, kerr.Code) {
+func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, acks int16) (backend.Partition, kerr.Code) {
 	byID := op.cl.version >= produceIDsVersion
 	if byID && topic.Topic == "" {
 		return nil, kerr.UnknownTopicID
@@ -193,7 +194,7 @@ func checkProduced(records []byte, version int16) kerr.Code {
 }
 
 // done takes one partition's answer.
-func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r AppendResult, acks int16) {
+func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.AppendResult, acks int16) {
 	op.mu.Lock()
 	if op.replied {
 		op.mu.Unlock()

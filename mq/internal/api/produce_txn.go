@@ -5,6 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -41,14 +42,14 @@ func severalProducers(req *kmsg.ProduceRequest) bool {
 
 // join has the partitions of a request join the producer's transaction, all at once, and waits for the answers: batches are to be appended
 // in the order of the requests. It returns an answer for each partition of the request, nil where the batch is of no transaction.
-func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*Joined {
+func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined {
 	type answer struct {
 		at     int
-		joined Joined
+		joined backend.Joined
 	}
-	joined := make([]*Joined, op.left)
+	joined := make([]*backend.Joined, op.left)
 	answers := make(chan answer, op.left)
-	txn := Txn{
+	txn := backend.Txn{
 		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
 	}
 	at, asked := 0, 0
@@ -62,13 +63,13 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*Joined {
 			}
 			p, code := op.target(s, &op.resp.Topics[i], rp, req.Acks)
 			if p == nil {
-				joined[here] = &Joined{Code: code}
+				joined[here] = &backend.Joined{Code: code}
 				continue
 			}
 			one := txn
 			one.Producer, one.ProducerEpoch, one.Sequence = h.ProducerID, h.ProducerEpoch, h.BaseSequence
 			asked++
-			p.Join(&one, func(j Joined) { answers <- answer{here, j} })
+			p.Join(&one, func(j backend.Joined) { answers <- answer{here, j} })
 		}
 	}
 	for range asked {
@@ -77,7 +78,7 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*Joined {
 			joined[a.at] = &a.joined
 		case <-s.ctx.Done():
 			for i := range joined {
-				joined[i] = &Joined{Code: kerr.NotLeaderOrFollower}
+				joined[i] = &backend.Joined{Code: kerr.NotLeaderOrFollower}
 			}
 			return joined
 		}

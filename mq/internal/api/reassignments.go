@@ -11,16 +11,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// Placement is where replicas are: on which brokers, and in which directories of this one.
-type Placement interface {
-	// Reassign has the controller move a partition to these brokers; nil cancels. keepFactor refuses another number of them than it has.
-	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
-	// MoveReplica begins to move this broker's replica to another of its data directories.
-	MoveReplica(topic string, partition int32, dir string) kerr.Code
-	// LogDirs describes the broker's data directories, with the partitions that are wanted.
-	LogDirs(wanted func(topic string, partition int32) bool) []kmsg.DescribeLogDirsResponseDir
-}
-
 // alterReassignments answers AlterPartitionReassignments (KIP-455) when the reassignments have begun.
 func (s *Server) alterReassignments(cl *call) {
 	req := cl.req.(*kmsg.AlterPartitionAssignmentsRequest)

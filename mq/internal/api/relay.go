@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
@@ -30,7 +31,7 @@ type relays struct {
 	// room is for messages that wait for their clients, until they are written.
 	room budget
 	mu   sync.Mutex
-	hubs map[Partition]*relayHub
+	hubs map[backend.Partition]*relayHub
 }
 
 // relayHub lasts while it has links.
@@ -44,7 +45,7 @@ type relayHub struct {
 type relayLink struct {
 	c      *conn
 	topic  string
-	log    Partition
+	log    backend.Partition
 	hub    *relayHub
 	member *relay.Member
 	timer  *time.Timer
@@ -106,7 +107,7 @@ func (s *Server) relay(cl *call) {
 func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay == nil {
 		name := string(topic)
-		if InternalTopic(name) {
+		if backend.InternalTopic(name) {
 			return nil, kerr.InvalidTopicException
 		}
 		log, code := s.backend.Logs.Find(name, 0)
@@ -120,7 +121,7 @@ func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay.topic != string(topic) {
 		return nil, kerr.InvalidRequest
 	}
-	return c.relay, c.relay.log.ListOffset(-1, OffsetLatest, true, false).Code
+	return c.relay, c.relay.log.ListOffset(-1, backend.OffsetLatest, true, false).Code
 }
 
 func (l *relayLink) join() {

@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -63,7 +64,7 @@ const saltBytesMax = 1024
 // passwordChanges are those of one user, which are made together.
 type passwordChanges struct {
 	credentials map[string]string // by mechanism; empty: deleted
-	refusal     Outcome
+	refusal     backend.Outcome
 }
 
 // add takes a new password, or a deletion if u is nil.
@@ -71,14 +72,14 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 	m := sasl.SCRAMByCode(mechanism)
 	switch {
 	case user == "":
-		p.refusal = Outcome{Code: kerr.UnacceptableCredential, Text: "the user's name is empty"}
+		p.refusal = backend.Outcome{Code: kerr.UnacceptableCredential, Text: "the user's name is empty"}
 		return
 	case m == nil:
-		p.refusal = Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is no mechanism of SCRAM", mechanism)}
+		p.refusal = backend.Outcome{Code: kerr.UnsupportedSASLMechanism, Text: fmt.Sprintf("%d is no mechanism of SCRAM", mechanism)}
 		return
 	}
 	if _, twice := p.credentials[m.Name]; twice {
-		p.refusal = Outcome{Code: kerr.DuplicateResource, Text: "the request changes this password twice"}
+		p.refusal = backend.Outcome{Code: kerr.DuplicateResource, Text: "the request changes this password twice"}
 	}
 	if p.credentials[m.Name] = ""; u == nil {
 		return
@@ -88,24 +89,24 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 		err = fmt.Errorf("the password is empty, or its salt is not of 1 to %d bytes", saltBytesMax)
 	}
 	if err != nil {
-		p.refusal = Outcome{Code: kerr.UnacceptableCredential, Text: err.Error()}
+		p.refusal = backend.Outcome{Code: kerr.UnacceptableCredential, Text: err.Error()}
 		return
 	}
 	p.credentials[m.Name] = m.Credential(u.SaltedPassword, u.Salt, int(u.Iterations)).Encode()
 }
 
 // apply returns the function that makes the changes. Only its first call misses a password: later the deletion may have been its own.
-func (p *passwordChanges) apply() func(map[string]string) Outcome {
+func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 	again := false
-	return func(config map[string]string) Outcome {
+	return func(config map[string]string) backend.Outcome {
 		for mechanism, credential := range p.credentials {
 			if credential == "" && config[mechanism] == "" && !again {
-				return Outcome{Code: kerr.ResourceNotFound, Text: "the user has no password for " + mechanism}
+				return backend.Outcome{Code: kerr.ResourceNotFound, Text: "the user has no password for " + mechanism}
 			}
 		}
 		again = true
 		applyChanges(config, p.credentials)
-		return Outcome{}
+		return backend.Outcome{}
 	}
 }
 

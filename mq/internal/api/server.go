@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
@@ -54,7 +55,7 @@ type Config struct {
 // concurrently.
 type Server struct {
 	cfg     Config
-	backend Backend
+	backend backend.Backend
 	ctx     context.Context // ends with the server
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
@@ -91,8 +92,8 @@ type Server struct {
 const janitorPeriod = time.Second
 
 // New returns a server without listeners. Close it.
-func New(cfg Config, backend Backend) *Server {
-	s := &Server{cfg: cfg, backend: backend}
+func New(cfg Config, b backend.Backend) *Server {
+	s := &Server{cfg: cfg, backend: b}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
 	s.connLog, s.accessLog = sparseLog{logger: cfg.Logger, clock: s.meter.now}, sparseLog{logger: cfg.Logger, clock: s.meter.now}
@@ -101,7 +102,7 @@ func New(cfg Config, backend Backend) *Server {
 	s.answers.init(cfg.QueuedBytesMax)
 	s.parked.init(cfg.QueuedBytesMax)
 	s.relays.room.init(cfg.QueuedBytesMax)
-	s.relays.hubs = map[Partition]*relayHub{}
+	s.relays.hubs = map[backend.Partition]*relayHub{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.wg.Go(s.janitor)
 	return s

@@ -1,41 +1,17 @@
 package api
 
 import (
-	"context"
 	"fmt"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
-
-// ShareTopic holds the progress of share groups.
-const ShareTopic = "__share_group_state"
-
-// ShareMembers is the group coordinator as share groups (KIP-932) see it.
-type ShareMembers interface {
-	// ShareHeartbeat calls done once, on any goroutine.
-	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
-	// DescribeShare describes a group; GroupIDNotFound if there is no share group of this name.
-	DescribeShare(group string) (consumergroup.Description, kerr.Code)
-	// VacantShare is None for a share group without members, which it makes if create is set and the name is free.
-	VacantShare(ctx context.Context, group string, create bool) kerr.Code
-}
-
-// ShareStates has the progress of share groups.
-type ShareStates interface {
-	// Serve takes another broker's call to a store on this one. It calls done once, on any goroutine.
-	Serve(c *share.Call, done func(share.Answer))
-	// Call takes a call to its store, wherever that is, and tries again until ctx ends.
-	Call(ctx context.Context, c *share.Call) share.Answer
-	// End asks a partition's leader for the high watermark; -1 if it does not answer.
-	End(ctx context.Context, part share.Part) int64
-	// Census counts the unfinished records in the partitions that this broker serves to members of a group.
-	Census(group string) map[share.Part]share.Census
-}
 
 // shareIDMax bounds the id and the rack of a member, in bytes.
 const shareIDMax = 255
@@ -43,8 +19,8 @@ const shareIDMax = 255
 // checkShareMember says what is wrong with the names in a member's request.
 func checkShareMember(group, member string) string {
 	switch {
-	case strings.TrimSpace(group) == "" || len(group) > GroupNameMax:
-		return fmt.Sprintf("the group id is blank, or longer than %d bytes", GroupNameMax)
+	case strings.TrimSpace(group) == "" || len(group) > backend.GroupNameMax:
+		return fmt.Sprintf("the group id is blank, or longer than %d bytes", backend.GroupNameMax)
 	case strings.TrimSpace(member) == "" || len(member) > shareIDMax:
 		return fmt.Sprintf("the member id is blank, or longer than %d bytes", shareIDMax)
 	}
@@ -122,28 +98,14 @@ func shareMessage(group string, code kerr.Code) *string {
 	return nil
 }
 
-// ShareCallTag is the tagged field of WriteShareGroupState in which brokers exchange a share.Call and its answer. Kafka's own fields have no room for waits
-// and keys, and stay empty.
-const ShareCallTag = 10_000
-
-// Tagged returns the value of a tagged field that kmsg does not know, or nil.
-func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
-	tags.Each(func(t uint32, v []byte) {
-		if t == tag {
-			value = v
-		}
-	})
-	return value
-}
-
 // writeShareGroupState answers another broker's share.Call.
 func (s *Server) writeShareGroupState(cl *call) {
 	reply := func(a share.Answer) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
-		resp.UnknownTags.Set(ShareCallTag, a.Encode())
+		resp.UnknownTags.Set(share.CallTag, a.Encode())
 		cl.reply(resp)
 	}
-	c, err := share.ParseCall(Tagged(&cl.req.(*kmsg.WriteShareGroupStateRequest).UnknownTags, ShareCallTag))
+	c, err := share.ParseCall(wire.Tagged(&cl.req.(*kmsg.WriteShareGroupStateRequest).UnknownTags, share.CallTag))
 	if err != nil {
 		reply(share.Answer{Code: kerr.InvalidRequest})
 		return

@@ -7,82 +7,20 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// Queues hands the records of the partitions that the broker leads to the members of share groups, and keeps delayed messages.
-type Queues interface {
-	// Begin moves a session on and takes the request's acknowledgements. Without an error the caller ends the exchange.
-	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
-	// Disconnected ends the sessions whose last request came over a connection.
-	Disconnected(conn any)
-	// CheckDelayed says why a batch may not be appended to delay.Topic by a client that may write to some topics; the zero value if it may.
-	CheckDelayed(records []byte, writable func(topic string) kerr.Code) AppendResult
-}
-
-// The session epochs with a meaning of their own.
-const (
-	ShareOpen  = 0
-	ShareClose = -1
-)
-
-// ShareRequest is a ShareFetch or a ShareAcknowledge.
-type ShareRequest struct {
-	Group, Member string
-	Epoch         int32
-	Conn          any
-	// Parts join the session if Adds is set; Forgotten leave it.
-	Parts     []ShareAcks
-	Adds      bool
-	Forgotten []share.Part
-	Renews    bool
-	// Records is how many to fetch, perhaps none. They are listed in ranges of about Batch.
-	Records, Batch int
-	Strict         bool
-	// Readable says why the client may not read a topic: a session remembers topics that the request does not name.
-	Readable func(layout.ID) kerr.Code
-	// Waiter is woken when the exchange may get further.
-	Waiter *Waiter
-	// Ended is nil, or an exchange whose answer has been sent. Begin may reuse its memory.
-	Ended ShareExchange
-}
-
-// ShareAcks is a partition that a request names.
-type ShareAcks struct {
-	share.Part
-	Acks []share.Ack
-}
-
-// ShareExchange is a request on its way to its answer. One goroutine calls it at a time.
-type ShareExchange interface {
-	// Fetch locks records of about so many bytes, and returns how many they have. The answer is due if there are records or errors, and unsure while some
-	// partitions have not said whether they have records.
-	Fetch(bytesMax int) (bytes int, due, unsure bool)
-	// Settled ends the fetching, and says whether all acknowledgements are saved or have failed.
-	Settled() bool
-	// End returns the answer, by topic, and for how many milliseconds locks last.
-	End() ([]ShareResult, int32)
-}
-
-// ShareResult is the answer for one partition.
-type ShareResult struct {
-	share.Part
-	Code, AckCode kerr.Code
-	AckMessage    string
-	Records       []byte
-	Acquired      []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
-}
-
 // shareSettleMax is how long an answer waits for a store, beyond the time that the client asks for.
 const shareSettleMax = 5 * time.Second
 
 // shareOp carries a ShareExchange. Once it has answered it serves another request of its connection.
 type shareOp struct {
-	ShareRequest
-	ShareExchange
+	backend.ShareRequest
+	backend.ShareExchange
 	cl       *call
 	bytesMax int
 	fetching bool
@@ -93,14 +31,14 @@ type shareOp struct {
 }
 
 // newShareOp returns an op for a request. A late wake for the last one makes it look once more.
-func newShareOp(cl *call, r ShareRequest) *shareOp {
+func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	if cl.c.shares == nil {
 		cl.c.shares = &shareWaits{work: make(chan func())}
 	}
 	op := cl.c.shares.spare.Swap(nil)
 	if op == nil {
 		made := &shareOp{}
-		made.Waiter, made.Readable = NewWaiter(), func(id layout.ID) kerr.Code { return made.cl.readable(id) }
+		made.Waiter, made.Readable = backend.NewWaiter(), func(id layout.ID) kerr.Code { return made.cl.readable(id) }
 		op = made
 	}
 	r.Conn, r.Waiter, r.Readable, r.Parts, r.Ended = cl.c, op.Waiter, op.Readable, op.Parts[:0], op.ShareExchange
@@ -110,7 +48,7 @@ func newShareOp(cl *call, r ShareRequest) *shareOp {
 }
 
 // name adds a partition without acknowledgements.
-func (op *shareOp) name(topic layout.ID, index int32) *ShareAcks {
+func (op *shareOp) name(topic layout.ID, index int32) *backend.ShareAcks {
 	named := wire.Extend(&op.Parts)
 	named.Part, named.Acks = share.Part{Topic: topic, Index: index}, named.Acks[:0]
 	return named
@@ -119,7 +57,7 @@ func (op *shareOp) name(topic layout.ID, index int32) *ShareAcks {
 // shareAck reads an acknowledgement. One with a damaged remark is left without verdicts, for which it is refused.
 func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
 	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
-	if remark := Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
+	if remark := wire.Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
 		var err error
 		if a.Remark, err = share.ParseRemark(remark); err != nil {
 			a.Verdicts = nil
@@ -131,7 +69,7 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 // shareFetch answers ShareFetch as soon as there is a record, whatever MinBytes says: a record that is locked should not wait.
 func (s *Server) shareFetch(cl *call) {
 	req := cl.req.(*kmsg.ShareFetchRequest)
-	op := newShareOp(cl, ShareRequest{
+	op := newShareOp(cl, backend.ShareRequest{
 		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
 	})
@@ -152,12 +90,12 @@ func (s *Server) shareFetch(cl *call) {
 		}
 	}
 	switch {
-	case op.Epoch == ShareOpen && acks > 0:
+	case op.Epoch == backend.ShareOpen && acks > 0:
 		op.refuse(kerr.InvalidRequest, "a request that opens a session has acknowledgements")
 	case op.Renews && req.MaxBytes|req.MinBytes|req.MaxRecords|req.MaxWaitMillis != 0:
 		op.refuse(kerr.InvalidRequest, "a request that renews locks asks for records, or for a wait")
 	default:
-		op.fetching = op.Records > 0 && op.Epoch != ShareClose
+		op.fetching = op.Records > 0 && op.Epoch != backend.ShareClose
 		op.run(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 	}
 }
@@ -165,7 +103,7 @@ func (s *Server) shareFetch(cl *call) {
 // shareAcknowledge answers ShareAcknowledge.
 func (s *Server) shareAcknowledge(cl *call) {
 	req := cl.req.(*kmsg.ShareAcknowledgeRequest)
-	op := newShareOp(cl, ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
+	op := newShareOp(cl, backend.ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {
 			named := op.name(t.TopicID, p.Partition)
@@ -174,7 +112,7 @@ func (s *Server) shareAcknowledge(cl *call) {
 			}
 		}
 	}
-	if op.Epoch == ShareOpen {
+	if op.Epoch == backend.ShareOpen {
 		op.refuse(kerr.InvalidShareSessionEpoch, "only a fetch opens a session")
 		return
 	}
@@ -196,7 +134,7 @@ func (op *shareOp) run(wait time.Duration) {
 		op.refuse(kerr.InvalidRequest, why)
 		return
 	}
-	if op.Epoch == ShareOpen && !s.backend.Metadata.Image().Queues() {
+	if op.Epoch == backend.ShareOpen && !s.backend.Metadata.Image().Queues() {
 		op.refuse(kerr.UnsupportedVersion, sharesNotYet)
 		return
 	}
@@ -304,7 +242,7 @@ func (op *shareOp) answer() {
 	}
 }
 
-func (op *shareOp) delivered(results []ShareResult, lock int32) *kmsg.ShareFetchResponse {
+func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	for i, r := range results {
@@ -325,7 +263,7 @@ func (op *shareOp) delivered(results []ShareResult, lock int32) *kmsg.ShareFetch
 	return resp
 }
 
-func (op *shareOp) acknowledged(results []ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
+func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg.ShareAcknowledgeResponse {
 	resp := &op.acked
 	*resp = kmsg.ShareAcknowledgeResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
 	var nodes []kmsg.ShareFetchResponseNodeEndpoint
@@ -347,7 +285,7 @@ func (op *shareOp) acknowledged(results []ShareResult, lock int32) *kmsg.ShareAc
 }
 
 // leaderOf names the other broker that leads a partition which this one has refused, if there is one, and adds it to nodes.
-func (op *shareOp) leaderOf(r *ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
+func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
 	if out.LeaderID, out.LeaderEpoch = -1, -1; r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
 		return out
 	}

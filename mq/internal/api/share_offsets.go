@@ -8,10 +8,12 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // shareAdminMax bounds a request about the offsets of share groups, which names no time itself.
@@ -32,12 +34,12 @@ func (s *Server) describeShareGroupOffsets(cl *call) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
 		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
-			if Tagged(&req.UnknownTags, share.CensusTag) != nil {
+			if wire.Tagged(&req.UnknownTags, share.CensusTag) != nil {
 				resp.Groups = append(resp.Groups, s.shareCensus(img, rg.GroupID))
 				continue
 			}
 			a := share.Answer{Code: kerr.InvalidGroupID}
-			if rg.GroupID != "" && len(rg.GroupID) <= GroupNameMax {
+			if rg.GroupID != "" && len(rg.GroupID) <= backend.GroupNameMax {
 				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
 			}
 			g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: rg.GroupID, ErrorCode: int16(a.Code)}
@@ -47,7 +49,7 @@ func (s *Server) describeShareGroupOffsets(cl *call) {
 			for _, rt := range rg.Topics {
 				t := s.shareOffsetsOf(ctx, img, rt, a.Progress)
 				// A state has the hashes of keys, so Describe on the topic is not enough.
-				if Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.can(acl.Read, acl.Topic, t.Topic) {
+				if wire.Tagged(&req.UnknownTags, share.StateTag) != nil && cl.access.can(acl.Read, acl.Topic, t.Topic) {
 					s.addShareStates(ctx, rg.GroupID, &t)
 				}
 				g.Topics = append(g.Topics, t)
@@ -147,7 +149,7 @@ func (s *Server) alterShareGroupOffsets(cl *call) {
 func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, rp *kmsg.AlterShareGroupOffsetsRequestTopicPartition) (p kmsg.AlterShareGroupOffsetsResponseTopicPartition) {
 	p.Partition = rp.Partition
 	state := share.State{Next: rp.StartOffset, Recall: rp.StartOffset}
-	if tag := Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
+	if tag := wire.Tagged(&rp.UnknownTags, share.StateTag); tag != nil {
 		var err error
 		if state, err = share.ParseState(tag); err != nil || state.Start() != rp.StartOffset {
 			p.ErrorCode, p.ErrorMessage = int16(kerr.InvalidRequest), optional("the state is malformed, or has another start offset")

@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
@@ -175,7 +176,7 @@ func (m *metered) admit(cl *call) bool {
 			req.MaxBytes, req.MinBytes = second, min(req.MinBytes, second/2+1)
 		}
 	case *kmsg.ShareFetchRequest:
-		if req.MaxBytes = min(req.MaxBytes, second); req.ShareSessionEpoch == ShareOpen && m.use(quota.Fetch, 0) > briefPause {
+		if req.MaxBytes = min(req.MaxBytes, second); req.ShareSessionEpoch == backend.ShareOpen && m.use(quota.Fetch, 0) > briefPause {
 			req.MaxRecords = 0
 		}
 	}

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -27,7 +28,7 @@ func topicName(img *meta.Image, id [16]byte) string {
 }
 
 // findPartition returns the broker's replica of a partition; nil with the reason.
-func (s *Server) findPartition(p partitionRef, byID bool) (Partition, kerr.Code) {
+func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, kerr.Code) {
 	if byID {
 		return s.backend.Logs.FindByID(p.id, p.index)
 	}

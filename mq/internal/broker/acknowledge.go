@@ -3,7 +3,7 @@ package broker
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -38,7 +38,7 @@ func (p *localReplica) drainLocked() effects {
 			if w, ok := p.mu.acks[a.Token]; ok {
 				delete(p.mu.acks, a.Token)
 				if a.Code != kerr.None {
-					w.res = api.AppendResult{Code: a.Code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
+					w.res = backend.AppendResult{Code: a.Code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
 				}
 				fx.acks = append(fx.acks, w)
 			}
@@ -94,6 +94,6 @@ func (p *localReplica) carryOut(fx *effects) {
 }
 
 // refused is the result of an append that did not happen.
-func refused(code kerr.Code) api.AppendResult {
-	return api.AppendResult{Code: code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
+func refused(code kerr.Code) backend.AppendResult {
+	return backend.AppendResult{Code: code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
 }

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -20,7 +20,7 @@ import (
 // imageLag is how long a change of the cluster may take to show in this broker's own image before it is answered anyway.
 const imageLag = 2 * time.Second
 
-// brokerAdmin is the broker as package api sees it where the cluster is concerned: api.Metadata and api.Admin.
+// brokerAdmin is the broker as package api sees it where the cluster is concerned: backend.Metadata and backend.Admin.
 type brokerAdmin struct {
 	b *Broker
 
@@ -31,24 +31,24 @@ type brokerAdmin struct {
 	missed map[string]time.Time
 }
 
-// Image implements api.Metadata.
+// Image implements backend.Metadata.
 func (a *brokerAdmin) Image() *meta.Image { return a.b.image.Load() }
 
-// Self implements api.Metadata.
+// Self implements backend.Metadata.
 func (a *brokerAdmin) Self() int32 { return a.b.cfg.BrokerID }
 
-// Controls implements api.Admin.
+// Controls implements backend.Admin.
 func (a *brokerAdmin) Controls() bool {
 	session := a.b.session.Load()
 	return session != nil && session.ctrl.active()
 }
 
-// Forward implements api.Admin: it asks the broker that is the controller by then, and waits until this broker's image shows what
+// Forward implements backend.Admin: it asks the broker that is the controller by then, and waits until this broker's image shows what
 // was changed.
 func (a *brokerAdmin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	for {
 		if a.Controls() {
-			return nil, api.ErrControls
+			return nil, backend.ErrControls
 		}
 		resp, err := a.forwardOnce(ctx, req)
 		if err == nil || ctx.Err() != nil {
@@ -131,15 +131,15 @@ func (a *brokerAdmin) replicationFactor(configured int16) int16 {
 	return int16(max(min(brokercfg.DefaultReplicas, len(a.Image().Brokers)), 1))
 }
 
-// CreateTopic implements api.Topics.
-func (a *brokerAdmin) CreateTopic(ctx context.Context, t api.NewTopic) api.Outcome {
+// CreateTopic implements backend.Topics.
+func (a *brokerAdmin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	spec := controller.TopicSpec{
 		Name: t.Name, Partitions: int(t.Partitions), Replicas: int(t.Replicas), Assignment: t.Assignment,
-		Config: t.Config, ValidateOnly: t.ValidateOnly, Internal: api.InternalTopic(t.Name),
+		Config: t.Config, ValidateOnly: t.ValidateOnly, Internal: backend.InternalTopic(t.Name),
 	}
 	if t.Partitions == -1 {
 		spec.Partitions = int(a.b.cfg.NumPartitions)
@@ -155,11 +155,11 @@ func (a *brokerAdmin) CreateTopic(ctx context.Context, t api.NewTopic) api.Outco
 	return out
 }
 
-// CreatePartitions implements api.Topics.
-func (a *brokerAdmin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) api.Outcome {
+// CreatePartitions implements backend.Topics.
+func (a *brokerAdmin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) backend.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	a.meetBrokers(ctx)
 	return outcome(session.ctrl.ask(ctx, func(c *controller.Controller, token uint64) {
@@ -167,11 +167,11 @@ func (a *brokerAdmin) CreatePartitions(ctx context.Context, topic string, total 
 	}))
 }
 
-// DeleteTopic implements api.Topics.
-func (a *brokerAdmin) DeleteTopic(ctx context.Context, topic string, id layout.ID) api.Outcome {
+// DeleteTopic implements backend.Topics.
+func (a *brokerAdmin) DeleteTopic(ctx context.Context, topic string, id layout.ID) backend.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	out := outcome(session.ctrl.ask(ctx, func(c *controller.Controller, token uint64) { c.DeleteTopic(token, topic, id) }))
 	if out.Code == kerr.None {
@@ -180,11 +180,11 @@ func (a *brokerAdmin) DeleteTopic(ctx context.Context, topic string, id layout.I
 	return out
 }
 
-// ElectLeader implements api.Admin.
-func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) api.Outcome {
+// ElectLeader implements backend.Admin.
+func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) backend.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	how := controller.Preferred
 	if unclean {
@@ -206,7 +206,7 @@ func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition i
 	return out
 }
 
-// AutoCreate implements api.Topics.
+// AutoCreate implements backend.Topics.
 func (a *brokerAdmin) AutoCreate(topic string) bool {
 	if !a.createsByItself(topic) {
 		return false
@@ -244,7 +244,7 @@ func (a *brokerAdmin) ensureTopic(ctx context.Context, name string, partitions i
 			replicas = a.replicationFactor(0)
 		}
 		if a.Controls() {
-			out := a.CreateTopic(ctx, api.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
+			out := a.CreateTopic(ctx, backend.NewTopic{Name: name, Partitions: partitions, Replicas: replicas, Config: config})
 			if out.Code != kerr.None && out.Code != kerr.TopicAlreadyExists {
 				return out.Code
 			}
@@ -289,7 +289,7 @@ func (a *brokerAdmin) ensureTopic(ctx context.Context, name string, partitions i
 // apiCreateTopicsVersion is the version of CreateTopics that brokers speak among themselves.
 const apiCreateTopicsVersion = 5
 
-// ControlledShutdown implements api.Admin.
+// ControlledShutdown implements backend.Admin.
 func (a *brokerAdmin) ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (int, kerr.Code) {
 	session := a.b.session.Load()
 	if session == nil {

@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -22,14 +22,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// TopicDefaults implements api.Metadata.
-func (a *brokerAdmin) TopicDefaults(replicas int) []api.ConfigValue {
+// TopicDefaults implements backend.Metadata.
+func (a *brokerAdmin) TopicDefaults(replicas int) []backend.ConfigValue {
 	now := a.b.cfg.Dynamic(a.Image())
 	return now.TopicDefaults(replicas)
 }
 
-// BrokerConfigs implements api.Metadata.
-func (a *brokerAdmin) BrokerConfigs(all bool) []api.ConfigValue {
+// BrokerConfigs implements backend.Metadata.
+func (a *brokerAdmin) BrokerConfigs(all bool) []backend.ConfigValue {
 	now := a.b.cfg.Dynamic(a.Image())
 	if all {
 		return now.ClusterDefaults()
@@ -37,7 +37,7 @@ func (a *brokerAdmin) BrokerConfigs(all bool) []api.ConfigValue {
 	return now.BrokerConfigs()
 }
 
-// CheckConfig implements api.Metadata.
+// CheckConfig implements backend.Metadata.
 func (a *brokerAdmin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
 	switch kind {
 	case kmsg.ConfigResourceTypeBroker:
@@ -65,7 +65,7 @@ type configNode struct {
 	broker string // the name below /config/brokers
 }
 
-func configNodeOf(r api.Resource) configNode {
+func configNodeOf(r backend.Resource) configNode {
 	if r.Type == kmsg.ConfigResourceTypeTopic {
 		return configNode{path: layout.TopicConfigPath(r.Name), topic: r.Name}
 	}
@@ -130,50 +130,50 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Con
 	return err
 }
 
-// AlterConfig implements api.Topics: a conditional write of the configuration, by whichever broker is asked.
-func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes map[string]*string, replace, validateOnly bool) api.Outcome {
+// AlterConfig implements backend.Topics: a conditional write of the configuration, by whichever broker is asked.
+func (a *brokerAdmin) AlterConfig(ctx context.Context, of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
 	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
 	defer cancel()
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	node := configNodeOf(of)
 	if node.in(a.Image()) == nil { // perhaps only not yet: another broker may have just created it
 		if err := session.zk.Sync(ctx, node.path); err != nil {
-			return api.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
 	for {
 		config, version, err := node.read(ctx, session.zk)
 		if errors.Is(err, zk.ErrNoNode) {
-			return api.Outcome{Code: kerr.UnknownTopicOrPartition}
+			return backend.Outcome{Code: kerr.UnknownTopicOrPartition}
 		}
 		if err != nil {
-			return api.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
 		next := altered(config, changes, replace)
 		if node.topic != "" {
-			if out := api.GuardConfig(node.topic, next); out.Code != kerr.None {
+			if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
 				return out
 			}
 			// A contradiction that is in the znode already does not block other changes.
 			if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(config) == nil {
-				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
 		}
 		if node.group != "" {
 			if err := a.b.cfg.GroupWith(next).Check(); err != nil {
-				return api.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
 			if version == notThere && len(next) > 0 {
 				if err := a.b.cfg.AdmitGroup(a.Image()); err != nil {
-					return api.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
+					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
 				}
 			}
 		}
 		if validateOnly || maps.Equal(config, next) {
-			return api.Outcome{}
+			return backend.Outcome{}
 		}
 		err = node.write(ctx, session.zk, &a.b.cfg, next, version)
 		switch {
@@ -182,12 +182,12 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of api.Resource, changes 
 			if node.broker != "" {
 				forgetNews(ctx, session.zk, layout.ConfigChangesPath)
 			}
-			return api.Outcome{}
+			return backend.Outcome{}
 		case outcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.zk.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
 			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != notThere:
 			pause(ctx, zkRetryPause) // read again: it may have taken effect, or somebody else's has
 		default:
-			return api.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
 }

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -14,13 +14,13 @@ func (a *brokerAdmin) createsByItself(topic string) bool {
 	if topic == delay.Topic {
 		return a.Image().Queues()
 	}
-	return a.b.cfg.AutoCreateTopicsEnable && !api.InternalTopic(topic)
+	return a.b.cfg.AutoCreateTopicsEnable && !backend.InternalTopic(topic)
 }
 
 // ensureDefaultTopic creates a topic of which only the name is given. The two internal topics of queues are laid out as __consumer_offsets is, unless
 // the broker's properties say otherwise.
 func (a *brokerAdmin) ensureDefaultTopic(ctx context.Context, topic string) kerr.Code {
-	if !api.InternalTopic(topic) {
+	if !backend.InternalTopic(topic) {
 		return a.ensureTopic(ctx, topic, -1, -1, nil)
 	}
 	if !a.Image().Queues() {
@@ -30,6 +30,6 @@ func (a *brokerAdmin) ensureDefaultTopic(ctx context.Context, topic string) kerr
 	partitions := cmp.Or(int32(c.Number("share.coordinator.state.topic.num.partitions")), c.OffsetsTopicNumPartitions)
 	replicas := cmp.Or(int16(c.Number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
 	config := map[string]string{}
-	api.GuardConfig(topic, config)
+	backend.GuardConfig(topic, config)
 	return a.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)
 }

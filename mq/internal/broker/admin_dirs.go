@@ -7,12 +7,12 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// MoveReplica implements api.Placement.
+// MoveReplica implements backend.Placement.
 func (a *brokerAdmin) MoveReplica(topic string, partition int32, dir string) kerr.Code {
 	h, img, dir := a.b.host, a.Image(), filepath.Clean(dir)
 	i := slices.IndexFunc(h.disks.all, func(d *brokerDisk) bool { return d.label == dir })
@@ -24,7 +24,7 @@ func (a *brokerAdmin) MoveReplica(topic string, partition int32, dir string) ker
 		return kerr.KafkaStorageError
 	}
 	if img.Partition(topic, partition) == nil {
-		if api.CheckTopicName(topic) == "" {
+		if backend.CheckTopicName(topic) == "" {
 			h.disks.prefer(topic, partition, to)
 		}
 		return kerr.UnknownTopicOrPartition
@@ -44,7 +44,7 @@ func (a *brokerAdmin) MoveReplica(topic string, partition int32, dir string) ker
 	return kerr.None
 }
 
-// LogDirs implements api.Placement.
+// LogDirs implements backend.Placement.
 func (a *brokerAdmin) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsResponseDir {
 	h := a.b.host
 	dirs := make([]kmsg.DescribeLogDirsResponseDir, len(h.disks.all))

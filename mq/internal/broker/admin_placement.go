@@ -6,7 +6,7 @@ import (
 	"slices"
 	"strconv"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -32,11 +32,11 @@ func (a *brokerAdmin) meetBrokers(ctx context.Context) {
 	})
 }
 
-// Reassign implements api.Placement.
-func (a *brokerAdmin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) api.Outcome {
+// Reassign implements backend.Placement.
+func (a *brokerAdmin) Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) backend.Outcome {
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
 		a.meetBrokers(ctx)
@@ -44,7 +44,7 @@ func (a *brokerAdmin) Reassign(ctx context.Context, topic string, partition int3
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
 		if can, known := img.Abilities[id]; replicas != nil && !can.Reassignments && (known || img.Brokers[id] != nil) {
-			return api.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
+			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
 		}
 	}
 	move := controller.Move{TopicPartition: controller.TopicPartition{Topic: topic, Partition: partition}, Replicas: replicas, KeepFactor: keepFactor}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -16,13 +16,13 @@ import (
 func TestPlacementMeetsANewBroker(t *testing.T) {
 	for topic, place := range map[string]func(context.Context, *brokerAdmin) kerr.Code{
 		"default": func(ctx context.Context, a *brokerAdmin) kerr.Code {
-			return a.CreateTopic(ctx, api.NewTopic{Name: "default", Partitions: 1, Replicas: -1}).Code
+			return a.CreateTopic(ctx, backend.NewTopic{Name: "default", Partitions: 1, Replicas: -1}).Code
 		},
 		"two": func(ctx context.Context, a *brokerAdmin) kerr.Code {
-			return a.CreateTopic(ctx, api.NewTopic{Name: "two", Partitions: 1, Replicas: 2}).Code
+			return a.CreateTopic(ctx, backend.NewTopic{Name: "two", Partitions: 1, Replicas: 2}).Code
 		},
-		api.OffsetsTopic: func(ctx context.Context, a *brokerAdmin) kerr.Code {
-			return a.ensureTopic(ctx, api.OffsetsTopic, 1, 0, nil)
+		backend.OffsetsTopic: func(ctx context.Context, a *brokerAdmin) kerr.Code {
+			return a.ensureTopic(ctx, backend.OffsetsTopic, 1, 0, nil)
 		},
 		"old": func(ctx context.Context, a *brokerAdmin) kerr.Code {
 			return a.Reassign(ctx, "old", 0, []int32{1, 2}, false).Code

@@ -11,7 +11,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -27,17 +27,17 @@ const (
 	securityPathMax = 4 << 10
 )
 
-// UpdateACLs implements api.Security.
-func (a *brokerAdmin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) api.Outcome {
+// UpdateACLs implements backend.Security.
+func (a *brokerAdmin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) backend.Outcome {
 	var next []acl.Entry
 	u := znodeUpdate{
 		path: r.Path(),
-		change: func(data []byte) ([]byte, api.Outcome) {
+		change: func(data []byte) ([]byte, backend.Outcome) {
 			entries, _ := acl.Decode(data) // what cannot be read is a denial, which can be deleted
 			if next = change(slices.Clone(entries)); slices.Equal(next, entries) {
-				return data, api.Outcome{}
+				return data, backend.Outcome{}
 			}
-			return acl.Encode(next), api.Outcome{}
+			return acl.Encode(next), backend.Outcome{}
 		},
 		shown: func(img *meta.Image) bool { return slices.Equal(img.ACLs.Entries(r), next) },
 	}
@@ -45,17 +45,17 @@ func (a *brokerAdmin) UpdateACLs(ctx context.Context, r acl.Resource, change fun
 	return a.update(ctx, &u)
 }
 
-// UpdateClientConfig implements api.Security.
-func (a *brokerAdmin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) api.Outcome) api.Outcome {
+// UpdateClientConfig implements backend.Security.
+func (a *brokerAdmin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) backend.Outcome) backend.Outcome {
 	var next map[string]string
 	return a.update(ctx, &znodeUpdate{
 		path:       e.Path(),
 		newsPrefix: layout.ConfigChangePrefix,
 		news:       layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(e.Path(), "/config/")}),
-		change: func(data []byte) (_ []byte, out api.Outcome) {
+		change: func(data []byte) (_ []byte, out backend.Outcome) {
 			var err error
 			if next, err = layout.DecodeSecretConfig(data); err != nil {
-				return nil, api.Outcome{Code: kerr.UnknownServerError, Text: e.Path() + ": " + err.Error()}
+				return nil, backend.Outcome{Code: kerr.UnknownServerError, Text: e.Path() + ": " + err.Error()}
 			}
 			if out = change(next); len(next) == 0 {
 				return nil, out
@@ -71,18 +71,18 @@ type znodeUpdate struct {
 	path       string
 	newsPrefix string
 	news       []byte
-	change     func(data []byte) ([]byte, api.Outcome)
+	change     func(data []byte) ([]byte, backend.Outcome)
 	shown      func(*meta.Image) bool
 }
 
 // update makes an update, by whichever broker is asked, and waits for its image.
-func (a *brokerAdmin) update(ctx context.Context, u *znodeUpdate) api.Outcome {
+func (a *brokerAdmin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	if zk.ValidatePath(u.path) != nil || len(u.path) > securityPathMax {
-		return api.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", u.path)}
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", u.path)}
 	}
 	session := a.b.session.Load()
 	if session == nil {
-		return api.Outcome{Code: kerr.NotController}
+		return backend.Outcome{Code: kerr.NotController}
 	}
 	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
 	defer cancel()
@@ -98,15 +98,15 @@ func (a *brokerAdmin) update(ctx context.Context, u *znodeUpdate) api.Outcome {
 			cancel()
 			return out
 		case ctx.Err() != nil || session.zk.Err() != nil:
-			return api.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		case !raced && outcomeOf(err) == layout.Refused:
-			return api.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
 		pause(ctx, zkRetryPause) // read again: it may have taken effect, or another one has
 	}
 }
 
-func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out api.Outcome, err error) {
+func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out backend.Outcome, err error) {
 	if err := c.Sync(ctx, "/"); err != nil { // else an old value could make a revocation seem needless
 		return out, err
 	}
@@ -121,7 +121,7 @@ func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Conf
 	case out.Code != kerr.None, bytes.Equal(next, data):
 		return out, nil
 	case len(next) > max(securityBytesMax, len(data)):
-		return api.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
+		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
 	case missing:
 		op = createOp(cfg, u.path, next, zk.Persistent)
 	case next == nil && stat.NumChildren == 0:

@@ -4,7 +4,7 @@ import (
 	"errors"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -15,11 +15,11 @@ import (
 // acksOwn is acks=all for what a coordinator on this broker writes: it has to know what becomes of it, however long that takes.
 const acksOwn = -2
 
-// Cold implements api.Partition.
+// Cold implements backend.Partition.
 func (p *localReplica) Cold(size int) bool { return p.log.Cold(size) }
 
-// Append implements api.Partition.
-func (p *localReplica) Append(records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
+// Append implements backend.Partition.
+func (p *localReplica) Append(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
@@ -28,11 +28,11 @@ func (p *localReplica) Append(records []byte, budget *codec.Budget, acks int16, 
 	p.appendInspected(-1, in, acks, done)
 }
 
-// AppendAlone implements api.Partition.
-func (p *localReplica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
+// AppendAlone implements backend.Partition.
+func (p *localReplica) AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	p.serving.Add(1)
 	p.Append(records, budget, acks, done)
-	followers := make([]api.Watcher, 0, 4)
+	followers := make([]backend.Watcher, 0, 4)
 	p.mu.Lock()
 	p.serving.Add(-1)
 	for _, w := range p.mu.watchers {
@@ -42,12 +42,12 @@ func (p *localReplica) AppendAlone(records []byte, budget *codec.Budget, acks in
 	}
 	p.mu.Unlock()
 	for _, w := range followers {
-		api.Serve(w)
+		backend.Serve(w)
 	}
 }
 
 // appendInspected appends in a leader epoch, -1 for whatever it is. The records were read before the log is locked, so that no other append waits for that.
-func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(api.AppendResult)) {
+func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
 		if p.disk.Load().refuses(p.topic) {
 			return partition.Appended{}, errDiskFull
@@ -63,7 +63,7 @@ func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks
 }
 
 // appendWith has the log appended to between the core's Begin and its End.
-func (p *localReplica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(api.AppendResult)) {
+func (p *localReplica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {
@@ -92,7 +92,7 @@ func (p *localReplica) appendWith(epoch int32, acks int16, change func(epoch int
 }
 
 // failedAppend counts an append that err prevented, and returns its result. As in Kafka, it tells the log's start where the log has decided.
-func (p *localReplica) failedAppend(err error) api.AppendResult {
+func (p *localReplica) failedAppend(err error) backend.AppendResult {
 	res := refused(appendCode(err))
 	p.traffic.produced(res.Code)
 	if res.Code != kerr.KafkaStorageError {
@@ -111,8 +111,8 @@ func (p *localReplica) failedAppend(err error) api.AppendResult {
 }
 
 // finishAppend ends the bracket around an append, and answers or queues the producer. The log is locked, and unlocked here.
-func (p *localReplica) finishAppend(epoch int32, a partition.Appended, err error, acks int16, done func(api.AppendResult)) {
-	res := api.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
+func (p *localReplica) finishAppend(epoch int32, a partition.Appended, err error, acks int16, done func(backend.AppendResult)) {
+	res := backend.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
 	if err != nil {
 		res = p.failedAppend(err)
 	} else {

@@ -6,7 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -18,31 +18,31 @@ import (
 // join. done is called once, on any goroutine, with the epoch of the coordinator that was asked.
 type confirmTxn func(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32))
 
-// Join implements api.Partition.
-func (p *localReplica) Join(t *api.Txn, done func(api.Joined)) {
+// Join implements backend.Partition.
+func (p *localReplica) Join(t *backend.Txn, done func(backend.Joined)) {
 	p.lockSettled() // a new leader epoch begins without guards
 	closed, role := p.mu.closed, p.mu.core.Role()
 	p.mu.Unlock()
 	if closed || role.Kind != replica.Leader {
-		done(api.Joined{Code: kerr.NotLeaderOrFollower})
+		done(backend.Joined{Code: kerr.NotLeaderOrFollower})
 		return
 	}
 	if p.log.Fenced(t.Producer, t.ProducerEpoch) {
-		done(api.Joined{Code: kerr.InvalidProducerEpoch})
+		done(backend.Joined{Code: kerr.InvalidProducerEpoch})
 		return
 	}
 	first := t.Sequence
 	if t.Add { // each transaction has an epoch, which begins at 0: a batch before this one may have gone to the last leader
 		first = min(first, 0)
 	}
-	joined := api.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
+	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
 	switch {
 	case joined.Guard == 0:
 		done(joined)
 	case t.ID == "":
-		done(api.Joined{Code: kerr.InvalidRequest})
+		done(backend.Joined{Code: kerr.InvalidRequest})
 	case p.host.confirm == nil:
-		done(api.Joined{Code: kerr.InvalidProducerIDMapping})
+		done(backend.Joined{Code: kerr.InvalidProducerIDMapping})
 	default:
 		p.host.confirm(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.index, t.Add, func(code kerr.Code, coordinator int32) {
 			switch {
@@ -59,14 +59,14 @@ func (p *localReplica) Join(t *api.Txn, done func(api.Joined)) {
 	}
 }
 
-// AppendTxn implements api.Partition.
-func (p *localReplica) AppendTxn(j api.Joined, records []byte, budget *codec.Budget, acks int16, done func(api.AppendResult)) {
+// AppendTxn implements backend.Partition.
+func (p *localReplica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
 	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
 	if err != nil {
 		done(p.failedAppend(err))
 		return
 	}
-	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r api.AppendResult) {
+	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r backend.AppendResult) {
 		if r.Code == kerr.FencedLeaderEpoch || r.Code == kerr.UnknownLeaderEpoch { // producers know nothing of epochs
 			r.Code = kerr.NotLeaderOrFollower
 		}
@@ -75,7 +75,7 @@ func (p *localReplica) AppendTxn(j api.Joined, records []byte, budget *codec.Bud
 }
 
 // appendOwn appends what this broker itself writes, in a leader epoch. guard is partition.Guard's, for batches of a producer's transaction.
-func (p *localReplica) appendOwn(epoch int32, records []byte, guard uint64, done func(api.AppendResult)) {
+func (p *localReplica) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
 	in, err := p.log.InspectOwn(records, time.Now().UnixMilli())
 	if err != nil {
 		done(p.failedAppend(err))
@@ -84,12 +84,12 @@ func (p *localReplica) appendOwn(epoch int32, records []byte, guard uint64, done
 	p.appendInspected(epoch, in.Guarded(guard), acksOwn, done)
 }
 
-// AppendMarker implements api.Partition.
+// AppendMarker implements backend.Partition.
 func (p *localReplica) AppendMarker(producer int64, producerEpoch int16, m batch.Marker, strict bool, done func(kerr.Code)) {
 	p.appendWith(-1, acksOwn, func(epoch int32) (partition.Appended, error) {
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
-	}, func(r api.AppendResult) {
-		if r.Code == kerr.None && p.topic == api.OffsetsTopic {
+	}, func(r backend.AppendResult) {
+		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
 			p.host.txnEnded(p.key.index, producer, r.BaseOffset, m.Type == batch.Commit)
 		}
 		done(r.Code)
@@ -107,7 +107,7 @@ func txnCode(err error) kerr.Code {
 	return kerr.None
 }
 
-// Producers implements api.Leader. As in Kafka a follower answers too, for a client that wants to compare replicas.
+// Producers implements backend.Leader. As in Kafka a follower answers too, for a client that wants to compare replicas.
 func (p *localReplica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code) {
 	p.mu.Lock()
 	closed := p.mu.closed

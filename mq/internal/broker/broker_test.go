@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -176,7 +176,7 @@ func TestInternalTopicsAreNotForClients(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		r.coordinator("g")
-		p, err := r.produce(1, api.OffsetsTopic, 0, -1, records(nil, "a"))
+		p, err := r.produce(1, backend.OffsetsTopic, 0, -1, records(nil, "a"))
 		require.NoError(t, err)
 		require.Equal(t, int16(kerr.InvalidTopicException), p.ErrorCode)
 	})

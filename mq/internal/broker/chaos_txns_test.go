@@ -12,7 +12,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -109,7 +109,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	t.Logf("seed %d: %d faults, transactions %v", seed, faults, outcomes)
 	require.NotZero(t, outcomes[committedTxn])
 	require.NotZero(t, outcomes[abortedTxn])
-	require.NotNil(t, c.Broker(1).image.Load().Topics[api.TxnTopic])
+	require.NotNil(t, c.Broker(1).image.Load().Topics[backend.TxnTopic])
 }
 
 // chaosTxnProducer writes one transaction after the other until it is told to stop.

@@ -8,7 +8,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -107,7 +107,7 @@ func TestOffsetsAreCompacted(t *testing.T) {
 			require.Equal(t, kerr.None, <-done)
 		}
 		eventually(t, ctx, "the coordinator is there", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
-		log := b.host.ofTopic(api.OffsetsTopic)[0].log
+		log := b.host.ofTopic(backend.OffsetsTopic)[0].log
 		for i := range int64(60) {
 			commit(i)
 		}

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -18,7 +18,7 @@ func TestCompactionLagsDoNotContradict(t *testing.T) {
 	require.ErrorContains(t, brokercfg.CheckTopic(map[string]string{least: " 11", most: "10"}), least+" is 11, more than "+most)
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, _ *rawClient) {
 		set := func(key, value string) kerr.Code {
-			topic := api.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: "t"}
+			topic := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: "t"}
 			return c.Broker(1).admin.AlterConfig(ctx, topic, map[string]*string{key: &value}, false, false).Code
 		}
 		require.Equal(t, kerr.None, set(least, "10"))

@@ -3,7 +3,7 @@ package broker
 import (
 	"strings"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
@@ -29,12 +29,12 @@ func (b *Broker) consumerGroupSettings(group string) consumergroup.Settings {
 	return b.cfg.Group(b.image.Load(), group).ConsumerSettings()
 }
 
-// GroupConfigs implements api.Consumers.
-func (g *groupCoordinator) GroupConfigs(name string) []api.ConfigValue {
+// GroupConfigs implements backend.Consumers.
+func (g *groupCoordinator) GroupConfigs(name string) []backend.ConfigValue {
 	return g.b.cfg.Group(g.b.image.Load(), name).Describe()
 }
 
-// ConsumerHeartbeat implements api.Consumers.
+// ConsumerHeartbeat implements backend.Consumers.
 func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
 	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
 }
@@ -58,7 +58,7 @@ func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, do
 	}
 }
 
-// ValidateFetch implements api.Consumers.
+// ValidateFetch implements backend.Consumers.
 func (g *groupCoordinator) ValidateFetch(name, member string, epoch int32) kerr.Code {
 	var answer kerr.Code
 	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { answer = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
@@ -67,7 +67,7 @@ func (g *groupCoordinator) ValidateFetch(name, member string, epoch int32) kerr.
 	return answer
 }
 
-// DescribeConsumer implements api.Consumers.
+// DescribeConsumer implements backend.Consumers.
 func (g *groupCoordinator) DescribeConsumer(name string) (consumergroup.Description, kerr.Code) {
 	var d consumergroup.Description
 	known := false
@@ -78,7 +78,7 @@ func (g *groupCoordinator) DescribeConsumer(name string) (consumergroup.Descript
 	return d, code
 }
 
-// DescribeAsClassic implements api.Consumers.
+// DescribeAsClassic implements backend.Consumers.
 func (g *groupCoordinator) DescribeAsClassic(name string) (snap group.Snapshot, code kerr.Code) {
 	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
 	return snap, code

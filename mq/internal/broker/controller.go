@@ -8,7 +8,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -211,6 +211,6 @@ func (r *controllerRunner) ask(ctx context.Context, fn func(c *controller.Contro
 }
 
 // outcome turns a reply into the API's terms.
-func outcome(r controller.Reply) api.Outcome {
-	return api.Outcome{Code: r.Code, Text: r.Text, ID: r.Topic.ID, Replicas: r.Topic.Replicas}
+func outcome(r controller.Reply) backend.Outcome {
+	return backend.Outcome{Code: r.Code, Text: r.Text, ID: r.Topic.ID, Replicas: r.Topic.Replicas}
 }

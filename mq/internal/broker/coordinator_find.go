@@ -5,7 +5,7 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -29,7 +29,7 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(brokercfg.StateSegmentBytes)}
-	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == api.TxnTopic {
+	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == backend.TxnTopic {
 		config["min.insync.replicas"] = least
 	}
 	code := b.admin.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)
@@ -70,7 +70,7 @@ func (a *brokerAdmin) reportTooFewBrokers(topic string, replicas int16) {
 		return
 	}
 	key := "offsets.topic.replication.factor"
-	if topic == api.TxnTopic {
+	if topic == backend.TxnTopic {
 		key = "transaction.state.log.replication.factor"
 	}
 	a.b.cfg.Logger.Warn("clients find no coordinator: start more brokers, or lower the replication factor",

@@ -3,7 +3,7 @@ package broker
 import (
 	"errors"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal"
@@ -22,7 +22,7 @@ func (l coordinatorLog) Read(dst []byte, from int64, bytesMax int, upTo int64) (
 
 // Append implements coordinator.Log.
 func (l coordinatorLog) Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code)) {
-	l.p.appendOwn(epoch, records, guard, func(res api.AppendResult) { done(res.BaseOffset, res.Code) })
+	l.p.appendOwn(epoch, records, guard, func(res backend.AppendResult) { done(res.BaseOffset, res.Code) })
 }
 
 // Replicated implements coordinator.Log.
@@ -35,7 +35,7 @@ func (l coordinatorLog) Replicated(epoch int32, end int64, done func(ok bool)) {
 		return
 	}
 	p.mu.token++
-	p.mu.acks[p.mu.token] = ackWaiter{done: func(res api.AppendResult) { done(res.Code == kerr.None) }}
+	p.mu.acks[p.mu.token] = ackWaiter{done: func(res backend.AppendResult) { done(res.Code == kerr.None) }}
 	p.mu.core.WaitReplicated(epoch, end, p.mu.token)
 	fx := p.drainLocked()
 	p.mu.Unlock()

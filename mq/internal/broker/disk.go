@@ -17,8 +17,8 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
-	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -407,7 +407,7 @@ func (d *brokerDisk) release() (err error) {
 
 // refuses reports whether there is no room for records of a topic.
 func (d *brokerDisk) refuses(topic string) bool {
-	return d.full() && !api.InternalTopic(topic)
+	return d.full() && !backend.InternalTopic(topic)
 }
 
 func (d *brokerDisk) full() bool { return d.reserve != nil && d.reserve.full.Load() }

@@ -3,14 +3,14 @@ package broker
 import (
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// Find implements api.Logs.
-func (h *localReplicas) Find(topic string, index int32) (api.Partition, kerr.Code) {
+// Find implements backend.Logs.
+func (h *localReplicas) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	name := topicIndex{topic, index}
 	h.mu.RLock()
 	p := h.mu.byName[name]
@@ -32,8 +32,8 @@ func (h *localReplicas) Find(topic string, index int32) (api.Partition, kerr.Cod
 	return p, kerr.None
 }
 
-// FindByID implements api.Logs.
-func (h *localReplicas) FindByID(topic layout.ID, index int32) (api.Partition, kerr.Code) {
+// FindByID implements backend.Logs.
+func (h *localReplicas) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.Code) {
 	key := partitionKey{topic, index}
 	p := h.byKey(key)
 	if p != nil && p.leads.Load() {
@@ -54,8 +54,8 @@ func (h *localReplicas) FindByID(topic layout.ID, index int32) (api.Partition, k
 	return p, kerr.None
 }
 
-// Replica implements api.Logs.
-func (h *localReplicas) Replica(topic layout.ID, index int32) api.Partition {
+// Replica implements backend.Logs.
+func (h *localReplicas) Replica(topic layout.ID, index int32) backend.Partition {
 	if p := h.byKey(partitionKey{topic, index}); p != nil {
 		return p
 	}

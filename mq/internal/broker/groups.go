@@ -10,7 +10,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
@@ -20,8 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// groupCoordinator coordinates the groups of those partitions of __consumer_offsets that this broker leads (R13). It implements api.Members,
-// api.Offsets, api.Groups and, in consumer_groups.go, api.Consumers.
+// groupCoordinator coordinates the groups of those partitions of __consumer_offsets that this broker leads (R13). It implements backend.Members,
+// backend.Offsets, backend.Groups and, in consumer_groups.go, backend.Consumers.
 type groupCoordinator struct {
 	b      *Broker
 	shards *coordinator.Coordinator[*consumergroup.Groups]
@@ -55,7 +55,7 @@ func newGroupCoordinator(b *Broker) *groupCoordinator {
 			}
 		},
 		Ticked: g.countMetadata,
-		Logger: b.cfg.Logger.With("topic", api.OffsetsTopic),
+		Logger: b.cfg.Logger.With("topic", backend.OffsetsTopic),
 	})
 	return g
 }
@@ -75,7 +75,7 @@ func (g *groupCoordinator) countMetadata() {
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
 func (g *groupCoordinator) roleChanged(p *localReplica, role replica.Role) {
 	switch {
-	case p.topic != api.OffsetsTopic:
+	case p.topic != backend.OffsetsTopic:
 	case role.Kind == replica.Leader:
 		g.shards.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
 	default:
@@ -124,10 +124,10 @@ type groupShard = coordinator.Shard[*consumergroup.Groups]
 
 // shard returns the shard of a group, or why it is not here.
 func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
-	if len(name) > api.GroupNameMax {
+	if len(name) > backend.GroupNameMax {
 		return nil, kerr.InvalidGroupID
 	}
-	t := g.b.image.Load().Topics[api.OffsetsTopic]
+	t := g.b.image.Load().Topics[backend.OffsetsTopic]
 	if t == nil {
 		return nil, kerr.NotCoordinator
 	}
@@ -156,15 +156,15 @@ func askGroups[R any](g *groupCoordinator, name string, request func(groups *con
 	return coordinator.Ask(s, request, done)
 }
 
-// Coordinator implements api.Groups: the leader of the group's partition. The first question creates the topic.
+// Coordinator implements backend.Groups: the leader of the group's partition. The first question creates the topic.
 func (g *groupCoordinator) Coordinator(ctx context.Context, name string) (int32, kerr.Code) {
-	if len(name) > api.GroupNameMax {
+	if len(name) > backend.GroupNameMax {
 		return -1, kerr.InvalidGroupID
 	}
-	return g.b.coordinatorOf(ctx, name, api.OffsetsTopic, g.b.cfg.OffsetsTopicNumPartitions, g.b.cfg.OffsetsTopicReplicationFactor)
+	return g.b.coordinatorOf(ctx, name, backend.OffsetsTopic, g.b.cfg.OffsetsTopicNumPartitions, g.b.cfg.OffsetsTopicReplicationFactor)
 }
 
-// NewMemberID implements api.Members: the name and 128 random bits.
+// NewMemberID implements backend.Members: the name and 128 random bits.
 func (g *groupCoordinator) NewMemberID(name string) string {
 	var b [16]byte
 	g.rngMu.Lock()
@@ -176,7 +176,7 @@ func (g *groupCoordinator) NewMemberID(name string) string {
 	return name[:min(len(name), 255)] + "-" + hex.EncodeToString(b[:])
 }
 
-// Join implements api.Members.
+// Join implements backend.Members.
 func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinReply)) {
 	_, code := g.shard(name)
 	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.b.cfg.QueuedRequestBytesMax {
@@ -194,7 +194,7 @@ func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinR
 	}
 }
 
-// Sync implements api.Members.
+// Sync implements backend.Members.
 func (g *groupCoordinator) Sync(name string, sy group.Sync, done func(group.SyncReply)) {
 	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
 		sy.Token = token
@@ -205,7 +205,7 @@ func (g *groupCoordinator) Sync(name string, sy group.Sync, done func(group.Sync
 	}
 }
 
-// Heartbeat implements api.Members.
+// Heartbeat implements backend.Members.
 func (g *groupCoordinator) Heartbeat(name, member, instance string, generation int32) kerr.Code {
 	var answer kerr.Code
 	code := g.do(name, func(groups *consumergroup.Groups, now int64) {
@@ -214,17 +214,17 @@ func (g *groupCoordinator) Heartbeat(name, member, instance string, generation i
 	return cmp.Or(code, answer)
 }
 
-// Leave implements api.Members.
+// Leave implements backend.Members.
 func (g *groupCoordinator) Leave(name string, leavers []group.Leaver) (kerr.Code, []kerr.Code) {
 	var codes []kerr.Code
 	code := g.do(name, func(groups *consumergroup.Groups, now int64) { codes = groups.Leave(now, name, leavers) })
 	return code, codes
 }
 
-// MetadataBytesMax implements api.Offsets.
+// MetadataBytesMax implements backend.Offsets.
 func (g *groupCoordinator) MetadataBytesMax() int { return g.b.cfg.OffsetMetadataBytesMax }
 
-// Commit implements api.Offsets.
+// Commit implements backend.Offsets.
 func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
 	if s, code := g.shard(c.Group); code == kerr.CoordinatorLoadInProgress {
 		s.AwaitLoad(coordinatorWait) // librdkafka tries a commit three times, and hands this code to its caller
@@ -235,18 +235,18 @@ func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
 	}
 }
 
-// CommitTxn implements api.Offsets. The partition that the group is in joins the transaction first, or says that it has joined.
-func (g *groupCoordinator) CommitTxn(t api.Txn, c group.Commit, done func(kerr.Code)) {
+// CommitTxn implements backend.Offsets. The partition that the group is in joins the transaction first, or says that it has joined.
+func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(kerr.Code)) {
 	s, code := g.shard(c.Group)
-	var p api.Partition
+	var p backend.Partition
 	if code == kerr.None {
-		p, code = g.b.host.Find(api.OffsetsTopic, s.Partition())
+		p, code = g.b.host.Find(backend.OffsetsTopic, s.Partition())
 	}
 	if code != kerr.None {
 		done(joinCode(code))
 		return
 	}
-	p.Join(&t, func(j api.Joined) {
+	p.Join(&t, func(j backend.Joined) {
 		code := joinCode(j.Code)
 		if code == kerr.None {
 			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
@@ -284,14 +284,14 @@ func (g *groupCoordinator) txnEnded(partition int32, producer, markerOffset int6
 	}
 }
 
-// Fetch implements api.Offsets.
+// Fetch implements backend.Offsets.
 func (g *groupCoordinator) Fetch(name string, partitions []group.TopicPartition, stable bool) ([]group.OffsetFetched, kerr.Code) {
 	var offsets []group.OffsetFetched
 	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { offsets = groups.Committed(name, partitions, stable) })
 	return offsets, code
 }
 
-// Delete implements api.Offsets.
+// Delete implements backend.Offsets.
 func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions []group.TopicPartition) ([]kerr.Code, kerr.Code) {
 	var codes []kerr.Code
 	code := g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
@@ -300,7 +300,7 @@ func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions [
 	return codes, code
 }
 
-// DeleteGroup implements api.Groups.
+// DeleteGroup implements backend.Groups.
 func (g *groupCoordinator) DeleteGroup(ctx context.Context, name string) kerr.Code {
 	if code := g.deleteShare(ctx, name); code != kerr.GroupIDNotFound {
 		return code
@@ -322,14 +322,14 @@ func (g *groupCoordinator) await(ctx context.Context, name string, request func(
 	}
 }
 
-// Describe implements api.Groups. A group that does not exist is described as Dead.
+// Describe implements backend.Groups. A group that does not exist is described as Dead.
 func (g *groupCoordinator) Describe(name string) (group.Snapshot, kerr.Code) {
 	var snap group.Snapshot
 	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.Describe(name) })
 	return snap, code
 }
 
-// List implements api.Groups.
+// List implements backend.Groups.
 func (g *groupCoordinator) List() ([]consumergroup.Listed, kerr.Code) {
 	var out []consumergroup.Listed
 	for _, s := range g.shards.Shards() {

@@ -12,7 +12,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -222,7 +222,7 @@ func TestGroupSurvivesItsCoordinator(t *testing.T) {
 			require.Equal(t, kerr.None, r.commit("g", j.MemberID, j.Generation, int64(100+i)))
 			require.NoError(t, c.Restart(ctx, victim))
 			for part := range int32(4) {
-				eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, api.OffsetsTopic, part)) == 3 })
+				eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, backend.OffsetsTopic, part)) == 3 })
 			}
 			require.Equal(t, int64(100+i), r.committed("g"))
 		}
@@ -311,13 +311,13 @@ func TestGroupsOutliveABadBatch(t *testing.T) {
 			return codec.Compress(dst, src, batch.Gzip, 0)
 		})
 		require.NoError(t, err)
-		p := c.Broker(1).host.ofTopic(api.OffsetsTopic)[0]
+		p := c.Broker(1).host.ofTopic(backend.OffsetsTopic)[0]
 		in, err := p.log.Inspect(bad, 1, nil)
 		require.NoError(t, err)
 		copy(batch.Section(bad), "no gzip")
 		batch.SetMaxTimestamp(bad, 1) // new CRC
-		done := make(chan api.AppendResult, 1)
-		p.appendInspected(-1, in, -1, func(res api.AppendResult) { done <- res })
+		done := make(chan backend.AppendResult, 1)
+		p.appendInspected(-1, in, -1, func(res backend.AppendResult) { done <- res })
 		require.Equal(t, kerr.None, (<-done).Code)
 		require.Equal(t, kerr.None, r.commit("after", "", -1, 6))
 		require.NoError(t, c.Kill(1))
@@ -506,8 +506,8 @@ func commitWhileLocked(c *Cluster, name string, offset int64, codes chan<- kerr.
 
 // offsetsPartition is broker 1's replica of the partition that a group's offsets are in.
 func offsetsPartition(c *Cluster, name string) *localReplica {
-	partitions := c.Broker(1).image.Load().Topics[api.OffsetsTopic].Partitions
-	p, _ := c.Broker(1).host.Find(api.OffsetsTopic, group.PartitionFor(name, int32(len(partitions))))
+	partitions := c.Broker(1).image.Load().Topics[backend.OffsetsTopic].Partitions
+	p, _ := c.Broker(1).host.Find(backend.OffsetsTopic, group.PartitionFor(name, int32(len(partitions))))
 	return p.(*localReplica)
 }
 
@@ -543,7 +543,7 @@ func TestGroupsAreNotMoved(t *testing.T) {
 		}
 		grow := kmsg.NewPtrCreatePartitionsRequest()
 		grow.TimeoutMillis = 5000
-		grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: api.OffsetsTopic, Count: 9}}
+		grow.Topics = []kmsg.CreatePartitionsRequestTopic{{Topic: backend.OffsetsTopic, Count: 9}}
 		code := r.do(1, grow).(*kmsg.CreatePartitionsResponse).Topics[0].ErrorCode
 		for _, name := range names {
 			require.Equal(t, int64(7), r.committed(name))

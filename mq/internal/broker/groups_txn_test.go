@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
@@ -31,7 +31,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
 		codes := make(chan kerr.Code, 1)
 		groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
-		eventually(t, ctx, "the others leave the in-sync set", func() bool { return len(isr(c, api.OffsetsTopic, partition)) == 1 })
+		eventually(t, ctx, "the others leave the in-sync set", func() bool { return len(isr(c, backend.OffsetsTopic, partition)) == 1 })
 		require.Equal(t, kerr.CoordinatorNotAvailable, <-codes)
 		offsets, code := groups.Fetch("g", []group.TopicPartition{commit.TopicPartition}, true)
 		require.Equal(t, kerr.None, code)
@@ -75,7 +75,7 @@ func (x *txnBench) endOffsets(how batch.ControlType) {
 	x.t.Helper()
 	partition := group.PartitionFor("g", 4)
 	eventually(x.t, x.ctx, "the marker is written", func() bool {
-		p, code := x.c.Broker(x.r.coordinator("g")).host.Find(api.OffsetsTopic, partition)
+		p, code := x.c.Broker(x.r.coordinator("g")).host.Find(backend.OffsetsTopic, partition)
 		if code != kerr.None {
 			return false
 		}
@@ -109,8 +109,8 @@ func TestOffsetsOfTransactions(t *testing.T) {
 		}
 		partition := group.PartitionFor("g", 4)
 		asked := strings.Join(x.coordinator.asked, "; ")
-		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d false", api.OffsetsTopic, partition), "AddOffsetsToTxn has had it join")
-		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d true", api.OffsetsTopic, partition), "from version 5 on this request does")
+		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d false", backend.OffsetsTopic, partition), "AddOffsetsToTxn has had it join")
+		require.Contains(t, asked, fmt.Sprintf("txn 7/0 %s-%d true", backend.OffsetsTopic, partition), "from version 5 on this request does")
 	})
 }
 

@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -97,9 +98,9 @@ func (b *Broker) securePeers() {
 
 // serve starts answering on every listener.
 func (b *Broker) serve() {
-	backend := api.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, Placement: b.admin, ZnodeOffsets: b.admin}
-	backend.Security = b.admin
-	backend.ShareMembers, backend.ShareStates, backend.Queues = b.groups, b.queues, b.queues
+	parts := backend.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, Placement: b.admin, ZnodeOffsets: b.admin}
+	parts.Security = b.admin
+	parts.ShareMembers, parts.ShareStates, parts.Queues = b.groups, b.queues, b.queues
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,
@@ -107,7 +108,7 @@ func (b *Broker) serve() {
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		AwaitFailover: b.awaitFailover,
-	}, backend)
+	}, parts)
 	for _, l := range b.bound {
 		b.server.Serve(l.nl, l.how)
 	}

@@ -12,7 +12,7 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -146,11 +146,11 @@ func (n *Node) reassign(ctx context.Context, moves []controller.Move) error {
 func usualFactor(c *brokercfg.Config, topic string) int {
 	factor := c.DefaultReplicationFactor
 	switch {
-	case topic == api.OffsetsTopic:
+	case topic == backend.OffsetsTopic:
 		factor = c.OffsetsTopicReplicationFactor
-	case topic == api.TxnTopic:
+	case topic == backend.TxnTopic:
 		factor = c.TxnTopicReplicationFactor
-	case api.InternalTopic(topic):
+	case backend.InternalTopic(topic):
 		factor = cmp.Or(int16(c.Number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
 	}
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
@@ -161,7 +161,7 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics {
-		if !img.Deleting[name] && (had < len(nodes) || api.InternalTopic(name)) {
+		if !img.Deleting[name] && (had < len(nodes) || backend.InternalTopic(name)) {
 			factors[name] = min(usualFactor(c, name), len(nodes))
 		}
 	}
@@ -170,7 +170,7 @@ func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves 
 		t := img.Topics[name]
 		for i := range int32(len(t.Partitions)) {
 			p := &t.Partitions[i]
-			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= had || api.InternalTopic(name))
+			lacks := t.Factor(i) < factors[name] && (t.Factor(i) >= had || backend.InternalTopic(name))
 			moving := len(t.Adding[i])+len(t.Removing[i]) > 0
 			lacking, copying = lacking+oneIf(lacks), copying+oneIf(lacks && moving)
 			if lacks && !moving && img.Leader(p) >= 0 {

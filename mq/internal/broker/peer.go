@@ -14,7 +14,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
@@ -169,15 +169,15 @@ func askController(ctx context.Context, nw brokercfg.Network, addr string, req k
 	if !envelopes {
 		return askPeer(ctx, nw, addr, req)
 	}
-	sealed, err := askPeer(ctx, nw, addr, api.Seal(req))
+	sealed, err := askPeer(ctx, nw, addr, backend.Seal(req))
 	if err != nil {
 		return nil, err
 	}
-	return api.Unseal(req, sealed)
+	return backend.Unseal(req, sealed)
 }
 
 // askPeer sends one request on a connection of its own, and returns the answer. Once the request may have arrived, errors are
-// api.ErrAnswerLost.
+// backend.ErrAnswerLost.
 func askPeer(ctx context.Context, nw brokercfg.Network, addr string, req kmsg.Request) (kmsg.Response, error) {
 	c, err := dialPeer(ctx, nw, addr, forwardClientID, 64<<20)
 	if err != nil {
@@ -188,7 +188,7 @@ func askPeer(ctx context.Context, nw brokercfg.Network, addr string, req kmsg.Re
 	defer c.close()
 	resp, err := c.ask(req)
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", api.ErrAnswerLost, err)
+		return nil, fmt.Errorf("%w: %w", backend.ErrAnswerLost, err)
 	}
 	return resp, nil
 }

@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -47,9 +47,9 @@ func (q *queueHost) roleChanged(p *localReplica, role replica.Role) {
 	switch leads := role.Kind == replica.Leader; {
 	case p.topic == delay.Topic && leads:
 		q.LeadDelays(p, coordinatorLog{p}, role.Epoch)
-	case p.topic == api.ShareTopic && leads:
+	case p.topic == backend.ShareTopic && leads:
 		q.Stores.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
-	case p.topic == api.ShareTopic:
+	case p.topic == backend.ShareTopic:
 		q.Stores.Resign(p.key.index)
 	}
 }
@@ -64,7 +64,7 @@ func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
 
 // catchUp is queues.Config.CatchUp. Without ZooKeeper the image has to do.
 func (q *queueHost) catchUp(ctx context.Context, group string) {
-	session, node := q.b.session.Load(), configNodeOf(api.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	session, node := q.b.session.Load(), configNodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
 	if session == nil || session.zk.Sync(ctx, node.path) != nil {
 		return
 	}
@@ -83,7 +83,7 @@ func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
 func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
 	defer cancel()
-	if topic == api.ShareTopic {
+	if topic == backend.ShareTopic {
 		return q.b.admin.ensureDefaultTopic(ctx, topic)
 	}
 	return q.b.admin.ensureTopic(ctx, topic, -1, -1, map[string]string{share.KeyTakesLetters: "true"})
@@ -91,7 +91,7 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 
 // AddLetterSources implements queues.Cluster.
 func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string) kerr.Code {
-	of := api.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
+	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
 	return q.b.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
 }
 
@@ -148,12 +148,12 @@ func askAll(c *peerConn, parcels []*askParcel) error {
 	return nil
 }
 
-// ShareHeartbeat implements api.ShareMembers.
+// ShareHeartbeat implements backend.ShareMembers.
 func (g *groupCoordinator) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
 	g.heartbeat(name, hb, done, (*consumergroup.Groups).ShareHeartbeat)
 }
 
-// DescribeShare implements api.ShareMembers.
+// DescribeShare implements backend.ShareMembers.
 func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
 	known := false
 	if code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) }); !known {
@@ -162,7 +162,7 @@ func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Descripti
 	return d, code
 }
 
-// VacantShare implements api.ShareMembers.
+// VacantShare implements backend.ShareMembers.
 func (g *groupCoordinator) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
 	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
 		groups.VacantShare(now, token, name, create)

@@ -6,28 +6,28 @@ import (
 	"slices"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// Read implements api.Partition.
-func (p *localReplica) Read(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
+// Read implements backend.Partition.
+func (p *localReplica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	if r.Follower >= 0 {
 		return p.readFollower(dst, r)
 	}
 	dst, res := p.readConsumer(dst, r)
 	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {
 		// The consumer would give up its position, on the word of a replica that may be behind.
-		res = api.ReadResult{Code: kerr.NotLeaderOrFollower, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+		res = backend.ReadResult{Code: kerr.NotLeaderOrFollower, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	}
 	return dst, res
 }
 
 // referLocked returns the follower from which a consumer is to read, if one is in its rack and the leader is not (KIP-392).
-func (p *localReplica) referLocked(r *api.Read) (follower int32, ok bool) {
+func (p *localReplica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	img := p.host.image()
 	if self := img.Brokers[p.host.self]; self == nil || self.Rack == r.Rack {
 		return 0, false
@@ -48,8 +48,8 @@ func (p *localReplica) referLocked(r *api.Read) (follower int32, ok bool) {
 }
 
 // readConsumer answers a consumer's fetch: as the leader, or as an in-sync follower if the consumer names a rack.
-func (p *localReplica) readConsumer(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
-	res := api.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+func (p *localReplica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
+	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
@@ -100,7 +100,7 @@ func (p *localReplica) readConsumer(dst []byte, r *api.Read) ([]byte, api.ReadRe
 }
 
 // readLog appends batches below upTo.
-func (p *localReplica) readLog(dst []byte, r *api.Read, upTo int64, res api.ReadResult) ([]byte, api.ReadResult) {
+func (p *localReplica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.ReadResult) ([]byte, backend.ReadResult) {
 	if r.Offset >= upTo || (r.MaxBytes <= 0 && !r.Whole) {
 		return dst, res
 	}
@@ -108,13 +108,13 @@ func (p *localReplica) readLog(dst []byte, r *api.Read, upTo int64, res api.Read
 	at := len(dst)
 	var out []byte
 	var err error
-	var holes []api.Hole
+	var holes []backend.Hole
 	switch {
 	case r.Committed && r.Follower < 0:
 		out, res.Aborted, err = p.log.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
 	case r.Holes:
 		out, err = p.log.ReadWithHoles(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
-			holes = append(holes, api.Hole{At: at, Len: rest.Len(), From: rest})
+			holes = append(holes, backend.Hole{At: at, Len: rest.Len(), From: rest})
 		})
 	default:
 		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
@@ -145,8 +145,8 @@ func (p *localReplica) readLog(dst []byte, r *api.Read, upTo int64, res api.Read
 }
 
 // readFollower answers another broker's fetch: its progress counts for the high watermark, and it reads to the log's end.
-func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadResult) {
-	res := api.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+func (p *localReplica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
+	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.lockSettled()
 	if p.mu.closed {
 		p.mu.Unlock()
@@ -199,23 +199,23 @@ func (p *localReplica) readFollower(dst []byte, r *api.Read) ([]byte, api.ReadRe
 	return dst, res
 }
 
-// Watch implements api.Partition.
-func (p *localReplica) Watch(w api.Watcher, follower bool) {
+// Watch implements backend.Partition.
+func (p *localReplica) Watch(w backend.Watcher, follower bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.watchers = append(p.mu.watchers, watcher{w, follower})
 }
 
-// Unwatch implements api.Partition.
-func (p *localReplica) Unwatch(w api.Watcher) {
+// Unwatch implements backend.Partition.
+func (p *localReplica) Unwatch(w backend.Watcher) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.mu.watchers = slices.DeleteFunc(p.mu.watchers, func(x watcher) bool { return x.w == w })
 }
 
-// ListOffset implements api.Leader.
-func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, committed bool) api.ListedOffset {
-	out := api.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+// ListOffset implements backend.Leader.
+func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, committed bool) backend.ListedOffset {
+	out := backend.ListedOffset{Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
@@ -235,19 +235,19 @@ func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, commit
 		out.Code = code
 		p.staleEpoch(code)
 		return out
-	case at == api.OffsetEarliest, at == api.OffsetEarliestLocal:
+	case at == backend.OffsetEarliest, at == backend.OffsetEarliestLocal:
 		out.Offset = p.log.LogStart()
 		out.LeaderEpoch = p.log.EpochAt(out.Offset)
 		return out
-	case at == api.OffsetLatest && follower:
+	case at == backend.OffsetLatest && follower:
 		out.Offset, out.LeaderEpoch = end, epoch
 		return out
-	case at == api.OffsetLatestTiered, at == api.OffsetPendingUpload:
+	case at == backend.OffsetLatestTiered, at == backend.OffsetPendingUpload:
 		return out
 	case !known:
 		out.Code = kerr.OffsetNotAvailable
 		return out
-	case at == api.OffsetLatest:
+	case at == backend.OffsetLatest:
 		out.Offset, out.LeaderEpoch = hw, epoch
 		return out
 	}
@@ -261,26 +261,26 @@ func (p *localReplica) ListOffset(currentEpoch int32, at int64, follower, commit
 	return out
 }
 
-// LogEnd implements api.Leader.
-func (p *localReplica) LogEnd() api.ListedOffset {
+// LogEnd implements backend.Leader.
+func (p *localReplica) LogEnd() backend.ListedOffset {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	if p.mu.closed || p.mu.core.Role().Kind == replica.Failed {
-		return api.ListedOffset{Code: kerr.KafkaStorageError, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
+		return backend.ListedOffset{Code: kerr.KafkaStorageError, Offset: -1, Timestamp: -1, LeaderEpoch: -1}
 	}
 	end := p.mu.core.Position()
-	return api.ListedOffset{Offset: end.End, Timestamp: -1, LeaderEpoch: end.Epoch}
+	return backend.ListedOffset{Offset: end.End, Timestamp: -1, LeaderEpoch: end.Epoch}
 }
 
 // searchByTime finds a record below upTo.
 func (p *localReplica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
-	if at == api.OffsetMaxTimestamp {
+	if at == backend.OffsetMaxTimestamp {
 		return p.log.OffsetOfMaxTimestamp(upTo)
 	}
 	return p.log.OffsetForTimestamp(at, upTo)
 }
 
-// EpochEnd implements api.Leader.
+// EpochEnd implements backend.Leader.
 func (p *localReplica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) {
 	p.lockSettled()
 	defer p.mu.Unlock()
@@ -291,7 +291,7 @@ func (p *localReplica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, in
 	return code, epoch, end
 }
 
-// DeleteRecords implements api.Leader.
+// DeleteRecords implements backend.Leader.
 func (p *localReplica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	p.mu.Lock()
 	closed, leads := p.mu.closed, p.mu.core.Role().Kind == replica.Leader
@@ -326,7 +326,7 @@ func (p *localReplica) DeleteRecords(offset int64) (int64, kerr.Code) {
 // fetch is answered.
 const deletedPause = 10 * time.Millisecond
 
-// AwaitDeleted implements api.Leader.
+// AwaitDeleted implements backend.Leader.
 func (p *localReplica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 	for {
 		p.mu.Lock()

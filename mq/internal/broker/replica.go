@@ -5,7 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -58,13 +58,13 @@ type localReplica struct {
 
 // ackWaiter is a producer that waits for its batch to be replicated.
 type ackWaiter struct {
-	done func(api.AppendResult)
-	res  api.AppendResult
+	done func(backend.AppendResult)
+	res  backend.AppendResult
 }
 
 // watcher is a fetch that waits for more.
 type watcher struct {
-	w        api.Watcher
+	w        backend.Watcher
 	follower bool
 }
 

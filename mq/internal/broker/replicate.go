@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -402,7 +402,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 }
 
 func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
-	if api.Answered(rp) {
+	if backend.Answered(rp) {
 		delete(f.told, q.p.key) // asked anew when it has been looked at
 		f.stir(q.p)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -264,9 +264,9 @@ func TestFetchWhileALeaderBegins(t *testing.T) {
 			s.Leader, s.LeaderIncarnation, s.LeaderEpoch = next.ID(), next.session.Load().incarnation(), 5
 			core.SetState(s, version+1)
 		})
-		answers := make(chan api.ReadResult)
+		answers := make(chan backend.ReadResult)
 		go func() {
-			_, res := p.Read(nil, &api.Read{
+			_, res := p.Read(nil, &backend.Read{
 				Follower: old, Incarnation: c.Broker(old).session.Load().incarnation(), Offset: 2, CurrentEpoch: 5, LastEpoch: 4, MaxBytes: 1000,
 			})
 			answers <- res

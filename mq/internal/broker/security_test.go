@@ -22,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -76,9 +77,9 @@ func (g *guarded) only(user string, op acl.Operation, kind acl.Type, name string
 }
 
 func (g *guarded) limit(e quota.Entity, key, value string) {
-	require.Zero(g.t, g.c.Broker(1).admin.UpdateClientConfig(g.ctx, e, func(config map[string]string) api.Outcome {
+	require.Zero(g.t, g.c.Broker(1).admin.UpdateClientConfig(g.ctx, e, func(config map[string]string) backend.Outcome {
 		config[key] = value
-		return api.Outcome{}
+		return backend.Outcome{}
 	}))
 }
 
@@ -245,8 +246,8 @@ func TestPrincipalsTravel(t *testing.T) {
 		require.Equal(t, "hers 0 his 29", fmt.Sprint(created[0].Topic, " ", created[0].ErrorCode, " ", created[1].Topic, " ", created[1].ErrorCode))
 
 		sealed := func(sender string, to int32, principal string) (kerr.Code, error) {
-			req := api.OnBehalf{Request: creating("his", 1), Client: acl.Client{Principal: principal}}
-			resp, err := api.Unseal(req, answerOn[kmsg.Response](t, g.dial(to, anybody(sender)), api.Seal(req)))
+			req := backend.OnBehalf{Request: creating("his", 1), Client: acl.Client{Principal: principal}}
+			resp, err := backend.Unseal(req, answerOn[kmsg.Response](t, g.dial(to, anybody(sender)), backend.Seal(req)))
 			if err != nil {
 				return 0, err
 			}
@@ -258,7 +259,7 @@ func TestPrincipalsTravel(t *testing.T) {
 		require.Equal(t, kerr.TopicAuthorizationFailed, code, "the controller checks for itself")
 		code, _ = sealed("broker", 3-controller, acl.Anonymous)
 		require.Equal(t, kerr.NotController, code, "nothing is forwarded twice")
-		g.cutOff(g.dial(controller, anybody("broker")), api.Seal(&kmsg.CreateACLsRequest{}), "an envelope without")
+		g.cutOff(g.dial(controller, anybody("broker")), backend.Seal(&kmsg.CreateACLsRequest{}), "an envelope without")
 		require.EqualValues(t, kerr.ClusterAuthorizationFailed, answerOn[*kmsg.ControlledShutdownResponse](t, ann, &kmsg.ControlledShutdownRequest{Version: 3}).ErrorCode)
 
 		for _, op := range []acl.Operation{acl.Create, acl.Describe, acl.All} {
@@ -270,7 +271,7 @@ func TestPrincipalsTravel(t *testing.T) {
 		}
 		g.only("ann", acl.Write, acl.Topic, "*")
 		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("__admin_client"))
-		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, api.OffsetsTopic)).Topics[0].Partitions[0].ErrorCode)
+		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, backend.OffsetsTopic)).Topics[0].Partitions[0].ErrorCode)
 	})
 }
 

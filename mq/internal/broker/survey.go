@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -54,7 +54,7 @@ func (b *Broker) Survey(ctx context.Context) Survey {
 			}
 			defer q.conn.close()
 			defer context.AfterFunc(ctx, q.conn.close)()
-			q.Oldest, q.Newest = q.offsets(s.Image, api.OffsetEarliest), q.offsets(s.Image, api.OffsetLatest)
+			q.Oldest, q.Newest = q.offsets(s.Image, backend.OffsetEarliest), q.offsets(s.Image, backend.OffsetLatest)
 			q.groups()
 		})
 	}

@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
@@ -29,12 +29,12 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 		add:  add, done: func(code kerr.Code) { done(confirmed(code, add), coordinator) },
 	}
 	img := t.b.image.Load()
-	index, ok := statePartition(img, api.TxnTopic, txnID)
+	index, ok := statePartition(img, backend.TxnTopic, txnID)
 	if !ok {
 		p.done(kerr.InvalidProducerIDMapping)
 		return
 	}
-	state := &img.Topics[api.TxnTopic].Partitions[index]
+	state := &img.Topics[backend.TxnTopic].Partitions[index]
 	coordinator = state.State.LeaderEpoch
 	switch leader := img.Leader(state); {
 	case leader < 0:

@@ -5,7 +5,7 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -16,7 +16,7 @@ import (
 )
 
 // txnCoordinator coordinates the transactions of those partitions of __transaction_state that this broker leads. It implements
-// api.Transactions.
+// backend.Transactions.
 //
 //	txns.go          requests of producers and administrators
 //	txn_markers.go   markers to the partitions of a transaction that has ended
@@ -39,7 +39,7 @@ func newTxnCoordinator(b *Broker) *txnCoordinator {
 		New:        func() *txn.Transactions { return txn.New(cfg) },
 		Effect:     func(s *txnShard, effect any) { t.end(s, effect.(txn.Markers)) },
 		Replicated: true, // markers cannot be taken back
-		Logger:     b.cfg.Logger.With("topic", api.TxnTopic),
+		Logger:     b.cfg.Logger.With("topic", backend.TxnTopic),
 	})
 	t.markers, t.confirms = newCourier(b, t.sendMarkers), newCourier(b, t.sendConfirms)
 	return t
@@ -55,7 +55,7 @@ func (t *txnCoordinator) wait() {
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
 func (t *txnCoordinator) roleChanged(p *localReplica, role replica.Role) {
 	switch {
-	case p.topic != api.TxnTopic:
+	case p.topic != backend.TxnTopic:
 	case role.Kind == replica.Leader:
 		t.shards.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
 	default:
@@ -63,17 +63,17 @@ func (t *txnCoordinator) roleChanged(p *localReplica, role replica.Role) {
 	}
 }
 
-// TxnCoordinator implements api.Transactions.
+// TxnCoordinator implements backend.Transactions.
 func (t *txnCoordinator) TxnCoordinator(ctx context.Context, id string) (int32, kerr.Code) {
 	if !t.b.image.Load().Transactional() {
 		return -1, kerr.CoordinatorNotAvailable
 	}
-	return t.b.coordinatorOf(ctx, id, api.TxnTopic, t.b.cfg.TxnTopicNumPartitions, t.b.cfg.TxnTopicReplicationFactor)
+	return t.b.coordinatorOf(ctx, id, backend.TxnTopic, t.b.cfg.TxnTopicNumPartitions, t.b.cfg.TxnTopicReplicationFactor)
 }
 
 // shard returns the shard of a transactional id, or why it is not here.
 func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
-	index, ok := statePartition(t.b.image.Load(), api.TxnTopic, id)
+	index, ok := statePartition(t.b.image.Load(), backend.TxnTopic, id)
 	if !ok {
 		return nil, kerr.NotCoordinator
 	}
@@ -117,7 +117,7 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 // ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, else failed. A refusal writes nothing, so that no follower
 // would tell a replaced coordinator that the transaction has gone on elsewhere.
 func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
-	session, p := t.b.session.Load(), t.b.image.Load().Partition(api.TxnTopic, s.Partition())
+	session, p := t.b.session.Load(), t.b.image.Load().Partition(backend.TxnTopic, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
 		failed(kerr.NotCoordinator)
 		return
@@ -129,14 +129,14 @@ func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.
 		} else {
 			refuse()
 		}
-	}, zk.CheckOp(layout.StatePath(api.TxnTopic, s.Partition()), p.Version))
+	}, zk.CheckOp(layout.StatePath(backend.TxnTopic, s.Partition()), p.Version))
 }
 
 func notGranted(code kerr.Code) txn.Granted {
 	return txn.Granted{Code: code, Producer: txn.None, Epoch: txn.None}
 }
 
-// InitTxns implements api.Transactions.
+// InitTxns implements backend.Transactions.
 func (t *txnCoordinator) InitTxns(r txn.Init, done func(txn.Granted)) {
 	if !t.b.image.Load().Transactional() {
 		done(notGranted(kerr.CoordinatorNotAvailable))
@@ -145,13 +145,13 @@ func (t *txnCoordinator) InitTxns(r txn.Init, done func(txn.Granted)) {
 	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.Init(now, token, r) }, done, notGranted)
 }
 
-// JoinTxn implements api.Transactions.
+// JoinTxn implements backend.Transactions.
 func (t *txnCoordinator) JoinTxn(r txn.Join, done func(kerr.Code)) {
 	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.Join(now, token, r) }, done,
 		func(code kerr.Code) kerr.Code { return code })
 }
 
-// VerifyTxn implements api.Transactions.
+// VerifyTxn implements backend.Transactions.
 func (t *txnCoordinator) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
 	var codes []kerr.Code
 	failed := func(code kerr.Code) { done(slices.Repeat([]kerr.Code{code}, len(r.Partitions))) }
@@ -169,12 +169,12 @@ func (t *txnCoordinator) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
 	}
 }
 
-// EndTxn implements api.Transactions.
+// EndTxn implements backend.Transactions.
 func (t *txnCoordinator) EndTxn(r txn.End, done func(txn.Granted)) {
 	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.End(now, token, r) }, done, notGranted)
 }
 
-// DescribeTxn implements api.Transactions.
+// DescribeTxn implements backend.Transactions.
 func (t *txnCoordinator) DescribeTxn(id string) (txn.Transaction, kerr.Code) {
 	var out txn.Transaction
 	known := false
@@ -188,7 +188,7 @@ func (t *txnCoordinator) DescribeTxn(id string) (txn.Transaction, kerr.Code) {
 	return out, code
 }
 
-// ListTxns implements api.Transactions.
+// ListTxns implements backend.Transactions.
 func (t *txnCoordinator) ListTxns() ([]txn.Transaction, kerr.Code) {
 	var out []txn.Transaction
 	for _, s := range t.shards.Shards() {
@@ -199,8 +199,8 @@ func (t *txnCoordinator) ListTxns() ([]txn.Transaction, kerr.Code) {
 	return out, kerr.None
 }
 
-// OffsetsOf implements api.Transactions.
+// OffsetsOf implements backend.Transactions.
 func (t *txnCoordinator) OffsetsOf(group string) txn.Partition {
-	index, _ := statePartition(t.b.image.Load(), api.OffsetsTopic, group)
-	return txn.Partition{Topic: api.OffsetsTopic, Index: index}
+	index, _ := statePartition(t.b.image.Load(), backend.OffsetsTopic, group)
+	return txn.Partition{Topic: backend.OffsetsTopic, Index: index}
 }

@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -28,7 +28,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		for p := range int32(3) {
 			require.Equal(t, kerr.None, x.send("t", p, "v"))
 		}
-		order := c.Broker(1).image.Load().Partition(api.TxnTopic, 0).Replicas
+		order := c.Broker(1).image.Load().Partition(backend.TxnTopic, 0).Replicas
 		first, second, third := order[0], order[1], order[2]
 		c.memory.Partition(hostName(third), hostName(first))
 		c.memory.Partition(hostName(third), hostName(second))
@@ -36,7 +36,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		pause(ctx, time.Second)
 		require.NoError(t, c.Kill(first))
 		pause(ctx, 5*time.Second)
-		require.Equal(t, second, c.Leader(api.TxnTopic, 0))
+		require.Equal(t, second, c.Leader(backend.TxnTopic, 0))
 		own := c.Broker(second).host.ofTopic("t")[0].key.index
 		require.Empty(t, r.readCommitted("t", own))
 		chaosEnd(ctx, t, c)
@@ -133,8 +133,8 @@ func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
 		for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
 			c.memory.Partition(hostName(old.ID()), server)
 		}
-		index, _ := statePartition(old.image.Load(), api.TxnTopic, "x")
-		eventually(t, ctx, "it is replaced", func() bool { l := c.Leader(api.TxnTopic, index); return l >= 0 && l != old.ID() })
+		index, _ := statePartition(old.image.Load(), backend.TxnTopic, "x")
+		eventually(t, ctx, "it is replaced", func() bool { l := c.Leader(backend.TxnTopic, index); return l >= 0 && l != old.ID() })
 		end, join, verify = ask()
 		require.Equal(t, []kerr.Code{kerr.NotCoordinator, kerr.NotCoordinator, kerr.NotCoordinator}, []kerr.Code{end, join, verify})
 	})

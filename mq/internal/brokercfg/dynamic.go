@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -171,7 +171,7 @@ func (c *Dynamic) ConnectionRate() int {
 }
 
 // fallbacks are the keys whose defaults hold in Kafka where one of another unit is not set.
-var fallbacks = map[string]api.GivenConfig{
+var fallbacks = map[string]backend.GivenConfig{
 	"log.flush.interval.ms": {Name: "log.flush.scheduler.interval.ms", Value: longMax},
 	"log.retention.ms":      {Name: "log.retention.hours", Value: "168"},
 	"log.roll.jitter.ms":    {Name: "log.roll.jitter.hours", Value: "0"},
@@ -179,10 +179,10 @@ var fallbacks = map[string]api.GivenConfig{
 }
 
 // given lists where a key is given a value: static is what the broker was started with, def the default.
-func (c *Dynamic) given(key, static, def string) []api.GivenConfig {
-	var out []api.GivenConfig
+func (c *Dynamic) given(key, static, def string) []backend.GivenConfig {
+	var out []backend.GivenConfig
 	add := func(value string, source kmsg.ConfigSource) {
-		out = append(out, api.GivenConfig{Name: key, Value: value, Source: source})
+		out = append(out, backend.GivenConfig{Name: key, Value: value, Source: source})
 	}
 	if v, ok := c.own[key]; ok && valid(key, v) {
 		add(v, kmsg.ConfigSourceDynamicBrokerConfig)
@@ -211,11 +211,11 @@ func valid(key, value string) bool {
 }
 
 // TopicDefaults lists every configuration of topics with what holds where a topic does not say.
-func (c *Dynamic) TopicDefaults(replicas int) []api.ConfigValue {
-	out := make([]api.ConfigValue, len(topicConfigs))
+func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
+	out := make([]backend.ConfigValue, len(topicConfigs))
 	for i := range topicConfigs {
 		t := &topicConfigs[i]
-		v := api.ConfigValue{Name: t.name, Value: c.topicDefault(t, replicas), Default: t.def(&untouched, replicas), Type: t.kind, Doc: t.doc}
+		v := backend.ConfigValue{Name: t.name, Value: c.topicDefault(t, replicas), Default: t.def(&untouched, replicas), Type: t.kind, Doc: t.doc}
 		if t.broker != "" {
 			v.Given = c.given(t.broker, c.static(t, replicas), v.Default)
 		}
@@ -225,7 +225,7 @@ func (c *Dynamic) TopicDefaults(replicas int) []api.ConfigValue {
 }
 
 // BrokerConfigs lists the broker's configuration under the names of server.properties, sorted.
-func (c *Dynamic) BrokerConfigs() []api.ConfigValue {
+func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	out := c.staticConfigs()
 	for i := range out {
 		v := &out[i]
@@ -233,19 +233,19 @@ func (c *Dynamic) BrokerConfigs() []api.ConfigValue {
 	}
 	for i := range brokerKeys {
 		k := &brokerKeys[i]
-		v := api.ConfigValue{Name: k.name, Value: c.static(k, DefaultReplicas), Default: k.def(&untouched, DefaultReplicas), Type: k.kind, Doc: k.doc}
+		v := backend.ConfigValue{Name: k.name, Value: c.static(k, DefaultReplicas), Default: k.def(&untouched, DefaultReplicas), Type: k.kind, Doc: k.doc}
 		v.Given = c.given(v.Name, v.Value, v.Default)
 		if changed, ok := c.Value(k.name); ok {
 			v.Value = changed
 		}
 		out = append(out, v)
 	}
-	slices.SortFunc(out, func(a, b api.ConfigValue) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(out, func(a, b backend.ConfigValue) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }
 
 // ClusterDefaults lists what all brokers have been told.
-func (c *Dynamic) ClusterDefaults() (out []api.ConfigValue) {
+func (c *Dynamic) ClusterDefaults() (out []backend.ConfigValue) {
 	all := Dynamic{Config: c.Config, all: c.all}
 	for _, v := range all.BrokerConfigs() {
 		if len(v.Given) > 0 && v.Given[0].Source == kmsg.ConfigSourceDynamicDefaultBrokerConfig {

@@ -9,7 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
@@ -155,14 +155,14 @@ func (g Group) Check() error {
 }
 
 // Describe lists every key with its value and where that comes from.
-func (g Group) Describe() []api.ConfigValue {
-	out := make([]api.ConfigValue, len(groupKeys))
+func (g Group) Describe() []backend.ConfigValue {
+	out := make([]backend.ConfigValue, len(groupKeys))
 	static := Dynamic{Config: g.broker}
 	for i := range groupKeys {
 		k := &groupKeys[i]
-		v := api.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&untouched), Type: k.kind, Doc: k.doc}
+		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&untouched), Type: k.kind, Doc: k.doc}
 		if _, ok := g.given(k.name); ok {
-			v.Given = []api.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
+			v.Given = []backend.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
 		}
 		if k.broker != "" {
 			v.Given = append(v.Given, static.given(k.broker, k.def(g.broker), v.Default)...)

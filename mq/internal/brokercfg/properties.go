@@ -10,7 +10,7 @@ import (
 	"strings"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 )
 
@@ -85,14 +85,14 @@ func (c *Config) static(t *topicConfig, replicas int) string {
 
 // staticConfigs lists what cannot be changed while the broker runs, under the names of server.properties: the keys that have an effect,
 // and the others where Properties have them.
-func (c *Config) staticConfigs() (out []api.ConfigValue) {
+func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 	for i := range kafkacfg.Keys {
 		k := &kafkacfg.Keys[i]
 		if findBrokerKey(k.Name) != nil || k.Secret() {
 			continue
 		}
 		if value, listed := c.described(k); listed {
-			v := api.ConfigValue{Name: k.Name, Value: value, Type: k.Type, ReadOnly: true}
+			v := backend.ConfigValue{Name: k.Name, Value: value, Type: k.Type, ReadOnly: true}
 			v.Default, _ = untouched.described(k)
 			if k.Use == kafkacfg.Stored {
 				v.Doc = stored

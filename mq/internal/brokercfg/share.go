@@ -7,7 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -86,7 +86,7 @@ func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid fu
 const letterTopicWanted = "the name of a topic that does not begin with __"
 
 func isLetterTopic(name string) bool {
-	return name == "" || api.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
+	return name == "" || backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
 }
 
 // letterBrokerKeys are the brokers' rules for topics of dead letters.

@@ -10,7 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
@@ -157,14 +157,14 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 		DeleteRetention: number("delete.retention.ms"),
 	}
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(number("segment.bytes"), segmentBytesMin), unbounded(number("segment.ms"))
-	if _, own := t.Config["segment.bytes"]; !own && api.InternalTopic(t.Name) {
+	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	if d := number("message.timestamp.difference.max.ms"); d != math.MaxInt64 {
 		s.Log.TimestampDifferenceMax = max(d, 1) // to the log 0 means no bound
 	}
-	if api.InternalTopic(t.Name) { // these bound what clients send; commits of many groups travel as one batch, and have nowhere else to go
+	if backend.InternalTopic(t.Name) { // these bound what clients send; commits of many groups travel as one batch, and have nowhere else to go
 		s.Log.MaxMessageBytes, s.Log.TimestampDifferenceMax = max(s.Log.MaxMessageBytes, defaultMessageBytesMax), 0
 	}
 	s.Log.FlushMessages = max(number("flush.messages"), 1)
@@ -174,6 +174,6 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	if ms := number("flush.ms"); !s.Durable && ms != math.MaxInt64 {
 		s.FlushMillis = max(ms, 1)
 	}
-	s.Retains = api.DeletesRecords(t, value("cleanup.policy"))
+	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
 	return s
 }

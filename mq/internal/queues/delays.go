@@ -5,7 +5,7 @@ import (
 	"fmt"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
@@ -25,7 +25,7 @@ const (
 // mover runs the schedule of one partition of delay.Topic, for one leader epoch.
 type mover struct {
 	s     *Service
-	log   api.Partition
+	log   backend.Partition
 	own   coordinator.Log // the same log
 	epoch int32
 	*delay.Schedule
@@ -34,7 +34,7 @@ type mover struct {
 }
 
 // LeadDelays says that this broker leads a partition of delay.Topic, until the log says otherwise. It does not block.
-func (s *Service) LeadDelays(log api.Partition, own coordinator.Log, epoch int32) {
+func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.closed || s.mu.movers[leadership{log, epoch}] {
@@ -42,7 +42,7 @@ func (s *Service) LeadDelays(log api.Partition, own coordinator.Log, epoch int32
 	}
 	s.mu.movers[leadership{log, epoch}] = true
 	s.wg.Go(func() {
-		grown := api.NewWaiter()
+		grown := backend.NewWaiter()
 		log.Watch(grown, false)
 		defer log.Unwatch(grown)
 		for wait := retryPause; ; wait = min(2*wait, letterPauseMax) {
@@ -58,7 +58,7 @@ func (s *Service) LeadDelays(log api.Partition, own coordinator.Log, epoch int32
 
 // leadership is a log in a leader epoch.
 type leadership struct {
-	log   api.Partition
+	log   backend.Partition
 	epoch int32
 }
 
@@ -72,7 +72,7 @@ func (s *Service) resigned(l leadership) bool {
 	return !s.mu.movers[l]
 }
 
-func (m *mover) run(grown *api.Waiter) error {
+func (m *mover) run(grown *backend.Waiter) error {
 	// A new leader does not know at first how much of its log is replicated, and would miss the last plan.
 	replicated := make(chan bool, 1)
 	_, end := m.own.Bounds()
@@ -170,17 +170,17 @@ func (m *mover) round() error {
 	return m.send(out)
 }
 
-// CheckDelayed implements api.Queues: the sender hears now of what the message's topic would refuse later.
-func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.Code) (res api.AppendResult) {
+// CheckDelayed implements backend.Queues: the sender hears now of what the message's topic would refuse later.
+func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.Code) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {
-		return api.AppendResult{Code: kerr.CorruptMessage}
+		return backend.AppendResult{Code: kerr.CorruptMessage}
 	}
 	if h.IsTransactional() || h.Codec() != batch.None {
-		return api.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages can be neither compressed nor part of a transaction"}
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages can be neither compressed nor part of a transaction"}
 	}
 	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
-		return api.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
 	}
 	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
 	r := batch.NewReader(h, batch.Section(records))
@@ -190,7 +190,7 @@ func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)
 			if code := writable(topic); code != kerr.None || img.Topics[topic] == nil {
-				return api.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
+				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
 			}
 			rules = s.cfg.Cluster.Rules(img, img.Topics[topic])
 		}

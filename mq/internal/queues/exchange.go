@@ -5,19 +5,19 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// exchange implements api.ShareExchange.
+// exchange implements backend.ShareExchange.
 type exchange struct {
-	*api.ShareRequest
+	*backend.ShareRequest
 	s       *Service
 	m       *session
 	parts   []share.Part
 	lines   []*partition // for each of parts, the one in whose line the request stands
-	results []api.ShareResult
+	results []backend.ShareResult
 	named   int // so many of results, ascending, are of partitions that the request names
 	unsaved []unsaved
 }
@@ -30,8 +30,8 @@ type unsaved struct {
 	locks  bool
 }
 
-// Begin implements api.Queues.
-func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
+// Begin implements backend.Queues.
+func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Code) {
 	m, code := s.session(r)
 	if code != kerr.None {
 		return nil, code
@@ -41,23 +41,23 @@ func (s *Service) Begin(r *api.ShareRequest) (api.ShareExchange, kerr.Code) {
 		x = new(exchange)
 	}
 	*x = exchange{ShareRequest: r, s: s, m: m, lines: x.lines[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
-	if r.Adds && r.Epoch != api.ShareClose {
+	if r.Adds && r.Epoch != backend.ShareClose {
 		x.parts = m.update(r, s.cfg.Cluster.Image())
 		x.lines = append(x.lines, make([]*partition, len(x.parts))...)
 	}
-	slices.SortStableFunc(r.Parts, func(a, b api.ShareAcks) int { return a.Compare(b.Part) })
+	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
 	for i, named := range r.Parts {
 		if i+1 < len(r.Parts) && r.Parts[i+1].Part == named.Part { // named twice
 			r.Parts[i].Acks, r.Parts[i+1].Acks = nil, append(named.Acks, r.Parts[i+1].Acks...)
 			continue
 		}
-		result := api.ShareResult{Part: named.Part}
+		result := backend.ShareResult{Part: named.Part}
 		if len(named.Acks) > 0 {
 			result.AckCode, result.AckMessage = x.acknowledge(named)
 		}
 		x.results = append(x.results, result)
 	}
-	if x.named = len(x.results); r.Epoch == api.ShareClose {
+	if x.named = len(x.results); r.Epoch == backend.ShareClose {
 		m.end(true)
 	}
 	return x, kerr.None
@@ -70,7 +70,7 @@ func (x *exchange) use(part share.Part) (*partition, kerr.Code) {
 	return x.s.use(x.m, part)
 }
 
-func (x *exchange) acknowledge(named api.ShareAcks) (kerr.Code, string) {
+func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	if err := share.CheckAcks(named.Acks, x.Renews); err != nil {
 		return kerr.InvalidRequest, err.Error()
 	}
@@ -85,7 +85,7 @@ func (x *exchange) acknowledge(named api.ShareAcks) (kerr.Code, string) {
 	return code, why
 }
 
-// Fetch implements api.ShareExchange. Each request of a session begins at another partition, so that none is starved. (The epoch itself would not do
+// Fetch implements backend.ShareExchange. Each request of a session begins at another partition, so that none is starved. (The epoch itself would not do
 // for that: every second request may be an acknowledgement.)
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
@@ -117,10 +117,10 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 
 // result returns the place of a partition in results.
 func (x *exchange) result(part share.Part) int {
-	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, api.ShareResult.Compare); ok {
+	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, backend.ShareResult.Compare); ok {
 		return i
 	}
-	x.results = append(x.results, api.ShareResult{Part: part})
+	x.results = append(x.results, backend.ShareResult{Part: part})
 	return len(x.results) - 1
 }
 
@@ -137,7 +137,7 @@ func (x *exchange) stand(i int, p *partition) {
 	}
 }
 
-// Settled implements api.ShareExchange.
+// Settled implements backend.ShareExchange.
 func (x *exchange) Settled() bool {
 	for i := range x.lines {
 		x.stand(i, nil)
@@ -154,8 +154,8 @@ func (x *exchange) Settled() bool {
 	return len(x.unsaved) == 0
 }
 
-// End implements api.ShareExchange.
-func (x *exchange) End() ([]api.ShareResult, int32) {
+// End implements backend.ShareExchange.
+func (x *exchange) End() ([]backend.ShareResult, int32) {
 	x.Settled()
 	for _, u := range x.unsaved {
 		if r := &x.results[u.result]; u.locks {
@@ -163,7 +163,7 @@ func (x *exchange) End() ([]api.ShareResult, int32) {
 			r.Records, r.Acquired = nil, nil
 		}
 	}
-	slices.SortFunc(x.results, func(a, b api.ShareResult) int { return a.Compare(b.Part) })
+	slices.SortFunc(x.results, func(a, b backend.ShareResult) int { return a.Compare(b.Part) })
 	return x.results, int32(x.m.settings.of(x.s.cfg.Cluster, x.Group).LockDuration)
 }
 

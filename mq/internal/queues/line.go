@@ -4,23 +4,23 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 )
 
 // line has the fetches that wait for a group's records in a partition, oldest first. Only the first is woken, and it wakes the next when it leaves: members
-// take turns, and a record does not wake them all. It is an api.Watcher.
+// take turns, and a record does not wake them all. It is an backend.Watcher.
 type line struct {
 	mu      sync.Mutex
-	waiters []*api.Waiter
+	waiters []*backend.Waiter
 }
 
-func (l *line) join(w *api.Waiter) {
+func (l *line) join(w *backend.Waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.waiters = append(l.waiters, w)
 }
 
-func (l *line) leave(w *api.Waiter) {
+func (l *line) leave(w *backend.Waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i := slices.Index(l.waiters, w)
@@ -29,7 +29,7 @@ func (l *line) leave(w *api.Waiter) {
 	}
 }
 
-// Wake implements api.Watcher.
+// Wake implements backend.Watcher.
 func (l *line) Wake() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -38,7 +38,7 @@ func (l *line) Wake() {
 	}
 }
 
-// Note implements api.Watcher.
+// Note implements backend.Watcher.
 func (l *line) Note() {}
 
 func (l *line) wakeAll() {

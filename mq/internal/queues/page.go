@@ -5,7 +5,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -41,8 +41,8 @@ type pageBatch struct {
 }
 
 // readPage reads a log from an offset on; nil at its end, and with a code.
-func readPage(log api.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
-	buf, res := log.Read(nil, &api.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
+func readPage(log backend.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
+	buf, res := log.Read(nil, &backend.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
 	log.Fetched(len(buf), res.Code)
 	switch res.Code {
 	case kerr.None:

@@ -7,7 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -24,11 +24,11 @@ type partitionKey struct {
 type partition struct {
 	partitionKey
 	s        *Service
-	log      api.Partition
+	log      backend.Partition
 	epoch    int32
 	settings settings
 	line     line
-	work     *api.Waiter // wakes run
+	work     *backend.Waiter // wakes run
 	ended    atomic.Bool
 	// These belong to bury: the next ticket, the last pause after a failure, and what noteSource has confirmed.
 	ticket      share.Ticket
@@ -41,10 +41,10 @@ type partition struct {
 		users map[share.Holder]bool
 		// confirmed is the change that has to be saved before records are handed out.
 		confirmed int64
-		change    share.Call    // the last one
-		failed    bool          // it is to be sent again
-		saving    []*api.Waiter // requests that wait for the change on its way, or the next
-		wakeAt    int64         // when run wakes by itself
+		change    share.Call        // the last one
+		failed    bool              // it is to be sent again
+		saving    []*backend.Waiter // requests that wait for the change on its way, or the next
+		wakeAt    int64             // when run wakes by itself
 		burying   bool
 		pages     []*page // the last used comes last
 	}
@@ -53,14 +53,14 @@ type partition struct {
 // pagesPerLook bounds what a fetch reads of one partition before it turns to the others: a filter may pass over a long log.
 const pagesPerLook = 64
 
-func newPartition(s *Service, key partitionKey, log api.Partition, epoch int32) *partition {
-	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: api.NewWaiter(), ticket: share.FirstTicket(random())}
+func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
+	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), ticket: share.FirstTicket(random())}
 	p.mu.users = map[share.Holder]bool{}
 	return p
 }
 
 // logEnd returns the end of a log and its leader epoch, or a code if the broker does not lead it, in epoch unless that is -1.
-func logEnd(log api.Partition, epoch int32) api.ListedOffset {
+func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
 	return log.ListOffset(epoch, int64(share.Latest), true, false)
 }
 
@@ -158,7 +158,7 @@ func (p *partition) answered(a share.Answer) {
 }
 
 // outcome says what has become of a change. If that is not known yet, w is woken when it may be.
-func (p *partition) outcome(change int64, w *api.Waiter) (code kerr.Code, known bool) {
+func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	switch {
@@ -173,7 +173,7 @@ func (p *partition) outcome(change int64, w *api.Waiter) (code kerr.Code, known 
 }
 
 // fetch locks records and packs them. Unless it is sure that it has all there are, w will be woken.
-func (p *partition) fetch(f *share.Fetch, out *packer, w *api.Waiter) (sure bool, code kerr.Code) {
+func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
 	var read *page
 	for range pagesPerLook {
 		set := p.lock()

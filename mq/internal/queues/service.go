@@ -13,7 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
@@ -22,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // Cluster is the broker that a Service runs on.
@@ -32,7 +33,7 @@ type Cluster interface {
 	Settings(img *meta.Image, group string) *share.Settings
 	// Rules says what a topic takes.
 	Rules(img *meta.Image, t *meta.Topic) Rules
-	// Create makes sure that api.ShareTopic exists, or a topic for dead letters.
+	// Create makes sure that backend.ShareTopic exists, or a topic for dead letters.
 	Create(ctx context.Context, topic string) kerr.Code
 	// AddLetterSources adds to a topic's share.KeyLetterSources.
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
@@ -51,7 +52,7 @@ type Config struct {
 	// GroupsMax is share.Store.GroupsMax.
 	GroupsMax int
 	Cluster   Cluster
-	Logs      api.Logs
+	Logs      backend.Logs
 	// CatchUp waits until the image has what has been set for a group through any broker, or ctx ends.
 	CatchUp     func(ctx context.Context, group string)
 	SessionsMax int
@@ -60,13 +61,13 @@ type Config struct {
 	Logger        *slog.Logger
 }
 
-// Service implements api.Queues and api.ShareStates. All methods are safe for concurrent use.
+// Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
 type Service struct {
 	cfg    Config
 	ctx    context.Context
 	wg     sync.WaitGroup
 	cached atomic.Int64 // bytes of pages
-	// Stores is told the roles of api.ShareTopic by the broker.
+	// Stores is told the roles of backend.ShareTopic by the broker.
 	Stores *coordinator.Coordinator[*share.Store]
 
 	mu struct {
@@ -97,7 +98,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 		store.GroupsMax = cfg.GroupsMax
 		return store
 	}
-	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", api.ShareTopic)})
+	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
 	s.Stores.Start()
 	s.wg.Go(s.sweep)
 	return s
@@ -144,15 +145,15 @@ func (s *Service) sweep() {
 	}
 }
 
-// storeOf is the partition of api.ShareTopic that has all states of a group; -1 without the topic.
+// storeOf is the partition of backend.ShareTopic that has all states of a group; -1 without the topic.
 func (s *Service) storeOf(name string) int32 {
-	if _, n, _ := s.cfg.Cluster.Image().Topic(api.ShareTopic); n > 0 {
+	if _, n, _ := s.cfg.Cluster.Image().Topic(backend.ShareTopic); n > 0 {
 		return group.PartitionFor(name, int32(n))
 	}
 	return -1
 }
 
-// Serve implements api.ShareStates.
+// Serve implements backend.ShareStates.
 func (s *Service) Serve(c *share.Call, done func(share.Answer)) {
 	code := kerr.NotCoordinator
 	if shard := s.Stores.Shard(s.storeOf(c.Group)); shard != nil {
@@ -163,7 +164,7 @@ func (s *Service) Serve(c *share.Call, done func(share.Answer)) {
 	}
 }
 
-// Call implements api.ShareStates.
+// Call implements backend.ShareStates.
 func (s *Service) Call(ctx context.Context, c *share.Call) share.Answer {
 	for {
 		if a := s.callOnce(ctx, c); !passing(a.Code) {
@@ -182,7 +183,7 @@ func passing(code kerr.Code) bool {
 
 func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
 	away := share.Answer{Code: kerr.CoordinatorNotAvailable}
-	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, api.ShareTopic) != kerr.None {
+	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
 		return away
 	}
 	index := s.storeOf(c.Group)
@@ -192,12 +193,12 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
 		return <-answer // a store answers in time, and when it ends
 	}
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
-	req.UnknownTags.Set(api.ShareCallTag, c.Encode())
-	resp, err := s.askLeader(ctx, api.ShareTopic, index, req)
+	req.UnknownTags.Set(share.CallTag, c.Encode())
+	resp, err := s.askLeader(ctx, backend.ShareTopic, index, req)
 	if err != nil {
 		return away
 	}
-	a, err := share.ParseAnswer(api.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, api.ShareCallTag))
+	a, err := share.ParseAnswer(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 	if err != nil {
 		return away
 	}
@@ -217,7 +218,7 @@ func (s *Service) askLeader(ctx context.Context, topic string, index int32, req 
 	return s.cfg.Cluster.Ask(ctx, img.Leader(p), req)
 }
 
-// End implements api.ShareStates.
+// End implements backend.ShareStates.
 func (s *Service) End(ctx context.Context, part share.Part) int64 {
 	t := s.cfg.Cluster.Image().TopicByID(part.Topic)
 	if t == nil {

@@ -6,7 +6,7 @@ import (
 	"sync"
 	"sync/atomic"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -52,13 +52,13 @@ func (c *settings) of(cluster Cluster, group string) *share.Settings {
 }
 
 // session returns a request's session, and moves its epoch on. A member that opens its session again keeps its locks.
-func (s *Service) session(r *api.ShareRequest) (*session, kerr.Code) {
+func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	key := sessionKey{r.Group, r.Member}
 	m := s.mu.sessions[key]
 	switch {
-	case m == nil && r.Epoch != api.ShareOpen:
+	case m == nil && r.Epoch != backend.ShareOpen:
 		return nil, kerr.ShareSessionNotFound
 	case m == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
 		return nil, kerr.ShareSessionLimitReached
@@ -66,9 +66,9 @@ func (s *Service) session(r *api.ShareRequest) (*session, kerr.Code) {
 		s.mu.holders++
 		m = &session{sessionKey: key, holder: s.mu.holders}
 		m.mu.used, s.mu.sessions[key] = map[share.Part]*partition{}, m
-	case r.Epoch == api.ShareClose:
+	case r.Epoch == backend.ShareClose:
 		delete(s.mu.sessions, key)
-	case r.Epoch != api.ShareOpen && r.Epoch != m.epoch:
+	case r.Epoch != backend.ShareOpen && r.Epoch != m.epoch:
 		return nil, kerr.InvalidShareSessionEpoch
 	}
 	m.conn, m.epoch = r.Conn, r.Epoch%math.MaxInt32+1
@@ -79,10 +79,10 @@ func (s *Service) session(r *api.ShareRequest) (*session, kerr.Code) {
 const strangersMax = 1000
 
 // update takes the partitions that a fetch adds and forgets, and returns all.
-func (m *session) update(r *api.ShareRequest, img *meta.Image) []share.Part {
+func (m *session) update(r *backend.ShareRequest, img *meta.Image) []share.Part {
 	m.mu.Lock()
 	defer m.mu.Unlock()
-	if r.Epoch == api.ShareOpen {
+	if r.Epoch == backend.ShareOpen {
 		m.mu.parts = nil
 	}
 	parts := slices.Clip(m.mu.parts)
@@ -160,7 +160,7 @@ func (m *session) end(closed bool) {
 	clear(m.mu.used)
 }
 
-// Disconnected implements api.Queues.
+// Disconnected implements backend.Queues.
 func (s *Service) Disconnected(conn any) {
 	var ended []*session
 	s.mu.Lock()

@@ -181,3 +181,7 @@ func ParseRemark(b []byte) (Remark, error) {
 	m := Remark{r.upTo(waitMax), r.upTo(1) == 1, r.text(ReasonBytesMax)}
 	return m, r.err
 }
+
+// CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its answer. Kafka's own fields have no room for waits
+// and keys, and stay empty.
+const CallTag = 10_000
