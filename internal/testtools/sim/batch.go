@@ -19,14 +19,18 @@ import (
 
 var seedsFlag = flag.String("seeds", "", "simulated seeds, first-last or one alone, instead of each test's few")
 
+// largeSample is the multiple of Batch.RequiredSeeds from which a missed mark is no longer put down to chance.
+const largeSample = 30
+
 // Batch runs a simulation over a range of seeds.
 type Batch struct {
 	// Package and Name make the replay command: go test Package -run '^Name$' -seeds N.
 	Package, Name string
 	// Seeds is the range that runs without the flag -seeds: "first-last".
 	Seeds string
-	// Required are marks of which none may be zero in the sum over all seeds, if
-	// there are at least RequiredSeeds of them.
+	// Required lists the marks that seeds 1 to RequiredSeeds reach. A range that includes those seeds fails if it
+	// misses one, and so does a range that is largeSample times as long. Any other range may miss a rare mark by
+	// chance, so only its violations count.
 	Required      []string
 	RequiredSeeds int
 	// Run runs one seed. A panic counts as an error. It is called from several
@@ -73,14 +77,18 @@ func (b Batch) Test(t *testing.T) {
 		b.replay(t, rep.Failed[0].Seed)
 		return
 	}
-	if rep.Seeds < b.RequiredSeeds {
-		return
+	for _, m := range b.missed(first, rep) {
+		t.Errorf("mark %q was never reached in %d seeds", m, rep.Seeds)
 	}
-	for _, m := range b.Required {
-		if rep.Marks[m] == 0 {
-			t.Errorf("mark %q was never reached in %d seeds", m, rep.Seeds)
-		}
+}
+
+// missed returns the required marks that the range starting at first had to reach and did not.
+func (b Batch) missed(first uint64, rep Report) []string {
+	fixed := first <= 1 && int(first)+rep.Seeds > b.RequiredSeeds
+	if !fixed && rep.Seeds < largeSample*b.RequiredSeeds {
+		return nil
 	}
+	return slices.DeleteFunc(slices.Clone(b.Required), func(m string) bool { return rep.Marks[m] > 0 })
 }
 
 // Range runs the seeds first to last on all processors and stops soon after the first failure.

@@ -196,6 +196,19 @@ func TestBatchRange(t *testing.T) {
 	require.ErrorContains(t, b.Range(4, 4).Failed[0].Err, "panic: invariant")
 }
 
+func TestRequiredMarksAreNotLeftToChance(t *testing.T) {
+	b := Batch{Required: []string{"common", "rare"}, RequiredSeeds: 40, Run: func(e *Engine) error {
+		e.Mark("common")
+		return nil
+	}}
+	missed := func(first, last uint64) []string { return b.missed(first, b.Range(first, last)) }
+	require.Equal(t, []string{"rare"}, missed(1, 40), "the fixed seeds")
+	require.Equal(t, []string{"rare"}, missed(0, 200), "a range that includes them")
+	require.Equal(t, []string{"rare"}, missed(5001, 5000+largeSample*40), "a large sample")
+	require.Empty(t, missed(1, 39), "a part of the fixed seeds")
+	require.Empty(t, missed(240257000, 240257050), "a small sample")
+}
+
 func TestParseSeeds(t *testing.T) {
 	first, last, err := ParseSeeds("0x10-32")
 	require.NoError(t, err)
