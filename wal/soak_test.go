@@ -18,7 +18,7 @@ import (
 )
 
 var (
-	seeds      = flag.Int("seeds", 60, "wal: how many seeds TestRandomCrashes runs")
+	seeds      = flag.Int("crash.seeds", 60, "wal: how many seeds TestRandomCrashes runs")
 	soakImages = flag.Int("soak", 0, "wal: how many random crash images TestSoak checks; 0: it is skipped")
 	soakFrom   = flag.Uint64("soakfrom", 1000, "wal: the first seed of TestSoak")
 )

@@ -12,69 +12,49 @@ import (
 	"strconv"
 	"strings"
 	"testing"
-	"time"
 )
 
-var mutantsFlag = flag.String("mutants", "", "mutants to build and simulate: all, a number of them, each day others, or names with commas between; see each test for the default")
+var mutantsFlag = flag.String("mutants", "", "mutants to build and test: all, or names separated by commas")
 
-// Mutants puts known bugs back and demands that a simulation finds them, or, where it takes many more seeds to come to such a pass, one of the scripts that
-// the package's TestScripts plays.
+// Mutants plants known bugs and demands that the package's tests find them. Without the flag -mutants it only checks
+// that every mutant still applies.
 //
-// A file testdata/mutants/NAME.mutant says in its first line what the bug is;
-// then, any number of times: a line "--- file", the lines to be replaced, a line
-// "+++", their replacement. The lines must occur exactly once in the file.
+// The first line of a file testdata/mutants/NAME.mutant describes the bug. Any number of patches follow: a line
+// "--- file", the lines to replace, a line "+++", and their replacement. The lines must occur exactly once in the file.
 type Mutants struct {
-	// Dir is what the files' names are relative to, as seen from the test's package.
+	// Dir is the directory that the patches' file names are relative to, as seen from the test's package.
 	Dir string
-	// Seeds is within how many seeds of its TestSim the package must find each
-	// mutant: "first-last". Args are further flags of that test.
-	Seeds string
-	Args  []string
-	// Tests, in a package without a simulation, is a regular expression for the tests of which one must fail.
+	// Tests is a regular expression for tests that find a mutant by failing. They run before the simulation, which
+	// can take thousands of seeds to reach a situation that a script sets up directly.
 	Tests string
-	// Daily says that one mutant runs without the flag -mutants, each day another,
-	// unless the tests are to be short. That all of them still apply is checked always.
-	Daily bool
+	// Seeds is the range, "first-last", within which TestSim must find a mutant that Tests did not.
+	Seeds string
+	// Args are further flags for the test binary.
+	Args []string
 }
 
-// Test runs the mutants that the flag -mutants names. One that is not found fails t.
+// Test runs the mutants that the flag -mutants names, and fails t for each that no test finds.
 func (m Mutants) Test(t *testing.T) {
 	t.Helper()
 	files, err := filepath.Glob("testdata/mutants/*.mutant")
 	if err != nil || len(files) == 0 {
 		t.Fatalf("no mutants: %v", err)
 	}
-	chosen := m.chosen(len(files))
-	for i, file := range files {
+	for _, file := range files {
 		name := strings.TrimSuffix(filepath.Base(file), ".mutant")
 		t.Run(name, func(t *testing.T) {
 			title, sources, err := m.apply(file)
 			if err != nil {
 				t.Fatalf("%s: %v", file, err)
 			}
-			if !chosen(i, name) {
-				return
+			if *mutantsFlag == "all" || slices.Contains(strings.Split(*mutantsFlag, ","), name) {
+				t.Logf("found by %s: %s", m.find(t, build(t, sources)), title)
 			}
-			t.Logf("found by %s: %s", m.run(t, sources), title)
 		})
 	}
 }
 
-// chosen says which of n mutants are to run.
-func (m Mutants) chosen(n int) func(i int, name string) bool {
-	some, err := strconv.Atoi(*mutantsFlag)
-	switch {
-	case *mutantsFlag == "" && m.Daily && !testing.Short():
-		some = 1
-	case err != nil:
-		names := strings.Split(*mutantsFlag, ",")
-		return func(_ int, name string) bool { return *mutantsFlag == "all" || slices.Contains(names, name) }
-	}
-	first := time.Now().YearDay() * some
-	return func(i int, _ string) bool { return ((i-first)%n+n)%n < some }
-}
-
-// apply returns the sources that a mutant changes, changed.
+// apply returns a mutant's description and the patched text of the files that it changes.
 func (m Mutants) apply(file string) (title string, sources map[string]string, err error) {
 	b, err := os.ReadFile(file)
 	if err != nil {
@@ -110,61 +90,58 @@ func (m Mutants) apply(file string) (title string, sources map[string]string, er
 	return title, sources, nil
 }
 
-var (
-	seedFailed   = regexp.MustCompile(`(?m)seed (\d+): (.*)$`)
-	testFailed   = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
-	scriptFailed = regexp.MustCompile(`(?m)^ +--- FAIL: TestScripts/(\S+)`)
-)
-
-// run simulates with the changed sources and returns the seed that found the bug, and how, or the script.
-func (m Mutants) run(t *testing.T, sources map[string]string) string {
+// build compiles the package's tests with the patched sources and returns the path of the binary.
+func build(t *testing.T, sources map[string]string) string {
 	t.Helper()
-	goTool, err := exec.LookPath("go")
-	if err != nil {
-		t.Skip("no go command here")
-	}
 	dir := t.TempDir()
 	overlay := struct{ Replace map[string]string }{make(map[string]string)}
 	for name, src := range sources {
-		tmp := filepath.Join(dir, strings.ReplaceAll(name, "/", "_"))
-		writeFile(t, tmp, []byte(src))
 		abs, err := filepath.Abs(name)
 		if err != nil {
 			t.Fatal(err)
 		}
-		overlay.Replace[abs] = tmp
+		overlay.Replace[abs] = filepath.Join(dir, strconv.Itoa(len(overlay.Replace))+".go")
+		writeFile(t, overlay.Replace[abs], []byte(src))
 	}
-	list := filepath.Join(dir, "overlay.json")
 	b, err := json.Marshal(overlay)
 	if err != nil {
 		t.Fatal(err)
 	}
+	list, binary := filepath.Join(dir, "overlay.json"), filepath.Join(dir, "mutant.exe")
 	writeFile(t, list, b)
-	test := func(name string, more ...string) (string, error) {
-		args := append([]string{"test", "-overlay", list, "-count=1", "-timeout=5m", "-run", "^" + name + "$", "-v", "."}, more...)
-		out, err := exec.CommandContext(t.Context(), goTool, args...).CombinedOutput()
-		return string(out), err
+	cmd := exec.CommandContext(t.Context(), "go", "test", "-c", "-vet=off", "-overlay", list, "-o", binary, ".")
+	if out, err := cmd.CombinedOutput(); err != nil {
+		t.Fatalf("the mutant does not build: %v\n%s", err, out)
 	}
-	if m.Tests != "" {
-		out, _ := test(m.Tests, "-failfast")
-		found := testFailed.FindStringSubmatch(out)
-		if found == nil {
-			t.Fatalf("the mutant lives, or does not run:\n%s", out[max(len(out)-1000, 0):])
+	return binary
+}
+
+var (
+	seedFailed = regexp.MustCompile(`(?m)seed (\d+): (.*)$`)
+	testFailed = regexp.MustCompile(`(?m)^--- FAIL: (\S+)`)
+)
+
+// find runs a mutant's test binary and returns the test or the seed that found the bug.
+func (m Mutants) find(t *testing.T, binary string) string {
+	t.Helper()
+	var out []byte
+	fails := func(tests string, flags ...string) bool {
+		flags = append(flags, "-test.failfast", "-test.timeout=10m", "-test.run=^("+tests+")$")
+		var err error
+		out, err = exec.CommandContext(t.Context(), binary, append(flags, m.Args...)...).CombinedOutput()
+		return err != nil
+	}
+	if m.Tests != "" && fails(m.Tests) {
+		if found := testFailed.FindSubmatch(out); found != nil {
+			return string(found[1])
 		}
-		return found[1]
 	}
-	out, err := test("TestSim", append([]string{"-seeds", m.Seeds}, m.Args...)...)
-	if found := seedFailed.FindStringSubmatch(out); err != nil && found != nil {
-		return fmt.Sprintf("seed %s (%s)", found[1], found[2])
+	if m.Seeds != "" && fails("TestSim", "-seeds", m.Seeds) {
+		if found := seedFailed.FindSubmatch(out); found != nil {
+			return fmt.Sprintf("seed %s (%s)", found[1], found[2])
+		}
 	}
-	if err != nil {
-		t.Fatalf("the mutant does not run:\n%s", out)
-	}
-	out, err = test("TestScripts")
-	if found := scriptFailed.FindStringSubmatch(out); err != nil && found != nil {
-		return "script " + found[1]
-	}
-	t.Fatalf("the mutant lives: no violation in seeds %s, nor in a script", m.Seeds)
+	t.Fatalf("the mutant survives tests %q and seeds %q, or does not run:\n%.4000s", m.Tests, m.Seeds, out)
 	return ""
 }
 
