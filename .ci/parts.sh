@@ -1,0 +1,170 @@
+# shellcheck shell=bash
+# The parts of .ci/run and .ci/full, which set $full to false and true. Each part_NAME runs in a shell of its own.
+set -uo pipefail
+# With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
+export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
+
+all_parts=(checks tests race proofs mutants fuzz interop bench)
+# The commit's hash chooses the samples of .ci/run, so that a second run on one commit runs the same ones.
+commit=$(git rev-parse --short=8 HEAD)
+pick=$((16#${commit:0:8}))
+
+# main [PART...] runs the parts, all by default, and prints a summary. It fails if one of them failed.
+main() {
+  local part start result status=0 summary=
+  [ $# -gt 0 ] || set -- "${all_parts[@]}"
+  for part; do
+    declare -F "part_$part" >/dev/null || { echo "usage: $0 [PART...], of: ${all_parts[*]}" >&2; exit 2; }
+  done
+  work=$(mktemp -d)
+  trap 'rm -rf "$work"' EXIT
+  go build -C .ci/tools -o "$work/report" ./report || exit
+  for part; do
+    printf '\n== %s (%ds)\n' "$part" $SECONDS
+    start=$SECONDS result=ok
+    run_part "$part" 2>&1 | tee "$work/$part.log"
+    [ "${PIPESTATUS[0]}" = 0 ] || { result=FAIL status=1; }
+    summary+=$(printf '\n%-4s %-8s %5ds, %d skipped\n' $result "$part" $((SECONDS - start)) "$(grep -c '^skip ' "$work/$part.log")"
+      if $full; then grep -E '^(skip|FAIL) ' "$work/$part.log" | sed 's/^/       /'; fi)
+    [ $status = 0 ] || $full || break
+  done
+  printf '\n== summary of %s (%ds)%s\n' "$commit" $SECONDS "$summary"
+  return $status
+}
+
+# run_part NAME: a step that fails makes the part fail. Only .ci/full goes on to the next step.
+run_part() (
+  failed=0
+  set -E
+  trap 'failed=1; $full || exit 1' ERR
+  "part_$1"
+  exit $failed
+)
+
+# gotest ARG... is go test, condensed by tools/report, which takes its flags from the array $report.
+report=()
+gotest() { go test -json -count=1 -timeout "$(by_depth 30m 3h)" "$@" | "$work/report" "${report[@]}"; }
+# by_depth RUN FULL prints the value for the script that is running.
+by_depth() { if $full; then echo "$2"; else echo "$1"; fi; }
+tool() { go tool -modfile="$root/.ci/tools/go.mod" "$@"; }
+# none TITLE COMMAND... fails if the command fails or prints anything.
+none() {
+  local out
+  out=$("${@:2}" 2>&1) && [ -z "$out" ] || { printf 'FAIL %s:\n%s\n' "$1" "$out"; return 1; }
+}
+root=$PWD
+
+part_checks() {
+  local files os
+  mapfile -t files < <(git ls-files '*.go')
+  none 'not gofumpt-ed' tool gofumpt -l "${files[@]}"
+  go mod tidy -diff
+  go mod verify
+  go vet ./...
+  for os in darwin windows; do
+    if $full; then GOOS=$os go vet ./...; else GOOS=$os go vet ./wal/... ./mq/internal/{burst,pack} ./internal/base/sendfile; fi
+  done
+  none 'go fix would change' go fix -diff ./...
+  tool staticcheck ./...
+  none 'dead code' tool deadcode -test ./...
+  (cd .ci/tools && gotest ./...)
+}
+
+part_tests() { gotest ./...; }
+
+part_race() { gotest -race -short ./...; }
+
+# simulate PACKAGE FIXED FRESH runs the seeds 1 to FIXED, then FRESH seeds that no run has tried before.
+simulate() {
+  local times fresh=$(($(date +%s) * 10000))
+  times=$(by_depth 1 3)
+  echo "$1: seeds 1-$(($2 * times)), and $(($3 * times)) from $fresh"
+  gotest -vet=off "$1" -run 'TestSim$' -seeds "1-$(($2 * times))"
+  gotest -vet=off "$1" -run 'TestSim$' -seeds "$fresh-$((fresh + $3 * times - 1))"
+}
+
+# Each package's DESIGN.md has the commands for longer runs.
+part_proofs() {
+  export GOGC=400
+  echo 'wal: every crash, every bit flip, every failed operation, killed processes'
+  if $full; then
+    gotest -vet=off ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9|KilledThenCrash|Soak)$' -full -kills 200 -soak 10000
+  else
+    gotest -vet=off ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9)$' -full -kills 99
+  fi
+  simulate ./zk/internal/zab 2000 500
+  simulate ./mq/internal/mqsim 1000 300
+  simulate ./mq/internal/mqsim/txnsim 200 50
+  simulate ./mq/internal/mqsim/groupsim 200 50
+  simulate ./mq/internal/mqsim/queuesim 200 50
+}
+
+# .ci/run builds all mutants of wal and a tenth of each other package's, rounded up.
+part_mutants() {
+  local packages package names i chosen
+  export GOGC=400
+  report=(-each -show 'found by')
+  mapfile -t packages < <(git ls-files '*.mutant' | sed 's|^|./|; s|/testdata/.*||' | sort -u)
+  if $full; then
+    gotest -vet=off "${packages[@]}" -run 'TestMutants$' -mutants all
+    return 0
+  fi
+  for package in "${packages[@]}"; do
+    mapfile -t names < <(basename -s .mutant "$package"/testdata/mutants/*.mutant)
+    chosen=
+    for ((i = 0; i * 10 < ${#names[@]}; i++)); do chosen+=${names[(pick + i) % ${#names[@]}]},; done
+    [ "$package" != ./wal ] || chosen=all
+    gotest -vet=off "$package" -run 'TestMutants$' -mutants "$chosen"
+  done
+}
+
+part_fuzz() {
+  local dir
+  for dir in $(git grep -l '^func Fuzz' -- '*_test.go' ':!internal/interop' ':!internal/bench' | xargs -n 1 dirname | sort -u); do
+    fuzz "$dir"
+  done
+}
+
+# fuzz DIR runs each fuzz target of a package a number of times: Go can report the end of a timed run as a failure.
+fuzz() (
+  cd "$1" && go test -vet=off -c -fuzz . -o "$work/fuzz" . || exit
+  for target in $("$work/fuzz" -test.list '^Fuzz'); do
+    out=$("$work/fuzz" -test.run '^$' -test.fuzz "^$target\$" -test.fuzzcachedir "$work/corpus/$1" \
+      -test.fuzztime "${FUZZTIME:-$(by_depth 8000x 20000x)}" -test.fuzzminimizetime 1x 2>&1) ||
+      { printf 'FAIL %s %s\n%s\n' "$1" "$target" "$out"; exit 1; }
+    echo "ok   $1 $target"
+  done
+)
+
+# install_packages installs the third-party programs that tests drive. It changes the machine only where CI=true.
+install_packages() {
+  local missing=() package apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=60) why
+  for package in zookeeper kcat libzookeeper-mt-dev python3-venv burrow chromium; do
+    dpkg -s $package >/dev/null 2>&1 || missing+=("$package")
+  done
+  [ ${#missing[@]} -gt 0 ] || return 0
+  [ "$(id -u)" = 0 ] || apt=(sudo -n "${apt[@]}")
+  if [ "${CI:-}" != true ]; then
+    why='CI is not true'
+  elif why=$("${apt[@]}" update 2>&1); then
+    for package in "${missing[@]}"; do # one at a time: a distribution may lack one of them
+      why=$("${apt[@]}" install --no-install-recommends "$package" 2>&1) || echo "skip installing $package: ${why##*$'\n'}"
+    done
+    return 0
+  fi
+  echo "skip installing ${missing[*]}: ${why##*$'\n'}"
+}
+
+part_interop() {
+  install_packages
+  cd internal/interop || exit
+  go vet ./...
+  gotest -p 1 -short="$(by_depth true false)" ./...
+}
+
+part_bench() {
+  install_packages
+  cd internal/bench || exit
+  go vet ./...
+  gotest -short="$(by_depth true false)" ./...
+}

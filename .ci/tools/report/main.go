@@ -1,0 +1,151 @@
+// Report condenses the output of "go test -json", which it reads from standard input. It prints one line for each
+// package, one for each skipped test with its reason, and the whole output of whatever failed.
+//
+// It exits with status 1 if anything failed or if no test ran.
+package main
+
+import (
+	"bufio"
+	"encoding/json"
+	"flag"
+	"fmt"
+	"io"
+	"maps"
+	"os"
+	"regexp"
+	"slices"
+	"strings"
+)
+
+const module = "github.com/vivarium-go/vivarium/"
+
+// event is a line of "go test -json"; see "go doc test2json".
+type event struct {
+	Action, Package, Test, Output string
+	Elapsed                       float64
+}
+
+// result is what has been read of a package that is still running.
+type result struct {
+	output          map[string][]string // of unfinished tests, by name; the package's own is under ""
+	passed, skipped int
+}
+
+type reporter struct {
+	out  io.Writer
+	show string // output lines that contain this text are printed even if their test passes
+	each bool   // a package in which no test ran is a failure
+
+	running map[string]*result
+	ran     int
+	failed  bool
+}
+
+func main() {
+	r := reporter{out: os.Stdout}
+	flag.StringVar(&r.show, "show", "", "also print the lines of passing tests that contain this `text`")
+	flag.BoolVar(&r.each, "each", false, "fail if no test ran in one of the packages")
+	flag.Parse()
+	if !r.read(os.Stdin) {
+		os.Exit(1)
+	}
+}
+
+// read reports on all events of in. It returns true if tests ran and none failed.
+func (r *reporter) read(in io.Reader) bool {
+	r.running = make(map[string]*result)
+	for lines := bufio.NewReader(in); ; {
+		line, err := lines.ReadBytes('\n')
+		var e event
+		if json.Unmarshal(line, &e) == nil {
+			r.handle(e)
+		} else {
+			fmt.Fprintf(r.out, "%s", line)
+		}
+		if err != nil {
+			break
+		}
+	}
+	for _, pkg := range slices.Sorted(maps.Keys(r.running)) { // the go command was killed
+		r.endPackage(pkg, event{Action: "fail"})
+	}
+	if r.ran == 0 && !r.failed {
+		fmt.Fprintln(r.out, "FAIL no test ran")
+	}
+	return r.ran > 0 && !r.failed
+}
+
+func (r *reporter) handle(e event) {
+	if e.Package == "" { // the compiler or vet
+		fmt.Fprint(r.out, e.Output)
+		return
+	}
+	pkg := strings.TrimPrefix(e.Package, module)
+	if r.running[pkg] == nil {
+		r.running[pkg] = &result{output: make(map[string][]string)}
+	}
+	switch e.Action {
+	case "output":
+		if output := r.running[pkg].output; !strings.HasPrefix(e.Output, "=== ") {
+			output[e.Test] = append(output[e.Test], e.Output)
+		}
+	case "pass", "fail", "skip":
+		if e.Test == "" {
+			r.endPackage(pkg, e)
+		} else {
+			r.endTest(pkg, e)
+		}
+	}
+}
+
+func (r *reporter) endTest(pkg string, e event) {
+	res := r.running[pkg]
+	output := strings.Join(res.output[e.Test], "")
+	delete(res.output, e.Test)
+	r.ran++
+	switch e.Action {
+	case "fail":
+		r.failed = true
+		fmt.Fprintf(r.out, "FAIL %s %s\n%s", pkg, e.Test, output)
+	case "skip":
+		res.skipped++
+		fmt.Fprintf(r.out, "skip %s %s: %s\n", pkg, e.Test, skipReason(output))
+	case "pass":
+		res.passed++
+		for line := range strings.Lines(output) {
+			if r.show != "" && strings.Contains(line, r.show) {
+				fmt.Fprintf(r.out, "     %s %s: %s", pkg, e.Test, logPrefix.ReplaceAllString(line, ""))
+			}
+		}
+	}
+}
+
+func (r *reporter) endPackage(pkg string, e event) {
+	res := r.running[pkg]
+	delete(r.running, pkg)
+	switch {
+	case e.Action == "fail":
+		r.failed = true
+		for _, test := range slices.Sorted(maps.Keys(res.output)) { // after a timeout or a crash, tests are unfinished
+			fmt.Fprintf(r.out, "FAIL %s %s\n%s", pkg, test, strings.Join(res.output[test], ""))
+		}
+	case res.passed+res.skipped > 0:
+		fmt.Fprintf(r.out, "ok   %s %.1fs: %d passed, %d skipped\n", pkg, e.Elapsed, res.passed, res.skipped)
+	case r.each:
+		r.failed = true
+		fmt.Fprintf(r.out, "FAIL %s: no test ran\n", pkg)
+	}
+}
+
+// logPrefix matches the position with which package testing starts a log entry.
+var logPrefix = regexp.MustCompile(`(?m)^ +\S+\.go:\d+: `)
+
+// skipReason returns the last log entry in the output of a skipped test, on one line.
+func skipReason(output string) string {
+	output, _, _ = strings.Cut(output, "--- SKIP")
+	entries := logPrefix.Split(output, -1)
+	if reason := strings.Fields(entries[len(entries)-1]); len(reason) > 0 {
+		return strings.Join(reason, " ")
+	}
+	return "no reason given"
+}
