@@ -6,7 +6,7 @@ import (
 	"maps"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -214,7 +214,7 @@ func (c Config) machinery() brokercfg.Config {
 		AllowInsecureNonLoopback:       c.AllowInsecureNonLoopback,
 		InterBrokerTLS:                 c.InterBrokerTLS,
 		InterBrokerSASL:                (*sasl.Login)(c.InterBrokerSASL),
-		Authorizer:                     (*api.Authorizer)(c.Authorizer),
+		Authorizer:                     (*acl.Authorizer)(c.Authorizer),
 		MaxConnectionCreationRate:      c.MaxConnectionCreationRate,
 		QuotaWindow:                    c.QuotaWindow,
 		DataDir:                        c.DataDir,

@@ -25,7 +25,7 @@ func TestClientKnowsNoBroker(t *testing.T) {
 				t.Fatal(err)
 			}
 			own := strings.TrimPrefix(path, module+"/")
-			for _, p := range []string{"zk", "wal", "mq/internal/broker"} {
+			for _, p := range []string{"zk", "wal", "mq/internal/broker", "mq/internal/brokercfg"} {
 				if own == p || strings.HasPrefix(own, p+"/") {
 					t.Errorf("%s: the client may not import %s", s.at(imp), own)
 				}

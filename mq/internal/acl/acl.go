@@ -185,3 +185,9 @@ func (e Entry) Fits(f *Filter) bool {
 	return (f.Principal == nil || *f.Principal == e.Principal) && (f.Host == nil || *f.Host == e.Host) &&
 		(f.Operation == anything || f.Operation == e.Operation) && (f.PermissionType == anything || f.PermissionType == e.Permission)
 }
+
+// Authorizer holds the settings of a broker that checks ACLs. mq.AuthorizerConfig documents the fields.
+type Authorizer struct {
+	SuperUsers                []string
+	AllowEveryoneIfNoACLFound bool
+}

@@ -12,12 +12,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// Authorizer is mq.AuthorizerConfig.
-type Authorizer struct {
-	SuperUsers                []string
-	AllowEveryoneIfNoACLFound bool
-}
-
 // access is what the client of a call may do, by the ACLs as they were when the request arrived, or at the last renew. It is nil if the client may do everything: there is no
 // authorizer, or the client is a super user. can and need take a nil access.
 type access struct {

@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
@@ -41,7 +42,7 @@ type Config struct {
 	// QuotaWindow is for how long an unused quota adds up; it may be 0.
 	QuotaWindow time.Duration
 	// Authorizer is nil if every client may do everything.
-	Authorizer *Authorizer
+	Authorizer *acl.Authorizer
 	// AutoCreates says that Admin.AutoCreate does.
 	AutoCreates bool
 	// AwaitFailover may hold up Metadata for a moment, while leaders are about to change. working says that the client has produced or fetched

@@ -194,7 +194,7 @@ func (a *brokerAdmin) ElectLeader(ctx context.Context, topic string, partition i
 	if out.Code == kerr.None {
 		wait := imageLag
 		if unclean { // the elected replica, and then the best one, may each wait for the others
-			wait += 2 * a.b.cfg.Duration("replica.comparison.timeout.ms")
+			wait += 2 * a.b.cfg.ReplicaComparisonTimeout
 		}
 		ctx, cancel := context.WithTimeout(ctx, wait)
 		defer cancel()

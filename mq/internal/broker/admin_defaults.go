@@ -27,8 +27,8 @@ func (a *brokerAdmin) ensureDefaultTopic(ctx context.Context, topic string) kerr
 		return kerr.UnsupportedVersion
 	}
 	c := &a.b.cfg
-	partitions := cmp.Or(int32(c.Number("share.coordinator.state.topic.num.partitions")), c.OffsetsTopicNumPartitions)
-	replicas := cmp.Or(int16(c.Number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
+	partitions := cmp.Or(c.ShareTopicNumPartitions, c.OffsetsTopicNumPartitions)
+	replicas := cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
 	config := map[string]string{}
 	backend.GuardConfig(topic, config)
 	return a.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)

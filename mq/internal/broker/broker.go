@@ -256,7 +256,7 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		return nil
 	}
 	b.stopping.Store(true)
-	if b.cfg.Enabled("controlled.shutdown.enable") {
+	if b.cfg.ControlledShutdownEnable {
 		b.handOver(ctx)
 		b.linger(ctx)
 	}
@@ -351,7 +351,7 @@ const lingerKey = "controlled.shutdown.linger.ms"
 // linger goes on answering after the handover, so that busy clients are told of their new leaders and coordinators. Those that find the broker gone
 // instead back off for seconds.
 func (b *Broker) linger(ctx context.Context) {
-	most := b.cfg.Duration(lingerKey)
+	most := b.cfg.ControlledShutdownLinger
 	if deadline, ok := ctx.Deadline(); ok {
 		most = min(most, time.Until(deadline)/4) // the rest is for closing the logs
 	}

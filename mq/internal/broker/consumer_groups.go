@@ -12,7 +12,7 @@ import (
 
 // offersConsumerGroups says whether the broker's operator wants the consumer protocol. The cluster offers it while every live broker does.
 func (b *Broker) offersConsumerGroups() bool {
-	return strings.Contains(strings.ToLower(b.cfg.Property("group.coordinator.rebalance.protocols")), "consumer")
+	return strings.Contains(strings.ToLower(b.cfg.GroupRebalanceProtocols), "consumer")
 }
 
 // consumerGroupConfig has the limits of groups of the consumer protocol.

@@ -44,7 +44,7 @@ func newControllerRunner(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, 
 	r := &controllerRunner{zk: c, cfg: cfg, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: rng, UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
-		KeepTopics: !cfg.Enabled("delete.topic.enable"),
+		KeepTopics: !cfg.DeleteTopicEnable,
 	})
 	r.mu.waiting = map[uint64]chan controller.Reply{}
 	return r
@@ -63,7 +63,7 @@ func (r *controllerRunner) remove(path string) {
 func (r *controllerRunner) start(nowMillis int64) {
 	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
 	r.wg.Go(r.watchPeers)
-	if r.cfg.Enabled("auto.leader.rebalance.enable") {
+	if r.cfg.AutoLeaderRebalanceEnable {
 		r.wg.Go(r.balance)
 	}
 }
@@ -71,11 +71,11 @@ func (r *controllerRunner) start(nowMillis int64) {
 // balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
 func (r *controllerRunner) balance() {
 	for {
-		if pause(r.ctx, r.cfg.Duration("leader.imbalance.check.interval.seconds")); r.ctx.Err() != nil {
+		if pause(r.ctx, r.cfg.LeaderImbalanceCheckInterval); r.ctx.Err() != nil {
 			return
 		}
 		r.step(func(c *controller.Controller) {
-			c.Rebalance(int(r.cfg.Number("leader.imbalance.per.broker.percentage")))
+			c.Rebalance(r.cfg.LeaderImbalancePercentage)
 		})
 	}
 }

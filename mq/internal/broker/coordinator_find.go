@@ -29,7 +29,7 @@ func (b *Broker) coordinatorOf(ctx context.Context, name, topic string, partitio
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
 	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(brokercfg.StateSegmentBytes)}
-	if least, given := b.cfg.Properties["transaction.state.log.min.isr"]; given && topic == backend.TxnTopic {
+	if least, given := b.cfg.TxnTopicMinISR(); given && topic == backend.TxnTopic {
 		config["min.insync.replicas"] = least
 	}
 	code := b.admin.ensureTopic(ctx, topic, partitions, max(replicas, 0), config)

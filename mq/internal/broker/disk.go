@@ -209,7 +209,7 @@ func (d *brokerDisk) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) 
 	if plain == vfs.OS {
 		d.mount = mount.ID(d.dir)
 	}
-	d.aside = aside.New(plain, d.dir, cfg.Number(setAsideBytesKey), cfg.Duration("log.set.aside.ms")) // never from the reserve
+	d.aside = aside.New(plain, d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // never from the reserve
 	d.fs = d.reserve.guard(plain)
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err

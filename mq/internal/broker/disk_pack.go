@@ -15,9 +15,9 @@ const packedVersion = 1.1
 
 // openPack puts the packed partitions in their places on the disk.
 func (d *brokerDisk) openPack(cfg *brokercfg.Config) {
-	size := cfg.Number("log.pack.partition.bytes")
+	size := cfg.LogPackPartitionBytes
 	d.packs.Store(d.id.Version == packedVersion)
-	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.Number("log.pack.min.replicas") > 0 {
+	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.LogPackMinReplicas > 0 {
 		return
 	}
 	d.pack = pack.Open(pack.Config{

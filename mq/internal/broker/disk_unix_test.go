@@ -3,7 +3,6 @@
 package broker
 
 import (
-	"log/slog"
 	"math/rand/v2"
 	"os"
 	"path/filepath"
@@ -20,7 +19,7 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (identity, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		ds, err := openDisks(&brokercfg.Config{BrokerID: 1, DataDir: dir, Logger: slog.New(slog.DiscardHandler)}, rng)
+		ds, err := openDisks(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
 		if err != nil {
 			return identity{}, err
 		}

@@ -48,7 +48,7 @@ func (b *Broker) awaitFailover(working bool) {
 	if session == nil {
 		return
 	}
-	if working && len(b.image.Load().Brokers) > 1 && b.cfg.Enabled("fast.failover.enable") {
+	if working && len(b.image.Load().Brokers) > 1 && b.cfg.FastFailoverEnable {
 		pause(b.ctx, noticeLag)
 	}
 	if d := session.ctrl.doubt.Load(); d != nil && d.ctx.Err() == nil {

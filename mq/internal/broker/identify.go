@@ -41,7 +41,7 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	switch {
 	case unread != nil:
 		return 0, unread
-	case !cfg.Enabled("broker.id.generation.enable"):
+	case !cfg.BrokerIDGenerationEnable:
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
 	c, err := connect(ctx, &cfg)
@@ -56,7 +56,7 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	if err != nil {
 		return 0, err
 	}
-	id := cfg.Number("reserved.broker.max.id") + int64(st.Version)
+	id := cfg.ReservedBrokerIDMax + int64(st.Version)
 	if id > math.MaxInt32 {
 		return 0, errors.New("no id is left above reserved.broker.max.id")
 	}

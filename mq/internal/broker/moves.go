@@ -5,17 +5,16 @@ import (
 	"errors"
 	"fmt"
 	"slices"
-	"strconv"
 	"sync"
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
 const (
-	moveRateKey = "replica.alter.log.dirs.io.max.bytes.per.second"
 	// moveRatePeriod is how soon a move that waits notices another rate.
 	moveRatePeriod = 200 * time.Millisecond
 )
@@ -204,12 +203,10 @@ func (m *dirMove) Copied(piece int, size, end int64) error {
 	h := m.p.host
 	for debt := float64(piece); debt > 0 && m.obstacle() == nil; {
 		now := h.cfg.Dynamic(h.image())
-		value, limited := now.Value(moveRateKey)
-		if !limited {
+		rate := now.Rate(brokercfg.MoveThrottle)
+		if rate == 0 {
 			break
 		}
-		rate, _ := strconv.ParseFloat(value, 64)
-		rate = max(rate, 1)
 		pause(h.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
 		debt -= rate * moveRatePeriod.Seconds()
 	}

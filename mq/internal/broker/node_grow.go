@@ -151,7 +151,7 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 	case topic == backend.TxnTopic:
 		factor = c.TxnTopicReplicationFactor
 	case backend.InternalTopic(topic):
-		factor = cmp.Or(int16(c.Number("share.coordinator.state.topic.replication.factor")), c.OffsetsTopicReplicationFactor)
+		factor = cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
 	}
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
 }

@@ -30,7 +30,7 @@ func startQueues(b *Broker) *queueHost {
 	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Cluster: q, Logs: b.host, CatchUp: q.catchUp, GroupsMax: b.cfg.GroupsMax,
-		SessionsMax: int(b.cfg.Number("group.share.max.share.sessions")), CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
+		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q
 }

@@ -154,7 +154,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.Enabled("fast.failover.enable")}}
+	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.FastFailoverEnable}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()

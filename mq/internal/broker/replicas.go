@@ -93,7 +93,7 @@ func newLocalReplicas(ctx context.Context, cfg *brokercfg.Config, disks *brokerD
 	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
 	h.wakeStale = make(chan struct{}, 1)
 	h.moves.wake, h.moves.turn = make(chan struct{}, 1), make(chan struct{}, 1)
-	h.sending, h.taking = newThrottle("leader"), newThrottle("follower")
+	h.sending, h.taking = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
 	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
 	for _, d := range disks.all {
@@ -108,7 +108,7 @@ func newLocalReplicas(ctx context.Context, cfg *brokercfg.Config, disks *brokerD
 func (h *localReplicas) crowded() bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	return int64(len(h.mu.byID)) >= h.cfg.Number("log.pack.min.replicas") && h.image().Packs()
+	return int64(len(h.mu.byID)) >= h.cfg.LogPackMinReplicas && h.image().Packs()
 }
 
 // start runs the host's loops.
@@ -130,7 +130,7 @@ func (h *localReplicas) start() {
 			h.wg.Go(func() { h.watchDisk(d) })
 		}
 	}
-	if h.cfg.Enabled("log.cleaner.enable") {
+	if h.cfg.LogCleanerEnable {
 		h.wg.Go(h.compact)
 	}
 }
@@ -276,7 +276,7 @@ func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSe
 	}
 	p.mu.core = replica.New(replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
-		CompareTicks: int((h.cfg.Duration("replica.comparison.timeout.ms") + replicaTick - 1) / replicaTick), Live: h.live,
+		CompareTicks: int((h.cfg.ReplicaComparisonTimeout + replicaTick - 1) / replicaTick), Live: h.live,
 	}, replica.Log{
 		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.found[key],
 	}, log)

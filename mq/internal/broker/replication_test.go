@@ -348,7 +348,7 @@ func TestPreferredLeadersReturn(t *testing.T) {
 		require.NoError(t, c.Kill(leader))
 		eventually(t, ctx, "another one leads", func() bool { return c.Leader("t", 0) > 0 && c.Leader("t", 0) != leader })
 		require.NoError(t, c.Restart(ctx, leader))
-		pause(ctx, c.Broker(1).cfg.Duration("leader.imbalance.check.interval.seconds"))
+		pause(ctx, c.Broker(1).cfg.LeaderImbalanceCheckInterval)
 		eventually(t, ctx, "the preferred one leads again", func() bool { return c.Leader("t", 0) == leader })
 	})
 }

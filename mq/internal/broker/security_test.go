@@ -21,7 +21,6 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
-	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -43,7 +42,7 @@ func withGuarded(t *testing.T, cfg ClusterConfig, fn func(t *testing.T, g *guard
 	synctest.Test(t, func(t *testing.T) {
 		g := &guarded{log: &warnings{}}
 		cfg.Servers, cfg.Logger = 1, slog.New(g.log)
-		cfg.Broker.Authorizer = cmp.Or(cfg.Broker.Authorizer, &api.Authorizer{})
+		cfg.Broker.Authorizer = cmp.Or(cfg.Broker.Authorizer, &acl.Authorizer{})
 		cfg.Broker.Authorizer.SuperUsers = []string{acl.Anonymous}
 		cfg.Broker.InterBrokerListenerName, cfg.Broker.InterBrokerSASL = "SASL_PLAINTEXT", &anybody("broker").Login
 		cfg.Listen = func(id int32) []brokercfg.Listener {
@@ -276,7 +275,7 @@ func TestPrincipalsTravel(t *testing.T) {
 }
 
 func TestRefusalsWithoutANameOrAnAnswer(t *testing.T) {
-	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{Authorizer: &api.Authorizer{AllowEveryoneIfNoACLFound: true}}}, func(t *testing.T, g *guarded) {
+	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{Authorizer: &acl.Authorizer{AllowEveryoneIfNoACLFound: true}}}, func(t *testing.T, g *guarded) {
 		ann, req := g.dial(1, anybody("ann")), fetchingSecret()
 		req.SessionEpoch = 0
 		first := answerOn[*kmsg.FetchResponse](t, ann, req)

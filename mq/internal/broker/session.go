@@ -40,7 +40,7 @@ func connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	} else {
 		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
 	}
-	bounded, timeout := ctx, c.Duration("zookeeper.connection.timeout.ms")
+	bounded, timeout := ctx, c.ZookeeperConnectionTimeout
 	if timeout > 0 {
 		var cancel context.CancelFunc
 		bounded, cancel = context.WithTimeout(ctx, timeout)

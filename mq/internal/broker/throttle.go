@@ -2,10 +2,11 @@ package broker
 
 import (
 	"fmt"
-	"strconv"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
 // throttleCredit is for how long a throttle saves up what was not used. It exceeds a fetcher's longest pause, or the rate would not be reached.
@@ -13,15 +14,16 @@ const throttleCredit = time.Second
 
 // throttle bounds what a broker sends to replicas that catch up, or takes as one (KIP-73). Replicas in sync are never held back.
 type throttle struct {
-	rateKey, replicasKey string // of the broker, and of topics
+	limit       brokercfg.Throttle
+	replicasKey string // the topic configuration that lists the throttled replicas
 
 	mu   sync.Mutex
 	debt float64 // bytes beyond the rate, as of at. Not a time, so that another rate counts at once
 	at   time.Time
 }
 
-func newThrottle(side string) *throttle {
-	return &throttle{rateKey: side + ".replication.throttled.rate", replicasKey: side + ".replication.throttled.replicas"}
+func newThrottle(limit brokercfg.Throttle) *throttle {
+	return &throttle{limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
 }
 
 // rate is the bytes a second that hold for a replica; 0 if it is not throttled.
@@ -32,15 +34,14 @@ func (t *throttle) rate(p *localReplica) float64 {
 		return 0
 	}
 	now := p.host.cfg.Dynamic(img)
-	value, ok := now.Value(t.rateKey)
-	if !ok {
+	rate := now.Rate(t.limit)
+	if rate == 0 {
 		return 0
 	}
 	self := fmt.Sprintf("%d:%d", p.key.index, p.host.self)
 	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
 		if named = strings.TrimSpace(named); named == "*" || named == self {
-			rate, _ := strconv.ParseFloat(value, 64)
-			return max(rate, 1)
+			return rate
 		}
 	}
 	return 0

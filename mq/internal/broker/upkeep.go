@@ -44,8 +44,8 @@ func (h *localReplicas) upkeep() {
 	checkpoint, retention := time.NewTicker(checkpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
 	defer checkpoint.Stop()
 	defer retention.Stop()
-	round := h.cfg.Duration("producer.id.expiration.check.interval.ms")
-	producers, rounds := time.NewTicker(round), int((h.cfg.Duration("producer.id.expiration.ms")+round-1)/round)
+	round := h.cfg.ProducerIDExpirationCheckInterval
+	producers, rounds := time.NewTicker(round), int((h.cfg.ProducerIDExpiration+round-1)/round)
 	defer producers.Stop()
 	h.expireSetAside() // a process may not live until the first check
 	for {

@@ -12,7 +12,8 @@ import (
 	"strconv"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/znodeacl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -31,7 +32,7 @@ type Config struct {
 
 	InterBrokerTLS            *tls.Config
 	InterBrokerSASL           *sasl.Login
-	Authorizer                *api.Authorizer
+	Authorizer                *acl.Authorizer
 	MaxConnectionCreationRate int
 	QuotaWindow               time.Duration
 
@@ -90,9 +91,40 @@ type Config struct {
 
 	Properties map[string]string
 	Omitted    []string
+	Settings
 
 	Seed   uint64
 	Logger *slog.Logger
+}
+
+// Settings are the typed values of Config.Properties, with defaults for the keys that are missing there. WithDefaults
+// sets them. The table of package kafkacfg names the key of each field.
+type Settings struct {
+	AutoLeaderRebalanceEnable         bool
+	BrokerIDGenerationEnable          bool
+	ControlledShutdownEnable          bool
+	ControlledShutdownLinger          time.Duration
+	DeleteTopicEnable                 bool
+	FastFailoverEnable                bool
+	GroupRebalanceProtocols           string
+	LeaderImbalanceCheckInterval      time.Duration
+	LeaderImbalancePercentage         int
+	LogCleanerEnable                  bool
+	LogPackMinReplicas                int64
+	LogPackPartitionBytes             int64
+	LogSetAsideBytes                  int64
+	LogSetAsideRetention              time.Duration
+	MaxConnectionsPerIP               int
+	MaxConnectionsPerIPOverrides      string
+	ProducerIDExpirationCheckInterval time.Duration
+	ProducerIDExpiration              time.Duration
+	ReplicaComparisonTimeout          time.Duration
+	ReservedBrokerIDMax               int64
+	ShareGroupMaxSize                 int
+	ShareSessionsMax                  int
+	ShareTopicNumPartitions           int32
+	ShareTopicReplicationFactor       int16
+	ZookeeperConnectionTimeout        time.Duration
 }
 
 // AnyID as BrokerID leaves the id to the data directory, or else to the cluster.
@@ -219,6 +251,11 @@ func (c Config) WithDefaults() Config {
 	c.TxnTopicNumPartitions = orDefault(c.TxnTopicNumPartitions, defaultTxnPartitions)
 	c.TxnTimeoutMax = orDefault(c.TxnTimeoutMax, defaultTxnTimeoutMax)
 	c.TxnIDExpiration = orDefault(c.TxnIDExpiration, defaultTxnIDExpiration)
+	for i := range kafkacfg.Keys {
+		if k := &kafkacfg.Keys[i]; k.Use == kafkacfg.InProperties && k.Field != "" {
+			k.Set(&c.Settings, c.property(k.Name))
+		}
+	}
 	if c.Logger == nil {
 		c.Logger = slog.New(slog.DiscardHandler)
 	}

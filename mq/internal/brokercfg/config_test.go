@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -114,7 +114,7 @@ func TestSecurityIsDescribed(t *testing.T) {
 	}
 	require.Equal(t, [3]string{"", "", "0"}, described(Config{}))
 	require.Equal(t, [3]string{"kafka.security.authorizer.AclAuthorizer", "PLAIN,SCRAM-SHA-256", "10000"}, described(Config{
-		Authorizer: &api.Authorizer{},
+		Authorizer: &acl.Authorizer{},
 		Listeners: []Listener{
 			{SASL: &sasl.Config{Mechanisms: []string{"SCRAM-SHA-256", "PLAIN"}, SessionMax: 10 * time.Second}},
 			{SASL: &sasl.Config{Mechanisms: []string{"PLAIN"}}},

@@ -130,8 +130,8 @@ func (c *Dynamic) Equal(other *Dynamic) bool {
 	return maps.Equal(c.own, other.own) && maps.Equal(c.all, other.all)
 }
 
-// Value returns what a key has been changed to; ok is false if it has not.
-func (c *Dynamic) Value(key string) (value string, ok bool) {
+// value returns what a key has been changed to; ok is false if it has not.
+func (c *Dynamic) value(key string) (value string, ok bool) {
 	for _, from := range [...]map[string]string{c.own, c.all} {
 		if v, given := from[key]; given {
 			if v, err := parseBrokerKey(key, v); err == nil {
@@ -145,7 +145,7 @@ func (c *Dynamic) Value(key string) (value string, ok bool) {
 // topicDefault is a configuration of topics where a topic does not say; replicas is the topic's replication factor.
 func (c *Dynamic) topicDefault(t *topicConfig, replicas int) string {
 	if t.broker != "" {
-		if v, ok := c.Value(t.broker); ok {
+		if v, ok := c.value(t.broker); ok {
 			return v
 		}
 	}
@@ -154,7 +154,7 @@ func (c *Dynamic) topicDefault(t *topicConfig, replicas int) string {
 
 // limit is the number that a key has been changed to, or else static.
 func (c *Dynamic) limit(key string, static int) int {
-	if v, ok := c.Value(key); ok {
+	if v, ok := c.value(key); ok {
 		static, _ = strconv.Atoi(v)
 	}
 	return static
@@ -162,12 +162,32 @@ func (c *Dynamic) limit(key string, static int) int {
 
 // ConnectionLimits returns how many connections may be open, in all and from one host.
 func (c *Dynamic) ConnectionLimits() (total, perHost int) {
-	return c.limit(maxConnections, c.MaxConnections), c.limit(maxConnectionsPerIP, int(c.Number(maxConnectionsPerIP)))
+	return c.limit(maxConnections, c.MaxConnections), c.limit(maxConnectionsPerIP, c.MaxConnectionsPerIP)
 }
 
 // ConnectionRate returns how many connections may be accepted per second; 0 means no limit.
 func (c *Dynamic) ConnectionRate() int {
 	return c.limit(maxConnectionRate, c.MaxConnectionCreationRate)
+}
+
+// Throttle identifies a limit on the rate at which replicas are copied.
+type Throttle string
+
+// The throttles are named by their keys.
+const (
+	LeaderThrottle   Throttle = "leader.replication.throttled.rate"
+	FollowerThrottle Throttle = "follower.replication.throttled.rate"
+	MoveThrottle     Throttle = "replica.alter.log.dirs.io.max.bytes.per.second"
+)
+
+// Rate returns a throttle's limit in bytes per second, which is at least 1. It returns 0 if no limit is set.
+func (c *Dynamic) Rate(t Throttle) float64 {
+	value, ok := c.value(string(t))
+	if !ok {
+		return 0
+	}
+	rate, _ := strconv.ParseFloat(value, 64)
+	return max(rate, 1)
 }
 
 // fallbacks are the keys whose defaults hold in Kafka where one of another unit is not set.
@@ -235,7 +255,7 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 		k := &brokerKeys[i]
 		v := backend.ConfigValue{Name: k.name, Value: c.static(k, DefaultReplicas), Default: k.def(&untouched, DefaultReplicas), Type: k.kind, Doc: k.doc}
 		v.Given = c.given(v.Name, v.Value, v.Default)
-		if changed, ok := c.Value(k.name); ok {
+		if changed, ok := c.value(k.name); ok {
 			v.Value = changed
 		}
 		out = append(out, v)

@@ -49,8 +49,8 @@ func (c *Config) validateProperties(v *violations) {
 	}
 }
 
-// Property returns what Properties give a key of kafkacfg's table, else Kafka's default.
-func (c *Config) Property(name string) string {
+// property returns what Properties give a key of kafkacfg's table, else Kafka's default.
+func (c *Config) property(name string) string {
 	k := kafkacfg.Find(name)
 	value, given := c.Properties[name]
 	if !given {
@@ -60,25 +60,23 @@ func (c *Config) Property(name string) string {
 	return value
 }
 
-// enabled, number and duration are property for keys of these types. A key without value or default is zero.
-func (c *Config) Enabled(name string) bool { return c.Property(name) == "true" }
-
-// Number is Property for an integer key.
-func (c *Config) Number(name string) int64 {
-	n, _ := strconv.ParseInt(c.Property(name), 10, 64)
-	return n
+// TxnTopicMinISR returns transaction.state.log.min.isr, if it is set. Otherwise the default of all topics applies.
+func (c *Config) TxnTopicMinISR() (value string, set bool) {
+	value, set = c.Properties["transaction.state.log.min.isr"]
+	return value, set
 }
 
-// Duration is Property for a key whose name ends in a unit of time.
-func (c *Config) Duration(name string) time.Duration {
-	return kafkacfg.Find(name).Duration(c.Number(name))
+// number is like property for an integer key.
+func (c *Config) number(name string) int64 {
+	n, _ := strconv.ParseInt(c.property(name), 10, 64)
+	return n
 }
 
 // static is the value that the broker was started with for a key that can be changed, or for a configuration of topics.
 func (c *Config) static(t *topicConfig, replicas int) string {
 	name := orDefault(t.broker, t.name)
 	if _, given := c.Properties[name]; given {
-		return c.Property(name)
+		return c.property(name)
 	}
 	return t.def(c, replicas)
 }
@@ -137,7 +135,7 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return value, true
 	}
 	_, given := c.Properties[k.Name]
-	return c.Property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
+	return c.property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
 }
 
 // logins returns the SASL mechanisms of all listeners, and the longest bound that one of them sets on sessions.
@@ -178,7 +176,7 @@ func parseHostLimits(list string) (map[string]int, error) {
 
 // HostLimits returns the limits by the addresses that their hosts have now.
 func (c *Config) HostLimits(ctx context.Context) map[string]int {
-	named, _ := parseHostLimits(c.Property(hostLimitsKey)) // Validate has done so
+	named, _ := parseHostLimits(c.MaxConnectionsPerIPOverrides) // Validate has done so
 	limits := map[string]int{}
 	for host, n := range named {
 		addrs, err := net.DefaultResolver.LookupIP(ctx, "ip", host)

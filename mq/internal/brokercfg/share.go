@@ -62,9 +62,9 @@ func boundedKey(name, below, doc string) groupKey {
 	x := strings.TrimPrefix(name, "share.")
 	return groupKey{
 		name: name, broker: "group." + name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
-		def: func(c *Config) string { return c.Property("group." + name) },
+		def: func(c *Config) string { return c.property("group." + name) },
 		want: func(c *Config, v string) string {
-			return wantBetween(v, c.Number("group.share.min."+x), c.Number("group.share.max."+x))
+			return wantBetween(v, c.number("group.share.min."+x), c.number("group.share.max."+x))
 		},
 	}
 }
@@ -99,7 +99,7 @@ var letterBrokerKeys = []topicConfig{
 func (c *Config) ShareLimits(img *meta.Image, group string) consumergroup.ShareLimits {
 	g := c.Group(img, group)
 	return consumergroup.ShareLimits{
-		MembersMax: int(c.Number("group.share.max.size")), SessionTimeout: g.number(shareSessionTimeout), HeartbeatInterval: g.number(shareHeartbeatInterval),
+		MembersMax: c.ShareGroupMaxSize, SessionTimeout: g.number(shareSessionTimeout), HeartbeatInterval: g.number(shareHeartbeatInterval),
 	}
 }
 
@@ -108,11 +108,11 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 	g, changed := c.Group(img, group), c.Dynamic(img)
 	on := func(key string) bool { return strings.EqualFold(g.value(key), "true") }
 	ofBroker := func(key string) (value string, set bool) {
-		if value, set = changed.Value(key); set {
+		if value, set = changed.value(key); set {
 			return value, true
 		}
 		_, set = c.Properties[key]
-		return c.Property(key), set
+		return c.property(key), set
 	}
 	creates, _ := ofBroker(letterTopicsCreated)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)

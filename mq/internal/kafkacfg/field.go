@@ -42,36 +42,38 @@ func (k *Key) Value(config any) string {
 	switch v := k.field(config).Interface().(type) {
 	case time.Duration:
 		return strconv.FormatInt(int64(v/k.unit()), 10)
-	case []string:
-		return strings.Join(v, ",")
 	default:
 		return fmt.Sprint(v)
 	}
 }
 
-// set gives the key's field a value that Parse has returned.
-func (k *Key) set(config any, value string) error {
-	f := k.field(config)
-	switch f.Kind() {
-	case reflect.String:
+// Set stores a value that Parse has returned in the key's field of the struct that config points to.
+func (k *Key) Set(config any, value string) {
+	switch f := k.field(config); {
+	case f.Kind() == reflect.String:
 		f.SetString(value)
-	case reflect.Bool:
+	case f.Kind() == reflect.Bool:
 		f.SetBool(value == "true")
-	case reflect.Slice:
-		f.Set(reflect.ValueOf(split(value, ",")))
+	case f.Type() == reflect.TypeFor[time.Duration]():
+		f.SetInt(int64(k.Duration(number(value))))
 	default:
+		f.SetInt(number(value))
+	}
+}
+
+// setFromFile is like Set for a field of mq.Config, but takes a number in the meaning that it has to Apache Kafka.
+func (k *Key) setFromFile(config any, value string) error {
+	if f := k.field(config); f.CanInt() {
 		n, err := k.forField(number(value))
 		if err != nil {
 			return err
 		}
-		if f.Type() == reflect.TypeFor[time.Duration]() {
-			n = int64(k.Duration(n))
-		}
 		if f.OverflowInt(n) {
 			return fmt.Errorf("%d is too large", n)
 		}
-		f.SetInt(n)
+		value = strconv.FormatInt(n, 10)
 	}
+	k.Set(config, value)
 	return nil
 }
 

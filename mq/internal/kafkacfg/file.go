@@ -181,7 +181,7 @@ var fieldName = regexp.MustCompile(`\b[A-Z]\w+`)
 func (f *File) Blame(violation error) {
 	key := ""
 	says := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
-		i := slices.IndexFunc(Keys, func(k Key) bool { return k.Field == field })
+		i := slices.IndexFunc(Keys, func(k Key) bool { return k.Use == InField && k.Field == field })
 		if i < 0 {
 			return field
 		}
@@ -239,7 +239,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 			if !f.has(from) && (!defaults || k.safer || value == "") {
 				continue
 			}
-			if err := k.set(config, value); err != nil {
+			if err := k.setFromFile(config, value); err != nil {
 				f.Fail(from, "%w", err)
 			}
 		case InProperties, Stored:
