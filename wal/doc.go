@@ -78,8 +78,7 @@
 //
 // # Many small appends
 //
-// Each Append is a system call. Pass many records at once where you can. Where they
-// come one at a time and are seldom synced, [vfs.Mapped] as Config.FS spares the call.
+// Each Append is a system call. Pass many records at once where you can.
 //
 // # Who owns the bytes
 //

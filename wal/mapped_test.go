@@ -18,6 +18,7 @@ import (
 func TestMappedKill9(t *testing.T) {
 	const step = 5000
 	if dir := os.Getenv("WAL_KILL9_DIR"); dir != "" {
+		//lint:ignore SA1019 Mapped has to work for as long as it is exported.
 		l, err := Open(dir, Config{FS: vfs.Mapped})
 		require.NoError(t, err)
 		for k := range uint64(20 * step) {

@@ -2,6 +2,7 @@ package vfs_test
 
 import (
 	"errors"
+	"fmt"
 	"io"
 	"io/fs"
 	"os"
@@ -23,6 +24,8 @@ func TestConformance(t *testing.T) {
 	t.Run("Inject", func(t *testing.T) {
 		conformance(t, vfs.Inject(vfs.NewMem(), func(vfs.Op) error { return nil }), "x")
 	})
+	t.Run("wrapped OS", func(t *testing.T) { conformance(t, struct{ vfs.FS }{vfs.OS}, t.TempDir()) })
+	t.Run("wrapped Mem", func(t *testing.T) { conformance(t, struct{ vfs.FS }{vfs.NewMem()}, "") })
 	t.Run("MemInBubble", func(t *testing.T) {
 		synctest.Test(t, func(t *testing.T) { nameRules(t, vfs.NewMem(), ".") })
 	})
@@ -218,7 +221,43 @@ func lockRules(t *testing.T, fsys vfs.FS, dir string) {
 	require.ErrorIs(t, err, fs.ErrNotExist)
 }
 
+// opener is a file system with an OpenFile of its own.
+type opener struct {
+	vfs.FS
+	open func(name string, flag int, perm fs.FileMode) (vfs.File, error)
+}
+
+func (o opener) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+	return o.open(name, flag, perm)
+}
+
+func TestLockFollowsAWrapperThatRedirects(t *testing.T) {
+	for _, fsys := range []vfs.FS{vfs.OS, vfs.NewMem()} {
+		dir := t.TempDir()
+		require.NoError(t, fsys.MkdirAll(dir, 0o700))
+		lock, err := vfs.Lock(opener{fsys, func(name string, flag int, perm fs.FileMode) (vfs.File, error) {
+			f, err := fsys.OpenFile(filepath.Join(dir, name), flag, perm)
+			if err != nil {
+				return nil, fmt.Errorf("redirected: %w", err)
+			}
+			return f, nil
+		}}, "LOCK")
+		require.NoError(t, err)
+		_, err = vfs.Lock(fsys, filepath.Join(dir, "LOCK"))
+		require.ErrorIs(t, err, vfs.ErrLocked)
+		require.NoError(t, lock.Close())
+	}
+}
+
+// A file system that is no wrapper must not seem to have locked anything, whether or not the file exists.
 func TestLockNeedsSupport(t *testing.T) {
-	_, err := vfs.Lock(struct{ vfs.FS }{vfs.OS}, "x")
-	require.ErrorIs(t, err, errors.ErrUnsupported)
+	mem := vfs.NewMem()
+	require.NoError(t, vfs.WriteFile(mem, "there", nil))
+	foreign := opener{mem, func(name string, _ int, _ fs.FileMode) (vfs.File, error) {
+		return mem.OpenFile(name, os.O_RDONLY, 0)
+	}}
+	for _, name := range []string{"there", "missing"} {
+		_, err := vfs.Lock(foreign, name)
+		require.ErrorIs(t, err, errors.ErrUnsupported, name)
+	}
 }

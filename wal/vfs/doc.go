@@ -1,6 +1,5 @@
 // Package vfs is the disk as the logs of this module see it: the operating
-// system's ([OS]), or one in memory ([Mem]) that can lose power. [Mapped] is OS
-// with cheaper small writes.
+// system's ([OS]), or one in memory ([Mem]) that can lose power.
 //
 // [FS] and [File] name the few operations that a durable log needs, with the
 // two that make things durable spelled out: [File] Sync for what a file holds,
@@ -17,10 +16,14 @@
 // make names durable in other ways. Bytes next to a write are
 // never harmed by it (powersafe overwrite).
 //
-// On Linux, once Mems have made the heap grow by 32 MiB, they ask for transparent
-// huge pages where it grows further. GODEBUG=disablethp=1 in the environment prevents that.
-//
 // [Inject] puts a function in front of every operation, which may fail it.
+//
+// # Wrappers
+//
+// A type that embeds an FS, for example to count or redirect operations, works wherever the FS does. [Lock] reaches the
+// wrapped file system through OpenFile, so the wrapper's OpenFile must pass on flags that it does not know, and return
+// errors unchanged or wrapped with %w. The optional interfaces are not inherited. Without [Booter], a restart is treated
+// like a loss of power; without [CacheDropper] and [Reserver], files are treated as on a system that lacks those calls.
 //
 // All of it may be used by several goroutines at once, and inside a
 // testing/synctest bubble.

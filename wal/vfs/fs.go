@@ -66,14 +66,24 @@ type Reserver interface {
 // ErrLocked says that another holder has the lock. Returned by Lock.
 var ErrLocked = errors.New("locked by another holder")
 
-// locker is what a file system implements so that Lock works on it.
-type locker interface {
-	lock(name string, shared bool) (io.Closer, error)
+// flagLocate makes the OpenFile of OS and Mem open nothing and return a *located. It is how Lock gets through a
+// wrapper, which inherits the methods of FS and no others. No flag of package os has this bit, and to a foreign FS the
+// call is a harmless open for reading.
+const flagLocate = 1 << 27
+
+// located tells Lock which file system is behind any wrappers, and the file's name there. It is passed as an error
+// because a wrapper would hide a File inside one of its own.
+type located struct {
+	lock func(name string, shared bool) (io.Closer, error)
+	name string
 }
+
+func (l *located) Error() string { return "vfs: located " + l.name + " for a lock" }
 
 // Lock takes an exclusive lock named by a file, which it creates. It fails with
 // an error that Is ErrLocked when this or another process holds it. The lock
-// ends with Close, with the process, and on Mem with a crash.
+// ends with Close, with the process, and on Mem with a crash. On a file system that
+// neither is nor wraps one of this package, the error Is errors.ErrUnsupported.
 func Lock(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, false) }
 
 // LockShared takes the lock together with others who share it, while nobody has
@@ -82,11 +92,14 @@ func Lock(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, fal
 func LockShared(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, true) }
 
 func lock(fsys FS, name string, shared bool) (io.Closer, error) {
-	l, ok := fsys.(locker)
-	if !ok {
-		return nil, &fs.PathError{Op: "lock", Path: name, Err: errors.ErrUnsupported}
+	f, err := fsys.OpenFile(name, os.O_RDONLY|flagLocate, 0)
+	if l, ok := errors.AsType[*located](err); ok {
+		return l.lock(l.name, shared)
 	}
-	return l.lock(name, shared)
+	if err == nil {
+		_ = f.Close()
+	}
+	return nil, &fs.PathError{Op: "lock", Path: name, Err: errors.ErrUnsupported}
 }
 
 // ReadFile returns the content of a file of at most limit bytes; a longer one

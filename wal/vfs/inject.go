@@ -3,7 +3,6 @@ package vfs
 import (
 	"errors"
 	"fmt"
-	"io"
 	"io/fs"
 )
 
@@ -111,6 +110,9 @@ func (i *injectFS) fail(op Op) error {
 }
 
 func (i *injectFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
+	if flag&flagLocate != 0 { // the hook does not see locks
+		return i.fsys.OpenFile(name, flag, perm)
+	}
 	kind := OpOpen
 	if flag&createFlags != 0 {
 		kind = OpCreate
@@ -163,10 +165,6 @@ func (i *injectFS) SyncDir(name string) error {
 	return i.fsys.SyncDir(name)
 }
 
-func (i *injectFS) lock(name string, shared bool) (io.Closer, error) {
-	return lock(i.fsys, name, shared)
-}
-
 type injectFile struct {
 	i    *injectFS
 	f    File
@@ -216,7 +214,7 @@ func (f *injectFile) DropCache() error {
 	if d, ok := f.f.(CacheDropper); ok {
 		return d.DropCache()
 	}
-	return nil
+	return &fs.PathError{Op: "drop cache", Path: f.name, Err: errors.ErrUnsupported}
 }
 
 func (f *injectFile) Size() (int64, error) {

@@ -11,15 +11,17 @@ import "io/fs"
 // The price is paid when the disk stands still or the file system is frozen. The Go
 // runtime cannot interrupt a goroutine that waits in a page fault, so the next garbage
 // collection stops the whole process until the disk answers. With OS only the writer
-// waits. Use Mapped on local disks only.
+// waits.
+//
+// Deprecated: A stalled disk can stop the whole process. Use [OS], and append several records in one call.
 var Mapped FS = mappedFS{}
 
 type mappedFS struct{ osFS }
 
 func (mappedFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
-	f, err := openFile(name, flag|openFlags, perm)
+	f, err := osFS{}.OpenFile(name, flag, perm)
 	if err != nil {
 		return nil, err
 	}
-	return mapWrites(osFile{f}), nil
+	return mapWrites(f.(osFile)), nil
 }

@@ -140,6 +140,9 @@ func (m *Mem) parentLocked(name string) (*dirNode, string, error) {
 
 // OpenFile implements FS. Permissions are not kept.
 func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
+	if flag&flagLocate != 0 {
+		return nil, &located{m.lock, name}
+	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, base, err := m.parentLocked(name)

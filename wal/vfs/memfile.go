@@ -48,7 +48,6 @@ func (n *inode) grow(end int64) {
 		if k := len(n.chunks); k > 0 {
 			n.chunks[k-1] = extend(n.chunks[k-1], chunkBytes)
 			chunk = make([]byte, 0, chunkBytes) // a file beyond its first chunk will fill this one too
-			adviseHuge(chunk)
 		}
 		n.chunks = append(n.chunks, chunk)
 	}

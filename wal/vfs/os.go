@@ -1,7 +1,6 @@
 package vfs
 
 import (
-	"io"
 	"io/fs"
 	"os"
 	"slices"
@@ -18,6 +17,9 @@ var OS FS = osFS{}
 type osFS struct{}
 
 func (osFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
+	if flag&flagLocate != 0 {
+		return nil, &located{lockFile, name}
+	}
 	f, err := openFile(name, flag|openFlags, perm)
 	if err != nil {
 		return nil, err
@@ -59,10 +61,6 @@ func (osFS) MkdirAll(name string, perm fs.FileMode) error {
 }
 
 func (osFS) SyncDir(name string) error { return syncDir(name) }
-
-func (osFS) lock(name string, shared bool) (io.Closer, error) {
-	return lockFile(name, shared)
-}
 
 // osFile is a file whose Sync is the cheapest call that keeps File's promise.
 type osFile struct{ *os.File }
