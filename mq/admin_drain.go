@@ -1,12 +1,14 @@
 package mq
 
 import (
-	"cmp"
 	"context"
 	"errors"
 	"fmt"
+	"maps"
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/placement"
 )
 
 // drainPeriod is how often DrainBroker looks how far it is.
@@ -53,6 +55,12 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 	if err != nil {
 		return nil, err
 	}
+	racks := map[int32]string{}
+	for _, b := range cluster.Brokers {
+		racks[b.ID] = b.Rack
+	}
+	delete(racks, broker)
+	others := slices.Sorted(maps.Keys(racks))
 	held, plan := map[int32]int{}, map[TopicPartition][]int32{}
 	for _, t := range topics {
 		for _, p := range t.Partitions {
@@ -80,7 +88,7 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 			if at < 0 {
 				continue
 			}
-			id, ok := successor(cluster.Brokers, plan[tp], broker, held)
+			id, ok := placement.LeastLoaded(others, plan[tp], racks, held)
 			if !ok {
 				return nil, fmt.Errorf("%w: %v has %d replicas, and no other live broker is without one", ErrInvalidReplicationFactor, tp, len(plan[tp]))
 			}
@@ -92,23 +100,4 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 		return left, nil
 	}
 	return left, c.Reassign(ctx, plan)
-}
-
-// successor chooses the broker that takes the place of one among a partition's replicas.
-func successor(live []BrokerInfo, replicas []int32, leaving int32, held map[int32]int) (int32, bool) {
-	var free []BrokerInfo
-	inRack := map[string]int{}
-	for _, b := range live {
-		if !slices.Contains(replicas, b.ID) {
-			free = append(free, b)
-		} else if b.ID != leaving {
-			inRack[b.Rack]++
-		}
-	}
-	if len(free) == 0 {
-		return 0, false
-	}
-	return slices.MinFunc(free, func(a, b BrokerInfo) int {
-		return cmp.Or(cmp.Compare(inRack[a.Rack], inRack[b.Rack]), cmp.Compare(held[a.ID], held[b.ID]), cmp.Compare(a.ID, b.ID))
-	}).ID, true
 }

@@ -144,9 +144,3 @@ func TestResizeAtTheEnds(t *testing.T) {
 		require.ErrorIs(t, err, ErrClosed)
 	})
 }
-
-func TestSuccessorKeepsRacksApart(t *testing.T) {
-	live := []BrokerInfo{{ID: 1, Rack: "a"}, {ID: 2, Rack: "b"}, {ID: 3, Rack: "b"}, {ID: 4, Rack: "a"}, {ID: 5, Rack: "a"}}
-	id, _ := successor(live, []int32{1, 2}, 1, map[int32]int{4: 9, 5: 8})
-	require.EqualValues(t, 5, id)
-}

@@ -6,6 +6,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -75,8 +76,9 @@ var roomWait = 2 * time.Second
 // room on the disk, which the file that the log keeps to recycle may be, for roomWait.
 func (l *Log) persist(do func() error) error {
 	waited := time.Duration(0)
-	for pause := time.Millisecond; ; pause = min(2*pause, time.Second) {
+	for failures := 1; ; failures++ {
 		err := do()
+		pause := retry.Backoff{First: time.Millisecond, Max: time.Second}.Delay(failures)
 		switch {
 		case !mayPass(err): // nil, too
 			return err

@@ -5,6 +5,8 @@ import (
 	"fmt"
 	"io"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // writableFoundError ends a read-only connection: there is a better server.
@@ -15,10 +17,7 @@ func (e *writableFoundError) Error() string {
 }
 
 // Pauses between the questions of a prober, doubling.
-const (
-	probeMin = 100 * time.Millisecond
-	probeMax = time.Minute
-)
+var probeBackoff = retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}
 
 // probe is the prober goroutine of a connection to a read-only server: it asks
 // the servers in turn whether they have a quorum, by the four-letter word isro.
@@ -26,22 +25,17 @@ func (cn *clientConn) probe() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()
 	servers := cn.c.cfg.Servers
-	pause := probeMin
-	t := time.NewTimer(pause)
-	defer t.Stop()
 	for i := 0; ; i++ {
 		select {
 		case <-cn.stop:
 			return
-		case <-t.C:
+		case <-time.After(probeBackoff.Delay(i + 1)):
 		}
 		server := servers[i%len(servers)]
 		if cn.isWritable(ctx, server) {
 			cn.fail(&writableFoundError{server})
 			return
 		}
-		pause = min(2*pause, probeMax)
-		t.Reset(pause)
 	}
 }
 

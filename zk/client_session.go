@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
@@ -121,12 +122,11 @@ func (c *Client) run(ctx context.Context) {
 	servers := slices.Clone(c.cfg.Servers)
 	rng.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
 
-	pause := pauseMin
-	for next, failed := 0, 0; ctx.Err() == nil; next++ {
+	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
+	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
-			failed = 0
-			sleep(ctx, pause/2+time.Duration(rng.Int64N(int64(pause/2))))
-			pause = min(2*pause, pauseMax)
+			failed, rounds = 0, rounds+1
+			_ = retry.Sleep(ctx, retry.Jitter(backoff.Delay(rounds), rng.Int64N))
 		}
 		server := servers[next%len(servers)]
 		cn, err := c.connect(ctx, server)
@@ -142,7 +142,7 @@ func (c *Client) run(ctx context.Context) {
 		err = c.serve(ctx, cn)
 		c.noteFailure(server, err)
 		if time.Since(cn.begun) >= pauseMax {
-			failed, pause = 0, pauseMin
+			failed, rounds = 0, 0
 		} else {
 			failed++ // a server that lets nobody stay is no better than none
 		}
@@ -155,16 +155,6 @@ func (c *Client) run(ctx context.Context) {
 		}
 	}
 	c.end(StateClosed)
-}
-
-// sleep waits for d or the end of ctx.
-func sleep(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }
 
 // endedBy is the final state that an error brings, or StateConnecting.

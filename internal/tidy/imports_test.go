@@ -10,7 +10,7 @@ import (
 // layers says which packages of this module each part may import. The longest
 // prefix of a package's path decides.
 var layers = map[string][]string{
-	"wal/vfs":                     {"internal/base/descriptors", "internal/base/invariant"},
+	"wal/vfs":                     {"internal/base/descriptors", "internal/base/invariant", "internal/base/retry"},
 	"wal":                         {"wal/vfs", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry"},
 	"internal/base":               {"internal/base"},
 	"internal/security":           {"internal/base", "internal/security"},
@@ -19,7 +19,7 @@ var layers = map[string][]string{
 	"zk":                          {"zk/internal", "wal/vfs", "internal"},
 	"zk/recipes":                  {"zk", "internal/base/retry"},
 	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry"},
+	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement"},
 	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire"},
@@ -29,12 +29,12 @@ var layers = map[string][]string{
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/pack", "mq/internal/partition", "wal"},
 	"mq/internal/pack":            {"wal", "internal"},
 	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/invariant"},
-	"mq/internal/metrics":         {"mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta"},
+	"mq/internal/metrics":         {"mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta", "internal/base/promtext"},
 	"mq/internal/burst":           {"wal/vfs", "internal/base/descriptors", "internal/base/sendfile"},
 	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":            {},
 	"examples":                    {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
-	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs", "internal/base/retry"},
+	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs", "internal/base/retry", "internal/base/placement"},
 	"zk/internal/server":          {"zk/internal", "wal", "internal"},
 	"zk/internal/zoocfg":          {"zk/internal/server", "internal"},
 	"zk/internal/jute":            {"internal/base/invariant"},
@@ -57,7 +57,7 @@ var layers = map[string][]string{
 	"mq/internal/txn":             {"mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/wire", "internal/base/invariant"},
 	"mq/internal/wire":            {},
 	"mq/internal/layout":          {"internal/base/invariant"},
-	"mq/internal/controller":      {"mq/internal/kerr", "mq/internal/layout", "internal/base/invariant"},
+	"mq/internal/controller":      {"mq/internal/kerr", "mq/internal/layout", "internal/base/invariant", "internal/base/placement"},
 
 	"mq/console":        {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/cable": {"zk"},
@@ -85,7 +85,7 @@ var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes"
 var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/security/digestmd5", "internal/security/keystore", "mq/internal/acl", "mq/internal/quota",
 	"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
-	"mq/internal/consumergroup",
+	"mq/internal/consumergroup", "internal/base/placement",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 }
 

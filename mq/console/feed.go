@@ -4,6 +4,8 @@ import (
 	"context"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // feed is a value that one goroutine renews and many read. A slow reader misses values and holds nobody up.
@@ -28,18 +30,9 @@ func (f *feed[T]) latest() (T, <-chan struct{}) {
 
 // run looks again and again, with a pause in between, until ctx ends.
 func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(context.Context) T) {
-	for more := true; more; more = wait(ctx, pause) {
+	for more := true; more; more = retry.Sleep(ctx, pause) == nil {
 		if value := look(ctx); ctx.Err() == nil {
 			close(f.last.Swap(&issue[T]{value, make(chan struct{})}).outdated)
 		}
 	}
-}
-
-// wait says whether ctx outlasts d.
-func wait(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
 }

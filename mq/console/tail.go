@@ -5,6 +5,8 @@ import (
 	"net/http"
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 const (
@@ -37,7 +39,7 @@ func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
 		sent     time.Time
 		problem  string
 	)
-	for more := true; more; more = wait(r.Context(), tailPause) {
+	for more := true; more; more = retry.Sleep(r.Context(), tailPause) == nil {
 		var event tailEvent
 		err := v.scan(r.Context(), q, tailBytesMax, func(ctx context.Context, s *scanner, t *topic) { event = followed.advance(ctx, s, t) })
 		if err != nil && sent.IsZero() {

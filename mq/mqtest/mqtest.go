@@ -18,6 +18,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -173,11 +174,7 @@ func (c *Cluster) wait(what string, ok func() bool) {
 	ctx, cancel := c.context()
 	defer cancel()
 	for !ok() {
-		timer := time.NewTimer(2 * time.Millisecond)
-		select {
-		case <-timer.C:
-		case <-ctx.Done():
-			timer.Stop()
+		if retry.Sleep(ctx, 2*time.Millisecond) != nil {
 			c.t.Fatalf("mqtest: no %s within %v", what, patience)
 		}
 	}

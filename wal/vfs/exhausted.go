@@ -5,6 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // Exhausted says of an error that the system had run out of something that may be there
@@ -31,9 +32,10 @@ const busyPauseMax = 2 * time.Second
 // patiently repeats what fails because somebody else has the file open: on Windows a
 // virus scanner, an indexer or a backup does, for a moment. It gives up after two seconds.
 func patiently(busy func(error) bool, do func() error) error {
-	for pause := time.Millisecond; ; pause *= 2 {
+	for failures := 1; ; failures++ {
 		err := do()
-		if err == nil || !busy(err) || pause > busyPauseMax {
+		pause := retry.Backoff{First: time.Millisecond, Max: busyPauseMax}.Delay(failures)
+		if err == nil || !busy(err) || pause == busyPauseMax {
 			return err
 		}
 		time.Sleep(pause)

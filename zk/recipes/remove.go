@@ -5,6 +5,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -120,12 +121,8 @@ func persist(ctx context.Context, fn func() error) error {
 		if !errors.Is(err, zk.ErrNotReadOnly) && !lostAnswer(ctx, err) {
 			return err
 		}
-		t := time.NewTimer(retryPause)
-		select {
-		case <-t.C:
-		case <-ctx.Done():
-			t.Stop()
-			return ctx.Err()
+		if err := retry.Sleep(ctx, retryPause); err != nil {
+			return err
 		}
 	}
 }

@@ -29,6 +29,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -320,12 +321,8 @@ func (e *Ensemble) WaitLeader(but ...int64) int64 {
 		if id := e.Leader(); id != 0 && !slices.Contains(but, id) {
 			return id
 		}
-		timer := time.NewTimer(5 * time.Millisecond)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
+		if retry.Sleep(ctx, 5*time.Millisecond) != nil {
 			e.t.Fatalf("zktest: no leader but %v within %v", but, patience)
-		case <-timer.C:
 		}
 	}
 }

@@ -12,6 +12,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
@@ -186,9 +187,11 @@ func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves 
 	moves = moves[:min(len(moves), max(wideningMax-copying, 0))]
 	for i := range moves {
 		m := &moves[i]
-		free := slices.DeleteFunc(slices.Clone(nodes), func(id int32) bool { return slices.Contains(m.Replicas, id) })
-		slices.SortStableFunc(free, func(a, b int32) int { return holds[a] - holds[b] })
-		m.Replicas = slices.Concat(m.Replicas, free)[:factors[m.Topic]]
+		m.Replicas = slices.Clone(m.Replicas)
+		for len(m.Replicas) < factors[m.Topic] {
+			id, _ := placement.LeastLoaded(nodes, m.Replicas, nil, holds) // no factor exceeds len(nodes)
+			m.Replicas = append(m.Replicas, id)
+		}
 		slices.SortStableFunc(m.Replicas, func(a, b int32) int { return leads[a] - leads[b] })
 		leads[m.Replicas[0]]++
 		for _, id := range m.Replicas {

@@ -84,64 +84,6 @@ func TestFailoverOfManyPartitions(t *testing.T) {
 	}
 }
 
-// The assignments that Kafka's AdminUtils makes, from its own test (AdminTest, testReplicaAssignment): 5 brokers, 10 partitions, start and shift 0.
-func TestAssign(t *testing.T) {
-	want := [][]int32{
-		{0, 1, 2},
-		{1, 2, 3},
-		{2, 3, 4},
-		{3, 4, 0},
-		{4, 0, 1},
-		{0, 2, 3},
-		{1, 3, 4},
-		{2, 4, 0},
-		{3, 0, 1},
-		{4, 1, 2},
-	}
-	require.Equal(t, want, assign(assignSpec{brokers: []int32{0, 1, 2, 3, 4}, partitions: 10, replicas: 3}, nil))
-	require.Equal(t, [][]int32{{7}, {7}}, assign(assignSpec{brokers: []int32{7}, partitions: 2, replicas: 1, start: -1}, rand.New(rand.NewPCG(1, 1))))
-	for seed := range uint64(50) {
-		rng := rand.New(rand.NewPCG(seed, 1))
-		leads := map[int32]int{}
-		for _, r := range assign(assignSpec{brokers: []int32{1, 2, 3, 4}, partitions: 8, replicas: 1 + int(seed%4), start: -1}, rng) {
-			code, text := checkAssignment([][]int32{r}, 1+int(seed%4), func(b int32) bool { return b >= 1 && b <= 4 }, anybody)
-			require.Equal(t, kerr.None, code, text)
-			leads[r[0]]++
-		}
-		require.Equal(t, map[int32]int{1: 2, 2: 2, 3: 2, 4: 2}, leads)
-	}
-}
-
-// Likewise with racks (RackAwareTest): racks take turns, and no partition has two replicas in one while another has none.
-func TestAssignToRacks(t *testing.T) {
-	racks := map[int32]string{0: "rack1", 1: "rack3", 2: "rack3", 3: "rack2", 4: "rack2", 5: "rack1"}
-	want := [][]int32{
-		{0, 3, 1},
-		{3, 1, 5},
-		{1, 5, 4},
-		{5, 4, 2},
-		{4, 2, 0},
-		{2, 0, 3},
-		{0, 4, 2},
-	}
-	require.Equal(t, want, assign(assignSpec{brokers: []int32{0, 1, 2, 3, 4, 5}, racks: racks, partitions: 7, replicas: 3}, nil))
-	racks[6], racks[7] = "rack1", "rack4"
-	for seed := range uint64(200) {
-		rng := rand.New(rand.NewPCG(seed, 1))
-		for _, r := range assign(assignSpec{brokers: []int32{0, 1, 2, 3, 4, 5, 6, 7}, racks: racks, partitions: 20, replicas: 1 + int(seed%8), start: -1}, rng) {
-			code, text := checkAssignment([][]int32{r}, 1+int(seed%8), anybody, anybody)
-			require.Equal(t, kerr.None, code, text)
-			used := map[string]bool{}
-			for _, b := range r {
-				used[racks[b]] = true
-			}
-			require.Len(t, used, min(len(r), 4))
-		}
-	}
-}
-
-func anybody(int32) bool { return true }
-
 func TestStaleNodesAreIgnored(t *testing.T) {
 	c := acting(1)
 	carryOut(c)

@@ -5,6 +5,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -201,7 +202,7 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 	if spec.Partitions < 1 || spec.Partitions > PartitionsMax {
 		return nil, kerr.InvalidPartitions, fmt.Sprintf("topic %q with %d partitions; 1 to %d are possible", spec.Name, spec.Partitions, PartitionsMax)
 	}
-	replicas := c.spread(assignSpec{partitions: spec.Partitions, replicas: spec.Replicas, start: -1})
+	replicas := c.spread(placement.Spec{Partitions: spec.Partitions, Replicas: spec.Replicas, Start: -1})
 	if replicas == nil {
 		return nil, kerr.InvalidReplicationFactor, factor
 	}
@@ -210,20 +211,16 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 
 // spread assigns partitions to the live brokers and, where these are too few, to others that are known; nil if all are too few, or none lives. A topic can
 // thus be created and extended while a broker restarts.
-func (c *Controller) spread(spec assignSpec) [][]int32 {
-	spec.brokers = c.live()
-	spec.racks = c.racks(spec.brokers)
-	if len(spec.brokers) == 0 {
+func (c *Controller) spread(spec placement.Spec) [][]int32 {
+	spec.Brokers = c.live()
+	spec.Racks = c.racks(spec.Brokers)
+	if spec.Replicas > len(spec.Brokers) {
+		spec.Dead = slices.DeleteFunc(c.known(), func(b int32) bool { return slices.Contains(spec.Brokers, b) })
+	}
+	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {
 		return nil
 	}
-	if spec.replicas <= len(spec.brokers) {
-		return assign(spec, c.cfg.Rand)
-	}
-	dead := slices.DeleteFunc(c.known(), func(b int32) bool { return slices.Contains(spec.brokers, b) })
-	if spec.replicas > len(spec.brokers)+len(dead) {
-		return nil
-	}
-	return assignBeyond(spec, dead, c.cfg.Rand)
+	return placement.RoundRobin(spec, c.cfg.Rand)
 }
 
 func (c *Controller) isLive(broker int32) bool { _, ok := c.brokers[broker]; return ok }
@@ -364,7 +361,7 @@ func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32
 		return slices.Concat(have, assignment), code, text
 	}
 	start := max(0, slices.IndexFunc(c.live(), func(b int32) bool { return b >= have[0][0] }))
-	more := c.spread(assignSpec{partitions: total - len(have), replicas: rf, start: start, first: len(have)})
+	more := c.spread(placement.Spec{Partitions: total - len(have), Replicas: rf, Start: start, First: len(have)})
 	if rf < 1 || more == nil {
 		return nil, kerr.InvalidReplicationFactor, fmt.Sprintf("topic %q has replication factor %d; %d brokers are there", t.name, rf, len(c.live()))
 	}

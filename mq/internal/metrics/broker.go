@@ -6,6 +6,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
@@ -76,9 +77,9 @@ var replicaColumns = []column[*broker.ReplicaStats]{
 }
 
 // appendRows adds a row for each entry of a map, with its key as a label.
-func appendRows[T any](rows []row[T], l labels, label string, m map[string]T) []row[T] {
+func appendRows[T any](rows []row[T], l promtext.Labels, label string, m map[string]T) []row[T] {
 	for _, key := range slices.Sorted(maps.Keys(m)) {
-		rows = append(rows, row[T]{l.with(label, key), m[key]})
+		rows = append(rows, row[T]{l.With(label, key), m[key]})
 	}
 	return rows
 }
@@ -100,21 +101,21 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	for _, b := range all {
 		s, l := &brokerState{b.Stats(), b.Health() == nil}, none
 		if labelled {
-			l = l.with("broker", strconv.Itoa(int(b.ID())))
+			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}
 		states = append(states, row[*brokerState]{l, s})
 		traffic = appendRows(append(traffic, row[broker.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
 		requests, connections = appendRows(requests, l, "request", s.Requests), appendRows(connections, l, "listener", s.Connections)
 		for _, c := range b.Certificates() {
-			named := l.with("use", c.Use)
+			named := l.With("use", c.Use)
 			if c.Listener != "" {
-				named = named.with("listener", c.Listener)
+				named = named.With("listener", c.Listener)
 			}
 			expiries = append(expiries, row[time.Time]{named, c.Expiry})
 		}
 		for i := range s.Replicas {
 			r := &s.Replicas[i]
-			replicas = append(replicas, row[*broker.ReplicaStats]{l.partition(r.Topic, r.Partition), r})
+			replicas = append(replicas, row[*broker.ReplicaStats]{withPartition(l, r.Topic, r.Partition), r})
 		}
 	}
 	table(p, states, brokerColumns)
@@ -139,7 +140,7 @@ func (p *page) requests(rows []row[api.RequestStats]) {
 	p.family(requestMetrics+"totaltimems", "Milliseconds until recent requests had their answers.")
 	for _, r := range rows {
 		for i, took := range []time.Duration{r.of.P50, r.of.P95, r.of.P99, r.of.P999} {
-			p.float(r.labels.with("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
+			p.float(r.labels.With("quantile", []string{"0.50", "0.95", "0.99", "0.999"}[i]), float64(took.Microseconds())/1000)
 		}
 	}
 }

@@ -55,7 +55,7 @@ func (p *page) cluster(s broker.Survey) {
 	oldest, newest := offsets{}, offsets{}
 	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
 	for _, b := range s.Brokers {
-		p.int(none.with("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
+		p.int(none.With("id", strconv.Itoa(int(b.ID))), oneIf(b.Err == nil))
 		maps.Copy(oldest, b.Oldest)
 		maps.Copy(newest, b.Newest)
 	}
@@ -64,16 +64,16 @@ func (p *page) cluster(s broker.Survey) {
 	p.family("kafka_broker_info", "The address of each live broker.")
 	for _, b := range s.Brokers {
 		if e, ok := s.Image.Brokers[b.ID].Endpoint(s.Listener); ok {
-			p.int(none.with("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).with("id", strconv.Itoa(int(b.ID))), 1)
+			p.int(none.With("address", net.JoinHostPort(e.Host, strconv.Itoa(int(e.Port)))).With("id", strconv.Itoa(int(b.ID))), 1)
 		}
 	}
 	var rows []row[partition]
 	p.family("kafka_topic_partitions", "Partitions of the topic.")
 	for _, name := range s.Image.TopicNames() {
 		all := s.Image.Topics[name].Partitions
-		p.int(none.with("topic", name), int64(len(all)))
+		p.int(none.With("topic", name), int64(len(all)))
 		for i := range int32(len(all)) {
-			rows = append(rows, row[partition]{none.partition(name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
+			rows = append(rows, row[partition]{withPartition(none, name, i), partition{&all[i], s.Image.Leader(&all[i]), oldest.of(name, i), newest.of(name, i)}})
 		}
 	}
 	table(p, rows, partitionColumns)
@@ -103,12 +103,12 @@ func (p *page) groups(s broker.Survey, newest offsets) {
 					at.lag = max(end-at.offset, 0) // the two are not of one instant
 				}
 				sum, whole = progress{sum.offset + at.offset, sum.lag + at.lag}, whole && at.lag != unknown
-				each = append(each, row[progress]{g.labels.partition(t.Topic, part.Partition), at})
+				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})
 			}
 			if !whole {
 				sum.lag = unknown
 			}
-			sums = append(sums, row[progress]{g.labels.with("topic", t.Topic), sum})
+			sums = append(sums, row[progress]{g.labels.With("topic", t.Topic), sum})
 		}
 	}
 	counts(p, "kafka_consumergroup_members", "Members of the group.", appendRows(nil, none, "consumergroup", members))
@@ -130,7 +130,7 @@ func (p *page) shareGroups(s broker.Survey) {
 		for _, t := range g.of {
 			for _, part := range t.Partitions {
 				if part.Lag >= 0 {
-					p.int(g.labels.partition(t.Topic, part.Partition), part.Lag)
+					p.int(withPartition(g.labels, t.Topic, part.Partition), part.Lag)
 				}
 			}
 		}

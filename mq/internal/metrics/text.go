@@ -2,17 +2,16 @@ package metrics
 
 import (
 	"bufio"
-	"fmt"
 	"strconv"
 	"strings"
-	"unicode/utf8"
+
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
 )
 
 // page writes series as they come, so that a scrape holds no more than a buffer. The series of a family must be written together.
 type page struct {
 	w    *bufio.Writer
 	name string
-	line []byte
 }
 
 // family begins the series of a name. Those that end in _total are counters.
@@ -21,44 +20,22 @@ func (p *page) family(name, help string) {
 	if p.name = name; strings.HasSuffix(name, "_total") {
 		kind = "counter"
 	}
-	fmt.Fprintf(p.w, "# HELP %s %s\n# TYPE %s %s\n", name, help, name, kind)
+	_, _ = p.w.Write(promtext.AppendFamily(p.w.AvailableBuffer(), name, kind, help)) // fails if the scraper has gone
 }
 
-// labels are escaped pairs, each with a comma before it.
-type labels string
-
-var escaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
-
-// with adds a label. Prometheus refuses a whole page for one value that is not UTF-8, so such a value is written as Go quotes it.
-func (l labels) with(name, value string) labels {
-	if !utf8.ValidString(value) {
-		value = strconv.Quote(value)
-	}
-	return l + labels(","+name+`="`+escaper.Replace(value)+`"`)
+func (p *page) sample(l promtext.Labels, value string) {
+	_, _ = p.w.Write(promtext.AppendSample(p.w.AvailableBuffer(), p.name, l, value))
 }
 
-func (l labels) partition(topic string, index int32) labels {
-	return l.with("topic", topic).with("partition", strconv.Itoa(int(index)))
+func (p *page) int(l promtext.Labels, v int64)     { p.sample(l, strconv.FormatInt(v, 10)) }
+func (p *page) float(l promtext.Labels, v float64) { p.sample(l, strconv.FormatFloat(v, 'f', -1, 64)) }
+
+// none is the empty set of labels.
+const none = promtext.NoLabels
+
+func withPartition(l promtext.Labels, topic string, index int32) promtext.Labels {
+	return l.With("topic", topic).With("partition", strconv.Itoa(int(index)))
 }
-
-// none is no label.
-const none labels = ""
-
-func (p *page) begin(l labels) []byte {
-	line := append(p.line[:0], p.name...)
-	if l != none {
-		line = append(append(append(line, '{'), l[1:]...), '}')
-	}
-	return append(line, ' ')
-}
-
-func (p *page) end(line []byte) {
-	p.line = append(line, '\n')
-	_, _ = p.w.Write(p.line) // the scraper has gone
-}
-
-func (p *page) int(l labels, v int64)     { p.end(strconv.AppendInt(p.begin(l), v, 10)) }
-func (p *page) float(l labels, v float64) { p.end(strconv.AppendFloat(p.begin(l), v, 'f', -1, 64)) }
 
 func oneIf(ok bool) int64 {
 	if ok {
@@ -69,7 +46,7 @@ func oneIf(ok bool) int64 {
 
 // row is something that has series, and their labels.
 type row[T any] struct {
-	labels labels
+	labels promtext.Labels
 	of     T
 }
 

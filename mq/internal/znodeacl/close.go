@@ -11,6 +11,7 @@ import (
 
 	"golang.org/x/sync/errgroup"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -36,7 +37,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 		}
 		if err == nil && len(missing) == 0 {
 			p.waiting.Store(false)
-		} else if !sleep(ctx, pollPeriod) {
+		} else if retry.Sleep(ctx, pollPeriod) != nil {
 			return
 		}
 	}
@@ -52,7 +53,7 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 		} else if ctx.Err() == nil {
 			log.Warn("checking the ACLs of the brokers' znodes failed, and is tried again", "err", err)
 		}
-		if !sleep(ctx, delay) {
+		if retry.Sleep(ctx, delay) != nil {
 			return
 		}
 	}
@@ -179,17 +180,5 @@ func (w *walk) report(log *slog.Logger) {
 		log.Warn("another client owns znodes among the brokers'", "why", why)
 	} else if w.policy.open.Swap(nil) != nil {
 		log.Info("the brokers' znodes are closed", "changed", w.changed)
-	}
-}
-
-// sleep returns false if ctx ends first.
-func sleep(ctx context.Context, d time.Duration) bool {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-		return true
-	case <-ctx.Done():
-		return false
 	}
 }

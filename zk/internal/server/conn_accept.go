@@ -6,10 +6,12 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"log/slog"
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -20,21 +22,29 @@ const (
 	helloTimeout       = 10 * time.Second // of the first frame
 )
 
+// accepted yields the connections of l until l closes or the server stops. After any other error it logs msg and waits.
+func (s *Server) accepted(l net.Listener, msg string) iter.Seq[net.Conn] {
+	return func(yield func(net.Conn) bool) {
+		for {
+			conn, err := l.Accept()
+			if err == nil && yield(conn) {
+				continue
+			}
+			if err == nil || errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
+				return
+			}
+			s.log.Warn(msg, "err", err)
+			if retry.Sleep(s.ctx, acceptBackoff) != nil {
+				return
+			}
+		}
+	}
+}
+
 // acceptClients is a goroutine for each client listener.
 func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)
-	for {
-		nc, err := l.Accept()
-		if err != nil {
-			if errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
-				return
-			}
-			s.log.Warn("accepting a client", "err", err)
-			if !s.pause(acceptBackoff) {
-				return
-			}
-			continue
-		}
+	for nc := range s.accepted(l, "accepting a client") {
 		if err := s.connections.enter(nc); err != nil {
 			s.stats.rejected.Add(1)
 			if !errors.Is(err, net.ErrClosed) {

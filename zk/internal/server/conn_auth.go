@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -140,14 +141,8 @@ func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
 
 // pauseRefused slows down who guesses passwords. Memory is this process.
 func (c *conn) pauseRefused() {
-	if remoteIP(c.net) == nil {
-		return
-	}
-	t := time.NewTimer(authRefusedPause)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-c.ctx.Done():
+	if remoteIP(c.net) != nil {
+		_ = retry.Sleep(c.ctx, authRefusedPause)
 	}
 }
 

@@ -9,6 +9,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
@@ -182,7 +183,7 @@ func (s *Server) move() {
 		s.listeners.mu.Unlock()
 		if err := s.moveTo(&at); err != nil {
 			s.log.Warn("the configuration has this server at an address where it cannot listen", "err", err)
-			s.pause(moveRetryPause)
+			_ = retry.Sleep(s.ctx, moveRetryPause)
 		} else if s.listeners.arrived(&at) {
 			return
 		}

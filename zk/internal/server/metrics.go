@@ -2,7 +2,6 @@ package server
 
 import (
 	"crypto/tls"
-	"fmt"
 	"math"
 	"net/http"
 	"os"
@@ -14,6 +13,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
@@ -234,7 +234,7 @@ func (s *Server) MetricsHandler() http.Handler {
 			http.Error(w, "GET only", http.StatusMethodNotAllowed)
 			return
 		}
-		w.Header().Set("Content-Type", "text/plain; version=0.0.4; charset=utf-8")
+		w.Header().Set("Content-Type", promtext.ContentType)
 		st := s.Stats()
 		_, _ = w.Write(appendProcess(s.appendCertificates(appendPrometheus(nil, &st)))) // who went away does not read it
 	})
@@ -243,27 +243,34 @@ func (s *Server) MetricsHandler() http.Handler {
 // appendCertificates adds the time until the certificate of each port with TLS expires. ZooKeeper has no such metric.
 func (s *Server) appendCertificates(b []byte) []byte {
 	const name = "vivarium_zookeeper_certificate_expiry_seconds"
-	header := "# HELP " + name + " Time until a certificate in use expires.\n# TYPE " + name + " gauge\n"
-	add := func(labels string, c *tls.Config) {
+	header := promtext.AppendFamily(nil, name, "gauge", "Time until a certificate in use expires.")
+	add := func(l promtext.Labels, c *tls.Config) {
 		if end, ok := tlsrenew.Expiry(c); ok {
-			b = fmt.Appendf(b, "%s%s{%s} %d\n", header, name, labels, end.Unix()-time.Now().Unix())
-			header = ""
+			b = promtext.AppendSample(append(b, header...), name, l, strconv.FormatInt(end.Unix()-time.Now().Unix(), 10))
+			header = nil
 		}
 	}
 	for i, e := range s.cfg.Clients {
-		add(fmt.Sprintf(`use="client",endpoint="%d"`, i), e.TLS)
+		add(promtext.NoLabels.With("use", "client").With("endpoint", strconv.Itoa(i)), e.TLS)
 	}
-	add(`use="quorum"`, s.cfg.PeerTLS)
+	add(promtext.NoLabels.With("use", "quorum"), s.cfg.PeerTLS)
 	return b
 }
 
+// appendSingle appends a metric that has one sample. ZooKeeper repeats the name as the help text.
+func appendSingle(b []byte, name, kind string, v float64) []byte {
+	return promtext.AppendSample(promtext.AppendFamily(b, name, kind, name), name, promtext.NoLabels, javaDouble(v))
+}
+
+// javaLabel returns one label with the trailing comma that Prometheus' Java client writes.
+func javaLabel(name, value string) promtext.Labels { return promtext.NoLabels.With(name, value) + "," }
+
 func appendPrometheus(b []byte, s *Stats) []byte {
-	value := func(name string) float64 { return metricValues[name](s) }
 	for _, name := range s.gauges() {
-		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s gauge\n%[1]s %s\n", name, javaDouble(value(name)))
+		b = appendSingle(b, name, "gauge", metricValues[name](s))
 	}
 	for _, name := range slices.Concat(counterNames, ownCounterNames) {
-		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s counter\n%[1]s %s\n", name, javaDouble(value(name)))
+		b = appendSingle(b, name, "counter", metricValues[name](s))
 	}
 	b = s.appendPrometheusQuotas(b)
 	for i, names := range [][]string{summaryNames, percentileNames} {
@@ -276,20 +283,21 @@ func appendPrometheus(b []byte, s *Stats) []byte {
 
 func (s *Stats) appendPrometheusSummary(b []byte, name string, percentiles bool) []byte {
 	d, scale := s.summary(name)
-	b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s summary\n", name)
+	b = promtext.AppendFamily(b, name, "summary", name)
 	quantile := func(q string, v int64) {
 		text := "NaN"
 		if d.Count > 0 {
 			text = javaDouble(float64(v) / scale)
 		}
-		b = fmt.Appendf(b, "%s{quantile=\"%s\",} %s\n", name, q, text)
+		b = promtext.AppendSample(b, name, javaLabel("quantile", q), text)
 	}
 	quantile("0.5", d.P50)
 	if percentiles {
 		quantile("0.9", d.P90)
 		quantile("0.99", d.P99)
 	}
-	return fmt.Appendf(b, "%[1]s_count %[2]s\n%[1]s_sum %[3]s\n", name, javaDouble(float64(d.Count)), javaDouble(float64(d.Sum)/scale))
+	b = promtext.AppendSample(b, name+"_count", promtext.NoLabels, javaDouble(float64(d.Count)))
+	return promtext.AppendSample(b, name+"_sum", promtext.NoLabels, javaDouble(float64(d.Sum)/scale))
 }
 
 // The names of ZooKeeper's metrics that are measured here, without their "zk_", in the
@@ -396,10 +404,12 @@ func systemStats(stat, system string) (all []processMetric) {
 
 func appendProcess(b []byte) []byte {
 	for _, m := range processStats() {
-		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s %[2]s\n%[1]s %[3]s\n", m.name, m.kind, javaDouble(m.value))
+		b = appendSingle(b, m.name, m.kind, m.value)
 	}
 	var gc debug.GCStats
 	debug.ReadGCStats(&gc)
-	return fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s summary\n%[1]s_count %[2]d\n%[1]s_sum %[3]s\n",
-		"go_gc_duration_seconds", gc.NumGC, javaDouble(gc.PauseTotal.Seconds()))
+	const name = "go_gc_duration_seconds"
+	b = promtext.AppendFamily(b, name, "summary", name)
+	b = promtext.AppendSample(b, name+"_count", promtext.NoLabels, strconv.FormatInt(gc.NumGC, 10))
+	return promtext.AppendSample(b, name+"_sum", promtext.NoLabels, javaDouble(gc.PauseTotal.Seconds()))
 }

@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -265,8 +266,7 @@ func (l *link) sendWork(w *peerWork) {
 func (l *link) run(ctx context.Context) {
 	stop := context.AfterFunc(ctx, l.close)
 	defer stop()
-	wait := peerRedialMin
-	for ctx.Err() == nil {
+	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := l.dial(ctx)
 		if err == nil {
 			since := time.Now()
@@ -276,7 +276,7 @@ func (l *link) run(ctx context.Context) {
 			_ = conn.Close()
 			watcher.Wait()
 			if time.Since(since) > peerRedialMax { // else it may have been refused
-				wait, l.turn = peerRedialMin, l.turn-1
+				failures, l.turn = 1, l.turn-1
 			}
 		}
 		l.disconnect()
@@ -285,13 +285,7 @@ func (l *link) run(ctx context.Context) {
 		}
 		l.log.Debug("no connection to peer", "err", err)
 		l.onDown(l.peer)
-		timer := time.NewTimer(wait)
-		select {
-		case <-ctx.Done():
-			timer.Stop()
-		case <-timer.C:
-		}
-		wait = min(2*wait, peerRedialMax)
+		_ = retry.Sleep(ctx, retry.Backoff{First: peerRedialMin, Max: peerRedialMax}.Delay(failures))
 	}
 }
 

@@ -3,7 +3,6 @@ package server
 import (
 	"bufio"
 	"bytes"
-	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -100,18 +99,7 @@ func (r *receivers) close() {
 
 // acceptPeers is a goroutine: it accepts until the listener closes.
 func (s *Server) acceptPeers(l net.Listener) {
-	for {
-		conn, err := l.Accept()
-		if err != nil {
-			if errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
-				return
-			}
-			s.log.Warn("accepting a peer", "err", err)
-			if !s.pause(acceptBackoff) {
-				return
-			}
-			continue
-		}
+	for conn := range s.accepted(l, "accepting a peer") {
 		if !s.receivers.add(conn) {
 			_ = conn.Close()
 			continue
@@ -363,11 +351,3 @@ func (r *peerReader) snapshot(z zab.Zxid) (zab.Snapshot, error) {
 
 func (s *Server) peerDown(id zab.ServerID)   { s.inbox.push(event{kind: eventUnreachable, peer: id}) }
 func (s *Server) peerMoving(id zab.ServerID) { s.inbox.push(event{kind: eventHeard, peer: id}) }
-
-// pause waits, and says whether the server still runs.
-func (s *Server) pause(d time.Duration) bool {
-	ctx, cancel := context.WithTimeout(s.ctx, d)
-	defer cancel()
-	<-ctx.Done()
-	return s.ctx.Err() == nil
-}

@@ -1,7 +1,6 @@
 package server
 
 import (
-	"fmt"
 	"maps"
 	"os"
 	"path/filepath"
@@ -11,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -361,14 +361,12 @@ func (s *Stats) appendQuotas(all []metric, kind string) []metric {
 	return all
 }
 
-var labelEscaper = strings.NewReplacer(`\`, `\\`, `"`, `\"`, "\n", `\n`)
-
 func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
 	for _, m := range quotaMetrics {
-		b = fmt.Appendf(b, "# HELP %[1]s %[1]s\n# TYPE %[1]s %[2]s\n", m.name, m.kind)
+		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
 		for i := range s.Quotas {
 			if q := &s.Quotas[i]; q.has(m.kind) {
-				b = fmt.Appendf(b, "%s{key=\"%s\",} %s\n", m.name, labelEscaper.Replace(q.Namespace), javaDouble(float64(m.of(q))))
+				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
 			}
 		}
 	}

@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -60,7 +61,7 @@ func ask[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) erro
 		if code, refused := errors.AsType[mq.Error](err); refused {
 			again = slices.Contains(notNow, code)
 		}
-		if !again || errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(changes, kmsg.Key(req.Key())) || !pause(ctx, retryPause) {
+		if !again || errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(changes, kmsg.Key(req.Key())) || retry.Sleep(ctx, retryPause) != nil {
 			return err
 		}
 	}
@@ -80,7 +81,7 @@ func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 	for _, b := range c.cluster.Brokers {
 		for {
 			resp, err := c.client.RoundTrip(ctx, b.ID, req)
-			if err != nil || shows(resp.(R)) || !pause(ctx, retryPause/5) {
+			if err != nil || shows(resp.(R)) || retry.Sleep(ctx, retryPause/5) != nil {
 				break
 			}
 		}
@@ -88,7 +89,7 @@ func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 }
 
 // letSpread takes the place of settle for passwords, permissions and quotas: no broker shows a new password, nor permissions to a user who has just lost them.
-func (c *call) letSpread() { pause(c.ctx, 200*time.Millisecond) }
+func (c *call) letSpread() { _ = retry.Sleep(c.ctx, 200*time.Millisecond) }
 
 // refusal returns the error of a code and the broker's words about it; nil for 0.
 func refusal(subject string, code int16, message *string) error {

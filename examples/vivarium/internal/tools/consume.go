@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -201,7 +202,7 @@ func (k *consumption) handle(r *mq.Record, err error) error {
 // watchIdle ends the round when no record comes. The time that a slow reader of the output takes does not count.
 func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
 	seen, since := k.done.Load(), time.Now()
-	for k.idle >= 0 && pause(ctx, retryPause) {
+	for k.idle >= 0 && retry.Sleep(ctx, retryPause) == nil {
 		if k.begun.Load() != seen {
 			seen, since = k.done.Load(), time.Now()
 		} else if time.Since(since) >= k.idle {
@@ -212,7 +213,7 @@ func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
 
 // watchTopics ends the round when the pattern matches other partitions. It owns k.matched during the round.
 func (k *consumption) watchTopics(ctx context.Context, end func(error)) {
-	for k.pattern != nil && pause(ctx, matchEvery) {
+	for k.pattern != nil && retry.Sleep(ctx, matchEvery) == nil {
 		if now, err := k.match(ctx); err == nil && !slices.Equal(now, k.matched) {
 			k.matched = now
 			end(errOtherTopics)

@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -75,7 +76,7 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 			code, refused := errors.AsType[mq.Error](failed[tp])
 			return refused && code != mq.ErrBrokerNotAvailable && (!code.Retriable() || code == mq.ErrUnknownTopicOrPartition)
 		})
-		if len(partitions) == 0 || time.Since(began) > electionTime || !pause(c.ctx, retryPause) {
+		if len(partitions) == 0 || time.Since(began) > electionTime || retry.Sleep(c.ctx, retryPause) != nil {
 			return found, failed
 		}
 	}

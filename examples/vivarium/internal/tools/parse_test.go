@@ -113,7 +113,7 @@ func FuzzInput(f *testing.F) {
 		_ = parseConfigList(text, map[string]string{})
 		_, _ = parsePlan(text, []string{"g"})
 		_, _ = parseDeletions(text)
-		_, _, _ = parsePlacement(text)
+		_, _, _ = parseReassignment(text)
 		_, _ = parseAssignment(text)
 		_, _ = parseRule("", text)
 		_, _ = parseDuration(text)

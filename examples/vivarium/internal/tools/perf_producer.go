@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -193,7 +194,7 @@ func (l *load) early() time.Duration {
 // next returns the next record when it is due.
 func (l *load) next() *timedRecord {
 	if d := l.early(); d > 0 {
-		pause(l.c.ctx, d)
+		_ = retry.Sleep(l.c.ctx, d)
 	}
 	r := l.free.Get().(*timedRecord)
 	r.Record = mq.Record{Topic: l.topic, Key: l.key(l.sent), Value: l.value(l.sent), Timestamp: time.Now()}

@@ -43,7 +43,7 @@ type mover struct {
 	c             *call
 	brokers       []int32
 	moving        map[mq.TopicPartition]reassignment
-	current, plan placement
+	current, plan assignment
 	dirs          dirMoves
 }
 
@@ -80,7 +80,7 @@ func (m *mover) read() (err error) {
 		if err != nil {
 			return err
 		}
-		if m.plan, m.dirs.plan, err = parsePlacement(text); err != nil {
+		if m.plan, m.dirs.plan, err = parseReassignment(text); err != nil {
 			return fmt.Errorf("%s: %w", c.text(name), err)
 		}
 	}
@@ -91,7 +91,7 @@ func (m *mover) read() (err error) {
 		return err
 	}
 	if m.moving, err = reassignments(c); err == nil {
-		m.current, err = currentPlacement(c)
+		m.current, err = currentAssignment(c)
 	}
 	if err == nil {
 		err = m.readDirs()
@@ -129,7 +129,7 @@ func (m *mover) sources(tp mq.TopicPartition) []int32 {
 }
 
 func (m *mover) execute() error {
-	c, before := m.c, make(placement)
+	c, before := m.c, make(assignment)
 	if len(m.moving) > 0 && !c.has("additional") {
 		return errors.New("partitions are moving already; --additional starts more, or changes the throttle")
 	}
@@ -167,7 +167,7 @@ func (m *mover) execute() error {
 }
 
 // alter starts moves, or cancels those without replicas.
-func (m *mover) alter(p placement, success string) error {
+func (m *mover) alter(p assignment, success string) error {
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 	req.TimeoutMillis = m.c.brokerMillis()
 	var names []string
@@ -214,7 +214,7 @@ func (m *mover) verify() error {
 }
 
 func (m *mover) cancel() error {
-	active := make(placement)
+	active := make(assignment)
 	for tp := range m.moving {
 		if m.plan[tp] != nil {
 			active[tp] = nil

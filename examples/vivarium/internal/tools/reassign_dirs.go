@@ -8,6 +8,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -88,9 +89,7 @@ func (m *mover) moveDirs(to replicaDirs) error {
 			if !errors.Is(err, mq.ErrReplicaNotAvailable) || time.Since(began).Milliseconds() >= c.number("timeout", 10_000) {
 				return err
 			}
-			select {
-			case <-time.After(100 * time.Millisecond):
-			case <-ctx.Done():
+			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
 				return err
 			}
 		}

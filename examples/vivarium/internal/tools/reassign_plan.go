@@ -7,13 +7,14 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/placement"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// placement has the replicas of some partitions.
-type placement map[mq.TopicPartition][]int32
+// assignment has the replicas of some partitions.
+type assignment map[mq.TopicPartition][]int32
 
-func (p placement) json(known replicaDirs) []byte {
+func (p assignment) json(known replicaDirs) []byte {
 	all := []object{}
 	for _, tp := range sortedPartitions(p) {
 		var dirs []string
@@ -25,8 +26,8 @@ func (p placement) json(known replicaDirs) []byte {
 	return jsonOf(object{"version", 1, "partitions", all})
 }
 
-// parsePlacement also returns the directories that the text names.
-func parsePlacement(text string) (placement, replicaDirs, error) {
+// parseReassignment also returns the directories that the text names.
+func parseReassignment(text string) (assignment, replicaDirs, error) {
 	var file struct {
 		Partitions []struct {
 			Topic     string
@@ -38,7 +39,7 @@ func parsePlacement(text string) (placement, replicaDirs, error) {
 	if err := parseJSON(text, &file); err != nil {
 		return nil, nil, err
 	}
-	all, dirs := placement{}, replicaDirs{}
+	all, dirs := assignment{}, replicaDirs{}
 	for i, p := range file.Partitions {
 		if p.Topic == "" || p.Partition == nil || len(p.Replicas) == 0 {
 			return nil, nil, fmt.Errorf(`entry %d needs "topic", "partition" and "replicas"`, i+1)
@@ -63,9 +64,9 @@ func parsePlacement(text string) (placement, replicaDirs, error) {
 	return all, dirs, nil
 }
 
-func currentPlacement(c *call) (placement, error) {
+func currentAssignment(c *call) (assignment, error) {
 	infos, err := c.client.Topics(c.step())
-	all := make(placement)
+	all := make(assignment)
 	for _, t := range infos {
 		for _, p := range t.Partitions {
 			all[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}] = p.Replicas
@@ -108,8 +109,8 @@ func (m *mover) generate() error {
 }
 
 // spread lets the brokers lead in turn. A follower goes to the rack that has least of its partition, and there to the broker with the fewest replicas.
-func spread(current placement, brokers []int32, racks map[int32]string) (placement, error) {
-	proposed, held, partitions := make(placement), make(map[int32]int), sortedPartitions(current)
+func spread(current assignment, brokers []int32, racks map[int32]string) (assignment, error) {
+	proposed, held, partitions := make(assignment), make(map[int32]int), sortedPartitions(current)
 	for i, tp := range partitions {
 		if len(current[tp]) > len(brokers) {
 			return nil, fmt.Errorf("%s has %d replicas, and --broker-list has %d brokers", dashed(tp), len(current[tp]), len(brokers))
@@ -118,14 +119,11 @@ func spread(current placement, brokers []int32, racks map[int32]string) (placeme
 		held[proposed[tp][0]]++
 	}
 	for i, tp := range partitions {
-		inRack, first := map[string]int{racks[proposed[tp][0]]: 1}, (i+i/len(brokers))%len(brokers) // equals take turns, so that a leader has many followers
+		first := (i + i/len(brokers)) % len(brokers) // ties go to each broker in turn, so that a leader has many followers
 		for len(proposed[tp]) < len(current[tp]) {
-			id := slices.MinFunc(without(slices.Concat(brokers[first:], brokers[:first]), proposed[tp]), func(a, b int32) int {
-				return slices.Compare([]int{inRack[racks[a]], held[a]}, []int{inRack[racks[b]], held[b]})
-			})
+			id, _ := placement.LeastLoaded(slices.Concat(brokers[first:], brokers[:first]), proposed[tp], racks, held)
 			proposed[tp] = append(proposed[tp], id)
 			held[id]++
-			inRack[racks[id]]++
 		}
 	}
 	return proposed, nil

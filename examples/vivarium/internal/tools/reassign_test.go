@@ -38,7 +38,7 @@ func TestEmptyABroker(t *testing.T) {
 func TestPlansAreEvenAndCrossRacks(t *testing.T) {
 	for seed := range uint64(200) {
 		rng := rand.New(rand.NewPCG(seed, 0))
-		nRacks, racks, current := 1+rng.Int32N(3), map[int32]string{}, placement{}
+		nRacks, racks, current := 1+rng.Int32N(3), map[int32]string{}, assignment{}
 		for id := range nRacks * (1 + rng.Int32N(3)) {
 			racks[id] = fmt.Sprint(id % nRacks)
 		}
@@ -48,7 +48,7 @@ func TestPlansAreEvenAndCrossRacks(t *testing.T) {
 		}
 		proposed, err := spread(current, slices.Sorted(maps.Keys(racks)), racks)
 		require.NoError(t, err)
-		read, _, err := parsePlacement(string(proposed.json(nil)))
+		read, _, err := parseReassignment(string(proposed.json(nil)))
 		require.NoError(t, err, seed)
 		require.Equal(t, proposed, read, seed)
 		held := make([]int, len(racks))
@@ -86,6 +86,6 @@ func TestMoveBetweenDirectories(t *testing.T) {
 		require.Contains(t, sh.ok(there+" --verify"), "replica a-0-2 completed successfully")
 		require.Equal(t, "kept\n", sh.ok("console-consumer $B --topic a --from-beginning --max-messages 1"))
 	})
-	_, _, err := parsePlacement(`{"partitions": [{"topic": "a", "partition": 0, "replicas": [1], "log_dirs": ["any", "/b"]}]}`)
+	_, _, err := parseReassignment(`{"partitions": [{"topic": "a", "partition": 0, "replicas": [1], "log_dirs": ["any", "/b"]}]}`)
 	require.ErrorContains(t, err, `1 "replicas" and 2 "log_dirs"`)
 }

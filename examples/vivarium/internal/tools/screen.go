@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // Work that has lasted progressAfter shows its progress, anew each progressEvery.
@@ -65,7 +67,7 @@ func (s *screen) startProgress(width int) {
 	}
 	began := time.Now()
 	wg.Go(func() {
-		for wait := progressAfter; pause(ctx, wait); wait = progressEvery {
+		for wait := progressAfter; retry.Sleep(ctx, wait) == nil; wait = progressEvery {
 			s.take()
 			if s.status != nil {
 				line := fmt.Sprintf("%v  %s", time.Since(began).Truncate(time.Second), s.status())

@@ -173,12 +173,3 @@ func (c *call) close() {
 	}
 	c.stopProgress()
 }
-
-// pause waits, and reports whether ctx is still alive.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}

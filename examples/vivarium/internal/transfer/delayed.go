@@ -11,6 +11,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -111,7 +112,7 @@ func (c *copier) adopt(ctx context.Context) error {
 func (c *copier) awaitLateHandovers(ctx context.Context) error {
 	c.begin("waiting for the delayed messages of an earlier run")
 	for complete := false; !complete; {
-		if err := pause(ctx, settleTime); err != nil {
+		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return err
 		}
 		info, err := onceKnown(ctx, func() (mq.TopicInfo, error) { return c.Target.DescribeTopic(ctx, delayTopic) })
@@ -297,7 +298,7 @@ func (c *copier) awaitDeliveries(ctx context.Context) error {
 		if err != nil || c.Follow || len(c.journal.ledger.all(late)) == 0 {
 			return cmp.Or(err, c.journal.write(nil))
 		}
-		if err := pause(ctx, retryPause); err != nil {
+		if err := retry.Sleep(ctx, retryPause); err != nil {
 			return err
 		}
 	}

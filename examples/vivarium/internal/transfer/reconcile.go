@@ -7,6 +7,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -134,7 +135,7 @@ func (c *copier) writtenByBroker(ctx context.Context, r *mq.Record) (bool, error
 				return b.ProducerID >= firstBrokerProducerID, nil
 			}
 		}
-		if err := pause(ctx, retryPause); err != nil {
+		if err := retry.Sleep(ctx, retryPause); err != nil {
 			return false, err
 		}
 	}

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -132,7 +133,7 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 		if err != nil || change.Delete && !own(now) || !change.Delete && (now != before || satisfies(change.Name, now.Value, change.Value)) {
 			break
 		}
-		err = pause(ctx, retryPause)
+		err = retry.Sleep(ctx, retryPause)
 	}
 	return err
 }

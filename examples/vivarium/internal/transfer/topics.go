@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 )
 
@@ -64,7 +65,7 @@ func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, e
 			return all, nil
 		}
 		if err == nil || errors.Is(err, mq.ErrLeaderNotAvailable) {
-			err = pause(ctx, retryPause)
+			err = retry.Sleep(ctx, retryPause)
 		}
 		if err != nil {
 			return nil, err
@@ -76,7 +77,7 @@ func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, e
 func onceKnown[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	for {
 		answer, err := ask()
-		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || pause(ctx, retryPause) != nil {
+		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || retry.Sleep(ctx, retryPause) != nil {
 			return answer, err
 		}
 	}
@@ -222,7 +223,7 @@ func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, erro
 		if complete {
 			return held, nil
 		}
-		if err := pause(ctx, settleTime); err != nil {
+		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return nil, err
 		}
 	}

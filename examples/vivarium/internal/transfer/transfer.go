@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -86,7 +87,7 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 			err = c.round(ctx)
 		}
 		for err == nil && cfg.Follow {
-			if err = pause(ctx, followPause); err == nil {
+			if err = retry.Sleep(ctx, followPause); err == nil {
 				err = c.round(ctx)
 			}
 		}
@@ -169,7 +170,7 @@ func (c *copier) round(ctx context.Context) error {
 	}
 	if c.altered {
 		c.altered = false
-		if err := pause(ctx, settleTime); err != nil {
+		if err := retry.Sleep(ctx, settleTime); err != nil {
 			return err
 		}
 	}
@@ -221,11 +222,3 @@ func (c *copier) warn(message string, args ...any) {
 
 func inSource(err error) error { return fmt.Errorf("source: %w", err) }
 func inTarget(err error) error { return fmt.Errorf("target: %w", err) }
-
-func pause(ctx context.Context, d time.Duration) error {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err()
-}

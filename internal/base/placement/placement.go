@@ -1,0 +1,91 @@
+package placement
+
+import (
+	"cmp"
+	"maps"
+	"math/rand/v2"
+	"slices"
+)
+
+// Spec describes the partitions that [RoundRobin] lays out.
+type Spec struct {
+	Brokers    []int32          // the live brokers, ascending; at least one
+	Dead       []int32          // take the replicas for which Brokers are too few, and catch up when they return
+	Racks      map[int32]string // the rack of each of Brokers, or nil
+	Partitions int
+	Replicas   int // for each partition; at most len(Brokers)+len(Dead)
+	Start      int // index of the broker that leads partition 0; if negative, it and the followers' shift are random
+	First      int // number of the first partition
+}
+
+// RoundRobin returns the replicas of each partition, as Kafka's AdminUtils assigns them: the brokers lead in turn, and
+// the followers come after the leader at a shift that grows with each round. Racks alternate in the order of the
+// brokers, and a partition gets a second replica in a rack only when it has one in every rack.
+func RoundRobin(spec Spec, rng *rand.Rand) [][]int32 {
+	order, racks := alternateRacks(spec.Brokers, spec.Racks)
+	n := len(order)
+	start, shift := spec.Start, spec.Start
+	if start < 0 {
+		start, shift = rng.IntN(n), rng.IntN(n)
+	}
+	all := make([][]int32, 0, spec.Partitions)
+	for p := spec.First; p < spec.First+spec.Partitions; p++ {
+		if p > 0 && p%n == 0 {
+			shift++
+		}
+		lead := (p + start) % n
+		replicas := append(make([]int32, 0, spec.Replicas), order[lead])
+		used := map[string]bool{spec.Racks[order[lead]]: true}
+		for k := 0; len(replicas) < min(spec.Replicas, n); k++ {
+			broker := order[(lead+1+(shift*racks+k)%(n-1))%n]
+			rack := spec.Racks[broker]
+			if used[rack] && len(used) < racks || slices.Contains(replicas, broker) {
+				continue
+			}
+			replicas, used[rack] = append(replicas, broker), true
+		}
+		for k := range spec.Replicas - n {
+			replicas = append(replicas, spec.Dead[(p+k)%len(spec.Dead)])
+		}
+		all = append(all, replicas)
+	}
+	return all
+}
+
+// alternateRacks orders the brokers so that their racks alternate, and counts the racks: one if racks is nil.
+func alternateRacks(brokers []int32, racks map[int32]string) (order []int32, n int) {
+	members := make(map[string][]int32)
+	for _, b := range brokers {
+		members[racks[b]] = append(members[racks[b]], b)
+	}
+	names := slices.Sorted(maps.Keys(members))
+	for i := 0; len(order) < len(brokers); i++ {
+		for _, name := range names {
+			if i < len(members[name]) {
+				order = append(order, members[name][i])
+			}
+		}
+	}
+	return order, len(names)
+}
+
+// LeastLoaded chooses one of brokers for one more replica of a partition: a broker in the rack with the fewest of the
+// partition's replicas, there the one with the lowest load, and among equals the first. Replicas outside brokers count
+// for no rack, and racks may be nil. It returns false if every broker has a replica.
+func LeastLoaded(brokers, replicas []int32, racks map[int32]string, load map[int32]int) (int32, bool) {
+	var free []int32
+	inRack := map[string]int{}
+	for _, b := range brokers {
+		if slices.Contains(replicas, b) {
+			inRack[racks[b]]++
+		} else {
+			free = append(free, b)
+		}
+	}
+	if len(free) == 0 {
+		return 0, false
+	}
+	return slices.MinFunc(free, func(a, b int32) int {
+		return cmp.Or(cmp.Compare(inRack[racks[a]], inRack[racks[b]]), cmp.Compare(load[a], load[b]))
+	}), true
+}
