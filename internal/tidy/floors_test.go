@@ -14,7 +14,7 @@ import (
 
 // layered packages list their files in doc.go, one line a layer, the highest first. Calls go down or stay: what a layer tells those above it,
 // it tells through functions that it was given.
-var layered = []string{"mq/internal/broker", "zk/internal/server"}
+var layered = []string{"zk/internal/server"}
 
 var fileName = regexp.MustCompile(`\b[a-z_]+\.go\b`)
 

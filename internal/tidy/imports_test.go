@@ -62,6 +62,12 @@ var layers = map[string][]string{
 	"mq/console":        {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/cable": {"zk"},
 
+	"mq/internal/logdir":    {"mq/internal/aside", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/layout", "mq/internal/mount", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base"},
+	"mq/internal/peer":      {"mq/internal/brokercfg", "mq/internal/meta", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base"},
+	"mq/internal/zksession": {"mq/internal/acl", "mq/internal/brokercfg", "mq/internal/controller", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/peer", "mq/internal/replica", "zk", "internal/base"},
+	"mq/internal/replicas":  {"mq/internal/aside", "mq/internal/backend", "mq/internal/batch", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/codec", "mq/internal/kerr", "mq/internal/layout", "mq/internal/logdir", "mq/internal/meta", "mq/internal/partition", "mq/internal/peer", "mq/internal/replica", "mq/internal/zksession", "zk", "wal", "internal/base"},
+	"mq/internal/admin":     {"mq/internal/acl", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/controller", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/peer", "mq/internal/quota", "mq/internal/share", "mq/internal/zksession", "zk", "internal/base"},
+
 	"mq/internal/acl":     {"mq/internal/layout"},
 	"mq/internal/quota":   {"mq/internal/layout"},
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},

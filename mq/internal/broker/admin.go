@@ -9,12 +9,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 // imageLag is how long a change of the cluster may take to show in this broker's own image before it is answered anyway.
@@ -58,7 +60,7 @@ func (a *brokerAdmin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Respo
 		if !errors.As(err, &gone) {
 			return nil, err
 		}
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }
 
@@ -69,19 +71,37 @@ func (e *noControllerError) Error() string {
 	return fmt.Sprintf("mq: no controller to ask (the last known is %d)", e.controller)
 }
 
+// forwardClientID tells controllers of releases without envelopes not to forward a request again. This release
+// ignores it.
+const forwardClientID = "vivarium-forward"
+
+// forwardOnce sends a request to the controller on a connection of its own, in an Envelope if the controller supports
+// that.
 func (a *brokerAdmin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	img := a.Image()
 	c := img.Brokers[img.Controller]
 	if c == nil || c.ID == a.b.cfg.BrokerID {
 		return nil, &noControllerError{img.Controller}
 	}
-	e, ok := c.Endpoint(a.b.cfg.InterBrokerListenerName)
-	if !ok {
-		return nil, fmt.Errorf("mq: broker %d has no listener %s", c.ID, a.b.cfg.InterBrokerListenerName)
-	}
-	resp, err := askController(ctx, a.b.cfg.Network, hostPort(e.Host, e.Port), req, img.Abilities[c.ID].Envelopes)
+	conn, err := a.b.dialer.DialBroker(ctx, img, c.ID, forwardClientID, peer.ResponseBytesMax)
 	if err != nil {
 		return nil, err
+	}
+	stop := context.AfterFunc(ctx, conn.Close)
+	sealed, sent := img.Abilities[c.ID].Envelopes, req
+	if sealed {
+		sent = backend.Seal(req)
+	}
+	resp, err := conn.Ask(sent)
+	stop()
+	conn.Close()
+	if err != nil {
+		return nil, fmt.Errorf("%w: %w", backend.ErrAnswerLost, err)
+	}
+	if sealed {
+		if resp, err = backend.Unseal(req, resp); err != nil {
+			return nil, err
+		}
 	}
 	a.awaitChange(ctx, resp)
 	return resp, nil
@@ -266,7 +286,7 @@ func (a *brokerAdmin) ensureTopic(ctx context.Context, name string, partitions i
 			if ctx.Err() != nil {
 				return kerr.RequestTimedOut
 			}
-			pause(ctx, zkRetryPause)
+			_ = retry.Sleep(ctx, zkRetryPause)
 			continue
 		}
 		code := kerr.Code(resp.(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode)
@@ -275,7 +295,7 @@ func (a *brokerAdmin) ensureTopic(ctx context.Context, name string, partitions i
 			a.awaitTopic(ctx, name, true)
 			return kerr.None
 		case kerr.NotController:
-			pause(ctx, zkRetryPause)
+			_ = retry.Sleep(ctx, zkRetryPause)
 		default:
 			return code
 		}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -185,7 +186,7 @@ func (a *brokerAdmin) AlterConfig(ctx context.Context, of backend.Resource, chan
 			return backend.Outcome{}
 		case outcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.zk.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
 			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != notThere:
-			pause(ctx, zkRetryPause) // read again: it may have taken effect, or somebody else's has
+			_ = retry.Sleep(ctx, zkRetryPause) // read again: it may have taken effect, or somebody else's has
 		default:
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}

@@ -10,6 +10,7 @@ import (
 	"slices"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -102,7 +103,7 @@ func (a *brokerAdmin) update(ctx context.Context, u *znodeUpdate) backend.Outcom
 		case !raced && outcomeOf(err) == layout.Refused:
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
-		pause(ctx, zkRetryPause) // read again: it may have taken effect, or another one has
+		_ = retry.Sleep(ctx, zkRetryPause) // read again: it may have taken effect, or another one has
 	}
 }
 

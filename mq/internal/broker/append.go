@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -49,8 +50,8 @@ func (p *localReplica) AppendAlone(records []byte, budget *codec.Budget, acks in
 // appendInspected appends in a leader epoch, -1 for whatever it is. The records were read before the log is locked, so that no other append waits for that.
 func (p *localReplica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
-		if p.disk.Load().refuses(p.topic) {
-			return partition.Appended{}, errDiskFull
+		if p.disk.Load().Refuses(p.topic) {
+			return partition.Appended{}, logdir.ErrFull
 		}
 		end := p.log.LEO()
 		a, err := p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())

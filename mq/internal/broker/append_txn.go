@@ -44,7 +44,7 @@ func (p *localReplica) Join(t *backend.Txn, done func(backend.Joined)) {
 	case p.host.confirm == nil:
 		done(backend.Joined{Code: kerr.InvalidProducerIDMapping})
 	default:
-		p.host.confirm(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.index, t.Add, func(code kerr.Code, coordinator int32) {
+		p.host.confirm(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
 			switch {
 			case code == kerr.InvalidProducerEpoch:
 				p.log.DropGuard(t.Producer, joined.Guard)
@@ -90,7 +90,7 @@ func (p *localReplica) AppendMarker(producer int64, producerEpoch int16, m batch
 		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
 	}, func(r backend.AppendResult) {
 		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
-			p.host.txnEnded(p.key.index, producer, r.BaseOffset, m.Type == batch.Commit)
+			p.host.txnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
 		}
 		done(r.Code)
 	})

@@ -11,10 +11,13 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -27,7 +30,8 @@ type Broker struct {
 	ctx    context.Context
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the session loop
-	disks  *brokerDisks
+	disks  *logdir.Set
+	dialer *peer.Dialer
 	host   *localReplicas
 	groups *groupCoordinator
 	txns   *txnCoordinator
@@ -89,15 +93,15 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 
 // start does what Start says. What has been started when it fails is ended by the caller.
 func (b *Broker) start(ctx context.Context) error {
-	disks, err := openDisks(&b.cfg, b.random.rng)
+	disks, err := logdir.Open(&b.cfg, b.random.rng)
 	if err != nil {
 		return err
 	}
-	b.disks = disks
+	b.disks, b.dialer = disks, peer.NewDialer(&b.cfg)
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
-	b.host = newLocalReplicas(b.ctx, &b.cfg, b.disks)
+	b.host = newLocalReplicas(b.ctx, &b.cfg, b.disks, b.dialer)
 	b.host.session, b.host.image = b.session.Load, b.image.Load
 	b.admin = &brokerAdmin{b: b, creating: map[string]bool{}}
 	b.producerIDs.lock = make(chan struct{}, 1)
@@ -155,7 +159,7 @@ func (b *Broker) firstSession(ctx context.Context) (*brokerSession, error) {
 			return nil, err
 		}
 		b.cfg.Logger.Info("starting again", "err", err)
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }
 
@@ -199,7 +203,7 @@ func (b *Broker) rejoin() *brokerSession {
 		cancel()
 		if b.ctx.Err() == nil {
 			b.cfg.Logger.Warn("rejoining failed", "err", err)
-			pause(b.ctx, 5*zkRetryPause)
+			_ = retry.Sleep(b.ctx, 5*zkRetryPause)
 		}
 	}
 	return nil
@@ -227,7 +231,7 @@ func (b *Broker) Addr() string { return b.Addrs()[0] }
 func (b *Broker) Addrs() []string {
 	out := make([]string, len(b.bound))
 	for i, l := range b.bound {
-		out[i] = hostPort(l.host, l.port)
+		out[i] = peer.HostPort(l.host, l.port)
 	}
 	return out
 }
@@ -313,7 +317,7 @@ func (b *Broker) end(why error, clean bool) error {
 			b.server.Close()
 		}
 		if b.disks != nil {
-			err = errors.Join(err, b.disks.close(clean && err == nil))
+			err = errors.Join(err, b.disks.Close(clean && err == nil))
 		}
 		b.err = why
 		close(b.ended)
@@ -336,7 +340,7 @@ func (b *Broker) handOver(ctx context.Context) {
 		if code == kerr.None && remaining == 0 {
 			return
 		}
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }
 
@@ -358,7 +362,7 @@ func (b *Broker) linger(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
 	for ctx.Err() == nil && b.ctx.Err() == nil && len(b.image.Load().Brokers) > 1 && b.server.HasWriters() {
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }
 

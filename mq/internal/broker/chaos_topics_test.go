@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -34,7 +35,7 @@ const (
 // topics.
 func TestTopicChaos(t *testing.T) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
-		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[partitionKey]map[int64]string{}, last: map[string]layout.ID{}}
+		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[logdir.Key]map[int64]string{}, last: map[string]layout.ID{}}
 		s.c = startTestCluster(ctx, t, ClusterConfig{Seed: seed, Broker: brokercfg.Config{ReplicaLagTimeMax: 2 * time.Second}})
 		s.run()
 	})
@@ -50,8 +51,8 @@ type topicChaos struct {
 	wg   sync.WaitGroup
 
 	mu   sync.Mutex
-	told map[partitionKey]map[int64]string // what was acknowledged or read, by offset
-	last map[string]layout.ID              // the last topic of each name, zero if that is not known
+	told map[logdir.Key]map[int64]string // what was acknowledged or read, by offset
+	last map[string]layout.ID            // the last topic of each name, zero if that is not known
 	// producers counts the identities given out.
 	producers, acked, topics int
 	slowest                  time.Duration // recovery
@@ -122,7 +123,7 @@ func (s *topicChaos) checkDisks() {
 	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).image.Load().Tombstones) == 0 })
 	for _, id := range s.c.IDs() {
 		b := s.c.Broker(id)
-		left, err := b.disks.all[0].fs.ReadDir(b.disks.all[0].name(topicsDir))
+		left, err := b.disks.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
 		require.NoError(s.t, err)
 		left = slices.DeleteFunc(left, func(name string) bool {
 			id, err := layout.ParseID(name)
@@ -133,16 +134,16 @@ func (s *topicChaos) checkDisks() {
 }
 
 // topicOf is the topic for which a broker takes records that are sent to a name, zero if for none, and in which leader epoch.
-func (s *topicChaos) topicOf(broker int32, name string, part int32) (partitionKey, int32) {
+func (s *topicChaos) topicOf(broker int32, name string, part int32) (logdir.Key, int32) {
 	b := s.c.Broker(broker)
 	if b == nil {
-		return partitionKey{}, -1
+		return logdir.Key{}, -1
 	}
 	b.host.mu.RLock()
-	p := b.host.mu.byName[topicIndex{name, part}]
+	p := b.host.mu.byName[partitionName{name, part}]
 	b.host.mu.RUnlock()
 	if p == nil {
-		return partitionKey{}, -1
+		return logdir.Key{}, -1
 	}
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -150,7 +151,7 @@ func (s *topicChaos) topicOf(broker int32, name string, part int32) (partitionKe
 }
 
 // tell notes a record that somebody was told about: from then on it is at this offset.
-func (s *topicChaos) tell(of partitionKey, at int64, value string) {
+func (s *topicChaos) tell(of logdir.Key, at int64, value string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.told[of] == nil {
@@ -168,7 +169,7 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 		producerState
 		led int32 // the leader epoch of the last acknowledgement, or a later one
 	}
-	states := map[partitionKey]*stateOf{}
+	states := map[logdir.Key]*stateOf{}
 	for s.goes(20*time.Millisecond, rng) {
 		b := s.c.Broker(1 + rng.Int32N(3)) // it may have old metadata, as clients have
 		if b == nil {
@@ -181,7 +182,7 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 		}
 		leader := img.Leader(mp)
 		of, epoch := s.topicOf(leader, name, part)
-		if of == (partitionKey{}) {
+		if of == (logdir.Key{}) {
 			continue
 		}
 		if rng.IntN(5) == 0 {
@@ -221,14 +222,14 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 }
 
 // read reads a partition as a consumer.
-func (s *topicChaos) read(r *rawClient, leader int32, name string, of partitionKey) {
-	p, err := r.fetch(leader, name, of.index, 0, 0)
-	if now, _ := s.topicOf(leader, name, of.index); err != nil || p.ErrorCode != 0 || now != of {
+func (s *topicChaos) read(r *rawClient, leader int32, name string, of logdir.Key) {
+	p, err := r.fetch(leader, name, of.Index, 0, 0)
+	if now, _ := s.topicOf(leader, name, of.Index); err != nil || p.ErrorCode != 0 || now != of {
 		return
 	}
 	_, err = codec.EachRecord(p.RecordBatches, 0, func(at int64, _, value []byte) { s.tell(of, at, string(value)) })
 	if err != nil {
-		s.t.Errorf("reading %s-%d: %v", name, of.index, err)
+		s.t.Errorf("reading %s-%d: %v", name, of.Index, err)
 	}
 }
 
@@ -337,8 +338,8 @@ func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 // check checks what is in the topic that has a name in the end.
 func (s *topicChaos) check(r *rawClient, name string, t *meta.Topic) {
 	for i := range t.Partitions {
-		of := partitionKey{t.ID, int32(i)}
-		all := r.readAll(s.c.Leader(name, of.index), name, of.index)
+		of := logdir.Key{Topic: t.ID, Index: int32(i)}
+		all := r.readAll(s.c.Leader(name, of.Index), name, of.Index)
 		next := map[int64]int32{}
 		for at := range int64(len(all)) {
 			var id int64

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 )
 
 // txnLedger is what became of transactions, as far as their producers were told, by name.
@@ -81,7 +82,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	for p := range int32(partitions) {
 		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", p)) == 3 })
 		eventually(t, ctx, "no transaction is open", func() bool {
-			r := c.Broker(c.Leader("t", p)).host.byKey(partitionKey{c.Broker(1).image.Load().Topics["t"].ID, p})
+			r := c.Broker(c.Leader("t", p)).host.byKey(logdir.Key{Topic: c.Broker(1).image.Load().Topics["t"].ID, Index: p})
 			return r.log.LastStable(r.highWatermark()) == r.log.LEO()
 		})
 		all := admin.readCommitted("t", p)

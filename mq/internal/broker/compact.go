@@ -7,6 +7,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -87,7 +88,7 @@ func (p *localReplica) compact(nowMillis int64) {
 	pace := pacer{ctx: p.host.ctx, since: began}
 	removed, err := p.log.Compact(nowMillis, p.highWatermark(), func(bytes int) error {
 		p.host.compaction.with(func(s *CompactionStats) {
-			s.Topic, s.Partition, s.BytesRead = p.topic, p.key.index, s.BytesRead+int64(bytes)
+			s.Topic, s.Partition, s.BytesRead = p.topic, p.key.Index, s.BytesRead+int64(bytes)
 		})
 		return pace.read(bytes)
 	})
@@ -104,9 +105,9 @@ func (p *localReplica) compact(nowMillis int64) {
 	})
 	switch {
 	case failed:
-		p.host.log.Warn("compaction failed", "topic", p.topic, "partition", p.key.index, "err", err)
+		p.host.log.Warn("compaction failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	case removed > 0:
-		p.host.log.Info("compacted", "topic", p.topic, "partition", p.key.index, "records removed", removed,
+		p.host.log.Info("compacted", "topic", p.topic, "partition", p.key.Index, "records removed", removed,
 			"bytes before", before, "bytes after", p.log.Size(), "took", time.Since(began).Round(time.Millisecond))
 	}
 }
@@ -114,10 +115,10 @@ func (p *localReplica) compact(nowMillis int64) {
 // sparse says that every replica, one whose broker is down too, can follow a log with gaps. The release before compaction refuses them.
 func (p *localReplica) sparse(img *meta.Image) bool {
 	t := img.Topics[p.topic]
-	if t == nil || t.ID != p.key.topic || int(p.key.index) >= len(t.Partitions) {
+	if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
 		return false
 	}
-	return !slices.ContainsFunc(t.Partitions[p.key.index].Replicas, func(b int32) bool { return !img.Abilities[b].Sparse })
+	return !slices.ContainsFunc(t.Partitions[p.key.Index].Replicas, func(b int32) bool { return !img.Abilities[b].Sparse })
 }
 
 // paceBytes is how much a compaction reads between two pauses.
@@ -134,7 +135,7 @@ func (p *pacer) read(bytes int) error {
 	if p.bytes += bytes; p.bytes < paceBytes {
 		return nil
 	}
-	pause(p.ctx, time.Since(p.since))
+	_ = retry.Sleep(p.ctx, time.Since(p.since))
 	p.since, p.bytes = time.Now(), 0
 	return p.ctx.Err()
 }

@@ -189,16 +189,16 @@ func TestBrokerConfigsOfReplication(t *testing.T) {
 func TestBrokerConfigsOfConnections(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		serves := func() bool {
-			p, err := dialPeer(ctx, c.Network(), c.Broker(1).Addr(), "test", 1<<20)
+			p, err := dial(ctx, c, c.Broker(1).Addr())
 			if err != nil {
 				return false
 			}
-			defer p.close()
+			defer p.Close()
 			req := kmsg.NewPtrApiVersionsRequest()
-			if p.send(req) != nil {
+			if p.Send(req) != nil {
 				return false
 			}
-			_, err = p.receive(req, p.corr)
+			_, err = p.Receive(req, p.LastSent())
 			return err == nil
 		}
 		require.True(t, serves())

@@ -8,11 +8,14 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -21,11 +24,12 @@ import (
 //
 // The mutex guards the core. Effects are collected under it and carried out after it is released.
 type controllerRunner struct {
-	cfg *brokercfg.Config
-	zk  *zk.Client
-	log *slog.Logger
-	ctx context.Context // ends with the session
-	wg  *sync.WaitGroup
+	cfg    *brokercfg.Config
+	zk     *zk.Client
+	dialer *peer.Dialer
+	log    *slog.Logger
+	ctx    context.Context // ends with the session
+	wg     *sync.WaitGroup
 	// rewatch wakes watchPeers.
 	rewatch chan struct{}
 	// doubt is the latest one; nil before the first.
@@ -71,7 +75,7 @@ func (r *controllerRunner) start(nowMillis int64) {
 // balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
 func (r *controllerRunner) balance() {
 	for {
-		if pause(r.ctx, r.cfg.LeaderImbalanceCheckInterval); r.ctx.Err() != nil {
+		if retry.Sleep(r.ctx, r.cfg.LeaderImbalanceCheckInterval) != nil {
 			return
 		}
 		r.step(func(c *controller.Controller) {
@@ -127,10 +131,7 @@ func (r *controllerRunner) carryOut(rd *controller.Ready) {
 		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)
 	}
 	if rd.Watch {
-		select {
-		case r.rewatch <- struct{}{}:
-		default:
-		}
+		wake.Up(r.rewatch)
 	}
 	for _, reply := range rd.Replies {
 		r.mu.Lock()
@@ -176,7 +177,7 @@ func (r *controllerRunner) readAgain(paths []string) {
 			r.remove(path)
 		default:
 			ok = false
-			pause(r.ctx, zkRetryPause)
+			_ = retry.Sleep(r.ctx, zkRetryPause)
 		}
 		if r.ctx.Err() != nil {
 			return

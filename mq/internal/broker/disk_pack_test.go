@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -31,9 +32,9 @@ func packBySeed(cfg *ClusterConfig) {
 var packing = brokercfg.Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
 
 func isPacked(b *Broker, topic string, index int32) bool {
-	p := b.host.byKey(partitionKey{b.image.Load().Topics[topic].ID, index})
-	d := p.disk.Load()
-	return d.pack.Find(d.partitionDir(p.key)) != nil
+	p := b.host.byKey(logdir.Key{Topic: b.image.Load().Topics[topic].ID, Index: index})
+	at := p.disk.Load().LogConfig(p.key)
+	return at.Pack.Find(at.Dir) != nil
 }
 
 // On a real disk: a broker packs from its 200th replica on, and only then marks its directory.
@@ -42,9 +43,8 @@ func TestPackedOnDisk(t *testing.T) {
 	c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: t.TempDir()})
 	r := newRawClient(ctx, t, c)
 	defer r.close()
-	d := c.Broker(1).disks.all[0]
 	asReleasesRead := func() error {
-		data, err := vfs.ReadFile(vfs.OS, d.name(identityFile), identityBytesMax)
+		data, err := vfs.ReadFile(vfs.OS, dataFile(c.Broker(1), identityFile), 1<<10)
 		require.NoError(t, err)
 		return json.Unmarshal(data, &struct{ Version int }{})
 	}
@@ -60,7 +60,7 @@ func TestPackedOnDisk(t *testing.T) {
 	r.mustProduce("t", 1, -1, records(nil, large))
 	r.mustProduce("t", 2, -1, records(nil, large))
 	require.Error(t, asReleasesRead())
-	names, err := vfs.OS.ReadDir(d.name(topicsDir, c.Broker(1).image.Load().Topics["t"].ID.String()))
+	names, err := vfs.OS.ReadDir(dataFile(c.Broker(1), topicsDir, c.Broker(1).image.Load().Topics["t"].ID.String()))
 	require.NoError(t, err)
 	require.Equal(t, []string{"1", "2"}, names)
 
@@ -95,7 +95,7 @@ func TestDamagedJournal(t *testing.T) {
 	withTopic(t, cfg, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		require.True(t, isPacked(c.Broker(1), "t", 0))
-		journal := c.Broker(1).host.ofTopic("t")[0].disk.Load().name(topicsDir, pack.JournalDir)
+		journal := dataFile(c.Broker(1), topicsDir, pack.JournalDir)
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Kill(id))
 		}

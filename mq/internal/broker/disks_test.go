@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -136,8 +137,8 @@ func (s *shelf) state(n int32) layout.PartitionState {
 
 func (s *shelf) in(dir string) (all []int32) {
 	for _, p := range s.c.Broker(1).host.ofTopic("t") {
-		if p.disk.Load().label == dir {
-			all = append(all, p.key.index)
+		if p.disk.Load().Label() == dir {
+			all = append(all, p.key.Index)
 		}
 	}
 	return slices.Sorted(slices.Values(all))
@@ -174,7 +175,7 @@ func TestOneDirectoryIsLost(t *testing.T) {
 			withShelf(t, 1, func(t *testing.T, s *shelf) {
 				s.fill()
 				c.harm(s)
-				pause(s.ctx, 2*probePeriod)
+				pause(s.ctx, 2*logdir.ProbePeriod)
 				require.Equal(t, []int32{1, 3}, s.led())
 				s.create("new", 2, 1, nil)
 				s.mustProduce("new", 0, -1, records(nil, "x"))
@@ -195,7 +196,7 @@ func TestOneDirectoryIsLost(t *testing.T) {
 			withShelf(t, 2, func(t *testing.T, s *shelf) {
 				s.fill()
 				c.harm(s)
-				pause(s.ctx, 2*probePeriod)
+				pause(s.ctx, 2*logdir.ProbePeriod)
 				require.True(t, s.write(0) && s.write(2))
 				require.Len(t, s.led(), 4)
 				require.Len(t, s.state(1).ISR, 2)
@@ -228,7 +229,7 @@ func TestTopicIsRecreatedWithADirectoryOffline(t *testing.T) {
 		s.fill()
 		s.fail("a")
 		s.do(1, &kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"t"}}) // before the broker has noticed
-		pause(s.ctx, 2*probePeriod)
+		pause(s.ctx, 2*logdir.ProbePeriod)
 		s.create("t", 4, 1, nil)
 		clear(s.acked)
 		require.Len(t, s.led(), 4)
@@ -243,7 +244,7 @@ func TestUnreadableTopicDirectory(t *testing.T) {
 		s.fail("a/topics/" + id.String())
 		s.restart("a", "b")
 		require.Equal(t, []int32{1}, s.led())
-		require.Len(t, s.c.Broker(1).disks.online(), 2)
+		require.Len(t, s.c.Broker(1).disks.Online(), 2)
 		s.fail("none")
 		s.restart("a", "b")
 		require.Len(t, s.led(), 4)
@@ -256,7 +257,7 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 		s.restart("b")
 		s.restart("a", "b")
 		b := s.c.Broker(1)
-		_, err := b.disks.home(partitionKey{b.image.Load().Topics["t"].ID, 0})
+		_, err := b.disks.Home(logdir.Key{Topic: b.image.Load().Topics["t"].ID, Index: 0})
 		require.Regexp(t, "both in a/topics/.*/0 and in b/topics/.*/0", err)
 		require.Equal(t, []int32{2}, s.state(0).ISR)
 		require.Len(t, s.state(1).ISR, 2)
@@ -269,7 +270,7 @@ func TestUncleanElectionPassesOverOffline(t *testing.T) {
 		s.fill()
 		require.NoError(t, s.c.Stop(s.ctx, 2))
 		s.fail("a")
-		pause(s.ctx, 2*probePeriod)
+		pause(s.ctx, 2*logdir.ProbePeriod)
 		require.NoError(t, s.c.Restart(s.ctx, 2))
 		require.NoError(t, s.c.Settle(s.ctx))
 		s.close()
@@ -294,7 +295,7 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 		refused("a data directory already", 1, "a", "./a/")
 		refused("is empty", 1, "a", "")
 		refused("b: belongs to broker 1, not 2", 2, "c", "b")
-		_, id, err := findIdentity(s.mem, "a")
+		id, err := vfs.ReadFile(s.mem, "a/"+identityFile, 1<<10)
 		require.NoError(t, errors.Join(err, vfs.MakeDir(s.mem, "copy"), vfs.WriteFile(s.mem, "copy/"+identityFile, id)))
 		refused("copy is a copy of a", brokercfg.AnyID, "c", "a", "copy")
 		s.fail("x")
@@ -352,10 +353,10 @@ func (s *shelf) interruptMove(fault string, step int64) (reached bool) {
 	s.restart("a", "b")
 	require.Len(t, s.led(), 1, step)
 	copies := 0
-	for _, d := range s.c.Broker(1).disks.all {
-		keys, err := d.partitionsOf(s.c.Broker(1).image.Load().Topics["t"].ID)
+	for _, d := range s.c.Broker(1).disks.All() {
+		keys, err := d.PartitionsOf(s.c.Broker(1).image.Load().Topics["t"].ID)
 		require.NoError(t, err)
-		require.Empty(t, d.staged(), step)
+		require.Empty(t, d.Staged(), step)
 		copies += len(keys)
 	}
 	require.Equal(t, 1, copies, step)
@@ -427,22 +428,4 @@ func TestDirectoriesInChaos(t *testing.T) {
 			})
 		})
 	}
-}
-
-// A file of stages that is accepted means the same when it has been written again.
-func FuzzStages(f *testing.F) {
-	f.Add(`[{"topic":"yzCBLrNzQ_6jDLqZ-JcS8g","partition":1,"stage":"ready"}]`)
-	f.Add(`[{"stage":"other"}]`)
-	f.Fuzz(func(t *testing.T, text string) {
-		d := newDisk(vfs.NewMem(), ".")
-		require.NoError(t, vfs.WriteFile(d.fs, stagesFile, []byte(text)))
-		if err := d.loadStages(); err != nil {
-			require.ErrorContains(t, err, stagesFile)
-			return
-		}
-		require.NoError(t, d.setStage(partitionKey{}, stageFuture))
-		before := d.staged()
-		require.NoError(t, d.loadStages())
-		require.Equal(t, before, d.staged())
-	})
 }

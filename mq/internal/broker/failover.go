@@ -2,14 +2,14 @@ package broker
 
 import (
 	"context"
-	"errors"
 	"slices"
-	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 const (
@@ -24,8 +24,6 @@ const (
 	dyingMax = 30 * time.Millisecond
 	// noticeLag is how much later than a client a broker may notice that another has hung up.
 	noticeLag = 4 * time.Millisecond
-	// errWindowsRefused is WSAECONNREFUSED, which package syscall does not map to ECONNREFUSED.
-	errWindowsRefused = syscall.Errno(10061)
 )
 
 // doubt says that a broker has hung up and may be dead. Its context ends when a new connection has lasted dyingMax, or after doubtMax.
@@ -49,7 +47,7 @@ func (b *Broker) awaitFailover(working bool) {
 		return
 	}
 	if working && len(b.image.Load().Brokers) > 1 && b.cfg.FastFailoverEnable {
-		pause(b.ctx, noticeLag)
+		_ = retry.Sleep(b.ctx, noticeLag)
 	}
 	if d := session.ctrl.doubt.Load(); d != nil && d.ctx.Err() == nil {
 		_ = b.image.await(d.ctx, func(img *meta.Image) bool { return !img.Replaceable(d.broker) })
@@ -105,12 +103,12 @@ func (r *controllerRunner) watchPeer(ctx context.Context, p controller.Peer) {
 	}
 	endDoubt := func() {}
 	for wait := redialPause; ctx.Err() == nil; wait = min(2*wait, redialPauseMax) {
-		conn, err := dialPeer(ctx, r.cfg.Network, hostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peerResponseSlack)
+		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peer.ResponseBytesMax)
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
 		r.step(report)
 		if err == nil {
 			since, lasted := time.Now(), time.AfterFunc(dyingMax, endDoubt)
-			conn.awaitEnd(ctx)
+			conn.AwaitClose(ctx)
 			lasted.Stop()
 			if time.Since(since) >= redialPauseMax {
 				wait = redialPause
@@ -120,24 +118,16 @@ func (r *controllerRunner) watchPeer(ctx context.Context, p controller.Peer) {
 			}
 			r.step(report)
 		}
-		pause(ctx, wait)
+		_ = retry.Sleep(ctx, wait)
 	}
-}
-
-// awaitEnd closes a connection without requests when the other side has closed it, or ctx ends.
-func (c *peerConn) awaitEnd(ctx context.Context) {
-	defer c.close()
-	defer context.AfterFunc(ctx, c.close)()
-	_, _ = c.nc.Read(make([]byte, 1))
 }
 
 // dialOutcome classifies the error of dialPeer.
 func dialOutcome(err error) controller.Dial {
-	_, later := errors.AsType[handshakeError](err)
 	switch {
 	case err == nil:
 		return controller.DialAccepted
-	case !later && (errors.Is(err, syscall.ECONNREFUSED) || errors.Is(err, errWindowsRefused)):
+	case peer.PortRefused(err):
 		return controller.DialRefused
 	}
 	return controller.DialFailed

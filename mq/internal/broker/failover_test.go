@@ -16,7 +16,6 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -157,10 +156,10 @@ func TestFailoverBeforeTheSessionEnds(t *testing.T) {
 func TestFailoverThatAClientNoticesFirst(t *testing.T) {
 	withVictims(t, nil, func(_ context.Context, t *testing.T, s failoverStage) {
 		conn, req := s.conns[s.other], &kmsg.MetadataRequest{Version: 9}
-		require.NoError(t, conn.send(req))
+		require.NoError(t, conn.Send(req))
 		synctest.Wait()
 		require.NoError(t, s.c.Kill(s.victim))
-		resp, err := conn.receive(req, conn.corr)
+		resp, err := conn.Receive(req, conn.LastSent())
 		require.NoError(t, err)
 		for _, p := range resp.(*kmsg.MetadataResponse).Topics[0].Partitions {
 			require.NotContains(t, []int32{-1, s.victim}, p.Leader)
@@ -225,7 +224,6 @@ func TestOnlyRefusalsRaiseSuspicions(t *testing.T) {
 			require.Zero(t, s.stat(layout.SuspicionsPath).Cversion, "%v", err)
 		}
 	})
-	require.Equal(t, controller.DialFailed, dialOutcome(handshakeError{syscall.ECONNREFUSED}))
 }
 
 func TestFailoverSwitchedOff(t *testing.T) {

@@ -7,6 +7,9 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 // fetcher copies partitions from one leader: one connection, one request at a time for all partitions (replicate.go).
@@ -70,23 +73,20 @@ func (f *fetcher) nudge() {
 		f.mu.listening = nil
 	}
 	f.mu.Unlock()
-	select {
-	case f.wake <- struct{}{}:
-	default:
-	}
+	wake.Up(f.wake)
 }
 
 // listen waits until an answer begins to arrive. It returns os.ErrDeadlineExceeded at the deadline, and as soon as a partition is stirred.
-func (f *fetcher) listen(c *peerConn, deadline time.Time) error {
-	_ = c.nc.SetReadDeadline(deadline)
+func (f *fetcher) listen(c *peer.Conn, deadline time.Time) error {
+	_ = c.Net.SetReadDeadline(deadline)
 	f.mu.Lock()
 	if len(f.mu.stirred) > 0 {
 		f.mu.Unlock()
 		return os.ErrDeadlineExceeded
 	}
-	f.mu.listening = c.nc
+	f.mu.listening = c.Net
 	f.mu.Unlock()
-	_, err := c.br.Peek(1)
+	err := c.AwaitResponse()
 	f.mu.Lock()
 	f.mu.listening = nil
 	f.mu.Unlock()

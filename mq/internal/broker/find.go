@@ -6,12 +6,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
 // Find implements backend.Logs.
 func (h *localReplicas) Find(topic string, index int32) (backend.Partition, kerr.Code) {
-	name := topicIndex{topic, index}
+	name := partitionName{topic, index}
 	h.mu.RLock()
 	p := h.mu.byName[name]
 	h.mu.RUnlock()
@@ -24,7 +25,7 @@ func (h *localReplicas) Find(topic string, index int32) (backend.Partition, kerr
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	if h.aboutToLead(mp) {
-		p = h.awaitLeading(partitionKey{img.Topics[topic].ID, index})
+		p = h.awaitLeading(logdir.Key{Topic: img.Topics[topic].ID, Index: index})
 	}
 	if p == nil {
 		return nil, kerr.NotLeaderOrFollower
@@ -34,7 +35,7 @@ func (h *localReplicas) Find(topic string, index int32) (backend.Partition, kerr
 
 // FindByID implements backend.Logs.
 func (h *localReplicas) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.Code) {
-	key := partitionKey{topic, index}
+	key := logdir.Key{Topic: topic, Index: index}
 	p := h.byKey(key)
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
@@ -56,7 +57,7 @@ func (h *localReplicas) FindByID(topic layout.ID, index int32) (backend.Partitio
 
 // Replica implements backend.Logs.
 func (h *localReplicas) Replica(topic layout.ID, index int32) backend.Partition {
-	if p := h.byKey(partitionKey{topic, index}); p != nil {
+	if p := h.byKey(logdir.Key{Topic: topic, Index: index}); p != nil {
 		return p
 	}
 	return nil
@@ -81,7 +82,7 @@ func (h *localReplicas) aboutToLead(mp *meta.Partition) bool {
 const leadWait = 200 * time.Millisecond
 
 // awaitLeading waits until the replica leads, unless it never will.
-func (h *localReplicas) awaitLeading(key partitionKey) *localReplica {
+func (h *localReplicas) awaitLeading(key logdir.Key) *localReplica {
 	deadline := time.NewTimer(leadWait)
 	defer deadline.Stop()
 	for {
@@ -100,4 +101,10 @@ func (h *localReplicas) awaitLeading(key partitionKey) *localReplica {
 			return p
 		}
 	}
+}
+
+// partitionName identifies a partition by its topic's name.
+type partitionName struct {
+	topic string
+	index int32
 }

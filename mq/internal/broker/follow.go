@@ -6,6 +6,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
@@ -35,8 +36,8 @@ func (p *localReplica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchRespo
 	failed = action.Kind == replica.Stale || ans.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
 		failed = true
-		if !errors.Is(err, errDiskFull) && !errors.Is(err, errSetAsideLater) { // which are logged where they arise
-			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.index, "err", err)
+		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // which are logged where they arise
+			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 	}
 	if ans.Code == kerr.None && ans.DivergingEpoch < 0 {
@@ -62,7 +63,7 @@ func (p *localReplica) followStart(start int64) {
 		return
 	}
 	if err := p.log.DeleteRecordsBefore(start); err != nil {
-		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.index, "before", start, "err", err)
+		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
 		return
 	}
 	p.mu.Lock()
@@ -84,8 +85,8 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 	switch action.Kind {
 	case replica.Append:
 		switch {
-		case p.disk.Load().refuses(p.topic):
-			err = errDiskFull
+		case p.disk.Load().Refuses(p.topic):
+			err = logdir.ErrFull
 		case syncNow:
 			_, err = p.log.AppendAsFollowerNow(epoch, records)
 		default:
@@ -93,10 +94,10 @@ func (p *localReplica) change(action replica.Action, epoch int32, records []byte
 		}
 		p.traffic.replicationIn.Add(int64(len(records)))
 	case replica.Truncate:
-		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.index, "from", action.Offset, "end", p.log.LEO())
+		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replica.Reset:
-		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.index, "at", action.Offset, "end", p.log.LEO())
+		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
 		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased)
 	case replica.Ignore, replica.Stale:
 		return nil

@@ -77,9 +77,9 @@ func (g *groupCoordinator) roleChanged(p *localReplica, role replica.Role) {
 	switch {
 	case p.topic != backend.OffsetsTopic:
 	case role.Kind == replica.Leader:
-		g.shards.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
+		g.shards.Lead(p.key.Index, coordinatorLog{p}, role.Epoch)
 	default:
-		g.shards.Resign(p.key.index)
+		g.shards.Resign(p.key.Index)
 	}
 }
 

@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -52,7 +54,7 @@ func awaitServing(ctx context.Context, check func() error) error {
 		if ctx.Err() != nil {
 			return fmt.Errorf("%w (%w)", err, ctx.Err())
 		}
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }
 
@@ -70,8 +72,8 @@ func (b *Broker) check(inSync bool) error {
 		why = "it has no connection to the ensemble"
 	case self == nil || self.Owner != session.zk.SessionID():
 		why = "it is not registered"
-	case b.disks.fault() != "":
-		why = b.disks.fault()
+	case b.disks.Fault() != "":
+		why = b.disks.Fault()
 	case inSync && img.Brokers[img.Controller] == nil:
 		why = "the cluster has no controller"
 	default:
@@ -102,14 +104,14 @@ func (h *localReplicas) faults(img *meta.Image, inSync bool) (first string) {
 }
 
 func (h *localReplicas) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool) string {
-	mp, key := &t.Partitions[index], partitionKey{t.ID, index}
+	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
 		return ""
 	}
 	switch p := h.byKey(key); {
 	case p == nil && h.isBroken(key), p != nil && p.lost():
 		return "is offline"
-	case p != nil && p.disk.Load().refuses(p.topic):
+	case p != nil && p.disk.Load().Refuses(p.topic):
 		return "is on a full disk"
 	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
 	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):

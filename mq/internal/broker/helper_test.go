@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"context"
 	"fmt"
+	"path"
 	"slices"
 	"testing"
 	"time"
@@ -11,8 +12,10 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 // rawClient speaks the Kafka protocol to the brokers of a cluster, one request at a time, without any logic of its own: what the
@@ -21,17 +24,17 @@ type rawClient struct {
 	t     *testing.T
 	ctx   context.Context
 	c     *Cluster
-	conns map[int32]*peerConn
+	conns map[int32]*peer.Conn
 }
 
 func newRawClient(ctx context.Context, t *testing.T, c *Cluster) *rawClient {
-	r := &rawClient{t: t, ctx: ctx, c: c, conns: map[int32]*peerConn{}}
+	r := &rawClient{t: t, ctx: ctx, c: c, conns: map[int32]*peer.Conn{}}
 	return r
 }
 
 func (r *rawClient) close() {
 	for _, c := range r.conns {
-		c.close()
+		c.Close()
 	}
 	clear(r.conns)
 }
@@ -45,19 +48,19 @@ func (r *rawClient) try(id int32, req kmsg.Request) (kmsg.Response, error) {
 	c := r.conns[id]
 	if c == nil {
 		var err error
-		if c, err = dialPeer(r.ctx, r.c.Network(), b.Addr(), "test", 64<<20); err != nil {
+		if c, err = dial(r.ctx, r.c, b.Addr()); err != nil {
 			return nil, err
 		}
 		r.conns[id] = c
 	}
-	_ = c.nc.SetDeadline(time.Now().Add(20 * time.Second))
-	err := c.send(req)
+	_ = c.Net.SetDeadline(time.Now().Add(20 * time.Second))
+	err := c.Send(req)
 	var resp kmsg.Response
 	if err == nil {
-		resp, err = c.receive(req, c.corr)
+		resp, err = c.Receive(req, c.LastSent())
 	}
 	if err != nil {
-		c.close()
+		c.Close()
 		delete(r.conns, id)
 	}
 	return resp, err
@@ -251,4 +254,33 @@ func withTopic(t *testing.T, cfg ClusterConfig, replicas int16, fn func(ctx cont
 		r.awaitTopic("t")
 		fn(ctx, t, c, r)
 	})
+}
+
+// pause lets the bubble's time pass.
+func pause(ctx context.Context, d time.Duration) { _ = retry.Sleep(ctx, d) }
+
+// Names in a data directory, which are part of its format.
+const (
+	identityFile = "broker.json"
+	bootFile     = "boot"
+	mountFile    = "mount"
+	offsetsFile  = "offsets"
+	stagesFile   = "moves"
+	topicsDir    = "topics"
+)
+
+// dataFile is the path of a file in a broker's first data directory.
+func dataFile(b *Broker, elem ...string) string {
+	return path.Join(b.disks.All()[0].Path(), path.Join(elem...))
+}
+
+// dial connects to a broker of the cluster, without a login.
+func dial(ctx context.Context, c *Cluster, addr string) (*peer.Conn, error) {
+	ctx, cancel := context.WithTimeout(ctx, peer.DialTimeout)
+	defer cancel()
+	nc, err := c.Network().DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return nil, err
+	}
+	return peer.NewConn(nc, "test", peer.ResponseBytesMax), nil
 }

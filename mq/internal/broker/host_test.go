@@ -78,7 +78,7 @@ func TestDamagedReplicasDoNotLead(t *testing.T) {
 		sameLogs(t, ctx, c, "t", 0)
 		const first = 1 // the first one back is elected
 		b := c.Broker(first)
-		dir := b.disks.all[0].partitionDir(b.host.ofTopic("t")[0].key)
+		dir := b.disks.All()[0].PartitionDir(b.host.ofTopic("t")[0].key)
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Kill(id))
 		}
@@ -98,7 +98,7 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		b := c.Broker(1)
-		dir := b.disks.all[0].partitionDir(b.host.ofTopic("t")[0].key)
+		dir := b.disks.All()[0].PartitionDir(b.host.ofTopic("t")[0].key)
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(dir, "meta")))
@@ -154,7 +154,7 @@ func TestRetentionOfNothing(t *testing.T) {
 func TestDamagedWatermarks(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
-		name := c.Broker(1).disks.all[0].name(offsetsFile)
+		name := dataFile(c.Broker(1), offsetsFile)
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		require.NoError(t, vfs.WriteFile(c.mu.brokers[1].disk, name, []byte("damaged")))

@@ -2,45 +2,30 @@ package broker
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
 	"fmt"
-	"io/fs"
 	"math"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // IsDataDir reports whether a broker has used a directory of the operating system.
 func IsDataDir(dir string) bool {
-	_, _, err := findIdentity(vfs.OS, dir)
-	return err == nil
+	used, _ := logdir.Used(vfs.OS, dir)
+	return used
 }
 
 // findID returns the id of a broker that was given none: the one in its directories, or a new one above reserved.broker.max.id.
 func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
-	disk, dirs := cfg.Storage()
-	var unread error
-	for _, dir := range dirs {
-		name, data, err := findIdentity(disk, dir)
-		if err == nil {
-			var id identity
-			if err = json.Unmarshal(data, &id); err == nil {
-				return id.Broker, nil
-			}
-			err = fmt.Errorf("%s: %w", name, err)
-		}
-		if !errors.Is(err, fs.ErrNotExist) {
-			unread = errors.Join(unread, err)
-		}
-	}
-	switch {
-	case unread != nil:
-		return 0, unread
+	switch id, found, err := logdir.BrokerID(&cfg); {
+	case found || err != nil:
+		return id, err
 	case !cfg.BrokerIDGenerationEnable:
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
@@ -92,7 +77,7 @@ func (s *brokerSession) awaitNamesake(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
-	if former, err := layout.DecodeIncarnation(data); err != nil || s.b.disks.among(former.Directories) {
+	if former, err := layout.DecodeIncarnation(data); err != nil || s.b.disks.Among(former.Directories) {
 		return err
 	}
 	for deadline, told := s.formerDeadline(), false; ctx.Err() == nil; told = true {
@@ -105,7 +90,7 @@ func (s *brokerSession) awaitNamesake(ctx context.Context) error {
 		case !told:
 			s.b.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
 		}
-		if pause(ctx, zkRetryPause); s.zk.Err() != nil {
+		if _ = retry.Sleep(ctx, zkRetryPause); s.zk.Err() != nil {
 			return s.zk.Err()
 		}
 	}

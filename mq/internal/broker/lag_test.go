@@ -37,14 +37,14 @@ func TestFollowersOfAPipeliningProducerStayInSync(t *testing.T) {
 		req.Version, req.Acks, req.TimeoutMillis = 9, -1, 5000
 		req.Topics = []kmsg.ProduceRequestTopic{{Topic: "t", Partitions: []kmsg.ProduceRequestTopicPartition{{Records: records(nil, "v")}}}}
 		for range inFlight {
-			require.NoError(t, conn.send(req))
+			require.NoError(t, conn.Send(req))
 		}
 		for i := range batches {
-			resp, err := conn.receive(req, conn.corr-inFlight+1)
+			resp, err := conn.Receive(req, conn.LastSent()-inFlight+1)
 			require.NoError(t, err)
 			require.Equal(t, kerr.None, kerr.Code(resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode), "batch %d", i)
 			require.Len(t, isr(c, "t", 0), 3, "batch %d", i)
-			require.NoError(t, conn.send(req))
+			require.NoError(t, conn.Send(req))
 		}
 	})
 }

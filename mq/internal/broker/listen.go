@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"net"
 	"strconv"
-	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -30,7 +29,6 @@ type boundListener struct {
 
 // listen binds every listener.
 func (b *Broker) listen(ctx context.Context) error {
-	b.securePeers()
 	tlsrenew.LogTo(b.cfg.InterBrokerTLS, b.cfg.Logger)
 	tlsrenew.LogTo(b.cfg.Zookeeper.TLS, b.cfg.Logger)
 	if login := b.cfg.InterBrokerSASL; login != nil {
@@ -83,17 +81,6 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 		})
 	}
 	return how, err
-}
-
-// securePeers has every connection to another broker authenticate. Listeners have their networks by now.
-func (b *Broker) securePeers() {
-	secure, login := b.cfg.Credentials(b.cfg.InterBrokerListenerName)
-	var told atomic.Int64 // in which minute
-	b.cfg.Network = &peerNetwork{b.cfg.Network, secure, sasl.NewClient(login), func(addr string, err error) {
-		if minute := time.Now().Unix() / 60; told.Swap(minute) != minute {
-			b.cfg.Logger.Error("this broker and another do not accept each other", "address", addr, "err", err)
-		}
-	}}
 }
 
 // serve starts answering on every listener.

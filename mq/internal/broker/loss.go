@@ -24,9 +24,9 @@ func (p *localReplica) prepareCut(action replica.Action) error {
 	if err := p.lowerWatermark(); err != nil || !action.SetAside {
 		return err
 	}
-	tail := aside.Tail{Topic: p.key.topic, Partition: p.key.index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
-	saved, err := p.disk.Load().aside.Save(p.log, tail, time.Now())
-	log := p.host.log.With("topic", p.topic, "partition", p.key.index, "from", tail.From, "end", tail.End)
+	tail := aside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
+	saved, err := p.disk.Load().Aside().Save(p.log, tail, time.Now())
+	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
 	if err != nil {
 		p.setAsideAfter = time.Now().Add(setAsideRetry)
 		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
@@ -36,30 +36,30 @@ func (p *localReplica) prepareCut(action replica.Action) error {
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
 		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
 	if saved.End < tail.End {
-		log.Error("the rest of these records is deleted: it exceeds "+setAsideBytesKey, "kept below", saved.End)
+		log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes", "kept below", saved.End)
 	}
 	for _, name := range saved.Evicted {
-		p.host.log.Warn("deleted older records that were set aside, for "+setAsideBytesKey, "file", name)
+		p.host.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}
 	return nil
 }
 
 // expireSetAside deletes old files of records that were set aside.
 func (h *localReplicas) expireSetAside() {
-	for _, d := range h.disks.online() {
-		deleted, err := d.aside.Expire(time.Now())
+	for _, d := range h.disks.Online() {
+		deleted, err := d.Aside().Expire(time.Now())
 		for _, name := range deleted {
 			h.log.Info("deleted records that were set aside", "file", name)
 		}
 		if err != nil {
-			h.log.Warn("old records that were set aside cannot be deleted", "dir", d.dir, "err", err)
+			h.log.Warn("old records that were set aside cannot be deleted", "dir", d.Path(), "err", err)
 		}
 	}
 }
 
 // logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
 func (p *localReplica) logComparison(w *replica.StateWrite) {
-	switch log, index := p.host.log, p.key.index; w.Reason {
+	switch log, index := p.host.log, p.key.Index; w.Reason {
 	case replica.Yield:
 		log.Info("another replica has a better log, and takes over", "topic", p.topic, "partition", index, "best", w.State.ISR, "end here", p.log.LEO())
 	case replica.Overrule:
@@ -81,9 +81,9 @@ func electAdvice(topic string, index int32) string {
 
 // assignmentCheck returns the operation that holds while all these brokers are assigned; false if one is not.
 func (p *localReplica) assignmentCheck(brokers []int32) (layout.Op, bool) {
-	t := p.host.image().TopicByID(p.key.topic)
-	if t == nil || int(p.key.index) >= len(t.Partitions) {
+	t := p.host.image().TopicByID(p.key.Topic)
+	if t == nil || int(p.key.Index) >= len(t.Partitions) {
 		return layout.Op{}, false
 	}
-	return replica.AssignmentCheck(t.Name, t.Partitions[p.key.index].Replicas, t.Version, brokers)
+	return replica.AssignmentCheck(t.Name, t.Partitions[p.key.Index].Replicas, t.Version, brokers)
 }

@@ -340,7 +340,7 @@ func TestUncleanElectionTakesTheBestLog(t *testing.T) {
 func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 	withLossStage(t, nil, func(t *testing.T, s lossStage) {
 		bad := s.order[0]
-		dir := s.c.Broker(bad).disks.all[0].partitionDir(s.c.Broker(bad).host.partitions()[0].key)
+		dir := s.c.Broker(bad).disks.All()[0].PartitionDir(s.c.Broker(bad).host.partitions()[0].key)
 		s.stop(s.order[2], s.order[1], bad)
 		require.NoError(t, vfs.WriteFile(s.c.mu.brokers[bad].disk, dir+"/meta", []byte("damaged")))
 		s.start(s.order...)

@@ -7,6 +7,8 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -108,10 +110,7 @@ func (r *metadataReader) mark(paths ...string) {
 }
 
 func (r *metadataReader) nudge() {
-	select {
-	case r.wake <- struct{}{}:
-	default:
-	}
+	wake.Up(r.wake)
 }
 
 // run reads what is marked until ctx ends.
@@ -151,7 +150,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 			r.mu.Lock()
 			r.mu.rescan = true
 			r.mu.Unlock()
-			pause(ctx, zkRetryPause)
+			_ = retry.Sleep(ctx, zkRetryPause)
 			continue
 		}
 		began := time.Now()
@@ -160,7 +159,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 		r.publish(img, changed)
 		r.once.Do(func() { close(r.scanned) })
 		if !rescan && took > imageCheap {
-			pause(ctx, min(imageRest*took, zkRetryPause))
+			_ = retry.Sleep(ctx, min(imageRest*took, zkRetryPause))
 		}
 	}
 }
@@ -266,14 +265,4 @@ func (r *metadataLoop) scanChunk(ctx context.Context, paths []string, found map[
 		}
 	}
 	return children, nil
-}
-
-// pause waits for d, or until ctx ends.
-func pause(ctx context.Context, d time.Duration) {
-	t := time.NewTimer(d)
-	defer t.Stop()
-	select {
-	case <-t.C:
-	case <-ctx.Done():
-	}
 }

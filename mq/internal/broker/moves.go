@@ -9,8 +9,11 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
@@ -31,7 +34,7 @@ type dirMoves struct {
 // dirMove is one of them. It implements partition.Mover.
 type dirMove struct {
 	p         *localReplica
-	to        *brokerDisk
+	to        *logdir.Dir
 	cancelled atomic.Bool
 	size, end atomic.Int64 // of the copy
 }
@@ -43,7 +46,7 @@ func (ms *dirMoves) all() []*dirMove {
 }
 
 // of returns a partition's move; nil if it has none.
-func (ms *dirMoves) of(key partitionKey) *dirMove {
+func (ms *dirMoves) of(key logdir.Key) *dirMove {
 	ms.mu.Lock()
 	defer ms.mu.Unlock()
 	if i := slices.IndexFunc(ms.queue, func(m *dirMove) bool { return m.p.key == key }); i >= 0 {
@@ -67,14 +70,14 @@ func (ms *dirMoves) remove(m *dirMove) {
 // release gives the turn back, and has the moving goroutine look at what has changed.
 func (ms *dirMoves) release() {
 	<-ms.turn
-	signal(ms.wake)
+	wake.Up(ms.wake)
 }
 
 // moveTo begins to move a replica, in place of any other move. To where the replica is, it only cancels that.
-func (h *localReplicas) moveTo(p *localReplica, to *brokerDisk) error {
+func (h *localReplicas) moveTo(p *localReplica, to *logdir.Dir) error {
 	h.moves.turn <- struct{}{}
 	defer h.moves.release()
-	if _, err := h.disks.home(p.key); err != nil {
+	if _, err := h.disks.Home(p.key); err != nil {
 		return err
 	}
 	if h.ctx.Err() != nil {
@@ -86,7 +89,7 @@ func (h *localReplicas) moveTo(p *localReplica, to *brokerDisk) error {
 		}
 		m.cancelled.Store(true)
 		h.moves.remove(m)
-		_ = m.to.setStage(p.key, stageObsolete) // at worst the next start takes the move up again
+		_ = m.to.SetStage(p.key, logdir.StageObsolete) // at worst the next start takes the move up again
 	}
 	if p.disk.Load() == to {
 		return nil
@@ -94,7 +97,7 @@ func (h *localReplicas) moveTo(p *localReplica, to *brokerDisk) error {
 	if h.byKey(p.key) != p {
 		return kerr.ErrClosed
 	}
-	if err := to.setStage(p.key, stageFuture); err != nil {
+	if err := to.SetStage(p.key, logdir.StageFuture); err != nil {
 		return err
 	}
 	h.moves.add(&dirMove{p: p, to: to})
@@ -105,13 +108,13 @@ func (h *localReplicas) moveTo(p *localReplica, to *brokerDisk) error {
 func (h *localReplicas) resumeMoves() {
 	h.moves.turn <- struct{}{}
 	defer h.moves.release()
-	for _, d := range h.disks.online() {
-		for key, s := range d.staged() {
+	for _, d := range h.disks.Online() {
+		for key, s := range d.Staged() {
 			p := h.byKey(key)
-			if s == stageObsolete || p == nil || p.disk.Load() == d || h.moves.of(key) != nil {
+			if s == logdir.StageObsolete || p == nil || p.disk.Load() == d || h.moves.of(key) != nil {
 				continue
 			}
-			if s == stageFuture || d.setStage(key, stageFuture) == nil {
+			if s == logdir.StageFuture || d.SetStage(key, logdir.StageFuture) == nil {
 				h.moves.add(&dirMove{p: p, to: d})
 			}
 		}
@@ -126,37 +129,37 @@ func (h *localReplicas) runMoves() {
 		case <-h.ctx.Done():
 			return
 		}
-		if err := h.disks.each(h.sweep); err != nil && h.ctx.Err() == nil {
+		if err := h.disks.Each(h.sweep); err != nil && h.ctx.Err() == nil {
 			h.log.Warn("the copy that a move between data directories has left cannot be deleted", "err", err)
 		}
 		if all := h.moves.all(); len(all) > 0 && h.ctx.Err() == nil {
 			all[0].run()
-			signal(h.moves.wake)
+			wake.Up(h.moves.wake)
 		}
 	}
 }
 
 // sweep deletes the copies in a directory that no move needs. Of a replica that the broker refuses to open, a copy may be the only one.
-func (h *localReplicas) sweep(d *brokerDisk) error {
+func (h *localReplicas) sweep(d *logdir.Dir) error {
 	h.moves.turn <- struct{}{}
 	defer func() { <-h.moves.turn }()
-	needed := map[partitionKey]bool{}
+	needed := map[logdir.Key]bool{}
 	for _, m := range h.moves.all() {
 		needed[m.p.key] = m.to == d
 	}
-	for key := range d.staged() {
-		if needed[key] || h.disks.isRefused(key) || h.ctx.Err() != nil {
+	for key := range d.Staged() {
+		if needed[key] || h.disks.IsRefused(key) || h.ctx.Err() != nil {
 			continue
 		}
 		if err := h.saveWatermarksOf(d); err != nil { // which must not name it when its stage is gone
 			return err
 		}
-		if err := d.unstage(key); err != nil {
+		if err := d.Unstage(key); err != nil {
 			return err
 		}
-		if h.image().TopicByID(key.topic) == nil {
-			_ = d.fs.Remove(d.name(topicsDir, key.topic.String())) // fails unless it is empty
-			h.nudge()                                              // the copy may have been in the way of the topic's deletion
+		if h.image().TopicByID(key.Topic) == nil {
+			d.RemoveTopicIfEmpty(key.Topic)
+			h.nudge() // the copy may have been in the way of the topic's deletion
 		}
 	}
 	return nil
@@ -167,12 +170,12 @@ func (m *dirMove) run() {
 	defer h.moves.remove(m)
 	err := m.obstacle()
 	if err == nil {
-		err = m.to.removeCopy(m.p.key)
+		err = m.to.RemovePartition(m.p.key)
 	}
 	if err == nil {
-		err = m.p.log.Move(m.to.logConfig(m.p.key), m)
+		err = m.p.log.Move(m.to.LogConfig(m.p.key), m)
 	}
-	log := h.log.With("topic", m.p.topic, "partition", m.p.key.index, "from", from.label, "to", m.to.label)
+	log := h.log.With("topic", m.p.topic, "partition", m.p.key.Index, "from", from.Label(), "to", m.to.Label())
 	switch {
 	case err == nil:
 		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
@@ -180,8 +183,8 @@ func (m *dirMove) run() {
 		h.markSoon()
 	case !errors.Is(m.obstacle(), context.Canceled):
 		log.Error("a replica could not be moved to another data directory", "err", err)
-		from.doubt()
-		m.to.doubt()
+		from.ProbeSoon()
+		m.to.ProbeSoon()
 	}
 }
 
@@ -190,10 +193,10 @@ func (m *dirMove) obstacle() error {
 	switch h := m.p.host; {
 	case m.cancelled.Load() || h.byKey(m.p.key) != m.p || h.ctx.Err() != nil:
 		return context.Canceled
-	case m.to.full():
-		return errDiskFull
+	case m.to.Full():
+		return logdir.ErrFull
 	}
-	return errors.Join(m.p.disk.Load().failure(), m.to.failure())
+	return errors.Join(m.p.disk.Load().Failure(), m.to.Failure())
 }
 
 // Copied implements partition.Mover: it keeps to the rate.
@@ -207,7 +210,7 @@ func (m *dirMove) Copied(piece int, size, end int64) error {
 		if rate == 0 {
 			break
 		}
-		pause(h.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
+		_ = retry.Sleep(h.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
 		debt -= rate * moveRatePeriod.Seconds()
 	}
 	return m.obstacle()
@@ -218,23 +221,23 @@ func (m *dirMove) Commit() error {
 	h, key := m.p.host, m.p.key
 	h.moves.turn <- struct{}{}
 	defer h.moves.release()
-	if err := errors.Join(m.obstacle(), m.to.checkIdentity()); err != nil {
+	if err := errors.Join(m.obstacle(), m.to.CheckIdentity()); err != nil {
 		return err
 	}
-	if err := m.to.setStage(key, stageReady); err != nil {
+	if err := m.to.SetStage(key, logdir.StageReady); err != nil {
 		return err
 	}
 	defer h.moves.remove(m)
-	err := m.p.disk.Load().setStage(key, stageObsolete)
+	err := m.p.disk.Load().SetStage(key, logdir.StageObsolete)
 	if err == nil {
-		err = m.to.setStage(key, stageCurrent)
+		err = m.to.SetStage(key, logdir.StageCurrent)
 	}
 	if err != nil {
 		err = fmt.Errorf("%w: %w", partition.ErrInDoubt, err)
-		h.disks.refuse(key, err)
+		h.disks.Refuse(key, err)
 		return err
 	}
-	h.disks.rehome(key, m.to)
+	h.disks.Rehome(key, m.to)
 	m.p.disk.Store(m.to)
 	h.moved.Store(true)
 	return nil

@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -125,7 +126,7 @@ func (n *Node) watch() {
 // Seeds are the addresses of all hosts' brokers.
 func (n *Node) Seeds() (seeds []string) {
 	for _, h := range n.hosts {
-		seeds = append(seeds, hostPort(h.name, h.kafka))
+		seeds = append(seeds, peer.HostPort(h.name, h.kafka))
 	}
 	return seeds
 }

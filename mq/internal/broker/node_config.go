@@ -17,6 +17,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -88,7 +90,7 @@ func parseHost(text string) (nodeHost, error) {
 
 // spec is the host's line in the ensemble's configuration.
 func (h nodeHost) spec(id int32) zk.ServerSpec {
-	return zk.ServerSpec{ID: int64(id), Peer: hostPort(h.name, h.quorum), Client: hostPort(h.name, h.zookeeper)}
+	return zk.ServerSpec{ID: int64(id), Peer: peer.HostPort(h.name, h.quorum), Client: peer.HostPort(h.name, h.zookeeper)}
 }
 
 // hosts returns what Hosts says, or every violation.
@@ -108,7 +110,7 @@ func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
 			continue
 		}
 		for _, port := range []int32{h.kafka, h.zookeeper, h.quorum} {
-			at := strings.ToLower(hostPort(h.name, port))
+			at := strings.ToLower(peer.HostPort(h.name, port))
 			if taken[at] > 0 {
 				errs = append(errs, fmt.Errorf("host %d, %q: %s is taken by host %d", i+1, text, at, taken[at]))
 				break
@@ -146,8 +148,8 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	for i, h := range hosts {
 		s.Servers = append(s.Servers, h.spec(int32(i+1)))
 	}
-	s.Clients = append([]zk.Endpoint{{Network: c.Network, Address: hostPort(listen, own.zookeeper), TLS: c.TLS}, {Network: private, Address: ownServer}}, s.Clients...)
-	s.Peers, s.PeerListen, s.PeerTLS = c.Network, hostPort(listen, own.quorum), cmp.Or(s.PeerTLS, c.TLS)
+	s.Clients = append([]zk.Endpoint{{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS}, {Network: private, Address: ownServer}}, s.Clients...)
+	s.Peers, s.PeerListen, s.PeerTLS = c.Network, peer.HostPort(listen, own.quorum), cmp.Or(s.PeerTLS, c.TLS)
 	s.DataDir, s.FS = filepath.Join(c.DataDir, fmt.Sprint("zk-", c.ID)), c.FS
 	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
 	if s.TickTime == 0 {
@@ -164,7 +166,7 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 		b.Listeners = []brokercfg.Listener{{}}
 	}
 	l := &b.Listeners[0]
-	l.Network, l.Address, l.Advertised, l.TLS = nil, hostPort(listen, own.kafka), hostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
+	l.Network, l.Address, l.Advertised, l.TLS = nil, peer.HostPort(listen, own.kafka), peer.HostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
 	for i := range b.Listeners[1:] {
 		placeListener(&b.Listeners[1+i], listen, own.name)
 	}
@@ -198,10 +200,8 @@ func (c *NodeConfig) fresh() (bool, error) {
 			return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own", path, c.ID)
 		}
 	}
-	if _, _, err = findIdentity(c.FS, c.Broker.DataDir); errors.Is(err, fs.ErrNotExist) {
-		return true, nil
-	}
-	return false, err
+	used, err := logdir.Used(c.FS, c.Broker.DataDir)
+	return !used && err == nil, err
 }
 
 func portOf(address string) string {

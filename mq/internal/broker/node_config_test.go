@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -26,7 +27,7 @@ func checkHost(t *testing.T, text string) {
 	if err != nil {
 		return
 	}
-	again, err := parseHost(fmt.Sprintf("%s:%d:%d", hostPort(h.name, h.kafka), h.zookeeper, h.quorum))
+	again, err := parseHost(fmt.Sprintf("%s:%d:%d", peer.HostPort(h.name, h.kafka), h.zookeeper, h.quorum))
 	require.NoError(t, err, text)
 	require.Equal(t, h, again)
 	spec, err := zk.ParseServerSpec(1, h.spec(1).String())

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/placement"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
@@ -55,7 +56,7 @@ func (n *Node) keep() {
 			told = err.Error()
 			n.log.Warn("a change of the cluster's nodes failed, and is tried again", "err", err)
 		}
-		pause(n.ctx, period)
+		_ = retry.Sleep(n.ctx, period)
 	}
 }
 
@@ -113,7 +114,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 		return nil // the first node must not fail before its clients know another
 	}
 	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
-	pause(ctx, nodeTick)
+	_ = retry.Sleep(ctx, nodeTick)
 	if _, lacking = widen(&n.Broker.cfg, n.Broker.image.Load(), grown, live); lacking > 0 {
 		return nil
 	}

@@ -10,6 +10,7 @@ import (
 	"strconv"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
@@ -127,7 +128,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
 		return nil
 	}
-	for ; ; pause(asking, nodeTick) {
+	for ; ; _ = retry.Sleep(asking, nodeTick) {
 		members, _, err := c.Config(asking)
 		was, ok := memberOf(members, own.ID)
 		if err != nil || !ok || was.Peer == own.Peer {
@@ -179,7 +180,7 @@ func passing(err error) bool {
 
 // enter makes the node a member at its present address. A new one is an observer, on which no quorum depends, until keep gives it a vote.
 func (n *Node) enter(ctx context.Context) error {
-	for ; ; pause(ctx, zkRetryPause) {
+	for ; ; _ = retry.Sleep(ctx, zkRetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
 			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
 				return err

@@ -5,33 +5,34 @@ import (
 	"errors"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // watchDisk takes a directory offline when it fails, and with it its replicas.
-func (h *localReplicas) watchDisk(d *brokerDisk) {
-	err := d.watch(h.ctx)
+func (h *localReplicas) watchDisk(d *logdir.Dir) {
+	err := d.Watch(h.ctx)
 	if err == nil {
 		return
 	}
-	d.offline.Store(&err)
 	lost := slices.DeleteFunc(h.partitions(), func(p *localReplica) bool { return p.disk.Load() != d })
-	h.log.Error(offlineMessage, "dir", d.dir, "replicas", len(lost), "err", err)
+	h.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
 	for _, p := range lost {
 		p.failWithDisk()
 	}
 	h.markSoon()
 	h.nudge()        // a deletion may have failed there
-	_ = d.distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
+	_ = d.Distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
 }
 
 // failWithDisk fails the replica if its directory is offline.
 func (p *localReplica) failWithDisk() {
-	if p.disk.Load().failure() != nil {
+	if p.disk.Load().Failure() != nil {
 		p.with(func(c *replica.Replica) { c.Fail() })
 	}
 }
@@ -60,7 +61,7 @@ func (h *localReplicas) markOffline() {
 			}
 		}
 		writing.Wait()
-		pause(h.ctx, zkRetryPause)
+		_ = retry.Sleep(h.ctx, zkRetryPause)
 	}
 }
 
@@ -69,23 +70,23 @@ type amendment func(layout.PartitionState) (layout.PartitionState, bool)
 
 // markDue returns the change that a partition's state needs to be true of this broker's replica; nil if it needs none.
 func (h *localReplicas) markDue(img *meta.Image, t *meta.Topic, index int32) amendment {
-	mp, key := &t.Partitions[index], partitionKey{t.ID, index}
+	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, h.self) {
 		return nil
 	}
 	suspect := false
 	switch p := h.byKey(key); {
-	case p != nil && p.disk.Load().failure() != nil:
+	case p != nil && p.disk.Load().Failure() != nil:
 		d := p.disk.Load()
-		suspect = d.relaxed.has(t.ID) || errors.Is(d.failure(), errVanished)
-	case p != nil && p.log.Err() != nil && p.disk.Load().relaxed.has(t.ID):
+		suspect = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
+	case p != nil && p.log.Err() != nil && p.disk.Load().Relaxes(t.ID):
 		suspect = true
 	case p != nil && slices.Contains(mp.State.Offline, h.self):
 		return func(s layout.PartitionState) (layout.PartitionState, bool) { return replica.Online(s, h.self) }
 	case p != nil || !h.isBroken(key):
 		return nil
 	default:
-		if _, err := h.disks.home(key); err == nil && len(mp.Replicas) == 1 { // else an unclean election may take another
+		if _, err := h.disks.Home(key); err == nil && len(mp.Replicas) == 1 { // else an unclean election may take another
 			return nil
 		}
 	}
@@ -131,6 +132,6 @@ func (s *brokerSession) amendState(ctx context.Context, t *meta.Topic, index int
 		if s.b.image.Load().TopicByID(t.ID) == nil {
 			return nil, nil
 		}
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }

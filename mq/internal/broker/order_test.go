@@ -17,13 +17,13 @@ func TestRequestsTakeEffectInOrder(t *testing.T) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 0))
 		together := func(requests ...kmsg.Request) (last kmsg.Response) {
 			conn := r.conns[1]
-			first := conn.corr + 1
+			first := conn.LastSent() + 1
 			for _, req := range requests {
-				require.NoError(t, conn.send(req))
+				require.NoError(t, conn.Send(req))
 			}
 			for i, req := range requests {
 				var err error
-				last, err = conn.receive(req, first+int32(i))
+				last, err = conn.Receive(req, first+int32(i))
 				require.NoError(t, err)
 			}
 			return last

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -66,6 +67,6 @@ func (a *brokerAdmin) takeProducerIDs(ctx context.Context) (int64, error) {
 		if ctx.Err() != nil || session.zk.Err() != nil {
 			return 0, err
 		}
-		pause(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zkRetryPause)
 	}
 }

@@ -3,7 +3,6 @@ package broker
 import (
 	"cmp"
 	"context"
-	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -13,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/queues"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -23,11 +23,13 @@ type queueHost struct {
 	*queues.Service
 	b *Broker
 	// Calls to stores have connections of their own: acknowledgements wait for them, and must not wait for a topic of dead letters.
-	calls, others *courier[*askParcel]
+	calls, others *peer.Sender[*peer.Call]
 }
 
 func startQueues(b *Broker) *queueHost {
-	q := &queueHost{b: b, calls: newCourier(b, askAll), others: newCourier(b, askAll)}
+	q := &queueHost{b: b}
+	q.calls = peer.NewSender(b.ctx, b.dialer, b.image.Load, peer.Pipeline)
+	q.others = peer.NewSender(b.ctx, b.dialer, b.image.Load, peer.Pipeline)
 	q.Service = queues.Start(b.ctx, queues.Config{
 		Cluster: q, Logs: b.host, CatchUp: q.catchUp, GroupsMax: b.cfg.GroupsMax,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
@@ -38,8 +40,8 @@ func startQueues(b *Broker) *queueHost {
 // close returns when no goroutine is left. The broker's context has ended.
 func (q *queueHost) close() {
 	q.Close()
-	q.calls.wait()
-	q.others.wait()
+	q.calls.Close()
+	q.others.Close()
 }
 
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
@@ -48,9 +50,9 @@ func (q *queueHost) roleChanged(p *localReplica, role replica.Role) {
 	case p.topic == delay.Topic && leads:
 		q.LeadDelays(p, coordinatorLog{p}, role.Epoch)
 	case p.topic == backend.ShareTopic && leads:
-		q.Stores.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
+		q.Stores.Lead(p.key.Index, coordinatorLog{p}, role.Epoch)
 	case p.topic == backend.ShareTopic:
-		q.Stores.Resign(p.key.index)
+		q.Stores.Resign(p.key.Index)
 	}
 }
 
@@ -95,57 +97,12 @@ func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string)
 	return q.b.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
 }
 
-// askParcel is a request that travels as it is.
-type askParcel struct {
-	ctx  context.Context
-	req  kmsg.Request
-	resp kmsg.Response
-	done chan error
-}
-
-func (p *askParcel) lost(err error) {
-	if p.resp == nil {
-		p.done <- err
-	}
-}
-
 // Ask implements queues.Cluster.
 func (q *queueHost) Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
-	p, way := &askParcel{ctx: ctx, req: req, done: make(chan error, 1)}, q.others
 	if req.Key() == int16(kmsg.WriteShareGroupState) {
-		way = q.calls
+		return peer.Ask(ctx, q.calls, broker, req)
 	}
-	way.send(broker, p)
-	select {
-	case err := <-p.done:
-		return p.resp, err
-	case <-ctx.Done():
-		return nil, ctx.Err()
-	}
-}
-
-// askAhead is how many requests are sent before their answers are read.
-const askAhead = 64
-
-// askAll leaves out the requests that their senders have given up: they are being sent again.
-func askAll(c *peerConn, parcels []*askParcel) error {
-	for some := range slices.Chunk(parcels, askAhead) {
-		some, first := slices.DeleteFunc(slices.Clone(some), func(p *askParcel) bool { return p.ctx.Err() != nil }), c.corr+1
-		for _, p := range some {
-			if err := c.send(p.req); err != nil {
-				return err
-			}
-		}
-		for i, p := range some {
-			resp, err := c.receive(p.req, first+int32(i))
-			if err != nil {
-				return err
-			}
-			p.resp, c.in = resp, nil // the answer keeps the buffer
-			p.done <- nil
-		}
-	}
-	return nil
+	return peer.Ask(ctx, q.others, broker, req)
 }
 
 // ShareHeartbeat implements backend.ShareMembers.

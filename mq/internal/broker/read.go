@@ -6,6 +6,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
@@ -132,7 +133,7 @@ func (p *localReplica) readLog(dst []byte, r *backend.Read, upTo int64, res back
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	default:
-		p.host.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.index, "offset", r.Offset, "err", err)
+		p.host.log.Error("reading a partition failed", "topic", p.topic, "partition", p.key.Index, "offset", r.Offset, "err", err)
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	}
@@ -340,6 +341,6 @@ func (p *localReplica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Co
 		case ctx.Err() != nil:
 			return kerr.RequestTimedOut
 		}
-		pause(ctx, deletedPause)
+		_ = retry.Sleep(ctx, deletedPause)
 	}
 }

@@ -83,7 +83,7 @@ func TestDeletedTopicsLeaveNoDirectories(t *testing.T) {
 			r.deleteTopic(1, fmt.Sprint("t", i))
 		}
 		eventually(t, ctx, "tombstones go", func() bool { return len(c.Broker(1).image.Load().Tombstones) == 0 })
-		topics := c.Broker(1).disks.all[0].name(topicsDir)
+		topics := dataFile(c.Broker(1), topicsDir)
 		require.NoError(t, c.Kill(1))
 		left, err := c.mu.brokers[1].disk.ReadDir(topics)
 		require.NoError(t, err)

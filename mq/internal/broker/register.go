@@ -4,12 +4,13 @@ import (
 	"context"
 	"errors"
 	"fmt"
-	"maps"
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -39,13 +40,13 @@ func (s *brokerSession) fence(ctx context.Context) (former layout.Incarnation, v
 		if ctx.Err() != nil || s.zk.Err() != nil {
 			return former, 0, err
 		}
-		pause(ctx, zkRetryPause) // somebody else's write, or ours whose answer was lost: look again
+		_ = retry.Sleep(ctx, zkRetryPause) // somebody else's write, or ours whose answer was lost: look again
 	}
 }
 
 // leaveUntrusted takes the broker out of every in-sync set in which its data is not what it was when it joined (R9): the directory is
 // another, or the machine went down and the topic relaxes flush, or did then.
-func (s *brokerSession) leaveUntrusted(ctx context.Context, found *survey) error {
+func (s *brokerSession) leaveUntrusted(ctx context.Context, found *logdir.Scan) error {
 	img := s.b.image.Load()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
@@ -54,12 +55,12 @@ func (s *brokerSession) leaveUntrusted(ctx context.Context, found *survey) error
 		}
 		settings := s.b.cfg.TopicSettings(img, t)
 		for i := range t.Partitions {
-			p, key := &t.Partitions[i], partitionKey{t.ID, int32(i)}
+			p, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: int32(i)}
 			if !slices.Contains(p.Replicas, s.b.cfg.BrokerID) || p.Version < 0 {
 				continue
 			}
-			d, missing := found.judge(key)
-			if d != nil && !d.survived && (!settings.Durable || d.relaxed.has(t.ID)) {
+			d, missing := found.Judge(key)
+			if d != nil && !d.Survived() && (!settings.Durable || d.Relaxes(t.ID)) {
 				missing = s.b.unclean(d, key, &settings)
 			}
 			if missing == "" {
@@ -70,12 +71,7 @@ func (s *brokerSession) leaveUntrusted(ctx context.Context, found *survey) error
 			}
 		}
 	}
-	return s.b.disks.each(func(d *brokerDisk) error {
-		if d.survived {
-			return nil
-		}
-		return d.relaxed.forget(slices.Collect(maps.Keys(*d.relaxed.ids.Load()))) // they have left where they had to
-	})
+	return s.b.disks.ForgetLostRelaxed()
 }
 
 // openReplicas opens the broker's replicas before anybody can elect it, and leaves the in-sync sets of those that cannot be opened:
@@ -97,7 +93,7 @@ func (s *brokerSession) openReplicas(ctx context.Context) error {
 			if slices.Contains(state.Suspect, s.b.cfg.BrokerID) || alone && state.Pending == layout.PendingRecords {
 				s.offline(name, int32(i), "as an earlier start has said")
 			}
-			if !s.b.host.isBroken(partitionKey{t.ID, int32(i)}) {
+			if !s.b.host.isBroken(logdir.Key{Topic: t.ID, Index: int32(i)}) {
 				continue
 			}
 			const missing = "unknown: the log cannot be opened"
@@ -120,7 +116,7 @@ func (s *brokerSession) offline(topic string, index int32, missing string) {
 }
 
 // unclean says which records a partition's log may have lost that were only in the page cache; empty if it has lost none.
-func (b *Broker) unclean(d *brokerDisk, key partitionKey, s *brokercfg.TopicSettings) (missing string) {
+func (b *Broker) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
 	log, err := (*partition.Partition)(nil), error(nil)
 	if p := b.host.byKey(key); p != nil { // opened by an attempt to start that lost its session
 		log = p.log
@@ -154,7 +150,7 @@ func (s *brokerSession) leave(ctx context.Context, t *meta.Topic, index int32, m
 func (s *brokerSession) register(ctx context.Context, former layout.Incarnation, version int32) error {
 	b := s.b
 	reg := layout.Broker{Endpoints: b.endpoints(), Rack: b.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
-	now := layout.Incarnation{Directories: b.disks.registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.FastFailoverEnable}}
+	now := layout.Incarnation{Directories: b.disks.Registration(), Abilities: layout.Abilities{Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true, ConsumerGroups: b.offersConsumerGroups(), FollowerReads: true, Queues: true, Comparisons: true, Failover: b.cfg.FastFailoverEnable}}
 	ops := replica.RegisterOps(b.cfg.BrokerID, &reg, now, version)
 	path := layout.BrokerPath(b.cfg.BrokerID)
 	deadline := s.formerDeadline()
@@ -182,7 +178,7 @@ func (s *brokerSession) register(ctx context.Context, former layout.Incarnation,
 			if errors.Is(err, zk.ErrBadVersion) && s.overtaken(ctx, version) {
 				return fmt.Errorf("another broker is starting as broker %d: %w", b.cfg.BrokerID, err)
 			}
-			pause(ctx, zkRetryPause)
+			_ = retry.Sleep(ctx, zkRetryPause)
 			continue
 		default:
 			return gerr
@@ -209,16 +205,16 @@ func (s *brokerSession) join(ctx context.Context, first bool) error {
 	}
 	former, version, err := s.fence(ctx)
 	if err == nil && first {
-		err = s.leaveUntrusted(ctx, s.b.disks.survey(former.Directories, int64(version)+1))
+		err = s.leaveUntrusted(ctx, s.b.disks.Scan(former.Directories, int64(version)+1))
 		if err == nil {
 			err = s.openReplicas(ctx)
 			s.b.logRecovered()
 		}
 		if err == nil {
-			err = s.b.disks.each((*brokerDisk).noteBoot)
+			err = s.b.disks.Each((*logdir.Dir).NoteBoot)
 		}
-		if err == nil && s.b.disks.several() { // no directory may go on naming a replica that now lives in another
-			err = s.b.disks.each(s.b.host.saveWatermarksOf)
+		if err == nil && s.b.disks.Several() { // no directory may go on naming a replica that now lives in another
+			err = s.b.disks.Each(s.b.host.saveWatermarksOf)
 		}
 	}
 	if err == nil {

@@ -12,7 +12,7 @@ import (
 // end. There are none unless that process is known to be dead: it ran since this machine was started, and this one holds its directory's lock and its
 // addresses. They belong into the multi that registers, whose version of the incarnation proves that no third process has registered since.
 func (s *brokerSession) leftovers(ctx context.Context, former layout.Incarnation) []layout.Op {
-	if !slices.ContainsFunc(s.b.disks.online(), func(d *brokerDisk) bool { return d.survived && d.among(former.Directories) }) {
+	if !s.b.disks.SurvivedAmong(former.Directories) {
 		return nil
 	}
 	path := layout.BrokerPath(s.b.cfg.BrokerID)

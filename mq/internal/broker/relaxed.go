@@ -1,7 +1,6 @@
 package broker
 
 import (
-	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -15,7 +14,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 	for _, name := range topics {
 		t := img.Topics[name]
 		here := func(p meta.Partition) bool { return slices.Contains(p.Replicas, h.self) }
-		if t == nil || t.ID.IsZero() || h.disks.relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
+		if t == nil || t.ID.IsZero() || h.disks.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
 		if s := h.cfg.TopicSettings(img, t); !s.Durable {
@@ -25,7 +24,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 	if len(relaxed) == 0 {
 		return
 	}
-	if err := h.disks.each(func(d *brokerDisk) error { return d.relaxed.add(relaxed) }); err != nil {
+	if err := h.disks.NoteRelaxed(relaxed); err != nil {
 		h.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
 	}
 }
@@ -33,7 +32,7 @@ func (h *localReplicas) noteRelaxed(img *meta.Image, topics []string) {
 // settingsOf is Config.settingsOf, but that a topic that is not noted as relaxed is not.
 func (h *localReplicas) settingsOf(img *meta.Image, t *meta.Topic) brokercfg.TopicSettings {
 	s := h.cfg.TopicSettings(img, t)
-	if !s.Durable && !h.disks.relaxes(t.ID) {
+	if !s.Durable && !h.disks.Relaxes(t.ID) {
 		s.Harden()
 	}
 	return s
@@ -45,11 +44,11 @@ func (h *localReplicas) relaxing() map[layout.ID]bool {
 	defer h.mu.RUnlock()
 	topics := map[layout.ID]bool{}
 	for key := range h.mu.broken {
-		topics[key.topic] = true
+		topics[key.Topic] = true
 	}
 	for key, p := range h.mu.byID {
 		if p.relaxed.Load() {
-			topics[key.topic] = true
+			topics[key.Topic] = true
 		}
 	}
 	return topics
@@ -57,10 +56,7 @@ func (h *localReplicas) relaxing() map[layout.ID]bool {
 
 // syncHardened syncs the replicas of topics that are noted as relaxed and are so no more. The goroutine that follows images forgets them then.
 func (h *localReplicas) syncHardened() {
-	noted := map[layout.ID]bool{}
-	for _, d := range h.disks.online() {
-		maps.Copy(noted, *d.relaxed.ids.Load())
-	}
+	noted := h.disks.RelaxedTopics()
 	if session := h.session(); len(noted) == 0 || session == nil || session.incarnation() < 0 {
 		return // without an incarnation the replicas may not be open yet
 	}
@@ -74,13 +70,13 @@ func (h *localReplicas) syncHardened() {
 		return
 	}
 	for _, p := range h.partitions() {
-		if !synced[p.key.topic] {
+		if !synced[p.key.Topic] {
 			continue
 		}
 		p.lockLog() // an append that has begun under the former settings ends first
 		p.unlockLog()
 		if p.log.Flush() != nil {
-			delete(synced, p.key.topic)
+			delete(synced, p.key.Topic)
 		}
 	}
 	if len(synced) == 0 {
@@ -101,7 +97,7 @@ func (h *localReplicas) forgetHardened(synced []layout.ID) {
 	}
 	relaxing := h.relaxing()
 	synced = slices.DeleteFunc(synced, func(id layout.ID) bool { return relaxing[id] })
-	if err := h.disks.each(func(d *brokerDisk) error { return d.relaxed.forget(synced) }); err != nil {
+	if err := h.disks.ForgetRelaxed(synced); err != nil {
 		h.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
 	}
 }

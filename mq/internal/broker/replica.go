@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -20,9 +21,9 @@ import (
 type localReplica struct {
 	host    *localReplicas
 	topic   string
-	key     partitionKey
+	key     logdir.Key
 	log     *partition.Partition
-	disk    atomic.Pointer[brokerDisk] // where the log is
+	disk    atomic.Pointer[logdir.Dir] // where the log is
 	logLock chan struct{}
 	leads   atomic.Bool             // the core's role is Leader
 	relaxed atomic.Bool             // the topic leaves acknowledged records to the page cache
@@ -98,7 +99,7 @@ func (p *localReplica) settle() {
 		// registered, and hears of its new incarnation only then.
 	}
 	if err != nil {
-		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.index, "role", role.Kind.String(), "err", err)
+		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
 	}
 	p.mu.Lock()
 	compared := p.mu.applied.Kind == replica.Comparing
@@ -182,9 +183,9 @@ func (p *localReplica) synced() {
 
 // failed is told by the log that it takes no more appends.
 func (p *localReplica) failed(err error) {
-	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.index, "err", err)
+	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	p.with(func(c *replica.Replica) { c.Fail() })
-	if err := p.disk.Load().distrust(); err != nil {
+	if err := p.disk.Load().Distrust(); err != nil {
 		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
 	p.host.markSoon() // a note on the disk that has failed may not last
@@ -229,7 +230,7 @@ func (p *localReplica) close(clean bool) error {
 	for _, a := range acks {
 		a.done(refused(kerr.NotLeaderOrFollower))
 	}
-	if !clean || p.disk.Load().failure() != nil {
+	if !clean || p.disk.Load().Failure() != nil {
 		p.log.Abort()
 		return nil
 	}

@@ -6,6 +6,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -21,8 +23,8 @@ func (p *localReplica) writeState(w *replica.StateWrite) {
 		return
 	}
 	id := w.ID
-	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
-	ops := replica.StateOps(p.topic, p.key.topic, p.key.index, w.State, w.Version, w.Joins)
+	p.host.log.Debug("partition state", "topic", p.topic, "partition", p.key.Index, "reason", w.Reason, "isr", w.State.ISR, "version", w.Version)
+	ops := replica.StateOps(p.topic, p.key.Topic, p.key.Index, w.State, w.Version, w.Joins)
 	if w.Reason.ChoosesISR() {
 		check, assigned := p.assignmentCheck(w.State.ISR)
 		if !assigned {
@@ -42,10 +44,7 @@ func (p *localReplica) writeState(w *replica.StateWrite) {
 // readState has the partition's state read behind a sync, and shown to the core.
 func (p *localReplica) readState() {
 	p.host.stale.add(p)
-	select {
-	case p.host.wakeStale <- struct{}{}:
-	default:
-	}
+	wake.Up(p.host.wakeStale)
 }
 
 // readStates serves readState until the host ends. Thousands of replicas ask at once after an election, and share one sync.
@@ -78,7 +77,7 @@ func (h *localReplicas) readStatesOf(stale []*localReplica) {
 	for chunk := range slices.Chunk(stale, readChunk) {
 		ops := make([]zk.Op, len(chunk))
 		for i, p := range chunk {
-			ops[i] = zk.GetOp(layout.StatePath(p.topic, p.key.index))
+			ops[i] = zk.GetOp(layout.StatePath(p.topic, p.key.Index))
 		}
 		results, err := session.zk.MultiRead(ctx, ops...)
 		if err != nil {
@@ -119,8 +118,7 @@ func (p *localReplica) stateRead(data []byte, version int32, err error) {
 
 // readLater has the core ask again, after a pause.
 func (p *localReplica) readLater() {
-	pause(p.host.ctx, zkRetryPause)
-	if p.host.ctx.Err() == nil {
+	if retry.Sleep(p.host.ctx, zkRetryPause) == nil {
 		p.with(func(c *replica.Replica) { c.ReadDone(false) })
 	}
 }
@@ -141,12 +139,12 @@ func (p *localReplica) staleEpoch(code kerr.Code) {
 		return
 	}
 	if session := p.host.session(); session != nil {
-		session.reader.mark(layout.StatePath(p.topic, p.key.index))
+		session.reader.mark(layout.StatePath(p.topic, p.key.Index))
 	}
 }
 
 // markSoon has markOffline look at the replicas.
-func (h *localReplicas) markSoon() { signal(h.wakeMarks) }
+func (h *localReplicas) markSoon() { wake.Up(h.wakeMarks) }
 
 // progressed wakes the requests that wait for a replica to lead.
 func (h *localReplicas) progressed() {

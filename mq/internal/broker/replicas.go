@@ -9,12 +9,15 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -25,7 +28,8 @@ type localReplicas struct {
 	cfg     *brokercfg.Config
 	self    int32
 	log     *slog.Logger
-	disks   *brokerDisks
+	disks   *logdir.Set
+	dialer  *peer.Dialer
 	session func() *brokerSession // the present one, nil in between
 	image   func() *meta.Image
 	onRole  func(p *localReplica, role replica.Role)
@@ -42,10 +46,10 @@ type localReplicas struct {
 	mu struct {
 		sync.RWMutex
 		closed bool
-		byName map[topicIndex]*localReplica
+		byName map[partitionName]*localReplica
 		topics map[string]*hostedTopic
-		byID   map[partitionKey]*localReplica
-		broken map[partitionKey]struct{} // those that cannot be opened
+		byID   map[logdir.Key]*localReplica
+		broken map[logdir.Key]struct{} // those that cannot be opened
 		// progress is closed and replaced when the image has been followed.
 		progress chan struct{}
 		released Traffic // of the replicas that are gone
@@ -88,17 +92,15 @@ type localReplicas struct {
 	compacted replicaSet // may be of a topic whose policy is to compact
 }
 
-func newLocalReplicas(ctx context.Context, cfg *brokercfg.Config, disks *brokerDisks) *localReplicas {
-	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
+func newLocalReplicas(ctx context.Context, cfg *brokercfg.Config, disks *logdir.Set, dialer *peer.Dialer) *localReplicas {
+	h := &localReplicas{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, dialer: dialer, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.settled, h.wakeMarks = h.roleChanged, make(chan struct{}, 1)
 	h.wakeStale = make(chan struct{}, 1)
 	h.moves.wake, h.moves.turn = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.sending, h.taking = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
-	h.mu.byName, h.mu.byID, h.mu.topics = map[topicIndex]*localReplica{}, map[partitionKey]*localReplica{}, map[string]*hostedTopic{}
-	h.mu.broken, h.mu.progress = map[partitionKey]struct{}{}, make(chan struct{})
-	for _, d := range disks.all {
-		d.crowded = h.crowded
-	}
+	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*localReplica{}, map[logdir.Key]*localReplica{}, map[string]*hostedTopic{}
+	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
+	disks.PackWhen(h.crowded)
 	h.fetchers.m = map[int32]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
 	return h
@@ -122,11 +124,9 @@ func (h *localReplicas) start() {
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)
 	h.wg.Go(h.runMoves)
-	for _, d := range h.disks.online() {
-		if d.reserve != nil {
-			h.wg.Go(func() { d.reserve.watch(h.ctx, h.shrink) })
-		}
-		if h.disks.several() {
+	for _, d := range h.disks.Online() {
+		h.wg.Go(func() { d.WatchSpace(h.ctx, h.shrink) })
+		if h.disks.Several() {
 			h.wg.Go(func() { h.watchDisk(d) })
 		}
 	}
@@ -153,7 +153,7 @@ func (h *localReplicas) changedAll() {
 	h.nudge()
 }
 
-func (h *localReplicas) nudge() { signal(h.wake) }
+func (h *localReplicas) nudge() { wake.Up(h.wake) }
 
 // run follows the image until the host ends.
 func (h *localReplicas) run() {
@@ -192,7 +192,7 @@ func (h *localReplicas) run() {
 }
 
 // opened takes note of whether a partition could be opened: no request waits for one that could not.
-func (h *localReplicas) opened(key partitionKey, err error) {
+func (h *localReplicas) opened(key logdir.Key, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if delete(h.mu.broken, key); err != nil {
@@ -201,7 +201,7 @@ func (h *localReplicas) opened(key partitionKey, err error) {
 }
 
 // isBroken reports whether a partition could not be opened.
-func (h *localReplicas) isBroken(key partitionKey) bool {
+func (h *localReplicas) isBroken(key logdir.Key) bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	_, broken := h.mu.broken[key]
@@ -241,19 +241,19 @@ func (p *localReplica) configure(s *brokercfg.TopicSettings, replicas []int32, l
 }
 
 // openLog opens a partition's log.
-func (h *localReplicas) openLog(d *brokerDisk, key partitionKey, s *brokercfg.TopicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
-	cfg := d.logConfig(key)
+func (h *localReplicas) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
+	cfg := d.LogConfig(key)
 	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.Log, onSynced, onError, h.log
 	return partition.Open(cfg)
 }
 
 // host opens a partition and puts it where requests find it.
-func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
+func (h *localReplicas) host(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*localReplica, error) {
 	p := &localReplica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
-	h.disks.placePreferred(name, key)
-	d, err := h.disks.home(key)
+	h.disks.PlacePreferred(name, key)
+	d, err := h.disks.Home(key)
 	if err == nil {
-		err = d.unstage(key)
+		err = d.Unstage(key)
 	}
 	if err != nil {
 		return nil, err
@@ -261,7 +261,7 @@ func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSe
 	p.disk.Store(d)
 	log, err := h.openLog(d, key, s, func(int64) { p.synced() }, p.failed)
 	if err != nil {
-		d.doubt()
+		d.ProbeSoon()
 		return nil, err
 	}
 	p.log = log
@@ -272,17 +272,17 @@ func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSe
 	p.relaxed.Store(!s.Durable)
 	starting := incarnation < 0 || h.isBroken(key)
 	if starting { // else the replica was reassigned here, and what the start found is out of date
-		p.mu.savedMax = d.watermarks[key]
+		p.mu.savedMax = d.SavedWatermark(key)
 	}
 	p.mu.core = replica.New(replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
 		CompareTicks: int((h.cfg.ReplicaComparisonTimeout + replicaTick - 1) / replicaTick), Live: h.live,
 	}, replica.Log{
-		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.found[key],
+		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
 	}, log)
 	if lost := p.mu.core.Lost(); lost > 0 {
 		h.log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them",
-			"topic", name, "partition", key.index, "end", log.LEO(), "acknowledged below", lost, "dir", d.partitionDir(key))
+			"topic", name, "partition", key.Index, "end", log.LEO(), "acknowledged below", lost, "dir", d.PartitionDir(key))
 	}
 	p.mu.applied = p.mu.core.Role()
 	h.mu.Lock()
@@ -291,11 +291,11 @@ func (h *localReplicas) host(name string, key partitionKey, s *brokercfg.TopicSe
 		log.Abort()
 		return nil, kerr.ErrClosed
 	}
-	h.mu.byName[topicIndex{name, key.index}], h.mu.byID[key] = p, p
+	h.mu.byName[partitionName{name, key.Index}], h.mu.byID[key] = p, p
 	h.topicLocked(name).replicas[p] = struct{}{}
 	h.mu.Unlock()
 	p.compactLater(s)
-	if h.disks.several() {
+	if h.disks.Several() {
 		p.failWithDisk()    // which watchDisk may have missed
 		h.moved.Store(true) // the high watermarks say where an empty replica lives
 	}
@@ -318,7 +318,7 @@ func (h *localReplicas) release(p *localReplica, clean bool) {
 	h.mu.Lock()
 	h.keepTrafficLocked(p)
 	delete(h.mu.byID, p.key)
-	if i := (topicIndex{p.topic, p.key.index}); h.mu.byName[i] == p {
+	if i := (partitionName{p.topic, p.key.Index}); h.mu.byName[i] == p {
 		delete(h.mu.byName, i)
 	}
 	if t := h.mu.topics[p.topic]; t != nil {
@@ -329,7 +329,7 @@ func (h *localReplicas) release(p *localReplica, clean bool) {
 	}
 	h.mu.Unlock()
 	if err := p.close(clean); err != nil {
-		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.index, "err", err)
+		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
 	h.assign(p, replica.Role{Kind: replica.Waiting, Leader: layout.NoLeader}) // after the last role that waited has been applied
 	h.onRole(p, replica.Role{Kind: replica.Waiting, Leader: layout.NoLeader, Epoch: 1<<31 - 1})
@@ -349,7 +349,6 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 		session.zk.Go(session.ctx, createOp(h.cfg, layout.TombstoneConfirmPath(id, h.self), nil, zk.Persistent), func(r zk.OpResult) {
 			session.confirming.Delete(id)
 			if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
-				pause(session.ctx, 0)
 				h.nudge()
 			}
 		})
@@ -359,18 +358,18 @@ func (h *localReplicas) dropTombstoned(img *meta.Image, session *brokerSession) 
 // deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files: waiting for it would block the topic's name.
 func (h *localReplicas) deleteTopic(name string, id layout.ID, partitions int) error {
 	for _, p := range h.ofTopic(name) {
-		if p.key.topic == id {
+		if p.key.Topic == id {
 			h.release(p, true)
 		}
 	}
 	h.mu.Lock()
-	maps.DeleteFunc(h.mu.broken, func(k partitionKey, _ struct{}) bool { return k.topic == id })
+	maps.DeleteFunc(h.mu.broken, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
 	h.mu.Unlock()
-	h.disks.forget(id, partitions)
-	return h.disks.each(func(d *brokerDisk) error { return d.removeTopic(id) })
+	h.disks.Forget(id, partitions)
+	return h.disks.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })
 }
 
-func (h *localReplicas) byKey(key partitionKey) *localReplica {
+func (h *localReplicas) byKey(key logdir.Key) *localReplica {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.mu.byID[key]
@@ -378,7 +377,7 @@ func (h *localReplicas) byKey(key partitionKey) *localReplica {
 
 // roleChanged is told of a role that has been applied to a partition's log. The log is locked.
 func (h *localReplicas) roleChanged(p *localReplica, role replica.Role) {
-	h.log.Debug("role", "topic", p.topic, "partition", p.key.index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
+	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
 	h.assign(p, role)
 	h.onRole(p, role)
 }

@@ -10,15 +10,20 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
 const (
 	// fetchVersion is the version of Fetch that brokers speak among themselves: topic ids, and the follower's incarnation.
 	fetchVersion = 15
+	// responseSlack is how much larger than what a fetch asks for its response may be.
+	responseSlack = 4 << 20
 	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that they are fetched for together.
 	syncWaitMax = 20 * time.Millisecond
 	// fetchRetryPause is the pause after a fetch that failed, as a whole or for one partition. For a partition that fails again and again it
@@ -34,15 +39,15 @@ const (
 // waits at the leader is cut short when there is something new to ask, by a second, empty one behind it.
 type fetchLoop struct {
 	*fetcher
-	conn *peerConn
+	conn *peer.Conn
 	// unwatch ends the watch that closes conn with the context.
 	unwatch func() bool
 	// session is the leader's name for the session on this connection, epoch the next request's number in it; 0 and 0: none yet, 0 and -1: it keeps none.
 	session, epoch int32
 
-	told      map[partitionKey]*question // what the leader has been asked and has not answered
-	untold    map[partitionKey]*question // what it is to be asked, maybe instead of that
-	forgotten map[partitionKey]struct{}  // what it is to forget
+	told      map[logdir.Key]*question   // what the leader has been asked and has not answered
+	untold    map[logdir.Key]*question   // what it is to be asked, maybe instead of that
+	forgotten map[logdir.Key]struct{}    // what it is to forget
 	syncing   map[*localReplica]struct{} // would ask, were their logs synced
 	paused    map[*localReplica]*fetchPause
 	retry     *time.Timer // runs while retrying
@@ -71,7 +76,7 @@ type fetchPause struct {
 
 func newFetchLoop(f *fetcher) *fetchLoop {
 	l := &fetchLoop{
-		fetcher: f, told: map[partitionKey]*question{}, untold: map[partitionKey]*question{}, forgotten: map[partitionKey]struct{}{},
+		fetcher: f, told: map[logdir.Key]*question{}, untold: map[logdir.Key]*question{}, forgotten: map[logdir.Key]struct{}{},
 		syncing: map[*localReplica]struct{}{}, paused: map[*localReplica]*fetchPause{}, retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
 	}
 	l.retry.Stop()
@@ -97,7 +102,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 				f.host.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
 			}
 			f.disconnect()
-			pause(ctx, fetchRetryPause)
+			_ = retry.Sleep(ctx, fetchRetryPause)
 		}
 	}
 }
@@ -175,7 +180,7 @@ func (f *fetchLoop) lookAt(p *localReplica, copied bool) {
 }
 
 // drop takes a question back.
-func (f *fetchLoop) drop(key partitionKey) {
+func (f *fetchLoop) drop(key logdir.Key) {
 	if f.told[key] != nil && f.session != 0 {
 		f.forgotten[key] = struct{}{}
 	}
@@ -227,21 +232,13 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	if f.conn != nil {
 		return nil
 	}
-	b := f.host.image().Brokers[f.leader]
-	if b == nil {
-		return errors.New("the leader is not registered")
-	}
-	e, ok := b.Endpoint(f.host.cfg.InterBrokerListenerName)
-	if !ok {
-		return errors.New("the leader has no listener " + f.host.cfg.InterBrokerListenerName)
-	}
 	// The first batch comes whole, and a topic may allow as large ones as requests can be.
-	bytesMax := int(f.host.cfg.ReplicaFetchResponseBytesMax) + int(f.host.cfg.SocketRequestBytesMax) + peerResponseSlack
-	c, err := dialPeer(ctx, f.host.cfg.Network, hostPort(e.Host, e.Port), "vivarium-replica", bytesMax)
+	bytesMax := int(f.host.cfg.ReplicaFetchResponseBytesMax) + int(f.host.cfg.SocketRequestBytesMax) + responseSlack
+	c, err := f.host.dialer.DialBroker(ctx, f.host.image(), f.leader, "vivarium-replica", bytesMax)
 	if err != nil {
 		return err
 	}
-	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.close)
+	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.Close)
 	return nil
 }
 
@@ -250,7 +247,7 @@ func (f *fetchLoop) disconnect() {
 		return
 	}
 	f.unwatch()
-	f.conn.close()
+	f.conn.Close()
 	f.conn, f.session, f.epoch = nil, 0, 0
 	clear(f.forgotten)
 	f.askAgain()
@@ -274,23 +271,23 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	c := f.conn
 	req := f.request()
 	// A dead leader whose connection hangs is noticed by this deadline.
-	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peerDialTimeout)
-	_ = c.nc.SetReadDeadline(deadline)
-	if err := c.send(req); err != nil {
+	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
+	_ = c.Net.SetReadDeadline(deadline)
+	if err := c.Send(req); err != nil {
 		return err
 	}
-	corr := c.corr
+	corr := c.LastSent()
 	cut, err := f.awaitOrCut(deadline)
 	if err != nil {
 		return err
 	}
-	_ = c.nc.SetReadDeadline(deadline)
-	resp, err := c.receive(req, corr)
+	_ = c.Net.SetReadDeadline(deadline)
+	resp, err := c.Receive(req, corr)
 	if err == nil {
 		err = f.take(resp.(*kmsg.FetchResponse))
 	}
 	if err == nil && cut != nil {
-		_, err = c.receive(cut, c.corr)
+		_, err = c.Receive(cut, c.LastSent())
 	}
 	return err
 }
@@ -313,7 +310,7 @@ func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error)
 		f.look()
 	}
 	cut = kmsg.NewPtrApiVersionsRequest()
-	return cut, f.conn.send(cut)
+	return cut, f.conn.Send(cut)
 }
 
 // request is the Fetch for what the leader does not know yet, and tells it.
@@ -329,23 +326,23 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 	}
 	topics := map[layout.ID]int{}
 	for key, q := range f.untold {
-		i, ok := topics[key.topic]
+		i, ok := topics[key.Topic]
 		if !ok {
 			i = len(req.Topics)
-			topics[key.topic] = i
+			topics[key.Topic] = i
 			t := kmsg.NewFetchRequestTopic()
-			t.TopicID = key.topic
+			t.TopicID = key.Topic
 			req.Topics = append(req.Topics, t)
 		}
 		rp := kmsg.NewFetchRequestTopicPartition()
-		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.index, q.req.LeaderEpoch, q.req.Offset
+		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
 		rp.LastFetchedEpoch, rp.LogStartOffset, rp.PartitionMaxBytes = q.req.LastEpoch, q.req.LogStart, cfg.ReplicaFetchBytesMax
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 		f.told[key] = q
 	}
 	for key := range f.forgotten {
 		t := kmsg.NewFetchRequestForgottenTopic()
-		t.TopicID, t.Partitions = key.topic, []int32{key.index}
+		t.TopicID, t.Partitions = key.Topic, []int32{key.Index}
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 	}
 	clear(f.untold)
@@ -372,7 +369,7 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
-			key := partitionKey{t.TopicID, rp.Partition}
+			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
 			if q := f.told[key]; q != nil {
 				f.takePartition(q, rp, syncNow)
 			}
@@ -392,7 +389,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 		for j := range t.Partitions {
 			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
 			fed += min(size, 1)
-			if q := f.told[partitionKey{t.TopicID, index}]; q != nil && size > 0 && q.p.log.Cold(size) {
+			if q := f.told[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}

@@ -372,7 +372,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		r.create("t", 1, 3, nil)
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader := c.Leader("t", 0)
-		stalled.Store(c.Broker(leader).disks.all[0].name(offsetsFile))
+		stalled.Store(dataFile(c.Broker(leader), offsetsFile))
 		pause(ctx, 2*checkpointPeriod)
 		lagging := leader%3 + 1
 		c.memory.Partition(hostName(leader), hostName(lagging))

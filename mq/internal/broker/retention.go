@@ -4,6 +4,7 @@ import (
 	"errors"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -13,10 +14,7 @@ func (h *localReplicas) retainSoon(p *localReplica) {
 	h.grown.Lock()
 	h.grown.logs = append(h.grown.logs, p)
 	h.grown.Unlock()
-	select {
-	case h.wakeRetention <- struct{}{}:
-	default:
-	}
+	wake.Up(h.wakeRetention)
 }
 
 // retainGrown applies retention as logs grow: while records pour in, those that are too many do not wait for the next check.
@@ -49,7 +47,7 @@ func (p *localReplica) retain(nowMillis int64) {
 	start, err := p.log.ApplyRetention(nowMillis, hw)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) {
-			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.index, "err", err)
+			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 		return
 	}

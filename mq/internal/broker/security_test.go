@@ -25,6 +25,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
@@ -83,24 +84,27 @@ func (g *guarded) limit(e quota.Entity, key, value string) {
 }
 
 // dial connects to a broker's second listener; login may be nil.
-func (g *guarded) dial(id int32, login *sasl.Client) *peerConn {
-	c, err := dialPeer(g.ctx, &peerNetwork{Network: g.c.Network(), login: login}, hostName(id)+":2", "test", 64<<20)
+func (g *guarded) dial(id int32, login *sasl.Client) *peer.Conn {
+	c, err := dial(g.ctx, g.c, hostName(id)+":2")
 	require.NoError(g.t, err)
-	g.t.Cleanup(c.close)
+	g.t.Cleanup(c.Close)
+	if login != nil {
+		require.NoError(g.t, c.LogIn(g.ctx, login))
+	}
 	return c
 }
 
-func answerOn[T kmsg.Response](t *testing.T, c *peerConn, req kmsg.Request) T {
+func answerOn[T kmsg.Response](t *testing.T, c *peer.Conn, req kmsg.Request) T {
 	t.Helper()
-	resp, err := c.ask(req)
+	resp, err := c.Ask(req)
 	require.NoError(t, err)
 	return resp.(T)
 }
 
 // cutOff checks that a request ends its connection, for a reason that the log has.
-func (g *guarded) cutOff(c *peerConn, req kmsg.Request, why string) {
+func (g *guarded) cutOff(c *peer.Conn, req kmsg.Request, why string) {
 	g.t.Helper()
-	_, err := c.ask(req)
+	_, err := c.Ask(req)
 	require.Error(g.t, err)
 	require.Contains(g.t, strings.Join(g.log.take(), "\n"), why)
 }
@@ -130,7 +134,7 @@ func TestLoginComesFirst(t *testing.T) {
 		for key := range kmsg.Key(kmsg.MaxKey + 1) {
 			if req := key.Request(); req != nil && key != kmsg.ApiVersions && key != kmsg.SASLHandshake {
 				req.SetVersion(req.MaxVersion())
-				_, err := g.dial(1, nil).ask(req)
+				_, err := g.dial(1, nil).Ask(req)
 				require.Error(t, err, key.Name())
 			}
 		}
@@ -156,14 +160,14 @@ func TestLoginComesFirst(t *testing.T) {
 			"another user": anybody("broker"), "another mechanism": sasl.NewClient(&sasl.Login{Mechanism: sasl.Plain, User: "ann", Password: "a"}),
 		} {
 			c = g.dial(1, anybody("ann"))
-			require.NoError(t, c.logIn(g.ctx))
-			c.login = other
-			require.ErrorContains(t, c.logIn(g.ctx), "SASL_AUTHENTICATION_FAILED")
+			require.NoError(t, c.LogIn(g.ctx, anybody("ann")))
+			require.ErrorContains(t, c.LogIn(g.ctx, other), "SASL_AUTHENTICATION_FAILED")
 			g.cutOff(c, metadata, why)
 		}
 		for user, lasts := range map[string]time.Duration{"ann": time.Minute, "brief": time.Second} {
-			c, renewing := g.dial(1, anybody(user)), g.dial(1, anybody(user))
-			c.renewAt = time.Time{}
+			c, renewing := g.dial(1, nil), g.dial(1, anybody(user))
+			_, err := anybody(user).LogIn(g.ctx, c.Ask) // which the connection does not repeat
+			require.NoError(t, err)
 			time.Sleep(lasts)
 			answerOn[kmsg.Response](t, c, metadata)
 			time.Sleep(time.Millisecond)
@@ -174,11 +178,11 @@ func TestLoginComesFirst(t *testing.T) {
 		for password, want := range map[string]error{"a": nil, "b": io.EOF} { // as before Kafka 1.0
 			c = g.dial(1, nil)
 			answerOn[kmsg.Response](t, c, &kmsg.SASLHandshakeRequest{Mechanism: sasl.Plain})
-			_, err := c.nc.Write([]byte("\x00\x00\x00\x06\x00ann\x00" + password))
+			_, err := c.Net.Write([]byte("\x00\x00\x00\x06\x00ann\x00" + password))
 			require.NoError(t, err)
-			_, err = io.ReadFull(c.nc, make([]byte, 4))
+			_, err = io.ReadFull(c.Net, make([]byte, 4))
 			require.Equal(t, want, err)
-			_, err = c.ask(metadata)
+			_, err = c.Ask(metadata)
 			require.Equal(t, want == nil, err == nil)
 		}
 		require.EqualValues(t, kerr.IllegalSASLState, g.do(1, handshake).(*kmsg.SASLHandshakeResponse).ErrorCode)
@@ -237,7 +241,7 @@ func TestPrincipalsTravel(t *testing.T) {
 	withGuarded(t, ClusterConfig{Brokers: 2, Broker: brokercfg.Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		controller := g.c.Controller()
 		ann := g.dial(3-controller, anybody("ann"))
-		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(forwardClientID))
+		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(forwardClientID))
 		g.only("ann", acl.Create, acl.Topic, "hers")
 		both := creating("hers", 1)
 		both.Topics = append(both.Topics, creating("his", 1).Topics...)
@@ -269,7 +273,7 @@ func TestPrincipalsTravel(t *testing.T) {
 			require.Equal(t, op == acl.All, g.c.Leader("auto", 0) > 0)
 		}
 		g.only("ann", acl.Write, acl.Topic, "*")
-		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("__admin_client"))
+		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("__admin_client"))
 		require.EqualValues(t, kerr.InvalidTopicException, answerOn[*kmsg.ProduceResponse](t, ann, producing(1, backend.OffsetsTopic)).Topics[0].Partitions[0].ErrorCode)
 	})
 }
@@ -288,7 +292,7 @@ func TestRefusalsWithoutANameOrAnAnswer(t *testing.T) {
 
 		g.create("open", 1, 1, nil)
 		for _, req := range []kmsg.Request{producing(0, "secret"), producing(0, "secret", "open")} {
-			_, err := g.dial(1, anybody("ann")).ask(req)
+			_, err := g.dial(1, anybody("ann")).Ask(req)
 			require.ErrorIs(t, err, io.EOF)
 		}
 		synctest.Wait()
@@ -360,14 +364,16 @@ func TestNoPermissionNoEffect(t *testing.T) {
 				if p, ok := req.(*kmsg.ProduceRequest); ok {
 					p.Acks = 1
 				}
-				if _, err := c.ask(req); err != nil { // not served, or malformed
-					c.close()
+				resp, err := c.Ask(req)
+				if err != nil { // not served, or malformed
+					c.Close()
 					c, i = g.dial(1, anybody("ann")), i+2
 					continue
 				}
 				answered++
-				require.NotContains(t, string(c.in), "classified", "%+v", req)
-				require.False(t, strings.Contains(string(c.in), "secret") && !strings.Contains(string(c.out), "secret"), "%T %+v", req, req)
+				in, out := resp.AppendTo(nil), req.AppendTo(nil)
+				require.NotContains(t, string(in), "classified", "%+v", req)
+				require.False(t, strings.Contains(string(in), "secret") && !strings.Contains(string(out), "secret"), "%T %+v", req, req)
 			}
 		}
 		time.Sleep(time.Second)
@@ -393,7 +399,7 @@ func TestThrottleTimes(t *testing.T) {
 		require.Zero(t, pauses(producing(1, "secret")))
 		g.limit(quota.Entity{Client: quota.Named("test")}, "producer_byte_rate", "50")
 		require.Greater(t, pauses(producing(1, "secret")), time.Second)
-		ann.format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("other"))
+		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("other"))
 		require.Zero(t, pauses(producing(1, "secret")))
 		g.limit(user, "controller_mutation_rate", "2")
 		require.Equal(t, 2*time.Second, pauses(creating("six", 6)))
@@ -409,14 +415,14 @@ func TestThrottleTimes(t *testing.T) {
 		require.Empty(t, answerOn[*kmsg.FetchResponse](t, ann, fetchingSecret()).Topics, "a new connection does not help")
 
 		g.limit(quota.Entity{IP: quota.Default}, "connection_creation_rate", "2")
-		var conns []*peerConn
+		var conns []*peer.Conn
 		for range 10 {
 			conns = append(conns, g.dial(1, nil))
 		}
 		synctest.Wait()
 		served := 0
 		for _, c := range conns {
-			if _, err := c.ask(&kmsg.ApiVersionsRequest{}); err == nil {
+			if _, err := c.Ask(&kmsg.ApiVersionsRequest{}); err == nil {
 				served++
 			}
 		}

@@ -73,10 +73,11 @@ func (b *Broker) beginSession(ctx context.Context, publish func(*meta.Image, []s
 	id, err := prepareEnsemble(ctx, c, &b.cfg, b.random.id)
 	if err == nil {
 		b.clusterID.Store(&id)
-		err = b.disks.joinCluster(id)
+		err = b.disks.JoinCluster(id)
 	}
 	if err == nil {
 		s.ctrl = newControllerRunner(s.ctx, &s.wg, c, &b.cfg, b.random.source())
+		s.ctrl.dialer = b.dialer
 		s.reader = newMetadataReader(c, b.cfg.Logger, s.ctrl, publish)
 		err = s.reader.watch(ctx)
 	}

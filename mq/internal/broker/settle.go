@@ -7,8 +7,8 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
-	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // Every settlePeriod the broker settles up to settleMax logs that have taken settleBytes since their last time, at five syncs each.
@@ -20,10 +20,10 @@ const (
 
 // settleLogs bounds what a start after a kill reads, which would else be the last segment of every log. The logs with the most go first.
 func (h *localReplicas) settleLogs() {
-	for pause(h.ctx, settlePeriod); h.ctx.Err() == nil; pause(h.ctx, settlePeriod) {
+	for retry.Sleep(h.ctx, settlePeriod) == nil {
 		due := map[*localReplica]int64{}
 		for _, p := range h.partitions() {
-			if n, d := p.log.Unsettled(), p.disk.Load(); n >= settleBytes && !d.full() && !vfs.InMemory(d.fs) {
+			if n, d := p.log.Unsettled(), p.disk.Load(); n >= settleBytes && !d.Full() && !d.InMemory() {
 				due[p] = n
 			}
 		}
@@ -32,7 +32,7 @@ func (h *localReplicas) settleLogs() {
 				break
 			}
 			if err := p.log.Settle(); err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
-				h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.index, "err", err)
+				h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 			}
 		}
 	}

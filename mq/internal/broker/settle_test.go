@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -27,13 +27,14 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 		readAtAStart := func() int {
 			var read atomic.Int64
 			b := c.Broker(1)
-			d := newDisk(vfs.Inject(c.mu.brokers[1].disk.Clone(), func(op vfs.Op) error {
+			disk := vfs.Inject(c.mu.brokers[1].disk.Clone(), func(op vfs.Op) error {
 				if op.Kind == vfs.OpRead {
 					read.Add(int64(op.Len))
 				}
 				return nil
-			}), b.disks.all[0].dir)
-			log, err := b.host.openLog(d, b.host.ofTopic("t")[0].key, &brokercfg.TopicSettings{}, nil, nil)
+			})
+			key := b.host.ofTopic("t")[0].key
+			log, err := partition.Open(partition.Config{FS: disk, Dir: b.disks.All()[0].PartitionDir(key), TopicID: key.Topic})
 			require.NoError(t, err)
 			defer log.Abort()
 			require.EqualValues(t, batches, log.LEO())

@@ -3,6 +3,8 @@ package broker
 import (
 	"slices"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 // logRecovered says of each topic what the broker has found in the logs that it had not closed. Call it before the broker registers, when they change.
@@ -21,7 +23,7 @@ func (b *Broker) logRecovered() {
 // logListening says where clients find the broker.
 func (b *Broker) logListening() {
 	for _, l := range b.bound {
-		b.cfg.Logger.Info("listening", "listener", l.cfg.Name, "address", l.nl.Addr().String(), "advertised", hostPort(l.host, l.port),
+		b.cfg.Logger.Info("listening", "listener", l.cfg.Name, "address", l.nl.Addr().String(), "advertised", peer.HostPort(l.host, l.port),
 			"after", time.Since(b.began).Round(time.Millisecond))
 	}
 }

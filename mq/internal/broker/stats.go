@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
@@ -105,7 +106,7 @@ func oneIf(ok bool) int {
 
 func (h *localReplicas) replicaStats(t *meta.Topic, index int32) ReplicaStats {
 	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
-	key := partitionKey{t.ID, index}
+	key := logdir.Key{Topic: t.ID, Index: index}
 	p := h.byKey(key)
 	if p == nil {
 		s.Offline = h.isBroken(key)

@@ -47,7 +47,7 @@ func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 		}
 		s, err := p.status()
 		if err != nil {
-			return nil, &ReplicaError{fmt.Sprintf("%s-%d", p.topic, p.key.index), err}
+			return nil, &ReplicaError{fmt.Sprintf("%s-%d", p.topic, p.key.Index), err}
 		}
 		out = append(out, s)
 	}
@@ -69,7 +69,7 @@ func (p *localReplica) status() (ReplicaStatus, error) {
 	isr := slices.Clone(state.ISR)
 	p.mu.Unlock()
 	s := ReplicaStatus{
-		Topic: p.topic, Partition: p.key.index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
+		Topic: p.topic, Partition: p.key.Index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
 		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
 	}
 	table := crc32.MakeTable(crc32.Castagnoli)

@@ -7,8 +7,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -24,7 +24,7 @@ func (h *localReplicas) dropStrays(img *meta.Image, session *brokerSession) {
 	slices.Sort(topics)
 	for _, name := range slices.Compact(topics) {
 		if t := img.Topics[name]; t != nil {
-			err := h.disks.each(func(d *brokerDisk) error { return h.dropStraysOf(d, t, session) })
+			err := h.disks.Each(func(d *logdir.Dir) error { return h.dropStraysOf(d, t, session) })
 			if err != nil && session.ctx.Err() == nil {
 				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
 				h.mayHaveStrays(name)
@@ -42,9 +42,9 @@ func (h *localReplicas) mayHaveStrays(topic string) {
 
 // dropStraysOf believes no image: a late one may hide that the replica has been added again and is in sync. It asks the ensemble after the replica was
 // closed. An addition after that answer begins a leader epoch in which this broker has fetched nothing.
-func (h *localReplicas) dropStraysOf(d *brokerDisk, t *meta.Topic, session *brokerSession) error {
-	strays, err := d.partitionsOf(t.ID)
-	if strays = slices.DeleteFunc(strays, func(key partitionKey) bool { return h.byKey(key) != nil }); len(strays) == 0 {
+func (h *localReplicas) dropStraysOf(d *logdir.Dir, t *meta.Topic, session *brokerSession) error {
+	strays, err := d.PartitionsOf(t.ID)
+	if strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return h.byKey(key) != nil }); len(strays) == 0 {
 		return err
 	}
 	now, err := session.readTopic(t.Name)
@@ -52,18 +52,18 @@ func (h *localReplicas) dropStraysOf(d *brokerDisk, t *meta.Topic, session *brok
 		return err
 	}
 	for _, key := range strays {
-		if int(key.index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.index], h.self) {
+		if int(key.Index) >= len(now.Replicas) || slices.Contains(now.Replicas[key.Index], h.self) {
 			continue
 		}
-		if err := partition.Remove(d.fs, d.partitionDir(key)); err != nil {
+		if err := d.RemovePartition(key); err != nil {
 			return err
 		}
 		h.opened(key, nil)
 		h.moved.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
-		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.index, "replicas", now.Replicas[key.index])
+		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", now.Replicas[key.Index])
 	}
 	if len(h.ofTopic(t.Name)) == 0 {
-		_ = d.fs.Remove(d.name(topicsDir, t.ID.String())) // fails unless it is empty
+		d.RemoveTopicIfEmpty(t.ID)
 	}
 	return nil
 }

@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
 // Survey is the whole cluster as one broker finds it.
@@ -49,11 +50,11 @@ func (b *Broker) Survey(ctx context.Context) Survey {
 		q := &surveyor{BrokerSurvey: &s.Brokers[i]}
 		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
 		wg.Go(func() {
-			if q.conn, q.Err = b.dialBroker(ctx, id); q.Err != nil {
+			if q.conn, q.Err = b.dialer.DialBroker(ctx, s.Image, id, b.dialer.ClientID(), peer.ResponseBytesMax); q.Err != nil {
 				return
 			}
-			defer q.conn.close()
-			defer context.AfterFunc(ctx, q.conn.close)()
+			defer q.conn.Close()
+			defer context.AfterFunc(ctx, q.conn.Close)()
 			q.Oldest, q.Newest = q.offsets(s.Image, backend.OffsetEarliest), q.offsets(s.Image, backend.OffsetLatest)
 			q.groups()
 		})
@@ -65,14 +66,14 @@ func (b *Broker) Survey(ctx context.Context) Survey {
 // surveyor asks one broker.
 type surveyor struct {
 	*BrokerSurvey
-	conn *peerConn
+	conn *peer.Conn
 }
 
 // surveyAsk returns an empty answer if there is none.
 func surveyAsk[R kmsg.Response](q *surveyor, req kmsg.Request) R {
-	resp, err := q.conn.ask(req)
+	resp, err := q.conn.Ask(req)
 	if err != nil {
-		q.conn.close()
+		q.conn.Close()
 		q.Err, resp = errors.Join(q.Err, err), req.ResponseKind()
 	}
 	return resp.(R)

@@ -29,7 +29,7 @@ func newThrottle(limit brokercfg.Throttle) *throttle {
 // rate is the bytes a second that hold for a replica; 0 if it is not throttled.
 func (t *throttle) rate(p *localReplica) float64 {
 	img := p.host.image()
-	topic := img.TopicByID(p.key.topic)
+	topic := img.TopicByID(p.key.Topic)
 	if topic == nil || topic.Config[t.replicasKey] == "" {
 		return 0
 	}
@@ -38,7 +38,7 @@ func (t *throttle) rate(p *localReplica) float64 {
 	if rate == 0 {
 		return 0
 	}
-	self := fmt.Sprintf("%d:%d", p.key.index, p.host.self)
+	self := fmt.Sprintf("%d:%d", p.key.Index, p.host.self)
 	for named := range strings.SplitSeq(topic.Config[t.replicasKey], ",") {
 		if named = strings.TrimSpace(named); named == "*" || named == self {
 			return rate

@@ -6,6 +6,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -93,7 +94,7 @@ func (h *localReplicas) openAll(img *meta.Image, incarnation int64) {
 		}
 		s := h.settingsOf(img, t)
 		for i := range t.Partitions {
-			key, replicas := partitionKey{t.ID, int32(i)}, t.Partitions[i].Replicas
+			key, replicas := logdir.Key{Topic: t.ID, Index: int32(i)}, t.Partitions[i].Replicas
 			if slices.Contains(replicas, h.self) && h.byKey(key) == nil {
 				opening.Go(func() { _, _ = h.host(t.Name, key, &s, replicas, incarnation) })
 			}
@@ -111,7 +112,7 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 	if t == nil || shown == nil || shown.ID != t.ID || len(shown.Partitions) > len(t.Partitions) {
 		shown = nil
 		for _, p := range h.ofTopic(name) {
-			if t == nil || t.ID != p.key.topic || int(p.key.index) >= len(t.Partitions) {
+			if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
 				h.release(p, true)
 			}
 		}
@@ -139,7 +140,7 @@ func (h *localReplicas) follow(img *meta.Image, name string, session *brokerSess
 
 // followPartition makes the replica of one partition what the image says; false: it cannot be opened.
 func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32, s *brokercfg.TopicSettings, session *brokerSession) bool {
-	mp, key := &t.Partitions[i], partitionKey{t.ID, i}
+	mp, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: i}
 	p := h.byKey(key)
 	if !slices.Contains(mp.Replicas, h.self) {
 		if p != nil {
@@ -159,7 +160,7 @@ func (h *localReplicas) followPartition(img *meta.Image, t *meta.Topic, i int32,
 		var err error
 		p, err = h.host(t.Name, key, s, mp.Replicas, session.incarnation())
 		if h.opened(key, err); err != nil {
-			if !errors.Is(err, errOffline) { // which is logged once for all
+			if !errors.Is(err, logdir.ErrOffline) { // which is logged once for all
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
 			}
 			return false

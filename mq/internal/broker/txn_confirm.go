@@ -7,24 +7,25 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// confirmParcel asks the coordinator of a transaction about a partition.
-type confirmParcel struct {
+// confirmRequest asks the coordinator of a transaction about a partition.
+type confirmRequest struct {
 	join txn.Join
 	add  bool
 	done func(kerr.Code)
 }
 
-func (p *confirmParcel) lost(error) { p.done(kerr.NotEnoughReplicas) }
+func (p *confirmRequest) Fail(error) { p.done(kerr.NotEnoughReplicas) }
 
 // confirm asks the coordinator of a transactional id whether the producer's transaction is under way and has the partition, or with add has it
 // join. done is called once, on any goroutine: None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING, with add
 // CONCURRENT_TRANSACTIONS, or what has producers try again: NOT_ENOUGH_REPLICAS; and the coordinator's epoch, as far as this broker knows.
 func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32)) {
 	coordinator := int32(-1)
-	p := &confirmParcel{
+	p := &confirmRequest{
 		join: txn.Join{ID: txnID, Producer: producer, Epoch: epoch, Partitions: []txn.Partition{{Topic: topic, Index: partition}}, Bumps: add},
 		add:  add, done: func(code kerr.Code) { done(confirmed(code, add), coordinator) },
 	}
@@ -40,7 +41,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 	case leader < 0:
 		p.done(kerr.CoordinatorNotAvailable)
 	case leader != t.b.cfg.BrokerID:
-		t.confirms.send(leader, p)
+		t.confirms.Send(leader, p)
 	case add:
 		t.JoinTxn(p.join, p.done)
 	default:
@@ -69,10 +70,10 @@ func confirmed(code kerr.Code, add bool) kerr.Code {
 const confirmVersion = 5
 
 // sendConfirms asks about some partitions.
-func (t *txnCoordinator) sendConfirms(c *peerConn, parcels []*confirmParcel) error {
+func sendConfirms(c *peer.Conn, requests []*confirmRequest) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.SetVersion(confirmVersion)
-	for _, p := range parcels {
+	for _, p := range requests {
 		one := kmsg.NewAddPartitionsToTxnRequestTransaction()
 		one.TransactionalID, one.ProducerID, one.ProducerEpoch, one.VerifyOnly = p.join.ID, p.join.Producer, p.join.Epoch, !p.add
 		for _, part := range p.join.Partitions {
@@ -80,32 +81,20 @@ func (t *txnCoordinator) sendConfirms(c *peerConn, parcels []*confirmParcel) err
 		}
 		req.Transactions = append(req.Transactions, one)
 	}
-	resp, err := exchange[*kmsg.AddPartitionsToTxnResponse](c, req)
+	got, err := c.Ask(req)
 	if err != nil {
 		return err
 	}
-	codes := make([]kerr.Code, len(parcels))
-	for i := range parcels {
+	resp := got.(*kmsg.AddPartitionsToTxnResponse)
+	codes := make([]kerr.Code, len(requests))
+	for i := range requests {
 		if i >= len(resp.Transactions) || len(resp.Transactions[i].Topics) != 1 || len(resp.Transactions[i].Topics[0].Partitions) != 1 {
-			return fmt.Errorf("mq: broker's answer about transaction %q has not one partition", parcels[i].join.ID)
+			return fmt.Errorf("mq: broker's answer about transaction %q has not one partition", requests[i].join.ID)
 		}
 		codes[i] = kerr.Code(resp.Transactions[i].Topics[0].Partitions[0].ErrorCode)
 	}
-	for i, p := range parcels {
+	for i, p := range requests {
 		p.done(codes[i])
 	}
 	return nil
-}
-
-// exchange sends a request and returns the answer.
-func exchange[R kmsg.Response](c *peerConn, req kmsg.Request) (R, error) {
-	var none R
-	if err := c.send(req); err != nil {
-		return none, err
-	}
-	resp, err := c.receive(req, c.corr)
-	if err != nil {
-		return none, err
-	}
-	return resp.(R), nil
 }

@@ -8,9 +8,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -22,15 +24,15 @@ const (
 	markerPatience = 30 * time.Second
 )
 
-// markerParcel has a transaction's marker written to partitions that another broker leads.
-type markerParcel struct {
+// markerRequest has a transaction's marker written to partitions that another broker leads.
+type markerRequest struct {
 	markers    txn.Markers
 	epoch      int32 // the coordinator's
 	partitions []txn.Partition
 	done       func(txn.Partition, kerr.Code)
 }
 
-func (p *markerParcel) lost(error) {
+func (p *markerRequest) Fail(error) {
 	for _, part := range p.partitions {
 		p.done(part, kerr.NetworkException)
 	}
@@ -55,7 +57,7 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 				t.b.cfg.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
 					"transactional id", m.ID, "partitions", fmt.Sprint(left))
 			}
-			pause(t.b.ctx, wait)
+			_ = retry.Sleep(t.b.ctx, wait)
 		}
 	})
 }
@@ -87,7 +89,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 		}
 	}
 	for leader, parts := range remote {
-		t.markers.send(leader, &markerParcel{markers: *m, epoch: epoch, partitions: parts, done: done})
+		t.markers.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
 	}
 	for range to {
 		switch a := <-answers; a.code {
@@ -147,10 +149,10 @@ const (
 )
 
 // sendMarkers has another broker write some markers.
-func (t *txnCoordinator) sendMarkers(c *peerConn, parcels []*markerParcel) error {
+func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 	req := kmsg.NewPtrWriteTxnMarkersRequest()
 	req.SetVersion(markersVersion)
-	for _, p := range parcels {
+	for _, p := range requests {
 		m := kmsg.NewWriteTxnMarkersRequestMarker()
 		m.ProducerID, m.ProducerEpoch, m.Committed, m.CoordinatorEpoch = p.markers.Producer, p.markers.Epoch, p.markers.Commit, p.epoch
 		if p.markers.Bumps {
@@ -161,11 +163,12 @@ func (t *txnCoordinator) sendMarkers(c *peerConn, parcels []*markerParcel) error
 		}
 		req.Markers = append(req.Markers, m)
 	}
-	resp, err := exchange[*kmsg.WriteTxnMarkersResponse](c, req)
+	got, err := c.Ask(req)
 	if err != nil {
 		return err
 	}
-	for i, p := range parcels {
+	resp := got.(*kmsg.WriteTxnMarkersResponse)
+	for i, p := range requests {
 		if i >= len(resp.Markers) || len(resp.Markers[i].Topics) != len(p.partitions) {
 			return fmt.Errorf("mq: broker's answer about markers of producer id %d has not %d partitions", p.markers.Producer, len(p.partitions))
 		}
@@ -175,7 +178,7 @@ func (t *txnCoordinator) sendMarkers(c *peerConn, parcels []*markerParcel) error
 			}
 		}
 	}
-	for i, p := range parcels {
+	for i, p := range requests {
 		for j, topic := range resp.Markers[i].Topics {
 			p.done(p.partitions[j], kerr.Code(topic.Partitions[0].ErrorCode))
 		}

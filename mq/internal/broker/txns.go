@@ -10,6 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 	"github.com/vivarium-go/vivarium/zk"
@@ -24,8 +25,8 @@ import (
 type txnCoordinator struct {
 	b        *Broker
 	shards   *coordinator.Coordinator[*txn.Transactions]
-	markers  *courier[*markerParcel]
-	confirms *courier[*confirmParcel]
+	markers  *peer.Sender[*markerRequest]
+	confirms *peer.Sender[*confirmRequest]
 	ending   sync.WaitGroup // goroutines that write markers
 }
 
@@ -41,15 +42,16 @@ func newTxnCoordinator(b *Broker) *txnCoordinator {
 		Replicated: true, // markers cannot be taken back
 		Logger:     b.cfg.Logger.With("topic", backend.TxnTopic),
 	})
-	t.markers, t.confirms = newCourier(b, t.sendMarkers), newCourier(b, t.sendConfirms)
+	t.markers = peer.NewSender(b.ctx, b.dialer, b.image.Load, sendMarkers)
+	t.confirms = peer.NewSender(b.ctx, b.dialer, b.image.Load, sendConfirms)
 	return t
 }
 
 // wait returns when no goroutine is left. The broker's context has ended, and so have the shards and the replicas.
 func (t *txnCoordinator) wait() {
 	t.ending.Wait()
-	t.markers.wait()
-	t.confirms.wait()
+	t.markers.Close()
+	t.confirms.Close()
 }
 
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
@@ -57,9 +59,9 @@ func (t *txnCoordinator) roleChanged(p *localReplica, role replica.Role) {
 	switch {
 	case p.topic != backend.TxnTopic:
 	case role.Kind == replica.Leader:
-		t.shards.Lead(p.key.index, coordinatorLog{p}, role.Epoch)
+		t.shards.Lead(p.key.Index, coordinatorLog{p}, role.Epoch)
 	default:
-		t.shards.Resign(p.key.index)
+		t.shards.Resign(p.key.Index)
 	}
 }
 

@@ -37,7 +37,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		require.NoError(t, c.Kill(first))
 		pause(ctx, 5*time.Second)
 		require.Equal(t, second, c.Leader(backend.TxnTopic, 0))
-		own := c.Broker(second).host.ofTopic("t")[0].key.index
+		own := c.Broker(second).host.ofTopic("t")[0].key.Index
 		require.Empty(t, r.readCommitted("t", own))
 		chaosEnd(ctx, t, c)
 		require.Equal(t, kerr.None, x.end(true))

@@ -121,7 +121,7 @@ func (h *localReplicas) checkpoint() {
 	for p := range h.used.take() {
 		p.used.Store(false)
 		if err := p.log.Checkpoint(); err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
-			h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.index, "err", err)
+			h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 		p.log.LastStable(p.highWatermark()) // by which the log forgets the transactions that have ended
 	}

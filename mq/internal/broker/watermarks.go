@@ -1,9 +1,7 @@
 package broker
 
 import (
-	"cmp"
-	"slices"
-
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
@@ -12,46 +10,18 @@ import (
 
 // saveWatermarks writes the high watermarks of all data directories.
 func (h *localReplicas) saveWatermarks() {
-	if err := h.disks.each(h.saveWatermarksOf); err != nil {
+	if err := h.disks.Each(h.saveWatermarksOf); err != nil {
 		h.log.Warn("saving high watermarks failed", "err", err)
 	}
 }
 
-func (h *localReplicas) saveWatermarksOf(d *brokerDisk) error {
-	d.saving <- struct{}{}
-	defer func() { <-d.saving }()
-	all := slices.DeleteFunc(h.partitions(), func(p *localReplica) bool { return p.disk.Load() != d })
-	offsets := make([]partition.Offset, len(all))
-	for i, p := range all {
-		p.mu.Lock()
-		hw := p.mu.core.Checkpoint()
-		p.mu.savedMax = max(p.mu.savedMax, hw)
-		p.mu.Unlock()
-		offsets[i] = partition.Offset{TopicID: p.key.topic, Partition: p.key.index, Offset: hw}
-	}
-	sorted := slices.Concat(offsets, h.watermarksOfBroken(d))
-	slices.SortFunc(sorted, func(a, b partition.Offset) int {
-		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
-	})
-	if err := partition.SaveOffsets(d.fs, d.name(offsetsFile), sorted); err != nil {
-		d.doubt()
-		return err
-	}
-	for i, p := range all {
-		p.mu.Lock()
-		p.mu.savedMax = offsets[i].Offset
-		p.mu.Unlock()
-	}
-	return nil
-}
-
 // watermarksOfBroken returns what the start found of replicas that cannot be opened: a repair may shorten their logs.
-func (h *localReplicas) watermarksOfBroken(d *brokerDisk) (offsets []partition.Offset) {
+func (h *localReplicas) watermarksOfBroken(d *logdir.Dir) (offsets []partition.Offset) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	for key := range h.mu.broken {
-		if hw := d.watermarks[key]; hw > 0 && h.mu.byID[key] == nil {
-			offsets = append(offsets, partition.Offset{TopicID: key.topic, Partition: key.index, Offset: hw})
+		if hw := d.SavedWatermark(key); hw > 0 && h.mu.byID[key] == nil {
+			offsets = append(offsets, partition.Offset{TopicID: key.Topic, Partition: key.Index, Offset: hw})
 		}
 	}
 	return offsets
@@ -67,4 +37,29 @@ func (p *localReplica) lowerWatermark() error {
 		return nil
 	}
 	return p.host.saveWatermarksOf(p.disk.Load())
+}
+
+// saveWatermarksOf writes the high watermarks of one data directory.
+func (h *localReplicas) saveWatermarksOf(d *logdir.Dir) error {
+	written := map[*localReplica]int64{}
+	return d.SaveWatermarks(func() []partition.Offset {
+		var offsets []partition.Offset
+		for _, p := range h.partitions() {
+			if p.disk.Load() != d {
+				continue
+			}
+			p.mu.Lock()
+			written[p] = p.mu.core.Checkpoint()
+			p.mu.savedMax = max(p.mu.savedMax, written[p])
+			p.mu.Unlock()
+			offsets = append(offsets, partition.Offset{TopicID: p.key.Topic, Partition: p.key.Index, Offset: written[p]})
+		}
+		return append(offsets, h.watermarksOfBroken(d)...)
+	}, func() {
+		for p, hw := range written {
+			p.mu.Lock()
+			p.mu.savedMax = hw
+			p.mu.Unlock()
+		}
+	})
 }

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"path/filepath"
@@ -14,7 +14,7 @@ import (
 const packedVersion = 1.1
 
 // openPack puts the packed partitions in their places on the disk.
-func (d *brokerDisk) openPack(cfg *brokercfg.Config) {
+func (d *Dir) openPack(cfg *brokercfg.Config) {
 	size := cfg.LogPackPartitionBytes
 	d.packs.Store(d.id.Version == packedVersion)
 	if vfs.InMemory(d.fs) && !d.packs.Load() && cfg.LogPackMinReplicas > 0 {
@@ -31,7 +31,7 @@ func (d *brokerDisk) openPack(cfg *brokercfg.Config) {
 }
 
 // markPacked reports whether the directory's version says, durably, that it has packed partitions.
-func (d *brokerDisk) markPacked() bool {
+func (d *Dir) markPacked() bool {
 	if d.packs.Load() {
 		return true
 	}
@@ -45,7 +45,7 @@ func (d *brokerDisk) markPacked() bool {
 }
 
 // logs is the disk as partitions see it.
-func (d *brokerDisk) logs() vfs.FS {
+func (d *Dir) logs() vfs.FS {
 	if d.shared == nil {
 		return d.fs
 	}
@@ -63,4 +63,11 @@ func (b belowTopics) SyncDir(name string) error {
 		return nil
 	}
 	return b.FS.SyncDir(name)
+}
+
+// PackWhen sets the condition under which new partitions are packed. It must be called before a log is opened.
+func (ds *Set) PackWhen(crowded func() bool) {
+	for _, d := range ds.all {
+		d.crowded = crowded
+	}
 }

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"context"
@@ -28,8 +28,8 @@ const (
 	roomPeriod = 500 * time.Millisecond
 )
 
-// errDiskFull refuses records. Clients see KAFKA_STORAGE_ERROR, and try again.
-var errDiskFull = errors.New("the disk is full")
+// ErrFull refuses records. Clients see KAFKA_STORAGE_ERROR, and try again.
+var ErrFull = errors.New("the disk is full")
 
 // reserve keeps some room of a disk back. A log needs room even to become smaller, for its manifest, and is poisoned
 // without it. So an operation that finds the disk full gets a piece of the reserve and is tried again. From then on the broker refuses
@@ -107,8 +107,13 @@ func (r *reserve) try(keep int64, do func() error) error {
 	return err
 }
 
-// watch notices when a full disk has room again, and calls makeRoom until it has.
-func (r *reserve) watch(ctx context.Context, makeRoom func()) {
+// WatchSpace notices when a full disk has free space again, and calls makeRoom until it has. It returns when ctx
+// ends, and at once for a directory in memory.
+func (d *Dir) WatchSpace(ctx context.Context, makeRoom func()) {
+	r := d.reserve
+	if r == nil {
+		return
+	}
 	for tick := beat.New(roomPeriod); ; {
 		select {
 		case <-tick.C:

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"errors"
@@ -59,8 +59,6 @@ func (r *relaxedTopics) remove() error {
 	return nil
 }
 
-func (r *relaxedTopics) has(topic layout.ID) bool { return (*r.ids.Load())[topic] }
-
 // add and forget change the list durably, or not at all.
 func (r *relaxedTopics) add(topics []layout.ID) error {
 	next := maps.Clone(*r.ids.Load())
@@ -91,4 +89,42 @@ func (r *relaxedTopics) write(next map[layout.ID]bool) error {
 	}
 	r.ids.Store(&next)
 	return nil
+}
+
+// Relaxes reports whether the directory has noted that the topic relaxes flush.
+func (d *Dir) Relaxes(topic layout.ID) bool { return (*d.relaxed.ids.Load())[topic] }
+
+// Relaxes reports whether every directory has noted that a topic relaxes flush.
+func (ds *Set) Relaxes(topic layout.ID) bool {
+	return !slices.ContainsFunc(ds.all, func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
+}
+
+// RelaxedTopics returns the topics that any online directory has noted as relaxed.
+func (ds *Set) RelaxedTopics() map[layout.ID]bool {
+	noted := map[layout.ID]bool{}
+	for _, d := range ds.Online() {
+		maps.Copy(noted, *d.relaxed.ids.Load())
+	}
+	return noted
+}
+
+// NoteRelaxed notes durably, in every online directory, that the topics relax flush.
+func (ds *Set) NoteRelaxed(topics []layout.ID) error {
+	return ds.Each(func(d *Dir) error { return d.relaxed.add(topics) })
+}
+
+// ForgetRelaxed undoes NoteRelaxed. The caller has synced the topics' logs.
+func (ds *Set) ForgetRelaxed(topics []layout.ID) error {
+	return ds.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
+}
+
+// ForgetLostRelaxed clears the notes of the directories that have not survived. The caller has taken the replicas of
+// those topics out of their ISRs.
+func (ds *Set) ForgetLostRelaxed() error {
+	return ds.Each(func(d *Dir) error {
+		if d.survived {
+			return nil
+		}
+		return d.relaxed.write(map[layout.ID]bool{})
+	})
 }

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"encoding/json"
@@ -19,38 +19,38 @@ const (
 	stagesBytesMax = 64 << 20
 )
 
-// stage is what a partition's files in one data directory are. A move has these steps, each durable before the next:
+// Stage is what a partition's files in one data directory are. A move has these steps, each durable before the next:
 //
 //	source    target
 //	current   future    the copy grows
 //	current   ready     it is complete, and appends wait
 //	obsolete  ready     from here on a start takes the target
 //	obsolete  current   appends go on, and the source is deleted
-type stage string
+type Stage string
 
 const (
-	stageCurrent  stage = ""
-	stageFuture   stage = "future"
-	stageReady    stage = "ready"
-	stageObsolete stage = "obsolete"
+	StageCurrent  Stage = ""
+	StageFuture   Stage = "future"
+	StageReady    Stage = "ready"
+	StageObsolete Stage = "obsolete"
 )
 
 type stages struct {
-	turn chan struct{}                          // held while they change
-	all  atomic.Pointer[map[partitionKey]stage] // replaced with each change
+	turn chan struct{}                 // held while they change
+	all  atomic.Pointer[map[Key]Stage] // replaced with each change
 	// ready are the copies that were so at the start.
-	ready []partitionKey
+	ready []Key
 }
 
 type stageJSON struct {
 	Topic     layout.ID `json:"topic"`
 	Partition int32     `json:"partition"`
-	Stage     stage     `json:"stage"`
+	Stage     Stage     `json:"stage"`
 }
 
 // loadStages reads the file, and takes what it names out of what was found.
-func (d *brokerDisk) loadStages() error {
-	all := map[partitionKey]stage{}
+func (d *Dir) loadStages() error {
+	all := map[Key]Stage{}
 	d.stages.all.Store(&all)
 	d.stages.turn = make(chan struct{}, 1)
 	data, err := vfs.ReadFile(d.fs, d.name(stagesFile), stagesBytesMax)
@@ -62,11 +62,11 @@ func (d *brokerDisk) loadStages() error {
 		return fmt.Errorf("%s: %w", stagesFile, err)
 	}
 	for _, e := range entries {
-		key := partitionKey{e.Topic, e.Partition}
-		if e.Stage != stageFuture && e.Stage != stageReady && e.Stage != stageObsolete {
+		key := Key{Topic: e.Topic, Index: e.Partition}
+		if e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete {
 			return fmt.Errorf("%s: the stage %q is not known", stagesFile, e.Stage)
 		}
-		if all[key] = e.Stage; e.Stage == stageReady && d.found[key] {
+		if all[key] = e.Stage; e.Stage == StageReady && d.found[key] {
 			d.stages.ready = append(d.stages.ready, key)
 		}
 		delete(d.found, key)
@@ -75,58 +75,58 @@ func (d *brokerDisk) loadStages() error {
 	return nil
 }
 
-func (d *brokerDisk) staged() map[partitionKey]stage { return *d.stages.all.Load() }
+func (d *Dir) Staged() map[Key]Stage { return *d.stages.all.Load() }
 
 // adopted reports whether the start has taken a ready copy for the replica, which is not open yet.
-func (d *brokerDisk) adopted(key partitionKey) bool {
-	return d.staged()[key] == stageReady && d.found[key]
+func (d *Dir) adopted(key Key) bool {
+	return d.Staged()[key] == StageReady && d.found[key]
 }
 
-// setStage changes a stage durably. After an error the file may say either.
-func (d *brokerDisk) setStage(key partitionKey, s stage) error {
+// SetStage changes a stage durably. After an error the file may say either.
+func (d *Dir) SetStage(key Key, s Stage) error {
 	d.stages.turn <- struct{}{}
 	defer func() { <-d.stages.turn }()
 	return d.writeStage(key, s)
 }
 
-func (d *brokerDisk) writeStage(key partitionKey, s stage) error {
-	next, entries := maps.Clone(d.staged()), []stageJSON{}
-	if next[key] = s; s == stageCurrent {
+func (d *Dir) writeStage(key Key, s Stage) error {
+	next, entries := maps.Clone(d.Staged()), []stageJSON{}
+	if next[key] = s; s == StageCurrent {
 		delete(next, key)
 	}
 	for key, s := range next {
-		entries = append(entries, stageJSON{key.topic, key.index, s})
+		entries = append(entries, stageJSON{key.Topic, key.Index, s})
 	}
 	data, err := json.Marshal(entries)
 	if err == nil {
 		err = vfs.WriteFile(d.fs, d.name(stagesFile), data)
 	}
 	if err != nil {
-		d.doubt()
+		d.ProbeSoon()
 		return err
 	}
 	d.stages.all.Store(&next)
 	return nil
 }
 
-// unstage ends a partition's stage. Its files are deleted, unless they were adopted.
-func (d *brokerDisk) unstage(key partitionKey) error {
-	if d.staged()[key] == stageCurrent {
+// Unstage ends a partition's stage. Its files are deleted, unless they were adopted.
+func (d *Dir) Unstage(key Key) error {
+	if d.Staged()[key] == StageCurrent {
 		return nil
 	}
 	d.stages.turn <- struct{}{}
 	defer func() { <-d.stages.turn }()
-	if d.staged()[key] != stageCurrent && !d.adopted(key) {
-		if err := d.removeCopy(key); err != nil {
+	if d.Staged()[key] != StageCurrent && !d.adopted(key) {
+		if err := d.RemovePartition(key); err != nil {
 			return err
 		}
 	}
-	return d.writeStage(key, stageCurrent)
+	return d.writeStage(key, StageCurrent)
 }
 
-// removeCopy deletes a partition's files, if there are any.
-func (d *brokerDisk) removeCopy(key partitionKey) error {
-	if err := partition.Remove(d.fs, d.partitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
+// RemovePartition deletes a partition's files, if there are any.
+func (d *Dir) RemovePartition(key Key) error {
+	if err := partition.Remove(d.fs, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

@@ -1,6 +1,6 @@
 //go:build unix
 
-package broker
+package logdir
 
 import (
 	"math/rand/v2"
@@ -19,11 +19,11 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (identity, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		ds, err := openDisks(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
+		ds, err := Open(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
 		if err != nil {
 			return identity{}, err
 		}
-		return ds.all[0].id, ds.close(false)
+		return ds.all[0].id, ds.Close(false)
 	}
 	volume := t.TempDir()
 	first, err := open(volume, 0o777)

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"cmp"
@@ -9,25 +9,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// survey compares what a starting broker finds in its directories with its last registration (R9).
+// Scan compares what a starting broker finds in its directories with its last registration (R9).
 //
 // A replica has no files before its first record, so one that is found nowhere is either empty or in a directory that is absent. A directory's
 // high watermarks tell the two apart, since they name its empty replicas too. They may be late, which errs towards distrust.
-type survey struct {
-	disks   *brokerDisks
-	online  []*brokerDisk
-	trusted []*brokerDisk // no absent directory can have a newer copy of what they hold
-	fresh   []*brokerDisk // not registered
-	absent  bool          // a registered directory is not online, or there was no registration
-	waiting bool          // it may be among the offline ones, and come back
+type Scan struct {
+	disks   *Set
+	online  []*Dir
+	trusted []*Dir // no absent directory can have a newer copy of what they hold
+	fresh   []*Dir // not registered
+	absent  bool   // a registered directory is not online, or there was no registration
+	waiting bool   // it may be among the offline ones, and come back
 }
 
 // lastUsed orders registered directories by when they were last online.
 func lastUsed(d layout.Directory) int64 { return cmp.Or(d.OfflineSince, math.MaxInt64) }
 
-// survey gives the replicas that were found their homes, and decides what the broker registers in this incarnation.
-func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *survey {
-	s := &survey{disks: ds, online: ds.online()}
+// Scan gives the replicas that were found their homes, and decides what the broker registers in this incarnation.
+func (ds *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
+	s := &Scan{disks: ds, online: ds.Online()}
 	absent, now := slices.Clone(former), []layout.Directory{}
 	for _, d := range s.online {
 		absent, now = slices.DeleteFunc(absent, d.is), append(now, layout.Directory{ID: d.id.Directory})
@@ -53,7 +53,7 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 	for _, d := range s.online {
 		for key := range d.found {
 			if other := ds.mu.homes[key]; other != nil && other != d {
-				ds.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.partitionDir(key), d.partitionDir(key))
+				ds.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
 			} else {
 				ds.setHomeLocked(key, d)
 			}
@@ -63,19 +63,19 @@ func (ds *brokerDisks) survey(former []layout.Directory, incarnation int64) *sur
 }
 
 // adoptReady takes the complete copy that an interrupted move has left for the replica, unless the source may still be.
-func (s *survey) adoptReady() {
+func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
-			if !slices.ContainsFunc(s.online, func(o *brokerDisk) bool { return o.found[key] && !o.adopted(key) || o.hides(key) != nil }) {
+			if !slices.ContainsFunc(s.online, func(o *Dir) bool { return o.found[key] && !o.adopted(key) || o.hides(key) != nil }) {
 				d.found[key] = true
 			}
 		}
 	}
 }
 
-// judge says what a replica of this broker may have lost with a directory; nothing if it has lost nothing, or has to wait for one. found is the
+// Judge says what a replica of this broker may have lost with a directory; nothing if it has lost nothing, or has to wait for one. found is the
 // directory that has its files, if it is to be believed.
-func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
+func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 	ds := s.disks
 	ds.mu.Lock()
 	defer ds.mu.Unlock()
@@ -94,7 +94,7 @@ func (s *survey) judge(key partitionKey) (found *brokerDisk, missing string) {
 	return home, ""
 }
 
-func (s *survey) judgeUnfoundLocked(key partitionKey) (missing string) {
+func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	ds := s.disks
 	for _, d := range s.online {
 		if err := d.hides(key); err != nil {
@@ -102,7 +102,7 @@ func (s *survey) judgeUnfoundLocked(key partitionKey) (missing string) {
 			return ""
 		}
 	}
-	var empty []*brokerDisk
+	var empty []*Dir
 	written := false
 	for _, d := range s.trusted {
 		if offset, named := d.watermarks[key]; offset > 0 {
@@ -116,7 +116,7 @@ func (s *survey) judgeUnfoundLocked(key partitionKey) (missing string) {
 	case len(empty) > 0 && !written:
 		homes = empty
 	case s.waiting:
-		ds.mu.refused[key] = errOffline
+		ds.mu.refused[key] = ErrOffline
 		return ""
 	case s.absent:
 		missing = "everything: the data directory is not the one that the broker had"

@@ -1,4 +1,4 @@
-package broker
+package logdir
 
 import (
 	"cmp"
@@ -34,7 +34,7 @@ const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
 	cleanFile    = "clean"   // there while nothing runs, after a graceful end
-	bootFile     = "boot"    // the machine's run in which partitions are written; see brokerDisk.survived
+	bootFile     = "boot"    // the machine's run in which partitions are written; see Dir.survived
 	mountFile    = "mount"   // likewise, the mount of the file system
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
@@ -48,8 +48,6 @@ const (
 	// identityBytesMax bounds the identity file when it is read, bootBytesMax the name of a boot.
 	identityBytesMax = 64 << 10
 	bootBytesMax     = 1 << 10
-
-	setAsideBytesKey = "log.set.aside.bytes"
 )
 
 // identity is whose data directory this is. It is written once; the cluster's id follows when it is known.
@@ -60,8 +58,8 @@ type identity struct {
 	Cluster   string    `json:"cluster,omitempty"`
 }
 
-// brokerDisk is one of a broker's data directories.
-type brokerDisk struct {
+// Dir is one of a broker's data directories.
+type Dir struct {
 	fs    vfs.FS
 	dir   string
 	label string    // what clients know it by
@@ -84,29 +82,29 @@ type brokerDisk struct {
 	stages   stages
 	reserve  *reserve // nil in memory
 	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
-	watermarks map[partitionKey]int64
-	found      map[partitionKey]bool
+	watermarks map[Key]int64
+	found      map[Key]bool
 	unlisted   map[layout.ID]error // topics whose directories could not be read then
 	saving     chan struct{}       // held while high watermarks are saved, or the version
 	// failed says that a write or sync has: the boot is not noted any more.
 	failed atomic.Bool
 	// offline says why the directory is not used any more.
-	offline atomic.Pointer[error]
-	doubted chan struct{}
+	offline     atomic.Pointer[error]
+	probeWanted chan struct{}
 }
 
-// partitionKey names a partition of a topic by the topic's id.
-type partitionKey struct {
-	topic layout.ID
-	index int32
+// Key names a partition of a topic by the topic's id.
+type Key struct {
+	Topic layout.ID
+	Index int32
 }
 
 // errForeign says whose a directory is.
 var errForeign = errors.New("belongs to broker")
 
-func newDisk(disk vfs.FS, dir string) *brokerDisk {
-	d := &brokerDisk{fs: disk, dir: dir, label: filepath.Clean(dir), doubted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	d.watermarks, d.found, d.unlisted = map[partitionKey]int64{}, map[partitionKey]bool{}, map[layout.ID]error{}
+func newDir(disk vfs.FS, dir string) *Dir {
+	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
+	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
 	}
@@ -114,7 +112,7 @@ func newDisk(disk vfs.FS, dir string) *brokerDisk {
 }
 
 // open locks the directory and finds out whose it is and what it holds; an empty one becomes this broker's.
-func (d *brokerDisk) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
+func (d *Dir) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
@@ -130,7 +128,7 @@ func (d *brokerDisk) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 		_ = d.release()
 		return err
 	}
-	if err = d.scan(); err == nil && len(cfg.ExtraDataDirs) > 0 {
+	if err = d.listReplicas(); err == nil && len(cfg.ExtraDataDirs) > 0 {
 		err = d.probe()
 	}
 	if err != nil {
@@ -139,8 +137,8 @@ func (d *brokerDisk) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	return err
 }
 
-// scan finds the replicas that have files here.
-func (d *brokerDisk) scan() error {
+// listReplicas finds the replicas that have files here.
+func (d *Dir) listReplicas() error {
 	names, err := d.fs.ReadDir(d.name(topicsDir))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -150,7 +148,7 @@ func (d *brokerDisk) scan() error {
 		if err != nil {
 			continue
 		}
-		keys, err := d.partitionsOf(id)
+		keys, err := d.PartitionsOf(id)
 		if err != nil {
 			d.unlisted[id] = err
 		}
@@ -162,32 +160,32 @@ func (d *brokerDisk) scan() error {
 }
 
 // hides says why a replica may be here although it was not found; nil if it cannot.
-func (d *brokerDisk) hides(key partitionKey) error {
-	return errors.Join(d.pack.Err(), d.unlisted[key.topic])
+func (d *Dir) hides(key Key) error {
+	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
 }
 
-// partitionsOf lists the partitions of a topic that have files here.
-func (d *brokerDisk) partitionsOf(topic layout.ID) (keys []partitionKey, err error) {
+// PartitionsOf lists the partitions of a topic that have files here.
+func (d *Dir) PartitionsOf(topic layout.ID) (keys []Key, err error) {
 	names, err := d.fs.ReadDir(d.name(topicsDir, topic.String()))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return nil, err
 	}
 	for _, name := range names {
 		if i, err := strconv.ParseUint(name, 10, 31); err == nil {
-			keys = append(keys, partitionKey{topic, int32(i)})
+			keys = append(keys, Key{Topic: topic, Index: int32(i)})
 		}
 	}
 	return keys, nil
 }
 
-// removeTopic deletes a topic's files, without a look at them: they may be damaged.
-func (d *brokerDisk) removeTopic(topic layout.ID) error {
+// RemoveTopic deletes a topic's files, without a look at them: they may be damaged.
+func (d *Dir) RemoveTopic(topic layout.ID) error {
 	if err := d.aside.DeleteTopic(topic); err != nil {
 		return err
 	}
-	keys, err := d.partitionsOf(topic)
+	keys, err := d.PartitionsOf(topic)
 	for i := 0; i < len(keys) && err == nil; i++ {
-		err = partition.Remove(d.fs, d.partitionDir(keys[i]))
+		err = partition.Remove(d.fs, d.PartitionDir(keys[i]))
 	}
 	if err != nil {
 		return err
@@ -201,7 +199,7 @@ func (d *brokerDisk) removeTopic(topic layout.ID) error {
 }
 
 // prepare reads the locked directory, and makes what all partitions share.
-func (d *brokerDisk) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
+func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	plain := d.fs
 	if d.reserve, err = openReserve(plain, d.name(reserveFile), cfg.Logger); err != nil {
 		return err
@@ -229,7 +227,7 @@ func (d *brokerDisk) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) 
 
 // makeDir creates the directory. Of one that everybody may write to, as volumes of containers are, the broker takes a subdirectory of its own,
 // and stays there whatever becomes of the mode. Data that others could have replaced is refused.
-func (d *brokerDisk) makeDir(log *slog.Logger) error {
+func (d *Dir) makeDir(log *slog.Logger) error {
 	refused := vfs.MakeDir(d.fs, d.dir)
 	names, err := d.fs.ReadDir(d.dir)
 	if err != nil || slices.Contains(names, identityFile) {
@@ -249,12 +247,12 @@ func (d *brokerDisk) makeDir(log *slog.Logger) error {
 }
 
 // name is the path of a file in the directory.
-func (d *brokerDisk) name(elem ...string) string {
+func (d *Dir) name(elem ...string) string {
 	return path.Join(append([]string{d.dir}, elem...)...)
 }
 
 // load reads the directory's own files. The clean mark goes at once: every end of the broker but a graceful one leaves none.
-func (d *brokerDisk) load(broker int32, rng *rand.Rand) error {
+func (d *Dir) load(broker int32, rng *rand.Rand) error {
 	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
 	switch {
 	case errors.Is(err, fs.ErrNotExist):
@@ -296,13 +294,13 @@ func (d *brokerDisk) load(broker int32, rng *rand.Rand) error {
 		return fmt.Errorf("%s: %w", offsetsFile, err)
 	}
 	for _, o := range offsets {
-		d.watermarks[partitionKey{o.TopicID, o.Partition}] = o.Offset
+		d.watermarks[Key{Topic: o.TopicID, Index: o.Partition}] = o.Offset
 	}
 	return nil
 }
 
 // saveIdentity writes the identity file.
-func (d *brokerDisk) saveIdentity() error {
+func (d *Dir) saveIdentity() error {
 	data, err := json.Marshal(d.id)
 	if err != nil {
 		return err
@@ -310,9 +308,9 @@ func (d *brokerDisk) saveIdentity() error {
 	return vfs.WriteFile(d.fs, d.name(identityFile), data)
 }
 
-// noteBoot notes durably in which run of the machine partitions are written from here on. It comes before the first of their records, and after
+// NoteBoot notes durably in which run of the machine partitions are written from here on. It comes before the first of their records, and after
 // the broker has left the in-sync sets that the last run's end makes it leave: until then a start must find the old note.
-func (d *brokerDisk) noteBoot() error {
+func (d *Dir) NoteBoot() error {
 	boot := vfs.Boot(d.fs)
 	switch {
 	case d.noted:
@@ -332,7 +330,7 @@ func (d *brokerDisk) noteBoot() error {
 	return nil
 }
 
-func (d *brokerDisk) noteMount() error {
+func (d *Dir) noteMount() error {
 	if d.mount != "" {
 		return vfs.WriteFile(d.fs, d.name(mountFile), []byte(d.mount))
 	}
@@ -342,10 +340,10 @@ func (d *brokerDisk) noteMount() error {
 	return nil
 }
 
-// distrust is told that a write or sync has failed. The system may show what it could not write, and let go of it later, also while the machine
+// Distrust is told that a write or sync has failed. The system may show what it could not write, and let go of it later, also while the machine
 // runs: the next start is to be like one after it went down.
-func (d *brokerDisk) distrust() error {
-	d.doubt()
+func (d *Dir) Distrust() error {
+	d.ProbeSoon()
 	if d.failed.Swap(true) {
 		return nil
 	}
@@ -353,7 +351,7 @@ func (d *brokerDisk) distrust() error {
 }
 
 // forgetBoot removes the note. That it is gone need not be durable: if the machine goes down there is another boot.
-func (d *brokerDisk) forgetBoot() error {
+func (d *Dir) forgetBoot() error {
 	if err := d.fs.Remove(d.name(bootFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
@@ -361,7 +359,7 @@ func (d *brokerDisk) forgetBoot() error {
 }
 
 // joinCluster checks that the directory belongs to this cluster, or makes it so (R12).
-func (d *brokerDisk) joinCluster(id string) error {
+func (d *Dir) joinCluster(id string) error {
 	switch d.id.Cluster {
 	case id:
 		return nil
@@ -372,18 +370,18 @@ func (d *brokerDisk) joinCluster(id string) error {
 	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot?", d.dir, d.id.Cluster, id)
 }
 
-// partitionDir is where a partition lives.
-func (d *brokerDisk) partitionDir(k partitionKey) string {
-	return d.name(topicsDir, k.topic.String(), strconv.Itoa(int(k.index)))
+// PartitionDir is where a partition lives.
+func (d *Dir) PartitionDir(k Key) string {
+	return d.name(topicsDir, k.Topic.String(), strconv.Itoa(int(k.Index)))
 }
 
-// logConfig says where a partition's log is.
-func (d *brokerDisk) logConfig(key partitionKey) partition.Config {
-	return partition.Config{Dir: d.partitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.topic}
+// LogConfig says where a partition's log is.
+func (d *Dir) LogConfig(key Key) partition.Config {
+	return partition.Config{Dir: d.PartitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.Topic}
 }
 
 // close gives the directory back; clean says that every log is closed and the end graceful.
-func (d *brokerDisk) close(clean bool) error {
+func (d *Dir) close(clean bool) error {
 	d.flusher.Close()
 	var err error
 	if failed := d.pack.Close(); clean {
@@ -398,24 +396,24 @@ func (d *brokerDisk) close(clean bool) error {
 }
 
 // release closes the files that stay open while the directory is in use.
-func (d *brokerDisk) release() (err error) {
+func (d *Dir) release() (err error) {
 	if d.reserve != nil {
 		err = d.reserve.file.Close()
 	}
 	return errors.Join(err, d.lock.Close())
 }
 
-// refuses reports whether there is no room for records of a topic.
-func (d *brokerDisk) refuses(topic string) bool {
-	return d.full() && !backend.InternalTopic(topic)
+// Refuses reports whether there is no room for records of a topic.
+func (d *Dir) Refuses(topic string) bool {
+	return d.Full() && !backend.InternalTopic(topic)
 }
 
-func (d *brokerDisk) full() bool { return d.reserve != nil && d.reserve.full.Load() }
+func (d *Dir) Full() bool { return d.reserve != nil && d.reserve.full.Load() }
 
 // is reports whether this is a registered directory, and among whether it is one of several.
-func (d *brokerDisk) is(other layout.Directory) bool { return other.ID == d.id.Directory }
+func (d *Dir) is(other layout.Directory) bool { return other.ID == d.id.Directory }
 
-func (d *brokerDisk) among(all []layout.Directory) bool { return slices.ContainsFunc(all, d.is) }
+func (d *Dir) among(all []layout.Directory) bool { return slices.ContainsFunc(all, d.is) }
 
 // findIdentity reads the identity file of a data directory that has not been opened.
 func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error) {
@@ -425,4 +423,84 @@ func findIdentity(disk vfs.FS, dir string) (name string, data []byte, err error)
 		}
 	}
 	return name, data, err
+}
+
+// Path returns the directory's path in its file system.
+func (d *Dir) Path() string { return d.dir }
+
+// Label returns the name by which clients know the directory.
+func (d *Dir) Label() string { return d.label }
+
+// InMemory reports whether the directory is in memory.
+func (d *Dir) InMemory() bool { return vfs.InMemory(d.fs) }
+
+// Size returns the total and the usable bytes of the directory's file system, each -1 if it is unknown.
+func (d *Dir) Size() (total, usable int64) {
+	if d.shared == nil {
+		return -1, -1
+	}
+	return volumeSize(d.dir)
+}
+
+// Survived reports whether all that the last process wrote is there, synced or not: since then the machine has not
+// gone down, and the disk has neither failed nor been mounted anew.
+func (d *Dir) Survived() bool { return d.survived }
+
+// Aside returns the store of the records that replicas in this directory have set aside.
+func (d *Dir) Aside() *aside.Store { return d.aside }
+
+// Found reports whether the directory had files of the replica when it was opened.
+func (d *Dir) Found(key Key) bool { return d.found[key] }
+
+// SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
+func (d *Dir) SavedWatermark(key Key) int64 { return d.watermarks[key] }
+
+// SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run
+// under the lock of the file, so that an older list never replaces a newer one.
+func (d *Dir) SaveWatermarks(collect func() []partition.Offset, saved func()) error {
+	d.saving <- struct{}{}
+	defer func() { <-d.saving }()
+	offsets := collect()
+	slices.SortFunc(offsets, func(a, b partition.Offset) int {
+		return cmp.Or(slices.Compare(a.TopicID[:], b.TopicID[:]), cmp.Compare(a.Partition, b.Partition))
+	})
+	if err := partition.SaveOffsets(d.fs, d.name(offsetsFile), offsets); err != nil {
+		d.ProbeSoon()
+		return err
+	}
+	saved()
+	return nil
+}
+
+// RemoveTopicIfEmpty removes a topic's folder unless a partition is left in it.
+func (d *Dir) RemoveTopicIfEmpty(topic layout.ID) {
+	_ = d.fs.Remove(d.name(topicsDir, topic.String()))
+}
+
+// Used reports whether a broker has used the directory.
+func Used(disk vfs.FS, dir string) (bool, error) {
+	_, _, err := findIdentity(disk, dir)
+	if errors.Is(err, fs.ErrNotExist) {
+		return false, nil
+	}
+	return err == nil, err
+}
+
+// BrokerID returns the id of the broker that has used the configured directories, without opening them.
+func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
+	disk, dirs := cfg.Storage()
+	for _, dir := range dirs {
+		name, data, err := findIdentity(disk, dir)
+		if err == nil {
+			var owner identity
+			if err = json.Unmarshal(data, &owner); err == nil {
+				return owner.Broker, true, nil
+			}
+			err = fmt.Errorf("%s: %w", name, err)
+		}
+		if !errors.Is(err, fs.ErrNotExist) {
+			unread = errors.Join(unread, err)
+		}
+	}
+	return 0, false, unread
 }

@@ -1,0 +1,11 @@
+// Package wake wakes a goroutine that waits on a channel of capacity one.
+package wake
+
+// Up wakes the goroutine that receives from c, now or when it next receives. It never blocks: wake-ups that the
+// goroutine has not taken yet count as one.
+func Up(c chan<- struct{}) {
+	select {
+	case c <- struct{}{}:
+	default:
+	}
+}

@@ -1,0 +1,68 @@
+package logdir
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"io/fs"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// ProbePeriod is how often a broker with several data directories checks that each is still there.
+const ProbePeriod = 2 * time.Second
+
+// ErrVanished says that a path no longer leads to the directory that was opened. Records may have been written to what is there now.
+var ErrVanished = errors.New("it was emptied, unmounted or replaced while in use")
+
+// Failure says why the directory is offline; nil if it is not.
+func (d *Dir) Failure() error {
+	if err := d.offline.Load(); err != nil {
+		return *err
+	}
+	return nil
+}
+
+// ProbeSoon has watch find out whether an operation failed because of one file, or of the whole directory.
+func (d *Dir) ProbeSoon() { wake.Up(d.probeWanted) }
+
+// Watch returns why the directory has failed, or nil when ctx ends. Lack of room or of descriptors passes, and is no failure.
+func (d *Dir) Watch(ctx context.Context) error {
+	for tick := time.Tick(ProbePeriod); ; {
+		var err error
+		select {
+		case <-tick:
+			err = d.CheckIdentity()
+		case <-d.probeWanted:
+			if err = d.CheckIdentity(); err == nil {
+				err = d.probe()
+			}
+		case <-ctx.Done():
+			return nil
+		}
+		if err != nil && !vfs.Exhausted(err) {
+			d.offline.Store(&err)
+			return err
+		}
+	}
+}
+
+// probe tries a durable write.
+func (d *Dir) probe() error {
+	if err := vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
+		return err
+	}
+	return nil
+}
+
+// CheckIdentity notices what writes to open files do not: that those have lost their names.
+func (d *Dir) CheckIdentity() error {
+	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
+	var now identity
+	if errors.Is(err, fs.ErrNotExist) || err == nil && (json.Unmarshal(data, &now) != nil || now.Directory != d.id.Directory) {
+		return ErrVanished
+	}
+	return err
+}

@@ -1,0 +1,6 @@
+// Package peer is how a broker sends requests to other brokers: a [Dialer] connects and authenticates, a [Conn]
+// exchanges requests and responses, and a [Sender] batches the requests of many goroutines on one connection a broker.
+//
+// A Conn belongs to the goroutine that uses it. A Sender owns its queues and its connections, and runs one goroutine
+// for each broker that it has sent to within the last minute. They end with the Sender's context.
+package peer
