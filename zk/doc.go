@@ -125,7 +125,7 @@
 // go-zookeeper itself reaches an ensemble in memory with two options: WithDialer, to
 // dial by the Network of [Ensemble.ClientConfig], and WithHostProvider, with one that
 // gives the Servers there as they are, because its own looks names up in DNS. A tested
-// Example is in internal/interop: Example_goZookeeper.
+// Example is in internal/interop/zkclients: Example_goZookeeper.
 //
 // DESIGN.md in this directory is for those who change this package.
 package zk

@@ -18,11 +18,22 @@
 //	kazoo                  python3 with venv, pip
 //	the C client           Debian package libzookeeper-mt-dev, gcc
 //
-// TestUpgrade builds the released versions from the history of this repository, and
-// replaces their processes by today's under load. All of it, not only what -short
-// leaves:
+// The folders, by what they judge:
 //
-//	go test -run TestUpgrade -v .
+//	zkclients      ZooKeeper clients and their test suites
+//	zkdiff         differences to Apache ZooKeeper
+//	kafkaclients   Kafka clients and their test suites
+//	kafkadiff      differences to Apache Kafka
+//	tools          the command, copies and exports, monitoring
+//	security       TLS, SASL, ACLs, limits
+//	faults         kills, rolling restarts and upgrades under load
+//	console        the page, in a browser
+//
+// Package harness starts servers for all of them, and stories has the client programs in other languages. A test's
+// flags are known only in its own folder:
+//
+//	go test -short ./...
+//	go test ./faults -run 'TestKill9$' -kills 1000
 //
 // Everything runs on loopback, in temporary directories, and ends with the test.
 package interop

@@ -25,20 +25,35 @@ func KafkaPOM(release string) string {
 </dependencies></project>`
 }
 
-// Jars returns a directory with the jars that a POM depends on. name is their place in the cache.
-func Jars(ctx context.Context, name, pom string) (string, error) {
+// Cached returns the directory with the jars of that name, and false if Jars has yet to fetch them or Java is missing.
+func Cached(name string) (string, bool) {
+	dir, err := cacheDir(name)
+	if err != nil {
+		return "", false
+	}
+	_, err = os.Stat(filepath.Join(dir, "complete"))
+	return filepath.Join(dir, "jars"), err == nil
+}
+
+// cacheDir returns the place of name in the cache. Jars are of no use without Java, so that is an error.
+func cacheDir(name string) (string, error) {
 	if _, err := exec.LookPath("java"); err != nil {
 		return "", fmt.Errorf("%s is %w: %w", name, ErrUnavailable, err)
 	}
 	cache, err := os.UserCacheDir()
+	return filepath.Join(cache, "vivarium-interop", name), err
+}
+
+// Jars returns a directory with the jars that a POM depends on. name is their place in the cache.
+func Jars(ctx context.Context, name, pom string) (string, error) {
+	if jars, ok := Cached(name); ok {
+		return jars, nil
+	}
+	dir, err := cacheDir(name)
 	if err != nil {
 		return "", err
 	}
-	dir := filepath.Join(cache, "vivarium-interop", name)
 	jars, file, complete := filepath.Join(dir, "jars"), filepath.Join(dir, "pom.xml"), filepath.Join(dir, "complete")
-	if _, err := os.Stat(complete); err == nil {
-		return jars, nil
-	}
 	if err := os.MkdirAll(dir, 0o755); err != nil {
 		return "", err
 	}

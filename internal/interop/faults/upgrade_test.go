@@ -1,0 +1,65 @@
+package faults
+
+import (
+	"path/filepath"
+	"slices"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/interop/harness"
+)
+
+// releases are the commits that users may have running. Clusters of each are
+// upgraded to what is here.
+var releases = []string{
+	"d40ad9c14c2b37cf3efe7bd43e3b49e0cc7df098",
+	"3e8eee3a82367205f8085cb9321824b81e1b1f07",
+	"93ff1dd22e3cee5b9a5e3231aba22e58432642f5",
+	"9b918ced98a8ee6330100b7149ffeb2d9d33864d",
+	"e6da48dbeda04da02f966cb287a871881a664dea",
+}
+
+// build is one version's programs.
+type build struct {
+	vivarium, broker string
+}
+
+// upgradeStory is told to the programs of a release and to those of today.
+type upgradeStory struct {
+	name string
+	long bool // not told with -short
+	run  func(t *testing.T, old, now build)
+}
+
+// TestUpgrade has clusters of a release go on as clusters of what is here, a process
+// at a time and all at once, under load: clients keep their sessions, and what was
+// acknowledged is there.
+func TestUpgrade(t *testing.T) {
+	now := buildPrograms(t, harness.Root)
+	for _, commit := range releases {
+		t.Run(commit[:7], func(t *testing.T) {
+			if commit != releases[0] && testing.Short() {
+				t.Skip("the first release is the one that differs most")
+			}
+			old := buildPrograms(t, harness.CheckOut(t, commit))
+			for _, s := range slices.Concat(upgradeEnsembleStories, upgradeBrokerStories, upgradeProcessStories) {
+				t.Run(s.name, func(t *testing.T) {
+					if s.long && testing.Short() {
+						t.Skip("takes a while")
+					}
+					t.Parallel() // they wait for sessions to end, mostly
+					s.run(t, old, now)
+				})
+			}
+		})
+	}
+}
+
+// buildPrograms builds those of the module whose root is given.
+func buildPrograms(t *testing.T, root string) build {
+	t.Helper()
+	broker, err := filepath.Abs("testdata/upgrade/broker/main.go")
+	require.NoError(t, err)
+	return build{vivarium: harness.BuildCommand(t, root), broker: harness.Build(t, root, "broker", broker)}
+}

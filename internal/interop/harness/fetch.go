@@ -1,0 +1,100 @@
+package harness
+
+import (
+	"context"
+	"errors"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/maven"
+)
+
+// MavenJars returns a directory with an artifact's jars and those that it needs,
+// which maven fetches once into the user's cache; the test is skipped where they
+// cannot be had.
+func MavenJars(t testing.TB, name, pom string) string {
+	t.Helper()
+	if jars, ok := maven.Cached(name); ok {
+		return jars
+	}
+	defer lockCache(t, "maven")() // one lock for all artifacts: they share Maven's local repository
+	jars, err := maven.Jars(context.Background(), name, pom)
+	if errors.Is(err, maven.ErrUnavailable) {
+		t.Skip(err)
+	}
+	require.NoError(t, err)
+	return jars
+}
+
+// Fetch runs a command that fetches a client, and skips the test if that cannot be had.
+func Fetch(t *testing.T, dir, name string, args ...string) {
+	t.Helper()
+	if out, err := Command(dir, name, args...).CombinedOutput(); err != nil {
+		t.Skipf("%s %s: %v: %.500s", name, strings.Join(args, " "), err, out)
+	}
+}
+
+// KafkaArtifact returns the directory with one of Apache Kafka's jars and those that it needs.
+func KafkaArtifact(t *testing.T, artifact, release string) string {
+	return MavenJars(t, artifact+"-"+release, strings.NewReplacer("kafka_2.13", artifact, "2.7.1", release).Replace(KafkaPOM))
+}
+
+// ConfluentPython returns a Python that has librdkafka.
+func ConfluentPython(t testing.TB) string {
+	t.Helper()
+	return python(t, "confluent-kafka-2.16.1", "confluent_kafka", "confluent-kafka==2.16.1")
+}
+
+// KazooPython returns a Python that has kazoo and its SASL library.
+func KazooPython(t testing.TB) string {
+	t.Helper()
+	return python(t, "kazoo-2.11.0", "kazoo.client, puresasl", "kazoo==2.11.0", "pure-sasl==0.6.2")
+}
+
+// python returns the interpreter of a virtual environment in the user's cache. If it cannot import the modules, pip
+// installs the requirements first; the test is skipped where that fails.
+func python(t testing.TB, name, modules string, requirements ...string) string {
+	t.Helper()
+	defer lockCache(t, name)()
+	dir := filepath.Join(cacheDir(t), name)
+	interpreter := filepath.Join(dir, "bin", "python")
+	if exec.Command(interpreter, "-c", "import "+modules).Run() == nil {
+		return interpreter
+	}
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Minute)
+	defer cancel()
+	if out, err := exec.CommandContext(ctx, "python3", "-m", "venv", dir).CombinedOutput(); err != nil {
+		t.Skipf("%s needs python3 with venv: %v: %.300s", name, err, out)
+	}
+	install := append([]string{"-m", "pip", "install", "-q"}, requirements...)
+	if out, err := exec.CommandContext(ctx, interpreter, install...).CombinedOutput(); err != nil {
+		t.Skipf("%s cannot be fetched: %v: %.300s", name, err, out)
+	}
+	return interpreter
+}
+
+// cacheDir returns the directory for what the tests fetch and build.
+func cacheDir(t testing.TB) string {
+	t.Helper()
+	cache, err := os.UserCacheDir()
+	require.NoError(t, err)
+	return filepath.Join(cache, "vivarium-interop")
+}
+
+// lockCache waits until no other test, in this or another process, holds the lock of that name.
+func lockCache(t testing.TB, name string) (unlock func()) {
+	t.Helper()
+	dir := filepath.Join(cacheDir(t), "locks")
+	require.NoError(t, os.MkdirAll(dir, 0o755))
+	f, err := os.OpenFile(filepath.Join(dir, name), os.O_CREATE|os.O_RDWR, 0o644)
+	require.NoError(t, err)
+	require.NoError(t, syscall.Flock(int(f.Fd()), syscall.LOCK_EX))
+	return func() { f.Close() }
+}

@@ -1,0 +1,173 @@
+package harness
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"os/exec"
+	"path/filepath"
+	"strings"
+	"syscall"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+// The files of Debian's package zookeeper, and the superuser of the tests' servers.
+const (
+	ZookeeperJar = "/usr/share/java/zookeeper.jar"
+	ZkCliScript  = "/usr/share/zookeeper/bin/zkCli.sh"
+
+	// The flows' super user is super:secret.
+	SuperDigest = "super:lK75jTNcA+U9vtVEw5vB51mj/w4="
+)
+
+// NeedApacheZK skips the test where Apache ZooKeeper is not installed.
+func NeedApacheZK(t testing.TB) {
+	for _, f := range []string{ZookeeperJar, "/usr/bin/java"} {
+		if _, err := os.Stat(f); err != nil {
+			t.Skipf("Apache ZooKeeper is not installed (%v): apt-get install zookeeper", err)
+		}
+	}
+}
+
+// ApacheZKServer is one process of Apache ZooKeeper.
+type ApacheZKServer struct {
+	Dir, Addr string
+	Classes   string
+	options   []string // of the JVM
+	cmd       *exec.Cmd
+	exited    chan struct{}
+}
+
+// StartApacheZK starts n servers of Apache ZooKeeper and stops them when the test
+// has ended.
+func StartApacheZK(t testing.TB, n int) *ZKTarget {
+	t.Helper()
+	NeedApacheZK(t)
+	return StartApacheZKOf(t, n, ZookeeperJar, "")
+}
+
+// StartApacheZKOf starts servers of the release in classes, with more lines in
+// their zoo.cfg and more options of their JVM.
+func StartApacheZKOf(t testing.TB, n int, classes, more string, options ...string) *ZKTarget {
+	t.Helper()
+	tg := &ZKTarget{name: "apache", Apache: true, TTL: true}
+	ports := FreePorts(t, 3*n)
+	var members strings.Builder
+	reconfig := n > 1 && strings.Contains(more, "reconfigEnabled=") // then the list says where clients connect
+	for i := range n {
+		if n > 1 {
+			fmt.Fprintf(&members, "server.%d=127.0.0.1:%d:%d", i+1, ports[n+2*i], ports[n+2*i+1])
+		}
+		if reconfig {
+			fmt.Fprintf(&members, ";127.0.0.1:%d", ports[i])
+		}
+		members.WriteByte('\n')
+	}
+	servers := make([]*ApacheZKServer, n)
+	for i := range n {
+		s := &ApacheZKServer{Dir: t.TempDir(), Addr: fmt.Sprintf("127.0.0.1:%d", ports[i]), Classes: classes, options: options}
+		servers[i] = s
+		tg.Servers = append(tg.Servers, s.Addr)
+		require.NoError(t, os.WriteFile(filepath.Join(s.Dir, "myid"), fmt.Appendf(nil, "%d\n", i+1), 0o600))
+		cfg := fmt.Sprintf("tickTime=200\ninitLimit=50\nsyncLimit=20\ndataDir=%s\n"+
+			"maxClientCnxns=0\nadmin.enableServer=false\n4lw.commands.whitelist=*\n%s%s", s.Dir, members.String(), more)
+		if !reconfig {
+			cfg += fmt.Sprintf("clientPort=%d\nclientPortAddress=127.0.0.1\n", ports[i])
+		}
+		require.NoError(t, os.WriteFile(s.Config(), []byte(cfg), 0o600))
+		require.NoError(t, s.Start())
+		t.Cleanup(s.Kill)
+	}
+	tg.Kill = func(i int) { servers[i].Kill() }
+	tg.Restart = func(t testing.TB, i int) {
+		require.NoError(t, servers[i].Start())
+		WaitServing(t, servers[i].Addr)
+	}
+	for _, s := range servers {
+		WaitServing(t, s.Addr)
+	}
+	return tg
+}
+
+// Config returns the path of the server's zoo.cfg.
+func (s *ApacheZKServer) Config() string { return filepath.Join(s.Dir, "zoo.cfg") }
+
+// Start starts the server's JVM, and does not wait until it serves.
+func (s *ApacheZKServer) Start() error {
+	log, err := os.OpenFile(filepath.Join(s.Dir, "out.log"), os.O_CREATE|os.O_APPEND|os.O_WRONLY, 0o600)
+	if err != nil {
+		return err
+	}
+	defer log.Close()
+	args := append([]string{
+		"-Xmx192m", "-XX:+UseSerialGC", "-XX:TieredStopAtLevel=1", "-Xshare:auto",
+		"-Dzookeeper.extendedTypesEnabled=true", "-Dzookeeper.fsync.warningthresholdms=60000",
+		"-Dzookeeper.DigestAuthenticationProvider.superDigest=" + SuperDigest,
+	}, s.options...)
+	s.cmd = exec.Command("/usr/bin/java", append(args, "-cp", s.Dir+":"+s.Classes, "org.apache.zookeeper.server.quorum.QuorumPeerMain", s.Config())...)
+	s.cmd.Stdout, s.cmd.Stderr = log, log
+	s.cmd.SysProcAttr = &syscall.SysProcAttr{Pdeathsig: syscall.SIGKILL}
+	if err := s.cmd.Start(); err != nil {
+		return err
+	}
+	exited := make(chan struct{})
+	s.exited = exited
+	cmd := s.cmd
+	go func() {
+		defer close(exited)
+		cmd.Wait()
+	}()
+	return nil
+}
+
+// Kill is kill -9; it returns when the process has gone.
+func (s *ApacheZKServer) Kill() {
+	s.cmd.Process.Kill()
+	<-s.exited
+}
+
+// WaitServing waits until the server answers srvr with a mode.
+func WaitServing(t testing.TB, addr string) {
+	t.Helper()
+	deadline := time.Now().Add(60 * time.Second)
+	for time.Now().Before(deadline) {
+		if s, err := FourLetterWord(addr, "srvr"); err == nil && strings.Contains(s, "Mode: ") {
+			return
+		}
+		<-time.After(50 * time.Millisecond)
+	}
+	t.Fatalf("no server at %s after 60 s", addr)
+}
+
+// FourLetterWord asks a server.
+func FourLetterWord(addr, word string) (string, error) {
+	ctx, cancel := context.WithTimeout(context.Background(), 5*time.Second)
+	defer cancel()
+	var d net.Dialer
+	nc, err := d.DialContext(ctx, "tcp", addr)
+	if err != nil {
+		return "", err
+	}
+	defer nc.Close()
+	nc.SetDeadline(time.Now().Add(5 * time.Second))
+	if _, err := nc.Write([]byte(word)); err != nil {
+		return "", err
+	}
+	var b strings.Builder
+	buf := make([]byte, 4096)
+	for {
+		n, err := nc.Read(buf)
+		b.Write(buf[:n])
+		if err != nil {
+			if errors.Is(err, os.ErrDeadlineExceeded) {
+				return "", err
+			}
+			return b.String(), nil
+		}
+	}
+}
