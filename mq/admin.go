@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -9,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // adminTimeoutMillis is how long a broker may work on a change before it answers.
@@ -104,24 +107,24 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Request, results func(kmsg.Response) []error) error {
 	var settled []error
 	err := c.retry(ctx, func() error {
-		v := c.meta.current()
-		if _, ok := v.addr(v.controller); !ok {
-			if err := c.meta.refresh(ctx); err != nil {
+		v := c.cluster.View()
+		if _, ok := v.Brokers[v.Controller]; !ok {
+			if err := c.cluster.Refresh(ctx); err != nil {
 				return err
 			}
-			v = c.meta.current()
+			v = c.cluster.View()
 		}
-		resp, err := c.requestBroker(ctx, v.controller, produceLane, req, c.cfg.RequestTimeout)
+		resp, err := c.cluster.Request(ctx, v.Controller, transport.ProduceClass, req, c.cfg.RequestTimeout)
 		if err != nil {
-			c.meta.kick()
-			if wasSent(err) {
+			c.cluster.RefreshSoon()
+			if transport.WasSent(err) {
 				return final(unknownOutcome(err))
 			}
 			return err
 		}
 		errs := results(resp)
 		if len(errs) > 0 && !slices.ContainsFunc(errs, func(err error) bool { return !errors.Is(err, ErrNotController) }) {
-			if err := c.meta.refresh(ctx); err != nil {
+			if err := c.cluster.Refresh(ctx); err != nil {
 				return err
 			}
 			return ErrNotController
@@ -227,8 +230,8 @@ func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, erro
 			return nil, &OpError{Op: "describe topic", Subject: deref(t.Topic), Err: err}
 		}
 		info := TopicInfo{Name: deref(t.Topic), ID: t.TopicID, Internal: t.IsInternal}
-		for _, p := range mergeTopic(nil, t).partitions {
-			info.Partitions = append(info.Partitions, p.PartitionInfo)
+		for _, p := range transport.Partitions(t) {
+			info.Partitions = append(info.Partitions, PartitionInfo(p))
 		}
 		infos = append(infos, info)
 	}
@@ -257,10 +260,11 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 		return ClusterInfo{}, &OpError{Op: "describe cluster", Err: err}
 	}
 	info := ClusterInfo{ID: deref(resp.ClusterID), Controller: resp.ControllerID}
-	v := mergeMetadata(&clusterView{}, resp)
-	for _, id := range slices.Sorted(maps.Keys(v.brokers)) {
-		info.Brokers = append(info.Brokers, v.brokers[id])
+	brokers := make(map[int32]BrokerInfo)
+	for _, b := range resp.Brokers {
+		brokers[b.NodeID] = BrokerInfo{ID: b.NodeID, Host: b.Host, Port: b.Port, Rack: deref(b.Rack)}
 	}
+	info.Brokers = slices.SortedFunc(maps.Values(brokers), func(a, b BrokerInfo) int { return cmp.Compare(a.ID, b.ID) })
 	return info, nil
 }
 
@@ -268,14 +272,14 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	var resp *kmsg.MetadataResponse
 	err := c.retry(ctx, func() error {
-		r, err := c.requestAny(ctx, func() kmsg.Request { return metadataRequest(topics, all) })
+		r, err := c.cluster.Metadata(ctx, topics, all)
 		if err != nil {
 			return err
 		}
-		resp = r.(*kmsg.MetadataResponse)
+		resp = r
 		for _, t := range resp.Topics {
-			if err := codeError(t.ErrorCode); temporaryTopicError(err) && len(t.Partitions) == 0 {
-				return err
+			if transport.TemporaryTopicError(t.ErrorCode) && len(t.Partitions) == 0 {
+				return Error(t.ErrorCode)
 			}
 		}
 		return nil
@@ -289,4 +293,11 @@ func deref(s *string) string {
 		return ""
 	}
 	return *s
+}
+
+func btoi(b bool) int {
+	if b {
+		return 1
+	}
+	return 0
 }

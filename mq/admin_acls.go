@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ACL allows or denies a principal an operation on resources. A denial goes before a permission.
@@ -233,9 +234,9 @@ func appendRefusal(errs []error, op, subject string, code int16, detail *string)
 // askController asks the broker that controllerChange tells, so that a client sees its own changes.
 func askController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (answer T, err error) {
 	err = c.retry(ctx, func() error {
-		resp, err := c.requestBroker(ctx, c.meta.current().controller, quickLane, req, 0)
+		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.QuickClass, req, 0)
 		if err != nil {
-			c.meta.kick()
+			c.cluster.RefreshSoon()
 			return err
 		}
 		answer = resp.(T)

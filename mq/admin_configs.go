@@ -6,12 +6,14 @@ import (
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // DescribeTopicConfigs returns the configurations of a topic, in the broker's order. Error: ErrUnknownTopicOrPartition.
 func (c *Client) DescribeTopicConfigs(ctx context.Context, topic string) ([]ConfigEntry, error) {
 	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeTopic, topic, func(build func() kmsg.Request) (kmsg.Response, error) {
-		return c.requestAny(ctx, build)
+		return c.cluster.RequestAny(ctx, build)
 	})
 }
 
@@ -19,7 +21,7 @@ func (c *Client) DescribeTopicConfigs(ctx context.Context, topic string) ([]Conf
 // such as Apache Kafka before 4.0.
 func (c *Client) DescribeGroupConfigs(ctx context.Context, group string) ([]ConfigEntry, error) {
 	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, func(build func() kmsg.Request) (kmsg.Response, error) {
-		return c.requestAny(ctx, build)
+		return c.cluster.RequestAny(ctx, build)
 	})
 }
 
@@ -31,12 +33,12 @@ const AllBrokers int32 = -1
 func (c *Client) DescribeBrokerConfigs(ctx context.Context, broker int32) ([]ConfigEntry, error) {
 	if broker == AllBrokers {
 		return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, "", func(build func() kmsg.Request) (kmsg.Response, error) {
-			return c.requestAny(ctx, build)
+			return c.cluster.RequestAny(ctx, build)
 		})
 	}
 	name := strconv.Itoa(int(broker))
 	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, name, func(build func() kmsg.Request) (kmsg.Response, error) {
-		return c.requestBroker(ctx, broker, quickLane, build(), 0)
+		return c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 	})
 }
 
@@ -112,10 +114,10 @@ func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes .
 	}
 	req := alterConfigs(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker)), changes)
 	return c.retry(ctx, func() error {
-		resp, err := c.requestBroker(ctx, broker, produceLane, req, c.cfg.RequestTimeout) // brokers do not speak for one another
+		resp, err := c.cluster.Request(ctx, broker, transport.ProduceClass, req, c.cfg.RequestTimeout) // brokers do not speak for one another
 		if err != nil {
-			c.meta.kick()
-			if wasSent(err) {
+			c.cluster.RefreshSoon()
+			if transport.WasSent(err) {
 				err = final(&OpError{Op: "alter configs of", Subject: resourceName(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker))), Err: unknownOutcome(err)})
 			}
 			return err

@@ -10,7 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
-	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // DelayedMessage is a message that waits in __delayed_messages for its time.
@@ -63,16 +63,16 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 		return int32(len(topics[i].Partitions)), nil
 	}
 	return 0, c.retry(ctx, func() error {
-		conn, err := c.pool.get(ctx, c.meta.candidates()[0], quickLane)
+		conn, err := c.cluster.AnyConn(ctx)
 		if err != nil {
 			return err
 		}
-		if _, ours := conn.versions[relay.Key]; !ours {
+		if !conn.IsVivarium() {
 			return final(unsupported("delayed messages"))
 		}
 		// The list lacks the topic also if the client is denied it, which only another request tells.
 		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}
-		resp, err := c.requestAddr(ctx, conn.addr, quickLane, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
+		resp, err := conn.RoundTrip(ctx, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
 		if err != nil {
 			return err
 		}
@@ -115,7 +115,7 @@ func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offs
 	req := kmsg.NewPtrFetchRequest()
 	req.MinBytes, req.MaxWaitMillis = 1, int32(delayedFetchWait.Milliseconds())
 	req.Topics = []kmsg.FetchRequestTopic{{Topic: delay.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
-	resp, err := c.requestBroker(ctx, leader, quickLane, req, delayedFetchWait)
+	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, delayedFetchWait)
 	if err != nil {
 		return nil, err
 	}

@@ -77,10 +77,10 @@ func (c *Client) MoveToLogDir(ctx context.Context, broker int32, p TopicPartitio
 // askLiveBroker sends a request until it is answered, or the cluster does not list the broker.
 func (c *Client) askLiveBroker(ctx context.Context, broker int32, req kmsg.Request) (resp kmsg.Response, err error) {
 	err = c.retry(ctx, func() (err error) {
-		if resp, err = c.requestUpTo(ctx, broker, req); err == nil || c.meta.refresh(ctx) != nil {
+		if resp, err = c.requestUpTo(ctx, broker, req); err == nil || c.cluster.Refresh(ctx) != nil {
 			return err
 		}
-		if _, known := c.meta.current().addr(broker); !known {
+		if _, known := c.cluster.View().Brokers[broker]; !known {
 			return &finalError{ErrBrokerNotAvailable}
 		}
 		return err

@@ -22,7 +22,7 @@ const (
 )
 
 // noLeader says why the partition has no leader; empty if it has one.
-func (p *PartitionInfo) noLeader() string {
+func (p PartitionInfo) noLeader() string {
 	if p.Leader >= 0 {
 		return ""
 	}

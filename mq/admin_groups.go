@@ -8,6 +8,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ListGroups lists the groups of all brokers, in order of their names.
@@ -15,11 +17,11 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 	var all []GroupListing
 	err := c.retry(ctx, func() error {
 		all = nil
-		if err := c.meta.refresh(ctx); err != nil {
+		if err := c.cluster.Refresh(ctx); err != nil {
 			return err
 		}
-		for _, id := range slices.Sorted(maps.Keys(c.meta.current().brokers)) {
-			resp, err := c.requestBroker(ctx, id, quickLane, kmsg.NewPtrListGroupsRequest(), 0)
+		for _, id := range slices.Sorted(maps.Keys(c.cluster.View().Brokers)) {
+			resp, err := c.cluster.Request(ctx, id, transport.QuickClass, kmsg.NewPtrListGroupsRequest(), 0)
 			if err != nil {
 				return err
 			}
@@ -47,7 +49,7 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, error) {
 	req := kmsg.NewPtrDescribeGroupsRequest()
 	req.Groups = []string{group}
-	k := &groupClient{c: c, group: group, lane: quickLane}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	var info GroupInfo
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		for _, g := range resp.(*kmsg.DescribeGroupsResponse).Groups {
@@ -99,7 +101,7 @@ func (c *Client) DescribeGroups(ctx context.Context, groups ...string) ([]GroupI
 func (c *Client) DeleteGroups(ctx context.Context, groups ...string) error {
 	var errs []error
 	for _, group := range groups {
-		if err := (&groupClient{c: c, group: group, lane: quickLane}).delete(ctx); err != nil {
+		if err := (&groupClient{c: c, group: group, class: transport.QuickClass}).delete(ctx); err != nil {
 			errs = append(errs, &OpError{Op: "delete", Subject: "group " + group, Err: err})
 		}
 	}
@@ -128,7 +130,7 @@ func (k *groupClient) delete(ctx context.Context) error {
 		if lost != nil && errors.Is(err, ErrGroupIDNotFound) {
 			return nil // deleted by the attempt whose answer was lost
 		}
-		if _, answered := errors.AsType[Error](err); err != nil && wasSent(err) && (!answered || errors.Is(err, ErrUnknownOutcome)) {
+		if _, answered := errors.AsType[Error](err); err != nil && transport.WasSent(err) && (!answered || errors.Is(err, ErrUnknownOutcome)) {
 			lost = err
 		}
 		return err
@@ -142,7 +144,7 @@ func (k *groupClient) delete(ctx context.Context) error {
 // CommittedOffsets returns all offsets that a group has committed. A group that does not exist has none.
 // Error: ErrUnstableOffsetCommit if a commit of the group, or a transaction with one, is not done within ClientConfig.RequestTimeout.
 func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicPartition]CommittedOffset, error) {
-	k := &groupClient{c: c, group: group, lane: quickLane}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	offsets, err := k.fetchCommitted(ctx, nil)
 	if err != nil {
 		return nil, &OpError{Op: "fetch committed offsets of", Subject: "group " + group, Err: err}
@@ -166,7 +168,7 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 		}
 		req.Topics = append(req.Topics, t)
 	}
-	k := &groupClient{c: c, group: group, lane: quickLane}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	err := k.do(ctx, req, func(resp kmsg.Response) error {
 		return commitError(resp.(*kmsg.OffsetCommitResponse))
 	})

@@ -9,6 +9,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ListOffsets returns an offset of each partition of a topic: the earliest (OffsetEarliest), the one after the last visible record
@@ -48,7 +50,7 @@ func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, pa
 		t.Partitions = append(t.Partitions, rp)
 	}
 	req.Topics = append(req.Topics, t)
-	resp, err := c.requestBroker(ctx, leader, quickLane, req, 0)
+	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, 0)
 	if err != nil {
 		return fmt.Errorf("partitions %v: %w", partitions, err)
 	}
@@ -124,9 +126,9 @@ func (d *recordDeletion) ask(ctx context.Context, leader int32, partitions []int
 		t.Partitions = append(t.Partitions, rp)
 	}
 	req.Topics = append(req.Topics, t)
-	resp, err := d.c.requestBroker(ctx, leader, produceLane, req, d.c.cfg.RequestTimeout)
+	resp, err := d.c.cluster.Request(ctx, leader, transport.ProduceClass, req, d.c.cfg.RequestTimeout)
 	if err != nil {
-		d.lost = d.lost || wasSent(err)
+		d.lost = d.lost || transport.WasSent(err)
 		return err
 	}
 	var failed error
@@ -169,8 +171,8 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 		id = info.ID
 		errs := []error{missing}
 		for _, leader := range slices.Sorted(maps.Keys(leaders)) {
-			if _, known := c.meta.current().addr(leader); !known {
-				if err := c.meta.refresh(ctx); err != nil {
+			if _, known := c.cluster.View().Brokers[leader]; !known {
+				if err := c.cluster.Refresh(ctx); err != nil {
 					return err
 				}
 			}
@@ -196,7 +198,9 @@ func lastsFor(since *time.Time, limit time.Duration) bool {
 
 // firstFinal joins errors, those before which another attempt is in vain first, since it is the first that says whether there is one.
 func firstFinal(errs []error) error {
-	slices.SortStableFunc(errs, func(a, b error) int { return btoi(a == nil || temporary(a)) - btoi(b == nil || temporary(b)) })
+	slices.SortStableFunc(errs, func(a, b error) int {
+		return btoi(a == nil || transport.Temporary(a)) - btoi(b == nil || transport.Temporary(b))
+	})
 	return oneLine(errs...)
 }
 

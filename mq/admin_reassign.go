@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // Reassignment is a partition on its way to other brokers.
@@ -47,12 +49,12 @@ func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int
 func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassignment, error) {
 	all := map[TopicPartition]Reassignment{}
 	err := c.retry(ctx, func() error {
-		if err := c.meta.refresh(ctx); err != nil {
+		if err := c.cluster.Refresh(ctx); err != nil {
 			return err
 		}
 		req := kmsg.NewPtrListPartitionReassignmentsRequest()
 		req.TimeoutMillis = c.adminTimeoutMillis()
-		resp, err := c.requestBroker(ctx, c.meta.current().controller, produceLane, req, c.cfg.RequestTimeout)
+		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.ProduceClass, req, c.cfg.RequestTimeout)
 		if err != nil {
 			return err
 		}

@@ -6,6 +6,8 @@ import (
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // RoundTrip sends an administrative request that has no method here to the broker with the given id, once, and returns the answer. Error
@@ -19,7 +21,7 @@ func (c *Client) RoundTrip(ctx context.Context, broker int32, req kmsg.Request) 
 	resp, err := c.requestUpTo(ctx, broker, req)
 	if err != nil {
 		if !errors.Is(err, ErrVersion) {
-			c.meta.kick()
+			c.cluster.RefreshSoon()
 		}
 		return nil, &OpError{Op: "send " + kmsg.NameForKey(req.Key()) + " to", Subject: fmt.Sprint("broker ", broker), Err: err}
 	}
@@ -31,27 +33,23 @@ func (c *Client) requestUpTo(ctx context.Context, broker int32, req kmsg.Request
 	case kmsg.Produce, kmsg.SASLHandshake, kmsg.SASLAuthenticate: // they would disturb the connection's other users
 		return nil, errors.ErrUnsupported
 	}
-	addr, known := c.meta.current().addr(broker)
+	addr, known := c.cluster.View().Brokers[broker]
 	if !known {
 		return nil, ErrBrokerNotAvailable
 	}
-	conn, err := c.pool.get(ctx, addr, produceLane)
+	conn, err := c.pool.Get(ctx, addr, transport.ProduceClass)
 	if err != nil {
 		return nil, err
 	}
-	theirs, known := conn.versions[req.Key()]
-	version := min(req.GetVersion(), req.MaxVersion(), theirs.max)
-	if !known || version < theirs.min {
+	theirs, known := conn.Versions(req.Key())
+	version := min(req.GetVersion(), req.MaxVersion(), theirs.Max)
+	if !known || version < theirs.Min {
 		return nil, ErrVersion
 	}
 	req.SetVersion(version)
-	body, err := conn.roundTripBytes(ctx, req, c.cfg.RequestTimeout+slowAfter, 2*c.cfg.RequestTimeout)
-	if err != nil {
-		if wasSent(err) {
-			err = unknownOutcome(err)
-		}
-		return nil, err
+	resp, err := conn.RoundTripAsIs(ctx, req, c.cfg.RequestTimeout)
+	if transport.WasSent(err) {
+		err = unknownOutcome(err)
 	}
-	resp, err := conn.decode(req, body, false)
-	return resp, unknownOutcome(err)
+	return resp, err
 }

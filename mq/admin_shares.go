@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ShareState is the saved progress of a share group, such as a Queue, in one partition.
@@ -44,7 +45,7 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 	req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
 	req.UnknownTags.Set(share.StateTag, []byte{1})
 	all := map[TopicPartition]ShareState{}
-	k := &groupClient{c: c, group: group, lane: quickLane}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	err := k.do(ctx, req, func(resp kmsg.Response) (err error) {
 		for _, g := range resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups {
 			err = cmp.Or(err, codeError(g.ErrorCode))
@@ -94,7 +95,7 @@ func shareStateOf(start int64, tag []byte) (ShareState, error) {
 // it is missing. detailed is false if the brokers have taken no more than each Start.
 // Errors: ErrNonEmptyGroup; ErrInvalidRequest for a state that contradicts itself; those of ShareStates.
 func (c *Client) SetShareStates(ctx context.Context, group string, states map[TopicPartition]ShareState) (detailed bool, _ error) {
-	k := &groupClient{c: c, group: group, lane: quickLane}
+	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	detailed = true
 	for _, tp := range slices.SortedFunc(maps.Keys(states), compareTopicPartitions) { // all together may not fit into a request
 		s := states[tp]

@@ -3,15 +3,20 @@ package mq
 import (
 	"context"
 	"crypto/tls"
+	"errors"
 	"fmt"
+	"io"
 	"log/slog"
 	"maps"
 	"slices"
 	"sync"
+	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
@@ -51,10 +56,13 @@ type ClientConfig struct {
 // Administrative calls retry what is safe to retry until their context ends. A change whose answer was lost returns an
 // error that is ErrUnknownOutcome.
 type Client struct {
-	cfg  ClientConfig
-	pool *connPool
-	meta *metadataKeeper
-	end  ending
+	cfg     ClientConfig
+	pool    *transport.Pool
+	cluster *transport.Cluster
+	random  lockedRand
+	ctx     context.Context // ends when the client can no longer talk to brokers
+	cancel  context.CancelFunc
+	end     ending
 	// inboxes has an *inbox for each topic that Request was called with.
 	inboxes sync.Map
 
@@ -86,16 +94,33 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	}
 	c := &Client{cfg: cfg, end: newEnding()}
 	c.mu.children = make(map[clientChild]struct{})
-	c.pool = newConnPool(cfg, func(addr string) { c.meta.doubt(addr) })
-	c.pool.expected = c.expected
-	c.meta = newMetadataKeeper(c)
-	c.pool.onLost = c.meta.connectionLost
-	c.meta.start()
-	if err := c.meta.refresh(ctx); err != nil {
+	c.ctx, c.cancel = context.WithCancel(context.Background())
+	c.random.seed()
+	c.pool, c.cluster = transport.Open(c.ctx, transport.Config{
+		Seeds: cfg.Seeds, Dial: cfg.Network.DialContext, TLS: cfg.TLS, SASL: (*sasl.Login)(cfg.SASL), ClientID: cfg.ClientID,
+		DialTimeout: cfg.DialTimeout, RequestTimeout: cfg.RequestTimeout, MetadataMaxAge: cfg.MetadataMaxAge,
+		ResponseBytesMax: cfg.ResponseBytesMax, Logger: cfg.Logger, Versions: clientVersions, IntN: c.random.intN,
+		RefreshBackoff: func(n int) time.Duration { return c.backoffUpTo(n, cfg.RetryBackoffMax/4) },
+		CodeError:      func(code kerr.Code) transport.CodeError { return Error(code) },
+		OpError:        func(op, subject, detail string, err error) error { return &OpError{op, subject, detail, err} },
+	})
+	if err := c.cluster.Refresh(ctx); err != nil {
 		_ = c.Close()
 		return nil, &OpError{Op: "connect", Subject: fmt.Sprint(cfg.Seeds), Detail: cfg.protocolHint(err), Err: err}
 	}
 	return c, nil
+}
+
+// protocol returns Kafka's name of the client's security protocol.
+func (cfg *ClientConfig) protocol() string { return sasl.Protocol(cfg.TLS != nil, cfg.SASL != nil) }
+
+// protocolHint suggests checking the security protocol if err is a closed connection or garbage, which is all that a
+// listener with another protocol gives the client.
+func (cfg *ClientConfig) protocolHint(err error) string {
+	if errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, ErrProtocol) {
+		return "is the listener's protocol " + cfg.protocol() + "?"
+	}
+	return ""
 }
 
 // endWith makes the client close when ctx ends, without waiting for brokers: there are none any more.
@@ -104,7 +129,7 @@ func (c *Client) endWith(ctx context.Context) {
 	defer c.mu.Unlock()
 	if !c.mu.closed {
 		c.mu.release = context.AfterFunc(ctx, func() {
-			c.pool.cancel()
+			c.cancel()
 			_ = c.Close()
 		})
 	}
@@ -112,7 +137,7 @@ func (c *Client) endWith(ctx context.Context) {
 
 // withDefaults checks the configuration and fills in what is zero.
 func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
-	seeds, err := parseSeeds(cfg.Seeds, cfg.protocol())
+	seeds, err := transport.ParseSeeds(cfg.Seeds, cfg.protocol())
 	if err != nil {
 		return cfg, err
 	}
@@ -137,7 +162,7 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 			return cfg, fmt.Errorf("mq: ClientConfig.%s is negative", d.name)
 		}
 	}
-	if err := checkName("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
+	if err := transport.CheckString("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
 		return cfg, err
 	}
 	if cfg.Network == nil {
@@ -208,8 +233,8 @@ func (c *Client) Close() error {
 			wg.Go(func() { _ = child.Close() })
 		}
 		wg.Wait()
-		c.meta.close()
-		c.pool.close()
+		c.cancel()
+		c.pool.Close()
 	})
 	return nil
 }

@@ -18,8 +18,8 @@ func TestFailoverWhileATopicIsMissing(t *testing.T) {
 		_, err = client.NewConsumer(ConsumerConfig{Topics: []string{"missing"}})
 		require.NoError(t, err)
 		<-time.After(40 * time.Second)
-		view := client.meta.current()
-		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.meta.current() != view })
+		view := client.cluster.View()
+		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.cluster.View() != view })
 
 		require.NoError(t, c.Kill(c.Leader("t", 0)))
 		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // of the bubble's time

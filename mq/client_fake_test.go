@@ -17,6 +17,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // fakeCluster is a scripted cluster in memory: brokers that answer by a small model of Kafka, unless the test's hook says otherwise.
@@ -32,8 +33,8 @@ type fakeCluster struct {
 	alive     map[int32]net.Listener
 	conns     map[int32]map[net.Conn]bool
 	topics    map[string][]*fakePartition
-	ids       map[string]byte        // topic ids, where tests care
-	versions  map[int16]versionRange // instead of all
+	ids       map[string]byte                  // topic ids, where tests care
+	versions  map[int16]transport.VersionRange // instead of all
 	hook      func(broker int32, req kmsg.Request) fakeAction
 	count     map[string]int // requests seen, by name
 	pids      int64
@@ -325,8 +326,8 @@ func (f *fakeCluster) deleteRecords(r *kmsg.DeleteRecordsRequest, out *kmsg.Dele
 }
 
 // fakeVersions are all that the client speaks, but for the consumer protocol: consumers fall back.
-func fakeVersions() map[int16]versionRange {
-	versions := make(map[int16]versionRange)
+func fakeVersions() map[int16]transport.VersionRange {
+	versions := make(map[int16]transport.VersionRange)
 	for key, v := range clientVersions {
 		versions[key.Int16()] = v
 	}
@@ -341,11 +342,11 @@ func (f *fakeCluster) apiVersions(out *kmsg.ApiVersionsResponse, code Error) {
 		versions = fakeVersions()
 	}
 	if f.txns != nil && f.txns.implicit {
-		out.FinalizedFeatures = append(out.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: transactionFeature, MaxVersionLevel: 2, MinVersionLevel: 2})
+		out.FinalizedFeatures = append(out.FinalizedFeatures, kmsg.ApiVersionsResponseFinalizedFeature{Name: "transaction.version", MaxVersionLevel: 2, MinVersionLevel: 2})
 	}
 	for _, key := range slices.Sorted(maps.Keys(versions)) {
 		k := kmsg.NewApiVersionsResponseApiKey()
-		k.ApiKey, k.MinVersion, k.MaxVersion = key, versions[key].min, versions[key].max
+		k.ApiKey, k.MinVersion, k.MaxVersion = key, versions[key].Min, versions[key].Max
 		out.ApiKeys = append(out.ApiKeys, k)
 	}
 }

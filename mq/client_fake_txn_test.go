@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // fakeTxns is the fake cluster's coordinator of one TransactionalID, by the rules of Kafka 2.8 or, with implicit, of Kafka 4.
@@ -35,9 +36,9 @@ func (f *fakeCluster) transactions(implicit bool) {
 	f.txns = &fakeTxns{implicit: implicit, epoch: -1, last: -1, joined: map[TopicPartition]bool{}, offsets: map[TopicPartition]int64{}}
 	if implicit {
 		f.versions = fakeVersions()
-		f.versions[kmsg.Produce.Int16()] = versionRange{3, produceJoins}
-		f.versions[kmsg.TxnOffsetCommit.Int16()] = versionRange{0, txnOffsetCommitJoins}
-		f.versions[kmsg.EndTxn.Int16()] = versionRange{0, endTxnRaisesEpoch}
+		f.versions[kmsg.Produce.Int16()] = transport.VersionRange{Min: 3, Max: produceJoins}
+		f.versions[kmsg.TxnOffsetCommit.Int16()] = transport.VersionRange{Min: 0, Max: txnOffsetCommitJoins}
+		f.versions[kmsg.EndTxn.Int16()] = transport.VersionRange{Min: 0, Max: endTxnRaisesEpoch}
 	}
 }
 

@@ -8,6 +8,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ConsumerConfig configures a Consumer: what it consumes, and how.
@@ -137,8 +139,8 @@ type Consumer struct {
 	ctx    context.Context // ends with the consumer
 	cancel context.CancelFunc
 	wg     sync.WaitGroup
-	lane   int32          // of fetches
-	group  *consumerGroup // nil without a group
+	class  transport.Class // of fetches
+	group  *consumerGroup  // nil without a group
 
 	iterating atomic.Bool
 	active    atomic.Pointer[consumerPartition] // whose records are being yielded
@@ -184,7 +186,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		return nil, err
 	}
 	k := &Consumer{
-		c: c, cfg: cfg, lane: c.pool.newLane(),
+		c: c, cfg: cfg, class: c.pool.NewClass(),
 		idle: make(chan struct{}, 1), more: make(chan struct{}, 1), topicsNew: make(chan struct{}, 1),
 		found: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
 	}
@@ -192,7 +194,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	k.mu.partitions = make(map[TopicPartition]*consumerPartition)
 	k.mu.former = make(map[TopicPartition]*consumerPartition)
 	k.mu.topics = make(map[string]topicBegin)
-	k.noteTopicsLocked(c.meta.current(), true)
+	k.noteTopicsLocked(c.cluster.View(), true)
 	k.mu.fetchers = make(map[int32]*consumerFetcher)
 	k.committing <- struct{}{}
 	if cfg.Group != "" {
@@ -202,13 +204,13 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		k.cancel()
 		return nil, err
 	}
-	c.meta.listen(k)
-	added := c.meta.want(false, cfg.Topics...)
+	c.cluster.Subscribe(k.ctx, k.metadataChanged)
+	added := c.cluster.Track(false, cfg.Topics...)
 	for tp := range cfg.Partitions {
-		added = c.meta.want(false, tp.Topic) || added
+		added = c.cluster.Track(false, tp.Topic) || added
 	}
 	if added {
-		c.meta.kick()
+		c.cluster.RefreshSoon()
 	}
 	k.wg.Go(k.run)
 	if k.group != nil {
@@ -286,7 +288,7 @@ func (c *Consumer) Rewind(r *Record) error {
 		pp.rewound, pp.rewinds = r.Offset, 0
 	}
 	pp.rewinds++
-	pp.notBefore = time.Now().Add(c.c.pool.backoff(pp.rewinds, 5*c.c.cfg.RetryBackoffMax))
+	pp.notBefore = time.Now().Add(c.c.longBackoff(pp.rewinds))
 	return nil
 }
 
@@ -307,7 +309,6 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	signal(c.more)
 
 	err := c.commitLast(ctx)
-	c.c.meta.unlisten(c)
 	c.cancel()
 	c.end.end([]*callback{&c.callback}, func() {
 		c.wg.Wait()
@@ -318,9 +319,9 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 				ctx = after
 			}
 			c.group.leave(ctx)
-			c.c.pool.closeLane(c.group.coordinator.lane)
+			c.c.pool.CloseClass(c.group.coordinator.class)
 		}
-		c.c.pool.closeLane(c.lane)
+		c.c.pool.CloseClass(c.class)
 		c.c.disown(c)
 	})
 	return err

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 const (
@@ -199,7 +201,7 @@ func (c *Consumer) startsCommitted(err error) {
 		return
 	}
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
-	if temporary(err) {
+	if transport.Temporary(err) {
 		signal(c.found) // it was tried for as long as a request may take
 	}
 }
@@ -237,7 +239,7 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	for failures := 1; ; failures++ {
 		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
 		if errors.Is(err, ErrStaleMemberEpoch) { // the answer with the next epoch has come meanwhile, or is on its way
-			if err := g.c.c.sleep(ctx, g.c.c.pool.backoff(failures, g.c.c.cfg.RetryBackoffMax)); err != nil {
+			if err := g.c.c.sleep(ctx, g.c.c.backoff(failures)); err != nil {
 				return err
 			}
 			if req.Generation, _ = g.membership(); req.Generation >= 0 && g.c.stillHas(items) {

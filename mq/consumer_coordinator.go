@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // groupClient finds a group's coordinator, or that of a TransactionalID, and sends requests to it.
@@ -17,7 +19,7 @@ type groupClient struct {
 	c            *Client
 	group        string
 	transactions bool // group is a TransactionalID
-	lane         int32
+	class        transport.Class
 	// forgetful: the coordinator lets offsets expire though members subscribe to the topic.
 	forgetful atomic.Bool
 	mu        struct {
@@ -36,7 +38,7 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	if known {
 		return addr, nil
 	}
-	resp, err := k.c.requestAny(ctx, func() kmsg.Request {
+	resp, err := k.c.cluster.RequestAny(ctx, func() kmsg.Request {
 		req := kmsg.NewPtrFindCoordinatorRequest()
 		req.CoordinatorKey = k.group
 		if k.transactions {
@@ -53,7 +55,7 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	}
 	k.mu.Lock()
 	defer k.mu.Unlock()
-	k.mu.known, k.mu.broker, k.mu.addr = true, r.NodeID, joinAddr(r.Host, r.Port)
+	k.mu.known, k.mu.broker, k.mu.addr = true, r.NodeID, transport.Addr(r.Host, r.Port)
 	return k.mu.addr, nil
 }
 
@@ -68,9 +70,9 @@ func (k *groupClient) forget() {
 func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Request, check func(kmsg.Response) error) error {
 	addr, err := k.find(ctx)
 	if err != nil {
-		return &notSentError{err}
+		return transport.NotSent(err)
 	}
-	resp, err := k.c.requestAddr(ctx, addr, k.lane, req, wait)
+	resp, err := k.c.pool.Request(ctx, addr, k.class, req, wait)
 	if err == nil {
 		err = nameCoordinatorLimit(check(resp), k.group, k.transactions)
 	}
@@ -98,7 +100,7 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	err = k.c.retry(ctx, func() error {
 		err := k.once(attempt, 0, req, check)
 		code, answered := errors.AsType[Error](err)
-		lost = err != nil && (lost || !answered && wasSent(err))
+		lost = err != nil && (lost || !answered && transport.WasSent(err))
 		if code != last {
 			last, since = code, time.Now()
 		}

@@ -11,6 +11,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -36,11 +37,10 @@ type consumerFetcher struct {
 	// Requests share these until hurryLocked cancels a fetch.
 	ctx    context.Context
 	cancel context.CancelFunc
-	box    answerBox
 	// Memory for each fetch.
 	req    kmsg.FetchRequest
 	items  []fetchItem
-	steady wire.Steady
+	poller transport.Poller
 }
 
 // fetchItem is a partition in a fetch.
@@ -99,7 +99,7 @@ func (c *Consumer) purgeLocked(pp *consumerPartition) {
 // backOffLocked keeps the partition from being fetched for a moment.
 func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.failures++
-	d := c.c.pool.backoff(pp.failures, c.c.cfg.RetryBackoffMax)
+	d := c.c.backoff(pp.failures)
 	pp.notBefore = time.Now().Add(d)
 }
 
@@ -113,13 +113,13 @@ func (c *Consumer) reportLocked(err error) {
 }
 
 // metadataChanged gives each partition its leader's fetcher.
-func (c *Consumer) metadataChanged(*clusterView) {
+func (c *Consumer) metadataChanged() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.closed {
 		return
 	}
-	v := c.c.meta.current()
+	v := c.c.cluster.View()
 	c.noteTopicsLocked(v, false)
 	c.noteHiddenLocked(v)
 	leaderless := false
@@ -127,19 +127,19 @@ func (c *Consumer) metadataChanged(*clusterView) {
 		leaderless = !c.followLocked(v, pp) || leaderless
 	}
 	if leaderless {
-		c.c.meta.kick()
+		c.c.cluster.RefreshSoon()
 	}
 	signal(c.topicsNew)
 }
 
 // followLocked points the partition to its leader. It returns false if there is none.
-func (c *Consumer) followLocked(v *clusterView, pp *consumerPartition) bool {
-	id, epoch, ok := v.leader(pp.tp.Topic, pp.tp.Partition)
+func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
+	id, epoch, ok := v.Leader(pp.tp.Topic, pp.tp.Partition)
 	if !ok {
 		pp.leader = -1
 		return false
 	}
-	c.identifyLocked(pp, v.topics[pp.tp.Topic].id)
+	c.identifyLocked(pp, v.Topics[pp.tp.Topic].ID)
 	if epoch != pp.leaderEpoch && pp.nextEpoch >= 0 && pp.next >= 0 {
 		pp.validate = true
 	}
@@ -147,7 +147,7 @@ func (c *Consumer) followLocked(v *clusterView, pp *consumerPartition) bool {
 		pp.failures, pp.notBefore = 0, time.Time{}
 	}
 	moved := pp.leader != id
-	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.topics[pp.tp.Topic].partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
+	if pp.replica.chosen && (moved || pp.leaderEpoch != epoch || !slices.Contains(v.Topics[pp.tp.Topic].Partitions[pp.tp.Partition].ISR, pp.replica.broker)) {
 		pp.replica, moved = readReplica{}, true
 	}
 	pp.leader, pp.leaderEpoch = id, epoch
@@ -189,7 +189,6 @@ func (f *consumerFetcher) run() {
 	for c.ctx.Err() == nil {
 		if f.ctx == nil || f.ctx.Err() != nil {
 			f.ctx, f.cancel = context.WithCancel(c.ctx)
-			f.box = newAnswerBox()
 		}
 		if f.locate() {
 			continue
@@ -207,7 +206,7 @@ func (f *consumerFetcher) run() {
 			continue
 		}
 		c.mu.Lock()
-		if turnedAway(err) {
+		if transport.AuthenticationFailed(err) {
 			c.refusedLocked(err)
 		}
 		for _, it := range items {
@@ -218,7 +217,7 @@ func (f *consumerFetcher) run() {
 		}
 		c.mu.Unlock()
 		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelDebug, "mq consumer: fetch failed", slog.Int("broker", int(f.broker)), slog.Any("err", err))
-		c.c.meta.kick()
+		c.c.cluster.RefreshSoon()
 	}
 }
 
@@ -291,28 +290,18 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	return req, items, pause, starved
 }
 
-// request sends a request on the consumer's own lane. The answer is valid until the next one.
+// request sends a request on the consumer's own class. The answer is valid until the next one.
 func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
 	c := f.c
-	addr, ok := c.c.meta.current().addr(f.broker)
+	addr, ok := c.c.cluster.View().Brokers[f.broker]
 	if !ok {
 		return nil, ErrBrokerNotAvailable
 	}
-	conn, err := c.c.pool.get(f.ctx, addr, c.lane)
+	conn, err := c.c.pool.Get(f.ctx, addr, c.class)
 	if err != nil {
 		return nil, err
 	}
-	if err := cmp.Or(conn.setVersion(req), f.ctx.Err()); err != nil {
-		return nil, err
-	}
-	body, err := f.box.roundTrip(f.ctx, conn, req, wait+slowAfter, wait+c.c.cfg.RequestTimeout)
-	if err != nil {
-		if f.ctx.Err() != nil {
-			conn.fail(context.Canceled) // its answer would hold up the next request
-		}
-		return nil, err
-	}
-	return conn.decodeIn(&f.steady, req.Key(), req.GetVersion(), body)
+	return f.poller.RoundTrip(f.ctx, conn, req, wait)
 }
 
 // fetch sends the request and files the answer.
@@ -347,7 +336,7 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 		}
 	}
 	if kick {
-		c.c.meta.kick()
+		c.c.cluster.RefreshSoon()
 	}
 	return nil
 }

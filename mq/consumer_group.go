@@ -12,6 +12,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing: join, get partitions, report
@@ -36,7 +38,7 @@ type consumerGroup struct {
 
 func newConsumerGroup(c *Consumer) *consumerGroup {
 	g := &consumerGroup{c: c}
-	g.coordinator = groupClient{c: c.c, group: c.cfg.Group, lane: c.c.pool.newLane()}
+	g.coordinator = groupClient{c: c.c, group: c.cfg.Group, class: c.c.pool.NewClass()}
 	g.mu.generation = -1
 	return g
 }
@@ -75,7 +77,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 		if err != nil {
 			failures++
 			g.report(ctx, err)
-			_ = g.c.c.sleep(ctx, g.c.c.pool.backoff(failures, 5*g.c.c.cfg.RetryBackoffMax))
+			_ = retry.Sleep(ctx, g.c.c.longBackoff(failures))
 			continue
 		}
 		failures = 0
@@ -200,10 +202,10 @@ func (g *consumerGroup) forgotten(err error) error {
 // divide makes the assignment of the whole group, as its leader.
 func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
-	g.c.c.meta.want(false, topics...)
+	g.c.c.cluster.Track(false, topics...)
 	attempt, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
 	defer cancel()
-	if err := g.c.c.meta.refresh(attempt); err != nil {
+	if err := g.c.c.cluster.Refresh(attempt); err != nil {
 		return nil, err
 	}
 	name := ""
@@ -265,18 +267,18 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 			g.counts[tp.Topic]++
 		}
 	}
-	g.c.c.meta.want(false, slices.Collect(maps.Keys(g.counts))...)
-	_ = g.c.c.meta.refresh(ctx) // after which stay compares
+	g.c.c.cluster.Track(false, slices.Collect(maps.Keys(g.counts))...)
+	_ = g.c.c.cluster.Refresh(ctx) // after which stay compares
 }
 
 // partitionCounts returns how many partitions each topic has, 0 for those that are not there.
 func (g *consumerGroup) partitionCounts(topics []string) map[string]int32 {
-	v := g.c.c.meta.current()
+	v := g.c.c.cluster.View()
 	counts := make(map[string]int32, len(topics))
 	for _, t := range topics {
 		counts[t] = 0
-		if tv := v.topics[t]; tv != nil {
-			counts[t] = int32(len(tv.partitions))
+		if tv := v.Topics[t]; tv != nil {
+			counts[t] = int32(len(tv.Partitions))
 		}
 	}
 	return counts
@@ -307,7 +309,7 @@ func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 		case <-timer.C:
 		}
 		if g.missingTopics() {
-			g.c.c.meta.kick()
+			g.c.c.cluster.RefreshSoon()
 		}
 		err := g.heartbeat(ctx)
 		wait := cfg.HeartbeatInterval
@@ -326,7 +328,7 @@ func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 			return true // the group must have given us up, or will before it hears of us
 		default:
 			failures++
-			wait = min(wait, g.c.c.pool.backoff(failures, g.c.c.cfg.RetryBackoffMax))
+			wait = min(wait, g.c.c.backoff(failures))
 		}
 		timer.Reset(wait)
 	}
@@ -373,7 +375,7 @@ func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	m := kmsg.NewLeaveGroupRequestMember()
 	m.MemberID, m.Reason = member, new("the consumer was closed")
 	req.Members = append(req.Members, m)
-	g.c.c.pool.interrupt(g.coordinator.lane) // a join may be waiting for other members
+	g.c.c.pool.Interrupt(g.coordinator.class) // a join may be waiting for other members
 	_ = g.coordinator.once(ctx, 0, req, func(kmsg.Response) error { return nil })
 	g.set(-1, "")
 }

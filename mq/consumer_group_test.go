@@ -13,6 +13,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // rebalanceNext makes the next heartbeat say that the group rebalances.
@@ -349,8 +351,8 @@ func TestGroupError(t *testing.T) {
 func TestStaticLeaderReturns(t *testing.T) {
 	newest := clientVersions[kmsg.JoinGroup]
 	defer func() { clientVersions[kmsg.JoinGroup] = newest }()
-	for _, version := range []int16{joinTellsLeader - 1, newest.max} {
-		clientVersions[kmsg.JoinGroup] = versionRange{newest.min, version}
+	for _, version := range []int16{joinTellsLeader - 1, newest.Max} {
+		clientVersions[kmsg.JoinGroup] = transport.VersionRange{Min: newest.Min, Max: version}
 		t.Run(fmt.Sprint("version ", version), func(t *testing.T) { inBubble(t, 5*time.Minute, staticLeaderReturns) })
 	}
 }

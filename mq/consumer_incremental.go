@@ -10,6 +10,8 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -106,7 +108,7 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	code, _ := errors.AsType[Error](err)
 	switch joining := m.epoch == joinEpoch; {
 	case errors.Is(err, ErrVersion), code == ErrUnsupportedVersion,
-		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || m.c.cfg.GroupProtocol == GroupProtocolAuto && !temporary(err)):
+		joining && (code == ErrGroupIDNotFound || code == ErrUnsupportedAssignor || m.c.cfg.GroupProtocol == GroupProtocolAuto && !transport.Temporary(err)):
 		m.quitting = err
 		m.lose(ctx)
 	case code == ErrInconsistentGroupProtocol:
@@ -116,11 +118,11 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 		m.lose(ctx)
 	case joining:
 		m.report(ctx, err)
-		return client.pool.backoff(failures, 5*client.cfg.RetryBackoffMax)
+		return client.longBackoff(failures)
 	case time.Since(m.heard) >= m.session: // the group has given the member up, or will before it hears of it
 		m.lose(ctx)
 	}
-	return min(m.interval, client.pool.backoff(failures, client.cfg.RetryBackoffMax))
+	return min(m.interval, client.backoff(failures))
 }
 
 // pause waits until the next heartbeat is due: after d, when a step has ended, or when there is news of topics that the member waits for.
@@ -178,7 +180,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		r = resp.(*kmsg.ConsumerGroupHeartbeatResponse)
 		return codeError(r.ErrorCode)
 	})
-	m.informed, m.known = err == nil, m.known || err == nil || wasSent(err) && temporary(err)
+	m.informed, m.known = err == nil, m.known || err == nil || transport.WasSent(err) && transport.Temporary(err)
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
 		m.heard = sent
 	}
@@ -204,10 +206,10 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	if m.quitting != nil {
 		return nil, true
 	}
-	names, v := map[[16]byte]string{}, m.c.c.meta.current()
+	names, v := map[[16]byte]string{}, m.c.c.cluster.View()
 	for _, topic := range m.c.cfg.Topics {
-		if tv := v.topics[topic]; tv != nil {
-			names[tv.id] = topic
+		if tv := v.Topics[topic]; tv != nil {
+			names[tv.ID] = topic
 		}
 	}
 	for tp, id := range m.owned { // a broker that has just started may know fewer topics than the coordinator
@@ -239,7 +241,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	c := m.c
 	want, all := m.wanted()
 	if !all {
-		c.c.meta.kick()
+		c.c.cluster.RefreshSoon()
 	}
 	switch revoked, added := without(m.owned, want), without(want, m.owned); {
 	case len(revoked) > 0:
@@ -254,7 +256,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 		m.begin(ctx, func(ctx context.Context) []TopicPartition {
 			if err := c.assign(ctx, added, nil); err != nil {
 				m.report(ctx, err)
-				_ = c.c.sleep(ctx, c.c.cfg.RetryBackoffMax)
+				_ = retry.Sleep(ctx, c.c.cfg.RetryBackoffMax)
 				return added
 			}
 			return nil

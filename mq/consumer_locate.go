@@ -47,7 +47,7 @@ func (f *consumerFetcher) locate() bool {
 			c.backOffLocked(it.pp)
 		}
 		c.mu.Unlock()
-		c.c.meta.kick()
+		c.c.cluster.RefreshSoon()
 	}
 	return true
 }
@@ -144,7 +144,7 @@ func (f *consumerFetcher) answeredLocked(items []fetchItem, topic string, partit
 		if !err.Retriable() {
 			f.c.reportLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
 		}
-		f.c.c.meta.kick()
+		f.c.c.cluster.RefreshSoon()
 		return nil
 	}
 	pp.failures = 0

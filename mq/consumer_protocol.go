@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"log/slog"
 
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -89,7 +90,7 @@ func (g *consumerGroup) leave(ctx context.Context) {
 
 // report has an error of the membership yielded, unless the next attempt may well succeed.
 func (g *consumerGroup) report(ctx context.Context, err error) {
-	if ctx.Err() == nil && !temporary(err) {
+	if ctx.Err() == nil && !transport.Temporary(err) {
 		g.c.mu.Lock()
 		defer g.c.mu.Unlock()
 		g.c.reportLocked(err)

@@ -26,7 +26,7 @@ func (pp *consumerPartition) source() int32 {
 
 // referLocked has the partition fetched from a follower. It returns false if the client does not know that broker.
 func (c *Consumer) referLocked(pp *consumerPartition, follower int32) bool {
-	if _, known := c.c.meta.current().brokers[follower]; !known {
+	if _, known := c.c.cluster.View().Brokers[follower]; !known {
 		c.backOffLocked(pp)
 		return false
 	}

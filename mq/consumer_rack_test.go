@@ -127,7 +127,7 @@ func TestAddressTakenByAnotherCluster(t *testing.T) {
 		stranger := startBrokerAt(ctx, t, ens.Network(), other, 2, "b")
 		connect("b:1", 2)
 
-		_, err = client.pool.get(ctx, "b:1", client.pool.newLane())
+		_, err = client.pool.Get(ctx, "b:1", client.pool.NewClass())
 		require.ErrorContains(t, err, "b:1 is not broker 2 of cluster "+leader.ClusterID())
 		r := &Record{Topic: "t"}
 		require.NoError(t, producer.SendSync(ctx, r))

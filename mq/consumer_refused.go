@@ -1,8 +1,9 @@
 package mq
 
 import (
-	"errors"
 	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // refusalInterval is how often a consumer yields a refusal that lasts. It keeps trying: a permission may be given any time.
@@ -17,10 +18,10 @@ func (c *Consumer) refusedLocked(err error) {
 }
 
 // noteHiddenLocked tells of topics that the consumer may not describe, which would otherwise seem to have no records.
-func (c *Consumer) noteHiddenLocked(v *clusterView) {
+func (c *Consumer) noteHiddenLocked(v *transport.View) {
 	note := func(topic string) {
-		if tv := v.topics[topic]; tv != nil && errors.Is(tv.err, ErrTopicAuthorizationFailed) {
-			c.refusedLocked(&OpError{Op: "consume", Subject: topic, Err: tv.err})
+		if tv := v.Topics[topic]; tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
+			c.refusedLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
 		}
 	}
 	for _, topic := range c.cfg.Topics {

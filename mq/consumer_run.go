@@ -7,6 +7,8 @@ import (
 	"slices"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // run keeps the consumer's partitions until it is closed.
@@ -36,24 +38,24 @@ func (c *Consumer) runFixed() {
 		c.mu.Lock()
 		c.reportLocked(err)
 		c.mu.Unlock()
-		_ = c.c.sleep(c.ctx, c.c.pool.backoff(failures, 5*c.c.cfg.RetryBackoffMax))
+		_ = retry.Sleep(c.ctx, c.c.longBackoff(failures))
 	}
 }
 
 // runTopics consumes all partitions of the configured topics, also those that are added later.
 func (c *Consumer) runTopics() {
 	for {
-		v := c.c.meta.current()
+		v := c.c.cluster.View()
 		offsets := make(map[TopicPartition]int64)
 		missing := false
 		for _, topic := range c.cfg.Topics {
-			tv := v.topics[topic]
-			if tv == nil || len(tv.partitions) == 0 {
+			tv := v.Topics[topic]
+			if tv == nil || len(tv.Partitions) == 0 {
 				missing = true
 				continue
 			}
 			c.mu.Lock()
-			for i := range tv.partitions {
+			for i := range tv.Partitions {
 				tp := TopicPartition{topic, int32(i)}
 				if c.mu.partitions[tp] == nil {
 					offsets[tp] = c.resetToLocked(tp)
@@ -71,14 +73,14 @@ func (c *Consumer) runTopics() {
 		}
 		var again <-chan time.Time
 		if missing {
-			t := time.NewTimer(c.c.pool.backoff(10, 5*c.c.cfg.RetryBackoffMax))
+			t := time.NewTimer(c.c.longBackoff(10))
 			again = t.C
 			defer t.Stop()
 		}
 		select {
 		case <-c.topicsNew:
 		case <-again:
-			c.c.meta.kick()
+			c.c.cluster.RefreshSoon()
 		case <-c.ctx.Done():
 			return
 		}
@@ -96,7 +98,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		c.mu.Unlock()
 		return ErrClosed
 	}
-	v := c.c.meta.current()
+	v := c.c.cluster.View()
 	for _, tp := range partitions {
 		pp := &consumerPartition{tp: tp, committed: noOffset, start: noOffset, leader: -1, leaderEpoch: -1, nextEpoch: -1, held: true}
 		c.startLocked(pp, offsets, committed)
@@ -114,7 +116,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 				c.reportLocked(&OpError{Op: "start", Subject: tp.String(), Err: ErrNoOffset})
 			}
 			if pp.leader < 0 {
-				c.c.meta.kick()
+				c.c.cluster.RefreshSoon()
 			}
 			c.hurryLocked(pp)
 		}

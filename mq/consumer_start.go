@@ -1,8 +1,9 @@
 package mq
 
 import (
-	"errors"
 	"log/slog"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // Where partitions start. The rule is that a position counts from when it is known: what a reset found is committed at once, before anything
@@ -19,24 +20,24 @@ type topicBegin struct {
 
 // noteTopicsLocked takes note of the topics' first partitions. A topic that is not there yet will be new, and so is one that replaces another;
 // but an old view may lack one that was created before the consumer began.
-func (c *Consumer) noteTopicsLocked(v *clusterView, old bool) {
+func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
-		tv := v.topics[topic]
-		if tv == nil || old && tv.err != nil || tv.err != nil && !errors.Is(tv.err, ErrUnknownTopicOrPartition) {
+		tv := v.Topics[topic]
+		if tv == nil || tv.ErrorCode != 0 && (old || Error(tv.ErrorCode) != ErrUnknownTopicOrPartition) {
 			continue
 		}
 		was, known := c.mu.topics[topic]
 		switch {
 		case !known:
-			if tv.err != nil {
+			if tv.ErrorCode != 0 {
 				c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: waiting for a topic that the cluster does not know", slog.String("topic", topic))
 			}
-			c.mu.topics[topic] = topicBegin{tv.id, len(tv.partitions)}
-		case len(tv.partitions) == 0 || tv.id == was.id:
+			c.mu.topics[topic] = topicBegin{tv.ID, len(tv.Partitions)}
+		case len(tv.Partitions) == 0 || tv.ID == was.id:
 		case was.id == [16]byte{}: // it is there by now, or the cluster has learned to say ids
-			c.mu.topics[topic] = topicBegin{tv.id, was.partitions}
+			c.mu.topics[topic] = topicBegin{tv.ID, was.partitions}
 		default:
-			c.mu.topics[topic] = topicBegin{id: tv.id}
+			c.mu.topics[topic] = topicBegin{id: tv.ID}
 		}
 	}
 }

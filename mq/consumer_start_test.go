@@ -11,6 +11,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // onCommit has commits answered as act says.
@@ -298,7 +300,7 @@ func TestCommitsAreRenewed(t *testing.T) {
 			bubble(t, func(t *testing.T) {
 				f := newFakeCluster(t, 1)
 				f.versions = fakeVersions()
-				f.versions[kmsg.OffsetFetch.Int16()] = versionRange{0, tt.fetch}
+				f.versions[kmsg.OffsetFetch.Int16()] = transport.VersionRange{Min: 0, Max: tt.fetch}
 				f.topic("t", 1)
 				f.fill("t", 0, 10)
 				f.committed[tp] = 7

@@ -59,7 +59,7 @@ func TestGroupDeletedTopic(t *testing.T) {
 			}
 			if seen++; seen == 2 {
 				f.with(func() { delete(f.topics, "gone") })
-				c.c.meta.kick()
+				c.c.cluster.RefreshSoon()
 			}
 			if r.Topic == "kept" && r.Offset == 1 {
 				break

@@ -208,7 +208,7 @@ func TestConsumerLateEpochAnswer(t *testing.T) {
 		})
 		for _, leader := range []int32{2, 3} {
 			f.move("t", 0, leader)
-			require.NoError(t, client.meta.refresh(context.Background()))
+			require.NoError(t, client.cluster.Refresh(context.Background()))
 			synctest.Wait()
 		}
 		f.fill("t", 0, 4)
@@ -588,8 +588,8 @@ func TestConsumerSeekWhileItConnects(t *testing.T) {
 		f.fill("t", 0, 10)
 		dials := &gatedNetwork{Network: f.net.Host("client"), open: make(chan struct{})}
 		client := f.connect(func(cfg *ClientConfig) { cfg.Network = dials })
-		client.meta.want(false, "t")
-		require.NoError(t, client.meta.refresh(t.Context()))
+		client.cluster.Track(false, "t")
+		require.NoError(t, client.cluster.Refresh(t.Context()))
 		dials.shut.Store(true)
 		c, err := client.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{"t", 0}: 10}})
 		require.NoError(t, err)

@@ -6,6 +6,8 @@ import (
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
 // consumed reports whether records were yielded that would come again after an abort. The consumer's mutex is held.
@@ -195,7 +197,7 @@ func (c *Consumer) recallLocked() {
 		for failures := 1; c.ctx.Err() == nil; failures++ {
 			committed, err := c.group.coordinator.fetchCommitted(c.ctx, partitions)
 			if err != nil {
-				_ = c.c.sleep(c.ctx, c.c.pool.backoff(failures, 5*c.c.cfg.RetryBackoffMax))
+				_ = retry.Sleep(c.ctx, c.c.longBackoff(failures))
 				continue
 			}
 			c.mu.Lock()

@@ -6,6 +6,7 @@ import (
 	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // Errors of this package that no broker sends. Test with errors.Is.
@@ -24,9 +25,9 @@ var (
 	// ConsumerConfig.AutoOffsetReset is ResetNone.
 	ErrNoOffset = errors.New("mq: no valid offset to start from")
 	// ErrProtocol says that a peer sent bytes that the Kafka protocol does not allow. The connection is closed.
-	ErrProtocol = errors.New("mq: protocol violation")
+	ErrProtocol = transport.ErrProtocol
 	// ErrVersion says that client and broker have no version of a request in common.
-	ErrVersion = errors.New("mq: no common version of the request")
+	ErrVersion = transport.ErrVersion
 )
 
 // Error is an error code of the Kafka protocol, as a broker sent it. The constants ErrXxx name them; compare with errors.Is:

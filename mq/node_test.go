@@ -396,12 +396,12 @@ func TestClientOutlivesAnEmptyListOfBrokers(t *testing.T) {
 		defer c.Close()
 		m.kill(1, 2, 3)
 		go func() {
-			for c.meta.refresh(m.ctx) == nil { // so as not to miss the moment
+			for c.cluster.Refresh(m.ctx) == nil { // so as not to miss the moment
 			}
 		}()
 		m.start(2, 3)
 		ctx, cancel := context.WithTimeout(m.ctx, time.Second)
 		defer cancel()
-		require.NoError(m, c.meta.refresh(ctx), "the client knows %v", c.meta.current().brokers)
+		require.NoError(m, c.cluster.Refresh(ctx), "the client knows %v", c.cluster.View().Brokers)
 	})
 }

@@ -12,6 +12,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // batchOf returns a batch of one record with that value, whose records section is what compress makes of it.
@@ -34,7 +35,7 @@ func produceRaw(ctx context.Context, t *testing.T, client *Client, b []byte, par
 	for i := range partitions {
 		req.Topics[0].Partitions = append(req.Topics[0].Partitions, kmsg.ProduceRequestTopicPartition{Partition: i, Records: b})
 	}
-	resp, err := client.requestBroker(ctx, 1, quickLane, req, 0)
+	resp, err := client.cluster.Request(ctx, 1, transport.QuickClass, req, 0)
 	require.NoError(t, err)
 	codes := make(map[Error]int)
 	for _, p := range resp.(*kmsg.ProduceResponse).Topics[0].Partitions {

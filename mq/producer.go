@@ -12,6 +12,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not linger.
@@ -83,7 +84,7 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	case cfg.TransactionTimeout > 0 && (cfg.TransactionalID == "" || cfg.TransactionTimeout < time.Millisecond || cfg.TransactionTimeout > math.MaxInt32*time.Millisecond):
 		return cfg, fmt.Errorf("mq: ProducerConfig.TransactionTimeout: %v, which takes a TransactionalID, and whole milliseconds of 32 bits", cfg.TransactionTimeout)
 	}
-	if err := checkName("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
+	if err := transport.CheckString("mq: ProducerConfig.TransactionalID", cfg.TransactionalID); err != nil {
 		return cfg, err
 	}
 	if cfg.Partitioner == nil {
@@ -152,7 +153,7 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 		p.cancel()
 		return nil, err
 	}
-	c.meta.listen(p)
+	c.cluster.Subscribe(p.ctx, p.metadataChanged)
 	p.wg.Go(p.expire)
 	return p, nil
 }
@@ -304,7 +305,6 @@ func (p *Producer) Close() error {
 	sinks := slices.Collect(maps.Values(p.mu.sinks))
 	p.mu.Unlock()
 
-	p.c.meta.unlisten(p)
 	p.cancel()
 	for _, s := range sinks {
 		s.close()

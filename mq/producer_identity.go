@@ -60,7 +60,7 @@ func (i *producerIdentity) obtain(ctx context.Context, c *Client) (int64, int16,
 		return req
 	}
 	err := c.retry(ctx, func() error {
-		resp, err := c.requestAny(ctx, build)
+		resp, err := c.cluster.RequestAny(ctx, build)
 		if err != nil {
 			return err
 		}

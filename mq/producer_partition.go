@@ -355,7 +355,7 @@ func (pp *producerPartition) settleLocked() {
 		b.state = batchQueued
 	}
 	if pp.failures > 0 {
-		pp.holdLocked(pp.p.c.pool.backoff(pp.failures, pp.p.c.cfg.RetryBackoffMax))
+		pp.holdLocked(pp.p.c.backoff(pp.failures))
 	}
 }
 
@@ -426,7 +426,7 @@ func (pp *producerPartition) unreachable(s *producerSink) {
 	}
 	pp.scheduled = false
 	pp.failures++
-	pp.holdLocked(pp.p.c.pool.backoff(pp.failures, pp.p.c.cfg.RetryBackoffMax))
+	pp.holdLocked(pp.p.c.backoff(pp.failures))
 }
 
 // fail gives up all batches that are not in flight.
@@ -463,8 +463,8 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 // lateError says that a record was given up, and why if the partition has no leader or that refuses it. The partition is locked.
 func (pp *producerPartition) lateError() error {
 	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
-	if t := pp.p.c.meta.current().topics[pp.topic.name]; t != nil && int(pp.number) < len(t.partitions) {
-		e.Detail = t.partitions[pp.number].noLeader()
+	if t := pp.p.c.cluster.View().Topics[pp.topic.name]; t != nil && int(pp.number) < len(t.Partitions) {
+		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
 	}
 	if e.Detail == "" && pp.refusal != 0 {
 		e.Detail = "the leader's last answer was " + pp.refusal.Error()

@@ -12,12 +12,12 @@ import (
 // doubtLeaderLocked has the client ask the other brokers who leads.
 func (pp *producerPartition) doubtLeaderLocked() {
 	if pp.sink != nil {
-		if addr, ok := pp.p.c.meta.current().addr(pp.sink.broker); ok {
-			pp.p.c.meta.doubt(addr)
+		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
+			pp.p.c.cluster.Suspect(addr)
 			return
 		}
 	}
-	pp.p.c.meta.kick()
+	pp.p.c.cluster.RefreshSoon()
 }
 
 // unknownForLongLocked reports whether the cluster has not known the partition for longer than it takes a new one to be known.

@@ -140,7 +140,7 @@ func TestProducerSparesTheLeaderless(t *testing.T) {
 		for i := range 50 {
 			if i == 25 {
 				f.move("t", 1, -1)
-				require.NoError(t, p.c.meta.refresh(ctx))
+				require.NoError(t, p.c.cluster.Refresh(ctx))
 			}
 			r := &Record{Topic: "t"}
 			require.NoError(t, p.SendSync(ctx, r), "record %d for partition %d", i, r.Partition)

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -31,10 +32,10 @@ func (t *producerTopic) moveSticky(from int32) {
 	if n < 2 || t.sticky.Load()%n != from {
 		return
 	}
-	v := t.p.c.meta.current()
-	next := int32(t.p.c.pool.intN(int(n - 1)))
+	v := t.p.c.cluster.View()
+	next := int32(t.p.c.random.intN(int(n - 1)))
 	for range n - 1 {
-		if _, _, ok := v.leader(t.name, (from+1+next)%n); ok {
+		if _, _, ok := v.Leader(t.name, (from+1+next)%n); ok {
 			t.sticky.Store((from + 1 + next) % n)
 			return
 		}
@@ -53,25 +54,25 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	if err := checkTopicNames(name); err != nil {
 		return nil, err
 	}
-	p.c.meta.want(p.cfg.AutoCreateTopics, name)
+	p.c.cluster.Track(p.cfg.AutoCreateTopics, name)
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
 	for fresh := false; ; fresh = true { // an old refusal may be over: permissions change
-		v := p.c.meta.current()
-		if tv := v.topics[name]; tv != nil {
-			if len(tv.partitions) > 0 {
+		v := p.c.cluster.View()
+		if tv := v.Topics[name]; tv != nil {
+			if len(tv.Partitions) > 0 {
 				return p.addTopic(name, v)
 			}
-			if fresh && tv.err != nil && tv.err != ErrUnknownTopicOrPartition && !temporaryTopicError(tv.err) { //nolint:errorlint // codeError's own
-				return nil, tv.err
+			if code := Error(tv.ErrorCode); fresh && code != 0 && code != ErrUnknownTopicOrPartition && !code.Retriable() {
+				return nil, code
 			}
 		}
-		if err := p.c.meta.refresh(ctx); err != nil {
+		if err := p.c.cluster.Refresh(ctx); err != nil {
 			if p.ctx.Err() != nil {
 				return nil, ErrClosed
 			}
-			if ctx.Err() != nil && v.topics[name] != nil {
+			if ctx.Err() != nil && v.Topics[name] != nil {
 				return nil, context.Cause(ctx) // the caller's own, or ours: the cluster does not know it
 			}
 			return nil, err
@@ -91,7 +92,7 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 		if partitions := *t.partitions.Load(); int(number) < len(partitions) {
 			return partitions, nil
 		}
-		if err := p.c.meta.refresh(ctx); err != nil {
+		if err := p.c.cluster.Refresh(ctx); err != nil {
 			switch {
 			case p.ctx.Err() != nil:
 				return nil, ErrClosed
@@ -104,7 +105,7 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 }
 
 // addTopic makes the topic known to the producer.
-func (p *Producer) addTopic(name string, v *clusterView) (*producerTopic, error) {
+func (p *Producer) addTopic(name string, v *transport.View) (*producerTopic, error) {
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
@@ -112,16 +113,16 @@ func (p *Producer) addTopic(name string, v *clusterView) (*producerTopic, error)
 	}
 	t := (*p.topics.Load())[name]
 	if t == nil {
-		t = &producerTopic{p: p, name: name, id: v.topics[name].id}
+		t = &producerTopic{p: p, name: name, id: v.Topics[name].ID}
 		t.partitions.Store(&[]*producerPartition{})
-		t.growLocked(len(v.topics[name].partitions))
-		t.sticky.Store(int32(p.c.pool.intN(len(v.topics[name].partitions))))
+		t.growLocked(len(v.Topics[name].Partitions))
+		t.sticky.Store(int32(p.c.random.intN(len(v.Topics[name].Partitions))))
 		topics := maps.Clone(*p.topics.Load())
 		topics[name] = t
 		p.topics.Store(&topics)
 	}
 	p.mu.Unlock()
-	p.metadataChanged(v)
+	p.metadataChanged()
 	return t, nil
 }
 
@@ -156,8 +157,8 @@ func (t *producerTopic) anewLocked(id [16]byte, n int) {
 
 // missingForLongLocked reports whether the topic was deleted, longer ago than it takes all brokers to know one that was created anew. The producer's
 // mutex is held.
-func (t *producerTopic) missingForLongLocked(tv *topicView) bool {
-	if tv.err != ErrUnknownTopicOrPartition || len(tv.partitions) > 0 { //nolint:errorlint // codeError's own
+func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
+	if Error(tv.ErrorCode) != ErrUnknownTopicOrPartition || len(tv.Partitions) > 0 {
 		t.missing = time.Time{}
 		return false
 	}
@@ -178,13 +179,13 @@ func (p *Producer) dropLocked(t *producerTopic) {
 }
 
 // metadataChanged gives each partition its leader's sink.
-func (p *Producer) metadataChanged(*clusterView) {
+func (p *Producer) metadataChanged() {
 	p.mu.Lock()
 	if p.mu.closed {
 		p.mu.Unlock()
 		return
 	}
-	v := p.c.meta.current() // the newest, whichever call this is
+	v := p.c.cluster.View() // the newest, whichever call this is
 	type move struct {
 		pp    *producerPartition
 		sink  *producerSink
@@ -193,18 +194,18 @@ func (p *Producer) metadataChanged(*clusterView) {
 	var moves []move
 	leaderless := false
 	for name, t := range *p.topics.Load() {
-		if tv := v.topics[name]; tv != nil {
+		if tv := v.Topics[name]; tv != nil {
 			if t.missingForLongLocked(tv) {
 				p.dropLocked(t)
 				continue
 			}
-			if len(tv.partitions) > 0 && tv.id != t.id {
-				t.anewLocked(tv.id, len(tv.partitions))
+			if len(tv.Partitions) > 0 && tv.ID != t.id {
+				t.anewLocked(tv.ID, len(tv.Partitions))
 			}
-			t.growLocked(len(tv.partitions))
+			t.growLocked(len(tv.Partitions))
 		}
 		for _, pp := range *t.partitions.Load() {
-			id, epoch, ok := v.leader(name, pp.number)
+			id, epoch, ok := v.Leader(name, pp.number)
 			if !ok {
 				t.moveSticky(pp.number) // records that may go anywhere are not to wait for it
 				leaderless = true
@@ -224,7 +225,7 @@ func (p *Producer) metadataChanged(*clusterView) {
 	}
 	p.mu.Unlock()
 	if leaderless {
-		p.c.meta.kick()
+		p.c.cluster.RefreshSoon()
 	}
 }
 
@@ -339,11 +340,11 @@ func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
 // request sends one request with a batch of each partition, and returns the partitions for which there was no room.
 func (s *producerSink) request(ready []*producerPartition) (rest []*producerPartition) {
 	p := s.p
-	var conn *clientConn
-	addr, ok := p.c.meta.current().addr(s.broker)
+	var conn *transport.Conn
+	addr, ok := p.c.cluster.View().Brokers[s.broker]
 	err := error(ErrBrokerNotAvailable)
 	if ok {
-		conn, err = p.c.pool.get(p.ctx, addr, produceLane)
+		conn, err = p.c.pool.Get(p.ctx, addr, transport.ProduceClass)
 	}
 	req := &s.req
 	*req = kmsg.ProduceRequest{Topics: req.Topics[:0]}
@@ -363,10 +364,10 @@ func (s *producerSink) request(ready []*producerPartition) (rest []*producerPart
 		}
 	}
 	if err == nil {
-		err = conn.setVersion(req)
+		err = conn.SetVersion(req)
 	}
 	if err != nil {
-		p.c.meta.kick()
+		p.c.cluster.RefreshSoon()
 		for _, pp := range ready {
 			pp.unreachable(s)
 		}
@@ -448,24 +449,24 @@ func (s *producerSink) holdMax() time.Duration {
 }
 
 // send encodes the request, after which the batches' bytes are no longer needed for it, and sends it.
-func (s *producerSink) send(conn *clientConn, req *kmsg.ProduceRequest, items []sinkItem) {
-	f := newFrame()
-	f.b = appendRequest(f.b, req, conn.clientID)
+func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, items []sinkItem) {
+	f := conn.Encode(req)
 	for _, it := range items {
 		it.pp.encoded(it.b, it.attempt)
 	}
 	for i := range req.Topics {
 		clear(req.Topics[i].Partitions)
 	}
-	version := req.Version
-	done := func(body []byte, err error) { s.answered(conn, version, items, body, err) }
+	version, timeout := req.Version, s.holdMax()+s.p.c.cfg.RequestTimeout/2
+	var err error
 	if req.Acks == 0 {
-		done = nil
-		f.written = func(err error) {
-			s.settle(items, producerResult{base: -1, appendTime: -1, lost: err, sent: wasSent(err)})
-		}
+		err = conn.SendOneWay(f, timeout, func(err error) {
+			s.settle(items, producerResult{base: -1, appendTime: -1, lost: err, sent: transport.WasSent(err)})
+		})
+	} else {
+		err = conn.Send(f, timeout, func(body []byte, err error) { s.answered(conn, version, items, body, err) })
 	}
-	if err := conn.send(f, slowAfter, s.holdMax()+s.p.c.cfg.RequestTimeout/2, done); err != nil {
+	if err != nil {
 		s.settle(items, producerResult{lost: err})
 	}
 }
@@ -479,11 +480,11 @@ func (s *producerSink) settle(items []sinkItem, r producerResult) {
 }
 
 // answered hands each batch its part of the answer. It runs on the connection's reading goroutine.
-func (s *producerSink) answered(conn *clientConn, version int16, items []sinkItem, body []byte, err error) {
+func (s *producerSink) answered(conn *transport.Conn, version int16, items []sinkItem, body []byte, err error) {
 	var resp *kmsg.ProduceResponse
 	if err == nil {
 		var r kmsg.Response
-		if r, err = conn.decodeIn(&conn.steady, int16(kmsg.Produce), version, body); err == nil {
+		if r, err = conn.Decode(int16(kmsg.Produce), version, body); err == nil {
 			resp = r.(*kmsg.ProduceResponse)
 		}
 	}

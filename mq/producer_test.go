@@ -235,7 +235,7 @@ func TestProducerLeaderReturns(t *testing.T) {
 		}
 		for _, leader := range []int32{-1, 1} {
 			f.move("t", 0, leader)
-			require.NoError(t, c.meta.refresh(ctx))
+			require.NoError(t, c.cluster.Refresh(ctx))
 		}
 		close(answer)
 		require.NoError(t, p.Flush(ctx))
@@ -612,7 +612,7 @@ func TestProducerTopicAnew(t *testing.T) {
 			f.topics["t"] = f.topics["t"][:1]
 			f.ids = map[string]byte{"t": 2}
 		})
-		require.NoError(t, c.meta.refresh(ctx))
+		require.NoError(t, c.cluster.Refresh(ctx))
 		require.NoError(t, p.SendSync(ctx, &Record{Topic: "t", Key: key}))
 		require.ErrorIs(t, <-lost, ErrUnknownTopicOrPartition)
 		require.NoError(t, p.Close())

@@ -13,6 +13,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // QueueConfig describes a Queue. Name and Topic have no default.
@@ -101,7 +102,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):
 		return cfg, fmt.Errorf("mq: QueueConfig.DeadLetters is %q, which the queue itself reads", cfg.DeadLetters)
 	}
-	if err := cmp.Or(checkName("Name", cfg.Name), checkTopicNames(cfg.topics()...), checkTopicNames(cfg.DeadLetters)); err != nil {
+	if err := cmp.Or(transport.CheckString("Name", cfg.Name), checkTopicNames(cfg.topics()...), checkTopicNames(cfg.DeadLetters)); err != nil {
 		return cfg, fmt.Errorf("mq: QueueConfig: %w", err)
 	}
 	return cfg, nil

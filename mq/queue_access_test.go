@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -61,12 +62,10 @@ func TestQueueRights(t *testing.T) {
 		s.allow("bob", ACLDescribe, ACLTopic, "orders")
 		require.Len(t, offsets().Topics, 1)
 
-		conn, err := bob.pool.get(ctx, "mq-1:9092", quickLane)
+		conn, err := bob.pool.Get(ctx, "mq-1:9092", transport.QuickClass)
 		require.NoError(t, err)
 		call := kmsg.NewPtrWriteShareGroupStateRequest()
-		body, err := conn.roundTripBytes(ctx, call, time.Second, time.Second)
-		require.NoError(t, err)
-		resp, err := conn.decode(call, body, false)
+		resp, err := conn.RoundTripAsIs(ctx, call, 0)
 		require.NoError(t, err)
 		answer, err := share.ParseAnswer(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 		require.NoError(t, err)

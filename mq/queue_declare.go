@@ -13,6 +13,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // onceOK runs a function until it has succeeded once. Callers that come together all run it, each within its own context.
@@ -36,11 +37,11 @@ func unsupported(what string) error {
 // ensureTopic creates a topic if it is missing. It looks first, so that a client without the right to create gets by.
 func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
 	return c.retry(ctx, func() error {
-		resp, err := c.requestAny(ctx, func() kmsg.Request { return metadataRequest([]string{name}, false) })
+		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
 		if err != nil {
 			return err
 		}
-		if topics := resp.(*kmsg.MetadataResponse).Topics; len(topics) == 1 && topics[0].ErrorCode == 0 {
+		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
 			return nil
 		}
 		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
@@ -81,11 +82,11 @@ func (c configsByName) ours() bool { return c[share.KeyFilter].Name != "" }
 
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	err := q.c.retry(ctx, func() error {
-		conn, err := q.c.pool.get(ctx, q.c.meta.candidates()[0], quickLane)
+		conn, err := q.c.cluster.AnyConn(ctx)
 		if err != nil {
 			return err
 		}
-		return conn.setVersion(kmsg.NewPtrShareFetchRequest())
+		return conn.SetVersion(kmsg.NewPtrShareFetchRequest())
 	})
 	if errors.Is(err, ErrVersion) {
 		err = unsupported("queues, which need the share groups of Kafka 4.2 on every broker")
@@ -161,7 +162,7 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 	// Every broker has to know before it is asked for messages: else it would begin at the topic's end, or without the filter.
 	err = q.c.retry(ctx, func() error {
 		var missing []ConfigChange
-		for id := range q.c.meta.current().brokers {
+		for id := range q.c.cluster.View().Brokers {
 			if has, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
 				return err
 			}
@@ -183,9 +184,9 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 // configsAt asks one broker, once.
 func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, name string) (configsByName, error) {
 	entries, err := q.c.describeConfigs(ctx, kind, name, func(build func() kmsg.Request) (kmsg.Response, error) {
-		resp, err := q.c.requestBroker(ctx, broker, quickLane, build(), 0)
+		resp, err := q.c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 		if err != nil {
-			q.c.meta.kick()
+			q.c.cluster.RefreshSoon()
 		}
 		return resp, final(err)
 	})
@@ -209,7 +210,7 @@ func (q *Queue) declareLetters(ctx context.Context, ours bool) error {
 	if name == "" {
 		return nil
 	}
-	for id := range q.c.meta.current().brokers {
+	for id := range q.c.cluster.View().Brokers {
 		has, _ := q.configsAt(ctx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // few clients may ask this
 		if prefix := has[share.KeyLetterPrefix]; !(ours && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)

@@ -12,6 +12,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // shareMember is a member of a share group that subscribes to the topic of one priority.
@@ -19,7 +20,7 @@ type shareMember struct {
 	r           *receiver
 	level       int
 	topic, id   string
-	lane        int32
+	class       transport.Class
 	coordinator groupClient
 	epoch       int32 // belongs to run
 
@@ -37,8 +38,8 @@ func newShareMember(r *receiver, level int) *shareMember {
 	_, _ = rand.Read(id[:])
 	c := r.q.c
 	return &shareMember{
-		r: r, level: level, topic: r.q.topics[level], id: base64.RawURLEncoding.EncodeToString(id[:]), lane: c.pool.newLane(),
-		coordinator: groupClient{c: c, group: r.q.cfg.Name, lane: produceLane}, sessions: map[int32]*shareSession{}, started: time.Now(),
+		r: r, level: level, topic: r.q.topics[level], id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
+		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
 	}
 }
 
@@ -52,13 +53,13 @@ func (m *shareMember) run() {
 			failures = 0
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
 			m.epoch = 0
-		case !temporary(err):
+		case !transport.Temporary(err):
 			r.fail(err)
 			return
 		}
 		if err != nil {
 			failures++
-			interval = r.q.c.pool.backoff(failures, r.q.c.cfg.RetryBackoffMax)
+			interval = r.q.c.backoff(failures)
 		}
 		select {
 		case <-time.After(interval):
@@ -112,12 +113,11 @@ func (m *shareMember) routeLocked() {
 	if m.r.ctx.Err() != nil {
 		return
 	}
-	meta := m.r.q.c.meta
-	view, wanted := meta.current(), map[int32][]share.Part{}
+	view, wanted := m.r.q.c.cluster.View(), map[int32][]share.Part{}
 	for _, p := range m.assigned {
-		leader, _, ok := view.leader(m.topic, max(p.Index, 0))
-		if !ok || view.topics[m.topic].id != p.Topic {
-			meta.kick()
+		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
+		if !ok || view.Topics[m.topic].ID != p.Topic {
+			m.r.q.c.cluster.RefreshSoon()
 			continue
 		}
 		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {

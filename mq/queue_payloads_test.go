@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -121,7 +122,7 @@ func TestDelayedMessagesCannotPassForABrokers(t *testing.T) {
 			req := &kmsg.ProduceRequest{Acks: -1, TimeoutMillis: 1000, Topics: []kmsg.ProduceRequestTopic{{
 				Topic: delay.Topic, TopicID: t.topicID(delay.Topic), Partitions: []kmsg.ProduceRequestTopicPartition{{Records: b.Build(spec)}},
 			}}}
-			resp, err := t.c.requestBroker(t.ctx, 1, quickLane, req, 0)
+			resp, err := t.c.cluster.Request(t.ctx, 1, transport.QuickClass, req, 0)
 			require.NoError(t, err)
 			return codeError(resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].ErrorCode)
 		}

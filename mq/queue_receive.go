@@ -134,7 +134,7 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	r := &receiver{q: q, stopping: make(chan struct{})}
 	r.changed.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(ctx)
-	r.talk, r.hangUp = context.WithCancel(q.c.pool.ctx)
+	r.talk, r.hangUp = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
 	r.stop = sync.OnceValue(func() error {
 		defer q.wg.Done()
@@ -151,9 +151,9 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
-	q.c.meta.want(false, q.topics...)
-	q.c.meta.listen(r)
-	q.c.meta.kick()
+	q.c.cluster.Track(false, q.topics...)
+	q.c.cluster.Subscribe(r.ctx, r.metadataChanged)
+	q.c.cluster.RefreshSoon()
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
@@ -188,18 +188,17 @@ func (r *receiver) end() error {
 	r.mu.Lock()
 	r.cancel() // no session starts, and no error is noted, after this
 	r.mu.Unlock()
-	r.q.c.meta.unlisten(r)
 	close(r.stopping)
 	defer time.AfterFunc(closeTimeout, r.hangUp).Stop()
 	r.wg.Wait()
 	r.hangUp()
 	for _, m := range r.members {
-		r.q.c.pool.closeLane(m.lane)
+		r.q.c.pool.CloseClass(m.class)
 	}
 	return r.err
 }
 
-func (r *receiver) metadataChanged(*clusterView) {
+func (r *receiver) metadataChanged() {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.routeLocked()

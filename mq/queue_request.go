@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // headerReplyID says which question an answer is for.
@@ -147,7 +148,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if other, lost := c.inboxes.LoadOrStore(topic, in); lost {
 		return other.(*inbox), errors.Join(producer.Close(), in.consumer.Close())
 	}
-	if !c.pool.spawn(in.run) {
+	if !c.pool.Go(in.run) {
 		in.close()
 	}
 	return in, nil
@@ -167,7 +168,7 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 		if len(ends) == 0 {
 			return oneLine(err, ErrLeaderNotAvailable)
 		}
-		index := slices.Collect(maps.Keys(ends))[c.pool.intN(len(ends))]
+		index := slices.Collect(maps.Keys(ends))[c.random.intN(len(ends))]
 		in.address = strconv.Itoa(int(index)) + ":"
 		in.consumer, err = c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{replies, index}: ends[index].Offset}})
 		return err
@@ -180,7 +181,7 @@ func (in *inbox) run() {
 		if bad, ok := errors.AsType[*UnreadableError](err); ok {
 			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // it has the partition
 		} else if err != nil {
-			if !temporary(err) {
+			if !transport.Temporary(err) {
 				in.fail(err)
 			}
 		} else if id, _ := r.Header(headerReplyID); strings.HasPrefix(string(id), in.name) {

@@ -58,7 +58,7 @@ func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
 		return nil, err
 	}
 	n := len(*t.partitions.Load())
-	partition := messagePartitioner(r, int32(n), int32(q.c.pool.intN(n)))
+	partition := messagePartitioner(r, int32(n), int32(q.c.random.intN(n)))
 	r.Headers = append(r.Headers,
 		Header{delay.HeaderTopic, []byte(r.Topic)}, numberHeader(delay.HeaderPartition, int64(partition)), numberHeader(delay.HeaderWait, millisUp(m.Delay)))
 	r.Topic = delay.Topic

@@ -10,6 +10,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 const (
@@ -32,9 +33,9 @@ type shareSession struct {
 	broker int32
 	wake   chan struct{}
 
-	conn          *clientConn  // nil unless requests may be sent
-	err           error        // why it has become nil
-	wanted, known []share.Part // the partitions to fetch from, and those that the broker has been told
+	conn          *transport.Conn // nil unless requests may be sent
+	err           error           // why it has become nil
+	wanted, known []share.Part    // the partitions to fetch from, and those that the broker has been told
 	held          map[leaseKey]*lease
 	resting       int // of held
 	verdicts      []verdict
@@ -55,7 +56,7 @@ type shareSession struct {
 // shareCall is a request on its way.
 type shareCall struct {
 	s            *shareSession
-	conn         *clientConn
+	conn         *transport.Conn
 	req          kmsg.Request // until it is encoded
 	key, version int16
 	verdicts     []verdict
@@ -71,7 +72,7 @@ func newShareSession(m *shareMember, broker int32) *shareSession {
 func (s *shareSession) run() {
 	r, c := s.r, s.r.q.c
 	for failures := 1; ; failures++ {
-		addr, _ := c.meta.current().addr(s.broker)
+		addr, _ := c.cluster.View().Brokers[s.broker]
 		err := s.converse(addr)
 		r.mu.Lock()
 		if s.epoch > 1 {
@@ -86,10 +87,10 @@ func (s *shareSession) run() {
 		if retired || err == nil {
 			return
 		}
-		if c.meta.doubt(addr); !temporary(err) {
+		if c.cluster.Suspect(addr); !transport.Temporary(err) {
 			r.fail(err)
 		}
-		if c.sleep(r.ctx, c.pool.backoff(failures, c.cfg.RetryBackoffMax)) != nil {
+		if c.sleep(r.ctx, c.backoff(failures)) != nil {
 			return
 		}
 	}
@@ -114,14 +115,14 @@ func (s *shareSession) resetLocked(cause error) {
 // converse returns nil when the session is closed, or why it has failed. It ends the connection, on which the broker releases what is still locked.
 func (s *shareSession) converse(addr string) error {
 	r, c := s.r, s.r.q.c
-	if _, known := c.meta.current().addr(s.broker); !known {
+	if _, known := c.cluster.View().Brokers[s.broker]; !known {
 		return ErrBrokerNotAvailable
 	}
-	conn, err := c.pool.get(r.ctx, addr, s.m.lane)
+	conn, err := c.pool.Get(r.ctx, addr, s.m.class)
 	if err != nil {
 		return err
 	}
-	defer conn.fail(ErrClosed)
+	defer conn.Fail(ErrClosed)
 	stopping, ticker := r.stopping, time.NewTicker(sessionTick)
 	defer ticker.Stop()
 	r.mu.Lock()
@@ -133,7 +134,7 @@ func (s *shareSession) converse(addr string) error {
 		case <-s.wake:
 		case <-ticker.C:
 			s.tick()
-			err = conn.failed()
+			err = conn.Err()
 		case <-stopping:
 			stopping = nil
 		case <-r.talk.Done():
@@ -165,12 +166,11 @@ func (s *shareSession) sendLocked() {
 		if call == nil {
 			return
 		}
-		err := s.conn.setVersion(call.req)
+		err := s.conn.SetVersion(call.req)
 		if err == nil {
-			f := newFrame()
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
-			f.b, call.s, call.conn, call.sent = appendRequest(f.b, call.req, s.conn.clientID), s, s.conn, time.Now()
-			err = s.conn.sendNow(f, pollWait+slowAfter, pollWait+s.r.q.c.cfg.RequestTimeout, call.take)
+			call.s, call.conn, call.sent = s, s.conn, time.Now()
+			err = s.conn.SendNow(call.req, pollWait, call.take)
 		}
 		if err != nil {
 			s.hangUpLocked(err)
@@ -247,7 +247,7 @@ func (s *shareSession) nextEpoch() int32 {
 func (call *shareCall) take(body []byte, err error) {
 	var resp kmsg.Response
 	if err == nil {
-		resp, err = call.conn.decodeIn(&call.conn.steady, call.key, call.version, body)
+		resp, err = call.conn.Decode(call.key, call.version, body)
 	}
 	var h haul
 	s := call.s
@@ -331,7 +331,7 @@ func (s *shareSession) answeredLocked(call *shareCall, refused partErrors, lockM
 
 func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 	s.paused = true
-	s.r.q.c.meta.kick()
+	s.r.q.c.cluster.RefreshSoon()
 	switch code, _ := errors.AsType[Error](cause); code {
 	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
 		s.r.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))

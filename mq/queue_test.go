@@ -78,7 +78,7 @@ func (t *queueTest) receive(q *Queue, d time.Duration, handle func(context.Conte
 
 // records is what an ordinary consumer finds in a topic.
 func (t *queueTest) records(topic string) (out []*Record) {
-	require.NoError(t, t.c.meta.refresh(t.ctx)) // the client may remember the topic as missing
+	require.NoError(t, t.c.cluster.Refresh(t.ctx)) // the client may remember the topic as missing
 	c, err := t.c.NewConsumer(ConsumerConfig{Topics: []string{topic}})
 	require.NoError(t, err)
 	defer c.Close()
@@ -339,7 +339,7 @@ func TestShareGroupStartsAsJustConfigured(t *testing.T) {
 		_, err := t.c.RoundTrip(t.ctx, 1, alterConfigs(kmsg.ConfigResourceTypeGroupConfig, "g", []ConfigChange{{Name: share.KeyReset, Value: "earliest"}}))
 		require.NoError(t, err)
 		req := &kmsg.ShareFetchRequest{Version: 1, GroupID: new("g"), MemberID: new("m"), MaxRecords: 1}
-		namePartition(&req.Topics, share.Part{Topic: t.c.meta.current().topics["orders"].id})
+		namePartition(&req.Topics, share.Part{Topic: t.c.cluster.View().Topics["orders"].ID})
 		resp, err := t.c.RoundTrip(t.ctx, 2, req)
 		require.NoError(t, err)
 		require.Len(t, resp.(*kmsg.ShareFetchResponse).Topics[0].Partitions[0].AcquiredRecords, 1)

@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 var (
@@ -28,7 +29,7 @@ var (
 type Relay struct {
 	c        *Client
 	topic    string
-	lane     int32
+	class    transport.Class
 	ctx      context.Context // ends with the relay
 	cancel   context.CancelFunc
 	wake     chan struct{}  // for run
@@ -53,12 +54,12 @@ type Relay struct {
 
 // OpenRelay returns a relay once it is connected. The topic is created if it is missing. ctx bounds the opening only. Errors: ctx's, ErrClosed, those of CreateTopic.
 func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
-	r := &Relay{c: c, topic: topic, lane: c.pool.newLane(), wake: make(chan struct{}, 1), end: newEnding()}
+	r := &Relay{c: c, topic: topic, class: c.pool.NewClass(), wake: make(chan struct{}, 1), end: newEnding()}
 	r.mu.subs = map[uint64]*Subscription{}
 	if err := c.ensureTopic(ctx, topic, nil); err != nil {
 		return nil, r.failed("open", err)
 	}
-	r.ctx, r.cancel = context.WithCancel(c.pool.ctx)
+	r.ctx, r.cancel = context.WithCancel(c.ctx)
 	r.wg.Go(r.run)
 	err := c.adopt(r)
 	if err == nil {
@@ -221,7 +222,7 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		}
 		changed, why := r.mu.changed, r.mu.err
 		r.mu.Unlock()
-		if why != nil && !temporary(why) {
+		if why != nil && !transport.Temporary(why) {
 			return why
 		}
 		select {
@@ -229,7 +230,7 @@ func (r *Relay) lockConnected(ctx context.Context) error {
 		case <-r.ctx.Done():
 		case <-ctx.Done():
 			if err = ctx.Err(); why != nil {
-				err = &refreshError{err, why}
+				err = fmt.Errorf("%w; last error: %w", err, why)
 			}
 		}
 	}

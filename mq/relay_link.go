@@ -7,7 +7,9 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
@@ -23,42 +25,40 @@ const (
 // run connects the relay to its topic's leader, again and again, until the relay ends.
 func (r *Relay) run() {
 	c := r.c
-	c.meta.want(false, r.topic)
-	c.meta.listen(r)
-	defer c.meta.unlisten(r)
-	defer c.pool.closeLane(r.lane)
+	c.cluster.Track(false, r.topic)
+	c.cluster.Subscribe(r.ctx, r.metadataChanged)
+	defer c.pool.CloseClass(r.class)
 	for failures := 1; ; failures++ {
 		began := time.Now()
 		err := r.connect()
 		r.mu.Lock()
 		r.mu.err = err
 		for _, s := range r.mu.subs {
-			if !temporary(err) && !errors.Is(err, ErrClosed) {
+			if !transport.Temporary(err) && !errors.Is(err, ErrClosed) {
 				s.answeredLocked(err)
 			}
 		}
 		r.changedLocked()
 		r.mu.Unlock()
-		if c.meta.kick(); time.Since(began) > relayPoll {
+		if c.cluster.RefreshSoon(); time.Since(began) > relayPoll {
 			failures = 1
 		}
-		if c.sleep(r.ctx, c.pool.backoff(failures, c.cfg.RetryBackoffMax)) != nil {
+		if retry.Sleep(r.ctx, c.backoff(failures)) != nil {
 			return
 		}
 	}
 }
 
-func (r *Relay) metadataChanged(*clusterView) { signal(r.wake) }
+func (r *Relay) metadataChanged() { signal(r.wake) }
 
 // leader returns the address of the broker that relays; nothing if none does.
 func (r *Relay) leader() string {
-	view := r.c.meta.current()
-	id, _, ok := view.leader(r.topic, 0)
+	view := r.c.cluster.View()
+	id, _, ok := view.Leader(r.topic, 0)
 	if !ok {
 		return ""
 	}
-	addr, _ := view.addr(id)
-	return addr
+	return view.Brokers[id]
 }
 
 // connect serves the relay through one connection, and returns why that has ended.
@@ -67,12 +67,12 @@ func (r *Relay) connect() error {
 	if addr == "" {
 		return ErrLeaderNotAvailable
 	}
-	conn, err := r.c.pool.get(r.ctx, addr, r.lane)
+	conn, err := r.c.pool.Get(r.ctx, addr, r.class)
 	if err != nil {
 		return err
 	}
-	defer conn.fail(ErrClosed)
-	if _, relays := conn.versions[relay.Key]; !relays {
+	defer conn.Fail(ErrClosed)
+	if !conn.IsVivarium() {
 		return r.runStored()
 	}
 	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
@@ -84,7 +84,7 @@ func (r *Relay) connect() error {
 		select {
 		case <-r.wake:
 		case <-time.After(time.Until(time.Now().Truncate(relayDoubt).Add(relayDoubt))): // all relays at once, for one refresh
-			r.c.meta.doubt(addr)
+			r.c.cluster.Suspect(addr)
 		case <-r.ctx.Done():
 		}
 		r.mu.Lock()
@@ -100,7 +100,7 @@ func (r *Relay) connect() error {
 // relayLink is a connection to a broker that relays. Callers send its requests, and the connection's reader takes the answers. The relay's mutex guards it.
 type relayLink struct {
 	r        *Relay
-	conn     *clientConn
+	conn     *transport.Conn
 	done     func([]byte, error) // take
 	next     relay.Request
 	refusals relay.Refusals
@@ -121,11 +121,10 @@ func (l *relayLink) sendLocked() {
 	if flying := l.sent - l.answered; l.err != nil || flying == relayFlyingMax || flying > 0 && len(l.next.Ops) == 0 {
 		return
 	}
-	f := newFrame()
-	f.b = appendRequest(f.b, &l.next, l.conn.clientID)
+	err := l.conn.SendNow(&l.next, relayPoll, l.done)
 	l.next.Ops = l.next.Ops[:0]
 	l.sent++
-	if err := l.conn.sendNow(f, relayPoll+slowAfter, relayPoll+l.r.c.cfg.RequestTimeout, l.done); err != nil {
+	if err != nil {
 		l.failLocked(err)
 	}
 	l.r.changedLocked()
@@ -158,7 +157,7 @@ func (l *relayLink) take(body []byte, err error) {
 		}
 	}
 	if resp.ThrottleMillis > 0 {
-		l.conn.throttled(time.Duration(resp.ThrottleMillis) * time.Millisecond)
+		l.conn.Throttle(time.Duration(resp.ThrottleMillis) * time.Millisecond)
 	}
 	r := l.r
 	r.mu.Lock()

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // Where the leader does not relay, messages are records of the topic's partition 0, which one consumer reads for all subscriptions of a Relay. Answers go the
@@ -61,12 +62,11 @@ func (r *Relay) setProducer(p *Producer) {
 
 func (r *Relay) leaderRelays() bool {
 	if addr := r.leader(); addr != "" {
-		if conn, err := r.c.pool.get(r.ctx, addr, r.lane); err == nil {
-			_, relays := conn.versions[relay.Key]
-			return relays
+		if conn, err := r.c.pool.Get(r.ctx, addr, r.class); err == nil {
+			return conn.IsVivarium()
 		}
 	}
-	r.c.meta.kick() // an idle producer does not notice that the leader is gone
+	r.c.cluster.RefreshSoon() // an idle producer does not notice that the leader is gone
 	return false
 }
 
@@ -113,7 +113,7 @@ func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
 		case unreadable: // the next consumer begins behind it
 			return ErrMessagesLost
 		case errors.Is(err, ErrClosed): // with the client, and the producer still has to flush
-		case !temporary(err):
+		case !transport.Temporary(err):
 			return err
 		}
 	}

@@ -2,12 +2,15 @@ package mq
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
 	"fmt"
+	"net"
 	"os"
 	"path/filepath"
+	"sync/atomic"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -74,7 +77,7 @@ func plainLogin(user string) *SASLLogin {
 func (s *secured) connect(seed string, cfg ClientConfig) (*Client, error) {
 	ctx, cancel := context.WithTimeout(s.ctx, 300*time.Millisecond)
 	defer cancel()
-	cfg.Seeds, cfg.Network = []string{seed}, s.Network()
+	cfg.Seeds, cfg.Network = []string{seed}, cmp.Or(cfg.Network, s.Network())
 	c, err := Connect(ctx, cfg)
 	if err == nil {
 		s.t.Cleanup(func() { _ = c.Close() })
@@ -229,6 +232,30 @@ func TestClientCertificates(t *testing.T) {
 	})
 }
 
+// closeCountingNetwork counts how many of the connections that it dialed were closed.
+type closeCountingNetwork struct {
+	Network
+	closed atomic.Int32
+}
+
+func (n *closeCountingNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, address)
+	if err != nil {
+		return nil, err
+	}
+	return closeCountingConn{conn, &n.closed}, nil
+}
+
+type closeCountingConn struct {
+	net.Conn
+	closed *atomic.Int32
+}
+
+func (c closeCountingConn) Close() error {
+	c.closed.Add(1)
+	return c.Conn.Close()
+}
+
 // Sessions of three seconds are renewed on the same connections, among brokers too; a user whose password has gone is out when the session ends.
 func TestSessionsAreRenewed(t *testing.T) {
 	withSecured(t, 3, SASLConfig{SessionMax: 3 * time.Second}, func(ctx context.Context, t *testing.T, s *secured) {
@@ -236,7 +263,10 @@ func TestSessionsAreRenewed(t *testing.T) {
 		s.allow("carol", ACLAll, ACLTopic, "*")
 		s.allow("carol", ACLAll, ACLGroup, "*")
 		s.allow("carol", ACLAll, ACLTransactionalID, "*")
-		c, err := s.logIn(&SASLLogin{User: "carol", Password: "c"})
+		network := &closeCountingNetwork{Network: s.Network()}
+		c, err := s.connect("mq-1:9092", ClientConfig{
+			Network: network, SASL: &SASLLogin{User: "carol", Password: "c"}, TLS: loaded(t, TLSStores{TrustStore: s.ca.File}),
+		})
 		require.NoError(t, err)
 		p, err := c.NewProducer(ProducerConfig{TransactionalID: "x"})
 		require.NoError(t, err)
@@ -246,14 +276,12 @@ func TestSessionsAreRenewed(t *testing.T) {
 			require.NoError(t, s.take(consumer, 1))
 		}
 		round()
-		conns := c.pool.conns()
+		closed := network.closed.Load()
 		for i := range 5 {
 			time.Sleep(time.Duration(i) * time.Second)
 			round()
 		}
-		for _, conn := range conns {
-			require.NoError(t, conn.failed())
-		}
+		require.Equal(t, closed, network.closed.Load())
 		require.Len(t, s.InSync("orders", 0), 3)
 
 		require.NoError(t, s.admin.DeleteSCRAMPassword(ctx, SCRAMUser{Name: "carol"}))

@@ -77,7 +77,7 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 			return err
 		}
 		failures++
-		if err := p.c.sleep(ctx, p.c.pool.backoff(failures, p.c.cfg.RetryBackoffMax)); err != nil {
+		if err := p.c.sleep(ctx, p.c.backoff(failures)); err != nil {
 			return err
 		}
 	}

@@ -10,6 +10,8 @@ import (
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 // txnOutcome is what has become of a transaction.
@@ -22,9 +24,8 @@ const (
 )
 
 // The versions of requests by which partitions join a transaction, and by which each transaction gets an epoch of its own (KIP-890). Brokers take them so once the
-// cluster has finalized transactionFeature at level 2.
+// cluster has finalized transaction.version at level 2.
 const (
-	transactionFeature   = "transaction.version"
 	produceJoins         = 12
 	txnOffsetCommitJoins = 5
 	endTxnRaisesEpoch    = 5
@@ -57,7 +58,7 @@ type transactor struct {
 
 func newTransactor(p *Producer) *transactor {
 	t := &transactor{p: p}
-	t.coordinator = groupClient{c: p.c, group: p.cfg.TransactionalID, transactions: true, lane: p.c.pool.newLane()}
+	t.coordinator = groupClient{c: p.c, group: p.cfg.TransactionalID, transactions: true, class: p.c.pool.NewClass()}
 	t.mu.id, t.mu.epoch = -1, -1
 	return t
 }
@@ -106,7 +107,7 @@ func (t *transactor) detach(tx *Transaction) {
 // close closes the connection to the coordinator, unless a transaction still needs it.
 func (t *transactor) close() {
 	if !t.busy.Load() {
-		t.p.c.pool.closeLane(t.coordinator.lane)
+		t.p.c.pool.CloseClass(t.coordinator.class)
 	}
 }
 
@@ -131,22 +132,22 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	ready, renewal := t.mu.ready, t.mu.id >= 0
 	t.mu.Unlock()
 	if ready {
-		return conn.implicit, nil
+		return conn.TransactionsV2(), nil
 	}
-	if renewal && conn.versions[kmsg.InitProducerID.Int16()].max < initProducerIDRenews {
+	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); renewal && versions.Max < initProducerIDRenews {
 		return false, fmt.Errorf("%w: to go on after an error takes a broker of Kafka 2.5", ErrVersion)
 	}
-	return conn.implicit, t.identify(ctx)
+	return conn.TransactionsV2(), t.identify(ctx)
 }
 
 // connect returns a connection to the coordinator.
-func (t *transactor) connect(ctx context.Context) (conn *clientConn, err error) {
+func (t *transactor) connect(ctx context.Context) (conn *transport.Conn, err error) {
 	err = t.p.c.retry(ctx, func() error {
 		addr, err := t.coordinator.find(ctx)
 		if err != nil {
 			return err
 		}
-		if conn, err = t.p.c.pool.get(ctx, addr, t.coordinator.lane); err != nil {
+		if conn, err = t.p.c.pool.Get(ctx, addr, t.coordinator.class); err != nil {
 			t.coordinator.forget()
 		}
 		return err
@@ -232,7 +233,7 @@ func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err e
 	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			doubt = doubt || temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // its log may have it
+			doubt = doubt || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // its log may have it
 			return err
 		}
 		if r.Version >= endTxnRaisesEpoch && r.ProducerID >= 0 {

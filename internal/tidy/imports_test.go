@@ -19,7 +19,7 @@ var layers = map[string][]string{
 	"zk":                          {"zk/internal", "wal/vfs", "internal"},
 	"zk/recipes":                  {"zk", "internal/base/retry"},
 	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/base/beat", "internal/base/nowait", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement"},
+	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement"},
 	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire"},
@@ -72,6 +72,8 @@ var layers = map[string][]string{
 	"mq/internal/quota":   {"mq/internal/layout"},
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
+
+	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/nowait", "internal/base/retry"},
 
 	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/base/beat", "internal/base/retry"},
 	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},

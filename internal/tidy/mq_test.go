@@ -10,13 +10,13 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// brokerSide are the files of package mq that declare brokers and clusters. The client in the other files speaks to any Kafka, and knows
-// neither brokers nor ensembles.
+// brokerSide are the files of package mq that declare brokers and clusters. The client, in the other files and
+// in package transport, speaks to any Kafka and imports neither the broker nor ZooKeeper.
 var brokerSide = []string{"mq/broker.go", "mq/broker_stats.go", "mq/cluster.go", "mq/node.go", "mq/config.go", "mq/config_file.go"}
 
 func TestClientKnowsNoBroker(t *testing.T) {
 	for _, s := range sources(t) {
-		if s.dir != "mq" || s.test || slices.Contains(brokerSide, s.path) {
+		if s.dir != "mq" && s.dir != "mq/internal/transport" || s.test || slices.Contains(brokerSide, s.path) {
 			continue
 		}
 		for _, imp := range s.ast.Imports {
@@ -25,6 +25,9 @@ func TestClientKnowsNoBroker(t *testing.T) {
 				t.Fatal(err)
 			}
 			own := strings.TrimPrefix(path, module+"/")
+			if own == "mq" {
+				t.Errorf("%s: %s may not import mq", s.at(imp), s.dir)
+			}
 			for _, p := range []string{"zk", "wal", "mq/internal/broker", "mq/internal/brokercfg"} {
 				if own == p || strings.HasPrefix(own, p+"/") {
 					t.Errorf("%s: the client may not import %s", s.at(imp), own)

@@ -1,4 +1,4 @@
-package mq
+package transport
 
 import (
 	"testing"
@@ -17,7 +17,7 @@ func TestSeeds(t *testing.T) {
 		"[::1]:7":                      {"[::1]:7"},
 		"plaintext://kafka.example:92": {"kafka.example:92"},
 	} {
-		got, err := parseSeeds([]string{text}, "PLAINTEXT")
+		got, err := ParseSeeds([]string{text}, "PLAINTEXT")
 		require.NoError(t, err, text)
 		require.Equal(t, want, got, text)
 	}
@@ -36,7 +36,7 @@ func TestSeeds(t *testing.T) {
 		"[::1":        "not an address HOST:PORT",
 		"a:1/cluster": `"1/cluster" is no port`,
 	} {
-		_, err := parseSeeds([]string{text}, "PLAINTEXT")
+		_, err := ParseSeeds([]string{text}, "PLAINTEXT")
 		require.ErrorContains(t, err, wrong, text)
 	}
 }

@@ -1,4 +1,4 @@
-package mq
+package transport
 
 import (
 	"fmt"
@@ -8,12 +8,12 @@ import (
 	"strings"
 )
 
-// defaultPort is where a broker is looked for whose address names no port.
+// defaultPort is the port of a seed that names none.
 const defaultPort = "9092"
 
-// parseSeeds returns the addresses that seeds mean, as people write them: several in one string, with blanks around them, without a port, or with the
-// name of the protocol in front.
-func parseSeeds(seeds []string, protocol string) (addrs []string, err error) {
+// ParseSeeds returns seeds as host:port addresses. A string may hold several, separated by commas and spaces. A seed may
+// lack the port, and may have a prefix such as "SSL://" if that names the given security protocol.
+func ParseSeeds(seeds []string, protocol string) (addrs []string, err error) {
 	for _, text := range seeds {
 		for seed := range strings.SplitSeq(text, ",") {
 			if seed = strings.TrimSpace(seed); seed == "" {
@@ -32,7 +32,7 @@ func parseSeeds(seeds []string, protocol string) (addrs []string, err error) {
 	return addrs, nil
 }
 
-// unbracketed is an IPv6 address without the brackets that a port behind it would need.
+// unbracketed strips the brackets from an IPv6 address that has no port.
 func unbracketed(s string) string {
 	if strings.HasPrefix(s, "[") && strings.HasSuffix(s, "]") {
 		return s[1 : len(s)-1]

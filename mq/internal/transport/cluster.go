@@ -1,0 +1,321 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log/slog"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+const (
+	// refreshPauseMax is the longest pause between refreshes while callers keep asking for them.
+	refreshPauseMax = 5 * time.Second
+	// refreshQuietTime without a refresh resets the back-off.
+	refreshQuietTime = time.Second
+)
+
+// Cluster keeps the cluster's metadata fresh, and routes requests by it. It refreshes when the view is older than
+// Config.MetadataMaxAge and when a caller asks, and backs off while callers keep asking. It is safe for concurrent use.
+type Cluster struct {
+	pool   *Pool
+	view   atomic.Pointer[View]
+	wake   chan struct{} // capacity 1: a refresh is wanted
+	urgent chan struct{} // capacity 1: the refresh should not wait for a long pause
+	lost   atomic.Bool   // a connection has broken since the last pause began
+
+	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
+	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
+	lastResponder atomic.Pointer[string]
+
+	mu struct {
+		sync.Mutex
+		topics      map[string]bool      // the tracked topics; true: ask brokers to create it
+		suspected   map[string]time.Time // by address
+		subscribers map[*func()]struct{}
+		updated     chan struct{} // closed and replaced when finished or rejected changes
+		started     uint64        // the number of the newest attempt
+		finished    uint64        // the number of the last attempt that succeeded
+		rejected    uint64        // the number of the last attempt that failed permanently
+		last        error         // why the last attempt failed; nil if it succeeded
+	}
+}
+
+func newCluster(p *Pool) *Cluster {
+	c := &Cluster{pool: p, wake: make(chan struct{}, 1), urgent: make(chan struct{}, 1)}
+	c.view.Store(&View{Controller: -1})
+	c.mu.topics = make(map[string]bool)
+	c.mu.suspected = make(map[string]time.Time)
+	c.mu.subscribers = make(map[*func()]struct{})
+	c.mu.updated = make(chan struct{})
+	return c
+}
+
+// View returns the newest metadata.
+func (c *Cluster) View() *View { return c.view.Load() }
+
+// Track includes topics in all later refreshes. With create, those ask brokers to create the topics that are missing.
+// Track reports whether it changed anything.
+func (c *Cluster) Track(create bool, topics ...string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	added := false
+	for _, t := range topics {
+		was, known := c.mu.topics[t]
+		c.mu.topics[t] = was || create
+		added = added || !known || create && !was
+	}
+	return added
+}
+
+// Subscribe has changed called after each refresh, before Refresh returns to its callers, until shortly after ctx has
+// ended. changed must not block.
+func (c *Cluster) Subscribe(ctx context.Context, changed func()) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.subscribers[&changed] = struct{}{}
+	context.AfterFunc(ctx, func() {
+		c.mu.Lock()
+		defer c.mu.Unlock()
+		delete(c.mu.subscribers, &changed)
+	})
+}
+
+// RefreshSoon asks for a refresh and does not wait for it.
+func (c *Cluster) RefreshSoon() { signal(c.wake) }
+
+// connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
+// long another problem has lasted.
+func (c *Cluster) connectionLost() {
+	c.lost.Store(true)
+	signal(c.urgent)
+}
+
+func signal(ch chan<- struct{}) {
+	select {
+	case ch <- struct{}{}:
+	default:
+	}
+}
+
+// Refresh waits until a refresh that began after the call has succeeded. It returns early if an attempt fails
+// permanently. If ctx ends first, the error wraps both ctx's error and that of the last attempt.
+func (c *Cluster) Refresh(ctx context.Context) error {
+	c.mu.Lock()
+	after := c.mu.started
+	for c.mu.finished <= after {
+		if err := c.mu.last; c.mu.rejected > after && c.permanentLocked(err) {
+			c.mu.Unlock()
+			return err
+		}
+		updated := c.mu.updated
+		c.mu.Unlock()
+		signal(c.wake)
+		signal(c.urgent)
+		select {
+		case <-updated:
+		case <-ctx.Done():
+			c.mu.Lock()
+			err := c.mu.last
+			c.mu.Unlock()
+			if err == nil {
+				return ctx.Err()
+			}
+			return fmt.Errorf("%w; last error: %w", ctx.Err(), err)
+		case <-c.pool.ctx.Done():
+			return kerr.ErrClosed
+		}
+		c.mu.Lock()
+	}
+	c.mu.Unlock()
+	return nil
+}
+
+// run refreshes until the pool's context ends.
+func (c *Cluster) run() {
+	ctx := c.pool.ctx
+	streak := 0 // refreshes in quick succession, failed ones included
+	for last, began := time.Now(), time.Now(); ; {
+		c.awaitDue(ctx)
+		if time.Since(last) > refreshQuietTime {
+			streak = 0
+		}
+		if c.lost.Swap(false) || streak == 0 {
+			began = time.Now()
+		}
+		if streak > 0 {
+			c.pause(ctx, streak, time.Since(began))
+		}
+		if ctx.Err() != nil {
+			return
+		}
+		select { // this refresh also serves those who asked during the pause
+		case <-c.wake:
+		default:
+		}
+		if err := c.attempt(ctx); err != nil {
+			if ctx.Err() != nil {
+				return
+			}
+			c.pool.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq client: metadata refresh failed", slog.Any("err", err))
+			c.RefreshSoon()
+		}
+		last = time.Now()
+		streak++
+	}
+}
+
+// awaitDue returns when a refresh is due or ctx has ended.
+//
+// While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
+// that broker died there would be no other to ask.
+func (c *Cluster) awaitDue(ctx context.Context) {
+	age := time.NewTimer(c.pool.cfg.MetadataMaxAge)
+	defer age.Stop()
+	var poll <-chan time.Time
+	if len(c.View().Brokers) == 1 {
+		tick := time.NewTicker(wire.LookoutMillis * time.Millisecond)
+		defer tick.Stop()
+		poll = tick.C
+	}
+	for {
+		select {
+		case <-poll:
+			c.pollBrokers()
+			continue
+		case <-c.wake:
+		case <-age.C:
+		case <-ctx.Done():
+		}
+		return
+	}
+}
+
+// pollBrokers requests just the list of brokers over an open connection, and asks for a refresh if the list has more
+// than one. It does not poll Apache's brokers, which do not grow into a cluster by themselves.
+func (c *Cluster) pollBrokers() {
+	for _, conn := range c.pool.conns() {
+		if !conn.IsVivarium() || conn.key.class != QuickClass {
+			continue
+		}
+		c.pool.Go(func() {
+			resp, err := conn.RoundTrip(c.pool.ctx, metadataRequest(nil), 0)
+			if err == nil && len(resp.(*kmsg.MetadataResponse).Brokers) > 1 {
+				c.RefreshSoon()
+			}
+		})
+		return
+	}
+}
+
+// pause waits between two refreshes of a streak. A problem that has lasted long, such as a missing topic, may last
+// forever, so the pause grows with the streak's age. A caller of Refresh cuts it down to Config.RefreshBackoff.
+func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
+	least := c.pool.cfg.RefreshBackoff(streak)
+	if retry.Sleep(ctx, least) != nil {
+		return
+	}
+	select {
+	case <-time.After(min(age/20, refreshPauseMax) - least):
+	case <-c.urgent:
+	case <-ctx.Done():
+	}
+}
+
+// attempt makes one attempt to fetch the metadata of the tracked topics, and publishes the new view.
+func (c *Cluster) attempt(ctx context.Context) error {
+	c.mu.Lock()
+	c.mu.started++
+	number := c.mu.started
+	var topics, create []string
+	for t, wanted := range c.mu.topics {
+		topics = append(topics, t)
+		if seen := c.View().Topics[t]; wanted && (seen == nil || seen.ErrorCode != 0) {
+			create = append(create, t)
+		}
+	}
+	c.mu.Unlock()
+	slices.Sort(topics)
+	slices.Sort(create)
+
+	if len(create) > 0 {
+		if _, err := c.RequestAny(ctx, func() kmsg.Request {
+			req := metadataRequest(create)
+			req.AllowAutoTopicCreation = true
+			return req
+		}); err != nil {
+			return c.failed(err)
+		}
+	}
+	resp, err := c.Metadata(ctx, topics, false)
+	if err != nil {
+		return c.failed(err)
+	}
+	v := c.View().merge(resp)
+
+	c.mu.Lock()
+	c.view.Store(v)
+	subscribers := slices.Collect(maps.Keys(c.mu.subscribers))
+	c.mu.Unlock()
+	for _, changed := range subscribers {
+		(*changed)()
+	}
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.mu.finished, c.mu.last = number, nil
+	close(c.mu.updated)
+	c.mu.updated = make(chan struct{})
+	return nil
+}
+
+// failed records the error of an attempt and returns it. If it is permanent, failed wakes the callers of Refresh.
+func (c *Cluster) failed(err error) error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.mu.last = err; c.permanentLocked(err) {
+		c.mu.rejected = c.mu.started
+		close(c.mu.updated)
+		c.mu.updated = make(chan struct{})
+	}
+	return err
+}
+
+// permanentLocked reports whether Refresh should return err instead of waiting for another attempt. A broker's
+// connection limit is permanent only for a client that has never connected.
+func (c *Cluster) permanentLocked(err error) bool {
+	return AuthenticationFailed(err) || c.mu.finished == 0 && errors.Is(err, errBrokerFull)
+}
+
+// Metadata asks any broker for the metadata of the given topics, or of all topics. It does not change the view.
+func (c *Cluster) Metadata(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
+	resp, err := c.RequestAny(ctx, func() kmsg.Request {
+		req := metadataRequest(topics)
+		if all {
+			req.Topics = nil
+		}
+		return req
+	})
+	if err != nil {
+		return nil, err
+	}
+	return resp.(*kmsg.MetadataResponse), nil
+}
+
+func metadataRequest(topics []string) *kmsg.MetadataRequest {
+	req := kmsg.NewPtrMetadataRequest()
+	req.Topics = make([]kmsg.MetadataRequestTopic, len(topics)) // not nil, which would mean all topics
+	for i, t := range topics {
+		req.Topics[i] = kmsg.MetadataRequestTopic{Topic: new(t)}
+	}
+	return req
+}
