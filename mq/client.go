@@ -8,12 +8,14 @@ import (
 	"io"
 	"log/slog"
 	"maps"
+	"net"
 	"slices"
 	"sync"
 	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -237,4 +239,44 @@ func (c *Client) Close() error {
 		c.pool.Close()
 	})
 	return nil
+}
+
+// ClientConfigFromProperties returns what the properties of a Java client say about reaching a cluster: bootstrap.servers, client.id,
+// socket.connection.setup.timeout.ms, request.timeout.ms, retry.backoff.ms, retry.backoff.max.ms, metadata.max.age.ms, security.protocol,
+// ssl.* and sasl.*. Other keys are passed over, and fields whose keys are missing stay zero. Without sasl.jaas.config the login is the
+// section KafkaClient of the file that the key java.security.auth.login.config names.
+//
+// It reads the files that keys name. The error joins a *ConfigError for each wrong key, and repeats no password.
+func ClientConfigFromProperties(properties map[string]string) (ClientConfig, error) {
+	f := kafkacfg.OfClient(properties)
+	secure, login := f.ClientSecurity()
+	c := ClientConfig{
+		Seeds: f.Seeds(), ClientID: f.Value("client.id"), TLS: secure, SASL: (*SASLLogin)(login),
+		DialTimeout: f.Millis("socket.connection.setup.timeout.ms"), RequestTimeout: f.Millis("request.timeout.ms"),
+		RetryBackoff: f.Millis("retry.backoff.ms"), RetryBackoffMax: max(f.Millis("retry.backoff.max.ms"), f.Millis("retry.backoff.ms")),
+		MetadataMaxAge: f.Millis("metadata.max.age.ms"),
+	}
+	if err := configErrors(f); err != nil {
+		return ClientConfig{}, err
+	}
+	return c, nil
+}
+
+// Network is how the parties of a cluster reach one another: brokers listen on it, clients and other brokers dial over it.
+// It has the same method set as the Network of package zk, so one value serves both.
+//
+// A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
+// concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and must
+// support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
+type Network interface {
+	// Listen announces on address. network is "tcp" for every call this package makes.
+	Listen(ctx context.Context, network, address string) (net.Listener, error)
+	// DialContext connects to address.
+	DialContext(ctx context.Context, network, address string) (net.Conn, error)
+}
+
+// tcpNetwork is the Network a zero configuration means.
+type tcpNetwork struct {
+	net.Dialer
+	net.ListenConfig
 }

@@ -151,3 +151,19 @@ func lostCoordinator(err error) bool {
 	}
 	return code == ErrNotCoordinator || code == ErrCoordinatorNotAvailable || code == ErrBrokerNotAvailable
 }
+
+// nameCoordinatorLimit adds to a coordinator's refusal the limit that it stands for: these responses have no field for a message.
+func nameCoordinatorLimit(err error, id string, transactional bool) error {
+	switch {
+	case transactional && errors.Is(err, ErrPolicyViolation):
+		return fmt.Errorf("%w: the coordinator has all the ids that max.transactional.ids allows", err)
+	case errors.Is(err, ErrPolicyViolation):
+		return fmt.Errorf("%w: the coordinator has all the groups that max.groups allows", err)
+	case len(id) > coordinatedIDMax && (errors.Is(err, ErrInvalidGroupID) || errors.Is(err, ErrInvalidRequest)):
+		return fmt.Errorf("%w: the id has %d bytes, and vivarium's brokers take %d at most", err, len(id), coordinatedIDMax)
+	}
+	return err
+}
+
+// coordinatedIDMax is what this package's brokers take of a group id or a transactional id, in bytes. Apache's take more, so the client tries.
+const coordinatedIDMax = 1024

@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"maps"
@@ -10,6 +11,8 @@ import (
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -331,4 +334,121 @@ func (p *Producer) isClosed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.closed
+}
+
+// Partitioner chooses the partition of a record, among n > 0 partitions. sticky is the partition that records without a
+// preference share for the moment; it changes with every batch. It is called by Send, concurrently.
+type Partitioner func(r *Record, n, sticky int32) int32
+
+// DefaultPartitioner is Kafka's: records with a key go where murmur2 of the key says, as with the Java client; the
+// others stick to a random partition for a batch (KIP-480).
+func DefaultPartitioner(r *Record, n, sticky int32) int32 {
+	if r.Key == nil {
+		return sticky
+	}
+	return int32(murmur2(r.Key)&0x7fffffff) % n
+}
+
+// ManualPartitioner goes by Record.Partition.
+func ManualPartitioner(r *Record, _, _ int32) int32 { return r.Partition }
+
+// murmur2 is the hash of Kafka's clients: MurmurHash2 with Kafka's seed.
+func murmur2(b []byte) uint32 {
+	const (
+		seed = 0x9747b28c
+		m    = 0x5bd1e995
+		r    = 24
+	)
+	h := seed ^ uint32(len(b))
+	for ; len(b) >= 4; b = b[4:] {
+		k := binary.LittleEndian.Uint32(b)
+		k *= m
+		k ^= k >> r
+		h = h*m ^ k*m
+	}
+	switch len(b) {
+	case 3:
+		h ^= uint32(b[2]) << 16
+		fallthrough
+	case 2:
+		h ^= uint32(b[1]) << 8
+		fallthrough
+	case 1:
+		h = (h ^ uint32(b[0])) * m
+	}
+	h ^= h >> 13
+	h *= m
+	return h ^ h>>15
+}
+
+// producerIdentity is the producer id that the cluster gave (KIP-98). Partitions count sequences for themselves, and may raise the
+// epoch for themselves, since brokers keep both for each partition.
+type producerIdentity struct {
+	turn chan struct{} // holds a value while nobody asks the cluster
+
+	mu    sync.Mutex
+	known bool
+	id    int64
+	epoch int16
+}
+
+func (i *producerIdentity) init() {
+	i.turn = make(chan struct{}, 1)
+	i.turn <- struct{}{}
+}
+
+// cached returns the identity if there is one.
+func (i *producerIdentity) cached() (id int64, epoch int16, ok bool) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	return i.id, i.epoch, i.known
+}
+
+// renew forgets the identity if it is still the given one.
+func (i *producerIdentity) renew(id int64) {
+	i.mu.Lock()
+	defer i.mu.Unlock()
+	if i.id == id {
+		i.known = false
+	}
+}
+
+// obtain returns the identity, asking the cluster if there is none; it retries until ctx ends.
+func (i *producerIdentity) obtain(ctx context.Context, c *Client) (int64, int16, error) {
+	if id, epoch, ok := i.cached(); ok {
+		return id, epoch, nil
+	}
+	select {
+	case <-i.turn:
+	case <-ctx.Done():
+		return 0, 0, ctx.Err()
+	}
+	defer func() { i.turn <- struct{}{} }()
+	if id, epoch, ok := i.cached(); ok {
+		return id, epoch, nil
+	}
+	build := func() kmsg.Request {
+		req := kmsg.NewPtrInitProducerIDRequest()
+		req.TransactionTimeoutMillis = math.MaxInt32
+		return req
+	}
+	err := c.retry(ctx, func() error {
+		resp, err := c.cluster.RequestAny(ctx, build)
+		if err != nil {
+			return err
+		}
+		r := resp.(*kmsg.InitProducerIDResponse)
+		if err := codeError(r.ErrorCode); err != nil {
+			return err
+		}
+		i.mu.Lock()
+		defer i.mu.Unlock()
+		i.known, i.id, i.epoch = true, r.ProducerID, r.ProducerEpoch
+		return nil
+	})
+	if err != nil {
+		return 0, 0, &OpError{Op: "obtain a producer id", Err: err}
+	}
+	id, epoch, _ := i.cached()
+	return id, epoch, nil
 }

@@ -2,13 +2,16 @@ package mq
 
 import (
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
@@ -221,4 +224,169 @@ func (r *Relay) message(op relay.Op) *Message {
 	m.Topic, m.Offset, m.Timestamp, m.TTL, m.relayed = r.topic, -1, time.Time{}, 0, &both.from
 	m.Headers = m.Headers[:len(m.Headers):len(m.Headers)] // subscribers share them, and may append
 	return m
+}
+
+// Where the leader does not relay, messages are records of the topic's partition 0, which one consumer reads for all subscriptions of a Relay. Answers go the
+// way of Client.Request. The leader alone decides between the two ways, so that all clients agree while a cluster is upgraded.
+
+var errLeaderRelays = errors.New("mq: the topic's leader now relays")
+
+// runStored serves the relay until the topic has a leader that relays.
+func (r *Relay) runStored() error {
+	producer, err := r.c.NewProducer(ProducerConfig{Partitioner: messagePartitioner})
+	if err != nil {
+		return err
+	}
+	r.c.disown(producer) // Client.Close would close it before the relay has flushed
+	defer producer.Close()
+	r.setProducer(producer)
+	defer r.setProducer(nil)
+	var reader sync.WaitGroup
+	defer reader.Wait()
+	ctx, cancel := context.WithCancelCause(r.ctx)
+	defer cancel(nil)
+	ticker := time.NewTicker(relayPoll) // a leader that was upgraded in place looks the same in the metadata
+	defer ticker.Stop()
+	for reading := false; !r.leaderRelays(); {
+		if r.confirmStored(reading) {
+			consumer, err := r.consumeFromEnd()
+			if err != nil {
+				return err
+			}
+			reading = true
+			r.confirmStored(reading)
+			reader.Go(func() { cancel(r.readStored(ctx, consumer)) })
+		}
+		select {
+		case <-r.wake:
+		case <-ticker.C:
+		case <-ctx.Done():
+			return context.Cause(ctx)
+		}
+	}
+	return errLeaderRelays
+}
+
+func (r *Relay) setProducer(p *Producer) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	r.mu.producer, r.mu.err = p, nil
+	r.changedLocked()
+}
+
+func (r *Relay) leaderRelays() bool {
+	if addr := r.leader(); addr != "" {
+		if conn, err := r.c.pool.Get(r.ctx, addr, r.class); err == nil {
+			return conn.IsVivarium()
+		}
+	}
+	r.c.cluster.RefreshSoon() // an idle producer does not notice that the leader is gone
+	return false
+}
+
+// confirmStored answers the new subscriptions, and says whether some have to wait until the topic is read.
+func (r *Relay) confirmStored(reading bool) (waiting bool) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for _, s := range r.mu.subs {
+		switch {
+		case s.producer == r.mu.producer:
+		case s.cfg.Group != "" && s.begun: // it goes on under the next leader that relays
+			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
+		case s.cfg.Group != "":
+			s.answeredLocked(unsupported("SubscriptionConfig.Group"))
+		case reading:
+			s.answeredLocked(nil)
+		default:
+			waiting = true
+			continue
+		}
+		s.producer = r.mu.producer
+	}
+	return waiting
+}
+
+func (r *Relay) consumeFromEnd() (*Consumer, error) {
+	ctx, cancel := context.WithTimeout(r.ctx, r.c.cfg.RequestTimeout)
+	defer cancel()
+	ends, err := r.c.ListOffsets(ctx, r.topic, OffsetLatest)
+	end, ok := ends[0]
+	if !ok {
+		return nil, oneLine(err, ErrLeaderNotAvailable)
+	}
+	return r.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{r.topic, 0}: end.Offset}})
+}
+
+// readStored hands records to the subscriptions, until ctx ends or the consumer fails for good.
+func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
+	defer consumer.Close()
+	for record, err := range consumer.Records(ctx) {
+		switch _, unreadable := errors.AsType[*UnreadableError](err); {
+		case err == nil:
+			r.deliverStored(record)
+		case unreadable: // the next consumer begins behind it
+			return ErrMessagesLost
+		case errors.Is(err, ErrClosed): // with the client, and the producer still has to flush
+		case !transport.Temporary(err):
+			return err
+		}
+	}
+	<-ctx.Done()
+	return nil
+}
+
+func (r *Relay) deliverStored(record *Record) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	body := bytes.Clone(relay.Encode(&r.mu.builder, record.Key, record.Value, recordHeaders(nil, record.Headers)))
+	m, headers := r.message(relay.Op{Body: body}), relay.Decode(body).Headers
+	subject := share.SubjectOf(headers)
+	for _, s := range r.mu.subs {
+		if s.cfg.Group == "" && s.filter.Matches(subject, headers) {
+			s.push(arrival{message: m, bytes: len(body)})
+		}
+	}
+}
+
+func (r *Relay) store(ctx context.Context, producer *Producer, m *Message) error {
+	record, err := m.record(r.topic)
+	if err != nil {
+		return err
+	}
+	record.Partition = 0
+	return r.storeError(producer.Send(ctx, record, func(_ *Record, err error) {
+		if err != nil {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			r.mu.lost = oneLine(ErrMessagesLost, r.storeError(err))
+		}
+	}))
+}
+
+func (r *Relay) askStored(ctx context.Context, producer *Producer, question *Message, yield func(*Message, error) bool) error {
+	record, err := question.record(r.topic)
+	if err != nil {
+		return err
+	}
+	record.Partition = 0
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(producer.ctx, cancel)()
+	more := true
+	in, err := r.c.inbox(asking, r.topic)
+	if err == nil {
+		err = in.ask(asking, producer, record, func(m *Message, _ error) bool { more = yield(m, nil); return more })
+	}
+	if more && producer.ctx.Err() != nil {
+		err = ErrClosed
+	}
+	return r.storeError(err)
+}
+
+// storeError keeps the end of a producer from looking like the end of the relay.
+func (r *Relay) storeError(err error) error {
+	if errors.Is(err, ErrClosed) && r.ctx.Err() == nil {
+		return errReconnected
+	}
+	return err
 }
