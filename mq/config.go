@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
@@ -205,67 +206,26 @@ func (c Config) Validate() error { return c.machinery().Validate() }
 
 // machinery is the configuration as package broker takes it. Package broker cannot import this one, where users find what the fields mean.
 func (c Config) machinery() brokercfg.Config {
-	return brokercfg.Config{
-		BrokerID:                       c.BrokerID,
-		Rack:                           c.Rack,
-		Listeners:                      machineryListeners(c.Listeners),
-		Network:                        c.Network,
-		InterBrokerListenerName:        c.InterBrokerListenerName,
-		AllowInsecureNonLoopback:       c.AllowInsecureNonLoopback,
-		InterBrokerTLS:                 c.InterBrokerTLS,
-		InterBrokerSASL:                (*sasl.Login)(c.InterBrokerSASL),
-		Authorizer:                     (*acl.Authorizer)(c.Authorizer),
-		MaxConnectionCreationRate:      c.MaxConnectionCreationRate,
-		QuotaWindow:                    c.QuotaWindow,
-		DataDir:                        c.DataDir,
-		ExtraDataDirs:                  c.ExtraDataDirs,
-		FS:                             c.FS,
-		Zookeeper:                      c.Zookeeper,
-		ZookeeperSessionTimeout:        c.ZookeeperSessionTimeout,
-		ZookeeperSetACL:                c.ZookeeperSetACL,
-		NumPartitions:                  c.NumPartitions,
-		ClusterPartitionsMax:           c.ClusterPartitionsMax,
-		DefaultReplicationFactor:       c.DefaultReplicationFactor,
-		MinInsyncReplicas:              c.MinInsyncReplicas,
-		AutoCreateTopicsEnable:         c.AutoCreateTopicsEnable,
-		UncleanLeaderElectionEnable:    c.UncleanLeaderElectionEnable,
-		ReplicaLagTimeMax:              c.ReplicaLagTimeMax,
-		ReplicaFetchWaitMax:            c.ReplicaFetchWaitMax,
-		ReplicaFetchBytesMax:           c.ReplicaFetchBytesMax,
-		ReplicaFetchResponseBytesMax:   c.ReplicaFetchResponseBytesMax,
-		MessageBytesMax:                c.MessageBytesMax,
-		LogSegmentBytes:                c.LogSegmentBytes,
-		LogRetention:                   c.LogRetention,
-		LogRetentionBytes:              c.LogRetentionBytes,
-		LogRetentionCheckInterval:      c.LogRetentionCheckInterval,
-		LogFlushIntervalMessages:       c.LogFlushIntervalMessages,
-		SocketRequestBytesMax:          c.SocketRequestBytesMax,
-		FetchBytesMax:                  c.FetchBytesMax,
-		MaxConnections:                 c.MaxConnections,
-		ConnectionsIdleMax:             c.ConnectionsIdleMax,
-		MaxInFlightRequests:            c.MaxInFlightRequests,
-		QueuedRequestBytesMax:          c.QueuedRequestBytesMax,
-		GroupInitialRebalanceDelay:     c.GroupInitialRebalanceDelay,
-		GroupMinSessionTimeout:         c.GroupMinSessionTimeout,
-		GroupMaxSessionTimeout:         c.GroupMaxSessionTimeout,
-		GroupMaxSize:                   c.GroupMaxSize,
-		GroupsMax:                      c.GroupsMax,
-		TransactionalIDsMax:            c.TransactionalIDsMax,
-		GroupConsumerSessionTimeout:    c.GroupConsumerSessionTimeout,
-		GroupConsumerHeartbeatInterval: c.GroupConsumerHeartbeatInterval,
-		OffsetsTopicNumPartitions:      c.OffsetsTopicNumPartitions,
-		OffsetsTopicReplicationFactor:  c.OffsetsTopicReplicationFactor,
-		OffsetMetadataBytesMax:         c.OffsetMetadataBytesMax,
-		OffsetsRetention:               c.OffsetsRetention,
-		TxnTopicNumPartitions:          c.TxnTopicNumPartitions,
-		TxnTopicReplicationFactor:      c.TxnTopicReplicationFactor,
-		TxnTimeoutMax:                  c.TxnTimeoutMax,
-		TxnIDExpiration:                c.TxnIDExpiration,
-		Properties:                     maps.Clone(c.Properties),
-		Omitted:                        c.omitted,
-		Seed:                           c.Seed,
-		Logger:                         c.Logger,
+	out := brokercfg.Config{
+		Listeners:                machineryListeners(c.Listeners),
+		Network:                  c.Network,
+		InterBrokerListenerName:  c.InterBrokerListenerName,
+		AllowInsecureNonLoopback: c.AllowInsecureNonLoopback,
+		InterBrokerTLS:           c.InterBrokerTLS,
+		InterBrokerSASL:          (*sasl.Login)(c.InterBrokerSASL),
+		Authorizer:               (*acl.Authorizer)(c.Authorizer),
+		QuotaWindow:              c.QuotaWindow,
+		DataDir:                  c.DataDir,
+		ExtraDataDirs:            c.ExtraDataDirs,
+		FS:                       c.FS,
+		Zookeeper:                c.Zookeeper,
+		Properties:               maps.Clone(c.Properties),
+		Omitted:                  c.omitted,
+		Seed:                     c.Seed,
+		Logger:                   c.Logger,
 	}
+	kafkacfg.CopyFields(&out, &c)
+	return out
 }
 
 func machineryListeners(all []Listener) []brokercfg.Listener {

@@ -203,7 +203,7 @@ func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
 	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
-		i := slices.IndexFunc(kafkacfg.Keys, func(k kafkacfg.Key) bool { return k.Field == field.Name })
+		i := slices.IndexFunc(kafkacfg.Keys, func(k *kafkacfg.Key) bool { return k.Use == kafkacfg.InField && k.Field == field.Name })
 		if i < 0 {
 			require.Contains(t, append(ofPrograms, ofSeveralKeys...), field.Name, "add its key to mq/internal/kafkacfg/table.go")
 			continue

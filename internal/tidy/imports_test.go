@@ -31,7 +31,7 @@ var layers = map[string][]string{
 	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/invariant"},
 	"mq/internal/metrics":         {"mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta", "internal/base/promtext"},
 	"mq/internal/burst":           {"wal/vfs", "internal/base/descriptors", "internal/base/sendfile"},
-	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/tlsconn", "internal"},
+	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":            {},
 	"examples":                    {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
 	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs", "internal/base/retry", "internal/base/placement"},

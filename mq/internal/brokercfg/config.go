@@ -1,6 +1,7 @@
 package brokercfg
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -9,6 +10,7 @@ import (
 	"net"
 	"net/netip"
 	"path/filepath"
+	"reflect"
 	"strconv"
 	"time"
 
@@ -66,8 +68,8 @@ type Config struct {
 
 	SocketRequestBytesMax int32
 	FetchBytesMax         int32
-	MaxConnections        int
 	ClusterPartitionsMax  int
+	MaxConnections        int
 	ConnectionsIdleMax    time.Duration
 	MaxInFlightRequests   int
 	QueuedRequestBytesMax int64
@@ -154,49 +156,11 @@ type TCPNetwork struct {
 	net.ListenConfig
 }
 
-// durations, sizes and counts that a zero field means.
-const (
-	defaultZookeeperSession      = time.Second
-	defaultReplicaLagTimeMax     = 10 * time.Second
-	defaultReplicaFetchWaitMax   = 500 * time.Millisecond
-	defaultReplicaFetchBytes     = 1 << 20
-	defaultReplicaFetchResponse  = 10 << 20
-	defaultMessageBytesMax       = 1048588
-	defaultLogSegmentBytes       = 64 << 20
-	defaultLogRetention          = 7 * 24 * time.Hour
-	defaultRetentionCheck        = 5 * time.Minute
-	defaultSocketRequestBytesMax = 100 << 20
-	defaultFetchBytesMax         = 55 << 20
-	defaultClusterPartitionsMax  = 200_000
-	defaultMaxConnections        = 10_000
-	defaultConnectionsIdleMax    = 10 * time.Minute
-	defaultMaxInFlightRequests   = 100
-	defaultQueuedRequestBytesMax = 256 << 20
-	defaultGroupMinSession       = time.Second
-	defaultGroupMaxSession       = 30 * time.Minute
-	defaultIDsMax                = 100_000
-	defaultGroupMaxSize          = 10_000
-	defaultConsumerSession       = 45 * time.Second
-	defaultConsumerHeartbeat     = 5 * time.Second
-	defaultOffsetsPartitions     = 4
-	defaultOffsetMetadataBytes   = 4096
-	defaultOffsetsRetention      = 7 * 24 * time.Hour
-	defaultTxnPartitions         = 4
-	defaultTxnTimeoutMax         = 15 * time.Minute
-	defaultTxnIDExpiration       = 7 * 24 * time.Hour
-)
-
 // DefaultReplicas is the replication factor where none is configured, if the cluster has that many brokers.
 const DefaultReplicas = 3
 
-// orDefault is v, or def where v is the zero value.
-func orDefault[T comparable](v, def T) T {
-	var zero T
-	if v == zero {
-		return def
-	}
-	return v
-}
+// defaults is the configuration of a broker that sets nothing.
+var defaults = Config{}.WithDefaults()
 
 // WithDefaults returns the configuration with every zero field replaced by what it means.
 func (c Config) WithDefaults() Config {
@@ -209,51 +173,22 @@ func (c Config) WithDefaults() Config {
 	}
 	for i := range c.Listeners {
 		l := &c.Listeners[i]
-		l.Name = orDefault(l.Name, l.Protocol())
-		l.Address = orDefault(l.Address, "127.0.0.1:0")
+		l.Name = cmp.Or(l.Name, l.Protocol())
+		l.Address = cmp.Or(l.Address, "127.0.0.1:0")
 		if l.Network == nil {
 			l.Network = c.Network
 		}
 	}
-	c.InterBrokerListenerName = orDefault(c.InterBrokerListenerName, c.Listeners[0].Name)
-	c.ZookeeperSessionTimeout = orDefault(c.ZookeeperSessionTimeout, defaultZookeeperSession)
+	c.InterBrokerListenerName = cmp.Or(c.InterBrokerListenerName, c.Listeners[0].Name)
 	if c.ZookeeperSetACL && c.Znodes == nil {
 		c.Znodes = znodeacl.New(c.chroot())
 	}
-	c.QuotaWindow = orDefault(c.QuotaWindow, defaultQuotaWindow)
-	c.NumPartitions = orDefault(c.NumPartitions, 1)
-	c.ReplicaLagTimeMax = orDefault(c.ReplicaLagTimeMax, defaultReplicaLagTimeMax)
-	c.ReplicaFetchWaitMax = orDefault(c.ReplicaFetchWaitMax, defaultReplicaFetchWaitMax)
-	c.ReplicaFetchBytesMax = orDefault(c.ReplicaFetchBytesMax, defaultReplicaFetchBytes)
-	c.ReplicaFetchResponseBytesMax = orDefault(c.ReplicaFetchResponseBytesMax, defaultReplicaFetchResponse)
-	c.MessageBytesMax = orDefault(c.MessageBytesMax, defaultMessageBytesMax)
-	c.LogSegmentBytes = orDefault(c.LogSegmentBytes, defaultLogSegmentBytes)
-	c.LogRetention = orDefault(c.LogRetention, defaultLogRetention)
-	c.LogRetentionBytes = orDefault(c.LogRetentionBytes, -1)
-	c.LogRetentionCheckInterval = orDefault(c.LogRetentionCheckInterval, defaultRetentionCheck)
-	c.LogFlushIntervalMessages = orDefault(c.LogFlushIntervalMessages, 1)
-	c.SocketRequestBytesMax = orDefault(c.SocketRequestBytesMax, defaultSocketRequestBytesMax)
-	c.FetchBytesMax = orDefault(c.FetchBytesMax, defaultFetchBytesMax)
-	c.ClusterPartitionsMax = orDefault(c.ClusterPartitionsMax, defaultClusterPartitionsMax)
-	c.MaxConnections = orDefault(c.MaxConnections, defaultMaxConnections)
-	c.ConnectionsIdleMax = orDefault(c.ConnectionsIdleMax, defaultConnectionsIdleMax)
-	c.MaxInFlightRequests = orDefault(c.MaxInFlightRequests, defaultMaxInFlightRequests)
-	c.QueuedRequestBytesMax = orDefault(c.QueuedRequestBytesMax, defaultQueuedRequestBytesMax)
-	c.GroupMinSessionTimeout = orDefault(c.GroupMinSessionTimeout, defaultGroupMinSession)
-	c.GroupMaxSessionTimeout = orDefault(c.GroupMaxSessionTimeout, defaultGroupMaxSession)
-	c.GroupMaxSize = orDefault(c.GroupMaxSize, defaultGroupMaxSize)
-	c.GroupsMax, c.TransactionalIDsMax = orDefault(c.GroupsMax, defaultIDsMax), orDefault(c.TransactionalIDsMax, defaultIDsMax)
-	c.GroupConsumerSessionTimeout = orDefault(c.GroupConsumerSessionTimeout, defaultConsumerSession)
-	c.GroupConsumerHeartbeatInterval = orDefault(c.GroupConsumerHeartbeatInterval, defaultConsumerHeartbeat)
-	c.OffsetsTopicNumPartitions = orDefault(c.OffsetsTopicNumPartitions, defaultOffsetsPartitions)
-	c.OffsetMetadataBytesMax = orDefault(c.OffsetMetadataBytesMax, defaultOffsetMetadataBytes)
-	c.OffsetsRetention = orDefault(c.OffsetsRetention, defaultOffsetsRetention)
-	c.TxnTopicNumPartitions = orDefault(c.TxnTopicNumPartitions, defaultTxnPartitions)
-	c.TxnTimeoutMax = orDefault(c.TxnTimeoutMax, defaultTxnTimeoutMax)
-	c.TxnIDExpiration = orDefault(c.TxnIDExpiration, defaultTxnIDExpiration)
-	for i := range kafkacfg.Keys {
-		if k := &kafkacfg.Keys[i]; k.Use == kafkacfg.InProperties && k.Field != "" {
-			k.Set(&c.Settings, c.property(k.Name))
+	c.QuotaWindow = cmp.Or(c.QuotaWindow, defaultQuotaWindow)
+	for _, k := range kafkacfg.Keys {
+		if k.Use == kafkacfg.InField {
+			k.SetDefault(&c)
+		} else if k.Field != "" {
+			k.Set(&c.Settings, c.property(k))
 		}
 	}
 	if c.Logger == nil {
@@ -270,26 +205,10 @@ func (v *violations) addf(format string, args ...any) {
 	v.errs = append(v.errs, fmt.Errorf(format, args...))
 }
 
-// notNegative records every named value below zero.
-func (v *violations) notNegative(values ...any) {
-	for i := 0; i+1 < len(values); i += 2 {
-		name := values[i].(string)
-		var n int64
-		switch x := values[i+1].(type) {
-		case int:
-			n = int64(x)
-		case int16:
-			n = int64(x)
-		case int32:
-			n = int64(x)
-		case int64:
-			n = x
-		case time.Duration:
-			n = int64(x)
-		}
-		if n < 0 {
-			v.addf("%s is %v, want 0 (its default) or more", name, values[i+1])
-		}
+// notNegative records a violation if an integer or a duration is negative.
+func (v *violations) notNegative(name string, value reflect.Value) {
+	if value.Int() < 0 {
+		v.addf("%s is %v, want 0 (its default) or more", name, value)
 	}
 }
 
@@ -307,23 +226,16 @@ func (c Config) Violations() []error {
 	if c.BrokerID < AnyID {
 		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
 	}
-	v.notNegative("ZookeeperSessionTimeout", c.ZookeeperSessionTimeout,
-		"NumPartitions", c.NumPartitions, "DefaultReplicationFactor", c.DefaultReplicationFactor,
-		"MinInsyncReplicas", c.MinInsyncReplicas, "ReplicaLagTimeMax", c.ReplicaLagTimeMax,
-		"ReplicaFetchWaitMax", c.ReplicaFetchWaitMax, "ReplicaFetchBytesMax", c.ReplicaFetchBytesMax,
-		"ReplicaFetchResponseBytesMax", c.ReplicaFetchResponseBytesMax, "MessageBytesMax", c.MessageBytesMax,
-		"LogSegmentBytes", c.LogSegmentBytes, "LogRetentionCheckInterval", c.LogRetentionCheckInterval,
-		"LogFlushIntervalMessages", c.LogFlushIntervalMessages, "SocketRequestBytesMax", c.SocketRequestBytesMax,
-		"FetchBytesMax", c.FetchBytesMax, "ClusterPartitionsMax", c.ClusterPartitionsMax, "MaxConnections", c.MaxConnections, "ConnectionsIdleMax", c.ConnectionsIdleMax,
-		"MaxInFlightRequests", c.MaxInFlightRequests, "QueuedRequestBytesMax", c.QueuedRequestBytesMax,
-		"GroupInitialRebalanceDelay", c.GroupInitialRebalanceDelay, "GroupMinSessionTimeout", c.GroupMinSessionTimeout,
-		"GroupMaxSessionTimeout", c.GroupMaxSessionTimeout, "GroupMaxSize", c.GroupMaxSize, "GroupsMax", c.GroupsMax, "TransactionalIDsMax", c.TransactionalIDsMax,
-		"GroupConsumerSessionTimeout", c.GroupConsumerSessionTimeout, "GroupConsumerHeartbeatInterval", c.GroupConsumerHeartbeatInterval,
-		"OffsetsTopicNumPartitions", c.OffsetsTopicNumPartitions,
-		"OffsetsTopicReplicationFactor", c.OffsetsTopicReplicationFactor,
-		"OffsetMetadataBytesMax", c.OffsetMetadataBytesMax, "OffsetsRetention", c.OffsetsRetention,
-		"TxnTopicNumPartitions", c.TxnTopicNumPartitions, "TxnTopicReplicationFactor", c.TxnTopicReplicationFactor,
-		"TxnTimeoutMax", c.TxnTimeoutMax, "TxnIDExpiration", c.TxnIDExpiration)
+	for field, value := range reflect.ValueOf(c).Fields() {
+		switch field.Name {
+		case "BrokerID", "LogRetention", "LogRetentionBytes": // a negative value has a meaning
+		case "MaxConnectionCreationRate", "QuotaWindow": // reported by validateSecurity
+		default:
+			if value.CanInt() {
+				v.notNegative(field.Name, value)
+			}
+		}
+	}
 	if len(c.Zookeeper.Servers) == 0 {
 		v.addf("Zookeeper.Servers is empty, want the address of at least one ZooKeeper server")
 	}
@@ -391,7 +303,7 @@ func IsLoopback(host string) bool {
 
 // Storage returns the broker's disk and its directories there.
 func (c *Config) Storage() (vfs.FS, []string) {
-	dirs := append([]string{orDefault(c.DataDir, "broker")}, c.ExtraDataDirs...)
+	dirs := append([]string{cmp.Or(c.DataDir, "broker")}, c.ExtraDataDirs...)
 	switch {
 	case c.FS != nil:
 		return c.FS, dirs

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -46,8 +47,8 @@ func TestTopicConfigValues(t *testing.T) {
 			require.ErrorContains(t, err, c.name)
 		}
 	}
-	for _, c := range topicConfigs { // what is described is accepted back
-		require.NoError(t, CheckTopic(map[string]string{c.name: c.def(&untouched, 3)}))
+	for _, c := range kafkacfg.TopicKeys { // what is described is accepted back
+		require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.static(c, 3)}))
 	}
 	var cfg Config
 	s := cfg.TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: map[string]string{"retention.ms": " 5 ", "cleanup.policy": "", "min.insync.replicas": "2\r"}})
@@ -74,33 +75,33 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 		"min.cleanable.dirty.ratio": "0.25", "segment.bytes": "5000", "message.downconversion.enable": "false", "preallocate": "true",
 		"unclean.leader.election.enable": "true",
 	}
-	for _, c := range topicConfigs {
-		if c.broker == "" {
+	for _, c := range kafkacfg.TopicKeys {
+		if c.Name == "" {
 			continue
 		}
-		value, ok := samples[c.name]
+		value, ok := samples[c.Topic]
 		if !ok {
 			value = "5"
 		}
 		mean := func(own, all map[string]string) TopicSettings {
 			topic := meta.Topic{Name: "t", Config: own}
-			if c.name == "flush.ms" {
+			if c.Topic == "flush.ms" {
 				topic.Config = map[string]string{"flush.messages": "7"} // else it does not matter
 				maps.Copy(topic.Config, own)
 			}
-			return untouched.TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
+			return defaults.TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
 		}
-		told := mean(nil, map[string]string{c.broker: value})
-		require.Equal(t, mean(map[string]string{c.name: value}, nil), told, c.name)
-		if c.name != "unclean.leader.election.enable" { // the controller's
-			require.Equal(t, strings.Contains(c.doc, "stored"), told == mean(nil, nil), "%s: %s", c.name, c.doc)
+		told := mean(nil, map[string]string{c.Name: value})
+		require.Equal(t, mean(map[string]string{c.Topic: value}, nil), told, c.Topic)
+		if c.Topic != "unclean.leader.election.enable" { // the controller's
+			require.Equal(t, strings.Contains(c.Doc, "stored"), told == mean(nil, nil), "%s: %s", c.Topic, c.Doc)
 		}
 	}
 }
 
 func TestDescribedDefaultsAreAccepted(t *testing.T) {
-	for _, k := range brokerKeys { // what is described is accepted back
-		require.NoError(t, CheckBroker(map[string]string{k.name: k.def(&untouched, 3)}))
+	for _, k := range kafkacfg.DynamicKeys { // what is described is accepted back
+		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.static(k, 3)}))
 	}
 }
 
@@ -128,7 +129,7 @@ func TestStoredTopicConfigsAreListed(t *testing.T) {
 	require.NoError(t, err)
 	_, list, _ := strings.Cut(string(page), "## Settings of topics")
 	list, _, _ = strings.Cut(list, "## ")
-	for _, c := range topicConfigs {
-		require.Equal(t, strings.Contains(c.doc, "stored"), strings.Contains(list, "`"+c.name+"`"), c.name)
+	for _, c := range kafkacfg.TopicKeys {
+		require.Equal(t, strings.Contains(c.Doc, "stored"), strings.Contains(list, "`"+c.Topic+"`"), c.Topic)
 	}
 }

@@ -3,7 +3,6 @@ package brokercfg
 import (
 	"fmt"
 	"maps"
-	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -23,90 +22,14 @@ const (
 	maxConnectionRate   = "max.connection.creation.rate"
 )
 
-// brokerKeys are the keys of server.properties that can be changed while brokers run, sorted by name and described as configurations of
-// topics are: what holds where a topic does not say, and limits of a broker itself. In Apache Kafka addresses, TLS, SASL and classes can be
-// changed, too.
-var brokerKeys = allBrokerKeys()
-
-func allBrokerKeys() []topicConfig {
-	whole := func(name, def string) topicConfig {
-		return topicConfig{name: name, kind: kmsg.ConfigTypeInt, min: 1, def: fixed(def), doc: stored}
-	}
-	rate := func(name, doc string) topicConfig {
-		return topicConfig{name: name, kind: kmsg.ConfigTypeLong, def: fixed(longMax), doc: doc}
-	}
-	keys := []topicConfig{
-		{
-			name: maxConnections, kind: kmsg.ConfigTypeInt, min: 1, def: func(c *Config, _ int) string { return strconv.Itoa(c.MaxConnections) },
-			doc: "how many connections may be open; those that are stay when it becomes less",
-		},
-		{name: maxConnectionsPerIP, kind: kmsg.ConfigTypeInt, min: 1, def: fixed(strconv.Itoa(math.MaxInt32)), doc: "the same from one host"},
-		{
-			name: maxConnectionRate, kind: kmsg.ConfigTypeInt, min: 1, doc: "how many connections are accepted a second",
-			def: func(c *Config, _ int) string {
-				return strconv.Itoa(orDefault(c.MaxConnectionCreationRate, math.MaxInt32))
-			},
-		},
-		whole("background.threads", "10"), whole("num.io.threads", "8"), whole("num.network.threads", "3"),
-		whole("num.recovery.threads.per.data.dir", "1"), whole("num.replica.fetchers", "1"), whole("log.cleaner.threads", "1"),
-		rate("follower.replication.throttled.rate", "bytes a second that throttled replicas here copy while they catch up"),
-		rate("leader.replication.throttled.rate", "bytes a second that throttled leaders here send to replicas that catch up"),
-		rate("replica.alter.log.dirs.io.max.bytes.per.second", "bytes a second that are copied between data directories"),
-	}
-	for _, name := range []string{
-		"log.cleaner.backoff.ms", "log.cleaner.dedupe.buffer.size", "log.cleaner.io.buffer.load.factor", "log.cleaner.io.buffer.size",
-		"log.cleaner.io.max.bytes.per.second", "sasl.kerberos.min.time.before.relogin",
-	} {
-		k := kafkacfg.Find(name)
-		keys = append(keys, topicConfig{name: k.Name, kind: k.Type, max: math.MaxFloat64, def: fixed(k.Default), doc: stored})
-	}
-	for _, t := range topicConfigs {
-		if t.broker == "" {
-			continue
-		}
-		t.doc = fmt.Sprintf("%s where a topic does not say: %s", t.name, t.doc)
-		t.name, t.broker = t.broker, ""
-		switch t.name { // Kafka has other bounds here than for topics
-		case "log.flush.interval.messages":
-			t.min = 1
-		case "log.index.size.max.bytes":
-			t.min = 4
-		case "log.retention.ms":
-			t.min = math.MinInt64
-		}
-		keys = append(keys, t)
-	}
-	keys = append(keys, letterBrokerKeys...)
-	slices.SortFunc(keys, func(a, b topicConfig) int { return strings.Compare(a.name, b.name) })
-	return keys
-}
-
-// findBrokerKey returns the description of a key that can be changed, or nil.
-func findBrokerKey(name string) *topicConfig {
-	i, ok := slices.BinarySearchFunc(brokerKeys, name, func(k topicConfig, name string) int { return strings.Compare(k.name, name) })
-	if !ok {
-		return nil
-	}
-	return &brokerKeys[i]
-}
-
-// parseBrokerKey returns a value as Kafka reads it, or what is wrong with it.
-func parseBrokerKey(name, value string) (string, error) {
-	k := findBrokerKey(name)
-	if k == nil {
-		return "", fmt.Errorf("no configuration %.60q of brokers can be changed while they run", name)
-	}
-	parsed, err := k.parse(value)
-	if err == nil && name == "log.retention.ms" && parsed == "0" {
-		return "", fmt.Errorf("configuration %s is 0, want -1 for no bound, or 1 or more: every topic would lose its records", name)
-	}
-	return parsed, err
-}
-
-// CheckBroker says what is wrong with changes of a broker's configuration.
+// CheckBroker returns an error if a key is not a dynamic broker config or has an invalid value.
 func CheckBroker(config map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(config)) {
-		if _, err := parseBrokerKey(name, config[name]); err != nil {
+		k := kafkacfg.FindDynamic(name)
+		if k == nil {
+			return fmt.Errorf("no configuration %.60q of brokers can be changed while they run", name)
+		}
+		if _, err := k.ParseDynamic(config[name]); err != nil {
 			return err
 		}
 	}
@@ -134,7 +57,7 @@ func (c *Dynamic) Equal(other *Dynamic) bool {
 func (c *Dynamic) value(key string) (value string, ok bool) {
 	for _, from := range [...]map[string]string{c.own, c.all} {
 		if v, given := from[key]; given {
-			if v, err := parseBrokerKey(key, v); err == nil {
+			if v, err := kafkacfg.FindDynamic(key).ParseDynamic(v); err == nil {
 				return v, true
 			}
 		}
@@ -142,14 +65,14 @@ func (c *Dynamic) value(key string) (value string, ok bool) {
 	return "", false
 }
 
-// topicDefault is a configuration of topics where a topic does not say; replicas is the topic's replication factor.
-func (c *Dynamic) topicDefault(t *topicConfig, replicas int) string {
-	if t.broker != "" {
-		if v, ok := c.value(t.broker); ok {
+// current returns the broker-wide value of a dynamic or topic config. replicas is the topic's replication factor.
+func (c *Dynamic) current(k *kafkacfg.Key, replicas int) string {
+	if k.Dynamic {
+		if v, ok := c.value(k.Name); ok {
 			return v
 		}
 	}
-	return c.static(t, replicas)
+	return c.static(k, replicas)
 }
 
 // limit is the number that a key has been changed to, or else static.
@@ -190,73 +113,67 @@ func (c *Dynamic) Rate(t Throttle) float64 {
 	return max(rate, 1)
 }
 
-// fallbacks are the keys whose defaults hold in Kafka where one of another unit is not set.
-var fallbacks = map[string]backend.GivenConfig{
-	"log.flush.interval.ms": {Name: "log.flush.scheduler.interval.ms", Value: longMax},
-	"log.retention.ms":      {Name: "log.retention.hours", Value: "168"},
-	"log.roll.jitter.ms":    {Name: "log.roll.jitter.hours", Value: "0"},
-	"log.roll.ms":           {Name: "log.roll.hours", Value: "168"},
-}
-
-// given lists where a key is given a value: static is what the broker was started with, def the default.
-func (c *Dynamic) given(key, static, def string) []backend.GivenConfig {
-	var out []backend.GivenConfig
-	add := func(value string, source kmsg.ConfigSource) {
-		out = append(out, backend.GivenConfig{Name: key, Value: value, Source: source})
+// sources lists the places that give a broker config a value, highest precedence first, as Kafka lists a config's
+// synonyms. static is the value that the broker was started with and def is the default.
+func (c *Dynamic) sources(k *kafkacfg.Key, static, def string) (out []backend.GivenConfig) {
+	add := func(name, value string, source kmsg.ConfigSource) {
+		out = append(out, backend.GivenConfig{Name: name, Value: value, Source: source})
 	}
-	if v, ok := c.own[key]; ok && valid(key, v) {
-		add(v, kmsg.ConfigSourceDynamicBrokerConfig)
+	addDynamic := func(values map[string]string, source kmsg.ConfigSource) {
+		if v, set := values[k.Name]; set && k.Dynamic {
+			if _, err := k.ParseDynamic(v); err == nil {
+				add(k.Name, v, source)
+			}
+		}
 	}
-	if v, ok := c.all[key]; ok && valid(key, v) {
-		add(v, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-	}
-	if slices.Contains(c.Omitted, key) && static == kafkacfg.Find(key).Default {
+	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
+	addDynamic(c.all, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
+	if static == k.Default && slices.Contains(c.Omitted, k.Name) {
 		def = static
 	}
-	if _, said := c.Properties[key]; said || static != def {
-		add(static, kmsg.ConfigSourceStaticBrokerConfig)
+	if _, set := c.Properties[k.Name]; set || static != def {
+		add(k.Name, static, kmsg.ConfigSourceStaticBrokerConfig)
 	}
-	if other, ok := fallbacks[key]; !ok {
-		add(def, kmsg.ConfigSourceDefaultConfig)
-	} else if len(out) > 0 {
-		other.Source = kmsg.ConfigSourceDefaultConfig
-		out = append(out, other)
+	if k.Topic == "" || len(k.Synonyms) == 0 {
+		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
+	} else if len(out) > 0 { // Kafka has the default under the synonym, in another unit
+		last := kafkacfg.Find(k.Synonyms[len(k.Synonyms)-1])
+		add(last.Name, last.Default, kmsg.ConfigSourceDefaultConfig)
 	}
 	return out
 }
 
-func valid(key, value string) bool {
-	_, err := parseBrokerKey(key, value)
-	return err == nil
-}
-
-// TopicDefaults lists every configuration of topics with what holds where a topic does not say.
-func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
-	out := make([]backend.ConfigValue, len(topicConfigs))
-	for i := range topicConfigs {
-		t := &topicConfigs[i]
-		v := backend.ConfigValue{Name: t.name, Value: c.topicDefault(t, replicas), Default: t.def(&untouched, replicas), Type: t.kind, Doc: t.doc}
-		if t.broker != "" {
-			v.Given = c.given(t.broker, c.static(t, replicas), v.Default)
+// describe describes a dynamic or topic config under the given name.
+func (c *Dynamic) describe(k *kafkacfg.Key, name string, replicas int) backend.ConfigValue {
+	v := backend.ConfigValue{Name: name, Value: c.static(k, replicas), Default: defaults.static(k, replicas), Type: k.Type, Doc: k.Doc}
+	if k.Dynamic {
+		v.Given = c.sources(k, v.Value, v.Default)
+		if changed, ok := c.value(k.Name); ok {
+			v.Value = changed
 		}
-		out[i] = v
+	}
+	return v
+}
+
+// TopicDefaults describes every topic config with the value that applies to a topic that does not set it.
+func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
+	out := make([]backend.ConfigValue, len(kafkacfg.TopicKeys))
+	for i, k := range kafkacfg.TopicKeys {
+		out[i] = c.describe(k, k.Topic, replicas)
 	}
 	return out
 }
 
-// BrokerConfigs lists the broker's configuration under the names of server.properties, sorted.
+// BrokerConfigs describes the broker's static and dynamic configs, sorted by name.
 func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	out := c.staticConfigs()
-	for i := range out {
-		v := &out[i]
-		v.Given = c.given(v.Name, v.Value, v.Default)
+	for i, v := range out {
+		out[i].Given = c.sources(kafkacfg.Find(v.Name), v.Value, v.Default)
 	}
-	for i := range brokerKeys {
-		k := &brokerKeys[i]
-		v := backend.ConfigValue{Name: k.name, Value: c.static(k, DefaultReplicas), Default: k.def(&untouched, DefaultReplicas), Type: k.kind, Doc: k.doc}
-		v.Given = c.given(v.Name, v.Value, v.Default)
-		if changed, ok := c.value(k.name); ok {
-			v.Value = changed
+	for _, k := range kafkacfg.DynamicKeys {
+		v := c.describe(k, k.Name, DefaultReplicas)
+		if k.Topic != "" {
+			v.Doc = k.Topic + " where a topic does not say: " + k.Doc
 		}
 		out = append(out, v)
 	}

@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -139,10 +140,7 @@ func (g Group) value(key string) string {
 }
 
 // number is value for a key whose values are whole numbers.
-func (g Group) number(key string) int64 {
-	n, _ := strconv.ParseInt(g.value(key), 10, 64)
-	return n
-}
+func (g Group) number(key string) int64 { return number(g.value(key)) }
 
 // Check says which values do not go together.
 func (g Group) Check() error {
@@ -160,12 +158,12 @@ func (g Group) Describe() []backend.ConfigValue {
 	static := Dynamic{Config: g.broker}
 	for i := range groupKeys {
 		k := &groupKeys[i]
-		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&untouched), Type: k.kind, Doc: k.doc}
+		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&defaults), Type: k.kind, Doc: k.doc}
 		if _, ok := g.given(k.name); ok {
 			v.Given = []backend.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
 		}
 		if k.broker != "" {
-			v.Given = append(v.Given, static.given(k.broker, k.def(g.broker), v.Default)...)
+			v.Given = append(v.Given, static.sources(kafkacfg.Find(k.broker), k.def(g.broker), v.Default)...)
 		}
 		out[i] = v
 	}

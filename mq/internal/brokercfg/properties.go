@@ -1,9 +1,11 @@
 package brokercfg
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -20,11 +22,11 @@ func CheckProperty(name, value string) error {
 		_, err := parseHostLimits(value)
 		return err
 	}
-	if findBrokerKey(name) == nil {
-		return nil
+	if k := kafkacfg.FindDynamic(name); k != nil {
+		_, err := k.ParseDynamic(value)
+		return err
 	}
-	_, err := parseBrokerKey(name, value)
-	return err
+	return nil
 }
 
 // validateProperties checks Config.Properties.
@@ -49,14 +51,13 @@ func (c *Config) validateProperties(v *violations) {
 	}
 }
 
-// property returns what Properties give a key of kafkacfg's table, else Kafka's default.
-func (c *Config) property(name string) string {
-	k := kafkacfg.Find(name)
-	value, given := c.Properties[name]
-	if !given {
-		return k.Default
+// property returns the key's value in Properties, or else its default.
+func (c *Config) property(k *kafkacfg.Key) string {
+	value, set := c.Properties[k.Name]
+	if !set {
+		return k.OwnDefault()
 	}
-	value, _ = k.Parse(value) // Validate has done so
+	value, _ = k.Parse(value) // Validate reports the error
 	return value
 }
 
@@ -66,36 +67,41 @@ func (c *Config) TxnTopicMinISR() (value string, set bool) {
 	return value, set
 }
 
-// number is like property for an integer key.
-func (c *Config) number(name string) int64 {
-	n, _ := strconv.ParseInt(c.property(name), 10, 64)
+// number converts a validated integer.
+func number(value string) int64 {
+	n, _ := strconv.ParseInt(value, 10, 64)
 	return n
 }
 
-// static is the value that the broker was started with for a key that can be changed, or for a configuration of topics.
-func (c *Config) static(t *topicConfig, replicas int) string {
-	name := orDefault(t.broker, t.name)
-	if _, given := c.Properties[name]; given {
-		return c.property(name)
+// static returns the value that the broker was started with for a dynamic or topic config. The default of
+// min.insync.replicas depends on replicas, the topic's replication factor.
+func (c *Config) static(k *kafkacfg.Key, replicas int) string {
+	switch {
+	case k.Use != kafkacfg.InField:
+		return c.property(k)
+	case k.Name == "min.insync.replicas" && c.MinInsyncReplicas == 0:
+		if replicas >= 3 {
+			return "2"
+		}
+		return "1"
+	case k.Name == "log.retention.ms" && c.LogRetention < 0:
+		return "-1"
+	case k.Name == "log.segment.bytes" && c.LogSegmentBytes > math.MaxInt32, k.Name == maxConnectionRate && c.MaxConnectionCreationRate == 0:
+		return strconv.Itoa(math.MaxInt32)
 	}
-	return t.def(c, replicas)
+	return k.Value(c)
 }
 
-// staticConfigs lists what cannot be changed while the broker runs, under the names of server.properties: the keys that have an effect,
-// and the others where Properties have them.
+// staticConfigs describes the keys of server.properties that cannot be changed at run time. A key without effect is
+// listed only if Properties has it.
 func (c *Config) staticConfigs() (out []backend.ConfigValue) {
-	for i := range kafkacfg.Keys {
-		k := &kafkacfg.Keys[i]
-		if findBrokerKey(k.Name) != nil || k.Secret() {
+	for _, k := range kafkacfg.Keys {
+		if k.Dynamic || k.Secret() {
 			continue
 		}
 		if value, listed := c.described(k); listed {
-			v := backend.ConfigValue{Name: k.Name, Value: value, Type: k.Type, ReadOnly: true}
-			v.Default, _ = untouched.described(k)
-			if k.Use == kafkacfg.Stored {
-				v.Doc = stored
-			}
-			out = append(out, v)
+			def, _ := defaults.described(k)
+			out = append(out, backend.ConfigValue{Name: k.Name, Value: value, Default: def, Type: k.Type, Doc: k.Doc, ReadOnly: true})
 		}
 	}
 	return out
@@ -104,14 +110,14 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 // described returns the value of a key for DescribeConfigs, and whether that lists the key.
 func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	switch k.Name {
-	case "inter.broker.protocol.version":
-		return formatVersion, true
+	case "inter.broker.protocol.version": // clients take it for the broker's version, and consoles enable features by it
+		return k.Default, true
 	case "inter.broker.listener.name":
 		return c.InterBrokerListenerName, true
 	case "listeners":
 		return c.listenerList(func(l *Listener) string { return l.Address }), true
 	case "advertised.listeners":
-		return c.listenerList(func(l *Listener) string { return orDefault(l.Advertised, l.Address) }), true
+		return c.listenerList(func(l *Listener) string { return cmp.Or(l.Advertised, l.Address) }), true
 	case "log.dirs":
 		return strings.Join(append([]string{c.DataDir}, c.ExtraDataDirs...), ","), true
 	case "zookeeper.connect":
@@ -135,7 +141,7 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return value, true
 	}
 	_, given := c.Properties[k.Name]
-	return c.property(k.Name), given || k.Use == kafkacfg.InProperties && k.Default != ""
+	return c.property(k), given || k.Use == kafkacfg.InProperties && k.Default != ""
 }
 
 // logins returns the SASL mechanisms of all listeners, and the longest bound that one of them sets on sessions.

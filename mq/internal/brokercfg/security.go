@@ -3,6 +3,7 @@ package brokercfg
 import (
 	"cmp"
 	"crypto/tls"
+	"reflect"
 	"slices"
 	"time"
 
@@ -52,7 +53,8 @@ func (c *Config) chroot() string {
 
 // validateSecurity checks TLS, SASL and the authorizer; defaults are filled in.
 func (c *Config) validateSecurity(v *violations) {
-	v.notNegative("MaxConnectionCreationRate", c.MaxConnectionCreationRate, "QuotaWindow", c.QuotaWindow)
+	v.notNegative("MaxConnectionCreationRate", reflect.ValueOf(c.MaxConnectionCreationRate))
+	v.notNegative("QuotaWindow", reflect.ValueOf(c.QuotaWindow))
 	for i, l := range c.Listeners {
 		if t := l.TLS; t != nil && !tlsrenew.CanServe(t) {
 			v.addf("Listeners[%d].TLS has no certificate", i)

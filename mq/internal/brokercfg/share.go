@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -27,7 +28,7 @@ var shareKeys = []groupKey{
 	boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
 	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
-	boundedKey("share.assignment.interval.ms", "", stored),
+	boundedKey("share.assignment.interval.ms", "", kafkacfg.NoEffect),
 	switchKey(share.KeyRenew, "true", "whether members may renew locks"),
 	switchKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
 	switchKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
@@ -60,11 +61,12 @@ func withShareKeys(keys []groupKey) []groupKey {
 // boundedKey is share.X, whose default and bounds are the brokers' group.share.X, group.share.min.X and group.share.max.X.
 func boundedKey(name, below, doc string) groupKey {
 	x := strings.TrimPrefix(name, "share.")
+	def, least, most := kafkacfg.Find("group."+name), kafkacfg.Find("group.share.min."+x), kafkacfg.Find("group.share.max."+x)
 	return groupKey{
-		name: name, broker: "group." + name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
-		def: func(c *Config) string { return c.property("group." + name) },
+		name: name, broker: def.Name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
+		def: func(c *Config) string { return c.property(def) },
 		want: func(c *Config, v string) string {
-			return wantBetween(v, c.number("group.share.min."+x), c.number("group.share.max."+x))
+			return wantBetween(v, number(c.property(least)), number(c.property(most)))
 		},
 	}
 }
@@ -89,12 +91,6 @@ func isLetterTopic(name string) bool {
 	return name == "" || backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
 }
 
-// letterBrokerKeys are the brokers' rules for topics of dead letters.
-var letterBrokerKeys = []topicConfig{
-	{name: letterTopicsCreated, kind: kmsg.ConfigTypeBoolean, def: fixed("false"), doc: "whether a missing topic for dead letters is created"},
-	{name: share.KeyLetterPrefix, kind: kmsg.ConfigTypeString, def: fixed("dlq."), anyText: true, doc: "what the name of a topic for dead letters begins with"},
-}
-
 // ShareLimits returns the limits on the members of a share group.
 func (c *Config) ShareLimits(img *meta.Image, group string) consumergroup.ShareLimits {
 	g := c.Group(img, group)
@@ -112,7 +108,7 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 			return value, true
 		}
 		_, set = c.Properties[key]
-		return c.property(key), set
+		return c.property(kafkacfg.Find(key)), set
 	}
 	creates, _ := ofBroker(letterTopicsCreated)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)

@@ -1,5 +1,11 @@
-// Package kafkacfg knows the keys of Kafka's server.properties and reads such files.
+// Package kafkacfg holds the table of broker and topic configs, and reads Kafka's properties files.
 //
-// table.go lists the keys and what becomes of each. Parse checks every line by itself; the methods of File work out what several keys
-// say together. Package mq makes a Config of the results, and package broker describes its configuration by the same table.
+// table.go lists each key once, with its type, defaults, bounds, synonyms and documentation. Package brokercfg takes
+// defaults, validation and DescribeConfigs from that table, and explains how to add a key.
+//
+// [Parse] validates each line of a server.properties by itself. The methods of [File] then combine related keys into
+// listeners, TLS and SASL settings, from which package mq builds a Config. [OfClient] does the same for a client's
+// properties, so this package must not depend on zk or wal.
+//
+// The table is read-only after initialization, and the package starts no goroutines.
 package kafkacfg

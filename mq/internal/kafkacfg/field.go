@@ -16,7 +16,13 @@ import (
 const forever = 100 * 365 * 24 * time.Hour
 
 func (k *Key) field(config any) reflect.Value {
-	return reflect.ValueOf(config).Elem().FieldByName(k.Field)
+	v := reflect.ValueOf(config).Elem()
+	index, ok := k.fieldIndex.Load(v.Type())
+	if !ok {
+		f, _ := v.Type().FieldByName(k.Field)
+		index, _ = k.fieldIndex.LoadOrStore(v.Type(), f.Index[0])
+	}
+	return v.Field(index.(int))
 }
 
 // unit is that of a key whose value is a duration.
@@ -39,11 +45,15 @@ func (k *Key) Duration(n int64) time.Duration {
 
 // Value returns the key's field of the configuration that config points to, as a file would give it.
 func (k *Key) Value(config any) string {
-	switch v := k.field(config).Interface().(type) {
-	case time.Duration:
-		return strconv.FormatInt(int64(v/k.unit()), 10)
+	switch f := k.field(config); {
+	case f.Kind() == reflect.String:
+		return f.String()
+	case f.Kind() == reflect.Bool:
+		return strconv.FormatBool(f.Bool())
+	case f.Type() == reflect.TypeFor[time.Duration]():
+		return strconv.FormatInt(f.Int()/int64(k.unit()), 10)
 	default:
-		return fmt.Sprint(v)
+		return strconv.FormatInt(f.Int(), 10)
 	}
 }
 
@@ -58,6 +68,20 @@ func (k *Key) Set(config any, value string) {
 		f.SetInt(int64(k.Duration(number(value))))
 	default:
 		f.SetInt(number(value))
+	}
+}
+
+// SetDefault stores OwnDefault in the key's field of the struct that config points to, if that field is zero.
+func (k *Key) SetDefault(config any) {
+	if k.field(config).IsZero() {
+		k.Set(config, k.OwnDefault())
+	}
+}
+
+// CopyFields copies the fields of the InField keys between the structs that to and from point to.
+func CopyFields(to, from any) {
+	for i := range fieldKeys {
+		fieldKeys[i].field(to).Set(fieldKeys[i].field(from))
 	}
 }
 

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io"
 	"log/slog"
+	"maps"
 	"regexp"
 	"slices"
 	"strconv"
@@ -121,11 +122,7 @@ func (f *File) checkPrefix(name string, k *Key) {
 
 // unknown warns of a key that Apache Kafka would pass over.
 func (f *File) unknown(key string) {
-	names := make([]string, len(Keys))
-	for i := range Keys {
-		names[i] = Keys[i].Name
-	}
-	if near := properties.Nearest(key, names); near != "" {
+	if near := properties.Nearest(key, slices.Sorted(maps.Keys(byName))); near != "" {
 		f.warn(key, "is not known and has no effect: the key is %s", near)
 		return
 	}
@@ -181,7 +178,7 @@ var fieldName = regexp.MustCompile(`\b[A-Z]\w+`)
 func (f *File) Blame(violation error) {
 	key := ""
 	says := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
-		i := slices.IndexFunc(Keys, func(k Key) bool { return k.Use == InField && k.Field == field })
+		i := slices.IndexFunc(Keys, func(k *Key) bool { return k.Use == InField && k.Field == field })
 		if i < 0 {
 			return field
 		}
@@ -214,22 +211,12 @@ func (f *File) Value(key string) string {
 	return f.values[key]
 }
 
-// standIns are the keys that hold, in this order, where the file does not have one in milliseconds.
-var standIns = map[string][]string{
-	"log.flush.interval.ms":           {"log.flush.scheduler.interval.ms"},
-	"log.retention.ms":                {"log.retention.minutes", "log.retention.hours"},
-	"log.roll.jitter.ms":              {"log.roll.jitter.hours"},
-	"log.roll.ms":                     {"log.roll.hours"},
-	"zookeeper.connection.timeout.ms": {"zookeeper.session.timeout.ms"},
-}
-
 // Fill sets the fields of the mq.Config that config points to, and returns its Properties. With defaults, fields that the file says
 // nothing of get Kafka's defaults.
 func (f *File) Fill(config any, defaults bool) map[string]string {
 	rest := map[string]string{}
-	for i := range Keys {
-		k := &Keys[i]
-		from := f.first(append([]string{k.Name}, standIns[k.Name]...)...)
+	for _, k := range Keys {
+		from := f.first(append([]string{k.Name}, k.Synonyms...)...)
 		value := f.Value(from)
 		if unit := Find(from).unit(); unit != k.unit() {
 			value = strconv.FormatInt(number(value)*unit.Milliseconds(), 10)
@@ -242,7 +229,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 			if err := k.setFromFile(config, value); err != nil {
 				f.Fail(from, "%w", err)
 			}
-		case InProperties, Stored:
+		case InProperties, stored:
 			if f.has(from) && !k.Secret() || defaults && Find(from).Use == InField {
 				rest[k.Name] = value
 			}
@@ -253,8 +240,8 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 
 // Omitted lists the keys whose fields get Kafka's defaults from Fill.
 func (f *File) Omitted() (names []string) {
-	for i := range Keys {
-		if k := &Keys[i]; k.Use == InField && !k.safer && !f.has(k.Name) {
+	for _, k := range Keys {
+		if k.Use == InField && !k.safer && !f.has(k.Name) {
 			names = append(names, k.Name)
 		}
 	}

@@ -1,12 +1,15 @@
 package kafkacfg
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
+	"regexp"
 	"slices"
 	"strconv"
 	"strings"
+	"sync"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
@@ -24,57 +27,112 @@ const (
 	password = kmsg.ConfigTypePassword
 )
 
-// Use says what becomes of a key.
+// Use says where a key can be set and how it takes effect.
 type Use int
 
-// There is a table for each use, which explains it.
+// Each Use has a section in table.go, whose comment explains it.
 const (
 	InField Use = iota
 	InFile
 	InProperties
-	Refused
-	Stored
+	refused
+	stored
+	dynamicOnly
+	topicOnly
 )
 
-// Key describes a key of server.properties.
+// NoEffect is the documentation of a key that is accepted only because tools and other clusters' topics set it.
+const NoEffect = "checked and stored; no effect here"
+
+// Key describes a broker config, a topic config, or a topic config together with its broker-wide default.
 type Key struct {
-	Name    string
-	Type    kmsg.ConfigType
-	Default string // Apache Kafka's; empty: none
-	Use     Use
-	Field   string // of mq.Config and broker.Config
+	Name     string // the name as a broker config; empty if there is only a topic config
+	Type     kmsg.ConfigType
+	Default  string   // Apache Kafka's default; empty if it has none
+	Use      Use      // set from the section of the table
+	Field    string   // the field of brokercfg.Config that holds the value
+	Synonyms []string // the keys that apply, in this order, if a file does not have this one
+	Doc      string   // the documentation that DescribeConfigs returns
 
-	least   string // the least number; empty: any
-	most    string // likewise
-	safer   bool   // the field's own default holds for a file too, since Kafka's risks acknowledged records
-	refusal string // of any value but the default
-	builtIn string // classes of Apache's that are not refused, since the broker does what they do
+	ours  string // this broker's default, if it differs from Kafka's
+	safer bool   // ours applies to files too, because Kafka's default risks acknowledged records
 
-	among []string // what a list may have; nil: anything
+	// Parse checks values in files and in Properties against these fields.
+	least, most string   // the bounds of an integer; empty: those of its type
+	among       []string // the allowed elements of a list; nil: any
+	refusal     string   // the error for every value but the default
+	builtIn     string   // the Apache classes that are exempt from refusal, because the broker does what they do
+
+	Dynamic bool   // the broker config can be changed at run time; implied by Name together with Topic
+	Topic   string // the name as a topic config
+
+	// ParseDynamic and ParseTopic check values against these fields. Kafka has other bounds at run time than in files.
+	dynamicMin, topicMin float64
+	dynamicMax           float64  // the upper bound of a fraction; 0: none
+	choices              []string // the allowed texts, or elements of a list
+	release              bool     // the text is a Kafka version
+
+	fieldIndex sync.Map // caches the index of Field by the reflect.Type of the struct
 }
 
-// Keys are all keys, sorted by name. Callers do not change them.
-var Keys = allKeys()
+// These are views of the table, which callers must not modify. Keys has the keys of server.properties and DynamicKeys
+// the broker configs that can be changed at run time, both sorted by Name. TopicKeys is sorted by Topic.
+var Keys, DynamicKeys, TopicKeys = views()
 
-func allKeys() (all []Key) {
-	for use, keys := range [][]Key{InField: fieldKeys, InFile: fileKeys, InProperties: propertyKeys, Refused: refusedKeys, Stored: storedKeys} {
-		for _, k := range keys {
-			k.Use = Use(use)
-			all = append(all, k)
+var (
+	byName        = index(Keys, func(k *Key) string { return k.Name })
+	byDynamicName = index(DynamicKeys, func(k *Key) string { return k.Name })
+	byTopicName   = index(TopicKeys, func(k *Key) string { return k.Topic })
+)
+
+func views() (file, dynamic, topic []*Key) {
+	for use, section := range [][]Key{
+		InField: fieldKeys, InFile: fileKeys, InProperties: propertyKeys, refused: refusedKeys, stored: storedKeys,
+		dynamicOnly: dynamicOnlyKeys, topicOnly: topicOnlyKeys,
+	} {
+		for i := range section {
+			k := &section[i]
+			k.Use, k.Dynamic = Use(use), k.Dynamic || k.Name != "" && k.Topic != ""
+			if k.Use == stored {
+				k.Doc = cmp.Or(k.Doc, NoEffect)
+			}
+			if k.Use != dynamicOnly && k.Use != topicOnly {
+				file = append(file, k)
+			}
+			if k.Dynamic {
+				dynamic = append(dynamic, k)
+			}
+			if k.Topic != "" {
+				topic = append(topic, k)
+			}
 		}
 	}
-	slices.SortFunc(all, func(a, b Key) int { return strings.Compare(a.Name, b.Name) })
+	slices.SortFunc(file, func(a, b *Key) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(dynamic, func(a, b *Key) int { return cmp.Compare(a.Name, b.Name) })
+	slices.SortFunc(topic, func(a, b *Key) int { return cmp.Compare(a.Topic, b.Topic) })
+	return file, dynamic, topic
+}
+
+func index(keys []*Key, name func(*Key) string) map[string]*Key {
+	all := make(map[string]*Key, len(keys))
+	for _, k := range keys {
+		all[name(k)] = k
+	}
 	return all
 }
 
-// Find returns the key of a name, or nil.
-func Find(name string) *Key {
-	i, ok := slices.BinarySearchFunc(Keys, name, func(k Key, name string) int { return strings.Compare(k.Name, name) })
-	if !ok {
-		return nil
-	}
-	return &Keys[i]
-}
+// Find returns the key of server.properties with that name, or nil.
+func Find(name string) *Key { return byName[name] }
+
+// FindDynamic returns the dynamic broker config with that name, or nil.
+func FindDynamic(name string) *Key { return byDynamicName[name] }
+
+// FindTopic returns the topic config with that name, or nil.
+func FindTopic(name string) *Key { return byTopicName[name] }
+
+// OwnDefault returns the value that applies if a program does not set the key. For a key with a field in mq.Config, it
+// is the value that the field's zero value stands for.
+func (k *Key) OwnDefault() string { return cmp.Or(k.ours, k.Default) }
 
 // Secret reports whether the key's value must not be shown.
 func (k *Key) Secret() bool { return k.Type == password }
@@ -113,6 +171,68 @@ func (k *Key) Parse(value string) (string, error) {
 	}
 	return value, nil
 }
+
+// ParseDynamic validates a value for a dynamic broker config and returns it without surrounding white space.
+func (k *Key) ParseDynamic(value string) (string, error) {
+	value, err := k.parseAtRunTime(k.Name, value, k.dynamicMin)
+	if k.Name == "log.retention.ms" && value == "0" {
+		return "", fmt.Errorf("configuration %s is 0, want -1 for no bound, or 1 or more: every topic would lose its records", k.Name)
+	}
+	return value, err
+}
+
+// ParseTopic is like ParseDynamic for a topic config.
+func (k *Key) ParseTopic(value string) (string, error) {
+	return k.parseAtRunTime(k.Topic, value, k.topicMin)
+}
+
+func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) {
+	value = strings.TrimSpace(value)
+	wrong := func(want string) (string, error) {
+		return "", fmt.Errorf("configuration %s is %.40q, want %s", name, value, want)
+	}
+	switch k.Type {
+	case int32s, int64s:
+		bits := 64
+		if k.Type == int32s {
+			bits = 32
+		}
+		if n, err := strconv.ParseInt(value, 10, bits); err != nil || float64(n) < least {
+			return wrong(fmt.Sprintf("a whole number of %.0f or more", least))
+		}
+	case fraction:
+		most := cmp.Or(k.dynamicMax, math.MaxFloat64)
+		if x, err := strconv.ParseFloat(value, 64); err != nil || !(x >= least && x <= most) {
+			return wrong(fmt.Sprintf("a number from %v to %v", least, most))
+		}
+	case boolean:
+		if value = strings.ToLower(value); value != "true" && value != "false" {
+			return wrong("true or false")
+		}
+	case list:
+		for v := range strings.SplitSeq(value, ",") {
+			if v = strings.TrimSpace(v); k.choices != nil && value != "" && !slices.Contains(k.choices, v) {
+				return wrong("a list of " + strings.Join(k.choices, " and "))
+			}
+			if k.choices == nil && value != "*" && !throttledReplica.MatchString(v) {
+				return wrong("*, or a list of PARTITION:BROKER")
+			}
+		}
+	default:
+		if k.choices != nil && !slices.Contains(k.choices, value) {
+			return wrong(strings.Join(k.choices, " or "))
+		}
+		if k.release && !kafkaVersion.MatchString(value) {
+			return wrong("a release such as " + k.Default)
+		}
+	}
+	return value, nil
+}
+
+var (
+	throttledReplica = regexp.MustCompile(`^([0-9]+:[0-9]+)?$`)
+	kafkaVersion     = regexp.MustCompile(`^[0-9]+(\.[0-9]+){1,3}(-IV[0-9]+)?$`)
+)
 
 // bounds are those of a whole number.
 func (k *Key) bounds() (least, most int64) {

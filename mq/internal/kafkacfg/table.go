@@ -1,6 +1,13 @@
 package kafkacfg
 
-// The tables have every key of Apache Kafka 2.8, with its type and default there, and those of later releases that mean something here.
+import (
+	"math"
+
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// This file is the table of keys, in one section for each Use. It has every broker and topic config of Apache Kafka 2.8
+// with Kafka's type and default, and the keys of later releases and of this broker that have an effect here.
 
 // Reasons to refuse a key.
 const (
@@ -11,54 +18,81 @@ const (
 	noStaticQuota = "is not supported: set the quota with vivarium configs --entity-type clients --entity-default"
 )
 
-// fieldKeys set a field of mq.Config each. A duration is in the unit that ends the key's name.
+// fieldKeys each set a field of mq.Config. The last part of a duration's name is its unit.
 var fieldKeys = []Key{
-	{Name: "auto.create.topics.enable", Type: boolean, Default: "true", Field: "AutoCreateTopicsEnable"},
-	{Name: "broker.id", Type: int32s, Default: "-1", least: "-1", Field: "BrokerID"},
+	{Name: "auto.create.topics.enable", Type: boolean, Default: "true", Field: "AutoCreateTopicsEnable", ours: "false"},
+	{Name: "broker.id", Type: int32s, Default: "-1", least: "-1", Field: "BrokerID", ours: "0"},
 	{Name: "broker.rack", Type: text, Field: "Rack"},
 	{Name: "connections.max.idle.ms", Type: int64s, Default: "600000", Field: "ConnectionsIdleMax"},
-	{Name: "default.replication.factor", Type: int32s, Default: "1", least: "1", Field: "DefaultReplicationFactor", safer: true},
+	{Name: "default.replication.factor", Type: int32s, Default: "1", least: "1", Field: "DefaultReplicationFactor", safer: true, ours: "0"},
 	{Name: "fetch.max.bytes", Type: int32s, Default: "57671680", least: "1024", Field: "FetchBytesMax"},
 	{Name: "group.consumer.heartbeat.interval.ms", Type: int32s, Default: "5000", least: "1", Field: "GroupConsumerHeartbeatInterval"},
 	{Name: "group.consumer.session.timeout.ms", Type: int32s, Default: "45000", least: "1", Field: "GroupConsumerSessionTimeout"},
-	{Name: "group.initial.rebalance.delay.ms", Type: int32s, Default: "3000", Field: "GroupInitialRebalanceDelay"},
+	{Name: "group.initial.rebalance.delay.ms", Type: int32s, Default: "3000", Field: "GroupInitialRebalanceDelay", ours: "0"},
 	{Name: "group.max.session.timeout.ms", Type: int32s, Default: "1800000", Field: "GroupMaxSessionTimeout"},
-	{Name: "group.max.size", Type: int32s, Default: "2147483647", least: "1", Field: "GroupMaxSize"},
-	{Name: "group.min.session.timeout.ms", Type: int32s, Default: "6000", Field: "GroupMinSessionTimeout"},
-	{Name: "log.flush.interval.messages", Type: int64s, Default: "9223372036854775807", least: "1", Field: "LogFlushIntervalMessages", safer: true},
-	{Name: "log.retention.bytes", Type: int64s, Default: "-1", Field: "LogRetentionBytes"},
+	{Name: "group.max.size", Type: int32s, Default: "2147483647", least: "1", Field: "GroupMaxSize", ours: "10000"},
+	{Name: "group.min.session.timeout.ms", Type: int32s, Default: "6000", Field: "GroupMinSessionTimeout", ours: "1000"},
+	{
+		Name: "log.flush.interval.messages", Type: int64s, Default: "9223372036854775807", least: "1", Field: "LogFlushIntervalMessages", safer: true, ours: "1",
+		Topic: "flush.messages", dynamicMin: 1, Doc: "1: acknowledged when synced to disk; more: when in the page cache",
+	},
+	{
+		Name: "log.retention.bytes", Type: int64s, Default: "-1", Field: "LogRetentionBytes",
+		Topic: "retention.bytes", dynamicMin: math.MinInt64, topicMin: math.MinInt64, Doc: "bound of a partition's size, -1 none",
+	},
 	{Name: "log.retention.check.interval.ms", Type: int64s, Default: "300000", least: "1", Field: "LogRetentionCheckInterval"},
-	{Name: "log.retention.ms", Type: int64s, Field: "LogRetention"},
-	{Name: "log.segment.bytes", Type: int32s, Default: "1073741824", least: "14", Field: "LogSegmentBytes"},
-	{Name: "max.connection.creation.rate", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnectionCreationRate"},
-	{Name: "max.connections", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnections"},
-	{Name: "max.groups", Type: int32s, least: "1", Field: "GroupsMax"},
-	{Name: "max.in.flight.requests", Type: int32s, least: "1", Field: "MaxInFlightRequests"},
-	{Name: "max.partitions", Type: int32s, least: "1", Field: "ClusterPartitionsMax"},
-	{Name: "max.transactional.ids", Type: int32s, least: "1", Field: "TransactionalIDsMax"},
-	{Name: "message.max.bytes", Type: int32s, Default: "1048588", least: "0", Field: "MessageBytesMax"},
-	{Name: "min.insync.replicas", Type: int32s, Default: "1", least: "1", Field: "MinInsyncReplicas", safer: true},
+	{
+		Name: "log.retention.ms", Type: int64s, Field: "LogRetention", ours: "604800000", Synonyms: []string{"log.retention.minutes", "log.retention.hours"},
+		Topic: "retention.ms", dynamicMin: math.MinInt64, topicMin: -1, Doc: "how long records are kept, -1 for ever",
+	},
+	{
+		Name: "log.segment.bytes", Type: int32s, Default: "1073741824", least: "14", Field: "LogSegmentBytes", ours: "67108864",
+		Topic: "segment.bytes", dynamicMin: 14, topicMin: 14, Doc: "size of a segment",
+	},
+	{
+		Name: "max.connection.creation.rate", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnectionCreationRate", ours: "0",
+		Dynamic: true, dynamicMin: 1, Doc: "how many connections are accepted a second",
+	},
+	{
+		Name: "max.connections", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnections", ours: "10000",
+		Dynamic: true, dynamicMin: 1, Doc: "how many connections may be open; those that are stay when it becomes less",
+	},
+	{Name: "max.groups", Type: int32s, least: "1", Field: "GroupsMax", ours: "100000"},
+	{Name: "max.in.flight.requests", Type: int32s, least: "1", Field: "MaxInFlightRequests", ours: "100"},
+	{Name: "max.partitions", Type: int32s, least: "1", Field: "ClusterPartitionsMax", ours: "200000"},
+	{Name: "max.transactional.ids", Type: int32s, least: "1", Field: "TransactionalIDsMax", ours: "100000"},
+	{
+		Name: "message.max.bytes", Type: int32s, Default: "1048588", least: "0", Field: "MessageBytesMax",
+		Topic: "max.message.bytes", Doc: "the largest record batch",
+	},
+	{
+		Name: "min.insync.replicas", Type: int32s, Default: "1", least: "1", Field: "MinInsyncReplicas", safer: true, ours: "0",
+		Topic: "min.insync.replicas", dynamicMin: 1, topicMin: 1, Doc: "how many replicas must have a batch of acks=all",
+	},
 	{Name: "num.partitions", Type: int32s, Default: "1", least: "1", Field: "NumPartitions"},
 	{Name: "offset.metadata.max.bytes", Type: int32s, Default: "4096", Field: "OffsetMetadataBytesMax"},
 	{Name: "offsets.retention.minutes", Type: int32s, Default: "10080", least: "1", Field: "OffsetsRetention"},
-	{Name: "offsets.topic.num.partitions", Type: int32s, Default: "50", least: "1", Field: "OffsetsTopicNumPartitions"},
-	{Name: "offsets.topic.replication.factor", Type: int16s, Default: "3", least: "1", Field: "OffsetsTopicReplicationFactor"},
-	{Name: "queued.max.request.bytes", Type: int64s, Default: "-1", Field: "QueuedRequestBytesMax"},
+	{Name: "offsets.topic.num.partitions", Type: int32s, Default: "50", least: "1", Field: "OffsetsTopicNumPartitions", ours: "4"},
+	{Name: "offsets.topic.replication.factor", Type: int16s, Default: "3", least: "1", Field: "OffsetsTopicReplicationFactor", ours: "0"},
+	{Name: "queued.max.request.bytes", Type: int64s, Default: "-1", Field: "QueuedRequestBytesMax", ours: "268435456"},
 	{Name: "replica.fetch.max.bytes", Type: int32s, Default: "1048576", least: "0", Field: "ReplicaFetchBytesMax"},
 	{Name: "replica.fetch.response.max.bytes", Type: int32s, Default: "10485760", least: "0", Field: "ReplicaFetchResponseBytesMax"},
 	{Name: "replica.fetch.wait.max.ms", Type: int32s, Default: "500", Field: "ReplicaFetchWaitMax"},
-	{Name: "replica.lag.time.max.ms", Type: int64s, Default: "30000", Field: "ReplicaLagTimeMax"},
+	{Name: "replica.lag.time.max.ms", Type: int64s, Default: "30000", Field: "ReplicaLagTimeMax", ours: "10000"},
 	{Name: "socket.request.max.bytes", Type: int32s, Default: "104857600", least: "1", Field: "SocketRequestBytesMax"},
 	{Name: "transaction.max.timeout.ms", Type: int32s, Default: "900000", least: "1", Field: "TxnTimeoutMax"},
-	{Name: "transaction.state.log.num.partitions", Type: int32s, Default: "50", least: "1", Field: "TxnTopicNumPartitions"},
-	{Name: "transaction.state.log.replication.factor", Type: int16s, Default: "3", least: "1", Field: "TxnTopicReplicationFactor"},
+	{Name: "transaction.state.log.num.partitions", Type: int32s, Default: "50", least: "1", Field: "TxnTopicNumPartitions", ours: "4"},
+	{Name: "transaction.state.log.replication.factor", Type: int16s, Default: "3", least: "1", Field: "TxnTopicReplicationFactor", ours: "0"},
 	{Name: "transactional.id.expiration.ms", Type: int32s, Default: "604800000", least: "1", Field: "TxnIDExpiration"},
-	{Name: "unclean.leader.election.enable", Type: boolean, Default: "false", Field: "UncleanLeaderElectionEnable"},
-	{Name: "zookeeper.session.timeout.ms", Type: int32s, Default: "18000", least: "1", Field: "ZookeeperSessionTimeout"},
+	{
+		Name: "unclean.leader.election.enable", Type: boolean, Default: "false", Field: "UncleanLeaderElectionEnable",
+		Topic: "unclean.leader.election.enable", Doc: "whether a replica outside the in-sync set may lead when no other is alive",
+	},
+	{Name: "zookeeper.session.timeout.ms", Type: int32s, Default: "18000", least: "1", Field: "ZookeeperSessionTimeout", ours: "1000"},
 	{Name: "zookeeper.set.acl", Type: boolean, Default: "false", Field: "ZookeeperSetACL"},
 }
 
-// fileKeys mean something together with others, which File works out.
+// fileKeys are valid in files only. The methods of File combine several of them into one setting.
 var fileKeys = []Key{
 	{Name: "advertised.host.name", Type: text},
 	{Name: "advertised.listeners", Type: text},
@@ -121,7 +155,7 @@ var fileKeys = []Key{
 	{Name: "zookeeper.ssl.truststore.password", Type: password},
 }
 
-// propertyKeys have no field. The broker looks them up in mq.Config.Properties.
+// propertyKeys are set through mq.Config.Properties. Field, if present, names a field of brokercfg.Settings.
 var propertyKeys = []Key{
 	{Name: "auto.leader.rebalance.enable", Type: boolean, Default: "true", Field: "AutoLeaderRebalanceEnable"},
 	{Name: "broker.id.generation.enable", Type: boolean, Default: "true", Field: "BrokerIDGenerationEnable"},
@@ -137,23 +171,53 @@ var propertyKeys = []Key{
 	{Name: "log.set.aside.bytes", Type: int64s, Default: "1073741824", least: "1", Field: "LogSetAsideBytes"},
 	{Name: "log.set.aside.ms", Type: int64s, Default: "604800000", least: "1", Field: "LogSetAsideRetention"},
 	{Name: "replica.comparison.timeout.ms", Type: int32s, Default: "10000", least: "0", Field: "ReplicaComparisonTimeout"},
-	{Name: "log.cleaner.delete.retention.ms", Type: int64s, Default: "86400000"},
+	{
+		Name: "log.cleaner.delete.retention.ms", Type: int64s, Default: "86400000",
+		Topic: "delete.retention.ms", Doc: "how long a tombstone stays after its key was compacted",
+	},
 	{Name: "log.cleaner.enable", Type: boolean, Default: "true", Field: "LogCleanerEnable"},
-	{Name: "log.cleaner.max.compaction.lag.ms", Type: int64s, Default: "9223372036854775807"},
-	{Name: "log.cleaner.min.cleanable.ratio", Type: fraction, Default: "0.5"},
-	{Name: "log.cleaner.min.compaction.lag.ms", Type: int64s, Default: "0"},
-	{Name: "log.cleanup.policy", Type: list, Default: "delete"},
-	{Name: "log.flush.interval.ms", Type: int64s},
-	{Name: "log.message.timestamp.difference.max.ms", Type: int64s, Default: "9223372036854775807"},
-	{Name: "log.message.timestamp.type", Type: text, Default: "CreateTime"},
-	{Name: "log.roll.ms", Type: int64s},
-	{Name: "max.connections.per.ip", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnectionsPerIP"},
+	{
+		Name: "log.cleaner.max.compaction.lag.ms", Type: int64s, Default: "9223372036854775807",
+		Topic: "max.compaction.lag.ms", dynamicMin: 1, topicMin: 1, Doc: "after what time records are compacted in any case",
+	},
+	{
+		Name: "log.cleaner.min.cleanable.ratio", Type: fraction, Default: "0.5",
+		Topic: "min.cleanable.dirty.ratio", dynamicMax: 1, Doc: "share of new records from which on a log is compacted",
+	},
+	{
+		Name: "log.cleaner.min.compaction.lag.ms", Type: int64s, Default: "0",
+		Topic: "min.compaction.lag.ms", Doc: "how long records are not compacted in any case",
+	},
+	{
+		Name: "log.cleanup.policy", Type: list, Default: "delete",
+		Topic: "cleanup.policy", choices: []string{"compact", "delete"}, Doc: "delete: segments older than the retention are removed; compact: the last record of each key stays",
+	},
+	{
+		Name: "log.flush.interval.ms", Type: int64s, ours: "9223372036854775807", Synonyms: []string{"log.flush.scheduler.interval.ms"},
+		Topic: "flush.ms", Doc: "how long records may wait in the page cache to be synced, where flush.messages lets them",
+	},
+	{
+		Name: "log.message.timestamp.difference.max.ms", Type: int64s, Default: "9223372036854775807",
+		Topic: "message.timestamp.difference.max.ms", Doc: "how far a record's time may be from the broker's",
+	},
+	{
+		Name: "log.message.timestamp.type", Type: text, Default: "CreateTime",
+		Topic: "message.timestamp.type", choices: []string{"CreateTime", "LogAppendTime"}, Doc: "whose clock stamps records",
+	},
+	{
+		Name: "log.roll.ms", Type: int64s, ours: "604800000", Synonyms: []string{"log.roll.hours"},
+		Topic: "segment.ms", dynamicMin: 1, topicMin: 1, Doc: "age at which a segment is followed by another",
+	},
+	{
+		Name: "max.connections.per.ip", Type: int32s, Default: "2147483647", least: "0", Field: "MaxConnectionsPerIP",
+		Dynamic: true, dynamicMin: 1, Doc: "the same from one host",
+	},
 	{Name: "max.connections.per.ip.overrides", Type: text, Field: "MaxConnectionsPerIPOverrides"},
 	{Name: "producer.id.expiration.check.interval.ms", Type: int32s, Default: "600000", least: "1", Field: "ProducerIDExpirationCheckInterval"},
 	{Name: "producer.id.expiration.ms", Type: int32s, Default: "604800000", least: "1", Field: "ProducerIDExpiration"}, // as in Kafka 2.8; later releases take a day
 	{Name: "reserved.broker.max.id", Type: int32s, Default: "1000", least: "0", Field: "ReservedBrokerIDMax"},
 	{Name: "transaction.state.log.min.isr", Type: int32s, Default: "2", least: "1"},
-	{Name: "zookeeper.connection.timeout.ms", Type: int32s, least: "1", Field: "ZookeeperConnectionTimeout"},
+	{Name: "zookeeper.connection.timeout.ms", Type: int32s, least: "1", Field: "ZookeeperConnectionTimeout", Synonyms: []string{"zookeeper.session.timeout.ms"}},
 
 	{Name: "group.share.assignment.interval.ms", Type: int32s, Default: "1000", least: "0"},
 	{Name: "group.share.min.assignment.interval.ms", Type: int32s, Default: "0", least: "0"},
@@ -177,11 +241,46 @@ var propertyKeys = []Key{
 	{Name: "group.share.max.size", Type: int32s, Default: "200", least: "1", Field: "ShareGroupMaxSize"},
 	{Name: "share.coordinator.state.topic.num.partitions", Type: int32s, least: "1", Field: "ShareTopicNumPartitions"},
 	{Name: "share.coordinator.state.topic.replication.factor", Type: int16s, least: "1", Field: "ShareTopicReplicationFactor"},
-	{Name: "errors.deadletterqueue.auto.create.topics.enable", Type: boolean, Default: "false"},
-	{Name: "errors.deadletterqueue.topic.name.prefix", Type: text, Default: "dlq."},
+	{
+		Name: "errors.deadletterqueue.auto.create.topics.enable", Type: boolean, Default: "false",
+		Dynamic: true, Doc: "whether a missing topic for dead letters is created",
+	},
+	{
+		Name: "errors.deadletterqueue.topic.name.prefix", Type: text, Default: "dlq.",
+		Dynamic: true, Doc: "what the name of a topic for dead letters begins with",
+	},
 }
 
-// refusedKeys ask for something that the broker cannot do, and that an operator would rely on. They may have their default only.
+// dynamicOnlyKeys can be set for running brokers, but not in server.properties.
+var dynamicOnlyKeys = []Key{
+	{
+		Name: "follower.replication.throttled.rate", Type: int64s, Default: "9223372036854775807",
+		Dynamic: true, Doc: "bytes a second that throttled replicas here copy while they catch up",
+	},
+	{
+		Name: "leader.replication.throttled.rate", Type: int64s, Default: "9223372036854775807",
+		Dynamic: true, Doc: "bytes a second that throttled leaders here send to replicas that catch up",
+	},
+	{
+		Name: "replica.alter.log.dirs.io.max.bytes.per.second", Type: int64s, Default: "9223372036854775807",
+		Dynamic: true, Doc: "bytes a second that are copied between data directories",
+	},
+}
+
+// topicOnlyKeys are the topic configs that have no broker-wide default.
+var topicOnlyKeys = []Key{
+	{Topic: "follower.replication.throttled.replicas", Type: list, Doc: throttledDoc + "follower.replication.throttled.rate holds"},
+	{Topic: "leader.replication.throttled.replicas", Type: list, Doc: throttledDoc + "leader.replication.throttled.rate holds"},
+	{Topic: share.KeyTakesLetters, Type: boolean, Default: "false", Doc: "whether share groups may write dead letters here"},
+	{
+		Topic: share.KeyLetterSources, Type: text,
+		Doc: "the topics whose dead letters are here, all of which a reader must be allowed to read; a new value is added to the list",
+	},
+}
+
+const throttledDoc = "the replicas, as PARTITION:BROKER or *, for which "
+
+// refusedKeys ask for a feature that the broker lacks and that an operator would rely on. Only the default is accepted.
 var refusedKeys = []Key{
 	{Name: "alter.config.policy.class.name", Type: class, refusal: javaClass},
 	{Name: "authorizer.zookeeper.url", Type: text, refusal: "ACLs are kept in the ensemble of zookeeper.connect"},
@@ -207,14 +306,17 @@ var refusedKeys = []Key{
 	{Name: "zookeeper.ssl.ocsp.enable", Type: boolean, Default: "false", refusal: noRevocation},
 }
 
-// storedKeys are checked and shown by DescribeConfigs. They tune parts of Apache Kafka that have no counterpart here.
+// storedKeys are validated and shown by DescribeConfigs, but have no effect: they tune parts of Apache Kafka that have no counterpart here.
 var storedKeys = []Key{
 	{Name: "alter.log.dirs.replication.quota.window.num", Type: int32s, Default: "11", least: "1"},
 	{Name: "alter.log.dirs.replication.quota.window.size.seconds", Type: int32s, Default: "1", least: "1"},
-	{Name: "background.threads", Type: int32s, Default: "10", least: "1"},
+	{Name: "background.threads", Type: int32s, Default: "10", least: "1", Dynamic: true, dynamicMin: 1},
 	{Name: "broker.heartbeat.interval.ms", Type: int32s, Default: "2000"},
 	{Name: "broker.session.timeout.ms", Type: int32s, Default: "9000"},
-	{Name: "compression.type", Type: text, Default: "producer"},
+	{
+		Name: "compression.type", Type: text, Default: "producer",
+		Topic: "compression.type", choices: []string{"uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"}, Doc: "stored; batches are kept as the producer compressed them",
+	},
 	{Name: "connection.failed.authentication.delay.ms", Type: int32s, Default: "100", least: "0"},
 	{Name: "control.plane.listener.name", Type: text},
 	{Name: "controlled.shutdown.max.retries", Type: int32s, Default: "3"},
@@ -239,21 +341,24 @@ var storedKeys = []Key{
 	{Name: "inter.broker.protocol.version", Type: text, Default: "2.8-IV1"},
 	{Name: "kafka.metrics.polling.interval.secs", Type: int32s, Default: "10", least: "1"},
 	{Name: "kafka.metrics.reporters", Type: list},
-	{Name: "log.cleaner.backoff.ms", Type: int64s, Default: "15000", least: "0"},
-	{Name: "log.cleaner.dedupe.buffer.size", Type: int64s, Default: "134217728"},
-	{Name: "log.cleaner.io.buffer.load.factor", Type: fraction, Default: "0.9"},
-	{Name: "log.cleaner.io.buffer.size", Type: int32s, Default: "524288", least: "0"},
-	{Name: "log.cleaner.io.max.bytes.per.second", Type: fraction, Default: "1.7976931348623157E308"},
-	{Name: "log.cleaner.threads", Type: int32s, Default: "1", least: "0"},
+	{Name: "log.cleaner.backoff.ms", Type: int64s, Default: "15000", least: "0", Dynamic: true},
+	{Name: "log.cleaner.dedupe.buffer.size", Type: int64s, Default: "134217728", Dynamic: true},
+	{Name: "log.cleaner.io.buffer.load.factor", Type: fraction, Default: "0.9", Dynamic: true},
+	{Name: "log.cleaner.io.buffer.size", Type: int32s, Default: "524288", least: "0", Dynamic: true},
+	{Name: "log.cleaner.io.max.bytes.per.second", Type: fraction, Default: "1.7976931348623157E308", Dynamic: true},
+	{Name: "log.cleaner.threads", Type: int32s, Default: "1", least: "0", Dynamic: true, dynamicMin: 1},
 	{Name: "log.flush.offset.checkpoint.interval.ms", Type: int32s, Default: "60000", least: "0"},
 	{Name: "log.flush.start.offset.checkpoint.interval.ms", Type: int32s, Default: "60000", least: "0"},
-	{Name: "log.index.interval.bytes", Type: int32s, Default: "4096", least: "0"},
-	{Name: "log.index.size.max.bytes", Type: int32s, Default: "10485760", least: "4"},
-	{Name: "log.message.downconversion.enable", Type: boolean, Default: "true"},
-	{Name: "log.message.format.version", Type: text, Default: "2.8-IV1"},
-	{Name: "log.preallocate", Type: boolean, Default: "false"},
-	{Name: "log.roll.jitter.ms", Type: int64s},
-	{Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", least: "0"},
+	{Name: "log.index.interval.bytes", Type: int32s, Default: "4096", least: "0", Topic: "index.interval.bytes"},
+	{Name: "log.index.size.max.bytes", Type: int32s, Default: "10485760", least: "4", Topic: "segment.index.bytes", dynamicMin: 4},
+	{Name: "log.message.downconversion.enable", Type: boolean, Default: "true", Topic: "message.downconversion.enable"},
+	{
+		Name: "log.message.format.version", Type: text, Default: "2.8-IV1",
+		Topic: "message.format.version", release: true, Doc: "checked and stored; records are always of format 2",
+	},
+	{Name: "log.preallocate", Type: boolean, Default: "false", Topic: "preallocate"},
+	{Name: "log.roll.jitter.ms", Type: int64s, ours: "0", Synonyms: []string{"log.roll.jitter.hours"}, Topic: "segment.jitter.ms"},
+	{Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", least: "0", Topic: "file.delete.delay.ms"},
 	{Name: "max.incremental.fetch.session.cache.slots", Type: int32s, Default: "1000", least: "0"},
 	{Name: "metadata.log.dir", Type: text},
 	{Name: "metric.reporters", Type: list},
@@ -261,11 +366,11 @@ var storedKeys = []Key{
 	{Name: "metrics.recording.level", Type: text, Default: "INFO"},
 	{Name: "metrics.sample.window.ms", Type: int64s, Default: "30000", least: "1"},
 	{Name: "node.id", Type: int32s, Default: "-1"},
-	{Name: "num.io.threads", Type: int32s, Default: "8", least: "1"},
-	{Name: "num.network.threads", Type: int32s, Default: "3", least: "1"},
-	{Name: "num.recovery.threads.per.data.dir", Type: int32s, Default: "1", least: "1"},
+	{Name: "num.io.threads", Type: int32s, Default: "8", least: "1", Dynamic: true, dynamicMin: 1},
+	{Name: "num.network.threads", Type: int32s, Default: "3", least: "1", Dynamic: true, dynamicMin: 1},
+	{Name: "num.recovery.threads.per.data.dir", Type: int32s, Default: "1", least: "1", Dynamic: true, dynamicMin: 1},
 	{Name: "num.replica.alter.log.dirs.threads", Type: int32s},
-	{Name: "num.replica.fetchers", Type: int32s, Default: "1"},
+	{Name: "num.replica.fetchers", Type: int32s, Default: "1", Dynamic: true, dynamicMin: 1},
 	{Name: "offsets.commit.required.acks", Type: int16s, Default: "-1"},
 	{Name: "offsets.commit.timeout.ms", Type: int32s, Default: "5000", least: "1"},
 	{Name: "offsets.load.buffer.size", Type: int32s, Default: "5242880", least: "1"},
@@ -290,7 +395,7 @@ var storedKeys = []Key{
 	{Name: "replication.quota.window.size.seconds", Type: int32s, Default: "1", least: "1"},
 	{Name: "request.timeout.ms", Type: int32s, Default: "30000"},
 	{Name: "sasl.kerberos.kinit.cmd", Type: text, Default: "/usr/bin/kinit"},
-	{Name: "sasl.kerberos.min.time.before.relogin", Type: int64s, Default: "60000"},
+	{Name: "sasl.kerberos.min.time.before.relogin", Type: int64s, Default: "60000", Dynamic: true},
 	{Name: "sasl.kerberos.principal.to.local.rules", Type: list, Default: "DEFAULT"},
 	{Name: "sasl.kerberos.service.name", Type: text},
 	{Name: "sasl.kerberos.ticket.renew.jitter", Type: fraction, Default: "0.05"},
