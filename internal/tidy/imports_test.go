@@ -34,7 +34,7 @@ var layers = map[string][]string{
 	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":            {},
 	"examples":                    {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
-	"examples/vivarium":           {"examples/vivarium/internal", "internal/base/properties", "mq", "mq/console", "zk", "zk/recipes", "wal", "wal/vfs", "internal/base/retry", "internal/base/placement"},
+	"examples/vivarium":           {"examples/vivarium/internal/command"},
 	"zk/internal/server":          {"zk/internal", "wal", "internal"},
 	"zk/internal/zoocfg":          {"zk/internal/server", "internal"},
 	"zk/internal/jute":            {"internal/base/invariant"},
@@ -83,6 +83,14 @@ var layers = map[string][]string{
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/queues": {"mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+
+	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
+	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},
+	"examples/vivarium/internal/daemon":   {"examples/vivarium/internal/cmdline", "mq", "mq/console", "wal/vfs", "zk"},
+	"examples/vivarium/internal/kafkacli": {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
+	"examples/vivarium/internal/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
+	"examples/vivarium/internal/walcli":   {"examples/vivarium/internal/cmdline", "mq", "wal", "zk"},
+	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk"},
 }
 
 // exactly are the entries above that do not cover what lies below them.

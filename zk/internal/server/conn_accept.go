@@ -6,40 +6,18 @@ import (
 	"errors"
 	"fmt"
 	"io"
-	"iter"
 	"log/slog"
 	"net"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
 const (
-	acceptBackoff      = 100 * time.Millisecond
 	helloFrameBytesMax = 64 << 10
 	helloTimeout       = 10 * time.Second // of the first frame
 )
-
-// accepted yields the connections of l until l closes or the server stops. After any other error it logs msg and waits.
-func (s *Server) accepted(l net.Listener, msg string) iter.Seq[net.Conn] {
-	return func(yield func(net.Conn) bool) {
-		for {
-			conn, err := l.Accept()
-			if err == nil && yield(conn) {
-				continue
-			}
-			if err == nil || errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
-				return
-			}
-			s.log.Warn(msg, "err", err)
-			if retry.Sleep(s.ctx, acceptBackoff) != nil {
-				return
-			}
-		}
-	}
-}
 
 // acceptClients is a goroutine for each client listener.
 func (s *Server) acceptClients(l net.Listener, at Endpoint) {

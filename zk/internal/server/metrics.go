@@ -281,6 +281,18 @@ func appendPrometheus(b []byte, s *Stats) []byte {
 	return b
 }
 
+func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
+	for _, m := range quotaMetrics {
+		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
+		for i := range s.Quotas {
+			if q := &s.Quotas[i]; q.has(m.kind) {
+				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
+			}
+		}
+	}
+	return b
+}
+
 func (s *Stats) appendPrometheusSummary(b []byte, name string, percentiles bool) []byte {
 	d, scale := s.summary(name)
 	b = promtext.AppendFamily(b, name, "summary", name)

@@ -7,12 +7,14 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"iter"
 	"maps"
 	"net"
 	"strconv"
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -94,6 +96,27 @@ func (r *receivers) close() {
 	r.done = true
 	for c := range r.all {
 		_ = c.Close()
+	}
+}
+
+const acceptBackoff = 100 * time.Millisecond
+
+// accepted yields the connections of l until l closes or the server stops. After any other error it logs msg and waits.
+func (s *Server) accepted(l net.Listener, msg string) iter.Seq[net.Conn] {
+	return func(yield func(net.Conn) bool) {
+		for {
+			conn, err := l.Accept()
+			if err == nil && yield(conn) {
+				continue
+			}
+			if err == nil || errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
+				return
+			}
+			s.log.Warn(msg, "err", err)
+			if retry.Sleep(s.ctx, acceptBackoff) != nil {
+				return
+			}
+		}
 	}
 }
 

@@ -10,7 +10,6 @@ import (
 	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -359,16 +358,4 @@ func (s *Stats) appendQuotas(all []metric, kind string) []metric {
 		}
 	}
 	return all
-}
-
-func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
-	for _, m := range quotaMetrics {
-		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
-		for i := range s.Quotas {
-			if q := &s.Quotas[i]; q.has(m.kind) {
-				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
-			}
-		}
-	}
-	return b
 }

@@ -1,0 +1,85 @@
+package command
+
+import (
+	"context"
+	"errors"
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"os/signal"
+	"path/filepath"
+	"runtime"
+	"strings"
+	"syscall"
+
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/daemon"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/zkcli"
+)
+
+// commands are the subcommands, apart from those that kafkacli.Find knows.
+var commands = map[string]cmdline.Command{
+	"broker":  daemon.Broker,
+	"cli":     zkcli.Shell,
+	"console": daemon.Console,
+	"elect":   kafkacli.Elect,
+	"links":   kafkacli.Links,
+	"node":    daemon.Node,
+	"status":  zkcli.Status,
+	"up":      daemon.Up,
+	"version": version,
+	"wal":     walcli.Run,
+	"zk":      daemon.Zookeeper,
+}
+
+var usage = "usage: vivarium up|node|zk|broker|console|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags\n" +
+	"       vivarium " + strings.Join(kafkacli.Names(), "|") + " [flags of Kafka's script]"
+
+// syncingThreads is added to GOMAXPROCS for the threads that spend most of their time in fsync: the runtime takes a
+// while to hand the processor of a blocked thread to another one.
+const syncingThreads = 2
+
+// Main runs the command line of the process, and exits.
+func Main() {
+	ctx, stop := signal.NotifyContext(context.Background(), os.Interrupt, syscall.SIGTERM)
+	context.AfterFunc(ctx, stop) // a second signal kills the process
+	if os.Getenv("GOMAXPROCS") == "" {
+		runtime.GOMAXPROCS(runtime.GOMAXPROCS(0) + syncingThreads)
+	}
+	args := os.Args[1:]
+	if name := filepath.Base(os.Args[0]); kafkacli.Find(name) != nil { // started through a link such as kafka-topics.sh
+		args = append([]string{name}, args...)
+	}
+	os.Exit(Run(ctx, args, os.Stdout, daemon.ToJournal(os.Stderr)))
+}
+
+// Run runs the subcommand args[0] and returns the exit code.
+func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
+	var run cmdline.Command
+	if len(args) > 0 {
+		if run = commands[args[0]]; run == nil {
+			run = kafkacli.Find(args[0])
+		}
+	}
+	if run == nil {
+		fmt.Fprintln(stderr, usage)
+		return 2
+	}
+	err := run(ctx, args[1:], stdout, stderr)
+	switch code, silent := errors.AsType[cmdline.ExitCode](err); {
+	case silent:
+		return int(code)
+	case err == nil, errors.Is(err, flag.ErrHelp):
+		return 0
+	case errors.Is(err, cmdline.ErrUsage):
+		fmt.Fprintln(stderr, "vivarium:", err)
+		return 2
+	case cmdline.Interrupted(ctx, err):
+		err = errors.New("interrupted")
+	}
+	fmt.Fprintln(stderr, "vivarium:", err)
+	return 1
+}

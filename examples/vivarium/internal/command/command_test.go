@@ -1,0 +1,34 @@
+package command
+
+import (
+	"bytes"
+	"context"
+	"strings"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWrongUse(t *testing.T) {
+	for _, args := range [][]string{{}, {"down"}, {"up", "-servers", "0"}, {"up", "-brokers", "x"}, {"up", "-zk-port", "70000"}, {"up", "extra"}, {"up", "-nope"}, {"zk"}, {"zk", "-config", "x", "y"}, {"status", "-server", "nowhere"}} {
+		var out, errs bytes.Buffer
+		require.Equal(t, 2, Run(t.Context(), args, &out, &errs), args)
+		require.Equal(t, 1, strings.Count(strings.Replace(errs.String(), usage, "", 1), "\n"), errs.String())
+	}
+}
+
+// A command that looks at a server and is interrupted has found nothing out about it.
+func TestInterrupted(t *testing.T) {
+	ctx, cancel := context.WithCancel(t.Context())
+	cancel()
+	for _, verb := range []string{"status", "elect"} {
+		var out, errs bytes.Buffer
+		args := []string{verb}
+		if verb == "elect" {
+			args = append(args, "-all")
+		}
+		require.Equal(t, 1, Run(ctx, args, &out, &errs))
+		require.Equal(t, "vivarium: interrupted\n", errs.String())
+		require.NotContains(t, out.String(), "not running")
+	}
+}

@@ -1,0 +1,211 @@
+package daemon
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"maps"
+	"net"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	startTimeout    = time.Minute
+	shutdownTimeout = 10 * time.Second
+	membersMax      = 100
+)
+
+// upFlags is the command line of up.
+type upFlags struct {
+	servers, brokers      int
+	zkPort, kafkaPort     int
+	data                  string
+	zkConfig, kafkaConfig string
+	console               upConsole
+	monitor               *monitor
+}
+
+func parseUp(args []string, stderr io.Writer) (upFlags, error) {
+	var f upFlags
+	set := cmdline.NewFlags("up")
+	set.IntVar(&f.servers, "servers", 3, "ZooKeeper servers")
+	set.IntVar(&f.brokers, "brokers", 3, "Kafka brokers")
+	set.IntVar(&f.zkPort, "zk-port", 2181, "port of the first server, the others follow; 0: free ones")
+	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
+	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
+	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
+	set.StringVar(&f.kafkaConfig, "kafka-config", "", "a server.properties whose settings every broker takes; id, addresses, directories and zookeeper.connect do not count")
+	f.monitor = newMonitor(set)
+	f.console.addFlags(set)
+	if err := cmdline.Parse(set, args, stderr); err != nil {
+		return f, err
+	}
+	for name, n := range map[string]int{"-servers": f.servers, "-brokers": f.brokers} {
+		if n < 1 || n > membersMax {
+			return f, fmt.Errorf("%w: %s %d is not between 1 and %d", cmdline.ErrUsage, name, n, membersMax)
+		}
+	}
+	for name, p := range map[string]int{"-zk-port": f.zkPort, "-kafka-port": f.kafkaPort} {
+		if p < 0 || p > 65535-membersMax {
+			return f, fmt.Errorf("%w: %s %d is not a port", cmdline.ErrUsage, name, p)
+		}
+	}
+	return f, nil
+}
+
+// address is where member n (from 1) listens on loopback.
+func address(port, n int) string {
+	if port > 0 {
+		port += n - 1
+	}
+	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
+}
+
+// Up starts everything, says where it is, and stops when ctx ends. Peers reach
+// one another in memory, clients over TCP.
+func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	f, err := parseUp(args, stderr)
+	if err != nil {
+		return err
+	}
+	if err := f.console.listen(); err != nil {
+		return err
+	}
+	defer f.console.close()
+	log := newLog(stderr)
+	stopMonitor, err := f.monitor.listen(log)
+	if err != nil {
+		return err
+	}
+	defer stopMonitor()
+	manager := findManager(log)
+	ensemble, cluster, err := startBoth(ctx, &f, log)
+	if err != nil {
+		return unlessStopped(ctx, err, log)
+	}
+	f.monitor.show(cluster, cluster.MetricsHandler())
+	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
+	addrs += f.console.serve(cluster, log)
+	fmt.Fprintln(stdout, "ready", addrs)
+	manager.tell("READY=1")
+	unfollow := manager.follow(func() string {
+		if err := ensemble.Health(); err != nil {
+			return err.Error()
+		}
+		return "serves " + addrs
+	})
+	<-ctx.Done()
+	unfollow()
+	manager.tell("STOPPING=1", "STATUS=stopping")
+	log.Info("stopping")
+	f.console.close()
+	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
+	defer cancel()
+	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
+}
+
+// startBoth starts the ensemble and the cluster on it, or neither.
+func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
+	settings, login, err := serverSettings(f.zkConfig, log)
+	if err != nil {
+		return nil, nil, err
+	}
+	shared, err := loadProperties(f.kafkaConfig, log, (*mq.FileConfig).SharedConfig)
+	if err != nil {
+		return nil, nil, err
+	}
+	if own := shared.Zookeeper.SASL; login == nil && own != nil { // of zookeeper.set.acl
+		users := map[string]string{own.User: own.Password}
+		maps.Copy(users, settings.SASLUsers)
+		login, settings.SASLUsers = own, users
+	}
+	if shared.ZookeeperSetACL && login == nil {
+		return nil, nil, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", f.kafkaConfig)
+	}
+	f.console.cfg.Zookeeper.SASL = login
+	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
+	defer cancel()
+	memory := zk.NewMemoryNetwork()
+	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
+		Servers: f.servers, Network: memory, DataDir: below(f.data, "zk"), Logger: log, Server: settings,
+		Clients: func(id int64) []zk.Endpoint {
+			host := "zk-" + strconv.FormatInt(id, 10)
+			return []zk.Endpoint{
+				{Network: memory.Host(host), Address: host + ":2181"},
+				{Address: address(f.zkPort, int(id))},
+			}
+		},
+	})
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
+		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: login}, Network: f.console.network(),
+		DataDir: below(f.data, "mq"), Logger: log,
+		Broker: shared,
+		Listen: func(id int32) []mq.Listener {
+			all := slices.Clone(shared.Listeners) // further ones get free ports
+			all[0].Address = address(f.kafkaPort, int(id))
+			return all
+		},
+	})
+	if err != nil {
+		return nil, nil, errors.Join(err, ensemble.Close())
+	}
+	return ensemble, cluster, nil
+}
+
+// serverSettings reads what a zoo.cfg says of every server and, if clients must
+// authenticate by SASL, who the brokers are: the section Client of its JAAS file.
+func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.SASLLogin, err error) {
+	if path == "" {
+		return zk.Config{}, nil, nil
+	}
+	file, err := os.Open(path)
+	if err != nil {
+		return zk.Config{}, nil, err
+	}
+	defer file.Close()
+	f, err := zk.ParseConfig(path, file)
+	if err != nil {
+		return zk.Config{}, nil, err
+	}
+	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
+		return zk.Config{}, nil, err
+	}
+	if slices.Contains(f.Server.RequireAuth, "sasl") && f.JAASFile != "" {
+		brokers, err = zk.SASLLoginFromJAAS(f.JAASFile, "Client")
+	}
+	for _, w := range f.Warnings {
+		log.Warn(path, "warning", w)
+	}
+	return f.Server, brokers, err
+}
+
+func below(dir, name string) string {
+	if dir == "" {
+		return ""
+	}
+	return filepath.Join(dir, name)
+}
+
+// zookeeperAddrs are the TCP addresses of the servers.
+func zookeeperAddrs(e *zk.Ensemble) string {
+	var addrs []string
+	for _, id := range e.IDs() {
+		all := e.Server(id).Addrs()
+		addrs = append(addrs, all[len(all)-1].String())
+	}
+	return strings.Join(addrs, ",")
+}

@@ -1,0 +1,58 @@
+package daemon
+
+import (
+	"flag"
+	"fmt"
+	"io"
+	"os"
+	"path/filepath"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// export is where the data of a server goes for an Apache ZooKeeper to start from.
+type export struct{ dir, snapshot string }
+
+func (e *export) flags(set *flag.FlagSet) {
+	set.StringVar(&e.dir, "export", "", "make this directory the dataDir of an Apache ZooKeeper with what this stopped server holds, and end. Nothing is changed here. Of several servers take the one with the highest zxid, which is printed, and give each new one a copy")
+	set.StringVar(&e.snapshot, "export-snapshot", "", "what -export takes instead: this file, a snapshot of the admin server, while the server goes on")
+}
+
+// check refuses flags that do not go together; other says that another one has an end of its own.
+func (e *export) check(other bool) error {
+	if e.dir != "" && other || e.dir == "" && e.snapshot != "" {
+		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
+	}
+	return nil
+}
+
+// write writes the data and prints what it is.
+func (e *export) write(cfg zk.Config, stdout io.Writer) error {
+	got, err := e.export(cfg)
+	if err != nil {
+		return err
+	}
+	fmt.Fprintf(stdout, "exported zxid=0x%x znodes=%d sessions=%d into %s\n", got.Zxid, got.Znodes, got.Sessions, filepath.Join(e.dir, "version-2"))
+	if len(got.Options) > 0 {
+		fmt.Fprintf(stdout, "start Apache ZooKeeper with %s\n", strings.Join(got.Options, " "))
+	}
+	return nil
+}
+
+func (e *export) export(cfg zk.Config) (zk.Exported, error) {
+	if e.snapshot == "" {
+		return zk.Export(cfg, e.dir)
+	}
+	f, err := os.Open(e.snapshot)
+	if err != nil {
+		return zk.Exported{}, err
+	}
+	defer f.Close()
+	got, err := zk.ExportSnapshot(f, e.dir)
+	if err != nil {
+		return got, fmt.Errorf("%s: %w", e.snapshot, err)
+	}
+	return got, nil
+}

@@ -1,0 +1,145 @@
+package daemon
+
+import (
+	"errors"
+	"log/slog"
+	"net"
+	"net/netip"
+	"os"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// memberKeeper keeps the dynamic configuration file in step with the ensemble's
+// configuration, or says that zoo.cfg is not: a server that has lost its disk knows
+// only from there who could give it its state back.
+type memberKeeper struct {
+	file    *zk.FileConfig
+	log     *slog.Logger
+	changes chan zk.Membership // the newest that keep has not seen
+	kept    chan struct{}      // closed when keep has returned
+}
+
+func newMemberKeeper(file *zk.FileConfig, log *slog.Logger) *memberKeeper {
+	return &memberKeeper{file: file, log: log, changes: make(chan zk.Membership, 1), kept: make(chan struct{})}
+}
+
+// hear is Config.OnMembership, and does not wait.
+func (k *memberKeeper) hear(m zk.Membership) {
+	for {
+		select {
+		case k.changes <- m:
+			return
+		default:
+		}
+		select {
+		case <-k.changes: // it is out of date
+		default:
+		}
+	}
+}
+
+// keep is a goroutine. It ends when close is called, which the server's end must
+// come before.
+func (k *memberKeeper) keep() {
+	defer close(k.kept)
+	known, warned := membersText(k.file.Members), false
+	for first := true; ; first = false {
+		m, more := <-k.changes
+		if !more {
+			return
+		}
+		now := membersText(k.asHere(m.Servers))
+		if m.Version == 0 || now == known { // 0: the file's own, which nobody has agreed upon
+			continue
+		}
+		if first {
+			k.log.Warn("the file names other servers than the configuration that this server has stored, which counts",
+				"file", k.file.MembersFile(), "names", oneLine(known), "stored", oneLine(now))
+		}
+		known = now
+		if path := k.file.DynamicConfigFile; path != "" {
+			if err := replaceFile(path, known); err != nil {
+				k.log.Error("the new configuration is not in its file. "+lostDiskHint, "file", path, "err", err, "servers", oneLine(known))
+			} else {
+				k.log.Info("configuration written", "file", path)
+			}
+		} else if !warned {
+			warned = true
+			k.log.Warn("zoo.cfg is out of date: put the servers of the ensemble into it, or into a file that its key dynamicConfigFile names, which is then kept up to date. "+lostDiskHint,
+				"file", k.file.File, "servers", oneLine(known))
+		}
+	}
+}
+
+const lostDiskHint = "If this server lost its disk, it would ask only the servers that the file names for its state, and with -new it would begin an ensemble of its own"
+
+func (k *memberKeeper) close() {
+	close(k.changes)
+	<-k.kept
+}
+
+// asHere returns the members as this server's file may have them: where that has
+// 0.0.0.0 as a server's host, which is its own, others have its name.
+func (k *memberKeeper) asHere(servers []zk.ServerSpec) []zk.ServerSpec {
+	servers = slices.Clone(servers)
+	for i := range servers {
+		s := &servers[i]
+		at := slices.IndexFunc(k.file.Members, func(m zk.ServerSpec) bool { return m.ID == s.ID })
+		if at < 0 {
+			continue
+		}
+		host, _, _ := net.SplitHostPort(k.file.Members[at].Peer)
+		if ip, err := netip.ParseAddr(host); err == nil && ip.IsUnspecified() {
+			s.Peer, s.Election = withHost(host, s.Peer), withHost(host, s.Election)
+		}
+	}
+	return servers
+}
+
+func withHost(host, address string) string {
+	_, port, err := net.SplitHostPort(address)
+	if err != nil {
+		return address
+	}
+	return net.JoinHostPort(host, port)
+}
+
+// membersText is a dynamic configuration file. It has no version, which Apache
+// ZooKeeper refuses there.
+func membersText(servers []zk.ServerSpec) string {
+	text, _, _ := strings.Cut(zk.FormatMembers(servers, 0), "version=")
+	return text
+}
+
+func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
+
+// replaceFile gives a file another content, atomically and durably, and leaves its
+// permissions and the links that lead to it.
+func replaceFile(path, text string) error {
+	path, err := filepath.EvalSymlinks(path)
+	if err != nil {
+		return err
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return err
+	}
+	f, err := os.CreateTemp(filepath.Dir(path), filepath.Base(path)+".*.tmp")
+	if err != nil {
+		return err
+	}
+	_, err = f.WriteString(text)
+	err = errors.Join(err, f.Chmod(info.Mode().Perm()), f.Sync(), f.Close())
+	if err == nil {
+		err = vfs.Rename(vfs.OS, f.Name(), path)
+	}
+	if err != nil {
+		_ = os.Remove(f.Name()) // unless it was renamed and only the sync failed
+	}
+	return err
+}

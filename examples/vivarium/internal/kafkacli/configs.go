@@ -1,0 +1,303 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"net/netip"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+var configsTool = &tool{
+	name: "configs", script: "kafka-configs", about: "prints and changes configurations, quotas and SCRAM passwords", run: configs,
+	flags: []flag{
+		bootstrapFlag, zookeeperFlag, configFileFlag, controllerFlag, zookeeperTLSFlag,
+		{"describe", "", "print what is set"},
+		{"all", "", "print defaults too"},
+		{"alter", "", "change it"},
+		{"add-config", "A=1,B=[x,y]", "what to set"},
+		{"add-config-file", "FILE", "what to set, as properties"},
+		{"delete-config", "A,B…", "what to remove"},
+		{"entity-type", "TYPE…", "topics, brokers, groups, users, clients, ips, broker-loggers or client-metrics; users and clients go together"},
+		{"entity-name", "NAME…", "which of them"},
+		{"entity-default", "", "all of them that have nothing of their own"},
+		{"topic", "NAME", "this topic"},
+		{"broker", "ID", "this broker"},
+		{"group", "NAME", "this group"},
+		{"user", "NAME", "this user"},
+		{"client", "ID", "this client id"},
+		{"ip", "ADDRESS", "this address"},
+		{"broker-logger", "ID", "the loggers of this broker of Apache Kafka"},
+		{"client-metrics", "NAME", "this subscription to metrics, on Apache Kafka"},
+		{"broker-defaults", "", "all brokers"},
+		{"user-defaults", "", "all users"},
+		{"client-defaults", "", "all client ids"},
+		{"ip-defaults", "", "all addresses"},
+		{"force", "", noEffect},
+	},
+}
+
+// entityType is a value of --entity-type.
+type entityType struct {
+	name, flag string
+	resource   kmsg.ConfigResourceType // 0: it has quotas instead
+	label      string                  // in descriptions of quotas and znodes
+	hasDefault bool
+}
+
+var entityTypes = []entityType{
+	{"clients", "client", 0, "client-id", true},
+	{"users", "user", 0, "user-principal", true},
+	{"ips", "ip", 0, "ip", true},
+	{"topics", "topic", kmsg.ConfigResourceTypeTopic, "topic", false},
+	{"brokers", "broker", kmsg.ConfigResourceTypeBroker, "brokers", true},
+	{"groups", "group", kmsg.ConfigResourceTypeGroupConfig, "", false},
+	{"broker-loggers", "broker-logger", kmsg.ConfigResourceTypeBrokerLogger, "", false},
+	{"client-metrics", "client-metrics", kmsg.ConfigResourceTypeClientMetrics, "", false},
+}
+
+func (t entityType) singular() string { return strings.TrimSuffix(t.name, "s") }
+
+// entity is one of a type, the type's default, or all of the type.
+type entity struct {
+	kind  entityType
+	named bool
+	name  string // empty: the default
+}
+
+// parseEntities returns one entity, or a user and a client id in the order of the flags.
+func parseEntities(f *flags) (all []entity, _ error) {
+	names := f.all("entity-name", "entity-default")
+	for i, name := range f.all("entity-type") {
+		j := slices.IndexFunc(entityTypes, func(t entityType) bool { return t.name == name })
+		if j < 0 {
+			return nil, usagef("--entity-type %q is not known", name)
+		}
+		if all = append(all, entity{kind: entityTypes[j]}); i < len(names) {
+			all[i].named, all[i].name = true, names[i]
+		}
+	}
+	if len(names) > len(all) {
+		return nil, usagef("each --entity-name and --entity-default needs its --entity-type")
+	}
+	for _, suffix := range []string{"", "-defaults"} {
+		for _, t := range entityTypes {
+			if err := f.excludes("entity-type", t.flag+suffix); err != nil {
+				return nil, err
+			}
+			if f.has(t.flag + suffix) {
+				all = append(all, entity{t, true, f.text(t.flag + suffix)})
+			}
+		}
+	}
+	var kinds []string
+	for _, e := range all {
+		if err := e.check(f); err != nil {
+			return nil, err
+		}
+		kinds = append(kinds, e.kind.name)
+	}
+	if slices.Sort(kinds); len(all) != 1 && !slices.Equal(kinds, []string{"clients", "users"}) {
+		return nil, usagef("one --entity-type is needed, or users with clients")
+	}
+	return all, nil
+}
+
+func (e entity) check(f *flags) error {
+	_, noID := strconv.ParseUint(e.name, 10, 31)
+	_, noAddr := netip.ParseAddr(e.name)
+	switch {
+	case !e.named && (f.has("alter") || e.kind.name == "broker-loggers"):
+		return usagef("--entity-type %s needs --entity-name", e.kind.name)
+	case e.named && e.name == "" && !e.kind.hasDefault:
+		return usagef("%s need a name: they have no --entity-default", e.kind.name)
+	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && noID != nil:
+		return usagef("%q is not the id of a broker", e.name)
+	case e.name != "" && e.kind.name == "ips" && noAddr != nil && f.has("zookeeper"): // brokers judge for themselves
+		return usagef("%q is not an IP address", e.name)
+	case e.kind.label == "" && f.has("zookeeper"):
+		return usagef("%s need --bootstrap-server", e.kind.name)
+	}
+	return nil
+}
+
+var configPair = regexp.MustCompile(`(?s)^\s*([$\w.-]+)\s*=\s*(?:\[(.*?)\]\s*|([^\[,][^,]*|))(?:,|$)`)
+
+// parseConfigList reads a=1,b=[x,y]. Its error shows no value, which may be a password.
+func parseConfigList(text string, into map[string]string) error {
+	for n := 1; text != ""; n++ {
+		m := configPair.FindStringSubmatch(text)
+		if m == nil {
+			return usagef("--add-config: item %d is neither KEY=VALUE nor KEY=[VALUE,VALUE]", n)
+		}
+		into[m[1]], text = strings.TrimSpace(m[2]+m[3]), text[len(m[0]):]
+	}
+	return nil
+}
+
+func parseChange(f *flags) (configChange, error) {
+	s, err := f.readSettings("add-config-file", "")
+	if err != nil {
+		return configChange{}, err
+	}
+	change := configChange{make(map[string]string), commaList(strings.Join(f.all("delete-config"), ","))}
+	for key := range s.values {
+		change.set[key] = s.text(key, "")
+	}
+	return change, parseConfigList(f.text("add-config"), change.set)
+}
+
+func (change configChange) keys() []string {
+	return append(slices.Sorted(maps.Keys(change.set)), change.remove...)
+}
+
+// checkRemovals refuses to remove what is not set.
+func (change configChange) checkRemovals(values map[string]string) error {
+	for _, key := range change.remove {
+		if _, set := values[key]; !set {
+			return fmt.Errorf("--delete-config: %s is not set", key)
+		}
+	}
+	return nil
+}
+
+func configs(c *call) error {
+	entities, errEntities := parseEntities(c.flags)
+	change, errChange := parseChange(c.flags)
+	err := cmp.Or(
+		c.oneOf("describe", "alter"), c.refuseController(), c.oneOf("bootstrap-server", "zookeeper"), errEntities,
+		c.needs("alter", "add-config", "add-config-file", "delete-config"), c.needs("add-config add-config-file delete-config", "alter"),
+		c.apart("add-config", "add-config-file"), c.excludes("zookeeper", "all"), errChange,
+	)
+	if err != nil {
+		return err
+	}
+	if c.has("zookeeper") {
+		return configsInZookeeper(c, entities, change)
+	}
+	if err := c.connect(adminClientID); err != nil {
+		return err
+	}
+	e := entities[0]
+	switch {
+	case c.has("describe") && e.kind.resource != 0:
+		return describeConfigs(c, e)
+	case c.has("describe"):
+		return describeUsers(c, userFirst(entities))
+	case e.kind.resource != 0:
+		err = alterConfigs(c, resource{e.kind.resource, e.name}, change)
+	default:
+		err = alterUsers(c, userFirst(entities), change)
+	}
+	switch {
+	case err != nil:
+	case e.name == "":
+		c.printf("Completed updating default config for %s in the cluster.\n", e.kind.name)
+	default:
+		c.printf("Completed updating config for %s %s.\n", e.kind.singular(), e.name)
+	}
+	return err
+}
+
+func userFirst(entities []entity) []entity {
+	return slices.SortedFunc(slices.Values(entities), func(a, b entity) int { return cmp.Compare(b.kind.name, a.kind.name) })
+}
+
+func alterConfigs(c *call, res resource, change configChange) error {
+	if len(change.remove) > 0 && c.release < kafka4 {
+		entries, err := describeResource(c, res)
+		if err = cmp.Or(err, change.checkRemovals(res.own(entries, nil))); err != nil {
+			return err
+		}
+	}
+	return alterResource(c, res, change)
+}
+
+// resourceNames returns the resources of a type, and whether the cluster has told all of them.
+func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, complete bool, _ error) {
+	switch kind {
+	case kmsg.ConfigResourceTypeTopic:
+		all, err := allTopics(c)
+		for _, t := range all {
+			names = append(names, t.Name)
+		}
+		return names, true, err
+	case kmsg.ConfigResourceTypeBroker, kmsg.ConfigResourceTypeBrokerLogger:
+		_, err := c.toAny(c.step(), 0)
+		for _, b := range c.cluster.Brokers {
+			names = append(names, fmt.Sprint(b.ID))
+		}
+		return append(names, ""), true, err
+	}
+	err := unlessUntold(ask(c, c.toAny, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
+		if complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics); complete {
+			for _, res := range r.ConfigResources {
+				names = append(names, res.Name)
+			}
+		}
+		return refusal("resources", r.ErrorCode, nil)
+	}))
+	if kind == kmsg.ConfigResourceTypeGroupConfig {
+		all, errGroups := c.client.ListGroups(c.step())
+		for _, g := range all {
+			names = append(names, g.Group)
+		}
+		err = errors.Join(err, errGroups)
+	}
+	slices.Sort(names)
+	return slices.Compact(names), complete, err
+}
+
+func describeConfigs(c *call, e entity) error {
+	names, complete, err := resourceNames(c, e.kind.resource)
+	if err != nil {
+		return err
+	}
+	if e.named {
+		if complete && !slices.Contains(names, e.name) && !c.has("all") && c.release >= kafka4 {
+			c.printf("The %s '%s' doesn't exist and doesn't have dynamic config.\n", e.kind.singular(), e.name)
+			return nil
+		}
+		names = []string{e.name}
+	}
+	for i, name := range names {
+		c.doing("describing %s %d of %d", e.kind.singular(), i+1, len(names))
+		switch {
+		case name == "":
+			c.printf("Default configs for %s in the cluster are:\n", e.kind.name)
+		case c.has("all"):
+			c.printf("All configs for %s %s are:\n", e.kind.singular(), name)
+		default:
+			c.printf("Dynamic configs for %s %s are:\n", e.kind.singular(), name)
+		}
+		res := resource{e.kind.resource, name}
+		entries, err := describeResource(c, res)
+		if err != nil {
+			return err
+		}
+		for _, entry := range entries {
+			if c.has("all") || res.isOwn(entry) {
+				printConfigEntry(c, entry)
+			}
+		}
+	}
+	return nil
+}
+
+func printConfigEntry(c *call, e configEntry) {
+	var synonyms []string
+	for _, s := range e.ConfigSynonyms {
+		source := s.Source.String()
+		if s.Source == kmsg.ConfigSourceGroupConfig || s.Source == kmsg.ConfigSourceClientMetricsConfig {
+			source = "DYNAMIC_" + source
+		}
+		synonyms = append(synonyms, source+":"+s.Name+"="+orElse(s.Value, "null"))
+	}
+	c.printf("  %s=%s sensitive=%t synonyms={%s}\n", e.Name, orElse(e.Value, "null"), e.IsSensitive, strings.Join(synonyms, ", "))
+}

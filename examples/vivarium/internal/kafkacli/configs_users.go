@@ -1,0 +1,190 @@
+package kafkacli
+
+import (
+	"cmp"
+	"crypto/sha256"
+	"crypto/sha512"
+	"fmt"
+	"hash"
+	"maps"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var (
+	scramHashes = map[string]func() hash.Hash{"SCRAM-SHA-256": sha256.New, "SCRAM-SHA-512": sha512.New}
+	clientRates = []string{"producer_byte_rate", "consumer_byte_rate", "request_percentage", "controller_mutation_rate"}
+	scramSyntax = regexp.MustCompile(`(?s)^(?:iterations=(-1|\d+),)?password=(.+)$`)
+)
+
+// The iterations of SCRAM that Kafka allows.
+const iterationsMin, iterationsMax = 4096, 16384
+
+func isSCRAM(key string) bool { return scramHashes[key] != nil }
+
+// parsePassword reads the value of a SCRAM mechanism. Its errors do not show it.
+func parsePassword(key, value string) (password string, iterations int, _ error) {
+	m := scramSyntax.FindStringSubmatch(value)
+	if m == nil {
+		return "", 0, usagef("%s takes [password=SECRET] or [iterations=N,password=SECRET]", key)
+	}
+	if m[1] == "" || m[1] == "-1" {
+		return m[2], iterationsMin, nil
+	}
+	if iterations, _ = strconv.Atoi(m[1]); iterations < iterationsMin || iterations > iterationsMax {
+		return "", 0, usagef("%s: iterations=%s is not from %d to %d", key, m[1], iterationsMin, iterationsMax)
+	}
+	return m[2], iterations, nil
+}
+
+// checkUserChange looks at all of a change of users, clients or ips before any of it is made.
+func checkUserChange(entities []entity, change configChange) error {
+	e, valid := entities[len(entities)-1], clientRates
+	if e.kind.name == "ips" {
+		valid = []string{"connection_creation_rate"}
+	} else if e.kind.name == "users" && e.name != "" {
+		valid = slices.Concat(valid, slices.Sorted(maps.Keys(scramHashes)))
+	}
+	for _, key := range change.keys() {
+		value, set := change.set[key]
+		rate, err := strconv.ParseFloat(value, 64)
+		switch {
+		case !slices.Contains(valid, key):
+			return usagef("%s has no %s, only %s", entitiesText(entities, "the "), key, strings.Join(valid, ", "))
+		case !set:
+		case slices.Contains(change.remove, key):
+			return usagef("%s is to be both set and removed", key)
+		case isSCRAM(key):
+			if _, _, err := parsePassword(key, value); err != nil {
+				return err
+			}
+		case err != nil || rate < 0 || math.IsNaN(rate) || math.IsInf(rate, 0):
+			return usagef("%s=%q is not a number from 0 up", key, value)
+		}
+	}
+	return nil
+}
+
+// entitiesText is user-principal 'alice', the default client-id.
+func entitiesText(entities []entity, article string) string {
+	var parts []string
+	for _, e := range entities {
+		if e.name == "" {
+			parts = append(parts, article+"default "+e.kind.label)
+		} else {
+			parts = append(parts, e.kind.label+" '"+e.name+"'")
+		}
+	}
+	return strings.Join(parts, ", ")
+}
+
+func (t entityType) field(q *mq.QuotaEntity) *string {
+	return map[string]*string{"users": &q.User, "clients": &q.ClientID, "ips": &q.IP}[t.name]
+}
+
+func quotaEntity(entities []entity) (q mq.QuotaEntity) {
+	for _, e := range entities {
+		*e.kind.field(&q) = cmp.Or(e.name, mq.QuotaDefault)
+	}
+	return q
+}
+
+// eachQuota calls f with the entities that have quotas, among those that are meant.
+func eachQuota(c *call, meant []entity, f func(found []entity, limits map[string]string)) error {
+	all, err := c.client.Quotas(c.step())
+	for _, q := range all {
+		found := slices.Clone(meant)
+		for i, e := range found {
+			if name := *e.kind.field(&q.Entity); !e.named && name != mq.QuotaDefault {
+				found[i].name = name
+			}
+		}
+		if quotaEntity(found) == q.Entity {
+			limits := make(map[string]string)
+			for key, limit := range q.Limits {
+				limits[key] = javaFloat(limit, 64)
+			}
+			f(found, limits)
+		}
+	}
+	return err
+}
+
+func describeUsers(c *call, entities []entity) error {
+	err := eachQuota(c, entities, func(found []entity, limits map[string]string) {
+		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
+	})
+	e := entities[len(entities)-1]
+	if err != nil || e.kind.name != "users" || e.named && e.name == "" {
+		return err
+	}
+	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
+	if e.named { // in the list of all users, Kafka 2.7 has names as their znodes spell them
+		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
+	}
+	mechanisms := make(map[string][]string)
+	err = ask(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
+		for _, u := range r.Results {
+			for _, info := range u.CredentialInfos {
+				name := cmp.Or(map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}[info.Mechanism], "UNKNOWN")
+				mechanisms[u.User] = append(mechanisms[u.User], fmt.Sprintf("%s=iterations=%d", name, info.Iterations))
+			}
+			slices.Sort(mechanisms[u.User])
+		}
+		return refusal("users", r.ErrorCode, r.ErrorMessage)
+	})
+	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
+		c.printf("SCRAM credential configs for user-principal '%s' are %s\n", name, strings.Join(mechanisms[name], ", "))
+	}
+	return err
+}
+
+func alterUsers(c *call, entities []entity, change configChange) error {
+	if err := checkUserChange(entities, change); err != nil {
+		return err
+	}
+	if !slices.ContainsFunc(change.keys(), isSCRAM) {
+		return alterQuotas(c, entities, change)
+	}
+	if len(slices.DeleteFunc(change.keys(), isSCRAM)) > 0 {
+		return usagef("quotas and passwords need a command each, since brokers cannot change both at once")
+	}
+	for _, key := range change.keys() {
+		var err error
+		user := mq.SCRAMUser{Name: entities[0].name, Mechanism: key}
+		if value, set := change.set[key]; set {
+			value, user.Iterations, _ = parsePassword(key, value)
+			err = c.client.SetSCRAMPassword(c.step(), user, value)
+		} else {
+			err = c.client.DeleteSCRAMPassword(c.step(), user)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	c.letSpread()
+	return nil
+}
+
+func alterQuotas(c *call, entities []entity, change configChange) error {
+	var before map[string]string
+	err := eachQuota(c, entities, func(_ []entity, limits map[string]string) { before = limits })
+	if err = cmp.Or(err, change.checkRemovals(before)); err != nil {
+		return err
+	}
+	var all []mq.ConfigChange
+	for _, key := range change.keys() {
+		all = append(all, mq.ConfigChange{Name: key, Value: change.set[key], Delete: slices.Contains(change.remove, key)})
+	}
+	if err = c.client.AlterQuotas(c.step(), quotaEntity(entities), all...); err == nil {
+		c.letSpread()
+	}
+	return err
+}

@@ -1,0 +1,116 @@
+package kafkacli
+
+import (
+	"cmp"
+	"crypto/hmac"
+	"crypto/pbkdf2"
+	"crypto/rand"
+	"encoding/base64"
+	"fmt"
+	"net/url"
+	"slices"
+	"strings"
+)
+
+// defaultZnode is the name of the default entity in ZooKeeper.
+const defaultZnode = "<default>"
+
+// entityPath returns the path of entities below /config.
+func entityPath(entities []entity) string {
+	var parts []string
+	for _, e := range entities {
+		name := e.name
+		if e.kind.name != "ips" {
+			name = strings.NewReplacer("+", "%20", "~", "%7E").Replace(url.QueryEscape(name))
+		}
+		parts = append(parts, e.kind.name, cmp.Or(name, defaultZnode))
+	}
+	return strings.Join(parts, "/")
+}
+
+// configsInZookeeper reads znodes. It writes those of users, clients and ips, which has to work before the first broker runs: brokers may
+// need a password to talk to one another. Topics and brokers are changed by the brokers, which check the values.
+func configsInZookeeper(c *call, entities []entity, change configChange) error {
+	c.release, entities = kafka2, userFirst(entities)
+	err := c.connectZookeeper(c.text("zookeeper"))
+	switch e := entities[0]; {
+	case err != nil:
+	case c.has("describe"):
+		return describeConfigZnodes(c, entities, len(entities) == 1 && e.kind.name == "users" && !e.named)
+	case e.kind.resource == 0:
+		err = alterConfigZnode(c, entities, change)
+	default:
+		if err = c.connect(adminClientID); err == nil {
+			err = alterConfigs(c, resource{e.kind.resource, e.name}, change)
+		}
+	}
+	if err == nil {
+		c.printf("Completed updating config for entity: %s.\n", entitiesText(entities, ""))
+	}
+	return err
+}
+
+func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
+	i := slices.IndexFunc(entities, func(e entity) bool { return !e.named })
+	if i < 0 {
+		var v configZnode
+		_, err := c.readZnode("/config/"+entityPath(entities), &v)
+		if err == nil && (len(v.Config) > 0 || !skipEmpty) {
+			c.printf("Configs for %s are %s\n", entitiesText(entities, ""), joinPairs(v.Config, ","))
+		}
+		return err
+	}
+	names, err := c.children(strings.TrimSuffix("/config/"+entityPath(entities[:i+1]), "/"+defaultZnode))
+	for _, name := range names {
+		one := slices.Clone(entities)
+		if one[i].named = true; name != defaultZnode {
+			if one[i].name, err = url.QueryUnescape(name); err != nil {
+				return fmt.Errorf("znode %s: %w", name, err)
+			}
+		}
+		if err := describeConfigZnodes(c, one, skipEmpty); err != nil {
+			return err
+		}
+	}
+	return err
+}
+
+func alterConfigZnode(c *call, entities []entity, change configChange) error {
+	err := checkUserChange(entities, change)
+	for key, value := range change.set {
+		if err == nil && isSCRAM(key) {
+			change.set[key], err = storedCredential(key, value)
+		}
+	}
+	if err != nil {
+		return err
+	}
+	path := entityPath(entities)
+	news := announcement{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
+	return updateZnode(c, "/config/"+path, news, func(v *configZnode) (bool, error) {
+		err := change.checkRemovals(v.Config)
+		v.Version, v.Config = 1, change.applyTo(v.Config)
+		return true, err
+	})
+}
+
+// storedCredential returns what a broker keeps of a password (RFC 5802, section 3).
+func storedCredential(mechanism, value string) (string, error) {
+	password, iterations, err := parsePassword(mechanism, value)
+	if err != nil {
+		return "", err
+	}
+	newHash, salt := scramHashes[mechanism], []byte(rand.Text())
+	salted, err := pbkdf2.Key(newHash, password, salt, iterations, newHash().Size())
+	if err != nil {
+		return "", err
+	}
+	key := func(name string) []byte {
+		mac := hmac.New(newHash, salted)
+		mac.Write([]byte(name))
+		return mac.Sum(nil)
+	}
+	stored, text := newHash(), base64.StdEncoding.EncodeToString
+	stored.Write(key("Client Key"))
+	return fmt.Sprintf("salt=%s,stored_key=%s,server_key=%s,iterations=%d", text(salt), text(stored.Sum(nil)), text(key("Server Key")), iterations), nil
+}

@@ -1,0 +1,106 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var consoleConsumerTool = &tool{
+	name: "console-consumer", script: "kafka-console-consumer", about: "prints the records of topics", run: consoleConsumer,
+	flags: []flag{
+		bootstrapFlag,
+		{"topic", "NAME", "the topic"},
+		{"include|whitelist", "REGEXP", "all topics that match, also later ones"},
+		{"group", "NAME", "sets group.id"},
+		{"from-beginning", "", "start at the first record, unless the group has an offset"},
+		{"partition", "INT", "only this partition"},
+		{"offset", "OFFSET", "where to start in it: a number, earliest or latest"},
+		{"max-messages", "INT", "end after so many records"},
+		{"timeout-ms", "LONG", "end when no record has come for so long"},
+		{"isolation-level", "LEVEL", "sets isolation.level"},
+		{"formatter-property|property", "KEY=VALUE…", "print.timestamp, print.partition, print.offset, print.headers, print.key, print.value, key.separator, line.separator, headers.separator, null.literal"},
+		{"formatter-config", "FILE", "such properties in a file"},
+		{"formatter", "CLASS", "one of Kafka's formatters"},
+		{"key-deserializer", "CLASS", "one of Kafka's deserializers"},
+		{"value-deserializer", "CLASS", "one of Kafka's deserializers"},
+		{"skip-message-on-error", "", "go on after a record that cannot be formatted"},
+		{"enable-systest-events", "", "print shutdown_complete at the end"},
+		{"command-property|consumer-property", "KEY=VALUE…", "a property of the consumer"},
+		{"command-config|consumer.config", "FILE", "properties of the consumer"},
+	},
+}
+
+func consoleConsumerConfig(c *call) (mq.ConsumerConfig, error) {
+	reset := "latest"
+	if c.has("from-beginning") {
+		if reset = "earliest"; c.props.text("auto.offset.reset", reset) != reset {
+			c.props.refuse("auto.offset.reset", "contradicts --from-beginning")
+		}
+	}
+	if c.has("partition") && c.props.has("group.id") {
+		c.props.refuse("group.id", "cannot be used with --partition")
+	}
+	cfg, err := consumerConfig(c.props, reset)
+	err = cmp.Or(c.oneOf("topic", "include"), c.needs("partition", "topic"), c.needs("offset", "partition"), c.apart("from-beginning", "offset"), c.atLeast(0, "partition"), err)
+	if err != nil || !c.has("partition") {
+		return cfg, err
+	}
+	where := strings.ToLower(cmp.Or(c.text("offset"), reset))
+	offset, named := map[string]int64{"earliest": mq.OffsetEarliest, "latest": mq.OffsetLatest}[where]
+	if !named {
+		if offset, err = strconv.ParseInt(where, 10, 64); err != nil || offset < 0 {
+			return cfg, usagef("--offset %q is not earliest, latest or a whole number from 0 up", c.text("offset"))
+		}
+	}
+	cfg.Partitions = map[mq.TopicPartition]int64{{Topic: c.text("topic"), Partition: int32(c.number("partition", 0))}: offset}
+	return cfg, nil
+}
+
+func consoleConsumer(c *call) error {
+	cfg, err := consoleConsumerConfig(c)
+	if err != nil {
+		return err
+	}
+	format, err := newFormatter(c)
+	if err != nil {
+		return err
+	}
+	var line []byte
+	var unfit error
+	k := &consumption{c: c, cfg: cfg, limit: c.number("max-messages", -1), idle: milliseconds(c.number("timeout-ms", -1))}
+	k.each = func(r *mq.Record) (err error) {
+		if line, err = format(line[:0], r); err == nil {
+			_, err = c.Write(line) // at once: the record may be committed as soon as this returns
+			return err
+		}
+		if err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err); c.has("skip-message-on-error") {
+			c.complain(err)
+			return nil
+		}
+		unfit = err
+		return err
+	}
+	if err := k.connect("console-consumer"); err != nil {
+		return err
+	}
+	if c.progress(nil); c.toFile {
+		c.progress(func() string { return fmt.Sprintf("%d records", k.done.Load()) })
+	}
+	// The script ends with status 0 after an error of the consumer.
+	if err := k.run(); err != nil && unfit == nil && c.outputError() == nil {
+		if errors.Is(err, errIdle) {
+			err = fmt.Errorf("TimeoutException: %w", err)
+		}
+		c.warnf("ERROR Error processing message, terminating consumer process: %v\n", err)
+	}
+	c.warnf("Processed a total of %d messages\n", k.done.Load())
+	if c.has("enable-systest-events") {
+		c.printf("shutdown_complete\n")
+	}
+	return unfit
+}

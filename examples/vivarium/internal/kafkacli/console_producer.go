@@ -1,0 +1,146 @@
+package kafkacli
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var consoleProducerTool = &tool{
+	name: "console-producer", script: "kafka-console-producer", about: "writes each line of standard input to a topic", run: consoleProducer,
+	flags: []flag{
+		bootstrapFlag,
+		{"topic", "NAME", "the topic"},
+		{"sync", "", "wait for each record, and end with status 1 at the first that fails"},
+		{"reader-property|property", "KEY=VALUE…", "parse.key, key.separator, parse.headers, headers.delimiter, headers.separator, headers.key.separator, null.marker, ignore.error"},
+		{"reader-config", "FILE", "such properties in a file"},
+		{"line-reader", "CLASS", "only Kafka's LineMessageReader"},
+		{"command-property|producer-property", "KEY=VALUE…", "a property of the producer"},
+		{"command-config|producer.config", "FILE", "properties of the producer"},
+		{"compression-codec", "[CODEC]", "sets compression.type"},
+		{"request-required-acks", "ACKS", "sets acks"},
+		{"timeout", "LONG", "sets linger.ms"},
+		{"request-timeout-ms", "INT", "sets request.timeout.ms"},
+		{"retry-backoff-ms", "LONG", "sets retry.backoff.ms"},
+		{"metadata-expiry-ms", "LONG", "sets metadata.max.age.ms"},
+		{"max-block-ms", "LONG", "sets max.block.ms"},
+		{"max-memory-bytes", "LONG", "sets buffer.memory"},
+		{"batch-size", "INT", noEffect},
+		{"max-partition-memory-bytes", "INT", noEffect},
+		{"message-send-max-retries", "INT", noEffect},
+		{"socket-buffer-size", "INT", noEffect},
+	},
+}
+
+// newProducer connects, and returns a producer as the client's properties describe it.
+func (c *call) newProducer(clientID string) (*mq.Producer, error) {
+	cfg, err := producerConfig(c.props)
+	if err == nil {
+		err = c.connect(clientID)
+	}
+	if err != nil {
+		return nil, err
+	}
+	return c.client.NewProducer(cfg)
+}
+
+func consoleProducer(c *call) error {
+	if err := c.oneOf("topic"); err != nil {
+		return err
+	}
+	if c.has("line-reader") && className(c.text("line-reader")) != "LineMessageReader" {
+		return usagef("--line-reader %s %s", c.text("line-reader"), noJava)
+	}
+	s, err := c.readSettings("reader-config", "reader-property")
+	if err != nil {
+		return err
+	}
+	parser, err := newLineParser(s)
+	if err != nil {
+		return err
+	}
+	p, err := c.newProducer("console-producer")
+	if err != nil {
+		return err
+	}
+	sender := &lineSender{c: c, p: p, records: sync.Pool{New: func() any { return new(mq.Record) }}}
+	err = sender.sendLines(parser)
+	// The lines before a bad one are written, and so are those before a signal: a second signal ends the process.
+	c.progress(sender.status)
+	err = cmp.Or(err, p.Flush(context.WithoutCancel(c.ctx)))
+	if n := sender.failed.Load(); n > 0 {
+		c.complain(fmt.Errorf("%d of %d records failed", n, sender.read.Load())) // the script's status is 0 all the same
+	}
+	return err
+}
+
+// lineSender sends lines and counts what becomes of them.
+type lineSender struct {
+	c                     *call
+	p                     *mq.Producer
+	records               sync.Pool
+	read, written, failed atomic.Int64
+}
+
+// failuresShown is how many records that failed are reported one by one.
+const failuresShown = 20
+
+func (s *lineSender) status() string {
+	return fmt.Sprintf("%d lines read, %d records written", s.read.Load(), s.written.Load())
+}
+
+func (s *lineSender) done(r *mq.Record, err error) {
+	if err == nil {
+		s.written.Add(1)
+	} else if s.failed.Add(1) <= failuresShown {
+		s.c.warnf("ERROR Error when sending message to topic %s: %v\n", r.Topic, err)
+	}
+	s.records.Put(r)
+}
+
+func (s *lineSender) sendLines(parser *lineParser) error {
+	c := s.c
+	name, oneByOne, done := c.text("topic"), c.has("sync"), s.done
+	prompt := c.release == kafka2 || isTerminal(c.env.stdin) && isTerminal(c.env.stdout)
+	if c.progress(nil); !isTerminal(c.env.stdin) {
+		c.progress(s.status)
+	}
+	lines, stop := scanLines(c.ctx, c.env.stdin)
+	defer stop()
+	for {
+		if prompt {
+			c.printf(">")
+		}
+		if !lines.Scan() || lines.Err() != nil { // half a line before an error is no record
+			break
+		}
+		number := s.read.Add(1)
+		r := s.records.Get().(*mq.Record)
+		*r = mq.Record{Topic: name, Headers: r.Headers[:0]}
+		err := parser.parse(lines.Bytes(), r)
+		switch {
+		case err != nil:
+		case oneByOne:
+			if err = s.p.SendSync(c.ctx, r); err == nil {
+				done(r, nil)
+			}
+		default:
+			if err = s.p.Send(c.ctx, r, done); errors.Is(err, mq.ErrMessageTooLarge) {
+				done(r, fmt.Errorf("line %d is longer than max.request.size allows", number))
+				continue
+			}
+		}
+		if err != nil {
+			return fmt.Errorf("line %d: %w", number, err)
+		}
+	}
+	if err := lines.Err(); err != nil {
+		return fmt.Errorf("line %d: %w", s.read.Load()+1, err)
+	}
+	return nil
+}

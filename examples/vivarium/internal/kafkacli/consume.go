@@ -1,0 +1,222 @@
+package kafkacli
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"regexp"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Why consuming ends.
+var (
+	errIdle        = errors.New("no record has come in time")
+	errEnough      = errors.New("enough records have come")
+	errOtherTopics = errors.New("other topics match")
+)
+
+// matchEvery is how often --include looks for new topics.
+const matchEvery = 5 * time.Second
+
+// consumption reads the topics of --topic or --include, for console-consumer and perf-consumer.
+type consumption struct {
+	c     *call
+	cfg   mq.ConsumerConfig
+	limit int64         // of records; negative: none
+	idle  time.Duration // the longest wait for a record; negative: no limit
+	each  func(*mq.Record) error
+
+	pattern     *regexp.Regexp
+	internal    bool    // topics match too
+	positions   offsets // where the last round has ended
+	matched     []mq.TopicPartition
+	begun, done atomic.Int64 // calls of each
+	ended       time.Time    // the last loop, before its consumer committed and left
+}
+
+// connect prepares run.
+func (k *consumption) connect(clientID string) (err error) {
+	c := k.c
+	req := metadataRequest(c.text("topic"))
+	req.AllowAutoTopicCreation = c.props.boolean("allow.auto.create.topics", true)
+	k.internal = !c.props.boolean("exclude.internal.topics", true)
+	if c.has("include") {
+		if k.pattern, err = wholeMatch(c.text("include")); err != nil {
+			return usagef("%s: %v", c.typed("include"), err)
+		}
+	}
+	if err := c.connect(clientID); err != nil {
+		return err
+	}
+	if k.pattern != nil {
+		k.matched, err = k.match(c.step())
+		return err
+	}
+	if k.cfg.Partitions == nil {
+		k.cfg.Topics = []string{c.text("topic")}
+	}
+	return ask(c, c.toAny, req, func(r *kmsg.MetadataResponse) error {
+		if len(r.Topics) > 0 && r.Topics[0].ErrorCode != 0 {
+			c.warnf("WARN topic %s: %v\n", c.text("topic"), mq.Error(r.Topics[0].ErrorCode))
+		}
+		return nil
+	})
+}
+
+func (k *consumption) match(ctx context.Context) (matched []mq.TopicPartition, _ error) {
+	infos, err := k.c.client.Topics(ctx)
+	for _, t := range infos {
+		if k.pattern.MatchString(t.Name) && (k.internal || !t.Internal) {
+			matched = append(matched, partitionsOf(t)...)
+		}
+	}
+	return matched, err
+}
+
+func partitionsOf(t mq.TopicInfo) (all []mq.TopicPartition) {
+	for _, p := range t.Partitions {
+		all = append(all, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
+	}
+	return all
+}
+
+// run consumes until the limit is reached or the command is interrupted. Other ends are errors: errIdle, that of each, or the consumer's.
+func (k *consumption) run() error {
+	if k.limit == 0 {
+		return nil
+	}
+	for ; ; k.cfg.AutoOffsetReset = mq.ResetEarliest { // what appears later is read from its start
+		if k.pattern != nil {
+			k.subscribe()
+		}
+		err := k.round()
+		if errors.Is(err, errEnough) || k.c.ctx.Err() != nil {
+			return nil
+		}
+		if !errors.Is(err, errOtherTopics) {
+			return err
+		}
+	}
+}
+
+// subscribe puts what matches into the configuration.
+func (k *consumption) subscribe() {
+	k.cfg.Topics, k.cfg.Partitions = nil, make(map[mq.TopicPartition]int64)
+	for _, tp := range k.matched {
+		switch position, known := k.positions[tp]; {
+		case k.cfg.Group != "":
+			k.cfg.Topics = append(k.cfg.Topics, tp.Topic)
+		case known:
+			k.cfg.Partitions[tp] = position
+		case k.cfg.AutoOffsetReset == mq.ResetEarliest:
+			k.cfg.Partitions[tp] = mq.OffsetEarliest
+		default:
+			k.cfg.Partitions[tp] = mq.OffsetLatest
+		}
+	}
+}
+
+// newConsumer starts a round's consumer. A member that commits nothing goes on from the last round's positions all the same.
+func (k *consumption) newConsumer() (*mq.Consumer, error) {
+	cfg, resume, tell := k.cfg, k.positions, k.cfg.OnAssigned
+	cfg.OnAssigned = func(ctx context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
+		for _, tp := range partitions {
+			if position, known := resume[tp]; known && cfg.Group != "" && cfg.AutoCommitInterval == 0 {
+				_ = consumer.Seek(tp, position) // fails if the partition is gone again
+				delete(resume, tp)
+			}
+		}
+		if tell != nil {
+			tell(ctx, consumer, partitions)
+		}
+	}
+	return k.c.client.NewConsumer(cfg)
+}
+
+// round is the life of one consumer, and returns why it has ended.
+func (k *consumption) round() error {
+	ctx, end := context.WithCancelCause(k.c.ctx)
+	var wg sync.WaitGroup
+	defer wg.Wait()
+	defer end(nil)
+	wg.Go(func() { k.watchIdle(ctx, end) })
+	wg.Go(func() { k.watchTopics(ctx, end) })
+	if len(k.cfg.Topics)+len(k.cfg.Partitions) == 0 {
+		<-ctx.Done()
+		return context.Cause(ctx)
+	}
+	consumer, err := k.newConsumer()
+	if err != nil {
+		return err
+	}
+	var failed error
+	for r, err := range consumer.Records(ctx) {
+		if failed = k.handle(r, err); failed != nil {
+			break // the record is not committed
+		}
+		if k.done.Load() == k.limit {
+			failed = errEnough
+			end(failed)
+		}
+	}
+	k.ended = time.Now()
+	k.positions = make(offsets)
+	maps.Copy(k.positions, k.cfg.Partitions)
+	for _, tp := range consumer.Assignment() {
+		if position, _ := consumer.Position(tp); position >= 0 {
+			k.positions[tp] = position
+		}
+	}
+	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
+	defer cancel()
+	if err := consumer.Shutdown(last); err != nil {
+		k.c.complain(err)
+	}
+	if failed != nil {
+		return failed
+	}
+	return context.Cause(ctx)
+}
+
+func (k *consumption) handle(r *mq.Record, err error) error {
+	if code, ok := errors.AsType[mq.Error](err); ok && code.Retriable() {
+		k.c.warnf("WARN %v\n", err)
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	k.begun.Add(1)
+	defer k.done.Add(1)
+	return k.each(r)
+}
+
+// watchIdle ends the round when no record comes. The time that a slow reader of the output takes does not count.
+func (k *consumption) watchIdle(ctx context.Context, end func(error)) {
+	seen, since := k.done.Load(), time.Now()
+	for k.idle >= 0 && retry.Sleep(ctx, retryPause) == nil {
+		if k.begun.Load() != seen {
+			seen, since = k.done.Load(), time.Now()
+		} else if time.Since(since) >= k.idle {
+			end(errIdle)
+		}
+	}
+}
+
+// watchTopics ends the round when the pattern matches other partitions. It owns k.matched during the round.
+func (k *consumption) watchTopics(ctx context.Context, end func(error)) {
+	for k.pattern != nil && retry.Sleep(ctx, matchEvery) == nil {
+		if now, err := k.match(ctx); err == nil && !slices.Equal(now, k.matched) {
+			k.matched = now
+			end(errOtherTopics)
+		}
+	}
+}

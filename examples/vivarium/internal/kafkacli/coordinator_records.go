@@ -1,0 +1,163 @@
+package kafkacli
+
+import (
+	"errors"
+	"fmt"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// recordType reads one type of the records that coordinators keep their state in.
+type recordType struct {
+	key      func(r *fields) object
+	value    func(r *fields, version int64) object
+	flexible int64 // the first such version of the value
+}
+
+// recordTypes has them by the number that their keys begin with.
+type recordTypes map[int64]recordType
+
+var (
+	commitRecord       = recordType{func(r *fields) object { return object{"group", r.text(), "topic", r.text(), "partition", r.number(4)} }, commitValue, 4}
+	classicGroupRecord = recordType{func(r *fields) object { return object{"group", r.text()} }, classicGroupValue, 4}
+
+	commitRecords      = recordTypes{0: commitRecord, 1: commitRecord}
+	groupRecords       = recordTypes{0: commitRecord, 1: commitRecord, 2: classicGroupRecord}
+	transactionRecords = recordTypes{0: {func(r *fields) object { return object{"transactionalId", r.text()} }, transactionValue, 1}}
+)
+
+func commitValue(r *fields, version int64) object {
+	o := object{"offset", r.number(8)}
+	if version >= 3 {
+		o = append(o, "leaderEpoch", r.number(4))
+	}
+	if o = append(o, "metadata", r.text(), "commitTimestamp", r.number(8)); version == 1 {
+		o = append(o, "expireTimestamp", r.number(8))
+	}
+	if id := r.tags()[0]; len(id) == 16 {
+		o = append(o, "topicId", uuidText([16]byte(id)))
+	}
+	return o
+}
+
+func classicGroupValue(r *fields, version int64) object {
+	o := object{"protocolType", r.text(), "generation", r.number(4), "protocol", r.text(), "leader", r.text()}
+	if version >= 2 {
+		o = append(o, "currentStateTimestamp", r.number(8))
+	}
+	return append(o, "members", r.array(func() any {
+		defer r.tags()
+		m := object{"memberId", r.text()}
+		if version >= 3 {
+			m = append(m, "groupInstanceId", r.text())
+		}
+		if m = append(m, "clientId", r.text(), "clientHost", r.text()); version >= 1 {
+			m = append(m, "rebalanceTimeout", r.number(4))
+		}
+		return append(m, "sessionTimeout", r.number(4), "subscription", r.bytes(), "assignment", r.bytes())
+	}))
+}
+
+func transactionValue(r *fields, _ int64) object {
+	id, epoch := object{"producerId", r.number(8)}, object{"producerEpoch", r.number(2)}
+	rest := object{"transactionTimeoutMs", r.number(4), "transactionStatus", r.number(1), "transactionPartitions", r.array(func() any {
+		defer r.tags()
+		return object{"topic", r.text(), "partitionIds", r.array(func() any { return r.number(4) })}
+	}), "transactionLastUpdateTimestampMs", r.number(8), "transactionStartTimestampMs", r.number(8)}
+	tags := r.tags()
+	tagged := func(name string, tag, size int64) object {
+		if tags[tag] == nil {
+			return nil
+		}
+		return object{name, (&fields{rest: tags[tag]}).number(size)}
+	}
+	return slices.Concat(id, tagged("previousProducerId", 0, 8), tagged("nextProducerId", 1, 8), epoch, tagged("nextProducerEpoch", 3, 2), rest, tagged("clientTransactionVersion", 2, 2))
+}
+
+// stateRecord is such a record. It has no key if its type is another one, and no value if it deletes.
+type stateRecord struct {
+	kind, version int64
+	key, value    object
+}
+
+func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
+	key, value := &fields{rest: r.Key}, &fields{rest: r.Value}
+	s.kind = key.number(2)
+	if t, ok := types[s.kind]; ok {
+		if s.key = t.key(key); r.Value != nil {
+			s.version = value.number(2)
+			value.flexible = s.version >= t.flexible
+			s.value = t.value(value, s.version)
+		}
+	}
+	if key.short || value.short {
+		return stateRecord{}, errors.New("the record is not one of a coordinator, or is cut short")
+	}
+	return s, nil
+}
+
+// stateFormatter prints JSON, and like the script nothing between records.
+func stateFormatter(c *call, types recordTypes) formatter {
+	return func(dst []byte, r *mq.Record) ([]byte, error) {
+		s, err := types.read(r)
+		if s.key == nil {
+			return dst, err
+		}
+		if c.release >= kafka4 {
+			s.nameStatus()
+		}
+		var value any
+		if s.value != nil {
+			value = object{"version", s.version, "data", s.value}
+		}
+		return append(dst, jsonOf(object{"key", object{since(c, kafka4, "type", "version"), s.kind, "data", s.key}, "value", value})...), nil
+	}
+}
+
+// commitLine prints a commit as the formatter did that Kafka had until release 4.
+func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
+	s, err := commitRecords.read(r)
+	if s.key == nil {
+		return dst, err
+	}
+	if dst = fmt.Appendf(dst, "[%v,%v,%v]::", s.key.get("group"), s.key.get("topic"), s.key.get("partition")); s.value == nil {
+		return append(dst, "NULL\n"...), nil
+	}
+	optional := func(name, some, none string) string {
+		if n, ok := s.value.get(name).(int64); ok && n >= 0 {
+			return fmt.Sprintf(some, n)
+		}
+		return none
+	}
+	return fmt.Appendf(dst, "OffsetAndMetadata(offset=%v, leaderEpoch=%s, metadata=%v, commitTimestamp=%v, expireTimestamp=%s)\n", s.value.get("offset"),
+		optional("leaderEpoch", "Optional[%d]", "Optional.empty"), s.value.get("metadata"), s.value.get("commitTimestamp"), optional("expireTimestamp", "Some(%d)", "None")), nil
+}
+
+var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
+
+// nameStatus replaces the number of a transaction's status.
+func (s stateRecord) nameStatus() {
+	if n, ok := s.value.get("transactionStatus").(int64); ok && n >= 0 && int(n) < len(transactionStates) {
+		s.value[slices.Index(s.value, "transactionStatus")+1] = transactionStates[n]
+	}
+}
+
+// dumpState is the formatter of dump-log.
+func dumpState(types recordTypes) formatter {
+	return func(dst []byte, r *mq.Record) ([]byte, error) {
+		s, err := types.read(r)
+		switch {
+		case err != nil:
+			return fmt.Appendf(dst, " key: Error at offset %d, skipping. %v", r.Offset, err), nil
+		case s.key == nil:
+			return fmt.Appendf(dst, " key: Unknown record type %d at offset %d, skipping.", s.kind, r.Offset), nil
+		}
+		s.nameStatus()
+		value := []byte("<DELETE>")
+		if s.value != nil {
+			value = jsonOf(object{"version", fmt.Sprint(s.version), "data", s.value})
+		}
+		return fmt.Appendf(dst, " key: %s payload: %s", jsonOf(object{"type", fmt.Sprint(s.kind), "data", s.key}), value), nil
+	}
+}

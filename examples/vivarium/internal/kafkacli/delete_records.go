@@ -1,0 +1,92 @@
+package kafkacli
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var deleteRecordsTool = &tool{
+	name: "delete-records", script: "kafka-delete-records", about: "deletes the records of partitions below an offset", run: deleteRecords,
+	flags: []flag{
+		bootstrapFlag, configFileFlag,
+		{"offset-json-file", "FILE", `{"partitions": [{"topic": "orders", "partition": 0, "offset": 100}]}; the offset -1 means all`},
+	},
+}
+
+// parseJSON reads a file of version 1, which need not say so.
+func parseJSON(text string, v any) error {
+	head := struct{ Version int }{1}
+	err := cmp.Or(json.Unmarshal([]byte(text), &head), json.Unmarshal([]byte(text), v))
+	lineOf := func(offset int64) int { return 1 + strings.Count(text[:min(int(offset), len(text))], "\n") }
+	if bad, ok := errors.AsType[*json.SyntaxError](err); ok {
+		return fmt.Errorf("line %d: %w", lineOf(bad.Offset), err)
+	}
+	if bad, ok := errors.AsType[*json.UnmarshalTypeError](err); ok {
+		return fmt.Errorf("line %d: %q cannot be this %s", lineOf(bad.Offset), strings.ToLower(bad.Field), bad.Value)
+	}
+	if head.Version != 1 {
+		return fmt.Errorf("the version is %d, not 1", head.Version)
+	}
+	return err
+}
+
+func parseDeletions(text string) (offsets, error) {
+	var file struct {
+		Partitions []struct {
+			Topic     string
+			Partition *int32
+			Offset    *int64
+		}
+	}
+	if err := parseJSON(text, &file); err != nil {
+		return nil, err
+	}
+	if file.Partitions == nil {
+		return nil, errors.New(`"partitions" is missing`)
+	}
+	before := make(offsets)
+	for i, p := range file.Partitions {
+		if p.Topic == "" || p.Partition == nil || p.Offset == nil {
+			return nil, fmt.Errorf(`entry %d needs "topic", "partition" and "offset"`, i+1)
+		}
+		tp := mq.TopicPartition{Topic: p.Topic, Partition: *p.Partition}
+		if _, twice := before[tp]; twice {
+			return nil, fmt.Errorf("entry %d names %s again", i+1, dashed(tp))
+		}
+		before[tp] = *p.Offset
+	}
+	return before, nil
+}
+
+func deleteRecords(c *call) error {
+	if err := c.oneOf("offset-json-file"); err != nil {
+		return err
+	}
+	text, err := c.readText("offset-json-file")
+	if err != nil {
+		return err
+	}
+	before, err := parseDeletions(text)
+	if err != nil {
+		return fmt.Errorf("%s: %w", c.text("offset-json-file"), err)
+	}
+	if err := c.connect(adminClientID); err != nil {
+		return err
+	}
+	c.printf("Executing records delete operation\nRecords delete operation completed:\n")
+	for i, tp := range sortedPartitions(before) {
+		c.doing("partition %d of %d", i+1, len(before))
+		starts, err := c.client.DeleteRecords(c.step(), tp.Topic, map[int32]int64{tp.Partition: before[tp]})
+		if err != nil {
+			c.printf("partition: %s\terror: %s\n", dashed(tp), exception(err)) // the script's status is 0 all the same
+		} else {
+			c.printf("partition: %s\tlow_watermark: %d\n", dashed(tp), starts[tp.Partition])
+		}
+	}
+	return nil
+}

@@ -1,0 +1,194 @@
+package kafkacli
+
+import (
+	"bufio"
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"os"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+var dumpLogTool = &tool{
+	name: "dump-log", script: "kafka-dump-log", about: "prints what is in a broker's files", run: dumpLog,
+	flags: []flag{
+		{"files", "A,B", "a partition's directory or .seg file of ours; .log, .index, .timeindex, .txnindex and .snapshot files of Apache Kafka"},
+		{"deep-iteration", "", "print a line for each record"},
+		{"print-data-log", "", "print keys and values too"},
+		{"skip-record-metadata", "", "print nothing else of records"},
+		{"max-bytes", "INT", "print only the batches within so many bytes of each segment"},
+		{"offsets-decoder", "", "read records as those of __consumer_offsets"},
+		{"transaction-log-decoder", "", "read records as those of __transaction_state"},
+		{"key-decoder-class", "CLASS", "Kafka's StringDecoder, IntegerDecoder or LongDecoder"},
+		{"value-decoder-class", "CLASS", "likewise"},
+		{"verify-index-only", "", "compare an index with its log without printing it"},
+		{"index-sanity-check", "", "only check an index's length and order"},
+		{"max-message-size", "INT", noEffect},
+		{"cluster-metadata-decoder", "", "refused"},
+		{"remote-log-metadata-decoder", "", "refused"},
+		{"share-group-state-decoder", "", "refused"},
+	},
+}
+
+// batchBytesMax bounds a batch in a file, and what it decompresses to.
+const batchBytesMax = 128 << 20
+
+// dump is a run of dump-log.
+type dump struct {
+	c        *call
+	out      *bufio.Writer
+	contents formatter // nil: keys and values are not printed
+	limit    int64
+	position atomic.Int64 // in the segment at hand
+}
+
+func dumpLog(c *call) error {
+	contents, err := dumpContents(c.flags)
+	if err = cmp.Or(c.oneOf("files"), c.atLeast(0, "max-bytes"), err); err != nil {
+		return err
+	}
+	d := &dump{c: c, out: bufio.NewWriterSize(c, 64<<10), contents: contents, limit: c.number("max-bytes", math.MaxInt64)}
+	defer d.out.Flush() // the screen keeps the error
+	for _, path := range commaList(c.text("files")) {
+		if err := d.file(filepath.Clean(path)); err != nil {
+			return fmt.Errorf("%s: %w", path, err)
+		}
+	}
+	return nil
+}
+
+func (d *dump) printf(format string, args ...any) { fmt.Fprintf(d.out, format, args...) }
+
+func (d *dump) file(path string) error {
+	info, err := os.Stat(path)
+	if err != nil && filepath.Ext(path) == "" {
+		return fmt.Errorf("%w; a partition gets its directory with its first record, unless it is packed: vivarium wal check reads those", errors.Unwrap(err))
+	}
+	if err == nil && info.IsDir() {
+		if _, err := os.Stat(filepath.Join(path, "log")); err == nil {
+			path = filepath.Join(path, "log")
+		}
+		return d.segments(path, "")
+	}
+	if filepath.Ext(path) == ".seg" {
+		return d.segments(filepath.Dir(path), filepath.Base(path))
+	}
+	d.printf("Dumping %s\n", path)
+	read := map[string]func(*apacheFile) error{
+		".log": d.apacheLog, ".index": d.offsetIndex, ".timeindex": d.timeIndex, ".txnindex": d.txnIndex, ".snapshot": d.producers,
+	}[filepath.Ext(path)]
+	if read == nil {
+		d.c.warnf("Ignoring unknown file %s\n", path)
+		return nil
+	}
+	f, err := openApacheFile(path)
+	if err != nil {
+		return err
+	}
+	defer f.Close()
+	return read(f)
+}
+
+func (d *dump) begin(name string, start, size int64) {
+	d.printf("%s offset: %d\n", since(d.c, kafka3, "Log starting", "Starting"), start)
+	d.position.Store(0)
+	d.c.progress(func() string { return name + ": " + share(d.position.Load(), size, "bytes") })
+}
+
+// segments prints one segment of a log of ours, or all.
+func (d *dump) segments(dir, only string) error {
+	l, err := wal.Open(dir, wal.Config{ReadOnly: true})
+	if err != nil {
+		return fmt.Errorf("%w; vivarium wal check tells more", err)
+	}
+	defer l.Close()
+	all := slices.DeleteFunc(l.Segments(), func(s wal.SegmentInfo) bool { return only != "" && s.File != only })
+	if len(all) == 0 {
+		return fmt.Errorf("no segment with records is there: a partition's are in topics/TOPICID/PARTITION/log")
+	}
+	for _, s := range all {
+		d.printf("Dumping %s\n", filepath.Join(dir, s.File))
+		d.begin(s.File, int64(s.First), s.Bytes)
+		for r, err := range l.All(s.First) {
+			if err != nil {
+				return err
+			}
+			if r.Key > s.Last || d.position.Load()+int64(len(r.Payload)) > d.limit {
+				break
+			}
+			if err := d.batch(r.Payload); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// apacheFile is a file of one of Apache Kafka's segments.
+type apacheFile struct {
+	*os.File
+	base, size int64 // the offset in its name; its bytes
+}
+
+func openApacheFile(path string) (*apacheFile, error) {
+	digits, _, _ := strings.Cut(filepath.Base(path), ".")
+	base, err := strconv.ParseInt(digits, 10, 64)
+	if err != nil {
+		return nil, fmt.Errorf("the name has to begin with the segment's first offset, not with %q", digits)
+	}
+	info, err := os.Stat(path)
+	if err != nil {
+		return nil, err
+	}
+	f, err := os.Open(path)
+	return &apacheFile{f, base, info.Size()}, err
+}
+
+// batchPrefixLen is what a batch begins with: its offset, and the length of the rest.
+const batchPrefixLen = 12
+
+// eachBatch calls f with the whole batches among the first size bytes.
+func eachBatch(in io.Reader, size int64, f func([]byte) error) error {
+	r := bufio.NewReaderSize(in, 64<<10)
+	var b []byte
+	for left := size; left >= batchPrefixLen; left -= int64(len(b)) {
+		prefix, err := r.Peek(batchPrefixLen)
+		if err != nil {
+			return err
+		}
+		n := batchPrefixLen + int64(binary.BigEndian.Uint32(prefix[8:]))
+		if n > left {
+			break
+		}
+		if n > batchBytesMax {
+			return fmt.Errorf("position %d: a batch of %d bytes, more than %d", size-left, n, batchBytesMax)
+		}
+		b = slices.Grow(b[:0], int(n))[:n]
+		if _, err := io.ReadFull(r, b); err != nil {
+			return err
+		}
+		if err := f(b); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (d *dump) apacheLog(f *apacheFile) error {
+	name := filepath.Base(f.Name())
+	d.begin(name, f.base, f.size)
+	err := eachBatch(f, min(f.size, d.limit), d.batch)
+	if rest := f.size - d.position.Load(); err == nil && rest > 0 && !d.c.has("max-bytes") {
+		d.printf("Found %d invalid bytes at the end of %s\n", rest, name)
+	}
+	return err
+}

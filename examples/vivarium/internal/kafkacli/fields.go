@@ -1,0 +1,116 @@
+package kafkacli
+
+import (
+	"bytes"
+	"encoding/binary"
+	"encoding/json"
+)
+
+// fields reads values in the encoding of Kafka's messages. Once the bytes have run out, short is set and all values are zero.
+type fields struct {
+	rest     []byte
+	flexible bool // lengths are varints, and structures end in tagged fields (KIP-482)
+	short    bool
+}
+
+func (r *fields) take(n int64) (b []byte) {
+	if n < 0 || n > int64(len(r.rest)) {
+		r.rest, r.short = nil, true
+		return nil
+	}
+	b, r.rest = r.rest[:n], r.rest[n:]
+	return b
+}
+
+// number reads a signed number of so many bytes.
+func (r *fields) number(size int64) (n int64) {
+	for _, b := range r.take(size) {
+		n = n<<8 | int64(b)
+	}
+	return n << (64 - 8*size) >> (64 - 8*size)
+}
+
+func (r *fields) varint() int64 {
+	n, size := binary.Uvarint(r.rest)
+	if size == 0 {
+		size = -1
+	}
+	r.take(int64(size))
+	return int64(n)
+}
+
+// length is negative for null.
+func (r *fields) length(size int64) int64 {
+	if r.flexible {
+		return r.varint() - 1
+	}
+	return r.number(size)
+}
+
+// text returns a string, or nil.
+func (r *fields) text() any {
+	if n := r.length(2); n >= 0 {
+		return string(r.take(n))
+	}
+	return nil
+}
+
+func (r *fields) bytes() []byte {
+	if n := r.length(4); n >= 0 {
+		return r.take(n)
+	}
+	return nil
+}
+
+func (r *fields) array(item func() any) (items []any) {
+	n := r.length(4)
+	if n >= 0 {
+		items = []any{}
+	}
+	for ; n > 0 && !r.short; n-- {
+		items = append(items, item())
+	}
+	return items
+}
+
+// tags reads the end of a structure.
+func (r *fields) tags() map[int64][]byte {
+	if !r.flexible {
+		return nil
+	}
+	all := make(map[int64][]byte)
+	for n := r.varint(); n > 0 && !r.short; n-- {
+		tag := r.varint()
+		all[tag] = r.take(r.varint())
+	}
+	return all
+}
+
+// object is a JSON object that keeps its order: names and values in turn.
+type object []any
+
+func (o object) MarshalJSON() ([]byte, error) {
+	var members [][]byte
+	for i := 0; i < len(o); i += 2 {
+		members = append(members, append(append(jsonOf(o[i]), ':'), jsonOf(o[i+1])...))
+	}
+	return []byte("{" + string(bytes.Join(members, []byte(","))) + "}"), nil
+}
+
+func (o object) get(name string) any {
+	for i := 0; i < len(o); i += 2 {
+		if o[i] == name {
+			return o[i+1]
+		}
+	}
+	return nil
+}
+
+// jsonOf encodes strings, whole numbers and what is made of them, which cannot fail.
+func jsonOf(v any) []byte {
+	var b bytes.Buffer
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(v)
+	return bytes.TrimSpace(b.Bytes())
+}

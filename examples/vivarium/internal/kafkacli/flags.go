@@ -1,0 +1,217 @@
+package kafkacli
+
+import (
+	"fmt"
+	"slices"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+)
+
+// flag is a line of a command's table of flags.
+type flag struct {
+	// names are the newest name and older ones, with | between them. Code uses the first.
+	names string
+	// arg names the value; empty: there is none. INT and LONG are whole numbers of 32 and 64 bits. [X] may be left out, with X… the flag may be
+	// repeated, and X+ takes all words up to the next flag.
+	arg string
+	// help says what it does. "sets KEY" also makes it set that property of the client.
+	help string
+}
+
+// Flags that many commands have.
+var (
+	bootstrapFlag    = flag{"bootstrap-server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
+	zookeeperFlag    = flag{"zookeeper", "HOST:PORT/CHROOT", "the cluster's ZooKeeper servers"}
+	configFileFlag   = flag{"command-config", "FILE", "properties of the client"}
+	zookeeperTLSFlag = flag{"zk-tls-config-file", "FILE", "properties for TLS with ZooKeeper"}
+	controllerFlag   = flag{"bootstrap-controller", "HOST:PORT", "refused"}
+	commonFlags      = []flag{{"help|h", "", "print this"}, {"version", "", "print the release of Kafka whose output is printed"}}
+)
+
+// noEffect is the help of flags that tune something that only the Java tools have.
+const noEffect = "accepted, without effect"
+
+func (f flag) name() string {
+	name, _, _ := strings.Cut(f.names, "|")
+	return name
+}
+
+// usageError is a mistake on the command line.
+type usageError string
+
+func (e usageError) Error() string { return string(e) }
+
+func usagef(format string, args ...any) error { return usageError(fmt.Sprintf(format, args...)) }
+
+// flags is a parsed command line.
+type flags struct {
+	given []givenFlag
+	stray []string // words that belong to no flag
+}
+
+type givenFlag struct{ name, typed, value string }
+
+// parseFlags reads --name value, --name=value and the same with one dash.
+func parseFlags(table []flag, args []string) (*flags, error) {
+	table = slices.Concat(table, commonFlags)
+	f := new(flags)
+	isValue := func() bool { return len(args) > 0 && !strings.HasPrefix(args[0], "-") }
+	next := func() (word string) {
+		word, args = args[0], args[1:]
+		return word
+	}
+	for len(args) > 0 {
+		if isValue() {
+			f.stray = append(f.stray, next())
+			continue
+		}
+		typed, value, inline := strings.Cut(next(), "=")
+		name := strings.TrimPrefix(typed[1:], "-")
+		i := slices.IndexFunc(table, func(d flag) bool { return slices.Contains(strings.Split(d.names, "|"), name) })
+		if i < 0 {
+			return nil, usagef("%s is not a recognized option", typed)
+		}
+		d := table[i]
+		switch optional := strings.HasPrefix(d.arg, "["); {
+		case d.arg == "" && inline && value != "true": // --execute=false must not execute
+			return nil, usagef("%s takes no value", typed)
+		case d.arg == "":
+			value = ""
+		case inline, optional && !isValue():
+		case len(args) == 0:
+			return nil, usagef("%s needs a value", typed)
+		default:
+			value = next()
+		}
+		if err := f.add(d, typed, value); err != nil {
+			return nil, err
+		}
+		for strings.HasSuffix(d.arg, "+") && isValue() {
+			f.given = append(f.given, givenFlag{d.name(), typed, next()})
+		}
+	}
+	return f, nil
+}
+
+func (f *flags) add(d flag, typed, value string) error {
+	if bits := map[string]int{"INT": 32, "LONG": 64}[d.arg]; bits > 0 {
+		if _, err := strconv.ParseInt(value, 10, bits); err != nil {
+			return usagef("%s %q is not a whole number of %d bits", typed, value, bits)
+		}
+	}
+	if f.has(d.name()) && f.text(d.name()) != value && !strings.ContainsAny(d.arg, "…+") {
+		return usagef("%s %q contradicts %s %q", typed, value, f.typed(d.name()), f.text(d.name()))
+	}
+	f.given = append(f.given, givenFlag{d.name(), typed, value})
+	return nil
+}
+
+// all returns the values of the named flags, in the order of the command line.
+func (f *flags) all(names ...string) (values []string) {
+	for _, g := range f.given {
+		if slices.Contains(names, g.name) {
+			values = append(values, g.value)
+		}
+	}
+	return values
+}
+
+// has reports whether any of the flags is given.
+func (f *flags) has(names ...string) bool { return len(f.all(names...)) > 0 }
+
+func (f *flags) text(name string) string { return append(f.all(name), "")[0] }
+
+// number returns the value of an INT or LONG flag.
+func (f *flags) number(name string, otherwise int64) int64 {
+	n, err := strconv.ParseInt(f.text(name), 10, 64)
+	if err != nil {
+		return otherwise
+	}
+	return n
+}
+
+// typed returns a flag as the user has spelled it.
+func (f *flags) typed(name string) string {
+	for _, g := range f.given {
+		if g.name == name {
+			return g.typed
+		}
+	}
+	return "--" + name
+}
+
+func either(names []string) string { return "--" + strings.Join(names, " or --") }
+
+// oneOf wants exactly one of the flags.
+func (f *flags) oneOf(names ...string) error {
+	if !f.has(names...) {
+		return usagef("%s is missing", either(names))
+	}
+	return f.apart(names...)
+}
+
+// apart wants one of the flags at most.
+func (f *flags) apart(names ...string) error {
+	for i, name := range names {
+		if err := f.excludes(name, names[i+1:]...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// excludes wants none of the others beside a flag.
+func (f *flags) excludes(name string, others ...string) error {
+	for _, other := range others {
+		if f.has(name) && f.has(other) {
+			return usagef("%s cannot be used with %s", f.typed(other), f.typed(name))
+		}
+	}
+	return nil
+}
+
+// needs wants one of the others beside each of the flags, whose names have blanks between them.
+func (f *flags) needs(names string, others ...string) error {
+	for name := range strings.FieldsSeq(names) {
+		if f.has(name) && !f.has(others...) {
+			return usagef("%s needs %s", f.typed(name), either(others))
+		}
+	}
+	return nil
+}
+
+func (f *flags) refuseController() error {
+	if f.has("bootstrap-controller") {
+		return usagef("--bootstrap-controller: this program does not speak to KRaft's controllers, name a broker with --bootstrap-server")
+	}
+	return nil
+}
+
+// atLeast wants the flags' numbers to be no less than least.
+func (f *flags) atLeast(least int64, names ...string) error {
+	for _, name := range names {
+		if f.number(name, least) < least {
+			return usagef("%s %s is less than %d", f.typed(name), f.text(name), least)
+		}
+	}
+	return nil
+}
+
+func (t *tool) help() string {
+	var text strings.Builder
+	fmt.Fprintf(&text, "vivarium %s %s", t.name, t.about)
+	if t.script != "" {
+		fmt.Fprintf(&text, ", as %s.sh does", t.script)
+	}
+	text.WriteString(".\n\n")
+	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	for _, d := range slices.Concat(t.flags, commonFlags) {
+		if older := strings.Split(d.names, "|")[1:]; len(older) > 0 {
+			d.help += " (also " + either(older) + ")"
+		}
+		fmt.Fprintf(w, "  --%s %s\t%s\n", d.name(), d.arg, d.help)
+	}
+	_ = w.Flush()
+	return text.String()
+}

@@ -1,0 +1,119 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"math"
+	"regexp"
+	"slices"
+	"strconv"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var getOffsetsTool = &tool{
+	name: "get-offsets", script: "kafka-get-offsets", about: "prints offsets of partitions", run: getOffsets,
+	flags: []flag{
+		bootstrapFlag, configFileFlag,
+		{"topic", "REGEXP", "only these topics"},
+		{"partitions", "0,1", "only these partitions"},
+		{"topic-partitions", "a:0,b.*:1-3", "topics with a partition or a range, whose end does not belong to it"},
+		{"time", "TIME", "milliseconds since 1970, or latest (-1), earliest (-2), max-timestamp (-3), earliest-local (-4), latest-tiered (-5), earliest-pending-upload (-6)"},
+		{"exclude-internal-topics", "", "leave out internal topics"},
+		{"offsets", "INT", noEffect},
+		{"max-wait-ms", "INT", noEffect},
+	},
+}
+
+var namedTimes = map[string]int64{
+	"": mq.OffsetLatest, "latest": mq.OffsetLatest, "earliest": mq.OffsetEarliest, "max-timestamp": offsetMaxTimestamp,
+	"earliest-local": offsetEarliestLocal, "latest-tiered": offsetLatestTiered, "earliest-pending-upload": offsetPendingUpload,
+}
+
+// partitionRule selects the partitions from first to last of some topics.
+type partitionRule struct {
+	topics      *regexp.Regexp
+	first, last int32
+}
+
+func parseRule(topics, partitions string) (partitionRule, error) {
+	pattern, err := topicPattern(cmp.Or(topics, ".*"))
+	if err != nil {
+		return partitionRule{}, err
+	}
+	from, to, isRange := strings.Cut(cmp.Or(partitions, "-"), "-")
+	bounds, err := parseIDs(cmp.Or(from, "0")+"-"+cmp.Or(to, strconv.Itoa(math.MaxInt32)), "-")
+	switch {
+	case err != nil || len(bounds) != 2:
+		return partitionRule{}, usagef("%q is neither a partition nor a range of them", partitions)
+	case isRange:
+		return partitionRule{pattern, bounds[0], bounds[1] - 1}, nil
+	}
+	return partitionRule{pattern, bounds[0], bounds[0]}, nil
+}
+
+func partitionRules(f *flags) (rules []partitionRule, _ error) {
+	items := commaList(cmp.Or(f.text("topic-partitions"), f.text("partitions"), "-"))
+	for _, partitions := range items {
+		topics := f.text("topic")
+		if f.text("topic-partitions") != "" {
+			topics, partitions, _ = strings.Cut(partitions, ":")
+		}
+		rule, err := parseRule(topics, partitions)
+		if err != nil {
+			return nil, err
+		}
+		rules = append(rules, rule)
+	}
+	return rules, f.excludes("topic-partitions", "topic", "partitions")
+}
+
+func getOffsets(c *call) error {
+	rules, err := partitionRules(c.flags)
+	if err != nil {
+		return err
+	}
+	at, named := namedTimes[c.text("time")]
+	if !named {
+		if at, err = strconv.ParseInt(c.text("time"), 10, 64); err != nil || at < offsetPendingUpload {
+			return usagef("--time %q is neither a time in milliseconds nor a word such as earliest", c.text("time"))
+		}
+	}
+	if err := c.connect("GetOffsetShell"); err != nil {
+		return err
+	}
+	infos, err := c.client.Topics(c.step())
+	if err != nil {
+		return err
+	}
+	var chosen []mq.TopicPartition
+	for _, t := range infos {
+		for _, tp := range partitionsOf(t) {
+			selects := func(r partitionRule) bool {
+				return r.first <= tp.Partition && tp.Partition <= r.last && r.topics.MatchString(t.Name)
+			}
+			if slices.ContainsFunc(rules, selects) && (!t.Internal || !c.has("exclude-internal-topics")) {
+				chosen = append(chosen, tp)
+			}
+		}
+	}
+	if len(chosen) == 0 {
+		return errors.New("no partition matches the flags")
+	}
+	if c.release > kafka2 { // 10 comes before 2
+		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(dashed(a), dashed(b)) })
+	}
+	found, failed := listOffsets(c, chosen, at)
+	for _, tp := range chosen {
+		switch {
+		case failed[tp] != nil:
+			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", dashed(tp), failed[tp])
+		case found[tp] >= 0:
+			c.printf("%s:%d:%d\n", tp.Topic, tp.Partition, found[tp])
+		case c.release == kafka2:
+			c.printf("%s:%d:\n", tp.Topic, tp.Partition)
+		}
+	}
+	return nil
+}

@@ -1,0 +1,260 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"regexp/syntax"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var groupsTool = &tool{
+	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
+	flags: []flag{
+		bootstrapFlag, configFileFlag,
+		{"list", "", "print the names of groups"},
+		{"describe", "", "print offsets and lag, members or state"},
+		{"delete", "", "delete groups without members"},
+		{"reset-offsets", "", "set the offsets of groups without members"},
+		{"delete-offsets", "", "delete a group's offsets of topics that it does not consume"},
+		{"validate-regex", "REGEXP", "say whether a subscription's expression is valid"},
+		{"group", "NAME…", "a group"},
+		{"all-groups", "", "all groups"},
+		{"topic", "NAME:0,1…", "a topic, or some of its partitions"},
+		{"all-topics", "", "all partitions for which the group has offsets"},
+		{"offsets", "", "describe offsets, which is the default"},
+		{"members", "", "describe members"},
+		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
+		{"type", "[TYPES]", "with --list print types, and only groups of these"},
+		{"verbose", "", "describe epochs and assignments too"},
+		{"to-earliest", "", "reset to the first record"},
+		{"to-latest", "", "reset to the end"},
+		{"to-current", "", "keep the offsets, as for --export"},
+		{"to-offset", "LONG", "reset to this offset"},
+		{"shift-by", "LONG", "move by so many records"},
+		{"to-datetime", "TIME", "reset to a time such as 2026-01-31T12:00:00.000, in UTC unless it says otherwise"},
+		{"by-duration", "PnDTnHnMnS", "reset to so long ago"},
+		{"from-file", "FILE", "reset to what --export has printed"},
+		{"dry-run", "", "only print the new offsets, which is the default"},
+		{"execute", "", "commit them"},
+		{"export", "", "print them as CSV"},
+		{"timeout", "LONG", "sets default.api.timeout.ms"},
+	},
+	failed: func(c *call, err error) int {
+		c.printf("\nError: Executing consumer group command failed due to %s\n", exception(err))
+		return 0 // as the script
+	},
+}
+
+var resetFlags = []string{"to-earliest", "to-latest", "to-current", "to-offset", "shift-by", "to-datetime", "by-duration", "from-file"}
+
+func checkGroupsFlags(f *flags) error {
+	if f.has("describe") && f.text("state") != "" {
+		return usagef("--state takes no value with --describe")
+	}
+	if f.has("delete-offsets") && len(f.all("group")) != 1 {
+		return usagef("--delete-offsets needs one --group")
+	}
+	return cmp.Or(
+		f.oneOf("list", "describe", "delete", "reset-offsets", "delete-offsets", "validate-regex"),
+		f.needs("describe delete reset-offsets", "group", "all-groups"),
+		f.excludes("group", "all-groups", "list"),
+		f.needs("topic", "reset-offsets", "delete-offsets"),
+		f.needs("delete-offsets", "topic"),
+		f.needs("members offsets verbose", "describe"),
+		f.needs("state", "describe", "list"),
+		f.needs("type", "list"),
+		f.apart("members", "offsets", "state"),
+		f.needs("reset-offsets", resetFlags...),
+		f.needs("reset-offsets", "topic", "all-topics", "from-file"),
+		f.apart(resetFlags...),
+		f.excludes("dry-run", "execute", "delete", "delete-offsets"), // the script would delete
+	)
+}
+
+func groups(c *call) error {
+	if err := checkGroupsFlags(c.flags); err != nil {
+		return err
+	}
+	if expr := c.text("validate-regex"); c.has("validate-regex") {
+		verdict := "valid"
+		_, err := syntax.Parse(expr, syntax.Perl)
+		if bad, ok := errors.AsType[*syntax.Error](err); ok {
+			verdict = "invalid: " + bad.Code.String()
+		}
+		c.printf("The regular expression `%s` is %s.\n", expr, verdict)
+		return nil
+	}
+	if err := c.connect(adminClientID); err != nil {
+		return err
+	}
+	names := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
+	if c.has("list", "all-groups") {
+		all, err := c.client.ListGroups(c.step())
+		if err != nil {
+			return err
+		}
+		all = slices.DeleteFunc(all, func(g mq.GroupListing) bool { return g.ProtocolType != "" && g.ProtocolType != "consumer" })
+		if c.has("list") {
+			return listGroups(c, all)
+		}
+		for _, g := range all {
+			names = append(names, g.Group)
+		}
+	}
+	switch {
+	case c.has("describe"):
+		return describeGroups(c, names)
+	case c.has("reset-offsets"):
+		return resetOffsets(c, names)
+	case c.has("delete-offsets"):
+		return deleteOffsets(c, names[0])
+	}
+	deleteGroups(c, names)
+	return nil
+}
+
+var (
+	groupStates = []string{"Empty", "Stable", "PreparingRebalance", "CompletingRebalance", "Assigning", "Reconciling", "Dead"}
+	groupTypes  = []string{"Classic", "Consumer"}
+)
+
+// spelled returns the word as the list has it, whatever its case is; empty if it is not in the list.
+func spelled(list []string, word string) string {
+	for _, w := range list {
+		if strings.EqualFold(w, word) {
+			return w
+		}
+	}
+	return ""
+}
+
+func listGroups(c *call, all []mq.GroupListing) error {
+	for name, valid := range map[string][]string{"state": groupStates, "type": groupTypes} {
+		for _, word := range commaList(c.text(name)) {
+			if spelled(valid, word) == "" {
+				return usagef("--%s %q is none of %s", name, word, strings.Join(valid, ", "))
+			}
+		}
+	}
+	wanted := func(name, word string) bool {
+		return c.text(name) == "" || spelled(commaList(c.text(name)), word) != ""
+	}
+	var rows [][]string
+	width := 15
+	for _, g := range all {
+		if !c.has("state", "type") {
+			c.printf("%s\n", g.Group)
+		} else if wanted("state", g.State) && wanted("type", cmp.Or(g.Type, "classic")) {
+			rows = append(rows, []string{g.Group, cmp.Or(spelled(groupTypes, g.Type), "Unknown"), cmp.Or(spelled(groupStates, g.State), "Unknown")})
+			width = max(width, len([]rune(g.Group)))
+		}
+	}
+	if c.has("state", "type") {
+		c.printf("%s", table(rows, col("GROUP", width+since(c, kafka3, 10, 0)), col("TYPE", 20).when(c.has("type")), col("STATE", since(c, kafka3, 20, 0)).when(c.has("state"))))
+	}
+	return nil
+}
+
+func deleteGroups(c *call, names []string) {
+	var deleted, failures []string
+	for i, name := range names {
+		c.doing("deleting group %d of %d", i+1, len(names))
+		if err := c.client.DeleteGroups(c.step(), name); err != nil {
+			failures = append(failures, fmt.Sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, since(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err)))
+		} else {
+			deleted = append(deleted, "'"+name+"'")
+		}
+	}
+	if len(failures) == 0 {
+		c.printf("Deletion of requested consumer groups (%s) was successful.\n", strings.Join(deleted, ", "))
+		return
+	}
+	c.printf("\nError: Deletion of some consumer groups failed:\n%s", strings.Join(failures, ""))
+	if len(deleted) > 0 {
+		c.printf("\nThese consumer groups were deleted successfully: %s\n", strings.Join(deleted, ", "))
+	}
+}
+
+// namedPartitions returns what a value of --topic means: orders, or orders:0,1.
+func namedPartitions(c *call, text string) ([]mq.TopicPartition, error) {
+	name, list, some := strings.Cut(text, ":")
+	if !some {
+		info, err := c.client.DescribeTopic(c.step(), name)
+		return partitionsOf(info), err
+	}
+	numbers, err := parseIDs(list, ",")
+	if err != nil {
+		return nil, usagef("--topic %s: %v", text, err)
+	}
+	return numbered(name, numbers), nil
+}
+
+func deleteOffsets(c *call, name string) error {
+	results := make(map[mq.TopicPartition]error)
+	var asked []mq.TopicPartition
+	for _, text := range c.all("topic") {
+		partitions, err := namedPartitions(c, text)
+		if _, refused := errors.AsType[mq.Error](err); refused {
+			results[mq.TopicPartition{Topic: text, Partition: -1}] = err
+		} else if err != nil {
+			return err
+		}
+		asked = append(asked, partitions...)
+	}
+	req := &kmsg.OffsetDeleteRequest{Group: name}
+	for topic, numbers := range byTopic(asked) {
+		t := kmsg.OffsetDeleteRequestTopic{Topic: topic}
+		for _, n := range numbers {
+			t.Partitions = append(t.Partitions, kmsg.OffsetDeleteRequestTopicPartition{Partition: n})
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	g := &group{GroupInfo: mq.GroupInfo{Group: name}, c: c}
+	partly := false
+	err := ask(c, g.toCoordinator, req, func(r *kmsg.OffsetDeleteResponse) error {
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				results[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = refusal(t.Topic, p.ErrorCode, nil)
+				partly = partly || p.ErrorCode != 0
+			}
+		}
+		return refusal(name, r.ErrorCode, nil)
+	})
+	for _, tp := range asked {
+		results[tp] = cmp.Or(err, results[tp])
+	}
+	switch {
+	case errors.Is(err, mq.ErrGroupIDNotFound) && c.release < kafka4:
+		c.printf("\nError: '%s' does not exist.\n", name)
+	case err != nil:
+		c.printf("\nError: %s\n", message(err))
+	case partly:
+		c.printf("\nError: %s\n", since(c, kafka4, "Encountered some partition-level error, see the follow-up details.", "Encounter some partition level error, see the follow-up details:"))
+	case c.release < kafka4:
+		c.printf("Request succeed for deleting offsets with topic %s group %s\n", strings.Join(c.all("topic"), ", "), name)
+	default:
+		c.printf("Request succeeded for deleting offsets from group %s.\n", name)
+	}
+	printDeletedOffsets(c, results)
+	return nil
+}
+
+func printDeletedOffsets(c *call, results map[mq.TopicPartition]error) {
+	var rows [][]string
+	for _, tp := range sortedPartitions(results) {
+		partition, status := known(tp.Partition), "Successful"
+		if tp.Partition < 0 && c.release < kafka4 {
+			partition = "Not Provided"
+		}
+		if err := results[tp]; err != nil {
+			status = "Error: " + exception(err)
+		}
+		rows = append(rows, []string{tp.Topic, partition, status})
+	}
+	c.printf("\n%s", table(rows, since(c, kafka4, growing("TOPIC", 15), col("TOPIC", 30)), col("PARTITION", since(c, kafka4, 10, 15)), col("STATUS", 15)))
+}

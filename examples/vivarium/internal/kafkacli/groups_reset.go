@@ -1,0 +1,215 @@
+package kafkacli
+
+import (
+	"cmp"
+	"encoding/csv"
+	"errors"
+	"fmt"
+	"io"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// reset is where --reset-offsets is to take groups.
+type reset struct {
+	c    *call
+	at   int64              // a time in milliseconds, for the flags that name one
+	plan map[string]offsets // by group, for --from-file
+}
+
+func newReset(c *call) (*reset, error) {
+	r := &reset{c: c}
+	switch {
+	case c.has("to-datetime"):
+		t, ok := parseDateTime(c.text("to-datetime"))
+		if !ok {
+			return nil, usagef("--to-datetime %q is not like 2026-01-31T12:00:00.000 or 2026-01-31T12:00:00.000+01:00", c.text("to-datetime"))
+		}
+		r.at = max(t.UnixMilli(), 0) // negative times mean something else to brokers
+	case c.has("by-duration"):
+		d, ok := parseDuration(c.text("by-duration"))
+		if !ok {
+			return nil, usagef("--by-duration %q is not like P1DT2H30M or PT10S", c.text("by-duration"))
+		}
+		r.at = max(time.Now().Add(-d).UnixMilli(), 0)
+	case c.has("from-file"):
+		text, err := c.readText("from-file")
+		if err != nil {
+			return nil, err
+		}
+		if r.plan, err = parsePlan(text, c.all("group")); err != nil {
+			return nil, usagef("%s: %v", c.text("from-file"), err)
+		}
+	}
+	return r, nil
+}
+
+// parsePlan reads lines of group,topic,partition,offset. The group may be left out if the command names only one.
+func parsePlan(text string, groups []string) (map[string]offsets, error) {
+	plan := make(map[string]offsets)
+	r := csv.NewReader(strings.NewReader(text))
+	r.FieldsPerRecord, r.TrimLeadingSpace = -1, true
+	for {
+		fields, err := r.Read()
+		if errors.Is(err, io.EOF) {
+			return plan, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		line, _ := r.FieldPos(0)
+		switch {
+		case strings.Join(fields, "") == "":
+			continue
+		case len(fields) == 3 && len(groups) == 1:
+			fields = append([]string{groups[0]}, fields...)
+		case len(fields) != 4:
+			return nil, fmt.Errorf("line %d is not group,topic,partition,offset, nor with one --group topic,partition,offset", line)
+		}
+		partition, errPartition := strconv.ParseUint(strings.TrimSpace(fields[2]), 10, 31)
+		offset, errOffset := strconv.ParseUint(strings.TrimSpace(fields[3]), 10, 63)
+		if errPartition != nil || errOffset != nil {
+			return nil, fmt.Errorf("line %d: partition %q and offset %q have to be whole numbers from 0 up", line, fields[2], fields[3])
+		}
+		if plan[fields[0]] == nil {
+			plan[fields[0]] = make(offsets)
+		}
+		plan[fields[0]][mq.TopicPartition{Topic: strings.TrimSpace(fields[1]), Partition: int32(partition)}] = int64(offset)
+	}
+}
+
+// resetOffsets works out the offsets of all groups before it commits any, so that a mistake changes nothing.
+func resetOffsets(c *call, names []string) error {
+	r, err := newReset(c)
+	if err != nil {
+		return err
+	}
+	if !c.has("dry-run", "execute") {
+		c.warnf("WARN: nothing is changed without --execute\n")
+	}
+	targets := make([]offsets, len(names))
+	for i, name := range names {
+		c.doing("finding the offsets of group %d of %d", i+1, len(names))
+		if targets[i], err = r.targets(name); err != nil {
+			return err
+		}
+	}
+	var rows [][]string
+	for i, name := range names {
+		commits := make(map[mq.TopicPartition]mq.CommittedOffset)
+		for tp, offset := range targets[i] {
+			commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
+		}
+		if c.has("execute") && len(commits) > 0 {
+			if err = c.client.CommitOffsets(c.step(), name, commits); err != nil {
+				break
+			}
+		}
+		for _, tp := range sortedPartitions(commits) {
+			rows = append(rows, []string{name, tp.Topic, known(tp.Partition), known(targets[i][tp])})
+		}
+	}
+	if err == nil || len(rows) > 0 {
+		printReset(c, rows)
+	}
+	return err
+}
+
+func printReset(c *call, rows [][]string) {
+	switch {
+	case c.has("export"):
+		for i := range rows {
+			if len(c.all("group")) == 1 {
+				rows[i] = rows[i][1:]
+			}
+		}
+		_ = csv.NewWriter(c).WriteAll(rows) // the screen keeps the error
+		c.printf("\n")
+	case c.release < kafka4:
+		c.printf("\n%s", table(rows, col("GROUP", 30), col("TOPIC", 30), col("PARTITION", 10), col("NEW-OFFSET", 15)))
+	default:
+		c.printf("\n%s", table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10), col("NEW-OFFSET", 0)))
+	}
+}
+
+// targets returns the new offsets of a group; none, and it says why, if the group has members or no plan.
+func (r *reset) targets(name string) (offsets, error) {
+	c := r.c
+	g, err := readGroup(c, name)
+	if err != nil {
+		return nil, err
+	}
+	if g.State != "Empty" && g.State != "Dead" {
+		c.printf("\nError: Assignments can only be reset if the group '%s' is inactive, but the current state is %s.\n", name, g.State)
+		return nil, nil
+	}
+	committed, err := g.committed()
+	if err != nil {
+		return nil, err
+	}
+	var partitions []mq.TopicPartition
+	switch {
+	case r.plan != nil:
+		if partitions = sortedPartitions(r.plan[name]); len(partitions) == 0 {
+			c.printf("\nError: No reset plan for group %s found%s\n", name, since(c, kafka4, ".", ""))
+		}
+	case c.has("all-topics"):
+		partitions = sortedPartitions(committed)
+	default:
+		for _, text := range c.all("topic") {
+			more, err := namedPartitions(c, text)
+			if err != nil {
+				return nil, err
+			}
+			partitions = append(partitions, more...)
+		}
+	}
+	return r.choose(name, partitions, committed)
+}
+
+// choose returns the new offset of each partition, within what the partition has.
+func (r *reset) choose(name string, partitions []mq.TopicPartition, committed map[mq.TopicPartition]mq.CommittedOffset) (offsets, error) {
+	c := r.c
+	var timed offsets
+	var noTime map[mq.TopicPartition]error
+	if c.has("to-datetime", "by-duration") {
+		timed, noTime = listOffsets(c, partitions, r.at)
+	}
+	starts, noStart := listOffsets(c, partitions, mq.OffsetEarliest)
+	ends, noEnd := listOffsets(c, partitions, mq.OffsetLatest)
+	chosen := make(offsets)
+	for _, tp := range partitions {
+		if err := cmp.Or(noTime[tp], noStart[tp], noEnd[tp]); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+			return nil, sentencef("The partitions %q do not exist", dashed(tp))
+		} else if err != nil {
+			return nil, fmt.Errorf("%s: %w", dashed(tp), err)
+		}
+		current, has := committed[tp]
+		want := c.number("to-offset", ends[tp])
+		switch {
+		case c.has("to-current") && has:
+			chosen[tp] = current.Offset
+			continue
+		case c.has("to-earliest"):
+			want = starts[tp]
+		case c.has("shift-by") && !has:
+			return nil, usagef("--shift-by: group %s has no offset for %s", name, dashed(tp))
+		case c.has("shift-by"):
+			want = current.Offset + min(c.number("shift-by", 0), math.MaxInt64-current.Offset)
+		case r.plan != nil:
+			want = r.plan[name][tp]
+		case timed != nil && timed[tp] >= 0:
+			want = timed[tp]
+		case timed != nil && c.release > kafka2 && !c.has("export"):
+			c.printf("\nWarn: Partition %d from topic %s is empty. Falling back to latest known offset.\n", tp.Partition, tp.Topic)
+		}
+		if chosen[tp] = max(starts[tp], min(want, ends[tp])); chosen[tp] != want {
+			c.warnf("WARN: %s has no offset %d; the nearest is %d\n", dashed(tp), want, chosen[tp])
+		}
+	}
+	return chosen, nil
+}

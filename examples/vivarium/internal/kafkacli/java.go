@@ -1,0 +1,152 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"regexp"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// This file spells errors and numbers as Java programs do.
+
+// noJava is said of a plug-in.
+const noJava = "is a Java class that this program does not have"
+
+// className returns the name of one of Kafka's classes without its package, which releases have changed. Other names stay whole.
+func className(class string) string {
+	if !strings.HasPrefix(class, "kafka.") && !strings.HasPrefix(class, "org.apache.kafka.") {
+		return class
+	}
+	return class[strings.LastIndexAny(class, ".$")+1:]
+}
+
+// sentence is an error in the words of a script.
+type sentence string
+
+func (s sentence) Error() string { return string(s) }
+
+func sentencef(format string, args ...any) error { return sentence(fmt.Sprintf(format, args...)) }
+
+// exceptions are the classes and messages that scripts print for error codes.
+var exceptions = map[mq.Error]struct{ class, message string }{
+	mq.ErrOffsetOutOfRange:           {"OffsetOutOfRange", "The requested offset is not within the range of offsets maintained by the server."},
+	mq.ErrUnknownTopicOrPartition:    {"UnknownTopicOrPartition", "This server does not host this topic-partition."},
+	mq.ErrPolicyViolation:            {"PolicyViolation", "Request parameters do not satisfy the configured policy."},
+	mq.ErrNonEmptyGroup:              {"GroupNotEmpty", "The group is not empty."},
+	mq.ErrGroupIDNotFound:            {"GroupIdNotFound", "The group id does not exist."},
+	mq.ErrGroupSubscribedToTopic:     {"GroupSubscribedToTopic", "Deleting offsets of a topic is forbidden while the consumer group is actively subscribed to it."},
+	mq.ErrTopicAuthorizationFailed:   {"TopicAuthorization", "Topic authorization failed."},
+	mq.ErrGroupAuthorizationFailed:   {"GroupAuthorization", "Group authorization failed."},
+	mq.ErrClusterAuthorizationFailed: {"ClusterAuthorization", "Cluster authorization failed."},
+	mq.ErrSecurityDisabled:           {"SecurityDisabled", "Security features are disabled."},
+}
+
+// message returns the broker's words about an error, or else Java's, or else ours.
+func message(err error) string {
+	if op, ok := errors.AsType[*mq.OpError](err); ok && op.Detail != "" {
+		return op.Detail
+	}
+	code, _ := errors.AsType[mq.Error](err)
+	return cmp.Or(exceptions[code].message, err.Error())
+}
+
+// exception is message behind the name of Java's class.
+func exception(err error) string {
+	if code, _ := errors.AsType[mq.Error](err); exceptions[code].class != "" {
+		return "org.apache.kafka.common.errors." + exceptions[code].class + "Exception: " + message(err)
+	}
+	return err.Error()
+}
+
+// javaFloat writes a number of 32 or 64 bits as 1.0, 0.25 or 1.048576E7.
+func javaFloat(f float64, bits int) string {
+	format := byte('E')
+	switch size := math.Abs(f); {
+	case math.IsNaN(f):
+		return "NaN"
+	case math.IsInf(f, 0):
+		return strings.TrimPrefix(fmt.Sprint(f), "+") + "inity"
+	case size == 0 || size >= 1e-3 && size < 1e7:
+		format = 'f'
+	}
+	digits, exponent, _ := strings.Cut(strconv.FormatFloat(f, format, -1, bits), "E")
+	if !strings.Contains(digits, ".") {
+		digits += ".0"
+	}
+	if n, err := strconv.Atoi(exponent); err == nil {
+		digits += "E" + strconv.Itoa(n)
+	}
+	return digits
+}
+
+// parseDateTime reads a time of ISO 8601; one without a zone is in UTC.
+func parseDateTime(text string) (time.Time, bool) {
+	for _, zone := range []string{"", "Z07:00", "Z0700", "Z07"} {
+		if t, err := time.Parse("2006-01-02T15:04:05"+zone, text); err == nil {
+			return t, true
+		}
+	}
+	return time.Time{}, false
+}
+
+var durationSyntax = regexp.MustCompile(`(?i)^([-+]?)P(?:([-+]?\d+)D)?(?:T(?:([-+]?\d+)H)?(?:([-+]?\d+)M)?(?:([-+]?\d+(?:\.\d*)?)S)?)?$`)
+
+// parseDuration reads a duration of ISO 8601 in days and less, to the millisecond.
+func parseDuration(text string) (time.Duration, bool) {
+	m := durationSyntax.FindStringSubmatch(text)
+	if m == nil || strings.Join(m[2:], "") == "" {
+		return 0, false
+	}
+	var millis float64
+	for i, unit := range []time.Duration{24 * time.Hour, time.Hour, time.Minute, time.Second} {
+		n, _ := strconv.ParseFloat(m[2+i], 64)
+		millis += n * float64(unit.Milliseconds())
+	}
+	if m[1] == "-" {
+		millis = -millis
+	}
+	return time.Duration(math.Round(millis)) * time.Millisecond, math.Abs(millis) < math.MaxInt64/float64(time.Millisecond)
+}
+
+// dateFields are the fields of Java's date patterns that package time has.
+var dateFields = map[string]string{
+	"yy": "06", "MMM": "Jan", "MMMM": "January", "E": "Mon", "EEE": "Mon", "EEEE": "Monday", "a": "PM",
+	"z": "MST", "zzz": "MST", "Z": "-0700", "X": "Z07", "XX": "Z0700", "XXX": "Z07:00",
+}
+
+// formatDate writes a time by a pattern of Java's SimpleDateFormat, such as yyyy-MM-dd'T'HH:mm.
+func formatDate(pattern string, t time.Time) (string, error) {
+	numbers := map[byte]int{
+		'y': t.Year(), 'M': int(t.Month()), 'd': t.Day(), 'D': t.YearDay(),
+		'H': t.Hour(), 'h': (t.Hour()+11)%12 + 1, 'm': t.Minute(), 's': t.Second(), 'S': t.Nanosecond() / 1e6,
+	}
+	var text strings.Builder
+	for quoted := false; pattern != ""; {
+		letter, n := pattern[0], 1
+		for n < len(pattern) && pattern[n] == letter {
+			n++
+		}
+		field := pattern[:n]
+		pattern = pattern[n:]
+		switch number, numeric := numbers[letter]; {
+		case letter == '\'':
+			text.WriteString(field[:n/2])
+			quoted = quoted != (n%2 == 1)
+		case quoted || letter|0x20 < 'a' || letter|0x20 > 'z':
+			text.WriteString(field)
+		case dateFields[field] != "":
+			text.WriteString(t.Format(dateFields[field]))
+		case numeric:
+			fmt.Fprintf(&text, "%0*d", n, number)
+		default:
+			return "", fmt.Errorf("the field %s is not known", field)
+		}
+	}
+	return text.String(), nil
+}

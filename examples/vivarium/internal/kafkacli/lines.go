@@ -1,0 +1,175 @@
+package kafkacli
+
+import (
+	"bufio"
+	"bytes"
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io"
+	"regexp"
+	"unicode/utf16"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// scanLines reads lines that end in LF, CRLF or CR, until ctx ends. A read of standard input cannot be interrupted, so a goroutine does it,
+// which ends with its first read after stop.
+func scanLines(ctx context.Context, in io.Reader) (lines *bufio.Scanner, stop func()) {
+	r, w := io.Pipe()
+	go func() { w.CloseWithError(copyText(w, bufio.NewReader(in))) }()
+	ctx, stop = context.WithCancel(ctx)
+	context.AfterFunc(ctx, func() { r.Close() })
+	lines = bufio.NewScanner(r)
+	lines.Buffer(make([]byte, 64<<10), recordBytesMax)
+	afterCR := false // a line is handed out at its CR, without waiting to see whether LF follows
+	lines.Split(func(data []byte, atEOF bool) (int, []byte, error) {
+		skip := 0
+		if afterCR && len(data) > 0 && data[0] == '\n' {
+			skip = 1
+		}
+		rest := data[skip:]
+		if i := bytes.IndexAny(rest, "\r\n"); i >= 0 {
+			afterCR = rest[i] == '\r'
+			return skip + i + 1, rest[:i], nil
+		}
+		if atEOF && len(rest) > 0 {
+			return len(data), rest, nil
+		}
+		return 0, nil, nil
+	})
+	return lines, stop
+}
+
+// copyText copies bytes as they are, but leaves out a byte-order mark, and turns UTF-16 that has one into UTF-8.
+func copyText(w io.Writer, r *bufio.Reader) error {
+	first, err := r.Peek(1)
+	if err != nil {
+		return err
+	}
+	lead := first[0]
+	marked := func(mark string) bool {
+		if lead != mark[0] {
+			return false // without waiting for more to be typed
+		}
+		if b, _ := r.Peek(len(mark)); string(b) != mark {
+			return false
+		}
+		_, _ = r.Discard(len(mark))
+		return true
+	}
+	switch {
+	case marked("\xef\xbb\xbf"):
+	case marked("\xff\xfe"):
+		return copyUTF16(w, r, binary.LittleEndian)
+	case marked("\xfe\xff"):
+		return copyUTF16(w, r, binary.BigEndian)
+	}
+	_, err = r.WriteTo(w)
+	return err
+}
+
+func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
+	var units []uint16
+	for b := make([]byte, 2); ; {
+		_, err := io.ReadFull(r, b)
+		if err == nil {
+			units = append(units, order.Uint16(b))
+			firstOfPair := order.Uint16(b)&0xfc00 == 0xd800
+			if len(units) < 1024 && r.Buffered() > 0 || len(units) < 2048 && firstOfPair {
+				continue
+			}
+		}
+		if _, lost := io.WriteString(w, string(utf16.Decode(units))); err != nil || lost != nil {
+			return err
+		}
+		units = units[:0]
+	}
+}
+
+// lineParser makes a record of a line: headers, key and value, of which the first two are there if the properties say so.
+type lineParser struct {
+	keys, headers, lenient                 bool
+	afterKey, afterHeaders, afterHeaderKey []byte
+	betweenHeaders                         *regexp.Regexp
+	null                                   []byte // stands for null; nil: nothing does
+}
+
+func newLineParser(s *settings) (*lineParser, error) {
+	marks := map[string]string{"key.separator": "\t", "headers.delimiter": "\t", "headers.separator": ",", "headers.key.separator": ":"}
+	for key, otherwise := range marks {
+		marks[key] = s.raw(key, otherwise)
+	}
+	p := &lineParser{
+		keys: s.boolean("parse.key", false), headers: s.boolean("parse.headers", false), lenient: s.boolean("ignore.error", false),
+		afterKey: []byte(marks["key.separator"]), afterHeaders: []byte(marks["headers.delimiter"]), afterHeaderKey: []byte(marks["headers.key.separator"]),
+	}
+	if s.has("null.marker") {
+		marks["null.marker"] = s.raw("null.marker", "")
+		p.null = []byte(marks["null.marker"])
+	}
+	for a := range marks {
+		for b := range marks {
+			if a < b && b != "key.separator" && marks[a] == marks[b] { // the key may end as anything in the headers does
+				return nil, usagef("%s and %s are both %q", a, b, marks[a])
+			}
+		}
+	}
+	var err error
+	if p.betweenHeaders, err = regexp.Compile(marks["headers.separator"]); err != nil {
+		s.refuse("headers.separator", "is no regular expression")
+	}
+	return p, s.err
+}
+
+func (p *lineParser) orNull(b []byte) []byte {
+	if p.null != nil && bytes.Equal(b, p.null) {
+		return nil
+	}
+	return b
+}
+
+// parse fills in r, whose bytes are then those of line.
+func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
+	var headers []byte
+	if p.headers {
+		if headers, line, err = p.cut(line, p.afterHeaders, "headers.delimiter"); err != nil {
+			return err
+		}
+	}
+	if p.keys {
+		if r.Key, line, err = p.cut(line, p.afterKey, "key.separator"); err != nil {
+			return err
+		}
+	}
+	if r.Value = p.orNull(line); headers == nil {
+		return nil
+	}
+	pairs := p.betweenHeaders.Split(string(headers), -1)
+	for len(pairs) > 1 && pairs[len(pairs)-1] == "" {
+		pairs = pairs[:len(pairs)-1]
+	}
+	for _, pair := range pairs {
+		key, value, found := bytes.Cut([]byte(pair), p.afterHeaderKey)
+		switch {
+		case !found && !p.lenient:
+			return fmt.Errorf("no headers.key.separator %q in %.80q", p.afterHeaderKey, pair)
+		case found && p.orNull(key) == nil:
+			return errors.New("the key of a header cannot be null")
+		}
+		r.Headers = append(r.Headers, mq.Header{Key: string(key), Value: p.orNull(value)})
+	}
+	return nil
+}
+
+func (p *lineParser) cut(line, mark []byte, name string) (before, rest []byte, _ error) {
+	before, rest, found := bytes.Cut(line, mark)
+	switch {
+	case found:
+		return p.orNull(before), rest, nil
+	case p.lenient:
+		return nil, line, nil
+	}
+	return nil, nil, fmt.Errorf("no %s %q in %.80q", name, mark, line)
+}

@@ -1,0 +1,97 @@
+package kafkacli
+
+import (
+	"cmp"
+	"slices"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var logDirsTool = &tool{
+	name: "log-dirs", script: "kafka-log-dirs", about: "prints the size of each replica", run: logDirs,
+	flags: []flag{
+		serversFlag, configFileFlag,
+		{"describe", "", "print directories and replicas as JSON"},
+		{"broker-list", "1,2", "only these brokers"},
+		{"topic-list", "A,B", "only these topics"},
+	},
+}
+
+// serversFlag is bootstrapFlag for the commands whose --broker-list has ids.
+var serversFlag = flag{bootstrapFlag.name(), bootstrapFlag.arg, bootstrapFlag.help}
+
+// listedBrokers returns the brokers of --broker-list, which have to be alive, or all that are.
+func listedBrokers(c *call) (ids []int32, err error) {
+	if _, err := c.toAny(c.step(), 0); err != nil {
+		return nil, err
+	}
+	var alive []int32
+	for _, b := range c.cluster.Brokers {
+		alive = append(alive, b.ID)
+	}
+	if ids, err = parseIDs(cmp.Or(c.text("broker-list"), joinIDs(alive)), ","); err != nil {
+		return nil, usagef("--broker-list: %v", err)
+	}
+	for _, id := range ids {
+		if !slices.Contains(alive, id) {
+			return nil, usagef("--broker-list: %d is none of the live brokers %s", id, joinIDs(alive))
+		}
+	}
+	slices.Sort(ids)
+	return slices.Compact(ids), nil
+}
+
+func logDirs(c *call) error {
+	if err := c.oneOf("describe"); err != nil {
+		return err
+	}
+	if err := c.connect("log-dirs-tool"); err != nil {
+		return err
+	}
+	ids, err := listedBrokers(c)
+	if err != nil {
+		return err
+	}
+	c.printf("Querying brokers for log directories information\n")
+	var brokers []object
+	for _, id := range ids {
+		dirs := []object{}
+		err := ask(c, toBroker(id), &kmsg.DescribeLogDirsRequest{Version: 4}, func(r *kmsg.DescribeLogDirsResponse) error {
+			for _, d := range r.Dirs {
+				dirs = append(dirs, dirObject(c, d))
+			}
+			return refusal("log directories", r.ErrorCode, nil)
+		})
+		if err != nil {
+			return err
+		}
+		brokers = append(brokers, object{"broker", id, "logDirs", dirs})
+	}
+	c.printf("Received log directory information from brokers %s\n%s\n", joinIDs(ids),
+		jsonOf(since(c, kafka3, object{"brokers", brokers, "version", 1}, object{"version", 1, "brokers", brokers})))
+	return nil
+}
+
+func dirObject(c *call, d kmsg.DescribeLogDirsResponseDir) object {
+	wanted, found := commaList(c.text("topic-list")), make(map[mq.TopicPartition]object)
+	for _, t := range d.Topics {
+		for _, p := range t.Partitions {
+			if tp := (mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}); len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
+				found[tp] = object{"partition", dashed(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
+			}
+		}
+	}
+	replicas := []object{}
+	for _, tp := range sortedPartitions(found) {
+		replicas = append(replicas, found[tp])
+	}
+	var failure any
+	if code := mq.Error(d.ErrorCode); code == mq.ErrKafkaStorageError {
+		failure = "org.apache.kafka.common.errors.KafkaStorageException"
+	} else if code != 0 {
+		failure = code.Error()
+	}
+	return since(c, kafka3, object{"partitions", replicas, "error", failure, "logDir", d.Dir}, object{"logDir", d.Dir, "error", failure, "partitions", replicas})
+}

@@ -1,0 +1,121 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// offsets has an offset for each of some partitions.
+type offsets = map[mq.TopicPartition]int64
+
+func comparePartitions(a, b mq.TopicPartition) int {
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+}
+
+func sortedPartitions[V any](m map[mq.TopicPartition]V) []mq.TopicPartition {
+	return slices.SortedFunc(maps.Keys(m), comparePartitions)
+}
+
+// dashed is a partition's name in Kafka.
+func dashed(tp mq.TopicPartition) string { return fmt.Sprintf("%s-%d", tp.Topic, tp.Partition) }
+
+// byTopic yields topics and their partitions, both in order.
+func byTopic(partitions []mq.TopicPartition) iter.Seq2[string, []int32] {
+	return func(yield func(string, []int32) bool) {
+		numbers := make(map[string][]int32)
+		for _, tp := range partitions {
+			numbers[tp.Topic] = append(numbers[tp.Topic], tp.Partition)
+		}
+		for _, name := range slices.Sorted(maps.Keys(numbers)) {
+			slices.Sort(numbers[name])
+			if !yield(name, slices.Compact(numbers[name])) {
+				return
+			}
+		}
+	}
+}
+
+// Offsets with a meaning of their own, beside those of package mq.
+const (
+	offsetMaxTimestamp  = -3
+	offsetEarliestLocal = -4
+	offsetLatestTiered  = -5
+	offsetPendingUpload = -6
+)
+
+// listOffsetsSince says which version of ListOffsets knows them. Older brokers would take them for times.
+var listOffsetsSince = map[int64]int16{offsetMaxTimestamp: 7, offsetEarliestLocal: 8, offsetLatestTiered: 9, offsetPendingUpload: 11}
+
+// electionTime is how long a partition without a leader is waited for, before the others are shown without it.
+const electionTime = 3 * time.Second
+
+// listOffsets returns for each partition the offset at a time, which is -1 if no record is that late, or else why it cannot.
+func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offsets, failed map[mq.TopicPartition]error) {
+	found, failed = make(offsets), make(map[mq.TopicPartition]error)
+	for began := time.Now(); ; {
+		for name, numbers := range byTopic(partitions) {
+			listOffsetsOfTopic(c, name, numbers, at, func(n int32, offset int64, err error) {
+				tp := mq.TopicPartition{Topic: name, Partition: n}
+				if failed[tp] = err; err == nil {
+					delete(failed, tp)
+					found[tp] = offset
+				}
+			})
+		}
+		partitions = slices.DeleteFunc(sortedPartitions(failed), func(tp mq.TopicPartition) bool {
+			code, refused := errors.AsType[mq.Error](failed[tp])
+			return refused && code != mq.ErrBrokerNotAvailable && (!code.Retriable() || code == mq.ErrUnknownTopicOrPartition)
+		})
+		if len(partitions) == 0 || time.Since(began) > electionTime || retry.Sleep(c.ctx, retryPause) != nil {
+			return found, failed
+		}
+	}
+}
+
+// listOffsetsOfTopic asks each leader once. The last call of tell for a partition holds.
+func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, tell func(n int32, offset int64, err error)) {
+	info, err := c.client.DescribeTopic(c.step(), name)
+	led := make(map[int32][]kmsg.ListOffsetsRequestTopicPartition)
+	for _, n := range numbers {
+		switch {
+		case err != nil:
+			tell(n, -1, err)
+		case n < 0 || int(n) >= len(info.Partitions):
+			tell(n, -1, mq.ErrUnknownTopicOrPartition)
+		case info.Partitions[n].Leader < 0:
+			tell(n, -1, mq.ErrLeaderNotAvailable)
+		default:
+			leader := info.Partitions[n].Leader
+			led[leader] = append(led[leader], kmsg.ListOffsetsRequestTopicPartition{Partition: n, CurrentLeaderEpoch: -1, Timestamp: at})
+		}
+	}
+	for leader, asked := range led {
+		resp, err := c.client.RoundTrip(c.step(), leader, &kmsg.ListOffsetsRequest{
+			Version: 11, ReplicaID: -1, TimeoutMillis: c.brokerMillis(), Topics: []kmsg.ListOffsetsRequestTopic{{Topic: name, Partitions: asked}},
+		})
+		if err == nil && resp.GetVersion() < listOffsetsSince[at] {
+			err = mq.ErrUnsupportedVersion
+		}
+		for _, p := range asked {
+			tell(p.Partition, -1, cmp.Or(err, mq.ErrProtocol)) // unless the answer has it
+		}
+		if err != nil {
+			continue
+		}
+		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
+			for _, p := range t.Partitions {
+				tell(p.Partition, p.Offset, refusal(name, p.ErrorCode, nil))
+			}
+		}
+	}
+}

@@ -1,0 +1,183 @@
+package kafkacli
+
+import (
+	"context"
+	"fmt"
+	"io"
+	"os"
+	"strings"
+	"sync"
+	"time"
+	"unicode/utf8"
+
+	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// Work that has lasted progressAfter shows its progress, anew each progressEvery.
+const (
+	progressAfter = time.Second
+	progressEvery = 250 * time.Millisecond
+	eraseLine     = "\r\x1b[K"
+)
+
+// screen is a command's output, and a line of progress if standard error is a terminal. It is safe for concurrent use.
+type screen struct {
+	stdout, stderr io.Writer
+	toFile         bool // standard output cannot end up on the terminal
+	stopProgress   func()
+
+	turn   chan struct{} // holds a value while a goroutine writes or uses the fields below
+	status func() string
+	shown  bool
+	lost   error // of the first write to standard output that failed
+}
+
+func newScreen(stdout, stderr io.Writer) *screen {
+	s := &screen{stdout: stdout, stderr: stderr, turn: make(chan struct{}, 1), stopProgress: func() {}}
+	if f, ok := stdout.(*os.File); ok {
+		info, err := f.Stat()
+		s.toFile = err == nil && info.Mode().IsRegular()
+	}
+	if isTerminal(stderr) {
+		width, _, _ := term.GetSize(int(stderr.(*os.File).Fd()))
+		s.startProgress(width)
+	}
+	return s
+}
+
+func isTerminal(stream any) bool {
+	f, ok := stream.(*os.File)
+	return ok && term.IsTerminal(int(f.Fd()))
+}
+
+func (s *screen) take() { s.turn <- struct{}{} }
+func (s *screen) give() { <-s.turn }
+
+// startProgress draws the status until stopProgress is called. A width of 0 is unknown.
+func (s *screen) startProgress(width int) {
+	if width < 2 {
+		width = 80
+	}
+	ctx, cancel := context.WithCancel(context.Background())
+	var wg sync.WaitGroup
+	s.stopProgress = func() {
+		cancel()
+		wg.Wait()
+		s.progress(nil)
+	}
+	began := time.Now()
+	wg.Go(func() {
+		for wait := progressAfter; retry.Sleep(ctx, wait) == nil; wait = progressEvery {
+			s.take()
+			if s.status != nil {
+				line := fmt.Sprintf("%v  %s", time.Since(began).Truncate(time.Second), s.status())
+				fmt.Fprintf(s.stderr, "%s%.*s", eraseLine, width-1, line)
+				s.shown = true
+			}
+			s.give()
+		}
+	})
+}
+
+// progress says what the line of progress shows from now on; nil removes it. Status is called by another goroutine.
+func (s *screen) progress(status func() string) {
+	s.take()
+	defer s.give()
+	if s.status = status; status == nil {
+		s.erase()
+	}
+}
+
+// doing is progress with a fixed text.
+func (s *screen) doing(format string, args ...any) {
+	s.progress(func() string { return fmt.Sprintf(format, args...) })
+}
+
+func (s *screen) erase() {
+	if s.shown {
+		fmt.Fprint(s.stderr, eraseLine)
+		s.shown = false
+	}
+}
+
+// Write writes to standard output.
+func (s *screen) Write(b []byte) (n int, _ error) {
+	s.take()
+	defer s.give()
+	if !s.toFile {
+		s.erase()
+	}
+	if s.lost == nil {
+		n, s.lost = s.stdout.Write(b)
+	}
+	return n, s.lost
+}
+
+func (s *screen) printf(format string, args ...any) { fmt.Fprintf(s, format, args...) }
+
+// warnf writes to standard error.
+func (s *screen) warnf(format string, args ...any) {
+	s.take()
+	defer s.give()
+	s.erase()
+	fmt.Fprintf(s.stderr, format, args...)
+}
+
+func (s *screen) outputError() error {
+	s.take()
+	defer s.give()
+	return s.lost
+}
+
+// column is a column of a table. A longer cell pushes the rest of its line to the right, unless the column grows.
+type column struct {
+	title         string
+	width         int
+	grows, hidden bool
+}
+
+func col(title string, width int) column     { return column{title: title, width: width} }
+func growing(title string, width int) column { return column{title: title, width: width, grows: true} }
+
+func (col column) when(shown bool) column {
+	col.hidden = !shown
+	return col
+}
+
+// missing is a cell without a value.
+const missing = "-"
+
+// known returns a cell for a number that is negative if it is unknown.
+func known[N int32 | int64](n N) string {
+	if n < 0 {
+		return missing
+	}
+	return fmt.Sprint(n)
+}
+
+// table returns the titles and the rows, which have a cell for each column, hidden ones too.
+func table(rows [][]string, columns ...column) string {
+	titles := make([]string, len(columns))
+	for i := range columns {
+		titles[i] = columns[i].title
+		for _, row := range rows {
+			if columns[i].grows {
+				columns[i].width = max(columns[i].width, utf8.RuneCountInString(row[i]))
+			}
+		}
+	}
+	var text strings.Builder
+	for _, row := range append([][]string{titles}, rows...) {
+		gap := ""
+		for i, col := range columns {
+			if !col.hidden {
+				fmt.Fprintf(&text, "%s%-*s", gap, col.width, row[i])
+				gap = " "
+			}
+		}
+		text.WriteByte('\n')
+	}
+	return text.String()
+}

@@ -1,0 +1,129 @@
+package kafkacli
+
+import (
+	"fmt"
+	"maps"
+	"slices"
+	"sync/atomic"
+	"time"
+)
+
+const mebibyte = 1 << 20
+
+// share is a line of progress.
+func share(done, total int64, unit string) string {
+	return fmt.Sprintf("%d of %d %s (%.0f%%)", done, total, unit, 100*float64(done)/float64(max(total, 1)))
+}
+
+func perSecond(n int64, d time.Duration) float64 {
+	if d <= 0 {
+		return 0
+	}
+	return float64(n) / d.Seconds()
+}
+
+func fractionalMillis(d time.Duration) float64 { return d.Seconds() * 1000 }
+
+// tally sums up the records since a time.
+type tally struct {
+	since          time.Time
+	records, bytes int64
+	waited, worst  float64 // milliseconds
+	byMillis       []int64 // how many records took so long, rounded
+}
+
+// latencyMillisMax is where percentiles end.
+const latencyMillisMax = 1 << 20
+
+func (t *tally) add(millis float64, size int) {
+	t.records, t.bytes, t.waited, t.worst = t.records+1, t.bytes+int64(size), t.waited+millis, max(t.worst, millis)
+	i := int(min(millis+0.5, latencyMillisMax))
+	if i >= len(t.byMillis) {
+		t.byMillis = append(t.byMillis, make([]int64, i+1-len(t.byMillis))...)
+	}
+	t.byMillis[i]++
+}
+
+func (t *tally) mean() float64 { return t.waited / float64(max(t.records, 1)) }
+
+func (t *tally) percentile(p float64) int {
+	below := int64(p * float64(t.records))
+	for millis, n := range t.byMillis {
+		if below -= n; below < 0 {
+			return millis
+		}
+	}
+	return 0
+}
+
+// sendMeter prints the reports of perf-producer. One goroutine adds at a time.
+type sendMeter struct {
+	c                   *call
+	began               time.Time
+	every               time.Duration
+	warmup              int64
+	all, steady, window tally
+	saidSteady          bool
+	written             atomic.Int64
+}
+
+func newSendMeter(c *call) *sendMeter {
+	m := &sendMeter{c: c, began: time.Now(), every: milliseconds(c.number("reporting-interval", 5000)), warmup: c.number("warmup-records", 0)}
+	if m.all.since, m.window.since = m.began, m.began; m.warmup > 0 {
+		c.printf("Warmup first %d records. Steady state results will print after the complete test summary.\n", m.warmup)
+	}
+	return m
+}
+
+// add counts the record with a number, which has just been written.
+func (m *sendMeter) add(number int64, sent time.Time, size int) {
+	took := time.Since(sent)
+	if m.warmup > 0 && number >= m.warmup {
+		if m.steady.records == 0 {
+			m.window = tally{since: sent}
+		}
+		if number == m.warmup || m.steady.records == 0 {
+			m.steady.since = sent
+		}
+		m.steady.add(fractionalMillis(took), size)
+	}
+	m.written.Add(1)
+	m.all.add(fractionalMillis(took), size)
+	m.window.add(fractionalMillis(took), size)
+	if w, d := &m.window, sent.Sub(m.window.since)+took; d >= m.every {
+		if m.steady.records > 0 && !m.saidSteady {
+			m.c.printf("In steady state.\n")
+			m.saidSteady = true
+		}
+		m.c.printf("%d records sent, %.1f records/sec (%.2f MB/sec), %.1f ms avg latency, %.1f ms max latency.\n",
+			w.records, perSecond(w.records, d), perSecond(w.bytes, d)/mebibyte, w.mean(), w.worst)
+		m.window = tally{since: sent.Add(took)}
+	}
+}
+
+func (m *sendMeter) sumUp(failed int64) {
+	now := time.Now()
+	line := func(t *tally, kind string) {
+		d := now.Sub(t.since)
+		m.c.printf("%d %s sent, %f records/sec (%.2f MB/sec), %.2f ms avg latency, %.2f ms max latency, %d ms 50th, %d ms 95th, %d ms 99th, %d ms 99.9th.\n",
+			t.records, kind, perSecond(t.records, d), perSecond(t.bytes, d)/mebibyte, t.mean(), t.worst, t.percentile(0.5), t.percentile(0.95), t.percentile(0.99), t.percentile(0.999))
+	}
+	if line(&m.all, "records"); m.warmup > 0 {
+		line(&m.steady, "steady state records")
+	}
+	printMetrics(m.c, "producer-metrics", perfProducerID, map[string]float64{
+		"record-send-total": float64(m.all.records), "record-send-rate": perSecond(m.all.records, now.Sub(m.began)), "record-error-total": float64(failed),
+	})
+}
+
+// printMetrics prints, for --print-metrics, those of the Java client's metrics that a command measures itself.
+func printMetrics(c *call, group, clientID string, values map[string]float64) {
+	if !c.has("print-metrics") {
+		return
+	}
+	var rows [][]string
+	for _, name := range slices.Sorted(maps.Keys(values)) {
+		rows = append(rows, []string{fmt.Sprintf("%s:%s:{client-id=%s}", group, name, c.props.text("client.id", clientID)), ":", fmt.Sprintf("%.3f", values[name])})
+	}
+	c.printf("\n%s", table(rows, growing("Metric Name", 0), col("", 1), col("Value", 0)))
+}

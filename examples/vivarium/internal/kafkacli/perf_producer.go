@@ -1,0 +1,239 @@
+package kafkacli
+
+import (
+	"cmp"
+	cryptorand "crypto/rand"
+	"fmt"
+	"math"
+	"math/rand/v2"
+	"path/filepath"
+	"regexp"
+	"strconv"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var perfProducerTool = &tool{
+	name: "perf-producer", script: "kafka-producer-perf-test", about: "measures how fast records are written", run: perfProducer,
+	flags: []flag{
+		bootstrapFlag,
+		{"topic", "NAME", "the topic"},
+		{"num-records", "LONG", "how many records to write"},
+		{"throughput", "RATE", "records a second at most; -1: no limit"},
+		{"record-size", "INT", "values are so many random capital letters"},
+		{"payload-file", "FILE", "values are lines of this file, drawn at random"},
+		{"payload-delimiter", "REGEXP", "what ends these lines"},
+		{"payload-monotonic", "", "values are 0, 1, 2 and so on"},
+		{"key-distribution", "KIND", "none, range (in turn) or random"},
+		{"record-key-range", "INT", "keys are numbers below this one"},
+		{"random-seed", "LONG", "the seed of keys and values"},
+		{"warmup-records", "LONG", "also sum up what comes after so many records"},
+		{"reporting-interval", "LONG", "milliseconds between reports; the default is 5000"},
+		{"transactional-id", "ID", "sets transactional.id"},
+		{"transaction-duration-ms", "LONG", "write in transactions of this length; the default is 3000"},
+		{"print-metrics", "", "print totals and rates as metrics too"},
+		{"command-property|producer-props", "KEY=VALUE+", "properties of the producer"},
+		{"command-config|producer.config", "FILE", "properties of the producer"},
+	},
+}
+
+// source returns the key or value of the record with a number. The bytes are valid until the next call.
+type source func(n int64) []byte
+
+func counter(of func(n int64) int64) source {
+	var text []byte
+	return func(n int64) []byte {
+		text = strconv.AppendInt(text[:0], of(n), 10)
+		return text
+	}
+}
+
+func keySource(f *flags, rng *rand.Rand) (source, error) {
+	keys := f.number("record-key-range", 0)
+	switch kind := cmp.Or(f.text("key-distribution"), "none"); {
+	case kind == "none" && keys == 0:
+		return func(int64) []byte { return nil }, nil
+	case kind == "range" && keys > 0:
+		return counter(func(n int64) int64 { return n % keys }), nil
+	case kind == "random" && keys > 0:
+		return counter(func(int64) int64 { return rng.Int64N(keys) }), nil
+	}
+	return nil, usagef("--key-distribution is none, or with --record-key-range either range or random")
+}
+
+func valueSource(c *call, rng *rand.Rand) (source, error) {
+	switch size := c.number("record-size", 0); {
+	case c.has("payload-monotonic"):
+		return counter(func(n int64) int64 { return n }), nil
+	case size > recordBytesMax:
+		return nil, usagef("--record-size %d is more than %d", size, recordBytesMax)
+	case size > 0:
+		value := make([]byte, size)
+		return func(int64) []byte { // new letters each time, or compression would flatter the result
+			var bits uint64
+			for i := range value {
+				if i%8 == 0 {
+					bits = rng.Uint64()
+				}
+				value[i], bits = 'A'+byte((bits&0xff)*26>>8), bits>>8
+			}
+			return value
+		}, nil
+	}
+	delimiter, err := regexp.Compile(cmp.Or(c.text("payload-delimiter"), `\n`))
+	if err != nil {
+		return nil, usagef("--payload-delimiter: %v", err)
+	}
+	path, _ := filepath.Abs(c.text("payload-file"))
+	c.printf("Reading payloads from: %s\n", path)
+	text, err := c.readText("payload-file")
+	var values [][]byte
+	for _, value := range delimiter.Split(text, -1) {
+		if value != "" {
+			values = append(values, []byte(value))
+		}
+	}
+	if len(values) == 0 {
+		return nil, cmp.Or(err, usagef("--payload-file %s is empty", path))
+	}
+	c.printf("Number of %s read: %d\n", since(c, kafka4, "records", "messages"), len(values))
+	return func(int64) []byte { return values[rng.IntN(len(values))] }, nil
+}
+
+// load is a run of perf-producer.
+type load struct {
+	c           *call
+	p           *mq.Producer
+	topic       string
+	key, value  source
+	rate        float64 // negative: no limit
+	sent, total int64
+	meter       *sendMeter
+	free        sync.Pool // of *timedRecord
+	failed      atomic.Int64
+}
+
+// timedRecord is a record on its way.
+type timedRecord struct {
+	mq.Record
+	number int64
+	began  time.Time
+	done   func(*mq.Record, error)
+}
+
+func newLoad(c *call) (l *load, err error) {
+	err = cmp.Or(c.oneOf("topic"), c.oneOf("num-records"), c.oneOf("throughput"), c.oneOf("record-size", "payload-file", "payload-monotonic"),
+		c.atLeast(1, "num-records", "record-size", "record-key-range", "reporting-interval", "transaction-duration-ms"))
+	if err != nil {
+		return nil, err
+	}
+	l = &load{c: c, topic: c.text("topic"), total: c.number("num-records", 0)}
+	if l.rate, err = strconv.ParseFloat(c.text("throughput"), 64); err != nil || l.rate == 0 || math.IsNaN(l.rate) {
+		return nil, usagef("--throughput %q is neither a number above 0 nor -1", c.text("throughput"))
+	}
+	if c.number("warmup-records", 0) >= l.total {
+		return nil, usagef("--warmup-records has to be less than --num-records")
+	}
+	l.free.New = func() any {
+		r := new(timedRecord)
+		r.done = func(_ *mq.Record, err error) { l.finish(r, err) }
+		return r
+	}
+	rng := rand.New(rand.NewPCG(uint64(c.number("random-seed", 0)), 0))
+	if l.key, err = keySource(c.flags, rng); err == nil {
+		l.value, err = valueSource(c, rng)
+	}
+	return l, err
+}
+
+const perfProducerID = "perf-producer-client"
+
+func perfProducer(c *call) error {
+	l, err := newLoad(c)
+	if err != nil {
+		return err
+	}
+	if c.has("transaction-duration-ms") && !c.props.has("transactional.id") {
+		c.props.set("transactional.id", "performance-producer-"+cryptorand.Text(), "--transaction-duration-ms")
+	}
+	if l.p, err = c.newProducer(perfProducerID); err != nil {
+		return err
+	}
+	l.meter = newSendMeter(c)
+	c.progress(func() string { return share(l.meter.written.Load(), l.total, "records") })
+	for transactional := c.props.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
+		if transactional {
+			err = l.p.Transact(c.ctx, l.fill)
+		} else {
+			r := l.next()
+			err = l.p.Send(c.ctx, &r.Record, r.done)
+		}
+	}
+	if err = cmp.Or(err, l.p.Flush(c.ctx)); err != nil {
+		return err
+	}
+	l.meter.sumUp(l.failed.Load())
+	if n := l.failed.Load(); n > 0 {
+		c.complain(fmt.Errorf("%d of %d records failed", n, l.total)) // the script's status is 0 all the same
+	}
+	return nil
+}
+
+// early returns how far the next record is ahead of --throughput.
+func (l *load) early() time.Duration {
+	if l.rate < 0 {
+		return 0
+	}
+	return milliseconds(int64(min(float64(l.sent)/l.rate*1000, millisMax))) - time.Since(l.meter.began)
+}
+
+// next returns the next record when it is due.
+func (l *load) next() *timedRecord {
+	if d := l.early(); d > 0 {
+		_ = retry.Sleep(l.c.ctx, d)
+	}
+	r := l.free.Get().(*timedRecord)
+	r.Record = mq.Record{Topic: l.topic, Key: l.key(l.sent), Value: l.value(l.sent), Timestamp: time.Now()}
+	r.number, r.began = l.sent, r.Timestamp
+	l.sent++
+	return r
+}
+
+func (l *load) finish(r *timedRecord, err error) {
+	if err == nil {
+		l.meter.add(r.number, r.began, len(r.Value))
+	} else if l.failed.Add(1) <= failuresShown {
+		l.c.complain(err)
+	}
+	l.free.Put(r)
+}
+
+// flushRecords is after how many records a transaction waits for them, since it tells of no single one when that is written.
+const flushRecords = 10_000
+
+// fill sends the records of one transaction.
+func (l *load) fill(tx *mq.Transaction) error {
+	end := time.Now().Add(milliseconds(l.c.number("transaction-duration-ms", 3000)))
+	var waiting []*timedRecord
+	for last := false; !last; {
+		r := l.next()
+		if err := tx.Send(&r.Record); err != nil {
+			return err
+		}
+		waiting, last = append(waiting, r), l.sent == l.total || !r.began.Before(end)
+		if last || len(waiting) == flushRecords || l.early() > 0 {
+			if err := l.p.Flush(l.c.ctx); err != nil {
+				return err
+			}
+			for _, r := range waiting {
+				l.finish(r, nil) // if one has failed, so does the commit
+			}
+			waiting = waiting[:0]
+		}
+	}
+	return nil
+}

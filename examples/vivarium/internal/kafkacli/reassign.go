@@ -1,0 +1,292 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var reassignTool = &tool{
+	name: "reassign-partitions", script: "kafka-reassign-partitions", about: "moves replicas between brokers and between their directories", run: reassign,
+	flags: []flag{
+		serversFlag, configFileFlag, controllerFlag,
+		{"generate", "", "print a plan that spreads topics over brokers"},
+		{"topics-to-move-json-file", "FILE", `{"topics": [{"topic": "orders"}]}`},
+		{"broker-list", "1,2", "the brokers of the plan"},
+		{"disable-rack-aware", "", "ignore their racks"},
+		{"execute", "", "start a plan"},
+		{"verify", "", "print how far it is, and remove the throttles when nothing moves any more"},
+		{"cancel", "", "undo what is not finished of it"},
+		{"list", "", "print the partitions that are moving"},
+		{"reassignment-json-file", "FILE", `{"partitions": [{"topic": "orders", "partition": 0, "replicas": [2, 3]}]}`},
+		{"throttle", "LONG", "bytes a second that each broker may copy"},
+		{"additional", "", "start although partitions are moving"},
+		{"preserve-throttles", "", "leave the throttles"},
+		{"disallow-replication-factor-change", "", "refuse a plan that changes how many replicas a partition has"},
+		{"replica-alter-log-dirs-throttle", "LONG", "bytes a second that each broker may copy between its directories"},
+		{"timeout", "LONG", "milliseconds to wait until moves between directories can start (10000)"},
+	},
+	failed: func(c *call, err error) int {
+		c.printf("Error: %v\n", err)
+		return 1
+	},
+}
+
+// mover is a run of reassign-partitions.
+type mover struct {
+	c             *call
+	brokers       []int32
+	moving        map[mq.TopicPartition]reassignment
+	current, plan assignment
+	dirs          dirMoves
+}
+
+func reassign(c *call) error {
+	err := cmp.Or(c.refuseController(), c.oneOf("generate", "execute", "verify", "cancel", "list"),
+		c.needs("generate", "topics-to-move-json-file"), c.needs("generate", "broker-list"), c.needs("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
+		c.needs("execute verify cancel", "reassignment-json-file"), c.needs("reassignment-json-file", "execute", "verify", "cancel"),
+		c.needs("throttle additional disallow-replication-factor-change", "execute"), c.needs("preserve-throttles", "verify", "cancel"))
+	m := &mover{c: c}
+	if err == nil {
+		err = m.read()
+	}
+	switch {
+	case err != nil:
+		return err
+	case c.has("generate"):
+		return m.generate()
+	case c.has("execute"):
+		return m.execute()
+	case c.has("verify"):
+		return m.verify()
+	case c.has("cancel"):
+		return m.cancel()
+	}
+	m.list()
+	return nil
+}
+
+// read reads the plan and the cluster.
+func (m *mover) read() (err error) {
+	c := m.c
+	if name := "reassignment-json-file"; c.has(name) {
+		text, err := c.readText(name)
+		if err != nil {
+			return err
+		}
+		if m.plan, m.dirs.plan, err = parseReassignment(text); err != nil {
+			return fmt.Errorf("%s: %w", c.text(name), err)
+		}
+	}
+	if err := c.connect("reassign-partitions-tool"); err != nil {
+		return err
+	}
+	if m.brokers, err = listedBrokers(c); err != nil {
+		return err
+	}
+	if m.moving, err = reassignments(c); err == nil {
+		m.current, err = currentAssignment(c)
+	}
+	if err == nil {
+		err = m.readDirs()
+	}
+	return err
+}
+
+func (m *mover) list() {
+	if len(m.moving) == 0 {
+		m.c.printf("No partition reassignments found.\n")
+		return
+	}
+	m.c.printf("Current partition reassignments:\n")
+	part := func(label string, ids []int32) string {
+		if len(ids) == 0 {
+			return ""
+		}
+		return " " + label + ": " + joinIDs(ids) + "."
+	}
+	for _, tp := range sortedPartitions(m.moving) {
+		m.c.printf("%s:%s%s%s\n", dashed(tp), part("replicas", m.current[tp]), part("adding", m.moving[tp].adding), part("removing", m.moving[tp].removing))
+	}
+}
+
+func plural(n int) string {
+	if n == 1 {
+		return ""
+	}
+	return "s"
+}
+
+// sources returns the replicas that a partition had before it began to move.
+func (m *mover) sources(tp mq.TopicPartition) []int32 {
+	return without(m.current[tp], m.moving[tp].adding)
+}
+
+func (m *mover) execute() error {
+	c, before := m.c, make(assignment)
+	if len(m.moving) > 0 && !c.has("additional") {
+		return errors.New("partitions are moving already; --additional starts more, or changes the throttle")
+	}
+	for _, tp := range sortedPartitions(m.plan) {
+		switch before[tp] = m.current[tp]; {
+		case before[tp] == nil:
+			return fmt.Errorf("there is no partition %s", dashed(tp))
+		case len(without(m.plan[tp], m.brokers)) > 0:
+			return sentencef("Unknown broker id %d", without(m.plan[tp], m.brokers)[0])
+		case c.has("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.sources(tp)):
+			return fmt.Errorf("%s would have %d replicas instead of %d", dashed(tp), len(m.plan[tp]), len(m.sources(tp)))
+		}
+	}
+	c.printf("Current partition replica assignment\n\n%s\n\nSave this to use as the --reassignment-json-file option during rollback\n", before.json(m.dirs.current))
+	dirThrottle := c.number("replica-alter-log-dirs-throttle", -1)
+	if c.number("throttle", -1) >= 0 || dirThrottle >= 0 {
+		c.printf("Warning: You must run --verify periodically, until the reassignment completes, to ensure the throttle is removed.\n")
+	}
+	if c.number("throttle", -1) >= 0 {
+		if err := m.throttle(c.text("throttle")); err != nil {
+			return err
+		}
+		c.printf("The inter-broker throttle limit was set to %s B/s\n", c.text("throttle"))
+	}
+	if dirThrottle >= 0 {
+		if err := m.alterBrokers(m.dirs.plan.brokers(), configChange{set: map[string]string{dirRate: fmt.Sprint(dirThrottle)}}); err != nil {
+			return err
+		}
+		c.printf("The replica-alter-dir throttle limit was set to %d B/s\n", dirThrottle)
+	}
+	if err := m.alter(m.plan, "Successfully started partition reassignment%s for %s\n"); err != nil {
+		return err
+	}
+	return m.moveDirs(m.dirs.plan)
+}
+
+// alter starts moves, or cancels those without replicas.
+func (m *mover) alter(p assignment, success string) error {
+	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
+	req.TimeoutMillis = m.c.brokerMillis()
+	var names []string
+	for name, numbers := range byTopic(sortedPartitions(p)) {
+		t := kmsg.AlterPartitionAssignmentsRequestTopic{Topic: name}
+		for _, tp := range numbered(name, numbers) {
+			t.Partitions, names = append(t.Partitions, kmsg.AlterPartitionAssignmentsRequestTopicPartition{Partition: tp.Partition, Replicas: p[tp]}), append(names, dashed(tp))
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	err := ask(m.c, m.c.toController, req, func(r *kmsg.AlterPartitionAssignmentsResponse) error {
+		errs := []error{refusal("reassignments", r.ErrorCode, r.ErrorMessage)}
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				errs = append(errs, refusal(fmt.Sprint(t.Topic, "-", p.Partition), p.ErrorCode, p.ErrorMessage))
+			}
+		}
+		return errors.Join(errs...)
+	})
+	if err == nil {
+		m.c.letSpread()
+		m.c.printf(success, plural(len(names)), strings.Join(names, ","))
+	}
+	return err
+}
+
+func (m *mover) verify() error {
+	c := m.c
+	c.printf("Status of partition reassignment:\n")
+	for _, tp := range sortedPartitions(m.plan) {
+		switch _, moving := m.moving[tp]; {
+		case moving:
+			c.printf("Reassignment of partition %s is still in progress.\n", dashed(tp))
+		case slices.Equal(m.current[tp], m.plan[tp]):
+			c.printf("Reassignment of partition %s is %s.\n", dashed(tp), since(c, kafka3, "completed", "complete"))
+		default:
+			c.printf("There is no active reassignment of partition %s, but replica set is %s rather than %s.\n", dashed(tp), joinIDs(m.current[tp]), joinIDs(m.plan[tp]))
+		}
+	}
+	if m.verifyDirs() || len(m.moving) > 0 {
+		return nil
+	}
+	return m.unthrottle()
+}
+
+func (m *mover) cancel() error {
+	active := make(assignment)
+	for tp := range m.moving {
+		if m.plan[tp] != nil {
+			active[tp] = nil
+		}
+	}
+	if len(active) == 0 {
+		m.c.printf("None of the specified partition reassignments are active.\n")
+	} else if err := m.alter(active, "Successfully cancelled partition reassignment%s for: %s\n"); err != nil {
+		return err
+	}
+	if err := m.cancelDirs(); err != nil {
+		return err
+	}
+	return m.unthrottle()
+}
+
+// The configurations of throttles: of brokers, and of topics.
+const (
+	leaderRate, followerRate         = "leader.replication.throttled.rate", "follower.replication.throttled.rate"
+	dirRate                          = "replica.alter.log.dirs.io.max.bytes.per.second"
+	leaderReplicas, followerReplicas = "leader.replication.throttled.replicas", "follower.replication.throttled.replicas"
+)
+
+// throttle limits the moves of the plan, and those that are under way.
+func (m *mover) throttle(rate string) error {
+	var involved []int32
+	for name, numbers := range byTopic(append(sortedPartitions(m.plan), sortedPartitions(m.moving)...)) {
+		list := func(replicas func(mq.TopicPartition) []int32) string {
+			var items []string
+			for _, tp := range numbered(name, numbers) {
+				for _, id := range replicas(tp) {
+					items, involved = append(items, fmt.Sprint(tp.Partition, ":", id)), append(involved, id)
+				}
+			}
+			slices.Sort(items)
+			return strings.Join(items, ",")
+		}
+		targets := func(tp mq.TopicPartition) []int32 {
+			if m.plan[tp] == nil {
+				return m.moving[tp].adding
+			}
+			return without(m.plan[tp], m.sources(tp))
+		}
+		change := configChange{set: map[string]string{leaderReplicas: list(m.sources), followerReplicas: list(targets)}}
+		if err := alterResource(m.c, resource{kmsg.ConfigResourceTypeTopic, name}, change); err != nil {
+			return err
+		}
+	}
+	alive := without(m.brokers, without(m.brokers, involved))
+	return m.alterBrokers(alive, configChange{set: map[string]string{leaderRate: rate, followerRate: rate}})
+}
+
+func (m *mover) alterBrokers(ids []int32, change configChange) error {
+	for _, id := range ids {
+		if err := alterResource(m.c, resource{kmsg.ConfigResourceTypeBroker, fmt.Sprint(id)}, change); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func (m *mover) unthrottle() error {
+	if m.c.has("preserve-throttles") {
+		return nil
+	}
+	m.c.printf("Clearing broker-level throttles on broker%s %s\n", plural(len(m.brokers)), joinIDs(m.brokers))
+	err := m.alterBrokers(m.brokers, configChange{remove: []string{leaderRate, followerRate, dirRate}})
+	var names []string
+	for name := range byTopic(sortedPartitions(m.plan)) {
+		names = append(names, name)
+		err = cmp.Or(err, alterResource(m.c, resource{kmsg.ConfigResourceTypeTopic, name}, configChange{remove: []string{leaderReplicas, followerReplicas}}))
+	}
+	m.c.printf("Clearing topic-level throttles on topic%s %s\n", plural(len(names)), strings.Join(names, ","))
+	return err
+}

@@ -1,0 +1,137 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// replicaName names a broker's replica of a partition.
+type replicaName struct {
+	mq.TopicPartition
+	broker int32
+}
+
+func (r replicaName) String() string { return fmt.Sprint(dashed(r.TopicPartition), "-", r.broker) }
+
+// replicaDirs has a log directory for each of some replicas.
+type replicaDirs map[replicaName]string
+
+func (d replicaDirs) sorted() []replicaName {
+	return slices.SortedFunc(maps.Keys(d), func(a, b replicaName) int {
+		return cmp.Or(cmp.Compare(a.broker, b.broker), cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+}
+
+func (d replicaDirs) brokers() (ids []int32) {
+	for _, r := range d.sorted() {
+		ids = append(ids, r.broker)
+	}
+	return slices.Compact(ids)
+}
+
+// dirMoves is the part of a plan that names directories, and how things stand on its brokers.
+type dirMoves struct {
+	plan, current, future replicaDirs
+}
+
+// readDirs asks the live brokers for which the plan names directories. A plan to be executed must name directories that are online.
+func (m *mover) readDirs() error {
+	d := &m.dirs
+	d.current, d.future = replicaDirs{}, replicaDirs{}
+	online := map[int32][]string{}
+	for _, id := range d.plan.brokers() {
+		if !slices.Contains(m.brokers, id) {
+			continue
+		}
+		dirs, err := m.c.client.LogDirs(m.c.step(), id)
+		if err != nil {
+			return err
+		}
+		online[id] = nil
+		for _, dir := range dirs {
+			if dir.Err == nil {
+				online[id] = append(online[id], dir.Path)
+			}
+			for tp, r := range dir.Replicas {
+				if r.Future {
+					d.future[replicaName{tp, id}] = dir.Path
+				} else {
+					d.current[replicaName{tp, id}] = dir.Path
+				}
+			}
+		}
+	}
+	for _, r := range d.plan.sorted() {
+		if dirs, alive := online[r.broker]; alive && m.c.has("execute") && !slices.Contains(dirs, d.plan[r]) {
+			return fmt.Errorf("%s cannot move to %q: the directories that broker %d has online are %q", dashed(r.TopicPartition), d.plan[r], r.broker, dirs)
+		}
+	}
+	return nil
+}
+
+// moveDirs starts moves. It waits for brokers that have yet to hear of their new replicas.
+func (m *mover) moveDirs(to replicaDirs) error {
+	c, began := m.c, time.Now()
+	for _, r := range to.sorted() {
+		for {
+			ctx := c.step()
+			err := c.client.MoveToLogDir(ctx, r.broker, r.TopicPartition, to[r])
+			if err == nil {
+				break
+			}
+			if !errors.Is(err, mq.ErrReplicaNotAvailable) || time.Since(began).Milliseconds() >= c.number("timeout", 10_000) {
+				return err
+			}
+			if retry.Sleep(ctx, 100*time.Millisecond) != nil {
+				return err
+			}
+		}
+		c.printf("Successfully started moving log directory to %s for replica %s with broker %d \n", to[r], dashed(r.TopicPartition), r.broker)
+	}
+	return nil
+}
+
+// verifyDirs prints how far the moves are, and reports whether one is under way.
+func (m *mover) verifyDirs() (moving bool) {
+	c, d := m.c, &m.dirs
+	if len(d.plan) == 0 {
+		c.printf("\n")
+	}
+	for _, r := range d.plan.sorted() {
+		name, target := dashed(r.TopicPartition), d.plan[r]
+		switch moving = moving || d.future[r] != ""; {
+		case d.current[r] == "":
+			c.printf("Partition %s is in no directory that broker %d has online.\n", name, r.broker)
+		case d.future[r] == target:
+			c.printf("Reassignment of replica %s is still in progress.\n", r)
+		case d.future[r] != "":
+			c.printf("Partition %s on broker %d is being moved to log dir %s instead of %s.\n", name, r.broker, d.future[r], target)
+		case d.current[r] == target:
+			c.printf("Reassignment of replica %s completed successfully.\n", r)
+		default:
+			c.printf("Partition %s on broker %d is not being moved from log dir %s to %s.\n", name, r.broker, d.current[r], target)
+		}
+	}
+	return moving
+}
+
+// cancelDirs sends moving replicas to where they are, but for those that a cancelled reassignment takes from their brokers.
+func (m *mover) cancelDirs() error {
+	back := replicaDirs{}
+	for r := range m.dirs.plan {
+		if m.dirs.future[r] != "" && m.dirs.current[r] != "" && !slices.Contains(m.moving[r.TopicPartition].adding, r.broker) {
+			back[r] = m.dirs.current[r]
+		}
+	}
+	if len(back) == 0 {
+		m.c.printf("None of the specified partition moves are active.%s", since(m.c, kafka3, "", "\n"))
+	}
+	return m.moveDirs(back)
+}

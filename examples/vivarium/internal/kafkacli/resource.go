@@ -1,0 +1,115 @@
+package kafkacli
+
+import (
+	"cmp"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+// resource is something whose configurations brokers describe and alter.
+type resource struct {
+	kind kmsg.ConfigResourceType
+	name string // empty: the default of all brokers
+}
+
+type configEntry = kmsg.DescribeConfigsResponseResourceConfig
+
+// configChange is what is to be set and removed.
+type configChange struct {
+	set    map[string]string
+	remove []string
+}
+
+// route leads to the broker that the resource is, since brokers do not speak for one another.
+func (r resource) route(otherwise route) route {
+	id, err := strconv.ParseInt(r.name, 10, 32)
+	if err == nil && (r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger) {
+		return toBroker(int32(id))
+	}
+	return otherwise
+}
+
+func (r resource) describeRequest() kmsg.Request {
+	return &kmsg.DescribeConfigsRequest{Version: 4, IncludeSynonyms: true, Resources: []kmsg.DescribeConfigsRequestResource{{ResourceType: r.kind, ResourceName: r.name}}}
+}
+
+// isOwn reports whether an entry was set for this very resource.
+func (r resource) isOwn(e configEntry) bool {
+	switch e.Source {
+	case kmsg.ConfigSourceDefaultConfig, kmsg.ConfigSourceStaticBrokerConfig:
+		return false
+	case kmsg.ConfigSourceDynamicDefaultBrokerConfig:
+		return r.name == ""
+	case kmsg.ConfigSourceDynamicBrokerConfig:
+		return r.kind == kmsg.ConfigResourceTypeBroker
+	}
+	return true
+}
+
+// own returns the values of such entries. Those that the broker keeps secret are taken from hidden.
+func (r resource) own(entries []configEntry, hidden map[string]string) map[string]string {
+	values := make(map[string]string)
+	for _, e := range entries {
+		if r.isOwn(e) {
+			values[e.Name] = orElse(e.Value, hidden[e.Name])
+		}
+	}
+	return values
+}
+
+// describeResource returns all configurations of a resource, in the order of their names.
+func describeResource(c *call, res resource) (entries []configEntry, _ error) {
+	err := ask(c, res.route(c.toAny), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
+		for _, r := range r.Resources {
+			entries, err = r.Configs, refusal(res.name, r.ErrorCode, r.ErrorMessage)
+		}
+		return err
+	})
+	slices.SortFunc(entries, func(a, b configEntry) int { return cmp.Compare(a.Name, b.Name) })
+	return entries, err
+}
+
+func alterResource(c *call, res resource, change configChange) error {
+	one := kmsg.IncrementalAlterConfigsRequestResource{ResourceType: res.kind, ResourceName: res.name}
+	for _, key := range change.remove {
+		one.Configs = append(one.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Op: kmsg.IncrementalAlterConfigOpDelete, Value: new("")})
+	}
+	for _, key := range slices.Sorted(maps.Keys(change.set)) {
+		one.Configs = append(one.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: new(change.set[key])})
+	}
+	req := &kmsg.IncrementalAlterConfigsRequest{Version: 1, Resources: []kmsg.IncrementalAlterConfigsRequestResource{one}}
+	err := ask(c, res.route(c.toController), req, func(r *kmsg.IncrementalAlterConfigsResponse) (err error) {
+		for _, r := range r.Resources {
+			err = cmp.Or(err, refusal(res.name, r.ErrorCode, r.ErrorMessage))
+		}
+		return err
+	})
+	if err != nil || res.kind == kmsg.ConfigResourceTypeBrokerLogger {
+		return err
+	}
+	settle(c, res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) bool {
+		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
+			return true // this broker will not tell
+		}
+		return change.isIn(res.own(r.Resources[0].Configs, change.set))
+	})
+	return nil
+}
+
+// applyTo returns the values as they are after the change.
+func (change configChange) applyTo(values map[string]string) map[string]string {
+	after := make(map[string]string)
+	maps.Copy(after, values)
+	maps.Copy(after, change.set)
+	for _, key := range change.remove {
+		delete(after, key)
+	}
+	return after
+}
+
+func (change configChange) isIn(values map[string]string) bool {
+	return maps.Equal(values, change.applyTo(values))
+}

@@ -1,0 +1,116 @@
+package kafkacli
+
+import (
+	"fmt"
+	"maps"
+	"math"
+	"os"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/properties"
+)
+
+// fileBytesMax bounds a file that a command reads whole.
+const fileBytesMax = 256 << 20
+
+// readText reads the file that a flag names, whatever its byte-order mark and line ends are.
+func (f *flags) readText(name string) (string, error) {
+	file, err := os.Open(f.text(name))
+	if err != nil {
+		return "", usagef("%s: %v", f.typed(name), err)
+	}
+	defer file.Close()
+	text, err := properties.ReadText(file, fileBytesMax)
+	if err != nil {
+		return "", usagef("%s %s: %v", f.typed(name), f.text(name), err)
+	}
+	return text, nil
+}
+
+// settings are properties from a file and from flags. Its readers return a default for a bad value and keep the first complaint in err.
+type settings struct {
+	values map[string]string
+	places map[string]string // where each was given: file and line, or flag
+	err    error
+}
+
+// readSettings reads the file that one flag names, and over it the KEY=VALUE pairs of another.
+func (f *flags) readSettings(fileFlag, pairFlag string) (*settings, error) {
+	s := &settings{values: make(map[string]string), places: make(map[string]string)}
+	if f.has(fileFlag) {
+		text, err := f.readText(fileFlag)
+		if err != nil {
+			return nil, err
+		}
+		all, err := properties.Parse(text)
+		if err != nil {
+			return nil, usagef("%s: %v", f.text(fileFlag), err)
+		}
+		for _, p := range all {
+			s.set(p.Key, p.Value, fmt.Sprintf("%s:%d", f.text(fileFlag), p.Line))
+		}
+	}
+	for _, pair := range f.all(pairFlag) {
+		key, value, _ := strings.Cut(pair, "=")
+		s.set(key, value, f.typed(pairFlag))
+	}
+	return s, nil
+}
+
+func (s *settings) set(key, value, place string) { s.values[key], s.places[key] = value, place }
+
+func (s *settings) has(key string) bool { return s.places[key] != "" }
+
+// raw returns a value with its blanks.
+func (s *settings) raw(key, otherwise string) string {
+	if !s.has(key) {
+		return otherwise
+	}
+	return s.values[key]
+}
+
+func (s *settings) text(key, otherwise string) string {
+	return strings.TrimSpace(s.raw(key, otherwise))
+}
+
+// refuse notes what is wrong with a value.
+func (s *settings) refuse(key, why string) {
+	if s.err == nil {
+		s.err = usagef("%s: %s=%q %s", s.places[key], key, s.values[key], why)
+	}
+}
+
+// millisMax is the longest time that a setting comes to: people write the largest number for "never", which would overflow.
+const millisMax = math.MaxInt32
+
+func milliseconds(n int64) time.Duration {
+	return time.Duration(max(min(n, millisMax), -1)) * time.Millisecond
+}
+
+// count reads a whole number that is not negative; 0 if it is not set.
+func (s *settings) count(key string) int {
+	n, err := strconv.ParseUint(s.text(key, "0"), 10, 63)
+	if err != nil {
+		s.refuse(key, "is not a whole number from 0 up")
+		return 0
+	}
+	return int(min(n, math.MaxInt32))
+}
+
+func (s *settings) millis(key string) time.Duration { return milliseconds(int64(s.count(key))) }
+
+func (s *settings) boolean(key string, otherwise bool) bool {
+	return choice(s, key, strconv.FormatBool(otherwise), map[string]bool{"true": true, "false": false})
+}
+
+// choice reads one of several words, in any case.
+func choice[T any](s *settings, key, otherwise string, words map[string]T) T {
+	v, known := words[strings.ToLower(s.text(key, otherwise))]
+	if !known {
+		s.refuse(key, "is none of "+strings.Join(slices.Sorted(maps.Keys(words)), ", "))
+	}
+	return v
+}

@@ -1,0 +1,173 @@
+package kafkacli
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// tool is one command with flags in the style of Kafka's scripts.
+type tool struct {
+	name   string // the word after vivarium
+	script string // the name of Kafka's script, without its suffix
+	about  string
+	flags  []flag
+	run    func(*call) error
+	// failed prints an error where the script prints it on standard output, and returns the exit status. Nil: standard error, and 1.
+	failed func(*call, error) int
+}
+
+// scripts are the tools that replace one of Kafka's scripts.
+var scripts = []*tool{
+	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
+	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool, reassignTool, logDirsTool,
+}
+
+// find is [Find] for the tool itself.
+func find(name string) *tool {
+	if name == copyTool.name {
+		return copyTool
+	}
+	script := strings.TrimSuffix(strings.TrimSuffix(name, ".exe"), ".sh")
+	for _, t := range scripts {
+		if name == t.name || script == t.script {
+			return t
+		}
+	}
+	return nil
+}
+
+// environment is what a tool gets from the process, or from a test.
+type environment struct {
+	stdin          io.Reader
+	stdout, stderr io.Writer
+	getenv         func(string) string
+	network        mq.Network // to the brokers and ZooKeeper; nil means TCP
+}
+
+// interrupted is the exit status of a command whose context has ended, as of a JVM after SIGINT.
+const interrupted = 130
+
+// release is the major version of Kafka whose output is printed, where releases differ.
+type release int
+
+const (
+	kafka2 release = iota
+	kafka3
+	kafka4
+)
+
+var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
+
+// releaseVariable chooses the release.
+const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
+
+// since returns what is printed from a release on, or else what was printed before it.
+func since[T any](c *call, r release, now, before T) T {
+	if c.release >= r {
+		return now
+	}
+	return before
+}
+
+// call is one run of a command. It belongs to the goroutine that runs it, but for its screen.
+type call struct {
+	*flags
+	*screen
+	ctx     context.Context
+	tool    *tool
+	env     environment
+	release release
+
+	props        *settings // of the client
+	client       *mq.Client
+	cluster      mq.ClusterInfo // empty: to be asked for
+	zookeeper    *zk.Client
+	identified   bool               // to ZooKeeper, by a password or a certificate
+	znodesHidden bool               // the brokers' znodes are not for everybody to read
+	timeout      time.Duration      // of one step
+	endStep      context.CancelFunc // of the last one
+}
+
+// exec runs the command and returns its exit status.
+func (t *tool) exec(ctx context.Context, args []string, env environment) int {
+	c := &call{ctx: ctx, tool: t, env: env, screen: newScreen(env.stdout, env.stderr), release: kafka4, timeout: time.Minute, endStep: func() {}}
+	defer c.close()
+	err := c.start(args)
+	_, misused := errors.AsType[usageError](err)
+	switch lost := c.outputError(); {
+	case ctx.Err() != nil:
+		return interrupted
+	case errors.Is(lost, syscall.EPIPE): // the reader has seen enough, as head does
+		return 0
+	case lost != nil:
+		err = lost
+	case err == nil:
+		return 0
+	case errors.Is(err, errHelp):
+		c.warnf("%s", t.help())
+		return 1 // as the scripts
+	case misused:
+		err = fmt.Errorf("%w; --help lists the flags", err)
+	case t.failed != nil:
+		return t.failed(c, err)
+	}
+	c.complain(err)
+	return 1
+}
+
+var errHelp = errors.New("help is wanted")
+
+func (c *call) start(args []string) (err error) {
+	if c.flags, err = parseFlags(c.tool.flags, args); err != nil {
+		return err
+	}
+	if name := c.env.getenv(releaseVariable); name != "" {
+		if c.release = release(slices.Index(releaseNames, name)); c.release < 0 {
+			return usagef("%s is %q, which is none of %s", releaseVariable, name, strings.Join(releaseNames, ", "))
+		}
+	}
+	switch {
+	case len(args) == 0 || c.has("help"):
+		return errHelp
+	case c.has("version"):
+		c.printf("%s.0 (vivarium)\n", releaseNames[c.release])
+		return nil
+	}
+	for _, word := range c.stray {
+		c.complain(fmt.Errorf("%q belongs to no flag and is ignored", word)) // by the scripts too, silently
+	}
+	if c.props, err = c.clientSettings(); err != nil {
+		return err
+	}
+	return c.tool.run(c)
+}
+
+// complain prints an error for people.
+func (c *call) complain(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
+
+// step returns the context for the next request and its retries, and ends that of the last one.
+func (c *call) step() (ctx context.Context) {
+	c.endStep()
+	ctx, c.endStep = context.WithTimeout(c.ctx, c.timeout)
+	return ctx
+}
+
+func (c *call) close() {
+	c.endStep()
+	if c.client != nil {
+		_ = c.client.Close()
+	}
+	if c.zookeeper != nil {
+		_ = c.zookeeper.Close()
+	}
+	c.stopProgress()
+}

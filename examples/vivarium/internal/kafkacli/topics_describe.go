@@ -1,0 +1,180 @@
+package kafkacli
+
+import (
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strconv"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// reassignment is the replicas that a partition is about to gain and lose.
+type reassignment struct{ adding, removing []int32 }
+
+func describeTopics(c *call, chosen []*topic) error {
+	moving, err := reassignments(c)
+	if unlessUntold(err) != nil {
+		return err
+	}
+	complete := readTopicConfigs
+	if c.zookeeper != nil {
+		complete = readTopicZnodes
+	}
+	for i, t := range chosen {
+		c.doing("describing topic %d of %d", i+1, len(chosen))
+		err := complete(c, t)
+		if errors.Is(err, mq.ErrUnknownTopicOrPartition) || err == nil && len(t.Partitions) == 0 {
+			continue // deleted meanwhile
+		}
+		if err == nil {
+			err = printTopic(c, t, moving)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+func readTopicConfigs(c *call, t *topic) error {
+	entries, err := describeResource(c, resource{kmsg.ConfigResourceTypeTopic, t.Name})
+	t.configs = make(map[string]string)
+	for _, e := range entries {
+		if e.Source != kmsg.ConfigSourceDefaultConfig {
+			t.configs[e.Name] = orElse(e.Value, "null")
+		}
+		if e.Name == "min.insync.replicas" {
+			t.minISR, _ = strconv.Atoi(orElse(e.Value, ""))
+		}
+	}
+	return err
+}
+
+func readTopicZnodes(c *call, t *topic) error {
+	var config configZnode
+	var assigned struct{ Partitions map[int32][]int32 }
+	_, errConfig := c.readZnode("/config/topics/"+t.Name, &config)
+	_, errTopic := c.readZnode("/brokers/topics/"+t.Name, &assigned)
+	live, errLive := c.children("/brokers/ids")
+	if err := errors.Join(errConfig, errTopic, errLive); err != nil {
+		return err
+	}
+	t.configs = config.Config
+	for _, n := range slices.Sorted(maps.Keys(assigned.Partitions)) {
+		state := struct {
+			Leader int32
+			ISR    []int32
+		}{Leader: -1}
+		if _, err := c.readZnode(fmt.Sprintf("/brokers/topics/%s/partitions/%d/state", t.Name, n), &state); err != nil {
+			return err
+		}
+		p := mq.PartitionInfo{Partition: n, Leader: state.Leader, Replicas: assigned.Partitions[n], ISR: state.ISR}
+		p.Offline = slices.DeleteFunc(slices.Clone(p.Replicas), func(id int32) bool { return slices.Contains(live, fmt.Sprint(id)) })
+		t.Partitions = append(t.Partitions, p)
+	}
+	return nil
+}
+
+// reassignments returns the partitions that are being moved.
+func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
+	if c.client == nil {
+		return nil, nil
+	}
+	moving := make(map[mq.TopicPartition]reassignment)
+	err := ask(c, c.toController, &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: c.brokerMillis()}, func(r *kmsg.ListPartitionReassignmentsResponse) error {
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				moving[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = reassignment{p.AddingReplicas, p.RemovingReplicas}
+			}
+		}
+		return refusal("reassignments", r.ErrorCode, r.ErrorMessage)
+	})
+	return moving, err
+}
+
+// unlessUntold drops the error of a broker that does not know a request, or does not answer it to this user.
+func unlessUntold(err error) error {
+	if errors.Is(err, mq.ErrVersion) || errors.Is(err, mq.ErrUnsupportedVersion) || errors.Is(err, mq.ErrClusterAuthorizationFailed) {
+		return nil
+	}
+	return err
+}
+
+// eligibleLeaders returns for each partition the columns about replicas that may lead though they are not in sync (KIP-966).
+func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
+	if c.release == kafka2 {
+		return nil, nil
+	}
+	columns := make(map[int32]string)
+	for _, p := range t.Partitions {
+		columns[p.Partition] = "\tElr: N/A\tLastKnownElr: N/A"
+	}
+	req := &kmsg.DescribeTopicPartitionsRequest{
+		Topics:                 []kmsg.DescribeTopicPartitionsRequestTopic{{Topic: t.Name}},
+		ResponsePartitionLimit: int32(c.number("partition-size-limit-per-response", 2000)),
+	}
+	for more := !byTopicID(c); more; {
+		err := ask(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
+			for _, t := range r.Topics {
+				for _, p := range t.Partitions {
+					columns[p.Partition] = fmt.Sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
+				}
+			}
+			if more = r.NextCursor != nil && (req.Cursor == nil || r.NextCursor.Partition > req.Cursor.Partition); more {
+				req.Cursor = &kmsg.DescribeTopicPartitionsRequestCursor{Topic: t.Name, Partition: r.NextCursor.Partition}
+			}
+			return nil
+		})
+		if err != nil {
+			return columns, unlessUntold(err)
+		}
+	}
+	return columns, nil
+}
+
+func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) error {
+	factor := func(p mq.PartitionInfo) int {
+		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
+	}
+	var id, doomed string
+	if t.ID != [16]byte{} && c.release > kafka2 {
+		id = "\tTopicId: " + uuidText(t.ID)
+	}
+	if t.doomed {
+		doomed = "\tMarkedForDeletion: true"
+	}
+	if !c.has(troubleFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {
+		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), doomed)
+	}
+	if c.has("topics-with-overrides") {
+		return nil
+	}
+	eligible, err := eligibleLeaders(c, t)
+	if err != nil {
+		return err
+	}
+	for _, p := range t.Partitions {
+		wanted := !c.has(troubleFlags...) ||
+			c.has("under-replicated-partitions") && len(p.ISR) < factor(p) ||
+			c.has("unavailable-partitions") && (p.Leader < 0 || slices.Contains(p.Offline, p.Leader)) ||
+			c.has("under-min-isr-partitions") && (p.Leader < 0 || len(p.ISR) < t.minISR) ||
+			c.has("at-min-isr-partitions") && len(p.ISR) == t.minISR
+		if !wanted {
+			continue
+		}
+		leader, move := "none", ""
+		if p.Leader >= 0 {
+			leader = fmt.Sprint(p.Leader)
+		}
+		if m, ok := moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}]; ok {
+			move = fmt.Sprintf("\tAdding Replicas: %s\tRemoving Replicas: %s", joinIDs(m.adding), joinIDs(m.removing))
+		}
+		c.printf("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s%s%s%s\n",
+			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], doomed)
+	}
+	return nil
+}

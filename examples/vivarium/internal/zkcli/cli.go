@@ -1,0 +1,197 @@
+package zkcli
+
+import (
+	"bufio"
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"io"
+	"os"
+	"strconv"
+	"strings"
+	"time"
+
+	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The errors of a command that has already printed why it failed.
+const (
+	errCommand cmdline.ExitCode = 1
+	errUnknown cmdline.ExitCode = 127 // no such command; zkCli and Unix shells use this code
+)
+
+// Shell is zkCli: it reads commands from its arguments, from a terminal, or from
+// standard input.
+func Shell(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	return runCLI(ctx, args, os.Stdin, stdout, stderr)
+}
+
+func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
+	set := cmdline.NewFlags("cli")
+	server := set.String("server", "localhost:2181", "host:port[,host:port…][/chroot]")
+	timeout := millis(30 * time.Second)
+	set.Var(&timeout, "timeout", "session timeout, and how long a command may take, or one request of those that go through a tree, in milliseconds or as 30s")
+	readOnly := set.Bool("r", false, "take a server that has lost its quorum, too")
+	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
+	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
+	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
+	one, rest := args, []string(nil)
+	if i := firstCommand(args); i < len(args) {
+		one, rest = args[:i], args[i:]
+	}
+	if err := cmdline.Parse(set, one, stderr); err != nil {
+		return err
+	}
+	security, err := cmdline.ZookeeperClient(*properties, *jaas)
+	if err != nil {
+		return err
+	}
+	sh := &shell{
+		ctx: ctx, out: &lines{w: stdout}, err: &lines{w: stderr}, server: *server, timeout: time.Duration(timeout),
+		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS,
+	}
+	defer func() {
+		sh.silent.Store(true) // only quit and close tell of the end
+		sh.close()
+	}()
+	if file, ok := stdin.(*os.File); ok && len(rest) == 0 && term.IsTerminal(int(file.Fd())) {
+		return sh.interact(file, stdout)
+	}
+	sh.greet(len(rest) > 0)
+	if err := sh.connect(*server); err != nil {
+		return err
+	}
+	if sh.wait {
+		if err := sh.await(sh.timeout); err != nil {
+			return err
+		}
+	}
+	if len(rest) > 0 {
+		return sh.run(rest)
+	}
+	return sh.read(stdin)
+}
+
+// millis is a flag in milliseconds, as zkCli has it, or with a unit.
+type millis time.Duration
+
+func (m *millis) String() string { return time.Duration(*m).String() }
+
+func (m *millis) Set(text string) error {
+	if n, err := strconv.ParseInt(text, 10, 32); err == nil {
+		text = strconv.FormatInt(n, 10) + "ms"
+	}
+	d, err := time.ParseDuration(text)
+	if err == nil && d <= 0 {
+		err = errors.New("not positive")
+	}
+	*m = millis(d)
+	return err
+}
+
+// firstCommand returns where the flags of cli end and a command begins.
+func firstCommand(args []string) int {
+	i := 0
+	for i < len(args) && len(args[i]) > 1 && args[i][0] == '-' {
+		switch strings.TrimLeft(args[i], "-") {
+		case "server", "timeout", "jaas", "client-configuration":
+			i++
+		}
+		i++
+	}
+	return min(i, len(args))
+}
+
+// read runs the commands of a stream, a line each, until it ends or says quit. The
+// error is that of the last command before quit.
+func (sh *shell) read(in io.Reader) error {
+	texts, ended := make(chan string), make(chan error, 1)
+	done := make(chan struct{})
+	defer close(done)
+	go func() { // it may wait for a line for ever
+		scan := bufio.NewScanner(in)
+		scan.Buffer(nil, 2<<20)
+		for scan.Scan() {
+			select {
+			case texts <- scan.Text():
+			case <-done:
+				return
+			}
+		}
+		ended <- scan.Err()
+	}()
+	var last error
+	for {
+		select {
+		case text := <-texts:
+			if err := sh.line(text); sh.quit {
+				return last
+			} else {
+				last = err
+			}
+		case err := <-ended:
+			return cmp.Or(err, last)
+		case <-sh.ctx.Done():
+			return errCommand
+		}
+	}
+}
+
+// greet says what zkCli says before it connects, which is less before a single command.
+func (sh *shell) greet(single bool) {
+	sh.out.println("Connecting to " + sh.server)
+	if !single {
+		sh.out.println("Welcome to ZooKeeper!")
+	}
+}
+
+// onState prints the states of the session as zkCli's watcher does.
+func (sh *shell) onState(s zk.State) {
+	if s == zk.StateClosed && sh.ctx.Err() != nil {
+		return // told to end, as the shell was
+	}
+	text := map[zk.State]string{
+		zk.StateConnecting: "Disconnected", zk.StateConnected: "SyncConnected", zk.StateReadOnly: "ConnectedReadOnly",
+		zk.StateExpired: "Expired", zk.StateAuthFailed: "AuthFailed", zk.StateClosed: "Closed",
+	}[s]
+	sh.event(text, "None", "null", -1)
+	if sh.login != nil && (s == zk.StateConnected || s == zk.StateReadOnly) {
+		sh.event("SaslAuthenticated", "None", "null", -1)
+	}
+}
+
+func (sh *shell) event(state, typ, path string, zxid int64) {
+	if !sh.silent.Load() {
+		sh.out.println(fmt.Sprintf("\nWATCHER::\n\nWatchedEvent state:%s type:%s path:%s zxid: %d", state, typ, path, zxid))
+	}
+}
+
+// What a watch is told when it is removed, by its kind.
+const (
+	dataWatchRemoved       = "DataWatchRemoved"
+	childWatchRemoved      = "ChildWatchRemoved"
+	persistentWatchRemoved = "PersistentWatchRemoved"
+)
+
+// watcher prints what a watch was told. A change is printed once, by whichever of
+// several watches: zkCli has one watcher for all.
+func (sh *shell) watcher(removed string) func(zk.Event) {
+	return func(e zk.Event) {
+		typ := map[zk.EventType]string{
+			zk.EventCreated: "NodeCreated", zk.EventDeleted: "NodeDeleted", zk.EventDataChanged: "NodeDataChanged",
+			zk.EventChildrenChanged: "NodeChildrenChanged",
+		}[e.Type]
+		switch {
+		case e.Type == zk.EventWatchRemoved:
+			sh.event("SyncConnected", removed, e.Path, -1)
+		case typ == "", e == sh.told: // the others are told as states of the session
+		default:
+			sh.told = e
+			sh.event("SyncConnected", typ, e.Path, e.Zxid)
+		}
+	}
+}

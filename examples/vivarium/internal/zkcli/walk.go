@@ -1,0 +1,166 @@
+package zkcli
+
+import (
+	"context"
+	"errors"
+	"path"
+	"slices"
+	"strings"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	walkChunk  = 1000 // znodes that a walk looks at together
+	walkersMax = 256  // requests of a walk that are on their way
+)
+
+// walks says whether a command goes through a whole tree. However long that takes, its
+// -timeout is for each request, and a connection that is lost may come back as long.
+func walks(name string, opts map[string]string) bool {
+	_, recursive := opts["R"]
+	return recursive || name == "deleteall"
+}
+
+// removeAll deletes a tree. It goes on as long as there is progress.
+func removeAll(c *call) error {
+	if text, ok := c.opts["b"]; ok && !isNumber(text) {
+		return complaint("-b argument must be an int value")
+	}
+	root := c.args[0]
+	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
+	for err == nil {
+		before := c.client.LastZxid()
+		ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+		err = c.client.DeleteAll(ctx, root)
+		cancel()
+		if err == nil {
+			return nil
+		}
+		if errors.Is(err, context.DeadlineExceeded) && c.client.LastZxid() > before {
+			err = nil
+		}
+	}
+	if e, ok := errors.AsType[*zk.OpError](err); ok {
+		root = e.Path
+	}
+	return at(root, err)
+}
+
+// listAll prints a subtree.
+func (c *call) listAll() error {
+	return c.walk(c.args[0], func(paths []string) error {
+		c.out.println(strings.Join(paths, "\n"))
+		return nil
+	})
+}
+
+// setAllACL sets the ACL of a znode and of all below it.
+func (c *call) setAllACL(version int32, acl []zk.ACL) error {
+	return c.walk(c.args[0], func(paths []string) error {
+		return c.each(len(paths), func(ctx context.Context, i int) error {
+			for {
+				_, err := c.client.SetACL(ctx, paths[i], version, acl...)
+				again := errors.Is(err, zk.ErrConnectionLoss) && version == zk.AnyVersion && ctx.Err() == nil && c.client.Err() == nil
+				if !again {
+					return at(paths[i], err)
+				}
+			}
+		})
+	})
+}
+
+// walk calls f for a znode and all below it: for all children, then for theirs. What it
+// keeps is the children of one znode a level.
+func (c *call) walk(root string, f func(paths []string) error) error {
+	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
+	if err != nil {
+		return at(root, err)
+	}
+	if err := f([]string{root}); err != nil {
+		return err
+	}
+	return c.walkBelow(root, f)
+}
+
+func (c *call) walkBelow(parent string, f func(paths []string) error) error {
+	var paths []string
+	err := c.each(1, func(ctx context.Context, _ int) (err error) {
+		paths, _, err = c.client.Children(ctx, parent)
+		return err
+	})
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil // deleted meanwhile
+	}
+	if err != nil {
+		return at(parent, err)
+	}
+	for i, name := range paths { // they are sorted
+		paths[i] = path.Join(parent, name)
+	}
+	for chunk := range slices.Chunk(paths, walkChunk) {
+		if err := f(chunk); err != nil {
+			return err
+		}
+	}
+	for chunk := range slices.Chunk(paths, walkChunk) {
+		below, err := c.withChildren(chunk)
+		if err != nil {
+			return err
+		}
+		for _, p := range below {
+			if err := c.walkBelow(p, f); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// withChildren returns those of the znodes that have children, or may have.
+func (c *call) withChildren(paths []string) (below []string, err error) {
+	has := make([]bool, len(paths))
+	err = c.each(len(paths), func(ctx context.Context, i int) error {
+		st, err := c.client.Exists(ctx, paths[i])
+		has[i] = st.NumChildren > 0 || errors.Is(err, zk.ErrNoAuth)
+		if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNoAuth) {
+			return nil
+		}
+		return at(paths[i], err)
+	})
+	for i, p := range paths {
+		if has[i] {
+			below = append(below, p)
+		}
+	}
+	return below, err
+}
+
+// each calls f for the numbers below n, many at a time, each with the time that a
+// request may take. The error is that of the least number; behind one no more are begun.
+func (c *call) each(n int, f func(ctx context.Context, i int) error) error {
+	errs := make([]error, n)
+	var next atomic.Int64
+	var failed atomic.Bool
+	var group sync.WaitGroup
+	for range min(n, walkersMax) {
+		group.Go(func() {
+			for i := int(next.Add(1)) - 1; i < n && !failed.Load(); i = int(next.Add(1)) - 1 {
+				ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+				if errs[i] = f(ctx, i); errs[i] != nil {
+					failed.Store(true)
+				}
+				cancel()
+			}
+		})
+	}
+	group.Wait()
+	for _, err := range errs {
+		if err != nil {
+			return err
+		}
+	}
+	return nil
+}

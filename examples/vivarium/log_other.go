@@ -1,8 +1,0 @@
-//go:build !linux
-
-package main
-
-import "os"
-
-// isJournal is about systemd's journal, which is Linux's.
-func isJournal(*os.File) bool { return false }
