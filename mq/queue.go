@@ -306,6 +306,13 @@ func (q *Queue) settings(has configsByName) []queueSetting {
 	case cfg.DeadLetters == "": // a receiver that does not know of them must not switch them off
 	case has.ours():
 		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
+		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that has
+		// no list does not get one afterwards: its receivers may lack the right to set it.
+		if own, list := strings.Join(q.topics, ","), has[share.KeyLettersFrom].Value; has[share.KeyDeadLetters].Value != cfg.DeadLetters {
+			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
+		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {
+			out = append(out, queueSetting{share.KeyLettersFrom, joined, ""})
+		}
 	default:
 		out = append(out, queueSetting{share.KeyLetterTopic, cfg.DeadLetters, "QueueConfig.DeadLetters"}, queueSetting{share.KeyLetterCopy, "true", ""})
 	}
@@ -342,6 +349,7 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 	// Every broker has to know before it is asked for messages: else it would begin at the topic's end, or without the filter.
 	err = q.c.retry(ctx, func() error {
 		var missing []ConfigChange
+		listKnown := true // a broker of an earlier release would refuse the key
 		for id := range q.c.cluster.View().Brokers {
 			if has, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
 				return err
@@ -352,7 +360,9 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 			} else if len(changes) > 0 {
 				missing = changes
 			}
+			listKnown = listKnown && has[share.KeyLettersFrom].Name != ""
 		}
+		missing = slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown })
 		if len(missing) == 0 {
 			return nil
 		}

@@ -46,11 +46,11 @@ func (a *access) describeConfigs(req *kmsg.DescribeConfigsRequest, no *kmsg.Desc
 
 func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfigsResponse) bool {
 	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
-		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
-		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
-			code = a.needLetterSetting(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, r.Configs[i].Name, text(r.Configs[i].Value), false)
+		changes := map[string]*string{}
+		for _, c := range r.Configs {
+			changes[c.Name] = new(text(c.Value))
 		}
-		return code
+		return a.needAlterConfigs(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, changes)
 	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
 		return kmsg.AlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})
@@ -59,12 +59,13 @@ func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfi
 
 func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsRequest, no *kmsg.IncrementalAlterConfigsResponse) bool {
 	no.Resources = sift(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
-		code := a.needConfigs(acl.AlterConfigs, r.ResourceType, r.ResourceName)
-		for i := 0; code == kerr.None && i < len(r.Configs); i++ {
-			c := &r.Configs[i]
-			code = a.needLetterSetting(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, c.Name, text(c.Value), c.Op == kmsg.IncrementalAlterConfigOpDelete)
+		changes := map[string]*string{} // the handler refuses a key that is named twice
+		for _, c := range r.Configs {
+			if changes[c.Name] = nil; c.Op != kmsg.IncrementalAlterConfigOpDelete {
+				changes[c.Name] = new(text(c.Value))
+			}
 		}
-		return code
+		return a.needAlterConfigs(backend.Resource{Type: r.ResourceType, Name: r.ResourceName}, changes)
 	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {
 		return kmsg.IncrementalAlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})

@@ -96,21 +96,34 @@ func (a *access) renew() bool {
 	return a.img != before
 }
 
-// needLetterSetting says why the client may not give a key of a resource a value, or remove the key.
-func (a *access) needLetterSetting(of backend.Resource, key, value string, removes bool) kerr.Code {
-	topic := ""
-	switch {
-	case key == share.KeyLetterSources && removes && !a.canEveryTopic(acl.Read):
-		// Judging the listed sources would not do: a broker may add one before the removal takes effect.
-		return kerr.TopicAuthorizationFailed
-	case removes || of.Type != kmsg.ConfigResourceTypeGroupConfig:
-	case key == share.KeyDeadLetters || key == share.KeyLetterTopic:
-		topic = value
-	case key == share.KeyLetterCopy && strings.EqualFold(strings.TrimSpace(value), "true"):
-		topic = a.img.GroupConfig(of.Name)[share.KeyLetterTopic]
+// needAlterConfigs authorizes changes to the configuration of a resource. A nil value removes a key.
+func (a *access) needAlterConfigs(of backend.Resource, changes map[string]*string) kerr.Code {
+	if code := a.needConfigs(acl.AlterConfigs, of.Type, of.Name); code != kerr.None {
+		return code
 	}
-	if topic = strings.TrimSpace(topic); topic == "" {
+	if v, named := changes[share.KeyLetterSources]; named && v == nil && !a.canEveryTopic(acl.Read) {
+		// Checking the listed sources would not do: a broker may add one before the removal takes effect.
+		return kerr.TopicAuthorizationFailed
+	}
+	if of.Type != kmsg.ConfigResourceTypeGroupConfig {
 		return kerr.None
 	}
-	return a.need(acl.Write, acl.Topic, topic) // brokers write only where the client could write itself
+	for _, topic := range affectedLetterTopics(a.img.GroupConfig(of.Name), changes) {
+		if code := a.need(acl.Write, acl.Topic, topic); code != kerr.None {
+			return code // brokers write only where the client could write itself
+		}
+	}
+	return kerr.None
+}
+
+// affectedLetterTopics returns the dead-letter topics to which changes of a group's configuration can send more data.
+func affectedLetterTopics(config map[string]string, changes map[string]*string) []string {
+	_, relisted := changes[share.KeyLettersFrom]
+	copies := strings.EqualFold(strings.TrimSpace(text(changes[share.KeyLetterCopy])), "true")
+	return share.LetterTopics(func(key string) string {
+		if v, named := changes[key]; named || !relisted && !(copies && key == share.KeyLetterTopic) {
+			return text(v)
+		}
+		return config[key]
+	})
 }

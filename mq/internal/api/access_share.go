@@ -38,7 +38,7 @@ func (a *access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, no *kms
 	return beside(a, len(req.GroupIDs), no, func(r *kmsg.ShareGroupDescribeResponse) *[]kmsg.ShareGroupDescribeResponseGroup { return &r.Groups })
 }
 
-// shareFetch and shareAcknowledge leave the topics to readable.
+// shareFetch and shareAcknowledge leave the topics to the queues, which get the call as backend.Rights.
 func (a *access) shareFetch(req *kmsg.ShareFetchRequest, no *kmsg.ShareFetchResponse) bool {
 	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, text(req.GroupID)))
 }
@@ -47,8 +47,8 @@ func (a *access) shareAcknowledge(req *kmsg.ShareAcknowledgeRequest, no *kmsg.Sh
 	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, text(req.GroupID)))
 }
 
-// readable is ShareRequest.Readable.
-func (cl *call) readable(topic layout.ID) kerr.Code {
+// NeedRead implements backend.Rights.
+func (cl *call) NeedRead(topic layout.ID) kerr.Code {
 	if cl.access == nil {
 		return kerr.None
 	}
@@ -56,8 +56,11 @@ func (cl *call) readable(topic layout.ID) kerr.Code {
 	return cl.access.needTopic(acl.Read, "", topic, 0)
 }
 
-// writable says why the client may not have a delayed message appended to a topic.
-func (cl *call) writable(topic string) kerr.Code {
+// CanWrite implements backend.Rights.
+func (cl *call) CanWrite(topic string) bool { return cl.access.can(acl.Write, acl.Topic, topic) }
+
+// NeedWrite implements backend.Rights.
+func (cl *call) NeedWrite(topic string) kerr.Code {
 	if backend.InternalTopic(topic) {
 		return kerr.InvalidTopicException
 	}

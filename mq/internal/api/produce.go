@@ -128,7 +128,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 		p, refuse = op.target(s, topic, rp, acks)
 	}
 	if refuse == kerr.None && topic.Topic == delay.Topic {
-		if r := s.backend.Queues.CheckDelayed(rp.Records, op.cl.writable); r.Code != kerr.None {
+		if r := s.backend.Queues.CheckDelayed(rp.Records, op.cl); r.Code != kerr.None {
 			r.BaseOffset, r.LogAppendTime, r.LogStart = -1, -1, -1
 			done(r)
 			return

@@ -37,11 +37,9 @@ func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	}
 	op := cl.c.shares.spare.Swap(nil)
 	if op == nil {
-		made := &shareOp{}
-		made.Waiter, made.Readable = backend.NewWaiter(), func(id layout.ID) kerr.Code { return made.cl.readable(id) }
-		op = made
+		op = &shareOp{ShareRequest: backend.ShareRequest{Waiter: backend.NewWaiter()}}
 	}
-	r.Conn, r.Waiter, r.Readable, r.Parts, r.Ended = cl.c, op.Waiter, op.Readable, op.Parts[:0], op.ShareExchange
+	r.Conn, r.Waiter, r.Rights, r.Parts, r.Ended = cl.c, op.Waiter, cl, op.Parts[:0], op.ShareExchange
 	op.ShareRequest, op.cl, op.fetching = r, cl, false
 	op.cutShort.Store(false)
 	return op
@@ -237,7 +235,7 @@ func (op *shareOp) answer() {
 	}
 	if clear(results); op.cl.steady && len(results) <= keptPartsMax {
 		shares := op.cl.c.shares
-		op.cl = nil
+		op.cl, op.Rights = nil, nil
 		shares.spare.Store(op)
 	}
 }

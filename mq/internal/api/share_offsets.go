@@ -132,9 +132,12 @@ func (s *Server) alterShareGroupOffsets(cl *call) {
 		for _, rt := range req.Topics {
 			t := kmsg.AlterShareGroupOffsetsResponseTopic{Topic: rt.Topic}
 			t.TopicID, _, _ = img.Topic(rt.Topic)
+			admitted := s.backend.ShareStates.AdmitSource(ctx, req.GroupID, t.TopicID, cl)
 			for _, rp := range rt.Partitions {
-				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
-				if img.Partition(rt.Topic, rp.Partition) != nil {
+				p := kmsg.AlterShareGroupOffsetsResponseTopicPartition{Partition: rp.Partition, ErrorCode: int16(admitted)}
+				if img.Partition(rt.Topic, rp.Partition) == nil {
+					p.ErrorCode = int16(kerr.UnknownTopicOrPartition)
+				} else if admitted == kerr.None {
 					p = s.resetShare(ctx, req.GroupID, t.TopicID, &rp)
 				}
 				t.Partitions = append(t.Partitions, p)

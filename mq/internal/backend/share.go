@@ -29,6 +29,8 @@ type ShareStates interface {
 	Call(ctx context.Context, c *share.Call) share.Answer
 	// End asks a partition's leader for the high watermark; -1 if it does not answer.
 	End(ctx context.Context, part share.Part) int64
+	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead letters.
+	AdmitSource(ctx context.Context, group string, topic layout.ID, rights Rights) kerr.Code
 	// Census counts the unfinished records in the partitions that this broker serves to members of a group.
 	Census(group string) map[share.Part]share.Census
 }
@@ -40,7 +42,15 @@ type Queues interface {
 	// Disconnected ends the sessions whose last request came over a connection.
 	Disconnected(conn any)
 	// CheckDelayed says why a batch may not be appended to delay.Topic by a client that may write to some topics; the zero value if it may.
-	CheckDelayed(records []byte, writable func(topic string) kerr.Code) AppendResult
+	CheckDelayed(records []byte, rights Rights) AppendResult
+}
+
+// Rights authorizes the client of a request. The Need methods log a denial and return its error code.
+type Rights interface {
+	NeedRead(topic layout.ID) kerr.Code
+	NeedWrite(topic string) kerr.Code
+	// CanWrite is NeedWrite without the log line, for callers that have another way to admit the client.
+	CanWrite(topic string) bool
 }
 
 // The session epochs with a meaning of their own.
@@ -62,8 +72,8 @@ type ShareRequest struct {
 	// Records is how many to fetch, perhaps none. They are listed in ranges of about Batch.
 	Records, Batch int
 	Strict         bool
-	// Readable says why the client may not read a topic: a session remembers topics that the request does not name.
-	Readable func(layout.ID) kerr.Code
+	// Rights are checked for each partition, because a session remembers topics that the request does not name.
+	Rights Rights
 	// Waiter is woken when the exchange may get further.
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose answer has been sent. Begin may reuse its memory.

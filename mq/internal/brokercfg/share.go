@@ -36,6 +36,8 @@ var shareKeys = []groupKey{
 	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", letterTopicWanted, isLetterTopic),
 	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
 		letterTopicWanted, isLetterTopic),
+	plainKey(share.KeyLettersFrom, kmsg.ConfigTypeString, "", "the topics that members may consume without Write on the topic for dead letters",
+		"names of topics or *, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
 	plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
 		"read_committed or read_uncommitted", func(v string) bool { return v == "read_committed" || v == "read_uncommitted" }),
 	plainKey(share.KeyReset, kmsg.ConfigTypeString, "latest", "where a share group begins in a partition",
@@ -125,5 +127,6 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 			s.LetterPrefix, s.LetterCreates = "", false
 		}
 	}
+	s.LettersFrom, s.LetterTopics = g.value(share.KeyLettersFrom), share.LetterTopics(g.value)
 	return s
 }

@@ -171,7 +171,7 @@ func (m *mover) round() error {
 }
 
 // CheckDelayed implements backend.Queues: the sender hears now of what the message's topic would refuse later.
-func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.Code) (res backend.AppendResult) {
+func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {
 		return backend.AppendResult{Code: kerr.CorruptMessage}
@@ -189,7 +189,7 @@ func (s *Service) CheckDelayed(records []byte, writable func(topic string) kerr.
 		a, ok := delay.AddressOf(&rec)
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)
-			if code := writable(topic); code != kerr.None || img.Topics[topic] == nil {
+			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics[topic] == nil {
 				return backend.AppendResult{Code: cmp.Or(code, kerr.UnknownTopicOrPartition), Message: fmt.Sprintf("a delayed message is for topic %.250q", topic)}
 			}
 			rules = s.cfg.Cluster.Rules(img, img.Topics[topic])

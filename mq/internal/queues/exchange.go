@@ -64,10 +64,10 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 }
 
 func (x *exchange) use(part share.Part) (*partition, kerr.Code) {
-	if code := x.Readable(part.Topic); code != kerr.None {
+	if code := x.Rights.NeedRead(part.Topic); code != kerr.None {
 		return nil, code
 	}
-	return x.s.use(x.m, part)
+	return x.s.use(x.m, part, x.Rights)
 }
 
 func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {

@@ -63,6 +63,9 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 	if set.DeadLetters == "" { // no longer wanted
 		return len(letters), nil
 	}
+	if set.LettersFrom != "" && !p.vouched(set) { // the records were locked before the list was set
+		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
+	}
 	to, err := p.s.letterTopic(set)
 	img := p.s.cfg.Cluster.Image()
 	from := img.TopicByID(p.Topic)

@@ -1,7 +1,6 @@
 package queues
 
 import (
-	"context"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -30,6 +29,10 @@ type partition struct {
 	line     line
 	work     *backend.Waiter // wakes run
 	ended    atomic.Bool
+	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
+	// ended because nobody did. See letter_rights.go.
+	vouchedUnder atomic.Pointer[share.Settings]
+	refused      atomic.Bool
 	// These belong to bury: the next ticket, the last pause after a failure, and what noteSource has confirmed.
 	ticket      share.Ticket
 	letterPause time.Duration
@@ -237,15 +240,21 @@ func (p *partition) run() {
 // claim tries until the store has given the partition its state.
 func (p *partition) claim() bool {
 	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not heard of it would begin at the end, and skip records for good.
-	ctx, cancel := context.WithTimeout(p.s.ctx, askMax)
-	p.s.cfg.CatchUp(ctx, p.group)
-	cancel()
+	p.s.catchUp(p.s.ctx, p.group)
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
 	for p.alive() {
+		admitted := kerr.None
+		if !p.vouched(set) {
+			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
+		}
+		if admitted == kerr.TopicAuthorizationFailed {
+			p.refused.Store(true)
+			break
+		}
 		if start < 0 {
 			start = p.start(set)
 		}
-		if end := logEnd(p.log, p.epoch); start >= 0 && end.Code == kerr.None {
+		if end := logEnd(p.log, p.epoch); admitted == kerr.None && start >= 0 && end.Code == kerr.None {
 			owner := random() | 1
 			a := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},

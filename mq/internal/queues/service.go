@@ -133,6 +133,13 @@ func pause(ctx context.Context, d time.Duration) bool {
 	return ctx.Err() == nil
 }
 
+// catchUp calls Config.CatchUp with a timeout.
+func (s *Service) catchUp(ctx context.Context, group string) {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	s.cfg.CatchUp(ctx, group)
+}
+
 func (s *Service) sweep() {
 	for pause(s.ctx, sweepPeriod) {
 		img := s.cfg.Cluster.Image()

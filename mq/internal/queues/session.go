@@ -115,14 +115,34 @@ func contains(ascending []share.Part, p share.Part) bool {
 	return ok
 }
 
-// use returns a session's partition, or why this broker does not lead it.
-func (s *Service) use(m *session, part share.Part) (*partition, kerr.Code) {
+// use returns a session's partition. It fails if this broker does not lead the partition, or if the client may not make
+// the topic a source of the group's dead letters.
+func (s *Service) use(m *session, part share.Part, rights backend.Rights) (_ *partition, code kerr.Code) {
+	set := m.settings.of(s.cfg.Cluster, m.group)
+	vouches := s.vouches(rights, set, part.Topic)
 	m.mu.Lock()
 	p := m.mu.used[part]
-	m.mu.Unlock()
-	if p != nil && p.alive() {
-		return p, kerr.None
+	refused := p != nil && p.refused.Load()
+	if refused {
+		delete(m.mu.used, part) // the next request asks the store again
 	}
+	m.mu.Unlock()
+	if !vouches && (refused || set.LettersFrom != "") {
+		return nil, deny(rights, set)
+	}
+	if p == nil || !p.alive() {
+		if p, code = s.open(m, part); code != kerr.None {
+			return nil, code
+		}
+	}
+	if vouches {
+		p.vouch(set)
+	}
+	return p, kerr.None
+}
+
+// open adds a session to a partition, which it starts if no other session uses it.
+func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	log, code := s.cfg.Logs.FindByID(part.Topic, part.Index)
 	if code != kerr.None {
 		return nil, code
@@ -139,7 +159,8 @@ func (s *Service) use(m *session, part share.Part) (*partition, kerr.Code) {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	key := partitionKey{m.group, part}
-	if p = s.mu.partitions[key]; p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {
+	p := s.mu.partitions[key]
+	if p == nil || p.epoch < end.LeaderEpoch || !p.join(m.holder) {
 		p = newPartition(s, key, log, end.LeaderEpoch)
 		p.join(m.holder)
 		s.mu.partitions[key] = p

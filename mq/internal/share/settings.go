@@ -40,13 +40,26 @@ type Settings struct {
 	LocksMax        int
 	Renew           bool
 	DurableLocks    bool
-	DeadLetters     string // the topic; empty: records are given up without a letter
-	LetterCopies    bool   // a letter has the record's key, value and headers
-	LetterPrefix    string // what the topic's name must begin with
-	LetterCreates   bool   // the topic is created if it is missing
+	DeadLetters     string   // the topic; empty: records are given up without a letter
+	LetterCopies    bool     // a letter has the record's key, value and headers
+	LetterPrefix    string   // what the topic's name must begin with
+	LetterCreates   bool     // the topic is created if it is missing
+	LettersFrom     string   // KeyLettersFrom
+	LetterTopics    []string // what the function LetterTopics returns
 	Filter          Filter
 	Ordered         bool
 	DuplicateWindow int64
+}
+
+// LetterTopics returns the dead-letter topics that a group's configuration names. It includes the one that
+// KeyDeadLetters overrides, which takes over as soon as that key is removed.
+func LetterTopics(value func(key string) string) (topics []string) {
+	for _, key := range []string{KeyDeadLetters, KeyLetterTopic} {
+		if topic := strings.TrimSpace(value(key)); topic != "" {
+			topics = append(topics, topic)
+		}
+	}
+	return topics
 }
 
 // Start is where a group begins in a partition: at Latest, at Earliest, or so many milliseconds ago.

@@ -11,5 +11,5 @@ func TestJoinSources(t *testing.T) {
 	require.Empty(t, JoinSources("", " , "))
 	require.Equal(t, "a,b,c", JoinSources("c, a", "", "b,a,"))
 	require.Equal(t, AllSources, JoinSources("a", AllSources))
-	require.Equal(t, AllSources, JoinSources("a", strings.Repeat("b", sourcesBytesMax)))
+	require.Equal(t, AllSources, JoinSources("a", strings.Repeat("b", SourcesBytesMax)))
 }
