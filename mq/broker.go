@@ -7,6 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes part in
@@ -75,7 +76,7 @@ type ReplicaStatus struct {
 // It is an error if a log cannot be read, or if there is no such replica.
 func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	all, err := b.broker.Replicas(topic)
-	if failed, ok := errors.AsType[*broker.ReplicaError](err); ok {
+	if failed, ok := errors.AsType[*replicas.ReplicaError](err); ok {
 		return nil, &OpError{Op: "read replica", Subject: failed.Subject, Err: failed.Err}
 	}
 	if err != nil {

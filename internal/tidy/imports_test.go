@@ -29,7 +29,7 @@ var layers = map[string][]string{
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/pack", "mq/internal/partition", "wal"},
 	"mq/internal/pack":            {"wal", "internal"},
 	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/invariant"},
-	"mq/internal/metrics":         {"mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta", "internal/base/promtext"},
+	"mq/internal/metrics":         {"mq/internal/replicas", "mq/internal/api", "mq/internal/broker", "mq/internal/group", "mq/internal/meta", "internal/base/promtext"},
 	"mq/internal/burst":           {"wal/vfs", "internal/base/descriptors", "internal/base/sendfile"},
 	"mq/internal/kafkacfg":        {"mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "internal"},
 	"mq/internal/kerr":            {},

@@ -15,7 +15,7 @@ func (s *Server) alterReplicaLogDirs(cl *call) {
 	req := cl.req.(*kmsg.AlterReplicaLogDirsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.AlterReplicaLogDirsResponse](cl)
-		answerMoves(req, resp, s.backend.Placement.MoveReplica)
+		answerMoves(req, resp, s.backend.Dirs.MoveReplica)
 		cl.reply(resp)
 	})
 }

@@ -75,7 +75,7 @@ func (s *Server) describeLogDirs(cl *call) {
 	req := cl.req.(*kmsg.DescribeLogDirsRequest)
 	cl.background(func() {
 		resp := response[*kmsg.DescribeLogDirsResponse](cl)
-		resp.Dirs = s.backend.Placement.LogDirs(selection(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) (string, []int32) { return t.Topic, t.Partitions }))
+		resp.Dirs = s.backend.Dirs.LogDirs(selection(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) (string, []int32) { return t.Topic, t.Partitions }))
 		cl.reply(resp)
 	})
 }

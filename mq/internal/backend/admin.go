@@ -41,6 +41,10 @@ type Topics interface {
 type Placement interface {
 	// Reassign has the controller move a partition to these brokers; nil cancels. keepFactor refuses another number of them than it has.
 	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
+}
+
+// Dirs describes and rearranges this broker's data directories.
+type Dirs interface {
 	// MoveReplica begins to move this broker's replica to another of its data directories.
 	MoveReplica(topic string, partition int32, dir string) kerr.Code
 	// LogDirs describes the broker's data directories, with the partitions that are wanted.

@@ -14,6 +14,7 @@ type Backend struct {
 	Offsets   Offsets
 	Groups    Groups
 	Placement Placement
+	Dirs      Dirs
 	// ZnodeOffsets are the offsets of consumers before Kafka 0.9.
 	ZnodeOffsets ZnodeOffsets
 	// Consumers are the groups of the consumer protocol.

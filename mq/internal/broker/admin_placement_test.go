@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/zk"
@@ -14,17 +15,17 @@ import (
 
 // A broker that has started gets replicas, also if the controller has not heard of it when the request arrives.
 func TestPlacementMeetsANewBroker(t *testing.T) {
-	for topic, place := range map[string]func(context.Context, *brokerAdmin) kerr.Code{
-		"default": func(ctx context.Context, a *brokerAdmin) kerr.Code {
+	for topic, place := range map[string]func(context.Context, *admin.Admin) kerr.Code{
+		"default": func(ctx context.Context, a *admin.Admin) kerr.Code {
 			return a.CreateTopic(ctx, backend.NewTopic{Name: "default", Partitions: 1, Replicas: -1}).Code
 		},
-		"two": func(ctx context.Context, a *brokerAdmin) kerr.Code {
+		"two": func(ctx context.Context, a *admin.Admin) kerr.Code {
 			return a.CreateTopic(ctx, backend.NewTopic{Name: "two", Partitions: 1, Replicas: 2}).Code
 		},
-		backend.OffsetsTopic: func(ctx context.Context, a *brokerAdmin) kerr.Code {
-			return a.ensureTopic(ctx, backend.OffsetsTopic, 1, 0, nil)
+		backend.OffsetsTopic: func(ctx context.Context, a *admin.Admin) kerr.Code {
+			return a.EnsureTopic(ctx, backend.OffsetsTopic, 1, 0, nil)
 		},
-		"old": func(ctx context.Context, a *brokerAdmin) kerr.Code {
+		"old": func(ctx context.Context, a *admin.Admin) kerr.Code {
 			return a.Reassign(ctx, "old", 0, []int32{1, 2}, false).Code
 		},
 	} {
@@ -33,7 +34,7 @@ func TestPlacementMeetsANewBroker(t *testing.T) {
 				network := zk.NewMemoryNetwork()
 				c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Network: network})
 				admin := c.Broker(1).admin
-				require.Zero(t, admin.ensureTopic(ctx, "old", 1, 1, nil))
+				require.Zero(t, admin.EnsureTopic(ctx, "old", 1, 1, nil))
 				for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
 					network.Delay(hostName(1), server, 50*time.Millisecond)
 				}

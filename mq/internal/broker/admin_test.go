@@ -2,7 +2,6 @@ package broker
 
 import (
 	"context"
-	"maps"
 	"testing"
 	"time"
 
@@ -11,6 +10,8 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // A broker that forwards a change to the controller, and hears nothing of it, does not have the client send it again.
@@ -35,12 +36,15 @@ func TestForwardedChangeWithoutAnAnswer(t *testing.T) {
 			}
 		}()
 		b := c.Broker(other)
-		image := *b.image.Load()
-		ctrl := *image.Brokers[image.Controller]
-		ctrl.Endpoints = []layout.Endpoint{{Listener: b.cfg.InterBrokerListenerName, Host: "silent", Port: 9092}}
-		image.Brokers = maps.Clone(image.Brokers)
-		image.Brokers[image.Controller] = &ctrl
-		b.image.Store(&image)
+		at, client := layout.BrokerPath(c.Controller()), b.view.Session().ZK
+		data, _, err := client.Get(ctx, at)
+		require.NoError(t, err)
+		reg, err := layout.DecodeBroker(data)
+		require.NoError(t, err)
+		reg.Endpoints[0].Host, reg.Endpoints[0].Port = "silent", 9092
+		_, err = client.Set(ctx, at, layout.EncodeBroker(reg), zk.AnyVersion)
+		require.NoError(t, err)
+		require.NoError(t, b.view.Await(ctx, func(img *meta.Image) bool { return img.Brokers[img.Controller].Endpoints[0].Host == "silent" }))
 		req := kmsg.NewPtrDeleteTopicsRequest()
 		req.SetVersion(5)
 		req.TimeoutMillis, req.TopicNames = 10_000, []string{"t"}

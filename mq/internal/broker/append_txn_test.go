@@ -59,7 +59,7 @@ func withTransactions(t *testing.T, fn func(ctx context.Context, t *testing.T, x
 	withTopic(t, ClusterConfig{Brokers: 3, Servers: 1}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := &txnBench{t: t, ctx: ctx, c: c, r: r, coordinator: &fakeCoordinator{}}
 		for _, id := range c.IDs() {
-			c.Broker(id).host.confirm = x.coordinator.confirm
+			c.Broker(id).host.ConfirmTxn = x.coordinator.confirm
 		}
 		r.mustProduce("t", 0, -1, records(nil, "plain"))
 		fn(ctx, t, x)

@@ -146,7 +146,7 @@ func TestRelaxedReplicaLeavesAfterItsMachine(t *testing.T) {
 func TestRelaxedTopicsWaitWhenNothingIsKnown(t *testing.T) {
 	for name, lose := range map[string]func(t *testing.T, ctx context.Context, d *relaxed){
 		"failed disk": func(t *testing.T, ctx context.Context, d *relaxed) {
-			d.run(ctx, t, func(c *Cluster, _ *rawClient) { c.Broker(1).host.ofTopic("t")[0].failed(errors.New("disk on fire")) })
+			d.run(ctx, t, func(c *Cluster, _ *rawClient) { c.Broker(1).host.OfTopic("t")[0].Fail(errors.New("disk on fire")) })
 		},
 		"no note": func(t *testing.T, _ context.Context, d *relaxed) {
 			require.NoError(t, os.Remove(filepath.Join(d.cfg.DataDir, hostName(1), bootFile)))
@@ -222,7 +222,7 @@ func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
 		refused, err := r.produce(1, "t", 0, -1, records(nil, "b"))
 		require.NoError(t, err)
 		require.NotZero(t, refused.ErrorCode)
-		eventually(t, ctx, "the replica is suspect", func() bool { return len(c.Broker(1).image.Load().Partition("t", 0).State.Suspect) == 1 })
+		eventually(t, ctx, "the replica is suspect", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Suspect) == 1 })
 		_ = c.Kill(1) // which reports the disk
 		gone.Store(false)
 		require.NoError(t, c.Restart(ctx, 1))
@@ -230,7 +230,7 @@ func TestFailureIsNotedOutsideTheFailedDisk(t *testing.T) {
 		require.Equal(t, int32(-1), c.Leader("t", 0))
 		r.close()
 		clear(r.conns)
-		eventually(t, ctx, "the replica is back", func() bool { return len(c.Broker(1).image.Load().Partition("t", 0).State.Offline) == 0 })
+		eventually(t, ctx, "the replica is back", func() bool { return len(c.Broker(1).view.Image().Partition("t", 0).State.Offline) == 0 })
 		r.electUnclean("t", 0)
 		require.Equal(t, int32(1), c.Leader("t", 0))
 	})

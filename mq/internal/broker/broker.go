@@ -9,9 +9,8 @@ import (
 	"sync/atomic"
 	"time"
 
-	"github.com/twmb/franz-go/pkg/kmsg"
-
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -19,32 +18,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/zk"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes part in
 // the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts them together.
 // All methods are safe for concurrent use.
 type Broker struct {
-	cfg    brokercfg.Config
-	ctx    context.Context
+	parts
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the session loop
 	disks  *logdir.Set
-	dialer *peer.Dialer
-	host   *localReplicas
 	groups *groupCoordinator
 	txns   *txnCoordinator
 	queues *queueHost
-	admin  *brokerAdmin
 	server *api.Server
 	bound  []boundListener
-
-	image       *metadataCache
-	session     atomic.Pointer[brokerSession]
-	clusterID   atomic.Pointer[string]
-	producerIDs producerIDs
-	random      *random
 
 	began    time.Time
 	events   events
@@ -79,14 +69,13 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 			return nil, fmt.Errorf("mq: finding the broker's id: %w", err)
 		}
 	}
-	b := &Broker{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID), registered: registered, ended: make(chan struct{})}
+	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.began = time.Now()
-	b.image = newMetadataCache(b.ctx)
 	if err := b.start(ctx); err != nil {
 		_ = b.end(err, false)
-		return nil, fmt.Errorf("mq: starting broker %d: %w", cfg.BrokerID, explainNoAuth(err))
+		return nil, fmt.Errorf("mq: starting broker %d: %w", cfg.BrokerID, zksession.ExplainNoAuth(err))
 	}
 	return b, nil
 }
@@ -98,26 +87,24 @@ func (b *Broker) start(ctx context.Context) error {
 		return err
 	}
 	b.disks, b.dialer = disks, peer.NewDialer(&b.cfg)
+	b.view = zksession.NewView(b.ctx, zksession.Config{
+		Broker: &b.cfg, Dialer: b.dialer, Random: b.random.source, JoinCluster: disks.JoinCluster, Changed: b.imageChanged,
+	})
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
-	b.host = newLocalReplicas(b.ctx, &b.cfg, b.disks, b.dialer)
-	b.host.session, b.host.image = b.session.Load, b.image.Load
-	b.admin = &brokerAdmin{b: b, creating: map[string]bool{}}
-	b.producerIDs.lock = make(chan struct{}, 1)
-	b.groups = newGroupCoordinator(b)
-	b.host.txnEnded = b.groups.txnEnded
-	b.txns = newTxnCoordinator(b)
-	b.queues = startQueues(b)
-	b.host.onRole = func(p *localReplica, role replica.Role) {
+	b.host = replicas.New(b.ctx, &b.cfg, b.disks, b.dialer, b.view)
+	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
+	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
+	b.groups = newGroupCoordinator(&b.parts, b.queues)
+	b.host.Hooks = replicas.Hooks{ConfirmTxn: b.txns.confirm, TxnEnded: b.groups.txnEnded, RoleChanged: func(p *replicas.Replica, role replica.Role) {
 		b.groups.roleChanged(p, role)
 		b.txns.roleChanged(p, role)
 		b.queues.roleChanged(p, role)
-	}
-	b.host.confirm = b.txns.confirm
+	}}
 	b.groups.shards.Start()
 	b.txns.shards.Start()
-	b.host.start()
+	b.host.Start()
 	session, err := b.firstSession(ctx)
 	if err != nil {
 		return err
@@ -127,95 +114,18 @@ func (b *Broker) start(ctx context.Context) error {
 		b.cfg.Logger.Warn(open)
 	}
 	b.wg.Go(func() { b.keepAlive(session) })
-	return b.image.await(ctx, func(img *meta.Image) bool {
-		self, now := img.Brokers[b.cfg.BrokerID], b.session.Load() // by now perhaps another session than the first
-		return self != nil && now != nil && self.Owner == now.zk.SessionID()
+	return b.view.Await(ctx, func(img *meta.Image) bool {
+		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // by now perhaps another session than the first
+		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
 	})
 }
 
-// firstSession connects to the ensemble and registers. A session or a connection that is lost meanwhile, as on a machine that is
-// busy starting many things, begins another attempt until ctx ends.
-func (b *Broker) firstSession(ctx context.Context) (*brokerSession, error) {
-	for {
-		session, err := b.beginSession(ctx, b.publish)
-		if err == nil {
-			b.session.Store(session)
-			if b.server == nil {
-				if err = b.shareSaltSecret(ctx, session.zk); err == nil {
-					b.serve() // not before there is metadata to tell
-				}
-			}
-			if err == nil {
-				err = session.join(ctx, true)
-			}
-			if err == nil {
-				return session, nil
-			}
-			b.session.Store(nil)
-			session.end(true)
-		}
-		passes := errors.Is(err, zk.ErrConnectionLoss) || errors.Is(err, zk.ErrSessionExpired) || errors.Is(err, zk.ErrSessionMoved)
-		if !passes || ctx.Err() != nil {
-			return nil, err
-		}
-		b.cfg.Logger.Info("starting again", "err", err)
-		_ = retry.Sleep(ctx, zkRetryPause)
-	}
-}
-
-// keepAlive begins a new session whenever one expires, until the broker ends.
-func (b *Broker) keepAlive(session *brokerSession) {
-	for {
-		select {
-		case <-b.ctx.Done():
-			return
-		case <-session.zk.Done():
-		}
-		if b.ctx.Err() != nil {
-			return
-		}
-		b.events.expired.Add(1)
-		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.zk.Err())
-		b.session.Store(nil)
-		session.end(false)
-		next := b.rejoin()
-		if next == nil {
-			return
-		}
-		session = next
-	}
-}
-
-// rejoin begins a new session and registers, however often it takes; nil if the broker ends meanwhile.
-func (b *Broker) rejoin() *brokerSession {
-	for b.ctx.Err() == nil {
-		ctx, cancel := context.WithTimeout(b.ctx, ensembleTimeout)
-		session, err := b.beginSession(ctx, b.publish)
-		if err == nil {
-			b.session.Store(session)
-			if err = session.join(ctx, false); err == nil {
-				cancel()
-				return session
-			}
-			b.session.Store(nil)
-			session.end(false)
-		}
-		cancel()
-		if b.ctx.Err() == nil {
-			b.cfg.Logger.Warn("rejoining failed", "err", err)
-			_ = retry.Sleep(b.ctx, 5*zkRetryPause)
-		}
-	}
-	return nil
-}
-
-// publish takes a new image.
-func (b *Broker) publish(img *meta.Image, changed []string) {
-	before := b.image.publish(img)
+// imageChanged passes a new image on to the replicas, the counters and the groups.
+func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
-		b.host.changed(changed)
+		b.host.Changed(changed)
 	} else {
-		b.host.changedAll() // what holds where topics do not say
+		b.host.ChangedAll() // what holds where topics do not say
 	}
 	b.events.count(b.cfg.BrokerID, before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
@@ -237,7 +147,7 @@ func (b *Broker) Addrs() []string {
 }
 
 // ClusterID is the cluster's id, as in /cluster/id.
-func (b *Broker) ClusterID() string { return *b.clusterID.Load() }
+func (b *Broker) ClusterID() string { return b.view.ClusterID() }
 
 // Done is closed when the broker has ended, whatever the reason; see Err.
 func (b *Broker) Done() <-chan struct{} { return b.ended }
@@ -281,8 +191,8 @@ func (b *Broker) drop() {
 		b.server.Drop()
 	}
 	b.cancel() // or the session's end would begin another one
-	if session := b.session.Load(); session != nil {
-		session.zk.Abandon()
+	if session := b.view.Session(); session != nil {
+		session.ZK.Abandon()
 	}
 }
 
@@ -299,22 +209,22 @@ func (b *Broker) end(why error, clean bool) error {
 		}
 		b.cancel()
 		b.wg.Wait()
-		session := b.session.Swap(nil)
-		if session != nil {
-			session.end(clean)
+		if b.view != nil {
+			b.view.End(clean)
 		}
 		if b.groups != nil {
 			b.groups.shards.Close()
+			b.groups.forgetting.Wait()
 			b.txns.shards.Close()
 			b.queues.close()
 		}
 		if b.host != nil {
-			b.host.clean.Store(clean)
-			err = b.host.close()
+			err = b.host.Close(clean)
 			b.txns.wait() // for markers that the replicas have given up now
 		}
 		if b.server != nil {
 			b.server.Close()
+			b.admin.Wait()
 		}
 		if b.disks != nil {
 			err = errors.Join(err, b.disks.Close(clean && err == nil))
@@ -330,17 +240,17 @@ func (b *Broker) end(why error, clean bool) error {
 func (b *Broker) handOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverMax)
 	defer cancel()
-	b.host.retire()
+	b.host.Retire()
 	for try := 0; try < handOverTries && ctx.Err() == nil; try++ {
-		session := b.session.Load()
-		if session == nil || len(b.image.Load().Brokers) <= 1 {
+		session := b.view.Session()
+		if session == nil || len(b.view.Image().Brokers) <= 1 {
 			return
 		}
-		remaining, code := b.askShutdown(ctx, session)
+		remaining, code := b.admin.AskShutdown(ctx, session)
 		if code == kerr.None && remaining == 0 {
 			return
 		}
-		_ = retry.Sleep(ctx, zkRetryPause)
+		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
 }
 
@@ -361,23 +271,7 @@ func (b *Broker) linger(ctx context.Context) {
 	}
 	ctx, cancel := context.WithTimeout(ctx, most)
 	defer cancel()
-	for ctx.Err() == nil && b.ctx.Err() == nil && len(b.image.Load().Brokers) > 1 && b.server.HasWriters() {
-		_ = retry.Sleep(ctx, zkRetryPause)
+	for ctx.Err() == nil && b.ctx.Err() == nil && len(b.view.Image().Brokers) > 1 && b.server.HasWriters() {
+		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
-}
-
-// askShutdown asks the controller once.
-func (b *Broker) askShutdown(ctx context.Context, session *brokerSession) (remaining int, code kerr.Code) {
-	if b.admin.Controls() {
-		return b.admin.ControlledShutdown(ctx, b.cfg.BrokerID, session.incarnation())
-	}
-	req := kmsg.NewPtrControlledShutdownRequest()
-	req.SetVersion(3)
-	req.BrokerID, req.BrokerEpoch = b.cfg.BrokerID, session.incarnation()
-	resp, err := b.admin.Forward(ctx, req)
-	if err != nil {
-		return 0, kerr.NotController
-	}
-	r := resp.(*kmsg.ControlledShutdownResponse)
-	return len(r.PartitionsRemaining), kerr.Code(r.ErrorCode)
 }

@@ -146,10 +146,10 @@ func TestTopicsAreDeletedForGood(t *testing.T) {
 			require.Zero(t, resp.Topics[0].ErrorCode)
 		}
 		eventually(t, ctx, "tombstones go when every replica has confirmed", func() bool {
-			return len(c.Broker(1).image.Load().Tombstones) == 0
+			return len(c.Broker(1).view.Image().Tombstones) == 0
 		})
 		for _, id := range c.IDs() {
-			require.Empty(t, c.Broker(id).host.partitions())
+			require.Empty(t, c.Broker(id).host.All())
 		}
 	})
 }
@@ -187,7 +187,7 @@ func TestDamagedTopicsAreDeleted(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		b := c.Broker(1)
-		dir := b.disks.All()[0].PartitionDir(b.host.ofTopic("t")[0].key)
+		dir := b.disks.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		disk := c.mu.brokers[1].disk
@@ -197,7 +197,7 @@ func TestDamagedTopicsAreDeleted(t *testing.T) {
 		req.SetVersion(5)
 		req.TimeoutMillis, req.TopicNames = 10_000, []string{"t"}
 		require.Zero(t, r.do(1, req).(*kmsg.DeleteTopicsResponse).Topics[0].ErrorCode)
-		eventually(t, ctx, "the tombstone goes", func() bool { return len(c.Broker(1).image.Load().Tombstones) == 0 })
+		eventually(t, ctx, "the tombstone goes", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
 		_, err := disk.ReadDir(dir)
 		require.ErrorIs(t, err, fs.ErrNotExist)
 	})
@@ -207,7 +207,7 @@ func TestDamagedTopicsAreDeleted(t *testing.T) {
 func TestFailedLogsAreAnsweredAtOnce(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
-		c.Broker(1).host.ofTopic("t")[0].failed(errors.New("disk on fire"))
+		c.Broker(1).host.OfTopic("t")[0].Fail(errors.New("disk on fire"))
 		began := time.Now()
 		p, err := r.fetch(1, "t", 0, 0, 0)
 		require.NoError(t, err)

@@ -57,7 +57,7 @@ func bank(ctx context.Context, t *testing.T, c *broker.Cluster, seed uint64, fau
 		}
 		require.ElementsMatch(t, want, got, topic)
 	}
-	require.True(t, slices.ContainsFunc(c.IDs(), func(id int32) bool { return c.Broker(id).CompactionStats().BytesRead > 0 }))
+	require.True(t, slices.ContainsFunc(c.IDs(), func(id int32) bool { return c.Broker(id).Stats().Compaction.BytesRead > 0 }))
 }
 
 // teller keeps some accounts, whose sum is zero.

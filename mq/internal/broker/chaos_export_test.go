@@ -11,6 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -36,7 +37,7 @@ func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c
 			}
 			slow.Store(0)
 			chaosEnd(ctx, t, c)
-			pause(ctx, 2*compactPeriod)
+			pause(ctx, 2*replicas.CompactPeriod)
 			require.Positive(t, slowed.Load())
 		})
 	})

@@ -120,14 +120,14 @@ func (s *topicChaos) run() {
 
 // checkDisks waits until deleted topics are gone, and checks that nothing is left of them.
 func (s *topicChaos) checkDisks() {
-	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).image.Load().Tombstones) == 0 })
+	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).view.Image().Tombstones) == 0 })
 	for _, id := range s.c.IDs() {
 		b := s.c.Broker(id)
 		left, err := b.disks.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
 		require.NoError(s.t, err)
 		left = slices.DeleteFunc(left, func(name string) bool {
 			id, err := layout.ParseID(name)
-			return err == nil && b.image.Load().TopicByID(id) != nil
+			return err == nil && b.view.Image().TopicByID(id) != nil
 		})
 		require.Empty(s.t, left, "broker %d keeps what is left of deleted topics", id)
 	}
@@ -139,15 +139,12 @@ func (s *topicChaos) topicOf(broker int32, name string, part int32) (logdir.Key,
 	if b == nil {
 		return logdir.Key{}, -1
 	}
-	b.host.mu.RLock()
-	p := b.host.mu.byName[partitionName{name, part}]
-	b.host.mu.RUnlock()
-	if p == nil {
-		return logdir.Key{}, -1
+	for _, p := range b.host.OfTopic(name) {
+		if p.Key().Index == part {
+			return p.Key(), p.Role().Epoch
+		}
 	}
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	return p.key, p.mu.core.Role().Epoch
+	return logdir.Key{}, -1
 }
 
 // tell notes a record that somebody was told about: from then on it is at this offset.
@@ -175,7 +172,7 @@ func (s *topicChaos) produce(r *rawClient, rng *rand.Rand, name string, part int
 		if b == nil {
 			continue
 		}
-		img := b.image.Load()
+		img := b.view.Image()
 		mp := img.Partition(name, part)
 		if mp == nil || img.Leader(mp) < 0 {
 			continue
@@ -318,7 +315,7 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 func (s *topicChaos) recovers(r *rawClient, name string) (t *meta.Topic) {
 	healed := time.Now()
 	eventually(s.t, s.ctx, "a topic that was created and not deleted is there", func() bool {
-		t = s.c.Broker(1).image.Load().Topics[name]
+		t = s.c.Broker(1).view.Image().Topics[name]
 		return t != nil
 	})
 	s.mu.Lock()

@@ -15,7 +15,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 )
 
 // txnLedger is what became of transactions, as far as their producers were told, by name.
@@ -82,8 +81,9 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	for p := range int32(partitions) {
 		eventually(t, ctx, "all are in sync again", func() bool { return len(isr(c, "t", p)) == 3 })
 		eventually(t, ctx, "no transaction is open", func() bool {
-			r := c.Broker(c.Leader("t", p)).host.byKey(logdir.Key{Topic: c.Broker(1).image.Load().Topics["t"].ID, Index: p})
-			return r.log.LastStable(r.highWatermark()) == r.log.LEO()
+			b := c.Broker(c.Leader("t", p))
+			r := b.host.Stats(b.view.Image().Topics["t"], p)
+			return r.LastStable == r.LogEnd
 		})
 		all := admin.readCommitted("t", p)
 		require.Equal(t, strings.Join(read[p], " "), strings.Join(all[:len(read[p])], " "), "what was read from partition %d stays", p)
@@ -110,7 +110,7 @@ func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {
 	t.Logf("seed %d: %d faults, transactions %v", seed, faults, outcomes)
 	require.NotZero(t, outcomes[committedTxn])
 	require.NotZero(t, outcomes[abortedTxn])
-	require.NotNil(t, c.Broker(1).image.Load().Topics[backend.TxnTopic])
+	require.NotNil(t, c.Broker(1).view.Image().Topics[backend.TxnTopic])
 }
 
 // chaosTxnProducer writes one transaction after the other until it is told to stop.

@@ -250,14 +250,14 @@ func (c *Cluster) Settle(ctx context.Context) error {
 		}
 	}
 	for _, b := range running {
-		err := b.image.await(ctx, func(img *meta.Image) bool {
+		err := b.view.Await(ctx, func(img *meta.Image) bool {
 			if img.Brokers[img.Controller] == nil || len(img.Brokers) < len(running) {
 				return false
 			}
 			return !slices.ContainsFunc(running, func(o *Broker) bool {
 				reg := img.Brokers[o.cfg.BrokerID]
-				session := o.session.Load()
-				return reg == nil || session == nil || reg.Owner != session.zk.SessionID()
+				session := o.view.Session()
+				return reg == nil || session == nil || reg.Owner != session.ZK.SessionID()
 			})
 		})
 		if err != nil {
@@ -280,7 +280,7 @@ func (c *Cluster) newest(topic string, partition int32) (*meta.Partition, *meta.
 		if b == nil {
 			continue
 		}
-		i := b.image.Load()
+		i := b.view.Image()
 		if p := i.Partition(topic, partition); p != nil && (best == nil || newer(i, p)) {
 			best, img = p, i
 		}
@@ -315,8 +315,8 @@ func (c *Cluster) Controller() int32 {
 		if b == nil {
 			continue
 		}
-		if session := b.session.Load(); session != nil && session.zk.State() == zk.StateConnected {
-			return b.image.Load().Controller
+		if session := b.view.Session(); session != nil && session.ZK.State() == zk.StateConnected {
+			return b.view.Image().Controller
 		}
 	}
 	return -1
@@ -478,10 +478,10 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 	for _, other := range c.IDs() {
 		b := c.Broker(other)
-		if b == nil || b.image.await(ctx, func(img *meta.Image) bool { return img.Brokers[id] == nil }) != nil {
+		if b == nil || b.view.Await(ctx, func(img *meta.Image) bool { return img.Brokers[id] == nil }) != nil {
 			continue
 		}
-		for _, t := range b.image.Load().Topics {
+		for _, t := range b.view.Image().Topics {
 			if slices.ContainsFunc(t.Partitions, func(p meta.Partition) bool { return slices.Contains(p.Replicas, id) }) {
 				return true
 			}
@@ -508,8 +508,8 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 func (c *Cluster) Close() error {
 	for _, id := range c.IDs() { // or the last broker would take over from the others, and lead everything after a restart
 		if b := c.Broker(id); b != nil {
-			if session := b.session.Load(); session != nil {
-				session.ctrl.stop()
+			if session := b.view.Session(); session != nil {
+				session.Controller.Stop()
 			}
 		}
 	}

@@ -15,6 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // keyedRecord is a batch of one record; an empty value is a tombstone.
@@ -31,10 +32,10 @@ func keyedRecord(key, value string) []byte {
 }
 
 // values is what the records of a broker's replica amount to.
-func values(t *testing.T, p *localReplica) map[string]string {
+func values(t *testing.T, p *replicas.Replica) map[string]string {
 	out := map[string]string{}
-	for next := p.log.LogStart(); next < p.log.LEO(); {
-		b, err := p.log.Read(nil, next, 1<<20, p.log.LEO())
+	for next := p.Log().LogStart(); next < p.Log().LEO(); {
+		b, err := p.Log().Read(nil, next, 1<<20, p.Log().LEO())
 		require.NoError(t, err)
 		next, err = codec.EachRecord(b, next, func(_ int64, key, value []byte) {
 			if out[string(key)] = string(value); value == nil {
@@ -68,8 +69,8 @@ func TestDeletedWhileAway(t *testing.T) {
 			want[key] = value
 			r.mustProduce("t", 0, -1, keyedRecord(key, value))
 		}
-		log := func(id int32) *localReplica { return c.Broker(id).host.ofTopic("t")[0] }
-		eventually(t, ctx, "the tombstone is gone", func() bool { return log(leader).log.Erased() > 0 })
+		log := func(id int32) *replicas.Replica { return c.Broker(id).host.OfTopic("t")[0] }
+		eventually(t, ctx, "the tombstone is gone", func() bool { return log(leader).Log().Erased() > 0 })
 		require.Equal(t, want, values(t, log(leader)))
 
 		require.NoError(t, c.Restart(ctx, away))
@@ -107,19 +108,19 @@ func TestOffsetsAreCompacted(t *testing.T) {
 			require.Equal(t, kerr.None, <-done)
 		}
 		eventually(t, ctx, "the coordinator is there", func() bool { return b.groups.do("g", func(*consumergroup.Groups, int64) {}) == kerr.None })
-		log := b.host.ofTopic(backend.OffsetsTopic)[0].log
+		log := b.host.OfTopic(backend.OffsetsTopic)[0].Log()
 		for i := range int64(60) {
 			commit(i)
 		}
 		require.Greater(t, log.Size(), int64(2*brokercfg.StateSegmentBytes))
 		eventually(t, ctx, "full segments are compacted", func() bool { return log.Size() < 2*brokercfg.StateSegmentBytes })
-		eventually(t, ctx, "the compaction is counted", func() bool { return b.CompactionStats().Runs == 1 })
-		stats := b.CompactionStats()
+		eventually(t, ctx, "the compaction is counted", func() bool { return b.host.CompactionStats().Runs == 1 })
+		stats := b.host.CompactionStats()
 		require.Greater(t, stats.DirtyBytes, int64(brokercfg.StateSegmentBytes))
 		require.Greater(t, stats.BytesRead, stats.DirtyBytes, "in two passes")
 		require.Positive(t, stats.RecordsRemoved)
 		stats.DirtyBytes = 0
-		eventually(t, ctx, "nothing is left to do", func() bool { return b.CompactionStats() == stats })
+		eventually(t, ctx, "nothing is left to do", func() bool { return b.host.CompactionStats() == stats })
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
 		b = c.Broker(1)

@@ -107,7 +107,7 @@ func TestBrokerConfigsOfRetention(t *testing.T) {
 			for range 5 {
 				r.mustProduce(name, 0, -1, records(nil, strings.Repeat("a", 40<<10)))
 			}
-			log := c.Broker(1).host.ofTopic(name)[0].log
+			log := c.Broker(1).host.OfTopic(name)[0].Log()
 			require.Zero(t, log.LogStart())
 			r.set("log.cleanup.policy", "compact") // of such logs nothing goes
 			r.set(name, value)
@@ -225,10 +225,10 @@ func TestBrokerConfigsOfOneAndAll(t *testing.T) {
 		require.Equal(t, map[string]string{"log.retention.ms": "2000 DYNAMIC_DEFAULT_BROKER_CONFIG | log.retention.ms=2000 DYNAMIC_DEFAULT_BROKER_CONFIG"},
 			r.configs(kmsg.ConfigResourceTypeBroker, ""))
 
-		topic := c.Broker(1).image.Load().Topics["t"]
+		topic := c.Broker(1).view.Image().Topics["t"]
 		millis := func(id int32) int64 {
 			b := c.Broker(id)
-			return b.cfg.TopicSettings(b.image.Load(), topic).Log.RetentionMillis
+			return b.cfg.TopicSettings(b.view.Image(), topic).Log.RetentionMillis
 		}
 		require.EqualValues(t, 1000, millis(1))
 		eventually(t, ctx, "the other broker follows", func() bool { return millis(2) == 2000 })
@@ -270,7 +270,7 @@ func TestRefusedBrokerConfigs(t *testing.T) {
 // What Apache Kafka's tools write into ZooKeeper counts, but for what a broker cannot read or not change; and it stays.
 func TestBrokerConfigsOfOtherTools(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-		session := c.Broker(1).session.Load().zk
+		session := c.Broker(1).view.Session().ZK
 		written := `{"version":1,"config":{"message.max.bytes":"200","min.insync.replicas":"many","broker.id":"7","confluent.key":"x"}}`
 		_, err := session.Create(ctx, "/config/brokers/<default>", []byte(written), zk.Persistent)
 		require.NoError(t, err)
@@ -293,7 +293,7 @@ func TestBrokerConfigsAreAnnounced(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		news := func() (out []string) {
-			session := c.Broker(1).session.Load().zk
+			session := c.Broker(1).view.Session().ZK
 			names, _, err := session.Children(ctx, layout.ConfigChangesPath)
 			require.NoError(t, err)
 			for _, name := range names {
@@ -310,7 +310,7 @@ func TestBrokerConfigsAreAnnounced(t *testing.T) {
 		require.Equal(t, []string{
 			`config_change_0000000000 {"version":2,"entity_path":"brokers/<default>"}`, `config_change_0000000001 {"version":2,"entity_path":"brokers/1"}`,
 		}, news())
-		pause(ctx, newsAge+time.Minute)
+		pause(ctx, 15*time.Minute+time.Minute)
 		r.close() // its connection was idle for too long
 		r.set("log.retention.ms", "3000")
 		require.Equal(t, []string{`config_change_0000000002 {"version":2,"entity_path":"brokers/<default>"}`}, news())

@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 func TestCompactionLagsDoNotContradict(t *testing.T) {
@@ -58,7 +59,7 @@ func TestTimesOfCompaction(t *testing.T) {
 			r.mustProduce(name, 0, -1, keyedRecord("k", "old"))
 			r.mustProduce(name, 0, -1, keyedRecord("k", "new"))
 		}
-		pause(ctx, 3*compactPeriod)
+		pause(ctx, 3*replicas.CompactPeriod)
 		for name := range topics { // as in Kafka, the last segment is spared until a record begins another
 			r.mustProduce(name, 0, -1, keyedRecord("other", "value"))
 		}

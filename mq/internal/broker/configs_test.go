@@ -31,14 +31,14 @@ func (r *rawClient) alter(name, value string, op kmsg.IncrementalAlterConfigOp) 
 func TestAppendToADefault(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("cleanup.policy", "compact", kmsg.IncrementalAlterConfigOpAppend))
-		require.Equal(t, "delete,compact", c.Broker(1).image.Load().Topics["t"].Config["cleanup.policy"])
+		require.Equal(t, "delete,compact", c.Broker(1).view.Image().Topics["t"].Config["cleanup.policy"])
 	})
 }
 
 // Appending and subtracting take lists, and only lists can be changed so.
 func TestIncrementsAreLists(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-		policy := func() string { return c.Broker(1).image.Load().Topics["t"].Config["cleanup.policy"] }
+		policy := func() string { return c.Broker(1).view.Image().Topics["t"].Config["cleanup.policy"] }
 		require.Zero(t, r.alter("cleanup.policy", "compact, delete", kmsg.IncrementalAlterConfigOpAppend))
 		require.Equal(t, "delete,compact", policy())
 		require.Zero(t, r.alter("cleanup.policy", "compact,delete", kmsg.IncrementalAlterConfigOpSubtract))
@@ -50,12 +50,12 @@ func TestIncrementsAreLists(t *testing.T) {
 // A key that another release has written for the topic does not stand in the way of changes.
 func TestForeignConfigsStay(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-		session := c.Broker(1).session.Load().zk
+		session := c.Broker(1).view.Session().ZK
 		foreign := map[string]string{"remote.storage.enable": "false"}
 		_, err := session.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(foreign), -1)
 		require.NoError(t, err)
 		require.Zero(t, r.alter("retention.ms", "5", kmsg.IncrementalAlterConfigOpSet))
-		require.Equal(t, map[string]string{"remote.storage.enable": "false", "retention.ms": "5"}, c.Broker(1).image.Load().Topics["t"].Config)
+		require.Equal(t, map[string]string{"remote.storage.enable": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics["t"].Config)
 	})
 }
 
@@ -103,7 +103,7 @@ func TestAlteringLeavesNothingBehind(t *testing.T) {
 		for _, v := range []string{"1", "2", "3"} {
 			require.Zero(t, r.alter("retention.ms", v, kmsg.IncrementalAlterConfigOpSet))
 		}
-		left, _, err := c.Broker(1).session.Load().zk.Children(ctx, layout.ConfigChangesPath)
+		left, _, err := c.Broker(1).view.Session().ZK.Children(ctx, layout.ConfigChangesPath)
 		require.NoError(t, err)
 		require.Empty(t, left)
 	})

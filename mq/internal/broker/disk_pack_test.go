@@ -32,8 +32,8 @@ func packBySeed(cfg *ClusterConfig) {
 var packing = brokercfg.Config{Properties: map[string]string{"log.pack.min.replicas": "0"}}
 
 func isPacked(b *Broker, topic string, index int32) bool {
-	p := b.host.byKey(logdir.Key{Topic: b.image.Load().Topics[topic].ID, Index: index})
-	at := p.disk.Load().LogConfig(p.key)
+	p := b.host.ByKey(logdir.Key{Topic: b.view.Image().Topics[topic].ID, Index: index})
+	at := p.Dir().LogConfig(p.Key())
 	return at.Pack.Find(at.Dir) != nil
 }
 
@@ -60,7 +60,7 @@ func TestPackedOnDisk(t *testing.T) {
 	r.mustProduce("t", 1, -1, records(nil, large))
 	r.mustProduce("t", 2, -1, records(nil, large))
 	require.Error(t, asReleasesRead())
-	names, err := vfs.OS.ReadDir(dataFile(c.Broker(1), topicsDir, c.Broker(1).image.Load().Topics["t"].ID.String()))
+	names, err := vfs.OS.ReadDir(dataFile(c.Broker(1), topicsDir, c.Broker(1).view.Image().Topics["t"].ID.String()))
 	require.NoError(t, err)
 	require.Equal(t, []string{"1", "2"}, names)
 
@@ -79,9 +79,9 @@ func TestPackedOnDisk(t *testing.T) {
 func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: packing}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		b := c.Broker(c.Leader("t", 0))
-		_, err := b.session.Load().zk.Set(ctx, layout.IncarnationPath(b.ID()%3+1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
+		_, err := b.view.Session().ZK.Set(ctx, layout.IncarnationPath(b.ID()%3+1), layout.EncodeIncarnation(layout.Incarnation{}), zk.AnyVersion)
 		require.NoError(t, err)
-		eventually(t, ctx, "the broker knows", func() bool { return !b.image.Load().Packs() })
+		eventually(t, ctx, "the broker knows", func() bool { return !b.view.Image().Packs() })
 		r.mustProduce("t", 0, 1, records(nil, "a"))
 		require.False(t, isPacked(b, "t", 0))
 	})

@@ -122,7 +122,7 @@ func (s *shelf) write(n int32) bool {
 // led returns the partitions that have a leader, which must have all that was acknowledged.
 func (s *shelf) led() (all []int32) {
 	s.t.Helper()
-	for n := range int32(len(s.c.Broker(1).image.Load().Topics["t"].Partitions)) {
+	for n := range int32(len(s.c.Broker(1).view.Image().Topics["t"].Partitions)) {
 		if leader := s.c.Leader("t", n); leader >= 0 {
 			require.Subset(s.t, s.readAll(leader, "t", n), s.acked[n], "partition %d", n)
 			all = append(all, n)
@@ -132,20 +132,20 @@ func (s *shelf) led() (all []int32) {
 }
 
 func (s *shelf) state(n int32) layout.PartitionState {
-	return s.c.Broker(1).image.Load().Partition("t", n).State
+	return s.c.Broker(1).view.Image().Partition("t", n).State
 }
 
 func (s *shelf) in(dir string) (all []int32) {
-	for _, p := range s.c.Broker(1).host.ofTopic("t") {
-		if p.disk.Load().Label() == dir {
-			all = append(all, p.key.Index)
+	for _, p := range s.c.Broker(1).host.OfTopic("t") {
+		if p.Dir().Label() == dir {
+			all = append(all, p.Key().Index)
 		}
 	}
 	return slices.Sorted(slices.Values(all))
 }
 
 func (s *shelf) move(n int32, dir string) kerr.Code {
-	return s.c.Broker(1).admin.MoveReplica("t", n, dir)
+	return s.c.Broker(1).host.MoveReplica("t", n, dir)
 }
 
 // fill gives a the partitions 0 and 2, and b 1 and 3. Only 0 and 1 have a record.
@@ -239,7 +239,7 @@ func TestTopicIsRecreatedWithADirectoryOffline(t *testing.T) {
 func TestUnreadableTopicDirectory(t *testing.T) {
 	withShelf(t, 1, func(t *testing.T, s *shelf) {
 		s.fill()
-		id := s.c.Broker(1).image.Load().Topics["t"].ID
+		id := s.c.Broker(1).view.Image().Topics["t"].ID
 		s.stop()
 		s.fail("a/topics/" + id.String())
 		s.restart("a", "b")
@@ -257,7 +257,7 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 		s.restart("b")
 		s.restart("a", "b")
 		b := s.c.Broker(1)
-		_, err := b.disks.Home(logdir.Key{Topic: b.image.Load().Topics["t"].ID, Index: 0})
+		_, err := b.disks.Home(logdir.Key{Topic: b.view.Image().Topics["t"].ID, Index: 0})
 		require.Regexp(t, "both in a/topics/.*/0 and in b/topics/.*/0", err)
 		require.Equal(t, []int32{2}, s.state(0).ISR)
 		require.Len(t, s.state(1).ISR, 2)
@@ -354,7 +354,7 @@ func (s *shelf) interruptMove(fault string, step int64) (reached bool) {
 	require.Len(t, s.led(), 1, step)
 	copies := 0
 	for _, d := range s.c.Broker(1).disks.All() {
-		keys, err := d.PartitionsOf(s.c.Broker(1).image.Load().Topics["t"].ID)
+		keys, err := d.PartitionsOf(s.c.Broker(1).view.Image().Topics["t"].ID)
 		require.NoError(t, err)
 		require.Empty(t, d.Staged(), step)
 		copies += len(keys)

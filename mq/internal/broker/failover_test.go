@@ -17,6 +17,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -86,7 +87,7 @@ func withVictims(t *testing.T, properties map[string]string, fn func(ctx context
 				s := failoverStage{rawClient: newRawClient(ctx, t, c), net: nw, victim: (c.Controller()-1+int32(i))%3 + 1}
 				defer s.close()
 				s.other = s.victim%3 + 1
-				s.zk = c.Broker(s.other).session.Load().zk
+				s.zk = c.Broker(s.other).view.Session().ZK
 				s.create("t", 3, 3, nil)
 				s.produceToAll()
 				synctest.Wait() // for the brokers to have dialed each other
@@ -187,11 +188,11 @@ func TestLiveBrokerThatRefusesIsSuspectedOnce(t *testing.T) {
 		addr := s.c.Broker(s.victim).Addr()
 		s.net.fail(addr, syscall.ECONNREFUSED)
 		s.produceToAll()
-		pause(ctx, refuteAfter/2)
+		pause(ctx, zksession.RefuteAfter/2)
 		require.Zero(t, s.stat(layout.SuspicionsPath).NumChildren, "the broker fetches")
-		before := s.c.Broker(s.other).image.Load()
+		before := s.c.Broker(s.other).view.Image()
 		pause(ctx, longSession)
-		require.Same(t, before, s.c.Broker(s.other).image.Load(), "nothing changes any more")
+		require.Same(t, before, s.c.Broker(s.other).view.Image(), "nothing changes any more")
 		require.EqualValues(t, 2, s.stat(layout.SuspicionsPath).Cversion, "created and deleted")
 		require.False(t, s.leads("t"))
 		require.Len(t, s.c.InSync("t", 0), 3)
@@ -220,7 +221,7 @@ func TestOnlyRefusalsRaiseSuspicions(t *testing.T) {
 		require.Equal(t, dials, s.net.dialed(), "no broker dials while all is well")
 		for _, err := range []error{nil, syscall.ECONNRESET, syscall.EHOSTUNREACH, os.ErrDeadlineExceeded} {
 			s.net.fail(s.c.Broker(s.victim).Addr(), err)
-			pause(ctx, 3*redialPauseMax)
+			pause(ctx, 3*zksession.RedialPauseMax)
 			require.Zero(t, s.stat(layout.SuspicionsPath).Cversion, "%v", err)
 		}
 	})

@@ -18,12 +18,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
 // groupCoordinator coordinates the groups of those partitions of __consumer_offsets that this broker leads (R13). It implements backend.Members,
 // backend.Offsets, backend.Groups and, in consumer_groups.go, backend.Consumers.
 type groupCoordinator struct {
-	b      *Broker
+	*parts
+	queues *queueHost // holds the progress of share groups
 	shards *coordinator.Coordinator[*consumergroup.Groups]
 
 	mu struct {
@@ -34,12 +38,14 @@ type groupCoordinator struct {
 	}
 	// metadata is what members have told of themselves, in bytes: as of the last tick, and what came since.
 	metadata atomic.Int64
-	rngMu    sync.Mutex
-	rng      *rand.Rand
+	// forgetting are the goroutines that remove the offsets of deleted topics.
+	forgetting sync.WaitGroup
+	rngMu      sync.Mutex
+	rng        *rand.Rand
 }
 
-func newGroupCoordinator(b *Broker) *groupCoordinator {
-	g := &groupCoordinator{b: b, rng: b.random.source()}
+func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
+	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source()}
 	g.mu.deleted = map[string]int64{}
 	cfg := group.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
@@ -49,7 +55,7 @@ func newGroupCoordinator(b *Broker) *groupCoordinator {
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
 		New: func() *consumergroup.Groups { return consumergroup.NewGroups(b.consumerGroupConfig(), cfg) },
 		Loaded: func(groups *consumergroup.Groups, now int64) {
-			groups.SetTopics(b.image.Load())
+			groups.SetTopics(b.view.Image())
 			for topic, at := range g.deletedTopics() {
 				groups.ForgetTopic(now, topic, at)
 			}
@@ -65,7 +71,7 @@ func (g *groupCoordinator) countMetadata() {
 	metadata := int64(0)
 	for _, s := range g.shards.Shards() {
 		s.Do(func(groups *consumergroup.Groups, _ int64) {
-			groups.SetTopics(g.b.image.Load())
+			groups.SetTopics(g.view.Image())
 			metadata += groups.MetadataBytes()
 		})
 	}
@@ -73,13 +79,13 @@ func (g *groupCoordinator) countMetadata() {
 }
 
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
-func (g *groupCoordinator) roleChanged(p *localReplica, role replica.Role) {
+func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch {
-	case p.topic != backend.OffsetsTopic:
+	case p.Topic() != backend.OffsetsTopic:
 	case role.Kind == replica.Leader:
-		g.shards.Lead(p.key.Index, coordinatorLog{p}, role.Epoch)
+		g.shards.Lead(p.Key().Index, p.StateLog(), role.Epoch)
 	default:
-		g.shards.Resign(p.key.Index)
+		g.shards.Resign(p.Key().Index)
 	}
 }
 
@@ -100,7 +106,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 			}
 			g.mu.deleted[name] = at
 			g.mu.Unlock()
-			g.b.host.wg.Go(func() {
+			g.forgetting.Go(func() {
 				for _, s := range g.shards.Shards() {
 					s.Do(func(groups *consumergroup.Groups, now int64) { groups.ForgetTopic(now, name, at) })
 				}
@@ -127,7 +133,7 @@ func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
 	if len(name) > backend.GroupNameMax {
 		return nil, kerr.InvalidGroupID
 	}
-	t := g.b.image.Load().Topics[backend.OffsetsTopic]
+	t := g.view.Image().Topics[backend.OffsetsTopic]
 	if t == nil {
 		return nil, kerr.NotCoordinator
 	}
@@ -161,7 +167,7 @@ func (g *groupCoordinator) Coordinator(ctx context.Context, name string) (int32,
 	if len(name) > backend.GroupNameMax {
 		return -1, kerr.InvalidGroupID
 	}
-	return g.b.coordinatorOf(ctx, name, backend.OffsetsTopic, g.b.cfg.OffsetsTopicNumPartitions, g.b.cfg.OffsetsTopicReplicationFactor)
+	return g.coordinatorOf(ctx, name, backend.OffsetsTopic, g.cfg.OffsetsTopicNumPartitions, g.cfg.OffsetsTopicReplicationFactor)
 }
 
 // NewMemberID implements backend.Members: the name and 128 random bits.
@@ -179,7 +185,7 @@ func (g *groupCoordinator) NewMemberID(name string) string {
 // Join implements backend.Members.
 func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinReply)) {
 	_, code := g.shard(name)
-	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.b.cfg.QueuedRequestBytesMax {
+	if size := j.MetadataBytes(); code == kerr.None && g.metadata.Add(size) > g.cfg.QueuedRequestBytesMax {
 		g.metadata.Add(-size)
 		code = kerr.CoordinatorNotAvailable
 	}
@@ -222,7 +228,7 @@ func (g *groupCoordinator) Leave(name string, leavers []group.Leaver) (kerr.Code
 }
 
 // MetadataBytesMax implements backend.Offsets.
-func (g *groupCoordinator) MetadataBytesMax() int { return g.b.cfg.OffsetMetadataBytesMax }
+func (g *groupCoordinator) MetadataBytesMax() int { return g.cfg.OffsetMetadataBytesMax }
 
 // Commit implements backend.Offsets.
 func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
@@ -240,7 +246,7 @@ func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(ke
 	s, code := g.shard(c.Group)
 	var p backend.Partition
 	if code == kerr.None {
-		p, code = g.b.host.Find(backend.OffsetsTopic, s.Partition())
+		p, code = g.host.Find(backend.OffsetsTopic, s.Partition())
 	}
 	if code != kerr.None {
 		done(joinCode(code))
@@ -338,4 +344,109 @@ func (g *groupCoordinator) List() ([]consumergroup.Listed, kerr.Code) {
 		}
 	}
 	return out, kerr.None
+}
+
+// consumerGroupConfig has the limits of groups of the consumer protocol.
+func (b *parts) consumerGroupConfig() consumergroup.Config {
+	return consumergroup.Config{
+		Share:      func(group string) consumergroup.ShareLimits { return b.cfg.ShareLimits(b.view.Image(), group) },
+		MembersMax: b.cfg.GroupMaxSize, SessionTimeout: b.cfg.GroupConsumerSessionTimeout.Milliseconds(),
+		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(), Settings: b.consumerGroupSettings,
+	}
+}
+
+// consumerGroupSettings returns what is set for a group of the consumer protocol.
+func (b *parts) consumerGroupSettings(group string) consumergroup.Settings {
+	return b.cfg.Group(b.view.Image(), group).ConsumerSettings()
+}
+
+// GroupConfigs implements backend.Consumers.
+func (g *groupCoordinator) GroupConfigs(name string) []backend.ConfigValue {
+	return g.cfg.Group(g.view.Image(), name).Describe()
+}
+
+// ConsumerHeartbeat implements backend.Consumers.
+func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
+}
+
+// heartbeat has a heartbeat taken, if there is room for what it tells.
+func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
+	_, code := g.shard(name)
+	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadata.Add(size) > g.cfg.QueuedRequestBytesMax {
+		g.metadata.Add(-size)
+		code = kerr.CoordinatorNotAvailable
+	}
+	if code == kerr.None {
+		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+			hb.Token = token
+			groups.SetTopics(g.view.Image())
+			take(groups, now, name, hb)
+		}, done)
+	}
+	if code != kerr.None {
+		done(consumergroup.HeartbeatReply{Code: code})
+	}
+}
+
+// ValidateFetch implements backend.Consumers.
+func (g *groupCoordinator) ValidateFetch(name, member string, epoch int32) kerr.Code {
+	var answer kerr.Code
+	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { answer = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
+		return code
+	}
+	return answer
+}
+
+// DescribeConsumer implements backend.Consumers.
+func (g *groupCoordinator) DescribeConsumer(name string) (consumergroup.Description, kerr.Code) {
+	var d consumergroup.Description
+	known := false
+	code := g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeConsumer(name) })
+	if code == kerr.None && !known {
+		code = kerr.GroupIDNotFound
+	}
+	return d, code
+}
+
+// DescribeAsClassic implements backend.Consumers.
+func (g *groupCoordinator) DescribeAsClassic(name string) (snap group.Snapshot, code kerr.Code) {
+	code = g.do(name, func(groups *consumergroup.Groups, _ int64) { snap = groups.DescribeAsClassic(name) })
+	return snap, code
+}
+
+// ShareHeartbeat implements backend.ShareMembers.
+func (g *groupCoordinator) ShareHeartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply)) {
+	g.heartbeat(name, hb, done, (*consumergroup.Groups).ShareHeartbeat)
+}
+
+// DescribeShare implements backend.ShareMembers.
+func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Description, code kerr.Code) {
+	known := false
+	if code = g.do(name, func(groups *consumergroup.Groups, _ int64) { d, known = groups.DescribeShare(name) }); !known {
+		code = cmp.Or(code, kerr.GroupIDNotFound)
+	}
+	return d, code
+}
+
+// VacantShare implements backend.ShareMembers.
+func (g *groupCoordinator) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		groups.VacantShare(now, token, name, create)
+	})
+}
+
+// deleteShare deletes a share group's progress, and then the group: after a failure in between, it is there to be deleted again.
+func (g *groupCoordinator) deleteShare(ctx context.Context, name string) kerr.Code {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	if code := g.VacantShare(ctx, name, false); code != kerr.None {
+		return code
+	}
+	if code := g.queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
+		return code
+	}
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		groups.DeleteShare(now, token, name)
+	})
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // coordinator finds a group's coordinator.
@@ -265,11 +266,11 @@ func TestLargeCommitFailsAlone(t *testing.T) {
 			return done
 		}
 		p := offsetsPartition(c, "g")
-		p.lockLog()
+		resume := p.Pause()
 		first := commit("first", 1)
 		synctest.Wait() // it is being appended; what comes now waits together
 		small, large, last := commit("small", 1), commit("large", 400), commit("last", 1)
-		p.unlockLog()
+		resume()
 		require.Equal(t, kerr.None, <-first)
 		require.Equal(t, kerr.None, <-small)
 		require.Equal(t, kerr.UnknownServerError, <-large)
@@ -311,14 +312,13 @@ func TestGroupsOutliveABadBatch(t *testing.T) {
 			return codec.Compress(dst, src, batch.Gzip, 0)
 		})
 		require.NoError(t, err)
-		p := c.Broker(1).host.ofTopic(backend.OffsetsTopic)[0]
-		in, err := p.log.Inspect(bad, 1, nil)
+		p := c.Broker(1).host.OfTopic(backend.OffsetsTopic)[0]
+		in, err := p.Log().Inspect(bad, 1, nil)
 		require.NoError(t, err)
 		copy(batch.Section(bad), "no gzip")
 		batch.SetMaxTimestamp(bad, 1) // new CRC
-		done := make(chan backend.AppendResult, 1)
-		p.appendInspected(-1, in, -1, func(res backend.AppendResult) { done <- res })
-		require.Equal(t, kerr.None, (<-done).Code)
+		_, err = p.Log().AppendAsLeader(p.Role().Epoch, in, 1)
+		require.NoError(t, err)
 		require.Equal(t, kerr.None, r.commit("after", "", -1, 6))
 		require.NoError(t, c.Kill(1))
 		r.close()
@@ -374,13 +374,13 @@ func TestCommitBehindADeletion(t *testing.T) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 5))
 		groups := c.Broker(1).groups
 		p := offsetsPartition(c, "g")
-		p.lockLog()
+		resume := p.Pause()
 		codes := make(chan kerr.Code, 2)
 		go func() { codes <- groups.DeleteGroup(ctx, "g") }()
 		synctest.Wait()
 		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
 		groups.Commit(group.Commit{Group: "g", Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
-		p.unlockLog()
+		resume()
 		require.Equal(t, kerr.None, <-codes)
 		require.Equal(t, kerr.None, <-codes)
 		require.Equal(t, int64(6), r.committed("g"))
@@ -496,8 +496,7 @@ func TestFetchWhileCommitting(t *testing.T) {
 // commitBehindGate commits an offset of t-0 to broker 1, and calls fn before the commit is appended.
 func commitWhileLocked(c *Cluster, name string, offset int64, codes chan<- kerr.Code, fn func()) {
 	p := offsetsPartition(c, name)
-	p.lockLog()
-	defer p.unlockLog()
+	defer p.Pause()()
 	commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: offset, Metadata: "note"}}
 	c.Broker(1).groups.Commit(group.Commit{Group: name, Generation: -1, Offsets: []group.OffsetCommit{commit}}, func(code kerr.Code) { codes <- code })
 	synctest.Wait()
@@ -505,10 +504,10 @@ func commitWhileLocked(c *Cluster, name string, offset int64, codes chan<- kerr.
 }
 
 // offsetsPartition is broker 1's replica of the partition that a group's offsets are in.
-func offsetsPartition(c *Cluster, name string) *localReplica {
-	partitions := c.Broker(1).image.Load().Topics[backend.OffsetsTopic].Partitions
+func offsetsPartition(c *Cluster, name string) *replicas.Replica {
+	partitions := c.Broker(1).view.Image().Topics[backend.OffsetsTopic].Partitions
 	p, _ := c.Broker(1).host.Find(backend.OffsetsTopic, group.PartitionFor(name, int32(len(partitions))))
-	return p.(*localReplica)
+	return p.(*replicas.Replica)
 }
 
 // Groups without members or offsets, which anybody can make up, are not kept for as long as offsets are.
@@ -603,8 +602,8 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 		pause(ctx, time.Second)
 		require.Equal(t, kerr.None, r.commit(name, "", -1, 3))
 		c.memory.Heal()
-		id := c.Broker(controller).image.Load().Topics["t"].ID
-		eventually(t, ctx, "the coordinator hears of the new topic", func() bool { return c.Broker(late).image.Load().Topics["t"].ID == id })
+		id := c.Broker(controller).view.Image().Topics["t"].ID
+		eventually(t, ctx, "the coordinator hears of the new topic", func() bool { return c.Broker(late).view.Image().Topics["t"].ID == id })
 		synctest.Wait()
 		require.Equal(t, int64(3), r.committed(name))
 	})

@@ -101,7 +101,7 @@ func TestOffsetsOfTransactions(t *testing.T) {
 			require.NoError(t, x.c.Kill(leader))
 			check()
 			require.NoError(t, x.c.Restart(ctx, leader))
-			x.c.Broker(leader).host.confirm = x.coordinator.confirm
+			x.c.Broker(leader).host.ConfirmTxn = x.coordinator.confirm
 			x.endOffsets(how)
 			code, offset := x.stable()
 			require.Equal(t, kerr.None, code)

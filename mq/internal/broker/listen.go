@@ -2,9 +2,12 @@ package broker
 
 import (
 	"context"
+	"crypto/rand"
 	"crypto/tls"
+	"errors"
 	"fmt"
 	"net"
+	"slices"
 	"strconv"
 	"time"
 
@@ -13,9 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // boundListener is a listener with the address clients are told.
@@ -77,7 +82,7 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 	how = api.Listener{Name: l.Name, TLS: l.TLS, Unmetered: l.Name == b.cfg.InterBrokerListenerName && len(b.cfg.Listeners) > 1}
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
 		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
-			return b.image.Load().ClientConfigs[quota.Entity{User: quota.Named(user)}]
+			return b.view.Image().ClientConfigs[quota.Entity{User: quota.Named(user)}]
 		})
 	}
 	return how, err
@@ -85,16 +90,18 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 
 // serve starts answering on every listener.
 func (b *Broker) serve() {
-	parts := backend.Backend{Metadata: b.admin, Logs: b.host, Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, Txns: b.txns, Admin: b.admin, Placement: b.admin, ZnodeOffsets: b.admin}
-	parts.Security = b.admin
-	parts.ShareMembers, parts.ShareStates, parts.Queues = b.groups, b.queues, b.queues
+	parts := backend.Backend{
+		Metadata: b.admin, Admin: b.admin, Placement: b.admin, Security: b.admin, ZnodeOffsets: b.admin,
+		Logs: b.host, Dirs: b.host, Txns: b.txns, ShareStates: b.queues, Queues: b.queues,
+		Members: b.groups, Offsets: b.groups, Groups: b.groups, Consumers: b.groups, ShareMembers: b.groups,
+	}
 	b.server = api.New(api.Config{
 		RequestBytesMax: int(b.cfg.SocketRequestBytesMax), FetchBytesMax: int(b.cfg.FetchBytesMax),
 		ConnectionsMax: b.connectionsMax, InFlightMax: b.cfg.MaxInFlightRequests, QueuedBytesMax: b.cfg.QueuedRequestBytesMax,
 		HostConnectionsMax: b.cfg.HostLimits(b.ctx),
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
-		AwaitFailover: b.awaitFailover,
+		AwaitFailover: b.view.AwaitFailover,
 	}, parts)
 	for _, l := range b.bound {
 		b.server.Serve(l.nl, l.how)
@@ -103,13 +110,13 @@ func (b *Broker) serve() {
 
 // connectionsMax implements api.Config.
 func (b *Broker) connectionsMax() (all, host int) {
-	now := b.cfg.Dynamic(b.image.Load())
+	now := b.cfg.Dynamic(b.view.Image())
 	return now.ConnectionLimits()
 }
 
 // connectionRate implements api.Config.
 func (b *Broker) connectionRate() int {
-	now := b.cfg.Dynamic(b.image.Load())
+	now := b.cfg.Dynamic(b.view.Image())
 	return now.ConnectionRate()
 }
 
@@ -145,4 +152,49 @@ func (b *Broker) Certificates() (all []Certificate) {
 	add("inter-broker", "", b.cfg.InterBrokerTLS)
 	add("zookeeper", "", b.cfg.Zookeeper.TLS)
 	return all
+}
+
+// logListening says where clients find the broker.
+func (b *Broker) logListening() {
+	for _, l := range b.bound {
+		b.cfg.Logger.Info("listening", "listener", l.cfg.Name, "address", l.nl.Addr().String(), "advertised", peer.HostPort(l.host, l.port),
+			"after", time.Since(b.began).Round(time.Millisecond))
+	}
+}
+
+// shareSaltSecret gives the listeners with SCRAM the cluster's secret for salts, before they serve.
+func (b *Broker) shareSaltSecret(ctx context.Context, c *zk.Client) error {
+	listeners := slices.DeleteFunc(slices.Clone(b.bound), func(l boundListener) bool { return l.how.SASL == nil || !l.how.SASL.HasSCRAM() })
+	if len(listeners) == 0 {
+		return nil
+	}
+	secret, err := saltSecret(ctx, c)
+	if errors.Is(err, zk.ErrNoAuth) || errors.Is(err, zk.ErrQuotaExceeded) {
+		b.cfg.Logger.Warn("the secret for SCRAM salts is out of reach: a client that knows the cluster's id can tell which users exist", "err", err)
+		secret, err = []byte(b.view.ClusterID()), nil
+	}
+	if err != nil {
+		return fmt.Errorf("the secret for SCRAM salts: %w", err)
+	}
+	for _, l := range listeners {
+		if err := l.how.SASL.SetSaltSecret(secret); err != nil {
+			return fmt.Errorf("listener %s: %w", l.cfg.Name, err)
+		}
+	}
+	return nil
+}
+
+// saltSecret returns the data of /config/users, which the first broker fills with random text. That znode is as closed
+// as the hashed passwords below it, and neither Kafka nor earlier releases read its data.
+func saltSecret(ctx context.Context, c *zk.Client) ([]byte, error) {
+	for {
+		data, stat, err := c.Get(ctx, layout.UserConfigsPath)
+		if err != nil || len(data) > 0 {
+			return data, err
+		}
+		data = fmt.Appendf(nil, `{"version":1,"salt_secret":%q}`, rand.Text())
+		if _, err = c.Set(ctx, layout.UserConfigsPath, data, stat.Version); !errors.Is(err, zk.ErrBadVersion) {
+			return data, err
+		}
+	}
 }

@@ -20,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -44,7 +45,7 @@ func withLossStage(t *testing.T, properties map[string]string, fn func(t *testin
 		defer s.close()
 		s.create("t", 1, 3, nil)
 		s.awaitTopic("t")
-		s.order = c.Broker(1).image.Load().Partition("t", 0).Replicas
+		s.order = c.Broker(1).view.Image().Partition("t", 0).Replicas
 		for i := range lossRecords {
 			s.copies[i] = map[int32]*vfs.Mem{}
 			for _, id := range s.order {
@@ -52,7 +53,7 @@ func withLossStage(t *testing.T, properties map[string]string, fn func(t *testin
 			}
 			s.mustProduce("t", 0, -1, records(nil, fmt.Sprint(i)))
 		}
-		pause(ctx, 2*checkpointPeriod) // for the saved high watermarks
+		pause(ctx, 2*replicas.CheckpointPeriod) // for the saved high watermarks
 		fn(t, s)
 	})
 }
@@ -172,7 +173,7 @@ func TestStartWithAllReplicasWritesNothingMore(t *testing.T) {
 		s.kill(s.order...)
 		s.start(s.order...)
 		s.expect(lossRecords)
-		state := s.c.Broker(1).image.Load().Partition("t", 0).State
+		state := s.c.Broker(1).view.Image().Partition("t", 0).State
 		require.Empty(t, state.Overruled)
 		require.Zero(t, state.Inherited)
 		require.Zero(t, s.count("better log")+s.count("level=ERROR"))
@@ -218,7 +219,7 @@ func TestLateReplicaSetsItsTailAside(t *testing.T) {
 		s.start(s.order...)
 		s.expect(5)
 		require.Zero(t, s.count(lossMessage))
-		require.Empty(t, s.c.Broker(1).image.Load().Partition("t", 0).State.Overruled)
+		require.Empty(t, s.c.Broker(1).view.Image().Partition("t", 0).State.Overruled)
 		require.Equal(t, tail, s.setAside(s.order[1]))
 
 		s.stop(s.order[1])
@@ -340,12 +341,12 @@ func TestUncleanElectionTakesTheBestLog(t *testing.T) {
 func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 	withLossStage(t, nil, func(t *testing.T, s lossStage) {
 		bad := s.order[0]
-		dir := s.c.Broker(bad).disks.All()[0].PartitionDir(s.c.Broker(bad).host.partitions()[0].key)
+		dir := s.c.Broker(bad).disks.All()[0].PartitionDir(s.c.Broker(bad).host.All()[0].Key())
 		s.stop(s.order[2], s.order[1], bad)
 		require.NoError(t, vfs.WriteFile(s.c.mu.brokers[bad].disk, dir+"/meta", []byte("damaged")))
 		s.start(s.order...)
 		eventually(t, s.ctx, "it is marked", func() bool {
-			return slices.Contains(s.c.Broker(s.c.Controller()).image.Load().Partition("t", 0).State.Offline, bad)
+			return slices.Contains(s.c.Broker(s.c.Controller()).view.Image().Partition("t", 0).State.Offline, bad)
 		})
 		require.Equal(t, 1, s.count("vivarium elect -type unclean t 0"))
 		s.electUnclean("t", 0)
@@ -368,7 +369,7 @@ func TestReassignedReplicaLeavesNoEvidence(t *testing.T) {
 			})
 		}
 		reassign(s.order[:2])
-		pause(s.ctx, 2*checkpointPeriod)
+		pause(s.ctx, 2*replicas.CheckpointPeriod)
 		s.kill(back)
 		reassign(s.order)
 		s.start(back)
@@ -382,8 +383,8 @@ func TestBestLogDeletesWhatOthersHave(t *testing.T) {
 	withLossStage(t, nil, func(t *testing.T, s lossStage) {
 		bad := s.order[0]
 		lateStage(t, s)
-		p := s.c.Broker(bad).host.partitions()[0]
-		require.NoError(t, p.log.DeleteRecordsBefore(3))
+		p := s.c.Broker(bad).host.All()[0]
+		require.NoError(t, p.Log().DeleteRecordsBefore(3))
 		s.stop(bad)
 		s.start(s.order...)
 		eventually(t, s.ctx, "all are in sync", func() bool { return len(s.c.InSync("t", 0)) == 3 })

@@ -18,6 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -95,7 +96,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.wg.Go(n.keep)
 	// Topics get replicas on the brokers that are there, and the caller is about to create some.
 	if fresh && !n.cfg.Server.Bootstrap {
-		n.awaitBrokers(ctx, ensembleTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
+		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
 	}
 	n.awaitBrokers(ctx, nodePatience, func(img *meta.Image, id int32) bool { return img.Brokers[id] != nil })
 	return ctx.Err()
@@ -105,7 +106,7 @@ func (n *Node) start(ctx context.Context) error {
 func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func(*meta.Image, int32) bool) {
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
-	_ = n.Broker.image.await(ctx, func(img *meta.Image) bool {
+	_ = n.Broker.view.Await(ctx, func(img *meta.Image) bool {
 		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, int32(s.ID)) }
 		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
 	})
@@ -163,7 +164,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := max(len(members.Servers), len(n.hosts)); int(n.grown.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", ErrNotServing, want, len(members.Servers))
 		}
-		if _, lacking := widen(&n.Broker.cfg, n.Broker.image.Load(), nodesMax, liveNodes(members, n.Broker.image.Load())); lacking > 0 {
+		if _, lacking := widen(&n.Broker.cfg, n.Broker.view.Image(), nodesMax, liveNodes(members, n.Broker.view.Image())); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", ErrNotServing, lacking)
 		}
 		return n.Broker.check(true)

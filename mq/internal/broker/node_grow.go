@@ -68,7 +68,7 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 		was, member := memberOf(members, id)
 		data, _, _ := n.super.Get(ctx, path.Join(nodesPath, name))
 		now, err := zk.ParseServerSpec(id, string(data))
-		if err != nil || !member || samePlace(was, now) || n.Broker.image.Load().Brokers[int32(id)] != nil {
+		if err != nil || !member || samePlace(was, now) || n.Broker.view.Image().Brokers[int32(id)] != nil {
 			continue
 		}
 		now.Observer = was.Observer
@@ -85,7 +85,7 @@ func liveNodes(members zk.Membership, img *meta.Image) []int32 {
 
 // grow takes the next step: votes for new nodes, replicas on them, and then the note that both are done.
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
-	img := n.Broker.image.Load()
+	img := n.Broker.view.Image()
 	live, voters := liveNodes(members, img), 0
 	if len(live) > 1 && n.joined.IsZero() {
 		n.joined = time.Now()
@@ -115,7 +115,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	}
 	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
-	if _, lacking = widen(&n.Broker.cfg, n.Broker.image.Load(), grown, live); lacking > 0 {
+	if _, lacking = widen(&n.Broker.cfg, n.Broker.view.Image(), grown, live); lacking > 0 {
 		return nil
 	}
 	_, err := n.super.Set(ctx, nodesPath, fmt.Append(nil, len(live)), version)

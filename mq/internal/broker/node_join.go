@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -123,7 +124,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	defer cancel()
 	// The quorum port of closed nodes would refuse this one without saying why.
 	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
-		return explainNoAuth(err)
+		return zksession.ExplainNoAuth(err)
 	}
 	if n.cfg.Broker.Znodes.Probe(asking, c) != nil {
 		return nil
@@ -141,14 +142,14 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		if err == nil {
 			n.log.Info("asking the cluster to take this node's new address", "from", was.Peer, "to", own.Peer)
 		} else if errors.Is(err, zk.ErrNoAuth) {
-			return explainNoAuth(err)
+			return zksession.ExplainNoAuth(err)
 		}
 	}
 }
 
 // asSuper calls fn with the node's session, which it begins if there is none, and the ensemble's configuration.
 func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
-	ctx, cancel := context.WithTimeout(ctx, ensembleTimeout)
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
 	if n.super != nil && n.super.Err() != nil {
 		n.super.Abandon()
@@ -175,12 +176,12 @@ func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membersh
 
 // passing reports whether an error of the ensemble may be gone at the next attempt.
 func passing(err error) bool {
-	return outcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
+	return zksession.OutcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
 }
 
 // enter makes the node a member at its present address. A new one is an observer, on which no quorum depends, until keep gives it a vote.
 func (n *Node) enter(ctx context.Context) error {
-	for ; ; _ = retry.Sleep(ctx, zkRetryPause) {
+	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
 			if err := n.cfg.Broker.Znodes.Probe(ctx, n.super); err != nil {
 				return err
@@ -217,7 +218,7 @@ func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, e
 		if !errors.Is(err, zk.ErrNoNode) {
 			return st, err
 		}
-		if err = ensurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err == nil {
+		if err = zksession.EnsurePaths(ctx, &n.cfg.Broker, n.super, path.Dir(nodesPath)); err == nil {
 			_, err = n.super.Create(ctx, nodesPath, fmt.Append(nil, len(members.Servers)), zk.Persistent, n.cfg.Broker.Znodes.ACL(nodesPath)...)
 		}
 		if err != nil && !errors.Is(err, zk.ErrNodeExists) {

@@ -56,7 +56,7 @@ func TestNewTopicWaitsForTheOldToGo(t *testing.T) {
 		r.deleteTopic(controller, "t")
 		require.Zero(t, r.createOn(controller, "t", late))
 		want := []string{"new"}
-		if img := c.Broker(controller).image.Load(); img.Leader(img.Partition("t", 0)) == late { // as clients are told
+		if img := c.Broker(controller).view.Image(); img.Leader(img.Partition("t", 0)) == late { // as clients are told
 			p, err := r.produce(late, "t", 0, -1, records(nil, "early"))
 			require.NoError(t, err)
 			require.Zero(t, p.ErrorCode)
@@ -82,7 +82,7 @@ func TestDeletedTopicsLeaveNoDirectories(t *testing.T) {
 		for i := range 10 {
 			r.deleteTopic(1, fmt.Sprint("t", i))
 		}
-		eventually(t, ctx, "tombstones go", func() bool { return len(c.Broker(1).image.Load().Tombstones) == 0 })
+		eventually(t, ctx, "tombstones go", func() bool { return len(c.Broker(1).view.Image().Tombstones) == 0 })
 		topics := dataFile(c.Broker(1), topicsDir)
 		require.NoError(t, c.Kill(1))
 		left, err := c.mu.brokers[1].disk.ReadDir(topics)
@@ -104,7 +104,7 @@ func TestClusterKnowsTheNewTopic(t *testing.T) {
 		require.NoError(t, c.Settle(ctx))
 		controller := c.Controller()
 		require.Zero(t, r.createOn(controller, "t", 2))
-		eventually(t, ctx, "broker 1 knows the topic", func() bool { return c.Broker(1).image.Load().Partition("t", 0) != nil })
+		eventually(t, ctx, "broker 1 knows the topic", func() bool { return c.Broker(1).view.Image().Partition("t", 0) != nil })
 		cutOff(c, 1)
 		r.deleteTopic(controller, "t")
 		require.Zero(t, r.createOn(controller, "t", 3))

@@ -8,6 +8,8 @@ import (
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // hardened is a topic whose records are synced again before they are acknowledged, after some that were not.
@@ -80,7 +82,7 @@ func TestRelaxedTopicsAreRemembered(t *testing.T) {
 func TestHardenedTopicsAreTrusted(t *testing.T) {
 	onFirst(t, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient, partition int32, h hardened) {
 		h.harden(r)
-		pause(ctx, 3*checkpointPeriod)
+		pause(ctx, 3*replicas.CheckpointPeriod)
 		r.close()
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))

@@ -7,16 +7,14 @@ import (
 	"strings"
 	"sync/atomic"
 	"testing"
-	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -35,7 +33,7 @@ func sameLogs(t *testing.T, ctx context.Context, c *Cluster, topic string, parti
 		}
 	}()
 	eventually(t, ctx, "replicas do not become equal", func() bool {
-		var want *ReplicaStatus
+		var want *replicas.ReplicaStatus
 		for _, id := range c.IDs() {
 			b := c.Broker(id)
 			if b == nil {
@@ -156,7 +154,7 @@ func TestTopicCreatedWithoutABroker(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		require.NoError(t, c.Kill(3))
-		eventually(t, ctx, "it is gone", func() bool { return len(c.Broker(1).image.Load().Brokers) == 2 })
+		eventually(t, ctx, "it is gone", func() bool { return len(c.Broker(1).view.Image().Brokers) == 2 })
 		r.create("t", 2, 3, nil)
 		require.Len(t, isr(c, "t", 0), 2)
 		old := r.do(1, kmsg.NewPtrMetadataRequest()).(*kmsg.MetadataResponse)
@@ -226,18 +224,18 @@ func TestSessionExpiry(t *testing.T) {
 		r.create("t", 1, 3, nil)
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader := c.Leader("t", 0)
-		before := c.Broker(leader).session.Load()
+		before := c.Broker(leader).view.Session()
 		for s := 1; s <= 3; s++ {
 			c.memory.Partition(hostName(leader), fmt.Sprintf("zk-%d", s))
 		}
 		eventually(t, ctx, "somebody else leads", func() bool {
-			img := c.Broker(leader%3 + 1).image.Load()
+			img := c.Broker(leader%3 + 1).view.Image()
 			return img.Brokers[leader] == nil && img.Leader(img.Partition("t", 0)) != leader
 		})
 		c.memory.Heal()
 		eventually(t, ctx, "it registers again", func() bool {
-			session := c.Broker(leader).session.Load()
-			return session != nil && session != before && session.incarnation() > before.incarnation()
+			session := c.Broker(leader).view.Session()
+			return session != nil && session != before && session.Incarnation() > before.Incarnation()
 		})
 		require.NoError(t, c.Settle(ctx))
 		r.mustProduce("t", 0, -1, records(nil, "b"))
@@ -246,37 +244,6 @@ func TestSessionExpiry(t *testing.T) {
 		p, err := r.fetch(c.Leader("t", 0), "t", 0, 0, 0)
 		require.NoError(t, err)
 		require.Equal(t, int16(kerr.None), p.ErrorCode)
-	})
-}
-
-// A follower may ask a new leader before the leader's log has begun its epoch. It must not be told that it has nothing in common
-// with the leader: it would empty its log, in the in-sync set.
-func TestFetchWhileALeaderBegins(t *testing.T) {
-	withTopic(t, ClusterConfig{}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
-		r.mustProduce("t", 0, -1, records(nil, "a"))
-		old := c.Leader("t", 0)
-		next := c.Broker(old%3 + 1)
-		p := next.host.ofTopic("t")[0]
-		p.lockLog()
-		p.call(func(core *replica.Replica) {
-			s, version := core.State()
-			s = s.Clone()
-			s.Leader, s.LeaderIncarnation, s.LeaderEpoch = next.ID(), next.session.Load().incarnation(), 5
-			core.SetState(s, version+1)
-		})
-		answers := make(chan backend.ReadResult)
-		go func() {
-			_, res := p.Read(nil, &backend.Read{
-				Follower: old, Incarnation: c.Broker(old).session.Load().incarnation(), Offset: 2, CurrentEpoch: 5, LastEpoch: 4, MaxBytes: 1000,
-			})
-			answers <- res
-		}()
-		synctest.Wait()
-		p.unlockLog()
-		res := <-answers
-		require.Equal(t, kerr.None, res.Code)
-		require.Equal(t, int32(0), res.DivergingEpoch)
-		require.Equal(t, int64(1), res.DivergingEnd)
 	})
 }
 
@@ -373,7 +340,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		leader := c.Leader("t", 0)
 		stalled.Store(dataFile(c.Broker(leader), offsetsFile))
-		pause(ctx, 2*checkpointPeriod)
+		pause(ctx, 2*replicas.CheckpointPeriod)
 		lagging := leader%3 + 1
 		c.memory.Partition(hostName(leader), hostName(lagging))
 		r.mustProduce("t", 0, 1, records(nil, "b"))

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // Retention acts while records come, on every replica, and brokers in memory give back what it takes.
@@ -40,7 +41,7 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 				require.LessOrEqual(t, held(id)-before[id], int64(retained+1<<20+2*len(value)+segment), "broker %d after %d batches", id, i+1)
 			}
 		}
-		require.NotZero(t, c.Broker(1).host.ofTopic("t")[0].log.LogStart())
+		require.NotZero(t, c.Broker(1).host.OfTopic("t")[0].Log().LogStart())
 	})
 }
 
@@ -52,7 +53,7 @@ func TestQuietTopicGivesItsRoomBack(t *testing.T) {
 		}
 		for _, id := range c.IDs() {
 			p, _ := c.Broker(id).host.Find("t", 0)
-			eventually(t, ctx, "only the last batch takes room", func() bool { return p.(*localReplica).log.Size() < 20_000 })
+			eventually(t, ctx, "only the last batch takes room", func() bool { return p.(*replicas.Replica).Log().Size() < 20_000 })
 		}
 		leader := c.Leader("t", 0)
 		require.NoError(t, c.Kill(leader))

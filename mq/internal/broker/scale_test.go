@@ -16,12 +16,7 @@ import (
 func lookedAt(c *Cluster) int {
 	n := int64(0)
 	for _, id := range c.IDs() {
-		h := c.Broker(id).host
-		h.fetchers.Lock()
-		for _, f := range h.fetchers.m {
-			n += f.looked.Load()
-		}
-		h.fetchers.Unlock()
+		n += c.Broker(id).host.FetcherWork()
 	}
 	return int(n)
 }

@@ -241,7 +241,7 @@ func TestPrincipalsTravel(t *testing.T) {
 	withGuarded(t, ClusterConfig{Brokers: 2, Broker: brokercfg.Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		controller := g.c.Controller()
 		ann := g.dial(3-controller, anybody("ann"))
-		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID(forwardClientID))
+		ann.Format = kmsg.NewRequestFormatter(kmsg.FormatterClientID("vivarium-forward"))
 		g.only("ann", acl.Create, acl.Topic, "hers")
 		both := creating("hers", 1)
 		both.Topics = append(both.Topics, creating("his", 1).Topics...)
@@ -360,7 +360,7 @@ func TestNoPermissionNoEffect(t *testing.T) {
 			for i := 0; key.Request() != nil && key != kmsg.SASLHandshake && i < 10*int(key.Request().MaxVersion()+1); i++ {
 				req := key.Request()
 				req.SetVersion(int16(i / 10))
-				aim(rng, reflect.ValueOf(req).Elem(), b.image.Load().Topics["secret"].ID)
+				aim(rng, reflect.ValueOf(req).Elem(), b.view.Image().Topics["secret"].ID)
 				if p, ok := req.(*kmsg.ProduceRequest); ok {
 					p.Acks = 1
 				}

@@ -10,6 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -33,7 +34,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 				}
 				return nil
 			})
-			key := b.host.ofTopic("t")[0].key
+			key := b.host.OfTopic("t")[0].Key()
 			log, err := partition.Open(partition.Config{FS: disk, Dir: b.disks.All()[0].PartitionDir(key), TopicID: key.Topic})
 			require.NoError(t, err)
 			defer log.Abort()
@@ -43,7 +44,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 		require.Greater(t, readAtAStart(), batches*size)
 		require.NoError(t, c.Kill(1))
 		require.NoError(t, c.Restart(ctx, 1))
-		pause(ctx, settlePeriod+time.Second)
+		pause(ctx, replicas.SettlePeriod+time.Second)
 		require.Less(t, readAtAStart(), batches*size/3)
 	})
 }

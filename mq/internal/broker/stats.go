@@ -6,9 +6,8 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
-	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
-	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 // Stats is mq.BrokerStats.
@@ -17,24 +16,14 @@ type Stats struct {
 	Controller                               bool
 	Connections                              map[string]int
 	Requests                                 map[string]api.RequestStats
-	Traffic                                  Traffic
-	Topics                                   map[string]Traffic
-	Replicas                                 []ReplicaStats
+	Traffic                                  replicas.Traffic
+	Topics                                   map[string]replicas.Traffic
+	Replicas                                 []replicas.ReplicaStats
 	Leaders, UnderReplicated, UnderMinInsync int
 	OfflineReplicas, OfflinePartitions       int
 	ISRShrinks, ISRExpands, UncleanElections int64
 	SessionsExpired, RecordsSetAside         int64
-	Compaction                               CompactionStats
-}
-
-// ReplicaStats is mq.ReplicaStats.
-type ReplicaStats struct {
-	Topic                                       string
-	Partition                                   int32
-	Leads, Offline                              bool
-	Replicas, InSync, MinInsync                 int
-	LogStart, LastStable, HighWatermark, LogEnd int64
-	Bytes                                       int64
+	Compaction                               replicas.CompactionStats
 }
 
 // events counts what has happened to a broker and to the partitions that it leads.
@@ -67,17 +56,17 @@ func (e *events) count(self int32, before, after *meta.Image, changed []string) 
 
 // Stats returns the broker's counters and the state of its replicas.
 func (b *Broker) Stats() Stats {
-	img, session := b.image.Load(), b.session.Load()
+	img, session := b.view.Image(), b.view.Session()
 	s := Stats{
-		Uptime: time.Since(b.began), Controller: session != nil && session.ctrl.active(),
-		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.CompactionStats(),
+		Uptime: time.Since(b.began), Controller: session != nil && session.Controller.Active(),
+		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.host.CompactionStats(),
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
-		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.setAside.Load(),
+		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(),
 	}
 	for _, l := range b.bound {
 		s.Connections[l.cfg.Name] += 0
 	}
-	s.Traffic, s.Topics = b.host.traffic()
+	s.Traffic, s.Topics = b.host.Traffic()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
 		for i := range t.Partitions {
@@ -86,7 +75,7 @@ func (b *Broker) Stats() Stats {
 			if !slices.Contains(mp.Replicas, b.cfg.BrokerID) {
 				continue
 			}
-			r := b.host.replicaStats(t, int32(i))
+			r := b.host.Stats(t, int32(i))
 			s.Replicas = append(s.Replicas, r)
 			s.Leaders += oneIf(r.Leads)
 			s.UnderReplicated += oneIf(r.Leads && r.InSync < r.Replicas)
@@ -104,19 +93,10 @@ func oneIf(ok bool) int {
 	return 0
 }
 
-func (h *localReplicas) replicaStats(t *meta.Topic, index int32) ReplicaStats {
-	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
-	key := logdir.Key{Topic: t.ID, Index: index}
-	p := h.byKey(key)
-	if p == nil {
-		s.Offline = h.isBroken(key)
-		return s
-	}
-	p.mu.Lock()
-	role := p.mu.core.Role().Kind
-	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.MinInsync
-	s.HighWatermark, _ = p.mu.core.HighWatermark()
-	p.mu.Unlock()
-	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.StoredSize()
-	return s
+// Replicas returns what the broker holds of a topic's partitions, as [replicas.Host.Status] does.
+func (b *Broker) Replicas(topic string) ([]replicas.ReplicaStatus, error) {
+	return b.host.Status(topic)
 }
+
+// CompactionStats returns the progress of compaction.
+func (b *Broker) CompactionStats() replicas.CompactionStats { return b.host.CompactionStats() }

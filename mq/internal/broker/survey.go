@@ -43,7 +43,7 @@ func (b *Broker) Controls() bool { return b.admin.Controls() }
 
 // Survey asks all live brokers side by side, this one too, as a client would and without a second attempt.
 func (b *Broker) Survey(ctx context.Context) Survey {
-	s := Survey{Image: b.image.Load(), Listener: b.cfg.Listeners[0].Name}
+	s := Survey{Image: b.view.Image(), Listener: b.cfg.Listeners[0].Name}
 	s.Brokers = make([]BrokerSurvey, len(s.Image.Brokers))
 	var wg sync.WaitGroup
 	for i, id := range s.Image.BrokerIDs() {

@@ -29,7 +29,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 		join: txn.Join{ID: txnID, Producer: producer, Epoch: epoch, Partitions: []txn.Partition{{Topic: topic, Index: partition}}, Bumps: add},
 		add:  add, done: func(code kerr.Code) { done(confirmed(code, add), coordinator) },
 	}
-	img := t.b.image.Load()
+	img := t.view.Image()
 	index, ok := statePartition(img, backend.TxnTopic, txnID)
 	if !ok {
 		p.done(kerr.InvalidProducerIDMapping)
@@ -40,7 +40,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 	switch leader := img.Leader(state); {
 	case leader < 0:
 		p.done(kerr.CoordinatorNotAvailable)
-	case leader != t.b.cfg.BrokerID:
+	case leader != t.cfg.BrokerID:
 		t.confirms.Send(leader, p)
 	case add:
 		t.JoinTxn(p.join, p.done)

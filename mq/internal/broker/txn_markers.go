@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -54,10 +55,10 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 			}
 			if !told && time.Since(began) > markerPatience {
 				told = true
-				t.b.cfg.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
+				t.cfg.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
 					"transactional id", m.ID, "partitions", fmt.Sprint(left))
 			}
-			_ = retry.Sleep(t.b.ctx, wait)
+			_ = retry.Sleep(t.ctx, wait)
 		}
 	})
 }
@@ -70,7 +71,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 	}
 	answers := make(chan answer, len(to))
 	done := func(part txn.Partition, code kerr.Code) { answers <- answer{part, code} }
-	img := t.b.image.Load()
+	img := t.view.Image()
 	remote := map[int32][]txn.Partition{}
 	for _, part := range to {
 		p, leader := img.Partition(part.Topic, part.Index), int32(-1)
@@ -82,7 +83,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 			done(part, kerr.UnknownTopicOrPartition)
 		case leader < 0:
 			done(part, kerr.LeaderNotAvailable)
-		case leader == t.b.cfg.BrokerID:
+		case leader == t.cfg.BrokerID:
 			t.markHere(epoch, m, part, done)
 		default:
 			remote[leader] = append(remote[leader], part)
@@ -109,7 +110,7 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 
 // markHere writes a marker to a partition that this broker leads.
 func (t *txnCoordinator) markHere(epoch int32, m *txn.Markers, part txn.Partition, done func(txn.Partition, kerr.Code)) {
-	p, code := t.b.host.Find(part.Topic, part.Index)
+	p, code := t.host.Find(part.Topic, part.Index)
 	if p == nil {
 		done(part, code)
 		return
@@ -123,17 +124,17 @@ func (t *txnCoordinator) markHere(epoch int32, m *txn.Markers, part txn.Partitio
 
 // gone says whether a partition's topic has been deleted, and perhaps created anew without it: this broker's image alone may be old.
 func (t *txnCoordinator) gone(part txn.Partition) bool {
-	session := t.b.session.Load()
+	session := t.view.Session()
 	if session == nil {
 		return false
 	}
-	ctx, cancel := context.WithTimeout(t.b.ctx, ensembleTimeout)
+	ctx, cancel := context.WithTimeout(t.ctx, zksession.CallTimeout)
 	defer cancel()
 	path := layout.TopicPath(part.Topic)
-	if err := session.zk.Sync(ctx, path); err != nil {
+	if err := session.ZK.Sync(ctx, path); err != nil {
 		return false
 	}
-	data, _, err := session.zk.Get(ctx, path)
+	data, _, err := session.ZK.Get(ctx, path)
 	if err != nil {
 		return errors.Is(err, zk.ErrNoNode)
 	}

@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -23,7 +24,7 @@ import (
 //	txn_markers.go   markers to the partitions of a transaction that has ended
 //	txn_confirm.go   questions of this broker's partitions to the coordinator of a transaction
 type txnCoordinator struct {
-	b        *Broker
+	*parts
 	shards   *coordinator.Coordinator[*txn.Transactions]
 	markers  *peer.Sender[*markerRequest]
 	confirms *peer.Sender[*confirmRequest]
@@ -33,8 +34,8 @@ type txnCoordinator struct {
 // txnShard has the transactions of one partition.
 type txnShard = coordinator.Shard[*txn.Transactions]
 
-func newTxnCoordinator(b *Broker) *txnCoordinator {
-	t := &txnCoordinator{b: b}
+func newTxnCoordinator(b *parts) *txnCoordinator {
+	t := &txnCoordinator{parts: b}
 	cfg := txn.Config{TimeoutMax: b.cfg.TxnTimeoutMax.Milliseconds(), Expiration: b.cfg.TxnIDExpiration.Milliseconds(), IDsMax: b.cfg.TransactionalIDsMax}
 	t.shards = coordinator.New(coordinator.Config[*txn.Transactions]{
 		New:        func() *txn.Transactions { return txn.New(cfg) },
@@ -42,8 +43,8 @@ func newTxnCoordinator(b *Broker) *txnCoordinator {
 		Replicated: true, // markers cannot be taken back
 		Logger:     b.cfg.Logger.With("topic", backend.TxnTopic),
 	})
-	t.markers = peer.NewSender(b.ctx, b.dialer, b.image.Load, sendMarkers)
-	t.confirms = peer.NewSender(b.ctx, b.dialer, b.image.Load, sendConfirms)
+	t.markers = peer.NewSender(b.ctx, b.dialer, b.view.Image, sendMarkers)
+	t.confirms = peer.NewSender(b.ctx, b.dialer, b.view.Image, sendConfirms)
 	return t
 }
 
@@ -55,27 +56,27 @@ func (t *txnCoordinator) wait() {
 }
 
 // roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
-func (t *txnCoordinator) roleChanged(p *localReplica, role replica.Role) {
+func (t *txnCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch {
-	case p.topic != backend.TxnTopic:
+	case p.Topic() != backend.TxnTopic:
 	case role.Kind == replica.Leader:
-		t.shards.Lead(p.key.Index, coordinatorLog{p}, role.Epoch)
+		t.shards.Lead(p.Key().Index, p.StateLog(), role.Epoch)
 	default:
-		t.shards.Resign(p.key.Index)
+		t.shards.Resign(p.Key().Index)
 	}
 }
 
 // TxnCoordinator implements backend.Transactions.
 func (t *txnCoordinator) TxnCoordinator(ctx context.Context, id string) (int32, kerr.Code) {
-	if !t.b.image.Load().Transactional() {
+	if !t.view.Image().Transactional() {
 		return -1, kerr.CoordinatorNotAvailable
 	}
-	return t.b.coordinatorOf(ctx, id, backend.TxnTopic, t.b.cfg.TxnTopicNumPartitions, t.b.cfg.TxnTopicReplicationFactor)
+	return t.coordinatorOf(ctx, id, backend.TxnTopic, t.cfg.TxnTopicNumPartitions, t.cfg.TxnTopicReplicationFactor)
 }
 
 // shard returns the shard of a transactional id, or why it is not here.
 func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
-	index, ok := statePartition(t.b.image.Load(), backend.TxnTopic, id)
+	index, ok := statePartition(t.view.Image(), backend.TxnTopic, id)
 	if !ok {
 		return nil, kerr.NotCoordinator
 	}
@@ -119,13 +120,13 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 // ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, else failed. A refusal writes nothing, so that no follower
 // would tell a replaced coordinator that the transaction has gone on elsewhere.
 func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
-	session, p := t.b.session.Load(), t.b.image.Load().Partition(backend.TxnTopic, s.Partition())
+	session, p := t.view.Session(), t.view.Image().Partition(backend.TxnTopic, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {
 		failed(kerr.NotCoordinator)
 		return
 	}
-	ctx, cancel := context.WithTimeout(session.ctx, t.b.cfg.ZookeeperSessionTimeout)
-	session.zk.GoMulti(ctx, func(_ []zk.OpResult, err error) {
+	ctx, cancel := context.WithTimeout(session.Context(), t.cfg.ZookeeperSessionTimeout)
+	session.ZK.GoMulti(ctx, func(_ []zk.OpResult, err error) {
 		if cancel(); err != nil {
 			failed(kerr.NotCoordinator)
 		} else {
@@ -140,7 +141,7 @@ func notGranted(code kerr.Code) txn.Granted {
 
 // InitTxns implements backend.Transactions.
 func (t *txnCoordinator) InitTxns(r txn.Init, done func(txn.Granted)) {
-	if !t.b.image.Load().Transactional() {
+	if !t.view.Image().Transactional() {
 		done(notGranted(kerr.CoordinatorNotAvailable))
 		return
 	}
@@ -203,6 +204,6 @@ func (t *txnCoordinator) ListTxns() ([]txn.Transaction, kerr.Code) {
 
 // OffsetsOf implements backend.Transactions.
 func (t *txnCoordinator) OffsetsOf(group string) txn.Partition {
-	index, _ := statePartition(t.b.image.Load(), backend.OffsetsTopic, group)
+	index, _ := statePartition(t.view.Image(), backend.OffsetsTopic, group)
 	return txn.Partition{Topic: backend.OffsetsTopic, Index: index}
 }

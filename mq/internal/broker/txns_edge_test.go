@@ -28,7 +28,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		for p := range int32(3) {
 			require.Equal(t, kerr.None, x.send("t", p, "v"))
 		}
-		order := c.Broker(1).image.Load().Partition(backend.TxnTopic, 0).Replicas
+		order := c.Broker(1).view.Image().Partition(backend.TxnTopic, 0).Replicas
 		first, second, third := order[0], order[1], order[2]
 		c.memory.Partition(hostName(third), hostName(first))
 		c.memory.Partition(hostName(third), hostName(second))
@@ -37,7 +37,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		require.NoError(t, c.Kill(first))
 		pause(ctx, 5*time.Second)
 		require.Equal(t, second, c.Leader(backend.TxnTopic, 0))
-		own := c.Broker(second).host.ofTopic("t")[0].key.Index
+		own := c.Broker(second).host.OfTopic("t")[0].Key().Index
 		require.Empty(t, r.readCommitted("t", own))
 		chaosEnd(ctx, t, c)
 		require.Equal(t, kerr.None, x.end(true))
@@ -79,7 +79,7 @@ func TestOffsetsJoinBeforeTheirTopicExists(t *testing.T) {
 func TestTxnOffsetCommitByTopicID(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("txn", true, time.Minute)
-		id := c.Broker(1).image.Load().Topics["t"].ID
+		id := c.Broker(1).view.Image().Topics["t"].ID
 		commit := func(version int16, id [16]byte, generation int32) kerr.Code {
 			req := txnCommit(version, 7)
 			req.ProducerID, req.ProducerEpoch, req.Generation, req.Topics[0].TopicID = x.p.id, x.p.epoch, generation, id
@@ -102,7 +102,7 @@ func TestProducersExpire(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("x", true, time.Minute)
 		require.Equal(t, kerr.None, x.send("t", 0, "v"))
-		log := c.Broker(1).host.ofTopic("t")[0].log
+		log := c.Broker(1).host.OfTopic("t")[0].Log()
 		pause(ctx, 3*time.Second)
 		require.Len(t, log.Producers(), 1)
 		require.Equal(t, kerr.None, x.end(true))
@@ -133,7 +133,7 @@ func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
 		for _, server := range []string{"zk-1", "zk-2", "zk-3"} {
 			c.memory.Partition(hostName(old.ID()), server)
 		}
-		index, _ := statePartition(old.image.Load(), backend.TxnTopic, "x")
+		index, _ := statePartition(old.view.Image(), backend.TxnTopic, "x")
 		eventually(t, ctx, "it is replaced", func() bool { l := c.Leader(backend.TxnTopic, index); return l >= 0 && l != old.ID() })
 		end, join, verify = ask()
 		require.Equal(t, []kerr.Code{kerr.NotCoordinator, kerr.NotCoordinator, kerr.NotCoordinator}, []kerr.Code{end, join, verify})

@@ -91,7 +91,7 @@ func TestFetchAtAFollower(t *testing.T) {
 		leader := c.Leader("t", 0)
 		fetch := func(rack string, offset int32) *kmsg.FetchResponse {
 			req := sessionFetch(0, -1, [2]int32{0, offset})
-			req.Version, req.Rack, req.MaxWaitMillis, req.Topics[0].TopicID = 18, rack, 5000, c.Broker(leader).image.Load().Topics["t"].ID
+			req.Version, req.Rack, req.MaxWaitMillis, req.Topics[0].TopicID = 18, rack, 5000, c.Broker(leader).view.Image().Topics["t"].ID
 			return r.do(leader%3+1, req).(*kmsg.FetchResponse)
 		}
 		require.NotEmpty(t, fetch("east", 0).Topics[0].Partitions[0].RecordBatches)
@@ -123,7 +123,7 @@ func TestOffsetsInZnodes(t *testing.T) {
 		fetched(42, kerr.None)
 
 		const path = "/consumers/old/offsets/t/0"
-		cl := c.Broker(1).session.Load().zk
+		cl := c.Broker(1).view.Session().ZK
 		data, _, err := cl.Get(ctx, path)
 		require.NoError(t, err)
 		require.Equal(t, "42", string(data))

@@ -9,6 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
 const (
@@ -53,27 +54,27 @@ var certificateColumns = []column[time.Time]{
 }
 
 // As in Kafka, the series without a topic is the sum.
-var trafficColumns = []column[broker.Traffic]{
-	{topicMetrics + "messagesin_total", "Records appended as a leader.", func(t broker.Traffic) int64 { return t.RecordsIn }},
-	{topicMetrics + "bytesin_total", "Bytes appended as a leader.", func(t broker.Traffic) int64 { return t.BytesIn }},
-	{topicMetrics + "bytesout_total", "Bytes sent to consumers.", func(t broker.Traffic) int64 { return t.BytesOut }},
-	{topicMetrics + "totalproducerequests_total", "Partitions in produce requests.", func(t broker.Traffic) int64 { return t.Produces }},
-	{topicMetrics + "failedproducerequests_total", "Partitions in produce requests that failed.", func(t broker.Traffic) int64 { return t.FailedProduces }},
-	{topicMetrics + "totalfetchrequests_total", "Partitions in fetches of consumers.", func(t broker.Traffic) int64 { return t.Fetches }},
-	{topicMetrics + "failedfetchrequests_total", "Partitions in fetches of consumers that failed.", func(t broker.Traffic) int64 { return t.FailedFetches }},
+var trafficColumns = []column[replicas.Traffic]{
+	{topicMetrics + "messagesin_total", "Records appended as a leader.", func(t replicas.Traffic) int64 { return t.RecordsIn }},
+	{topicMetrics + "bytesin_total", "Bytes appended as a leader.", func(t replicas.Traffic) int64 { return t.BytesIn }},
+	{topicMetrics + "bytesout_total", "Bytes sent to consumers.", func(t replicas.Traffic) int64 { return t.BytesOut }},
+	{topicMetrics + "totalproducerequests_total", "Partitions in produce requests.", func(t replicas.Traffic) int64 { return t.Produces }},
+	{topicMetrics + "failedproducerequests_total", "Partitions in produce requests that failed.", func(t replicas.Traffic) int64 { return t.FailedProduces }},
+	{topicMetrics + "totalfetchrequests_total", "Partitions in fetches of consumers.", func(t replicas.Traffic) int64 { return t.Fetches }},
+	{topicMetrics + "failedfetchrequests_total", "Partitions in fetches of consumers that failed.", func(t replicas.Traffic) int64 { return t.FailedFetches }},
 }
 
 // As in Kafka, the series of kafka_cluster_partition are 0 on followers.
-var replicaColumns = []column[*broker.ReplicaStats]{
-	{"kafka_log_log_size", "Bytes in the log.", func(r *broker.ReplicaStats) int64 { return r.Bytes }},
-	{"kafka_log_log_logstartoffset", "First offset of the log.", func(r *broker.ReplicaStats) int64 { return r.LogStart }},
-	{"kafka_log_log_logendoffset", "Offset after the last record of the log.", func(r *broker.ReplicaStats) int64 { return r.LogEnd }},
-	{"kafka_cluster_partition_replicascount", "Replicas, on the leader.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.Replicas) }},
-	{"kafka_cluster_partition_insyncreplicascount", "In-sync replicas, on the leader.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.InSync) }},
-	{"kafka_cluster_partition_underreplicated", "1 on a leader that lacks an in-sync replica.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.Replicas) }},
-	{"kafka_cluster_partition_atminisr", "1 on a leader that can spare no replica.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync == r.MinInsync) }},
-	{"kafka_cluster_partition_underminisr", "1 on a leader that refuses acks=all.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.MinInsync) }},
-	{"kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions hold back.", func(r *broker.ReplicaStats) int64 { return oneIf(r.Leads) * (r.HighWatermark - r.LastStable) }},
+var replicaColumns = []column[*replicas.ReplicaStats]{
+	{"kafka_log_log_size", "Bytes in the log.", func(r *replicas.ReplicaStats) int64 { return r.Bytes }},
+	{"kafka_log_log_logstartoffset", "First offset of the log.", func(r *replicas.ReplicaStats) int64 { return r.LogStart }},
+	{"kafka_log_log_logendoffset", "Offset after the last record of the log.", func(r *replicas.ReplicaStats) int64 { return r.LogEnd }},
+	{"kafka_cluster_partition_replicascount", "Replicas, on the leader.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.Replicas) }},
+	{"kafka_cluster_partition_insyncreplicascount", "In-sync replicas, on the leader.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads) * int64(r.InSync) }},
+	{"kafka_cluster_partition_underreplicated", "1 on a leader that lacks an in-sync replica.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.Replicas) }},
+	{"kafka_cluster_partition_atminisr", "1 on a leader that can spare no replica.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync == r.MinInsync) }},
+	{"kafka_cluster_partition_underminisr", "1 on a leader that refuses acks=all.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads && r.InSync < r.MinInsync) }},
+	{"kafka_cluster_partition_laststableoffsetlag", "Offsets that open transactions hold back.", func(r *replicas.ReplicaStats) int64 { return oneIf(r.Leads) * (r.HighWatermark - r.LastStable) }},
 }
 
 // appendRows adds a row for each entry of a map, with its key as a label.
@@ -92,8 +93,8 @@ func counts(p *page, name, help string, rows []row[int]) {
 func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	var (
 		states      []row[*brokerState]
-		traffic     []row[broker.Traffic]
-		replicas    []row[*broker.ReplicaStats]
+		traffic     []row[replicas.Traffic]
+		hosted      []row[*replicas.ReplicaStats]
 		requests    []row[api.RequestStats]
 		connections []row[int]
 		expiries    []row[time.Time]
@@ -104,7 +105,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 			l = l.With("broker", strconv.Itoa(int(b.ID())))
 		}
 		states = append(states, row[*brokerState]{l, s})
-		traffic = appendRows(append(traffic, row[broker.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
+		traffic = appendRows(append(traffic, row[replicas.Traffic]{l, s.Traffic}), l, "topic", s.Topics)
 		requests, connections = appendRows(requests, l, "request", s.Requests), appendRows(connections, l, "listener", s.Connections)
 		for _, c := range b.Certificates() {
 			named := l.With("use", c.Use)
@@ -115,7 +116,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		}
 		for i := range s.Replicas {
 			r := &s.Replicas[i]
-			replicas = append(replicas, row[*broker.ReplicaStats]{withPartition(l, r.Topic, r.Partition), r})
+			hosted = append(hosted, row[*replicas.ReplicaStats]{withPartition(l, r.Topic, r.Partition), r})
 		}
 	}
 	table(p, states, brokerColumns)
@@ -129,7 +130,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	}
 	p.requests(requests)
 	table(p, traffic, trafficColumns)
-	table(p, replicas, replicaColumns)
+	table(p, hosted, replicaColumns)
 }
 
 func (p *page) requests(rows []row[api.RequestStats]) {

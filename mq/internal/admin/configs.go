@@ -1,0 +1,261 @@
+package admin
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"math"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// TopicDefaults implements backend.Metadata.
+func (a *Admin) TopicDefaults(replicas int) []backend.ConfigValue {
+	now := a.cfg.Dynamic(a.Image())
+	return now.TopicDefaults(replicas)
+}
+
+// BrokerConfigs implements backend.Metadata.
+func (a *Admin) BrokerConfigs(all bool) []backend.ConfigValue {
+	now := a.cfg.Dynamic(a.Image())
+	if all {
+		return now.ClusterDefaults()
+	}
+	return now.BrokerConfigs()
+}
+
+// CheckConfig implements backend.Metadata.
+func (a *Admin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]string) error {
+	switch kind {
+	case kmsg.ConfigResourceTypeBroker:
+		return cmp.Or(brokercfg.CheckBroker(config), a.checkBatchLimit(config, "message.max.bytes"))
+	case kmsg.ConfigResourceTypeGroupConfig:
+		return a.cfg.CheckGroup(config)
+	}
+	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))
+}
+
+// checkBatchLimit refuses a limit for batches that no request could carry. The greatest number passes: programs say "no limit of its own" by it.
+func (a *Admin) checkBatchLimit(config map[string]string, key string) error {
+	n, _ := strconv.Atoi(strings.TrimSpace(config[key]))
+	if frame := int(a.cfg.SocketRequestBytesMax); n > frame && n != math.MaxInt32 {
+		return fmt.Errorf("configuration %s is %d, but socket.request.max.bytes is %d: such a batch could never arrive", key, n, frame)
+	}
+	return nil
+}
+
+// configNode is the znode that holds a configuration. One of topic, group and broker is set.
+type configNode struct {
+	path   string
+	topic  string
+	group  string
+	broker string // the name below /config/brokers
+}
+
+func configNodeOf(r backend.Resource) configNode {
+	if r.Type == kmsg.ConfigResourceTypeTopic {
+		return configNode{path: layout.TopicConfigPath(r.Name), topic: r.Name}
+	}
+	if r.Type == kmsg.ConfigResourceTypeGroupConfig {
+		return configNode{path: layout.GroupConfigPath(r.Name), group: r.Name}
+	}
+	entity := layout.BrokerEntity(r.Name)
+	return configNode{path: layout.BrokerConfigPath(entity), broker: entity}
+}
+
+// in returns the configuration as an image has it; nil: none.
+func (n *configNode) in(img *meta.Image) map[string]string {
+	if n.group != "" {
+		return img.GroupConfig(n.group)
+	}
+	if n.broker != "" {
+		return img.BrokerConfigs[n.broker]
+	}
+	if t := img.Topics[n.topic]; t != nil {
+		return t.Config
+	}
+	return nil
+}
+
+// notThere is the version of a znode that has to be created.
+const notThere int32 = -1
+
+// read returns the configuration and its version. That of a broker or a group is empty until somebody changes it.
+func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
+	data, st, err := c.Get(ctx, n.path)
+	if n.topic == "" && errors.Is(err, zk.ErrNoNode) {
+		return map[string]string{}, notThere, nil
+	}
+	if err != nil {
+		return nil, 0, err
+	}
+	config, err := layout.DecodeConfig(data)
+	return config, st.Version, err
+}
+
+// write replaces the configuration of this version. That of brokers is announced as Apache Kafka's tools and brokers announce it, for programs that
+// watch it there. Brokers here watch the configuration itself, so a change that any tool writes counts, announced or not.
+func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
+	value := layout.EncodeConfig(config)
+	if n.topic != "" {
+		_, err := c.Set(ctx, n.path, value, version)
+		return err
+	}
+	op := zk.SetOp(n.path, value, version)
+	if version == notThere {
+		op = zksession.CreateOp(cfg, n.path, value, zk.Persistent)
+	}
+	if n.group != "" {
+		if len(config) == 0 { // groups come and go, and leave no znodes behind
+			op = zk.DeleteOp(n.path, version)
+		}
+		_, err := c.Multi(ctx, op)
+		return err
+	}
+	news := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: "brokers/" + n.broker})
+	_, err := c.Multi(ctx, op, zksession.CreateOp(cfg, layout.ConfigChangePrefix, news, zk.PersistentSequential))
+	return err
+}
+
+// AlterConfig implements backend.Topics: a conditional write of the configuration, by whichever broker is asked.
+func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes map[string]*string, replace, validateOnly bool) backend.Outcome {
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	session := a.view.Session()
+	if session == nil {
+		return backend.Outcome{Code: kerr.NotController}
+	}
+	node := configNodeOf(of)
+	if node.in(a.Image()) == nil { // perhaps only not yet: another broker may have just created it
+		if err := session.ZK.Sync(ctx, node.path); err != nil {
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		}
+	}
+	for {
+		config, version, err := node.read(ctx, session.ZK)
+		if errors.Is(err, zk.ErrNoNode) {
+			return backend.Outcome{Code: kerr.UnknownTopicOrPartition}
+		}
+		if err != nil {
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+		}
+		next := altered(config, changes, replace)
+		if node.topic != "" {
+			if out := backend.GuardConfig(node.topic, next); out.Code != kerr.None {
+				return out
+			}
+			// A contradiction that is in the znode already does not block other changes.
+			if err := brokercfg.CheckCompactionLags(next); err != nil && brokercfg.CheckCompactionLags(config) == nil {
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
+		}
+		if node.group != "" {
+			if err := a.cfg.GroupWith(next).Check(); err != nil {
+				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
+			}
+			if version == notThere && len(next) > 0 {
+				if err := a.cfg.AdmitGroup(a.Image()); err != nil {
+					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
+				}
+			}
+		}
+		if validateOnly || maps.Equal(config, next) {
+			return backend.Outcome{}
+		}
+		err = node.write(ctx, session.ZK, a.cfg, next, version)
+		switch {
+		case err == nil:
+			a.awaitConfig(ctx, &node, next)
+			if node.broker != "" {
+				forgetNews(ctx, session.ZK, layout.ConfigChangesPath)
+			}
+			return backend.Outcome{}
+		case zksession.OutcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
+			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != notThere:
+			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: it may have taken effect, or somebody else's has
+		default:
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		}
+	}
+}
+
+// altered is a configuration after changes, of which those without a value remove one.
+func altered(config map[string]string, changes map[string]*string, replace bool) map[string]string {
+	next := map[string]string{}
+	if !replace {
+		maps.Copy(next, config)
+	}
+	for name, v := range changes {
+		if v == nil {
+			delete(next, name)
+		} else {
+			next[name] = *v
+		}
+	}
+	// Only an explicit removal, which takes more rights, shortens the list of sources that guards dead letters.
+	if v, named := changes[share.KeyLetterSources]; !named || v != nil {
+		if sources := share.JoinSources(config[share.KeyLetterSources], next[share.KeyLetterSources]); sources != "" {
+			next[share.KeyLetterSources] = sources
+		}
+	}
+	return next
+}
+
+// awaitConfig waits until the image shows a configuration.
+func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[string]string) {
+	a.awaitImage(ctx, func(img *meta.Image) bool {
+		now := node.in(img)
+		return (now != nil || node.group != "") && maps.Equal(now, want)
+	})
+}
+
+// newsAge is for how long the announcement of a changed configuration is kept, here as in Apache Kafka.
+const newsAge = 15 * time.Minute
+
+// forgetNews removes old announcements, the oldest first, and at most as many as are read at once. What fails is left to the next change.
+func forgetNews(ctx context.Context, c *zk.Client, parent string) {
+	names, _, err := c.Children(ctx, parent)
+	if err != nil || len(names) == 0 {
+		return
+	}
+	ops := make([]zk.Op, 0, zksession.ReadChunk)
+	for _, name := range names[:min(len(names), zksession.ReadChunk)] {
+		ops = append(ops, zk.GetOp(zk.JoinPath(parent, name)))
+	}
+	found, err := c.MultiRead(ctx, ops...)
+	if err != nil {
+		return
+	}
+	for i := range found {
+		if r := &found[i]; r.Err == nil && time.Now().UnixMilli()-r.Stat.Ctime > newsAge.Milliseconds() {
+			_ = c.Delete(ctx, r.Path, zk.AnyVersion)
+		}
+	}
+}
+
+// AwaitGroupConfig waits until the image has the configuration that ZooKeeper now has for a group. Without a session
+// it returns at once.
+func (a *Admin) AwaitGroupConfig(ctx context.Context, group string) {
+	session, node := a.view.Session(), configNodeOf(backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: group})
+	if session == nil || session.ZK.Sync(ctx, node.path) != nil {
+		return
+	}
+	if config, _, err := node.read(ctx, session.ZK); err == nil {
+		a.awaitConfig(ctx, &node, config)
+	}
+}

@@ -1,0 +1,2 @@
+// Package admin carries out the requests that change a cluster.
+package admin

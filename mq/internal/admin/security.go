@@ -1,0 +1,143 @@
+package admin
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"path"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/quota"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+const (
+	// securityBytesMax bounds a znode with ACLs, some 6,000 of them, well within what ZooKeeper takes.
+	securityBytesMax = 512 << 10
+	// securityPathMax bounds the path that a client's names make.
+	securityPathMax = 4 << 10
+)
+
+// UpdateACLs implements backend.Security.
+func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) backend.Outcome {
+	var next []acl.Entry
+	u := znodeUpdate{
+		path: r.Path(),
+		change: func(data []byte) ([]byte, backend.Outcome) {
+			entries, _ := acl.Decode(data) // what cannot be read is a denial, which can be deleted
+			if next = change(slices.Clone(entries)); slices.Equal(next, entries) {
+				return data, backend.Outcome{}
+			}
+			return acl.Encode(next), backend.Outcome{}
+		},
+		shown: func(img *meta.Image) bool { return slices.Equal(img.ACLs.Entries(r), next) },
+	}
+	u.newsPrefix, u.news = r.Announcement()
+	return a.update(ctx, &u)
+}
+
+// UpdateClientConfig implements backend.Security.
+func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) backend.Outcome) backend.Outcome {
+	var next map[string]string
+	return a.update(ctx, &znodeUpdate{
+		path:       e.Path(),
+		newsPrefix: layout.ConfigChangePrefix,
+		news:       layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(e.Path(), "/config/")}),
+		change: func(data []byte) (_ []byte, out backend.Outcome) {
+			var err error
+			if next, err = layout.DecodeSecretConfig(data); err != nil {
+				return nil, backend.Outcome{Code: kerr.UnknownServerError, Text: e.Path() + ": " + err.Error()}
+			}
+			if out = change(next); len(next) == 0 {
+				return nil, out
+			}
+			return layout.EncodeConfig(next), out
+		},
+		shown: func(img *meta.Image) bool { return maps.Equal(img.ClientConfigs[e], next) },
+	})
+}
+
+// znodeUpdate is a conditional write of one znode, announced as Apache Kafka announces it. A znode without a value is deleted.
+type znodeUpdate struct {
+	path       string
+	newsPrefix string
+	news       []byte
+	change     func(data []byte) ([]byte, backend.Outcome)
+	shown      func(*meta.Image) bool
+}
+
+// update makes an update, by whichever broker is asked, and waits for its image.
+func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
+	if zk.ValidatePath(u.path) != nil || len(u.path) > securityPathMax {
+		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", u.path)}
+	}
+	session := a.view.Session()
+	if session == nil {
+		return backend.Outcome{Code: kerr.NotController}
+	}
+	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
+	defer cancel()
+	for {
+		out, err := u.try(ctx, session.ZK, a.cfg)
+		raced := errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNodeExists) || errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrNotEmpty)
+		switch {
+		case out.Code != kerr.None:
+			return out
+		case err == nil:
+			a.awaitImage(ctx, u.shown)
+			return out
+		case ctx.Err() != nil || session.ZK.Err() != nil:
+			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
+		case !raced && zksession.OutcomeOf(err) == layout.Refused:
+			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
+		}
+		_ = retry.Sleep(ctx, zksession.RetryPause) // read again: it may have taken effect, or another one has
+	}
+}
+
+func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out backend.Outcome, err error) {
+	if err := c.Sync(ctx, "/"); err != nil { // else an old value could make a revocation seem needless
+		return out, err
+	}
+	data, stat, err := c.Get(ctx, u.path)
+	missing := errors.Is(err, zk.ErrNoNode)
+	if err != nil && !missing {
+		return out, err
+	}
+	next, out := u.change(data)
+	var op zk.Op
+	switch {
+	case out.Code != kerr.None, bytes.Equal(next, data):
+		return out, nil
+	case len(next) > max(securityBytesMax, len(data)):
+		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("%s would have %d bytes, limit is %d", u.path, len(next), securityBytesMax)}, nil
+	case missing:
+		op = zksession.CreateOp(cfg, u.path, next, zk.Persistent)
+	case next == nil && stat.NumChildren == 0:
+		op = zk.DeleteOp(u.path, stat.Version)
+	default:
+		op = zk.SetOp(u.path, next, stat.Version)
+	}
+	write := []zk.Op{op, zksession.CreateOp(cfg, u.newsPrefix, u.news, zk.PersistentSequential)}
+	results, err := c.Multi(ctx, write...)
+	if errors.Is(err, zk.ErrNoNode) {
+		if err = zksession.EnsurePaths(ctx, cfg, c, path.Dir(u.path), path.Dir(u.newsPrefix)); err == nil {
+			results, err = c.Multi(ctx, write...)
+		}
+	}
+	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // seldom: it lists them all
+		forgetNews(ctx, c, path.Dir(u.newsPrefix))
+	}
+	return out, err
+}

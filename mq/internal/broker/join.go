@@ -1,0 +1,167 @@
+package broker
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// firstSession connects to the ensemble and registers. A session or a connection that is lost meanwhile, as on a machine that is
+// busy starting many things, begins another attempt until ctx ends.
+func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
+	for {
+		session, err := b.view.Begin(ctx)
+		if err == nil {
+			if b.server == nil {
+				if err = b.shareSaltSecret(ctx, session.ZK); err == nil {
+					b.serve() // not before there is metadata to tell
+				}
+			}
+			if err == nil {
+				err = b.join(ctx, session, true)
+			}
+			if err == nil {
+				return session, nil
+			}
+			b.view.End(true)
+		}
+		passes := errors.Is(err, zk.ErrConnectionLoss) || errors.Is(err, zk.ErrSessionExpired) || errors.Is(err, zk.ErrSessionMoved)
+		if !passes || ctx.Err() != nil {
+			return nil, err
+		}
+		b.cfg.Logger.Info("starting again", "err", err)
+		_ = retry.Sleep(ctx, zksession.RetryPause)
+	}
+}
+
+// keepAlive begins a new session whenever one expires, until the broker ends.
+func (b *Broker) keepAlive(session *zksession.Session) {
+	for {
+		select {
+		case <-b.ctx.Done():
+			return
+		case <-session.ZK.Done():
+		}
+		if b.ctx.Err() != nil {
+			return
+		}
+		b.events.expired.Add(1)
+		b.cfg.Logger.Warn("the ZooKeeper session has ended", "err", session.ZK.Err())
+		b.view.End(false)
+		next := b.rejoin()
+		if next == nil {
+			return
+		}
+		session = next
+	}
+}
+
+// rejoin begins a new session and registers, however often it takes; nil if the broker ends meanwhile.
+func (b *Broker) rejoin() *zksession.Session {
+	for b.ctx.Err() == nil {
+		ctx, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
+		session, err := b.view.Begin(ctx)
+		if err == nil {
+			if err = b.join(ctx, session, false); err == nil {
+				cancel()
+				return session
+			}
+			b.view.End(false)
+		}
+		cancel()
+		if b.ctx.Err() == nil {
+			b.cfg.Logger.Warn("rejoining failed", "err", err)
+			_ = retry.Sleep(b.ctx, 5*zksession.RetryPause)
+		}
+	}
+	return nil
+}
+
+// join registers the broker in a session. The first time, the replicas leave the ISRs in which they cannot be trusted
+// before that.
+func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) error {
+	if err := b.register(ctx, s, first); err != nil {
+		return fmt.Errorf("registering: %w", err)
+	}
+	b.host.Register(s.Incarnation())
+	if first {
+		b.host.ResumeMoves()
+	}
+	b.registered()
+	s.Start()
+	return nil
+}
+
+func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
+	if first {
+		if err := s.CheckPlace(ctx, b.disks.Among); err != nil {
+			return err
+		}
+	}
+	former, version, err := s.Fence(ctx)
+	if err == nil && first {
+		err = b.host.Recover(ctx, s, former.Directories, int64(version)+1)
+	}
+	if err != nil {
+		return err
+	}
+	// Clients come as soon as the broker is registered, and what it led before may have another leader by now, or be
+	// deleted.
+	b.host.Register(layout.NoIncarnation)
+	return s.Register(ctx, zksession.Registration{
+		Endpoints: b.endpoints(), Version: version, FormerDead: b.disks.SurvivedAmong(former.Directories),
+		Incarnation: layout.Incarnation{Directories: b.disks.Registration(), Abilities: layout.Abilities{
+			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
+			FollowerReads: true, Queues: true, Comparisons: true,
+			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
+		}},
+	})
+}
+
+// IsDataDir reports whether a broker has used a directory of the operating system.
+func IsDataDir(dir string) bool {
+	used, _ := logdir.Used(vfs.OS, dir)
+	return used
+}
+
+// findID returns the id of a broker that was given none: the one in its directories, or a new one above reserved.broker.max.id.
+func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
+	switch id, found, err := logdir.BrokerID(&cfg); {
+	case found || err != nil:
+		return id, err
+	case !cfg.BrokerIDGenerationEnable:
+		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
+	}
+	c, err := zksession.Connect(ctx, &cfg)
+	if err != nil {
+		return 0, err
+	}
+	defer c.Close()
+	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.Znodes.ACL(layout.SeqIDPath)...); err != nil {
+		return 0, err
+	}
+	st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
+	if err != nil {
+		return 0, err
+	}
+	id := cfg.ReservedBrokerIDMax + int64(st.Version)
+	if id > math.MaxInt32 {
+		return 0, errors.New("no id is left above reserved.broker.max.id")
+	}
+	return int32(id), nil
+}
+
+// offersConsumerGroups says whether the broker's operator wants the consumer protocol. The cluster offers it while every live broker does.
+func (b *Broker) offersConsumerGroups() bool {
+	return strings.Contains(strings.ToLower(b.cfg.GroupRebalanceProtocols), "consumer")
+}

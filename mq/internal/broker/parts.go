@@ -1,0 +1,83 @@
+package broker
+
+import (
+	"context"
+	"math/rand/v2"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/admin"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+)
+
+// coordinatorWait is how long a client that looks for its coordinator is kept waiting for one to be elected.
+const coordinatorWait = 3 * time.Second
+
+// statePartition is the partition of an internal topic that holds the state of a group or of a transactional id; false: there is no topic yet.
+func statePartition(img *meta.Image, topic, name string) (int32, bool) {
+	t := img.Topics[topic]
+	if t == nil || len(t.Partitions) == 0 {
+		return 0, false
+	}
+	return group.PartitionFor(name, int32(len(t.Partitions))), true
+}
+
+// coordinatorOf returns the leader of that partition. The first question creates the topic.
+func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
+	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	defer cancel()
+	if b.admin.EnsureStateTopic(ctx, topic, partitions, replicas) != kerr.None {
+		return -1, kerr.CoordinatorNotAvailable
+	}
+	b.view.AwaitFailover(false)
+	leader := int32(-1)
+	err := b.view.Await(ctx, func(img *meta.Image) bool {
+		index, ok := statePartition(img, topic, name)
+		if ok {
+			leader = img.Leader(&img.Topics[topic].Partitions[index])
+		}
+		return leader >= 0
+	})
+	if err != nil {
+		return -1, kerr.CoordinatorNotAvailable
+	}
+	return leader, kerr.None
+}
+
+// parts are what the coordinators of groups, transactions and queues stand on.
+type parts struct {
+	ctx    context.Context // ends with the broker
+	cfg    brokercfg.Config
+	random *random
+	dialer *peer.Dialer
+	view   *zksession.View
+	host   *replicas.Host
+	admin  *admin.Admin
+}
+
+// random is where the broker's random choices come from: ids and backoff, no secrets.
+type random struct {
+	mu  sync.Mutex
+	rng *rand.Rand
+}
+
+// newRandom takes a seed, or 0 for one of its own.
+func newRandom(seed uint64, broker int32) *random {
+	if seed == 0 {
+		seed = rand.Uint64() //nolint:gosec // no secrets
+	}
+	return &random{rng: rand.New(rand.NewPCG(seed, uint64(broker)))} //nolint:gosec // likewise
+}
+
+// source returns a source of its own for one goroutine or mutex.
+func (r *random) source() *rand.Rand {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return rand.New(rand.NewPCG(r.rng.Uint64(), r.rng.Uint64())) //nolint:gosec // likewise
+}

@@ -1,0 +1,121 @@
+package replicas
+
+import (
+	"errors"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// Join implements backend.Partition.
+func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
+	p.lockSettled() // a new leader epoch begins without guards
+	closed, role := p.mu.closed, p.mu.core.Role()
+	p.mu.Unlock()
+	if closed || role.Kind != replica.Leader {
+		done(backend.Joined{Code: kerr.NotLeaderOrFollower})
+		return
+	}
+	if p.log.Fenced(t.Producer, t.ProducerEpoch) {
+		done(backend.Joined{Code: kerr.InvalidProducerEpoch})
+		return
+	}
+	first := t.Sequence
+	if t.Add { // each transaction has an epoch, which begins at 0: a batch before this one may have gone to the last leader
+		first = min(first, 0)
+	}
+	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
+	switch {
+	case joined.Guard == 0:
+		done(joined)
+	case t.ID == "":
+		done(backend.Joined{Code: kerr.InvalidRequest})
+	default:
+		p.host.ConfirmTxn(t.ID, t.Producer, t.ProducerEpoch, p.topic, p.key.Index, t.Add, func(code kerr.Code, coordinator int32) {
+			switch {
+			case code == kerr.InvalidProducerEpoch:
+				p.log.DropGuard(t.Producer, joined.Guard)
+			case code == kerr.InvalidTxnState && t.Abortable:
+				code = kerr.TransactionAbortable
+			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // it may not know that another one has aborted this
+				code = kerr.NotEnoughReplicas
+			}
+			joined.Code = code
+			done(joined)
+		})
+	}
+}
+
+// AppendTxn implements backend.Partition.
+func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budget, acks int16, done func(backend.AppendResult)) {
+	in, err := p.log.Inspect(records, time.Now().UnixMilli(), budget)
+	if err != nil {
+		done(p.failedAppend(err))
+		return
+	}
+	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r backend.AppendResult) {
+		if r.Code == kerr.FencedLeaderEpoch || r.Code == kerr.UnknownLeaderEpoch { // producers know nothing of epochs
+			r.Code = kerr.NotLeaderOrFollower
+		}
+		done(r)
+	})
+}
+
+// appendOwn appends what this broker itself writes, in a leader epoch. guard is partition.Guard's, for batches of a producer's transaction.
+func (p *Replica) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
+	in, err := p.log.InspectOwn(records, time.Now().UnixMilli())
+	if err != nil {
+		done(p.failedAppend(err))
+		return
+	}
+	p.appendInspected(epoch, in.Guarded(guard), acksOwn, done)
+}
+
+// AppendMarker implements backend.Partition.
+func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Marker, strict bool, done func(kerr.Code)) {
+	p.appendWith(-1, acksOwn, func(epoch int32) (partition.Appended, error) {
+		return p.log.AppendMarker(epoch, producer, producerEpoch, m, strict)
+	}, func(r backend.AppendResult) {
+		if r.Code == kerr.None && p.topic == backend.OffsetsTopic {
+			p.host.TxnEnded(p.key.Index, producer, r.BaseOffset, m.Type == batch.Commit)
+		}
+		done(r.Code)
+	})
+}
+
+// txnCode is the protocol's name for why a transaction's batch or marker was refused; None if err is about something else.
+func txnCode(err error) kerr.Code {
+	switch {
+	case errors.Is(err, partition.ErrTxnState):
+		return kerr.InvalidTxnState
+	case errors.Is(err, partition.ErrCoordinatorFenced):
+		return kerr.TransactionCoordinatorFenced
+	}
+	return kerr.None
+}
+
+// Producers implements backend.Leader. As in Kafka a follower answers too, for a client that wants to compare replicas.
+func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code) {
+	p.mu.Lock()
+	closed := p.mu.closed
+	p.mu.Unlock()
+	if closed {
+		return nil, kerr.NotLeaderOrFollower
+	}
+	all := p.log.Producers()
+	out := make([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, 0, len(all))
+	for _, q := range all {
+		a := kmsg.NewDescribeProducersResponseTopicPartitionActiveProducer()
+		a.ProducerID, a.ProducerEpoch, a.LastSequence, a.LastTimestamp = q.ID, int32(q.Epoch), q.LastSequence, q.LastTimestamp
+		a.CoordinatorEpoch, a.CurrentTxnStartOffset = q.CoordinatorEpoch, q.TxnStart
+		out = append(out, a)
+	}
+	return out, kerr.None
+}

@@ -1,0 +1,141 @@
+package replicas
+
+import (
+	"context"
+	"errors"
+	"slices"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+)
+
+// CompactPeriod is how often logs are looked at that may want to be compacted.
+const CompactPeriod = 5 * time.Second
+
+// CompactionStats is mq.CompactionStats.
+type CompactionStats struct {
+	Topic                     string
+	Partition                 int32
+	DirtyBytes                int64
+	Runs, Failures            int64
+	BytesRead, RecordsRemoved int64
+	Time                      time.Duration
+}
+
+// compactionProgress is what the goroutine that compacts tells others.
+type compactionProgress struct {
+	mu    sync.Mutex
+	stats CompactionStats
+}
+
+func (c *compactionProgress) with(fn func(*CompactionStats)) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fn(&c.stats)
+}
+
+// compact compacts one log after the other.
+func (h *Host) compact() {
+	tick := time.NewTicker(CompactPeriod)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+		case <-h.ctx.Done():
+			return
+		}
+		all, dirty := h.toCompact(), int64(0)
+		for _, p := range all {
+			dirty += p.log.DirtyBytes()
+		}
+		h.compaction.with(func(s *CompactionStats) { s.DirtyBytes = dirty })
+		for _, p := range all {
+			p.compact(time.Now().UnixMilli())
+		}
+	}
+}
+
+// compactLater has compact look at the replica, if its topic is compacted.
+func (p *Replica) compactLater(s *brokercfg.TopicSettings) {
+	if s.Log.Compacts {
+		p.host.compacted.add(p)
+	}
+}
+
+// toCompact returns the open replicas of compacted topics, and forgets those that have ceased to be.
+func (h *Host) toCompact() (all []*Replica) {
+	for p := range h.compacted.take() {
+		p.mu.Lock()
+		if !p.mu.closed && p.mu.settings.Log.Compacts {
+			h.compacted.add(p)
+			all = append(all, p)
+		}
+		p.mu.Unlock()
+	}
+	return all
+}
+
+// compact removes records that others supersede, if the topic's policy is to.
+func (p *Replica) compact(nowMillis int64) {
+	if !p.sparse(p.host.view.Image()) {
+		return
+	}
+	before, began := p.log.Size(), time.Now()
+	pace := pacer{ctx: p.host.ctx, since: began}
+	removed, err := p.log.Compact(nowMillis, p.highWatermark(), func(bytes int) error {
+		p.host.compaction.with(func(s *CompactionStats) {
+			s.Topic, s.Partition, s.BytesRead = p.topic, p.key.Index, s.BytesRead+int64(bytes)
+		})
+		return pace.read(bytes)
+	})
+	failed := err != nil && !errors.Is(err, partition.ErrClosed) && p.host.ctx.Err() == nil
+	p.host.compaction.with(func(s *CompactionStats) {
+		if failed {
+			s.Failures++
+		} else {
+			s.RecordsRemoved += int64(removed)
+		}
+		if failed || s.Topic != "" {
+			s.Topic, s.Partition, s.Runs, s.Time = "", 0, s.Runs+1, s.Time+time.Since(began)
+		}
+	})
+	switch {
+	case failed:
+		p.host.log.Warn("compaction failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+	case removed > 0:
+		p.host.log.Info("compacted", "topic", p.topic, "partition", p.key.Index, "records removed", removed,
+			"bytes before", before, "bytes after", p.log.Size(), "took", time.Since(began).Round(time.Millisecond))
+	}
+}
+
+// sparse says that every replica, one whose broker is down too, can follow a log with gaps. The release before compaction refuses them.
+func (p *Replica) sparse(img *meta.Image) bool {
+	t := img.Topics[p.topic]
+	if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
+		return false
+	}
+	return !slices.ContainsFunc(t.Partitions[p.key.Index].Replicas, func(b int32) bool { return !img.Abilities[b].Sparse })
+}
+
+// paceBytes is how much a compaction reads between two pauses.
+const paceBytes = 1 << 20
+
+// pacer leaves half of the disk, and of a processor, to others: what has taken some time is followed by a pause as long.
+type pacer struct {
+	ctx   context.Context
+	since time.Time
+	bytes int
+}
+
+func (p *pacer) read(bytes int) error {
+	if p.bytes += bytes; p.bytes < paceBytes {
+		return nil
+	}
+	_ = retry.Sleep(p.ctx, time.Since(p.since))
+	p.since, p.bytes = time.Now(), 0
+	return p.ctx.Err()
+}

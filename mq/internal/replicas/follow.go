@@ -1,0 +1,118 @@
+package replicas
+
+import (
+	"errors"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// takeFetched takes a leader's answer for this follower: it appends, truncates or starts over as the core says. It returns whether the leader
+// is to be asked again only after a pause. With syncNow the caller waits for the sync.
+func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
+	ans := replica.FetchAnswer{
+		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
+		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
+	}
+	if rp.DivergingEpoch.Epoch >= 0 {
+		ans.DivergingEpoch, ans.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
+	}
+	p.lockLog()
+	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
+		ans.Erased = erased
+	}
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		p.unlockLog()
+		return false
+	}
+	action := p.mu.core.HandleFetch(ans, len(rp.RecordBatches) > 0)
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	failed = action.Kind == replica.Stale || ans.Code != kerr.None
+	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
+		failed = true
+		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // which are logged where they arise
+			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		}
+	}
+	if ans.Code == kerr.None && ans.DivergingEpoch < 0 {
+		p.followStart(ans.LogStart)
+	}
+	p.mu.Lock()
+	more := p.drainLocked()
+	if p.mu.savedMax > p.mu.core.Checkpoint() { // it had lost records, and has caught up with a leader that lacks them too
+		p.host.moved.Store(true)
+	}
+	p.mu.Unlock()
+	p.settle()
+	p.unlockLog()
+	fx.role, more.role = false, false
+	p.carryOut(&fx)
+	p.carryOut(&more)
+	return failed
+}
+
+// followStart deletes what the leader has deleted (KIP-107), or it would be there again when this replica leads. The log is locked.
+func (p *Replica) followStart(start int64) {
+	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
+		return
+	}
+	if err := p.log.DeleteRecordsBefore(start); err != nil {
+		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
+		return
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	p.mu.core.SetLogStart(start)
+}
+
+// change changes the log as the core decided and tells it. The log is locked.
+func (p *Replica) change(action replica.Action, epoch int32, records []byte, syncNow bool) (err error) {
+	if action.Kind == replica.Truncate || action.Kind == replica.Reset {
+		if err := p.prepareCut(action); err != nil {
+			p.mu.Lock()
+			defer p.mu.Unlock()
+			p.mu.core.CancelChange()
+			return err
+		}
+	}
+	var end int64
+	switch action.Kind {
+	case replica.Append:
+		switch {
+		case p.disk.Load().Refuses(p.topic):
+			err = logdir.ErrFull
+		case syncNow:
+			_, err = p.log.AppendAsFollowerNow(epoch, records)
+		default:
+			_, err = p.log.AppendAsFollower(epoch, records)
+		}
+		p.traffic.replicationIn.Add(int64(len(records)))
+	case replica.Truncate:
+		p.host.log.Debug("dropping records that the new leader never got", "topic", p.topic, "partition", p.key.Index, "from", action.Offset, "end", p.log.LEO())
+		end, err = p.log.TruncateTo(epoch, action.Offset)
+	case replica.Reset:
+		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
+		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased)
+	case replica.Ignore, replica.Stale:
+		return nil
+	}
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	switch {
+	case p.log.Err() != nil || (err != nil && action.Kind != replica.Append):
+		p.mu.core.Fail()
+	case action.Kind == replica.Append:
+		p.endAppendLocked()
+	case action.Kind == replica.Truncate:
+		p.mu.core.EndTruncate(end)
+	default:
+		p.mu.core.EndReset(action.Offset)
+	}
+	return err
+}

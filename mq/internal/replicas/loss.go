@@ -1,0 +1,89 @@
+package replicas
+
+import (
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/aside"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// setAsideRetry is the pause after records could not be set aside: each attempt may fill the disk.
+const setAsideRetry = 10 * time.Second
+
+// errSetAsideLater says that the pause is not over.
+var errSetAsideLater = errors.New("records are set aside later")
+
+// prepareCut does what has to be durable before a follower's log is truncated or reset. The log is locked.
+func (p *Replica) prepareCut(action replica.Action) error {
+	if time.Now().Before(p.setAsideAfter) {
+		return errSetAsideLater
+	}
+	if err := p.lowerWatermark(); err != nil || !action.SetAside {
+		return err
+	}
+	tail := aside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
+	saved, err := p.disk.Load().Aside().Save(p.log, tail, time.Now())
+	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
+	if err != nil {
+		p.setAsideAfter = time.Now().Add(setAsideRetry)
+		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
+		return errSetAsideLater
+	}
+	p.host.setAside.Add(saved.Records)
+	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
+		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
+	if saved.End < tail.End {
+		log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes", "kept below", saved.End)
+	}
+	for _, name := range saved.Evicted {
+		p.host.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
+	}
+	return nil
+}
+
+// expireSetAside deletes old files of records that were set aside.
+func (h *Host) expireSetAside() {
+	for _, d := range h.disks.Online() {
+		deleted, err := d.Aside().Expire(time.Now())
+		for _, name := range deleted {
+			h.log.Info("deleted records that were set aside", "file", name)
+		}
+		if err != nil {
+			h.log.Warn("old records that were set aside cannot be deleted", "dir", d.Path(), "err", err)
+		}
+	}
+}
+
+// logComparison tells the operator what a comparison of logs has found, if the write is the outcome of one.
+func (p *Replica) logComparison(w *replica.StateWrite) {
+	switch log, index := p.host.log, p.key.Index; w.Reason {
+	case replica.Yield:
+		log.Info("another replica has a better log, and takes over", "topic", p.topic, "partition", index, "best", w.State.ISR, "end here", p.log.LEO())
+	case replica.Overrule:
+		log.Warn("a partition goes on without having compared all replicas: these set aside what the leader lacks",
+			"topic", p.topic, "partition", index, "overruled", w.State.Overruled)
+	case replica.Await:
+		log.Error("a partition is offline: this replica lacks records, and waits for a replica that may have them",
+			"topic", p.topic, "partition", index, "end", p.log.LEO(), "to go on without them", electAdvice(p.topic, index))
+	case replica.Abandon:
+		log.Error("a partition is offline: all its replicas have lost records", "topic", p.topic, "partition", index,
+			"best", w.State.ISR, "to accept it as it is", electAdvice(p.topic, index))
+	}
+}
+
+// electAdvice is the command with which a person accepts a loss.
+func electAdvice(topic string, index int32) string {
+	return fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index)
+}
+
+// assignmentCheck returns the operation that holds while all these brokers are assigned; false if one is not.
+func (p *Replica) assignmentCheck(brokers []int32) (layout.Op, bool) {
+	t := p.host.view.Image().TopicByID(p.key.Topic)
+	if t == nil || int(p.key.Index) >= len(t.Partitions) {
+		return layout.Op{}, false
+	}
+	return replica.AssignmentCheck(t.Name, t.Partitions[p.key.Index].Replicas, t.Version, brokers)
+}

@@ -1,0 +1,101 @@
+package replicas
+
+import (
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/burst"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/zksession"
+)
+
+// watchDisk takes a directory offline when it fails, and with it its replicas.
+func (h *Host) watchDisk(d *logdir.Dir) {
+	err := d.Watch(h.ctx)
+	if err == nil {
+		return
+	}
+	lost := slices.DeleteFunc(h.All(), func(p *Replica) bool { return p.disk.Load() != d })
+	h.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
+	for _, p := range lost {
+		p.failWithDisk()
+	}
+	h.markSoon()
+	h.nudge()        // a deletion may have failed there
+	_ = d.Distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
+}
+
+// failWithDisk fails the replica if its directory is offline.
+func (p *Replica) failWithDisk() {
+	if p.disk.Load().Failure() != nil {
+		p.with(func(c *replica.Replica) { c.Fail() })
+	}
+}
+
+// markOffline keeps the partitions' states saying which of this broker's replicas are offline: the controller elects none of those, and clients are told.
+func (h *Host) markOffline() {
+	for {
+		select {
+		case <-h.wakeMarks:
+		case <-h.ctx.Done():
+			return
+		}
+		session, img := h.view.Session(), h.view.Image()
+		var writing burst.Group
+		for _, t := range img.Topics {
+			for i := range int32(len(t.Partitions)) {
+				if amend := h.markDue(img, t, i); amend != nil {
+					writing.Go(func() {
+						if session == nil {
+							h.markSoon()
+						} else if _, err := session.AmendState(session.Context(), t, i, amend); err != nil {
+							h.markSoon()
+						}
+					})
+				}
+			}
+		}
+		writing.Wait()
+		_ = retry.Sleep(h.ctx, zksession.RetryPause)
+	}
+}
+
+// markDue returns the change that a partition's state needs to be true of this broker's replica; nil if it needs none.
+func (h *Host) markDue(img *meta.Image, t *meta.Topic, index int32) zksession.Amendment {
+	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
+	if mp.Version < 0 || !slices.Contains(mp.Replicas, h.self) {
+		return nil
+	}
+	suspect := false
+	switch p := h.ByKey(key); {
+	case p != nil && p.disk.Load().Failure() != nil:
+		d := p.disk.Load()
+		suspect = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
+	case p != nil && p.log.Err() != nil && p.disk.Load().Relaxes(t.ID):
+		suspect = true
+	case p != nil && slices.Contains(mp.State.Offline, h.self):
+		return func(s layout.PartitionState) (layout.PartitionState, bool) { return replica.Online(s, h.self) }
+	case p != nil || !h.isBroken(key):
+		return nil
+	default:
+		if _, err := h.disks.Home(key); err == nil && len(mp.Replicas) == 1 { // else an unclean election may take another
+			return nil
+		}
+	}
+	// The controller of an earlier release would drop the mark and elect the replica, again and again.
+	marks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != h.self && !img.Abilities[id].OfflineReplicas })
+	amend := func(s layout.PartitionState) (layout.PartitionState, bool) {
+		if !marks && !suspect && len(s.ISR) < 2 {
+			return s, false
+		}
+		return replica.Offline(s, h.self, suspect)
+	}
+	if _, due := amend(mp.State); !due {
+		return nil
+	}
+	return amend
+}

@@ -1,0 +1,53 @@
+package replicas
+
+import (
+	"errors"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/wal"
+)
+
+// StateLog is a replica that leads, as package coordinator takes it.
+type StateLog struct{ p *Replica }
+
+// Bounds implements coordinator.Log.
+func (l StateLog) Bounds() (start, end int64) { return l.p.log.LogStart(), l.p.log.LEO() }
+
+// Read implements coordinator.Log.
+func (l StateLog) Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error) {
+	return l.p.log.Read(dst, from, bytesMax, upTo)
+}
+
+// Append implements coordinator.Log.
+func (l StateLog) Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code)) {
+	l.p.appendOwn(epoch, records, guard, func(res backend.AppendResult) { done(res.BaseOffset, res.Code) })
+}
+
+// Replicated implements coordinator.Log.
+func (l StateLog) Replicated(epoch int32, end int64, done func(ok bool)) {
+	p := l.p
+	p.mu.Lock()
+	if p.mu.closed {
+		p.mu.Unlock()
+		done(false)
+		return
+	}
+	p.mu.token++
+	p.mu.acks[p.mu.token] = ackWaiter{done: func(res backend.AppendResult) { done(res.Code == kerr.None) }}
+	p.mu.core.WaitReplicated(epoch, end, p.mu.token)
+	fx := p.drainLocked()
+	p.mu.Unlock()
+	p.carryOut(&fx)
+}
+
+// Unreadable implements coordinator.Log.
+func (l StateLog) Unreadable(err error) {
+	if errors.Is(err, wal.ErrCorrupt) || errors.Is(err, partition.ErrCorrupt) {
+		l.p.Fail(err) // another replica is to lead
+	}
+}
+
+// StateLog returns the replica as the log of a coordinator.
+func (p *Replica) StateLog() StateLog { return StateLog{p} }

@@ -1,0 +1,195 @@
+package replicas
+
+import (
+	"cmp"
+	"fmt"
+	"hash/crc32"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// ReplicaStatus is mq.ReplicaStatus.
+type ReplicaStatus struct {
+	Topic                           string
+	Partition                       int32
+	Leader                          int32
+	LeaderEpoch                     int32
+	ISR                             []int32
+	LogStart, HighWatermark, LogEnd int64
+	Checksum                        uint32
+}
+
+// checksumChunk is how much of a log is read at a time.
+const checksumChunk = 1 << 20
+
+// ReplicaError names the topic or the partition that could not be read.
+type ReplicaError struct {
+	Subject string
+	Err     error
+}
+
+func (e *ReplicaError) Error() string { return e.Subject + ": " + e.Err.Error() }
+
+func (e *ReplicaError) Unwrap() error { return e.Err }
+
+// Status returns what the broker holds of a topic's partitions, ascending; of all topics if topic is empty. Errors: ErrClosed, a
+// *ReplicaError.
+func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
+	if h.ctx.Err() != nil {
+		return nil, kerr.ErrClosed
+	}
+	var out []ReplicaStatus
+	for _, p := range h.All() {
+		if topic != "" && p.topic != topic {
+			continue
+		}
+		s, err := p.status()
+		if err != nil {
+			return nil, &ReplicaError{fmt.Sprintf("%s-%d", p.topic, p.key.Index), err}
+		}
+		out = append(out, s)
+	}
+	if topic != "" && len(out) == 0 {
+		return nil, &ReplicaError{topic, fmt.Errorf("broker %d has no replica of it", h.self)}
+	}
+	slices.SortFunc(out, func(a, b ReplicaStatus) int {
+		return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
+	})
+	return out, nil
+}
+
+// status describes the replica and sums up its log.
+func (p *Replica) status() (ReplicaStatus, error) {
+	p.mu.Lock()
+	role := p.mu.core.Role()
+	state, _ := p.mu.core.State()
+	hw, _ := p.mu.core.HighWatermark()
+	isr := slices.Clone(state.ISR)
+	p.mu.Unlock()
+	s := ReplicaStatus{
+		Topic: p.topic, Partition: p.key.Index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
+		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
+	}
+	table := crc32.MakeTable(crc32.Castagnoli)
+	var buf []byte
+	for next := s.LogStart; next < s.LogEnd; {
+		var err error
+		if buf, err = p.log.Read(buf[:0], next, checksumChunk, s.LogEnd); err != nil {
+			return s, err
+		}
+		after, err := eachBatch(buf, next)
+		if err != nil {
+			return s, err
+		}
+		if after == next {
+			break
+		}
+		s.Checksum = crc32.Update(s.Checksum, table, buf)
+		next = after
+	}
+	return s, nil
+}
+
+// eachBatch walks over whole batches and returns the offset after them.
+func eachBatch(buf []byte, from int64) (next int64, err error) {
+	next = from
+	for len(buf) > 0 {
+		h, _, rest, err := batch.Cut(buf)
+		if err != nil {
+			return next, err
+		}
+		buf, next = rest, h.NextOffset()
+	}
+	return next, nil
+}
+
+// Faults names the first replica that has one, and counts the others.
+func (h *Host) Faults(img *meta.Image, inSync bool) (first string) {
+	n := 0
+	for _, name := range img.TopicNames() {
+		t := img.Topics[name]
+		for i := range int32(len(t.Partitions)) {
+			if why := h.faultOf(img, t, i, inSync); why != "" {
+				if n++; n == 1 {
+					first = fmt.Sprintf("its replica of %s-%d %s", name, i, why)
+				}
+			}
+		}
+	}
+	if n > 1 {
+		first += fmt.Sprintf(" (the first of %d)", n)
+	}
+	return first
+}
+
+func (h *Host) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool) string {
+	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
+	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
+		return ""
+	}
+	switch p := h.ByKey(key); {
+	case p == nil && h.isBroken(key), p != nil && p.lost():
+		return "is offline"
+	case p != nil && p.disk.Load().Refuses(p.topic):
+		return "is on a full disk"
+	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
+	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):
+		return "is not in sync"
+	case img.Leader(mp) < 0 && slices.Contains(mp.State.ISR, h.self):
+		return "has no leader"
+	case img.Leader(mp) >= 0 && p != nil && !p.verified():
+		return "has not been compared with the others since the start"
+	}
+	return ""
+}
+
+// ReplicaStats is mq.ReplicaStats.
+type ReplicaStats struct {
+	Topic                                       string
+	Partition                                   int32
+	Leads, Offline                              bool
+	Replicas, InSync, MinInsync                 int
+	LogStart, LastStable, HighWatermark, LogEnd int64
+	Bytes                                       int64
+}
+
+func (h *Host) Stats(t *meta.Topic, index int32) ReplicaStats {
+	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
+	key := logdir.Key{Topic: t.ID, Index: index}
+	p := h.ByKey(key)
+	if p == nil {
+		s.Offline = h.isBroken(key)
+		return s
+	}
+	p.mu.Lock()
+	role := p.mu.core.Role().Kind
+	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.MinInsync
+	s.HighWatermark, _ = p.mu.core.HighWatermark()
+	p.mu.Unlock()
+	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.StoredSize()
+	return s
+}
+
+// CompactionStats returns the progress of compaction.
+func (h *Host) CompactionStats() (stats CompactionStats) {
+	h.compaction.with(func(s *CompactionStats) { stats = *s })
+	return stats
+}
+
+// RecordsSetAside returns how many records the replicas have set aside since the start.
+func (h *Host) RecordsSetAside() int64 { return h.setAside.Load() }
+
+// FetcherWork returns how often the fetchers have looked at a partition. Idle partitions must not make it grow.
+func (h *Host) FetcherWork() (looks int64) {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	for _, f := range h.fetchers.m {
+		looks += f.looked.Load()
+	}
+	return looks
+}

@@ -1,0 +1,215 @@
+package replicas
+
+import (
+	"cmp"
+	"errors"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+const (
+	// replicaTick is the tick of the replica cores: what replica.lag.time.max is counted in.
+	replicaTick = 100 * time.Millisecond
+	// flushPeriod is how exactly flush.ms is kept to.
+	flushPeriod = 100 * time.Millisecond
+	// CheckpointPeriod is how often high watermarks and checkpoints are written.
+	CheckpointPeriod = 5 * time.Second
+)
+
+// tick ticks the replicas that wait for followers. Nothing in it waits for a disk: a log that stalls must not keep others from noticing that a follower lags.
+func (h *Host) tick() {
+	tick := beat.New(replicaTick)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			tick.Again()
+		case <-h.ctx.Done():
+			return
+		}
+		h.ticks.Add(1)
+		for p := range h.behind.take() {
+			p.mu.Lock()
+			p.mu.behind = false // until it turns out to be so still
+			p.mu.Unlock()
+			p.with(func(*replica.Replica) {})
+		}
+	}
+}
+
+// upkeep writes checkpoints, applies retention and forgets idle producers.
+func (h *Host) upkeep() {
+	checkpoint, retention := time.NewTicker(CheckpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
+	defer checkpoint.Stop()
+	defer retention.Stop()
+	round := h.cfg.ProducerIDExpirationCheckInterval
+	producers, rounds := time.NewTicker(round), int((h.cfg.ProducerIDExpiration+round-1)/round)
+	defer producers.Stop()
+	h.expireSetAside() // a process may not live until the first check
+	for {
+		select {
+		case <-checkpoint.C:
+			h.checkpoint()
+			h.syncHardened()
+		case <-retention.C:
+			h.retain(h.All())
+			h.expireSetAside()
+		case <-producers.C:
+			for _, p := range h.All() {
+				p.log.ExpireProducers(rounds)
+			}
+		case <-h.ctx.Done():
+			return
+		}
+	}
+}
+
+// flush syncs the logs of topics that set flush.ms.
+func (h *Host) flush() {
+	tick := beat.New(flushPeriod)
+	defer tick.Stop()
+	for {
+		select {
+		case <-tick.C:
+			tick.Again()
+		case <-h.ctx.Done():
+			return
+		}
+		for p := range h.flushed.take() {
+			if p.flushDue(time.Now().UnixMilli()) {
+				_ = p.log.Flush() // a failure is told to failed
+			}
+		}
+	}
+}
+
+// flushLater has flush look at the replica, if its topic sets flush.ms.
+func (p *Replica) flushLater() {
+	if p.mu.flushMillis > 0 {
+		p.host.flushed.add(p)
+	}
+}
+
+// flushDue says whether the log is to be flushed at now, for flush.ms.
+func (p *Replica) flushDue(now int64) bool {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed || p.mu.flushMillis == 0 {
+		return false
+	}
+	if p.flushLater(); now-p.mu.flushed < p.mu.flushMillis {
+		return false
+	}
+	p.mu.flushed = now
+	return true
+}
+
+// retain removes old records. It is called once every LogRetentionCheckInterval.
+func (h *Host) retain(all []*Replica) {
+	for _, p := range all {
+		p.retain(time.Now().UnixMilli())
+		if p.log.LogStart() == p.log.LEO() {
+			_ = p.log.Shrink() // a failure that lasts is told to failed
+		}
+	}
+}
+
+// checkpoint saves what makes the next start quick, and the high watermarks.
+func (h *Host) checkpoint() {
+	for p := range h.used.take() {
+		p.used.Store(false)
+		if err := p.log.Checkpoint(); err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
+			h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		}
+		p.log.LastStable(p.highWatermark()) // by which the log forgets the transactions that have ended
+	}
+	if h.moved.Swap(false) {
+		h.saveWatermarks()
+	}
+}
+
+// shrink has the logs give back the room that they can do without.
+func (h *Host) shrink() {
+	for _, p := range h.All() {
+		_ = p.log.Shrink() // a failure that lasts is told to failed
+	}
+}
+
+// Every SettlePeriod the broker settles up to settleMax logs that have taken settleBytes since their last time, at five syncs each.
+const (
+	SettlePeriod = time.Minute
+	settleMax    = 500
+	settleBytes  = 256 << 10
+)
+
+// settleLogs bounds what a start after a kill reads, which would else be the last segment of every log. The logs with the most go first.
+func (h *Host) settleLogs() {
+	for retry.Sleep(h.ctx, SettlePeriod) == nil {
+		due := map[*Replica]int64{}
+		for _, p := range h.All() {
+			if n, d := p.log.Unsettled(), p.disk.Load(); n >= settleBytes && !d.Full() && !d.InMemory() {
+				due[p] = n
+			}
+		}
+		for i, p := range slices.SortedFunc(maps.Keys(due), func(a, b *Replica) int { return cmp.Compare(due[b], due[a]) }) {
+			if i == settleMax || h.ctx.Err() != nil {
+				break
+			}
+			if err := p.log.Settle(); err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
+				h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+			}
+		}
+	}
+}
+
+// retainSoon has retention applied to a log that has grown by a segment. It may be called under the replica's mutex.
+func (h *Host) retainSoon(p *Replica) {
+	h.grown.Lock()
+	h.grown.logs = append(h.grown.logs, p)
+	h.grown.Unlock()
+	wake.Up(h.wakeRetention)
+}
+
+// retainGrown applies retention as logs grow: while records pour in, those that are too many do not wait for the next check.
+func (h *Host) retainGrown() {
+	for {
+		select {
+		case <-h.wakeRetention:
+		case <-h.ctx.Done():
+			return
+		}
+		h.grown.Lock()
+		logs := h.grown.logs
+		h.grown.logs = nil
+		h.grown.Unlock()
+		for _, p := range logs {
+			p.retain(time.Now().UnixMilli())
+		}
+	}
+}
+
+// retain removes old records, if the topic's policy is to.
+func (p *Replica) retain(nowMillis int64) {
+	p.mu.Lock()
+	retains := p.mu.retains && !p.mu.closed
+	hw, _ := p.mu.core.HighWatermark()
+	p.mu.Unlock()
+	if !retains {
+		return
+	}
+	start, err := p.log.ApplyRetention(nowMillis, hw)
+	if err != nil {
+		if !errors.Is(err, partition.ErrClosed) {
+			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+		}
+		return
+	}
+	p.with(func(c *replica.Replica) { c.SetLogStart(start) })
+}

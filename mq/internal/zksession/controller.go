@@ -1,0 +1,211 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"log/slog"
+	"sync"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/peer"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Controller carries out what the broker's controller core decides, while it is the controller and when it stands for
+// election. It lasts as long as one ZooKeeper session.
+//
+// The mutex guards the core. Effects are collected under it and carried out after it is released.
+type Controller struct {
+	cfg    *brokercfg.Config
+	zk     *zk.Client
+	dialer *peer.Dialer
+	log    *slog.Logger
+	ctx    context.Context // ends with the session
+	wg     *sync.WaitGroup
+	// rewatch wakes watchPeers.
+	rewatch chan struct{}
+	// doubt is the latest one; nil before the first.
+	doubt atomic.Pointer[doubt]
+
+	mu struct {
+		sync.Mutex
+		core    *controller.Controller
+		stopped bool
+		token   uint64
+		waiting map[uint64]chan controller.Reply
+	}
+}
+
+func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, from *Config) *Controller {
+	cfg := from.Broker
+	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
+	r.mu.core = controller.New(controller.Config{
+		Broker: cfg.BrokerID, Rand: from.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
+		KeepTopics: !cfg.DeleteTopicEnable,
+	})
+	r.mu.waiting = map[uint64]chan controller.Reply{}
+	return r
+}
+
+// put and remove show znodes to the core.
+func (r *Controller) put(n controller.Node) {
+	r.step(func(c *controller.Controller) { c.Put(n) })
+}
+
+func (r *Controller) remove(path string) {
+	r.step(func(c *controller.Controller) { c.Remove(path, 0) })
+}
+
+// start has the broker stand for election.
+func (r *Controller) start(nowMillis int64) {
+	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
+	r.wg.Go(r.watchPeers)
+	if r.cfg.AutoLeaderRebalanceEnable {
+		r.wg.Go(r.balance)
+	}
+}
+
+// balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
+func (r *Controller) balance() {
+	for {
+		if retry.Sleep(r.ctx, r.cfg.LeaderImbalanceCheckInterval) != nil {
+			return
+		}
+		r.step(func(c *controller.Controller) {
+			c.Rebalance(r.cfg.LeaderImbalancePercentage)
+		})
+	}
+}
+
+// Stop ends the controllership, or the candidature; every request that waits is answered.
+func (r *Controller) Stop() {
+	r.step(func(c *controller.Controller) { c.Stop() })
+	r.mu.Lock()
+	r.mu.stopped = true
+	waiting := r.mu.waiting
+	r.mu.waiting = map[uint64]chan controller.Reply{}
+	r.mu.Unlock()
+	for token, ch := range waiting {
+		ch <- controller.Reply{Token: token, Code: kerr.NotController}
+	}
+}
+
+// Active reports whether this broker is the controller.
+func (r *Controller) Active() bool {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	return r.mu.core.Role().Active
+}
+
+// step calls the core and carries out what it wants.
+func (r *Controller) step(fn func(*controller.Controller)) {
+	r.mu.Lock()
+	if r.mu.stopped {
+		r.mu.Unlock()
+		return
+	}
+	fn(r.mu.core)
+	var todo []controller.Ready
+	for rd, ok := r.mu.core.Ready(); ok; rd, ok = r.mu.core.Ready() {
+		todo = append(todo, rd)
+	}
+	r.mu.Unlock()
+	for i := range todo {
+		r.carryOut(&todo[i])
+	}
+}
+
+// carryOut starts writes and reads, and delivers replies. It does not wait for anything.
+func (r *Controller) carryOut(rd *controller.Ready) {
+	if rd.Role != nil {
+		r.log.Info("controller", "active", rd.Role.Active, "epoch", rd.Role.Epoch)
+	}
+	for _, id := range rd.Suspected {
+		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)
+	}
+	if rd.Watch {
+		wake.Up(r.rewatch)
+	}
+	for _, reply := range rd.Replies {
+		r.mu.Lock()
+		ch := r.mu.waiting[reply.Token]
+		delete(r.mu.waiting, reply.Token)
+		r.mu.Unlock()
+		if ch != nil {
+			ch <- reply
+		}
+	}
+	for i := range rd.Writes {
+		w := &rd.Writes[i]
+		id, reason := w.ID, w.Reason
+		r.zk.GoMulti(r.ctx, func(_ []zk.OpResult, err error) {
+			outcome := OutcomeOf(err)
+			if outcome != layout.Committed {
+				r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
+			}
+			r.step(func(c *controller.Controller) { c.Done(id, outcome) })
+		}, Ops(r.cfg, w.Ops)...)
+	}
+	if len(rd.Reads) > 0 {
+		paths := rd.Reads
+		r.wg.Go(func() { r.readAgain(paths) })
+	}
+}
+
+// readAgain reads what the core wants to see again, behind a sync.
+func (r *Controller) readAgain(paths []string) {
+	err := r.zk.Sync(r.ctx, "/")
+	for _, path := range paths {
+		var data []byte
+		var st zk.Stat
+		gerr := err
+		if gerr == nil {
+			data, st, gerr = r.zk.Get(r.ctx, path)
+		}
+		ok := true
+		switch {
+		case gerr == nil:
+			r.put(controller.Node{Path: path, Data: data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
+		case errors.Is(gerr, zk.ErrNoNode):
+			r.remove(path)
+		default:
+			ok = false
+			_ = retry.Sleep(r.ctx, RetryPause)
+		}
+		if r.ctx.Err() != nil {
+			return
+		}
+		r.step(func(c *controller.Controller) { c.ReadDone(path, ok) })
+	}
+}
+
+// Ask passes a request to the core and waits for its reply.
+func (r *Controller) Ask(ctx context.Context, fn func(c *controller.Controller, token uint64)) controller.Reply {
+	ch := make(chan controller.Reply, 1)
+	r.mu.Lock()
+	if r.mu.stopped {
+		r.mu.Unlock()
+		return controller.Reply{Code: kerr.NotController}
+	}
+	r.mu.token++
+	token := r.mu.token
+	r.mu.waiting[token] = ch
+	r.mu.Unlock()
+	r.step(func(c *controller.Controller) { fn(c, token) })
+	select {
+	case reply := <-ch:
+		return reply
+	case <-ctx.Done():
+	case <-r.ctx.Done():
+	}
+	r.mu.Lock()
+	delete(r.mu.waiting, token)
+	r.mu.Unlock()
+	return controller.Reply{Token: token, Code: kerr.RequestTimedOut, Text: "the outcome is unknown"}
+}

@@ -1,0 +1,181 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Fence bumps the broker's incarnation, so that no leader lets its former registration into an in-sync set, and returns what that
+// said and the version the znode has now.
+func (s *Session) Fence(ctx context.Context) (former layout.Incarnation, version int32, err error) {
+	path := layout.IncarnationPath(s.cfg.BrokerID)
+	for {
+		version = -1
+		data, st, err := s.ZK.Get(ctx, path)
+		switch {
+		case err == nil:
+			version = st.Version
+			if former, err = layout.DecodeIncarnation(data); err != nil {
+				return former, 0, err
+			}
+		case !errors.Is(err, zk.ErrNoNode):
+			return former, 0, err
+		}
+		_, err = s.ZK.Multi(ctx, Ops(s.cfg, replica.FenceOps(s.cfg.BrokerID, former, version))...)
+		if err == nil {
+			return former, version + 1, nil
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return former, 0, err
+		}
+		_ = retry.Sleep(ctx, RetryPause) // somebody else's write, or ours whose answer was lost: look again
+	}
+}
+
+// Registration is what Register needs to know.
+type Registration struct {
+	Endpoints   []layout.Endpoint
+	Incarnation layout.Incarnation // the directories and supported features to register
+	Version     int32              // from Fence
+	// FormerDead says that the process of the former registration is known to be dead: that process ran since this
+	// machine started, and this one holds the lock of its data directory.
+	FormerDead bool
+}
+
+// Register registers the broker. It waits for a former registration to expire, unless it can remove that itself.
+func (s *Session) Register(ctx context.Context, r Registration) error {
+	version := r.Version
+	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
+	ops := replica.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
+	path := layout.BrokerPath(s.cfg.BrokerID)
+	deadline := s.formerDeadline()
+	told := false
+	for {
+		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.leftovers(ctx, &r), ops...))...)
+		if err == nil {
+			break
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return err
+		}
+		data, st, gerr := s.ZK.Get(ctx, path)
+		switch {
+		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID():
+		case gerr == nil && time.Now().After(deadline):
+			other, _ := layout.DecodeBroker(data)
+			return registeredError(s.cfg.BrokerID, other.Endpoints)
+		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
+			if gerr == nil && !told {
+				told = true
+				other, _ := layout.DecodeBroker(data)
+				s.cfg.Logger.Info("waiting for the session of this broker's former process to end", "registered at", other.Endpoints)
+			}
+			if errors.Is(err, zk.ErrBadVersion) && s.overtaken(ctx, version) {
+				return fmt.Errorf("another broker is starting as broker %d: %w", s.cfg.BrokerID, err)
+			}
+			_ = retry.Sleep(ctx, RetryPause)
+			continue
+		default:
+			return gerr
+		}
+		break
+	}
+	s.inc.Store(reg.Incarnation)
+	return nil
+}
+
+// overtaken reports whether another process has raised the broker's incarnation. A version in the multi that registers is also out of date when other
+// brokers have just replaced the former process as the controller.
+func (s *Session) overtaken(ctx context.Context, version int32) bool {
+	_, st, err := s.ZK.Get(ctx, layout.IncarnationPath(s.cfg.BrokerID))
+	return err == nil && st.Version != version
+}
+
+// CheckPlace refuses a start that would harm others, before the broker has changed an in-sync set: in a cluster of Apache Kafka, or under
+// the id of a live broker. Either comes of a server.properties that was copied as it is. owns reports whether one of the directories is this broker's.
+func (s *Session) CheckPlace(ctx context.Context, owns func([]layout.Directory) bool) error {
+	img := s.view.Image()
+	used := len(img.Brokers) > 0
+	for _, t := range img.Topics {
+		used = used || len(t.Partitions) > 0 && t.Partitions[0].Version >= 0
+	}
+	ours, _, err := s.ZK.Children(ctx, layout.IncarnationsPath)
+	if err != nil {
+		return err
+	}
+	if used && len(ours) == 0 {
+		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
+			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
+	}
+	return s.awaitNamesake(ctx, owns)
+}
+
+// awaitNamesake waits while the broker's id is registered with another data directory. That registration ends if the disk was replaced.
+func (s *Session) awaitNamesake(ctx context.Context, owns func([]layout.Directory) bool) error {
+	id := s.cfg.BrokerID
+	data, _, err := s.ZK.Get(ctx, layout.IncarnationPath(id))
+	if errors.Is(err, zk.ErrNoNode) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	if former, err := layout.DecodeIncarnation(data); err != nil || owns(former.Directories) {
+		return err
+	}
+	for deadline, told := s.formerDeadline(), false; ctx.Err() == nil; told = true {
+		other := s.view.Image().Brokers[id]
+		switch {
+		case other == nil:
+			return nil
+		case time.Now().After(deadline):
+			return registeredError(id, other.Endpoints)
+		case !told:
+			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
+		}
+		if _ = retry.Sleep(ctx, RetryPause); s.ZK.Err() != nil {
+			return s.ZK.Err()
+		}
+	}
+	return ctx.Err()
+}
+
+// formerDeadline is when the registration of a process that has just died is gone. A session ends up to a tick of the ensemble after its
+// timeout, which is two ticks at least, and a new leader of the ensemble gives it its whole time again.
+func (s *Session) formerDeadline() time.Time {
+	return time.Now().Add(2*max(s.ZK.SessionTimeout(), s.cfg.ZookeeperSessionTimeout) + time.Second)
+}
+
+func registeredError(id int32, at []layout.Endpoint) error {
+	return fmt.Errorf("broker %d is registered already, at %v", id, at)
+}
+
+// leftovers returns the operations that remove the ephemeral znodes of the broker's former process, so that the cluster need not wait for its session to
+// end. There are none unless that process is known to be dead: it ran since this machine was started, and this one holds its directory's lock and its
+// addresses. They belong into the multi that registers, whose version of the incarnation proves that no third process has registered since.
+func (s *Session) leftovers(ctx context.Context, r *Registration) []layout.Op {
+	if !r.FormerDead {
+		return nil
+	}
+	path := layout.BrokerPath(s.cfg.BrokerID)
+	found, err := s.ZK.MultiRead(ctx, zk.GetOp(path), zk.GetOp(layout.ControllerPath))
+	if err != nil || found[0].Err != nil {
+		return nil
+	}
+	if reg, err := layout.DecodeBroker(found[0].Data); err != nil || !slices.Equal(reg.Endpoints, r.Endpoints) {
+		return nil
+	}
+	ops := []layout.Op{layout.Delete(path, layout.AnyVersion)}
+	if c, err := layout.DecodeController(found[1].Data); err == nil && found[1].Stat.EphemeralOwner == found[0].Stat.EphemeralOwner {
+		ops = append(ops, layout.Check(layout.ControllerEpochPath, c.EpochVersion), layout.Delete(layout.ControllerPath, layout.AnyVersion))
+	}
+	return ops
+}

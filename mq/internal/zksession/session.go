@@ -1,0 +1,161 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"maps"
+	"slices"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Session is what a broker has for as long as one ZooKeeper session lasts. When the session expires, the broker begins
+// another one; its replicas outlive the session.
+type Session struct {
+	// ZK is the session's client.
+	ZK *zk.Client
+	// Controller is the broker's controller core.
+	Controller *Controller
+
+	view   *View
+	cfg    *brokercfg.Config
+	ctx    context.Context
+	cancel context.CancelFunc
+	wg     sync.WaitGroup
+	reader *metadataReader
+	inc    atomic.Int64
+	// confirming has the ids of deleted topics whose confirmations are being written.
+	confirming sync.Map
+}
+
+// Context ends with the session.
+func (s *Session) Context() context.Context { return s.ctx }
+
+// Incarnation returns the incarnation that the broker is registered with, or -1 before it is registered.
+func (s *Session) Incarnation() int64 { return s.inc.Load() }
+
+// Reread has a znode read again, and a new image published.
+func (s *Session) Reread(path string) { s.reader.mark(path) }
+
+// Start begins the duties of a registered broker: it keeps the cluster's znodes closed, and stands for controller.
+func (s *Session) Start() {
+	s.keepZnodesClosed()
+	s.Controller.start(time.Now().UnixMilli())
+}
+
+// keepZnodesClosed carries out ZookeeperSetACL for as long as the session lasts. The broker is registered.
+func (s *Session) keepZnodesClosed() {
+	cfg := s.cfg
+	if cfg.Znodes == nil {
+		return
+	}
+	brokers := func() []int32 {
+		img, ids := s.view.Image(), map[int32]bool{}
+		for _, t := range img.Topics {
+			for i := range t.Partitions {
+				for _, id := range t.Partitions[i].Replicas {
+					ids[id] = true
+				}
+			}
+		}
+		return slices.AppendSeq(img.BrokerIDs(), maps.Keys(ids))
+	}
+	s.wg.Go(func() { cfg.Znodes.Keep(s.ctx, s.ZK, cfg.BrokerID, brokers, cfg.Logger) })
+}
+
+// end ends the session. Unless closeSession is set it is left to expire, as a killed process leaves it.
+func (s *Session) end(closeSession bool) {
+	if s.Controller != nil {
+		s.Controller.Stop()
+	}
+	s.cancel()
+	if closeSession {
+		_ = s.ZK.Close()
+	} else {
+		s.ZK.Abandon()
+	}
+	s.wg.Wait()
+}
+
+// AmendState changes a partition's state by conditional write. It returns what it wrote; nil if there was no need, or the topic is gone.
+func (s *Session) AmendState(ctx context.Context, t *meta.Topic, index int32, amend Amendment) (*layout.PartitionState, error) {
+	for {
+		data, st, err := s.ZK.Get(ctx, layout.StatePath(t.Name, index))
+		if errors.Is(err, zk.ErrNoNode) {
+			return nil, nil
+		}
+		if err != nil {
+			return nil, err
+		}
+		state, err := layout.DecodeState(data)
+		if err != nil {
+			return nil, err
+		}
+		next, changed := amend(state)
+		if !changed {
+			return nil, nil
+		}
+		_, err = s.ZK.Multi(ctx, Ops(s.cfg, replica.StateOps(t.Name, t.ID, index, next, st.Version, nil))...)
+		if err == nil {
+			return &next, nil
+		}
+		if ctx.Err() != nil || s.ZK.Err() != nil {
+			return nil, err
+		}
+		if s.view.Image().TopicByID(t.ID) == nil {
+			return nil, nil
+		}
+		_ = retry.Sleep(ctx, RetryPause)
+	}
+}
+
+// Amendment returns what a partition's state is to become, and whether that is a change.
+type Amendment func(layout.PartitionState) (layout.PartitionState, bool)
+
+// ReadTopic reads a topic's assignment behind a sync; one without an id if there is none.
+func (s *Session) ReadTopic(name string) (layout.Topic, error) {
+	ctx, cancel := context.WithTimeout(s.ctx, readTopicWait)
+	defer cancel()
+	if err := s.ZK.Sync(ctx, "/"); err != nil {
+		return layout.Topic{}, err
+	}
+	data, _, err := s.ZK.Get(ctx, layout.TopicPath(name))
+	switch {
+	case errors.Is(err, zk.ErrNoNode):
+		return layout.Topic{}, nil
+	case err != nil:
+		return layout.Topic{}, err
+	}
+	return layout.DecodeTopic(data)
+}
+
+// readTopicWait bounds ReadTopic, which the replicas' loop waits for.
+const readTopicWait = time.Second
+
+// ConfirmDeletion has remove delete this broker's data of a deleted topic, and then confirms that to the controller
+// in the background (R12). It does nothing while a confirmation is being written, and calls failed if one fails.
+func (s *Session) ConfirmDeletion(topic layout.ID, remove func() error, failed func()) error {
+	if _, sent := s.confirming.Load(topic); sent {
+		return nil
+	}
+	if err := remove(); err != nil {
+		return err
+	}
+	s.confirming.Store(topic, nil)
+	op := CreateOp(s.cfg, layout.TombstoneConfirmPath(topic, s.cfg.BrokerID), nil, zk.Persistent)
+	s.ZK.Go(s.ctx, op, func(r zk.OpResult) {
+		s.confirming.Delete(topic)
+		if r.Err != nil && !errors.Is(r.Err, zk.ErrNodeExists) && !errors.Is(r.Err, zk.ErrNoNode) {
+			failed()
+		}
+	})
+	return nil
+}

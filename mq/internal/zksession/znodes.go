@@ -1,0 +1,143 @@
+package zksession
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// ExplainNoAuth adds the remedy to the error of a broker that the cluster's znodes keep out.
+func ExplainNoAuth(err error) error {
+	if !errors.Is(err, zk.ErrNoAuth) {
+		return err
+	}
+	return fmt.Errorf("the cluster's znodes are closed to this broker: it needs ZookeeperSetACL (zookeeper.set.acl) and the login of the others: %w", err)
+}
+
+// CreateOp creates a znode.
+func CreateOp(c *brokercfg.Config, path string, data []byte, mode zk.CreateMode) zk.Op {
+	return zk.CreateOp(path, data, mode, c.Znodes.ACL(path)...)
+}
+
+// EnsurePaths creates znodes without values, and their parents, where they are missing.
+func EnsurePaths(ctx context.Context, c *brokercfg.Config, client *zk.Client, paths ...string) error {
+	for _, p := range paths {
+		if err := client.EnsurePath(ctx, p, c.Znodes.ACL(p)...); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// Ops turns operations of the cores into a multi.
+func Ops(c *brokercfg.Config, ops []layout.Op) []zk.Op {
+	out := make([]zk.Op, len(ops))
+	for i, op := range ops {
+		switch op.Type {
+		case layout.OpCheck:
+			out[i] = zk.CheckOp(op.Path, op.Version)
+		case layout.OpCreate:
+			mode := zk.Persistent
+			if op.Ephemeral {
+				mode = zk.Ephemeral
+			}
+			out[i] = CreateOp(c, op.Path, op.Data, mode)
+		case layout.OpSet:
+			out[i] = zk.SetOp(op.Path, op.Data, op.Version)
+		case layout.OpDelete:
+			out[i] = zk.DeleteOp(op.Path, op.Version)
+		}
+	}
+	return out
+}
+
+// OutcomeOf says what became of a write. Only an answer of the ensemble makes it Refused.
+func OutcomeOf(err error) layout.Outcome {
+	var code zk.Error
+	switch {
+	case err == nil:
+		return layout.Committed
+	case errors.Is(err, zk.ErrConnectionLoss), errors.Is(err, zk.ErrSessionExpired), errors.Is(err, zk.ErrSessionMoved),
+		errors.Is(err, zk.ErrOperationTimeout), errors.Is(err, zk.ErrRequestTimeout):
+		return layout.Unknown
+	case errors.As(err, &code), errors.Is(err, zk.ErrTooLarge):
+		return layout.Refused
+	}
+	return layout.Unknown
+}
+
+// prepareEnsemble creates the znodes that every cluster needs, and returns the cluster's id, which the first broker chooses.
+func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, newID func() layout.ID) (string, error) {
+	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil {
+		return "", err
+	}
+	missing := make(chan error, len(layout.RootPaths()))
+	for _, p := range layout.RootPaths() {
+		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
+	}
+	for range layout.RootPaths() {
+		if err := <-missing; err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return "", err
+		}
+	}
+	if cfg.Authorizer != nil {
+		if err := EnsurePaths(ctx, cfg, c, acl.Parents()...); err != nil {
+			return "", err
+		}
+	}
+	for {
+		data, _, err := c.Get(ctx, layout.ClusterIDPath)
+		if err == nil {
+			return layout.DecodeClusterID(data)
+		}
+		if !errors.Is(err, zk.ErrNoNode) {
+			return "", err
+		}
+		_, err = c.Create(ctx, layout.ClusterIDPath, layout.EncodeClusterID(newID().String()), zk.Persistent, cfg.Znodes.ACL(layout.ClusterIDPath)...)
+		if err != nil && !errors.Is(err, zk.ErrNodeExists) && !errors.Is(err, zk.ErrConnectionLoss) {
+			return "", err
+		}
+		if ctx.Err() != nil {
+			return "", ctx.Err()
+		}
+	}
+}
+
+// CallTimeout is how long one call of the ensemble may take in the background: calls without a response are given up and tried again.
+const CallTimeout = 30 * time.Second
+
+// Connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
+func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
+	cfg := c.Zookeeper
+	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
+	if cfg.Logger == nil {
+		cfg.Logger = c.Logger // which names the broker
+	} else {
+		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
+	}
+	bounded, timeout := ctx, c.ZookeeperConnectionTimeout
+	if timeout > 0 {
+		var cancel context.CancelFunc
+		bounded, cancel = context.WithTimeout(ctx, timeout)
+		defer cancel()
+	}
+	client, err := zk.Connect(bounded, cfg)
+	if err == nil {
+		if err = c.Znodes.Probe(bounded, client); err != nil {
+			_ = client.Close()
+		}
+	}
+	switch {
+	case err == nil:
+		return client, nil
+	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped: a start goes on after a lost connection
+		return nil, fmt.Errorf("ensemble %v does not answer within zookeeper.connection.timeout.ms, %v: %v", cfg.Servers, timeout, err)
+	}
+	return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
+}
