@@ -166,3 +166,14 @@ func validateTLS(t *tls.Config) error {
 func authenticatesClients(t *tls.Config) bool {
 	return t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
 }
+
+// SchemeSASL is that of clients that authenticate by SASL.
+const SchemeSASL = "sasl"
+
+// secretProperty is the key that session passwords are made with. The first
+// leader draws it; it lives in the replicated state, so that every server can
+// check every password.
+const (
+	secretProperty = "session-secret"
+	secretBytes    = 32
+)

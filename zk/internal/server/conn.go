@@ -19,13 +19,16 @@ import (
 
 // Why a server ends a client's connection; for its log.
 var (
-	errTreeReplaced  = errors.New("zk: this server's tree was replaced by its leader's")
-	errSlowClient    = errors.New("zk: client does not read what it is sent, and OutputBytesMax is reached")
-	errWatchesMany   = errors.New("zk: client watches more than WatchBytesMax allows")
-	errSessionMoved  = errors.New("zk: session has moved to another connection")
-	errSessionClosed = errors.New("zk: session has ended")
-	errStranded      = errors.New("zk: no leader for a third of the session's timeout")
-	errRejected      = errors.New("zk: request was refused by the leader")
+	errTreeReplaced   = errors.New("zk: this server's tree was replaced by its leader's")
+	errSlowClient     = errors.New("zk: client does not read what it is sent, and OutputBytesMax is reached")
+	errWatchesMany    = errors.New("zk: client watches more than WatchBytesMax allows")
+	errSessionMoved   = errors.New("zk: session has moved to another connection")
+	errSessionClosed  = errors.New("zk: session has ended")
+	errStranded       = errors.New("zk: no leader for a third of the session's timeout")
+	errClosing        = errors.New("zk: connection is closing")
+	errReadOnlyBegins = errors.New("zk: this server has no quorum and serves reads only")
+	errReadOnlyEnds   = errors.New("zk: this server has a quorum again")
+	errRejected       = errors.New("zk: request was refused by the leader")
 )
 
 const (

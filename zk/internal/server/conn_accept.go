@@ -106,13 +106,23 @@ func (s *Server) serveConn(c *conn, at Endpoint) error {
 	return q.serve()
 }
 
+// fourLetters returns the word that a connection begins with.
+func fourLetters(b []byte) (string, bool) {
+	for _, c := range b[:4] {
+		if c < 'a' || c > 'z' {
+			return "", false
+		}
+	}
+	return string(b[:4]), true
+}
+
 // hello reads the first frame: a connect request, or a four letter word, which
 // is answered here, and nil returned.
 func (q *requestReader) hello() (*jute.ConnectRequest, error) {
 	for {
 		if len(q.buf) >= 4 {
 			if word, ok := fourLetters(q.buf); ok {
-				return nil, q.answerFourLetters(word, q.buf[4:])
+				return nil, q.c.s.fourLetterWord(q, word, q.buf[4:])
 			}
 			if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {
 				return nil, fmt.Errorf("%w: %d, and a first one has %d at most", errClientFrame, n, helloFrameBytesMax)

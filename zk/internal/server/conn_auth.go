@@ -163,9 +163,6 @@ func (c *conn) addIdentity(id jute.ID) bool {
 	return true
 }
 
-// SchemeSASL is that of clients that authenticate by SASL.
-const SchemeSASL = "sasl"
-
 var errSASLAgain = errors.New("it has authenticated by SASL before, or tried to")
 
 // saslAttempt is a connection's only attempt to authenticate by SASL, as in Apache

@@ -470,3 +470,38 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	}})
 	return nil
 }
+
+// tally is what a reader has counted since it last told.
+type tally struct {
+	at              time.Duration // when the bytes came, since Server.started
+	frames, bytes   int64
+	served          int64 // reads that waited for nothing
+	lastXid, lastOp int32
+}
+
+// tell publishes the tally, once for all requests of a batch.
+func (q *requestReader) tell() {
+	t := &q.tally
+	if t.frames == 0 {
+		return
+	}
+	c := q.c
+	c.stats.received.Add(t.frames)
+	c.stats.bytesReceived.Add(t.bytes)
+	c.stats.lastXid.Store(t.lastXid)
+	c.stats.lastOp.Store(t.lastOp)
+	c.stats.at.Store(int64(t.at))
+	if t.served > 0 {
+		took := (time.Since(c.s.started) - t.at).Microseconds()
+		c.stats.reads.observe(took, t.served)
+		c.s.stats.reads[c.id%readShards].observeN(took, t.served)
+	}
+	t.frames, t.bytes, t.served = 0, 0, 0
+}
+
+// note counts a frame of a client.
+func (t *tally) note(h *jute.RequestHeader, frame []byte) {
+	t.frames++
+	t.bytes += int64(len(frame)) + 4
+	t.lastXid, t.lastOp = h.Xid, int32(h.Op)
+}

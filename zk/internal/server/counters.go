@@ -1,13 +1,16 @@
 package server
 
 import (
+	"math"
+	"math/bits"
 	"slices"
+	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
-	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -57,54 +60,6 @@ type readStats struct {
 
 // connTotals are sums over connections.
 type connTotals struct{ received, bytesReceived, sent, bytesSent int64 }
-
-func (t *connTotals) add(c *conn) {
-	t.received += c.stats.received.Load()
-	t.bytesReceived += c.stats.bytesReceived.Load()
-	c.output.Lock()
-	defer c.output.Unlock()
-	t.sent += c.output.sent
-	t.bytesSent += c.output.bytes
-}
-
-// enter notes a new connection.
-func (st *serverStats) enter(c *conn) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	if st.open == nil {
-		st.open = make(map[*conn]struct{})
-	}
-	st.open[c] = struct{}{}
-}
-
-func (st *serverStats) leave(c *conn) {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	delete(st.open, c)
-	st.gone.add(c)
-}
-
-// connections returns every connection, in the order in which they came.
-func (st *serverStats) connections() []*conn {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	all := make([]*conn, 0, len(st.open))
-	for c := range st.open {
-		all = append(all, c)
-	}
-	sortConns(all)
-	return all
-}
-
-func (st *serverStats) totals() connTotals {
-	st.mu.Lock()
-	defer st.mu.Unlock()
-	t := st.gone
-	for c := range st.open {
-		t.add(c)
-	}
-	return t
-}
 
 // proposed notes a proposal of n bytes. The loop calls it.
 func (st *serverStats) proposed(n int) {
@@ -207,44 +162,122 @@ type progress struct {
 	applied   summary // can be read here
 }
 
-// entryTime returns when an entry was proposed, in ms since 1970.
-func entryTime(e *zab.Entry) (ms int64, ok bool) {
-	if len(e.Data) < envelopeBytes {
-		return 0, false
-	}
-	return tree.TxnTime(e.Data[envelopeBytes:])
+// Distribution is what was measured of something that happens often. The zero
+// value: it has not happened. Values are in the unit that the field says.
+type Distribution struct {
+	Count, Sum               int64
+	Min, Max                 int64
+	P50, P90, P95, P99, P999 int64 // to within an eighth
 }
 
-// observe notes the age of entries that have got as far as to says. What a server catches
-// up with, or reads from its log, was not under way all that time: it counts only what was
-// proposed in this epoch, and once it serves. As in Apache ZooKeeper, an entry from the
-// future, of a leader whose clock is ahead, does not count.
-func (s *loop) observe(to *summary, entries []zab.Entry) {
-	if len(entries) == 0 || !s.role.Established {
-		return
+// summaryBuckets covers every value: those below 8 exactly, others to within an eighth.
+const (
+	summarySubBits = 3
+	summaryBuckets = (64 - summarySubBits) << summarySubBits
+)
+
+// summary counts values. Any goroutine may observe; it is cheap when one does.
+type summary struct {
+	count, sum, max atomic.Int64
+	least           atomic.Int64 // minimum plus one; 0: nothing yet
+	buckets         [summaryBuckets]atomic.Uint32
+}
+
+func bucketOf(v uint64) int {
+	if v < 1<<summarySubBits {
+		return int(v)
 	}
-	now := time.Now().UnixMilli()
-	for i := 0; i < len(entries); {
-		first := &entries[i]
-		at, ok := entryTime(first)
-		n := 1 // of those that were proposed at the same time: one sum for all of them
-		for ; i+n < len(entries); n++ {
-			if next, _ := entryTime(&entries[i+n]); next != at {
+	exp := bits.Len64(v) - 1 - summarySubBits
+	return (exp+1)<<summarySubBits + int(v>>exp)&(1<<summarySubBits-1)
+}
+
+// bucketLeast is the smallest value of a bucket.
+func bucketLeast(i int) int64 {
+	if i < 1<<summarySubBits {
+		return int64(i)
+	}
+	exp := i>>summarySubBits - 1
+	return int64(1<<summarySubBits+i&(1<<summarySubBits-1)) << exp
+}
+
+func (s *summary) observe(v int64) { s.observeN(v, 1) }
+
+// observeN counts a value n times.
+func (s *summary) observeN(v, n int64) {
+	v = max(v, 0)
+	s.count.Add(n)
+	s.sum.Add(v * n)
+	s.buckets[bucketOf(uint64(v))].Add(uint32(n))
+	for m := s.max.Load(); v > m && !s.max.CompareAndSwap(m, v); m = s.max.Load() {
+	}
+	for m := s.least.Load(); (m == 0 || v+1 < m) && !s.least.CompareAndSwap(m, v+1); m = s.least.Load() {
+	}
+}
+
+// reset forgets everything; what is observed meanwhile may be half forgotten.
+func (s *summary) reset() {
+	s.count.Store(0)
+	s.sum.Store(0)
+	s.max.Store(0)
+	s.least.Store(0)
+	for i := range s.buckets {
+		s.buckets[i].Store(0)
+	}
+}
+
+// distribution returns what several summaries counted together.
+func distribution(all ...*summary) Distribution {
+	var d Distribution
+	var counts [summaryBuckets]int64
+	var inBuckets, least int64
+	for _, s := range all {
+		d.Count += s.count.Load()
+		d.Sum += s.sum.Load()
+		d.Max = max(d.Max, s.max.Load())
+		if l := s.least.Load(); l != 0 && (least == 0 || l < least) {
+			least = l
+		}
+		for i := range s.buckets {
+			n := int64(s.buckets[i].Load())
+			counts[i] += n
+			inBuckets += n
+		}
+	}
+	d.Min = max(least-1, 0)
+	for _, q := range []struct {
+		at       *int64
+		perMille int64
+	}{{&d.P50, 500}, {&d.P90, 900}, {&d.P95, 950}, {&d.P99, 990}, {&d.P999, 999}} {
+		rank, seen := (inBuckets*q.perMille+999)/1000, int64(0)
+		for i, n := range counts {
+			if seen += n; n > 0 && seen >= rank {
+				*q.at = min(bucketLeast(i), d.Max)
 				break
 			}
 		}
-		if ok && at <= now && first.Zxid.Epoch() == s.role.Epoch {
-			to.observeN((now-at)*1000, int64(n))
-		}
-		i += n
 	}
+	return d
 }
 
-// observeCommitted notes that entries are committed, and will be applied now.
-func (s *loop) observeCommitted(entries []zab.Entry) {
-	if s.lead != nil {
-		s.observe(&s.stats.progress.acked, entries)
-	} else {
-		s.observe(&s.stats.progress.committed, entries)
+// Avg returns the mean, 0 if there is none.
+func (d Distribution) Avg() float64 {
+	if d.Count == 0 {
+		return 0
 	}
+	return float64(d.Sum) / float64(d.Count)
+}
+
+// javaDouble prints a number as Java does, if it is not very large or small.
+func javaDouble(v float64) string {
+	s := strconv.FormatFloat(v, 'f', -1, 64)
+	if !strings.Contains(s, ".") && !math.IsNaN(v) && !math.IsInf(v, 0) {
+		s += ".0"
+	}
+	return s
+}
+
+// quotaRefusals counts writes by namespace.
+type quotaRefusals struct {
+	sync.Mutex
+	by map[string]int64
 }

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"io"
 	"slices"
@@ -9,6 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
+
+var errKilled = errors.New("zk: the server was killed")
 
 // diskWrite is one durable write and what may leave once it is one.
 type diskWrite struct {

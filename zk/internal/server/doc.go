@@ -18,23 +18,25 @@
 //
 // # Layers
 //
-// Each line is a layer. Calls go down or stay: what a layer tells those above it, it tells through the mailbox or functions that it was
-// given. A test in internal/tidy checks that.
+// Each line is a layer. A file uses the functions, fields, constants and variables of its own layer and of those below.
+// It reaches a higher layer only through the mailbox or a function that it was given. A test in internal/tidy checks this.
 //
-//	ensemble.go                                              several servers in this process
-//	datadir.go                                               data directories made and read while no server runs
-//	admin.go admin_commands.go                               the AdminServer's commands
-//	server.go                                                start and end
-//	loop.go rest.go                                          what happens to a server, one thing after another; when it sleeps
-//	identity_state.go membership.go apply.go leader.go request.go reconfig.go digest.go serving.go start_over.go  what the loop does about it
-//	disk.go aside.go listen.go                               durable writes; entries that a leader lacks; where the server is heard
-//	conn_accept.go conn_session.go conn_request.go conn_auth.go  clients come, and ask
-//	fourletter.go                                            four-letter words
-//	metrics.go                                               counters under ZooKeeper's names
-//	stats.go                                                 counters as users read them
-//	conn.go conn_read.go conn_output.go output_budget.go     one client: what waits, is read and is sent
-//	peer_receive.go peer_hello.go peer_admit.go peer_link.go peer_card.go  other servers
-//	snapshot.go counters.go stats_conn.go local.go           snapshots; what is counted; local sessions
-//	state.go mailbox.go                                      what every part of a server shares
-//	config.go member.go auth.go identity.go peer_codec.go limits.go stats_summary.go  what needs nothing of the above
+//	ensemble.go                                                   several servers in one process
+//	datadir.go                                                    data directories while no server runs
+//	admin.go admin_commands.go                                    the AdminServer
+//	server.go                                                     start and stop
+//	fourletter.go                                                 four-letter words
+//	loop.go                                                       event dispatch, ticks and idle periods
+//	loop_state.go request.go leader.go apply.go disk.go reconfig.go digest.go identity_state.go aside.go serving.go
+//	listen.go                                                     listeners
+//	conn_accept.go conn_session.go conn_request.go conn_auth.go   client sessions and requests
+//	metrics.go                                                    statistics under ZooKeeper's names
+//	stats.go                                                      statistics as users read them
+//	conn.go conn_read.go conn_output.go conn_stats.go output_budget.go   one client connection
+//	peer_receive.go peer_hello.go peer_link.go peer_card.go       connections between servers
+//	snapshot.go counters.go local.go                              snapshots, counters, local sessions
+//	state.go mailbox.go                                           state that all parts share
+//	config.go member.go auth.go identity.go peer_codec.go limits.go   no dependency on a running server
+//
+// The layer of loop_state.go is the loop's state and its event handlers.
 package server

@@ -330,8 +330,6 @@ func (e *Ensemble) adopt(m *member, s *Server, killed *atomic.Bool) bool {
 	return true
 }
 
-var errKilled = errors.New("zk: the server was killed")
-
 // clients returns where a server hears its clients, which a reconfiguration may have
 // changed since its start.
 func (e *Ensemble) clients(id int64) []Endpoint {

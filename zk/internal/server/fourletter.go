@@ -63,16 +63,6 @@ const traceMaskDefault = 306
 
 const notServing = "This ZooKeeper instance is not currently serving requests\n"
 
-// fourLetters returns the word that a connection begins with.
-func fourLetters(b []byte) (string, bool) {
-	for _, c := range b[:4] {
-		if c < 'a' || c > 'z' {
-			return "", false
-		}
-	}
-	return string(b[:4]), true
-}
-
 // commandAllowed says whether the whitelist has a word.
 func (s *Server) commandAllowed(name string) bool {
 	list := s.cfg.FourLetterWords
@@ -172,12 +162,6 @@ func (s *Server) commandGtmk(b *strings.Builder) {
 	}
 	b.WriteString(strconv.FormatInt(mask, 10))
 }
-
-// Version is zk.Version.
-const Version = "3.9.3-vivarium"
-
-// version is that in the form that old and new monitoring parses.
-const version = Version + ", built on 01/01/2026 00:00 GMT"
 
 // commandTimeout is how long a word waits for the loop.
 const commandTimeout = 2 * time.Second
@@ -324,9 +308,6 @@ func (s *Server) commandEnvi(b *strings.Builder) {
 		fmt.Fprintf(b, "%s=%s\n", e[0], e[1])
 	}
 }
-
-// readOnlyState is the state of a server that serves reads without a quorum.
-const readOnlyState = "read-only"
 
 func (s *Server) commandIsro(b *strings.Builder) {
 	switch st := s.Status(); {

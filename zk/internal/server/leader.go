@@ -10,14 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// secretProperty is the key that session passwords are made with. The first
-// leader draws it; it lives in the replicated state, so that every server can
-// check every password.
-const (
-	secretProperty = "session-secret"
-	secretBytes    = 32
-)
-
 // entriesAtATime is how many entries share an allocation: they leave the history
 // in memory together, too.
 const entriesAtATime = 64

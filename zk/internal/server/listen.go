@@ -71,6 +71,18 @@ func (s *Server) addresses() addresses {
 	return at
 }
 
+// Addrs returns where clients are heard, in the order of Config.Clients. A
+// reconfiguration may change it.
+func (s *Server) Addrs() []net.Addr {
+	s.listeners.mu.Lock()
+	defer s.listeners.mu.Unlock()
+	var addrs []net.Addr
+	for _, l := range s.listeners.clients {
+		addrs = append(addrs, l.Addr())
+	}
+	return addrs
+}
+
 // listen begins where the server was told to at its start.
 func (s *Server) listen(ctx context.Context) error {
 	tlsrenew.LogTo(s.cfg.PeerTLS, s.log)

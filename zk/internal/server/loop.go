@@ -1,20 +1,12 @@
 package server
 
 import (
-	"math/rand/v2"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
-	"github.com/vivarium-go/vivarium/zk/internal/tree"
-	"github.com/vivarium-go/vivarium/zk/internal/watch"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
-
-// fewAtATime is how many requests do not fill a batch: what they make is sent by
-// who made it, by a system call if it must be. More are better sent by a goroutine
-// that is woken for it, and until it runs there may be more still.
-const fewAtATime = 1
 
 // eventsKeepMax bounds what a flood leaves behind in the mailbox, and
 // sweepPerTick the old versions that an idle server's tree gives up at a time.
@@ -22,57 +14,6 @@ const (
 	eventsKeepMax = 1 << 13
 	sweepPerTick  = 1 << 12
 )
-
-// loop is a server as its loop knows it. Its methods, and what it has beside the Server, belong to that goroutine: others
-// reach it by Server.onLoop and the mailbox only. Before it runs, it belongs to whoever starts the server.
-type loop struct {
-	*Server
-
-	peer     *zab.Peer
-	rand     *rand.Rand
-	role     zab.Role
-	writing  *zab.Write // at the disk
-	applied  zab.Zxid
-	requests map[uint64]*submission // by seq: no outcome yet
-	seq      uint64
-	syncs    []pendingSync
-	held     []heldReply
-	fence    fence
-	lead     *leadership // nil unless an established leader
-	pending  *Membership // proposed, and not known to be agreed upon; may be nil
-	told     *Membership // by another server; may be nil, or older than what is known by now
-	batch    batch
-	reading  map[zab.ServerID]*zab.HistoryWanted // from the log, for whom; of the present role; may be nil
-	digestState
-	identityState
-	asideState
-
-	ticker  beat.Timer
-	ticks   int // that the loop was woken for
-	rest    rest
-	stirred bool // by more than signs of life, since the last tick
-	unswept bool // the tree has more old versions to give up
-
-	reaper       reaper
-	quotaWarned  time.Duration // since started
-	lookingSince time.Duration // since started
-	tickedAt     time.Duration // since started
-	waitingSaid  time.Duration // since started
-	housekept    time.Duration // since started
-	strandedAt   time.Duration
-	appliedSince int // the last snapshot
-	appliedBytes int
-	purgedAt     time.Duration // since started
-	snapshotting bool
-
-	// scratch
-	txn, admitting tree.Txn
-	res            tree.Result
-	watchers       []*watch.Watcher[*conn]
-	frame          []byte // of an event
-	touched        []int64
-	expired        []int64
-}
 
 // run is the goroutine that owns the protocol's state, the tree's writer side
 // and the table of requests. Everything else talks to it through the mailbox.
@@ -258,4 +199,88 @@ func (s *loop) onTick() {
 	s.snapshotIfDue()
 	s.purgeIfDue(now)
 	s.pruneAsideIfDue(now)
+}
+
+// restsInSyncLimit is how many rests fit into SyncLimit at least. A resting leader pings once a rest.
+const restsInSyncLimit = 5
+
+// restTicks is the length of a rest; below 2 the server never rests.
+func (s *Server) restTicks() int {
+	if s.cfg.LocalSessions { // connections read the clock of sessions themselves
+		return 0
+	}
+	return int(min(beat.Rest, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/restsInSyncLimit) / s.tick)
+}
+
+// sleep sets the timer after a tick.
+func (s *loop) sleep() {
+	stirred, n := s.stirred, s.restTicks()
+	s.stirred, s.rest = false, rest{}
+	if !stirred && n > 1 {
+		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
+		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
+			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
+			s.ticker.Reset(d)
+			return
+		}
+	}
+	s.ticker.Again()
+}
+
+// idleUntil reports whether the server's own housekeeping has nothing to do before end.
+func (s *loop) idleUntil(now, end time.Duration) bool {
+	if s.heard.Load() || s.unswept || s.yielding || s.poll.open || len(s.wanted)+len(s.requests) > 0 {
+		return false
+	}
+	if s.lead == nil {
+		return s.fence.passed
+	}
+	if every := s.cfg.ContainerCheckInterval; every >= 0 && (len(s.reaper.due) > 0 || end-s.reaper.looked >= every) {
+		return false
+	}
+	// A late timer moves the clock by another TickTime, before the loop has read of any client.
+	deadline, ok := s.lead.sessions.NextDeadline()
+	return !ok || deadline > s.now()+(end-now+s.cfg.TickTime).Milliseconds()
+}
+
+// catchUp moves the clocks over the part of a rest that has passed.
+func (s *loop) catchUp() {
+	if s.rest.until == 0 {
+		return
+	}
+	now := min(time.Since(s.started), s.rest.until)
+	left := min(int((s.rest.until-now-1)/s.tick), s.rest.ticks)
+	s.peer.Rested(s.rest.ticks - left)
+	s.rest.ticks = left
+	s.sessionClock.Add(int64(now - s.tickedAt))
+	s.tickedAt = now
+}
+
+// wakeIfStirred ends a rest that events have disturbed: the next tick comes when it would have without the rest.
+func (s *loop) wakeIfStirred() {
+	if s.rest.until != 0 && (s.stirred || !s.peer.MayRest(s.restTicks())) {
+		s.ticker.Reset(s.rest.until - time.Duration(s.rest.ticks)*s.tick - time.Since(s.started))
+		s.rest = rest{}
+	}
+}
+
+// signOfLife reports whether the event says only that a peer or a client is there.
+func (e *event) signOfLife() bool {
+	switch e.kind {
+	case eventMessage:
+		return e.message.Type == zab.MsgPing || e.message.Type == zab.MsgPong
+	case eventWork:
+		return e.work.Kind == workTouch
+	}
+	return e.kind == eventClientHeard
+}
+
+// onClientHeard tells the leader at once if the next tick is far away, but no more often than ticks would.
+func (s *loop) onClientHeard() {
+	if s.rest.touches == 0 {
+		s.stirred = true
+		return
+	}
+	s.rest.touches--
+	s.touchSessions()
 }

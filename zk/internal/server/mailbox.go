@@ -4,8 +4,14 @@ import (
 	"context"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
+
+// fewAtATime is how many requests do not fill a batch: what they make is sent by
+// who made it, by a system call if it must be. More are better sent by a goroutine
+// that is woken for it, and until it runs there may be more still.
+const fewAtATime = 1
 
 // eventKind says what happened to a server.
 type eventKind uint8
@@ -35,6 +41,28 @@ type event struct {
 	zxid       zab.Zxid
 	err        error
 	call       func(*loop)
+}
+
+// submission is something that only the leader can decide: a write or a
+// sync. It stays in the server's table until its
+// outcome is known, through elections too: what is certain not to have been
+// proposed is submitted again (R7).
+type submission struct {
+	kind    workKind // workWrite or workSync
+	seq     uint64   // set by the loop
+	session int64
+	txn     []byte // workWrite, workReconfig
+
+	conn *conn      // a client's write: op is in its queue
+	op   *operation //
+	done func(outcome)
+}
+
+// outcome is what became of a request with a done function, which is called
+// once, on the loop's goroutine, and must not wait.
+type outcome struct {
+	code jute.Code
+	zxid zab.Zxid
 }
 
 // mailbox is the loop's queue of events. Producers that stand for the outside

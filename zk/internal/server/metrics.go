@@ -17,6 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
+// Version is zk.Version.
+const Version = "3.9.3-vivarium"
+
+// version is that in the form that old and new monitoring parses.
+const version = Version + ", built on 01/01/2026 00:00 GMT"
+
 // metricValues are the gauges and counters that mean something here.
 var metricValues = map[string]func(*Stats) float64{
 	"ephemerals_count":              func(s *Stats) float64 { return float64(s.Ephemerals) },
@@ -281,18 +287,6 @@ func appendPrometheus(b []byte, s *Stats) []byte {
 	return b
 }
 
-func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
-	for _, m := range quotaMetrics {
-		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
-		for i := range s.Quotas {
-			if q := &s.Quotas[i]; q.has(m.kind) {
-				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
-			}
-		}
-	}
-	return b
-}
-
 func (s *Stats) appendPrometheusSummary(b []byte, name string, percentiles bool) []byte {
 	d, scale := s.summary(name)
 	b = promtext.AppendFamily(b, name, "summary", name)
@@ -357,6 +351,48 @@ var summaryNames = []string{
 var percentileNames = []string{
 	"updatelatency", "readlatency", "quorum_ack_latency", "commit_propagation_latency", "proposal_ack_creation_latency", "proposal_latency",
 	"propagation_latency",
+}
+
+// quotaMetrics are told of each namespace: the gauges of those that have a quota,
+// the counter of those that had a refusal.
+var quotaMetrics = []struct {
+	name, kind string
+	of         func(*QuotaStats) int64
+}{
+	{"quota_bytes_limit_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.BytesLimit }},
+	{"quota_count_usage_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.CountUsage }},
+	{"quota_count_limit_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.CountLimit }},
+	{"quota_bytes_usage_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.BytesUsage }},
+	{"quota_exceeded_error_per_namespace", "counter", func(q *QuotaStats) int64 { return q.Refusals }},
+}
+
+// has reports whether a namespace has metrics of a kind.
+func (q *QuotaStats) has(kind string) bool {
+	return kind == "gauge" && q.Quotas > 0 || kind == "counter" && q.Refusals > 0
+}
+
+// appendQuotas appends the lines of mntr that are of a kind.
+func (s *Stats) appendQuotas(all []metric, kind string) []metric {
+	for _, m := range quotaMetrics {
+		for i := range s.Quotas {
+			if q := &s.Quotas[i]; m.kind == kind && q.has(kind) {
+				all = append(all, metric{name: q.Namespace + "_" + m.name, value: strconv.FormatInt(m.of(q), 10)})
+			}
+		}
+	}
+	return all
+}
+
+func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
+	for _, m := range quotaMetrics {
+		b = promtext.AppendFamily(b, m.name, m.kind, m.name)
+		for i := range s.Quotas {
+			if q := &s.Quotas[i]; q.has(m.kind) {
+				b = promtext.AppendSample(b, m.name, javaLabel("key", q.Namespace), javaDouble(float64(m.of(q))))
+			}
+		}
+	}
+	return b
 }
 
 // processMetric is one that Prometheus' client libraries have of every process.

@@ -5,31 +5,8 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
-
-// submission is something that only the leader can decide: a write or a
-// sync. It stays in the server's table until its
-// outcome is known, through elections too: what is certain not to have been
-// proposed is submitted again (R7).
-type submission struct {
-	kind    workKind // workWrite or workSync
-	seq     uint64   // set by the loop
-	session int64
-	txn     []byte // workWrite, workReconfig
-
-	conn *conn      // a client's write: op is in its queue
-	op   *operation //
-	done func(outcome)
-}
-
-// outcome is what became of a request with a done function, which is called
-// once, on the loop's goroutine, and must not wait.
-type outcome struct {
-	code jute.Code
-	zxid zab.Zxid
-}
 
 // fence is what a server learns from its leader before it submits anything.
 //

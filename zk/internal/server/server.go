@@ -49,12 +49,13 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 func newServer(cfg Config) *loop {
 	s := &loop{Server: &Server{
 		cfg: cfg, log: cfg.Logger.With("server", cfg.ID), started: time.Now(), done: make(chan struct{}),
-		tick:        min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
-		disk:        make(chan diskWrite, 1),
-		receivers:   receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
-		refusals:    refusals{told: make(map[string]time.Time)},
-		inbox:       mailbox{wake: make(chan struct{}, 1)},
-		connections: newConnectionLimits(&cfg), outstanding: newLimiter(cfg.OutstandingMax), largeAnswers: newLimiter(1), slowReads: newLimiter(1),
+		tick:           min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
+		disk:           make(chan diskWrite, 1),
+		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
+		refusals:       refusals{told: make(map[string]time.Time)},
+		fourLetterWord: (*requestReader).answerFourLetters,
+		inbox:          mailbox{wake: make(chan struct{}, 1)},
+		connections:    newConnectionLimits(&cfg), outstanding: newLimiter(cfg.OutstandingMax), largeAnswers: newLimiter(1), slowReads: newLimiter(1),
 		large: newLimiter(max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)), saslUsers: cfg.saslKeys(),
 		watches: watch.New[*conn](), clients: make(map[uint64]*conn), bySession: make(map[int64]*conn),
 	}}

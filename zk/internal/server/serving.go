@@ -1,7 +1,6 @@
 package server
 
 import (
-	"errors"
 	"fmt"
 	"strings"
 	"time"
@@ -14,11 +13,6 @@ import (
 // prefix of the history, so a client sees no zxid twice; what it is asked to write is
 // -119. Its sessions are nobody's: they end with the connection. When the server
 // has a leader again it closes them, as Apache's does.
-
-var (
-	errReadOnlyBegins = errors.New("zk: this server has no quorum and serves reads only")
-	errReadOnlyEnds   = errors.New("zk: this server has a quorum again")
-)
 
 // checkReadOnly opens or closes the gate for clients that only read. It opens
 // when there has been no leader for a tick.

@@ -7,7 +7,6 @@ import (
 	"errors"
 	"fmt"
 	"log/slog"
-	"net"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -86,6 +85,10 @@ type Server struct {
 	stats        serverStats
 	traceMask    atomic.Int64
 
+	// fourLetterWord serves a connection that starts with a four-letter word. The commands read the loop's state, so they
+	// are a layer above the connections.
+	fourLetterWord func(q *requestReader, word string, rest []byte) error
+
 	snapshotStreams sync.Mutex // held while the admin's command snapshot sends one
 
 	// pub is the publication lock (R4). Its holder may publish, or knows that
@@ -108,6 +111,9 @@ type ServerStatus struct {
 	Zxid    int64 // last applied
 	Serving bool  // clients are served
 }
+
+// readOnlyState is the state of a server that serves reads without a quorum.
+const readOnlyState = "read-only"
 
 // ID returns the server's id.
 func (s *Server) ID() int64 { return s.cfg.ID }
@@ -269,16 +275,4 @@ func (s *Server) treeMembership(t *tree.Tree) *zab.Membership {
 		text = n.Data() // a snapshot from before there was the property; no client has written it since
 	}
 	return textMembership(text)
-}
-
-// Addrs returns where clients are heard, in the order of Config.Clients. A
-// reconfiguration may change it.
-func (s *Server) Addrs() []net.Addr {
-	s.listeners.mu.Lock()
-	defer s.listeners.mu.Unlock()
-	var addrs []net.Addr
-	for _, l := range s.listeners.clients {
-		addrs = append(addrs, l.Addr())
-	}
-	return addrs
 }

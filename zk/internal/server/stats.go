@@ -7,7 +7,6 @@ import (
 	"slices"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -274,12 +273,6 @@ const (
 	quotaZnodesMax     = 100_000
 )
 
-// quotaRefusals counts writes by namespace.
-type quotaRefusals struct {
-	sync.Mutex
-	by map[string]int64
-}
-
 // refusedByQuota counts a write that the quota on a path does not allow. The loop
 // calls it.
 func (st *serverStats) refusedByQuota(path string) {
@@ -330,32 +323,25 @@ func (s *Server) quotaStats() []QuotaStats {
 	return all
 }
 
-// quotaMetrics are told of each namespace: the gauges of those that have a quota,
-// the counter of those that had a refusal.
-var quotaMetrics = []struct {
-	name, kind string
-	of         func(*QuotaStats) int64
-}{
-	{"quota_bytes_limit_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.BytesLimit }},
-	{"quota_count_usage_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.CountUsage }},
-	{"quota_count_limit_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.CountLimit }},
-	{"quota_bytes_usage_per_namespace", "gauge", func(q *QuotaStats) int64 { return q.BytesUsage }},
-	{"quota_exceeded_error_per_namespace", "counter", func(q *QuotaStats) int64 { return q.Refusals }},
-}
-
-// has reports whether a namespace has metrics of a kind.
-func (q *QuotaStats) has(kind string) bool {
-	return kind == "gauge" && q.Quotas > 0 || kind == "counter" && q.Refusals > 0
-}
-
-// appendQuotas appends the lines of mntr that are of a kind.
-func (s *Stats) appendQuotas(all []metric, kind string) []metric {
-	for _, m := range quotaMetrics {
-		for i := range s.Quotas {
-			if q := &s.Quotas[i]; m.kind == kind && q.has(kind) {
-				all = append(all, metric{name: q.Namespace + "_" + m.name, value: strconv.FormatInt(m.of(q), 10)})
+// openFiles returns how many files the process has open and may have, -1 where
+// that is not known: it is read from /proc.
+func openFiles() (open, most int64) {
+	open, most = -1, -1
+	if names, err := os.ReadDir("/proc/self/fd"); err == nil {
+		open = int64(len(names))
+	}
+	limits, err := os.ReadFile("/proc/self/limits")
+	if err != nil {
+		return open, most
+	}
+	for line := range strings.Lines(string(limits)) {
+		if rest, ok := strings.CutPrefix(line, "Max open files"); ok {
+			if fields := strings.Fields(rest); len(fields) > 0 {
+				if n, err := strconv.ParseInt(fields[0], 10, 64); err == nil {
+					most = n
+				}
 			}
 		}
 	}
-	return all
+	return open, most
 }

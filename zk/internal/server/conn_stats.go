@@ -2,10 +2,7 @@ package server
 
 import (
 	"cmp"
-	"os"
 	"slices"
-	"strconv"
-	"strings"
 	"sync/atomic"
 	"time"
 
@@ -46,41 +43,6 @@ func (l *latencies) reset() {
 	for _, a := range []*atomic.Int64{&l.count, &l.sum, &l.most, &l.least, &l.last} {
 		a.Store(0)
 	}
-}
-
-// tally is what a reader has counted since it last told.
-type tally struct {
-	at              time.Duration // when the bytes came, since Server.started
-	frames, bytes   int64
-	served          int64 // reads that waited for nothing
-	lastXid, lastOp int32
-}
-
-// tell publishes the tally, once for all requests of a batch.
-func (q *requestReader) tell() {
-	t := &q.tally
-	if t.frames == 0 {
-		return
-	}
-	c := q.c
-	c.stats.received.Add(t.frames)
-	c.stats.bytesReceived.Add(t.bytes)
-	c.stats.lastXid.Store(t.lastXid)
-	c.stats.lastOp.Store(t.lastOp)
-	c.stats.at.Store(int64(t.at))
-	if t.served > 0 {
-		took := (time.Since(c.s.started) - t.at).Microseconds()
-		c.stats.reads.observe(took, t.served)
-		c.s.stats.reads[c.id%readShards].observeN(took, t.served)
-	}
-	t.frames, t.bytes, t.served = 0, 0, 0
-}
-
-// note counts a frame of a client.
-func (t *tally) note(h *jute.RequestHeader, frame []byte) {
-	t.frames++
-	t.bytes += int64(len(frame)) + 4
-	t.lastXid, t.lastOp = h.Xid, int32(h.Op)
 }
 
 // answered notes how long something of the queue took. The loop calls it.
@@ -165,6 +127,54 @@ func (c *conn) info() connInfo {
 	return i
 }
 
+func (t *connTotals) add(c *conn) {
+	t.received += c.stats.received.Load()
+	t.bytesReceived += c.stats.bytesReceived.Load()
+	c.output.Lock()
+	defer c.output.Unlock()
+	t.sent += c.output.sent
+	t.bytesSent += c.output.bytes
+}
+
+// enter notes a new connection.
+func (st *serverStats) enter(c *conn) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	if st.open == nil {
+		st.open = make(map[*conn]struct{})
+	}
+	st.open[c] = struct{}{}
+}
+
+func (st *serverStats) leave(c *conn) {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	delete(st.open, c)
+	st.gone.add(c)
+}
+
+// connections returns every connection, in the order in which they came.
+func (st *serverStats) connections() []*conn {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	all := make([]*conn, 0, len(st.open))
+	for c := range st.open {
+		all = append(all, c)
+	}
+	sortConns(all)
+	return all
+}
+
+func (st *serverStats) totals() connTotals {
+	st.mu.Lock()
+	defer st.mu.Unlock()
+	t := st.gone
+	for c := range st.open {
+		t.add(c)
+	}
+	return t
+}
+
 func sortConns(all []*conn) {
 	slices.SortFunc(all, func(a, b *conn) int { return cmp.Compare(a.id, b.id) })
 }
@@ -186,27 +196,4 @@ func lastOpName(op jute.OpCode) string {
 		return name
 	}
 	return "NA"
-}
-
-// openFiles returns how many files the process has open and may have, -1 where
-// that is not known: it is read from /proc.
-func openFiles() (open, most int64) {
-	open, most = -1, -1
-	if names, err := os.ReadDir("/proc/self/fd"); err == nil {
-		open = int64(len(names))
-	}
-	limits, err := os.ReadFile("/proc/self/limits")
-	if err != nil {
-		return open, most
-	}
-	for line := range strings.Lines(string(limits)) {
-		if rest, ok := strings.CutPrefix(line, "Max open files"); ok {
-			if fields := strings.Fields(rest); len(fields) > 0 {
-				if n, err := strconv.ParseInt(fields[0], 10, 64); err == nil {
-					most = n
-				}
-			}
-		}
-	}
-	return open, most
 }
