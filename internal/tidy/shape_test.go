@@ -1,6 +1,7 @@
 package tidy_test
 
 import (
+	"fmt"
 	"go/ast"
 	"io/fs"
 	"os"
@@ -17,7 +18,12 @@ const (
 	fileLinesMax = 600
 	testLinesMax = 900
 	funcLinesMax = 70
+	// folderFilesMax is how many source files, not counting tests, a folder may hold.
+	folderFilesMax = 45
 )
+
+// folderCeilings lists the folders that hold more than folderFilesMax source files. A ceiling may only fall.
+var folderCeilings = map[string]int{"mq": 87, "mq/internal/broker": 84, "examples/vivarium/internal/tools": 47}
 
 // public packages are those that users import; each teaches by Examples.
 var public = []string{"wal", "zk", "mq"}
@@ -58,6 +64,37 @@ func TestSizes(t *testing.T) {
 			}
 		}
 	}
+}
+
+func TestFolderSizes(t *testing.T) {
+	counts := map[string]int{}
+	for _, s := range sources(t) {
+		if !s.test && s.dir != "mq/internal/api" { // it has one file for each Kafka request
+			counts[s.dir]++
+		}
+	}
+	report(t, folderFaults(counts, folderCeilings))
+}
+
+func TestFolderSizesFindsPlantedFaults(t *testing.T) {
+	require.Equal(t, []string{
+		"grown has 51 source files, more than 50",
+		"new has 46 source files, more than 45",
+	}, folderFaults(
+		map[string]int{"full": 45, "new": 46, "kept": 50, "grown": 51},
+		map[string]int{"kept": 50, "grown": 50},
+	))
+}
+
+// folderFaults compares each folder's number of source files with its limit.
+func folderFaults(counts, ceilings map[string]int) (faults []string) {
+	for dir, n := range counts {
+		if limit := max(ceilings[dir], folderFilesMax); n > limit {
+			faults = append(faults, fmt.Sprintf("%s has %d source files, more than %d", dir, n, limit))
+		}
+	}
+	slices.Sort(faults)
+	return faults
 }
 
 func TestDocumented(t *testing.T) {

@@ -1,6 +1,7 @@
 package tidy_test
 
 import (
+	"fmt"
 	"go/ast"
 	"go/parser"
 	"go/token"
@@ -30,21 +31,20 @@ type source struct {
 	fset   *token.FileSet
 }
 
+// at returns the file and line of a node.
 func (s *source) at(n ast.Node) string {
-	p := s.fset.Position(n.Pos())
-	return s.path + ":" + itoa(p.Line)
+	return fmt.Sprintf("%s:%d", s.path, s.fset.Position(n.Pos()).Line)
 }
 
-func itoa(n int) string {
-	if n < 10 {
-		return string(rune('0' + n))
-	}
-	return itoa(n/10) + itoa(n%10)
-}
+// allSources caches the result of sources. The tests of this package do not run in parallel.
+var allSources []*source
 
-// sources parses every Go file that is not hidden, testdata or generated.
+// sources returns every Go file that is not hidden or in testdata.
 func sources(t *testing.T) []*source {
 	t.Helper()
+	if allSources != nil {
+		return allSources
+	}
 	var all []*source
 	fset := token.NewFileSet()
 	nested := nestedModules(t)
@@ -54,19 +54,33 @@ func sources(t *testing.T) []*source {
 		}
 		data, err := os.ReadFile(filepath.Join(root, path))
 		require.NoError(t, err)
-		file, err := parser.ParseFile(fset, path, data, parser.ParseComments)
-		require.NoError(t, err)
-		s := &source{
-			path: path, dir: filepath.ToSlash(filepath.Dir(path)), test: strings.HasSuffix(path, "_test.go"),
-			lines: strings.Count(string(data), "\n"), text: string(data), ast: file, fset: fset,
-		}
+		s := parse(t, fset, path, string(data))
 		for _, n := range nested {
 			s.nested = s.nested || s.dir == n || strings.HasPrefix(s.dir, n+"/")
 		}
 		all = append(all, s)
 	})
 	require.NotEmpty(t, all)
+	allSources = all
 	return all
+}
+
+func parse(t *testing.T, fset *token.FileSet, path, text string) *source {
+	t.Helper()
+	file, err := parser.ParseFile(fset, path, text, parser.ParseComments)
+	require.NoError(t, err)
+	return &source{
+		path: path, dir: filepath.ToSlash(filepath.Dir(path)), test: strings.HasSuffix(path, "_test.go"),
+		lines: strings.Count(text, "\n"), text: text, ast: file, fset: fset,
+	}
+}
+
+// report fails t once for each fault.
+func report(t *testing.T, faults []string) {
+	t.Helper()
+	for _, fault := range faults {
+		t.Error(fault)
+	}
 }
 
 // nestedModules are the folders below the root with a go.mod of their own.

@@ -1,0 +1,91 @@
+package tidy_test
+
+import (
+	"fmt"
+	"go/ast"
+	"go/build"
+	"go/token"
+	"go/types"
+	"path"
+	"path/filepath"
+	"regexp"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+// layered lists the packages whose doc.go orders their files in layers, one line a layer, the highest first.
+var layered = []string{"zk/internal/server"}
+
+var (
+	layerLine = regexp.MustCompile(`(?m)^//\t.*\.go.*$`)
+	fileName  = regexp.MustCompile(`\b[a-z_]+\.go\b`)
+)
+
+func TestUsesGoDown(t *testing.T) {
+	for _, dir := range layered {
+		var files []*source
+		for _, s := range sources(t) {
+			if s.dir != dir || s.test {
+				continue
+			}
+			built, err := build.Default.MatchFile(filepath.Join(root, dir), path.Base(s.path))
+			require.NoError(t, err)
+			if built { // on this system
+				files = append(files, s)
+			}
+		}
+		report(t, layerFaults(t, files, compiled(t, dir)))
+	}
+}
+
+func TestUsesGoDownFindsPlantedFaults(t *testing.T) {
+	fset := token.NewFileSet()
+	require.Equal(t, []string{
+		"p/low.go:3: uses field, which is above it in high.go",
+		"p/low.go:3: uses limit, which is above it in high.go",
+		"p/low.go:3: uses call, which is above it in high.go",
+		"p/stray.go: doc.go names no layer for it",
+	}, layerFaults(t, []*source{
+		parse(t, fset, "p/doc.go", "//\thigh.go\n//\tlow.go\npackage p"),
+		parse(t, fset, "p/high.go", "package p\ntype high struct{ field int }\nconst limit = 1\nfunc call() { low(nil) }"),
+		parse(t, fset, "p/low.go", "package p\nfunc low(h *high) {\nh.field = limit; call()\n}"),
+		parse(t, fset, "p/stray.go", "package p"),
+	}, nil))
+}
+
+// layerFaults returns each use of a function, field, constant or variable that a higher layer declares. A file may name
+// a higher layer's type, since it can do nothing with such a value but hold it.
+func layerFaults(t *testing.T, files []*source, imports types.Importer) (faults []string) {
+	t.Helper()
+	layer := map[string]int{} // by path; 1 is the highest
+	var parsed []*ast.File
+	for _, s := range files {
+		if parsed = append(parsed, s.ast); path.Base(s.path) == "doc.go" {
+			for i, line := range layerLine.FindAllString(s.text, -1) {
+				for _, name := range fileName.FindAllString(line, -1) {
+					layer[path.Join(s.dir, name)] = i + 1
+				}
+			}
+		}
+	}
+	info := &types.Info{Uses: map[*ast.Ident]types.Object{}}
+	pkg, err := (&types.Config{Importer: imports}).Check(module+"/"+files[0].dir, files[0].fset, parsed, info)
+	require.NoError(t, err)
+	for _, s := range files {
+		if path.Base(s.path) != "doc.go" && layer[s.path] == 0 {
+			faults = append(faults, s.path+": doc.go names no layer for it")
+		}
+		for n := range ast.Preorder(s.ast) {
+			id, _ := n.(*ast.Ident)
+			used := info.Uses[id]
+			if _, isType := used.(*types.TypeName); used == nil || isType || used.Pkg() != pkg {
+				continue
+			}
+			if to := s.fset.Position(used.Pos()).Filename; layer[to] < layer[s.path] {
+				faults = append(faults, fmt.Sprintf("%s: uses %s, which is above it in %s", s.at(id), id.Name, path.Base(to)))
+			}
+		}
+	}
+	return faults
+}
