@@ -50,7 +50,7 @@ tool() { go tool -modfile="$root/.ci/tools/go.mod" "$@"; }
 # none TITLE COMMAND... fails if the command fails or prints anything.
 none() {
   local out
-  out=$("${@:2}" 2>&1) && [ -z "$out" ] || { printf 'FAIL %s:\n%s\n' "$1" "$out"; return 1; }
+  out=$("${@:2}" 2>&1 | sed '/^go: downloading /d') && [ -z "$out" ] || { printf 'FAIL %s:\n%s\n' "$1" "$out"; return 1; }
 }
 root=$PWD
 
@@ -155,16 +155,61 @@ install_packages() {
   echo "skip installing ${missing[*]}: ${why##*$'\n'}"
 }
 
+# lint_nested runs vet on the nested module in the current directory, and staticcheck on its files that older-files.txt
+# does not list.
+lint_nested() {
+  go vet ./...
+  none "staticcheck in $PWD" newer_findings
+}
+
+newer_findings() {
+  local older=$root/.ci/older-files.txt packages
+  mapfile -t packages < <(git ls-files --full-name '*.go' ':!*testdata*' | grep -vxFf "$older" | sed "s|^|$root/|; s|/[^/]*$||" | sort -u)
+  [ ${#packages[@]} -gt 0 ] || return 0
+  { tool staticcheck "${packages[@]}" 2>&1 || [ $? = 1 ]; } | # status 1: it has findings, perhaps in older files only
+    awk -F: -v dir="${PWD#"$root"/}/" 'NR == FNR { older[$0]; next } !/^\t/ && !((dir $1) in older)' "$older" -
+}
+
 part_interop() {
   install_packages
   cd internal/interop || exit
-  go vet ./...
-  gotest -p 1 -short="$(by_depth true false)" ./...
+  lint_nested
+  if $full; then
+    report=(-slow 20s)
+    gotest ./...
+  else
+    gotest -short ./... | tee "$work/short.log"
+    run_long_tests
+  fi
+}
+
+# long_tests prints "PACKAGE TEST" for each test that -short has skipped, divided as long-tests.txt says.
+long_tests() {
+  awk 'NR == FNR { if (NF && !/^#/) rule[$1] = $0; next }
+    $1 == "skip" {
+      sub(/:$/, "", $3)
+      n = split(rule[$3], part)
+      if (n == 0) print $2, $3
+      else if (part[2] == "-") print "left to .ci/full: " $2, $3 >"/dev/stderr"
+      else for (i = 2; i <= n; i++) print $2, $3 "/" part[i]
+    }' "$root/.ci/long-tests.txt" "$work/short.log" | LC_ALL=C sort
+}
+
+# run_long_tests starts with the test that the commit's hash chooses, and starts the following ones for a minute.
+run_long_tests() {
+  local tests i package name end=$((SECONDS + 60))
+  mapfile -t tests < <(long_tests)
+  for ((i = 0; i < ${#tests[@]} && SECONDS < end; i++)); do
+    read -r package name <<<"${tests[(pick + i) % ${#tests[@]}]}"
+    echo "long test $(((pick + i) % ${#tests[@]} + 1)) of ${#tests[@]}, chosen by commit $commit: $package $name"
+    report=(-want "$name")
+    gotest "$root/$package" -run "^\\Q${name//\//\\E$/^\\Q}\\E\$"
+  done
 }
 
 part_bench() {
   install_packages
   cd internal/bench || exit
-  go vet ./...
+  lint_nested
   gotest -short="$(by_depth true false)" ./...
 }

@@ -97,6 +97,20 @@ func folderFaults(counts, ceilings map[string]int) (faults []string) {
 	return faults
 }
 
+// olderFiles is the number of files in nested modules that staticcheck leaves out. It may only fall.
+const olderFiles = 157
+
+func TestOlderFilesOnlyShrink(t *testing.T) {
+	data, err := os.ReadFile(filepath.Join(root, ".ci/older-files.txt"))
+	require.NoError(t, err)
+	_, list, _ := strings.Cut(string(data), "\n") // the first line is a comment
+	files := strings.Fields(list)
+	require.Equal(t, olderFiles, len(files), "lower the constant for a file that leaves the list; none may join it")
+	for _, file := range files {
+		require.FileExists(t, filepath.Join(root, file))
+	}
+}
+
 func TestDocumented(t *testing.T) {
 	documented := make(map[string]bool)
 	for _, s := range sources(t) {

@@ -15,6 +15,7 @@ import (
 	"regexp"
 	"slices"
 	"strings"
+	"time"
 )
 
 const module = "github.com/vivarium-go/vivarium/"
@@ -35,6 +36,8 @@ type reporter struct {
 	out  io.Writer
 	show string // output lines that contain this text are printed even if their test passes
 	each bool   // a package in which no test ran is a failure
+	want string // a test that must run; empty once it has
+	slow time.Duration
 
 	running map[string]*result
 	ran     int
@@ -45,6 +48,8 @@ func main() {
 	r := reporter{out: os.Stdout}
 	flag.StringVar(&r.show, "show", "", "also print the lines of passing tests that contain this `text`")
 	flag.BoolVar(&r.each, "each", false, "fail if no test ran in one of the packages")
+	flag.StringVar(&r.want, "want", "", "fail unless the test or subtest of this `name` ran")
+	flag.DurationVar(&r.slow, "slow", 0, "print the time of tests that take at least so long")
 	flag.Parse()
 	if !r.read(os.Stdin) {
 		os.Exit(1)
@@ -69,10 +74,16 @@ func (r *reporter) read(in io.Reader) bool {
 	for _, pkg := range slices.Sorted(maps.Keys(r.running)) { // the go command was killed
 		r.endPackage(pkg, event{Action: "fail"})
 	}
-	if r.ran == 0 && !r.failed {
+	switch {
+	case r.failed:
+	case r.want != "":
+		fmt.Fprintf(r.out, "FAIL %s did not run\n", r.want)
+	case r.ran == 0:
 		fmt.Fprintln(r.out, "FAIL no test ran")
+	default:
+		return true
 	}
-	return r.ran > 0 && !r.failed
+	return false
 }
 
 func (r *reporter) handle(e event) {
@@ -102,7 +113,12 @@ func (r *reporter) endTest(pkg string, e event) {
 	res := r.running[pkg]
 	output := strings.Join(res.output[e.Test], "")
 	delete(res.output, e.Test)
-	r.ran++
+	if r.ran++; e.Test == r.want {
+		r.want = ""
+	}
+	if r.slow > 0 && e.Elapsed >= r.slow.Seconds() {
+		fmt.Fprintf(r.out, "time %s %s: %.0fs\n", pkg, e.Test, e.Elapsed)
+	}
 	switch e.Action {
 	case "fail":
 		r.failed = true
