@@ -115,7 +115,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		return nil
 	}
 	if h.cfg.DeadLetters != "" && ctx.Err() == nil {
-		err := h.bury(ctx, r, f.deliveries, reject, failure)
+		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
 		if err == nil {
 			return nil
 		}
@@ -135,7 +135,7 @@ func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 	}
 }
 
-func (h *recordHandler) bury(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
+func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
 	if err := h.created.do(func() error { return h.c.c.ensureLetterTopic(ctx, h.cfg.DeadLetters, r.Topic) }); err != nil {
 		return err
 	}

@@ -53,14 +53,14 @@ var layers = map[string][]string{
 	"mq/internal/batch":           {"internal/base/invariant"},
 	"mq/internal/codec":           {"mq/internal/batch", "internal/base/invariant"},
 	"mq/internal/replica":         {"mq/internal/batch", "mq/internal/kerr", "mq/internal/layout", "internal/base/invariant"},
-	"mq/internal/group":           {"mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/wire", "internal/base/invariant"},
-	"mq/internal/txn":             {"mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/wire", "internal/base/invariant"},
+	"mq/internal/group":           {"mq/internal/coordinator/fsm", "mq/internal/kerr", "mq/internal/wire", "internal/base/invariant"},
+	"mq/internal/txn":             {"mq/internal/coordinator/fsm", "mq/internal/kerr", "mq/internal/wire", "internal/base/invariant"},
 	"mq/internal/wire":            {},
 	"mq/internal/layout":          {"internal/base/invariant"},
 	"mq/internal/controller":      {"mq/internal/kerr", "mq/internal/layout", "internal/base/invariant", "internal/base/placement"},
 
-	"mq/console":        {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/cable", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
-	"mq/internal/cable": {"zk"},
+	"mq/console":             {"internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/faultproxy", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
+	"mq/internal/faultproxy": {"zk"},
 
 	"mq/internal/logdir":    {"mq/internal/aside", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/layout", "mq/internal/mount", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base"},
 	"mq/internal/peer":      {"mq/internal/brokercfg", "mq/internal/meta", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base"},
@@ -75,11 +75,11 @@ var layers = map[string][]string{
 
 	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/nowait", "internal/base/retry"},
 
-	"mq/internal/coordinator":        {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/tenant", "mq/internal/kerr", "internal/base/beat", "internal/base/retry"},
-	"mq/internal/coordinator/tenant": {"mq/internal/kerr"},
-	"mq/internal/consumergroup":      {"mq/internal/coordinator/tenant", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/base/invariant"},
+	"mq/internal/coordinator":     {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry"},
+	"mq/internal/coordinator/fsm": {"mq/internal/kerr"},
+	"mq/internal/consumergroup":   {"mq/internal/coordinator/fsm", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/base/invariant"},
 
-	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/kerr", "mq/internal/layout"},
+	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
 	"mq/internal/queues": {"mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
@@ -100,7 +100,7 @@ var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes"
 // clock, no socket, no file, no goroutine, no lock but atomics.
 var pure = []string{
 	"zk/internal/jute", "zk/internal/tree", "zk/internal/session", "zk/internal/watch", "zk/internal/zab", "internal/security/digestmd5", "internal/security/keystore", "mq/internal/acl", "mq/internal/quota",
-	"mq/internal/batch", "mq/internal/coordinator/tenant", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
+	"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/replica", "mq/internal/controller", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/txn", "mq/internal/wire",
 	"mq/internal/consumergroup", "internal/base/placement",
 	"mq/internal/share", "mq/internal/delay", "mq/internal/relay",
 }

@@ -9,13 +9,13 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
-	"github.com/vivarium-go/vivarium/mq/internal/cable"
+	"github.com/vivarium-go/vivarium/mq/internal/faultproxy"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // NewFaultNetwork returns TCP on which a console can cut off and slow down the brokers of one cluster: use it as mq.ClusterConfig.Network. Every byte
 // takes a detour through memory, so it is for development.
-func NewFaultNetwork() mq.Network { return &cable.Network{Links: zk.NewMemoryNetwork()} }
+func NewFaultNetwork() mq.Network { return &faultproxy.Network{Links: zk.NewMemoryNetwork()} }
 
 // slowness is the delay, each way, of a machine that is slowed down. Sessions of one second survive it.
 const slowness = 100 * time.Millisecond
@@ -69,8 +69,8 @@ func (f *faults) network(m machine) *zk.MemoryNetwork {
 	network := f.cluster.Network()
 	if m.Kind == "server" {
 		network = f.cluster.Ensemble().Network()
-	} else if cabled, ok := network.(*cable.Network); ok {
-		return cabled.Links
+	} else if proxy, ok := network.(*faultproxy.Network); ok {
+		return proxy.Links
 	}
 	memory, _ := network.(*zk.MemoryNetwork)
 	return memory
@@ -102,7 +102,7 @@ func (f *faults) setLink(m machine, link string) error {
 
 // shapeLocked gives each way to a machine the worse state of its two ends.
 func (f *faults) shapeLocked(m machine) {
-	others := map[string]string{"": "", cable.Outside: ""} // the first is the host of this program's clients
+	others := map[string]string{"": "", faultproxy.Outside: ""} // the first is the host of this program's clients
 	for _, o := range f.machines() {
 		if o != m {
 			others[o.host()] = f.mu.links[o]

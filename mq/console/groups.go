@@ -54,7 +54,7 @@ type position struct {
 	End       exact         `json:"end"`
 	Lag       exact         `json:"lag"`
 	Owner     *member       `json:"owner,omitempty"`
-	Census    *share.Census `json:"census,omitempty"`
+	Counts    *share.Counts `json:"census,omitempty"`
 	Stall     *stall        `json:"stall,omitempty"`
 
 	moved time.Time // when Offset last changed; zero: not while the console has looked

@@ -103,7 +103,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 	ours := func(set setting) bool { return set.Name == share.KeyFilter }
 	queues = slices.DeleteFunc(queues, func(g *group) bool { return g.err != nil || !slices.ContainsFunc(g.Queue.Settings, ours) })
 	if len(queues) > 0 {
-		s.readCensus(ctx, client, queues)
+		s.readCounts(ctx, client, queues)
 	}
 }
 
@@ -134,13 +134,13 @@ func (s *sample) countDead(g *group) {
 	}
 }
 
-// readCensus asks the leaders about locks and waits. Apache's brokers could not tell.
-func (s *sample) readCensus(ctx context.Context, client *mq.Client, queues []*group) {
+// readCounts asks the leaders about locks and waits. Apache's brokers could not tell.
+func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.answering()
 	answers := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
 	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
-		req.UnknownTags.Set(share.CensusTag, []byte{1})
+		req.UnknownTags.Set(share.CountsTag, []byte{1})
 		if resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
 			answers[i] = resp.Groups
 		}
@@ -148,18 +148,18 @@ func (s *sample) readCensus(ctx context.Context, client *mq.Client, queues []*gr
 	for _, groups := range answers {
 		for _, told := range groups {
 			if g := s.groups[legible(told.GroupID)]; g != nil {
-				g.noteCensus(told.Topics)
+				g.noteCounts(told.Topics)
 			}
 		}
 	}
 }
 
-func (g *group) noteCensus(topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
+func (g *group) noteCounts(topics []kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
 	for _, t := range topics {
 		for _, p := range t.Partitions {
 			p.UnknownTags.Each(func(tag uint32, value []byte) {
-				if c := new(share.Census); tag == share.CensusTag && json.Unmarshal(value, c) == nil {
-					g.at(t.Topic, p.Partition).Census = c
+				if c := new(share.Counts); tag == share.CountsTag && json.Unmarshal(value, c) == nil {
+					g.at(t.Topic, p.Partition).Counts = c
 				}
 			})
 		}

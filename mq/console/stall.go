@@ -186,7 +186,7 @@ func (s *sample) stallAt(g *group, p *position) *stall {
 }
 
 func (p *position) queueStall(still time.Duration) *stall {
-	switch c := p.Census; {
+	switch c := p.Counts; {
 	case c == nil:
 	case c.Locked > 0 && c.LockMillis >= patience.Milliseconds():
 		why := stalled("lock held", "Member %s has held the lock on offset %d of partition %d for %s.",

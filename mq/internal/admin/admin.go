@@ -106,7 +106,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 		return nil, err
 	}
 	stop := context.AfterFunc(ctx, conn.Close)
-	sealed, sent := img.Abilities[c.ID].Envelopes, req
+	sealed, sent := img.Features[c.ID].Envelopes, req
 	if sealed {
 		sent = backend.Seal(req)
 	}
@@ -300,7 +300,7 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 	}
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {
-		if can, known := img.Abilities[id]; replicas != nil && !can.Reassignments && (known || img.Brokers[id] != nil) {
+		if can, known := img.Features[id]; replicas != nil && !can.Reassignments && (known || img.Brokers[id] != nil) {
 			return backend.Outcome{Code: kerr.UnsupportedVersion, Text: fmt.Sprintf("broker %d runs a release without reassignments", id)}
 		}
 	}

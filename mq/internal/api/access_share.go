@@ -68,7 +68,7 @@ func (cl *call) NeedWrite(topic string) kerr.Code {
 }
 
 func (a *access) writeShareGroupState(_ *kmsg.WriteShareGroupStateRequest, no *kmsg.WriteShareGroupStateResponse) bool {
-	refusal := share.Answer{Code: a.needCluster(acl.ClusterAction)}
+	refusal := share.Response{Code: a.needCluster(acl.ClusterAction)}
 	no.UnknownTags.Set(share.CallTag, refusal.Encode())
 	return refusal.Code == kerr.None
 }

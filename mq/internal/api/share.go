@@ -100,14 +100,14 @@ func shareMessage(group string, code kerr.Code) *string {
 
 // writeShareGroupState answers another broker's share.Call.
 func (s *Server) writeShareGroupState(cl *call) {
-	reply := func(a share.Answer) {
+	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
 		resp.UnknownTags.Set(share.CallTag, a.Encode())
 		cl.reply(resp)
 	}
 	c, err := share.ParseCall(wire.Tagged(&cl.req.(*kmsg.WriteShareGroupStateRequest).UnknownTags, share.CallTag))
 	if err != nil {
-		reply(share.Answer{Code: kerr.InvalidRequest})
+		reply(share.Response{Code: kerr.InvalidRequest})
 		return
 	}
 	cl.inline = false

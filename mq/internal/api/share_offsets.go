@@ -34,11 +34,11 @@ func (s *Server) describeShareGroupOffsets(cl *call) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
 		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
-			if wire.Tagged(&req.UnknownTags, share.CensusTag) != nil {
-				resp.Groups = append(resp.Groups, s.shareCensus(img, rg.GroupID))
+			if wire.Tagged(&req.UnknownTags, share.CountsTag) != nil {
+				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))
 				continue
 			}
-			a := share.Answer{Code: kerr.InvalidGroupID}
+			a := share.Response{Code: kerr.InvalidGroupID}
 			if rg.GroupID != "" && len(rg.GroupID) <= backend.GroupNameMax {
 				a = s.backend.ShareStates.Call(ctx, &share.Call{Op: share.List, Group: rg.GroupID})
 			}

@@ -24,15 +24,15 @@ type ShareMembers interface {
 // ShareStates has the progress of share groups.
 type ShareStates interface {
 	// Serve takes another broker's call to a store on this one. It calls done once, on any goroutine.
-	Serve(c *share.Call, done func(share.Answer))
+	Serve(c *share.Call, done func(share.Response))
 	// Call takes a call to its store, wherever that is, and tries again until ctx ends.
-	Call(ctx context.Context, c *share.Call) share.Answer
+	Call(ctx context.Context, c *share.Call) share.Response
 	// End asks a partition's leader for the high watermark; -1 if it does not answer.
 	End(ctx context.Context, part share.Part) int64
 	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead letters.
 	AdmitSource(ctx context.Context, group string, topic layout.ID, rights Rights) kerr.Code
-	// Census counts the unfinished records in the partitions that this broker serves to members of a group.
-	Census(group string) map[share.Part]share.Census
+	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
+	Counts(group string) map[share.Part]share.Counts
 }
 
 // Queues hands the records of the partitions that the broker leads to the members of share groups, and keeps delayed messages.

@@ -15,7 +15,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
-	"github.com/vivarium-go/vivarium/mq/internal/cable"
+	"github.com/vivarium-go/vivarium/mq/internal/faultproxy"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -176,9 +176,9 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 			cfg.Zookeeper.Network = cfg.Network
 		}
 	}
-	if cabled, ok := c.network.(*cable.Network); ok {
-		cfg.Network = cabled.Through(hostName(m.id), cabled)
-		cfg.Zookeeper.Network = cabled.Through(hostName(m.id), cfg.Zookeeper.Network)
+	if proxy, ok := c.network.(*faultproxy.Network); ok {
+		cfg.Network = proxy.Through(hostName(m.id), proxy)
+		cfg.Zookeeper.Network = proxy.Through(hostName(m.id), cfg.Zookeeper.Network)
 	}
 	c.mu.Lock()
 	cfg.Seed = c.mu.rng.Uint64()

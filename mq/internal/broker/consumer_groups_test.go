@@ -138,7 +138,7 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		cl, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
-		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Abilities: layout.Abilities{Sparse: true, Transactions: true}}), zk.AnyVersion)
+		_, err = cl.Set(ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(layout.Incarnation{Features: layout.Features{Sparse: true, Transactions: true}}), zk.AnyVersion)
 		require.NoError(t, err)
 		eventually(t, ctx, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -154,7 +154,7 @@ func (g *groupCoordinator) do(name string, fn func(groups *consumergroup.Groups,
 }
 
 // askGroups is do for a request whose reply comes later.
-func askGroups[R any](g *groupCoordinator, name string, request func(groups *consumergroup.Groups, now int64, token tenant.Token), done func(R)) kerr.Code {
+func askGroups[R any](g *groupCoordinator, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token), done func(R)) kerr.Code {
 	s, code := g.shard(name)
 	if code != kerr.None {
 		return code
@@ -190,7 +190,7 @@ func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinR
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
-		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 			j.Token = token
 			groups.Join(now, name, j)
 		}, done)
@@ -202,7 +202,7 @@ func (g *groupCoordinator) Join(name string, j group.Join, done func(group.JoinR
 
 // Sync implements backend.Members.
 func (g *groupCoordinator) Sync(name string, sy group.Sync, done func(group.SyncReply)) {
-	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+	code := askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		sy.Token = token
 		groups.Sync(now, name, sy)
 	}, done)
@@ -235,7 +235,7 @@ func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
 	if s, code := g.shard(c.Group); code == kerr.CoordinatorLoadInProgress {
 		s.AwaitLoad(coordinatorWait) // librdkafka tries a commit three times, and hands this code to its caller
 	}
-	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token tenant.Token) { groups.Commit(now, token, c) }, done)
+	code := askGroups(g, c.Group, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Commit(now, token, c) }, done)
 	if code != kerr.None {
 		done(code)
 	}
@@ -255,7 +255,7 @@ func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(ke
 	p.Join(&t, func(j backend.Joined) {
 		code := joinCode(j.Code)
 		if code == kerr.None {
-			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 				groups.CommitTxn(now, token, t.Producer, t.ProducerEpoch, j.Guard, c)
 			}, func(code kerr.Code) {
 				if code == kerr.InvalidTxnState && t.Abortable { // it has ended meanwhile
@@ -300,7 +300,7 @@ func (g *groupCoordinator) Fetch(name string, partitions []group.TopicPartition,
 // Delete implements backend.Offsets.
 func (g *groupCoordinator) Delete(ctx context.Context, name string, partitions []group.TopicPartition) ([]kerr.Code, kerr.Code) {
 	var codes []kerr.Code
-	code := g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+	code := g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		codes = groups.DeleteOffsets(now, token, name, partitions)
 	})
 	return codes, code
@@ -311,11 +311,11 @@ func (g *groupCoordinator) DeleteGroup(ctx context.Context, name string) kerr.Co
 	if code := g.deleteShare(ctx, name); code != kerr.GroupIDNotFound {
 		return code
 	}
-	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) { groups.Delete(now, token, name) })
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Delete(now, token, name) })
 }
 
 // await asks, and waits for the reply.
-func (g *groupCoordinator) await(ctx context.Context, name string, request func(groups *consumergroup.Groups, now int64, token tenant.Token)) kerr.Code {
+func (g *groupCoordinator) await(ctx context.Context, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token)) kerr.Code {
 	reply := make(chan kerr.Code, 1)
 	if code := askGroups(g, name, request, func(code kerr.Code) { reply <- code }); code != kerr.None {
 		return code
@@ -378,7 +378,7 @@ func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, do
 		code = kerr.CoordinatorNotAvailable
 	}
 	if code == kerr.None {
-		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+		code = askGroups(g, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 			hb.Token = token
 			groups.SetTopics(g.view.Image())
 			take(groups, now, name, hb)
@@ -431,7 +431,7 @@ func (g *groupCoordinator) DescribeShare(name string) (d consumergroup.Descripti
 
 // VacantShare implements backend.ShareMembers.
 func (g *groupCoordinator) VacantShare(ctx context.Context, name string, create bool) kerr.Code {
-	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		groups.VacantShare(now, token, name, create)
 	})
 }
@@ -446,7 +446,7 @@ func (g *groupCoordinator) deleteShare(ctx context.Context, name string) kerr.Co
 	if code := g.queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
 		return code
 	}
-	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token tenant.Token) {
+	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 		groups.DeleteShare(now, token, name)
 	})
 }

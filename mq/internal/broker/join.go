@@ -120,7 +120,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	b.host.Register(layout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
 		Endpoints: b.endpoints(), Version: version, FormerDead: b.disks.SurvivedAmong(former.Directories),
-		Incarnation: layout.Incarnation{Directories: b.disks.Registration(), Abilities: layout.Abilities{
+		Incarnation: layout.Incarnation{Directories: b.disks.Registration(), Features: layout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			FollowerReads: true, Queues: true, Comparisons: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,

@@ -96,7 +96,7 @@ func (n *Node) start(ctx context.Context) error {
 	n.wg.Go(n.keep)
 	// Topics get replicas on the brokers that are there, and the caller is about to create some.
 	if fresh && !n.cfg.Server.Bootstrap {
-		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *meta.Image, id int32) bool { return img.Abilities[id].Reassignments }) // it has registered once
+		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *meta.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
 	}
 	n.awaitBrokers(ctx, nodePatience, func(img *meta.Image, id int32) bool { return img.Brokers[id] != nil })
 	return ctx.Err()

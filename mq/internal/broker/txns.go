@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
@@ -88,7 +88,7 @@ func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
 }
 
 // askTxns asks the transactions among which one is. failed makes a reply of a code.
-func askTxns[R kerr.Code | txn.Granted](t *txnCoordinator, id string, request func(m *txn.Transactions, now int64, token tenant.Token), done func(R), failed func(kerr.Code) R) {
+func askTxns[R kerr.Code | txn.Granted](t *txnCoordinator, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), failed func(kerr.Code) R) {
 	s, code := t.shard(id)
 	if code == kerr.None {
 		code = coordinator.Ask(s, request, func(reply R) {
@@ -145,12 +145,12 @@ func (t *txnCoordinator) InitTxns(r txn.Init, done func(txn.Granted)) {
 		done(notGranted(kerr.CoordinatorNotAvailable))
 		return
 	}
-	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.Init(now, token, r) }, done, notGranted)
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.Init(now, token, r) }, done, notGranted)
 }
 
 // JoinTxn implements backend.Transactions.
 func (t *txnCoordinator) JoinTxn(r txn.Join, done func(kerr.Code)) {
-	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.Join(now, token, r) }, done,
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.Join(now, token, r) }, done,
 		func(code kerr.Code) kerr.Code { return code })
 }
 
@@ -174,7 +174,7 @@ func (t *txnCoordinator) VerifyTxn(r txn.Join, done func([]kerr.Code)) {
 
 // EndTxn implements backend.Transactions.
 func (t *txnCoordinator) EndTxn(r txn.End, done func(txn.Granted)) {
-	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token tenant.Token) { m.End(now, token, r) }, done, notGranted)
+	askTxns(t, r.ID, func(m *txn.Transactions, now int64, token fsm.Token) { m.End(now, token, r) }, done, notGranted)
 }
 
 // DescribeTxn implements backend.Transactions.

@@ -24,7 +24,7 @@
 //
 // # Records
 //
-// Groups are the tenant of __consumer_offsets (package coordinator): these groups, and classic ones (package group), which keep the offsets of both. Each
+// Groups are the state machine of __consumer_offsets (package coordinator): these groups, and classic ones (package group), which keep the offsets of both. Each
 // part of a group is a record, in Kafka's format (records.go). A change takes place in memory, then the records that it concerns are written, and what the
 // member is told waits until they are replicated. If they are not, it is told to come again, and they are written again.
 //

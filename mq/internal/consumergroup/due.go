@@ -1,6 +1,6 @@
 package consumergroup
 
-// Due implements tenant.Timed.
+// Due implements fsm.Timed.
 func (g *Groups) Due() int64 {
 	due := g.Groups.Due()
 	for _, s := range g.shares.byName {

@@ -5,12 +5,12 @@ import (
 	"fmt"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Groups are all groups of one partition of __consumer_offsets: a tenant.Machine. A name is that of a group of this protocol or of a classic one: it is
+// Groups are all groups of one partition of __consumer_offsets: a fsm.Machine. A name is that of a group of this protocol or of a classic one: it is
 // classic while all members are (migrate.go). Offsets are with the classic groups, whose methods are those that are not declared here.
 type Groups struct {
 	*group.Groups
@@ -28,7 +28,7 @@ type Groups struct {
 	writes    []*write
 	lastWrite uint64
 	expireAt  int64
-	ready     tenant.Ready
+	ready     fsm.Ready
 	shares    shareGroups
 }
 
@@ -59,7 +59,7 @@ func NewGroups(cfg Config, classic group.Config) *Groups {
 	return g
 }
 
-// Load implements tenant.Machine.
+// Load implements fsm.Machine.
 func (g *Groups) Load(offset int64, key, value []byte) error {
 	if isShareKey(key) {
 		return g.shares.load(key, value)
@@ -140,7 +140,7 @@ func (g *Groups) tellTopics() {
 	g.fresh, g.topicsAt = true, g.now+topicsPeriod
 }
 
-// Tick implements tenant.Machine.
+// Tick implements fsm.Machine.
 func (g *Groups) Tick(now int64) {
 	g.now = max(g.now, now)
 	g.Groups.Tick(now)
@@ -227,7 +227,7 @@ func (g *Groups) consumerAt(now int64, name string) *entry {
 }
 
 // Delete forgets a group without members, and its offsets.
-func (g *Groups) Delete(now int64, token tenant.Token, name string) {
+func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.consumerAt(now, name)
 	switch {
 	case e == nil:
@@ -245,7 +245,7 @@ func (g *Groups) Delete(now int64, token tenant.Token, name string) {
 }
 
 // DeleteOffsets is that of classic groups; a group of this protocol may have none.
-func (g *Groups) DeleteOffsets(now int64, token tenant.Token, name string, partitions []group.TopicPartition) []kerr.Code {
+func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []group.TopicPartition) []kerr.Code {
 	if e := g.consumer(name); e != nil && !g.Has(name) {
 		codes := make([]kerr.Code, len(partitions))
 		topics, _ := e.Subscribed()

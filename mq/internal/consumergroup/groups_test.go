@@ -9,7 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
 var (
@@ -119,12 +119,12 @@ func (c *simClient) subscribe(rng *rand.Rand) {
 }
 
 // compacted returns the last record of each key, without tombstones.
-func compacted(log []tenant.Record) []tenant.Record {
+func compacted(log []fsm.Record) []fsm.Record {
 	last := map[string]int{}
 	for i, r := range log {
 		last[string(r.Key)] = i
 	}
-	var out []tenant.Record
+	var out []fsm.Record
 	for i, r := range log {
 		if last[string(r.Key)] == i && r.Value != nil {
 			out = append(out, r)

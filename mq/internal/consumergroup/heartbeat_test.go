@@ -7,7 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -15,7 +15,7 @@ import (
 var groupConfig = group.Config{}
 
 // ask sends a request, and returns its reply once all is written.
-func ask[R any](s *sim, request func(token tenant.Token)) (reply R) {
+func ask[R any](s *sim, request func(token fsm.Token)) (reply R) {
 	s.token++
 	answered := false
 	s.replies[s.token] = func(v any) { reply, answered = v.(R), true }
@@ -29,7 +29,7 @@ func ask[R any](s *sim, request func(token tenant.Token)) (reply R) {
 }
 
 func (s *sim) beat(hb Heartbeat) HeartbeatReply {
-	return ask[HeartbeatReply](s, func(token tenant.Token) {
+	return ask[HeartbeatReply](s, func(token fsm.Token) {
 		hb.Token = token
 		s.m.ConsumerHeartbeat(s.now, "g", hb)
 	})
@@ -132,7 +132,7 @@ func TestRefusedHeartbeats(t *testing.T) {
 func TestOneNameIsOneGroup(t *testing.T) {
 	s := quietSim(t, testTopics{"a": 2})
 	classic := func() group.JoinReply {
-		return ask[group.JoinReply](s, func(token tenant.Token) {
+		return ask[group.JoinReply](s, func(token fsm.Token) {
 			s.m.Join(s.now, "g", group.Join{Token: token, NewMemberID: "c1", SessionTimeout: 10_000, RebalanceTimeout: 1000, ProtocolType: "consumer", Protocols: []group.Protocol{{Name: "range"}}})
 		})
 	}
@@ -162,7 +162,7 @@ func TestOneNameIsOneGroup(t *testing.T) {
 func TestCommits(t *testing.T) {
 	s := quietSim(t, testTopics{"a": 2})
 	commit := func(member string, epoch int32, partition int32) kerr.Code {
-		return ask[kerr.Code](s, func(token tenant.Token) {
+		return ask[kerr.Code](s, func(token fsm.Token) {
 			s.m.Commit(s.now, token, group.Commit{Group: "g", Member: member, Generation: epoch, Epochs: true, Offsets: []group.OffsetCommit{
 				{TopicPartition: group.TopicPartition{Topic: "a", Partition: partition}, Offset: group.Offset{Offset: 5}},
 			}})
@@ -190,7 +190,7 @@ func TestCommits(t *testing.T) {
 	require.Equal(t, kerr.None, s.m.ValidateFetch("g", "", -1))
 
 	remove := func() kerr.Code {
-		return ask[kerr.Code](s, func(token tenant.Token) { s.m.Delete(s.now, token, "g") })
+		return ask[kerr.Code](s, func(token fsm.Token) { s.m.Delete(s.now, token, "g") })
 	}
 	require.Equal(t, kerr.NonEmptyGroup, remove())
 	s.beat(going("m1", LeaveEpoch))

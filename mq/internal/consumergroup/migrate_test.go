@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -24,10 +24,10 @@ func assignment(userData string, partitions ...int32) []byte {
 
 // classicGroup makes g a stable classic group of the member c.
 func (s *sim) classicGroup(protocolType string, p group.Protocol, assigned []byte) {
-	require.Zero(s.t, ask[group.JoinReply](s, func(token tenant.Token) {
+	require.Zero(s.t, ask[group.JoinReply](s, func(token fsm.Token) {
 		s.m.Join(s.now, "g", group.Join{Token: token, NewMemberID: "c", SessionTimeout: 10_000, RebalanceTimeout: 1000, ProtocolType: protocolType, Protocols: []group.Protocol{p}})
 	}).Code)
-	require.Zero(s.t, ask[group.SyncReply](s, func(token tenant.Token) {
+	require.Zero(s.t, ask[group.SyncReply](s, func(token fsm.Token) {
 		s.m.Sync(s.now, "g", group.Sync{Token: token, MemberID: "c", Generation: 1, Assignments: []group.Assignment{{MemberID: "c", Data: assigned}}})
 	}).Code)
 }
@@ -127,7 +127,7 @@ func TestTornTargetIsComputedAgain(t *testing.T) {
 	s.topics = testTopics{"a": 3}
 	s.m.SetTopics(new(s.topics))
 	s.step(1000)
-	s.log = slices.DeleteFunc(s.log, func(r tenant.Record) bool { return int16(r.Key[1]) == keyTarget })
+	s.log = slices.DeleteFunc(s.log, func(r fsm.Record) bool { return int16(r.Key[1]) == keyTarget })
 	s.load()
 	require.Len(t, s.beat(going("m", r.Epoch)).Assignment, 3)
 }

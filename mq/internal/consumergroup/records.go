@@ -7,7 +7,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 )
 
@@ -88,8 +88,8 @@ func (g *Group) takeUnsaved() []recordKey {
 }
 
 // record returns a record that says what the group is like now: a tombstone if there is no such thing any more.
-func (g *Group) record(k recordKey, gone bool) tenant.Record {
-	rec := tenant.Record{Key: appendKey(nil, g.name, k)}
+func (g *Group) record(k recordKey, gone bool) fsm.Record {
+	rec := fsm.Record{Key: appendKey(nil, g.name, k)}
 	m, v := g.members[k.name], []byte{0, 0} // the value's version
 	switch {
 	case gone:

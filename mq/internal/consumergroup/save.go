@@ -3,7 +3,7 @@ package consumergroup
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -43,7 +43,7 @@ func (e *entry) end() {
 
 // heldReply is a reply that waits for a write.
 type heldReply struct {
-	tenant.Reply
+	fsm.Reply
 	until    uint64
 	deadline int64
 }
@@ -73,11 +73,11 @@ func (g *Groups) save(e *entry) {
 		keys = keys[1:]
 		e.changed(keyGroup, "")
 	}
-	var records []tenant.Record
+	var records []fsm.Record
 	w, size := &write{entry: e}, 0
 	if e.former && !e.arriving {
 		w.former, e.former = true, false
-		records = append(records, tenant.Record{Key: group.AppendGroupKey(nil, e.name)})
+		records = append(records, fsm.Record{Key: group.AppendGroupKey(nil, e.name)})
 		for i := range e.waiting {
 			e.waiting[i].until = (g.lastWrite + 1) | ownWrites
 		}
@@ -91,7 +91,7 @@ func (g *Groups) save(e *entry) {
 		e.newest = w.id
 		e.saving++
 		g.writes = append(g.writes, w)
-		g.ready.Writes = append(g.ready.Writes, tenant.Write{ID: w.id, Records: records})
+		g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records})
 		w, records, size = &write{entry: e}, nil, 0
 	}
 	for _, k := range keys {
@@ -107,17 +107,17 @@ func (g *Groups) save(e *entry) {
 }
 
 // answer replies once everything is replicated that the group says now.
-func (g *Groups) answer(e *entry, token tenant.Token, value any) {
+func (g *Groups) answer(e *entry, token fsm.Token, value any) {
 	g.save(e)
 	if e.saving == 0 {
 		g.reply(token, value)
 		return
 	}
-	e.waiting = append(e.waiting, heldReply{tenant.Reply{Token: token, Value: value}, e.newest, g.now + replyMax})
+	e.waiting = append(e.waiting, heldReply{fsm.Reply{Token: token, Value: value}, e.newest, g.now + replyMax})
 }
 
-func (g *Groups) reply(token tenant.Token, value any) {
-	g.ready.Replies = append(g.ready.Replies, tenant.Reply{Token: token, Value: value})
+func (g *Groups) reply(token fsm.Token, value any) {
+	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
 // fail tells everybody who waits for a group's records that they may not be there.
@@ -137,10 +137,10 @@ func (g *Groups) fail(e *entry, code kerr.Code) {
 	e.waiting = nil
 }
 
-// Ready implements tenant.Machine. What this package writes comes first: a tombstone of a group is before what the classic group of its name writes.
-func (g *Groups) Ready() (tenant.Ready, bool) {
+// Ready implements fsm.Machine. What this package writes comes first: a tombstone of a group is before what the classic group of its name writes.
+func (g *Groups) Ready() (fsm.Ready, bool) {
 	rd := g.ready
-	g.ready = tenant.Ready{}
+	g.ready = fsm.Ready{}
 	g.shares.drain(&rd)
 	classic, _ := g.Groups.Ready()
 	rd.Writes = append(rd.Writes, classic.Writes...)
@@ -149,7 +149,7 @@ func (g *Groups) Ready() (tenant.Ready, bool) {
 	return rd, len(rd.Writes)+len(rd.Replies)+len(rd.Effects) > 0
 }
 
-// Written implements tenant.Machine.
+// Written implements fsm.Machine.
 func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	if id&shareWrites != 0 {
 		g.shares.Written(id&^shareWrites, offset, code)
@@ -193,7 +193,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	}
 }
 
-// Fail implements tenant.Machine.
+// Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.ordered {
 		g.fail(e, code)

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -70,7 +70,7 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	limits := g.cfg.Share(name)
 	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
 	if s == nil {
-		g.shares.Answer(hb.Token, refusal)
+		g.shares.Respond(hb.Token, refusal)
 		return
 	}
 	r := HeartbeatReply{MemberID: hb.MemberID, Epoch: hb.Epoch}
@@ -88,11 +88,11 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 			r.Assignment = m.assigned
 		}
 		if m.saved {
-			g.shares.Answer(hb.Token, r)
+			g.shares.Respond(hb.Token, r)
 			return
 		}
 	}
-	g.shares.write(now, name, &tenant.Flight{Token: hb.Token, Reply: func(code kerr.Code) any {
+	g.shares.write(now, name, &fsm.Flight{Token: hb.Token, Reply: func(code kerr.Code) any {
 		if m.saved = code == kerr.None; !m.saved {
 			return refused(code, "")
 		}
@@ -173,26 +173,26 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 }
 
 // VacantShare replies None if the name is that of a share group without members, which it makes if create is set.
-func (g *Groups) VacantShare(now int64, token tenant.Token, name string, create bool) {
+func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
 	if create && g.refusesNewShare(name) {
-		g.shares.Answer(token, kerr.PolicyViolation)
+		g.shares.Respond(token, kerr.PolicyViolation)
 	} else if s := g.shareGroup(name, create); g.shares.vacant(token, s) {
-		g.shares.write(now, name, &tenant.Flight{Token: token, Reply: codeReply}, s.record(name))
+		g.shares.write(now, name, &fsm.Flight{Token: token, Reply: codeReply}, s.record(name))
 	}
 }
 
 // DeleteShare forgets a share group without members. The reply is a code.
-func (g *Groups) DeleteShare(now int64, token tenant.Token, name string) {
+func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 	s := g.shares.byName[name]
 	if !g.shares.vacant(token, s) {
 		return
 	}
 	this := s.writes + 1
-	g.shares.write(now, name, &tenant.Flight{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
+	g.shares.write(now, name, &fsm.Flight{Token: token, Reply: codeReply, Then: func(_ int64, code kerr.Code) {
 		if code == kerr.None && s.writes == this {
 			delete(g.shares.byName, name)
 		}
-	}}, tenant.Record{Key: s.record(name).Key})
+	}}, fsm.Record{Key: s.record(name).Key})
 }
 
 func codeReply(code kerr.Code) any { return code }

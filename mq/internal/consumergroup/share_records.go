@@ -4,7 +4,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -21,7 +21,7 @@ const (
 
 // shareGroups are the share groups of a partition of __consumer_offsets, and their writes.
 type shareGroups struct {
-	tenant.Outbox
+	fsm.Outbox
 	byName map[string]*shareGroup
 	lookAt int64 // 0 while the log is being loaded
 	told   int64 // bytes that members have told of themselves, as of the last look
@@ -38,26 +38,26 @@ func (g *shareGroups) add(name string) *shareGroup {
 }
 
 // vacant says whether a group exists and has no members, and answers the request otherwise.
-func (g *shareGroups) vacant(token tenant.Token, s *shareGroup) bool {
+func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 	switch {
 	case s == nil:
-		g.Answer(token, kerr.GroupIDNotFound)
+		g.Respond(token, kerr.GroupIDNotFound)
 	case len(s.members) > 0:
-		g.Answer(token, kerr.NonEmptyGroup)
+		g.Respond(token, kerr.NonEmptyGroup)
 	default:
 		return true
 	}
 	return false
 }
 
-func (g *shareGroups) write(now int64, name string, f *tenant.Flight, records ...tenant.Record) {
+func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fsm.Record) {
 	g.byName[name].writes++
 	f.Deadline = now + replyMax
 	g.Send(f, records...)
 }
 
 // drain adds what the share groups want done.
-func (g *shareGroups) drain(rd *tenant.Ready) {
+func (g *shareGroups) drain(rd *fsm.Ready) {
 	own, _ := g.Ready()
 	for _, w := range own.Writes {
 		w.ID |= shareWrites
@@ -91,7 +91,7 @@ func (g *shareGroups) tick(now int64, limits func(group string) ShareLimits) {
 		name, id, s := m[0], m[1], g.byName[m[0]]
 		delete(s.members, id)
 		s.epoch++
-		g.write(now, name, &tenant.Flight{}, s.record(name), s.memberRecord(name, id))
+		g.write(now, name, &fsm.Flight{}, s.record(name), s.memberRecord(name, id))
 	}
 }
 
@@ -103,13 +103,13 @@ func (g *shareGroups) list() (out []Listed) {
 	return out
 }
 
-func (s *shareGroup) record(name string) tenant.Record {
-	return tenant.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
+func (s *shareGroup) record(name string) fsm.Record {
+	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
 }
 
 // memberRecord is a tombstone for a member that has gone.
-func (s *shareGroup) memberRecord(name, id string) tenant.Record {
-	r := tenant.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
+func (s *shareGroup) memberRecord(name, id string) fsm.Record {
+	r := fsm.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
 	if m := s.members[id]; m != nil {
 		r.Value = append(appendTexts(appendText(appendText(appendOptional([]byte{0, 0}, m.rack), m.clientID), m.clientHost), m.topics), 0)
 	}

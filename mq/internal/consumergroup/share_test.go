@@ -5,14 +5,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 func TestShareMembers(t *testing.T) {
 	var g *Groups
-	var log []tenant.Record
+	var log []fsm.Record
 	now, outcome := int64(1), kerr.None
 	load := func() {
 		g = NewGroups(Config{Share: func(string) ShareLimits { return ShareLimits{2, 1000, 500} }}, group.Config{})

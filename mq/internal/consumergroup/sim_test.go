@@ -10,7 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -40,11 +40,11 @@ type sim struct {
 	now    int64
 	topics testTopics
 	m      *Groups
-	log    []tenant.Record
+	log    []fsm.Record
 	// queue are writes on their way.
-	queue   []tenant.Write
-	token   tenant.Token
-	replies map[tenant.Token]func(any)
+	queue   []fsm.Write
+	token   fsm.Token
+	replies map[fsm.Token]func(any)
 	clients []*simClient
 	// faults is how many in a hundred writes fail, and answers are lost.
 	faults int
@@ -54,7 +54,7 @@ type sim struct {
 }
 
 func newSim(t *testing.T, rng *rand.Rand, topics testTopics) *sim {
-	s := &sim{t: t, rng: rng, now: 1_000_000, topics: topics, replies: map[tenant.Token]func(any){}, epochs: map[string]int32{}}
+	s := &sim{t: t, rng: rng, now: 1_000_000, topics: topics, replies: map[fsm.Token]func(any){}, epochs: map[string]int32{}}
 	s.load()
 	return s
 }
@@ -70,7 +70,7 @@ func (s *sim) load() {
 }
 
 // reload returns a machine that has read a log.
-func (s *sim) reload(log []tenant.Record) *Groups {
+func (s *sim) reload(log []fsm.Record) *Groups {
 	m := NewGroups(testConfig, group.Config{})
 	for i, r := range log {
 		require.NoError(s.t, m.Load(int64(i), r.Key, r.Value))

@@ -5,7 +5,7 @@ import (
 	"cmp"
 	"fmt"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -71,7 +71,7 @@ func (p Partition) compare(q Partition) int {
 // Heartbeat is a ConsumerGroupHeartbeat request. The group keeps its slices.
 type Heartbeat struct {
 	// Token names the request in the reply.
-	Token tenant.Token
+	Token fsm.Token
 	// MemberID is empty for a newcomer that wants an id: it gets NewMemberID, which the caller draws.
 	MemberID, NewMemberID string
 	Epoch                 int32

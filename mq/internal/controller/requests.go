@@ -147,7 +147,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 	}
 	replicas, code, text := c.checkTopic(spec)
 	if code == kerr.None && !spec.Internal {
-		code, text = c.checkRoom(spec.Name, len(replicas))
+		code, text = c.checkPartitionLimit(spec.Name, len(replicas))
 	}
 	if code != kerr.None {
 		c.refuse(token, code, "%s", text)
@@ -331,7 +331,7 @@ func (c *Controller) CreatePartitions(token uint64, topic string, total int, ass
 	default:
 		_, code, text := c.grown(t, total, assignment)
 		if code == kerr.None {
-			code, text = c.checkRoom(topic, total-len(t.value.Replicas))
+			code, text = c.checkPartitionLimit(topic, total-len(t.value.Replicas))
 		}
 		if code != kerr.None || validateOnly {
 			c.reply(Reply{Token: token, Code: code, Text: text})

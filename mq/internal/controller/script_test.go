@@ -98,7 +98,7 @@ func (s *stage) run(c *script.Cmd) {
 func (s *stage) announce(broker, incarnation int32) {
 	path := layout.IncarnationPath(broker)
 	s.nodes[path] = Node{Version: incarnation - 1}
-	s.put(path, layout.EncodeIncarnation(layout.Incarnation{Abilities: layout.Abilities{Failover: true}}), 0, true)
+	s.put(path, layout.EncodeIncarnation(layout.Incarnation{Features: layout.Features{Failover: true}}), 0, true)
 }
 
 func (s *stage) request(c *script.Cmd) {

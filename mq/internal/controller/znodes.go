@@ -31,15 +31,15 @@ type znodes struct {
 	epochVersion int32
 	hasEpoch     bool
 
-	brokers        map[int32]int64            // live brokers: incarnation
-	features       map[int32]layout.Abilities // of brokers as they registered last
-	rackOf         map[int32]string           // of brokers that name one
-	unclean        map[string]bool            // unclean.leader.election.enable as it was changed, by the name below /config/brokers
+	brokers        map[int32]int64           // live brokers: incarnation
+	features       map[int32]layout.Features // of brokers as they registered last
+	rackOf         map[int32]string          // of brokers that name one
+	unclean        map[string]bool           // unclean.leader.election.enable as it was changed, by the name below /config/brokers
 	topics         map[string]*topic
 	tombstones     map[layout.ID]*tombstone
 	tombstoneQueue map[layout.ID]bool
 	tombstonesOf   map[string]map[layout.ID]*tombstone // those that exist, by the topic's name
-	census
+	topicCounts
 }
 
 // seen says which version of a znode is known.
@@ -90,9 +90,9 @@ type tombstone struct {
 func newZnodes() znodes {
 	return znodes{
 		seen: make(map[string]seen), reads: make(map[string]int), brokers: make(map[int32]int64), rackOf: make(map[int32]string), unclean: make(map[string]bool),
-		features: make(map[int32]layout.Abilities),
+		features: make(map[int32]layout.Features),
 		topics:   make(map[string]*topic), tombstones: make(map[layout.ID]*tombstone), tombstoneQueue: make(map[layout.ID]bool),
-		tombstonesOf: make(map[string]map[layout.ID]*tombstone), census: census{alike: make(map[string][]string)},
+		tombstonesOf: make(map[string]map[layout.ID]*tombstone), topicCounts: topicCounts{alike: make(map[string][]string)},
 	}
 }
 
@@ -196,7 +196,7 @@ func (c *Controller) decode(ref layout.Ref, n Node) (err error) {
 	case layout.KindIncarnation:
 		var v layout.Incarnation
 		v, err = layout.DecodeIncarnation(n.Data)
-		c.features[ref.Broker], c.stirred = v.Abilities, true
+		c.features[ref.Broker], c.stirred = v.Features, true
 	case layout.KindSuspicion:
 		err = c.showSuspicion(ref.Broker, n.Data)
 	case layout.KindBrokerConfig:

@@ -6,11 +6,11 @@ import (
 	"slices"
 	"sync"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
 // Config says what a Coordinator carries.
-type Config[M tenant.Machine] struct {
+type Config[M fsm.Machine] struct {
 	// New returns a partition's machine before its records are loaded.
 	New func() M
 	// Replicated keeps a shard from loading until all of its log is replicated. A new leader may have records that the next one lacks: a machine
@@ -18,7 +18,7 @@ type Config[M tenant.Machine] struct {
 	Replicated bool
 	// Loaded is called when a machine has been loaded, before any request reaches it. It may be nil.
 	Loaded func(m M, now int64)
-	// Effect is called with each of the machines' tenant.Ready.Effects, one after the other and in order for a shard, without its mutex: it may
+	// Effect is called with each of the machines' fsm.Ready.Effects, one after the other and in order for a shard, without its mutex: it may
 	// call the shard. It must not wait. Machines without effects need none.
 	Effect func(s *Shard[M], effect any)
 	// Ticked is called whenever all machines have been ticked. It may be nil.
@@ -28,7 +28,7 @@ type Config[M tenant.Machine] struct {
 }
 
 // Coordinator has a shard for each partition of one topic that this broker leads. All methods are safe for concurrent use.
-type Coordinator[M tenant.Machine] struct {
+type Coordinator[M fsm.Machine] struct {
 	cfg   Config[M]
 	wg    sync.WaitGroup
 	wake  chan struct{}
@@ -54,7 +54,7 @@ type role struct {
 }
 
 // New returns a Coordinator. Start runs it.
-func New[M tenant.Machine](cfg Config[M]) *Coordinator[M] {
+func New[M fsm.Machine](cfg Config[M]) *Coordinator[M] {
 	c := &Coordinator[M]{cfg: cfg, wake: make(chan struct{}, 1), ended: make(chan struct{})}
 	c.mu.shards, c.roles.m = map[int32]*Shard[M]{}, map[int32]role{}
 	c.alarm.rung = make(chan struct{}, 1)

@@ -12,21 +12,21 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// counters are a small tenant: numbers by name, each a record of its newest value.
+// counters are a small state machine: numbers by name, each a record of its newest value.
 type counters struct {
 	values  map[string]uint64
 	waiting []add // oldest first
-	ready   tenant.Ready
+	ready   fsm.Ready
 }
 
 // add is an addition on its way into the log.
 type add struct {
 	id    uint64
-	token tenant.Token
+	token fsm.Token
 	name  string
 	value uint64
 }
@@ -49,9 +49,9 @@ func (c *counters) Load(_ int64, key, value []byte) error {
 
 func (c *counters) Tick(int64) {}
 
-func (c *counters) Ready() (tenant.Ready, bool) {
+func (c *counters) Ready() (fsm.Ready, bool) {
 	rd := c.ready
-	c.ready = tenant.Ready{}
+	c.ready = fsm.Ready{}
 	return rd, len(rd.Writes)+len(rd.Replies) > 0
 }
 
@@ -64,17 +64,17 @@ func (c *counters) Written(id uint64, _ int64, code kerr.Code) {
 	if code == kerr.None {
 		c.values[a.name] = a.value
 	}
-	c.ready.Replies = append(c.ready.Replies, tenant.Reply{Token: a.token, Value: counted{a.value, code}})
+	c.ready.Replies = append(c.ready.Replies, fsm.Reply{Token: a.token, Value: counted{a.value, code}})
 }
 
 func (c *counters) Fail(code kerr.Code) {
 	for _, a := range c.waiting {
-		c.ready.Replies = append(c.ready.Replies, tenant.Reply{Token: a.token, Value: counted{code: code}})
+		c.ready.Replies = append(c.ready.Replies, fsm.Reply{Token: a.token, Value: counted{code: code}})
 	}
 }
 
 // Add adds to a counter, behind the additions that are on their way.
-func (c *counters) Add(token tenant.Token, name string, n uint64) {
+func (c *counters) Add(token fsm.Token, name string, n uint64) {
 	a := add{id: uint64(token), token: token, name: name, value: c.values[name] + n}
 	for _, w := range c.waiting {
 		if w.name == name {
@@ -82,8 +82,8 @@ func (c *counters) Add(token tenant.Token, name string, n uint64) {
 		}
 	}
 	c.waiting = append(c.waiting, a)
-	record := tenant.Record{Key: []byte(name), Value: binary.BigEndian.AppendUint64(nil, a.value)}
-	c.ready.Writes = append(c.ready.Writes, tenant.Write{ID: a.id, Records: []tenant.Record{record}})
+	record := fsm.Record{Key: []byte(name), Value: binary.BigEndian.AppendUint64(nil, a.value)}
+	c.ready.Writes = append(c.ready.Writes, fsm.Write{ID: a.id, Records: []fsm.Record{record}})
 }
 
 // memoryLog is a partition in memory. What is appended is replicated when the test says so.
@@ -177,15 +177,15 @@ func start(t *testing.T) *coordinator.Coordinator[*counters] {
 // ask begins an addition; what it is answered appears in the channel.
 func ask(s *coordinator.Shard[*counters], name string, n uint64) <-chan counted {
 	reply := make(chan counted, 1)
-	code := coordinator.Ask(s, func(m *counters, _ int64, token tenant.Token) { m.Add(token, name, n) }, func(r counted) { reply <- r })
+	code := coordinator.Ask(s, func(m *counters, _ int64, token fsm.Token) { m.Add(token, name, n) }, func(r counted) { reply <- r })
 	if code != kerr.None {
 		reply <- counted{code: code}
 	}
 	return reply
 }
 
-// A tenant that has nothing to do with groups is carried from leader to leader.
-func TestASecondTenant(t *testing.T) {
+// A state machine that has nothing to do with groups is carried from leader to leader.
+func TestASecondMachine(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := start(t), &memoryLog{}
 		require.Nil(t, c.Shard(3))

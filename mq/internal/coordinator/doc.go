@@ -1,7 +1,7 @@
 // Package coordinator carries replicated state: a state machine whose changes are records of a partition of an internal topic, on the broker
 // that leads this partition, for one leader epoch. When the partition moves, the next leader's machine begins with what the log holds.
 //
-// The machines are its tenants (package tenant) and pure: classic consumer groups (group.Groups) on __consumer_offsets. This package has the
+// The state machines (package fsm) are pure: classic consumer groups (group.Groups) on __consumer_offsets. This package has the
 // goroutines, the mutex and the log:
 //
 //	coordinator.go  follows the roles of a topic's partitions: a Shard for each that the broker leads

@@ -5,7 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
 const (
@@ -72,14 +72,14 @@ func (s *Shard[M]) load() error {
 }
 
 // showTo returns what shows a machine the records of a batch from an offset on. Those of transactions, and the markers that end them, are for a
-// tenant.Transactional only.
+// fsm.Transactional only.
 func (s *Shard[M]) showTo(m M) func(h *batch.Header, b []byte, from int64) error {
 	passed := func(offset int64, err error) {
 		if err != nil {
 			s.cfg.Logger.Warn("a record of a coordinator's state is passed over", "partition", s.partition, "offset", offset, "err", err)
 		}
 	}
-	txns, _ := any(m).(tenant.Transactional)
+	txns, _ := any(m).(fsm.Transactional)
 	return func(h *batch.Header, b []byte, from int64) error {
 		switch {
 		case !h.IsControl() && !h.IsTransactional():

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -16,7 +16,7 @@ type Log interface {
 	// Read appends whole batches from an offset on to dst: one at least, about bytesMax, and none that begins at upTo or later.
 	Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error)
 	// Append appends a batch if the partition is in this leader epoch, and calls done once it is replicated, or is not: on any goroutine. guard is
-	// that of a batch which is part of a transaction (tenant.Txn), else 0. records are not used after Append returns.
+	// that of a batch which is part of a transaction (fsm.Txn), else 0. records are not used after Append returns.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
 	// Replicated calls done, on any goroutine, once the records below end are replicated; with false if the leader epoch is over first.
 	Replicated(epoch int32, end int64, done func(ok bool))
@@ -77,7 +77,7 @@ func (s *Shard[M]) appendQueued() {
 }
 
 // size is how many bytes of keys and values a write has.
-func size(w tenant.Write) int {
+func size(w fsm.Write) int {
 	n := 0
 	for _, r := range w.Records {
 		n += len(r.Key) + len(r.Value)
@@ -87,12 +87,12 @@ func size(w tenant.Write) int {
 
 // appended is a batch of writes on its way.
 type appended struct {
-	writes []tenant.Write
+	writes []fsm.Write
 	offset int64 // -1 until it is replicated
 }
 
 // appendBatch appends some writes as one batch, and tells the machine what becomes of it.
-func (s *Shard[M]) appendBatch(writes []tenant.Write) {
+func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	b := &s.builder
 	defer func() {
 		if b.Size() > keptBytes {

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -13,7 +13,7 @@ import (
 //
 // Its mutex guards the machine and is never held while anything is appended or answered: one goroutine at a time appends what was queued, in order, and
 // replies are delivered by the goroutine that called the machine, after the mutex is released.
-type Shard[M tenant.Machine] struct {
+type Shard[M fsm.Machine] struct {
 	role
 	cfg       *Config[M]
 	alarm     *alarm
@@ -28,11 +28,11 @@ type Shard[M tenant.Machine] struct {
 		machine M
 		loaded  bool
 		closed  bool
-		token   tenant.Token
+		token   fsm.Token
 		// waiting are the requests that wait for their replies.
-		waiting map[tenant.Token]func(any)
+		waiting map[fsm.Token]func(any)
 		// queue are writes to be appended, oldest first.
-		queue []tenant.Write
+		queue []fsm.Write
 		// appending says that a goroutine takes from queue, and looks at it again afterwards.
 		appending bool
 		// appended are the batches that the log has not told of, and those behind them; oldest first.
@@ -45,9 +45,9 @@ type Shard[M tenant.Machine] struct {
 	}
 }
 
-func newShard[M tenant.Machine](cfg *Config[M], alarm *alarm, partition int32, r role) *Shard[M] {
+func newShard[M fsm.Machine](cfg *Config[M], alarm *alarm, partition int32, r role) *Shard[M] {
 	s := &Shard[M]{role: r, cfg: cfg, alarm: alarm, partition: partition, wake: make(chan struct{}, 1), done: make(chan struct{}), loaded: make(chan struct{})}
-	s.mu.machine, s.mu.waiting = cfg.New(), map[tenant.Token]func(any){}
+	s.mu.machine, s.mu.waiting = cfg.New(), map[fsm.Token]func(any){}
 	return s
 }
 
@@ -111,12 +111,12 @@ func (s *Shard[M]) Report(fn func(m M, now int64)) {
 
 // Ask is Do for a request whose reply comes later, perhaps at once: done is called with it, on any goroutine. If Ask returns another code than
 // None, done is never called.
-func Ask[R any, M tenant.Machine](s *Shard[M], request func(m M, now int64, token tenant.Token), done func(R)) kerr.Code {
+func Ask[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
 	return s.Do(func(m M, now int64) { request(m, now, expectLocked(s, done)) })
 }
 
 // AskNow is Ask for a caller that may wait for the disk: unless another goroutine is appending, it appends one batch itself.
-func AskNow[R any, M tenant.Machine](s *Shard[M], request func(m M, now int64, token tenant.Token), done func(R)) kerr.Code {
+func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
 	mine := false
 	code := s.Do(func(m M, now int64) {
 		mine, s.mu.appending = !s.mu.appending, true
@@ -128,7 +128,7 @@ func AskNow[R any, M tenant.Machine](s *Shard[M], request func(m M, now int64, t
 	return code
 }
 
-func expectLocked[R any, M tenant.Machine](s *Shard[M], done func(R)) tenant.Token {
+func expectLocked[R any, M fsm.Machine](s *Shard[M], done func(R)) fsm.Token {
 	s.mu.token++
 	s.mu.waiting[s.mu.token] = func(reply any) { done(reply.(R)) }
 	return s.mu.token

@@ -6,10 +6,10 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// TickPeriod is how often machines are ticked while a request waits, and how exactly tenant.Timed is served. Otherwise they are ticked every
+// TickPeriod is how often machines are ticked while a request waits, and how exactly fsm.Timed is served. Otherwise they are ticked every
 // beat.Rest, and a coordinator without shards sleeps.
 const TickPeriod = 20 * time.Millisecond
 
@@ -46,7 +46,7 @@ func (c *Coordinator[M]) tick() {
 		for _, s := range shards {
 			s.Do(func(m M, now int64) {
 				m.Tick(now)
-				if timed, ok := any(m).(tenant.Timed); ok {
+				if timed, ok := any(m).(fsm.Timed); ok {
 					due = min(due, timed.Due())
 				}
 			})

@@ -11,14 +11,14 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// journal is a tenant that notes what it is told.
+// journal is a state machine that notes what it is told.
 type journal struct {
 	told  []string
-	ready tenant.Ready
+	ready fsm.Ready
 }
 
 func (j *journal) note(format string, args ...any) {
@@ -41,9 +41,9 @@ func (j *journal) LoadMarker(offset, producer int64, commit bool) {
 
 func (j *journal) Tick(int64) {}
 
-func (j *journal) Ready() (tenant.Ready, bool) {
+func (j *journal) Ready() (fsm.Ready, bool) {
 	rd := j.ready
-	j.ready = tenant.Ready{}
+	j.ready = fsm.Ready{}
 	return rd, len(rd.Writes)+len(rd.Effects) > 0
 }
 
@@ -54,10 +54,10 @@ func (j *journal) Written(id uint64, offset int64, code kerr.Code) {
 func (j *journal) Fail(kerr.Code) { j.ready.Effects = append(j.ready.Effects, "last words") }
 
 // write has records written, each named by its key.
-func (j *journal) write(id uint64, txn *tenant.Txn, keys ...string) {
-	w := tenant.Write{ID: id, Txn: txn}
+func (j *journal) write(id uint64, txn *fsm.Txn, keys ...string) {
+	w := fsm.Write{ID: id, Txn: txn}
 	for _, k := range keys {
-		w.Records = append(w.Records, tenant.Record{Key: []byte(k)})
+		w.Records = append(w.Records, fsm.Record{Key: []byte(k)})
 	}
 	j.ready.Writes = append(j.ready.Writes, w)
 }
@@ -88,8 +88,8 @@ func TestWritesOfTransactions(t *testing.T) {
 		s.Do(func(j *journal, _ int64) {
 			j.write(1, nil, "a")
 			j.write(2, nil, "b")
-			j.write(3, &tenant.Txn{Producer: 7, Epoch: 2, Guard: 5}, "c", "d")
-			j.write(4, &tenant.Txn{Producer: 8}, "e")
+			j.write(3, &fsm.Txn{Producer: 7, Epoch: 2, Guard: 5}, "c", "d")
+			j.write(4, &fsm.Txn{Producer: 8}, "e")
 			j.write(5, nil, "f")
 		})
 		synctest.Wait()
@@ -115,7 +115,7 @@ func TestTransactionsAreNotForAll(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
 		s := keep(t, log, 1, nil)
-		s.Do(func(j *journal, _ int64) { j.write(1, &tenant.Txn{Producer: 7}, "a") })
+		s.Do(func(j *journal, _ int64) { j.write(1, &fsm.Txn{Producer: 7}, "a") })
 		synctest.Wait()
 		log.Append(1, batch.AppendMarker(nil, batch.Spec{ProducerID: 7}, batch.Marker{Type: batch.Commit}), 0, func(int64, kerr.Code) {})
 		c := start(t)
@@ -133,7 +133,7 @@ func TestWritesCompleteInOrder(t *testing.T) {
 		log.hold()
 		s.Do(func(j *journal, _ int64) {
 			for id := range uint64(3) {
-				j.write(id, &tenant.Txn{Producer: 7}, "a")
+				j.write(id, &fsm.Txn{Producer: 7}, "a")
 			}
 		})
 		synctest.Wait()

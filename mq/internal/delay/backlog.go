@@ -72,7 +72,7 @@ func (b *Backlog) Skip(start int64) {
 
 // Complete says that the log has been read up to end, and on to a point at which no batch is pending. There
 // each message either waits or is in its topic.
-func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.plan.Shipments) == 0 }
+func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.plan.Pending) == 0 }
 
 // Messages returns those that wait, by ascending offsets.
 func (b *Backlog) Messages() []Waiting {

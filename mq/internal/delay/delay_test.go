@@ -40,7 +40,7 @@ func TestStoredFormat(t *testing.T) {
 	p, progress := Plan{Progress: Progress{1, Cut{2, 3}, Cut{4, 5}, 6}}, strings.ReplaceAll("_1_2_3_4_5_6", "_", "000000000000000")
 	key, value := p.Encode()
 	require.Equal(t, "progress.v1 "+progress, string(key)+" "+hex.EncodeToString(value))
-	p.Shipments = []*Shipment{{Ticket: 7, Target: Target{"t", 8}, NotBefore: 9, Offsets: []int64{3, 2}}}
+	p.Pending = []*PendingBatch{{Ticket: 7, Target: Target{"t", 8}, NotBefore: 9, Offsets: []int64{3, 2}}}
 	key, value = p.Encode()
 	require.Equal(t, "plan.v1 "+progress+"0e10120204060174", string(key)+" "+hex.EncodeToString(value))
 	spec := share.Ticket(5<<14 + 3).Spec(1)
@@ -48,7 +48,7 @@ func TestStoredFormat(t *testing.T) {
 }
 
 func FuzzPlan(f *testing.F) {
-	key, whole := (&Plan{Shipments: []*Shipment{{Ticket: 1 << 60, Target: Target{"orders", 1}, Offsets: []int64{900, 2}}, {Ticket: 1, Offsets: []int64{0}}}}).Encode()
+	key, whole := (&Plan{Pending: []*PendingBatch{{Ticket: 1 << 60, Target: Target{"orders", 1}, Offsets: []int64{900, 2}}, {Ticket: 1, Offsets: []int64{0}}}}).Encode()
 	for i := range whole {
 		f.Add(whole[:i+1])
 		f.Add(slices.Replace(slices.Clone(whole), i, i+1, 0xff))
@@ -63,12 +63,12 @@ func FuzzPlan(f *testing.F) {
 	})
 }
 
-func TestShipmentInDoubtGoesBackInTheEnd(t *testing.T) {
-	o, to := NewOutbox(1, 50, []*Shipment{{Ticket: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}}), []string(nil)
+func TestBatchInDoubtGoesBackInTheEnd(t *testing.T) {
+	o, to := NewOutbox(1, 50, []*PendingBatch{{Ticket: 7, Target: Target{Topic: "t"}, Offsets: []int64{3}}}), []string(nil)
 	for _, now := range []int64{patience - retryWait, patience - 1, patience + 1, patience + 1} {
-		lines := o.Lines(now)
+		lines := o.SendQueues(now)
 		for _, l := range lines {
-			l.Send(func(s *Shipment) Outcome { to = append(to, s.Topic); return Away })
+			l.Send(func(s *PendingBatch) Outcome { to = append(to, s.Topic); return Away })
 		}
 		o.Report(now, lines)
 	}
@@ -76,7 +76,7 @@ func TestShipmentInDoubtGoesBackInTheEnd(t *testing.T) {
 }
 
 func TestTheLargestPlanFitsIntoABatch(t *testing.T) {
-	o, out, topic := NewOutbox(1, 1<<61, nil), make([]Leaving, 3*shipmentsMax), make([]byte, 249)
+	o, out, topic := NewOutbox(1, 1<<61, nil), make([]Leaving, 3*pendingMax), make([]byte, 249)
 	for i := range out {
 		out[i] = Leaving{&share.Record{Record: batch.Record{Offset: int64(i) << 26}}, Address{Topic: topic, Partition: int32(i)}, true}
 	}

@@ -12,17 +12,17 @@ import (
 const (
 	// refusedWait is how much longer a message waits whose partition has not taken it.
 	refusedWait = 1000
-	// retryWait is the pause before a shipment is sent again.
+	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
-	// patience is how long a shipment that may have arrived keeps its ticket. It holds the log's start back meanwhile.
+	// patience is how long a pending batch that may have arrived keeps its ticket. It holds the log's start back meanwhile.
 	patience = 60_000
 )
 
 const (
-	// shipmentsMax bounds the shipments to partitions, and doubtedMax the messages that keep their tickets, so that a Plan fits into a batch.
-	shipmentsMax = 4096
-	doubtedMax   = 100_000
-	// growthMax is how many bytes longer a record may be in its shipment.
+	// pendingMax bounds the pending batches to partitions, and doubtedMax the messages that keep their tickets, so that a Plan fits into a batch.
+	pendingMax = 4096
+	doubtedMax = 100_000
+	// growthMax is how many bytes longer a record may be in its pending batch.
 	growthMax = 16
 )
 
@@ -32,8 +32,8 @@ type Target struct {
 	Partition int32
 }
 
-// Shipment is one batch of messages that the Progress counts as having left.
-type Shipment struct {
+// PendingBatch is one batch of messages that the Progress counts as having left.
+type PendingBatch struct {
 	Ticket share.Ticket
 	Target
 	// NotBefore is when messages that go back into the log are due at the earliest.
@@ -45,7 +45,7 @@ type Shipment struct {
 	ended     bool
 }
 
-// Outcome is what has become of an attempt to append a shipment.
+// Outcome is what has become of an attempt to append a pending batch.
 type Outcome uint8
 
 // All outcomes but the first two say that this attempt has appended nothing.
@@ -57,45 +57,45 @@ const (
 	Fenced  // it has seen a later ticket
 )
 
-// Outbox has the shipments that are not known to have arrived. Its caller saves the Plan while it is Unsaved, sends the Lines, and reports on them, until neither is
+// Outbox has the pending batches that are not known to have arrived. Its caller saves the Plan while it is Unsaved, sends the SendQueues, and reports on them, until neither is
 // left. It is not safe for concurrent use.
 type Outbox struct {
-	shipments []*Shipment // those of one sender by ascending tickets
+	pending []*PendingBatch // those of one sender by ascending tickets
 	next      share.Ticket
 	triedAt   int64 // of the last failure
 	// Unsaved is for the caller to clear.
 	Unsaved bool
 }
 
-// NewOutbox continues with the shipments of a log's last Plan.
-func NewOutbox(now int64, first share.Ticket, shipments []*Shipment) *Outbox {
-	for _, s := range shipments {
+// NewOutbox continues with the pending batches of a log's last Plan.
+func NewOutbox(now int64, first share.Ticket, pending []*PendingBatch) *Outbox {
+	for _, s := range pending {
 		s.doubted, s.inherited = now, true
 	}
-	return &Outbox{shipments: shipments, next: first}
+	return &Outbox{pending: pending, next: first}
 }
 
 // Plan returns what is to be saved. All messages that have left by this progress have been added.
-func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.shipments} }
+func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
 
-func (o *Outbox) open(to Target, notBefore int64) *Shipment {
-	s := &Shipment{Ticket: o.next, Target: to, NotBefore: notBefore}
-	o.shipments, o.next = append(o.shipments, s), o.next+1
+func (o *Outbox) open(to Target, notBefore int64) *PendingBatch {
+	s := &PendingBatch{Ticket: o.next, Target: to, NotBefore: notBefore}
+	o.pending, o.next = append(o.pending, s), o.next+1
 	return s
 }
 
-// Add makes shipments of messages, within the size of batch that their topics take. Those for a partition with a shipment in doubt go back into the log.
+// Add makes pending batches of messages, within the size of batch that their topics take. Those for a partition with a pending batch in doubt go back into the log.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
 	type way struct {
 		Target
 		notBefore int64
 	}
 	type filling struct {
-		*Shipment
+		*PendingBatch
 		room int
 	}
 	stuck, open := map[Target]bool{}, map[way]filling{}
-	for _, s := range o.shipments {
+	for _, s := range o.pending {
 		stuck[s.Target] = true
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
@@ -103,7 +103,7 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 		w, size := way{Target: Target{string(l.Topic), l.Partition}}, len(l.Raw)+growthMax
 		if l.Ripe && stuck[w.Target] {
 			w = way{notBefore: now + refusedWait}
-		} else if !l.Ripe || len(o.shipments) >= shipmentsMax {
+		} else if !l.Ripe || len(o.pending) >= pendingMax {
 			w = way{}
 		}
 		f := open[w]
@@ -118,10 +118,10 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	o.Unsaved = true
 }
 
-// WakeAt is when the shipments in doubt are to be sent again.
+// WakeAt is when the pending batches in doubt are to be sent again.
 func (o *Outbox) WakeAt(now int64) int64 {
 	switch {
-	case len(o.shipments) == 0:
+	case len(o.pending) == 0:
 		return share.Never
 	case now < o.triedAt: // the clock was set back
 		return now
@@ -129,33 +129,33 @@ func (o *Outbox) WakeAt(now int64) int64 {
 	return o.triedAt + retryWait
 }
 
-// Line is the shipments for one target. Different lines may be sent at the same time.
-type Line struct {
-	shipments []*Shipment
+// SendQueue is the pending batches for one target. Different lines may be sent at the same time.
+type SendQueue struct {
+	pending []*PendingBatch
 	arrived   int
 	outcome   Outcome // of the next one
 }
 
-// Lines returns what is to be sent now.
-func (o *Outbox) Lines(now int64) (lines []*Line) {
-	byTarget, again := map[Target]*Line{}, now >= o.WakeAt(now)
-	for _, s := range o.shipments {
+// SendQueues returns what is to be sent now.
+func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
+	byTarget, again := map[Target]*SendQueue{}, now >= o.WakeAt(now)
+	for _, s := range o.pending {
 		l := byTarget[s.Target]
 		if l == nil {
-			l = new(Line)
+			l = new(SendQueue)
 			if byTarget[s.Target] = l; again || s.doubted == 0 {
-				lines = append(lines, l)
+				queues = append(queues, l)
 			}
 		}
-		l.shipments = append(l.shipments, s)
+		l.pending = append(l.pending, s)
 	}
-	return lines
+	return queues
 }
 
-// Send appends one shipment after the other, up to the first that fails. Because every leader does so, a later ticket of an earlier leader shows that its
+// Send appends one pending batch after the other, up to the first that fails. Because every leader does so, a later ticket of an earlier leader shows that its
 // earlier ones have arrived.
-func (l *Line) Send(attempt func(*Shipment) Outcome) {
-	for _, s := range l.shipments {
+func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
+	for _, s := range l.pending {
 		if l.outcome = attempt(s); l.outcome != Arrived && (l.outcome != Fenced || !s.inherited) {
 			return
 		}
@@ -164,10 +164,10 @@ func (l *Line) Send(attempt func(*Shipment) Outcome) {
 }
 
 // Report takes the lines that were sent. Messages that have certainly not arrived go back into the log, so that a partition that is away holds up no other.
-func (o *Outbox) Report(now int64, lines []*Line) {
+func (o *Outbox) Report(now int64, queues []*SendQueue) {
 	doubted := 0
-	for _, l := range lines {
-		for i, s := range l.shipments {
+	for _, l := range queues {
+		for i, s := range l.pending {
 			failed := i == l.arrived
 			if failed && l.outcome == Fenced {
 				o.next = o.next.Skip()
@@ -185,7 +185,7 @@ func (o *Outbox) Report(now int64, lines []*Line) {
 			s.ended, o.Unsaved = true, true
 		}
 	}
-	o.shipments = slices.DeleteFunc(o.shipments, func(s *Shipment) bool { return s.ended })
+	o.pending = slices.DeleteFunc(o.pending, func(s *PendingBatch) bool { return s.ended })
 }
 
 func (o *Outbox) takeBack(now int64, offsets []int64, refused bool) {

@@ -10,9 +10,9 @@ import (
 )
 
 // The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of the Progress, big-endian. Under planKey
-// the shipments follow, each as varints: ticket, partition, not before, length of the topic, number of offsets, each offset less the one before; then the topic.
+// the pending batches follow, each as varints: ticket, partition, not before, length of the topic, number of offsets, each offset less the one before; then the topic.
 //
-// Earlier releases read only progressKey. They go back to the last plan without shipments, and send again what has left since.
+// Earlier releases read only progressKey. They go back to the last plan without pending batches, and send again what has left since.
 const (
 	progressKey = "progress.v1"
 	planKey     = "plan.v1"
@@ -21,13 +21,13 @@ const (
 // Plan is all that a leader saves: which messages have left, and which of those may not have arrived.
 type Plan struct {
 	Progress
-	Shipments []*Shipment
+	Pending []*PendingBatch
 }
 
 // Start is the first offset of the log that is still needed.
 func (p *Plan) Start() int64 {
 	start := p.Floor
-	for _, s := range p.Shipments {
+	for _, s := range p.Pending {
 		start = min(start, slices.Min(s.Offsets))
 	}
 	return start
@@ -36,10 +36,10 @@ func (p *Plan) Start() int64 {
 // Encode returns the plan's record.
 func (p *Plan) Encode() (key, value []byte) {
 	b, _ := binary.Append(nil, binary.BigEndian, &p.Progress) // fails only for a type without a fixed size
-	if len(p.Shipments) == 0 {
+	if len(p.Pending) == 0 {
 		return []byte(progressKey), b
 	}
-	for _, s := range p.Shipments {
+	for _, s := range p.Pending {
 		for _, n := range []int64{int64(s.Ticket), int64(s.Partition), s.NotBefore, int64(len(s.Topic)), int64(len(s.Offsets))} {
 			b = binary.AppendVarint(b, n)
 		}
@@ -69,7 +69,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 		return v
 	}
 	for ok && len(b) > 0 {
-		s := &Shipment{Ticket: share.Ticket(between(1, math.MaxInt64))}
+		s := &PendingBatch{Ticket: share.Ticket(between(1, math.MaxInt64))}
 		s.Partition, s.NotBefore = int32(between(0, math.MaxInt32)), between(0, math.MaxInt64)
 		length, last := between(0, math.MaxInt16), int64(0)
 		for count := between(1, math.MaxInt32); count > 0 && ok; count-- {
@@ -77,7 +77,7 @@ func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 			s.Offsets = append(s.Offsets, last)
 		}
 		if ok = ok && length <= int64(len(b)); ok {
-			s.Topic, b, p.Shipments = string(b[:length]), b[length:], append(p.Shipments, s)
+			s.Topic, b, p.Pending = string(b[:length]), b[length:], append(p.Pending, s)
 		}
 	}
 	return p, ok

@@ -102,7 +102,7 @@ func (c *checker) asked(path string) bool   { return c.ctx.Err() == nil && withi
 func (c *checker) touches(path string) bool { return c.asked(path) || within(path, c.scope) }
 
 func (c *checker) loosePartition() bool {
-	if !exists(filepath.Join(c.scope, partition.Keystone)) || !exists(filepath.Join(c.scope, "log")) {
+	if !exists(filepath.Join(c.scope, partition.MarkerFile)) || !exists(filepath.Join(c.scope, "log")) {
 		return false
 	}
 	partition.Check(vfs.OS, c.scope, 0, c.checked)
@@ -141,8 +141,8 @@ func (c *checker) journal(topics string) (disk vfs.FS, done func() error) {
 	if !exists(dir) {
 		return vfs.OS, func() error { return nil }
 	}
-	packed := pack.Open(pack.Config{Disk: vfs.OS, Root: topics, Keystone: partition.Keystone, ReadOnly: true})
-	if c.asked(dir) || !exists(filepath.Join(c.scope, partition.Keystone)) { // else one partition is asked for, which is not in there
+	packed := pack.Open(pack.Config{Disk: vfs.OS, Root: topics, MarkerFile: partition.MarkerFile, ReadOnly: true})
+	if c.asked(dir) || !exists(filepath.Join(c.scope, partition.MarkerFile)) { // else one partition is asked for, which is not in there
 		if report, err := wal.Check(vfs.OS, dir); err != nil {
 			c.checked(dir, "", err)
 		} else {
@@ -165,7 +165,7 @@ func (c *checker) partitions(watermarks map[string]int64) {
 	for _, topic := range c.list(disk, topics, func(name string) bool { _, err := layout.ParseID(name); return err == nil }) {
 		for _, dir := range c.list(disk, topic, func(name string) bool { _, err := strconv.ParseUint(name, 10, 31); return err == nil }) {
 			// A crash may leave a directory before its first file.
-			if names, err := disk.ReadDir(dir); err != nil || slices.Contains(names, partition.Keystone) || slices.Contains(names, "log") {
+			if names, err := disk.ReadDir(dir); err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log") {
 				partition.Check(disk, dir, watermarks[dir], c.checked)
 				delete(watermarks, dir)
 			}

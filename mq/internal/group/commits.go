@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -38,9 +38,9 @@ type OffsetFetched struct {
 
 // Commit commits offsets if their group allows it: they are visible when they are replicated. A client that is no member makes the group if
 // need be.
-func (g *Groups) Commit(now int64, token tenant.Token, c Commit) { g.commit(now, token, c, nil) }
+func (g *Groups) Commit(now int64, token fsm.Token, c Commit) { g.commit(now, token, c, nil) }
 
-func (g *Groups) commit(now int64, token tenant.Token, c Commit, txn *tenant.Txn) {
+func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	code := g.validate(now, &c, txn != nil)
 	if code == kerr.None && len(g.writes) >= writesMax {
 		code = kerr.CoordinatorNotAvailable
@@ -50,14 +50,14 @@ func (g *Groups) commit(now int64, token tenant.Token, c Commit, txn *tenant.Txn
 		return
 	}
 	w := &write{token: token, txn: txn}
-	records := make([]tenant.Record, len(c.Offsets))
+	records := make([]fsm.Record, len(c.Offsets))
 	for i := range c.Offsets {
 		o := &c.Offsets[i]
 		o.CommitTime = now
 		if c.Retention > 0 {
 			o.ExpireTime = now + min(c.Retention, math.MaxInt64-now)
 		}
-		records[i] = tenant.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
+		records[i] = fsm.Record{Key: AppendOffsetKey(nil, c.Group, o.TopicPartition), Value: AppendOffsetValue(nil, o.Offset)}
 		w.commits = append(w.commits, groupPartition{c.Group, o.TopicPartition})
 	}
 	if txn != nil {
@@ -90,7 +90,7 @@ func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
 }
 
 // stored takes note that the records of a commit are in the log, from offset on, or are not.
-func (g *Groups) stored(c Commit, in *tenant.Txn, offset int64, code kerr.Code) {
+func (g *Groups) stored(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
 		e := g.entry(c.Group) // the group may have been forgotten by a record before this one
 		for i := range c.Offsets {
@@ -155,7 +155,7 @@ func (g *Groups) committing() map[groupPartition]bool {
 }
 
 // Delete forgets an empty group with its offsets.
-func (g *Groups) Delete(now int64, token tenant.Token, name string) {
+func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.find(now, name, false)
 	if code := g.deletable(e); code != kerr.None {
 		g.reply(token, code)
@@ -175,7 +175,7 @@ func (g *Groups) Delete(now int64, token tenant.Token, name string) {
 
 // DeleteOffsets forgets offsets of partitions, but for those of topics that members subscribe to. It returns a code for each; the reply is
 // about the group.
-func (g *Groups) DeleteOffsets(now int64, token tenant.Token, name string, partitions []TopicPartition) []kerr.Code {
+func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
 	codes := make([]kerr.Code, len(partitions))
 	e := g.find(now, name, false)
 	code := g.deletable(e)
@@ -219,13 +219,13 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 }
 
 // erase writes the tombstones of a group's offsets, and if whole is set of the group too. What is committed or joined behind them stays.
-func (g *Groups) erase(token tenant.Token, name string, partitions []TopicPartition, whole bool) {
-	records := make([]tenant.Record, len(partitions))
+func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
+	records := make([]fsm.Record, len(partitions))
 	for i, tp := range partitions {
 		records[i].Key = AppendOffsetKey(nil, name, tp)
 	}
 	if whole {
-		records = append(records, tenant.Record{Key: AppendGroupKey(nil, name)})
+		records = append(records, fsm.Record{Key: AppendGroupKey(nil, name)})
 	}
 	g.write(&write{token: token, then: func(offset int64, code kerr.Code) {
 		e := g.byName[name]

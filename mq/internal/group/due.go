@@ -2,7 +2,7 @@ package group
 
 import "math"
 
-// Due implements tenant.Timed.
+// Due implements fsm.Timed.
 func (g *Groups) Due() int64 {
 	due := int64(math.MaxInt64)
 	for _, e := range g.ordered {

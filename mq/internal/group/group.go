@@ -3,7 +3,7 @@ package group
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -66,7 +66,7 @@ type member struct {
 	assigning []byte
 	// heartbeatDeadline is when it is taken for dead unless it waits for the group.
 	heartbeatDeadline int64
-	join, sync        tenant.Token
+	join, sync        fsm.Token
 	joining, syncing  bool
 	// joined: it has joined the generation being prepared.
 	joined bool

@@ -6,7 +6,7 @@ import (
 	"testing"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/script"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -15,8 +15,8 @@ import (
 type harness struct {
 	g     *group.Group
 	now   int64
-	token tenant.Token
-	names map[tenant.Token]string
+	token fsm.Token
+	names map[fsm.Token]string
 	newID int
 	saved group.Snapshot
 }
@@ -24,7 +24,7 @@ type harness struct {
 func TestScripts(t *testing.T) {
 	t.Parallel()
 	script.Walk(t, "testdata", func(t *testing.T, file string) {
-		h := &harness{names: map[tenant.Token]string{}}
+		h := &harness{names: map[fsm.Token]string{}}
 		script.Run(t, file, h.run)
 	})
 }
@@ -72,7 +72,7 @@ func (h *harness) run(t *testing.T, c *script.Cmd) string {
 	return out.String()
 }
 
-func (h *harness) name(c *script.Cmd) tenant.Token {
+func (h *harness) name(c *script.Cmd) fsm.Token {
 	h.token++
 	h.names[h.token] = c.Positional()[0]
 	return h.token

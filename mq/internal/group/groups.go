@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -20,7 +20,7 @@ const (
 	forgetPeriod = 1000
 )
 
-// Groups are the groups of one partition of __consumer_offsets with the offsets that they have committed: a tenant.Machine.
+// Groups are the groups of one partition of __consumer_offsets with the offsets that they have committed: a fsm.Machine.
 //
 // Each method for requests takes the time in milliseconds. Those that take a token reply by Ready: Join with a JoinReply, Sync with a SyncReply,
 // the others with a kerr.Code.
@@ -44,7 +44,7 @@ type Groups struct {
 	deleted  map[string]int64
 	forgetAt int64
 	metadata int64
-	ready    tenant.Ready
+	ready    fsm.Ready
 }
 
 // entry is a group with its offsets.
@@ -70,11 +70,11 @@ type write struct {
 	// then is called when the records are replicated, from offset on, or not.
 	then func(offset int64, code kerr.Code)
 	// token is answered with the outcome, or at the deadline; 0: no client waits.
-	token    tenant.Token
+	token    fsm.Token
 	deadline int64
 	// commits are the offsets that it commits, txn the transaction that they are part of.
 	commits []groupPartition
-	txn     *tenant.Txn
+	txn     *fsm.Txn
 }
 
 // groupPartition names what an offset is committed for.
@@ -89,7 +89,7 @@ func NewGroups(cfg Config) *Groups {
 	return &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
 }
 
-// Load implements tenant.Machine. Records of kinds that this version does not know are errors.
+// Load implements fsm.Machine. Records of kinds that this version does not know are errors.
 func (g *Groups) Load(offset int64, key, value []byte) error {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -139,7 +139,7 @@ func (g *Groups) loaded() {
 	g.expireAt = g.now + expiryPeriod
 }
 
-// Tick implements tenant.Machine.
+// Tick implements fsm.Machine.
 func (g *Groups) Tick(now int64) {
 	g.now = now
 	if g.restored != nil {
@@ -168,14 +168,14 @@ func (g *Groups) Tick(now int64) {
 	}
 }
 
-// Ready implements tenant.Machine.
-func (g *Groups) Ready() (tenant.Ready, bool) {
+// Ready implements fsm.Machine.
+func (g *Groups) Ready() (fsm.Ready, bool) {
 	rd := g.ready
-	g.ready = tenant.Ready{}
+	g.ready = fsm.Ready{}
 	return rd, len(rd.Writes) > 0 || len(rd.Replies) > 0
 }
 
-// Written implements tenant.Machine.
+// Written implements fsm.Machine.
 func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	i := slices.IndexFunc(g.writes, func(w *write) bool { return w.id == id })
 	if i < 0 {
@@ -189,7 +189,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 	g.answer(w, code)
 }
 
-// Fail implements tenant.Machine.
+// Fail implements fsm.Machine.
 func (g *Groups) Fail(code kerr.Code) {
 	for _, e := range g.ordered {
 		if e.group != nil {
@@ -204,11 +204,11 @@ func (g *Groups) Fail(code kerr.Code) {
 }
 
 // write queues records that are appended together.
-func (g *Groups) write(w *write, records ...tenant.Record) {
+func (g *Groups) write(w *write, records ...fsm.Record) {
 	g.lastWrite++
 	w.id, w.deadline = g.lastWrite, g.now+writeTimeout
 	g.writes = append(g.writes, w)
-	g.ready.Writes = append(g.ready.Writes, tenant.Write{ID: w.id, Records: records, Txn: w.txn})
+	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records, Txn: w.txn})
 }
 
 // answer tells the client that waits for a write, unless it has been told.
@@ -219,8 +219,8 @@ func (g *Groups) answer(w *write, code kerr.Code) {
 	}
 }
 
-func (g *Groups) reply(token tenant.Token, value any) {
-	g.ready.Replies = append(g.ready.Replies, tenant.Reply{Token: token, Value: value})
+func (g *Groups) reply(token fsm.Token, value any) {
+	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
 // entry returns a group's entry, which is made if need be.
@@ -293,7 +293,7 @@ func (g *Groups) drain(e *entry) {
 				e.group.Persisted(id, code)
 				g.drain(e)
 			}
-			g.write(&write{then: then}, tenant.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
+			g.write(&write{then: then}, fsm.Record{Key: AppendGroupKey(nil, p.Snapshot.Group), Value: AppendGroupValue(nil, p.Snapshot)})
 		}
 	}
 }

@@ -7,23 +7,23 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-var _ tenant.Transactional = (*group.Groups)(nil)
+var _ fsm.Transactional = (*group.Groups)(nil)
 
 // carrier is a coordinator in the small: it writes what the groups want to a log in memory when it is told to.
 type carrier struct {
 	groups  *group.Groups
-	log     []tenant.Record
-	queue   []tenant.Write
-	replies map[tenant.Token]any
+	log     []fsm.Record
+	queue   []fsm.Write
+	replies map[fsm.Token]any
 }
 
-func carry(log []tenant.Record, now int64) *carrier {
-	c := &carrier{groups: group.NewGroups(group.Config{OffsetsRetention: 1000}), log: log, replies: map[tenant.Token]any{}}
+func carry(log []fsm.Record, now int64) *carrier {
+	c := &carrier{groups: group.NewGroups(group.Config{OffsetsRetention: 1000}), log: log, replies: map[fsm.Token]any{}}
 	for i, r := range log {
 		if err := c.groups.Load(int64(i), r.Key, r.Value); err != nil {
 			panic(err)
@@ -63,7 +63,7 @@ func TestTheLogHoldsWhatIsAnswered(t *testing.T) {
 		rng := rand.New(rand.NewPCG(seed, 0))
 		now := int64(1)
 		c := carry(nil, now)
-		for token := tenant.Token(1); token < 200; token++ {
+		for token := fsm.Token(1); token < 200; token++ {
 			name, tp := names[rng.IntN(len(names))], group.TopicPartition{Topic: topics[rng.IntN(len(topics))], Partition: rng.Int32N(2)}
 			switch now += rng.Int64N(50); rng.IntN(12) {
 			case 0:
@@ -97,14 +97,14 @@ func TestCommitThatIsNotReplicated(t *testing.T) {
 	c := carry(nil, 1)
 	for i := range 3 {
 		o := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: int64(i)}}
-		c.groups.Commit(1, tenant.Token(i+1), group.Commit{Group: fmt.Sprint("g", i), Generation: -1, Offsets: []group.OffsetCommit{o}})
+		c.groups.Commit(1, fsm.Token(i+1), group.Commit{Group: fmt.Sprint("g", i), Generation: -1, Offsets: []group.OffsetCommit{o}})
 	}
 	c.take()
 	c.write(1, kerr.None)
-	require.Equal(t, map[tenant.Token]any{1: kerr.None}, c.replies)
+	require.Equal(t, map[fsm.Token]any{1: kerr.None}, c.replies)
 	c.groups.Tick(5002)
 	c.take()
-	require.Equal(t, map[tenant.Token]any{1: kerr.None, 2: kerr.CoordinatorNotAvailable, 3: kerr.CoordinatorNotAvailable}, c.replies)
+	require.Equal(t, map[fsm.Token]any{1: kerr.None, 2: kerr.CoordinatorNotAvailable, 3: kerr.CoordinatorNotAvailable}, c.replies)
 	clear(c.replies)
 	c.write(1, kerr.None)
 	require.Empty(t, c.replies)

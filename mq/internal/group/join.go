@@ -4,7 +4,7 @@ import (
 	"bytes"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -304,7 +304,7 @@ func (g *Group) chooseProtocol() string {
 }
 
 // currentReply is a join's answer from the generation as it stands.
-func (g *Group) currentReply(m *member, t tenant.Token, leader string) JoinReply {
+func (g *Group) currentReply(m *member, t fsm.Token, leader string) JoinReply {
 	r := JoinReply{
 		Token: t, Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol,
 		Leader: leader, MemberID: m.id,
@@ -318,12 +318,12 @@ func (g *Group) currentReply(m *member, t tenant.Token, leader string) JoinReply
 }
 
 // replyCurrent answers a join from the generation as it stands.
-func (g *Group) replyCurrent(m *member, t tenant.Token, leader string) {
+func (g *Group) replyCurrent(m *member, t fsm.Token, leader string) {
 	g.ready.Joins = append(g.ready.Joins, g.currentReply(m, t, leader))
 }
 
 // failJoin refuses a join.
-func (g *Group) failJoin(t tenant.Token, code kerr.Code, memberID string) {
+func (g *Group) failJoin(t fsm.Token, code kerr.Code, memberID string) {
 	g.ready.Joins = append(g.ready.Joins, JoinReply{Token: t, Code: code, Generation: -1, MemberID: memberID})
 }
 

@@ -4,7 +4,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -108,6 +108,6 @@ func (g *Group) expireSync() {
 }
 
 // syncReply is m's assignment.
-func (g *Group) syncReply(m *member, t tenant.Token) SyncReply {
+func (g *Group) syncReply(m *member, t fsm.Token) SyncReply {
 	return SyncReply{Token: t, ProtocolType: g.protocolType, Protocol: g.protocol, Assignment: m.assignment}
 }

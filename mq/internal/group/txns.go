@@ -5,7 +5,7 @@ import (
 	"errors"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
 // pendingOffset is an offset that an open transaction commits. Its record is in the log, and counts from the marker that commits it.
@@ -33,8 +33,8 @@ type marker struct {
 
 // CommitTxn is Commit within a transaction (KIP-98, KIP-447): the offsets are visible once a marker has committed that. guard is the log's for its first
 // record in the partition, 0 if there is one.
-func (g *Groups) CommitTxn(now int64, token tenant.Token, producer int64, producerEpoch int16, guard uint64, c Commit) {
-	g.commit(now, token, c, &tenant.Txn{Producer: producer, Epoch: producerEpoch, Guard: guard})
+func (g *Groups) CommitTxn(now int64, token fsm.Token, producer int64, producerEpoch int16, guard uint64, c Commit) {
+	g.commit(now, token, c, &fsm.Txn{Producer: producer, Epoch: producerEpoch, Guard: guard})
 }
 
 // EndTxn takes note of a marker that is replicated in this partition, and so ends a producer's transaction. It may be told again, and before the writes
@@ -44,7 +44,7 @@ func (g *Groups) EndTxn(now int64, producer int64, markerOffset int64, commit bo
 	g.endTxn(producer, marker{markerOffset, commit})
 }
 
-// LoadTxn implements tenant.Transactional.
+// LoadTxn implements fsm.Transactional.
 func (g *Groups) LoadTxn(offset, producer int64, key, value []byte) error {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -60,7 +60,7 @@ func (g *Groups) LoadTxn(offset, producer int64, key, value []byte) error {
 	return err
 }
 
-// LoadMarker implements tenant.Transactional.
+// LoadMarker implements fsm.Transactional.
 func (g *Groups) LoadMarker(offset, producer int64, commit bool) {
 	g.endTxn(producer, marker{offset, commit})
 }

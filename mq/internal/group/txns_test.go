@@ -9,14 +9,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 // logged is what a partition holds at one offset: a record, or the marker that ends a producer's transaction.
 type logged struct {
-	tenant.Record
+	fsm.Record
 	producer       int64 // -1: no transaction
 	marker, commit bool
 }
@@ -26,10 +26,10 @@ type ledger struct {
 	t       *testing.T
 	groups  *group.Groups
 	log     []logged
-	queue   []tenant.Write
+	queue   []fsm.Write
 	reports []func() // of writes that are replicated, oldest first
 	markers []func() // of markers that are
-	replies map[tenant.Token]any
+	replies map[fsm.Token]any
 	// open are the transactions under way in the log, ended how often each producer's was ended there: what its guards are good for.
 	open  map[int64]bool
 	ended map[int64]uint64
@@ -41,7 +41,7 @@ type ledger struct {
 type closing struct{ commit bool }
 
 func newLedger(t *testing.T) *ledger {
-	l := &ledger{t: t, replies: map[tenant.Token]any{}, open: map[int64]bool{}, ended: map[int64]uint64{}, closing: map[int64]*closing{}}
+	l := &ledger{t: t, replies: map[fsm.Token]any{}, open: map[int64]bool{}, ended: map[int64]uint64{}, closing: map[int64]*closing{}}
 	l.move(1)
 	return l
 }
@@ -237,7 +237,7 @@ func TestTransactionsAreAsTheLogSays(t *testing.T) {
 				pending += strings.Count(want, "?")
 			}
 		}
-		for token := tenant.Token(1); token < 300; token++ {
+		for token := fsm.Token(1); token < 300; token++ {
 			name, producer, topic := names[rng.IntN(len(names))], rng.Int64N(3), topics[rng.IntN(len(topics))]
 			c := group.Commit{Group: name, Generation: -1, Offsets: []group.OffsetCommit{offset(topic, rng.Int32N(2), rng.Int64N(1000))}}
 			switch now += rng.Int64N(50); rng.IntN(24) {

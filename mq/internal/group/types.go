@@ -1,7 +1,7 @@
 package group
 
 import (
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -64,7 +64,7 @@ type Protocol struct {
 // Join is a JoinGroup request.
 type Join struct {
 	// Token names the request in the reply.
-	Token tenant.Token
+	Token fsm.Token
 	// MemberID is empty for a newcomer.
 	MemberID string
 	// InstanceID is the static member's id; empty means dynamic.
@@ -103,7 +103,7 @@ type JoinedMember struct {
 
 // JoinReply answers a Join.
 type JoinReply struct {
-	Token        tenant.Token
+	Token        fsm.Token
 	Code         kerr.Code
 	Generation   int32
 	ProtocolType string
@@ -124,7 +124,7 @@ type Assignment struct {
 
 // Sync is a SyncGroup request.
 type Sync struct {
-	Token                tenant.Token
+	Token                fsm.Token
 	MemberID, InstanceID string
 	Generation           int32
 	// ProtocolType and Protocol are compared with the group's if not empty (request version 5).
@@ -135,7 +135,7 @@ type Sync struct {
 
 // SyncReply answers a Sync.
 type SyncReply struct {
-	Token                  tenant.Token
+	Token                  fsm.Token
 	Code                   kerr.Code
 	ProtocolType, Protocol string
 	Assignment             []byte

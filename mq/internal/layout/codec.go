@@ -124,19 +124,19 @@ type incarnationJSON struct {
 	// Several takes the place of Directories if there is more than one. A release that uses only one must not find it registered: it would
 	// take the replicas of the others for empty.
 	Several []Directory `json:"logDirs,omitempty"`
-	Abilities
+	Features
 }
 
 // EncodeIncarnation returns the value of /brokers/incarnations/N.
 func EncodeIncarnation(v Incarnation) []byte {
 	d := v.Directories
 	if len(d) > 1 {
-		return marshal(incarnationJSON{Version: 1, Directories: []Directory{}, Several: d, Abilities: v.Abilities})
+		return marshal(incarnationJSON{Version: 1, Directories: []Directory{}, Several: d, Features: v.Features})
 	}
 	if d == nil {
 		d = []Directory{}
 	}
-	return marshal(incarnationJSON{Version: 1, Directories: d, Abilities: v.Abilities})
+	return marshal(incarnationJSON{Version: 1, Directories: d, Features: v.Features})
 }
 
 // DecodeIncarnation reads the value of /brokers/incarnations/N.
@@ -148,7 +148,7 @@ func DecodeIncarnation(data []byte) (Incarnation, error) {
 	if v.Version < 1 {
 		return Incarnation{}, decodeError("incarnation", data, errUnversioned)
 	}
-	return Incarnation{Directories: append(v.Directories, v.Several...), Abilities: v.Abilities}, nil
+	return Incarnation{Directories: append(v.Directories, v.Several...), Features: v.Features}, nil
 }
 
 type topicJSON struct {

@@ -35,9 +35,9 @@ func TestEncode(t *testing.T) {
 		},
 		{"incarnation", `{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`, EncodeIncarnation(Incarnation{Directories: []Directory{{ID: id}}})},
 		{"suspicion", `{"version":1,"incarnation":3,"by":2}`, EncodeSuspicion(Suspicion{Incarnation: 3, By: 2})},
-		{"sparse", `{"version":1,"directories":[],"sparse":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true}})},
-		{"transactions", `{"version":1,"directories":[],"sparse":true,"transactions":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{Sparse: true, Transactions: true}})},
-		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Abilities: Abilities{ConsumerGroups: true}})},
+		{"sparse", `{"version":1,"directories":[],"sparse":true}`, EncodeIncarnation(Incarnation{Features: Features{Sparse: true}})},
+		{"transactions", `{"version":1,"directories":[],"sparse":true,"transactions":true}`, EncodeIncarnation(Incarnation{Features: Features{Sparse: true, Transactions: true}})},
+		{"consumer groups", `{"version":1,"directories":[],"consumerGroups":true}`, EncodeIncarnation(Incarnation{Features: Features{ConsumerGroups: true}})},
 		{"no directories", `{"version":1,"directories":[]}`, EncodeIncarnation(Incarnation{})},
 		{
 			"topic", `{"version":3,"topic_id":"yzCBLrNzQ_6jDLqZ-JcS8g","partitions":{"0":[1,2],"1":[2,1]},"adding_replicas":{},"removing_replicas":{"1":[1]}}`,

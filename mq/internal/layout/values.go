@@ -42,12 +42,12 @@ type Directory struct {
 // everywhere else: only registering writes this znode, so the version grows with each registration of the broker.
 type Incarnation struct {
 	Directories []Directory // as they were when the broker last finished rejoining
-	Abilities
+	Features
 }
 
-// Abilities are what a broker, as it registered last, can do that earlier versions cannot. What needs one waits until every broker concerned
+// Features are what a broker, as it registered last, can do that earlier versions cannot. What needs one waits until every broker concerned
 // has it.
-type Abilities struct {
+type Features struct {
 	// Sparse: it follows logs with gaps in their offsets, as compaction leaves them.
 	Sparse bool `json:"sparse,omitempty"`
 	// OfflineReplicas: it keeps PartitionState.Offline, and as the controller goes by it.

@@ -21,7 +21,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 		return
 	}
 	d.pack = pack.Open(pack.Config{
-		Disk: d.fs, Root: d.name(topicsDir), Keystone: partition.Keystone, Logger: cfg.Logger, DirBytes: size,
+		Disk: d.fs, Root: d.name(topicsDir), MarkerFile: partition.MarkerFile, Logger: cfg.Logger, DirBytes: size,
 		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
 	})
 	d.fs = d.pack

@@ -29,7 +29,7 @@ type Builder struct {
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
 	// what else the next image must not share with the last
-	brokersDirty, abilitiesDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
+	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
 	groupsDirty, suspicionsDirty bool
 	security                     securityChanges
@@ -63,7 +63,7 @@ func NewBuilder() *Builder {
 		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{},
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
-			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Abilities: map[int32]layout.Abilities{}, byID: map[layout.ID]*Topic{},
+			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{}, byID: map[layout.ID]*Topic{},
 			Security:     Security{ACLs: &acl.Set{}},
 			suspicions:   map[int32]int64{},
 			groupConfigs: map[string]map[string]string{},
@@ -203,8 +203,8 @@ func (b *Builder) putOther(ref layout.Ref, n *Node) error {
 		if err != nil {
 			return err
 		}
-		if b.image.Abilities[ref.Broker] != inc.Abilities {
-			b.abilities()[ref.Broker] = inc.Abilities
+		if b.image.Features[ref.Broker] != inc.Features {
+			b.features()[ref.Broker] = inc.Features
 		}
 	case layout.KindSuspicion:
 		s, err := layout.DecodeSuspicion(n.Data)
@@ -258,8 +258,8 @@ func (b *Builder) drop(ref layout.Ref) {
 	case layout.KindClusterID:
 		b.other().ClusterID = ""
 	case layout.KindIncarnation:
-		if b.image.Abilities[ref.Broker] != (layout.Abilities{}) {
-			delete(b.abilities(), ref.Broker)
+		if b.image.Features[ref.Broker] != (layout.Features{}) {
+			delete(b.features(), ref.Broker)
 		}
 	case layout.KindSuspicion:
 		delete(b.suspicions(), ref.Broker)
@@ -302,8 +302,8 @@ func (b *Builder) brokers() map[int32]*Broker {
 	return own(b, &b.brokersDirty, func(i *Image) *map[int32]*Broker { return &i.Brokers })
 }
 
-func (b *Builder) abilities() map[int32]layout.Abilities {
-	return own(b, &b.abilitiesDirty, func(i *Image) *map[int32]layout.Abilities { return &i.Abilities })
+func (b *Builder) features() map[int32]layout.Features {
+	return own(b, &b.featuresDirty, func(i *Image) *map[int32]layout.Features { return &i.Features })
 }
 
 func (b *Builder) deleting() map[string]bool {
@@ -350,7 +350,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		slices.Sort(changed)
 		clear(b.dirty)
 	}
-	b.brokersDirty, b.abilitiesDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
+	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
 	b.groupsDirty, b.suspicionsDirty = false, false
 	b.finishSecurity()
 	return b.image, changed

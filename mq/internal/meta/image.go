@@ -20,8 +20,8 @@ type Image struct {
 	Deleting map[string]bool
 	// Tombstones of deleted topics.
 	Tombstones map[layout.ID]*Tombstone
-	// Abilities are those of brokers, alive or not.
-	Abilities map[int32]layout.Abilities
+	// Features are those of brokers, alive or not.
+	Features map[int32]layout.Features
 	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
 	BrokerConfigs map[string]map[string]string
 	Security
@@ -143,35 +143,35 @@ func (img *Image) TopicNames() []string {
 
 // Reassignments says that every live broker, and so the controller, knows them.
 func (img *Image) Reassignments() bool {
-	return img.all(func(a layout.Abilities) bool { return a.Reassignments })
+	return img.all(func(a layout.Features) bool { return a.Reassignments })
 }
 
 // Transactional says that every live broker takes part in transactions: one of an earlier version would show readers of committed records what
 // is not committed.
 func (img *Image) Transactional() bool {
-	return img.all(func(a layout.Abilities) bool { return a.Transactions })
+	return img.all(func(a layout.Features) bool { return a.Transactions })
 }
 
 // ConsumerGroups says that every live broker knows groups of the consumer protocol: one of an earlier version that becomes their coordinator would pass
 // over their records.
 func (img *Image) ConsumerGroups() bool {
-	return img.all(func(a layout.Abilities) bool { return a.ConsumerGroups })
+	return img.all(func(a layout.Features) bool { return a.ConsumerGroups })
 }
 
 // Queues says that every live broker knows share groups and delayed messages: one of an earlier version would not serve the partitions that it leads.
 func (img *Image) Queues() bool {
-	return img.all(func(a layout.Abilities) bool { return a.Queues })
+	return img.all(func(a layout.Features) bool { return a.Queues })
 }
 
 // Packs says that every live broker knows packed partitions.
 func (img *Image) Packs() bool {
-	return img.all(func(a layout.Abilities) bool { return a.Packs })
+	return img.all(func(a layout.Features) bool { return a.Packs })
 }
 
 // all says that every live broker has an ability.
-func (img *Image) all(has func(a layout.Abilities) bool) bool {
+func (img *Image) all(has func(a layout.Features) bool) bool {
 	for id := range img.Brokers {
-		if !has(img.Abilities[id]) {
+		if !has(img.Features[id]) {
 			return false
 		}
 	}

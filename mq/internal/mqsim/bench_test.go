@@ -45,7 +45,7 @@ type benchBroker struct {
 	r           *replica.Replica
 	write       *replica.StateWrite
 	read        bool
-	held        map[string]replica.FetchAnswer
+	held        map[string]replica.FetchResponse
 	heldRecs    map[string][]rec
 }
 
@@ -288,7 +288,7 @@ func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
 	}
 }
 
-func (n *bench) deliver(b *benchBroker, a replica.FetchAnswer, recs []rec, sync bool) {
+func (n *bench) deliver(b *benchBroker, a replica.FetchResponse, recs []rec, sync bool) {
 	act := b.r.HandleFetch(a, len(recs) > 0)
 	if act.SetAside {
 		n.printf("%d: sets aside from %d", b.id, act.AsideFrom)
@@ -365,7 +365,7 @@ func (n *bench) crash(c *script.Cmd, b *benchBroker) {
 // boot starts the process: it knows its disk, and what ZooKeeper shows, but is not registered.
 func (n *bench) boot(b *benchBroker) {
 	b.up, b.incarnation = true, -1
-	b.held, b.heldRecs = map[string]replica.FetchAnswer{}, map[string][]rec{}
+	b.held, b.heldRecs = map[string]replica.FetchResponse{}, map[string][]rec{}
 	var replicas []int32
 	for _, o := range n.brokers {
 		replicas = append(replicas, o.id)
@@ -416,7 +416,7 @@ func (n *bench) register(c *script.Cmd, b *benchBroker) {
 	}
 	_, version := n.former(b)
 	reg := layout.Broker{}
-	n.must(c, replica.RegisterOps(b.id, &reg, layout.Incarnation{Directories: []layout.Directory{{ID: b.dir}}, Abilities: layout.Abilities{Comparisons: n.compare > 0}}, version)...)
+	n.must(c, replica.RegisterOps(b.id, &reg, layout.Incarnation{Directories: []layout.Directory{{ID: b.dir}}, Features: layout.Features{Comparisons: n.compare > 0}}, version)...)
 	b.incarnation, b.unclean = reg.Incarnation, false
 	b.r.Register(b.incarnation)
 }

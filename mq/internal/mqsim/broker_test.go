@@ -438,7 +438,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := layout.Broker{Endpoints: []layout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Abilities: layout.Abilities{Failover: !b.released, Comparisons: true}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Features: layout.Features{Failover: !b.released, Comparisons: true}}
 	conn.multi(replica.RegisterOps(b.id, &reg, now, version), func(o layout.Outcome) {
 		step(func() {
 			if o == layout.Committed {

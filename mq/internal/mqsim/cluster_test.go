@@ -125,7 +125,7 @@ type msg struct {
 	n     int32
 	id    uint64
 	req   replica.FetchRequest
-	ans   replica.FetchAnswer
+	ans   replica.FetchResponse
 	recs  []rec
 	gone  []bool // which of recs the leader has no more
 	value int64

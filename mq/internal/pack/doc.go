@@ -9,7 +9,7 @@
 // Directories lie two levels below the root, as in topic/partition. [FS.Add] creates a packed one; all other names are the disk's.
 // When it outgrows its place, the caller has [Dir.Unpack] write it to the disk, where it stays. Open files follow.
 //
-// Unpack writes one file, the keystone, after all others are durable. A directory on the disk that has its keystone counts, whatever the journal
+// Unpack writes one file, the marker file, after all others are durable. A directory on the disk that has its marker file counts, whatever the journal
 // says; one without it is the remainder of an attempt. So no damage to the journal can cost an unpacked directory.
 //
 // # The journal

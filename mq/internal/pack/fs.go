@@ -74,9 +74,9 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// doubt replaces the disk's word that a directory or its keystone is missing, if the journal could not be read.
+// doubt replaces the disk's word that a directory or its marker file is missing, if the journal could not be read.
 func (f *FS) doubt(at place, err error) error {
-	if f.err != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.Keystone) {
+	if f.err != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
 		return f.err
 	}
 	return err
@@ -138,9 +138,9 @@ func (f *FS) Remove(name string) error {
 	return f.disk.Remove(name)
 }
 
-// letGo comes before a name on the disk goes. Without its parent or its keystone, a directory whose drop is not durable would come back.
+// letGo comes before a name on the disk goes. Without its parent or its marker file, a directory whose drop is not durable would come back.
 func (f *FS) letGo(at place) error {
-	if at.depth == 1 || at.inside == f.cfg.Keystone {
+	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
 		return f.journal.settle()
 	}
 	return nil

@@ -21,10 +21,10 @@ const JournalDir = "packed"
 
 // Config says where directories are packed, and how many.
 type Config struct {
-	Disk     vfs.FS
-	Root     string // the caller holds a lock on it
-	Keystone string // a file that every directory has when it is unpacked
-	Logger   *slog.Logger
+	Disk       vfs.FS
+	Root       string // the caller holds a lock on it
+	MarkerFile string // a file that every directory has when it is unpacked
+	Logger     *slog.Logger
 	// Wanted is asked before a directory is added.
 	Wanted func() bool
 	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
@@ -150,12 +150,12 @@ func (f *FS) compare() error {
 func (d *Dir) compare() error {
 	f := d.fs
 	names, err := f.disk.ReadDir(d.path("."))
-	if err != nil || !slices.Contains(names, f.cfg.Keystone) {
+	if err != nil || !slices.Contains(names, f.cfg.MarkerFile) {
 		d.remains = true
 		return err
 	}
 	if !f.cfg.ReadOnly {
-		if err := vfs.SyncName(f.disk, d.path(f.cfg.Keystone)); err != nil {
+		if err := vfs.SyncName(f.disk, d.path(f.cfg.MarkerFile)); err != nil {
 			return err
 		}
 		f.journal.forget(d.name)

@@ -18,10 +18,10 @@ import (
 )
 
 func open(disk vfs.FS) *FS {
-	return Open(Config{Disk: disk, Root: "root", Keystone: "meta", Wanted: func() bool { return true }, SegmentBytes: 512})
+	return Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", Wanted: func() bool { return true }, SegmentBytes: 512})
 }
 
-// add creates a packed directory with its keystone.
+// add creates a packed directory with its marker file.
 func add(f *FS, dir string) error {
 	if _, err := f.Add(dir, 0); err != nil {
 		return err
@@ -155,11 +155,11 @@ func TestBounds(t *testing.T) {
 		}
 		return nil
 	})
-	f := Open(Config{Disk: disk, Root: "/", Keystone: "meta"})
+	f := Open(Config{Disk: disk, Root: "/", MarkerFile: "meta"})
 	require.NoError(t, f.Close())
 	require.Zero(t, names.Load(), "no journal before its first directory")
 
-	f = Open(Config{Disk: disk, Root: "root", Keystone: "meta", Wanted: func() bool { return true }, DirBytes: 1000, TotalBytes: 20_000, SegmentBytes: 32 << 10})
+	f = Open(Config{Disk: disk, Root: "root", MarkerFile: "meta", Wanted: func() bool { return true }, DirBytes: 1000, TotalBytes: 20_000, SegmentBytes: 32 << 10})
 	defer f.Close()
 	for i := range 100 {
 		_, err := f.Add(fmt.Sprint("root/t/", i), 0)

@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// keystoneToBe is the keystone's name while it is written.
-const keystoneToBe = "unpacking"
+// markerTempName is the marker file's name while it is written.
+const markerTempName = "unpacking"
 
 // Unpack moves the directory to the disk, durably. After an error it is packed as before.
 func (d *Dir) Unpack() error {
@@ -41,9 +41,9 @@ func (d *Dir) Unpack() error {
 // copy writes the tree to the disk.
 func (d *Dir) copy() error {
 	f := d.fs
-	keystone := d.tree.find(f.cfg.Keystone)
-	if keystone == nil {
-		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.Keystone), Err: fs.ErrNotExist}
+	marker := d.tree.find(f.cfg.MarkerFile)
+	if marker == nil {
+		return &fs.PathError{Op: "unpack", Path: d.path(f.cfg.MarkerFile), Err: fs.ErrNotExist}
 	}
 	dirs := []string{filepath.Dir(d.path(".")), d.path(".")}
 	err := f.disk.MkdirAll(d.path("."), 0o700)
@@ -53,8 +53,8 @@ func (d *Dir) copy() error {
 		case n.isDir:
 			dirs = append(dirs, d.path(n.name))
 			err = f.disk.MkdirAll(d.path(n.name), 0o700)
-		case n == keystone:
-			err = n.save(f.disk, d.path(keystoneToBe))
+		case n == marker:
+			err = n.save(f.disk, d.path(markerTempName))
 		default:
 			err = n.save(f.disk, d.path(n.name))
 		}
@@ -70,7 +70,7 @@ func (d *Dir) copy() error {
 	if err != nil {
 		return err
 	}
-	return vfs.Rename(f.disk, d.path(keystoneToBe), d.path(keystone.name))
+	return vfs.Rename(f.disk, d.path(markerTempName), d.path(marker.name))
 }
 
 func (n *node) save(disk vfs.FS, name string) error {
@@ -121,14 +121,14 @@ func (d *Dir) redirect() error {
 	return nil
 }
 
-// removeRemains removes what a failed Unpack has left, durably. The keystone goes first.
+// removeRemains removes what a failed Unpack has left, durably. The marker file goes first.
 func (d *Dir) removeRemains() error {
 	if !d.remains {
 		return nil
 	}
 	disk, dir := d.fs.disk, d.path(".")
 	for _, step := range []func() error{
-		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.Keystone)) },
+		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
 		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to
 		func() error { return removeAll(disk, dir) },
 		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },

@@ -67,7 +67,7 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 		return 0, err
 	}
 	c.pace = pace
-	if err := c.survey(); err != nil {
+	if err := c.scanKeys(); err != nil {
 		return 0, err
 	}
 	r, err := c.log.NewReplacement(uint64(c.from), uint64(c.to-1))
@@ -172,9 +172,9 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 	}
 }
 
-// survey finds the last record of every key in what was not compacted before. The
+// scanKeys finds the last record of every key in what was not compacted before. The
 // keys in the rest are there once.
-func (c *compaction) survey() error {
+func (c *compaction) scanKeys() error {
 	c.latest, c.seeds = map[keyHash]int64{}, [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
 	c.covered = c.to
 	dirty := max(c.was.done, c.from)

@@ -35,7 +35,7 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 		c, err := b.planCompaction(0, b.LEO())
 		require.NoError(t, err)
 		c.pace = free
-		require.NoError(t, c.survey())
+		require.NoError(t, c.scanKeys())
 		require.Len(t, c.latest, keysMax)
 		b.clean(0)
 	}

@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Keystone is the file without which a directory is no partition's.
-const Keystone = metaFile
+// MarkerFile is the file without which a directory is no partition's.
+const MarkerFile = metaFile
 
 // Names in a partition's directory.
 const (

@@ -2,8 +2,8 @@ package queues
 
 import "github.com/vivarium-go/vivarium/mq/internal/share"
 
-// Census implements api.ShareStates.
-func (s *Service) Census(group string) map[share.Part]share.Census {
+// Counts implements api.ShareStates.
+func (s *Service) Counts(group string) map[share.Part]share.Counts {
 	var served []*partition
 	members := map[share.Holder]string{}
 	s.mu.Lock()
@@ -18,11 +18,11 @@ func (s *Service) Census(group string) map[share.Part]share.Census {
 		}
 	}
 	s.mu.Unlock()
-	out := map[share.Part]share.Census{}
+	out := map[share.Part]share.Counts{}
 	for _, p := range served {
 		p.mu.Lock()
 		if p.mu.core != nil && !p.ended.Load() {
-			c, holder := p.mu.core.Census(millis())
+			c, holder := p.mu.core.Counts(millis())
 			c.LockMember = members[holder]
 			out[p.Part] = c
 		}

@@ -93,7 +93,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 			}
 		}
 	})
-	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Shipments)
+	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Pending)
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for err == nil {

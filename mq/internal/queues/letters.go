@@ -39,7 +39,7 @@ func (p *partition) bury() {
 			c.Stamp(n, p.ticket)
 			p.ticket++
 		case err == nil:
-			c.Buried()
+			c.LettersWritten()
 			p.letterPause = 0
 		case ticket == 0 || outcome == delay.Refused || outcome == delay.Fenced:
 			c.Postpone()

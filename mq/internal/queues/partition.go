@@ -8,7 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -137,8 +137,8 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	}
 	c := p.changeLocked()
 	p.unlock()
-	if away := coordinator.AskNow(shard, func(m *share.Store, now int64, token tenant.Token) { m.Serve(now, token, c) }, p.answered); away != kerr.None {
-		p.answered(share.Answer{Code: away})
+	if away := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.answered); away != kerr.None {
+		p.answered(share.Response{Code: away})
 	}
 	return change, code, why
 }
@@ -151,7 +151,7 @@ func (p *partition) changeLocked() *share.Call {
 }
 
 // answered takes the store's answer to a change. After a failure run sends it again.
-func (p *partition) answered(a share.Answer) {
+func (p *partition) answered(a share.Response) {
 	p.mu.Lock()
 	defer p.unlock()
 	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
@@ -321,7 +321,7 @@ func (p *partition) save(c *share.Call) bool {
 			return false
 		}
 	}
-	p.answered(share.Answer{})
+	p.answered(share.Response{})
 	return true
 }
 

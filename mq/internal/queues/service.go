@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -161,24 +161,24 @@ func (s *Service) storeOf(name string) int32 {
 }
 
 // Serve implements backend.ShareStates.
-func (s *Service) Serve(c *share.Call, done func(share.Answer)) {
+func (s *Service) Serve(c *share.Call, done func(share.Response)) {
 	code := kerr.NotCoordinator
 	if shard := s.Stores.Shard(s.storeOf(c.Group)); shard != nil {
-		code = coordinator.Ask(shard, func(m *share.Store, now int64, token tenant.Token) { m.Serve(now, token, c) }, done)
+		code = coordinator.Ask(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, done)
 	}
 	if code != kerr.None {
-		done(share.Answer{Code: code})
+		done(share.Response{Code: code})
 	}
 }
 
 // Call implements backend.ShareStates.
-func (s *Service) Call(ctx context.Context, c *share.Call) share.Answer {
+func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
 	for {
 		if a := s.callOnce(ctx, c); !passing(a.Code) {
 			return a
 		}
 		if !pause(ctx, retryPause) {
-			return share.Answer{Code: kerr.CoordinatorNotAvailable}
+			return share.Response{Code: kerr.CoordinatorNotAvailable}
 		}
 	}
 }
@@ -188,15 +188,15 @@ func passing(code kerr.Code) bool {
 	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
 }
 
-func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
-	away := share.Answer{Code: kerr.CoordinatorNotAvailable}
+func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
+	away := share.Response{Code: kerr.CoordinatorNotAvailable}
 	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
 		return away
 	}
 	index := s.storeOf(c.Group)
 	if s.Stores.Shard(index) != nil {
-		answer := make(chan share.Answer, 1)
-		s.Serve(c, func(a share.Answer) { answer <- a })
+		answer := make(chan share.Response, 1)
+		s.Serve(c, func(a share.Response) { answer <- a })
 		return <-answer // a store answers in time, and when it ends
 	}
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
@@ -205,7 +205,7 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Answer {
 	if err != nil {
 		return away
 	}
-	a, err := share.ParseAnswer(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
+	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 	if err != nil {
 		return away
 	}

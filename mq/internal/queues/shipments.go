@@ -43,7 +43,7 @@ func (m *mover) ship(read map[int64]*share.Record) error {
 			}
 			m.outbox.Unsaved = false
 		}
-		lines := m.outbox.Lines(millis())
+		lines := m.outbox.SendQueues(millis())
 		if len(lines) == 0 {
 			return nil
 		}
@@ -51,7 +51,7 @@ func (m *mover) ship(read map[int64]*share.Record) error {
 		var own error // one line is for this log
 		for _, line := range lines {
 			wg.Go(func() {
-				line.Send(func(s *delay.Shipment) delay.Outcome {
+				line.Send(func(s *delay.PendingBatch) delay.Outcome {
 					err := m.attempt(s, read)
 					switch outcome := outcomeOf(err); {
 					case outcome == delay.Arrived || outcome == delay.Fenced:
@@ -83,7 +83,7 @@ func (m *mover) appendOwn(records []byte) error {
 	}
 }
 
-func (m *mover) attempt(s *delay.Shipment, read map[int64]*share.Record) (err error) {
+func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (err error) {
 	t := m.s.cfg.Cluster.Image().Topics[s.Topic]
 	if s.Topic != "" && (t == nil || len(t.Partitions) == 0) {
 		m.s.cfg.Logger.Info("delayed messages of a deleted topic are dropped", "topic", s.Topic, "messages", len(s.Offsets))

@@ -45,7 +45,7 @@ func (r *Replica) lastEpoch() int32 {
 
 // HandleFetch takes the answer to a fetch; records says whether any came with it. An answer to an earlier fetch is ignored.
 // After Append, Truncate or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
-func (r *Replica) HandleFetch(a FetchAnswer, records bool) Action {
+func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	if r.role.Kind != Follower || r.busy != idle || a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
 		return Action{}
 	}
@@ -77,7 +77,7 @@ func (r *Replica) HandleFetch(a FetchAnswer, records bool) Action {
 
 // outOfRange starts the log anew where the leader's begins. A log without records that is beyond the leader's end goes
 // there; one with records is compared by epoch, so it waits: the leader is behind its own log for a moment.
-func (r *Replica) outOfRange(a FetchAnswer) Action {
+func (r *Replica) outOfRange(a FetchResponse) Action {
 	switch {
 	case r.end < a.LogStart:
 		return r.reset(a.LogStart, a.Erased)
@@ -94,7 +94,7 @@ func (r *Replica) reset(start, erased int64) Action {
 
 // truncate removes what differs from the leader's log (KIP-101, KIP-279): everything behind the end of the largest epoch
 // that both may have; everything at all if they have none in common. The next fetch compares again.
-func (r *Replica) truncate(a FetchAnswer) Action {
+func (r *Replica) truncate(a FetchResponse) Action {
 	if a.DivergingEnd <= a.LogStart {
 		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
 	}

@@ -115,8 +115,8 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 
 // Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset on if the answer is OK without a
 // diverging epoch. A Comparing replica notes where the follower's log ends, and refuses: the follower asks again.
-func (r *Replica) Fetch(req FetchRequest) FetchAnswer {
-	a := FetchAnswer{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
+func (r *Replica) Fetch(req FetchRequest) FetchResponse {
+	a := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
 	a.Code = r.admit(req)
 	if r.role.Kind == Comparing && req.LeaderEpoch == r.role.Epoch {
 		r.report(req)

@@ -246,7 +246,7 @@ func TestReadIsTriedAgain(t *testing.T) {
 }
 
 func TestOutOfRange(t *testing.T) {
-	ask := func(log Log, a FetchAnswer) Action {
+	ask := func(log Log, a FetchResponse) Action {
 		e := &EpochList{End: log.End}
 		if log.End > log.Start {
 			e.Assign(0, log.Start)
@@ -257,10 +257,10 @@ func TestOutOfRange(t *testing.T) {
 		a.Code, a.DivergingEpoch, a.Offset, a.LastEpoch = kerr.OffsetOutOfRange, -1, req.Offset, req.LastEpoch
 		return r.HandleFetch(a, false)
 	}
-	require.Equal(t, Action{Kind: Reset, Offset: 5}, ask(Log{End: 3, Synced: 3}, FetchAnswer{LogStart: 5, LogEnd: 9}))
-	require.Equal(t, Action{Kind: Reset, Offset: 9}, ask(Log{Start: 12, End: 12, Synced: 12}, FetchAnswer{LogStart: 5, LogEnd: 9}))
-	require.Equal(t, Action{Kind: Stale}, ask(Log{End: 12, Synced: 12}, FetchAnswer{LogEnd: 9}), "what it holds may be committed")
-	require.Equal(t, Action{Kind: Stale}, ask(Log{End: 7, Synced: 7}, FetchAnswer{LogEnd: 9}))
+	require.Equal(t, Action{Kind: Reset, Offset: 5}, ask(Log{End: 3, Synced: 3}, FetchResponse{LogStart: 5, LogEnd: 9}))
+	require.Equal(t, Action{Kind: Reset, Offset: 9}, ask(Log{Start: 12, End: 12, Synced: 12}, FetchResponse{LogStart: 5, LogEnd: 9}))
+	require.Equal(t, Action{Kind: Stale}, ask(Log{End: 12, Synced: 12}, FetchResponse{LogEnd: 9}), "what it holds may be committed")
+	require.Equal(t, Action{Kind: Stale}, ask(Log{End: 7, Synced: 7}, FetchResponse{LogEnd: 9}))
 }
 
 func TestLogStart(t *testing.T) {
@@ -348,7 +348,7 @@ func BenchmarkProduceAndFetch(b *testing.B) {
 func TestFollowerMissesATombstone(t *testing.T) {
 	p := newPair(t)
 	p.produce(5, 1)
-	ans := FetchAnswer{LastEpoch: -1, DivergingEpoch: -1, LogEnd: 5, HighWatermark: 5, Erased: 3}
+	ans := FetchResponse{LastEpoch: -1, DivergingEpoch: -1, LogEnd: 5, HighWatermark: 5, Erased: 3}
 	require.Equal(t, Action{Kind: Reset, Erased: 3}, p.follow.HandleFetch(ans, true))
 	p.follow.EndReset(0)
 	ans.Erased = 0 // the log was begun anew
@@ -356,7 +356,7 @@ func TestFollowerMissesATombstone(t *testing.T) {
 	p.f.Assign(0, 0)
 	p.f.End = 5
 	p.follow.EndAppend(5)
-	ans = FetchAnswer{Offset: 5, DivergingEpoch: -1, LogEnd: 5, HighWatermark: 5, Erased: 5}
+	ans = FetchResponse{Offset: 5, DivergingEpoch: -1, LogEnd: 5, HighWatermark: 5, Erased: 5}
 	require.Equal(t, Action{}, p.follow.HandleFetch(ans, false), "it has seen all that is gone")
 }
 
@@ -372,7 +372,7 @@ func TestFailDuringAChangeOfTheLog(t *testing.T) {
 	_, code = p.lead.BeginAppend(-1, false)
 	require.Equal(t, kerr.KafkaStorageError, code)
 
-	ans := FetchAnswer{LastEpoch: -1, DivergingEpoch: -1, Code: kerr.OffsetOutOfRange, LogStart: 3, LogEnd: 5}
+	ans := FetchResponse{LastEpoch: -1, DivergingEpoch: -1, Code: kerr.OffsetOutOfRange, LogStart: 3, LogEnd: 5}
 	require.Equal(t, Action{Kind: Reset, Offset: 3}, p.follow.HandleFetch(ans, false))
 	p.follow.Fail()
 	p.follow.EndReset(3)

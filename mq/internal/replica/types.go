@@ -79,10 +79,10 @@ type FetchRequest struct {
 	LogStart    int64
 }
 
-// FetchAnswer is what the leader's core has to say of a fetch; the shell adds the records from the offset asked for, if
+// FetchResponse is what the leader's core has to say of a fetch; the shell adds the records from the offset asked for, if
 // Code is OK and DivergingEpoch is -1. On the wire LeaderEpoch, Offset and LastEpoch do not travel: the follower's shell
 // fills them in from the request that was answered.
-type FetchAnswer struct {
+type FetchResponse struct {
 	Code           kerr.Code
 	LeaderEpoch    int32 // the epoch that the fetch was made in: the follower drops an answer to an earlier one
 	Offset         int64 // the offset asked for, likewise

@@ -118,7 +118,7 @@ func (p *Replica) sparse(img *meta.Image) bool {
 	if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
 		return false
 	}
-	return !slices.ContainsFunc(t.Partitions[p.key.Index].Replicas, func(b int32) bool { return !img.Abilities[b].Sparse })
+	return !slices.ContainsFunc(t.Partitions[p.key.Index].Replicas, func(b int32) bool { return !img.Features[b].Sparse })
 }
 
 // paceBytes is how much a compaction reads between two pauses.

@@ -13,7 +13,7 @@ import (
 // takeFetched takes a leader's answer for this follower: it appends, truncates or starts over as the core says. It returns whether the leader
 // is to be asked again only after a pause. With syncNow the caller waits for the sync.
 func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
-	ans := replica.FetchAnswer{
+	ans := replica.FetchResponse{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
 	}

@@ -87,7 +87,7 @@ func (h *Host) markDue(img *meta.Image, t *meta.Topic, index int32) zksession.Am
 		}
 	}
 	// The controller of an earlier release would drop the mark and elect the replica, again and again.
-	marks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != h.self && !img.Abilities[id].OfflineReplicas })
+	marks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != h.self && !img.Features[id].OfflineReplicas })
 	amend := func(s layout.PartitionState) (layout.PartitionState, bool) {
 		if !marks && !suspect && len(s.ISR) < 2 {
 			return s, false

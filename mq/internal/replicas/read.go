@@ -35,7 +35,7 @@ func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	}
 	follower, ok = p.mu.core.ReadReplica(r.Offset, func(id int32) bool {
 		b := img.Brokers[id]
-		if b == nil || b.Rack != r.Rack || !img.Abilities[id].FollowerReads {
+		if b == nil || b.Rack != r.Rack || !img.Features[id].FollowerReads {
 			return false
 		}
 		_, reachable := b.Endpoint(r.Listener)
@@ -154,13 +154,13 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
 	}
-	var ans replica.FetchAnswer
+	var ans replica.FetchResponse
 	if p.withholds(r.Follower) {
-		ans = replica.FetchAnswer{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
+		ans = replica.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
 	} else if r.Again {
 		hw, _ := p.mu.core.HighWatermark()
 		end, _ := p.mu.core.LogEnd()
-		ans = replica.FetchAnswer{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
+		ans = replica.FetchResponse{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
 	} else {
 		ans = p.coreLocked().Fetch(replica.FetchRequest{
 			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.host.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
@@ -349,5 +349,5 @@ func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 // others began to use them. As a leader it would show aborted records to readers of committed ones, and a controller of its release would elect it,
 // so the leader keeps it out of the ISR.
 func (p *Replica) withholds(follower int32) bool {
-	return !p.host.view.Image().Abilities[follower].Transactions && (p.topic == backend.TxnTopic || p.log.HasTransactions())
+	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.HasTransactions())
 }

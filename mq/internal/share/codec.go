@@ -147,8 +147,8 @@ func ParseCall(b []byte) (Call, error) {
 	return c, r.err
 }
 
-// Encode returns what ParseAnswer reads.
-func (a *Answer) Encode() []byte {
+// Encode returns what ParseResponse reads.
+func (a *Response) Encode() []byte {
 	b := appendNumbers(appendState(appendNumbers(begin(), int64(uint16(a.Code))), &a.State), int64(len(a.Progress)))
 	for _, p := range a.Progress {
 		b = appendNumbers(appendPart(b, p.Part), int64(p.LeaderEpoch), p.Start, p.Finished)
@@ -156,10 +156,10 @@ func (a *Answer) Encode() []byte {
 	return b
 }
 
-// ParseAnswer reads another broker's answer.
-func ParseAnswer(b []byte) (Answer, error) {
+// ParseResponse reads another broker's answer.
+func ParseResponse(b []byte) (Response, error) {
 	r := newReader(b)
-	a := Answer{Code: kerr.Code(r.upTo(math.MaxUint16)), State: r.state()}
+	a := Response{Code: kerr.Code(r.upTo(math.MaxUint16)), State: r.state()}
 	for n := r.int64(); n > 0 && r.err == nil; n-- {
 		a.Progress = append(a.Progress, Progress{r.part(), r.int32(), r.int64(), r.int64()})
 	}

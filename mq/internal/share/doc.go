@@ -12,7 +12,7 @@
 // A verdict takes effect when it is saved: only then does the record come again, or the next one of its key. Locks end with the leader, unless
 // they are durable: then each is saved before its member hears of it.
 //
-// The Store keeps what Partitions save, as the tenant of __share_group_state (package coordinator). A Partition begins by claiming its State, which
+// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition begins by claiming its State, which
 // fences the one before it.
 //
 //	partition.go    entries, time, saving

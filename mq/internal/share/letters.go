@@ -8,7 +8,7 @@ type Letter struct {
 	Reason string
 }
 
-// Letters returns those that are next. With a ticket, the caller writes them as one batch and calls Buried. Without one they are the oldest n at most, and
+// Letters returns those that are next. With a ticket, the caller writes them as one batch and calls LettersWritten. Without one they are the oldest n at most, and
 // the caller has as many stamped as fit into a batch. One batch has a ticket at a time.
 func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 	offsets := p.stamped
@@ -36,8 +36,8 @@ func (p *Partition) Stamp(n int, t Ticket) {
 	p.dying, p.stampedIn = p.dying[n:], p.Confirm()
 }
 
-// Buried says that the Letters with a ticket are written.
-func (p *Partition) Buried() {
+// LettersWritten says that the Letters with a ticket are written.
+func (p *Partition) LettersWritten() {
 	for _, offset := range p.stamped {
 		p.decide(p.at(offset), Done, 0)
 	}

@@ -53,7 +53,7 @@ type Partition struct {
 	stampedIn   int64            // the change that has the last ticket
 	reasons     map[int64]string // what members have said of dying records
 	lastOfKey   map[uint64]int64
-	ids         sightings
+	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
 	wakeAt      int64 // no lock ends and no wait is over before then
 

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -30,7 +30,7 @@ func TestStoreBoundsGroups(t *testing.T) {
 		if group == "a" {
 			require.Len(t, rd.Writes, 1)
 		} else {
-			require.Equal(t, Answer{Code: kerr.PolicyViolation}, rd.Replies[0].Value)
+			require.Equal(t, Response{Code: kerr.PolicyViolation}, rd.Replies[0].Value)
 		}
 	}
 }
@@ -53,7 +53,7 @@ func TestLargestStateFitsABatch(t *testing.T) {
 
 func FuzzParse(f *testing.F) {
 	f.Add((&Call{Op: Save, Group: "g", State: sample}).Encode())
-	f.Add((&Answer{Code: -1, State: sample, Progress: []Progress{{Start: 1}}}).Encode())
+	f.Add((&Response{Code: -1, State: sample, Progress: []Progress{{Start: 1}}}).Encode())
 	f.Add((&Remark{Wait: 5, Reason: "no"}).Encode())
 	f.Add([]byte(`{"subjects":["a.*.>"],"headers":{"k":"v"}}`))
 	f.Add([]byte("by_duration:P1DT2.5S"))
@@ -70,7 +70,7 @@ func FuzzParse(f *testing.F) {
 			_, err = ParseFilter(text)
 			require.NoError(t, err)
 		}
-		_, _ = ParseAnswer(b)
+		_, _ = ParseResponse(b)
 		_, _ = ParseRemark(b)
 		_, _ = ParseStart(string(b))
 		_ = NewStore().Load(0, b, b)
@@ -178,8 +178,8 @@ func TestRecordsCostNoAllocations(t *testing.T) {
 
 func TestStoreAdministration(t *testing.T) {
 	s, part := NewStore(), Part{Topic: layout.ID{1}}
-	var log []tenant.Record
-	serve := func(c Call, outcome kerr.Code) (a Answer) {
+	var log []fsm.Record
+	serve := func(c Call, outcome kerr.Code) (a Response) {
 		c.Part = part
 		s.Serve(0, 1, &c)
 		for rd, ok := s.Ready(); ok; rd, ok = s.Ready() {
@@ -189,7 +189,7 @@ func TestStoreAdministration(t *testing.T) {
 				}
 			}
 			for _, r := range rd.Replies {
-				a = r.Value.(Answer)
+				a = r.Value.(Response)
 			}
 		}
 		return a

@@ -5,7 +5,7 @@ import (
 	"maps"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
@@ -40,8 +40,8 @@ type Call struct {
 	State       State
 }
 
-// Answer answers a Call.
-type Answer struct {
+// Response answers a Call.
+type Response struct {
 	Code     kerr.Code
 	State    State
 	Progress []Progress // ascending
@@ -78,18 +78,18 @@ const (
 	// slotsMax is how many changes follow a snapshot at most; a state of smallRuns runs is always written whole.
 	slotsMax  = 255
 	smallRuns = 4
-	// answerMax is how long a Call waits for its records to be replicated, in milliseconds.
-	answerMax = 5000
+	// responseMax is how long a Call waits for its records to be replicated, in milliseconds.
+	responseMax = 5000
 	// flyingMax bounds the writes on their way.
 	flyingMax = 100_000
 )
 
-// Store has the states of the groups of one partition of __share_group_state: a tenant.Machine.
+// Store has the states of the groups of one partition of __share_group_state: a fsm.Machine.
 //
 // It changes its memory first and answers when the record is replicated. After a write has failed, the next one for that state is a repeated Save, a Claim
 // or a Reset, each of which writes a snapshot: so no change follows one that the log lacks.
 type Store struct {
-	tenant.Outbox
+	fsm.Outbox
 	// GroupsMax bounds the groups that calls may give a state, since a fetch needs no membership. 0: no bound.
 	GroupsMax int
 	groups    map[string]map[Part]*kept
@@ -115,7 +115,7 @@ func (s *Store) forget(group string, part Part) {
 	}
 }
 
-// Load implements tenant.Machine.
+// Load implements fsm.Machine.
 func (s *Store) Load(_ int64, key, value []byte) error {
 	group, part, slot, err := parseKey(key)
 	if err != nil {
@@ -139,16 +139,16 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 	return nil
 }
 
-// Tick implements tenant.Machine.
+// Tick implements fsm.Machine.
 func (s *Store) Tick(now int64) { s.Expire(now) }
 
-// Serve takes a call. The reply is an Answer.
-func (s *Store) Serve(now int64, token tenant.Token, c *Call) {
+// Serve takes a call. The reply is an Response.
+func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	switch {
 	case s.Flying() >= flyingMax:
-		s.Answer(token, Answer{Code: kerr.CoordinatorNotAvailable})
+		s.Respond(token, Response{Code: kerr.CoordinatorNotAvailable})
 	case (c.Op == Claim || c.Op == Reset) && s.GroupsMax > 0 && len(s.groups) >= s.GroupsMax && s.groups[c.Group] == nil:
-		s.Answer(token, Answer{Code: kerr.PolicyViolation})
+		s.Respond(token, Response{Code: kerr.PolicyViolation})
 	case c.Op == Claim:
 		s.claim(now, token, c)
 	case c.Op == Save:
@@ -161,18 +161,18 @@ func (s *Store) Serve(now int64, token tenant.Token, c *Call) {
 		s.delete(now, token, c.Group, func(p Part) bool { return c.Part.Topic.IsZero() || p.Topic == c.Part.Topic })
 	case c.Op == Read:
 		if k := s.groups[c.Group][c.Part]; k != nil && !k.gone {
-			s.Answer(token, Answer{State: k.state})
+			s.Respond(token, Response{State: k.state})
 		} else {
-			s.Answer(token, Answer{Code: kerr.UnknownTopicOrPartition})
+			s.Respond(token, Response{Code: kerr.UnknownTopicOrPartition})
 		}
 	default:
-		var a Answer
+		var a Response
 		for _, part := range s.parts(c.Group) {
 			if k := s.groups[c.Group][part]; !k.gone {
 				a.Progress = append(a.Progress, Progress{part, k.leaderEpoch, k.state.Start(), k.state.Next - k.state.Pending()})
 			}
 		}
-		s.Answer(token, a)
+		s.Respond(token, a)
 	}
 }
 
@@ -180,10 +180,10 @@ func (s *Store) parts(group string) []Part {
 	return slices.SortedFunc(maps.Keys(s.groups[group]), Part.Compare)
 }
 
-func (s *Store) claim(now int64, token tenant.Token, c *Call) {
+func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	k := s.find(c.Group, c.Part)
 	if c.LeaderEpoch < k.leaderEpoch {
-		s.Answer(token, Answer{Code: kerr.FencedLeaderEpoch})
+		s.Respond(token, Response{Code: kerr.FencedLeaderEpoch})
 		return
 	}
 	if k.gone {
@@ -197,10 +197,10 @@ func (s *Store) claim(now int64, token tenant.Token, c *Call) {
 	s.write(now, token, c, k, 0, k.state)
 }
 
-func (s *Store) save(now int64, token tenant.Token, c *Call) {
+func (s *Store) save(now int64, token fsm.Token, c *Call) {
 	k := s.groups[c.Group][c.Part]
 	if k == nil || k.gone || k.owner != c.Owner || c.Number != k.number && c.Number != k.number+1 {
-		s.Answer(token, Answer{Code: kerr.FencedStateEpoch})
+		s.Respond(token, Response{Code: kerr.FencedStateEpoch})
 		return
 	}
 	again := c.Number == k.number
@@ -213,11 +213,11 @@ func (s *Store) save(now int64, token tenant.Token, c *Call) {
 }
 
 // write puts a snapshot or a change into a slot.
-func (s *Store) write(now int64, token tenant.Token, c *Call, k *kept, slot int, state State) {
+func (s *Store) write(now int64, token fsm.Token, c *Call, k *kept, slot int, state State) {
 	k.slot, k.slots = slot, max(k.slots, slot)
-	reply := bareAnswer
+	reply := codeResponse
 	if c.Op == Claim {
-		reply = func(code kerr.Code) any { return Answer{Code: code, State: state} }
+		reply = func(code kerr.Code) any { return Response{Code: code, State: state} }
 	}
 	key := k.key
 	if key == nil || slot > 0 {
@@ -225,22 +225,22 @@ func (s *Store) write(now int64, token tenant.Token, c *Call, k *kept, slot int,
 			k.key = key
 		}
 	}
-	s.Send(&tenant.Flight{Token: token, Deadline: now + answerMax, Reply: reply},
-		tenant.Record{Key: key, Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
+	s.Send(&fsm.Flight{Token: token, Deadline: now + responseMax, Reply: reply},
+		fsm.Record{Key: key, Value: encodeVersion(&version{k.leaderEpoch, k.owner, k.number, state})})
 }
 
-func bareAnswer(code kerr.Code) any {
+func codeResponse(code kerr.Code) any {
 	if code == kerr.None {
 		return success
 	}
-	return Answer{Code: code}
+	return Response{Code: code}
 }
 
-var success any = Answer{}
+var success any = Response{}
 
 // delete writes the tombstones of some states, one write for each: all together may not fit into a batch.
-func (s *Store) delete(now int64, token tenant.Token, group string, doomed func(Part) bool) {
-	var last *tenant.Flight
+func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Part) bool) {
+	var last *fsm.Flight
 	failed := kerr.None
 	for _, part := range s.parts(group) {
 		if !doomed(part) {
@@ -248,11 +248,11 @@ func (s *Store) delete(now int64, token tenant.Token, group string, doomed func(
 		}
 		k := s.groups[group][part]
 		k.gone = true
-		records := make([]tenant.Record, k.slots+1)
+		records := make([]fsm.Record, k.slots+1)
 		for slot := range records {
 			records[slot].Key = encodeKey(group, part, slot)
 		}
-		last = &tenant.Flight{Deadline: now + answerMax, Then: func(_ int64, code kerr.Code) {
+		last = &fsm.Flight{Deadline: now + responseMax, Then: func(_ int64, code kerr.Code) {
 			if code != kerr.None {
 				failed = code
 			} else if k.gone && s.groups[group][part] == k {
@@ -262,9 +262,9 @@ func (s *Store) delete(now int64, token tenant.Token, group string, doomed func(
 		s.Send(last, records...)
 	}
 	if last != nil {
-		last.Token, last.Reply = token, func(code kerr.Code) any { return Answer{Code: cmp.Or(code, failed)} }
+		last.Token, last.Reply = token, func(code kerr.Code) any { return Response{Code: cmp.Or(code, failed)} }
 	} else if token != 0 {
-		s.Answer(token, Answer{})
+		s.Respond(token, Response{})
 	}
 }
 

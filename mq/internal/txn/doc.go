@@ -1,5 +1,5 @@
 // Package txn is Kafka's transaction coordinator as a pure state machine: the transactions of one partition of __transaction_state, a
-// tenant of package coordinator.
+// state machine of package coordinator.
 //
 // A transactional id stands for one producer at a time. Its state, as its record has it:
 //

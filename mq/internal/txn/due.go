@@ -2,7 +2,7 @@ package txn
 
 import "math"
 
-// Due implements tenant.Timed.
+// Due implements fsm.Timed.
 func (m *Transactions) Due() int64 {
 	if len(m.all) == 0 {
 		return math.MaxInt64

@@ -3,7 +3,7 @@ package txn
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -13,14 +13,14 @@ const parkedMax = 500
 
 // parked is a request that waits for a transaction to settle.
 type parked struct {
-	token    tenant.Token
+	token    fsm.Token
 	deadline int64
 	again    func()              // handles the request once more
 	refuse   func(kerr.Code) any // makes a reply of a code
 }
 
 // park has a request wait until nothing is under way for a transactional id, or too long.
-func (m *Transactions) park(e *entry, token tenant.Token, again func(), refuse func(kerr.Code) any) {
+func (m *Transactions) park(e *entry, token fsm.Token, again func(), refuse func(kerr.Code) any) {
 	p := &parked{token, m.now + parkedMax, again, refuse}
 	e.parked = slices.DeleteFunc(e.parked, func(p *parked) bool { return p.token == 0 }) // markers may be held up for days
 	e.parked, m.parked = append(e.parked, p), append(m.parked, p)
@@ -52,12 +52,12 @@ func (m *Transactions) expireParked() {
 
 func (m *Transactions) refuseParked(p *parked, code kerr.Code) {
 	if p.token != 0 {
-		m.Answer(p.token, p.refuse(code))
+		m.Respond(p.token, p.refuse(code))
 		p.token = 0
 	}
 }
 
-// Fail implements tenant.Machine.
+// Fail implements fsm.Machine.
 func (m *Transactions) Fail(code kerr.Code) {
 	m.Outbox.Fail(code)
 	for _, p := range m.parked {

@@ -3,7 +3,7 @@ package txn
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -29,20 +29,20 @@ type Granted struct {
 func refused(code kerr.Code) Granted { return Granted{code, None, None} }
 
 // Init replies with Granted. A transaction that is under way is aborted first.
-func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
+func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	m.now = now
 	if r.Timeout <= 0 || r.Timeout > m.cfg.TimeoutMax {
-		m.Answer(token, refused(kerr.InvalidTransactionTimeout))
+		m.Respond(token, refused(kerr.InvalidTransactionTimeout))
 		return
 	}
 	e := m.byID[r.ID]
 	switch {
 	case e != nil:
 	case len(r.ID) > idBytesMax:
-		m.Answer(token, refused(kerr.InvalidRequest))
+		m.Respond(token, refused(kerr.InvalidRequest))
 		return
 	case len(m.all) >= m.cfg.IDsMax:
-		m.Answer(token, refused(kerr.PolicyViolation))
+		m.Respond(token, refused(kerr.PolicyViolation))
 		return
 	default:
 		e = m.add(Transaction{ID: r.ID, Producer: r.Fresh, Epoch: None, Previous: None, Next: None, Before: None, Start: None, Updated: now})
@@ -53,9 +53,9 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 	case e.next != nil:
 		m.park(e, token, again, refuse)
 	case !e.goesOn(r.Producer, r.Epoch):
-		m.Answer(token, refused(kerr.ProducerFenced))
+		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
-		m.Answer(token, refused(kerr.ProducerFenced))
+		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None: // the producer goes on after an error (KIP-360), and must not fence itself
 		m.abortFor(e)
 		m.park(e, token, again, refuse)
@@ -67,7 +67,7 @@ func (m *Transactions) Init(now int64, token tenant.Token, r Init) {
 	default:
 		next, ok := e.successor(r)
 		if !ok {
-			m.Answer(token, refused(kerr.ProducerFenced))
+			m.Respond(token, refused(kerr.ProducerFenced))
 			return
 		}
 		next.Timeout, next.Updated = r.Timeout, now
@@ -113,7 +113,7 @@ type Join struct {
 }
 
 // Join replies with a kerr.Code.
-func (m *Transactions) Join(now int64, token tenant.Token, r Join) {
+func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	m.now = now
 	e := m.byID[r.ID]
 	code := kerr.InvalidProducerIDMapping
@@ -125,7 +125,7 @@ func (m *Transactions) Join(now int64, token tenant.Token, r Join) {
 		return
 	}
 	if code != kerr.None || e.State == Ongoing && !slices.ContainsFunc(r.Partitions, func(p Partition) bool { return !e.has(p) }) {
-		m.Answer(token, code)
+		m.Respond(token, code)
 		return
 	}
 	next := e.Transaction
@@ -190,16 +190,16 @@ type End struct {
 }
 
 // End replies with Granted, once the outcome is decided.
-func (m *Transactions) End(now int64, token tenant.Token, r End) {
+func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	m.now = now
 	e := m.byID[r.ID]
 	if e == nil {
-		m.Answer(token, refused(kerr.InvalidProducerIDMapping))
+		m.Respond(token, refused(kerr.InvalidProducerIDMapping))
 		return
 	}
 	code, done := e.mayEnd(r)
 	if code != kerr.None {
-		m.Answer(token, refused(code))
+		m.Respond(token, refused(code))
 		return
 	}
 	next := e.Transaction
@@ -209,7 +209,7 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 		m.grant(e, next, token, Granted{kerr.None, r.Fresh, 0})
 		return
 	case done:
-		m.Answer(token, Granted{kerr.None, e.Producer, e.Epoch})
+		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
 	// Bumps is this request's, however the partitions have joined: they refuse a marker that claims a new epoch and has the old one.
@@ -234,7 +234,7 @@ func (m *Transactions) End(now int64, token tenant.Token, r End) {
 }
 
 // grant has a transaction become next, and answers with after once that is replicated.
-func (m *Transactions) grant(e *entry, next Transaction, token tenant.Token, after Granted) {
+func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after Granted) {
 	m.move(e, next, token, func(code kerr.Code) any {
 		if code != kerr.None {
 			return refused(code)

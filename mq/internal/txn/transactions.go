@@ -5,7 +5,7 @@ import (
 	"math"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -39,10 +39,10 @@ type Markers struct {
 	Partitions []Partition
 }
 
-// Transactions are those of one partition of __transaction_state: a tenant.Machine. Methods for requests take the time in milliseconds, and
+// Transactions are those of one partition of __transaction_state: a fsm.Machine. Methods for requests take the time in milliseconds, and
 // reply by Ready.
 type Transactions struct {
-	tenant.Outbox
+	fsm.Outbox
 	cfg    Config
 	now    int64
 	byID   map[string]*entry
@@ -68,7 +68,7 @@ func New(cfg Config) *Transactions {
 	return &Transactions{cfg: cfg, byID: map[string]*entry{}}
 }
 
-// Load implements tenant.Machine.
+// Load implements fsm.Machine.
 func (m *Transactions) Load(_ int64, key, value []byte) error {
 	id, err := parseKey(key)
 	if err != nil {
@@ -93,7 +93,7 @@ func (m *Transactions) Load(_ int64, key, value []byte) error {
 	return nil
 }
 
-// Tick implements tenant.Machine.
+// Tick implements fsm.Machine.
 func (m *Transactions) Tick(now int64) {
 	m.now = now
 	m.Expire(now)
@@ -115,12 +115,12 @@ func (m *Transactions) Tick(now int64) {
 			m.timeOut(e)
 		case !e.State.ending() && e.State != Ongoing && now-e.Updated > m.cfg.Expiration:
 			e.next = &e.Transaction
-			m.Send(&tenant.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
+			m.Send(&fsm.Flight{Deadline: now + writeTimeout, Then: func(_ int64, code kerr.Code) {
 				if e.next = nil; code == kerr.None {
 					m.forget(e)
 				}
 				m.unpark(e, code)
-			}}, tenant.Record{Key: appendKey(nil, e.ID)})
+			}}, fsm.Record{Key: appendKey(nil, e.ID)})
 		}
 	}
 }
@@ -151,9 +151,9 @@ func (m *Transactions) forget(e *entry) {
 }
 
 // move has a transaction become next once that is replicated. The request, if any, is answered with what reply makes of the outcome.
-func (m *Transactions) move(e *entry, next Transaction, token tenant.Token, reply func(kerr.Code) any) {
+func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
 	e.next = &next
-	m.Send(&tenant.Flight{
+	m.Send(&fsm.Flight{
 		Token: token, Reply: reply, Deadline: m.now + writeTimeout,
 		Then: func(_ int64, code kerr.Code) {
 			if e.next = nil; code == kerr.None {
@@ -168,8 +168,8 @@ func (m *Transactions) move(e *entry, next Transaction, token tenant.Token, repl
 }
 
 // record is the transaction as the log keeps it.
-func (t *Transaction) record() tenant.Record {
-	return tenant.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
+func (t *Transaction) record() fsm.Record {
+	return fsm.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
 }
 
 // settle wants what follows from the state that a transaction has reached.
@@ -226,7 +226,7 @@ func (m *Transactions) complete(e *entry) {
 		next.Previous, next.Producer, next.Epoch, next.Next = e.Producer, e.Next, 0, None
 	}
 	e.Transaction = next
-	m.Send(&tenant.Flight{Deadline: m.now + writeTimeout}, e.record())
+	m.Send(&fsm.Flight{Deadline: m.now + writeTimeout}, e.record())
 }
 
 // Describe returns a transaction by its id; false if there is none.

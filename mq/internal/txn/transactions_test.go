@@ -6,7 +6,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -16,15 +16,15 @@ type desk struct {
 	t       *testing.T
 	now     int64
 	fresh   int64
-	log     []tenant.Record
+	log     []fsm.Record
 	fail    kerr.Code
 	markers []Markers
-	replies map[tenant.Token]any
-	token   tenant.Token
+	replies map[fsm.Token]any
+	token   fsm.Token
 }
 
-func newDesk(t *testing.T, log []tenant.Record) *desk {
-	d := &desk{Transactions: New(Config{TimeoutMax: 1000_000, Expiration: 10_000_000}), t: t, now: 1000, fresh: 100, replies: map[tenant.Token]any{}}
+func newDesk(t *testing.T, log []fsm.Record) *desk {
+	d := &desk{Transactions: New(Config{TimeoutMax: 1000_000, Expiration: 10_000_000}), t: t, now: 1000, fresh: 100, replies: map[fsm.Token]any{}}
 	for i, r := range log {
 		require.NoError(t, d.Load(int64(i), r.Key, r.Value))
 	}
@@ -65,7 +65,7 @@ func (d *desk) drain() {
 }
 
 // ask returns what a request is answered.
-func ask[R any](d *desk, request func(token tenant.Token)) R {
+func ask[R any](d *desk, request func(token fsm.Token)) R {
 	d.token++
 	request(d.token)
 	d.drain()
@@ -78,20 +78,20 @@ func ask[R any](d *desk, request func(token tenant.Token)) R {
 
 func (d *desk) init(producer int64, epoch int16) Granted {
 	d.fresh++
-	return ask[Granted](d, func(token tenant.Token) {
+	return ask[Granted](d, func(token fsm.Token) {
 		d.Init(d.now, token, Init{ID: "a", Timeout: 60_000, Producer: producer, Epoch: epoch, Fresh: d.fresh})
 	})
 }
 
 func (d *desk) join(g Granted, bumps bool, parts ...Partition) kerr.Code {
-	return ask[kerr.Code](d, func(token tenant.Token) {
+	return ask[kerr.Code](d, func(token fsm.Token) {
 		d.Join(d.now, token, Join{ID: "a", Producer: g.Producer, Epoch: g.Epoch, Partitions: parts, Bumps: bumps})
 	})
 }
 
 func (d *desk) end(g Granted, commit, bumps bool) Granted {
 	d.fresh++
-	return ask[Granted](d, func(token tenant.Token) {
+	return ask[Granted](d, func(token fsm.Token) {
 		d.End(d.now, token, End{ID: "a", Producer: g.Producer, Epoch: g.Epoch, Commit: commit, Bumps: bumps, Fresh: d.fresh})
 	})
 }
@@ -280,7 +280,7 @@ func TestAbortedAtLastEpoch(t *testing.T) {
 func TestTimes(t *testing.T) {
 	d := newDesk(t, nil)
 	for _, timeout := range []int64{0, -1, 1000_001} {
-		got := ask[Granted](d, func(token tenant.Token) {
+		got := ask[Granted](d, func(token fsm.Token) {
 			d.Init(d.now, token, Init{ID: "b", Timeout: timeout, Producer: None, Epoch: None})
 		})
 		require.Equal(t, refused(kerr.InvalidTransactionTimeout), got)
@@ -336,12 +336,12 @@ func TestWaiting(t *testing.T) {
 	m.Written(rd.Writes[1].ID, 0, kerr.None)
 	m.Tick(writeTimeout + 1)
 	rd, _ = m.Ready()
-	require.Equal(t, []tenant.Reply{{Token: 2, Value: Granted{kerr.None, 2, 0}}, {Token: 1, Value: refused(kerr.CoordinatorNotAvailable)}}, rd.Replies)
+	require.Equal(t, []fsm.Reply{{Token: 2, Value: Granted{kerr.None, 2, 0}}, {Token: 1, Value: refused(kerr.CoordinatorNotAvailable)}}, rd.Replies)
 	m.Init(writeTimeout+1, 3, Init{ID: "a", Timeout: 1000, Producer: None, Epoch: None})
 	m.Init(writeTimeout+1, 4, Init{ID: "b", Timeout: 1000, Producer: None, Epoch: None})
 	m.Fail(kerr.NotCoordinator)
 	rd, _ = m.Ready()
-	require.ElementsMatch(t, []tenant.Reply{{Token: 3, Value: refused(kerr.NotCoordinator)}, {Token: 4, Value: refused(kerr.NotCoordinator)}}, rd.Replies)
+	require.ElementsMatch(t, []fsm.Reply{{Token: 3, Value: refused(kerr.NotCoordinator)}, {Token: 4, Value: refused(kerr.NotCoordinator)}}, rd.Replies)
 }
 
 // What a producer asks for while its last transaction ends is done once that has ended.
@@ -353,10 +353,10 @@ func TestParked(t *testing.T) {
 	d.Join(d.now, 1001, Join{ID: "a", Producer: p.Producer, Epoch: p.Epoch, Partitions: []Partition{two}, Bumps: true})
 	d.Init(d.now, 1002, Init{ID: "a", Timeout: 1000, Producer: None, Epoch: None})
 	d.drain()
-	require.NotContains(t, d.replies, tenant.Token(1001))
+	require.NotContains(t, d.replies, fsm.Token(1001))
 	require.Len(t, d.mark(), 1)
 	require.Equal(t, kerr.None, d.replies[1001])
-	require.NotContains(t, d.replies, tenant.Token(1002), "it aborts that one first")
+	require.NotContains(t, d.replies, fsm.Token(1002), "it aborts that one first")
 	require.Equal(t, []Markers{{"a", p.Producer, p.Epoch + 2, false, true, []Partition{two}}}, d.mark())
 	require.Equal(t, Granted{kerr.None, p.Producer, p.Epoch + 3}, d.replies[1002])
 }

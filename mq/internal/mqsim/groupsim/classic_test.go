@@ -5,14 +5,14 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
 func (c *client) classicHeartbeat() {
 	w := c.w
-	call(c, func(t tenant.Token) { w.answer(t, w.m.Heartbeat(w.now(), name, c.id, c.instance, c.epoch)) }, func(code kerr.Code) {
+	call(c, func(t fsm.Token) { w.answer(t, w.m.Heartbeat(w.now(), name, c.id, c.instance, c.epoch)) }, func(code kerr.Code) {
 		if code != kerr.None {
 			c.refused(code)
 			return
@@ -32,7 +32,7 @@ func (c *client) join() {
 		SessionTimeout: session.Milliseconds(), RebalanceTimeout: rebalance.Milliseconds(), ProtocolType: "consumer",
 		ClientHost: w.padding, Protocols: []group.Protocol{{Name: "sim", Metadata: sub.AppendTo(nil)}},
 	}
-	call(c, func(t tenant.Token) { j.Token = t; w.m.Join(w.now(), name, j) }, func(r group.JoinReply) {
+	call(c, func(t fsm.Token) { j.Token = t; w.m.Join(w.now(), name, j) }, func(r group.JoinReply) {
 		switch r.Code {
 		case kerr.MemberIDRequired:
 			c.id = r.MemberID
@@ -55,7 +55,7 @@ func (c *client) sync(joined *group.JoinReply) {
 	case joined.Leader == c.id:
 		s.Assignments = c.divide(joined.Members)
 	}
-	call(c, func(t tenant.Token) { s.Token = t; w.m.Sync(w.now(), name, s) }, func(r group.SyncReply) {
+	call(c, func(t fsm.Token) { s.Token = t; w.m.Sync(w.now(), name, s) }, func(r group.SyncReply) {
 		if r.Code != kerr.None {
 			c.refused(r.Code)
 			return

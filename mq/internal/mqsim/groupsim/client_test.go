@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -132,7 +132,7 @@ func (c *client) commit(then func()) {
 	for _, p := range c.owned() {
 		req.Offsets = append(req.Offsets, group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: name, Partition: p}, Offset: group.Offset{Offset: c.positions[p]}})
 	}
-	call(c, func(t tenant.Token) { w.m.Commit(w.now(), t, req) }, func(code kerr.Code) {
+	call(c, func(t fsm.Token) { w.m.Commit(w.now(), t, req) }, func(code kerr.Code) {
 		if code != kerr.None {
 			w.e.Mark("commit refused")
 			req.Offsets = nil
@@ -185,7 +185,7 @@ func (c *client) beat(epoch int32, done func(consumergroup.HeartbeatReply)) {
 	for _, p := range c.owned() {
 		hb.Owned = append(hb.Owned, consumergroup.Partition{Topic: topicID, Index: p})
 	}
-	call(c, func(t tenant.Token) { hb.Token = t; c.w.m.ConsumerHeartbeat(c.w.now(), name, hb) }, done)
+	call(c, func(t fsm.Token) { hb.Token = t; c.w.m.ConsumerHeartbeat(c.w.now(), name, hb) }, done)
 }
 
 func (c *client) heartbeat() {
@@ -217,6 +217,6 @@ func (c *client) leave() {
 	case c.instance != "":
 		c.end()
 	default:
-		call(c, func(t tenant.Token) { w.answer(t, w.m.Leave(w.now(), name, []group.Leaver{{MemberID: c.id}})) }, func([]kerr.Code) { c.end() })
+		call(c, func(t fsm.Token) { w.answer(t, w.m.Leave(w.now(), name, []group.Leaver{{MemberID: c.id}})) }, func([]kerr.Code) { c.end() })
 	}
 }

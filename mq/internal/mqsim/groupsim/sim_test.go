@@ -7,7 +7,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
 const (
@@ -47,7 +47,7 @@ func run(e *sim.Engine) error {
 	}{
 		{chaos, func() { nem.Stop(); w.calm = true }},
 		{heal, w.checkSettled},
-		{heal, func() { w.ask(func(t tenant.Token) { w.m.Delete(w.now(), t, name) }, func(any) {}) }},
+		{heal, func() { w.ask(func(t fsm.Token) { w.m.Delete(w.now(), t, name) }, func(any) {}) }},
 		{time.Second, w.checkDeleted},
 	} {
 		if err := e.RunUntil(e.Now()+phase.lasts, func() error { return w.err }); err != nil {

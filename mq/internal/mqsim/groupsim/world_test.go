@@ -8,7 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -44,10 +44,10 @@ type world struct {
 	topic   topic
 	m       *consumergroup.Groups
 	listed  consumergroup.Listed // the group when it was last looked at
-	log     []tenant.Record
-	queue   []tenant.Write // on their way to the log
-	token   tenant.Token
-	replies map[tenant.Token]func(any)
+	log     []fsm.Record
+	queue   []fsm.Write // on their way to the log
+	token   fsm.Token
+	replies map[fsm.Token]func(any)
 
 	clients []*client // alive, oldest first
 	ids     int
@@ -56,7 +56,7 @@ type world struct {
 }
 
 func newWorld(e *sim.Engine) *world {
-	w := &world{e: e, r: e.Rand("world"), replies: map[tenant.Token]func(any){}, committed: map[int32]int64{}, delivered: map[int32]int64{}}
+	w := &world{e: e, r: e.Rand("world"), replies: map[fsm.Token]func(any){}, committed: map[int32]int64{}, delivered: map[int32]int64{}}
 	w.gentle, w.cooperative, w.failing = sim.Chance(w.r, 0.25), sim.Chance(w.r, 0.5), sim.LogUniform(w.r, 0.005, 0.2)
 	w.calm, w.topic.partitions = w.gentle, 1+w.r.Int32N(8)
 	if sim.Chance(w.r, 0.2) {
@@ -199,7 +199,7 @@ func (w *world) watch() {
 }
 
 // ask passes a request to the coordinator.
-func (w *world) ask(request func(tenant.Token), reply func(any)) {
+func (w *world) ask(request func(fsm.Token), reply func(any)) {
 	w.token++
 	w.replies[w.token] = reply
 	request(w.token)
@@ -207,13 +207,13 @@ func (w *world) ask(request func(tenant.Token), reply func(any)) {
 }
 
 // answer replies to a request that the coordinator answers at once.
-func (w *world) answer(t tenant.Token, reply any) {
+func (w *world) answer(t fsm.Token, reply any) {
 	w.replies[t](reply)
 	delete(w.replies, t)
 }
 
 // call sends a client's request and calls done with the answer. If either is lost the client takes its next turn instead.
-func call[R any](c *client, request func(tenant.Token), done func(R)) {
+func call[R any](c *client, request func(fsm.Token), done func(R)) {
 	w := c.w
 	travel := func(arrive func()) {
 		if w.strikes(0.01) {

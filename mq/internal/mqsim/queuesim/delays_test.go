@@ -70,12 +70,12 @@ func (d *delays) load() {
 	if clear(d.log[:last.Start()]); last.At > 0 {
 		d.e.Mark("round resumed")
 	}
-	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Shipments), false
+	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
 }
 
 // step does one thing that a mover does, and may be its last.
 func (d *delays) step() {
-	switch lines := d.outbox.Lines(d.clock()); {
+	switch lines := d.outbox.SendQueues(d.clock()); {
 	case d.mishap(0.005):
 		d.load()
 	case d.outbox.Unsaved:
@@ -104,8 +104,8 @@ func (d *delays) step() {
 	}
 }
 
-// attempt sends a shipment. Both partitions that messages name are the same one.
-func (d *delays) attempt(s *delay.Shipment) delay.Outcome {
+// attempt sends a pending batch. Both partitions that messages name are the same one.
+func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	var records []share.Record
 	for _, offset := range s.Offsets {
 		if records = append(records, d.log[offset]); d.log[offset].Raw == nil {

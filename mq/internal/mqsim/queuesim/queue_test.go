@@ -39,7 +39,7 @@ type fact struct {
 	before    *fact // the last wanted one of its key
 	finished  bool  // a member has accepted it, or its letter is written
 	delivered int16
-	buried    bool
+	deadLettered    bool
 	// With durable locks: the last one that a member was told of, by any leader.
 	lock *held
 	// What members have been told is saved:
@@ -127,7 +127,7 @@ func (q *queue) elect() {
 func (q *queue) keep(l *leader) {
 	if l.p != nil {
 		l.p.Tick(q.now())
-		q.bury(l)
+		q.writeLetters(l)
 		if l.p.Unsaved() {
 			change, number := l.p.Change()
 			l.change, l.askAt = &share.Call{Op: share.Save, Owner: l.owner, Number: number, State: change}, 0
@@ -139,7 +139,7 @@ func (q *queue) keep(l *leader) {
 	if l.askAt = q.now() + 50; l.p == nil {
 		q.claim(l)
 	} else if c := l.change; c != nil {
-		q.store.call(*c, func(a share.Answer) {
+		q.store.call(*c, func(a share.Response) {
 			switch {
 			case l.change != c:
 			case a.Code == kerr.FencedStateEpoch:
@@ -159,14 +159,14 @@ func (q *queue) keep(l *leader) {
 func (q *queue) claim(l *leader) {
 	owner := q.r.Uint64()
 	l.owner, l.ticket = owner, share.FirstTicket(q.r.Uint64())
-	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Answer) {
+	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Response) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
 			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, &q.set, a.State), map[int64]*held{}, map[int64][]func(){}
 		}
 	})
 }
 
-func (q *queue) bury(l *leader) {
+func (q *queue) writeLetters(l *leader) {
 	letters, ticket := l.p.Letters(3)
 	switch {
 	case len(letters) == 0:
@@ -175,19 +175,19 @@ func (q *queue) bury(l *leader) {
 	case ticket == 0:
 		l.p.Stamp(1+q.r.IntN(len(letters)), l.ticket)
 		l.ticket++
-	case q.dead.send(q.world, ticket.Spec(0), len(letters), func() { q.buried(letters) }) == delay.Arrived:
-		l.p.Buried()
+	case q.dead.send(q.world, ticket.Spec(0), len(letters), func() { q.deadLettered(letters) }) == delay.Arrived:
+		l.p.LettersWritten()
 	}
 }
 
-func (q *queue) buried(letters []share.Letter) {
+func (q *queue) deadLettered(letters []share.Letter) {
 	for _, letter := range letters {
 		f := q.facts[letter.Offset]
 		q.want(letter.Fate != share.Exhausted || letter.Count == int(q.set.DeliveriesMax) && f.delivered >= q.set.DeliveriesMax, "%+v is given up early", letter)
 		q.want(letter.Fate != share.Expired || q.now() > f.expires, "%+v has not expired", letter)
-		q.want(!f.buried, "%+v is written twice", letter)
+		q.want(!f.deadLettered, "%+v is written twice", letter)
 		q.e.Mark(fmt.Sprint("letter ", letter.Fate))
-		f.finished, f.buried = true, true
+		f.finished, f.deadLettered = true, true
 	}
 }
 
@@ -324,6 +324,6 @@ func (q *queue) final() {
 	q.store.move()
 	q.store.m.Serve(q.now(), 1, &share.Call{Op: share.List, Group: group})
 	rd, _ := q.store.m.Ready()
-	got, end := rd.Replies[0].Value.(share.Answer).Progress[0], int64(len(q.log))
+	got, end := rd.Replies[0].Value.(share.Response).Progress[0], int64(len(q.log))
 	q.want(got.Start == end && got.Finished == end, "the store has %+v of %d records", got, end)
 }

@@ -5,7 +5,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -14,9 +14,9 @@ import (
 type store struct {
 	*world
 	m       *share.Store
-	log     []tenant.Record
-	writes  []tenant.Write
-	waiting []func(share.Answer) // by token, from 1
+	log     []fsm.Record
+	writes  []fsm.Write
+	waiting []func(share.Response) // by token, from 1
 }
 
 // move gives the log to a new store. Some of what the last one was writing may be in it.
@@ -36,17 +36,17 @@ func (s *store) compact() {
 		last[string(r.Key)] = i
 	}
 	i := -1
-	s.log = slices.DeleteFunc(s.log, func(r tenant.Record) bool { i++; return i < n && last[string(r.Key)] != i })
+	s.log = slices.DeleteFunc(s.log, func(r fsm.Record) bool { i++; return i < n && last[string(r.Key)] != i })
 	s.e.Mark("compacted")
 }
 
-func (s *store) call(c share.Call, done func(share.Answer)) {
+func (s *store) call(c share.Call, done func(share.Response)) {
 	c.Group = group
 	s.travel(func() {
 		parsed, err := share.ParseCall(c.Encode())
 		s.want(err == nil, "a call cannot be read: %+v", c)
 		s.waiting = append(s.waiting, done)
-		s.m.Serve(s.now(), tenant.Token(len(s.waiting)), &parsed)
+		s.m.Serve(s.now(), fsm.Token(len(s.waiting)), &parsed)
 		s.drain()
 	})
 }
@@ -58,8 +58,8 @@ func (s *store) drain() {
 		s.e.After(sim.Exp(s.r, 3*time.Millisecond), s.replicate)
 	}
 	for _, r := range rd.Replies {
-		a := r.Value.(share.Answer)
-		a, err := share.ParseAnswer(a.Encode())
+		a := r.Value.(share.Response)
+		a, err := share.ParseResponse(a.Encode())
 		s.want(err == nil, "an answer cannot be read")
 		s.travel(func() { s.waiting[r.Token-1](a) })
 	}

@@ -7,7 +7,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
@@ -64,12 +64,12 @@ func (c *client) die(why string) {
 }
 
 // coordinate sends a request to the coordinator, and goes on with the answer, or sends it again.
-func coordinate[T any](c *client, request func(m *txn.Transactions, now int64, token tenant.Token), code func(T) kerr.Code, done func(T, kerr.Code)) {
+func coordinate[T any](c *client, request func(m *txn.Transactions, now int64, token fsm.Token), code func(T) kerr.Code, done func(T, kerr.Code)) {
 	var try func()
 	try = func() {
 		call(c.w, !c.bumps, func(reply func(T)) {
 			k := c.w.coord
-			k.ask(func(token tenant.Token) { request(k.m, c.w.now(), token) }, func(v any) { reply(v.(T)) })
+			k.ask(func(token fsm.Token) { request(k.m, c.w.now(), token) }, func(v any) { reply(v.(T)) })
 		}, func(answer T, ok bool) {
 			switch {
 			case c.dead:
@@ -90,7 +90,7 @@ func itself(code kerr.Code) kerr.Code { return code }
 // init gets a producer id and an epoch; one that has both wants the next epoch.
 func (c *client) init(producer int64, epoch int16) {
 	fresh := c.w.id()
-	coordinate(c, func(m *txn.Transactions, now int64, token tenant.Token) {
+	coordinate(c, func(m *txn.Transactions, now int64, token fsm.Token) {
 		m.Init(now, token, txn.Init{ID: c.id, Timeout: 1500, Producer: producer, Epoch: epoch, Fresh: fresh})
 	}, granted, func(g txn.Granted, code kerr.Code) {
 		if code != kerr.None {
@@ -141,7 +141,7 @@ func (c *client) join(t *txnTruth, chosen []int32) {
 	for _, n := range chosen {
 		join.Partitions = append(join.Partitions, txn.Partition{Topic: "t", Index: n})
 	}
-	coordinate(c, func(m *txn.Transactions, now int64, token tenant.Token) { m.Join(now, token, join) }, itself, func(_, code kerr.Code) {
+	coordinate(c, func(m *txn.Transactions, now int64, token fsm.Token) { m.Join(now, token, join) }, itself, func(_, code kerr.Code) {
 		if code != kerr.None {
 			c.die("join " + code.String())
 			return
@@ -234,7 +234,7 @@ func (c *client) end(t *txnTruth, commit bool) {
 	fresh := c.w.id()
 	c.w.e.Tracef("%s %d/%d ends %d, commit %v", c.id, c.producer, c.epoch, t.n, commit)
 	e := txn.End{ID: c.id, Producer: c.producer, Epoch: c.epoch, Commit: commit, Bumps: c.bumps, Fresh: fresh}
-	coordinate(c, func(m *txn.Transactions, now int64, token tenant.Token) { m.End(now, token, e) }, granted, func(g txn.Granted, code kerr.Code) {
+	coordinate(c, func(m *txn.Transactions, now int64, token fsm.Token) { m.End(now, token, e) }, granted, func(g txn.Granted, code kerr.Code) {
 		if code == kerr.InvalidTxnState && c.bumps && commit { // its time was up, and nothing of it may count
 			c.w.e.Mark("timed out")
 			c.end(t, false)

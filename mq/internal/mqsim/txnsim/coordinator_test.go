@@ -5,7 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
@@ -18,14 +18,14 @@ type coordinator struct {
 	m       *txn.Transactions
 	epoch   int32
 	ended   bool // it knows that another one has taken its place
-	tokens  tenant.Token
-	replies map[tenant.Token]func(any)
+	tokens  fsm.Token
+	replies map[fsm.Token]func(any)
 	busy    time.Duration // until then the log is at work
 }
 
 // coordinate begins a new coordinator. The one before goes on for a while, though none of its records are taken.
 func (w *world) coordinate() {
-	c := &coordinator{w: w, m: txn.New(txn.Config{TimeoutMax: 10_000}), epoch: 1, replies: map[tenant.Token]func(any){}}
+	c := &coordinator{w: w, m: txn.New(txn.Config{TimeoutMax: 10_000}), epoch: 1, replies: map[fsm.Token]func(any){}}
 	if old := w.coord; old != nil {
 		c.epoch = old.epoch + 1
 		w.e.Mark("coordinator moved")
@@ -52,7 +52,7 @@ func (c *coordinator) tick() {
 }
 
 // ask has the core handle a request.
-func (c *coordinator) ask(request func(token tenant.Token), reply func(any)) {
+func (c *coordinator) ask(request func(token fsm.Token), reply func(any)) {
 	c.tokens++
 	c.replies[c.tokens] = reply
 	request(c.tokens)
@@ -79,7 +79,7 @@ func (c *coordinator) drain() {
 	}
 }
 
-func (c *coordinator) written(wr tenant.Write) {
+func (c *coordinator) written(wr fsm.Write) {
 	if c.ended {
 		return
 	}
@@ -145,7 +145,7 @@ func (c *coordinator) confirm(k *client, spec batch.Spec, n int32, reply func(ke
 		reply(code)
 	}
 	if k.bumps {
-		c.ask(func(token tenant.Token) { c.m.Join(c.w.now(), token, join) }, func(v any) { answer(v.(kerr.Code)) })
+		c.ask(func(token fsm.Token) { c.m.Join(c.w.now(), token, join) }, func(v any) { answer(v.(kerr.Code)) })
 		return
 	}
 	answer(c.m.Verify(join)[0])

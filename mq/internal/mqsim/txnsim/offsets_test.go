@@ -5,7 +5,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
-	"github.com/vivarium-go/vivarium/mq/internal/coordinator/tenant"
+	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -17,8 +17,8 @@ var input = group.TopicPartition{Topic: "in"}
 type groups struct {
 	p       *part
 	m       *group.Groups
-	tokens  tenant.Token
-	replies map[tenant.Token]func(kerr.Code)
+	tokens  fsm.Token
+	replies map[fsm.Token]func(kerr.Code)
 }
 
 // loadGroups begins a group coordinator on the log of the leader.
@@ -36,7 +36,7 @@ func (w *world) loadGroups() {
 	})
 	w.must(err)
 	m.Tick(w.now())
-	w.groups = &groups{p: w.offsets, m: m, replies: map[tenant.Token]func(kerr.Code){}}
+	w.groups = &groups{p: w.offsets, m: m, replies: map[fsm.Token]func(kerr.Code){}}
 }
 
 // drain carries out what the core wants.
@@ -51,7 +51,7 @@ func (g *groups) drain() {
 	}
 }
 
-func (g *groups) write(wr tenant.Write) {
+func (g *groups) write(wr fsm.Write) {
 	w := g.p.w
 	var b batch.Builder
 	for _, r := range wr.Records {

@@ -1,6 +1,6 @@
-// Package cable gives a real network the faults of one in memory. Each connection of a host passes through a link in memory, its cable, which can be
+// Package faultproxy gives a real network the faults of one in memory. Each connection of a host passes through a link in memory, its cable, which can be
 // cut or delayed.
-package cable
+package faultproxy
 
 import (
 	"context"

@@ -11,16 +11,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-func TestCensusNeedsDescribe(t *testing.T) {
+func TestCountsNeedsDescribe(t *testing.T) {
 	withSecured(t, 1, SASLConfig{}, func(ctx context.Context, tt *testing.T, s *secured) {
 		s.allow("alice", ACLAll, ACLTopic, "orders")
 		s.allow("alice", ACLAll, ACLGroup, "mail")
 		t, bob := &queueTest{tt, ctx, s.Cluster, s.as("alice")}, s.as("bob")
 		q := t.queue(QueueConfig{Name: "mail"})
 		require.NoError(t, q.Send(ctx, &Message{}))
-		census := func() kmsg.DescribeShareGroupOffsetsResponseGroup {
+		counts := func() kmsg.DescribeShareGroupOffsetsResponseGroup {
 			req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: "mail"}}}
-			req.UnknownTags.Set(share.CensusTag, []byte{1})
+			req.UnknownTags.Set(share.CountsTag, []byte{1})
 			resp, err := bob.RoundTrip(ctx, 1, req)
 			require.NoError(t, err)
 			return resp.(*kmsg.DescribeShareGroupOffsetsResponse).Groups[0]
@@ -28,12 +28,12 @@ func TestCensusNeedsDescribe(t *testing.T) {
 		var told []byte
 		for _, err := range q.Messages(ctx) {
 			require.NoError(t, err)
-			require.Equal(t, ErrGroupAuthorizationFailed, Error(census().ErrorCode))
+			require.Equal(t, ErrGroupAuthorizationFailed, Error(counts().ErrorCode))
 			s.allow("bob", ACLDescribe, ACLGroup, "mail")
-			require.Empty(t, census().Topics)
+			require.Empty(t, counts().Topics)
 			s.allow("bob", ACLDescribe, ACLTopic, "orders")
-			for _, topic := range census().Topics {
-				told = append(told, wire.Tagged(&topic.Partitions[0].UnknownTags, share.CensusTag)...)
+			for _, topic := range counts().Topics {
+				told = append(told, wire.Tagged(&topic.Partitions[0].UnknownTags, share.CountsTag)...)
 			}
 			break
 		}

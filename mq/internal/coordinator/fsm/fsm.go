@@ -1,5 +1,5 @@
-// Package tenant is what package coordinator asks of the state machines that it carries: values in, values out.
-package tenant
+// Package fsm is what package coordinator asks of the state machines that it carries: values in, values out.
+package fsm
 
 import "github.com/vivarium-go/vivarium/mq/internal/kerr"
 

@@ -1,11 +1,11 @@
 package share
 
-// CensusTag is a tagged field of DescribeShareGroupOffsets. In a request it asks a broker about the partitions that it serves to members just now,
-// instead of the stored offsets. In each partition of the answer it holds a Census, in JSON.
-const CensusTag = 10_000
+// CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks a broker about the partitions that it serves to members just now,
+// instead of the stored offsets. In each partition of the answer it holds a Counts, in JSON.
+const CountsTag = 10_000
 
-// Census counts the unfinished records that a group has read in a partition.
-type Census struct {
+// Counts counts the unfinished records that a group has read in a partition.
+type Counts struct {
 	Locked   int `json:"locked"`
 	Retrying int `json:"retrying"` // wait for their next delivery
 	Blocked  int `json:"blocked"`  // wait behind a record of the same key
@@ -18,8 +18,8 @@ type Census struct {
 	LockMember string `json:"lockMember"`
 }
 
-// Census counts the records, and returns the holder of the oldest lock for the caller to name.
-func (p *Partition) Census(now int64) (c Census, oldest Holder) {
+// Counts counts the records, and returns the holder of the oldest lock for the caller to name.
+func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
 	for i := range p.entries {
 		switch e := &p.entries[i]; e.phase {
 		case locked:

@@ -1,4 +1,4 @@
-package tenant
+package fsm
 
 import (
 	"slices"
@@ -40,8 +40,8 @@ func (o *Outbox) Send(f *Flight, records ...Record) {
 	o.ready.Writes = append(o.ready.Writes, Write{ID: f.id, Records: records})
 }
 
-// Answer replies to a request.
-func (o *Outbox) Answer(token Token, value any) {
+// Respond replies to a request.
+func (o *Outbox) Respond(token Token, value any) {
 	o.ready.Replies = append(o.ready.Replies, Reply{Token: token, Value: value})
 }
 
@@ -88,7 +88,7 @@ func (o *Outbox) Fail(code kerr.Code) {
 // land answers the request that waits for a write, unless it has its answer.
 func (o *Outbox) land(f *Flight, code kerr.Code) {
 	if f.Token != 0 {
-		o.Answer(f.Token, f.Reply(code))
+		o.Respond(f.Token, f.Reply(code))
 		f.Token = 0
 	}
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// census is what a new topic is checked against. It is kept up to date, since counting anew for each would be quadratic.
-type census struct {
+// topicCounts is what a new topic is checked against. It is kept up to date, since counting anew for each would be quadratic.
+type topicCounts struct {
 	partitions int                 // of all topics
 	alike      map[string][]string // the topics' names, by flatName
 }
@@ -18,7 +18,7 @@ type census struct {
 func flatName(name string) string { return strings.ReplaceAll(name, ".", "_") }
 
 // count adds a topic, if it exists.
-func (c *census) count(t *topic) {
+func (c *topicCounts) count(t *topic) {
 	if flat := flatName(t.name); t.exists {
 		c.partitions += len(t.value.Replicas)
 		c.alike[flat] = append(c.alike[flat], t.name)
@@ -26,7 +26,7 @@ func (c *census) count(t *topic) {
 }
 
 // uncount takes back what count has done.
-func (c *census) uncount(t *topic) {
+func (c *topicCounts) uncount(t *topic) {
 	if flat := flatName(t.name); t.exists {
 		c.partitions -= len(t.value.Replicas)
 		if c.alike[flat] = slices.DeleteFunc(c.alike[flat], func(name string) bool { return name == t.name }); len(c.alike[flat]) == 0 {
@@ -50,8 +50,8 @@ func (c *Controller) collides(name string) string {
 	return slices.Min(others)
 }
 
-// checkRoom says why the cluster cannot have more partitions, beside those that it has and those being created.
-func (c *Controller) checkRoom(name string, more int) (kerr.Code, string) {
+// checkPartitionLimit says why the cluster cannot have more partitions, beside those that it has and those being created.
+func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, string) {
 	total := c.partitions
 	promise := func(name string, partitions int) {
 		if t := c.topics[name]; t != nil && t.exists {
