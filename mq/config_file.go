@@ -15,22 +15,22 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// FileConfig is what a server.properties says. LoadConfig and ParseConfig make it; BrokerConfig turns it into the Config of one broker.
-// The zero value is an empty file. docs/deploy.md says what becomes of each key.
+// FileConfig holds the contents of a server.properties. LoadConfig and ParseConfig create it; BrokerConfig turns it
+// into the Config of one broker. The zero value is an empty file. docs/deploy.md describes the effect of each key.
 type FileConfig struct {
-	// JAASFile has the sections KafkaServer and Client, and may be set before BrokerConfig. Empty: the one that the key
-	// java.security.auth.login.config names, if any.
+	// JAASFile is the path of a JAAS file with the sections KafkaServer and Client. Set it before calling BrokerConfig.
+	// Empty: the file that the key java.security.auth.login.config names, if any.
 	JAASFile string
-	// Logger becomes Config.Logger, and is told when key stores are read again. Nil: nothing is logged.
+	// Logger becomes Config.Logger, and also logs the reloading of key stores. Nil: nothing is logged.
 	Logger *slog.Logger
-	// Warnings are for the operator, each with file and line: keys that are not known, and values that may not do what was meant.
-	// BrokerConfig and SharedConfig add to them.
+	// Warnings lists unknown keys and values that may not do what the operator meant, each with file and line.
+	// BrokerConfig and SharedConfig append to it.
 	Warnings []string
 
 	read kafkacfg.File
 }
 
-// LoadConfig reads a server.properties. The error is as ParseConfig's, or that of a file that cannot be opened.
+// LoadConfig reads a server.properties. It returns the errors of ParseConfig, or the error of opening the file.
 func LoadConfig(path string) (*FileConfig, error) {
 	file, err := os.Open(path)
 	if err != nil {
@@ -40,10 +40,11 @@ func LoadConfig(path string) (*FileConfig, error) {
 	return ParseConfig(path, file)
 }
 
-// ParseConfig reads the text of a server.properties of up to 1 MiB; file names it in messages. The text may have a byte-order mark, and
-// be in UTF-16 with one. The syntax is that of Java's properties, in which quotes around a value and a comment behind it are part of
-// the value: such values are refused. So is a key that protects something and cannot be honoured, such as a policy written in Java.
-// The error joins a *ConfigError for each wrong line. ParseConfig opens no file.
+// ParseConfig parses a server.properties of up to 1 MiB; file is the name used in messages. The text may have a
+// byte-order mark, and with one it may be UTF-16. The syntax is that of Java's properties, in which quotes around a
+// value and a trailing comment are part of the value, so ParseConfig refuses such values. It also refuses a key that
+// protects something and that the broker cannot honour, such as a policy written in Java. The error joins a
+// *ConfigError for each invalid line. ParseConfig opens no file.
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 	read := kafkacfg.Parse(file, r, brokercfg.CheckProperty)
 	read.Fill(new(Config), false)
@@ -53,12 +54,13 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 	return &FileConfig{Warnings: read.Warnings, read: *read}, nil
 }
 
-// BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Where the file says nothing Apache Kafka's
-// defaults hold, not those of Config, but for three that would risk acknowledged records: log.flush.interval.messages,
-// min.insync.replicas and default.replication.factor. A listener may be reachable from other machines without TLS.
-// BrokerConfig reads the key stores and the JAAS file.
+// BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Keys that the file does not
+// set get Apache Kafka's defaults instead of those of Config, except for three that would risk acknowledged records:
+// log.flush.interval.messages, min.insync.replicas and default.replication.factor. The Config permits listeners that
+// other machines can reach without TLS. BrokerConfig reads the key stores and the JAAS file.
 //
-// The error joins a *ConfigError for each key that is missing or does not fit the others, and for a directory with Apache Kafka's logs.
+// The error joins a *ConfigError for each key that is missing or conflicts with another, and for a directory that holds
+// Apache Kafka's logs.
 func (f *FileConfig) BrokerConfig() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
@@ -75,10 +77,11 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	return c, nil
 }
 
-// SharedConfig returns what the file says of every broker, for ClusterConfig.Broker. Id, directories, addresses and ensemble are left
-// out: Listeners have no addresses, and serve ClusterConfig.Listen as a pattern. Where the file says nothing the defaults of Config
-// hold, but topics are created on demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS
-// section Client. The error is as BrokerConfig's.
+// SharedConfig returns the settings that apply to every broker, for ClusterConfig.Broker. It leaves out the id, the
+// directories, the addresses and the ensemble; the Listeners have no addresses and serve as a template for
+// ClusterConfig.Listen. Keys that the file does not set keep the defaults of Config, except that topics are created on
+// demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS section Client. The errors are
+// those of BrokerConfig.
 func (f *FileConfig) SharedConfig() (Config, error) {
 	c, err := f.shared()
 	for i := range c.Listeners {
@@ -87,9 +90,10 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 	return c, err
 }
 
-// NodeConfig returns the Broker and the Server of a node; the caller adds the other fields. It is SharedConfig, but
-// listeners after the first keep their addresses. The first is named for its protocol, which NodeConfig.TLS may change.
-// With zookeeper.set.acl the users of the JAAS section Server may log in to the node's server.
+// NodeConfig returns a node's configuration with Broker and Server filled in; the caller adds the other fields. Broker
+// is like the result of SharedConfig, except that listeners after the first keep their addresses. The first listener is
+// named after its protocol, which NodeConfig.TLS may change. With zookeeper.set.acl, the users of the JAAS section
+// Server may log in to the node's ZooKeeper server.
 func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	c, err := f.shared()
 	if err != nil {
@@ -97,7 +101,8 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	}
 	node := NodeConfig{Logger: f.Logger}
 	first, further := &c.Listeners[0], c.Listeners[1:]
-	// The name must not change when a running cluster gets a second listener: brokers find one another by it.
+	// The first listener's name must not change when a running cluster gets a second listener, because brokers find one
+	// another by that name.
 	taken := func(l Listener) bool {
 		return l.Name == sasl.Protocol(true, first.SASL != nil) || l.Name == sasl.Protocol(first.TLS != nil, first.SASL != nil)
 	}
@@ -120,7 +125,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	return node, nil
 }
 
-// shared is SharedConfig with the listeners' addresses, whose hosts may be empty.
+// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty.
 func (f *FileConfig) shared() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
@@ -133,7 +138,7 @@ func (f *FileConfig) shared() (Config, error) {
 		c.setZookeeperLogin(&read)
 	}
 	complete := c
-	complete.AllowInsecureNonLoopback = true // whoever gives the listeners their hosts decides
+	complete.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
 	complete.Zookeeper.Servers = []string{"localhost"}
 	if err := complete.validateFile(&read); err != nil {
 		return Config{}, err
@@ -141,7 +146,7 @@ func (f *FileConfig) shared() (Config, error) {
 	return c, nil
 }
 
-// begin returns a copy of what was read, to gather the errors of one call.
+// begin returns a copy of the parsed file, which collects the errors of one call.
 func (f *FileConfig) begin() kafkacfg.File {
 	read := f.read
 	read.JAASFile, read.Logger = f.JAASFile, f.Logger
@@ -192,7 +197,7 @@ func (c *Config) setZookeeper(f *kafkacfg.File) {
 	}
 }
 
-// validateFile returns what is wrong with the file that c was made of, in the file's terms.
+// validateFile returns the errors of the file that c was built from, with keys in place of field names.
 func (c *Config) validateFile(f *kafkacfg.File) error {
 	if len(f.Errors) == 0 {
 		for _, err := range c.machinery().Violations() {
@@ -202,20 +207,20 @@ func (c *Config) validateFile(f *kafkacfg.File) error {
 	return configErrors(f)
 }
 
-// ConfigError says what is wrong in one place of a properties file.
+// ConfigError describes an error at one position of a properties file.
 type ConfigError struct {
 	File string // empty: the properties came from no file
 	Line int    // from 1; 0: the file as a whole, or a key that is missing
-	Key  string // as the file has it; empty: none
+	Key  string // as spelled in the file; empty: none
 	Err  error
 }
 
 func (e *ConfigError) Error() string { return (*kafkacfg.Error)(e).Error() }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the underlying error.
 func (e *ConfigError) Unwrap() error { return e.Err }
 
-// configErrors joins what is wrong with a file; nil if nothing is.
+// configErrors joins the errors that f has recorded. It returns nil if there are none.
 func configErrors(f *kafkacfg.File) error {
 	all := make([]error, len(f.Errors))
 	for i, e := range f.Errors {

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// spelledOut writes what the files of these tests abbreviate.
+// spelledOut expands the abbreviations, such as $SSL, in the files of these tests.
 var spelledOut = strings.NewReplacer(
 	"$STORES", "ssl.keystore.location=../internal/security/keystore/testdata/key_password.jks\nssl.keystore.password=changeit\nssl.key.password=another\n"+trustLines,
 	"$TRUST", trustLines,
@@ -60,7 +60,7 @@ const securedJAAS = `KafkaServer { $SCRAM; $PLAIN user_old="s3cret"; $OAUTH; };
 KafkaClient { $PLAIN username="admin" password="s3cret"; };
 Client { $PLAIN username="kafka" password="zoo"; };`
 
-// Two brokers of a file with TLS, SASL and ACLs let in the clients that Apache's would, by their properties.
+// Two brokers configured from a file with TLS, SASL and ACLs admit the same client properties as Apache Kafka does.
 func TestSecuredFile(t *testing.T) {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()

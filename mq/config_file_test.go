@@ -19,7 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 )
 
-// leastFile goes behind the lines of a test, for the keys that these do not have.
+// leastFile has the required keys. fileOf appends those that a test does not set.
 var leastFile = []string{"zookeeper.connect=zk", "listeners=PLAINTEXT://kafka1:9092", "log.dirs=/nowhere/kafka"}
 
 func fileOf(lines string) (*FileConfig, error) {
@@ -95,7 +95,7 @@ func TestFileUnits(t *testing.T) {
 		[]any{c.Properties["log.roll.ms"], c.ConnectionsIdleMax, c.GroupMinSessionTimeout, c.LogRetentionBytes, c.BrokerID, c.Zookeeper.Chroot})
 }
 
-// requireRefused checks that the first line is named as the wrong one.
+// requireRefused checks that the file is refused with an error about the first of the lines.
 func requireRefused(t *testing.T, lines, says string) {
 	t.Helper()
 	_, err := brokerOf("# one\n" + lines)
@@ -165,7 +165,7 @@ func TestLogDirs(t *testing.T) {
 	require.Equal(t, b, mustBrokerOf(t, line).DataDir)
 }
 
-// resave writes a file again in one of the ways that mean the same.
+// resave rewrites a properties file with random, equivalent spacing, line endings and encoding.
 func resave(rng *rand.Rand, text string) string {
 	pick := func(all ...string) string { return all[rng.IntN(len(all))] }
 	var out strings.Builder
@@ -198,7 +198,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 	}
 }
 
-// A file can say whatever a program can, but for what only a program has.
+// Every field of Config can be set from a file, except those that only a program can supply.
 func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
 	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
@@ -227,7 +227,7 @@ func FuzzParseConfig(f *testing.F) {
 	f.Add("listeners=A://[::1]:1,B://:2\nlistener.security.protocol.map=A:PLAINTEXT,B:PLAINTEXT\ninter.broker.listener.name=a\nlistener.name.a.max.connections=1")
 	f.Fuzz(func(t *testing.T, text string) {
 		file, err := ParseConfig("f", strings.NewReader(text))
-		if err == nil && !strings.Contains(text, "location") && !strings.Contains(text, "login.config") { // which would open files
+		if err == nil && !strings.Contains(text, "location") && !strings.Contains(text, "login.config") { // such keys would open files
 			_, err = file.SharedConfig()
 		}
 		if err != nil {

@@ -8,7 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// loneBroker is the beginning of a server.properties.
+// loneBroker returns the minimal server.properties of a single broker.
 func loneBroker(t *testing.T) string {
 	return "broker.id=0\nzookeeper.connect=localhost:2181\nlisteners=PLAINTEXT://localhost:0\nlog.dirs=" + filepath.ToSlash(t.TempDir()) + "\n"
 }
@@ -33,8 +33,8 @@ func TestPropertiesThatKafkaAccepts(t *testing.T) {
 	}
 }
 
-// Kafka's defaults are described as defaults where a file leaves them out, though those of Config are others. Tools show, compare and copy
-// whatever is not a default.
+// DescribeConfigs reports Kafka's defaults as defaults if a file does not set them, although Config has other defaults.
+// This matters because tools show, compare and copy every value that is not a default.
 func TestSourcesOfAFile(t *testing.T) {
 	for line, want := range map[string]kmsg.ConfigSource{
 		"": kmsg.ConfigSourceDefaultConfig, "log.segment.bytes=1073741824": kmsg.ConfigSourceStaticBrokerConfig,

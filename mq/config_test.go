@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// fill gives the plain fields of a struct a value.
+// fill sets the integer, boolean and string fields of a struct to non-zero values.
 func fill(v reflect.Value) {
 	for _, f := range v.Fields() {
 		switch {
@@ -30,7 +30,8 @@ func fill(v reflect.Value) {
 	}
 }
 
-// samePlaces checks that two structs have the same fields with the same values, none of them zero. The unexported fields of taken are its package's own.
+// samePlaces checks that two structs have the same fields with the same non-zero values. It ignores the fields of taken
+// that only the broker sets, and does not compare the values of the fields in except.
 func samePlaces(t *testing.T, given, taken any, except ...string) {
 	t.Helper()
 	g, k := reflect.ValueOf(given), reflect.ValueOf(taken)
@@ -46,7 +47,7 @@ func samePlaces(t *testing.T, given, taken any, except ...string) {
 	}
 }
 
-// Package broker is given every field of the configurations, under its name.
+// Every field of the public configurations reaches the internal field of the same name.
 func TestConfigurationsArePassedOn(t *testing.T) {
 	ensemble := zk.ClientConfig{Servers: []string{"a"}}
 	logins := &SASLConfig{}

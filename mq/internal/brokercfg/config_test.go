@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
-// Values are read as Kafka reads them, and refused with what is wrong.
+// Topic configs accept the values that Kafka accepts, and an error names the key and the valid values.
 func TestTopicConfigValues(t *testing.T) {
 	for _, c := range []struct{ name, value, wrong string }{
 		{"compression.type", " gzip ", ""},
@@ -47,7 +47,7 @@ func TestTopicConfigValues(t *testing.T) {
 			require.ErrorContains(t, err, c.name)
 		}
 	}
-	for _, c := range kafkacfg.TopicKeys { // what is described is accepted back
+	for _, c := range kafkacfg.TopicKeys { // every described default is a valid value
 		require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.static(c, 3)}))
 	}
 	var cfg Config
@@ -59,7 +59,7 @@ func TestTopicConfigValues(t *testing.T) {
 	require.False(t, s.Retains)
 }
 
-// Whoever wrote another policy for an internal topic to the ensemble does not have their records expire.
+// The records of an internal topic do not expire, even if a tool wrote cleanup.policy=delete to ZooKeeper.
 func TestInternalTopicsKeepTheirRecords(t *testing.T) {
 	var cfg Config
 	for name, retains := range map[string]bool{"__transaction_state": false, "t": true} {
@@ -68,7 +68,8 @@ func TestInternalTopicsKeepTheirRecords(t *testing.T) {
 	}
 }
 
-// A word of the brokers means for a topic what the topic's own would, and every configuration that has an effect says which.
+// A broker-wide default has the same effect as the topic config. Only keys that are documented as stored have no
+// effect.
 func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 	samples := map[string]string{
 		"cleanup.policy": "compact", "compression.type": "gzip", "message.format.version": "2.0", "message.timestamp.type": "LogAppendTime",
@@ -86,21 +87,21 @@ func TestBrokerConfigsMeanWhatTopicsSay(t *testing.T) {
 		mean := func(own, all map[string]string) TopicSettings {
 			topic := meta.Topic{Name: "t", Config: own}
 			if c.Topic == "flush.ms" {
-				topic.Config = map[string]string{"flush.messages": "7"} // else it does not matter
+				topic.Config = map[string]string{"flush.messages": "7"} // flush.ms has no effect otherwise
 				maps.Copy(topic.Config, own)
 			}
 			return defaults.TopicSettings(&meta.Image{BrokerConfigs: map[string]map[string]string{layout.DefaultEntity: all}}, &topic)
 		}
 		told := mean(nil, map[string]string{c.Name: value})
 		require.Equal(t, mean(map[string]string{c.Topic: value}, nil), told, c.Topic)
-		if c.Topic != "unclean.leader.election.enable" { // the controller's
+		if c.Topic != "unclean.leader.election.enable" { // only the controller reads it
 			require.Equal(t, strings.Contains(c.Doc, "stored"), told == mean(nil, nil), "%s: %s", c.Topic, c.Doc)
 		}
 	}
 }
 
 func TestDescribedDefaultsAreAccepted(t *testing.T) {
-	for _, k := range kafkacfg.DynamicKeys { // what is described is accepted back
+	for _, k := range kafkacfg.DynamicKeys { // every described default is a valid value
 		require.NoError(t, CheckBroker(map[string]string{k.Name: defaults.static(k, 3)}))
 	}
 }
@@ -123,7 +124,7 @@ func TestSecurityIsDescribed(t *testing.T) {
 	}))
 }
 
-// The manual lists the settings of topics that have no effect, and only those.
+// The manual lists exactly the topic configs that have no effect.
 func TestStoredTopicConfigsAreListed(t *testing.T) {
 	page, err := os.ReadFile("../../docs/deploy.md")
 	require.NoError(t, err)

@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// The keys of limits that brokers look up by name.
+// The dynamic configs that limit connections.
 const (
 	maxConnections      = "max.connections"
 	maxConnectionsPerIP = "max.connections.per.ip"
@@ -36,24 +36,24 @@ func CheckBroker(config map[string]string) error {
 	return nil
 }
 
-// Dynamic is a broker's configuration with what has been changed since it was started. The znode of the broker itself counts before the
-// one for all brokers. What cannot be read there, or not be changed, counts as not given.
+// Dynamic is a broker's static configuration overlaid with its dynamic configs from ZooKeeper. The broker's own values
+// take precedence over the cluster-wide ones. Invalid values and keys that are not dynamic are ignored.
 type Dynamic struct {
 	*Config
 	own, all map[string]string
 }
 
-// Dynamic returns the configuration as img has it.
+// Dynamic returns the configuration with the dynamic configs in img.
 func (c *Config) Dynamic(img *meta.Image) Dynamic {
 	return Dynamic{c, img.BrokerConfigs[strconv.Itoa(int(c.BrokerID))], img.BrokerConfigs[layout.DefaultEntity]}
 }
 
-// Equal says whether nothing has been changed between two images.
+// Equal reports whether c and other have the same dynamic configs.
 func (c *Dynamic) Equal(other *Dynamic) bool {
 	return maps.Equal(c.own, other.own) && maps.Equal(c.all, other.all)
 }
 
-// value returns what a key has been changed to; ok is false if it has not.
+// value returns the dynamic value of a key, if it has a valid one.
 func (c *Dynamic) value(key string) (value string, ok bool) {
 	for _, from := range [...]map[string]string{c.own, c.all} {
 		if v, given := from[key]; given {
@@ -75,7 +75,7 @@ func (c *Dynamic) current(k *kafkacfg.Key, replicas int) string {
 	return c.static(k, replicas)
 }
 
-// limit is the number that a key has been changed to, or else static.
+// limit returns the dynamic value of an integer key, or else static.
 func (c *Dynamic) limit(key string, static int) int {
 	if v, ok := c.value(key); ok {
 		static, _ = strconv.Atoi(v)
@@ -181,7 +181,7 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	return out
 }
 
-// ClusterDefaults lists what all brokers have been told.
+// ClusterDefaults describes the dynamic configs that are set for all brokers.
 func (c *Dynamic) ClusterDefaults() (out []backend.ConfigValue) {
 	all := Dynamic{Config: c.Config, all: c.all}
 	for _, v := range all.BrokerConfigs() {

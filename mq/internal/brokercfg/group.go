@@ -15,26 +15,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// The keys of a group's configuration that brokers look up by name.
+// The group configs of the consumer protocol (KIP-848).
 const (
 	consumerHeartbeatInterval = "consumer.heartbeat.interval.ms"
 	consumerSessionTimeout    = "consumer.session.timeout.ms"
 )
 
-// groupKey describes one configuration of groups.
+// groupKey describes one group config.
 type groupKey struct {
 	name, doc string
-	broker    string // the key of server.properties that holds where a group does not say, if there is one
+	broker    string // the broker config that gives the default, if any
 	kind      kmsg.ConfigType
-	// def is the value where a group does not say.
+	// def returns the value for a group that does not set the key.
 	def func(c *Config) string
-	// want says what a value should be like, and is empty for a valid one.
+	// want validates a value. It returns "" for a valid one, and otherwise a description of the valid values.
 	want func(c *Config, value string) string
-	// below names a key whose number must be greater than this key's.
+	// below names a key whose value must be greater than this key's.
 	below string
 }
 
-// groupKeys are the configurations of groups, sorted by name.
+// groupKeys lists all group configs, sorted by name.
 var groupKeys = withShareKeys([]groupKey{
 	{
 		name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
@@ -52,7 +52,7 @@ var groupKeys = withShareKeys([]groupKey{
 	},
 })
 
-// wantBetween is groupKey.want for a whole number within bounds.
+// wantBetween implements groupKey.want for an integer with inclusive bounds.
 func wantBetween(value string, least, most int64) string {
 	if n, err := strconv.ParseInt(value, 10, 32); err != nil || n < least || n > most {
 		return fmt.Sprintf("a whole number from %d to %d", least, most)
@@ -60,7 +60,7 @@ func wantBetween(value string, least, most int64) string {
 	return ""
 }
 
-// findGroupKey returns the description of a key, or nil.
+// findGroupKey returns the group config with that name, or nil.
 func findGroupKey(name string) *groupKey {
 	if i := slices.IndexFunc(groupKeys, func(k groupKey) bool { return k.name == name }); i >= 0 {
 		return &groupKeys[i]
@@ -68,7 +68,8 @@ func findGroupKey(name string) *groupKey {
 	return nil
 }
 
-// CheckGroup says what is wrong with values for a group, each taken by itself.
+// CheckGroup returns an error if a key is not a group config or has an invalid value. It checks each value by itself;
+// [Group.Check] compares them.
 func (c *Config) CheckGroup(config map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(config)) {
 		k := findGroupKey(name)
@@ -82,12 +83,12 @@ func (c *Config) CheckGroup(config map[string]string) error {
 	return nil
 }
 
-// groupNameBytesMax bounds the names of all configured groups together. A broker lists them with one request to
-// ZooKeeper, whose reply may have 64 MiB.
+// groupNameBytesMax bounds the total length of the names of all groups that have a config. A broker lists them with one
+// ZooKeeper request, whose response is limited to 64 MiB.
 const groupNameBytesMax = 32 << 20
 
-// AdmitGroup returns an error if no further group may get a configuration. Every queue has one, and every broker
-// keeps all of them in memory.
+// AdmitGroup returns an error if the cluster has reached its limit of groups with a config. The limit exists because
+// every queue has a config and every broker keeps all configs in memory.
 func (c *Config) AdmitGroup(img *meta.Image) error {
 	const advice = "delete all settings of a group that is no longer used"
 	switch groups, nameBytes := img.CountGroupConfigs(); {
@@ -99,13 +100,13 @@ func (c *Config) AdmitGroup(img *meta.Image) error {
 	return nil
 }
 
-// Group is the configuration of one group. Its methods take keys of groupKeys only.
+// Group is the configuration of one group. A key passed to its methods must be in groupKeys.
 type Group struct {
 	broker *Config
 	own    map[string]string
 }
 
-// Group returns the configuration of a group as img has it.
+// Group returns the configuration that a group has in img.
 func (c *Config) Group(img *meta.Image, group string) Group {
 	return Group{c, img.GroupConfig(group)}
 }
@@ -124,7 +125,8 @@ func (g Group) ConsumerSettings() (s consumergroup.Settings) {
 	return s
 }
 
-// given returns the group's own value. An invalid one, which another program may have written into ZooKeeper, counts as not given.
+// given returns the value that the group itself sets. It ignores an invalid value, which another program may have
+// written to ZooKeeper.
 func (g Group) given(key string) (value string, ok bool) {
 	value, ok = g.own[key]
 	value = strings.TrimSpace(value)
@@ -139,10 +141,10 @@ func (g Group) value(key string) string {
 	return findGroupKey(key).def(g.broker)
 }
 
-// number is value for a key whose values are whole numbers.
+// number is like value for an integer key.
 func (g Group) number(key string) int64 { return number(g.value(key)) }
 
-// Check says which values do not go together.
+// Check returns an error if two values conflict, such as a heartbeat interval that is not below the session timeout.
 func (g Group) Check() error {
 	for i := range groupKeys {
 		if k := &groupKeys[i]; k.below != "" && g.number(k.name) >= g.number(k.below) {
@@ -152,7 +154,7 @@ func (g Group) Check() error {
 	return nil
 }
 
-// Describe lists every key with its value and where that comes from.
+// Describe returns every group config with its value and the sources of that value.
 func (g Group) Describe() []backend.ConfigValue {
 	out := make([]backend.ConfigValue, len(groupKeys))
 	static := Dynamic{Config: g.broker}

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 )
 
-// CheckProperty says what is wrong with a value that has its key's type.
+// CheckProperty applies the checks that kafkacfg.Key.Parse leaves out to a value that has passed it.
 func CheckProperty(name, value string) error {
 	if name == hostLimitsKey {
 		_, err := parseHostLimits(value)
@@ -107,10 +107,10 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 	return out
 }
 
-// described returns the value of a key for DescribeConfigs, and whether that lists the key.
+// described returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
 func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	switch k.Name {
-	case "inter.broker.protocol.version": // clients take it for the broker's version, and consoles enable features by it
+	case "inter.broker.protocol.version": // consoles take it for the broker's version and enable features by it
 		return k.Default, true
 	case "inter.broker.listener.name":
 		return c.InterBrokerListenerName, true
@@ -128,10 +128,10 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		}
 		return value, true
 	case "sasl.enabled.mechanisms":
-		mechanisms, _ := c.logins()
+		mechanisms, _ := c.saslSummary()
 		return strings.Join(mechanisms, ","), true
 	case "connections.max.reauth.ms":
-		_, session := c.logins()
+		_, session := c.saslSummary()
 		return strconv.FormatInt(session.Milliseconds(), 10), true
 	}
 	if k.Use == kafkacfg.InField {
@@ -144,8 +144,8 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	return c.property(k), given || k.Use == kafkacfg.InProperties && k.Default != ""
 }
 
-// logins returns the SASL mechanisms of all listeners, and the longest bound that one of them sets on sessions.
-func (c *Config) logins() (mechanisms []string, session time.Duration) {
+// saslSummary returns the SASL mechanisms of all listeners, and the longest session lifetime that any listener sets.
+func (c *Config) saslSummary() (mechanisms []string, session time.Duration) {
 	for _, l := range c.Listeners {
 		if l.SASL != nil {
 			mechanisms, session = append(mechanisms, l.SASL.Enabled()...), max(session, l.SASL.SessionMax)
@@ -155,7 +155,7 @@ func (c *Config) logins() (mechanisms []string, session time.Duration) {
 	return slices.Compact(mechanisms), session
 }
 
-// listenerList is NAME://address for each listener.
+// listenerList formats the listeners as a comma-separated list of NAME://address.
 func (c *Config) listenerList(address func(*Listener) string) string {
 	all := make([]string, len(c.Listeners))
 	for i := range c.Listeners {
@@ -166,7 +166,7 @@ func (c *Config) listenerList(address func(*Listener) string) string {
 
 const hostLimitsKey = "max.connections.per.ip.overrides"
 
-// parseHostLimits reads a list of HOST:CONNECTIONS.
+// parseHostLimits parses a comma-separated list of HOST:CONNECTIONS.
 func parseHostLimits(list string) (map[string]int, error) {
 	limits := map[string]int{}
 	for pair := range strings.FieldsFuncSeq(list, func(c rune) bool { return c == ',' }) {
@@ -180,9 +180,10 @@ func parseHostLimits(list string) (map[string]int, error) {
 	return limits, nil
 }
 
-// HostLimits returns the limits by the addresses that their hosts have now.
+// HostLimits resolves the hosts of max.connections.per.ip.overrides and returns the connection limits by IP address. It
+// logs and skips a host that does not resolve.
 func (c *Config) HostLimits(ctx context.Context) map[string]int {
-	named, _ := parseHostLimits(c.MaxConnectionsPerIPOverrides) // Validate has done so
+	named, _ := parseHostLimits(c.MaxConnectionsPerIPOverrides) // Validate reports the error
 	limits := map[string]int{}
 	for host, n := range named {
 		addrs, err := net.DefaultResolver.LookupIP(ctx, "ip", host)

@@ -14,21 +14,22 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// defaultQuotaWindow is what Kafka's eleven windows of a second come to.
+// defaultQuotaWindow matches Kafka's default of eleven one-second windows, the last of which is incomplete.
 const defaultQuotaWindow = 10 * time.Second
 
-// Protocol is the listener's security protocol, by Kafka's name.
+// Protocol returns Kafka's name for the listener's security protocol.
 func (l *Listener) Protocol() string {
 	return sasl.Protocol(l.TLS != nil, l.SASL != nil)
 }
 
-// secures says that a listener is fit for a network: nobody can listen in, and a stranger can do nothing.
-func (c *Config) secures(l *Listener) bool {
+// isSecure reports whether a listener is safe to expose: it encrypts, and an unauthenticated client can do nothing.
+func (c *Config) isSecure(l *Listener) bool {
 	closed := c.Authorizer != nil && !c.Authorizer.AllowEveryoneIfNoACLFound && !slices.Contains(c.Authorizer.SuperUsers, acl.Anonymous)
 	return l.TLS != nil && (l.SASL != nil || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert || closed)
 }
 
-// Credentials are what the broker shows to a listener like one of its own; nil for what that does not ask for.
+// Credentials returns the TLS configuration and SASL login with which this broker connects to the named listener of
+// another broker. Each is nil if this broker's listener of that name does not use it.
 func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.Login) {
 	for _, l := range c.Listeners {
 		if l.Name == listener && l.TLS != nil {
@@ -41,7 +42,8 @@ func (c *Config) Credentials(listener string) (secure *tls.Config, login *sasl.L
 	return secure, login
 }
 
-// chroot is where the broker's znodes begin. A connect string among the servers may name it.
+// chroot returns the path below which the broker's znodes are. An entry of Servers that is a connect string may name
+// it.
 func (c *Config) chroot() string {
 	for _, server := range c.Zookeeper.Servers {
 		if _, chroot, err := zk.ParseConnectString(server); err == nil && chroot != "" {
@@ -51,7 +53,7 @@ func (c *Config) chroot() string {
 	return c.Zookeeper.Chroot
 }
 
-// validateSecurity checks TLS, SASL and the authorizer; defaults are filled in.
+// validateSecurity checks TLS, SASL and the authorizer. c must have its defaults.
 func (c *Config) validateSecurity(v *violations) {
 	v.notNegative("MaxConnectionCreationRate", reflect.ValueOf(c.MaxConnectionCreationRate))
 	v.notNegative("QuotaWindow", reflect.ValueOf(c.QuotaWindow))
@@ -68,7 +70,7 @@ func (c *Config) validateSecurity(v *violations) {
 			}
 		}
 		if l.Name == c.InterBrokerListenerName {
-			c.validatePeers(v, &l)
+			c.validateInterBroker(v, &l)
 		}
 	}
 	if c.Authorizer != nil {
@@ -80,8 +82,8 @@ func (c *Config) validateSecurity(v *violations) {
 	}
 }
 
-// validatePeers checks that the broker can reach the others on the listener that is for them.
-func (c *Config) validatePeers(v *violations, l *Listener) {
+// validateInterBroker checks that the broker's credentials match l, the inter-broker listener.
+func (c *Config) validateInterBroker(v *violations, l *Listener) {
 	if c.InterBrokerTLS != nil && l.TLS == nil {
 		v.addf("InterBrokerTLS is set, but the listener between brokers, %s, has no TLS", l.Name)
 	}

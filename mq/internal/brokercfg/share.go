@@ -18,10 +18,10 @@ const (
 	shareHeartbeatInterval = "share.heartbeat.interval.ms"
 	shareSessionTimeout    = "share.session.timeout.ms"
 	shareLocksMax          = "share.partition.max.record.locks"
-	letterTopicsCreated    = "errors.deadletterqueue.auto.create.topics.enable"
+	deadLetterAutoCreate   = "errors.deadletterqueue.auto.create.topics.enable"
 )
 
-// shareKeys are the configurations of share groups.
+// shareKeys lists the configs of share groups (KIP-932) and queues.
 var shareKeys = []groupKey{
 	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
 	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
@@ -29,13 +29,13 @@ var shareKeys = []groupKey{
 	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
 	boundedKey("share.assignment.interval.ms", "", kafkacfg.NoEffect),
-	switchKey(share.KeyRenew, "true", "whether members may renew locks"),
-	switchKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
-	switchKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
-	switchKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
-	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", letterTopicWanted, isLetterTopic),
+	boolKey(share.KeyRenew, "true", "whether members may renew locks"),
+	boolKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
+	boolKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
+	boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
+	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", deadLetterTopicWanted, isDeadLetterTopic),
 	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
-		letterTopicWanted, isLetterTopic),
+		deadLetterTopicWanted, isDeadLetterTopic),
 	plainKey(share.KeyLettersFrom, kmsg.ConfigTypeString, "", "the topics that members may consume without Write on the topic for dead letters",
 		"names of topics or *, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
 	plainKey(share.KeyIsolation, kmsg.ConfigTypeString, "read_uncommitted", "whether records of open and aborted transactions are delivered",
@@ -55,12 +55,13 @@ var shareKeys = []groupKey{
 	},
 }
 
-// withShareKeys adds shareKeys to others, and sorts them.
+// withShareKeys returns keys and shareKeys together, sorted by name.
 func withShareKeys(keys []groupKey) []groupKey {
 	return slices.SortedFunc(slices.Values(append(keys, shareKeys...)), func(a, b groupKey) int { return strings.Compare(a.name, b.name) })
 }
 
-// boundedKey is share.X, whose default and bounds are the brokers' group.share.X, group.share.min.X and group.share.max.X.
+// boundedKey describes a key share.X whose default and bounds are the broker configs group.share.X, group.share.min.X
+// and group.share.max.X.
 func boundedKey(name, below, doc string) groupKey {
 	x := strings.TrimPrefix(name, "share.")
 	def, least, most := kafkacfg.Find("group."+name), kafkacfg.Find("group.share.min."+x), kafkacfg.Find("group.share.max."+x)
@@ -73,11 +74,11 @@ func boundedKey(name, below, doc string) groupKey {
 	}
 }
 
-func switchKey(name, def, doc string) groupKey {
+func boolKey(name, def, doc string) groupKey {
 	return plainKey(name, kmsg.ConfigTypeBoolean, def, doc, "true or false", func(v string) bool { return strings.EqualFold(v, "true") || strings.EqualFold(v, "false") })
 }
 
-// plainKey is a key that the brokers' configuration has no say in.
+// plainKey describes a key whose default and valid values do not depend on the broker's configuration.
 func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid func(string) bool) groupKey {
 	return groupKey{name: name, kind: kind, doc: doc, def: func(*Config) string { return def }, want: func(_ *Config, v string) string {
 		if valid(v) {
@@ -87,9 +88,9 @@ func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid fu
 	}}
 }
 
-const letterTopicWanted = "the name of a topic that does not begin with __"
+const deadLetterTopicWanted = "the name of a topic that does not begin with __"
 
-func isLetterTopic(name string) bool {
+func isDeadLetterTopic(name string) bool {
 	return name == "" || backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
 }
 
@@ -101,7 +102,7 @@ func (c *Config) ShareLimits(img *meta.Image, group string) consumergroup.ShareL
 	}
 }
 
-// ShareSettings returns how the records of a share group are delivered.
+// ShareSettings returns the settings that control how a share group's records are delivered.
 func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 	g, changed := c.Group(img, group), c.Dynamic(img)
 	on := func(key string) bool { return strings.EqualFold(g.value(key), "true") }
@@ -112,7 +113,7 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 		_, set = c.Properties[key]
 		return c.property(kafkacfg.Find(key)), set
 	}
-	creates, _ := ofBroker(letterTopicsCreated)
+	creates, _ := ofBroker(deadLetterAutoCreate)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
 	s := &share.Settings{
 		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(g.number(share.KeyDeliveriesMax)),
@@ -120,7 +121,7 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}
-	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // value returns valid ones only
+	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
 		if s.DeadLetters, s.LetterCopies = topic, true; !prefixSet && !strings.HasPrefix(topic, prefix) {

@@ -15,20 +15,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
-// TopicSettings is what a topic's configuration means for a broker.
+// TopicSettings are the typed values of a topic's configs, with the broker's defaults applied.
 type TopicSettings struct {
 	Log       partition.Settings
 	MinInsync int
-	Durable   bool
+	Durable   bool // records are synced before they are acknowledged
 	Retains   bool // the cleanup policy deletes old records
-	// FlushMillis is how long records may stay unsynced, 0 for no bound.
+	// FlushMillis is how long records may stay unsynced; 0 means no limit.
 	FlushMillis int64
 }
 
-// Harden has records synced before they are acknowledged, whatever the topic says.
+// Harden overrides the topic's flush settings so that records are synced before they are acknowledged.
 func (s *TopicSettings) Harden() { s.Log.FlushMessages, s.FlushMillis, s.Durable = 1, 0, true }
 
-// CheckTopic says what is wrong with a topic's configuration.
+// CheckTopic returns an error if a key is not a topic config, a value is invalid, or two values conflict.
 func CheckTopic(config map[string]string) error {
 	for _, name := range slices.Sorted(maps.Keys(config)) {
 		k := kafkacfg.FindTopic(name)
@@ -42,7 +42,7 @@ func CheckTopic(config map[string]string) error {
 	return CheckCompactionLags(config)
 }
 
-// CheckCompactionLags refuses a configuration by which a record would have to be compacted before it may be.
+// CheckCompactionLags returns an error if min.compaction.lag.ms exceeds max.compaction.lag.ms.
 func CheckCompactionLags(config map[string]string) error {
 	least, errLeast := strconv.ParseInt(strings.TrimSpace(config["min.compaction.lag.ms"]), 10, 64)
 	most, errMost := strconv.ParseInt(strings.TrimSpace(config["max.compaction.lag.ms"]), 10, 64)
@@ -53,14 +53,14 @@ func CheckCompactionLags(config map[string]string) error {
 }
 
 const (
-	// segmentBytesMin is the least size of a segment that a log takes. Each batch has a segment of its own then.
+	// segmentBytesMin is the smallest segment size that a log accepts. At that size each batch gets its own segment.
 	segmentBytesMin = 128
-	// StateSegmentBytes is the size of a segment of an internal topic, unless the topic says otherwise. Only full segments are compacted,
-	// and a new coordinator reads the rest record by record.
+	// StateSegmentBytes is the default segment size of internal topics. It is small because only full segments are
+	// compacted, and a new coordinator has to replay every record of the active segment.
 	StateSegmentBytes = 4 << 20
 )
 
-// unbounded is a number of milliseconds, 0 for one that stands for no bound.
+// unbounded translates Kafka's "no limit", the largest int64, to the log's, which is 0.
 func unbounded(ms int64) int64 {
 	if ms == math.MaxInt64 {
 		return 0
@@ -68,7 +68,7 @@ func unbounded(ms int64) int64 {
 	return ms
 }
 
-// TopicSettings works out what a topic's configuration means, in the cluster that img shows. Values that cannot be read count as not given.
+// TopicSettings returns the settings of a topic, given the dynamic broker configs in img. It ignores invalid values.
 func (c *Config) TopicSettings(img *meta.Image, t *meta.Topic) TopicSettings {
 	if len(t.Partitions) == 0 {
 		return c.PartitionSettings(img, t, 0)
@@ -76,7 +76,7 @@ func (c *Config) TopicSettings(img *meta.Image, t *meta.Topic) TopicSettings {
 	return c.PartitionSettings(img, t, t.Factor(0))
 }
 
-// PartitionSettings is TopicSettings for a partition with so many replicas.
+// PartitionSettings is like TopicSettings for a partition with the given replication factor.
 func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int) TopicSettings {
 	now := c.Dynamic(img)
 	value := func(name string) string {
@@ -91,7 +91,7 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	integer := func(name string) int64 { return number(value(name)) }
 	s := TopicSettings{MinInsync: int(integer("min.insync.replicas"))}
 	if replicas > 0 {
-		s.MinInsync = min(s.MinInsync, replicas) // more there will never be: else nobody could write
+		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
@@ -106,13 +106,13 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	if d := integer("message.timestamp.difference.max.ms"); d != math.MaxInt64 {
-		s.Log.TimestampDifferenceMax = max(d, 1) // to the log 0 means no bound
+		s.Log.TimestampDifferenceMax = max(d, 1) // the log takes 0 as no limit
 	}
-	if backend.InternalTopic(t.Name) { // these bound what clients send; commits of many groups travel as one batch, and have nowhere else to go
+	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
 		s.Log.MaxMessageBytes, s.Log.TimestampDifferenceMax = max(s.Log.MaxMessageBytes, int(defaults.MessageBytesMax)), 0
 	}
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
-	// Kafka keeps nothing where the configuration says 0; to the log 0 means no bound, and 1 as good as nothing.
+	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
 	s.Log.RetentionBytes, s.Log.RetentionMillis = max(cmp.Or(integer("retention.bytes"), 1), -1), cmp.Or(integer("retention.ms"), 1)
 	s.Durable = s.Log.FlushMessages <= 1
 	if ms := integer("flush.ms"); !s.Durable && ms != math.MaxInt64 {

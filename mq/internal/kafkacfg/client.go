@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
-// OfClient takes the properties of a client, whose keys for TLS and SASL are those of a broker.
+// OfClient returns a File for a client's properties. It validates the TLS and SASL keys, which clients share with
+// brokers, and rejects the keys that a broker would refuse.
 func OfClient(all map[string]string) *File {
 	f := &File{values: map[string]string{}}
 	for _, name := range slices.Sorted(maps.Keys(all)) {
@@ -25,7 +26,7 @@ func OfClient(all map[string]string) *File {
 	return f
 }
 
-// Seeds returns the addresses of bootstrap.servers, which may begin with a protocol.
+// Seeds returns the addresses in bootstrap.servers, without any protocol prefix.
 func (f *File) Seeds() []string {
 	all := split(f.Value("bootstrap.servers"), ",")
 	for i, seed := range all {
@@ -34,12 +35,12 @@ func (f *File) Seeds() []string {
 	return all
 }
 
-// clientTimeMax is the longest time that a request can carry.
+// clientTimeMax is the longest timeout that fits the int32 milliseconds of a request.
 const clientTimeMax = (1<<31 - 1) * time.Millisecond
 
-// Millis returns a client's key in milliseconds; 0 if it is not given.
+// Millis returns the value of a client key that is given in milliseconds, or 0 if the key is not set.
 func (f *File) Millis(name string) time.Duration {
-	k := Key{Name: name, Type: int64s, least: "0"}
+	k := Key{Name: name, Type: int64s, min: "0"}
 	value, err := k.Parse(cmp.Or(f.values[name], "0"))
 	if err != nil {
 		f.Fail(name, "%w", err)
@@ -47,7 +48,8 @@ func (f *File) Millis(name string) time.Duration {
 	return min(k.Duration(number(value)), clientTimeMax)
 }
 
-// ClientSecurity returns what security.protocol asks for; nil for what it does not.
+// ClientSecurity returns the client's TLS configuration and SASL login. Each is nil if security.protocol does not use
+// it.
 func (f *File) ClientSecurity() (c *tls.Config, l *sasl.Login) {
 	s := scope{f, []string{""}}
 	protocol := strings.ToUpper(cmp.Or(f.Value("security.protocol"), "PLAINTEXT"))

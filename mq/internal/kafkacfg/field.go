@@ -10,9 +10,10 @@ import (
 	"time"
 )
 
-// Fields are found by name, so that one table serves mq.Config and broker.Config, whose packages both import this one.
+// The functions here find fields by name, so that one table serves both mq.Config and brokercfg.Config, whose packages
+// import this one. config points to the struct that declares the field, not to one that embeds it.
 
-// forever stands for the huge numbers by which files say "never". It can still be added to a time.
+// forever replaces the huge numbers with which files say "never". Adding it to a time does not overflow.
 const forever = 100 * 365 * 24 * time.Hour
 
 func (k *Key) field(config any) reflect.Value {
@@ -25,7 +26,7 @@ func (k *Key) field(config any) reflect.Value {
 	return v.Field(index.(int))
 }
 
-// unit is that of a key whose value is a duration.
+// unit returns the unit of a duration key, which is the last part of its name.
 func (k *Key) unit() time.Duration {
 	switch k.Name[strings.LastIndexByte(k.Name, '.')+1:] {
 	case "hours":
@@ -38,12 +39,12 @@ func (k *Key) unit() time.Duration {
 	return time.Millisecond
 }
 
-// Duration returns n of the key's unit.
+// Duration converts n from the key's unit. It clamps the result between -1 unit and forever.
 func (k *Key) Duration(n int64) time.Duration {
 	return time.Duration(min(max(n, -1), int64(forever/k.unit()))) * k.unit()
 }
 
-// Value returns the key's field of the configuration that config points to, as a file would give it.
+// Value returns the key's field of the struct that config points to, formatted as in a file.
 func (k *Key) Value(config any) string {
 	switch f := k.field(config); {
 	case f.Kind() == reflect.String:
@@ -101,14 +102,15 @@ func (k *Key) setFromFile(config any, value string) error {
 	return nil
 }
 
-// forField translates the numbers below 1, which mean other things to a field than to Kafka.
+// forField translates a number from a file to the value of a field. The two differ where Kafka's value means "none" or
+// "unlimited", because a zero field means the default.
 func (k *Key) forField(n int64) (int64, error) {
 	switch {
 	case k.Name == "max.connection.creation.rate" && n == math.MaxInt32:
 		return 0, nil
 	case n > 0, k.Name == "broker.id":
 		return n, nil
-	case k.Name == "queued.max.request.bytes": // no bound there; the field's default only slows clients down
+	case k.Name == "queued.max.request.bytes": // unlimited in Kafka; the field's default only slows clients down
 		return 0, nil
 	case k.Name == "connections.max.idle.ms" && n < 0:
 		return forever.Milliseconds(), nil
@@ -121,5 +123,5 @@ func (k *Key) forField(n int64) (int64, error) {
 	case k.Name == "group.initial.rebalance.delay.ms", k.Default == "0":
 		return 0, nil
 	}
-	return 1, nil // the nearest to nothing, since 0 would mean the field's default
+	return 1, nil // the closest value to 0, which would mean the field's default
 }

@@ -15,10 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/properties"
 )
 
-// fileBytesMax bounds a file.
+// fileBytesMax is the size limit of a properties file.
 const fileBytesMax = 1 << 20
 
-// Error is mq.ConfigError.
+// Error is the internal form of mq.ConfigError.
 type Error struct {
 	File string
 	Line int
@@ -30,19 +30,20 @@ func (e *Error) Error() string {
 	return "mq: " + properties.Place(e.File, e.Line, e.Key) + e.Err.Error()
 }
 
-// File is what a file says. Its methods go on after a wrong value, and add it to Errors.
+// File holds the contents of a properties file. Its methods record an invalid value in Errors and continue, so that the
+// caller can report all errors at once.
 type File struct {
 	Name     string
-	JAASFile string       // goes before the one that the file names
-	Logger   *slog.Logger // of key stores that are read again
+	JAASFile string       // overrides the JAAS file that the properties name
+	Logger   *slog.Logger // logs the reloading of key stores
 	Warnings []string
 	Errors   []*Error
 
-	values map[string]string // of the keys that are known, and right by themselves
+	values map[string]string // the known keys whose values are valid by themselves
 	lines  map[string]int
 }
 
-// Parse reads a server.properties. check says what else is wrong with a value that has its key's type.
+// Parse reads a server.properties. It calls check for each value that Key.Parse accepts, to apply further checks.
 func Parse(name string, r io.Reader, check func(key, value string) error) *File {
 	f := &File{Name: name, values: map[string]string{}, lines: map[string]int{}}
 	content, err := properties.ReadText(r, fileBytesMax)
@@ -68,7 +69,8 @@ func Parse(name string, r io.Reader, check func(key, value string) error) *File 
 	return f
 }
 
-// keyOf is Find, also for a key of one listener: listener.name.NAME.KEY, or listener.name.NAME.MECHANISM.KEY.
+// keyOf is like Find, but also accepts the per-listener forms listener.name.NAME.KEY and
+// listener.name.NAME.MECHANISM.KEY.
 func keyOf(name string) *Key {
 	rest, ok := strings.CutPrefix(name, listenerPrefix)
 	if !ok {
@@ -83,19 +85,19 @@ func keyOf(name string) *Key {
 	return nil
 }
 
-// take checks one line and keeps its value.
+// take validates one property and stores its value.
 func (f *File) take(p *properties.Property, check func(key, value string) error) error {
 	k := keyOf(p.Key)
-	doubt := p.Doubt(func(key string) bool { return keyOf(key) != nil })
+	suspicious := p.Doubt(func(key string) bool { return keyOf(key) != nil })
 	switch {
 	case k == nil:
 		f.unknown(p.Key)
 		return nil
-	case doubt == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config", k.Name == "super.users": // quotes and semicolons are their syntax
+	case suspicious == nil, strings.HasSuffix(k.Name, ".rules"), k.Name == "sasl.jaas.config", k.Name == "super.users": // these use quotes and semicolons
 	case k.Secret():
-		f.warn(p.Key, "%v, unless the password is so", doubt)
+		f.warn(p.Key, "%v, unless the password is so", suspicious)
 	default:
-		return doubt
+		return suspicious
 	}
 	if p.Key != k.Name {
 		f.checkPrefix(p.Key, k)
@@ -110,7 +112,7 @@ func (f *File) take(p *properties.Property, check func(key, value string) error)
 	return err
 }
 
-// checkPrefix warns of a listener's key that has no effect.
+// checkPrefix warns if a per-listener key has no effect.
 func (f *File) checkPrefix(name string, k *Key) {
 	switch {
 	case name != strings.ToLower(name):
@@ -120,7 +122,7 @@ func (f *File) checkPrefix(name string, k *Key) {
 	}
 }
 
-// unknown warns of a key that Apache Kafka would pass over.
+// unknown warns about an unknown key, which Apache Kafka would silently ignore, and suggests a similar one.
 func (f *File) unknown(key string) {
 	if near := properties.Nearest(key, slices.Sorted(maps.Keys(byName))); near != "" {
 		f.warn(key, "is not known and has no effect: the key is %s", near)
@@ -129,10 +131,11 @@ func (f *File) unknown(key string) {
 	f.warn(key, "is not known and has no effect")
 }
 
-// rackAwareSelector names what brokers here always do: refer a consumer to a replica in its rack.
+// rackAwareSelector is the one selector class that needs no warning: brokers always refer a consumer to a replica in
+// its rack.
 const rackAwareSelector = "org.apache.kafka.common.replica.RackAwareReplicaSelector"
 
-// advise warns of values that are right, and do something else than their author may expect.
+// advise warns about valid values that may not do what the operator expects.
 func (f *File) advise() {
 	if key := "log.flush.interval.messages"; number(f.values[key]) > 1 {
 		f.warn(key, "records are acknowledged before they are on disk; without this line they are synced first")
@@ -159,25 +162,26 @@ func (f *File) warn(key, format string, args ...any) {
 	f.Warnings = append(f.Warnings, properties.Place(f.Name, f.lines[key], key)+fmt.Sprintf(format, args...))
 }
 
-// Fail adds an error about a key, which is empty if no single key is wrong.
+// Fail records an error about a key. key is empty if the error concerns the whole file.
 func (f *File) Fail(key, format string, args ...any) {
 	f.failAt(Error{File: f.Name, Line: f.lines[key], Key: key}, fmt.Errorf(format, args...))
 }
 
-// failAt adds an error, unless it has been added for another listener.
+// failAt records err at the position e. It skips duplicates, which arise when listeners share a key.
 func (f *File) failAt(e Error, err error) {
 	e.Err = err
-	if !slices.ContainsFunc(f.Errors, func(told *Error) bool { return told.Line == e.Line && told.Error() == e.Error() }) {
+	if !slices.ContainsFunc(f.Errors, func(seen *Error) bool { return seen.Line == e.Line && seen.Error() == e.Error() }) {
 		f.Errors = append(f.Errors, &e)
 	}
 }
 
 var fieldName = regexp.MustCompile(`\b[A-Z]\w+`)
 
-// Blame adds a violation that Config.Validate has found, with keys for the names of fields, at the first of them that the file has.
+// Blame records a violation from Config.Validate in the file's terms. It replaces field names with keys, and reports
+// the error at the first of those keys that the file sets.
 func (f *File) Blame(violation error) {
 	key := ""
-	says := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
+	message := fieldName.ReplaceAllStringFunc(violation.Error(), func(field string) string {
 		i := slices.IndexFunc(Keys, func(k *Key) bool { return k.Use == InField && k.Field == field })
 		if i < 0 {
 			return field
@@ -187,7 +191,7 @@ func (f *File) Blame(violation error) {
 		}
 		return Keys[i].Name
 	})
-	f.Fail(key, "%s", strings.TrimPrefix(says, key+" "))
+	f.Fail(key, "%s", strings.TrimPrefix(message, key+" "))
 }
 
 func (f *File) has(key string) bool {
@@ -195,7 +199,7 @@ func (f *File) has(key string) bool {
 	return ok
 }
 
-// first returns the first of the keys that the file has, else the last.
+// first returns the first of the keys that the file sets, or else the last key.
 func (f *File) first(keys ...string) string {
 	if i := slices.IndexFunc(keys, f.has); i >= 0 {
 		return keys[i]
@@ -203,7 +207,7 @@ func (f *File) first(keys ...string) string {
 	return keys[len(keys)-1]
 }
 
-// Value returns what the file gives a key, else Kafka's default.
+// Value returns the key's value in the file, or else Kafka's default.
 func (f *File) Value(key string) string {
 	if k := keyOf(key); k != nil && !f.has(key) {
 		return k.Default
@@ -211,8 +215,8 @@ func (f *File) Value(key string) string {
 	return f.values[key]
 }
 
-// Fill sets the fields of the mq.Config that config points to, and returns its Properties. With defaults, fields that the file says
-// nothing of get Kafka's defaults.
+// Fill sets the fields of the mq.Config that config points to, and returns the map for its Properties. If defaults is
+// true, fields that the file does not set get Kafka's defaults.
 func (f *File) Fill(config any, defaults bool) map[string]string {
 	rest := map[string]string{}
 	for _, k := range Keys {
@@ -238,7 +242,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 	return rest
 }
 
-// Omitted lists the keys whose fields get Kafka's defaults from Fill.
+// Omitted returns the keys that the file does not set and whose fields therefore get Kafka's defaults from Fill.
 func (f *File) Omitted() (names []string) {
 	for _, k := range Keys {
 		if k.Use == InField && !k.safer && !f.has(k.Name) {

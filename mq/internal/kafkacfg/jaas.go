@@ -12,13 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
-// jaasKey names the JAAS file. To Apache Kafka it is a system property.
+// jaasKey is the key that names the JAAS file. In Apache Kafka it is a Java system property.
 const jaasKey = "java.security.auth.login.config"
 
-// loginModules are the classes whose options are understood.
+// loginModules lists the supported JAAS module classes.
 var loginModules = []string{"PlainLoginModule", "ScramLoginModule", "OAuthBearerLoginModule", "DigestLoginModule"}
 
-// apacheClass returns the short name of a class of Apache's, and the whole name of any other.
+// apacheClass strips the package from the name of an Apache class. It returns other names unchanged.
 func apacheClass(class string) string {
 	if strings.HasPrefix(class, "org.apache.") || strings.HasPrefix(class, "kafka.") {
 		return class[strings.LastIndexByte(class, '.')+1:]
@@ -26,13 +26,13 @@ func apacheClass(class string) string {
 	return class
 }
 
-// login is a list of JAAS modules, and where it was given.
+// login is a list of JAAS modules, with their position in a file for error messages.
 type login struct {
 	modules []jaas.Module
 	place   Error
 }
 
-// option returns the first value that a module of a class gives an option, else the first that any does.
+// option returns an option from the first module of the class that has it, or else from the first module of any class.
 func (l *login) option(class, name string) (value string) {
 	for _, m := range l.modules {
 		if v, ok := m.Options[name]; ok && apacheClass(m.Class) == class {
@@ -43,7 +43,7 @@ func (l *login) option(class, name string) (value string) {
 	return value
 }
 
-// prefixed returns the options of a class's modules that begin with a prefix, without it.
+// prefixed returns the options that begin with prefix in the modules of a class, with the prefix removed.
 func (l *login) prefixed(class, prefix string) map[string]string {
 	all := map[string]string{}
 	for _, m := range slices.Backward(l.modules) {
@@ -56,7 +56,8 @@ func (l *login) prefixed(class, prefix string) map[string]string {
 	return all
 }
 
-// login returns the modules that a key has, else those of the first of the sections that the JAAS file has; nil if there are none.
+// login returns the JAAS modules in the value of key, or else those of the first of the sections that the JAAS file
+// has. It returns nil if there are none.
 func (f *File) login(key string, sections ...string) *login {
 	var l *login
 	if f.has(key) {
@@ -77,7 +78,7 @@ func (f *File) login(key string, sections ...string) *login {
 
 func (f *File) inline(key string) *login {
 	modules, err := jaas.ParseModules(f.values[key])
-	if err != nil { // whose text may quote a password that stands in the wrong place
+	if err != nil { // not reported, because its text may quote a misplaced password
 		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
 	}
 	return &login{modules, Error{File: f.Name, Line: f.lines[key], Key: key}}
@@ -123,7 +124,7 @@ func readJAAS(path string) (jaas.File, error) {
 	return jaas.Parse(content)
 }
 
-// ZookeeperLogin returns the user of the JAAS file's section Client, as whom the broker logs in to its ensemble; empty if there is none.
+// ZookeeperLogin returns the broker's credentials for ZooKeeper from the JAAS section Client, or empty strings.
 func (f *File) ZookeeperLogin() (user, secret string) {
 	l := f.login("", "Client")
 	if l == nil {
@@ -135,7 +136,8 @@ func (f *File) ZookeeperLogin() (user, secret string) {
 	return user, l.option("", "password")
 }
 
-// ZookeeperUsers returns the users of the JAAS file's section Server, who may log in to a node's server, with their passwords.
+// ZookeeperUsers returns the users and passwords of the JAAS section Server. They may log in to a node's ZooKeeper
+// server.
 func (f *File) ZookeeperUsers() map[string]string {
 	l := f.login("", "Server")
 	if l == nil {

@@ -12,7 +12,8 @@ func parse(text string) *File {
 	return Parse("f", strings.NewReader(text), func(string, string) error { return nil })
 }
 
-// The list is what Apache Kafka says of itself; TestKafkaBrokerKeys in internal/interop asks it again.
+// The list in testdata comes from Apache Kafka itself. TestKafkaBrokerKeys in internal/interop checks that it is
+// current.
 func TestEveryKeyOfKafkaIsKnown(t *testing.T) {
 	listed, err := os.ReadFile("testdata/keys-2.8.2.tsv")
 	require.NoError(t, err)
@@ -22,7 +23,7 @@ func TestEveryKeyOfKafkaIsKnown(t *testing.T) {
 		require.NotNil(t, k, row[0])
 		require.Equal(t, row[1:3], []string{k.Type.String(), k.Default}, k.Name)
 		if row[3] != "" {
-			require.Equal(t, row[3], "["+k.least+",...]", k.Name)
+			require.Equal(t, row[3], "["+k.min+",...]", k.Name)
 		}
 		if k.Default != "" {
 			require.Empty(t, parse(k.Name+"="+k.Default).Errors)

@@ -58,10 +58,10 @@ type Key struct {
 	safer bool   // ours applies to files too, because Kafka's default risks acknowledged records
 
 	// Parse checks values in files and in Properties against these fields.
-	least, most string   // the bounds of an integer; empty: those of its type
-	among       []string // the allowed elements of a list; nil: any
-	refusal     string   // the error for every value but the default
-	builtIn     string   // the Apache classes that are exempt from refusal, because the broker does what they do
+	min, max string   // the bounds of an integer; empty: those of its type
+	elements []string // the allowed elements of a list; nil: any
+	refusal  string   // the error for every value but the default
+	builtIn  string   // the Apache classes that are exempt from refusal, because the broker does what they do
 
 	Dynamic bool   // the broker config can be changed at run time; implied by Name together with Topic
 	Topic   string // the name as a topic config
@@ -137,7 +137,7 @@ func (k *Key) OwnDefault() string { return cmp.Or(k.ours, k.Default) }
 // Secret reports whether the key's value must not be shown.
 func (k *Key) Secret() bool { return k.Type == password }
 
-// Parse returns a value in its usual spelling, or what is wrong with it.
+// Parse validates a value from a file or from Properties and returns it in canonical form.
 func (k *Key) Parse(value string) (string, error) {
 	value = strings.TrimSpace(value)
 	switch k.Type {
@@ -157,8 +157,8 @@ func (k *Key) Parse(value string) (string, error) {
 		}
 	case list:
 		for element := range strings.SplitSeq(strings.ToLower(value), ",") {
-			if k.among != nil && !slices.Contains(k.among, strings.TrimSpace(element)) {
-				return "", fmt.Errorf("%.60q is none of %s", element, strings.Join(k.among, ", "))
+			if k.elements != nil && !slices.Contains(k.elements, strings.TrimSpace(element)) {
+				return "", fmt.Errorf("%.60q is none of %s", element, strings.Join(k.elements, ", "))
 			}
 		}
 	case boolean:
@@ -234,7 +234,7 @@ var (
 	kafkaVersion     = regexp.MustCompile(`^[0-9]+(\.[0-9]+){1,3}(-IV[0-9]+)?$`)
 )
 
-// bounds are those of a whole number.
+// bounds returns the inclusive range of an integer key.
 func (k *Key) bounds() (least, most int64) {
 	switch k.Type {
 	case int16s:
@@ -244,22 +244,22 @@ func (k *Key) bounds() (least, most int64) {
 	default:
 		most = math.MaxInt64
 	}
-	if k.most != "" {
-		most = number(k.most)
+	if k.max != "" {
+		most = number(k.max)
 	}
-	if k.least == "" {
+	if k.min == "" {
 		return -most - 1, most
 	}
-	return number(k.least), most
+	return number(k.min), most
 }
 
-// number is a whole number that has been checked; 0 if the text is empty.
+// number converts a validated integer. It returns 0 for an empty string.
 func number(value string) int64 {
 	n, _ := strconv.ParseInt(value, 10, 64)
 	return n
 }
 
-// split returns the elements of a list, without blanks and empty ones.
+// split returns the trimmed, non-empty elements of a list.
 func split(value, separator string) (all []string) {
 	for v := range strings.SplitSeq(value, separator) {
 		if v = strings.TrimSpace(v); v != "" {

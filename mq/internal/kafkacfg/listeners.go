@@ -13,24 +13,24 @@ import (
 	"time"
 )
 
-// listenerPrefix begins a key that holds for one listener.
+// listenerPrefix begins a key that applies to one listener only.
 const listenerPrefix = "listener.name."
 
 // protocols are Kafka's security protocols.
 var protocols = []string{"PLAINTEXT", "SSL", "SASL_PLAINTEXT", "SASL_SSL"}
 
-// Listener is an element of the key listeners.
+// Listener is one entry of the key listeners, with its security protocol and advertised address.
 type Listener struct {
 	Name, Protocol      string
 	Address, Advertised string
 }
 
-// endpoint is NAME://host:port.
+// endpoint is a parsed NAME://host:port.
 type endpoint struct{ name, host, port string }
 
 var endpointSyntax = regexp.MustCompile(`^([\w.-]+)://\[?([\w.:%-]*)\]?:([0-9]+)$`)
 
-// endpoints reads the list that a key has.
+// endpoints parses a list of endpoints and reports errors under key.
 func (f *File) endpoints(key, value string) (all []endpoint) {
 	for _, v := range split(value, ",") {
 		m := endpointSyntax.FindStringSubmatch(v)
@@ -52,13 +52,13 @@ func (f *File) endpoints(key, value string) (all []endpoint) {
 
 func (e endpoint) sameName(other endpoint) bool { return e.name == other.name }
 
-// everywhere reports whether the host is an address that stands for all interfaces.
-func (e endpoint) everywhere() bool {
+// isWildcard reports whether the host is a wildcard address, such as 0.0.0.0.
+func (e endpoint) isWildcard() bool {
 	ip, err := netip.ParseAddr(e.host)
 	return err == nil && ip.IsUnspecified()
 }
 
-// bound returns where the broker listens, and the key that says so.
+// bound returns the endpoints that the broker listens on, and the key that sets them.
 func (f *File) bound() (key string, all []endpoint) {
 	if key = f.first("listeners", "port", "host.name"); key == "listeners" {
 		return key, f.endpoints(key, f.Value(key))
@@ -66,7 +66,7 @@ func (f *File) bound() (key string, all []endpoint) {
 	return key, f.endpoints(key, "PLAINTEXT://"+f.Value("host.name")+":"+f.Value("port"))
 }
 
-// advertised returns what clients are told, and the key that says so.
+// advertised returns the endpoints that the broker advertises to clients, and the key that sets them.
 func (f *File) advertised() (key string, all []endpoint) {
 	switch key = f.first("advertised.listeners", "advertised.port", "advertised.host.name"); {
 	case key == "advertised.listeners":
@@ -77,8 +77,8 @@ func (f *File) advertised() (key string, all []endpoint) {
 	return f.bound()
 }
 
-// Listeners returns the broker's listeners, and the name of the one that brokers use among themselves. hostname is called for a
-// listener that has no host to advertise.
+// Listeners returns the broker's listeners and the name of the inter-broker listener. It calls hostname for a listener
+// that has no host to advertise.
 func (f *File) Listeners(hostname func() string) (all []Listener, interBroker string) {
 	before := len(f.Errors)
 	key, bound := f.bound()
@@ -91,22 +91,22 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		if !slices.ContainsFunc(bound, e.sameName) {
 			f.Fail(advertisedKey, "%s is not among the listeners", e.name)
 		}
-		if e.everywhere() {
+		if e.isWildcard() {
 			f.Fail(advertisedKey, "clients cannot connect to %s: name this machine in advertised.listeners", e.host)
 		}
 	}
 	for _, e := range bound {
-		told := e
+		public := e
 		if i := slices.IndexFunc(advertised, e.sameName); i >= 0 {
-			told = advertised[i]
+			public = advertised[i]
 		}
-		if told.host == "" || told.everywhere() {
-			told.host = hostname()
+		if public.host == "" || public.isWildcard() {
+			public.host = hostname()
 		}
 		if protocolOf[e.name] == "" {
 			f.Fail(key, "%s has no protocol in listener.security.protocol.map", e.name)
 		}
-		all = append(all, Listener{e.name, protocolOf[e.name], net.JoinHostPort(e.host, e.port), net.JoinHostPort(told.host, told.port)})
+		all = append(all, Listener{e.name, protocolOf[e.name], net.JoinHostPort(e.host, e.port), net.JoinHostPort(public.host, public.port)})
 	}
 	const byName, byProtocol = "inter.broker.listener.name", "security.inter.broker.protocol"
 	if f.has(byName) && f.has(byProtocol) {
@@ -119,7 +119,7 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 	return all, interBroker
 }
 
-// protocolMap returns the protocols by the names of listeners.
+// protocolMap returns the security protocol of each listener name.
 func (f *File) protocolMap() map[string]string {
 	const key = "listener.security.protocol.map"
 	all := map[string]string{}
@@ -134,7 +134,7 @@ func (f *File) protocolMap() map[string]string {
 	return all
 }
 
-// lookupTimeout bounds the search for the machine's full name.
+// lookupTimeout bounds the DNS lookup of the machine's fully qualified name.
 const lookupTimeout = 2 * time.Second
 
 // Hostname returns this machine's name, with its domain if the resolver knows one.

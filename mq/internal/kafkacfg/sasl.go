@@ -10,12 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
-// moduleOf has the mechanisms, with the login module that Kafka has for each.
+// moduleOf maps each supported SASL mechanism to Kafka's login module for it.
 var moduleOf = map[string]string{
 	"PLAIN": "PlainLoginModule", "SCRAM-SHA-256": "ScramLoginModule", "SCRAM-SHA-512": "ScramLoginModule", "OAUTHBEARER": "OAuthBearerLoginModule",
 }
 
-// supports reports whether there is a mechanism that a key names, and adds an error if not.
+// supports reports whether a mechanism is supported. If not, it records an error under key.
 func (f *File) supports(key, mechanism string) bool {
 	if moduleOf[mechanism] == "" {
 		f.Fail(key, "%.60q is not supported: name PLAIN, SCRAM-SHA-256, SCRAM-SHA-512 or OAUTHBEARER", mechanism)
@@ -23,7 +23,7 @@ func (f *File) supports(key, mechanism string) bool {
 	return moduleOf[mechanism] != ""
 }
 
-// ofMechanism returns the scope of a listener's keys for one mechanism, and its modules.
+// ofMechanism returns the scope of a listener's keys for one mechanism, and the mechanism's JAAS modules.
 func (f *File) ofMechanism(l *Listener, mechanism string) (scope, *login) {
 	s := f.ofListener(l)
 	s.prefixes = slices.Insert(s.prefixes, 0, s.prefixes[0]+strings.ToLower(mechanism)+".")
@@ -37,7 +37,7 @@ func (f *File) ofMechanism(l *Listener, mechanism string) (scope, *login) {
 
 func (s scope) duration(name string) time.Duration { return Find(name).Duration(number(s.value(name))) }
 
-// ListenerSASL returns how the clients of a listener log in; nil if they do not.
+// ListenerSASL returns a listener's SASL configuration, or nil if the listener does not use SASL.
 func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 	if !strings.HasPrefix(l.Protocol, "SASL") {
 		return nil
@@ -52,7 +52,7 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 			continue
 		}
 		s, modules := f.ofMechanism(l, mechanism)
-		if most := s.duration("connections.max.reauth.ms"); most > 0 { // a listener has one for all its mechanisms
+		if most := s.duration("connections.max.reauth.ms"); most > 0 { // the shortest applies to all mechanisms
 			c.SessionMax = min(most, cmp.Or(c.SessionMax, most))
 		}
 		switch {
@@ -70,7 +70,7 @@ func (f *File) ListenerSASL(l *Listener) *sasl.Config {
 	return c
 }
 
-// oauth returns which tokens are accepted.
+// oauth returns the settings with which the broker validates OAUTHBEARER tokens.
 func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 	const url, handler = "sasl.oauthbearer.jwks.endpoint.url", "sasl.server.callback.handler.class"
 	if s.value(url) != "" {
@@ -90,7 +90,8 @@ func (s scope) oauth(modules *login) *sasl.OAuthConfig {
 	return &sasl.OAuthConfig{Unsigned: true, SubjectClaim: modules.option("", "unsecuredValidatorPrincipalClaimName")}
 }
 
-// InterBrokerSASL returns how the broker logs in at the listener of that name of other brokers; nil if it does not.
+// InterBrokerSASL returns the login with which the broker authenticates at listener l of other brokers, or nil if l
+// does not use SASL.
 func (f *File) InterBrokerSASL(l *Listener) *sasl.Login {
 	const key = "sasl.mechanism.inter.broker.protocol"
 	mechanism := f.Value(key)
@@ -105,7 +106,7 @@ func (f *File) InterBrokerSASL(l *Listener) *sasl.Login {
 	return s.credentials(mechanism, modules)
 }
 
-// credentials returns the login that modules give for a mechanism; nil if modules is.
+// credentials builds a mechanism's login from JAAS modules. It returns nil if modules is nil.
 func (s scope) credentials(mechanism string, modules *login) *sasl.Login {
 	if modules == nil {
 		return nil
@@ -145,7 +146,7 @@ func (f *File) SuperUsers() []string {
 	return all
 }
 
-// QuotaWindow is the time over which rates are measured.
+// QuotaWindow returns the period over which rates are measured for quotas.
 func (f *File) QuotaWindow() time.Duration {
 	const size = "quota.window.size.seconds"
 	return Find(size).Duration(max(number(f.Value("quota.window.num"))-1, 1) * number(f.Value(size)))

@@ -9,18 +9,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
-// scope looks keys up behind some prefixes, the first of which counts most.
+// scope looks up keys under several prefixes, in order of precedence.
 type scope struct {
 	*File
 	prefixes []string
 }
 
-// ofListener is the scope of a listener's keys.
+// ofListener returns the scope in which a listener's own keys override the general ones.
 func (f *File) ofListener(l *Listener) scope {
 	return scope{f, []string{listenerPrefix + strings.ToLower(l.Name) + ".", ""}}
 }
 
-// key returns the first of the names that the file has, with its prefix; else the last.
+// key returns the first combination of name and prefix that the file sets, or else the last combination.
 func (s scope) key(names ...string) string {
 	var all []string
 	for _, name := range names {
@@ -33,11 +33,12 @@ func (s scope) key(names ...string) string {
 
 func (s scope) value(name string) string { return s.Value(s.key(name)) }
 
-// tls reads the stores that the keys ssl.* name. Their types are not asked for: the content tells.
+// tls loads the key store and trust store that the ssl.* keys name. It detects a store's type from the content and
+// ignores the *.type keys.
 func (s scope) tls(clientAuth tls.ClientAuthType) *tls.Config {
 	var stores tlsconn.Stores
 	var c *tls.Config
-	// The stores are loaded after each step, so that an error has a key.
+	// Load after each step, so that an error can name the key that caused it.
 	for _, step := range []struct {
 		key string
 		add func()
@@ -66,7 +67,8 @@ func (s scope) tls(clientAuth tls.ClientAuthType) *tls.Config {
 
 var clientAuths = map[string]tls.ClientAuthType{"none": tls.NoClientCert, "requested": tls.VerifyClientCertIfGiven, "required": tls.RequireAndVerifyClientCert}
 
-// ListenerTLS returns a listener's TLS, nil if it has none, and the rules that make principals of its clients' certificates.
+// ListenerTLS returns a listener's TLS configuration, or nil if it has none, and the rules that map client certificates
+// to principals.
 func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
 	if !strings.HasSuffix(l.Protocol, "SSL") {
 		return nil, ""
@@ -91,7 +93,7 @@ func (f *File) ListenerTLS(l *Listener) (c *tls.Config, rules string) {
 	return c, f.Value(key)
 }
 
-// ZookeeperTLS returns the TLS of the broker's connection to its ensemble, or nil.
+// ZookeeperTLS returns the TLS configuration for connections to ZooKeeper, or nil.
 func (f *File) ZookeeperTLS() *tls.Config {
 	if f.Value("zookeeper.ssl.client.enable") != "true" {
 		return nil
@@ -99,8 +101,8 @@ func (f *File) ZookeeperTLS() *tls.Config {
 	return scope{f, []string{"zookeeper."}}.tls(tls.NoClientCert)
 }
 
-// providerTLS returns what the options ssl.* of OAuthBearerLoginModule say of connections to the identity provider at
-// url; nil if there are none. As in Kafka, the keys ssl.* of the file itself do not count for the provider.
+// providerTLS returns the TLS configuration for the identity provider at url, from the ssl.* options of
+// OAuthBearerLoginModule. It returns nil if there are none. As in Kafka, the file's own ssl.* keys do not apply.
 func (f *File) providerTLS(modules *login, url string) *tls.Config {
 	values := map[string]string{}
 	for name, value := range modules.prefixed(moduleOf[sasl.OAuthBearer], "ssl.") {

@@ -6,8 +6,9 @@ import (
 	"slices"
 )
 
-// DataDirs returns the directories of log.dirs, each once. One with the logs of an Apache Kafka is refused, or left out if the broker has used
-// another before.
+// DataDirs returns the directories of log.dirs without duplicates. used reports whether this broker has used a
+// directory before. A directory with Apache Kafka's logs is an error, unless the broker has used one of the others;
+// then it is skipped with a warning.
 func (f *File) DataDirs(used func(dir string) bool) (first string, others []string) {
 	key := f.first("log.dirs", "log.dir")
 	named := split(f.Value(key), ",")
@@ -34,7 +35,7 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 	return first, others
 }
 
-// CheckID refuses a broker.id that the cluster may give to a broker without one.
+// CheckID records an error if broker.id lies in the range from which the cluster generates ids.
 func (f *File) CheckID() {
 	id, most := number(f.Value("broker.id")), number(f.Value("reserved.broker.max.id"))
 	if id > most && f.Value("broker.id.generation.enable") == "true" {

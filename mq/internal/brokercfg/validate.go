@@ -1,0 +1,130 @@
+package brokercfg
+
+import (
+	"errors"
+	"fmt"
+	"net"
+	"net/netip"
+	"path/filepath"
+	"reflect"
+	"strconv"
+)
+
+// violations collects the errors of one validation.
+type violations struct{ errs []error }
+
+func (v *violations) addf(format string, args ...any) {
+	v.errs = append(v.errs, fmt.Errorf(format, args...))
+}
+
+// notNegative records a violation if an integer or a duration is negative.
+func (v *violations) notNegative(name string, value reflect.Value) {
+	if value.Int() < 0 {
+		v.addf("%s is %v, want 0 (its default) or more", name, value)
+	}
+}
+
+// Validate returns every violation in the configuration, joined into one error, or nil if there is none.
+func (c Config) Validate() error {
+	if err := errors.Join(c.Violations()...); err != nil {
+		return fmt.Errorf("mq: invalid configuration of broker %d: %w", c.BrokerID, err)
+	}
+	return nil
+}
+
+// Violations returns the errors that Validate joins.
+func (c Config) Violations() []error {
+	var v violations
+	if c.BrokerID < AnyID {
+		v.addf("BrokerID is %d, want 0 or more, or -1 for any", c.BrokerID)
+	}
+	for field, value := range reflect.ValueOf(c).Fields() {
+		switch field.Name {
+		case "BrokerID", "LogRetention", "LogRetentionBytes": // a negative value has a meaning
+		case "MaxConnectionCreationRate", "QuotaWindow": // reported by validateSecurity
+		default:
+			if value.CanInt() {
+				v.notNegative(field.Name, value)
+			}
+		}
+	}
+	if len(c.Zookeeper.Servers) == 0 {
+		v.addf("Zookeeper.Servers is empty, want the address of at least one ZooKeeper server")
+	}
+	d := c.WithDefaults()
+	if d.GroupMinSessionTimeout > d.GroupMaxSessionTimeout {
+		v.addf("GroupMinSessionTimeout %v exceeds GroupMaxSessionTimeout %v", d.GroupMinSessionTimeout, d.GroupMaxSessionTimeout)
+	}
+	if d.GroupConsumerHeartbeatInterval >= d.GroupConsumerSessionTimeout {
+		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
+	}
+	d.validateListeners(&v)
+	d.validateDirs(&v)
+	d.validateSecurity(&v)
+	d.validateProperties(&v)
+	return v.errs
+}
+
+// validateListeners checks the listeners' names and addresses. c must have its defaults.
+func (c Config) validateListeners(v *violations) {
+	names := make(map[string]bool, len(c.Listeners))
+	for i, l := range c.Listeners {
+		if names[l.Name] {
+			v.addf("Listeners[%d]: name %q is used twice", i, l.Name)
+		}
+		names[l.Name] = true
+		host, err := checkHostPort(l.Address)
+		if err != nil {
+			v.addf("Listeners[%d].Address: %w", i, err)
+		}
+		if l.Advertised != "" {
+			if _, err := checkHostPort(l.Advertised); err != nil {
+				v.addf("Listeners[%d].Advertised: %w", i, err)
+			}
+		}
+		_, overTCP := l.Network.(*TCPNetwork)
+		if err == nil && overTCP && !IsLoopback(host) && !c.isSecure(&l) && !c.AllowInsecureNonLoopback {
+			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
+		}
+	}
+	if !names[c.InterBrokerListenerName] {
+		v.addf("InterBrokerListenerName %q names no listener", c.InterBrokerListenerName)
+	}
+}
+
+// checkHostPort validates a host:port with a numeric port and returns the host.
+func checkHostPort(addr string) (string, error) {
+	host, port, err := net.SplitHostPort(addr)
+	if err != nil {
+		return "", err
+	}
+	if _, err := strconv.ParseUint(port, 10, 16); err != nil {
+		return "", fmt.Errorf("address %q: port %q is not a number below 65536", addr, port)
+	}
+	return host, nil
+}
+
+// IsLoopback reports whether only this machine can reach host. An empty host means all interfaces, so it is not
+// loopback.
+func IsLoopback(host string) bool {
+	if host == "localhost" {
+		return true
+	}
+	ip, err := netip.ParseAddr(host)
+	return err == nil && ip.IsLoopback()
+}
+
+func (c *Config) validateDirs(v *violations) {
+	if len(c.ExtraDataDirs) > 0 && c.DataDir == "" && c.FS == nil {
+		v.addf("ExtraDataDirs is set without DataDir, which means memory")
+	}
+	seen := map[string]bool{filepath.Clean(c.DataDir): c.DataDir != ""}
+	for i, dir := range c.ExtraDataDirs {
+		if dir == "" {
+			v.addf("ExtraDataDirs[%d] is empty, want a directory", i)
+		} else if seen[filepath.Clean(dir)] {
+			v.addf("ExtraDataDirs names %s, which is a data directory already", dir)
+		}
+		seen[filepath.Clean(dir)] = true
+	}
+}
