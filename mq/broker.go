@@ -22,7 +22,7 @@ type Broker struct{ broker *broker.Broker }
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
 // directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
 func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {
-	b, err := broker.Start(ctx, cfg.machinery())
+	b, err := broker.Start(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}

@@ -59,7 +59,7 @@ type Cluster struct {
 // StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx bounds
 // the start only. On an error nothing is left running.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
-	c, err := broker.StartCluster(ctx, cfg.machinery())
+	c, err := broker.StartCluster(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}
@@ -69,8 +69,8 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	return out, nil
 }
 
-// machinery is the configuration as package broker takes it.
-func (c ClusterConfig) machinery() broker.ClusterConfig {
+// internal converts the configuration for package broker.
+func (c ClusterConfig) internal() broker.ClusterConfig {
 	out := broker.ClusterConfig{
 		Brokers:   c.Brokers,
 		Servers:   c.Servers,
@@ -79,12 +79,12 @@ func (c ClusterConfig) machinery() broker.ClusterConfig {
 		Network:   c.Network,
 		DataDir:   c.DataDir,
 		FS:        c.FS,
-		Broker:    c.Broker.machinery(),
+		Broker:    c.Broker.internal(),
 		Seed:      c.Seed,
 		Logger:    c.Logger,
 	}
 	if listen := c.Listen; listen != nil {
-		out.Listen = func(id int32) []brokercfg.Listener { return machineryListeners(listen(id)) }
+		out.Listen = func(id int32) []brokercfg.Listener { return internalListeners(listen(id)) }
 	}
 	return out
 }

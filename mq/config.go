@@ -227,13 +227,12 @@ type Listener struct {
 }
 
 // Validate reports every violation in the configuration, joined into one error; nil if StartBroker would accept it.
-func (c Config) Validate() error { return c.machinery().Validate() }
+func (c Config) Validate() error { return c.internal().Validate() }
 
-// machinery is the configuration as package broker takes it. Package broker cannot import this one, where users find
-// what the fields mean.
-func (c Config) machinery() brokercfg.Config {
+// internal converts the configuration for the broker's packages, which cannot import this one.
+func (c Config) internal() brokercfg.Config {
 	out := brokercfg.Config{
-		Listeners:                machineryListeners(c.Listeners),
+		Listeners:                internalListeners(c.Listeners),
 		Network:                  c.Network,
 		InterBrokerListenerName:  c.InterBrokerListenerName,
 		AllowInsecureNonLoopback: c.AllowInsecureNonLoopback,
@@ -250,11 +249,11 @@ func (c Config) machinery() brokercfg.Config {
 		Seed:                     c.Seed,
 		Logger:                   c.Logger,
 	}
-	kafkacfg.CopyFields(&out, &c)
+	kafkacfg.CopyFields(&out, &c) // the fields that have a key of their own
 	return out
 }
 
-func machineryListeners(all []Listener) []brokercfg.Listener {
+func internalListeners(all []Listener) []brokercfg.Listener {
 	if all == nil {
 		return nil
 	}
@@ -262,7 +261,7 @@ func machineryListeners(all []Listener) []brokercfg.Listener {
 	for i, l := range all {
 		out[i] = brokercfg.Listener{
 			Name: l.Name, Network: l.Network, Address: l.Address, Advertised: l.Advertised,
-			TLS: l.TLS, SASL: l.SASL.machinery(), PrincipalMappingRules: l.PrincipalMappingRules,
+			TLS: l.TLS, SASL: l.SASL.internal(), PrincipalMappingRules: l.PrincipalMappingRules,
 		}
 	}
 	return out

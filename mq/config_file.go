@@ -200,7 +200,7 @@ func (c *Config) setZookeeper(f *kafkacfg.File) {
 // validateFile returns the errors of the file that c was built from, with keys in place of field names.
 func (c *Config) validateFile(f *kafkacfg.File) error {
 	if len(f.Errors) == 0 {
-		for _, err := range c.machinery().Violations() {
+		for _, err := range c.internal().Violations() {
 			f.Blame(err)
 		}
 	}

@@ -63,7 +63,7 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	cfg.Broker.Properties = map[string]string{"a": "b"}
 	cfg.Broker.InterBrokerTLS, cfg.Broker.InterBrokerSASL, cfg.Broker.Authorizer = &tls.Config{}, &SASLLogin{}, &AuthorizerConfig{}
 	cfg.Broker.omitted, cfg.Broker.ExtraDataDirs = []string{"a"}, []string{"b"}
-	taken := cfg.machinery()
+	taken := cfg.internal()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
 	samePlaces(t, cfg.Broker, taken.Broker, "Omitted", "Listeners", "InterBrokerSASL", "Authorizer")
 	samePlaces(t, cfg.Broker.Listeners[0], taken.Broker.Listeners[0], "SASL")

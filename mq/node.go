@@ -71,7 +71,7 @@ type Node struct {
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	n, err := broker.StartNode(ctx, broker.NodeConfig{
 		ID: cfg.ID, Hosts: cfg.Hosts, DataDir: cfg.DataDir, FS: cfg.FS, Network: cfg.Network, ListenHost: cfg.ListenHost,
-		TLS: cfg.TLS, AllowInsecure: cfg.AllowInsecure, Broker: cfg.Broker.machinery(), Server: cfg.Server, Logger: cfg.Logger,
+		TLS: cfg.TLS, AllowInsecure: cfg.AllowInsecure, Broker: cfg.Broker.internal(), Server: cfg.Server, Logger: cfg.Logger,
 	})
 	if err != nil {
 		return nil, err

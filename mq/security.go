@@ -131,8 +131,8 @@ type AuthorizerConfig struct {
 	AllowEveryoneIfNoACLFound bool
 }
 
-// machinery is the configuration as package sasl takes it.
-func (c *SASLConfig) machinery() *sasl.Config {
+// internal converts the configuration for package sasl.
+func (c *SASLConfig) internal() *sasl.Config {
 	if c == nil {
 		return nil
 	}

@@ -73,7 +73,7 @@ func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
 
 	_, err = Connect(t.Context(), ClientConfig{Seeds: []string{"mq-1:9093"}, Network: cluster.Network(), SASL: &SASLLogin{TokenURL: "file:token", TokenTLS: provider.TLS}})
 	require.ErrorContains(t, err, "TokenURL is not https")
-	require.ErrorContains(t, (&SASLConfig{OAuth: &OAuthConfig{JWKSURL: "file:keys", JWKSTLS: provider.TLS}}).machinery().Validate(), "JWKSURL is not https")
+	require.ErrorContains(t, (&SASLConfig{OAuth: &OAuthConfig{JWKSURL: "file:keys", JWKSTLS: provider.TLS}}).internal().Validate(), "JWKSURL is not https")
 }
 
 // saltOf returns what a broker tells a client that begins to log in as user.
