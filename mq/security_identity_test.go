@@ -18,12 +18,14 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // The provider has a private authority and asks for a certificate. Broker and client are configured by properties.
 func TestIdentityProviderWithPrivateAuthority(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	ca := testcert.New(t.TempDir())
 	public, private, err := ed25519.GenerateKey(nil)
 	require.NoError(t, err)

@@ -17,6 +17,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -24,6 +25,7 @@ var kills = flag.Int("kills", 3, "wal: how many processes TestKill9 kills")
 
 // TestOnDisk: what the memory tests cannot show, on the real file system.
 func TestOnDisk(t *testing.T) {
+	platform.SkipOnWindows(t, "files have no modes, and a lock does not name its process")
 	dir := filepath.Join(t.TempDir(), "a", "log")
 	cfg := Config{SegmentBytes: 256 << 10}
 	l, err := Open(dir, cfg)

@@ -11,11 +11,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // What only a start shows to be wrong is told with file, line and key, too.
 func TestConfigExplains(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	file := filepath.Join(dir, "file")
 	require.NoError(t, os.WriteFile(file, nil, 0o600))
@@ -50,6 +52,7 @@ func TestConfigExplains(t *testing.T) {
 
 // A myid of 0 is 0 in what is said about it.
 func TestConfigWithoutServerZero(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	path := filepath.Join(dir, "zoo.cfg")
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "myid"), []byte("0"), 0o600))
@@ -63,6 +66,7 @@ func TestConfigWithoutServerZero(t *testing.T) {
 // The file that zkCli takes by -client-configuration says how to speak to a
 // secureClientPort.
 func TestClientTLSFromProperties(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	load := func(lines ...string) (*tls.Config, error) {

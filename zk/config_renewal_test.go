@@ -12,12 +12,14 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // Each port shows the renewed certificate unless its key says false.
 func TestFileSaysWhetherCertificatesAreReloaded(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	for setting, want := range map[string]struct{ client, quorum string }{
 		"":                               {"second", "second"},
 		"sslQuorumReloadCertFiles=true":  {"second", "second"},

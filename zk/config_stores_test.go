@@ -16,6 +16,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -80,6 +81,7 @@ func TestConfigStores(t *testing.T) {
 // A server with stores of Java serves clients that have such stores, too, and tells
 // nobody their passwords.
 func TestServerWithJavaStores(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader("dataDir="+dir+`
 clientPort=0

@@ -22,6 +22,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -192,6 +193,7 @@ func TestServerConfigErrors(t *testing.T) {
 }
 
 func TestLoadConfig(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	write := func(name, text string) string {
 		path := filepath.Join(dir, name)
@@ -229,6 +231,7 @@ func TestLoadConfig(t *testing.T) {
 
 // Files as Apache ZooKeeper and its packages write them, and what it makes of them.
 func TestConfigsInUse(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	const limits = "initLimit=10\nsyncLimit=5\nclientPort=2181\n"
 	const dynamic = "server.1=127.0.0.1:2888:3888:participant;0.0.0.0:2181\nserver.2=127.0.0.2:2888:3888:participant;0.0.0.0:2181\nserver.3=127.0.0.3:2888:3888:participant;0.0.0.0:2181"
 	for _, c := range []struct {
@@ -315,6 +318,7 @@ func TestConfigsInUse(t *testing.T) {
 
 // What a dynamic configuration says is written as it was read.
 func TestMembersRoundTrip(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	f, err := zk.ParseConfig("zoo.cfg", strings.NewReader(zooCfg))
 	require.NoError(t, err)
 	text := zk.FormatMembers(f.Members, 0x100000000)
@@ -336,6 +340,7 @@ func TestMembersRoundTrip(t *testing.T) {
 }
 
 func TestConfigTLS(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	parse := func(lines ...string) (*tls.Config, error) {
@@ -369,6 +374,7 @@ func TestConfigTLS(t *testing.T) {
 // A server of a file with secureClientPort and sslQuorum=true speaks TLS to
 // clients and to its peers, and refuses who shows no certificate.
 func TestConfigSecureEnsemble(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
 	store, trust := writeCertificate(t, dir)
 	var members strings.Builder

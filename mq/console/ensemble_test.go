@@ -10,6 +10,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/internal/testtools/testcert"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -85,6 +86,7 @@ func TestEnsembleElsewhere(t *testing.T) {
 
 // The console's own connections to servers use the files as they are now, not as they were loaded.
 func TestEnsembleAfterAChangeOfAuthority(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	synctest.Test(t, func(t *testing.T) {
 		old, next, network := testcert.New(t.TempDir()), testcert.New(t.TempDir()), zk.NewMemoryNetwork()
 		keys, properties := old.Issue("console"), filepath.Join(t.TempDir(), "client.properties")

@@ -7,6 +7,7 @@ import (
 	"io/fs"
 	"os"
 	"path/filepath"
+	"runtime"
 	"strings"
 	"testing"
 	"testing/synctest"
@@ -96,7 +97,9 @@ func contentRules(t *testing.T, fsys vfs.FS, dir string) {
 	require.NoError(t, err)
 	require.Equal(t, "shared", string(b[:6]), "all see a write at once")
 	if d, ok := g.(vfs.CacheDropper); ok {
-		require.NoError(t, d.DropCache())
+		if err := d.DropCache(); runtime.GOOS == "linux" || !errors.Is(err, errors.ErrUnsupported) {
+			require.NoError(t, err)
+		}
 		_, err = g.ReadAt(b[:6], 0)
 		require.NoError(t, err)
 		require.Equal(t, "shared", string(b[:6]), "DropCache loses nothing that may still be written")
@@ -107,7 +110,9 @@ func contentRules(t *testing.T, fsys vfs.FS, dir string) {
 // lifeRules: f and g are the named file, open; their content is "shared…".
 func lifeRules(t *testing.T, fsys vfs.FS, name string, f, g vfs.File) {
 	b := make([]byte, 10)
-	require.NoError(t, fsys.Remove(name))
+	if runtime.GOOS != "windows" || vfs.InMemory(fsys) { // Windows does not remove an open file
+		require.NoError(t, fsys.Remove(name))
+	}
 	_, err := g.ReadAt(b[:6], 0)
 	require.NoError(t, err, "a removed file lives until it is closed")
 	require.NoError(t, g.Close())
@@ -115,6 +120,9 @@ func lifeRules(t *testing.T, fsys vfs.FS, name string, f, g vfs.File) {
 	_, err = g.ReadAt(b, 0)
 	require.ErrorIs(t, err, fs.ErrClosed)
 	require.NoError(t, f.Close())
+	if runtime.GOOS == "windows" && !vfs.InMemory(fsys) {
+		require.NoError(t, fsys.Remove(name))
+	}
 
 	f, err = fsys.OpenFile(name, os.O_RDWR|os.O_CREATE, 0o600)
 	require.NoError(t, err)

@@ -5,6 +5,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync"
 	"sync/atomic"
@@ -49,7 +50,7 @@ func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (stopped bool
 	var armed atomic.Bool
 	var seen atomic.Int32
 	disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-		if armed.Load() && op.Kind == kind && strings.Contains(op.Name, zktest.Host(id)+"/") && seen.Add(1) > nth {
+		if armed.Load() && op.Kind == kind && strings.Contains(filepath.ToSlash(op.Name), zktest.Host(id)+"/") && seen.Add(1) > nth {
 			return errDisk // from now on, as a full or broken disk
 		}
 		return nil

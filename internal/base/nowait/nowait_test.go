@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 )
 
 type network interface {
@@ -29,6 +30,9 @@ var networks = map[string]network{
 }
 
 func pair(t *testing.T, n network) (near, far net.Conn) {
+	if _, memory := n.(*memnet.Network); !memory {
+		platform.SkipOnWindows(t, "sockets have no write that does not wait")
+	}
 	l, err := n.Listen(t.Context(), "tcp", "127.0.0.1:0")
 	require.NoError(t, err)
 	defer func() { require.NoError(t, l.Close()) }()

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"math/rand/v2"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -21,7 +22,7 @@ func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
 		var slow, slowed atomic.Int32 // the broker whose syncs take long, and how many did
 		disks := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpSync && strings.Contains(op.Name, hostName(slow.Load())+"/"+topicsDir) {
+			if op.Kind == vfs.OpSync && strings.Contains(filepath.ToSlash(op.Name), hostName(slow.Load())+"/"+topicsDir) {
 				pause(ctx, time.Duration(slowed.Add(1)%7)*40*time.Millisecond)
 			}
 			return nil

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -126,7 +127,7 @@ func TestBrokerConfigsOfFlushing(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		var synced atomic.Int32
 		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpSync && strings.Contains(op.Name, "/topics/") && strings.HasSuffix(op.Name, ".seg") {
+			if op.Kind == vfs.OpSync && strings.Contains(filepath.ToSlash(op.Name), "/topics/") && strings.HasSuffix(op.Name, ".seg") {
 				synced.Add(1)
 			}
 			return nil

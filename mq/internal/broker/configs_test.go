@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -114,7 +115,7 @@ func TestRecordsAreSyncedInTime(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		var synced atomic.Int32
 		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpSync && strings.Contains(op.Name, "/topics/") && strings.HasSuffix(op.Name, ".seg") {
+			if op.Kind == vfs.OpSync && strings.Contains(filepath.ToSlash(op.Name), "/topics/") && strings.HasSuffix(op.Name, ".seg") {
 				synced.Add(1)
 			}
 			return nil

@@ -3,6 +3,7 @@ package broker
 import (
 	"context"
 	"fmt"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -327,7 +328,7 @@ func TestLagWhileUpkeepStalls(t *testing.T) {
 		stalled.Store("nothing")
 		release := make(chan struct{})
 		disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
-			if op.Kind == vfs.OpCreate && strings.HasPrefix(op.Name, stalled.Load().(string)) {
+			if op.Kind == vfs.OpCreate && strings.HasPrefix(filepath.ToSlash(op.Name), stalled.Load().(string)) {
 				<-release
 			}
 			return nil

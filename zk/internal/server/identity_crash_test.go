@@ -3,6 +3,7 @@ package server_test
 import (
 	"errors"
 	"flag"
+	"path/filepath"
 	"strings"
 	"sync/atomic"
 	"testing"
@@ -112,12 +113,12 @@ func TestCardsAreAheadOfDisks(t *testing.T) {
 				}
 				empty, accepted := s.Told()
 				switch {
-				case strings.HasPrefix(op.Name, "data/log/"):
+				case strings.HasPrefix(filepath.ToSlash(op.Name), "data/log/"):
 					entries.Add(1)
 					if empty {
 						wrong.Add(1)
 					}
-				case strings.HasPrefix(op.Name, "data/epochs"):
+				case strings.HasPrefix(filepath.ToSlash(op.Name), "data/epochs"):
 					epochs.Add(1)
 					if accepted == 0 {
 						wrong.Add(1)

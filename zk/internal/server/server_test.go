@@ -5,6 +5,7 @@ import (
 	"errors"
 	"math/rand/v2"
 	"net"
+	"path/filepath"
 	"runtime"
 	"strings"
 	"sync"
@@ -187,7 +188,7 @@ func TestStartGivenUpCanBeTriedAgain(t *testing.T) {
 	disk := vfs.NewMem()
 	network := &countingNetwork{}
 	cfg := EnsembleConfig{Network: network, DataDir: "d", FS: vfs.Inject(disk, func(op vfs.Op) error {
-		if network.fail.Load() && strings.Contains(op.Name, "zk-2/myid") {
+		if network.fail.Load() && strings.Contains(filepath.ToSlash(op.Name), "zk-2/myid") {
 			return errors.New("no")
 		}
 		return nil

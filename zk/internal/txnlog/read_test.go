@@ -6,6 +6,7 @@ import (
 	"io/fs"
 	"log/slog"
 	"math/rand/v2"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -79,5 +80,5 @@ func TestReadRefuses(t *testing.T) {
 	require.ErrorContains(t, err, "no readable snapshot that the log continues")
 	require.NoError(t, disk.Rename("d/log", "d/lost"))
 	_, _, err = readOnly(disk, 1)
-	require.ErrorContains(t, err, "d/log: the log is missing")
+	require.ErrorContains(t, err, filepath.FromSlash("d/log")+": the log is missing")
 }

@@ -6,6 +6,7 @@ import (
 	"io"
 	"log/slog"
 	"math/rand/v2"
+	"path/filepath"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -169,7 +170,7 @@ func TestLogIsGone(t *testing.T) {
 	}
 	require.NoError(t, fs.Remove("d/log"))
 	_, err = open(fs, 1)
-	require.ErrorContains(t, err, "d/log: the log is missing")
+	require.ErrorContains(t, err, filepath.FromSlash("d/log")+": the log is missing")
 }
 
 // Power is lost between any two operations of the disk: the store opens, and

@@ -9,6 +9,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -80,6 +81,7 @@ func configWith(t testing.TB, text string) (*FileConfig, server.Config, error) {
 
 // A zoo.cfg and the system properties that a team runs Apache ZooKeeper with.
 func TestSASLConfig(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	jaas := writeFile(t, "jaas.conf", jaasServers)
 	f, c, err := configWith(t, "authProvider.1=org.apache.zookeeper.server.auth.SASLAuthenticationProvider\njaasLoginRenew=3600000\nrequireClientAuthScheme=sasl\n"+
 		"java.security.auth.login.config="+jaas+"\nzookeeper.superUser=bob\nsuperUser.1=per@realm\nallowSaslFailedClients=true\n"+
@@ -118,6 +120,7 @@ func TestSASLConfig(t *testing.T) {
 }
 
 func TestSASLConfigFileErrors(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	jaas := "java.security.auth.login.config=" + writeFile(t, "jaas.conf", jaasServers) + "\n"
 	for text, want := range map[string]string{
 		"java.security.auth.login.config=/nowhere/jaas.conf":                   "zk: zoo.cfg:4: java.security.auth.login.config: open /nowhere/jaas.conf",

@@ -11,11 +11,13 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
 // A manager that asks another process for signs of life, or none, gets none from this one.
 func TestNotifyWatchdogOfOthers(t *testing.T) {
+	platform.SkipOnWindows(t, "there are no Unix datagram sockets")
 	socket := filepath.Join(t.TempDir(), "notify")
 	l, err := net.ListenPacket("unixgram", socket)
 	require.NoError(t, err)
@@ -37,6 +39,7 @@ func TestNotifyWatchdogOfOthers(t *testing.T) {
 
 // With -zk-config, up takes the servers' users and the brokers' login from the JAAS file that zoo.cfg names.
 func TestServerSettingsOfJAAS(t *testing.T) {
+	platform.SkipOnWindows(t, platform.PathsInProperties)
 	const module = "org.apache.zookeeper.server.auth.DigestLoginModule required"
 	dir := t.TempDir()
 	jaas, file := filepath.Join(dir, "jaas.conf"), filepath.Join(dir, "zoo.cfg")

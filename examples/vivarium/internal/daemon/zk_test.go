@@ -1,3 +1,5 @@
+//go:build unix
+
 package daemon_test
 
 import (
@@ -24,6 +26,8 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 	"github.com/vivarium-go/vivarium/zk"
 )
+
+// The tests of this package send signals, run shell scripts and write paths into properties files, so they need Unix.
 
 // asVivarium in the environment makes this test binary the command itself.
 const asVivarium = "VIVARIUM_COMMAND"

@@ -7,12 +7,14 @@ import (
 	"path/filepath"
 	"slices"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
+	"github.com/vivarium-go/vivarium/internal/testtools/platform"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/zk"
@@ -81,6 +83,7 @@ func writeCluster(t *testing.T, dir string) (packed, large string) {
 }
 
 func TestCheckDescends(t *testing.T) {
+	platform.SkipOnWindows(t, "the test makes a symbolic link, and expects slashes in the output")
 	dir := t.TempDir()
 	packed, large := writeCluster(t, dir)
 	broker := filepath.Join(dir, "mq-1")
@@ -177,7 +180,7 @@ func TestCheckRefusesWhatIsNoLog(t *testing.T) {
 	checkFails(t, "is no log", name)
 	require.NoError(t, os.WriteFile(filepath.Join(dir, "LOCK"), nil, 0o600)) // as LevelDB and RocksDB have
 	checkFails(t, "is no log", dir)
-	checkFails(t, "no such file", filepath.Join(dir, "missing"))
+	checkFails(t, syscall.ENOENT.Error(), filepath.Join(dir, "missing"))
 	checkFails(t, "is no log", "../../../../mq/testdata/format1/killed", dir)
 	checkPasses(t, "../../../../mq/testdata/format1", "../../../../zk/testdata/format1")
 	var out strings.Builder
