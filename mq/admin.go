@@ -14,17 +14,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// adminTimeoutMillis is how long a broker may work on a change before it answers.
+// adminTimeoutMillis is how long a broker may work on a change before it responds.
 func (c *Client) adminTimeoutMillis() int32 { return int32(c.cfg.RequestTimeout / time.Millisecond) }
 
-// CreateTopic creates a topic and returns when the cluster shows all its partitions with leaders.
-// Errors: ErrTopicAlreadyExists, ErrInvalidTopicException, ErrInvalidPartitions, ErrInvalidReplicationFactor, ErrInvalidConfig, …
+// CreateTopic creates a topic and returns when the cluster shows all its partitions with leaders. Errors:
+// ErrTopicAlreadyExists, ErrInvalidTopicException, ErrInvalidPartitions, ErrInvalidReplicationFactor, ErrInvalidConfig,
+// …
 func (c *Client) CreateTopic(ctx context.Context, spec TopicSpec) error {
 	return c.CreateTopics(ctx, spec)
 }
 
-// CreateTopics creates topics in one request and returns when the cluster shows all their partitions with leaders. Each topic succeeds or fails for itself; the
-// errors are joined, each an *OpError that names its topic.
+// CreateTopics creates topics in one request and returns when the cluster shows all their partitions with leaders. Each
+// topic succeeds or fails independently; the errors are joined, each an *OpError that names its topic.
 func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
@@ -65,22 +66,20 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	return errors.Join(err, c.awaitTopics(ctx, names))
 }
 
-// DeleteTopics deletes topics. Each succeeds or fails for itself; the errors are joined. Error: ErrUnknownTopicOrPartition.
+// DeleteTopics deletes topics, each independently; the errors are joined. Error: ErrUnknownTopicOrPartition.
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	req.TopicNames = names
 	return c.controllerChange(ctx, "delete topics", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.DeleteTopicsResponse).Topics {
-			if err := changeError(t.ErrorCode); err != nil {
-				errs = append(errs, &OpError{Op: "delete topic", Subject: deref(t.Topic), Detail: deref(t.ErrorMessage), Err: err})
-			}
+			errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage)
 		}
 		return errs
 	})
 }
 
-// CreatePartitions makes a topic have count partitions, which must be more than it has.
+// CreatePartitions raises a topic's number of partitions to count.
 func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) error {
 	req := kmsg.NewPtrCreatePartitionsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
@@ -89,9 +88,7 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 	req.Topics = append(req.Topics, t)
 	err := c.controllerChange(ctx, "create partitions", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.CreatePartitionsResponse).Topics {
-			if err := changeError(t.ErrorCode); err != nil {
-				errs = append(errs, &OpError{Op: "create partitions of", Subject: t.Topic, Detail: deref(t.ErrorMessage), Err: err})
-			}
+			errs = appendChangeError(errs, "create partitions of", t.Topic, t.ErrorCode, t.ErrorMessage)
 		}
 		return errs
 	})
@@ -101,9 +98,9 @@ func (c *Client) CreatePartitions(ctx context.Context, topic string, count int) 
 	return c.awaitTopics(ctx, []string{topic})
 }
 
-// controllerChange sends a change to the controller. Results returns the errors of an answer, each an *OpError. Those of an answer that is NOT_CONTROLLER or a like
-// code for all are no errors: it is tried again, since then nothing was done. So is, after the time that the controller says, what it refused because of a
-// quota (KIP-599).
+// controllerChange sends a change to the controller. results extracts a response's errors, each an *OpError. If all are
+// NOT_CONTROLLER, nothing was done and the request is retried. Topics refused by a quota (KIP-599) are retried after
+// the throttle time.
 func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Request, results func(kmsg.Response) []error) error {
 	var settled []error
 	err := c.retry(ctx, func() error {
@@ -155,7 +152,6 @@ func (c *Client) controllerChange(ctx context.Context, op string, req kmsg.Reque
 	return errors.Join(append(settled, err)...)
 }
 
-// throttleOf is how long the broker asks the client to wait.
 func throttleOf(resp kmsg.Response) time.Duration {
 	if t, ok := resp.(kmsg.ThrottleResponse); ok {
 		millis, _ := t.Throttle()
@@ -164,7 +160,7 @@ func throttleOf(resp kmsg.Response) time.Duration {
 	return 0
 }
 
-// onlyTopics leaves the named topics in a change.
+// onlyTopics removes all but the named topics from a request.
 func onlyTopics(req kmsg.Request, names []string) {
 	other := func(name string) bool { return !slices.Contains(names, name) }
 	switch r := req.(type) {
@@ -173,11 +169,11 @@ func onlyTopics(req kmsg.Request, names []string) {
 	case *kmsg.CreatePartitionsRequest:
 		r.Topics = slices.DeleteFunc(r.Topics, func(t kmsg.CreatePartitionsRequestTopic) bool { return other(t.Topic) })
 	case *kmsg.DeleteTopicsRequest:
-		r.TopicNames = slices.DeleteFunc(slices.Clone(r.TopicNames), other) // the caller's
+		r.TopicNames = slices.DeleteFunc(slices.Clone(r.TopicNames), other) // the slice is the caller's
 	}
 }
 
-// changeError is codeError for a change: one that took the broker longer than it was given may still happen.
+// changeError is codeError for a change: one that timed out on the broker may still take effect.
 func changeError(code int16) error {
 	err := codeError(code)
 	if errors.Is(err, ErrRequestTimedOut) {
@@ -191,7 +187,7 @@ func (c *Client) awaitTopics(ctx context.Context, names []string) error {
 	return c.awaitLeaders(ctx, names, func(TopicPartition) bool { return true })
 }
 
-// awaitLeaders waits until the cluster shows the partitions of the topics that matter with leaders.
+// awaitLeaders waits until the cluster shows leaders for the topics' partitions that matters selects.
 func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(TopicPartition) bool) error {
 	if len(names) == 0 {
 		return nil
@@ -216,8 +212,7 @@ func (c *Client) awaitLeaders(ctx context.Context, names []string, matters func(
 	return nil
 }
 
-// Topics describes the given topics, or without names all of them, in order of their names. Error: ErrUnknownTopicOrPartition if one
-// is not there.
+// Topics describes the named topics, or all without names, sorted by name. Error: ErrUnknownTopicOrPartition.
 func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, error) {
 	resp, err := c.metadataNow(ctx, names, len(names) == 0)
 	if err != nil {
@@ -235,9 +230,7 @@ func (c *Client) Topics(ctx context.Context, names ...string) ([]TopicInfo, erro
 		}
 		infos = append(infos, info)
 	}
-	slices.SortFunc(infos, func(a, b TopicInfo) int {
-		return compareTopicPartitions(TopicPartition{Topic: a.Name}, TopicPartition{Topic: b.Name})
-	})
+	slices.SortFunc(infos, func(a, b TopicInfo) int { return cmp.Compare(a.Name, b.Name) })
 	return infos, nil
 }
 
@@ -253,7 +246,7 @@ func (c *Client) DescribeTopic(ctx context.Context, name string) (TopicInfo, err
 	return infos[0], nil
 }
 
-// Cluster describes the cluster as the broker that was asked sees it at the moment.
+// Cluster describes the cluster as one of its brokers currently sees it.
 func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 	resp, err := c.metadataNow(ctx, nil, false)
 	if err != nil {
@@ -268,7 +261,7 @@ func (c *Client) Cluster(ctx context.Context) (ClusterInfo, error) {
 	return info, nil
 }
 
-// metadataNow asks some broker for metadata. Codes of topics are left to the caller, but for those that a retry may cure.
+// metadataNow fetches metadata from any broker. It retries temporary topic errors and leaves others to the caller.
 func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*kmsg.MetadataResponse, error) {
 	var resp *kmsg.MetadataResponse
 	err := c.retry(ctx, func() error {
@@ -287,7 +280,6 @@ func (c *Client) metadataNow(ctx context.Context, topics []string, all bool) (*k
 	return resp, err
 }
 
-// deref returns what s points to, or nothing.
 func deref(s *string) string {
 	if s == nil {
 		return ""
@@ -302,13 +294,13 @@ func btoi(b bool) int {
 	return 0
 }
 
-// RoundTrip sends an administrative request that has no method here to the broker with the given id, once, and returns the answer. Error
-// codes in the answer are left to the caller, and so is another attempt. The version set in req is the highest that the caller has filled it in
-// for: RoundTrip lowers it to the broker's highest, and the answer tells which was used. It shares a connection with producers, which a
-// request that the broker holds back delays.
+// RoundTrip sends an administrative request that has no method here to the given broker, once, and returns the
+// response. The caller handles error codes and retries. Set req's version to the highest that it is filled in for:
+// RoundTrip lowers it to the broker's highest, and the response has the version used. The connection is shared with
+// producers, so a request that the broker holds delays them.
 //
-// Errors: ErrVersion if the broker has no such version; ErrUnknownOutcome if the request was sent and no answer came, with ErrProtocol if
-// this client cannot read the answer. After any other error the request was not sent.
+// Errors: ErrVersion if the broker has no such version; ErrUnknownOutcome if the request was sent and no response came,
+// with ErrProtocol if this client cannot decode the response. After any other error the request was not sent.
 func (c *Client) RoundTrip(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
 	resp, err := c.requestUpTo(ctx, broker, req)
 	if err != nil {
@@ -346,10 +338,10 @@ func (c *Client) requestUpTo(ctx context.Context, broker int32, req kmsg.Request
 	return resp, err
 }
 
-// topicNameMax is the length of the longest topic name that any broker takes.
+// topicNameMax is the length of the longest topic name that any broker accepts.
 const topicNameMax = 249
 
-// checkTopicNames refuses a name that is too long for a topic. A broker would only say that it has no such topic yet.
+// checkTopicNames rejects names that are too long. A broker would only report that the topic does not exist yet.
 func checkTopicNames(names ...string) error {
 	for _, name := range names {
 		if len(name) > topicNameMax {

@@ -12,37 +12,33 @@ import (
 
 // DescribeTopicConfigs returns the configurations of a topic, in the broker's order. Error: ErrUnknownTopicOrPartition.
 func (c *Client) DescribeTopicConfigs(ctx context.Context, topic string) ([]ConfigEntry, error) {
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeTopic, topic, func(build func() kmsg.Request) (kmsg.Response, error) {
-		return c.cluster.RequestAny(ctx, build)
-	})
+	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeTopic, topic, c.cluster.RequestAny)
 }
 
-// DescribeGroupConfigs returns the configurations of a group, which need not exist. Error: ErrInvalidRequest from brokers that have none for groups,
-// such as Apache Kafka before 4.0.
+// DescribeGroupConfigs returns the configurations of a group, which need not exist. Error: ErrInvalidRequest from
+// brokers without group configurations, such as Apache Kafka before 4.0.
 func (c *Client) DescribeGroupConfigs(ctx context.Context, group string) ([]ConfigEntry, error) {
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, func(build func() kmsg.Request) (kmsg.Response, error) {
-		return c.cluster.RequestAny(ctx, build)
-	})
+	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeGroupConfig, group, c.cluster.RequestAny)
 }
 
-// AllBrokers takes the place of a broker's id in DescribeBrokerConfigs and AlterBrokerConfigs: what is said of all brokers holds for each that is
-// not told otherwise itself.
+// AllBrokers stands for a broker id in DescribeBrokerConfigs and AlterBrokerConfigs. It names the cluster-wide
+// defaults, which apply to every broker that has no dynamic value of its own.
 const AllBrokers int32 = -1
 
-// DescribeBrokerConfigs returns the configurations of a broker, or what AllBrokers have been told.
+// DescribeBrokerConfigs returns the configurations of a broker, or the cluster-wide defaults for AllBrokers.
 func (c *Client) DescribeBrokerConfigs(ctx context.Context, broker int32) ([]ConfigEntry, error) {
 	if broker == AllBrokers {
-		return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, "", func(build func() kmsg.Request) (kmsg.Response, error) {
-			return c.cluster.RequestAny(ctx, build)
-		})
+		return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, "", c.cluster.RequestAny)
 	}
 	name := strconv.Itoa(int(broker))
-	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, name, func(build func() kmsg.Request) (kmsg.Response, error) {
+	return c.describeConfigs(ctx, kmsg.ConfigResourceTypeBroker, name, func(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
 		return c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 	})
 }
 
-func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceType, name string, ask func(func() kmsg.Request) (kmsg.Response, error)) ([]ConfigEntry, error) {
+func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceType, name string,
+	send func(context.Context, func() kmsg.Request) (kmsg.Response, error),
+) ([]ConfigEntry, error) {
 	build := func() kmsg.Request {
 		req := kmsg.NewPtrDescribeConfigsRequest()
 		res := kmsg.NewDescribeConfigsRequestResource()
@@ -52,7 +48,7 @@ func (c *Client) describeConfigs(ctx context.Context, kind kmsg.ConfigResourceTy
 	}
 	var entries []ConfigEntry
 	err := c.retry(ctx, func() error {
-		resp, err := ask(build)
+		resp, err := send(ctx, build)
 		if err != nil {
 			return err
 		}
@@ -94,27 +90,29 @@ func configSource(s kmsg.ConfigSource) string {
 	return "UNKNOWN"
 }
 
-// AlterTopicConfigs changes configurations of a topic (KIP-339), all or none of them. Errors: ErrInvalidConfig, ErrUnknownTopicOrPartition.
+// AlterTopicConfigs atomically changes configurations of a topic (KIP-339). Errors: ErrInvalidConfig,
+// ErrUnknownTopicOrPartition.
 func (c *Client) AlterTopicConfigs(ctx context.Context, topic string, changes ...ConfigChange) error {
 	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeTopic, topic, changes), alteredConfigs)
 }
 
-// AlterGroupConfigs changes configurations of a group, all or none of them: for example consumer.session.timeout.ms. They can be set before the group
-// exists, and stay when it is deleted. Members learn of a change with their next heartbeat. Errors: ErrInvalidConfig, and DescribeGroupConfigs's.
+// AlterGroupConfigs atomically changes configurations of a group, such as consumer.session.timeout.ms. They can be set
+// before the group exists, and outlive it. Members learn of a change with their next heartbeat. Errors:
+// ErrInvalidConfig, and those of DescribeGroupConfigs.
 func (c *Client) AlterGroupConfigs(ctx context.Context, group string, changes ...ConfigChange) error {
 	return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeGroupConfig, group, changes), alteredConfigs)
 }
 
-// AlterBrokerConfigs changes configurations of a broker, or of AllBrokers, while they run, all or none of them: for example log.retention.ms, which
-// holds for topics that do not set retention.ms themselves. What cannot be changed so has ConfigEntry.ReadOnly set.
-// Errors: ErrInvalidRequest, or ErrInvalidConfig from older brokers of Apache Kafka, with a text that says what is wrong.
+// AlterBrokerConfigs atomically changes configurations of a running broker or of AllBrokers, such as log.retention.ms,
+// the default for topics without retention.ms. ConfigEntry.ReadOnly marks those that cannot be changed this way.
+// Errors: ErrInvalidRequest, or ErrInvalidConfig from older Apache Kafka brokers, with a text that gives the reason.
 func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes ...ConfigChange) error {
 	if broker == AllBrokers {
 		return c.controllerChange(ctx, "alter configs", alterConfigs(kmsg.ConfigResourceTypeBroker, "", changes), alteredConfigs)
 	}
 	req := alterConfigs(kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(broker)), changes)
 	return c.retry(ctx, func() error {
-		resp, err := c.cluster.Request(ctx, broker, transport.ProduceClass, req, c.cfg.RequestTimeout) // brokers do not speak for one another
+		resp, err := c.cluster.Request(ctx, broker, transport.ProduceClass, req, c.cfg.RequestTimeout) // brokers do not forward this
 		if err != nil {
 			c.cluster.RefreshSoon()
 			if transport.WasSent(err) {
@@ -124,13 +122,12 @@ func (c *Client) AlterBrokerConfigs(ctx context.Context, broker int32, changes .
 		}
 		err = errors.Join(alteredConfigs(resp)...)
 		if errors.Is(err, ErrNotController) {
-			return err // it has no session with ZooKeeper at the moment: nothing was done
+			return err // the broker has no ZooKeeper session right now, so nothing was done
 		}
 		return final(err)
 	})
 }
 
-// alterConfigs is the request for changes of one resource.
 func alterConfigs(kind kmsg.ConfigResourceType, name string, changes []ConfigChange) *kmsg.IncrementalAlterConfigsRequest {
 	req := kmsg.NewPtrIncrementalAlterConfigsRequest()
 	res := kmsg.NewIncrementalAlterConfigsRequestResource()
@@ -147,7 +144,7 @@ func alterConfigs(kind kmsg.ConfigResourceType, name string, changes []ConfigCha
 	return req
 }
 
-// resourceName is what errors call a topic, a group, a broker or all brokers.
+// resourceName names a topic, a group, a broker or all brokers in errors.
 func resourceName(kind kmsg.ConfigResourceType, name string) string {
 	switch {
 	case kind == kmsg.ConfigResourceTypeGroupConfig:
@@ -160,12 +157,10 @@ func resourceName(kind kmsg.ConfigResourceType, name string) string {
 	return "broker " + name
 }
 
-// alteredConfigs returns the errors of an answer to it.
+// alteredConfigs returns the errors of an IncrementalAlterConfigs response.
 func alteredConfigs(resp kmsg.Response) (errs []error) {
 	for _, r := range resp.(*kmsg.IncrementalAlterConfigsResponse).Resources {
-		if err := changeError(r.ErrorCode); err != nil {
-			errs = append(errs, &OpError{Op: "alter configs of", Subject: resourceName(r.ResourceType, r.ResourceName), Detail: deref(r.ErrorMessage), Err: err})
-		}
+		errs = appendChangeError(errs, "alter configs of", resourceName(r.ResourceType, r.ResourceName), r.ErrorCode, r.ErrorMessage)
 	}
 	return errs
 }

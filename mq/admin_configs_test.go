@@ -8,7 +8,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// Each broker is told what concerns it, and all of them at once by any.
+// A broker's own configuration goes to that broker; cluster-wide defaults go to any broker.
 func TestAlterBrokerConfigs(t *testing.T) {
 	withClient(t, ClusterConfig{Brokers: 2, Servers: 1}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
 		connections := func(broker int32) ConfigEntry {
@@ -40,7 +40,7 @@ func TestAlterBrokerConfigs(t *testing.T) {
 	})
 }
 
-// Limits that brokers are told are for what clients send: groups go on, and keep what they have committed.
+// Dynamic broker limits apply only to what clients send: groups keep working, and keep their committed offsets.
 func TestBrokerConfigsSpareGroups(t *testing.T) {
 	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 20}))
@@ -53,7 +53,7 @@ func TestBrokerConfigsSpareGroups(t *testing.T) {
 			ConfigChange{Name: "message.max.bytes", Value: "100"}, ConfigChange{Name: "log.message.timestamp.difference.max.ms", Value: "1"},
 			ConfigChange{Name: "log.cleanup.policy", Value: "delete"}, ConfigChange{Name: "log.retention.ms", Value: "1"}, ConfigChange{Name: "log.retention.bytes", Value: "1"}))
 		require.NoError(t, c.Kill(1))
-		require.NoError(t, c.Restart(ctx, 1)) // now they count for sure
+		require.NoError(t, c.Restart(ctx, 1)) // now the limits certainly apply
 		require.NoError(t, client.CommitOffsets(ctx, "after", committed))
 		for _, group := range []string{"before", "after"} {
 			got, err := client.CommittedOffsets(ctx, group)

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// DelayedMessage is a message that waits in __delayed_messages for its time.
+// DelayedMessage is a message that waits in __delayed_messages until it is due.
 type DelayedMessage struct {
 	// Record has the Topic and Partition that the message goes to, and its Offset and Timestamp in __delayed_messages.
 	// The broker removes the headers that begin with "vivarium.delay." when it delivers the message.
@@ -21,19 +21,19 @@ type DelayedMessage struct {
 	// WaitsIn is the partition of __delayed_messages.
 	WaitsIn int32
 	Due     time.Time
-	// Moved says that the message has waited at a lower offset before. Brokers move messages so that the log can shrink.
+	// Moved reports that the message was at a lower offset before. Brokers move messages so that the log can shrink.
 	Moved bool
 }
 
-// A fetch of DelayedMessages takes so many bytes, and waits so long for a pending batch.
+// The size limit of a fetch of DelayedMessages, and how long it waits for a pending batch.
 const (
 	delayedFetchBytes = 4 << 20
 	delayedFetchWait  = 50 * time.Millisecond
 )
 
-// DelayedMessages returns the messages that wait for the topics that wanted chooses. A message that was sent before the
-// call and is not returned is in its topic by then. The call reads all of __delayed_messages, which takes Read on every
-// topic, and holds the chosen messages in memory.
+// DelayedMessages returns the delayed messages for the topics that wanted selects. A message that was sent before the
+// call and is not returned is in its topic by then. The call reads all of __delayed_messages, which needs Read on every
+// topic, and holds the selected messages in memory.
 //
 // Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
 func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {
@@ -70,7 +70,7 @@ func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
 		if !conn.IsVivarium() {
 			return final(unsupported("delayed messages"))
 		}
-		// The list lacks the topic also if the client is denied it, which only another request tells.
+		// The list also omits the topic if the client is not authorized for it, which only another request reveals.
 		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}
 		resp, err := conn.RoundTrip(ctx, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
 		if err != nil {
@@ -101,7 +101,7 @@ func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Back
 					err = final(b.Read(batches, end))
 				}
 			}
-			// The log's start passes messages that were moved, whose copies may lie beyond the end that was listed.
+			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
 			if !errors.Is(err, ErrOffsetOutOfRange) || b.Next > ends[partition].Offset {
 				return err
 			}

@@ -11,7 +11,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// R9: a partition whose last in-sync replica may have lost records waits for a person, and says so to who writes to it.
+// R9: a partition whose last in-sync replica may have lost records waits for an operator, and tells producers so.
 func TestElectLeaders(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		cfg := ClusterConfig{Brokers: 1, Servers: 1, DataDir: t.TempDir()}

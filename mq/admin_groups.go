@@ -12,9 +12,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// ListGroups lists the groups of all brokers, in order of their names.
+// ListGroups lists the groups of all brokers, sorted by name.
 func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 	var all []GroupListing
 	err := c.retry(ctx, func() error {
@@ -40,14 +41,12 @@ func (c *Client) ListGroups(ctx context.Context) ([]GroupListing, error) {
 	if err != nil {
 		return nil, &OpError{Op: "list groups", Err: err}
 	}
-	slices.SortFunc(all, func(a, b GroupListing) int {
-		return compareTopicPartitions(TopicPartition{Topic: a.Group}, TopicPartition{Topic: b.Group})
-	})
+	slices.SortFunc(all, func(a, b GroupListing) int { return cmp.Compare(a.Group, b.Group) })
 	return all, nil
 }
 
-// DescribeGroup describes a group. A group that does not exist has State "Dead" and no members, as with Kafka. Of a group whose Type is neither classic nor
-// consumer it says no members.
+// DescribeGroup describes a group. As with Kafka, a group that does not exist has State "Dead" and no members. Members
+// are listed only for the types classic and consumer.
 func (c *Client) DescribeGroup(ctx context.Context, group string) (GroupInfo, error) {
 	req := kmsg.NewPtrDescribeGroupsRequest()
 	req.Groups = []string{group}
@@ -97,9 +96,9 @@ func (c *Client) DescribeGroups(ctx context.Context, groups ...string) ([]GroupI
 	return infos, nil
 }
 
-// DeleteGroups deletes groups without members, with their committed offsets. Each succeeds or fails for itself; the errors are joined.
-// Errors: ErrNonEmptyGroup, ErrGroupIDNotFound; ErrUnknownOutcome if the answer was lost and the group has offsets: they may have been committed
-// since, so the request is not sent again.
+// DeleteGroups deletes empty groups with their committed offsets, each independently; the errors are joined. Errors:
+// ErrNonEmptyGroup, ErrGroupIDNotFound; ErrUnknownOutcome if the response was lost and the group has offsets: they may
+// have been committed since, so the request is not retried.
 func (c *Client) DeleteGroups(ctx context.Context, groups ...string) error {
 	var errs []error
 	for _, group := range groups {
@@ -110,7 +109,7 @@ func (c *Client) DeleteGroups(ctx context.Context, groups ...string) error {
 	return errors.Join(errs...)
 }
 
-// delete deletes the group. After a lost answer it sends the request again only if there is nothing that it could take.
+// delete deletes the group. After a lost response it retries only if the group has no offsets to lose.
 func (k *groupClient) delete(ctx context.Context) error {
 	req := kmsg.NewPtrDeleteGroupsRequest()
 	req.Groups = []string{k.group}
@@ -130,7 +129,7 @@ func (k *groupClient) delete(ctx context.Context) error {
 			return nil
 		})
 		if lost != nil && errors.Is(err, ErrGroupIDNotFound) {
-			return nil // deleted by the attempt whose answer was lost
+			return nil // deleted by the attempt whose response was lost
 		}
 		if _, answered := errors.AsType[Error](err); err != nil && transport.WasSent(err) && (!answered || errors.Is(err, ErrUnknownOutcome)) {
 			lost = err
@@ -143,8 +142,8 @@ func (k *groupClient) delete(ctx context.Context) error {
 	return err
 }
 
-// CommittedOffsets returns all offsets that a group has committed. A group that does not exist has none.
-// Error: ErrUnstableOffsetCommit if a commit of the group, or a transaction with one, is not done within ClientConfig.RequestTimeout.
+// CommittedOffsets returns all committed offsets of a group; none if it does not exist. Error: ErrUnstableOffsetCommit
+// if a commit, transactional or not, stays pending for ClientConfig.RequestTimeout.
 func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicPartition]CommittedOffset, error) {
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	offsets, err := k.fetchCommitted(ctx, nil)
@@ -154,8 +153,8 @@ func (c *Client) CommittedOffsets(ctx context.Context, group string) (map[TopicP
 	return offsets, nil
 }
 
-// CommitOffsets sets committed offsets of a group that has no members, as a tool does. Errors: ErrUnknownMemberID if it has;
-// ErrUnknownTopicOrPartition if one of the partitions is not there, which keeps no other from being committed.
+// CommitOffsets sets the committed offsets of an empty group. Errors: ErrUnknownMemberID if the group has members;
+// ErrUnknownTopicOrPartition if a partition does not exist, in which case the others are still committed.
 func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[TopicPartition]CommittedOffset) error {
 	req := kmsg.NewPtrOffsetCommitRequest()
 	req.Group, req.Generation = group, -1
@@ -180,7 +179,7 @@ func (c *Client) CommitOffsets(ctx context.Context, group string, offsets map[To
 	return nil
 }
 
-// describeOther describes a group that the request for classic groups calls dead: it may be of another type, which the coordinator's list says.
+// describeOther describes a group that DescribeGroups calls dead, if ListGroups shows that it is not a classic group.
 func (k *groupClient) describeOther(ctx context.Context, info *GroupInfo) error {
 	err := k.do(ctx, kmsg.NewPtrListGroupsRequest(), func(resp kmsg.Response) error {
 		r := resp.(*kmsg.ListGroupsResponse)
@@ -214,7 +213,7 @@ func (k *groupClient) describeOther(ctx context.Context, info *GroupInfo) error 
 	return err
 }
 
-// otherMember is a member of a group of the consumer protocol (KIP-848).
+// otherMember converts a member of a consumer protocol (KIP-848) group.
 func otherMember(m *kmsg.ConsumerGroupDescribeResponseGroupMember) MemberInfo {
 	member := MemberInfo{ID: m.MemberID, InstanceID: deref(m.InstanceID), ClientID: m.ClientID, Host: m.ClientHost}
 	for _, t := range m.Assignment.TopicPartitions {
@@ -230,29 +229,29 @@ func otherMember(m *kmsg.ConsumerGroupDescribeResponseGroupMember) MemberInfo {
 type ShareState struct {
 	// Start is the offset of the first unfinished record.
 	Start int64
-	// Detailed says that the other fields are known. Apache Kafka and earlier releases of ours tell and take only Start.
+	// Detailed reports that the other fields are known. Apache Kafka and earlier releases support only Start.
 	Detailed bool
-	// Every record below Next is finished, but for those of Unfinished, which ascend and are 20,000 at most.
+	// Every record below Next is finished except those in Unfinished, which is sorted and has at most 20,000 entries.
 	Next       int64
 	Unfinished []ShareRecord
-	// Recall is the offset from which on ids count for QueueConfig.DuplicateWindow; Next at most.
+	// Recall is the first offset whose id counts for QueueConfig.DuplicateWindow. It is at most Next.
 	Recall int64
 }
 
 // ShareRecord is a record that a share group has read and not finished.
 type ShareRecord struct {
 	Offset int64
-	// Deliveries counts those that have ended.
+	// Deliveries counts the deliveries that have ended.
 	Deliveries int16
 	// GivenUp is 0, or the broker's code for why the record is to become a dead letter.
 	GivenUp uint8
-	// DueMillis is the time before which it is not delivered, since 1970; 0 if it does not wait.
+	// DueMillis is the earliest time of the next delivery, since 1970; 0 if the record does not wait.
 	DueMillis int64
-	// KeyHash stands for the record's key under QueueConfig.OrderByKey; else it is 0.
+	// KeyHash is the hash of the record's key with QueueConfig.OrderByKey, and otherwise 0.
 	KeyHash uint64
 }
 
-// ShareStates returns a share group's progress in each partition in which it has begun. Details take Read on the topic.
+// ShareStates returns a share group's progress in each partition that it has started. Details need Read on the topic.
 // Errors: ErrVersion from brokers without share groups; ErrGroupAuthorizationFailed.
 func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartition]ShareState, error) {
 	req := &kmsg.DescribeShareGroupOffsetsRequest{Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: group}}}
@@ -265,7 +264,7 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 			for _, t := range g.Topics {
 				for _, p := range t.Partitions {
 					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && p.StartOffset >= 0 {
-						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, stateTag(&p.UnknownTags))
+						all[TopicPartition{t.Topic, p.Partition}], err = shareStateOf(p.StartOffset, wire.Tagged(&p.UnknownTags, share.StateTag))
 					}
 				}
 			}
@@ -276,15 +275,6 @@ func (c *Client) ShareStates(ctx context.Context, group string) (map[TopicPartit
 		return nil, &OpError{Op: "describe the offsets of", Subject: "share group " + group, Err: err}
 	}
 	return all, nil
-}
-
-func stateTag(tags *kmsg.Tags) (value []byte) {
-	tags.Each(func(tag uint32, v []byte) {
-		if tag == share.StateTag {
-			value = v
-		}
-	})
-	return value
 }
 
 func shareStateOf(start int64, tag []byte) (ShareState, error) {
@@ -304,13 +294,13 @@ func shareStateOf(start int64, tag []byte) (ShareState, error) {
 	return out, nil
 }
 
-// SetShareStates replaces the progress of a share group without members in some partitions, and creates the group if
-// it is missing. detailed is false if the brokers have taken no more than each Start.
-// Errors: ErrNonEmptyGroup; ErrInvalidRequest for a state that contradicts itself; those of ShareStates.
+// SetShareStates replaces the progress of an empty share group in the given partitions, and creates the group if it is
+// missing. detailed is false if the brokers stored only each Start. Errors: ErrNonEmptyGroup; ErrInvalidRequest for an
+// inconsistent state; those of ShareStates.
 func (c *Client) SetShareStates(ctx context.Context, group string, states map[TopicPartition]ShareState) (detailed bool, _ error) {
 	k := &groupClient{c: c, group: group, class: transport.QuickClass}
 	detailed = true
-	for _, tp := range slices.SortedFunc(maps.Keys(states), compareTopicPartitions) { // all together may not fit into a request
+	for _, tp := range slices.SortedFunc(maps.Keys(states), compareTopicPartitions) { // one request may not hold them all
 		s := states[tp]
 		part := kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: tp.Partition, StartOffset: s.Start}
 		if s.Detailed {
@@ -324,7 +314,7 @@ func (c *Client) SetShareStates(ctx context.Context, group string, states map[To
 			err := codeError(r.ErrorCode)
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
-					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && stateTag(&p.UnknownTags) == nil {
+					if err = cmp.Or(err, codeError(p.ErrorCode)); err == nil && wire.Tagged(&p.UnknownTags, share.StateTag) == nil {
 						detailed = false
 					}
 				}

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// Apache Kafka calls a group of the consumer protocol dead when it is asked for a classic one. It is described as what it is.
+// Apache Kafka's DescribeGroups calls a consumer protocol group dead. DescribeGroup reports its real state.
 func TestDescribeGroupOfTheConsumerProtocol(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// A request that is sent again after its answer was lost does not delete what was written meanwhile.
+// A retry after a lost response does not delete records written meanwhile.
 func TestDeleteRecordsAnswerLost(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -48,7 +48,7 @@ func TestDeleteRecordsOfANewTopic(t *testing.T) {
 	})
 }
 
-// Offsets that were committed while the answer to a deletion was lost may be those of a new group.
+// Offsets committed after the response to a deletion was lost may belong to a new group.
 func TestDeleteGroupsThatCommittedMeanwhile(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -68,7 +68,7 @@ func TestDeleteGroupsThatCommittedMeanwhile(t *testing.T) {
 	})
 }
 
-// A partition without a leader keeps nobody from the offsets of the others, and is named.
+// A leaderless partition is named in the error, and the offsets of the others are still returned.
 func TestListOffsetsWithoutALeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)

@@ -13,16 +13,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// ListOffsets returns an offset of each partition of a topic: the earliest (OffsetEarliest), the one after the last visible record
-// (OffsetLatest), or that of the first record with a timestamp of at or later, in milliseconds since 1970.
-// With an error it returns the offsets that it could find out; the error names the other partitions. Errors: ErrUnknownTopicOrPartition;
-// ErrLeaderNotAvailable if partitions have had no leader for ClientConfig.RequestTimeout.
+// ListOffsets returns an offset for each partition of a topic: the earliest (OffsetEarliest), the one after the last
+// visible record (OffsetLatest), or that of the first record with a timestamp of at or later, in milliseconds since
+// 1970. With an error it returns the offsets that it found; the error names the other partitions. Errors:
+// ErrUnknownTopicOrPartition; ErrLeaderNotAvailable if partitions have had no leader for ClientConfig.RequestTimeout.
 func (c *Client) ListOffsets(ctx context.Context, topic string, at int64) (map[int32]ListedOffset, error) {
 	return c.listTopicOffsets(ctx, topic, at, ReadUncommitted)
 }
 
-// ListStableOffsets is ListOffsets as a consumer with ReadCommitted sees the topic: a partition ends at its last stable offset, where the oldest
-// open transaction begins. The lag of such a consumer counts up to there.
+// ListStableOffsets is like ListOffsets for a ReadCommitted consumer: a partition ends at its last stable offset, where
+// the oldest open transaction begins. Such a consumer's lag is measured against that offset.
 func (c *Client) ListStableOffsets(ctx context.Context, topic string, at int64) (map[int32]ListedOffset, error) {
 	return c.listTopicOffsets(ctx, topic, at, ReadCommitted)
 }
@@ -38,7 +38,7 @@ func (c *Client) listTopicOffsets(ctx context.Context, topic string, at int64, i
 	return found, nil
 }
 
-// listOffsets asks a leader for an offset of each of its partitions, and puts the answers into found.
+// listOffsets asks a leader for an offset of each of the partitions, and stores the results in found.
 func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, partitions []int32, at int64, isolation Isolation, found map[int32]ListedOffset) error {
 	req := kmsg.NewPtrListOffsetsRequest()
 	req.IsolationLevel = int8(isolation)
@@ -71,14 +71,14 @@ func (c *Client) listOffsets(ctx context.Context, leader int32, topic string, pa
 	return oneLine(errs...)
 }
 
-// DeleteRecords deletes the records below the given offset of each partition; -1 means all that are visible when it is called. It returns
-// each partition's new earliest offset, with an error those of the partitions that succeeded. Errors: ErrOffsetOutOfRange; ErrInvalidTopicException for an internal topic; ErrPolicyViolation
-// for one whose cleanup.policy has no delete; ErrUnknownTopicOrPartition; ErrUnknownOutcome if an answer was lost and trying again did not
-// help.
+// DeleteRecords deletes the records below the given offset of each partition; -1 means all that are visible at the
+// call. It returns the new earliest offset of each partition that succeeded, even with an error. Errors:
+// ErrOffsetOutOfRange; ErrInvalidTopicException for an internal topic; ErrPolicyViolation if cleanup.policy lacks
+// delete; ErrUnknownTopicOrPartition; ErrUnknownOutcome if a response was lost and retries failed.
 func (c *Client) DeleteRecords(ctx context.Context, topic string, before map[int32]int64) (map[int32]int64, error) {
 	d := &recordDeletion{c: c, topic: topic, before: before, ends: make(map[int32]int64), earliest: make(map[int32]int64)}
 	err := c.eachLeader(ctx, topic, slices.Sorted(maps.Keys(before)), func(leader int32, partitions []int32) error {
-		return d.ask(ctx, leader, partitions)
+		return d.request(ctx, leader, partitions)
 	})
 	if err != nil {
 		if d.lost {
@@ -93,14 +93,14 @@ func (c *Client) DeleteRecords(ctx context.Context, topic string, before map[int
 type recordDeletion struct {
 	c        *Client
 	topic    string
-	before   map[int32]int64 // as the caller has it
-	ends     map[int32]int64 // what -1 stands for: a request that is sent again must not delete what was written meanwhile
+	before   map[int32]int64 // the caller's argument
+	ends     map[int32]int64 // what -1 resolved to: a retry must not delete records written meanwhile
 	earliest map[int32]int64
-	lost     bool // an answer was
+	lost     bool // a response was lost
 }
 
-// ask has a leader delete records of its partitions. It is safe to repeat.
-func (d *recordDeletion) ask(ctx context.Context, leader int32, partitions []int32) error {
+// request asks a leader to delete records of its partitions. It is safe to repeat.
+func (d *recordDeletion) request(ctx context.Context, leader int32, partitions []int32) error {
 	all := slices.DeleteFunc(slices.Clone(partitions), func(p int32) bool { return d.before[p] != -1 })
 	if len(all) > 0 {
 		latest := make(map[int32]ListedOffset)
@@ -108,7 +108,7 @@ func (d *recordDeletion) ask(ctx context.Context, leader int32, partitions []int
 			return err
 		}
 		for p, o := range latest {
-			if end, known := d.ends[p]; !known || o.Offset < end { // a new leader may know of less
+			if end, known := d.ends[p]; !known || o.Offset < end { // a new leader may have a lower high watermark
 				d.ends[p] = o.Offset
 			}
 		}
@@ -144,9 +144,9 @@ func (d *recordDeletion) ask(ctx context.Context, leader int32, partitions []int
 	return failed
 }
 
-// eachLeader calls ask with the partitions of each leader of the topic, again after temporary errors. Only, if not nil, are the partitions of interest.
-// Ask must be safe to repeat. It is not repeated on another topic that has taken the name meanwhile. A partition without a leader keeps none of the others
-// waiting, and is waited for as long as a request may take.
+// eachLeader calls ask with each leader's partitions of the topic, restricted to only unless that is nil, and retries
+// after temporary errors, so ask must be idempotent. It fails if the topic is recreated meanwhile. A leaderless
+// partition does not delay the others, and is awaited for the request timeout.
 func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask func(leader int32, partitions []int32) error) error {
 	var unknown, leaderless time.Time
 	var id [16]byte
@@ -188,7 +188,7 @@ func (c *Client) eachLeader(ctx context.Context, topic string, only []int32, ask
 	})
 }
 
-// lastsFor reports whether what began at since lasts for longer than the limit; it begins now if since is zero.
+// lastsFor reports whether more than limit has passed since *since, which it sets to now if it is zero.
 func lastsFor(since *time.Time, limit time.Duration) bool {
 	if since.IsZero() {
 		*since = time.Now()
@@ -196,7 +196,7 @@ func lastsFor(since *time.Time, limit time.Duration) bool {
 	return time.Since(*since) > limit
 }
 
-// firstFinal joins errors, those before which another attempt is in vain first, since it is the first that says whether there is one.
+// firstFinal joins errors with the permanent ones first, because the first error decides whether to retry.
 func firstFinal(errs []error) error {
 	slices.SortStableFunc(errs, func(a, b error) int {
 		return btoi(a == nil || transport.Temporary(a)) - btoi(b == nil || transport.Temporary(b))
@@ -204,7 +204,7 @@ func firstFinal(errs []error) error {
 	return oneLine(errs...)
 }
 
-// leadersOf returns the partitions that each broker leads; only, if not nil, are those of interest. Missing names those that have no leader.
+// leadersOf groups a topic's partitions by leader, restricted to only unless that is nil. missing names the leaderless.
 func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missing, err error) {
 	leaders = make(map[int32][]int32)
 	unknown := slices.Clone(only)
@@ -226,5 +226,5 @@ func leadersOf(info *TopicInfo, only []int32) (leaders map[int32][]int32, missin
 	return leaders, oneLine(errs...), nil
 }
 
-// newTopicTime is for how long a topic that is not known may yet turn out to be there.
+// newTopicTime is how long an unknown topic is retried, in case it was just created.
 const newTopicTime = time.Second

@@ -36,7 +36,7 @@ func controllerQuota(f *fakeCluster, created *[]string) func(int32, kmsg.Request
 	}
 }
 
-// What a quota of the controller refuses passes later: it is asked for again when the controller says, and only that.
+// Topics refused by the controller's quota, and only those, are retried after the throttle time.
 func TestCreateTopicsQuota(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -99,7 +99,7 @@ func TestReassignThrottled(t *testing.T) {
 			}
 			setRate("20000")
 			require.NoError(t, moveTo(ctx, client, 1, 2))
-			<-time.After(10 * time.Second) // of the bubble
+			<-time.After(10 * time.Second) // virtual time
 			dirs, err := client.LogDirs(ctx, 2)
 			require.NoError(t, err)
 			require.InDelta(t, 220_000, dirs[0].Replicas[moved].Bytes, 30_000, side)
@@ -115,8 +115,8 @@ func TestReassignThrottled(t *testing.T) {
 	}
 }
 
-// A partition and its group's offsets are sent from broker to broker, called back and sent elsewhere, while brokers lose power. The producer sees no
-// error, and the log has each of its records once.
+// A partition and its group's offsets are reassigned, canceled and redirected while brokers lose power. The producer
+// sees no error, and the log has each record once.
 func TestReassignInChaos(t *testing.T) {
 	for seed := range *reassignSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -147,11 +147,11 @@ func reassignInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	})
 	rng, offsets := rand.New(rand.NewPCG(seed, 0)), TopicPartition{"__consumer_offsets", 0}
 	for range 40 {
-		var replicas []int32 // none cancels
+		var replicas []int32 // nil cancels
 		for _, i := range rng.Perm(5)[:rng.IntN(4)] {
 			replicas = append(replicas, int32(i+1))
 		}
-		_ = client.Reassign(ctx, map[TopicPartition][]int32{moved: replicas, offsets: replicas}) // refusals are part of it
+		_ = client.Reassign(ctx, map[TopicPartition][]int32{moved: replicas, offsets: replicas}) // refusals are expected
 		if victim := 1 + rng.Int32N(30); victim <= 5 {
 			require.NoError(t, c.Kill(victim))
 			require.NoError(t, c.Restart(ctx, victim))

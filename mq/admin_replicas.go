@@ -14,12 +14,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// drainPeriod is how often DrainBroker looks how far it is.
+// drainPeriod is how often DrainBroker checks its progress.
 const drainPeriod = 250 * time.Millisecond
 
-// DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has none left. A replica goes to the rack
-// that has least of its partition, and there to the broker with the fewest replicas. A partition that is being reassigned, or has no leader, is waited for.
-// If ctx ends first the reassignments go on. Until the broker is stopped it gets replicas of new topics.
+// DrainBroker reassigns every replica of a broker, alive or not, to the other live brokers, and returns when it has
+// none left. A replica goes to the rack with the fewest replicas of its partition, and there to the broker with the
+// fewest replicas. It waits for partitions that are being reassigned or have no leader. If ctx ends first, the
+// reassignments continue. Until the broker is stopped it gets replicas of new topics.
 //
 // Errors: ErrInvalidReplicationFactor if the other brokers are too few for some partition; those of Reassign.
 func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
@@ -30,7 +31,7 @@ func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 			return nil
 		}
 		failure := &OpError{Op: "drain", Subject: fmt.Sprint("broker ", broker), Err: err}
-		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next look tells
+		if err == nil || errors.Is(err, ErrUnknownTopicOrPartition) || errors.Is(err, ErrUnknownOutcome) { // the next round will tell
 			failure.Err = c.sleep(ctx, drainPeriod)
 		}
 		if failure.Err == nil {
@@ -43,8 +44,8 @@ func (c *Client) DrainBroker(ctx context.Context, broker int32) error {
 	}
 }
 
-// drainOnce begins the reassignments that can be begun, and returns what the broker still has. Metadata may be late, and show both the old and the
-// new replicas of one that has ended: so asked remembers the targets.
+// drainOnce starts the reassignments that it can, and returns the broker's remaining partitions. Stale metadata may
+// show both the old and the new replicas of a finished reassignment, so asked remembers the targets.
 func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPartition][]int32) (left []TopicPartition, err error) {
 	moving, err := c.Reassignments(ctx)
 	if err != nil {
@@ -105,15 +106,16 @@ func (c *Client) drainOnce(ctx context.Context, broker int32, asked map[TopicPar
 	return left, c.Reassign(ctx, plan)
 }
 
-// Reassignment is a partition on its way to other brokers.
+// Reassignment describes a partition that is being moved to other brokers.
 type Reassignment struct {
-	// Replicas are all brokers that have the partition meanwhile. Adding are those of them that are new, Removing those that will give it up.
+	// Replicas lists all current replicas, including the new ones (Adding) and those that will be dropped (Removing).
 	Replicas, Adding, Removing []int32
 }
 
-// Reassign moves partitions to other brokers, the first of which is the preferred leader; nil cancels a partition's reassignment. It returns when the
-// copying has begun. Clients go on writing and reading, and the old replicas are deleted once all new ones are in sync. Each partition succeeds or fails
-// for itself; the errors are joined. Errors: ErrUnknownTopicOrPartition, ErrInvalidReplicaAssignment, ErrNoReassignmentInProgress.
+// Reassign moves partitions to the given brokers, the first of which is the preferred leader; nil cancels a partition's
+// reassignment. It returns when copying has begun. Clients keep writing and reading, and the old replicas are deleted
+// once all new ones are in sync. Each partition succeeds or fails independently; the errors are joined. Errors:
+// ErrUnknownTopicOrPartition, ErrInvalidReplicaAssignment, ErrNoReassignmentInProgress.
 func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int32) error {
 	req := kmsg.NewPtrAlterPartitionAssignmentsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
@@ -131,16 +133,14 @@ func (c *Client) Reassign(ctx context.Context, replicas map[TopicPartition][]int
 		}
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
-				if err := changeError(p.ErrorCode); err != nil {
-					errs = append(errs, &OpError{Op: "reassign", Subject: TopicPartition{t.Topic, p.Partition}.String(), Detail: deref(p.ErrorMessage), Err: err})
-				}
+				errs = appendChangeError(errs, "reassign", TopicPartition{t.Topic, p.Partition}.String(), p.ErrorCode, p.ErrorMessage)
 			}
 		}
 		return errs
 	})
 }
 
-// Reassignments returns those that are under way.
+// Reassignments returns the reassignments in progress.
 func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassignment, error) {
 	all := map[TopicPartition]Reassignment{}
 	err := c.retry(ctx, func() error {
@@ -170,18 +170,18 @@ func (c *Client) Reassignments(ctx context.Context) (map[TopicPartition]Reassign
 	return all, nil
 }
 
-// Election says who is to lead a partition after Client.ElectLeaders.
+// Election is the type of election that Client.ElectLeaders requests.
 type Election int8
 
 const (
 	// ElectPreferred elects the first replica of the assignment, if it is alive and in sync. Nothing is lost.
 	ElectPreferred Election = 0
-	// ElectUnclean elects a live replica where there is no leader: on our brokers, the one with the best log. It accepts
-	// that what this replica does not have is lost, also if it was acknowledged.
+	// ElectUnclean elects a live replica for a leaderless partition: on vivarium brokers, the one with the best log.
+	// Records that this replica lacks are lost, even if they were acknowledged.
 	ElectUnclean Election = 1
 )
 
-// noLeader says why the partition has no leader; empty if it has one.
+// noLeader explains why the partition has no leader, or returns "" if it has one.
 func (p PartitionInfo) noLeader() string {
 	if p.Leader >= 0 {
 		return ""
@@ -193,12 +193,13 @@ func (p PartitionInfo) noLeader() string {
 	return fmt.Sprintf("partition %d has no leader: in-sync replicas %v are alive, but may have lost records; what their brokers log says more, ElectLeaders accepts it", p.Partition, alive)
 }
 
-// ElectLeaders has the leaders of partitions elected. Each election succeeds or fails for itself; the errors are joined, each an *OpError
-// that names its partition. One that is not needed is no error. Without partitions it does nothing.
-// Errors: ErrUnknownTopicOrPartition; ErrPreferredLeaderNotAvailable; ErrEligibleLeadersNotAvailable if no replica is alive.
+// ElectLeaders triggers leader elections, each of which succeeds or fails independently; the errors are joined, each an
+// *OpError that names its partition. An unnecessary election is not an error. Without partitions it does nothing.
+// Errors: ErrUnknownTopicOrPartition; ErrPreferredLeaderNotAvailable; ErrEligibleLeadersNotAvailable if no replica is
+// alive.
 func (c *Client) ElectLeaders(ctx context.Context, how Election, partitions ...TopicPartition) error {
 	if len(partitions) == 0 {
-		return nil // to the protocol no list is every partition there is
+		return nil // in the protocol a null list means all partitions
 	}
 	req := kmsg.NewPtrElectLeadersRequest()
 	req.ElectionType, req.TimeoutMillis = int8(how), c.adminTimeoutMillis()
@@ -234,15 +235,15 @@ type LogDir struct {
 	Path string
 	// Err is ErrKafkaStorageError if the directory is offline. It lists no replicas then.
 	Err error
-	// TotalBytes is the size of its volume, and UsableBytes what is free there; -1 if the broker does not know.
+	// TotalBytes is the size of its volume, and UsableBytes the free space; -1 if the broker does not know.
 	TotalBytes, UsableBytes int64
 	Replicas                map[TopicPartition]LogDirReplica
 }
 
-// LogDirReplica is what a data directory has of a partition.
+// LogDirReplica describes a replica in a data directory.
 type LogDirReplica struct {
 	Bytes int64
-	// Lag is by how many offsets it is behind: the leader's high watermark or, if Future, the replica that it is a copy of.
+	// Lag is the number of offsets behind the leader's high watermark or, if Future, behind the current replica.
 	Lag int64
 	// Future says that the replica is being moved here from another directory.
 	Future bool
@@ -250,13 +251,13 @@ type LogDirReplica struct {
 
 // LogDirs describes the data directories of a broker. Errors: ErrBrokerNotAvailable, ErrClusterAuthorizationFailed.
 func (c *Client) LogDirs(ctx context.Context, broker int32) ([]LogDir, error) {
-	resp, err := c.askLiveBroker(ctx, broker, &kmsg.DescribeLogDirsRequest{Version: 4})
+	resp, err := c.requestLiveBroker(ctx, broker, &kmsg.DescribeLogDirsRequest{Version: 4})
 	r, _ := resp.(*kmsg.DescribeLogDirsResponse)
 	switch {
 	case err != nil:
 	case r.ErrorCode != 0:
 		err = Error(r.ErrorCode)
-	case len(r.Dirs) == 0: // how versions without an error code refuse
+	case len(r.Dirs) == 0: // versions without an error code refuse this way
 		err = ErrClusterAuthorizationFailed
 	}
 	if err != nil {
@@ -277,11 +278,12 @@ func (c *Client) LogDirs(ctx context.Context, broker int32) ([]LogDir, error) {
 	return dirs, nil
 }
 
-// MoveToLogDir moves a broker's replica to another of its data directories, named as LogDirs names it; the replica's present directory cancels a move.
-// It returns when the move is queued. Clients go on writing and reading. Errors: ErrBrokerNotAvailable, ErrLogDirNotFound, ErrUnknownTopicOrPartition;
-// ErrKafkaStorageError if either directory is offline, or the new one full; ErrReplicaNotAvailable if the broker has no such replica yet.
+// MoveToLogDir moves a broker's replica to another of its data directories, given by its path in LogDirs; the current
+// directory cancels a move. It returns when the move is queued. Clients keep writing and reading. Errors:
+// ErrBrokerNotAvailable, ErrLogDirNotFound, ErrUnknownTopicOrPartition; ErrKafkaStorageError if either directory is
+// offline or the new one is full; ErrReplicaNotAvailable if the broker has no such replica yet.
 func (c *Client) MoveToLogDir(ctx context.Context, broker int32, p TopicPartition, path string) error {
-	resp, err := c.askLiveBroker(ctx, broker, &kmsg.AlterReplicaLogDirsRequest{Version: 2, Dirs: []kmsg.AlterReplicaLogDirsRequestDir{
+	resp, err := c.requestLiveBroker(ctx, broker, &kmsg.AlterReplicaLogDirsRequest{Version: 2, Dirs: []kmsg.AlterReplicaLogDirsRequestDir{
 		{Dir: path, Topics: []kmsg.AlterReplicaLogDirsRequestDirTopic{{Topic: p.Topic, Partitions: []int32{p.Partition}}}},
 	}})
 	switch r, _ := resp.(*kmsg.AlterReplicaLogDirsResponse); {
@@ -296,8 +298,8 @@ func (c *Client) MoveToLogDir(ctx context.Context, broker int32, p TopicPartitio
 	return &OpError{Op: "move", Subject: fmt.Sprintf("%v to %s of broker %d", p, path, broker), Err: err}
 }
 
-// askLiveBroker sends a request until it is answered, or the cluster does not list the broker.
-func (c *Client) askLiveBroker(ctx context.Context, broker int32, req kmsg.Request) (resp kmsg.Response, err error) {
+// requestLiveBroker retries a request until the broker responds or the cluster no longer lists it.
+func (c *Client) requestLiveBroker(ctx context.Context, broker int32, req kmsg.Request) (resp kmsg.Response, err error) {
 	err = c.retry(ctx, func() (err error) {
 		if resp, err = c.requestUpTo(ctx, broker, req); err == nil || c.cluster.Refresh(ctx) != nil {
 			return err

@@ -17,29 +17,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// ACL allows or denies a principal an operation on resources. A denial goes before a permission.
+// ACL allows or denies a principal an operation on resources. Deny takes precedence over allow.
 type ACL struct {
 	// Principal is "User:NAME", or "User:*" for all.
 	Principal string
 	// Host is the IP address that the principal connects from. Empty: "*", any.
 	Host      string
 	Operation ACLOperation
-	// Permission. Empty: ACLAllow.
+	// Permission is ACLAllow or ACLDeny. Empty: ACLAllow.
 	Permission ACLPermission
 	Resource   ACLResource
-	// Name is the resource's, or "*" for all of its type. It may be empty for ACLCluster, whose name is "kafka-cluster".
+	// Name is the resource's name, or "*" for all of its type. It may be empty for ACLCluster ("kafka-cluster").
 	Name string
-	// Pattern says how Name is meant. Empty: ACLLiteral.
+	// Pattern says how Name is matched. Empty: ACLLiteral.
 	Pattern ACLPattern
 }
 
-// ACLFilter selects the ACLs that have what its fields say. An empty field selects any value, so the zero filter selects every ACL.
+// ACLFilter selects ACLs by their fields. An empty field matches any value, so the zero filter selects every ACL.
 type ACLFilter ACL
 
 // ACLOperation is what a principal does, by the name that Kafka's tools print.
 type ACLOperation string
 
-// The operations. A permission to read, write, delete or alter is one to describe too; one to alter configurations is one to describe them.
+// The operations. Allowing read, write, delete or alter implies describe; alter configs implies describe configs.
 const (
 	ACLAll             ACLOperation = "ALL"
 	ACLRead            ACLOperation = "READ"
@@ -77,7 +77,7 @@ const (
 // ACLPattern says which resources a name stands for.
 type ACLPattern string
 
-// The patterns. ACLMatch is for filters: it selects every ACL that applies to the named resource, by its name, a prefix or "*".
+// The patterns. ACLMatch is for filters: it selects the literal, prefixed and "*" ACLs that apply to a resource.
 const (
 	ACLLiteral  ACLPattern = "LITERAL"
 	ACLPrefixed ACLPattern = "PREFIXED"
@@ -100,7 +100,7 @@ func (a ACL) withDefaults() ACL {
 	return a
 }
 
-// wire returns the filter as requests have it.
+// wire returns the filter in the protocol's form.
 func (f ACLFilter) wire() (acl.Filter, error) {
 	var errs []error
 	code := func(names acl.Names, what, name string) int8 {
@@ -142,8 +142,9 @@ func sortedACLs(all []ACL) []ACL {
 	return slices.Compact(all)
 }
 
-// CreateACLs adds ACLs; one that exists is no error. If one is malformed none is sent; otherwise each succeeds or fails for itself, and the errors are joined.
-// Brokers other than the controller follow a moment later. Errors: ErrSecurityDisabled, ErrClusterAuthorizationFailed, ErrInvalidRequest.
+// CreateACLs adds ACLs; an existing one is not an error. If one is malformed none is sent; otherwise each succeeds or
+// fails independently, and the errors are joined. Brokers other than the controller apply them a moment later. Errors:
+// ErrSecurityDisabled, ErrClusterAuthorizationFailed, ErrInvalidRequest.
 func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
 	req := kmsg.NewPtrCreateACLsRequest()
 	for _, a := range acls {
@@ -167,7 +168,7 @@ func (c *Client) CreateACLs(ctx context.Context, acls ...ACL) error {
 			return []error{fmt.Errorf("%w: %d answers to %d ACLs", ErrProtocol, len(results), len(acls))}
 		}
 		for i, r := range results {
-			errs = appendRefusal(errs, "create ACL", acls[i].String(), r.ErrorCode, r.ErrorMessage)
+			errs = appendChangeError(errs, "create ACL", acls[i].String(), r.ErrorCode, r.ErrorMessage)
 		}
 		return errs
 	})
@@ -180,7 +181,7 @@ func (c *Client) DescribeACLs(ctx context.Context, filter ACLFilter) ([]ACL, err
 	if err != nil {
 		return nil, &OpError{Op: op, Err: err}
 	}
-	resp, err := askController[*kmsg.DescribeACLsResponse](ctx, c, op, &kmsg.DescribeACLsRequest{
+	resp, err := queryController[*kmsg.DescribeACLsResponse](ctx, c, op, &kmsg.DescribeACLsRequest{
 		ResourceType: f.ResourceType, ResourceName: f.ResourceName, ResourcePatternType: f.ResourcePatternType,
 		Principal: f.Principal, Host: f.Host, Operation: f.Operation, PermissionType: f.PermissionType,
 	})
@@ -200,7 +201,7 @@ func (c *Client) DescribeACLs(ctx context.Context, filter ACLFilter) ([]ACL, err
 	return sortedACLs(found), nil
 }
 
-// DeleteACLs removes the ACLs that any of the filters selects, and returns them, also beside an error. Errors: as for CreateACLs.
+// DeleteACLs removes the ACLs that any filter selects and returns them, even with an error. Errors: as for CreateACLs.
 func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, error) {
 	const op = "delete ACLs"
 	req := kmsg.NewPtrDeleteACLsRequest()
@@ -214,11 +215,11 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 	var deleted []ACL
 	err := c.controllerChange(ctx, op, req, func(resp kmsg.Response) (errs []error) {
 		for _, r := range resp.(*kmsg.DeleteACLsResponse).Results {
-			errs = appendRefusal(errs, op, "", r.ErrorCode, r.ErrorMessage)
+			errs = appendChangeError(errs, op, "", r.ErrorCode, r.ErrorMessage)
 			for _, m := range r.MatchingACLs {
 				a := aclOf(acl.Resource{Type: m.ResourceType, Pattern: m.ResourcePatternType, Name: m.ResourceName},
 					acl.Entry{Principal: m.Principal, Host: m.Host, Operation: m.Operation, Permission: m.PermissionType})
-				if errs = appendRefusal(errs, "delete ACL", a.String(), m.ErrorCode, m.ErrorMessage); m.ErrorCode == 0 {
+				if errs = appendChangeError(errs, "delete ACL", a.String(), m.ErrorCode, m.ErrorMessage); m.ErrorCode == 0 {
 					deleted = append(deleted, a)
 				}
 			}
@@ -228,29 +229,29 @@ func (c *Client) DeleteACLs(ctx context.Context, filters ...ACLFilter) ([]ACL, e
 	return sortedACLs(deleted), err
 }
 
-// appendRefusal appends the error of a change, if its code is one.
-func appendRefusal(errs []error, op, subject string, code int16, detail *string) []error {
+// appendChangeError appends an *OpError unless code means success.
+func appendChangeError(errs []error, op, subject string, code int16, detail *string) []error {
 	if err := changeError(code); err != nil {
 		return append(errs, &OpError{Op: op, Subject: subject, Detail: deref(detail), Err: err})
 	}
 	return errs
 }
 
-// askController asks the broker that controllerChange tells, so that a client sees its own changes.
-func askController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (answer T, err error) {
+// queryController sends a read to the controller, as controllerChange does a write, so a client sees its own changes.
+func queryController[T kmsg.Response](ctx context.Context, c *Client, op string, req kmsg.Request) (result T, err error) {
 	err = c.retry(ctx, func() error {
 		resp, err := c.cluster.Request(ctx, c.cluster.View().Controller, transport.QuickClass, req, 0)
 		if err != nil {
 			c.cluster.RefreshSoon()
 			return err
 		}
-		answer = resp.(T)
+		result = resp.(T)
 		return nil
 	})
 	if err != nil {
-		return answer, &OpError{Op: op, Err: err}
+		return result, &OpError{Op: op, Err: err}
 	}
-	return answer, nil
+	return result, nil
 }
 
 // SCRAMUser is a user of one SCRAM mechanism. A user may have a password for each.
@@ -270,8 +271,9 @@ func (u SCRAMUser) mechanism(op string) (*sasl.SCRAM, error) {
 	return m, nil
 }
 
-// SetSCRAMPassword adds a user to the cluster, or changes the password (KIP-554). The password is hashed before it is sent, but the hash is enough to log in:
-// use TLS. Errors: ErrUnacceptableCredential, ErrUnsupportedSASLMechanism, ErrClusterAuthorizationFailed.
+// SetSCRAMPassword adds a user to the cluster, or changes the password (KIP-554). The password is hashed before it is
+// sent, but the hash is enough to log in: use TLS. Errors: ErrUnacceptableCredential, ErrUnsupportedSASLMechanism,
+// ErrClusterAuthorizationFailed.
 func (c *Client) SetSCRAMPassword(ctx context.Context, user SCRAMUser, password string) error {
 	const op = "set the password of"
 	m, err := user.mechanism(op)
@@ -291,8 +293,8 @@ func (c *Client) SetSCRAMPassword(ctx context.Context, user SCRAMUser, password 
 	}})
 }
 
-// DeleteSCRAMPassword removes a user's password of one mechanism. Connections that have logged in with it stay until their sessions end
-// (SASLConfig.SessionMax). Errors: ErrResourceNotFound, ErrClusterAuthorizationFailed.
+// DeleteSCRAMPassword removes a user's password of one mechanism. Connections that have logged in with it stay until
+// their sessions end (SASLConfig.SessionMax). Errors: ErrResourceNotFound, ErrClusterAuthorizationFailed.
 func (c *Client) DeleteSCRAMPassword(ctx context.Context, user SCRAMUser) error {
 	const op = "delete the password of"
 	m, err := user.mechanism(op)
@@ -305,16 +307,16 @@ func (c *Client) DeleteSCRAMPassword(ctx context.Context, user SCRAMUser) error 
 func (c *Client) alterSCRAM(ctx context.Context, op string, req kmsg.Request) error {
 	return c.controllerChange(ctx, op+" a user", req, func(resp kmsg.Response) (errs []error) {
 		for _, r := range resp.(*kmsg.AlterUserSCRAMCredentialsResponse).Results {
-			errs = appendRefusal(errs, op, r.User, r.ErrorCode, r.ErrorMessage)
+			errs = appendChangeError(errs, op, r.User, r.ErrorCode, r.ErrorMessage)
 		}
 		return errs
 	})
 }
 
-// SCRAMUsers returns the users that the cluster keeps, sorted by name and mechanism. Error: ErrClusterAuthorizationFailed.
+// SCRAMUsers returns the cluster's users, sorted by name and mechanism. Error: ErrClusterAuthorizationFailed.
 func (c *Client) SCRAMUsers(ctx context.Context) ([]SCRAMUser, error) {
 	const op = "list users"
-	resp, err := askController[*kmsg.DescribeUserSCRAMCredentialsResponse](ctx, c, op, kmsg.NewPtrDescribeUserSCRAMCredentialsRequest())
+	resp, err := queryController[*kmsg.DescribeUserSCRAMCredentialsResponse](ctx, c, op, kmsg.NewPtrDescribeUserSCRAMCredentialsRequest())
 	if err != nil {
 		return nil, err
 	}
@@ -335,28 +337,31 @@ func (c *Client) SCRAMUsers(ctx context.Context) ([]SCRAMUser, error) {
 	return users, nil
 }
 
-// QuotaDefault takes the place of a name in a QuotaEntity: each user, client id or address without a quota of its own has this one, for itself.
+// QuotaDefault stands for a name in a QuotaEntity. Its quota applies separately to each user, client id or address that
+// has none of its own.
 const QuotaDefault = "<default>"
 
-// QuotaEntity is what has quotas: a user, a client id, a user with a client id, or an IP address. The other fields are empty.
+// QuotaEntity is a user, a client id, a user with a client id, or an IP address. The other fields are empty.
 type QuotaEntity struct{ User, ClientID, IP string }
 
-// Quota is what each broker grants an entity, a second.
+// Quota is what each broker allows an entity per second.
 type Quota struct {
 	Entity QuotaEntity
-	// Limits by key: producer_byte_rate, consumer_byte_rate, request_percentage and controller_mutation_rate; for addresses connection_creation_rate.
+	// Limits by key: producer_byte_rate, consumer_byte_rate, request_percentage and controller_mutation_rate; for
+	// addresses connection_creation_rate.
 	Limits map[string]float64
 }
 
-// parts are the entity's fields by their types on the wire.
+// parts returns the entity's fields, keyed by the protocol's entity types.
 func (e *QuotaEntity) parts() map[string]*string {
 	return map[string]*string{quota.UserType: &e.User, quota.ClientType: &e.ClientID, quota.IPType: &e.IP}
 }
 
-// Quotas returns all quotas of the cluster, sorted by address, user and client id. Error: ErrClusterAuthorizationFailed.
+// Quotas returns all quotas of the cluster, sorted by address, user and client id. Error:
+// ErrClusterAuthorizationFailed.
 func (c *Client) Quotas(ctx context.Context) ([]Quota, error) {
 	const op = "list quotas"
-	resp, err := askController[*kmsg.DescribeClientQuotasResponse](ctx, c, op, kmsg.NewPtrDescribeClientQuotasRequest())
+	resp, err := queryController[*kmsg.DescribeClientQuotasResponse](ctx, c, op, kmsg.NewPtrDescribeClientQuotasRequest())
 	if err != nil {
 		return nil, err
 	}
@@ -382,7 +387,8 @@ func (c *Client) Quotas(ctx context.Context) ([]Quota, error) {
 	return all, nil
 }
 
-// AlterQuotas changes the limits of an entity (KIP-546), all or none of them; Quota has their keys. Errors: ErrInvalidRequest, ErrClusterAuthorizationFailed.
+// AlterQuotas atomically changes an entity's limits (KIP-546); Quota lists their keys. Errors: ErrInvalidRequest,
+// ErrClusterAuthorizationFailed.
 func (c *Client) AlterQuotas(ctx context.Context, entity QuotaEntity, changes ...ConfigChange) error {
 	const op = "alter quotas of"
 	var entry kmsg.AlterClientQuotasRequestEntry
@@ -409,7 +415,7 @@ func (c *Client) AlterQuotas(ctx context.Context, entity QuotaEntity, changes ..
 	req := &kmsg.AlterClientQuotasRequest{Entries: []kmsg.AlterClientQuotasRequestEntry{entry}}
 	return c.controllerChange(ctx, "alter quotas", req, func(resp kmsg.Response) (errs []error) {
 		for _, r := range resp.(*kmsg.AlterClientQuotasResponse).Entries {
-			errs = appendRefusal(errs, op, subject, r.ErrorCode, r.ErrorMessage)
+			errs = appendChangeError(errs, op, subject, r.ErrorCode, r.ErrorMessage)
 		}
 		return errs
 	})

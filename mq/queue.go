@@ -22,52 +22,57 @@ import (
 
 // QueueConfig describes a Queue. Name and Topic have no default.
 //
-// The fields from Filter to LockDuration are kept by the cluster, as the configuration of the share group Name. Receiving sets them, for all receivers: give
-// them all the same. A field that the cluster has no means for makes Receive fail with errors.ErrUnsupported.
+// The cluster stores the fields from Filter to LockDuration as the configuration of the share group Name. Each receiver
+// sets them for the whole group, so give all receivers the same values. Receive fails with errors.ErrUnsupported if the
+// cluster does not support a field that is set.
 type QueueConfig struct {
-	// Name names the queue. Receivers with the same name share its messages; queues of other names on the same topic get their own copies.
+	// Name identifies the queue. Receivers with one name share its messages; every other queue on the topic gets them
+	// too.
 	Name string
-	// Topic holds the messages, for as long as its retention says, handled or not. It is created with the brokers' defaults if it is missing. A new
-	// queue begins with its oldest record, and sees committed records only.
+	// Topic stores the messages, handled or not, until its retention ends. It is created with the brokers' defaults if
+	// it is missing. A new queue starts at the oldest record, and sees committed records only.
 	Topic string
-	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic + ".priority" + n. While several levels have
-	// messages, each leaves one turn in nine to those below it. 0: 1.
+	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic +
+	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. 0: 1.
 	Priorities int
 
-	// Filter says which of the topic's messages the queue wants. The zero value wants all.
+	// Filter selects the messages that the queue receives. The zero value selects all.
 	Filter Filter
-	// OrderByKey holds a message back until the one before it with the same Key and Priority is handled or given up.
+	// OrderByKey holds a message back until the previous one with the same Key and Priority is handled or given up.
 	OrderByKey bool
-	// DuplicateWindow leaves a message out if the last one with the same ID, Key and Priority was sent less than this long before it. 0: none is left out.
+	// DuplicateWindow skips a message if the previous one with the same ID, Key and Priority was sent less than this
+	// long before it. 0: no deduplication.
 	DuplicateWindow time.Duration
-	// DeadLetters is the topic that gets the messages which the queue gives up. It is created if it is missing. Apache Kafka wants its name to begin with
-	// "dlq.". Empty: as it is set; at first such messages are passed over, and stay in Topic only.
+	// DeadLetters is the topic for messages that the queue gives up. It is created if it is missing. Apache Kafka
+	// requires the prefix "dlq.". Empty: keep the group's setting; by default such messages are skipped and remain only
+	// in Topic.
 	DeadLetters string
-	// DeliveriesMax is how often a message is delivered before it is given up. Brokers allow 2 to 10 unless told otherwise. 0: as it is set, at first 5.
+	// DeliveriesMax is how often a message is delivered before it is given up. By default brokers allow 2 to 10. 0:
+	// keep the group's setting, initially 5.
 	DeliveriesMax int
-	// DurableLocks has the brokers replicate each lock before the receiver gets its message. Locks and delivery counts then outlast leaders and connections: no
-	// message goes to a second receiver before the first one's lock has run out. It costs a write for each fetch, and after a failure the messages that were
-	// in flight wait for up to LockDuration.
+	// DurableLocks makes brokers replicate each lock before they deliver the message. Locks and delivery counts then
+	// survive leader changes and lost connections: no message goes to a second receiver before its lock expires. It
+	// costs a write per fetch, and after a failure the messages in flight wait for up to LockDuration.
 	DurableLocks bool
-	// LockDuration is how long a receiver that has gone silent keeps its messages from others. Brokers allow 15 s to 60 s unless told otherwise. 0: as
-	// it is set, at first 30 s.
+	// LockDuration is how long an unresponsive receiver's messages stay locked. By default brokers allow 15 s to 60 s.
+	// 0: keep the group's setting, initially 30 s.
 	LockDuration time.Duration
 
-	// RetryBackoff is the wait after a message's first failure; it doubles with each further one, up to RetryBackoffMax. 0: 1 s, and 10 minutes or
-	// RetryBackoff if that is more.
+	// RetryBackoff is the wait after a message's first failure; it doubles with each further one, up to
+	// RetryBackoffMax. 0: 1 s, and 10 minutes or RetryBackoff if that is more.
 	RetryBackoff, RetryBackoffMax time.Duration
 	// Concurrency is how many handlers one call of Receive runs at a time. 0: 1.
 	Concurrency int
-	// InFlightMax is how many messages without a verdict one receiver takes from each broker, for each priority. More make quick handlers faster, and
-	// keep messages from other receivers that are idle. 0: twice Concurrency.
+	// InFlightMax is how many unsettled messages a receiver takes per broker and priority. A higher value speeds up
+	// quick handlers, but keeps messages from idle receivers. 0: twice Concurrency.
 	InFlightMax int
 }
 
-// Filter says which messages a queue wants: those that meet both Subjects and Headers. Brokers send the queue no others. A changed filter does not bring
-// back what the queue has passed.
+// Filter selects the messages that match both Subjects and Headers. Brokers send a queue no others. Changing the filter
+// does not bring back messages that the queue has skipped.
 type Filter struct {
-	// Subjects are patterns, one of which Message.Subject must match: words between dots, where * stands for one word and a final > for one or more,
-	// as in "orders.*.eu" and "orders.>". Empty: any subject, or none.
+	// Subjects are patterns, one of which Message.Subject must match: words between dots, where * stands for one word
+	// and a final > for one or more, as in "orders.*.eu" and "orders.>". Empty: any subject, or none.
 	Subjects []string
 	// Headers must all be on the message, with these values; with AnyHeader, one of them.
 	Headers   map[string]string
@@ -76,7 +81,7 @@ type Filter struct {
 
 const concurrencyMax = 100_000
 
-// withDefaults checks the configuration and fills in what is zero.
+// withDefaults validates the configuration and fills in defaults.
 func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	for _, v := range []struct {
 		name        string
@@ -121,10 +126,12 @@ func (cfg QueueConfig) topics() []string {
 	return topics
 }
 
-// Queue sends and receives messages that are handled one by one: one receiver gets each, what fails comes again later, and what keeps failing goes to the
-// dead letters. A message is delivered at least once. All methods are safe for concurrent use.
+// Queue sends and receives messages that are handled individually: each goes to one receiver, a failed message is
+// redelivered later, and one that keeps failing becomes a dead letter. Delivery is at least once. All methods are safe
+// for concurrent use.
 //
-// A queue is a share group (KIP-932) on an ordinary topic, so that other clients can take part. It needs brokers of ours or Apache Kafka 4.2 or later.
+// A queue is a share group (KIP-932) on an ordinary topic, so other clients can take part. It needs vivarium brokers or
+// Apache Kafka 4.2 or later.
 type Queue struct {
 	c        *Client
 	cfg      QueueConfig
@@ -136,8 +143,8 @@ type Queue struct {
 	wg       sync.WaitGroup // receivers
 	handlers callback
 	end      ending
-	created  onceOK // the topics
-	delays   onceOK // the cluster is known to have them
+	created  onceOK // the topics exist
+	delays   onceOK // the cluster supports delays
 
 	mu struct {
 		sync.Mutex
@@ -145,7 +152,7 @@ type Queue struct {
 	}
 }
 
-// NewQueue returns a queue. It turns to the cluster when it is first used. Errors are the configuration's, or ErrClosed.
+// NewQueue returns a queue, which contacts the cluster on first use. Errors: an invalid configuration, ErrClosed.
 func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -166,8 +173,9 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	return q, nil
 }
 
-// Close ends the contexts of running handlers, waits for them, and gives back the messages that have no verdict. Receive returns ErrClosed. Called from a
-// handler it returns at once, and the rest happens behind that. It is idempotent. The queue and its messages stay in the cluster.
+// Close cancels the contexts of running handlers, waits for them, and releases unsettled messages. Receive returns
+// ErrClosed. Called from a handler, Close returns at once and finishes in the background. It is idempotent. The queue
+// and its messages stay in the cluster.
 func (q *Queue) Close() error {
 	q.mu.Lock()
 	again := q.mu.closed
@@ -188,7 +196,7 @@ func (q *Queue) Close() error {
 
 func (q *Queue) called() *callback { return &q.handlers }
 
-// failed names the queue in an error, which may be nil.
+// failed wraps a non-nil error with the queue's name.
 func (q *Queue) failed(op string, err error) error {
 	if err == nil {
 		return nil
@@ -196,7 +204,7 @@ func (q *Queue) failed(op string, err error) error {
 	return &OpError{Op: op, Subject: "queue " + q.cfg.Name, Err: err}
 }
 
-// onceOK runs a function until it has succeeded once. Callers that come together all run it, each within its own context.
+// onceOK runs a function until it has succeeded once. Concurrent callers each run it, under their own contexts.
 type onceOK struct{ done atomic.Bool }
 
 func (o *onceOK) do(fn func() error) error {
@@ -214,7 +222,7 @@ func unsupported(what string) error {
 	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
 }
 
-// ensureTopic creates a topic if it is missing. It looks first, so that a client without the right to create gets by.
+// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
 func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
 	return c.retry(ctx, func() error {
 		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
@@ -257,8 +265,8 @@ func byName(entries []ConfigEntry) configsByName {
 	return out
 }
 
-// ours says that a group's configuration is from brokers that have delays, and take remarks with acknowledgements.
-func (c configsByName) ours() bool { return c[share.KeyFilter].Name != "" }
+// vivarium reports whether a group's configuration comes from brokers that support delays and share.Remark.
+func (c configsByName) vivarium() bool { return c[share.KeyFilter].Name != "" }
 
 func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	err := q.c.retry(ctx, func() error {
@@ -278,11 +286,12 @@ func (q *Queue) groupSettings(ctx context.Context) (configsByName, error) {
 	return byName(entries), err
 }
 
-// queueSetting is a value that a group's configuration is to have. field names what asks for it, unless a cluster without the key will do.
+// queueSetting is a wanted value of a group's configuration. field names the feature that requires the key, for the
+// error; it is empty if the key is optional.
 type queueSetting struct{ key, value, field string }
 
-// settings returns what the configuration of a group, which is as has says, is to be.
-func (q *Queue) settings(has configsByName) []queueSetting {
+// settings returns the wanted configuration of the group, given its current one.
+func (q *Queue) settings(configs configsByName) []queueSetting {
 	cfg := &q.cfg
 	asked := func(yes bool, field string) string { return [...]string{"", "QueueConfig." + field}[btoi(yes)] }
 	out := []queueSetting{
@@ -293,7 +302,7 @@ func (q *Queue) settings(has configsByName) []queueSetting {
 		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
 		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
 	}
-	if has[share.KeyReset].Default { // else an administrator has chosen
+	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}
 	if cfg.DeliveriesMax > 0 {
@@ -303,12 +312,12 @@ func (q *Queue) settings(has configsByName) []queueSetting {
 		out = append(out, queueSetting{share.KeyLockDuration, strconv.FormatInt(millisUp(cfg.LockDuration), 10), "QueueConfig.LockDuration"})
 	}
 	switch {
-	case cfg.DeadLetters == "": // a receiver that does not know of them must not switch them off
-	case has.ours():
+	case cfg.DeadLetters == "": // a receiver that names no dead-letter topic must not switch it off
+	case configs.vivarium():
 		out = append(out, queueSetting{share.KeyDeadLetters, cfg.DeadLetters, ""})
-		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that has
-		// no list does not get one afterwards: its receivers may lack the right to set it.
-		if own, list := strings.Join(q.topics, ","), has[share.KeyLettersFrom].Value; has[share.KeyDeadLetters].Value != cfg.DeadLetters {
+		// The receiver that names the dead-letter topic lists its own topics, and later ones add theirs. A group that
+		// has no list does not get one afterwards: its receivers may lack the right to set it.
+		if own, list := strings.Join(q.topics, ","), configs[share.KeyLettersFrom].Value; configs[share.KeyDeadLetters].Value != cfg.DeadLetters {
 			out = append(out, queueSetting{share.KeyLettersFrom, own, ""})
 		} else if joined := share.JoinSources(list, own); list != "" && joined != share.JoinSources(list) {
 			out = append(out, queueSetting{share.KeyLettersFrom, joined, ""})
@@ -319,7 +328,7 @@ func (q *Queue) settings(has configsByName) []queueSetting {
 	return out
 }
 
-// changes returns what makes a configuration as wanted.
+// changes returns the changes that produce the wanted settings.
 func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err error) {
 	for _, s := range wanted {
 		if e, known := c[s.key]; known && e.Value != s.value {
@@ -331,36 +340,36 @@ func (c configsByName) changes(wanted []queueSetting) (out []ConfigChange, err e
 	return out, nil
 }
 
-// declare makes the cluster as the queue's configuration says, and returns the group's.
+// declare creates the queue's topics, configures its group, and returns the group's configuration.
 func (q *Queue) declare(ctx context.Context) (configsByName, error) {
-	has, err := q.groupSettings(ctx)
+	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return nil, err
 	}
-	if _, err := has.changes(q.settings(has)); err != nil {
+	if _, err := configs.changes(q.settings(configs)); err != nil {
 		return nil, err
 	}
 	if err := q.createTopics(ctx); err != nil {
 		return nil, err
 	}
-	if err := q.declareLetters(ctx, has.ours()); err != nil {
+	if err := q.declareLetters(ctx, configs.vivarium()); err != nil {
 		return nil, err
 	}
-	// Every broker has to know before it is asked for messages: else it would begin at the topic's end, or without the filter.
+	// Every broker must have the settings before the first fetch, or it would start at the topic's end or not filter.
 	err = q.c.retry(ctx, func() error {
 		var missing []ConfigChange
 		listKnown := true // a broker of an earlier release would refuse the key
 		for id := range q.c.cluster.View().Brokers {
-			if has, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
+			if configs, err = q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name); err != nil {
 				return err
 			}
-			changes, err := has.changes(q.settings(has))
-			if err != nil { // this one is of an earlier release
+			changes, err := configs.changes(q.settings(configs))
+			if err != nil { // this broker runs an earlier release
 				return final(err)
 			} else if len(changes) > 0 {
 				missing = changes
 			}
-			listKnown = listKnown && has[share.KeyLettersFrom].Name != ""
+			listKnown = listKnown && configs[share.KeyLettersFrom].Name != ""
 		}
 		missing = slices.DeleteFunc(missing, func(c ConfigChange) bool { return c.Name == share.KeyLettersFrom && !listKnown })
 		if len(missing) == 0 {
@@ -368,12 +377,12 @@ func (q *Queue) declare(ctx context.Context) (configsByName, error) {
 		}
 		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, missing...), fmt.Errorf("a broker does not have %s yet", missing[0].Name))
 	})
-	return has, err
+	return configs, err
 }
 
-// configsAt asks one broker, once.
+// configsAt describes a resource's configuration at one broker, without retries.
 func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigResourceType, name string) (configsByName, error) {
-	entries, err := q.c.describeConfigs(ctx, kind, name, func(build func() kmsg.Request) (kmsg.Response, error) {
+	entries, err := q.c.describeConfigs(ctx, kind, name, func(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
 		resp, err := q.c.cluster.Request(ctx, broker, transport.QuickClass, build(), 0)
 		if err != nil {
 			q.c.cluster.RefreshSoon()
@@ -383,26 +392,26 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 	return byName(entries), err
 }
 
-// letterBytes is about how much a dead letter has beyond its message, at most.
+// letterBytes is roughly the most that a dead letter adds to the size of its message.
 const letterBytes = 8 << 10
 
-// ensureLetterTopic creates a topic for the dead letters of another if it is missing, with room for the largest message of that.
-func (c *Client) ensureLetterTopic(ctx context.Context, name, of string) error {
+// ensureLetterTopic creates a missing dead-letter topic that accepts the largest message of the source topic.
+func (c *Client) ensureLetterTopic(ctx context.Context, name, source string) error {
 	const key = "max.message.bytes"
-	entries, _ := c.DescribeTopicConfigs(ctx, of) // without an answer, Kafka's default is the best guess
+	entries, _ := c.DescribeTopicConfigs(ctx, source) // on failure, Kafka's default is the best guess
 	size, _ := strconv.ParseInt(byName(entries)[key].Value, 10, 31)
 	return c.ensureTopic(ctx, name, map[string]string{key: strconv.FormatInt(max(size, 1<<20)+letterBytes, 10)})
 }
 
-// declareLetters makes the topic of dead letters meet the rules of KIP-1191. Apache's brokers would else drop them with a line in their log.
-func (q *Queue) declareLetters(ctx context.Context, ours bool) error {
+// declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.
+func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
 	name := q.cfg.DeadLetters
 	if name == "" {
 		return nil
 	}
 	for id := range q.c.cluster.View().Brokers {
-		has, _ := q.configsAt(ctx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // few clients may ask this
-		if prefix := has[share.KeyLetterPrefix]; !(ours && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
+		configs, _ := q.configsAt(ctx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
+		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
 			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
 		}
 	}
@@ -420,8 +429,9 @@ func (q *Queue) declareLetters(ctx context.Context, ours bool) error {
 
 var errNilMessage = errors.New("the message is nil")
 
-// Send appends messages to the queue's topic, where every queue on that topic finds them, and returns when they are replicated. Messages of one call, and of
-// calls at the same time, travel together. If one is invalid none is sent; after that each succeeds or fails for itself.
+// Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
+// Messages of one call and of concurrent calls are batched. If one is invalid none is sent; otherwise each succeeds or
+// fails independently.
 //
 // Errors: those of Producer.SendSync; errors.ErrUnsupported for a Delay on Apache Kafka.
 func (q *Queue) Send(ctx context.Context, messages ...*Message) error {
@@ -453,8 +463,8 @@ func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
 		return r, err
 	}
 	err = q.delays.do(func() error {
-		has, err := q.groupSettings(ctx)
-		if err == nil && !has.ours() {
+		configs, err := q.groupSettings(ctx)
+		if err == nil && !configs.vivarium() {
 			return unsupported("Message.Delay")
 		}
 		return err
@@ -474,7 +484,7 @@ func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
 	return r, nil
 }
 
-// messagePartitioner keeps a partition that is set. Else it goes by the key, or by the id, so that duplicates meet.
+// messagePartitioner keeps an explicit partition, or hashes the key or else the id, so duplicates share a partition.
 func messagePartitioner(r *Record, n, sticky int32) int32 {
 	if r.Partition >= 0 {
 		return r.Partition

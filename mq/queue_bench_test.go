@@ -9,7 +9,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// These are for profiles; internal/bench compares with NATS.
+// These benchmarks are for profiling; internal/bench compares with NATS.
 
 func benchQueue(b *testing.B, inFlight int) (*Queue, *Message) {
 	cluster, err := StartCluster(b.Context(), ClusterConfig{Brokers: 1, Servers: 1, Broker: Config{LogFlushIntervalMessages: 1 << 40}})
@@ -37,7 +37,7 @@ func BenchmarkQueueJob(b *testing.B) {
 	}
 }
 
-// BenchmarkQueueBacklog works off jobs that are there.
+// BenchmarkQueueBacklog drains a backlog of jobs.
 func BenchmarkQueueBacklog(b *testing.B) {
 	q, job := benchQueue(b, 1000)
 	require.NoError(b, q.Send(b.Context(), slices.Repeat([]*Message{job}, b.N)...))
@@ -76,7 +76,7 @@ func BenchmarkFanOut(b *testing.B) {
 	}
 }
 
-// BenchmarkQueueRequest asks a question that is stored, as its answer is.
+// BenchmarkQueueRequest measures a stored request with its stored reply.
 func BenchmarkQueueRequest(b *testing.B) {
 	q, text := benchQueue(b, 8)
 	require.NoError(b, q.Send(b.Context()))

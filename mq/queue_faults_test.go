@@ -25,8 +25,8 @@ var (
 // queueLedger is what the receivers of TestQueueUnderFaults have seen. A message's value is its number.
 type queueLedger struct {
 	sync.Mutex
-	notBefore map[int]time.Time // of the messages that are to be delivered
-	place     map[int]string    // where the record of each is
+	notBefore map[int]time.Time // of the messages that await delivery
+	place     map[int]string    // the position of each message's record
 	finished  map[int]bool
 	settled   map[int]bool // the cluster has confirmed the verdict
 	lastOfKey map[string]int
@@ -87,7 +87,8 @@ func (l *queueLedger) send(t *queueTest, q *Queue, r *rand.Rand) {
 	}
 }
 
-// Delays, waits, priorities, order, a filter, duplicates and dead letters together, while brokers are killed and stopped and receivers come and go.
+// Delays, waits, priorities, order, a filter, duplicates and dead letters together, while brokers are killed and
+// stopped and receivers come and go.
 func TestQueueUnderFaults(t *testing.T) {
 	for seed := range *queueSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) { withQueues(t, 3, func(t *queueTest) { queueUnderFaults(t, seed) }) })
@@ -143,7 +144,7 @@ func queueUnderFaults(t *queueTest, seed uint64) {
 	})
 }
 
-// With -queue.delayed 1000000 -v it tells what a million cost.
+// With -queue.delayed 1000000 -v this test reports the cost of a million delayed messages.
 func TestDelayedMessagesOutlastTheBrokers(t *testing.T) {
 	dir, n := t.TempDir(), *queueDelayed
 	inBubble(t, 5*time.Minute, func(ctx context.Context, tt *testing.T) {

@@ -17,7 +17,7 @@ import (
 // deadTopic is the dead-letter topic of the group mail in these tests. Bob may do everything with it but write.
 const deadTopic = "dlq.mail"
 
-// namings are the ways in which alice can name deadTopic.
+// namings are the ways in which alice can configure deadTopic as the dead-letter topic.
 var namings = map[string]func(t *payroll){
 	"by a Queue": func(t *payroll) { t.startMail() },
 	"our key":    func(t *payroll) { t.setMail(share.KeyDeadLetters, deadTopic) },

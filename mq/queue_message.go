@@ -14,22 +14,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// Message is what a Queue or a Relay carries: a record, whose further fields travel as headers that begin with "vivarium.". Send keeps and changes nothing of it. The bytes of
-// a received message may be kept and must not be modified, as those of a Record.
+// Message is what a Queue or a Relay carries: a record whose extra fields travel as headers with the prefix
+// "vivarium.". Send neither keeps nor modifies it. As with a Record, the bytes of a received message may be kept but
+// must not be modified.
 type Message struct {
-	// Key chooses the partition, and is what QueueConfig.OrderByKey goes by.
+	// Key chooses the partition, and is the key of QueueConfig.OrderByKey.
 	Key     []byte
 	Value   []byte
 	Headers []Header
-	// Subject is what Filter.Subjects go by, for example "orders.new.eu".
+	// Subject is matched against Filter.Subjects, for example "orders.new.eu".
 	Subject string
-	// ID is what QueueConfig.DuplicateWindow goes by. It chooses the partition of a message without a Key.
+	// ID identifies duplicates for QueueConfig.DuplicateWindow. It chooses the partition of a message without a Key.
 	ID string
-	// Priority is below QueueConfig.Priorities. A greater one comes first.
+	// Priority is less than QueueConfig.Priorities. Higher priorities are delivered first.
 	Priority int
 	// Delay keeps the message out of its topic for this long, by the brokers' clocks. It is 0 in a received message.
 	Delay time.Duration
-	// TTL gives the message up if it is still to be delivered this long after it was sent, or after its Delay. 0: never.
+	// TTL gives the message up if it still awaits delivery this long after it was sent or its Delay ended. 0: never.
 	TTL time.Duration
 
 	// Topic, Partition, Offset and Timestamp are those of a received message's record.
@@ -37,8 +38,8 @@ type Message struct {
 	Partition int32
 	Offset    int64
 	Timestamp time.Time
-	// Deliveries counts those of a received message, this one included. One that a change of the partition's leader has cut short is counted only with
-	// QueueConfig.DurableLocks.
+	// Deliveries is a received message's delivery count, including this delivery. A delivery interrupted by a leader
+	// change counts only with QueueConfig.DurableLocks.
 	Deliveries int
 
 	replyTo string
@@ -46,19 +47,20 @@ type Message struct {
 	relayed *relayed
 }
 
-// headerReplyTo says where the answer to a question goes: the partition of the topic of answers, a colon, and the answer's headerReplyID.
+// headerReplyTo holds a request's reply address: a partition of the reply topic, a colon, and the headerReplyID.
 const headerReplyTo = share.HeaderPrefix + "reply.to"
 
 // Header returns the value of the last header with the given key, and whether there is one.
 func (m *Message) Header(key string) ([]byte, bool) { return (&Record{Headers: m.Headers}).Header(key) }
 
-// ErrLockLost says that a receiver no longer holds a message, which may be with another one by now: its lock has run out, or has ended with a connection or
-// with the partition's leader.
+// ErrLockLost means that a receiver no longer holds a message, which another receiver may have by now: the lock
+// expired, or was lost with a connection or with the partition's leader.
 var ErrLockLost = errors.New("mq: the lock of the message is lost")
 
 var errNotReceived = errors.New("mq: the message was not received from a queue")
 
-// Context ends when the message's lock is lost, with the cause ErrLockLost, when it has its verdict, or when receiving ends. It is what a handler is given.
+// Context returns the context that a handler is given. It ends when the message is settled, when receiving ends, or,
+// with the cause ErrLockLost, when the message's lock is lost.
 func (m *Message) Context() context.Context {
 	if m.lease == nil {
 		return context.Background()
@@ -66,9 +68,9 @@ func (m *Message) Context() context.Context {
 	return &m.lease.ctx
 }
 
-// Settle gives a received message its verdict, which means what a handler's result does, and returns when the cluster has replicated that. (On Apache Kafka a
-// retry waits in the receiver, and Settle returns at once.) Only the first verdict counts, and a second one is an error. After ErrLockLost or ctx's error the
-// message may come again.
+// Settle acknowledges a received message with a verdict, which has the meaning of a handler's result, and returns when
+// the cluster has replicated it. (On Apache Kafka the receiver waits out a retry's backoff, and Settle returns at
+// once.) A second verdict is an error. After ErrLockLost or ctx's error the message may be redelivered.
 func (m *Message) Settle(ctx context.Context, verdict error) error {
 	if m.lease == nil {
 		return errNotReceived
@@ -86,7 +88,7 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 	}
 }
 
-// verdictError is a failure with what is to become of the message.
+// verdictError is a handler's failure that also says what to do with the message.
 type verdictError struct {
 	err    error
 	reject bool
@@ -96,8 +98,8 @@ type verdictError struct {
 func (e *verdictError) Error() string { return e.err.Error() }
 func (e *verdictError) Unwrap() error { return e.err }
 
-// RetryAfter is a handler's result for a message that is to come again after d, instead of the growing wait. The delivery counts as with any other error.
-// err may be nil, and the result may be wrapped.
+// RetryAfter returns a handler result that redelivers the message after d instead of the exponential backoff. The
+// delivery counts, as with any other error. err may be nil, and the result may be wrapped.
 func RetryAfter(d time.Duration, err error) error {
 	if err == nil {
 		err = errors.New("to be tried again")
@@ -105,7 +107,8 @@ func RetryAfter(d time.Duration, err error) error {
 	return &verdictError{err: err, wait: max(d, 0)}
 }
 
-// Reject is a handler's result for a message that is to be given up at once. The text of err goes with the dead letter. err may be nil, and the result may be wrapped.
+// Reject returns a handler result that gives the message up at once. The dead letter carries the text of err. err may
+// be nil, and the result may be wrapped.
 func Reject(err error) error {
 	if err == nil {
 		err = errors.New("rejected")
@@ -113,7 +116,7 @@ func Reject(err error) error {
 	return &verdictError{err: err, reject: true}
 }
 
-// judge returns what a failure of the n-th delivery comes to. first and most are RetryBackoff and RetryBackoffMax as configured.
+// judge decides what follows a failure of the n-th delivery. first and most are RetryBackoff and RetryBackoffMax.
 func judge(failure error, n int, first, most time.Duration) (reject bool, wait time.Duration) {
 	if v, ok := errors.AsType[*verdictError](failure); ok {
 		return v.reject, v.wait
@@ -126,7 +129,7 @@ func judge(failure error, n int, first, most time.Duration) (reject bool, wait t
 	return false, most
 }
 
-// reasonOf is as much of a failure's text as a dead letter takes.
+// reasonOf returns a failure's text, truncated to fit a dead letter.
 func reasonOf(failure error) string {
 	text := failure.Error()
 	return strings.ToValidUTF8(text[:min(len(text), share.ReasonBytesMax)], "")
@@ -137,13 +140,12 @@ func millisUp(d time.Duration) int64 { return d.Milliseconds() + int64(btoi(d%ti
 
 func numberHeader(key string, n int64) Header { return Header{key, strconv.AppendInt(nil, n, 10)} }
 
-// record returns the message as a record of a topic.
 func (m *Message) record(topic string) (*Record, error) {
 	headers, err := m.allHeaders()
 	return &Record{Topic: topic, Partition: -1, Key: m.Key, Value: m.Value, Headers: headers}, err
 }
 
-// allHeaders returns the message's own headers and those for its fields.
+// allHeaders returns the message's own headers and those that encode its fields.
 func (m *Message) allHeaders() ([]Header, error) {
 	if m.Delay < 0 || m.TTL < 0 {
 		return nil, errors.New("Message.Delay or Message.TTL is negative")
@@ -166,14 +168,14 @@ func (m *Message) allHeaders() ([]Header, error) {
 	return all, nil
 }
 
-// read fills the message in from a record, and returns the only queue that it is for, if it names one.
+// read fills the message from a record. If the record is addressed to a single queue, read returns that queue's name.
 func (m *Message) read(r *batch.Record) (queue []byte) {
 	m.Key, m.Value, m.Offset, m.Timestamp = r.Key, r.Value, r.Offset, time.UnixMilli(r.Timestamp)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch m.readHeader(string(k), v); string(k) {
 		case share.HeaderQueue:
 			queue = v
-		case share.LetterGroup: // the headers before it were for the queue that has given the message up
+		case share.LetterGroup: // earlier headers were for the queue that gave the message up
 			queue, m.TTL = nil, 0
 		}
 	}
@@ -191,7 +193,7 @@ func (m *Message) readHeader(key string, value []byte) {
 	case key == headerReplyTo:
 		m.replyTo = string(value)
 	case key == share.HeaderTTL:
-		ms, _ := strconv.ParseInt(string(value), 10, 44) // as many as fit into a Duration
+		ms, _ := strconv.ParseInt(string(value), 10, 44) // 44 bits of milliseconds fit into a Duration
 		m.TTL = time.Duration(max(ms, 0)) * time.Millisecond
 	}
 }
@@ -200,8 +202,8 @@ type leaseState uint8
 
 const (
 	leaseFetched leaseState = iota
-	leaseHanded             // to the program
-	leaseResting            // it has failed, and Apache Kafka would deliver it again at once: its lock is kept until its wait is over
+	leaseHanded             // to the application
+	leaseBackoff            // failed; the lock is kept during the backoff, or Apache Kafka would redeliver at once
 	leaseJudged
 	leaseLost
 )
@@ -213,26 +215,26 @@ type leaseKey struct {
 
 // lease is a message whose lock a session holds.
 type lease struct {
-	message Message // the program's, once handed out
+	message Message // belongs to the application once handed out
 	leaseKey
 	s          *shareSession
 	deliveries int
 	state      leaseState
-	// locked is when the broker has given or renewed the lock, about; rested is when leaseResting ends.
-	locked, rested time.Time
-	renewing       bool
-	unattended     bool // the loop's body has ended, and the lock is not renewed
-	ctx            leaseContext
+	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
+	locked, retryAt time.Time
+	renewing        bool
+	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
+	ctx             leaseContext
 }
 
-// verdict is an acknowledgement on its way, for the offsets up to last.
+// verdict is a pending acknowledgement of the offsets up to last.
 type verdict struct {
 	leaseKey
 	last int64
 	kind int8
 	share.Remark
 	renews *lease
-	// result is set if Settle waits. The message's context then ends behind the result, since Settle may have been given it.
+	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
 	result chan<- error
 	ctx    *leaseContext
 }
@@ -244,7 +246,7 @@ func (v *verdict) finish(err error) {
 	}
 }
 
-// beginLocked says whether a fetched message is still to be handed out, and makes it ready for that.
+// beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.
 func (l *lease) beginLocked() bool {
 	m := &l.message
 	switch {
@@ -262,12 +264,12 @@ func (l *lease) beginLocked() bool {
 	return false
 }
 
-// overdue says that the lock is about to run out. The margin has the handler told before another one gets the message.
+// overdue reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
 func (l *lease) overdue(now time.Time) bool {
 	return now.Sub(l.locked) > l.s.lock-l.s.lock/20-sessionTick
 }
 
-// settle takes a handler's result. What becomes of it is sent to result, unless that is nil.
+// settle records a handler's result, and sends the outcome to result unless that is nil.
 func (l *lease) settle(failure error, result chan<- error) {
 	r := l.s.r
 	v, wait := l.verdictOf(failure)
@@ -281,9 +283,9 @@ func (l *lease) settle(failure error, result chan<- error) {
 		if result != nil {
 			result <- errors.New("mq: the message has its verdict already")
 		}
-	case wait > 0 && !r.ours && l.deliveries != r.deliveriesMax:
-		l.state, l.rested, l.unattended = leaseResting, time.Now().Add(wait), false
-		l.s.resting++
+	case wait > 0 && !r.vivarium && l.deliveries != r.deliveriesMax:
+		l.state, l.retryAt, l.unattended = leaseBackoff, time.Now().Add(wait), false
+		l.s.backingOff++
 		v.finish(nil)
 		l.ctx.end(nil)
 	default:
@@ -291,7 +293,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	}
 	if result != nil {
 		l.s.sendLocked()
-	} else { // the handler has the next message to see to, and its verdict may go along
+	} else { // the handler moves on to the next message, whose verdict may share the request
 		signal(l.s.wake)
 	}
 }
@@ -329,7 +331,7 @@ func (l *lease) judgeLocked(v verdict) {
 
 func (l *lease) loseLocked() {
 	if r := l.s.r; l.state == leaseHanded && l.unattended {
-		r.forgotten = append(r.forgotten, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
+		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
 		r.changed.Signal()
 	}
 	l.endLocked(leaseLost)
@@ -337,21 +339,21 @@ func (l *lease) loseLocked() {
 }
 
 func (l *lease) endLocked(state leaseState) {
-	l.s.resting -= btoi(l.state == leaseResting)
+	l.s.backingOff -= btoi(l.state == leaseBackoff)
 	l.state = state
 	delete(l.s.held, l.leaseKey)
 }
 
-// tickLocked does what is due.
+// tickLocked expires, releases or renews the lock when that is due.
 func (l *lease) tickLocked(now time.Time) {
 	switch {
 	case l.overdue(now):
 		l.loseLocked()
-	case l.state == leaseResting && !now.Before(l.rested):
+	case l.state == leaseBackoff && !now.Before(l.retryAt):
 		l.judgeLocked(verdict{kind: share.Release})
 	case l.renewing || l.unattended || now.Sub(l.locked) < l.s.lock/3:
-	case l.state == leaseFetched && l.s.r.ours:
-		// Handlers that hang must not keep it from other receivers for ever.
+	case l.state == leaseFetched && l.s.r.vivarium:
+		// Stuck handlers must not keep the message from other receivers forever.
 		l.s.r.stalled = true
 		l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: true}})
 	default:
@@ -360,12 +362,12 @@ func (l *lease) tickLocked(now time.Time) {
 	}
 }
 
-// leaseContext is context.WithCancelCause of the context in it, made only when Done or Value is called: a handler that calls neither costs no allocation.
+// leaseContext is a lazy context.WithCancelCause: a handler that calls neither Done nor Value costs no allocation.
 type leaseContext struct {
 	context.Context // nil until the message is handed out
 
 	mu     sync.Mutex
-	cause  error // of end, if that came before the parent's end
+	cause  error // set by end, unless the parent ended first
 	made   context.Context
 	cancel context.CancelCauseFunc
 }
@@ -380,7 +382,7 @@ func (c *leaseContext) end(cause error) {
 	}
 }
 
-func (c *leaseContext) whole() context.Context {
+func (c *leaseContext) force() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	switch {
@@ -394,8 +396,8 @@ func (c *leaseContext) whole() context.Context {
 	return c.made
 }
 
-func (c *leaseContext) Done() <-chan struct{} { return c.whole().Done() }
-func (c *leaseContext) Value(key any) any     { return c.whole().Value(key) }
+func (c *leaseContext) Done() <-chan struct{} { return c.force().Done() }
+func (c *leaseContext) Value(key any) any     { return c.force().Value(key) }
 func (c *leaseContext) String() string        { return "mq.Message.Context" }
 
 func (c *leaseContext) Err() error {

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// slowNetwork takes time for each write. Without that, all that a broker begins in a bubble is finished before a test can kill it.
+// slowNetwork delays each write. Otherwise a broker in a bubble finishes all its work before a test can kill it.
 type slowNetwork struct{ Network }
 
 type slowConn struct{ net.Conn }
@@ -34,7 +34,7 @@ func (c slowConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// Delayed messages fall due, are rejected and get their letters, and questions are answered, while brokers die in the midst of all that.
+// Brokers die while delayed messages fall due, are rejected and dead-lettered, and while requests get replies.
 func TestQueueWritesOnceUnderFaults(t *testing.T) {
 	for seed := range *queueSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -70,8 +70,8 @@ func writesOnce(t *queueTest, seed uint64) {
 		require.NoError(t, prices.Receive(ctx, func(ctx context.Context, m *Message) error { return m.Reply(ctx, &Message{Value: m.Value}) }))
 	})
 	asker.Go(func() {
-		for i, question := range numbered(80) {
-			answer, err := t.c.Request(ctx, "prices", question)
+		for i, request := range numbered(80) {
+			answer, err := t.c.Request(ctx, "prices", request)
 			require.NoError(t, err)
 			require.Equal(t, strconv.Itoa(i), string(answer.Value))
 		}

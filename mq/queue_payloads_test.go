@@ -25,7 +25,7 @@ type payroll struct {
 	bob        *Client
 }
 
-// withPayroll runs fn twice: bob has his rights from the lack of ACLs, and from wildcards beside a denial.
+// withPayroll runs fn twice: bob's permissions come once from the absence of ACLs, once from wildcards with a deny.
 func withPayroll(t *testing.T, fn func(t *payroll)) {
 	for name, open := range map[string]bool{"no ACL found": true, "wildcard": false} {
 		t.Run(name, func(t *testing.T) {
@@ -49,7 +49,7 @@ func (t *payroll) denyBob(op ACLOperation, topic string) {
 	synctest.Wait()
 }
 
-// fetch returns the answer to a Fetch of a topic's first partition, which may wait for records.
+// fetch fetches from a topic's first partition, possibly waiting for records, and returns the response.
 func (t *payroll) fetch(c *Client, topic string, waits bool) error {
 	part := kmsg.NewFetchRequestTopicPartition()
 	part.PartitionMaxBytes = 1 << 20
@@ -63,7 +63,7 @@ func (t *payroll) fetch(c *Client, topic string, waits bool) error {
 	return codeError(resp.(*kmsg.FetchResponse).Topics[0].Partitions[0].ErrorCode)
 }
 
-// shareFetch receives from a topic through a share group, and returns the error that ends that.
+// shareFetch receives from a topic through a share group, and returns the error that ends receiving.
 func (t *payroll) shareFetch(c *Client, topic string) error {
 	q, err := c.NewQueue(QueueConfig{Name: "spy", Topic: topic})
 	if err != nil {
@@ -103,7 +103,7 @@ func TestInternalTopicsOfQueuesAreClosed(t *testing.T) {
 			err := t.bob.AlterTopicConfigs(t.ctx, topic, ConfigChange{Name: "flush.messages", Value: "1000"})
 			require.ErrorIs(t, err, ErrTopicAuthorizationFailed)
 			t.s.allow("*", ACLRead, ACLTopic, topic)
-			t.closedToBob(topic) // an ACL that names it does not outweigh that of orders
+			t.closedToBob(topic) // an ACL on this topic does not override the one on orders
 		}
 		own, err := t.bob.NewQueue(QueueConfig{Name: "own", Topic: "own"})
 		require.NoError(t, err)
@@ -148,7 +148,7 @@ func (t *payroll) replaceConfigs(kind kmsg.ConfigResourceType, name, key, value 
 
 func TestDeadLettersAreClosed(t *testing.T) {
 	withPayroll(t, func(t *payroll) {
-		// Bob leads the letters of alice's queue into a topic of his own, and waits there.
+		// Bob redirects the dead letters of alice's queue to a topic of his own, and waits there.
 		require.NoError(t, t.bob.CreateTopic(t.ctx, TopicSpec{Name: "loot", Configs: map[string]string{share.KeyTakesLetters: "true"}}))
 		require.NoError(t, t.bob.AlterGroupConfigs(t.ctx, "mail", ConfigChange{Name: share.KeyDeadLetters, Value: "loot"}))
 		t.s.allow("*", ACLAll, ACLTopic, "loot")
@@ -161,14 +161,14 @@ func TestDeadLettersAreClosed(t *testing.T) {
 		require.ErrorIs(t, <-waited, ErrTopicAuthorizationFailed)
 		require.Equal(t, "91,000", string(t.records("loot")[0].Value))
 
-		// No change of the topic's configuration opens it.
+		// No change of the topic's configuration gives him access.
 		require.ErrorIs(t, t.bob.AlterTopicConfigs(t.ctx, "loot", ConfigChange{Name: share.KeyLetterSources, Delete: true}), ErrTopicAuthorizationFailed)
 		require.NoError(t, t.bob.AlterTopicConfigs(t.ctx, "loot", ConfigChange{Name: share.KeyLetterSources, Value: ""}))
 		require.NoError(t, t.replaceConfigs(kmsg.ConfigResourceTypeTopic, "loot", share.KeyLetterSources, "other"))
 		require.NoError(t, t.replaceConfigs(kmsg.ConfigResourceTypeTopic, "loot", share.KeyTakesLetters, "true"))
 		t.closedToBob("loot")
 
-		// The letters of letters stay closed when the first topic is opened.
+		// Dead letters of dead letters stay restricted when the first topic is opened.
 		t.rejectOne(QueueConfig{Name: "again", Topic: "loot", DeadLetters: "loot.dead"})
 		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "loot", ConfigChange{Name: share.KeyLetterSources, Delete: true}))
 		require.NoError(t, t.fetch(t.bob, "loot", false))
@@ -210,7 +210,7 @@ func TestRepliesAndPrioritiesAreClosed(t *testing.T) {
 			require.NoError(t, t.fetch(t.bob, topic, false), "no topic of a queue")
 		}
 
-		// Who may ask reads the answers, unless that is denied; then a relay brings none either.
+		// A user who may send requests may read the replies, unless that is denied; then a relay delivers none either.
 		require.NoError(t, t.c.CreateTopics(t.ctx, TopicSpec{Name: "prices"}, TopicSpec{Name: "prices.replies"}))
 		t.s.allow("*", ACLAll, ACLTopic, "prices")
 		t.denyBob(ACLRead, "prices")
@@ -225,7 +225,7 @@ func TestRepliesAndPrioritiesAreClosed(t *testing.T) {
 	})
 }
 
-// The broker with the topic of dead letters learns of its sources late, and must not get a letter before that.
+// The dead-letter topic's broker learns of the sources late, and must not get a letter before then.
 func TestDeadLettersWaitForASlowBroker(t *testing.T) {
 	authorizer := &AuthorizerConfig{SuperUsers: []string{"User:broker"}, AllowEveryoneIfNoACLFound: true}
 	withAuthorizer(t, 2, SASLConfig{}, authorizer, func(ctx context.Context, t *testing.T, s *secured) {

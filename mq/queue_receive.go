@@ -19,18 +19,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the message's verdict:
+// Receive calls handle for messages, on QueueConfig.Concurrency goroutines, until ctx ends. The result of handle is the
+// message's verdict:
 //
-//	nil                 it is done
-//	an error, a panic   it comes again after a growing wait, unless this was its last delivery
+//	nil                 the message is done
+//	an error, a panic   it is redelivered after an exponential backoff, unless this was its last delivery
 //	RetryAfter(d, err)  likewise, after d
-//	Reject(err)         it is given up, and goes to the dead letters
+//	Reject(err)         it is given up, and becomes a dead letter
 //
-// The message's lock is renewed for as long as handle runs. The handler's context ends with ctx, or with the cause ErrLockLost. A handler that returns the
-// context's error after ctx has ended gives the message back without using up a delivery.
+// The message's lock is renewed while handle runs. The handler's context ends with ctx, or with the cause ErrLockLost.
+// A handler that returns the context's error after ctx has ended releases the message without using up a delivery.
 //
-// Receive outlasts brokers that fail. When ctx ends it waits for the handlers, takes up to 2 s to deliver their verdicts, and returns nil. Errors: ErrClosed,
-// errors.ErrUnsupported, and what trying again would not mend, such as ErrInvalidConfig or ErrGroupAuthorizationFailed.
+// Receive survives broker failures. When ctx ends it waits for the handlers, takes up to 2 s to send their verdicts,
+// and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as ErrInvalidConfig or
+// ErrGroupAuthorizationFailed.
 func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m *Message) error) error {
 	if handle == nil {
 		return errors.New("mq: Receive needs a handler")
@@ -53,7 +55,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	return r.stop()
 }
 
-// guarded makes an error of a handler's panic: else one message would end every program that it is delivered to.
+// guarded turns a handler's panic into an error. Otherwise one message would crash every program that receives it.
 func guarded[T any](ctx context.Context, c *Client, handle func(context.Context, T) error, v T) (err error) {
 	defer func() {
 		if p := recover(); p != nil {
@@ -64,9 +66,10 @@ func guarded[T any](ctx context.Context, c *Client, handle func(context.Context,
 	return handle(ctx, v)
 }
 
-// Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed while the loop's body runs. After that
-// any goroutine may settle it until the lock runs out; if none does, the loop gets an error that is ErrLockLost and names the message, and may go on. Any
-// other error is one of Receive's, and the last thing yielded. Messages that have no verdict when the loop ends come again.
+// Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed
+// while the loop body runs. After that, any goroutine may settle it until the lock expires; if none does, the loop gets
+// an ErrLockLost that names the message, and may continue. Any other error is one of Receive's and ends the sequence.
+// Messages that are unsettled when the loop ends are redelivered.
 func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
 		r, err := q.receive(ctx)
@@ -104,31 +107,31 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 	}
 }
 
-// receiver is one call of Receive or Messages. It has a member of the group for each priority, and each of them a session with each broker that leads a
-// partition. The mutex guards the fields that change in all of these, and in their leases.
+// receiver is one call of Receive or Messages. It has a group member per priority, and each member has a session with
+// each broker that leads a partition. mu guards the mutable fields of all of these and of their leases.
 type receiver struct {
 	q             *Queue
-	ours          bool // see configsByName.ours
+	vivarium      bool // see configsByName.vivarium
 	deliveriesMax int  // 0: not known
 	members       []*shareMember
-	// ctx ends when no more is to be handed out, talk when no more is to be said to brokers.
-	ctx, talk      context.Context
-	cancel, hangUp context.CancelFunc
-	wg             sync.WaitGroup
-	stopping       chan struct{} // closed when no more verdicts come
-	stop           func() error
+	// ctx ends when no more messages may be handed out, netCtx when no more requests may be sent.
+	ctx, netCtx       context.Context
+	cancel, cancelNet context.CancelFunc
+	wg                sync.WaitGroup
+	stopping          chan struct{} // closed when no more verdicts come
+	stop              func() error
 
 	mu        sync.Mutex
 	changed   sync.Cond
 	err       error
-	forgotten []error
+	unsettled []error
 	turns     share.Turns
-	// stalled says that fetched messages were given back because no handler came for them. Nothing is fetched until one comes.
+	// stalled is set when fetched messages were released because no handler took them. Fetching stops until one asks.
 	stalled bool
 	idle    int // goroutines that wait for a message
 }
 
-// receive starts a receiver. Without one and without an error, ctx has ended.
+// receive starts a receiver. It returns nil, nil if ctx has ended.
 func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	q.mu.Lock()
 	if q.mu.closed {
@@ -140,20 +143,20 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	r := &receiver{q: q, stopping: make(chan struct{})}
 	r.changed.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(ctx)
-	r.talk, r.hangUp = context.WithCancel(q.c.ctx)
+	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
 	unhook := context.AfterFunc(q.ctx, func() { r.fail(ErrClosed) })
 	r.stop = sync.OnceValue(func() error {
 		defer q.wg.Done()
 		unhook()
 		return r.end()
 	})
-	has, err := q.declare(r.ctx)
+	configs, err := q.declare(r.ctx)
 	if err != nil {
 		r.fail(err)
 		return nil, r.stop()
 	}
-	r.ours = has.ours()
-	r.deliveriesMax, _ = strconv.Atoi(has[share.KeyDeliveriesMax].Value)
+	r.vivarium = configs.vivarium()
+	r.deliveriesMax, _ = strconv.Atoi(configs[share.KeyDeliveriesMax].Value)
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
@@ -172,7 +175,7 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	return r, nil
 }
 
-// fail ends the receiving with an error, unless it has ended.
+// fail stops the receiver with an error, unless it has already stopped.
 func (r *receiver) fail(err error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -186,18 +189,18 @@ func (r *receiver) failLocked(err error) {
 	}
 }
 
-// end has the sessions deliver the last verdicts and the members leave.
+// end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
 	if r.q.ctx.Err() != nil {
 		r.fail(ErrClosed)
 	}
 	r.mu.Lock()
-	r.cancel() // no session starts, and no error is noted, after this
+	r.cancel() // after this no session starts and no error is recorded
 	r.mu.Unlock()
 	close(r.stopping)
-	defer time.AfterFunc(closeTimeout, r.hangUp).Stop()
+	defer time.AfterFunc(closeTimeout, r.cancelNet).Stop()
 	r.wg.Wait()
-	r.hangUp()
+	r.cancelNet()
 	for _, m := range r.members {
 		r.q.c.pool.CloseClass(m.class)
 	}
@@ -210,21 +213,21 @@ func (r *receiver) metadataChanged() {
 	r.routeLocked()
 }
 
-// routeLocked wakes all sessions, with the partitions that they are to have.
+// routeLocked assigns partitions to all sessions and wakes them.
 func (r *receiver) routeLocked() {
 	for _, m := range r.members {
 		m.routeLocked()
 	}
 }
 
-// next waits for a message, or for the error about one that was left without a verdict. It returns neither when the receiving ends.
+// next waits for a message, or for the error about one that was left unsettled. It returns nil, nil after a stop.
 func (r *receiver) next() (*lease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for r.ctx.Err() == nil && r.q.ctx.Err() == nil {
-		if len(r.forgotten) > 0 {
-			err := r.forgotten[0]
-			r.forgotten = r.forgotten[1:]
+		if len(r.unsettled) > 0 {
+			err := r.unsettled[0]
+			r.unsettled = r.unsettled[1:]
 			return nil, err
 		}
 		if r.stalled {
@@ -257,7 +260,7 @@ func (r *receiver) waitLocked() {
 	r.idle--
 }
 
-// turnLocked returns the member whose message is next; nil if there is none, or a more urgent one is on its way.
+// turnLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
 func (r *receiver) turnLocked() *shareMember {
 	var ready, expected uint
 	for level, m := range r.members {
@@ -288,7 +291,7 @@ type shareMember struct {
 	started  time.Time
 }
 
-// expectMax is how long lower priorities wait for a broker to say whether it has more urgent messages.
+// expectMax is how long lower priorities wait for a broker's response about a higher priority.
 const expectMax = time.Second
 
 func newShareMember(r *receiver, level int) *shareMember {
@@ -305,7 +308,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 func (m *shareMember) run() {
 	r := m.r
 	for failures := 0; ; {
-		interval, err := m.heartbeat(r.talk)
+		interval, err := m.heartbeat(r.netCtx)
 		switch {
 		case err == nil:
 			failures = 0
@@ -323,18 +326,18 @@ func (m *shareMember) run() {
 		case <-time.After(interval):
 		case <-r.stopping:
 			m.epoch = -1
-			_, _ = m.heartbeat(r.talk) // else the group notices after a session
+			_, _ = m.heartbeat(r.netCtx) // on failure the group notices after the session timeout
 			return
 		}
 	}
 }
 
-// heartbeat sends one, and returns when the next is due.
+// heartbeat sends one heartbeat and returns the time until the next.
 func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, err error) {
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: m.coordinator.group, MemberID: m.id, MemberEpoch: m.epoch, SubscribedTopicNames: []string{m.topic}}
 	err = m.coordinator.once(ctx, 0, req, func(r kmsg.Response) error {
 		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
-		if err := explained(resp.ErrorCode, resp.ErrorMessage); err != nil {
+		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 			return err
 		}
 		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
@@ -358,8 +361,8 @@ func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, er
 	return interval, err
 }
 
-// explained is codeError with what the broker has said beside the code.
-func explained(code int16, message *string) error {
+// codeErrorWithText is codeError with the broker's error message added.
+func codeErrorWithText(code int16, message *string) error {
 	if code == 0 || deref(message) == "" {
 		return codeError(code)
 	}
@@ -389,7 +392,7 @@ func (m *shareMember) routeLocked() {
 	}
 }
 
-// expectsLocked says that messages may be about to arrive: a broker has not been asked yet, or its last answer was full.
+// expectsLocked reports whether messages are likely to arrive: a broker has yet to respond, or its last fetch was full.
 func (m *shareMember) expectsLocked() bool {
 	for _, s := range m.sessions {
 		if time.Since(s.expecting) < expectMax {

@@ -13,15 +13,16 @@ import (
 )
 
 const (
-	// redriveBytes is about how much is sent back between two commits.
+	// redriveBytes is roughly how much Redrive sends between two commits.
 	redriveBytes = 1 << 20
-	// redriveLook is how often Redrive looks whether it is at the end, while no record comes: the end may be a transaction's marker.
-	redriveLook = 100 * time.Millisecond
+	// redrivePoll is how often an idle Redrive checks for the end, which may be a transaction marker and not a record.
+	redrivePoll = 100 * time.Millisecond
 )
 
-// Redrive sends the queue's dead letters back, those that are there when it is called and have not been sent back before, and returns how many. Each is
-// appended to its topic as a new message, with all its deliveries and its whole TTL, that other queues pass over; ordinary consumers see it. The letters stay
-// where they are, and the group Name + ".redrive" keeps how far they have been read. A call that fails, or two at the same time, may send a letter back twice.
+// Redrive resends the queue's dead letters that exist at the call and were not resent before, and returns their number.
+// Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues skip it; ordinary
+// consumers see it. The letters stay in their topic, and the group Name + ".redrive" stores the progress. A failed
+// call, or two concurrent calls, may resend a letter twice.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
 	n, err := q.redrive(ctx)
 	return n, q.failed("redrive", err)
@@ -34,20 +35,20 @@ func (q *Queue) redrive(ctx context.Context) (n int, err error) {
 	if q.cfg.DeadLetters == "" {
 		return 0, errors.New("QueueConfig.DeadLetters is empty")
 	}
-	has, err := q.groupSettings(ctx)
+	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return 0, err
 	}
 	ends, err := q.c.ListOffsets(ctx, q.cfg.DeadLetters, OffsetLatest)
 	for index, end := range ends {
-		sent, failed := q.redrivePartition(ctx, TopicPartition{q.cfg.DeadLetters, index}, end.Offset, has.ours())
+		sent, failed := q.redrivePartition(ctx, TopicPartition{q.cfg.DeadLetters, index}, end.Offset, configs.vivarium())
 		n, err = n+sent, oneLine(err, failed)
 	}
 	return n, err
 }
 
-// redrivePartition sends back the letters below end. whole says that they have the headers of their messages.
-func (q *Queue) redrivePartition(ctx context.Context, tp TopicPartition, end int64, whole bool) (n int, err error) {
+// redrivePartition resends the letters below end. withHeaders says that letters carry their messages' headers.
+func (q *Queue) redrivePartition(ctx context.Context, tp TopicPartition, end int64, withHeaders bool) (n int, err error) {
 	c, err := q.c.NewConsumer(ConsumerConfig{Group: q.cfg.Name + ".redrive", Partitions: map[TopicPartition]int64{tp: OffsetCommitted}})
 	if err != nil {
 		return 0, err
@@ -56,7 +57,7 @@ func (q *Queue) redrivePartition(ctx context.Context, tp TopicPartition, end int
 	for at := int64(0); at < end; at, _ = c.Position(tp) {
 		back, err := q.readLetters(ctx, c, end)
 		for i := 0; err == nil && i < len(back); i++ {
-			back[i], err = q.revive(ctx, back[i], whole)
+			back[i], err = q.resendRecord(ctx, back[i], withHeaders)
 		}
 		if err == nil {
 			err = q.producer.SendSync(ctx, back...)
@@ -72,12 +73,12 @@ func (q *Queue) redrivePartition(ctx context.Context, tp TopicPartition, end int
 	return n, nil
 }
 
-// readLetters reads some of the letters below an offset, and returns those of this queue that have their message.
+// readLetters reads some letters below end, and returns those that belong to this queue and contain their message.
 func (q *Queue) readLetters(ctx context.Context, c *Consumer, end int64) (back []*Record, _ error) {
-	look, cancel := context.WithTimeout(ctx, redriveLook)
+	poll, cancel := context.WithTimeout(ctx, redrivePoll)
 	defer cancel()
 	size := 0
-	for letter, err := range c.Records(look) {
+	for letter, err := range c.Records(poll) {
 		if err != nil {
 			return nil, err
 		}
@@ -99,12 +100,12 @@ func headerText(r *Record, key string) string {
 	return string(value)
 }
 
-// revive returns the record that a dead letter becomes.
-func (q *Queue) revive(ctx context.Context, letter *Record, whole bool) (_ *Record, err error) {
+// resendRecord returns the record that resends a dead letter.
+func (q *Queue) resendRecord(ctx context.Context, letter *Record, withHeaders bool) (_ *Record, err error) {
 	topic := headerText(letter, share.LetterTopic)
 	if !slices.Contains(q.topics, topic) { // a priority that the queue no longer has
 		topic = q.cfg.Topic
-	} else if !whole {
+	} else if !withHeaders {
 		if letter, err = q.original(ctx, topic, letter); err != nil {
 			return nil, err
 		}
@@ -113,7 +114,7 @@ func (q *Queue) revive(ctx context.Context, letter *Record, whole bool) (_ *Reco
 	return &Record{Topic: topic, Partition: -1, Key: letter.Key, Value: letter.Value, Headers: headers}, nil
 }
 
-// original returns the record that a letter is about, or the letter if that is gone: Apache Kafka copies key and value, and no headers.
+// original returns a letter's source record, or the letter if the source is gone. Apache Kafka copies no headers.
 func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Record, error) {
 	partition, _ := strconv.ParseUint(headerText(letter, share.LetterPartition), 10, 31)
 	offset, _ := strconv.ParseUint(headerText(letter, share.LetterOffset), 10, 63)
@@ -135,7 +136,7 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	return nil, ctx.Err()
 }
 
-// ownHeaders returns a record's headers without those that it has from being, or having been, a dead letter.
+// ownHeaders returns a record's headers without those added by dead-lettering or Redrive.
 func ownHeaders(r *Record) []Header {
 	return slices.DeleteFunc(slices.Clone(r.Headers), func(h Header) bool { return strings.HasPrefix(h.Key, share.LetterPrefix) || h.Key == share.HeaderQueue })
 }

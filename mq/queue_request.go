@@ -19,66 +19,70 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// headerReplyID says which question an answer is for.
+// headerReplyID identifies the request that a reply belongs to.
 const headerReplyID = share.HeaderPrefix + "reply.id"
 
-var errNoQuestion = errors.New("the message was not sent with Request")
+var errNotRequest = errors.New("the message was not sent with Request")
 
-// Request sends a question to a topic and returns the first answer, which a receiver of a Queue on that topic gives with Message.Reply. ctx bounds the wait,
-// and its deadline is the question's TTL unless that is shorter, so that no receiver begins on a question that nobody waits for. A question has no Delay and
-// no Priority. Question and answer are stored, and outlast brokers and responders; Relay.Request stores neither, and is faster.
+// Request sends a request to a topic and returns the first reply, which a receiver of a Queue on that topic sends with
+// Message.Reply. ctx bounds the wait. Its deadline becomes the request's TTL unless the TTL is shorter, so that no
+// receiver starts on an abandoned request. A request has no Delay and no Priority. Requests and replies are stored, and
+// survive failures of brokers and responders; Relay.Request stores neither, and is faster.
 //
-// Answers travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The client reads it from the first request
-// until it is closed. Errors: ctx's, ErrClosed, those of Producer.Send.
-func (c *Client) Request(ctx context.Context, topic string, question *Message) (*Message, error) {
-	for answer, err := range c.RequestMany(ctx, topic, question) {
-		return answer, err
+// Replies travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The
+// client reads it from the first request until it is closed. Errors: ctx's, ErrClosed, those of Producer.Send.
+func (c *Client) Request(ctx context.Context, topic string, request *Message) (*Message, error) {
+	for reply, err := range c.RequestMany(ctx, topic, request) {
+		return reply, err
 	}
 	return nil, &OpError{Op: "request from", Subject: topic, Err: ctx.Err()}
 }
 
-// RequestMany is Request that yields every answer, until the loop is left or ctx ends: each queue on the topic gets the question, and a receiver may reply more
-// than once. An error is the last thing yielded; the end of ctx is none, once the question is on its way.
-func (c *Client) RequestMany(ctx context.Context, topic string, question *Message) iter.Seq2[*Message, error] {
+// RequestMany is like Request but yields every reply, until the loop is left or ctx ends: each queue on the topic gets
+// the request, and a receiver may reply more than once. An error ends the sequence. Once the request is sent, the end
+// of ctx is not an error.
+func (c *Client) RequestMany(ctx context.Context, topic string, request *Message) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
-		if err := c.ask(ctx, topic, question, yield); err != nil {
+		if err := c.request(ctx, topic, request, yield); err != nil {
 			yield(nil, &OpError{Op: "request from", Subject: topic, Err: err})
 		}
 	}
 }
 
-// Reply answers a question. To one of Client.Request it returns when the answer is replicated, and is not the question's verdict. To one of Relay.Request it
-// returns as Relay.Publish does. An answer has no Delay and no Priority. Errors: the message is no question; those of Producer.SendSync, or of Relay.Publish.
-func (m *Message) Reply(ctx context.Context, answer *Message) error {
+// Reply replies to a request. For Client.Request it returns when the reply is replicated, and does not settle the
+// request. For Relay.Request it returns as Relay.Publish does. A reply has no Delay and no Priority. Errors: the
+// message is not a request; those of Producer.SendSync or Relay.Publish.
+func (m *Message) Reply(ctx context.Context, reply *Message) error {
 	switch {
 	case m.relayed != nil:
-		return m.relayed.reply(ctx, m, answer)
+		return m.relayed.reply(ctx, m, reply)
 	case m.lease == nil:
 		return errNotReceived
 	}
 	q := m.lease.s.r.q
-	r, err := m.answerRecord(m.lease.s.m.topic, answer)
+	r, err := m.replyRecord(m.lease.s.m.topic, reply)
 	if err != nil {
 		return q.failed("reply in", err)
 	}
 	return q.producer.SendSync(ctx, r)
 }
 
-// answerRecord addresses the answer to a question from a topic. The question cannot name the topic of answers: a responder would write there with its own rights.
-func (m *Message) answerRecord(topic string, answer *Message) (*Record, error) {
+// replyRecord addresses a reply to m, which came from topic. The request cannot choose the reply topic, because the
+// responder writes there with its own permissions.
+func (m *Message) replyRecord(topic string, reply *Message) (*Record, error) {
 	number, id, _ := strings.Cut(m.replyTo, ":")
 	partition, err := strconv.ParseUint(number, 10, 31)
 	if err != nil {
-		return nil, errNoQuestion
+		return nil, errNotRequest
 	}
-	r, err := answer.plainRecord(topic + relay.RepliesSuffix)
+	r, err := reply.plainRecord(topic + relay.RepliesSuffix)
 	if err == nil {
 		r.Partition, r.Headers = int32(partition), append(r.Headers, Header{headerReplyID, []byte(id)})
 	}
 	return r, err
 }
 
-// plainRecord is record for a question or an answer.
+// plainRecord is like record, for a request or a reply.
 func (m *Message) plainRecord(topic string) (*Record, error) {
 	if m == nil {
 		return nil, errNilMessage
@@ -89,8 +93,8 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	return m.record(topic)
 }
 
-func (c *Client) ask(ctx context.Context, topic string, question *Message, yield func(*Message, error) bool) error {
-	r, err := question.plainRecord(topic)
+func (c *Client) request(ctx context.Context, topic string, request *Message, yield func(*Message, error) bool) error {
+	r, err := request.plainRecord(topic)
 	if err != nil {
 		return err
 	}
@@ -98,15 +102,15 @@ func (c *Client) ask(ctx context.Context, topic string, question *Message, yield
 	if err != nil {
 		return err
 	}
-	if deadline, ok := ctx.Deadline(); ok && (question.TTL == 0 || time.Until(deadline) < question.TTL) {
+	if deadline, ok := ctx.Deadline(); ok && (request.TTL == 0 || time.Until(deadline) < request.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	return in.ask(ctx, in.producer, r, yield)
+	return in.request(ctx, in.producer, r, yield)
 }
 
-// ask sends a question with the inbox's address, and yields its answers.
-func (in *inbox) ask(ctx context.Context, producer *Producer, r *Record, yield func(*Message, error) bool) error {
-	w := newAsker()
+// request sends a record with the inbox's reply address, and yields the replies.
+func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, yield func(*Message, error) bool) error {
+	w := newRequester()
 	id := in.expect(w)
 	defer in.forget(w)
 	if in.closed.Load() {
@@ -115,7 +119,7 @@ func (in *inbox) ask(ctx context.Context, producer *Producer, r *Record, yield f
 	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
 	err := producer.Send(ctx, r, func(_ *Record, err error) {
 		if err != nil {
-			in.tell(id, nil, err)
+			in.deliver(id, nil, err)
 		}
 	})
 	if err != nil {
@@ -124,17 +128,17 @@ func (in *inbox) ask(ctx context.Context, producer *Producer, r *Record, yield f
 	return in.await(ctx, w, yield)
 }
 
-// inbox sends a client's questions to one topic, and reads one partition of its answers.
+// inbox sends a client's requests to one topic, and reads one partition of the reply topic.
 type inbox struct {
 	producer *Producer
 	consumer *Consumer
-	address  string // what headerReplyTo begins with
-	name     string // what the ids of its questions begin with
+	address  string // prefix of headerReplyTo
+	name     string // prefix of its request ids
 	closed   atomic.Bool
-	askers
+	requesters
 }
 
-// inbox returns that of a topic. Its producer and consumer end with the client.
+// inbox returns the inbox for a topic. Its producer and consumer end with the client.
 func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	if in, ok := c.inboxes.Load(topic); ok {
 		return in.(*inbox), nil
@@ -156,7 +160,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 	return in, nil
 }
 
-// open finds the end of the answers before the first question leaves.
+// open positions the consumer at the end of the reply topic, before the first request is sent.
 func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 	if _, err := in.producer.topic(ctx, topic); err != nil {
 		return err
@@ -181,7 +185,7 @@ func (in *inbox) run() {
 	defer in.close()
 	for r, err := range in.consumer.Records(context.Background()) {
 		if bad, ok := errors.AsType[*UnreadableError](err); ok {
-			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // it has the partition
+			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // cannot fail: the partition is assigned
 		} else if err != nil {
 			if !transport.Temporary(err) {
 				in.fail(err)
@@ -192,7 +196,7 @@ func (in *inbox) run() {
 				m.readHeader(h.Key, h.Value)
 			}
 			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
-			in.tell(number, m, nil)
+			in.deliver(number, m, nil)
 		}
 	}
 }
@@ -202,46 +206,46 @@ func (in *inbox) close() {
 	in.fail(ErrClosed)
 }
 
-// answersMax bounds the answers to one question that wait to be yielded.
-const answersMax = 10_000
+// repliesMax bounds the replies to one request that wait to be yielded.
+const repliesMax = 10_000
 
-// askers are the callers that wait for answers, by the ids of their questions. The zero value has none.
-type askers struct {
+// requesters holds the callers that wait for replies, by request id. The zero value is empty.
+type requesters struct {
 	ids     atomic.Uint64
 	mu      sync.Mutex
-	waiting map[uint64]*asker
+	waiting map[uint64]*requester
 }
 
-// asker waits for the answers to one question.
-type asker struct {
+// requester waits for the replies to one request.
+type requester struct {
 	id      uint64
 	wake    chan struct{}
-	answers []*Message
+	replies []*Message
 	err     error
 }
 
-func newAsker() *asker { return &asker{wake: make(chan struct{}, 1)} }
+func newRequester() *requester { return &requester{wake: make(chan struct{}, 1)} }
 
-// expect returns the id for an asker's question, which is not 0.
-func (a *askers) expect(w *asker) uint64 {
+// expect registers w and returns its request id, which is never 0.
+func (a *requesters) expect(w *requester) uint64 {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	if a.waiting == nil {
-		a.waiting = map[uint64]*asker{}
+		a.waiting = map[uint64]*requester{}
 	}
 	w.id = a.ids.Add(1)
 	a.waiting[w.id] = w
 	return w.id
 }
 
-func (a *askers) forget(w *asker) {
+func (a *requesters) forget(w *requester) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	delete(a.waiting, w.id)
 }
 
-// await yields answers until it is told an error, which it returns, or until the loop is left or ctx ends.
-func (a *askers) await(ctx context.Context, w *asker, yield func(*Message, error) bool) (err error) {
+// await yields replies until an error is delivered, which it returns, or until the loop is left or ctx ends.
+func (a *requesters) await(ctx context.Context, w *requester, yield func(*Message, error) bool) (err error) {
 	for err == nil {
 		select {
 		case <-w.wake:
@@ -249,10 +253,10 @@ func (a *askers) await(ctx context.Context, w *asker, yield func(*Message, error
 			return nil
 		}
 		a.mu.Lock()
-		answers := w.answers
-		w.answers, err = nil, w.err
+		replies := w.replies
+		w.replies, err = nil, w.err
 		a.mu.Unlock()
-		for _, m := range answers {
+		for _, m := range replies {
 			if !yield(m, nil) {
 				return nil
 			}
@@ -261,8 +265,8 @@ func (a *askers) await(ctx context.Context, w *asker, yield func(*Message, error
 	return err
 }
 
-// tell gives an answer or an error to the caller that waits for it, if one still does.
-func (a *askers) tell(id uint64, answer *Message, err error) {
+// deliver passes a reply or an error to the caller that waits for id, if there still is one.
+func (a *requesters) deliver(id uint64, reply *Message, err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	w := a.waiting[id]
@@ -271,16 +275,16 @@ func (a *askers) tell(id uint64, answer *Message, err error) {
 		return
 	case err != nil:
 		w.err = err
-	case len(w.answers) == answersMax:
-		w.err = fmt.Errorf("more than %d answers wait for the loop", answersMax)
+	case len(w.replies) == repliesMax:
+		w.err = fmt.Errorf("more than %d answers wait for the loop", repliesMax)
 	default:
-		w.answers = append(w.answers, answer)
+		w.replies = append(w.replies, reply)
 	}
 	signal(w.wake)
 }
 
-// fail gives an error to all callers.
-func (a *askers) fail(err error) {
+// fail passes an error to all waiting callers.
+func (a *requesters) fail(err error) {
 	a.mu.Lock()
 	defer a.mu.Unlock()
 	for _, w := range a.waiting {

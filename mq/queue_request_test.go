@@ -17,7 +17,8 @@ import (
 
 var requestSeeds = flag.Uint64("request.seeds", 2, "seeds of TestRequestsInChaos")
 
-// Brokers lose power or are cut off, and responders come and go. Each stored question gets an answer from each of two queues, and none to another question.
+// Brokers lose power or are cut off, and responders come and go. Each stored request gets a reply from each of two
+// queues, and no reply to another request.
 func TestRequestsInChaos(t *testing.T) {
 	for seed := range *requestSeeds {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {
@@ -35,7 +36,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "prices", Partitions: 3}))
 	answering, retire := context.WithCancel(ctx)
 	defer retire()
-	var responders, askers errgroup.Group
+	var responders, requesters errgroup.Group
 	for _, shop := range []string{"north", "south"} {
 		q, err := client.NewQueue(QueueConfig{Name: shop, Topic: "prices", Concurrency: 2})
 		require.NoError(t, err)
@@ -43,7 +44,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 			for err == nil && answering.Err() == nil {
 				shift, end := context.WithTimeout(answering, 7*time.Second)
 				err = q.Receive(shift, func(ctx context.Context, m *Message) error {
-					<-time.After(50 * time.Millisecond) // of the bubble: faults find questions at work
+					<-time.After(50 * time.Millisecond) // virtual time, so that faults hit requests in progress
 					return m.Reply(ctx, &Message{Subject: shop, Value: m.Value})
 				})
 				end()
@@ -54,23 +55,23 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	var asked atomic.Int64
 	var calm atomic.Bool
 	ask := func() error {
-		question, shops := fmt.Sprint(asked.Add(1)), map[string]bool{}
-		for answer, err := range client.RequestMany(ctx, "prices", &Message{Key: []byte(question), Value: []byte(question)}) {
+		request, shops := fmt.Sprint(asked.Add(1)), map[string]bool{}
+		for answer, err := range client.RequestMany(ctx, "prices", &Message{Key: []byte(request), Value: []byte(request)}) {
 			if err != nil {
 				return err
 			}
-			if string(answer.Value) != question {
-				return fmt.Errorf("question %s got the answer to %s", question, answer.Value)
+			if string(answer.Value) != request {
+				return fmt.Errorf("question %s got the answer to %s", request, answer.Value)
 			}
 			if shops[answer.Subject] = true; len(shops) == 2 {
 				return nil
 			}
 		}
-		return fmt.Errorf("question %s has answers from %v only", question, shops)
+		return fmt.Errorf("question %s has answers from %v only", request, shops)
 	}
 	require.NoError(t, ask())
 	for range 3 {
-		askers.Go(func() (err error) {
+		requesters.Go(func() (err error) {
 			for err == nil && !calm.Load() {
 				err = ask()
 			}
@@ -92,7 +93,7 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 		}
 	}
 	calm.Store(true)
-	require.NoError(t, askers.Wait())
+	require.NoError(t, requesters.Wait())
 	retire()
 	require.NoError(t, responders.Wait())
 	require.Greater(t, asked.Load(), int64(20))

@@ -14,19 +14,19 @@ import (
 )
 
 const (
-	// sessionTick is how often a session looks at its locks.
+	// sessionTick is how often a session checks its locks.
 	sessionTick = 100 * time.Millisecond
-	// pollWait is how long a broker holds a fetch back. Ours answer when an acknowledgement follows. Apache's make that wait, and get sessionTick while
-	// one may follow.
+	// pollWait is how long a broker holds a fetch. Vivarium brokers end the fetch when an acknowledgement follows.
+	// Apache Kafka makes the acknowledgement wait, so its fetches use sessionTick while one may follow.
 	pollWait = time.Second
-	// shareBytesMax bounds the records of one answer, and verdictsMax the acknowledgements of one request.
+	// shareBytesMax bounds the records of one response, and verdictsMax the acknowledgements of one request.
 	shareBytesMax = 8 << 20
 	verdictsMax   = 1000
 )
 
-// shareSession is a member's session with one broker, over a connection of its own. One ShareFetch and one ShareAcknowledge may be on their way.
-//
-// Its goroutine connects and keeps time. The connection's reader takes the answers, and a caller that is going to wait sends the request itself.
+// shareSession is a member's session with one broker, on its own connection. One ShareFetch and one ShareAcknowledge
+// may be in flight. Its goroutine connects and runs the timers, the connection's reader handles responses, and a caller
+// that is about to wait sends the request itself.
 type shareSession struct {
 	r      *receiver
 	m      *shareMember
@@ -34,26 +34,26 @@ type shareSession struct {
 	wake   chan struct{}
 
 	conn          *transport.Conn // nil unless requests may be sent
-	err           error           // why it has become nil
-	wanted, known []share.Part    // the partitions to fetch from, and those that the broker has been told
+	err           error           // why conn became nil
+	wanted, known []share.Part    // the partitions to fetch from, and those in the broker's session
 	held          map[leaseKey]*lease
-	resting       int // of held
+	backingOff    int // held leases in leaseBackoff
 	verdicts      []verdict
 	lock          time.Duration
-	expecting     time.Time // since when the broker is thought to have messages; zero if it is not
+	expecting     time.Time // since when the broker is expected to have messages; zero if it is not
 	epoch         int32
 	fetch, ack    *shareCall
-	// Memory for requests, which are encoded at once.
+	// Reused for every request, which is encoded at once.
 	fetchRequest kmsg.ShareFetchRequest
 	ackRequest   kmsg.ShareAcknowledgeRequest
 	paused       bool // a partition has failed: no fetch until the next tick
-	// lazy says that the broker has no more, and every handler has work: no fetch until one is idle, or the next tick. New messages go to idle receivers
-	// meanwhile, and the next verdict finds no long poll to cut short.
+	// lazy is set when the broker is drained and every handler is busy: no fetch until one is idle, or the next tick.
+	// Meanwhile new messages go to idle receivers, and the next verdict has no long poll to interrupt.
 	lazy     bool
 	stopping bool
 }
 
-// shareCall is a request on its way.
+// shareCall is a request in flight.
 type shareCall struct {
 	s            *shareSession
 	conn         *transport.Conn
@@ -73,7 +73,7 @@ func (s *shareSession) run() {
 	r, c := s.r, s.r.q.c
 	for failures := 1; ; failures++ {
 		addr, _ := c.cluster.View().Brokers[s.broker]
-		err := s.converse(addr)
+		err := s.serve(addr)
 		r.mu.Lock()
 		if s.epoch > 1 {
 			failures = 1
@@ -96,7 +96,7 @@ func (s *shareSession) run() {
 	}
 }
 
-// resetLocked gives up all that the session had.
+// resetLocked drops the session's locks and fails its pending verdicts.
 func (s *shareSession) resetLocked(cause error) {
 	for _, l := range s.held {
 		l.loseLocked()
@@ -112,8 +112,9 @@ func (s *shareSession) resetLocked(cause error) {
 	s.verdicts, s.known, s.epoch, s.fetch, s.ack, s.expecting = nil, nil, 0, nil, nil, time.Time{}
 }
 
-// converse returns nil when the session is closed, or why it has failed. It ends the connection, on which the broker releases what is still locked.
-func (s *shareSession) converse(addr string) error {
+// serve runs the session on one connection, and returns nil after an orderly close. It closes the connection, which
+// makes the broker release the remaining locks.
+func (s *shareSession) serve(addr string) error {
 	r, c := s.r, s.r.q.c
 	if _, known := c.cluster.View().Brokers[s.broker]; !known {
 		return ErrBrokerNotAvailable
@@ -137,31 +138,30 @@ func (s *shareSession) converse(addr string) error {
 			err = conn.Err()
 		case <-stopping:
 			stopping = nil
-		case <-r.talk.Done():
+		case <-r.netCtx.Done():
 			err = ErrClosed
 		}
 		r.mu.Lock()
 		if s.stopping = stopping == nil; err != nil {
-			s.hangUpLocked(err)
+			s.disconnectLocked(err)
 		}
 	}
 	return s.err
 }
 
-// hangUpLocked has converse return.
-func (s *shareSession) hangUpLocked(err error) {
+// disconnectLocked makes serve return err.
+func (s *shareSession) disconnectLocked(err error) {
 	if s.conn != nil {
 		s.conn, s.err = nil, err
 		signal(s.wake)
 	}
 }
 
-// sendLocked sends the requests that are due.
 func (s *shareSession) sendLocked() {
 	for s.conn != nil {
 		call, over := s.nextLocked()
 		if over {
-			s.hangUpLocked(nil)
+			s.disconnectLocked(nil)
 		}
 		if call == nil {
 			return
@@ -170,10 +170,10 @@ func (s *shareSession) sendLocked() {
 		if err == nil {
 			call.key, call.version = call.req.Key(), call.req.GetVersion()
 			call.s, call.conn, call.sent = s, s.conn, time.Now()
-			err = s.conn.SendNow(call.req, pollWait, call.take)
+			err = s.conn.SendNow(call.req, pollWait, call.handleResponse)
 		}
 		if err != nil {
-			s.hangUpLocked(err)
+			s.disconnectLocked(err)
 		}
 	}
 }
@@ -186,40 +186,40 @@ func (s *shareSession) tick() {
 		l.tickLocked(now)
 	}
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
-	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for more urgent ones
+	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for higher priorities
 		s.r.changed.Broadcast()
 	}
 }
 
-// nextLocked returns the request to send now, if there is one; over says that the session is closed.
+// nextLocked returns the request to send now, if any; over reports that the session is closed.
 func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	if s.stopping {
 		return s.closeLocked()
 	}
 	most := s.r.q.cfg.InFlightMax
-	room, moved := most-len(s.held)+s.resting, !slices.Equal(s.wanted, s.known)
+	budget, moved := most-len(s.held)+s.backingOff, !slices.Equal(s.wanted, s.known)
 	fetch := s.fetch == nil && !s.paused && !s.lazy && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
-		room > 0 && (2*room >= most || len(s.m.ready) == 0)
-	// Verdicts ride on a fetch, unless the answer is awaited and that of the fetch may take its time.
-	ride := fetch && !moved && (!s.awaitedLocked() || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
+		budget > 0 && (2*budget >= most || len(s.m.ready) == 0)
+	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
+	piggyback := fetch && !moved && (!s.awaitedLocked() || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
 	switch {
-	case s.ack == nil && (len(s.verdicts) > 0 && !ride || moved && s.fetch != nil):
+	case s.ack == nil && (len(s.verdicts) > 0 && !piggyback || moved && s.fetch != nil):
 		return s.acknowledgeLocked(s.nextEpoch()), false
 	case fetch:
-		return s.fetchLocked(room, ride), false
+		return s.fetchLocked(budget, piggyback), false
 	}
 	return nil, false
 }
 
-// awaitedLocked says that Settle waits for one of the verdicts.
+// awaitedLocked reports whether Settle waits for one of the verdicts.
 func (s *shareSession) awaitedLocked() bool {
 	return slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil })
 }
 
-// promptLocked says that a fetch is worth sending without a wait.
-func (s *shareSession) promptLocked() bool { return s.r.ours && !s.expecting.IsZero() }
+// promptLocked reports whether a fetch without a wait is likely to return messages.
+func (s *shareSession) promptLocked() bool { return s.r.vivarium && !s.expecting.IsZero() }
 
-// closeLocked gives back what is held, also what the last fetch still brings, and then closes the session.
+// closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.held {
 		l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.state == leaseFetched}})
@@ -243,13 +243,13 @@ func (s *shareSession) nextEpoch() int32 {
 	return epoch
 }
 
-// take reads the answer. Records are unpacked before the mutex is locked.
-func (call *shareCall) take(body []byte, err error) {
+// handleResponse handles the call's response. It decodes the records before it takes the mutex.
+func (call *shareCall) handleResponse(body []byte, err error) {
 	var resp kmsg.Response
 	if err == nil {
 		resp, err = call.conn.Decode(call.key, call.version, body)
 	}
-	var h haul
+	var h fetchResult
 	s := call.s
 	fetched, _ := resp.(*kmsg.ShareFetchResponse)
 	if fetched != nil {
@@ -267,12 +267,12 @@ func (call *shareCall) take(body []byte, err error) {
 		err = s.acknowledgedLocked(call, resp.(*kmsg.ShareAcknowledgeResponse))
 	}
 	if err != nil {
-		s.hangUpLocked(err)
+		s.disconnectLocked(err)
 	}
 	s.sendLocked()
 }
 
-// partErrors has the partitions with an error. It is nil as a rule.
+// partErrors holds errors by partition. It is usually nil.
 type partErrors map[share.Part]error
 
 func (e *partErrors) note(part share.Part, err error) {
@@ -286,21 +286,21 @@ func (e *partErrors) note(part share.Part, err error) {
 }
 
 func (s *shareSession) acknowledgedLocked(call *shareCall, acked *kmsg.ShareAcknowledgeResponse) error {
-	if err := explained(acked.ErrorCode, acked.ErrorMessage); err != nil {
+	if err := codeErrorWithText(acked.ErrorCode, acked.ErrorMessage); err != nil {
 		return err
 	}
 	var refused partErrors
 	for _, t := range acked.Topics {
 		for _, p := range t.Partitions {
-			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, explained(p.ErrorCode, p.ErrorMessage))
+			refused.note(share.Part{Topic: t.TopicID, Index: p.Partition}, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
 		}
 	}
 	s.ack = nil
-	return s.answeredLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
+	return s.finishCallLocked(call, refused, acked.AcquisitionLockTimeoutMillis)
 }
 
-// answeredLocked finishes the verdicts of a call. An error says that the broker and the session disagree about the locks, and have to start over.
-func (s *shareSession) answeredLocked(call *shareCall, refused partErrors, lockMillis int32) (err error) {
+// finishCallLocked completes a call's verdicts. On an error, broker and session disagree about locks and must restart.
+func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, lockMillis int32) (err error) {
 	if lockMillis > 0 {
 		s.lock = time.Duration(lockMillis) * time.Millisecond
 	}
@@ -319,7 +319,7 @@ func (s *shareSession) answeredLocked(call *shareCall, refused partErrors, lockM
 		if v.renews != nil {
 			v.renews.renewing = false
 		}
-		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts that came with the wrong one were refused too, and their locks would stay
+		if errors.Is(cause, ErrInvalidRecordState) { // the verdicts sent with the bad one were refused too, and their locks would stay
 			err = fmt.Errorf("%w: %s", ErrLockLost, cause.Error())
 		}
 	}

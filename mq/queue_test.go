@@ -59,7 +59,7 @@ func numbered(n int) (out []*Message) {
 	return out
 }
 
-// receive runs a handler, or accepts everything, for so long, and returns the deliveries as "value/count".
+// receive runs a handler, or accepts everything, for the given time, and returns the deliveries as "value/count".
 func (t *queueTest) receive(q *Queue, d time.Duration, handle func(context.Context, *Message) error) (got []string) {
 	ctx, cancel := context.WithTimeout(t.ctx, d)
 	defer cancel()
@@ -122,7 +122,7 @@ func TestQueueVerdicts(t *testing.T) {
 	})
 }
 
-// A receiver that renews one lock goes on with other messages, which one of Apache Kafka 4.4.0 does not.
+// A receiver keeps getting messages while it renews a lock, unlike one of Apache Kafka 4.4.0.
 func TestQueueRenews(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		q := t.queue(QueueConfig{Concurrency: 2})
@@ -399,11 +399,11 @@ func TestRequest(t *testing.T) {
 		require.NoError(t, t.c.sleep(t.ctx, 10*time.Millisecond))
 
 		var wg sync.WaitGroup
-		for _, question := range numbered(20) {
+		for _, request := range numbered(20) {
 			wg.Go(func() {
-				answer, err := t.c.Request(t.ctx, "orders", question)
+				answer, err := t.c.Request(t.ctx, "orders", request)
 				require.NoError(t, err)
-				require.Equal(t, question.Value, answer.Value)
+				require.Equal(t, request.Value, answer.Value)
 			})
 		}
 		var handled atomic.Int32

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// takeVerdictsLocked returns the verdicts for one request, in the order that it wants them in.
+// takeVerdictsLocked removes and returns the verdicts for one request, in the order that the protocol requires.
 func (s *shareSession) takeVerdictsLocked() []verdict {
 	n := min(len(s.verdicts), verdictsMax)
 	taken := slices.DeleteFunc(s.verdicts[:n:n], func(v verdict) bool { return v.renews != nil && v.renews.state >= leaseJudged })
@@ -23,10 +23,10 @@ func (s *shareSession) takeVerdictsLocked() []verdict {
 	return taken
 }
 
-// verdictKinds has each kind at its own index, for the lists of one kind that requests have.
+// verdictKinds holds each kind at its own index, so that a one-element list needs no allocation.
 var verdictKinds = [...]int8{share.Gap, share.Accept, share.Release, share.Reject, share.Renew}
 
-// acknowledgements yields verdicts as requests list them, neighbours of the same kind as one. Remarks are for our brokers.
+// acknowledgements yields verdicts as batches, merging equal neighbours. Only vivarium brokers accept remarks.
 func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch)) {
 	for len(verdicts) > 0 {
 		v := &verdicts[0]
@@ -45,7 +45,7 @@ func acknowledgements(verdicts []verdict, remarks bool, yield func(share.Part, k
 	}
 }
 
-// namePartition appends a partition to a request's, unless it is the last one.
+// namePartition returns a request's entry for a partition, which it appends unless it is already the last.
 func namePartition(topics *[]kmsg.ShareFetchRequestTopic, part share.Part) *kmsg.ShareFetchRequestTopicPartition {
 	if n := len(*topics); n == 0 || (*topics)[n-1].TopicID != part.Topic {
 		t := wire.Extend(topics)
@@ -66,7 +66,7 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
-	acknowledgements(s.ack.verdicts, s.r.ours, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+	acknowledgements(s.ack.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 		if t == nil || t.TopicID != part.Topic {
 			t, p = wire.Extend(&req.Topics), nil
 			t.TopicID, t.Partitions = part.Topic, t.Partitions[:0]
@@ -80,13 +80,13 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	return s.ack
 }
 
-// fetchLocked asks for exactly so many records at most. The request carries either verdicts or the session's partitions.
-func (s *shareSession) fetchLocked(records int, ride bool) *shareCall {
+// fetchLocked builds a fetch with a strict record limit. It carries either verdicts or the session's partitions.
+func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
-	case (s.m.level > 0 || ride && s.awaitedLocked()) && s.promptLocked(): // lower priorities or a caller wait for the answer
+	case (s.m.level > 0 || piggyback && s.awaitedLocked()) && s.promptLocked(): // lower priorities or Settle wait for the response
 		wait = 0
-	case !s.r.ours && (len(s.held) > 0 || !s.expecting.IsZero()):
+	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
 	}
 	req := &s.fetchRequest
@@ -94,9 +94,9 @@ func (s *shareSession) fetchLocked(records int, ride bool) *shareCall {
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
 		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
-	if s.fetch = (&shareCall{req: req, records: records}); ride {
+	if s.fetch = (&shareCall{req: req, records: records}); piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
-		acknowledgements(s.fetch.verdicts, s.r.ours, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
+		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
 			p := namePartition(&req.Topics, part)
 			p.AcknowledgementBatches = append(p.AcknowledgementBatches, b)
 		})
@@ -124,23 +124,23 @@ func (s *shareSession) wants(part share.Part) bool {
 	return ok
 }
 
-// haul is what a fetch has brought: messages, and verdicts on the locked offsets that have none for this queue.
-type haul struct {
+// fetchResult is a decoded fetch: messages, and verdicts for locked offsets that hold no message for this queue.
+type fetchResult struct {
 	leases []lease
 	passed []verdict
-	// refused are the errors of the verdicts that have ridden on it.
+	// refused holds the errors of piggybacked verdicts, failed those of the fetch itself.
 	refused, failed partErrors
 }
 
-func (s *shareSession) unpackAll(h *haul, resp *kmsg.ShareFetchResponse) error {
-	if err := explained(resp.ErrorCode, resp.ErrorMessage); err != nil {
+func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) error {
+	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
 	}
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
 			p, part := &t.Partitions[i], share.Part{Topic: t.TopicID, Index: t.Partitions[i].Partition}
-			if h.refused.note(part, explained(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage)); p.ErrorCode != 0 {
-				h.failed.note(part, explained(p.ErrorCode, p.ErrorMessage))
+			if h.refused.note(part, codeErrorWithText(p.AcknowledgeErrorCode, p.AcknowledgeErrorMessage)); p.ErrorCode != 0 {
+				h.failed.note(part, codeErrorWithText(p.ErrorCode, p.ErrorMessage))
 			} else if err := s.unpack(h, part, p.Records, p.AcquiredRecords); err != nil {
 				h.failed.note(part, fmt.Errorf("%w: %w", ErrCorruptMessage, err))
 			}
@@ -149,12 +149,12 @@ func (s *shareSession) unpackAll(h *haul, resp *kmsg.ShareFetchResponse) error {
 	return nil
 }
 
-// fetchedLocked takes the answer to a fetch.
-func (s *shareSession) fetchedLocked(call *shareCall, h *haul, lockMillis int32) error {
+// fetchedLocked applies the result of a fetch.
+func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis int32) error {
 	if s.fetch, s.expecting = nil, (time.Time{}); len(h.leases)+len(h.passed) >= call.records {
 		s.expecting = time.Now()
 	}
-	if err := s.answeredLocked(call, h.refused, lockMillis); err != nil {
+	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}
 	for part, cause := range h.failed {
@@ -166,7 +166,7 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *haul, lockMillis int32)
 		if old := s.held[l.leaseKey]; old != nil {
 			old.loseLocked()
 		}
-		// The lock began at some time after the request left: the answer may have waited for verdicts to be saved.
+		// Count the lock from when the request was sent: the response may have waited for verdicts to be saved.
 		l.locked, l.message.lease, s.held[l.leaseKey] = call.sent, l, l
 		s.m.ready = append(s.m.ready, l)
 		s.r.changed.Signal()
@@ -178,8 +178,8 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *haul, lockMillis int32)
 	return nil
 }
 
-// unpack reads the locked records of one partition. Batches may hold others too.
-func (s *shareSession) unpack(h *haul, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
+// unpack reads the locked records of one partition. Batches may hold other records too.
+func (s *shareSession) unpack(h *fetchResult, part share.Part, records []byte, locked []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) error {
 	pass := func(first, last int64, kind int8) {
 		if first <= last {
 			h.passed = append(h.passed, verdict{leaseKey: leaseKey{part, first}, last: last, kind: kind})

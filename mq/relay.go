@@ -18,44 +18,47 @@ import (
 )
 
 var (
-	// ErrNoResponders is returned by Relay.Request when no subscription wants the question.
+	// ErrNoResponders is returned by Relay.Request when no subscription matches the request.
 	ErrNoResponders = errors.New("mq: no subscription wants the question")
-	// ErrMessagesLost says that messages of a Relay may have been lost: a connection broke, or a subscriber fell too far behind.
+	// ErrMessagesLost means that a Relay may have lost messages: a connection broke, or a subscriber fell too far
+	// behind.
 	ErrMessagesLost = errors.New("mq: relayed messages may have been lost")
 )
 
-// Relay publishes messages to the subscribers that are connected at that moment, and asks them questions. Nothing is stored and nothing is acknowledged: a
-// message arrives at most once, and those of one Relay arrive in order. Use a Queue for messages that must not be lost. All methods are safe for concurrent use.
+// Relay publishes messages and requests to the subscribers that are connected at that moment. Nothing is stored or
+// acknowledged: a message arrives at most once, and those of one Relay arrive in order. Use a Queue for messages that
+// must not be lost. All methods are safe for concurrent use.
 //
-// A relay has one connection, to the leader of its topic's partition 0, and follows that leader. The topic also names the rights that it needs. Where the leader
-// cannot relay (Apache Kafka, earlier releases) the messages go through the topic as records, so use the topic for nothing else.
+// A relay has one connection, to the current leader of its topic's partition 0. The topic's ACLs apply. If the leader
+// cannot relay (Apache Kafka, earlier releases), messages go through the topic as records, so use it for nothing else.
 type Relay struct {
-	c        *Client
-	topic    string
-	class    transport.Class
-	ctx      context.Context // ends with the relay
-	cancel   context.CancelFunc
-	wake     chan struct{}  // for run
-	wg       sync.WaitGroup // run, and the subscriptions
-	handlers callback
-	end      ending
-	askers   askers
+	c          *Client
+	topic      string
+	class      transport.Class
+	ctx        context.Context // ends with the relay
+	cancel     context.CancelFunc
+	wake       chan struct{}  // for run
+	wg         sync.WaitGroup // run, and the subscriptions
+	handlers   callback
+	end        ending
+	requesters requesters
 
 	mu struct {
 		sync.Mutex
 		closed bool
-		// While the relay is connected it has either link or producer. Otherwise err says why not.
+		// A connected relay has either link or producer. Otherwise err says why it is not connected.
 		link     *relayLink
 		producer *Producer
 		err      error
-		changed  chan struct{} // closed when these change or the link has room again; nil unless a caller waits
+		changed  chan struct{} // closed when these change or the link's buffer drains; nil unless a caller waits
 		subs     map[uint64]*Subscription
 		builder  batch.Builder
 		lost     error // for the next Flush
 	}
 }
 
-// OpenRelay returns a relay once it is connected. The topic is created if it is missing. ctx bounds the opening only. Errors: ctx's, ErrClosed, those of CreateTopic.
+// OpenRelay returns a relay once it is connected. The topic is created if it is missing. ctx bounds only the call.
+// Errors: ctx's, ErrClosed, those of CreateTopic.
 func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 	r := &Relay{c: c, topic: topic, class: c.pool.NewClass(), wake: make(chan struct{}, 1), end: newEnding()}
 	r.mu.subs = map[uint64]*Subscription{}
@@ -76,10 +79,9 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 	return r, nil
 }
 
-// Publish sends a message to every subscription that wants it, and does not wait for the broker. It waits, within ctx, while the relay is not connected or a
-// megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may reuse it at once.
-//
-// Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
+// Publish sends a message to every matching subscription, without waiting for the broker. It blocks, within ctx, while
+// the relay is disconnected or a megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may
+// reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
 	stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
 	if stored != nil {
@@ -88,8 +90,8 @@ func (r *Relay) Publish(ctx context.Context, m *Message) error {
 	return r.failed("publish to", err)
 }
 
-// Flush returns when the broker has passed on all that was published before. Errors: ctx's, ErrClosed, and ErrMessagesLost if a message since the last Flush may
-// not have reached the broker.
+// Flush returns when the broker has relayed everything published so far. Errors: ctx's, ErrClosed, and ErrMessagesLost
+// if a message since the last Flush may not have reached the broker.
 func (r *Relay) Flush(ctx context.Context) error {
 	err := r.lockConnected(ctx)
 	if err != nil {
@@ -99,11 +101,11 @@ func (r *Relay) Flush(ctx context.Context) error {
 		r.mu.Unlock()
 		err = r.storeError(stored.Flush(ctx))
 	} else {
-		w, confirmed := newAsker(), false
-		defer r.askers.forget(w)
-		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.askers.expect(w)})
+		w, confirmed := newRequester(), false
+		defer r.requesters.forget(w)
+		r.mu.link.addLocked(relay.Op{Kind: relay.Flush, ID: r.requesters.expect(w)})
 		r.mu.Unlock()
-		if err = r.askers.await(ctx, w, func(*Message, error) bool { confirmed = true; return false }); !confirmed {
+		if err = r.requesters.await(ctx, w, func(*Message, error) bool { confirmed = true; return false }); !confirmed {
 			err = cmp.Or(err, ctx.Err())
 		}
 	}
@@ -113,61 +115,63 @@ func (r *Relay) Flush(ctx context.Context) error {
 	return r.failed("flush", err)
 }
 
-// Request publishes a question and returns the first answer, which a subscriber gives with Message.Reply. Give ctx a deadline: a responder that fails does
-// not answer. Errors: ErrNoResponders, ErrMessagesLost if the relay's connection breaks meanwhile, and those of Publish.
-func (r *Relay) Request(ctx context.Context, question *Message) (answer *Message, err error) {
-	if err = r.ask(ctx, question, func(m *Message, _ error) bool { answer = m; return false }); answer == nil {
+// Request publishes a request and returns the first reply, which a subscriber sends with Message.Reply. Give ctx a
+// deadline: a responder that fails does not reply. Errors: ErrNoResponders, ErrMessagesLost if the relay's connection
+// breaks meanwhile, and those of Publish.
+func (r *Relay) Request(ctx context.Context, request *Message) (reply *Message, err error) {
+	if err = r.request(ctx, request, func(m *Message, _ error) bool { reply = m; return false }); reply == nil {
 		err = cmp.Or(err, ctx.Err())
 	}
-	return answer, r.failed("request from", err)
+	return reply, r.failed("request from", err)
 }
 
-// RequestMany is Request that yields every answer, until the loop is left or ctx ends. An error is the last thing yielded; the end of ctx is none, once the
-// question is on its way.
-func (r *Relay) RequestMany(ctx context.Context, question *Message) iter.Seq2[*Message, error] {
+// RequestMany is like Request but yields every reply, until the loop is left or ctx ends. An error ends the sequence.
+// Once the request is sent, the end of ctx is not an error.
+func (r *Relay) RequestMany(ctx context.Context, request *Message) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
-		if err := r.ask(ctx, question, yield); err != nil {
+		if err := r.request(ctx, request, yield); err != nil {
 			yield(nil, r.failed("request from", err))
 		}
 	}
 }
 
-func (r *Relay) ask(ctx context.Context, question *Message, yield func(*Message, error) bool) error {
-	w := newAsker()
-	defer r.askers.forget(w)
-	switch stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, question, w); {
+func (r *Relay) request(ctx context.Context, request *Message, yield func(*Message, error) bool) error {
+	w := newRequester()
+	defer r.requesters.forget(w)
+	switch stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
 	case err != nil:
 		return err
 	case stored != nil:
-		return r.askStored(ctx, stored, question, yield)
+		return r.requestStored(ctx, stored, request, yield)
 	}
-	return r.askers.await(ctx, w, yield)
+	return r.requesters.await(ctx, w, yield)
 }
 
-// relayed says where a message has come from. question is 0 unless the broker has relayed a question.
+// relayed is a message's origin. requestID is 0 unless the broker relayed the message as a request.
 type relayed struct {
 	r               *Relay
-	asker, question uint64
+	peer, requestID uint64
 }
 
-func (from *relayed) reply(ctx context.Context, question, answer *Message) error {
+func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	r := from.r
-	if from.question == 0 && question.replyTo == "" {
-		return r.failed("reply in", errNoQuestion)
+	if from.requestID == 0 && request.replyTo == "" {
+		return r.failed("reply in", errNotRequest)
 	}
-	// If the leader has changed since the question came, the answer finds no asker and is dropped.
-	stored, err := r.send(ctx, relay.Op{Kind: relay.Answer, ID: from.question, Peer: from.asker}, answer, nil)
-	if stored != nil && question.replyTo != "" {
+	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
+	stored, err := r.send(ctx, relay.Op{Kind: relay.Answer, ID: from.requestID, Peer: from.peer}, reply, nil)
+	if stored != nil && request.replyTo != "" {
 		var record *Record
-		if record, err = question.answerRecord(r.topic, answer); err == nil {
+		if record, err = request.replyRecord(r.topic, reply); err == nil {
 			err = r.storeError(stored.SendSync(ctx, record))
 		}
 	}
 	return r.failed("reply in", err)
 }
 
-// send checks a message and gives it to the link, as w's question unless w is nil. If the leader does not relay, it returns the producer to use instead.
-func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *asker) (*Producer, error) {
+// send validates a message and queues it on the link, as w's request unless w is nil. If the leader does not relay,
+// send returns the producer to use instead.
+func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester) (*Producer, error) {
 	if m == nil {
 		return nil, errNilMessage
 	}
@@ -194,7 +198,7 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *asker) (*P
 	case op.Kind == relay.Answer && l.refusals.Answer != kerr.None:
 		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Answer))
 	case w != nil:
-		op.ID = r.askers.expect(w)
+		op.ID = r.requesters.expect(w)
 	}
 	op.Body = relay.Encode(&r.mu.builder, m.Key, m.Value, headers)
 	r.mu.link.addLocked(op)
@@ -208,7 +212,7 @@ func recordHeaders(dst []batch.RecordHeader, headers []Header) []batch.RecordHea
 	return dst
 }
 
-// lockConnected waits until the relay can take a message. Unless it fails, it returns with the mutex held.
+// lockConnected waits until the relay can accept a message. On success it returns with the mutex held.
 func (r *Relay) lockConnected(ctx context.Context) error {
 	for err := ctx.Err(); ; {
 		if r.ctx.Err() != nil {
@@ -246,8 +250,8 @@ func (r *Relay) changedLocked() {
 	}
 }
 
-// Close takes up to 2 s to send what was published, ends the subscriptions and waits for their handlers. Called from a handler it returns at once, and the
-// rest happens behind that. It is idempotent.
+// Close takes up to 2 s to send what was published, ends the subscriptions and waits for their handlers. Called from a
+// handler, it returns at once and finishes in the background. It is idempotent.
 func (r *Relay) Close() error {
 	r.mu.Lock()
 	again, connected := r.mu.closed, r.mu.link != nil || r.mu.producer != nil
@@ -261,7 +265,7 @@ func (r *Relay) Close() error {
 		if connected {
 			ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
 			defer cancel()
-			_ = r.Flush(ctx) // a caller that wants to know has flushed
+			_ = r.Flush(ctx) // a caller that needs the result calls Flush itself
 		}
 		r.cancel()
 		r.wg.Wait()
@@ -272,7 +276,7 @@ func (r *Relay) Close() error {
 
 func (r *Relay) called() *callback { return &r.handlers }
 
-// failed names the relay in an error, which may be nil.
+// failed wraps a non-nil error with the relay's topic.
 func (r *Relay) failed(op string, err error) error {
 	if err == nil {
 		return nil
@@ -282,14 +286,15 @@ func (r *Relay) failed(op string, err error) error {
 
 // SubscriptionConfig describes a Subscription. The zero value gets every message.
 type SubscriptionConfig struct {
-	// Filter says which messages it wants.
+	// Filter selects the messages that the subscription receives.
 	Filter Filter
-	// Group makes subscriptions take turns: of those with the same Group that want a message, in any client, one gets it. It needs a leader that relays.
+	// Group shares the load: a message goes to only one of the matching subscriptions with the same Group, across all
+	// clients. It needs a leader that relays.
 	Group string
 	// PendingBytesMax bounds the messages that wait for the handler. Further ones are dropped. 0: 64 MiB.
 	PendingBytesMax int
-	// OnError is called between two calls of the handler. ErrMessagesLost stands where messages may be missing, and the subscription goes on. Any other error,
-	// such as a right that was revoked, has ended it. Nil: errors are logged.
+	// OnError is called between calls of the handler. ErrMessagesLost marks a possible gap, and the subscription
+	// continues. Any other error, such as a revoked permission, has ended it. Nil: errors are logged.
 	OnError func(error)
 }
 
@@ -297,14 +302,14 @@ type SubscriptionConfig struct {
 type Subscription struct {
 	r        *Relay
 	cfg      SubscriptionConfig
-	op       relay.Op // that subscribes
+	op       relay.Op // the Subscribe operation
 	filter   share.Filter
 	ctx      context.Context // ends with the subscription
 	cancel   context.CancelFunc
 	done     chan struct{}
-	answer   chan error // the first one, for Subscribe
-	begun    bool       // answer is sent; guarded by the relay's mutex, as is producer
-	producer *Producer  // of the runStored that has last served it
+	result   chan error // the first outcome, for Subscribe
+	begun    bool       // result was sent; guarded by the relay's mutex, as is producer
+	producer *Producer  // of the runStored that last served the subscription
 
 	mu struct {
 		sync.Mutex
@@ -322,7 +327,7 @@ type arrival struct {
 	err     error
 }
 
-// messageBytes is about what a message takes in memory beside its record.
+// messageBytes is roughly a message's memory overhead beyond its record.
 const messageBytes = 320
 
 var (
@@ -331,13 +336,15 @@ var (
 	errReconnected   = fmt.Errorf("%w: the relay has connected again", ErrMessagesLost)
 )
 
-// Subscribe returns once the broker knows the subscription: it gets what is published from then on, by this relay too. ctx bounds the subscribing only.
+// Subscribe returns once the broker has registered the subscription, which then receives what is published, by this
+// relay too. ctx bounds only the call.
 //
-// handle is called for one message at a time, on a goroutine of the subscription's own, with a context that ends with the subscription. Its errors and panics are
-// logged, and the message does not come again. A relayed message has no Timestamp, and its Offset is -1.
+// handle is called for one message at a time, on the subscription's goroutine, with a context that ends with the
+// subscription. Its errors and panics are logged, and the message is not redelivered. A relayed message has no
+// Timestamp, and its Offset is -1.
 //
-// Errors: the configuration's, ctx's, ErrClosed, ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed, ErrPolicyViolation for too many subscriptions,
-// errors.ErrUnsupported for a Group where the leader does not relay.
+// Errors: an invalid configuration, ctx's, ErrClosed, ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed,
+// ErrPolicyViolation for too many subscriptions, errors.ErrUnsupported for a Group if the leader does not relay.
 func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle func(ctx context.Context, m *Message) error) (*Subscription, error) {
 	filter, err := (*share.Filter)(&cfg.Filter).Text()
 	switch {
@@ -351,15 +358,15 @@ func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle fu
 		return nil, errors.New("mq: Subscribe needs a handler")
 	}
 	setDefault(&cfg.PendingBytesMax, 64<<20)
-	s := &Subscription{r: r, cfg: cfg, done: make(chan struct{}), answer: make(chan error, 1)}
-	s.op = relay.Op{Kind: relay.Subscribe, ID: r.askers.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
+	s := &Subscription{r: r, cfg: cfg, done: make(chan struct{}), result: make(chan error, 1)}
+	s.op = relay.Op{Kind: relay.Subscribe, ID: r.requesters.ids.Add(1), Meta: []byte(cfg.Group), Body: []byte(filter)}
 	s.filter, _ = share.ParseFilter(filter) // a copy that the caller cannot change
 	s.mu.arrived.L = &s.mu
 	if err := s.start(ctx, handle); err != nil {
 		return nil, r.failed("subscribe to", err)
 	}
 	select {
-	case err = <-s.answer:
+	case err = <-s.result:
 	case <-ctx.Done():
 		err = ctx.Err()
 	case <-r.ctx.Done():
@@ -393,15 +400,15 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	return nil
 }
 
-// answeredLocked takes the outcome of subscribing, on the first connection or a later one.
-func (s *Subscription) answeredLocked(err error) {
+// subscribedLocked handles the outcome of subscribing, on the first connection or a later one.
+func (s *Subscription) subscribedLocked(err error) {
 	if err != nil {
 		delete(s.r.mu.subs, s.op.ID)
 	}
 	switch {
 	case !s.begun:
 		s.begun = true
-		s.answer <- err
+		s.result <- err
 	case err != nil:
 		s.push(arrival{err: err})
 	default:
@@ -409,7 +416,7 @@ func (s *Subscription) answeredLocked(err error) {
 	}
 }
 
-// push never waits: one slow handler must not hold up the relay's other subscriptions, nor the answers that it may itself be waiting for.
+// push never blocks: a slow handler must not stall other subscriptions, or replies that it may itself be waiting for.
 func (s *Subscription) push(a arrival) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -425,7 +432,7 @@ func (s *Subscription) push(a arrival) {
 	s.mu.arrived.Signal()
 }
 
-// next waits for an arrival; false when the subscription has ended.
+// next waits for an arrival, and returns false when the subscription has ended.
 func (s *Subscription) next() (arrival, bool) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -483,7 +490,8 @@ func (s *Subscription) stop() {
 	delete(r.mu.subs, s.op.ID)
 }
 
-// Close ends the subscription and drops the messages that wait. It waits for the handler, unless it is called from a handler or another callback. It is idempotent.
+// Close ends the subscription and drops its pending messages. It waits for the handler, unless it is called from a
+// handler or another callback. It is idempotent.
 func (s *Subscription) Close() error {
 	if s.stop(); currentCallback() == nil {
 		<-s.done

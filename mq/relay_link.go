@@ -17,15 +17,16 @@ import (
 )
 
 const (
-	// relayUnsentBytes is from where on publishers wait. Messages gather while relayFlyingMax requests have no answer, and leave as one.
+	// Publishers block at relayUnsentBytes. While relayInFlightMax requests are in flight, messages are batched.
 	relayUnsentBytes = 1 << 20
-	relayFlyingMax   = 4
+	relayInFlightMax = 4
 	relayPoll        = relay.PollMillis * time.Millisecond
-	// relayDoubt is how often other brokers are asked for the leader. One that is cut off from them goes on relaying, and no request fails.
-	relayDoubt = 5 * time.Second
+	// relayProbe is how often other brokers are asked who leads. An isolated leader keeps relaying, and no request
+	// fails.
+	relayProbe = 5 * time.Second
 )
 
-// run connects the relay to its topic's leader, again and again, until the relay ends.
+// run keeps the relay connected to its topic's leader until the relay ends.
 func (r *Relay) run() {
 	c := r.c
 	c.cluster.Track(false, r.topic)
@@ -38,7 +39,7 @@ func (r *Relay) run() {
 		r.mu.err = err
 		for _, s := range r.mu.subs {
 			if !transport.Temporary(err) && !errors.Is(err, ErrClosed) {
-				s.answeredLocked(err)
+				s.subscribedLocked(err)
 			}
 		}
 		r.changedLocked()
@@ -54,7 +55,7 @@ func (r *Relay) run() {
 
 func (r *Relay) metadataChanged() { signal(r.wake) }
 
-// leader returns the address of the broker that relays; nothing if none does.
+// leader returns the address of the leader of partition 0, or "" if there is none.
 func (r *Relay) leader() string {
 	view := r.c.cluster.View()
 	id, _, ok := view.Leader(r.topic, 0)
@@ -64,7 +65,7 @@ func (r *Relay) leader() string {
 	return view.Brokers[id]
 }
 
-// connect serves the relay through one connection, and returns why that has ended.
+// connect serves the relay through one connection, and returns why the connection ended.
 func (r *Relay) connect() error {
 	addr := r.leader()
 	if addr == "" {
@@ -79,14 +80,14 @@ func (r *Relay) connect() error {
 		return r.runStored()
 	}
 	l := &relayLink{r: r, conn: conn, next: relay.Request{Topic: []byte(r.topic)}}
-	l.done = l.take
+	l.done = l.handleResponse
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for l.sendLocked(); l.err == nil; {
 		r.mu.Unlock()
 		select {
 		case <-r.wake:
-		case <-time.After(time.Until(time.Now().Truncate(relayDoubt).Add(relayDoubt))): // all relays at once, for one refresh
+		case <-time.After(time.Until(time.Now().Truncate(relayProbe).Add(relayProbe))): // aligned, so that all relays share one refresh
 			r.c.cluster.Suspect(addr)
 		case <-r.ctx.Done():
 		}
@@ -100,16 +101,17 @@ func (r *Relay) connect() error {
 	return l.err
 }
 
-// relayLink is a connection to a broker that relays. Callers send its requests, and the connection's reader takes the answers. The relay's mutex guards it.
+// relayLink is a connection to a broker that relays, guarded by the relay's mutex. Callers send the requests, and the
+// connection's reader handles the responses.
 type relayLink struct {
 	r        *Relay
 	conn     *transport.Conn
-	done     func([]byte, error) // take
+	done     func([]byte, error) // handleResponse, bound once
 	next     relay.Request
 	refusals relay.Refusals
-	// Requests are numbered from 1. published is the last one with a message, and may be next.
-	sent, answered, published int64
-	err                       error
+	// Requests are numbered from 1. published is the last one that carries a message, and may be the unsent next.
+	sent, responded, published int64
+	err                        error
 }
 
 func (l *relayLink) addLocked(op relay.Op) {
@@ -119,9 +121,9 @@ func (l *relayLink) addLocked(op relay.Op) {
 	l.sendLocked()
 }
 
-// sendLocked sends the operations that wait, or a poll if the broker has no request left to answer.
+// sendLocked sends the queued operations, or a poll if no request is in flight.
 func (l *relayLink) sendLocked() {
-	if flying := l.sent - l.answered; l.err != nil || flying == relayFlyingMax || flying > 0 && len(l.next.Ops) == 0 {
+	if inFlight := l.sent - l.responded; l.err != nil || inFlight == relayInFlightMax || inFlight > 0 && len(l.next.Ops) == 0 {
 		return
 	}
 	err := l.conn.SendNow(&l.next, relayPoll, l.done)
@@ -142,15 +144,14 @@ func (l *relayLink) failLocked(err error) {
 	if !errors.Is(err, ErrClosed) {
 		err = oneLine(ErrMessagesLost, err)
 	}
-	if l.published > l.answered {
+	if l.published > l.responded {
 		r.mu.lost = err
 	}
-	r.askers.fail(err)
+	r.requesters.fail(err)
 	signal(r.wake)
 }
 
-// take reads an answer.
-func (l *relayLink) take(body []byte, err error) {
+func (l *relayLink) handleResponse(body []byte, err error) {
 	var resp relay.Response
 	if err == nil {
 		if err = wire.Decode(&resp, body); err != nil {
@@ -169,10 +170,10 @@ func (l *relayLink) take(body []byte, err error) {
 		l.failLocked(err)
 		return
 	}
-	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.published > l.answered {
+	if refused := codeError(int16(resp.Refusals.Publish)); refused != nil && l.published > l.responded {
 		r.mu.lost = oneLine(ErrMessagesLost, refused)
 	}
-	if l.refusals, l.answered = resp.Refusals, l.answered+1; l.answered == 1 {
+	if l.refusals, l.responded = resp.Refusals, l.responded+1; l.responded == 1 {
 		r.mu.link, r.mu.err = l, nil
 		for _, s := range r.mu.subs {
 			l.next.Ops.Add(s.op)
@@ -180,7 +181,7 @@ func (l *relayLink) take(body []byte, err error) {
 	}
 	l.sendLocked()
 	for op, ok := resp.Ops.Next(); ok; op, ok = resp.Ops.Next() {
-		if len(body) > 2*len(op.Body)+messageBytes { // a message that waits must not keep the memory of many others
+		if len(body) > 2*len(op.Body)+messageBytes { // a pending message must not pin the memory of many others
 			op.Body = bytes.Clone(op.Body)
 		}
 		r.receiveLocked(op)
@@ -197,14 +198,14 @@ func (r *Relay) receiveLocked(op relay.Op) {
 			}
 		}
 	case relay.Answer:
-		r.askers.tell(op.ID, r.message(relay.Op{Body: op.Body}), nil)
+		r.requesters.deliver(op.ID, r.message(relay.Op{Body: op.Body}), nil)
 	case relay.Unheard:
-		r.askers.tell(op.ID, nil, ErrNoResponders)
+		r.requesters.deliver(op.ID, nil, ErrNoResponders)
 	case relay.Done:
 		if err := codeError(int16(op.Peer)); r.mu.subs[op.ID] != nil {
-			r.mu.subs[op.ID].answeredLocked(err)
+			r.mu.subs[op.ID].subscribedLocked(err)
 		} else {
-			r.askers.tell(op.ID, nil, err)
+			r.requesters.deliver(op.ID, nil, err)
 		}
 	case relay.Lost:
 		for _, s := range r.mu.subs {
@@ -213,7 +214,7 @@ func (r *Relay) receiveLocked(op relay.Op) {
 	}
 }
 
-// message returns that of an operation, and keeps its body.
+// message decodes an operation's message, which keeps a reference to op.Body.
 func (r *Relay) message(op relay.Op) *Message {
 	both := &struct {
 		Message
@@ -226,8 +227,9 @@ func (r *Relay) message(op relay.Op) *Message {
 	return m
 }
 
-// Where the leader does not relay, messages are records of the topic's partition 0, which one consumer reads for all subscriptions of a Relay. Answers go the
-// way of Client.Request. The leader alone decides between the two ways, so that all clients agree while a cluster is upgraded.
+// If the leader does not relay, messages are records of partition 0, which one consumer reads for all subscriptions of
+// a Relay. Replies travel as for Client.Request. The leader alone determines the mode, so all clients agree during a
+// rolling upgrade.
 
 var errLeaderRelays = errors.New("mq: the topic's leader now relays")
 
@@ -284,19 +286,19 @@ func (r *Relay) leaderRelays() bool {
 	return false
 }
 
-// confirmStored answers the new subscriptions, and says whether some have to wait until the topic is read.
+// confirmStored confirms new subscriptions, and reports whether some must wait for the consumer to start.
 func (r *Relay) confirmStored(reading bool) (waiting bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for _, s := range r.mu.subs {
 		switch {
 		case s.producer == r.mu.producer:
-		case s.cfg.Group != "" && s.begun: // it goes on under the next leader that relays
+		case s.cfg.Group != "" && s.begun: // it resumes under the next leader that relays
 			s.push(arrival{err: oneLine(ErrMessagesLost, unsupported("SubscriptionConfig.Group"))})
 		case s.cfg.Group != "":
-			s.answeredLocked(unsupported("SubscriptionConfig.Group"))
+			s.subscribedLocked(unsupported("SubscriptionConfig.Group"))
 		case reading:
-			s.answeredLocked(nil)
+			s.subscribedLocked(nil)
 		default:
 			waiting = true
 			continue
@@ -317,16 +319,16 @@ func (r *Relay) consumeFromEnd() (*Consumer, error) {
 	return r.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{r.topic, 0}: end.Offset}})
 }
 
-// readStored hands records to the subscriptions, until ctx ends or the consumer fails for good.
+// readStored delivers records to the subscriptions, until ctx ends or the consumer fails permanently.
 func (r *Relay) readStored(ctx context.Context, consumer *Consumer) error {
 	defer consumer.Close()
 	for record, err := range consumer.Records(ctx) {
 		switch _, unreadable := errors.AsType[*UnreadableError](err); {
 		case err == nil:
 			r.deliverStored(record)
-		case unreadable: // the next consumer begins behind it
+		case unreadable: // the next consumer starts after it
 			return ErrMessagesLost
-		case errors.Is(err, ErrClosed): // with the client, and the producer still has to flush
+		case errors.Is(err, ErrClosed): // the client is closing, and the producer still has to flush
 		case !transport.Temporary(err):
 			return err
 		}
@@ -363,8 +365,8 @@ func (r *Relay) store(ctx context.Context, producer *Producer, m *Message) error
 	}))
 }
 
-func (r *Relay) askStored(ctx context.Context, producer *Producer, question *Message, yield func(*Message, error) bool) error {
-	record, err := question.record(r.topic)
+func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *Message, yield func(*Message, error) bool) error {
+	record, err := request.record(r.topic)
 	if err != nil {
 		return err
 	}
@@ -375,7 +377,7 @@ func (r *Relay) askStored(ctx context.Context, producer *Producer, question *Mes
 	more := true
 	in, err := r.c.inbox(asking, r.topic)
 	if err == nil {
-		err = in.ask(asking, producer, record, func(m *Message, _ error) bool { more = yield(m, nil); return more })
+		err = in.request(asking, producer, record, func(m *Message, _ error) bool { more = yield(m, nil); return more })
 	}
 	if more && producer.ctx.Err() != nil {
 		err = ErrClosed
@@ -383,7 +385,7 @@ func (r *Relay) askStored(ctx context.Context, producer *Producer, question *Mes
 	return r.storeError(err)
 }
 
-// storeError keeps the end of a producer from looking like the end of the relay.
+// storeError keeps a closed producer from looking like a closed relay.
 func (r *Relay) storeError(err error) error {
 	if errors.Is(err, ErrClosed) && r.ctx.Err() == nil {
 		return errReconnected

@@ -18,7 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 )
 
-// relayNetwork can make brokers seem unable to relay, by hiding the client's name from them, and can hold a client's requests back.
+// relayNetwork can hold a client's requests, and make brokers seem unable to relay by hiding the client's name.
 type relayNetwork struct {
 	Network
 	earlier atomic.Bool
@@ -45,7 +45,7 @@ func (c relayConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// relay opens one in a client of its own.
+// relay opens a relay in a new client.
 func (t *queueTest) relay(n *relayNetwork) *Relay {
 	c, err := Connect(t.ctx, ClientConfig{Seeds: t.c.cfg.Seeds, Network: n, RequestTimeout: time.Minute})
 	require.NoError(t, err)
@@ -61,7 +61,8 @@ func (t *queueTest) network(earlier bool) *relayNetwork {
 	return n
 }
 
-// listen subscribes, and answers questions with themselves. Its result waits a moment and returns the values and errors since the last call.
+// listen subscribes and echoes requests. Its result waits briefly and returns the values and errors since its last
+// call.
 func (t *queueTest) listen(r *Relay, cfg SubscriptionConfig) func() string {
 	heard := make(chan string, 1000)
 	cfg.OnError = func(err error) { heard <- []string{"ended", "lost"}[btoi(errors.Is(err, ErrMessagesLost))] }
@@ -104,24 +105,24 @@ func TestRelayBothWays(t *testing.T) {
 
 			ctx, cancel := context.WithTimeout(t.ctx, time.Second)
 			defer cancel()
-			question, answers := &Message{Key: []byte{}, Value: []byte("?"), Subject: "q.eu", ID: "7", Headers: []Header{{"a", nil}}}, 0
-			for m, err := range a.RequestMany(ctx, question) {
+			request, replies := &Message{Key: []byte{}, Value: []byte("?"), Subject: "q.eu", ID: "7", Headers: []Header{{"a", nil}}}, 0
+			for m, err := range a.RequestMany(ctx, request) {
 				require.NoError(t, err)
-				require.Equal(t, question, &Message{Key: m.Key, Value: m.Value, Subject: m.Subject, ID: m.ID, Headers: m.Headers})
-				answers++
+				require.Equal(t, request, &Message{Key: m.Key, Value: m.Value, Subject: m.Subject, ID: m.ID, Headers: m.Headers})
+				replies++
 			}
-			require.Equal(t, 3, answers)
+			require.Equal(t, 3, replies)
 			t.publish(a, "last")
 			require.NoError(t, a.c.Close())
 			require.Equal(t, "? last", all(), "Close sends what was published")
-			require.ErrorIs(t, a.Publish(t.ctx, question), ErrClosed)
+			require.ErrorIs(t, a.Publish(t.ctx, request), ErrClosed)
 			require.Len(t, t.records("news"), 6*btoi(earlier))
 
 			_, err := b.Subscribe(t.ctx, SubscriptionConfig{Group: "g"}, func(context.Context, *Message) error { return nil })
 			require.Equal(t, earlier, errors.Is(err, errors.ErrUnsupported))
 			_, err = b.Subscribe(t.ctx, SubscriptionConfig{}, func(context.Context, *Message) error { return b.Close() })
 			require.NoError(t, err)
-			for _, err = range b.RequestMany(t.ctx, question) {
+			for _, err = range b.RequestMany(t.ctx, request) {
 			}
 			require.ErrorIs(t, err, ErrClosed)
 		})
@@ -225,7 +226,7 @@ func TestRelayBadInput(t *testing.T) {
 		}
 		answer, err := r.Request(t.ctx, &Message{})
 		require.NoError(t, err)
-		require.ErrorIs(t, answer.Reply(t.ctx, answer), errNoQuestion)
+		require.ErrorIs(t, answer.Reply(t.ctx, answer), errNotRequest)
 		require.ErrorIs(t, answer.Settle(t.ctx, nil), errNotReceived)
 	})
 }
