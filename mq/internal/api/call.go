@@ -4,6 +4,7 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"io"
 	"slices"
 	"strings"
 	"time"
@@ -222,4 +223,39 @@ func (cl *call) background(fn func()) {
 		defer cl.c.s.decoded.put(held)
 		fn()
 	})
+}
+
+// text is the string behind p, or empty.
+func text(p *string) string {
+	if p == nil {
+		return ""
+	}
+	return *p
+}
+
+// optional is p for a text, nil for an empty one.
+func optional(s string) *string {
+	if s == "" {
+		return nil
+	}
+	return new(s) // &s would allocate for the empty ones too
+}
+
+// writeTo writes the call's answer. After an error the connection is of no more use.
+func (cl *call) writeTo(w io.Writer) error {
+	b, at := *cl.buf, 0
+	for _, h := range cl.holes {
+		if _, err := w.Write(b[at:h.At]); err != nil {
+			return err
+		}
+		if _, err := h.From.WriteTo(w); err != nil {
+			return err
+		}
+		at = h.At + h.Len
+	}
+	if at == len(b) {
+		return nil
+	}
+	_, err := w.Write(b[at:])
+	return err
 }

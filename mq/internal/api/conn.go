@@ -5,9 +5,12 @@ import (
 	"log/slog"
 	"net"
 	"slices"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
@@ -25,7 +28,7 @@ const (
 type conn struct {
 	// working says that the client has produced or fetched here. It belongs to the reader.
 	working bool
-	// librdkafka belongs to the reader too; see librdkafka.go for both.
+	// librdkafka belongs to the reader too; see noteOffsets for both.
 	librdkafka  bool
 	owesOffsets atomic.Bool
 
@@ -324,3 +327,33 @@ func putBuffer(b *[]byte) {
 
 // poisonBuffers is set by this package's tests.
 var poisonBuffers bool
+
+// writerTicks is for how many of the janitor's rounds a connection counts as a writer's.
+const writerTicks = 5
+
+// noteWriter notes a request that a client sends to a leader or coordinator that it remembers, and whose failure its caller would see.
+func (c *conn) noteWriter(key kmsg.Key, now int64) {
+	switch key {
+	case kmsg.Produce, kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.EndTxn:
+		c.writerUntil.Store(now + writerTicks)
+	}
+}
+
+// After AddOffsetsToTxn librdkafka sends the offsets to the group's coordinator as it remembers it. If that broker has left the metadata since, also for
+// a restart only, version 2.16 waits for ever, beyond the caller's timeout. It looks again only when one of its connections goes up or down. So the
+// server closes the idle connection to the transaction's coordinator. A producer that was merely slow connects again, and its transaction goes on.
+
+// offsetsTicks is for how many of the janitor's rounds such a producer may be silent.
+const offsetsTicks = 3
+
+// isLibrdkafka goes by the name in ApiVersions, which Confluent's bindings replace by their own.
+func isLibrdkafka(software string) bool {
+	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-")
+}
+
+// noteOffsets notes whether the open transaction has announced offsets. Only the goroutine that reads calls it.
+func (c *conn) noteOffsets(key kmsg.Key) {
+	if c.librdkafka && (key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID) {
+		c.owesOffsets.Store(key == kmsg.AddOffsetsToTxn)
+	}
+}

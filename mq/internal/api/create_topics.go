@@ -2,9 +2,7 @@ package api
 
 import (
 	"context"
-	"errors"
 	"fmt"
-	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -12,37 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
-
-// adminTimeout is how long a change of the cluster is waited for, as the client asks, within bounds.
-func adminTimeout(millis int32) time.Duration {
-	return min(max(time.Duration(millis)*time.Millisecond, time.Second), 5*time.Minute)
-}
-
-// forward has the controller answer a request if this broker is not the controller. It reports false if it is.
-func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bool {
-	if s.backend.Admin.Controls() {
-		return false
-	}
-	if cl.forwarded != nil {
-		fail(kerr.NotController)
-		return true
-	}
-	resp, err := s.backend.Admin.Forward(ctx, backend.OnBehalf{Request: cl.req, Client: cl.c.client})
-	if errors.Is(err, backend.ErrControls) {
-		return false
-	}
-	if err != nil {
-		s.cfg.Logger.Info("forwarding to the controller failed", "key", cl.key, "err", err)
-		if errors.Is(err, backend.ErrAnswerLost) {
-			fail(kerr.RequestTimedOut) // not NotController, after which clients send it again: the topic may be another by then
-		} else {
-			fail(kerr.NotController)
-		}
-		return true
-	}
-	cl.reply(resp)
-	return true
-}
 
 // createTopicsMax is how many topics a request may name. The description of each is a hundred times as long as its name, and
 // validating costs nothing else.

@@ -342,3 +342,41 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 func (op *sessionFetch) behind(q *question, code kerr.Code) bool {
 	return (code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower) && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
 }
+
+var _ backend.InlineWatcher = (*question)(nil)
+
+// Serve implements backend.InlineWatcher.
+func (q *question) Serve() {
+	q.of.note(q, true)
+	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
+		op.cl.inline, op.cl.prompt = false, true
+		op.run()
+	}
+}
+
+func (op *sessionFetch) resume() {
+	op.cl.inline = true
+	op.cl.c.poll(op.run)
+}
+
+// run answers if there is something to say, or no more time; else it parks the request.
+func (op *sessionFetch) run() {
+	for {
+		left := time.Until(op.until)
+		if op.try(left <= 0) {
+			return
+		}
+		if len(op.joining) > 0 {
+			left = min(left, time.Until(op.joinAt))
+		}
+		if op.parking.park(op, left) {
+			return
+		}
+	}
+}
+
+// cut has it answer now.
+func (op *sessionFetch) cut() {
+	op.cutShort.Store(true)
+	op.parking.wake()
+}

@@ -10,22 +10,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// text is the string behind p, or empty.
-func text(p *string) string {
-	if p == nil {
-		return ""
-	}
-	return *p
-}
-
-// optional is p for a text, nil for an empty one.
-func optional(s string) *string {
-	if s == "" {
-		return nil
-	}
-	return new(s) // &s would allocate for the empty ones too
-}
-
 // joinGroup answers JoinGroup when the group's rebalance is complete.
 func (s *Server) joinGroup(cl *call) {
 	req := cl.req.(*kmsg.JoinGroupRequest)

@@ -1,15 +1,23 @@
 package api
 
 import (
-	"context"
+	"bufio"
 	"crypto/tls"
+	"encoding/binary"
+	"errors"
+	"io"
 	"log/slog"
-	"sync"
+	"math"
+	"net"
 	"time"
 
-	"github.com/vivarium-go/vivarium/mq/internal/quota"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // Listener says how the clients of one address are served.
@@ -65,37 +73,123 @@ func (s *Server) sleep(d time.Duration) {
 	}
 }
 
-// A sparseLog takes so many lines at once, and after them one in so many seconds.
-const (
-	logBurst   = 50
-	logSeconds = 10
-)
-
-// sparseLog is for lines that clients can cause at will. The next line that it takes says how many it has left out.
-type sparseLog struct {
-	logger *slog.Logger
-	clock  func() float64
-
-	mu      sync.Mutex
-	bucket  quota.Bucket
-	omitted int
+// Serve accepts connections from l, which the server closes, until the server is closed. It returns at once.
+func (s *Server) Serve(l net.Listener, how Listener) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.closed || s.mu.draining {
+		_ = l.Close()
+		return
+	}
+	s.mu.listeners = append(s.mu.listeners, l)
+	how.TLS = tlsrenew.Serving(how.TLS)
+	s.wg.Go(func() { s.accept(l, &how) })
 }
 
-func (l *sparseLog) log(level slog.Level, message string, args ...any) {
-	if !l.logger.Enabled(context.Background(), level) {
+// accept takes connections until the listener is closed. Errors that may pass, such as having no file descriptors left, slow it
+// down.
+func (s *Server) accept(l net.Listener, how *Listener) {
+	delay := time.Duration(0)
+	for {
+		nc, err := l.Accept()
+		if err != nil {
+			if errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
+				return
+			}
+			delay = min(max(2*delay, 5*time.Millisecond), time.Second)
+			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", delay)
+			select {
+			case <-time.After(delay):
+			case <-s.ctx.Done():
+				return
+			}
+			continue
+		}
+		delay = 0
+		s.meterAccept(how)
+		s.admit(nc, how)
+	}
+}
+
+// admit starts serving a connection, or closes it if there are too many. Connections that have not authenticated make room, so that they keep no client out.
+func (s *Server) admit(nc net.Conn, l *Listener) {
+	c := newConn(s, nc, l)
+	all, each := s.cfg.ConnectionsMax()
+	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
+		each = own
+	}
+	s.mu.Lock()
+	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
+	if s.mu.closed || s.mu.draining || full {
+		tell := !s.mu.closed && !s.mu.draining && s.turningAway.Load() < turningAwayMax
+		if tell {
+			s.turningAway.Add(1)
+			s.wg.Go(func() {
+				defer s.turningAway.Add(-1)
+				turnAway(c.nc)
+			})
+		}
+		s.mu.Unlock()
+		if !tell {
+			_ = nc.Close()
+		}
+		if full {
+			s.connLog.log(slog.LevelWarn, "connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
+		}
 		return
 	}
-	l.mu.Lock()
-	if tried := l.bucket; tried.Use(l.clock(), logSeconds, 1, logBurst*logSeconds) == 0 {
-		l.bucket = tried
-	} else {
-		l.omitted++
-		l.mu.Unlock()
+	s.mu.conns[c] = struct{}{}
+	s.mu.hosts[c.host]++
+	if l.authenticates() {
+		c.stranger = s.mu.strangers.PushBack(c)
+	}
+	read := make(chan struct{})
+	s.wg.Go(func() {
+		defer close(read)
+		(&reader{conn: c, br: bufio.NewReaderSize(c.nc, readBufferBytes)}).read()
+	})
+	s.wg.Go(func() {
+		c.write()
+		<-read
+		s.mu.Lock()
+		delete(s.mu.conns, c)
+		s.forgetStrangerLocked(c)
+		if s.mu.hosts[c.host]--; s.mu.hosts[c.host] == 0 {
+			delete(s.mu.hosts, c.host)
+		}
+		s.mu.Unlock()
+	})
+	s.mu.Unlock()
+}
+
+// A connection beyond the limit has helloWait to send helloBytesMax, and turningAwayMax of them at a time. Others are closed at once.
+const (
+	helloWait      = 250 * time.Millisecond
+	helloBytesMax  = 1 << 10
+	turningAwayMax = 16
+)
+
+// turnAway closes a connection for which there is no room. The protocol has no word for that, so only this module's client is told: by an error
+// that Kafka never gives to ApiVersions.
+func turnAway(nc net.Conn) {
+	defer nc.Close()
+	_ = nc.SetDeadline(time.Now().Add(helloWait))
+	var size uint32
+	if binary.Read(nc, binary.BigEndian, &size) != nil || size < 8 || size > helloBytesMax {
 		return
 	}
-	if l.omitted > 0 {
-		args, l.omitted = append(args, "lines left out", l.omitted), 0
+	frame := make([]byte, size)
+	if _, err := io.ReadFull(nc, frame); err != nil || int16(binary.BigEndian.Uint16(frame)) != keyApiVersions {
+		return
 	}
-	l.mu.Unlock()
-	l.logger.Log(context.Background(), level, message, args...)
+	cl := call{api: apis[keyApiVersions]}
+	body, err := cl.parseHeader(frame, new(wire.Steady))
+	if err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
+		return
+	}
+	resp := kmsg.NewApiVersionsResponse()
+	resp.Version, resp.ErrorCode = cl.version, int16(kerr.ThrottlingQuotaExceeded)
+	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.corr)))
+	binary.BigEndian.PutUint32(out, uint32(len(out)-4))
+	_, _ = nc.Write(out) // the connection ends either way
 }

@@ -166,3 +166,62 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 	}
 	return r
 }
+
+// topicRef is a topic as a request names it: by name or by id, according to its version.
+type topicRef struct {
+	name string
+	id   layout.ID
+}
+
+// partitionRef is a partition as a request names it.
+type partitionRef struct {
+	topicRef
+	index int32
+}
+
+// topicName returns the name of the topic that has an id, empty if there is none.
+func topicName(img *meta.Image, id [16]byte) string {
+	if t := img.TopicByID(id); t != nil {
+		return t.Name
+	}
+	return ""
+}
+
+// findPartition returns the broker's replica of a partition; nil with the reason.
+func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, kerr.Code) {
+	if byID {
+		return s.backend.Logs.FindByID(p.id, p.index)
+	}
+	return s.backend.Logs.Find(p.name, p.index)
+}
+
+// leaderHints tells a client whose request is refused where the partition's leader is, which saves it a Metadata request (KIP-951).
+type leaderHints struct {
+	c       *conn
+	brokers []kmsg.MetadataResponseBroker // that were named
+}
+
+// leader returns a partition's leader and its epoch, -1 for what the broker does not know.
+func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id, epoch int32) {
+	m := h.c.s.backend.Metadata
+	img := m.Image()
+	if topic.name == "" {
+		topic.name = topicName(img, topic.id)
+	}
+	p := img.Partition(topic.name, index)
+	if p == nil || p.Version < 0 {
+		return -1, -1
+	}
+	id = img.Leader(p)
+	if id == m.Self() && refusal == kerr.NotLeaderOrFollower { // the image is behind: the client would come back without a pause
+		return -1, -1
+	}
+	if img.Brokers[id] == nil {
+		return -1, p.State.LeaderEpoch
+	}
+	b, ok := brokerFor(img.Brokers[id], h.c.listener)
+	if ok && !slices.ContainsFunc(h.brokers, func(b kmsg.MetadataResponseBroker) bool { return b.NodeID == id }) {
+		h.brokers = append(h.brokers, b)
+	}
+	return id, p.State.LeaderEpoch
+}

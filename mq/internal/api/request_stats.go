@@ -111,14 +111,3 @@ func (s *Server) Requests() map[string]RequestStats {
 	}
 	return out
 }
-
-// ListenerConnections is how many connections are open, by listener.
-func (s *Server) ListenerConnections() map[string]int {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	out := map[string]int{}
-	for c := range s.mu.conns {
-		out[c.listener]++
-	}
-	return out
-}

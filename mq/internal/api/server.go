@@ -1,20 +1,16 @@
 package api
 
 import (
-	"bufio"
 	"container/list"
 	"context"
-	"errors"
 	"hash/maphash"
 	"log/slog"
-	"math"
 	"net"
 	"sync"
 	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
-	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -107,95 +103,6 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.wg.Go(s.janitor)
 	return s
-}
-
-// Serve accepts connections from l, which the server closes, until the server is closed. It returns at once.
-func (s *Server) Serve(l net.Listener, how Listener) {
-	s.mu.Lock()
-	defer s.mu.Unlock()
-	if s.mu.closed || s.mu.draining {
-		_ = l.Close()
-		return
-	}
-	s.mu.listeners = append(s.mu.listeners, l)
-	how.TLS = tlsrenew.Serving(how.TLS)
-	s.wg.Go(func() { s.accept(l, &how) })
-}
-
-// accept takes connections until the listener is closed. Errors that may pass, such as having no file descriptors left, slow it
-// down.
-func (s *Server) accept(l net.Listener, how *Listener) {
-	delay := time.Duration(0)
-	for {
-		nc, err := l.Accept()
-		if err != nil {
-			if errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
-				return
-			}
-			delay = min(max(2*delay, 5*time.Millisecond), time.Second)
-			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", delay)
-			select {
-			case <-time.After(delay):
-			case <-s.ctx.Done():
-				return
-			}
-			continue
-		}
-		delay = 0
-		s.meterAccept(how)
-		s.admit(nc, how)
-	}
-}
-
-// admit starts serving a connection, or closes it if there are too many. Connections that have not authenticated make room, so that they keep no client out.
-func (s *Server) admit(nc net.Conn, l *Listener) {
-	c := newConn(s, nc, l)
-	all, each := s.cfg.ConnectionsMax()
-	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
-		each = own
-	}
-	s.mu.Lock()
-	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
-	if s.mu.closed || s.mu.draining || full {
-		tell := !s.mu.closed && !s.mu.draining && s.turningAway.Load() < turningAwayMax
-		if tell {
-			s.turningAway.Add(1)
-			s.wg.Go(func() {
-				defer s.turningAway.Add(-1)
-				turnAway(c.nc)
-			})
-		}
-		s.mu.Unlock()
-		if !tell {
-			_ = nc.Close()
-		}
-		if full {
-			s.connLog.log(slog.LevelWarn, "connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
-		}
-		return
-	}
-	s.mu.conns[c] = struct{}{}
-	s.mu.hosts[c.host]++
-	if l.authenticates() {
-		c.stranger = s.mu.strangers.PushBack(c)
-	}
-	read := make(chan struct{})
-	s.wg.Go(func() {
-		defer close(read)
-		(&reader{conn: c, br: bufio.NewReaderSize(c.nc, readBufferBytes)}).read()
-	})
-	s.wg.Go(func() {
-		c.write()
-		<-read
-		s.mu.Lock()
-		delete(s.mu.conns, c)
-		s.forgetStrangerLocked(c)
-		if s.mu.hosts[c.host]--; s.mu.hosts[c.host] == 0 {
-			delete(s.mu.hosts, c.host)
-		}
-		s.mu.Unlock()
-	})
-	s.mu.Unlock()
 }
 
 // Drop closes every connection and listener now, without waiting: nothing that a handler answers from here on reaches anybody.
@@ -347,4 +254,62 @@ func (b *budget) close() {
 	b.shut = true
 	b.mu.Unlock()
 	b.free.Broadcast()
+}
+
+// HasWriters reports whether a client that is still connected has produced or committed in the last seconds.
+func (s *Server) HasWriters() bool {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.mu.conns {
+		if c.writerUntil.Load() > s.ticks.Load() {
+			return true
+		}
+	}
+	return false
+}
+
+// ListenerConnections is how many connections are open, by listener.
+func (s *Server) ListenerConnections() map[string]int {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	out := map[string]int{}
+	for c := range s.mu.conns {
+		out[c.listener]++
+	}
+	return out
+}
+
+// A sparseLog takes so many lines at once, and after them one in so many seconds.
+const (
+	logBurst   = 50
+	logSeconds = 10
+)
+
+// sparseLog is for lines that clients can cause at will. The next line that it takes says how many it has left out.
+type sparseLog struct {
+	logger *slog.Logger
+	clock  func() float64
+
+	mu      sync.Mutex
+	bucket  quota.Bucket
+	omitted int
+}
+
+func (l *sparseLog) log(level slog.Level, message string, args ...any) {
+	if !l.logger.Enabled(context.Background(), level) {
+		return
+	}
+	l.mu.Lock()
+	if tried := l.bucket; tried.Use(l.clock(), logSeconds, 1, logBurst*logSeconds) == 0 {
+		l.bucket = tried
+	} else {
+		l.omitted++
+		l.mu.Unlock()
+		return
+	}
+	if l.omitted > 0 {
+		args, l.omitted = append(args, "lines left out", l.omitted), 0
+	}
+	l.mu.Unlock()
+	l.logger.Log(context.Background(), level, message, args...)
 }

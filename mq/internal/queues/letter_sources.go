@@ -3,9 +3,11 @@ package queues
 import (
 	"context"
 	"fmt"
+	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -71,4 +73,67 @@ func (s *Service) confirmSources(broker int32, topic, sources string) error {
 		}
 	}
 	return nil
+}
+
+// Brokers write dead letters under their own principal. A member that could make its group consume any topic could thus
+// write to the group's dead-letter topic. So a topic becomes a source of dead letters in one of three ways only:
+//
+//   - A client with Write on the dead-letter topic fetches from it, or sets the group's offsets in it.
+//   - share.KeyLettersFrom lists it. Changing that list takes Write on the dead-letter topic.
+//   - The group has no such list, and already has a state in the topic.
+
+// vouches reports whether the first or the second rule admits a topic.
+func (s *Service) vouches(rights backend.Rights, set *share.Settings, topic layout.ID) bool {
+	return !slices.ContainsFunc(set.LetterTopics, func(name string) bool { return !rights.CanWrite(name) }) || s.listed(set, topic)
+}
+
+func (s *Service) listed(set *share.Settings, topic layout.ID) bool {
+	t := s.cfg.Cluster.Image().TopicByID(topic)
+	return t != nil && share.HasSource(set.LettersFrom, t.Name)
+}
+
+// admitByState applies the third rule. It returns None, TopicAuthorizationFailed, or the error of the store.
+func (s *Service) admitByState(ctx context.Context, set *share.Settings, group string, topic layout.ID) kerr.Code {
+	if set.LettersFrom != "" {
+		return kerr.TopicAuthorizationFailed
+	}
+	a := s.Call(ctx, &share.Call{Op: share.List, Group: group})
+	if a.Code == kerr.None && !slices.ContainsFunc(a.Progress, func(p share.Progress) bool { return p.Topic == topic }) {
+		return kerr.TopicAuthorizationFailed
+	}
+	return a.Code
+}
+
+// deny logs the right that a client lacks for adding a source, and returns the error code for that client.
+func deny(rights backend.Rights, set *share.Settings) kerr.Code {
+	for _, name := range set.LetterTopics {
+		rights.NeedWrite(name)
+	}
+	return kerr.TopicAuthorizationFailed
+}
+
+// AdmitSource implements backend.ShareStates.
+func (s *Service) AdmitSource(ctx context.Context, group string, topic layout.ID, rights backend.Rights) kerr.Code {
+	s.catchUp(ctx, group)
+	set := s.cfg.Cluster.Settings(s.cfg.Cluster.Image(), group)
+	if s.vouches(rights, set, topic) {
+		return kerr.None
+	}
+	if code := s.admitByState(ctx, set, group, topic); code != kerr.TopicAuthorizationFailed {
+		return code
+	}
+	return deny(rights, set)
+}
+
+// vouch records that a member has admitted the partition as a source for this dead-letter topic.
+func (p *partition) vouch(set *share.Settings) {
+	if last := p.vouchedUnder.Load(); last == nil || last.DeadLetters != set.DeadLetters {
+		p.vouchedUnder.Store(set)
+	}
+}
+
+// vouched reports whether the first or the second rule has admitted the partition under the group's present settings.
+func (p *partition) vouched(set *share.Settings) bool {
+	last := p.vouchedUnder.Load()
+	return set.DeadLetters == "" || last != nil && last.DeadLetters == set.DeadLetters || p.s.listed(set, p.Topic)
 }

@@ -30,7 +30,7 @@ type partition struct {
 	work     *backend.Waiter // wakes run
 	ended    atomic.Bool
 	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
-	// ended because nobody did. See letter_rights.go.
+	// ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
 	refused      atomic.Bool
 	// These belong to bury: the next ticket, the last pause after a failure, and what noteSource has confirmed.
