@@ -82,7 +82,7 @@ var layers = map[string][]string{
 	"mq/internal/share":  {"mq/internal/batch", "mq/internal/coordinator/fsm", "mq/internal/kerr", "mq/internal/layout"},
 	"mq/internal/delay":  {"mq/internal/batch", "mq/internal/share"},
 	"mq/internal/relay":  {"mq/internal/batch", "mq/internal/kerr", "mq/internal/share"},
-	"mq/internal/queues": {"mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
+	"mq/internal/queues": {"internal/base/retry", "mq/internal/backend", "mq/internal/wire", "mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/share", "internal/base/retry"},
 
 	"examples/vivarium/internal/command":  {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/daemon", "examples/vivarium/internal/kafkacli", "examples/vivarium/internal/walcli", "examples/vivarium/internal/zkcli", "zk"},
 	"examples/vivarium/internal/cmdline":  {"internal/base/properties", "mq", "zk"},

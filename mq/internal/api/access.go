@@ -63,7 +63,7 @@ func ruled[Req kmsg.Request, Resp kmsg.Response](upTo int16, check func(a *acces
 
 // authorize applies the rule of the call's API, and says whether the handler is to run. A request without a rule ends its connection.
 func (a *access) authorize() (bool, error) {
-	r, ok := rules[kmsg.Key(a.cl.key)]
+	r, ok := rules[a.cl.key]
 	if !ok || a.cl.version > r.upTo {
 		return false, fmt.Errorf("request of api key %d version %d is for super users only", a.cl.key, a.cl.version)
 	}
@@ -128,7 +128,7 @@ func (a *access) need(op acl.Operation, t acl.Type, name string) kerr.Code {
 		level = slog.LevelWarn
 	}
 	a.cl.c.s.accessLog.log(level, "access denied", "principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
-		"operation", acl.Operations[op], "resource", fmt.Sprintf("%s:%.300s", acl.Types[t], name), "request", kmsg.NameForKey(a.cl.key))
+		"operation", acl.Operations[op], "resource", fmt.Sprintf("%s:%.300s", acl.Types[t], name), "request", a.cl.key.Name())
 	switch t {
 	case acl.Topic:
 		return kerr.TopicAuthorizationFailed

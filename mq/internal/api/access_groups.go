@@ -26,7 +26,7 @@ func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, no *kmsg.Find
 		no.NodeID, no.Port = -1, -1
 		return passes(&no.ErrorCode, judge(&req.CoordinatorKey))
 	}
-	req.CoordinatorKeys = once(req.CoordinatorKeys, itself)
+	req.CoordinatorKeys = distinct(req.CoordinatorKeys)
 	no.Coordinators = sift(&req.CoordinatorKeys, judge, func(key *string, code int16) kmsg.FindCoordinatorResponseCoordinator {
 		return kmsg.FindCoordinatorResponseCoordinator{Key: *key, NodeID: -1, Port: -1, ErrorCode: code}
 	})
@@ -34,9 +34,6 @@ func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, no *kmsg.Find
 		return &r.Coordinators
 	})
 }
-
-// itself is a name as its own key.
-func itself(name *string) string { return *name }
 
 func (a *access) joinGroup(req *kmsg.JoinGroupRequest, no *kmsg.JoinGroupResponse) bool {
 	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
@@ -87,7 +84,7 @@ func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, n
 		g.Group, g.ErrorCode = *name, code
 		return g
 	}
-	req.Groups = once(req.Groups, itself)
+	req.Groups = distinct(req.Groups)
 	no.Groups = sift(&req.Groups, a.needDescribeGroup, refusal)
 	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.sees(t.Topic) }
 	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
@@ -107,7 +104,7 @@ func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, n
 }
 
 func (a *access) describeGroups(req *kmsg.DescribeGroupsRequest, no *kmsg.DescribeGroupsResponse) bool {
-	req.Groups = once(req.Groups, itself)
+	req.Groups = distinct(req.Groups)
 	no.Groups = sift(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		g.Group, g.ErrorCode = *name, code
@@ -162,7 +159,7 @@ func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchR
 		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no code for the whole
 			out := kmsg.OffsetFetchResponseTopic{Topic: req.Topics[i].Topic}
 			for _, p := range req.Topics[i].Partitions {
-				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(refusedOffset(p, kerr.GroupAuthorizationFailed)))
+				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(noOffset(p, kerr.GroupAuthorizationFailed)))
 			}
 			no.Topics = append(no.Topics, out)
 		}
@@ -173,7 +170,7 @@ func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchR
 		for _, t := range resp.Topics {
 			code := a.need(acl.Describe, acl.Topic, t.Topic)
 			for i := 0; code != kerr.None && i < len(t.Partitions); i++ {
-				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(refusedOffset(t.Partitions[i].Partition, code))
+				t.Partitions[i] = kmsg.OffsetFetchResponseTopicPartition(noOffset(t.Partitions[i].Partition, code))
 			}
 		}
 	})
@@ -196,16 +193,12 @@ func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, no *kmsg.Offset
 			for _, t := range g.Topics {
 				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, offsetIDsVersion)
 				for j := 0; code != kerr.None && j < len(t.Partitions); j++ {
-					t.Partitions[j] = refusedOffset(t.Partitions[j].Partition, code)
+					t.Partitions[j] = noOffset(t.Partitions[j].Partition, code)
 				}
 			}
 		}
 	})
 	return beside(a, len(req.Groups), no, func(r *kmsg.OffsetFetchResponse) *[]kmsg.OffsetFetchResponseGroup { return &r.Groups })
-}
-
-func refusedOffset(partition int32, code kerr.Code) kmsg.OffsetFetchResponseGroupTopicPartition {
-	return kmsg.OffsetFetchResponseGroupTopicPartition{Partition: partition, Offset: -1, LeaderEpoch: -1, Metadata: new(string), ErrorCode: int16(code)}
 }
 
 func (a *access) offsetDelete(req *kmsg.OffsetDeleteRequest, no *kmsg.OffsetDeleteResponse) bool {

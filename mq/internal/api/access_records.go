@@ -118,7 +118,7 @@ func (a *access) describeProducers(req *kmsg.DescribeProducersRequest, no *kmsg.
 		return a.need(acl.Read, acl.Topic, t.Topic)
 	}, func(t *kmsg.DescribeProducersRequestTopic, code int16) kmsg.DescribeProducersResponseTopic {
 		out := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
-		for _, p := range once(t.Partitions, func(p *int32) int32 { return *p }) {
+		for _, p := range distinct(t.Partitions) {
 			out.Partitions = append(out.Partitions, kmsg.DescribeProducersResponseTopicPartition{Partition: p, ErrorCode: code})
 		}
 		return out

@@ -22,7 +22,7 @@ func (a *access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, no *kms
 		g.GroupID, g.ErrorCode = *name, code
 		return g
 	}
-	req.GroupIDs = once(req.GroupIDs, itself)
+	req.GroupIDs = distinct(req.GroupIDs)
 	no.Groups = sift(&req.GroupIDs, a.needDescribeGroup, refusal)
 	hidden := func(m kmsg.ShareGroupDescribeResponseGroupMember) bool {
 		return slices.ContainsFunc(m.SubscribedTopicNames, func(topic string) bool { return !a.sees(topic) })

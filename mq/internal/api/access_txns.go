@@ -95,7 +95,7 @@ func (a *access) writeTxnMarkers(req *kmsg.WriteTxnMarkersRequest, no *kmsg.Writ
 
 func (a *access) describeTransactions(req *kmsg.DescribeTransactionsRequest, no *kmsg.DescribeTransactionsResponse) bool {
 	type state = kmsg.DescribeTransactionsResponseTransactionState
-	req.TransactionalIDs = once(req.TransactionalIDs, itself)
+	req.TransactionalIDs = distinct(req.TransactionalIDs)
 	no.TransactionStates = sift(&req.TransactionalIDs, func(id *string) kerr.Code {
 		return a.need(acl.Describe, acl.Txn, *id)
 	}, func(id *string, code int16) state {

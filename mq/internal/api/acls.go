@@ -33,8 +33,7 @@ func (s *Server) checkACLs(n int, err error) backend.Outcome {
 }
 
 // describeACLs answers DescribeAcls from the broker's image.
-func (s *Server) describeACLs(cl *call) {
-	req := cl.req.(*kmsg.DescribeACLsRequest)
+func (s *Server) describeACLs(cl *call, req *kmsg.DescribeACLsRequest) {
 	resp := response[*kmsg.DescribeACLsResponse](cl)
 	defer cl.reply(resp)
 	f := &acl.Filter{
@@ -63,8 +62,7 @@ func (s *Server) describeACLs(cl *call) {
 const updatesMax = 32
 
 // createACLs answers CreateAcls. The ACLs of one resource are added together.
-func (s *Server) createACLs(cl *call) {
-	req := cl.req.(*kmsg.CreateACLsRequest)
+func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
@@ -85,7 +83,7 @@ func (s *Server) createACLs(cl *call) {
 		for r := range places {
 			updates.Go(func() error {
 				out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
-					return once(append(entries, added[r]...), func(e *acl.Entry) acl.Entry { return *e })
+					return distinct(append(entries, added[r]...))
 				})
 				for _, at := range places[r] {
 					answer(at, out)
@@ -99,8 +97,7 @@ func (s *Server) createACLs(cl *call) {
 }
 
 // deleteACLs answers DeleteAcls. An ACL that several filters select is listed with the first.
-func (s *Server) deleteACLs(cl *call) {
-	req := cl.req.(*kmsg.DeleteACLsRequest)
+func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.DeleteACLsResponse](cl)
 		for i := range req.Filters {
@@ -143,7 +140,7 @@ func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.Delet
 	if out.Code != kerr.None && len(gone) == 0 {
 		result.ErrorCode, result.ErrorMessage = int16(out.Code), optional(out.Text)
 	}
-	for _, e := range once(gone, func(e *acl.Entry) acl.Entry { return *e }) {
+	for _, e := range distinct(gone) {
 		result.MatchingACLs = append(result.MatchingACLs, kmsg.DeleteACLsResponseResultMatchingACL{
 			ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text), ResourceType: r.Type, ResourceName: r.Name, ResourcePatternType: r.Pattern,
 			Principal: e.Principal, Host: e.Host, Operation: e.Operation, PermissionType: e.Permission,

@@ -10,12 +10,10 @@ import (
 
 // addPartitionsToTxn answers AddPartitionsToTxn. Producers send versions up to 3, for one transaction; brokers send the later ones, for many,
 // and may ask only whether partitions take part.
-func (s *Server) addPartitionsToTxn(cl *call) {
-	req := cl.req.(*kmsg.AddPartitionsToTxnRequest)
+func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnRequest) {
 	asked := req.Transactions
 	if cl.version < 4 {
-		one := kmsg.NewAddPartitionsToTxnRequestTransaction()
-		one.TransactionalID, one.ProducerID, one.ProducerEpoch = req.TransactionalID, req.ProducerID, req.ProducerEpoch
+		one := kmsg.AddPartitionsToTxnRequestTransaction{TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch}
 		for _, t := range req.Topics {
 			one.Topics = append(one.Topics, kmsg.AddPartitionsToTxnRequestTransactionTopic{Topic: t.Topic, Partitions: t.Partitions})
 		}
@@ -34,8 +32,7 @@ func (s *Server) addPartitionsToTxn(cl *call) {
 				continue
 			}
 			for _, t := range topics {
-				old := kmsg.NewAddPartitionsToTxnResponseTopic()
-				old.Topic = t.Topic
+				old := kmsg.AddPartitionsToTxnResponseTopic{Topic: t.Topic}
 				for _, p := range t.Partitions {
 					old.Partitions = append(old.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p.Partition, ErrorCode: p.ErrorCode})
 				}
@@ -99,8 +96,7 @@ func joined(cl *call, asked *kmsg.AddPartitionsToTxnRequestTransaction, codes []
 }
 
 // addOffsetsToTxn answers AddOffsetsToTxn: the partition that holds the group's offsets takes part in the transaction.
-func (s *Server) addOffsetsToTxn(cl *call) {
-	req := cl.req.(*kmsg.AddOffsetsToTxnRequest)
+func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	reply := func(code kerr.Code) {
 		resp := response[*kmsg.AddOffsetsToTxnResponse](cl)
 		resp.ErrorCode = int16(fencedBefore(cl, 2, code))

@@ -10,8 +10,7 @@ import (
 )
 
 // alterConfigs answers AlterConfigs: the configuration of a topic or a group, or what brokers have been told, is replaced.
-func (s *Server) alterConfigs(cl *call) {
-	req := cl.req.(*kmsg.AlterConfigsRequest)
+func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterConfigsResponse](cl)
 		again := repeated(req.Resources, func(r *kmsg.AlterConfigsRequestResource) backend.Resource {
@@ -30,8 +29,7 @@ func (s *Server) alterConfigs(cl *call) {
 			if out.Code == kerr.None {
 				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, true, req.ValidateOnly)
 			}
-			r := kmsg.NewAlterConfigsResponseResource()
-			r.ResourceType, r.ResourceName, r.ErrorCode, r.ErrorMessage = rr.ResourceType, rr.ResourceName, int16(out.Code), optional(out.Text)
+			r := kmsg.AlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
 		cl.reply(resp)

@@ -11,8 +11,7 @@ import (
 )
 
 // alterReplicaLogDirs answers AlterReplicaLogDirs (KIP-113) when the moves have begun.
-func (s *Server) alterReplicaLogDirs(cl *call) {
-	req := cl.req.(*kmsg.AlterReplicaLogDirsRequest)
+func (s *Server) alterReplicaLogDirs(cl *call, req *kmsg.AlterReplicaLogDirsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterReplicaLogDirsResponse](cl)
 		answerMoves(req, resp, s.backend.Dirs.MoveReplica)

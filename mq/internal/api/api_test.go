@@ -194,7 +194,7 @@ func receive(t *testing.T, c net.Conn, req kmsg.Request) kmsg.Response {
 	body = body[4:]
 	resp := req.ResponseKind()
 	resp.SetVersion(req.GetVersion())
-	if resp.IsFlexible() && resp.Key() != keyApiVersions {
+	if resp.IsFlexible() && resp.Key() != kmsg.ApiVersions.Int16() {
 		require.Zero(t, body[0])
 		body = body[1:]
 	}
@@ -225,11 +225,11 @@ func TestApiVersions(t *testing.T) {
 		require.Zero(t, resp.ErrorCode)
 		require.NotEmpty(t, resp.ApiKeys)
 		for _, k := range resp.ApiKeys {
-			require.NotEqual(t, keyControlledShutdown, k.ApiKey, "hidden")
-			if k.ApiKey == keyFetch {
+			require.NotEqual(t, kmsg.ControlledShutdown.Int16(), k.ApiKey, "hidden")
+			if k.ApiKey == kmsg.Fetch.Int16() {
 				require.Equal(t, int16(18), k.MaxVersion)
 			}
-			if k.ApiKey == keyProduce {
+			if k.ApiKey == kmsg.Produce.Int16() {
 				require.Zero(t, k.MinVersion, "librdkafka would not compress")
 			}
 		}
@@ -550,7 +550,7 @@ func FuzzRequest(f *testing.F) {
 		if len(b) < 8 {
 			return
 		}
-		a := apis[int16(binary.BigEndian.Uint16(b))]
+		a := apis[kmsg.Key(binary.BigEndian.Uint16(b))]
 		if a == nil {
 			return
 		}

@@ -58,14 +58,12 @@ func (s *Server) addFeatures(resp *kmsg.ApiVersionsResponse) {
 }
 
 func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agreed bool) {
-	supported := kmsg.NewApiVersionsResponseSupportedFeature()
-	supported.Name, supported.MaxVersion = name, newest
+	supported := kmsg.ApiVersionsResponseSupportedFeature{Name: name, MaxVersion: newest}
 	resp.SupportedFeatures = append(resp.SupportedFeatures, supported)
 	if !agreed {
 		return
 	}
-	finalized := kmsg.NewApiVersionsResponseFinalizedFeature()
-	finalized.Name, finalized.MinVersionLevel, finalized.MaxVersionLevel = name, newest, newest
+	finalized := kmsg.ApiVersionsResponseFinalizedFeature{Name: name, MinVersionLevel: newest, MaxVersionLevel: newest}
 	resp.FinalizedFeatures = append(resp.FinalizedFeatures, finalized)
 	resp.FinalizedFeaturesEpoch++ // clients take note of what is newer only
 }

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -20,7 +21,7 @@ import (
 type call struct {
 	c        *conn
 	api      *api
-	key      int16
+	key      kmsg.Key
 	version  int16
 	corr     int32
 	clientID string
@@ -69,7 +70,7 @@ func (cl *call) malformed(err error) error {
 
 // parseHeader reads a request header, version 1 or 2, and returns what is left to decode: nothing, if memory has taken the request.
 func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
-	cl.key = int16(binary.BigEndian.Uint16(frame))
+	cl.key = kmsg.Key(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
 	cl.corr = int32(binary.BigEndian.Uint32(frame[4:]))
 	rest := frame[8:]
@@ -85,7 +86,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 		cl.clientID = string(rest[:n])
 	}
 	rest = rest[n:]
-	if cl.req = memory.Request(cl.key, cl.version, rest); cl.req != nil {
+	if cl.req = memory.Request(cl.key.Int16(), cl.version, rest); cl.req != nil {
 		cl.flexible, cl.steady = true, true
 		return nil, nil
 	}
@@ -109,7 +110,7 @@ func (cl *call) decode(body []byte) error {
 		return nil
 	}
 	decode := wire.Decode
-	if cl.key == keyProduce || cl.key == keyFetch {
+	if cl.key == kmsg.Produce || cl.key == kmsg.Fetch {
 		decode = wire.DecodeAlias
 	}
 	if err := decode(cl.req, body); err != nil {
@@ -131,10 +132,10 @@ func (cl *call) keep(s string) string {
 
 // begin starts the answer's frame: its size, to be set by end, and the response header.
 func (cl *call) begin() []byte {
-	cl.buf = getBuffer(cl.key == keyFetch)
+	cl.buf = getBuffer(cl.key == kmsg.Fetch)
 	b := append(*cl.buf, 0, 0, 0, 0)
 	b = binary.BigEndian.AppendUint32(b, uint32(cl.corr))
-	if cl.flexible && cl.key != keyApiVersions {
+	if cl.flexible && cl.key != kmsg.ApiVersions {
 		b = append(b, 0)
 	}
 	return b
@@ -213,6 +214,9 @@ func once[T any, K comparable](list []T, key func(*T) K) []T {
 	})
 }
 
+// distinct is once for elements that are their own keys.
+func distinct[T comparable](list []T) []T { return once(list, func(v *T) T { return *v }) }
+
 // background runs the rest of a handler on a goroutine of its own: for what waits, other than for data or for members. ctx-bound
 // by the server; the connection's limit of requests in flight bounds how many there are.
 func (cl *call) background(fn func()) {
@@ -239,6 +243,15 @@ func optional(s string) *string {
 		return nil
 	}
 	return new(s) // &s would allocate for the empty ones too
+}
+
+// backgroundFor is background with a context that ends after timeout, or with the server.
+func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
+	cl.background(func() {
+		ctx, cancel := context.WithTimeout(cl.c.s.ctx, timeout)
+		defer cancel()
+		fn(ctx)
+	})
 }
 
 // writeTo writes the call's answer. After an error the connection is of no more use.

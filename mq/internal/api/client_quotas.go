@@ -12,8 +12,7 @@ import (
 )
 
 // describeClientQuotas answers DescribeClientQuotas (KIP-546) from the broker's image.
-func (s *Server) describeClientQuotas(cl *call) {
-	req := cl.req.(*kmsg.DescribeClientQuotasRequest)
+func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRequest) {
 	resp := response[*kmsg.DescribeClientQuotasResponse](cl)
 	defer cl.reply(resp)
 	if out := checkQuotaFilter(req); out.Code != kerr.None {
@@ -76,8 +75,7 @@ func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 }
 
 // alterClientQuotas answers AlterClientQuotas.
-func (s *Server) alterClientQuotas(cl *call) {
-	req := cl.req.(*kmsg.AlterClientQuotasRequest)
+func (s *Server) alterClientQuotas(cl *call, req *kmsg.AlterClientQuotasRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterClientQuotasResponse](cl)
 		for i := range req.Entries {

@@ -94,10 +94,9 @@ func newConn(s *Server, nc net.Conn, l *Listener) *conn {
 func (c *conn) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.mu.closed {
-		return
+	if !c.mu.closed {
+		c.closeLocked()
 	}
-	c.closeLocked()
 }
 
 // closeLocked is close for who holds the mutex. Answers that wait to be written never will be.

@@ -14,8 +14,7 @@ import (
 )
 
 // consumerGroupHeartbeat answers ConsumerGroupHeartbeat.
-func (s *Server) consumerGroupHeartbeat(cl *call) {
-	req := cl.req.(*kmsg.ConsumerGroupHeartbeatRequest)
+func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbeatRequest) {
 	session, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ConsumerGroupHeartbeatResponse](cl)
@@ -27,9 +26,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call) {
 		if r.Assignment != nil {
 			a := kmsg.NewConsumerGroupHeartbeatResponseAssignment()
 			for topic, indexes := range byTopic(r.Assignment) {
-				t := kmsg.NewConsumerGroupHeartbeatResponseAssignmentTopic()
-				t.TopicID, t.Partitions = topic, indexes
-				a.Topics = append(a.Topics, t)
+				a.Topics = append(a.Topics, kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic{TopicID: topic, Partitions: indexes})
 			}
 			resp.Assignment = &a
 		}
@@ -93,13 +90,12 @@ func byTopic(list []consumergroup.Partition) func(yield func(layout.ID, []int32)
 }
 
 // consumerGroupDescribe answers ConsumerGroupDescribe.
-func (s *Server) consumerGroupDescribe(cl *call) {
-	req := cl.req.(*kmsg.ConsumerGroupDescribeRequest)
+func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribeRequest) {
 	resp := response[*kmsg.ConsumerGroupDescribeResponse](cl)
 	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
 		wire.SetSessionTimeout(&resp.UnknownTags, millis)
 	}
-	for _, name := range once(req.Groups, func(name *string) string { return *name }) {
+	for _, name := range distinct(req.Groups) {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group = name
 		d, code := s.backend.Consumers.DescribeConsumer(name)
@@ -138,9 +134,7 @@ func (s *Server) named(list []consumergroup.Partition) (out []kmsg.AssignmentTop
 	img := s.backend.Metadata.Image()
 	for id, indexes := range byTopic(list) {
 		if t := img.TopicByID(id); t != nil {
-			tp := kmsg.NewAssignmentTopicPartition()
-			tp.TopicID, tp.Topic, tp.Partitions = id, t.Name, indexes
-			out = append(out, tp)
+			out = append(out, kmsg.AssignmentTopicPartition{TopicID: id, Topic: t.Name, Partitions: indexes})
 		}
 	}
 	return out

@@ -7,8 +7,7 @@ import (
 )
 
 // controlledShutdown answers ControlledShutdown, which another broker sends to the controller before it stops.
-func (s *Server) controlledShutdown(cl *call) {
-	req := cl.req.(*kmsg.ControlledShutdownRequest)
+func (s *Server) controlledShutdown(cl *call, req *kmsg.ControlledShutdownRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.ControlledShutdownResponse](cl)
 		if !s.backend.Admin.Controls() {

@@ -10,15 +10,11 @@ import (
 )
 
 // createPartitions answers CreatePartitions.
-func (s *Server) createPartitions(cl *call) {
-	req := cl.req.(*kmsg.CreatePartitionsRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.CreatePartitionsResponse](cl)
 		one := func(topic string, out backend.Outcome) {
-			r := kmsg.NewCreatePartitionsResponseTopic()
-			r.Topic, r.ErrorCode, r.ErrorMessage = topic, int16(out.Code), optional(out.Text)
+			r := kmsg.CreatePartitionsResponseTopic{Topic: topic, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {

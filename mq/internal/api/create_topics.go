@@ -34,11 +34,8 @@ func tooMuch(req *kmsg.CreateTopicsRequest) string {
 }
 
 // createTopics answers CreateTopics when the topics' leaders are elected, or why they are not created.
-func (s *Server) createTopics(cl *call) {
-	req := cl.req.(*kmsg.CreateTopicsRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		why := optional(tooMuch(req))
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
@@ -107,7 +104,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 		for i := range t.ReplicaAssignment {
 			a := &t.ReplicaAssignment[i]
 			if a.Partition < 0 || int(a.Partition) >= len(n.Assignment) || n.Assignment[a.Partition] != nil {
-				return backend.Outcome{Code: 39, Text: "the assigned partitions are not numbered from 0 without a gap"}
+				return backend.Outcome{Code: kerr.InvalidReplicaAssignment, Text: "the assigned partitions are not numbered from 0 without a gap"}
 			}
 			n.Assignment[a.Partition] = append([]int32{}, a.Replicas...)
 		}

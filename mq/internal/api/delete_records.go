@@ -10,17 +10,13 @@ import (
 
 // deleteRecords answers DeleteRecords: the log start of partitions led here moves up. It writes to disk, so not on the reading
 // goroutine. The answer waits for the in-sync replicas, or the records would be there again if one of them led next.
-func (s *Server) deleteRecords(cl *call) {
-	cl.background(func() {
-		req := cl.req.(*kmsg.DeleteRecordsRequest)
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) deleteRecords(cl *call, req *kmsg.DeleteRecordsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.DeleteRecordsResponse](cl)
 		var waits []func()
 		for i := range req.Topics {
 			rt := &req.Topics[i]
-			out := kmsg.NewDeleteRecordsResponseTopic()
-			out.Topic, out.Partitions = rt.Topic, make([]kmsg.DeleteRecordsResponseTopicPartition, len(rt.Partitions))
+			out := kmsg.DeleteRecordsResponseTopic{Topic: rt.Topic, Partitions: make([]kmsg.DeleteRecordsResponseTopicPartition, len(rt.Partitions))}
 			for j := range rt.Partitions {
 				po := &out.Partitions[j]
 				po.Partition, po.LowWatermark = rt.Partitions[j].Partition, -1

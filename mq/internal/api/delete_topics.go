@@ -12,23 +12,17 @@ import (
 )
 
 // deleteTopics answers DeleteTopics when the topics are gone for clients; their data goes later.
-func (s *Server) deleteTopics(cl *call) {
-	req := cl.req.(*kmsg.DeleteTopicsRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		topics := req.Topics
 		if cl.version < 6 {
 			for _, name := range req.TopicNames {
-				t := kmsg.NewDeleteTopicsRequestTopic()
-				t.Topic = &name
-				topics = append(topics, t)
+				topics = append(topics, kmsg.DeleteTopicsRequestTopic{Topic: &name})
 			}
 		}
 		resp := response[*kmsg.DeleteTopicsResponse](cl)
 		one := func(t *kmsg.DeleteTopicsRequestTopic, out backend.Outcome) {
-			r := kmsg.NewDeleteTopicsResponseTopic()
-			r.Topic, r.TopicID, r.ErrorCode, r.ErrorMessage = t.Topic, t.TopicID, int16(out.Code), optional(out.Text)
+			r := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
 			resp.Topics = append(resp.Topics, r)
 		}
 		fail := func(code kerr.Code) {

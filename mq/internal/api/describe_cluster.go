@@ -15,9 +15,9 @@ const (
 )
 
 // describeCluster answers DescribeCluster from the broker's image. It lists no fenced brokers: a registration ends with its session.
-func (s *Server) describeCluster(cl *call) {
+func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	resp := response[*kmsg.DescribeClusterResponse](cl)
-	if kind := cl.req.(*kmsg.DescribeClusterRequest).EndpointType; kind != endpointBrokers {
+	if kind := req.EndpointType; kind != endpointBrokers {
 		resp.ErrorCode = int16(kerr.UnsupportedEndpointType)
 		if kind == endpointControllers {
 			resp.ErrorCode = int16(kerr.MismatchedEndpointType)
@@ -33,11 +33,10 @@ func (s *Server) describeCluster(cl *call) {
 		if !ok {
 			continue
 		}
-		r := kmsg.NewDescribeClusterResponseBroker()
-		r.NodeID, r.Host, r.Port, r.Rack = b.NodeID, b.Host, b.Port, b.Rack
+		r := kmsg.DescribeClusterResponseBroker{NodeID: b.NodeID, Host: b.Host, Port: b.Port, Rack: b.Rack}
 		resp.Brokers = append(resp.Brokers, r)
 	}
-	if cl.req.(*kmsg.DescribeClusterRequest).IncludeClusterAuthorizedOperations {
+	if req.IncludeClusterAuthorizedOperations {
 		resp.ClusterAuthorizedOperations = clusterOperations
 	}
 	cl.reply(resp)

@@ -12,16 +12,14 @@ import (
 )
 
 // describeConfigs answers DescribeConfigs for topics, for groups, for this broker and for all brokers.
-func (s *Server) describeConfigs(cl *call) {
-	req := cl.req.(*kmsg.DescribeConfigsRequest)
+func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 	resp := response[*kmsg.DescribeConfigsResponse](cl)
 	req.Resources = once(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
 	for i := range req.Resources {
 		rr := &req.Resources[i]
-		out := kmsg.NewDescribeConfigsResponseResource()
-		out.ResourceType, out.ResourceName = rr.ResourceType, rr.ResourceName
+		out := kmsg.DescribeConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName}
 		var own map[string]string
 		var values []backend.ConfigValue
 		code, why := kerr.None, ""
@@ -91,8 +89,7 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 		c.IsDefault = c.Source == kmsg.ConfigSourceDefaultConfig
 		for _, g := range given {
 			if req.IncludeSynonyms {
-				s := kmsg.NewDescribeConfigsResponseResourceConfigConfigSynonym()
-				s.Name, s.Value, s.Source = g.Name, &g.Value, g.Source
+				s := kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: g.Name, Value: &g.Value, Source: g.Source}
 				c.ConfigSynonyms = append(c.ConfigSynonyms, s)
 			}
 		}

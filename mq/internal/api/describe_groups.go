@@ -13,10 +13,9 @@ import (
 const describeErrorVersion = 6
 
 // describeGroups answers DescribeGroups. A group that does not exist, or is not a classic one, is described as Dead, as Kafka does.
-func (s *Server) describeGroups(cl *call) {
-	req := cl.req.(*kmsg.DescribeGroupsRequest)
+func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	resp := response[*kmsg.DescribeGroupsResponse](cl)
-	for _, name := range once(req.Groups, func(name *string) string { return *name }) {
+	for _, name := range distinct(req.Groups) {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		snap, code := s.backend.Groups.Describe(name)
 		if code == kerr.None && snap.State == group.Dead && cl.version < describeErrorVersion {
@@ -46,8 +45,7 @@ func describedMembers(snap group.Snapshot) []kmsg.DescribeGroupsResponseGroupMem
 	var out []kmsg.DescribeGroupsResponseGroupMember
 	for i := range snap.Members {
 		m := &snap.Members[i]
-		r := kmsg.NewDescribeGroupsResponseGroupMember()
-		r.MemberID, r.InstanceID, r.ClientID, r.ClientHost = m.MemberID, optional(m.InstanceID), m.ClientID, m.ClientHost
+		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: m.ClientHost}
 		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
 		if snap.State == group.Stable { // else the members are about to tell other things of themselves
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)

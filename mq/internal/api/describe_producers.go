@@ -11,15 +11,12 @@ import (
 )
 
 // describeProducers answers DescribeProducers: what this broker's replicas know of producers, and where their transactions began.
-func (s *Server) describeProducers(cl *call) {
-	req := cl.req.(*kmsg.DescribeProducersRequest)
+func (s *Server) describeProducers(cl *call, req *kmsg.DescribeProducersRequest) {
 	resp := response[*kmsg.DescribeProducersResponse](cl)
 	for _, rt := range once(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
-		out := kmsg.NewDescribeProducersResponseTopic()
-		out.Topic = rt.Topic
-		for _, index := range once(rt.Partitions, func(i *int32) int32 { return *i }) {
-			po := kmsg.NewDescribeProducersResponseTopicPartition()
-			po.Partition = index
+		out := kmsg.DescribeProducersResponseTopic{Topic: rt.Topic}
+		for _, index := range distinct(rt.Partitions) {
+			po := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
 			p, code := s.backend.Logs.Find(rt.Topic, index)
 			if p != nil {
 				po.ActiveProducers, code = p.Producers()

@@ -12,8 +12,7 @@ import (
 const describedPartitionsMax = 2000
 
 // describeTopicPartitions answers DescribeTopicPartitions (KIP-966): what Metadata says of topics, in pages, in the order of their names.
-func (s *Server) describeTopicPartitions(cl *call) {
-	req := cl.req.(*kmsg.DescribeTopicPartitionsRequest)
+func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartitionsRequest) {
 	resp := response[*kmsg.DescribeTopicPartitionsResponse](cl)
 	defer cl.reply(resp)
 	img := s.backend.Metadata.Image()

@@ -12,11 +12,10 @@ import (
 )
 
 // describeTransactions answers DescribeTransactions.
-func (s *Server) describeTransactions(cl *call) {
+func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRequest) {
 	resp := response[*kmsg.DescribeTransactionsResponse](cl)
-	for _, id := range once(cl.req.(*kmsg.DescribeTransactionsRequest).TransactionalIDs, func(id *string) string { return *id }) {
-		out := kmsg.NewDescribeTransactionsResponseTransactionState()
-		out.TransactionalID = id
+	for _, id := range distinct(req.TransactionalIDs) {
+		out := kmsg.DescribeTransactionsResponseTransactionState{TransactionalID: id}
 		t, code := txn.Transaction{}, kerr.InvalidRequest
 		if id != "" {
 			t, code = s.backend.Txns.DescribeTxn(id)
@@ -38,8 +37,7 @@ func (s *Server) describeTransactions(cl *call) {
 }
 
 // listTransactions answers ListTransactions: those that this broker coordinates.
-func (s *Server) listTransactions(cl *call) {
-	req := cl.req.(*kmsg.ListTransactionsRequest)
+func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 	resp := response[*kmsg.ListTransactionsResponse](cl)
 	var states []txn.State
 	for _, name := range req.StateFilters {
@@ -68,8 +66,7 @@ func (s *Server) listTransactions(cl *call) {
 		case cl.version >= 1 && req.DurationFilterMillis >= 0 && now-t.Start <= req.DurationFilterMillis: // as in Kafka, an id without a transaction passes
 		case pattern != nil && !pattern.MatchString(t.ID):
 		default:
-			out := kmsg.NewListTransactionsResponseTransactionState()
-			out.TransactionalID, out.ProducerID, out.TransactionState = t.ID, t.Producer, t.State.String()
+			out := kmsg.ListTransactionsResponseTransactionState{TransactionalID: t.ID, ProducerID: t.Producer, TransactionState: t.State.String()}
 			resp.TransactionStates = append(resp.TransactionStates, out)
 		}
 	}

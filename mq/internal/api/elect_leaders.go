@@ -20,11 +20,8 @@ const (
 
 // electLeaders answers ElectLeaders (KIP-183, KIP-460) when the elections have ended. Without topics it is for all partitions that
 // need one.
-func (s *Server) electLeaders(cl *call) {
-	req := cl.req.(*kmsg.ElectLeadersRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.ElectLeadersResponse](cl)
 			resp.ErrorCode = int16(code)
@@ -61,8 +58,7 @@ func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
 	var topics []kmsg.ElectLeadersRequestTopic
 	img := s.backend.Metadata.Image()
 	for _, name := range img.TopicNames() {
-		t := kmsg.NewElectLeadersRequestTopic()
-		t.Topic = name
+		t := kmsg.ElectLeadersRequestTopic{Topic: name}
 		for i := range img.Topics[name].Partitions {
 			p := &img.Topics[name].Partitions[i]
 			leader := img.Leader(p)

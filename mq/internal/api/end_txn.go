@@ -8,8 +8,7 @@ import (
 )
 
 // endTxn answers EndTxn when the outcome is decided. From version 5 on the producer takes a new epoch from the answer (KIP-890).
-func (s *Server) endTxn(cl *call) {
-	req := cl.req.(*kmsg.EndTxnRequest)
+func (s *Server) endTxn(cl *call, req *kmsg.EndTxnRequest) {
 	r := txn.End{ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Commit: req.Commit, Bumps: cl.version >= 5}
 	reply := func(g txn.Granted) {
 		resp := response[*kmsg.EndTxnResponse](cl)

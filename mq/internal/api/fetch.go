@@ -74,15 +74,14 @@ const fetchWaitMax = 5 * time.Minute
 
 // fetch answers Fetch: with what there is, if that is enough or wrong or nothing is to be waited for; else when a partition has
 // more, when the wait is over, or when the next request arrives.
-func (s *Server) fetch(cl *call) {
-	req := cl.req.(*kmsg.FetchRequest)
+func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
 		cl.kind = followerFetch
 	}
 	who := backend.Read{Follower: req.ReplicaID, Incarnation: -1, Committed: req.IsolationLevel == readCommitted, Rack: cl.keep(req.Rack), Listener: cl.c.listener}
 	if cl.version >= fetchReplicaStateVersion {
 		who.Follower, who.Incarnation = req.ReplicaState.ID, req.ReplicaState.Epoch
-		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl) {
+		if who.Follower >= 0 && req.SessionEpoch >= 0 && s.fetchInSession(cl, req) {
 			return
 		}
 	}

@@ -111,8 +111,8 @@ func (f *fetchSession) takeChanged(urgent bool) []*question {
 }
 
 // fetchInSession answers a fetch of a session; false: there is no room for one, and the request is like any other.
-func (s *Server) fetchInSession(cl *call) bool {
-	req, c := cl.req.(*kmsg.FetchRequest), cl.c
+func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
+	c := cl.c
 	f := c.session
 	if req.SessionEpoch == 0 {
 		c.endSession()

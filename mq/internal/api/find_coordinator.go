@@ -24,8 +24,7 @@ const (
 
 // findCoordinator answers FindCoordinator. The first call ever in a cluster creates the topic that groups live in, so it does
 // not run on the reading goroutine.
-func (s *Server) findCoordinator(cl *call) {
-	req := cl.req.(*kmsg.FindCoordinatorRequest)
+func (s *Server) findCoordinator(cl *call, req *kmsg.FindCoordinatorRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.FindCoordinatorResponse](cl)
 		if cl.version < findManyVersion {
@@ -34,7 +33,7 @@ func (s *Server) findCoordinator(cl *call) {
 		}
 		ctx, cancel := context.WithTimeout(s.ctx, findManyWait)
 		defer cancel()
-		for _, key := range once(req.CoordinatorKeys, func(key *string) string { return *key }) {
+		for _, key := range distinct(req.CoordinatorKeys) {
 			resp.Coordinators = append(resp.Coordinators, s.coordinatorFor(ctx, cl, req.CoordinatorType, key))
 		}
 		cl.reply(resp)
@@ -43,8 +42,7 @@ func (s *Server) findCoordinator(cl *call) {
 
 // coordinatorFor answers for one key.
 func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
-	c := kmsg.NewFindCoordinatorResponseCoordinator()
-	c.Key, c.NodeID, c.Port = key, -1, -1
+	c := kmsg.FindCoordinatorResponseCoordinator{Key: key, NodeID: -1, Port: -1}
 	id, code := int32(-1), kerr.InvalidRequest
 	switch kind {
 	case coordinatorGroup:

@@ -28,7 +28,7 @@ func (r *reader) openEnvelope(cl *call) error {
 	if len(data) < 8 || !slices.Contains(forwardable, kmsg.Key(binary.BigEndian.Uint16(data))) {
 		return fmt.Errorf("%w: an envelope without a request for the controller", errMalformed)
 	}
-	cl.api = apis[int16(binary.BigEndian.Uint16(data))]
+	cl.api = apis[kmsg.Key(binary.BigEndian.Uint16(data))]
 	body, err := cl.parseHeader(data, &r.steady)
 	if err != nil {
 		return err
@@ -58,7 +58,7 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 		return false
 	}
 	if err != nil {
-		s.cfg.Logger.Info("forwarding to the controller failed", "key", cl.key, "err", err)
+		s.cfg.Logger.Info("forwarding to the controller failed", "key", cl.key.Int16(), "err", err)
 		if errors.Is(err, backend.ErrAnswerLost) {
 			fail(kerr.RequestTimedOut) // not NotController, after which clients send it again: the topic may be another by then
 		} else {

@@ -7,8 +7,7 @@ import (
 )
 
 // heartbeat answers Heartbeat.
-func (s *Server) heartbeat(cl *call) {
-	req := cl.req.(*kmsg.HeartbeatRequest)
+func (s *Server) heartbeat(cl *call, req *kmsg.HeartbeatRequest) {
 	resp := response[*kmsg.HeartbeatResponse](cl)
 	if req.Group == "" {
 		resp.ErrorCode = int16(kerr.InvalidGroupID)

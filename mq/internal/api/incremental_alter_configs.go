@@ -14,8 +14,7 @@ import (
 )
 
 // incrementalAlterConfigs answers IncrementalAlterConfigs (KIP-339).
-func (s *Server) incrementalAlterConfigs(cl *call) {
-	req := cl.req.(*kmsg.IncrementalAlterConfigsRequest)
+func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.IncrementalAlterConfigsResponse](cl)
 		again := repeated(req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) backend.Resource {
@@ -31,8 +30,7 @@ func (s *Server) incrementalAlterConfigs(cl *call) {
 			if out.Code == kerr.None {
 				out = s.alterConfig(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}, changes, false, req.ValidateOnly)
 			}
-			r := kmsg.NewIncrementalAlterConfigsResponseResource()
-			r.ResourceType, r.ResourceName, r.ErrorCode, r.ErrorMessage = rr.ResourceType, rr.ResourceName, int16(out.Code), optional(out.Text)
+			r := kmsg.IncrementalAlterConfigsResponseResource{ResourceType: rr.ResourceType, ResourceName: rr.ResourceName, ErrorCode: int16(out.Code), ErrorMessage: optional(out.Text)}
 			resp.Resources = append(resp.Resources, r)
 		}
 		cl.reply(resp)

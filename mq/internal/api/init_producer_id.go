@@ -9,8 +9,7 @@ import (
 
 // initProducerID answers InitProducerID. A producer without a transactional id gets a new producer id, as in Kafka, even if it names the one
 // it had.
-func (s *Server) initProducerID(cl *call) {
-	req := cl.req.(*kmsg.InitProducerIDRequest)
+func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	r := txn.Init{ID: text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
 	if cl.version >= 3 {
 		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch

@@ -11,8 +11,7 @@ import (
 )
 
 // joinGroup answers JoinGroup when the group's rebalance is complete.
-func (s *Server) joinGroup(cl *call) {
-	req := cl.req.(*kmsg.JoinGroupRequest)
+func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	if req.Group == "" {
 		cl.joinReply(group.JoinReply{Code: kerr.InvalidGroupID, Generation: -1, MemberID: req.MemberID})
 		return
@@ -55,8 +54,7 @@ func (cl *call) joinReply(r group.JoinReply) {
 		resp.Protocol = new(string)
 	}
 	for _, m := range r.Members {
-		out := kmsg.NewJoinGroupResponseMember()
-		out.MemberID, out.InstanceID, out.ProtocolMetadata = m.MemberID, optional(m.InstanceID), m.Metadata
+		out := kmsg.JoinGroupResponseMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ProtocolMetadata: m.Metadata}
 		resp.Members = append(resp.Members, out)
 	}
 	cl.reply(resp)

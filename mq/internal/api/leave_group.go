@@ -10,8 +10,7 @@ import (
 )
 
 // leaveGroup answers LeaveGroup. Before version 3 one member leaves, and its error is the response's.
-func (s *Server) leaveGroup(cl *call) {
-	req := cl.req.(*kmsg.LeaveGroupRequest)
+func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 	resp := response[*kmsg.LeaveGroupResponse](cl)
 	if req.Group == "" {
 		resp.ErrorCode = int16(kerr.InvalidGroupID)
@@ -33,8 +32,7 @@ func (s *Server) leaveGroup(cl *call) {
 	}
 	if cl.version >= 3 && code == kerr.None {
 		for i, l := range leavers {
-			m := kmsg.NewLeaveGroupResponseMember()
-			m.MemberID, m.InstanceID, m.ErrorCode = l.MemberID, optional(l.InstanceID), int16(codes[i])
+			m := kmsg.LeaveGroupResponseMember{MemberID: l.MemberID, InstanceID: optional(l.InstanceID), ErrorCode: int16(codes[i])}
 			resp.Members = append(resp.Members, m)
 		}
 	}

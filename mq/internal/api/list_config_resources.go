@@ -17,8 +17,8 @@ func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, no *kms
 
 // listConfigResources answers ListConfigResources (KIP-1142), by which tools find groups that have a configuration and no members yet.
 // There are no loggers and no subscriptions to metrics, which are all that version 0 asks about.
-func (s *Server) listConfigResources(cl *call) {
-	req, resp := cl.req.(*kmsg.ListConfigResourcesRequest), response[*kmsg.ListConfigResourcesResponse](cl)
+func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequest) {
+	resp := response[*kmsg.ListConfigResourcesResponse](cl)
 	img := s.backend.Metadata.Image()
 	var brokers []string
 	for _, id := range img.BrokerIDs() {

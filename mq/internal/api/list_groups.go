@@ -8,8 +8,7 @@ import (
 )
 
 // listGroups answers ListGroups with the groups that this broker coordinates.
-func (s *Server) listGroups(cl *call) {
-	req := cl.req.(*kmsg.ListGroupsRequest)
+func (s *Server) listGroups(cl *call, req *kmsg.ListGroupsRequest) {
 	resp := response[*kmsg.ListGroupsResponse](cl)
 	groups, code := s.backend.Groups.List()
 	resp.ErrorCode = int16(code)
@@ -20,8 +19,7 @@ func (s *Server) listGroups(cl *call) {
 		if !wanted(req.StatesFilter, l.State) || !wanted(req.TypesFilter, l.Type) {
 			continue
 		}
-		g := kmsg.NewListGroupsResponseGroup()
-		g.Group, g.ProtocolType, g.GroupState, g.GroupType = l.Group, l.ProtocolType, l.State, l.Type
+		g := kmsg.ListGroupsResponseGroup{Group: l.Group, ProtocolType: l.ProtocolType, GroupState: l.State, GroupType: l.Type}
 		resp.Groups = append(resp.Groups, g)
 	}
 	cl.reply(resp)

@@ -13,8 +13,7 @@ var namedOffsetVersions = map[int64]int16{
 }
 
 // listOffsets answers ListOffsets.
-func (s *Server) listOffsets(cl *call) {
-	req := cl.req.(*kmsg.ListOffsetsRequest)
+func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 	resp := response[*kmsg.ListOffsetsResponse](cl)
 	asked := map[partitionRef]int{} // a search reads the log: once for each partition
 	for i := range req.Topics {
@@ -24,8 +23,7 @@ func (s *Server) listOffsets(cl *call) {
 	}
 	for i := range req.Topics {
 		rt := &req.Topics[i]
-		out := kmsg.NewListOffsetsResponseTopic()
-		out.Topic = rt.Topic
+		out := kmsg.ListOffsetsResponseTopic{Topic: rt.Topic}
 		rt.Partitions = once(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]

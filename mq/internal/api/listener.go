@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -62,17 +63,6 @@ func (s *Server) evictLocked(before int64, why string) bool {
 	return true
 }
 
-// sleep waits, but not beyond the server's end.
-func (s *Server) sleep(d time.Duration) {
-	if d <= 0 {
-		return
-	}
-	select {
-	case <-time.After(d):
-	case <-s.ctx.Done():
-	}
-}
-
 // Serve accepts connections from l, which the server closes, until the server is closed. It returns at once.
 func (s *Server) Serve(l net.Listener, how Listener) {
 	s.mu.Lock()
@@ -89,25 +79,20 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 // accept takes connections until the listener is closed. Errors that may pass, such as having no file descriptors left, slow it
 // down.
 func (s *Server) accept(l net.Listener, how *Listener) {
-	delay := time.Duration(0)
-	for {
-		nc, err := l.Accept()
-		if err != nil {
-			if errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil {
-				return
-			}
-			delay = min(max(2*delay, 5*time.Millisecond), time.Second)
-			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", delay)
-			select {
-			case <-time.After(delay):
-			case <-s.ctx.Done():
-				return
-			}
-			continue
+	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
+	for failures := 0; s.ctx.Err() == nil; {
+		switch nc, err := l.Accept(); {
+		case err == nil:
+			failures = 0
+			s.meterAccept(how)
+			s.admit(nc, how)
+		case errors.Is(err, net.ErrClosed) || s.ctx.Err() != nil:
+			return
+		default:
+			failures++
+			s.connLog.log(slog.LevelWarn, "accepting a connection failed", "listener", how.Name, "err", err, "retry", backoff.Delay(failures))
+			_ = retry.Sleep(s.ctx, backoff.Delay(failures))
 		}
-		delay = 0
-		s.meterAccept(how)
-		s.admit(nc, how)
 	}
 }
 
@@ -179,10 +164,10 @@ func turnAway(nc net.Conn) {
 		return
 	}
 	frame := make([]byte, size)
-	if _, err := io.ReadFull(nc, frame); err != nil || int16(binary.BigEndian.Uint16(frame)) != keyApiVersions {
+	if _, err := io.ReadFull(nc, frame); err != nil || kmsg.Key(binary.BigEndian.Uint16(frame)) != kmsg.ApiVersions {
 		return
 	}
-	cl := call{api: apis[keyApiVersions]}
+	cl := call{api: apis[kmsg.ApiVersions]}
 	body, err := cl.parseHeader(frame, new(wire.Steady))
 	if err != nil || !cl.api.serves(cl.version) || wire.Decode(cl.req, body) != nil || cl.req.(*kmsg.ApiVersionsRequest).ClientSoftwareName != "vivarium" {
 		return

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -174,7 +175,7 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 		err = errors.New("the client logs in again as another user")
 	}
 	if err != nil {
-		r.s.sleep(loginFailurePause)
+		_ = retry.Sleep(r.s.ctx, loginFailurePause)
 		return nil, fmt.Errorf("login by %s: %v", l.mechanism, err) // not wrapped: a hook's network error is no end of this socket
 	}
 	if !l.succeeded {

@@ -13,8 +13,7 @@ import (
 )
 
 // metadata answers Metadata from the broker's image.
-func (s *Server) metadata(cl *call) {
-	req := cl.req.(*kmsg.MetadataRequest)
+func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	resp := response[*kmsg.MetadataResponse](cl)
 	if s.cfg.AwaitFailover != nil {
 		s.cfg.AwaitFailover(cl.c.working)
@@ -125,16 +124,8 @@ func unknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataRespon
 
 // brokerFor is a live broker as clients of a listener see it; false if it has no such listener.
 func brokerFor(b *meta.Broker, listener string) (kmsg.MetadataResponseBroker, bool) {
-	r := kmsg.NewMetadataResponseBroker()
 	e, ok := b.Endpoint(listener)
-	if !ok {
-		return r, false
-	}
-	r.NodeID, r.Host, r.Port = b.ID, e.Host, e.Port
-	if b.Rack != "" {
-		r.Rack = &b.Rack
-	}
-	return r, true
+	return kmsg.MetadataResponseBroker{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)}, ok
 }
 
 // topicFor describes a topic with its partitions.
@@ -155,13 +146,10 @@ func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResp
 				out.OfflineReplicas = append(out.OfflineReplicas, id)
 			}
 		}
-		switch leader := img.Brokers[out.Leader]; {
-		case leader == nil:
+		if leader := img.Brokers[out.Leader]; leader == nil {
 			out.ErrorCode, out.Leader = int16(kerr.LeaderNotAvailable), layout.NoLeader
-		default:
-			if _, ok := leader.Endpoint(listener); !ok {
-				out.ErrorCode = int16(kerr.ListenerNotFound)
-			}
+		} else if _, ok := leader.Endpoint(listener); !ok {
+			out.ErrorCode = int16(kerr.ListenerNotFound)
 		}
 	}
 	return r

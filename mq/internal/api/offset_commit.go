@@ -1,86 +1,99 @@
 package api
 
 import (
+	"cmp"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// commitEpochsVersion is the first version whose clients know groups of the consumer protocol.
-const commitEpochsVersion = 9
+const (
+	// commitEpochsVersion is the first version whose clients know groups of the consumer protocol.
+	commitEpochsVersion = 9
+	// offsetIDsVersion is the first version of OffsetCommit and OffsetFetch that names topics by id.
+	offsetIDsVersion = 10
+)
 
-// offsetIDsVersion is the first version of OffsetCommit and OffsetFetch in which topics go by their ids.
-const offsetIDsVersion = 10
-
-// offsetCommit answers OffsetCommit when the offsets are replicated. Partitions that do not exist, or come with too long a text, are
-// refused one by one.
-func (s *Server) offsetCommit(cl *call) {
-	req := cl.req.(*kmsg.OffsetCommitRequest)
-	c := group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Retention: req.RetentionTimeMillis}
-	c.Epochs = cl.version >= commitEpochsVersion
-	refuse := s.offsetGuard()
-	known := false
-	for i := range req.Topics {
-		if cl.version >= offsetIDsVersion {
-			req.Topics[i].Topic = topicName(s.backend.Metadata.Image(), req.Topics[i].TopicID)
-		}
-		for j := range req.Topics[i].Partitions {
-			p := &req.Topics[i].Partitions[j]
-			tp := group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p.Partition}
-			why := refuse(tp, p.Metadata)
-			if known = known || why != kerr.UnknownTopicOrPartition; why != kerr.None {
-				continue
-			}
-			o := group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)}
+// offsetCommit responds to OffsetCommit when the offsets are replicated.
+func (s *Server) offsetCommit(cl *call, req *kmsg.OffsetCommitRequest) {
+	c := s.newCommit(cl.version >= offsetIDsVersion, group.Commit{
+		Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation,
+		Retention: req.RetentionTimeMillis, Epochs: cl.version >= commitEpochsVersion,
+	})
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
 			if cl.version < 6 {
-				o.LeaderEpoch = -1
+				p.LeaderEpoch = -1
 			}
-			c.Offsets = append(c.Offsets, group.OffsetCommit{TopicPartition: tp, Offset: o})
+			c.add(t.Topic, t.TopicID, p.Partition, group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
 		}
 	}
 	reply := func(code kerr.Code) {
 		resp := response[*kmsg.OffsetCommitResponse](cl)
-		for i := range req.Topics {
-			t := kmsg.NewOffsetCommitResponseTopic()
-			t.Topic, t.TopicID = req.Topics[i].Topic, req.Topics[i].TopicID
-			for j := range req.Topics[i].Partitions {
-				p := kmsg.NewOffsetCommitResponseTopicPartition()
-				p.Partition, p.ErrorCode = req.Topics[i].Partitions[j].Partition, int16(code)
-				if why := refuse(group.TopicPartition{Topic: t.Topic, Partition: p.Partition}, req.Topics[i].Partitions[j].Metadata); code == kerr.None || why == kerr.UnknownTopicOrPartition {
-					p.ErrorCode = int16(why)
-				}
-				if cl.version >= offsetIDsVersion && t.Topic == "" {
-					p.ErrorCode = int16(kerr.UnknownTopicID)
-				}
-				t.Partitions = append(t.Partitions, p)
+		for _, t := range req.Topics {
+			out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+			for _, p := range t.Partitions {
+				out.Partitions = append(out.Partitions, kmsg.OffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: c.nextCode(code)})
 			}
-			resp.Topics = append(resp.Topics, t)
+			resp.Topics = append(resp.Topics, out)
 		}
 		cl.reply(resp)
 	}
-	if !known { // the group hears nothing of it, and is not made by it
+	switch {
+	case !c.anyExists:
 		reply(kerr.None)
-		return
-	}
-	if cl.version == 0 {
+	case cl.version == 0:
 		cl.background(func() { reply(s.backend.ZnodeOffsets.CommitToZnodes(s.ctx, c.Group, c.Offsets)) })
-		return
+	default:
+		cl.inline = false
+		s.backend.Offsets.Commit(c.Commit, reply)
 	}
-	cl.inline = false
-	s.backend.Offsets.Commit(c, reply)
 }
 
-// offsetGuard returns what says why a partition's offset is not committed, with the client's text: None if it may be.
-func (s *Server) offsetGuard() func(tp group.TopicPartition, metadata *string) kerr.Code {
-	img, textMax := s.backend.Metadata.Image(), s.backend.Offsets.MetadataBytesMax()
-	return func(tp group.TopicPartition, metadata *string) kerr.Code {
-		switch {
-		case img.Partition(tp.Topic, tp.Partition) == nil:
-			return kerr.UnknownTopicOrPartition
-		case len(text(metadata)) > textMax:
-			return kerr.OffsetMetadataTooLarge
-		}
-		return kerr.None
+// commit collects the offsets of an OffsetCommit or a TxnOffsetCommit. A partition that does not exist, or whose
+// metadata is too long, fails by itself and is left out.
+type commit struct {
+	group.Commit
+	img         *meta.Image
+	metadataMax int
+	byID        bool        // the request names topics by id
+	codes       []kerr.Code // for each partition of the request, why it was left out
+	// anyExists is false if no partition exists. The coordinator is not called then, since it would create the group.
+	anyExists bool
+}
+
+func (s *Server) newCommit(byID bool, c group.Commit) *commit {
+	return &commit{Commit: c, img: s.backend.Metadata.Image(), metadataMax: s.backend.Offsets.MetadataBytesMax(), byID: byID}
+}
+
+func (c *commit) add(topic string, id layout.ID, partition int32, o group.Offset) {
+	if c.byID {
+		topic = topicName(c.img, id)
 	}
+	code := kerr.None
+	switch {
+	case c.byID && topic == "":
+		code = kerr.UnknownTopicID
+	case c.img.Partition(topic, partition) == nil:
+		code = kerr.UnknownTopicOrPartition
+	case len(o.Metadata) > c.metadataMax:
+		code, c.anyExists = kerr.OffsetMetadataTooLarge, true
+	default:
+		c.Offsets = append(c.Offsets, group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: topic, Partition: partition}, Offset: o})
+		c.anyExists = true
+	}
+	c.codes = append(c.codes, code)
+}
+
+// nextCode returns the error code for the request's next partition. The coordinator's error applies to all that exist.
+func (c *commit) nextCode(coordinator kerr.Code) int16 {
+	code := c.codes[0]
+	if c.codes = c.codes[1:]; code == kerr.None || code == kerr.OffsetMetadataTooLarge {
+		code = cmp.Or(coordinator, code)
+	}
+	return int16(code)
 }

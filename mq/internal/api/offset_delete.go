@@ -8,9 +8,8 @@ import (
 )
 
 // offsetDelete answers OffsetDelete: committed offsets of a group are forgotten.
-func (s *Server) offsetDelete(cl *call) {
+func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 	cl.background(func() {
-		req := cl.req.(*kmsg.OffsetDeleteRequest)
 		resp := response[*kmsg.OffsetDeleteResponse](cl)
 		if req.Group == "" {
 			resp.ErrorCode = int16(kerr.InvalidGroupID)
@@ -32,11 +31,9 @@ func (s *Server) offsetDelete(cl *call) {
 			return
 		}
 		for i := range req.Topics {
-			t := kmsg.NewOffsetDeleteResponseTopic()
-			t.Topic = req.Topics[i].Topic
+			t := kmsg.OffsetDeleteResponseTopic{Topic: req.Topics[i].Topic}
 			for j := range req.Topics[i].Partitions {
-				p := kmsg.NewOffsetDeleteResponseTopicPartition()
-				p.Partition, p.ErrorCode = req.Topics[i].Partitions[j].Partition, int16(kerr.UnknownTopicOrPartition)
+				p := kmsg.OffsetDeleteResponseTopicPartition{Partition: req.Topics[i].Partitions[j].Partition, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
 				if len(asked) > 0 && asked[0] == (group.TopicPartition{Topic: t.Topic, Partition: p.Partition}) {
 					p.ErrorCode = int16(codes[0])
 					asked, codes = asked[1:], codes[1:]

@@ -12,8 +12,7 @@ const offsetFetchGroupsVersion = 8
 
 // offsetFetch answers OffsetFetch. Null topics, from version 2 on, mean every offset of the group. From version 7 on clients may refuse offsets that are about to be
 // replaced.
-func (s *Server) offsetFetch(cl *call) {
-	req := cl.req.(*kmsg.OffsetFetchRequest)
+func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
 	if cl.version >= offsetFetchGroupsVersion {
 		for _, g := range once(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
@@ -31,7 +30,7 @@ func (s *Server) offsetFetch(cl *call) {
 			asked = append(asked, group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
 		}
 	}
-	asked = once(asked, func(p *group.TopicPartition) group.TopicPartition { return *p })
+	asked = distinct(asked)
 	if cl.version == 0 {
 		cl.background(func() {
 			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, asked)
@@ -56,9 +55,7 @@ func replyOffsets(cl *call, asked []group.TopicPartition, offsets []group.Offset
 	for i := range offsets {
 		o := &offsets[i]
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != o.Topic {
-			t := kmsg.NewOffsetFetchResponseTopic()
-			t.Topic = o.Topic
-			resp.Topics = append(resp.Topics, t)
+			resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseTopic{Topic: o.Topic})
 		}
 		p := kmsg.OffsetFetchResponseTopicPartition(fetchedOffset(o))
 		if code != kerr.None {
@@ -74,8 +71,7 @@ func replyOffsets(cl *call, asked []group.TopicPartition, offsets []group.Offset
 
 // offsetFetchGroup answers for one of many groups. From version 9 on a member says who it is.
 func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
-	resp := kmsg.NewOffsetFetchResponseGroup()
-	resp.Group = g.Group
+	resp := kmsg.OffsetFetchResponseGroup{Group: g.Group}
 	var asked []group.TopicPartition
 	if g.Topics != nil {
 		asked = []group.TopicPartition{}
@@ -93,7 +89,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 			asked = append(asked, group.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
 		}
 	}
-	asked = once(asked, func(p *group.TopicPartition) group.TopicPartition { return *p })
+	asked = distinct(asked)
 	var offsets []group.OffsetFetched
 	code := s.backend.Consumers.ValidateFetch(g.Group, text(g.MemberID), g.MemberEpoch)
 	if code == kerr.None {
@@ -109,9 +105,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 			continue
 		}
 		if n := len(resp.Topics); n == 0 || resp.Topics[n-1].Topic != o.Topic {
-			t := kmsg.NewOffsetFetchResponseGroupTopic()
-			t.Topic, t.TopicID = o.Topic, id
-			resp.Topics = append(resp.Topics, t)
+			resp.Topics = append(resp.Topics, kmsg.OffsetFetchResponseGroupTopic{Topic: o.Topic, TopicID: id})
 		}
 		t := &resp.Topics[len(resp.Topics)-1]
 		t.Partitions = append(t.Partitions, fetchedOffset(o))
@@ -124,17 +118,14 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.OffsetFetchResponseGroupTopic {
 	out := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 	for _, index := range t.Partitions {
-		p := fetchedOffset(&group.OffsetFetched{})
-		p.Partition, p.ErrorCode = index, int16(code)
-		out.Partitions = append(out.Partitions, p)
+		out.Partitions = append(out.Partitions, noOffset(index, code))
 	}
 	return out
 }
 
 // fetchedOffset is an offset as it is answered.
 func fetchedOffset(o *group.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPartition {
-	p := kmsg.NewOffsetFetchResponseGroupTopicPartition()
-	p.Partition, p.Offset, p.Metadata = o.Partition, -1, new(string)
+	p := noOffset(o.Partition, kerr.None)
 	switch {
 	case o.Unstable:
 		p.ErrorCode = int16(kerr.UnstableOffsetCommit)
@@ -142,4 +133,9 @@ func fetchedOffset(o *group.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPar
 		p.Offset, p.LeaderEpoch, p.Metadata = o.Offset.Offset, o.LeaderEpoch, &o.Metadata
 	}
 	return p
+}
+
+// noOffset is the response for a partition that has no committed offset, or an error.
+func noOffset(partition int32, code kerr.Code) kmsg.OffsetFetchResponseGroupTopicPartition {
+	return kmsg.OffsetFetchResponseGroupTopicPartition{Partition: partition, Offset: -1, LeaderEpoch: -1, Metadata: new(string), ErrorCode: int16(code)}
 }

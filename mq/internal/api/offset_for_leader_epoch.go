@@ -3,13 +3,11 @@ package api
 import "github.com/twmb/franz-go/pkg/kmsg"
 
 // offsetForLeaderEpoch answers OffsetForLeaderEpoch (KIP-101, KIP-279, KIP-320).
-func (s *Server) offsetForLeaderEpoch(cl *call) {
-	req := cl.req.(*kmsg.OffsetForLeaderEpochRequest)
+func (s *Server) offsetForLeaderEpoch(cl *call, req *kmsg.OffsetForLeaderEpochRequest) {
 	resp := response[*kmsg.OffsetForLeaderEpochResponse](cl)
 	for i := range req.Topics {
 		rt := &req.Topics[i]
-		out := kmsg.NewOffsetForLeaderEpochResponseTopic()
-		out.Topic = rt.Topic
+		out := kmsg.OffsetForLeaderEpochResponseTopic{Topic: rt.Topic}
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
 			po := kmsg.NewOffsetForLeaderEpochResponseTopicPartition()

@@ -47,8 +47,7 @@ const produceTimeoutMax = 10 * time.Minute
 // produce answers Produce: every partition's batches are appended at once, in order; the answer goes when all of them are
 // replicated as acks asks, or when the request's time is over. acks=0 has no answer; if it fails, the connection is closed, as
 // Kafka does, so that the client notices.
-func (s *Server) produce(cl *call) {
-	req := cl.req.(*kmsg.ProduceRequest)
+func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
 	// Waking a goroutine takes longer than a small write. Under load it pays, since the goroutine finds more to do.
@@ -207,9 +206,7 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 		out.ErrorMessage = new(r.Message)
 	}
 	for _, at := range r.Records {
-		rec := kmsg.NewProduceResponseTopicPartitionErrorRecord()
-		rec.RelativeOffset = at
-		out.ErrorRecords = append(out.ErrorRecords, rec)
+		out.ErrorRecords = append(out.ErrorRecords, kmsg.ProduceResponseTopicPartitionErrorRecord{RelativeOffset: at})
 	}
 	if r.Code != kerr.None {
 		out.BaseOffset = -1

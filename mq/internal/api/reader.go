@@ -102,25 +102,25 @@ func (r *reader) readOne() error {
 	if _, err := io.ReadFull(r.br, head[4:]); err != nil {
 		return r.readEnd(err)
 	}
-	key := int16(binary.BigEndian.Uint16(head[4:]))
+	key := kmsg.Key(binary.BigEndian.Uint16(head[4:]))
 	a := apis[key]
 	if a == nil {
 		return fmt.Errorf("request of unknown api key %d", key)
 	}
 	if r.login != nil {
-		if err := r.login.admit(kmsg.Key(key), size); err != nil {
+		if err := r.login.admit(key, size); err != nil {
 			return err
 		}
 	}
 	if limit := a.requestBytesMax; limit >= 0 && size > apiRequestBytesMax {
 		return fmt.Errorf("request of api key %d has %d bytes, limit is %d", key, size, apiRequestBytesMax)
 	}
-	r.noteWriter(kmsg.Key(key), now)
-	r.noteOffsets(kmsg.Key(key))
+	r.noteWriter(key, now)
+	r.noteOffsets(key)
 	// Nothing is held that others wait for while this connection waits for itself.
 	r.frameSince.Store(0)
 	r.cutWaiting()
-	if err := r.awaitRoom(kmsg.Key(key)); err != nil {
+	if err := r.awaitRoom(key); err != nil {
 		return err
 	}
 	if size > frameStepBytes { // small ones need no more than a connection has, and nobody can hold them up
@@ -229,11 +229,11 @@ func (r *reader) handle(a *api) error {
 		return err
 	}
 	r.clientID = cl.clientID
-	cl.kind, cl.arrived = min(cl.key, relayKind), time.Since(r.s.meter.began)
+	cl.kind, cl.arrived = min(cl.key.Int16(), relayKind), time.Since(r.s.meter.began)
 	if err := r.enqueue(cl); err != nil {
 		return err
 	}
-	if cl.key == keyApiVersions {
+	if cl.key == kmsg.ApiVersions {
 		return cl.apiVersions(body)
 	}
 	return r.serve(cl, body)
@@ -261,7 +261,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 	if err := cl.decode(body); err != nil {
 		return err
 	}
-	switch kmsg.Key(cl.key) {
+	switch cl.key {
 	case kmsg.SASLHandshake:
 		return r.saslHandshake(cl)
 	case kmsg.SASLAuthenticate:
@@ -288,7 +288,7 @@ func (r *reader) dispatch(cl *call) error {
 	if cl.metered != nil && !cl.metered.admit(cl) {
 		return nil
 	}
-	if kmsg.Key(cl.key) == kmsg.Envelope {
+	if cl.key == kmsg.Envelope {
 		return r.openEnvelope(cl)
 	}
 	cl.api.handle(r.s, cl)

@@ -12,11 +12,8 @@ import (
 )
 
 // alterReassignments answers AlterPartitionReassignments (KIP-455) when the reassignments have begun.
-func (s *Server) alterReassignments(cl *call) {
-	req := cl.req.(*kmsg.AlterPartitionAssignmentsRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignmentsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.AlterPartitionAssignmentsResponse](cl)
 		resp.AllowReplicationFactorChange = req.AllowReplicationFactorChange
 		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
@@ -39,11 +36,8 @@ func (s *Server) alterReassignments(cl *call) {
 }
 
 // listReassignments answers ListPartitionReassignments, as the controller sees them: a caller that has just begun one must not take it for finished.
-func (s *Server) listReassignments(cl *call) {
-	req := cl.req.(*kmsg.ListPartitionReassignmentsRequest)
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, adminTimeout(req.TimeoutMillis))
-		defer cancel()
+func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignmentsRequest) {
+	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.ListPartitionReassignmentsResponse](cl)
 		if s.forward(ctx, cl, func(code kerr.Code) { resp.ErrorCode = int16(code); cl.reply(resp) }) {
 			return
@@ -71,8 +65,7 @@ func reassignmentsOf(t *meta.Topic, wanted func(string, int32) bool) (moving []k
 }
 
 // describeLogDirs answers DescribeLogDirs (KIP-113).
-func (s *Server) describeLogDirs(cl *call) {
-	req := cl.req.(*kmsg.DescribeLogDirsRequest)
+func (s *Server) describeLogDirs(cl *call, req *kmsg.DescribeLogDirsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.DescribeLogDirsResponse](cl)
 		resp.Dirs = s.backend.Dirs.LogDirs(selection(req.Topics, func(t kmsg.DescribeLogDirsRequestTopic) (string, []int32) { return t.Topic, t.Partitions }))

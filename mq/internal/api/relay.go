@@ -59,11 +59,11 @@ type relayLink struct {
 }
 
 // requestFor returns an empty request of an API that is served.
-func requestFor(key int16) kmsg.Request {
+func requestFor(key kmsg.Key) kmsg.Request {
 	if key == keyRelay {
 		return new(relay.Request)
 	}
-	return kmsg.RequestForKey(key)
+	return key.Request()
 }
 
 // offerRelay lists the API to our own clients. Kafka's tools would show it as unknown.
@@ -80,8 +80,7 @@ func (a *access) relay(req *relay.Request, no *relay.Response) bool {
 }
 
 // relay answers a relay.Request.
-func (s *Server) relay(cl *call) {
-	req := cl.req.(*relay.Request)
+func (s *Server) relay(cl *call, req *relay.Request) {
 	l, code := s.relayLink(cl.c, req.Topic)
 	if code != kerr.None {
 		cl.reply(&relay.Response{Code: code})

@@ -103,7 +103,7 @@ func (s *Server) Requests() map[string]RequestStats {
 			out["FetchFollower"] = l.stats()
 		case kind == relayKind:
 			out["Relay"] = l.stats()
-		case kind == int(keyFetch):
+		case kind == int(kmsg.Fetch):
 			out["FetchConsumer"] = l.stats()
 		default:
 			out[kmsg.NameForKey(int16(kind))] = l.stats()

@@ -14,8 +14,7 @@ import (
 )
 
 // describeUserSCRAMCredentials answers DescribeUserScramCredentials (KIP-554) from the broker's image: mechanisms and iterations, no secrets.
-func (s *Server) describeUserSCRAMCredentials(cl *call) {
-	req := cl.req.(*kmsg.DescribeUserSCRAMCredentialsRequest)
+func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSCRAMCredentialsRequest) {
 	resp := response[*kmsg.DescribeUserSCRAMCredentialsResponse](cl)
 	configs := s.backend.Metadata.Image().ClientConfigs
 	asked := map[string]int{} // how often
@@ -55,7 +54,7 @@ func alteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
 	for i := range req.Upsertions {
 		users = append(users, req.Upsertions[i].Name)
 	}
-	return once(users, itself)
+	return distinct(users)
 }
 
 // saltBytesMax bounds a salt, which every client that names the user is sent.
@@ -111,8 +110,7 @@ func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 }
 
 // alterUserSCRAMCredentials answers AlterUserScramCredentials.
-func (s *Server) alterUserSCRAMCredentials(cl *call) {
-	req := cl.req.(*kmsg.AlterUserSCRAMCredentialsRequest)
+func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCredentialsRequest) {
 	users, changes := alteredUsers(req), map[string]*passwordChanges{}
 	for _, user := range users {
 		changes[user] = &passwordChanges{credentials: map[string]string{}}

@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -139,21 +140,12 @@ func (s *Server) Drain(ctx context.Context) error {
 		c.drain()
 	}
 	s.mu.Unlock()
-	tick := time.NewTicker(2 * time.Millisecond)
-	defer tick.Stop()
-	for {
-		s.mu.Lock()
-		left := len(s.mu.conns)
-		s.mu.Unlock()
-		if left == 0 {
-			return nil
-		}
-		select {
-		case <-tick.C:
-		case <-ctx.Done():
-			return ctx.Err()
+	for s.Connections() > 0 {
+		if err := retry.Sleep(ctx, 2*time.Millisecond); err != nil {
+			return err
 		}
 	}
+	return nil
 }
 
 // Connections is how many connections are open.

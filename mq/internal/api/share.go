@@ -30,8 +30,7 @@ func checkShareMember(group, member string) string {
 const sharesNotYet = "some brokers are of a release without share groups"
 
 // shareGroupHeartbeat answers ShareGroupHeartbeat.
-func (s *Server) shareGroupHeartbeat(cl *call) {
-	req := cl.req.(*kmsg.ShareGroupHeartbeatRequest)
+func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequest) {
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
@@ -61,10 +60,9 @@ func (s *Server) shareGroupHeartbeat(cl *call) {
 }
 
 // shareGroupDescribe answers ShareGroupDescribe.
-func (s *Server) shareGroupDescribe(cl *call) {
-	req := cl.req.(*kmsg.ShareGroupDescribeRequest)
+func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeRequest) {
 	resp := response[*kmsg.ShareGroupDescribeResponse](cl)
-	for _, name := range once(req.GroupIDs, func(name *string) string { return *name }) {
+	for _, name := range distinct(req.GroupIDs) {
 		d, code := s.backend.ShareMembers.DescribeShare(name)
 		g := kmsg.NewShareGroupDescribeResponseGroup()
 		g.GroupID, g.ErrorCode, g.ErrorMessage = name, int16(code), shareMessage(name, code)
@@ -99,13 +97,13 @@ func shareMessage(group string, code kerr.Code) *string {
 }
 
 // writeShareGroupState answers another broker's share.Call.
-func (s *Server) writeShareGroupState(cl *call) {
+func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
 	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
 		resp.UnknownTags.Set(share.CallTag, a.Encode())
 		cl.reply(resp)
 	}
-	c, err := share.ParseCall(wire.Tagged(&cl.req.(*kmsg.WriteShareGroupStateRequest).UnknownTags, share.CallTag))
+	c, err := share.ParseCall(wire.Tagged(&req.UnknownTags, share.CallTag))
 	if err != nil {
 		reply(share.Response{Code: kerr.InvalidRequest})
 		return

@@ -65,8 +65,7 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 }
 
 // shareFetch answers ShareFetch as soon as there is a record, whatever MinBytes says: a record that is locked should not wait.
-func (s *Server) shareFetch(cl *call) {
-	req := cl.req.(*kmsg.ShareFetchRequest)
+func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	op := newShareOp(cl, backend.ShareRequest{
 		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
@@ -99,8 +98,7 @@ func (s *Server) shareFetch(cl *call) {
 }
 
 // shareAcknowledge answers ShareAcknowledge.
-func (s *Server) shareAcknowledge(cl *call) {
-	req := cl.req.(*kmsg.ShareAcknowledgeRequest)
+func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
 	op := newShareOp(cl, backend.ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
 		for _, p := range t.Partitions {

@@ -22,16 +22,11 @@ const shareAdminMax = 20 * time.Second
 
 // shareAdmin answers such a request in the background.
 func (s *Server) shareAdmin(cl *call, answer func(ctx context.Context, img *meta.Image) kmsg.Response) {
-	cl.background(func() {
-		ctx, cancel := context.WithTimeout(s.ctx, shareAdminMax)
-		defer cancel()
-		cl.reply(answer(ctx, s.backend.Metadata.Image()))
-	})
+	cl.backgroundFor(shareAdminMax, func(ctx context.Context) { cl.reply(answer(ctx, s.backend.Metadata.Image())) })
 }
 
 // describeShareGroupOffsets answers DescribeShareGroupOffsets. A group that does not exist has no offsets, which is no error.
-func (s *Server) describeShareGroupOffsets(cl *call) {
-	req := cl.req.(*kmsg.DescribeShareGroupOffsetsRequest)
+func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
 		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
@@ -79,7 +74,7 @@ func sharedTopics(img *meta.Image, progress []share.Progress) (out []kmsg.Descri
 func (s *Server) shareOffsetsOf(ctx context.Context, img *meta.Image, rt kmsg.DescribeShareGroupOffsetsRequestGroupTopic, progress []share.Progress) (t kmsg.DescribeShareGroupOffsetsResponseGroupTopic) {
 	t.Topic = rt.Topic
 	t.TopicID, _, _ = img.Topic(rt.Topic)
-	for _, index := range once(rt.Partitions, func(index *int32) int32 { return *index }) {
+	for _, index := range distinct(rt.Partitions) {
 		part := share.Part{Topic: t.TopicID, Index: index}
 		p := kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{Partition: index, StartOffset: -1, Lag: -1}
 		if i, ok := slices.BinarySearchFunc(progress, part, share.Progress.Compare); ok {
@@ -122,8 +117,7 @@ func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string,
 
 // alterShareGroupOffsets answers AlterShareGroupOffsets: the group starts over at these offsets, without delivery counts,
 // or with the state in share.StateTag.
-func (s *Server) alterShareGroupOffsets(cl *call) {
-	req := cl.req.(*kmsg.AlterShareGroupOffsetsRequest)
+func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, true); code != kerr.None {
@@ -170,8 +164,7 @@ func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, 
 }
 
 // deleteShareGroupOffsets answers DeleteShareGroupOffsets.
-func (s *Server) deleteShareGroupOffsets(cl *call) {
-	req := cl.req.(*kmsg.DeleteShareGroupOffsetsRequest)
+func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
 		if code := s.vacantShare(ctx, img, req.GroupID, false); code != kerr.None {

@@ -10,8 +10,7 @@ import (
 )
 
 // syncGroup answers SyncGroup when the leader's assignment is replicated.
-func (s *Server) syncGroup(cl *call) {
-	req := cl.req.(*kmsg.SyncGroupRequest)
+func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 	sy := group.Sync{
 		MemberID: req.MemberID, InstanceID: text(req.InstanceID), Generation: req.Generation,
 		ProtocolType: text(req.ProtocolType), Protocol: text(req.Protocol),

@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
@@ -74,7 +75,7 @@ func (s *Server) meterAccept(l *Listener) {
 		return
 	}
 	if rate := s.cfg.ConnectionRate(); rate > 0 && rate < math.MaxInt32 {
-		s.sleep(min(s.meter.use(quota.Connections, quota.Entity{}, 1, float64(rate)), briefPause))
+		_ = retry.Sleep(s.ctx, min(s.meter.use(quota.Connections, quota.Entity{}, 1, float64(rate)), briefPause))
 	}
 }
 
@@ -93,7 +94,7 @@ func (s *Server) meterConnection(host string) error {
 	if limit > 0 {
 		address := quota.Entity{IP: quota.Named(host)}
 		if pause := s.meter.use(quota.Connections, address, 1, limit); pause <= briefPause {
-			s.sleep(pause)
+			_ = retry.Sleep(s.ctx, pause)
 			return nil
 		}
 		s.meter.use(quota.Connections, address, -1, limit)
@@ -125,7 +126,7 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	}
 	m := &metered{c: cl.c, table: table, user: strings.TrimPrefix(cl.c.client.Principal, acl.UserPrefix), client: cl.clientID, began: time.Now()}
 	m.pause = min(m.use(quota.Request, 0), briefPause)
-	if cl.key == keyProduce || cl.key == keyRelay {
+	if cl.key == kmsg.Produce || cl.key == keyRelay {
 		m.pause = max(m.pause, m.use(quota.Produce, float64(bytes)))
 	}
 	cl.c.mute(m.pause)
@@ -140,7 +141,8 @@ func amongBrokers(req kmsg.Request) bool {
 	case *kmsg.AddPartitionsToTxnRequest:
 		return r.Version >= brokersJoinVersion
 	}
-	return req.Key() == keyWriteTxnMarkers || apis[req.Key()].hidden
+	key := kmsg.Key(req.Key())
+	return key == kmsg.WriteTxnMarkers || apis[key].hidden
 }
 
 func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
@@ -222,7 +224,7 @@ func (m *metered) tell(resp kmsg.Response) {
 
 // fetched counts an answer with records, and puts the pause into its frame: it is the first field.
 func (m *metered) fetched(cl *call, frame []byte) {
-	if cl.key != keyFetch && cl.key != int16(kmsg.ShareFetch) && cl.key != keyRelay {
+	if cl.key != kmsg.Fetch && cl.key != kmsg.ShareFetch && cl.key != keyRelay {
 		return
 	}
 	pause, at := m.use(quota.Fetch, float64(len(frame))), 8

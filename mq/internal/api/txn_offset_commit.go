@@ -20,33 +20,16 @@ const (
 )
 
 // txnOffsetCommit answers TxnOffsetCommit when the offsets are replicated; they are visible when the transaction is committed.
-func (s *Server) txnOffsetCommit(cl *call) {
-	req := cl.req.(*kmsg.TxnOffsetCommitRequest)
+func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 	byID := cl.version >= txnOffsetsByIDVersion
-	if byID {
-		img := s.backend.Metadata.Image()
-		for i := range req.Topics {
-			if t := img.TopicByID(req.Topics[i].TopicID); t != nil {
-				req.Topics[i].Topic = t.Name
-			}
-		}
-	}
-	c := group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID}
-	t := backend.Txn{
+	c := s.newCommit(byID, group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID})
+	txn := backend.Txn{
 		ID: req.TransactionalID, Producer: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Sequence: -1,
 		Add: cl.version >= txnOffsetsJoinVersion, Abortable: cl.version >= txnOffsetsAbortableVersion,
 	}
-	refuse := s.offsetGuard()
-	known := false
-	for i := range req.Topics {
-		for j := range req.Topics[i].Partitions {
-			p := &req.Topics[i].Partitions[j]
-			tp := group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p.Partition}
-			why := refuse(tp, p.Metadata)
-			if known = known || why != kerr.UnknownTopicOrPartition; why == kerr.None {
-				o := group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)}
-				c.Offsets = append(c.Offsets, group.OffsetCommit{TopicPartition: tp, Offset: o})
-			}
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			c.add(t.Topic, t.TopicID, p.Partition, group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
 		}
 	}
 	reply := func(code kerr.Code) {
@@ -54,32 +37,22 @@ func (s *Server) txnOffsetCommit(cl *call) {
 			code = kerr.CoordinatorNotAvailable
 		}
 		resp := response[*kmsg.TxnOffsetCommitResponse](cl)
-		for i := range req.Topics {
-			rt := kmsg.NewTxnOffsetCommitResponseTopic()
-			rt.Topic, rt.TopicID = req.Topics[i].Topic, req.Topics[i].TopicID
-			for j := range req.Topics[i].Partitions {
-				p := &req.Topics[i].Partitions[j]
-				rp := kmsg.NewTxnOffsetCommitResponseTopicPartition()
-				rp.Partition, rp.ErrorCode = p.Partition, int16(code)
-				why := refuse(group.TopicPartition{Topic: rt.Topic, Partition: p.Partition}, p.Metadata)
-				if byID && rt.Topic == "" {
-					rp.ErrorCode = int16(kerr.UnknownTopicID)
-				} else if code == kerr.None || why == kerr.UnknownTopicOrPartition {
-					rp.ErrorCode = int16(why)
-				}
-				rt.Partitions = append(rt.Partitions, rp)
+		for _, t := range req.Topics {
+			out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+			for _, p := range t.Partitions {
+				out.Partitions = append(out.Partitions, kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: c.nextCode(code)})
 			}
-			resp.Topics = append(resp.Topics, rt)
+			resp.Topics = append(resp.Topics, out)
 		}
 		cl.reply(resp)
 	}
 	switch {
-	case !known: // the group hears nothing of it, and is not made by it
+	case !c.anyExists:
 		reply(kerr.None)
 	case req.Group == "":
 		reply(kerr.InvalidGroupID)
 	default:
 		cl.inline = false
-		s.backend.Offsets.CommitTxn(t, c, reply)
+		s.backend.Offsets.CommitTxn(txn, c.Commit, reply)
 	}
 }

@@ -6,62 +6,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// The keys of the APIs that are served.
-const (
-	keyProduce                 int16 = 0
-	keyFetch                   int16 = 1
-	keyListOffsets             int16 = 2
-	keyMetadata                int16 = 3
-	keyOffsetCommit            int16 = 8
-	keyOffsetFetch             int16 = 9
-	keyFindCoordinator         int16 = 10
-	keyJoinGroup               int16 = 11
-	keyHeartbeat               int16 = 12
-	keyLeaveGroup              int16 = 13
-	keySyncGroup               int16 = 14
-	keyDescribeGroups          int16 = 15
-	keyListGroups              int16 = 16
-	keyApiVersions             int16 = 18
-	keyCreateTopics            int16 = 19
-	keyDeleteTopics            int16 = 20
-	keyDeleteRecords           int16 = 21
-	keyInitProducerID          int16 = 22
-	keyOffsetForLeaderEpoch    int16 = 23
-	keyAddPartitionsToTxn      int16 = 24
-	keyAddOffsetsToTxn         int16 = 25
-	keyEndTxn                  int16 = 26
-	keyWriteTxnMarkers         int16 = 27
-	keyTxnOffsetCommit         int16 = 28
-	keyDescribeConfigs         int16 = 32
-	keyAlterConfigs            int16 = 33
-	keyAlterReplicaLogDirs     int16 = 34
-	keyDescribeLogDirs         int16 = 35
-	keyCreatePartitions        int16 = 37
-	keyDeleteGroups            int16 = 42
-	keyElectLeaders            int16 = 43
-	keyIncrementalAlterConfigs int16 = 44
-	keyAlterReassignments      int16 = 45
-	keyListReassignments       int16 = 46
-	keyOffsetDelete            int16 = 47
-	keyDescribeCluster         int16 = 60
-	keyDescribeProducers       int16 = 61
-	keyDescribeTransactions    int16 = 65
-	keyListTransactions        int16 = 66
-	keyConsumerGroupHeartbeat  int16 = 68
-	keyConsumerGroupDescribe   int16 = 69
-	keyDescribeTopicPartitions int16 = 75
-	keyControlledShutdown      int16 = 7
-
-	keyShareGroupHeartbeat       int16 = 76
-	keyShareGroupDescribe        int16 = 77
-	keyShareFetch                int16 = 78
-	keyShareAcknowledge          int16 = 79
-	keyWriteShareGroupState      int16 = 85
-	keyDescribeShareGroupOffsets int16 = 90
-	keyAlterShareGroupOffsets    int16 = 91
-	keyDeleteShareGroupOffsets   int16 = 92
-)
-
 // api is one Kafka API: the versions served, and its handler.
 type api struct {
 	min, max int16
@@ -80,73 +24,78 @@ const apiRequestBytesMax = 4 << 20
 
 // apis is the table of what is served. Versions end where Kafka 4.4's do. Produce is listed from version 0 on, as by
 // Apache Kafka 4, since librdkafka compresses nothing for brokers that do not list it; see produceVersionMin.
-var apis = map[int16]*api{
-	keyProduce:                 {min: 0, max: 13, requestBytesMax: -1, handle: (*Server).produce},
-	keyFetch:                   {min: 4, max: 18, handle: (*Server).fetch},
-	keyListOffsets:             {min: 0, max: 11, handle: (*Server).listOffsets},
-	keyMetadata:                {min: 0, max: 13, handle: (*Server).metadata},
-	keyOffsetCommit:            {min: 0, max: 10, handle: (*Server).offsetCommit},
-	keyOffsetFetch:             {min: 0, max: 10, handle: (*Server).offsetFetch},
-	keyFindCoordinator:         {min: 0, max: 6, handle: (*Server).findCoordinator},
-	keyJoinGroup:               {min: 0, max: 9, handle: (*Server).joinGroup},
-	keyHeartbeat:               {min: 0, max: 4, handle: (*Server).heartbeat},
-	keyLeaveGroup:              {min: 0, max: 5, handle: (*Server).leaveGroup},
-	keySyncGroup:               {min: 0, max: 5, handle: (*Server).syncGroup},
-	keyDescribeGroups:          {min: 0, max: 6, handle: (*Server).describeGroups},
-	keyListGroups:              {min: 0, max: 5, handle: (*Server).listGroups},
-	keyApiVersions:             {min: 0, max: 5, handle: nil}, // answered by dispatch
-	keyCreateTopics:            {min: 0, max: 7, handle: (*Server).createTopics},
-	keyDeleteTopics:            {min: 0, max: 6, handle: (*Server).deleteTopics},
-	keyDeleteRecords:           {min: 0, max: 2, handle: (*Server).deleteRecords},
-	keyInitProducerID:          {min: 0, max: 5, handle: (*Server).initProducerID},
-	keyOffsetForLeaderEpoch:    {min: 0, max: 4, handle: (*Server).offsetForLeaderEpoch},
-	keyAddPartitionsToTxn:      {min: 0, max: 5, handle: (*Server).addPartitionsToTxn},
-	keyAddOffsetsToTxn:         {min: 0, max: 4, handle: (*Server).addOffsetsToTxn},
-	keyEndTxn:                  {min: 0, max: 5, handle: (*Server).endTxn},
-	keyWriteTxnMarkers:         {min: 0, max: 2, handle: (*Server).writeTxnMarkers},
-	keyTxnOffsetCommit:         {min: 0, max: 6, handle: (*Server).txnOffsetCommit},
-	keyDescribeConfigs:         {min: 0, max: 4, handle: (*Server).describeConfigs},
-	keyAlterConfigs:            {min: 0, max: 2, handle: (*Server).alterConfigs},
-	keyAlterReplicaLogDirs:     {min: 0, max: 2, handle: (*Server).alterReplicaLogDirs},
-	keyDescribeLogDirs:         {min: 0, max: 5, handle: (*Server).describeLogDirs},
-	keyCreatePartitions:        {min: 0, max: 3, handle: (*Server).createPartitions},
-	keyDeleteGroups:            {min: 0, max: 3, handle: (*Server).deleteGroups},
-	keyElectLeaders:            {min: 0, max: 2, handle: (*Server).electLeaders},
-	keyIncrementalAlterConfigs: {min: 0, max: 1, handle: (*Server).incrementalAlterConfigs},
-	keyAlterReassignments:      {min: 0, max: 1, needs: (*meta.Image).Reassignments, handle: (*Server).alterReassignments},
-	keyListReassignments:       {min: 0, max: 0, needs: (*meta.Image).Reassignments, handle: (*Server).listReassignments},
-	keyOffsetDelete:            {min: 0, max: 0, handle: (*Server).offsetDelete},
-	keyDescribeCluster:         {min: 0, max: 2, handle: (*Server).describeCluster},
-	keyDescribeProducers:       {min: 0, max: 0, handle: (*Server).describeProducers},
-	keyDescribeTransactions:    {min: 0, max: 0, handle: (*Server).describeTransactions},
-	keyListTransactions:        {min: 0, max: 2, handle: (*Server).listTransactions},
-	keyConsumerGroupHeartbeat:  {min: 0, max: 1, needs: (*meta.Image).ConsumerGroups, handle: (*Server).consumerGroupHeartbeat},
-	keyConsumerGroupDescribe:   {min: 0, max: 1, needs: (*meta.Image).ConsumerGroups, handle: (*Server).consumerGroupDescribe},
-	keyDescribeTopicPartitions: {min: 0, max: 0, handle: (*Server).describeTopicPartitions},
-	keyControlledShutdown:      {min: 3, max: 3, hidden: true, handle: (*Server).controlledShutdown},
+var apis = map[kmsg.Key]*api{
+	kmsg.Produce:                    {max: 13, requestBytesMax: -1, handle: handler((*Server).produce)},
+	kmsg.Fetch:                      {min: 4, max: 18, handle: handler((*Server).fetch)},
+	kmsg.ListOffsets:                {max: 11, handle: handler((*Server).listOffsets)},
+	kmsg.Metadata:                   {max: 13, handle: handler((*Server).metadata)},
+	kmsg.OffsetCommit:               {max: 10, handle: handler((*Server).offsetCommit)},
+	kmsg.OffsetFetch:                {max: 10, handle: handler((*Server).offsetFetch)},
+	kmsg.FindCoordinator:            {max: 6, handle: handler((*Server).findCoordinator)},
+	kmsg.JoinGroup:                  {max: 9, handle: handler((*Server).joinGroup)},
+	kmsg.Heartbeat:                  {max: 4, handle: handler((*Server).heartbeat)},
+	kmsg.LeaveGroup:                 {max: 5, handle: handler((*Server).leaveGroup)},
+	kmsg.SyncGroup:                  {max: 5, handle: handler((*Server).syncGroup)},
+	kmsg.DescribeGroups:             {max: 6, handle: handler((*Server).describeGroups)},
+	kmsg.ListGroups:                 {max: 5, handle: handler((*Server).listGroups)},
+	kmsg.ApiVersions:                {max: 5}, // the reader handles it
+	kmsg.CreateTopics:               {max: 7, handle: handler((*Server).createTopics)},
+	kmsg.DeleteTopics:               {max: 6, handle: handler((*Server).deleteTopics)},
+	kmsg.DeleteRecords:              {max: 2, handle: handler((*Server).deleteRecords)},
+	kmsg.InitProducerID:             {max: 5, handle: handler((*Server).initProducerID)},
+	kmsg.OffsetForLeaderEpoch:       {max: 4, handle: handler((*Server).offsetForLeaderEpoch)},
+	kmsg.AddPartitionsToTxn:         {max: 5, handle: handler((*Server).addPartitionsToTxn)},
+	kmsg.AddOffsetsToTxn:            {max: 4, handle: handler((*Server).addOffsetsToTxn)},
+	kmsg.EndTxn:                     {max: 5, handle: handler((*Server).endTxn)},
+	kmsg.WriteTxnMarkers:            {max: 2, handle: handler((*Server).writeTxnMarkers)},
+	kmsg.TxnOffsetCommit:            {max: 6, handle: handler((*Server).txnOffsetCommit)},
+	kmsg.DescribeConfigs:            {max: 4, handle: handler((*Server).describeConfigs)},
+	kmsg.AlterConfigs:               {max: 2, handle: handler((*Server).alterConfigs)},
+	kmsg.AlterReplicaLogDirs:        {max: 2, handle: handler((*Server).alterReplicaLogDirs)},
+	kmsg.DescribeLogDirs:            {max: 5, handle: handler((*Server).describeLogDirs)},
+	kmsg.CreatePartitions:           {max: 3, handle: handler((*Server).createPartitions)},
+	kmsg.DeleteGroups:               {max: 3, handle: handler((*Server).deleteGroups)},
+	kmsg.ElectLeaders:               {max: 2, handle: handler((*Server).electLeaders)},
+	kmsg.IncrementalAlterConfigs:    {max: 1, handle: handler((*Server).incrementalAlterConfigs)},
+	kmsg.AlterPartitionAssignments:  {max: 1, needs: (*meta.Image).Reassignments, handle: handler((*Server).alterReassignments)},
+	kmsg.ListPartitionReassignments: {needs: (*meta.Image).Reassignments, handle: handler((*Server).listReassignments)},
+	kmsg.OffsetDelete:               {handle: handler((*Server).offsetDelete)},
+	kmsg.DescribeCluster:            {max: 2, handle: handler((*Server).describeCluster)},
+	kmsg.DescribeProducers:          {handle: handler((*Server).describeProducers)},
+	kmsg.DescribeTransactions:       {handle: handler((*Server).describeTransactions)},
+	kmsg.ListTransactions:           {max: 2, handle: handler((*Server).listTransactions)},
+	kmsg.ConsumerGroupHeartbeat:     {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupHeartbeat)},
+	kmsg.ConsumerGroupDescribe:      {max: 1, needs: (*meta.Image).ConsumerGroups, handle: handler((*Server).consumerGroupDescribe)},
+	kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
+	kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
 
-	int16(kmsg.SASLHandshake):                {min: 0, max: 1}, // these three are the reader's own
-	int16(kmsg.SASLAuthenticate):             {min: 0, max: 2},
-	int16(kmsg.Envelope):                     {hidden: true},
-	int16(kmsg.DescribeACLs):                 {min: 0, max: 3, handle: (*Server).describeACLs},
-	int16(kmsg.CreateACLs):                   {min: 0, max: 3, handle: (*Server).createACLs},
-	int16(kmsg.DeleteACLs):                   {min: 0, max: 3, handle: (*Server).deleteACLs},
-	int16(kmsg.ListConfigResources):          {min: 0, max: 1, handle: (*Server).listConfigResources},
-	int16(kmsg.DescribeClientQuotas):         {min: 0, max: 1, handle: (*Server).describeClientQuotas},
-	int16(kmsg.AlterClientQuotas):            {min: 0, max: 1, handle: (*Server).alterClientQuotas},
-	int16(kmsg.DescribeUserSCRAMCredentials): {handle: (*Server).describeUserSCRAMCredentials},
-	int16(kmsg.AlterUserSCRAMCredentials):    {handle: (*Server).alterUserSCRAMCredentials},
+	kmsg.SASLHandshake:                {max: 1}, // these three are the reader's own
+	kmsg.SASLAuthenticate:             {max: 2},
+	kmsg.Envelope:                     {hidden: true},
+	kmsg.DescribeACLs:                 {max: 3, handle: handler((*Server).describeACLs)},
+	kmsg.CreateACLs:                   {max: 3, handle: handler((*Server).createACLs)},
+	kmsg.DeleteACLs:                   {max: 3, handle: handler((*Server).deleteACLs)},
+	kmsg.ListConfigResources:          {max: 1, handle: handler((*Server).listConfigResources)},
+	kmsg.DescribeClientQuotas:         {max: 1, handle: handler((*Server).describeClientQuotas)},
+	kmsg.AlterClientQuotas:            {max: 1, handle: handler((*Server).alterClientQuotas)},
+	kmsg.DescribeUserSCRAMCredentials: {handle: handler((*Server).describeUserSCRAMCredentials)},
+	kmsg.AlterUserSCRAMCredentials:    {handle: handler((*Server).alterUserSCRAMCredentials)},
 
-	keyShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: (*Server).shareGroupHeartbeat},
-	keyShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: (*Server).shareGroupDescribe},
-	keyShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: (*Server).shareFetch},
-	keyShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: (*Server).shareAcknowledge},
-	keyWriteShareGroupState:      {min: 0, max: 0, hidden: true, handle: (*Server).writeShareGroupState},
-	keyDescribeShareGroupOffsets: {min: 0, max: 1, needs: (*meta.Image).Queues, handle: (*Server).describeShareGroupOffsets},
-	keyAlterShareGroupOffsets:    {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).alterShareGroupOffsets},
-	keyDeleteShareGroupOffsets:   {min: 0, max: 0, needs: (*meta.Image).Queues, handle: (*Server).deleteShareGroupOffsets},
+	kmsg.ShareGroupHeartbeat:       {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupHeartbeat)},
+	kmsg.ShareGroupDescribe:        {min: 1, max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).shareGroupDescribe)},
+	kmsg.ShareFetch:                {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareFetch)},
+	kmsg.ShareAcknowledge:          {min: 1, max: 2, needs: (*meta.Image).Queues, handle: handler((*Server).shareAcknowledge)},
+	kmsg.WriteShareGroupState:      {hidden: true, handle: handler((*Server).writeShareGroupState)},
+	kmsg.DescribeShareGroupOffsets: {max: 1, needs: (*meta.Image).Queues, handle: handler((*Server).describeShareGroupOffsets)},
+	kmsg.AlterShareGroupOffsets:    {needs: (*meta.Image).Queues, handle: handler((*Server).alterShareGroupOffsets)},
+	kmsg.DeleteShareGroupOffsets:   {needs: (*meta.Image).Queues, handle: handler((*Server).deleteShareGroupOffsets)},
 
-	keyRelay: {handle: (*Server).relay},
+	keyRelay: {handle: handler((*Server).relay)},
+}
+
+// handler adapts a function that takes its own type of request to api.handle.
+func handler[Req kmsg.Request](handle func(*Server, *call, Req)) func(*Server, *call) {
+	return func(s *Server, cl *call) { handle(s, cl, cl.req.(Req)) }
 }
 
 // serves says whether version is one of the API's.
@@ -157,14 +106,12 @@ func (a *api) serves(version int16) bool {
 // apiVersionsKeys lists what ApiVersions advertises in a cluster, by key.
 func apiVersionsKeys(img *meta.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
-	for key := range int16(kmsg.MaxKey + 1) {
+	for key := range kmsg.Key(kmsg.MaxKey + 1) {
 		a := apis[key]
 		if a == nil || a.hidden || a.needs != nil && !a.needs(img) {
 			continue
 		}
-		k := kmsg.NewApiVersionsResponseApiKey()
-		k.ApiKey, k.MinVersion, k.MaxVersion = key, a.min, a.max
-		keys = append(keys, k)
+		keys = append(keys, kmsg.ApiVersionsResponseApiKey{ApiKey: key.Int16(), MinVersion: a.min, MaxVersion: a.max})
 	}
 	return keys
 }

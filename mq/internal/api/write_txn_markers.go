@@ -15,8 +15,7 @@ const bumpingTxnVersion = 2
 
 // writeTxnMarkers answers WriteTxnMarkers when every marker is replicated, or refused. Transaction coordinators send it, and Kafka's tool that
 // aborts a transaction which hangs.
-func (s *Server) writeTxnMarkers(cl *call) {
-	req := cl.req.(*kmsg.WriteTxnMarkersRequest)
+func (s *Server) writeTxnMarkers(cl *call, req *kmsg.WriteTxnMarkersRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.WriteTxnMarkersResponse](cl)
 		resp.Markers = make([]kmsg.WriteTxnMarkersResponseMarker, len(req.Markers))

@@ -86,16 +86,6 @@ func SplitList(list string) []string {
 	return all
 }
 
-// compacts says whether a cleanup policy is to compact and nothing else.
-func compacts(policy string) bool {
-	for v := range strings.SplitSeq(policy, ",") {
-		if strings.TrimSpace(v) != compact {
-			return false
-		}
-	}
-	return true
-}
-
 // GuardConfig makes a topic's new configuration keep what the cluster depends on: the cleanup policy of an internal topic is to compact,
 // which is added where the client does not say, and anything else is refused.
 func GuardConfig(topic string, config map[string]string) Outcome {
@@ -105,7 +95,7 @@ func GuardConfig(topic string, config map[string]string) Outcome {
 	if topic == delay.Topic {
 		return guardDelayConfig(config)
 	}
-	if policy, says := config[CleanupPolicy]; says && !compacts(policy) {
+	if policy, says := config[CleanupPolicy]; says && !slices.Equal(slices.Compact(SplitList(policy)), []string{compact}) {
 		return Outcome{Code: kerr.InvalidConfig, Text: fmt.Sprintf("configuration %s of the internal topic %s is %.40q, want %s", CleanupPolicy, topic, policy, compact)}
 	}
 	config[CleanupPolicy] = compact

@@ -5,6 +5,7 @@ import (
 	"fmt"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -45,10 +46,10 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 		grown := backend.NewWaiter()
 		log.Watch(grown, false)
 		defer log.Unwatch(grown)
-		for wait := retryPause; ; wait = min(2*wait, letterPauseMax) {
+		for failures := 1; ; failures++ {
 			// After an error memory is ahead of the log, so the next mover begins with the log.
 			err := (&mover{s: s, log: log, own: own, epoch: epoch}).run(grown)
-			if !pause(s.ctx, wait) || s.resigned(leadership{log, epoch}) {
+			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.resigned(leadership{log, epoch}) {
 				return
 			}
 			s.cfg.Logger.Warn("delayed messages are held up", "err", err)

@@ -8,6 +8,7 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -18,9 +19,10 @@ const (
 	// lettersMax bounds the dead letters that are written together; heldBytesMax what they, or delayed messages, keep in memory.
 	lettersMax   = 1000
 	heldBytesMax = 8 << 20
-	// letterPauseMax is the longest pause after dead letters could not be written.
-	letterPauseMax = 10 * time.Second
 )
+
+// writeBackoff spaces the attempts to write dead letters or delayed messages.
+var writeBackoff = retry.Backoff{First: retryPause, Max: 10 * time.Second}
 
 // bury has dead letters stamped and writes them, until none is ready. A record stays unfinished for as long as its letter cannot be written.
 func (p *partition) bury() {
@@ -40,7 +42,7 @@ func (p *partition) bury() {
 			p.ticket++
 		case err == nil:
 			c.LettersWritten()
-			p.letterPause = 0
+			p.letterFailures = 0
 		case ticket == 0 || outcome == delay.Refused || outcome == delay.Fenced:
 			c.Postpone()
 			p.ticket = p.ticket.Skip()
@@ -49,10 +51,12 @@ func (p *partition) bury() {
 		if p.unlock(); err == nil {
 			continue
 		}
-		if p.letterPause = min(2*max(p.letterPause, retryPause), letterPauseMax); p.letterPause > time.Second {
+		p.letterFailures++
+		wait := writeBackoff.Delay(p.letterFailures + 1)
+		if wait > time.Second {
 			p.s.cfg.Logger.Warn("dead letters cannot be written, and are tried again", "group", p.group, "topic", set.DeadLetters, "err", err)
 		}
-		if !pause(p.s.ctx, p.letterPause) {
+		if retry.Sleep(p.s.ctx, wait) != nil {
 			return
 		}
 	}

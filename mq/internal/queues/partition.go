@@ -6,6 +6,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
@@ -33,10 +34,10 @@ type partition struct {
 	// ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
 	refused      atomic.Bool
-	// These belong to bury: the next ticket, the last pause after a failure, and what noteSource has confirmed.
-	ticket      share.Ticket
-	letterPause time.Duration
-	closure     closure
+	// These belong to bury: the next ticket, the failures in a row, and what noteSource has confirmed.
+	ticket         share.Ticket
+	letterFailures int
+	closure        closure
 
 	mu struct {
 		sync.Mutex
@@ -268,7 +269,7 @@ func (p *partition) claim() bool {
 				return true
 			}
 		}
-		if !pause(p.s.ctx, retryPause) {
+		if retry.Sleep(p.s.ctx, retryPause) != nil {
 			break
 		}
 	}
@@ -317,7 +318,7 @@ func (p *partition) step() (*share.Call, int64) {
 // save sends a change until the store has it; false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
 	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
-		if !passing(code) || !p.alive() || !pause(p.s.ctx, retryPause) {
+		if !passing(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
 			return false
 		}
 	}

@@ -13,6 +13,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -124,15 +125,6 @@ func millis() int64 { return time.Now().UnixMilli() }
 // until is how long it is until a time in milliseconds, a minute at most: the clock may be set meanwhile.
 func until(at int64) time.Duration { return time.Duration(min(at-millis(), 60_000)) * time.Millisecond }
 
-// pause waits, and says whether ctx still lasts.
-func pause(ctx context.Context, d time.Duration) bool {
-	select {
-	case <-time.After(d):
-	case <-ctx.Done():
-	}
-	return ctx.Err() == nil
-}
-
 // catchUp calls Config.CatchUp with a timeout.
 func (s *Service) catchUp(ctx context.Context, group string) {
 	ctx, cancel := context.WithTimeout(ctx, askMax)
@@ -141,7 +133,7 @@ func (s *Service) catchUp(ctx context.Context, group string) {
 }
 
 func (s *Service) sweep() {
-	for pause(s.ctx, sweepPeriod) {
+	for retry.Sleep(s.ctx, sweepPeriod) == nil {
 		img := s.cfg.Cluster.Image()
 		// A broker that is cut off from ZooKeeper would take a new topic for a deleted one, but it does not stay a leader for two periods.
 		for _, shard := range s.Stores.Shards() {
@@ -177,7 +169,7 @@ func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
 		if a := s.callOnce(ctx, c); !passing(a.Code) {
 			return a
 		}
-		if !pause(ctx, retryPause) {
+		if retry.Sleep(ctx, retryPause) != nil {
 			return share.Response{Code: kerr.CoordinatorNotAvailable}
 		}
 	}
