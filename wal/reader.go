@@ -125,6 +125,26 @@ func (r *Reader) corrupt(at int64, reason string) error {
 	return &CorruptError{File: r.seg.file.name, Offset: at, Reason: reason}
 }
 
+// attachLocked makes r.seg a valid segment of the log, calling seek whenever the reader has none.
+func (r *Reader) attachLocked(seek func() error) error {
+	for {
+		switch {
+		case r.l.closed || r.closed:
+			return ErrClosed
+		case r.gone:
+			return ErrGone
+		case r.seg == nil:
+			if err := seek(); err != nil {
+				return err
+			}
+		default:
+			if r.revalidateLocked(); !r.gone && r.seg != nil {
+				return nil
+			}
+		}
+	}
+}
+
 // position makes sure that there is a record at the position, moving on to the
 // next segment at the end of one.
 func (r *Reader) position() error {
@@ -132,23 +152,8 @@ func (r *Reader) position() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
-		switch {
-		case l.closed || r.closed:
-			return ErrClosed
-		case r.gone:
-			return ErrGone
-		case r.seg == nil:
-			if err := r.seekLocked(); err != nil {
-				return err
-			}
-			continue
-		}
-		r.revalidateLocked()
-		if r.gone {
-			return ErrGone
-		}
-		if r.seg == nil {
-			continue
+		if err := r.attachLocked(r.seekLocked); err != nil {
+			return err
 		}
 		if r.off+int64(r.r) < r.limit {
 			return nil

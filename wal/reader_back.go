@@ -48,23 +48,8 @@ func (r *Reader) positionBack() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for {
-		switch {
-		case l.closed || r.closed:
-			return ErrClosed
-		case r.gone:
-			return ErrGone
-		case r.seg == nil:
-			if err := r.seekBackLocked(); err != nil {
-				return err
-			}
-			continue
-		}
-		r.revalidateLocked()
-		if r.gone {
-			return ErrGone
-		}
-		if r.seg == nil {
-			continue
+		if err := r.attachLocked(r.seekBackLocked); err != nil {
+			return err
 		}
 		if r.off+int64(r.r) > segHeaderBytes {
 			return nil

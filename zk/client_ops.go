@@ -121,7 +121,7 @@ func (c *Client) MultiRead(ctx context.Context, ops ...Op) ([]OpResult, error) {
 // ACL reads a znode's ACL. Without PermAdmin the digests are masked. Errors:
 // ErrNoNode, ErrNoAuth.
 func (c *Client) ACL(ctx context.Context, path string) ([]ACL, Stat, error) {
-	r, err := c.newACLRequest(path)
+	r, err := c.newPathRequest("acl", jute.OpGetACL, path)
 	if err != nil {
 		return nil, Stat{}, err
 	}
@@ -210,7 +210,7 @@ func (c *Client) Ephemerals(ctx context.Context, prefix string) ([]string, error
 
 // CountDescendants is the number of znodes below path. ZooKeeper has it since 3.6.
 func (c *Client) CountDescendants(ctx context.Context, path string) (int, error) {
-	r, err := c.newCountRequest(path)
+	r, err := c.newPathRequest("count descendants", jute.OpGetAllChildrenNumber, path)
 	if err != nil {
 		return 0, err
 	}

@@ -337,11 +337,12 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 	return c.sealed(r)
 }
 
-func (c *Client) newACLRequest(path string) (*request, error) {
-	if err := c.checkPath("acl", path); err != nil {
+// newPathRequest returns a read whose only argument is a path.
+func (c *Client) newPathRequest(name string, op jute.OpCode, path string) (*request, error) {
+	if err := c.checkPath(name, path); err != nil {
 		return nil, err
 	}
-	r := c.newRequest("acl", path, jute.OpGetACL)
+	r := c.newRequest(name, path, op)
 	r.again = true
 	r.buf = c.appendPath(r.buf, path)
 	return c.sealed(r)
@@ -417,16 +418,6 @@ func (c *Client) newEphemeralsRequest(prefix string) (*request, error) {
 	r := c.newRequest("ephemerals", prefix, jute.OpGetEphemerals)
 	r.again = true
 	r.buf = jute.AppendString(r.buf, c.cfg.Chroot+prefix) // not of the chroot's siblings
-	return c.sealed(r)
-}
-
-func (c *Client) newCountRequest(path string) (*request, error) {
-	if err := c.checkPath("count descendants", path); err != nil {
-		return nil, err
-	}
-	r := c.newRequest("count descendants", path, jute.OpGetAllChildrenNumber)
-	r.again = true
-	r.buf = c.appendPath(r.buf, path)
 	return c.sealed(r)
 }
 

@@ -19,13 +19,8 @@ func settle(ctx context.Context, ask func(context.Context) string) string {
 	defer cancel()
 	for {
 		difference := ask(ctx)
-		if difference == "" {
-			return ""
-		}
-		select {
-		case <-ctx.Done():
+		if difference == "" || spend(ctx, 50*time.Millisecond) != nil {
 			return difference
-		case <-time.After(50 * time.Millisecond):
 		}
 	}
 }

@@ -3,21 +3,14 @@ package zoocfg
 import (
 	"crypto/tls"
 	"errors"
-	"fmt"
-	"os"
 	"strconv"
 	"strings"
 )
 
 // ClientTLS is zk.ClientTLSFromProperties.
 func ClientTLS(path string) (*tls.Config, error) {
-	file, err := os.Open(path)
+	f, err := readFile(path)
 	if err != nil {
-		return nil, fmt.Errorf("zk: %w", err)
-	}
-	defer file.Close()
-	f := newFileConfig(path)
-	if err := f.read(path, file, false); err != nil {
 		return nil, err
 	}
 	kafka := strings.EqualFold(f.Properties["zookeeper.ssl.client.enable"], "true")

@@ -102,15 +102,21 @@ func Parse(file string, r io.Reader) (*FileConfig, error) {
 	return f, nil
 }
 
-// Load is zk.LoadConfig.
-func Load(path string) (*FileConfig, error) {
+// readFile reads the properties of one file, without checking them as a whole.
+func readFile(path string) (*FileConfig, error) {
 	file, err := os.Open(path)
 	if err != nil {
 		return nil, fmt.Errorf("zk: %w", err)
 	}
 	defer file.Close()
 	f := newFileConfig(path)
-	if err := f.read(path, file, false); err != nil {
+	return f, f.read(path, file, false)
+}
+
+// Load is zk.LoadConfig.
+func Load(path string) (*FileConfig, error) {
+	f, err := readFile(path)
+	if err != nil {
 		return nil, err
 	}
 	f.checkDynamic()

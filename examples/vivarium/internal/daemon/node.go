@@ -93,11 +93,6 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return serve(ctx, service{
 		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },
-		state: func() string {
-			if err := n.Health(); err != nil {
-				return err.Error()
-			}
-			return "serves " + addrs
-		},
+		state: func() string { return statusLine(n.Health(), "serves "+addrs) },
 	}, stdout, log)
 }

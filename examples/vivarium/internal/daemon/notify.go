@@ -86,3 +86,11 @@ func (m *manager) follow(state func() string) (stop func()) {
 		<-ended
 	}
 }
+
+// statusLine returns what the service manager shows of a service: the error of its health check, or else healthy.
+func statusLine(health error, healthy string) string {
+	if health != nil {
+		return health.Error()
+	}
+	return healthy
+}

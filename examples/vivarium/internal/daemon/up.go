@@ -99,12 +99,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	addrs += f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
 	manager.tell("READY=1")
-	unfollow := manager.follow(func() string {
-		if err := ensemble.Health(); err != nil {
-			return err.Error()
-		}
-		return "serves " + addrs
-	})
+	unfollow := manager.follow(func() string { return statusLine(ensemble.Health(), "serves "+addrs) })
 	<-ctx.Done()
 	unfollow()
 	manager.tell("STOPPING=1", "STATUS=stopping")

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -49,9 +50,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if err != nil {
 		return err
 	}
-	if *jaas != "" {
-		file.JAASFile = *jaas
-	}
+	file.JAASFile = cmp.Or(*jaas, file.JAASFile)
 	cfg, err := file.ServerConfig()
 	if err != nil {
 		return err
@@ -106,7 +105,7 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 			err := s.Ready(ctx)
 			return "zookeeper=" + clientAddrs(s), err
 		},
-		state: func() string { return stateOf(s) },
+		state: func() string { return statusLine(s.Health(), s.Status().State+", serves clients at "+clientAddrs(s)) },
 	}, stdout, log)
 }
 
@@ -209,14 +208,6 @@ func clientAddrs(s *zk.Server) string {
 		addrs = append(addrs, a.String())
 	}
 	return strings.Join(addrs, ",")
-}
-
-// stateOf is what an operator wants to know of a server at a glance.
-func stateOf(s *zk.Server) string {
-	if err := s.Health(); err != nil {
-		return err.Error()
-	}
-	return s.Status().State + ", serves clients at " + clientAddrs(s)
 }
 
 func sameDir(a, b string) bool {

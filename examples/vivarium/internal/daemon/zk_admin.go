@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"log/slog"
@@ -47,15 +48,9 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		return nil
 	}
 	if a := file.Admin; !a.Disabled {
-		host, port, url := a.Address, a.Port, a.CommandURL
-		if host == "" {
-			host = "127.0.0.1"
-		}
+		host, port, url := cmp.Or(a.Address, "127.0.0.1"), a.Port, cmp.Or(a.CommandURL, "/commands")
 		if port == 0 && !a.Explicit {
 			port = adminPort
-		}
-		if url == "" {
-			url = "/commands"
 		}
 		mux := http.NewServeMux()
 		mux.Handle(url, s.AdminHandler())
@@ -66,13 +61,9 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		}
 	}
 	if m := file.Metrics; m.Enabled {
-		port := m.Port
-		if port == 0 {
-			port = metricsPort
-		}
 		mux := http.NewServeMux()
 		mux.Handle("/metrics", s.MetricsHandler())
-		if err := open("metrics", m.Host, port, mux, true); err != nil {
+		if err := open("metrics", m.Host, cmp.Or(m.Port, metricsPort), mux, true); err != nil {
 			stop()
 			return nil, err
 		}

@@ -28,7 +28,7 @@ type screen struct {
 	toFile         bool // standard output cannot end up on the terminal
 	stopProgress   func()
 
-	turn   chan struct{} // holds a value while a goroutine writes or uses the fields below
+	turn   chan struct{} // a mutex for the writers and the fields below
 	status func() string
 	shown  bool
 	lost   error // of the first write to standard output that failed

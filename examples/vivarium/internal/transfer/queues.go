@@ -40,18 +40,6 @@ func ownOfGroup(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
 // off says whether the value of a setting of ours asks for nothing that Apache Kafka lacks.
 func off(value string) bool { return value == "" || value == "0" || sameValue(value, "false") }
 
-func describeGroup(ctx context.Context, cluster *mq.Client, group string) (configByName, error) {
-	entries, err := cluster.DescribeGroupConfigs(ctx, group)
-	if err != nil {
-		return nil, err
-	}
-	all := configByName{}
-	for _, e := range entries {
-		all[e.Name] = e
-	}
-	return all, nil
-}
-
 // leaveQueue notes a part of a queue as left behind if a cluster has refused it, and returns any other error.
 func (c *copier) leaveQueue(q *queue, count int, part, side string, err error) error {
 	why := refusal(err)
@@ -89,7 +77,7 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 	if maps.DeleteFunc(q.states, func(tp mq.TopicPartition, _ mq.ShareState) bool { return !c.Topics(tp.Topic) }); begun && len(q.states) == 0 {
 		return nil, nil
 	}
-	q.settings, err = describeGroup(ctx, c.Source, name)
+	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
 	return q, c.leaveQueue(q, 0, partSettings, "source", err)
 }
 
@@ -147,7 +135,7 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 	if q.settings == nil {
 		return nil, nil
 	}
-	has, err := describeGroup(ctx, c.Target, q.name)
+	has, err := byName(c.Target.DescribeGroupConfigs(ctx, q.name))
 	for _, name := range slices.Sorted(maps.Keys(q.settings)) {
 		e := q.settings[name]
 		switch there, known := has[name]; {

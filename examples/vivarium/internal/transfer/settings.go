@@ -47,12 +47,19 @@ type settings struct {
 func own(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_TOPIC" }
 
 func describe(ctx context.Context, cluster *mq.Client, topic string) (map[string]mq.ConfigEntry, error) {
-	entries, err := onceKnown(ctx, func() ([]mq.ConfigEntry, error) { return cluster.DescribeTopicConfigs(ctx, topic) })
-	all := map[string]mq.ConfigEntry{}
+	return byName(onceKnown(ctx, func() ([]mq.ConfigEntry, error) { return cluster.DescribeTopicConfigs(ctx, topic) }))
+}
+
+// byName indexes the entries that a describe request has returned; after an error there are none.
+func byName(entries []mq.ConfigEntry, err error) (configByName, error) {
+	if err != nil {
+		return nil, err
+	}
+	all := configByName{}
 	for _, e := range entries {
 		all[e.Name] = e
 	}
-	return all, err
+	return all, nil
 }
 
 // readSettings works out what the target's topic should have.

@@ -39,11 +39,9 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
-	one, rest := args, []string(nil)
-	if i := firstCommand(args); i < len(args) {
-		one, rest = args[:i], args[i:]
-	}
-	if err := cmdline.Parse(set, one, stderr); err != nil {
+	i := firstCommand(args)
+	rest := args[i:]
+	if err := cmdline.Parse(set, args[:i], stderr); err != nil {
 		return err
 	}
 	security, err := cmdline.ZookeeperClient(*properties, *jaas)

@@ -32,9 +32,7 @@ func showConfig(c *call) error {
 	default:
 		c.out.println(m.String())
 	}
-	if c.has("s") {
-		c.out.println(statText(st))
-	}
+	c.printStatIfAsked(st)
 	return nil
 }
 
@@ -69,9 +67,7 @@ func reconfig(c *call) error {
 		return at("", err)
 	}
 	c.out.println("Committed new configuration:\n" + m.String())
-	if c.has("s") {
-		c.out.println(statText(st))
-	}
+	c.printStatIfAsked(st)
 	return nil
 }
 

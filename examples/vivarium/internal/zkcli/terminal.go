@@ -1,6 +1,7 @@
 package zkcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -128,11 +129,7 @@ func (sh *shell) completePath(word string) (found []string) {
 	ctx, cancel := context.WithTimeout(sh.ctx, completeTimeout)
 	defer cancel()
 	slash := strings.LastIndexByte(word, '/')
-	dir := word[:slash]
-	if dir == "" {
-		dir = "/"
-	}
-	names, _, err := c.Children(ctx, dir)
+	names, _, err := c.Children(ctx, cmp.Or(word[:slash], "/"))
 	if err != nil {
 		return nil
 	}

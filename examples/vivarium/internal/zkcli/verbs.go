@@ -205,9 +205,7 @@ func get(c *call) error {
 	default:
 		c.out.println(string(data))
 	}
-	if c.has("s") {
-		c.out.println(statText(st))
-	}
+	c.printStatIfAsked(st)
 	return nil
 }
 
@@ -223,8 +221,8 @@ func setData(c *call) error {
 		}
 	}
 	st, err := c.client.Set(c.ctx, c.args[0], data, version)
-	if err == nil && c.has("s") {
-		c.out.println(statText(st))
+	if err == nil {
+		c.printStatIfAsked(st)
 	}
 	return at(c.args[0], err)
 }
@@ -253,9 +251,7 @@ func list(c *call) error {
 	}
 	slices.Sort(names)
 	c.out.println("[" + strings.Join(names, ", ") + "]")
-	if c.has("s") {
-		c.out.println(statText(st))
-	}
+	c.printStatIfAsked(st)
 	return nil
 }
 
@@ -266,6 +262,13 @@ func stat(c *call) error {
 	}
 	c.out.println(statText(st))
 	return nil
+}
+
+// printStatIfAsked prints st if the command has the option -s.
+func (c *call) printStatIfAsked(st zk.Stat) {
+	if c.has("s") {
+		c.out.println(statText(st))
+	}
 }
 
 // statText is a Stat as zkCli prints it.
@@ -284,9 +287,7 @@ func getACL(c *call) error {
 	for _, a := range acl {
 		c.out.println(fmt.Sprintf("'%s,'%s\n: %s", a.ID.Scheme, a.ID.ID, a.Perms))
 	}
-	if c.has("s") {
-		c.out.println(statText(st))
-	}
+	c.printStatIfAsked(st)
 	return nil
 }
 
@@ -303,8 +304,8 @@ func setACL(c *call) error {
 		return c.setAllACL(version, acl)
 	}
 	st, err := c.client.SetACL(c.ctx, c.args[0], version, acl...)
-	if err == nil && c.has("s") {
-		c.out.println(statText(st))
+	if err == nil {
+		c.printStatIfAsked(st)
 	}
 	return at(c.args[0], err)
 }

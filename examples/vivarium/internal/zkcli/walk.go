@@ -1,6 +1,7 @@
 package zkcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"path"
@@ -157,10 +158,5 @@ func (c *call) each(n int, f func(ctx context.Context, i int) error) error {
 		})
 	}
 	group.Wait()
-	for _, err := range errs {
-		if err != nil {
-			return err
-		}
-	}
-	return nil
+	return cmp.Or(errs...)
 }
