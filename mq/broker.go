@@ -15,9 +15,7 @@ import (
 // All methods are safe for concurrent use.
 type Broker struct{ broker *broker.Broker }
 
-// StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds the
-// start only. A broker that comes back before its former session ended waits for the old registration to go, one session
-// timeout at most.
+// StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds only the start. A broker that restarts before its previous session has expired waits for that, one session timeout at most.
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
 // directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
@@ -30,50 +28,47 @@ func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {
 	return &Broker{b}, nil
 }
 
-// ID is the broker's id.
+// ID returns the broker's id.
 func (b *Broker) ID() int32 { return b.broker.ID() }
 
-// Addr is the host:port that clients of the first listener are told.
+// Addr returns the advertised host:port of the first listener.
 func (b *Broker) Addr() string { return b.broker.Addr() }
 
-// Addrs are the host:port that clients are told, in the order of Config.Listeners.
+// Addrs returns the advertised host:port of each listener, in the order of Config.Listeners.
 func (b *Broker) Addrs() []string { return b.broker.Addrs() }
 
-// ClusterID is the cluster's id, as in /cluster/id.
+// ClusterID returns the cluster's id, as in the znode /cluster/id.
 func (b *Broker) ClusterID() string { return b.broker.ClusterID() }
 
 // Done is closed when the broker has ended, whatever the reason; see Err.
 func (b *Broker) Done() <-chan struct{} { return b.broker.Done() }
 
-// Err is nil while the broker runs, ErrClosed after Shutdown or Close, and else what ended it.
+// Err returns nil while the broker runs, ErrClosed after Shutdown or Close, and otherwise the error that stopped it.
 func (b *Broker) Err() error { return b.broker.Err() }
 
 // Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and leaves the
 // ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
 func (b *Broker) Shutdown(ctx context.Context) error { return b.broker.Shutdown(ctx) }
 
-// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when its
-// port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
+// Close stops the broker abruptly, as a kill would: connections break and no leadership is handed over. The cluster notices when the port refuses connections or the session expires. Close returns when no goroutine or open file is left.
 func (b *Broker) Close() error { return b.broker.Close() }
 
-// ReplicaStatus is what a broker holds of one partition.
+// ReplicaStatus describes a broker's replica of one partition.
 type ReplicaStatus struct {
 	Topic     string
 	Partition int32
-	// Leader is the partition's leader as this replica knows it, -1 for none; LeaderEpoch the epoch of that.
+	// Leader and LeaderEpoch are as this replica knows them. Leader is -1 for none.
 	Leader      int32
 	LeaderEpoch int32
 	// ISR are the in-sync replicas as this replica knows them.
 	ISR []int32
-	// The log holds the offsets from LogStart up to, but without, LogEnd. Consumers see what is below HighWatermark.
+	// The log holds the offsets from LogStart up to, but excluding, LogEnd. Consumers see those below HighWatermark.
 	LogStart, HighWatermark, LogEnd int64
-	// Checksum is the CRC-32C of the record batches from LogStart to LogEnd as they are stored: replicas that hold the same
-	// have the same.
+	// Checksum is the CRC-32C of the stored record batches from LogStart to LogEnd. Equal logs have equal checksums.
 	Checksum uint32
 }
 
-// Replicas returns what the broker holds of a topic's partitions, ascending; of all topics if topic is empty. It reads the logs.
-// It is an error if a log cannot be read, or if there is no such replica.
+// Replicas describes the broker's replicas of a topic in partition order, or those of all topics if topic is empty. It reads the logs, and fails if one cannot be read or there is no such replica.
 func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	all, err := b.broker.Replicas(topic)
 	if failed, ok := errors.AsType[*replicas.ReplicaError](err); ok {
@@ -89,12 +84,9 @@ func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	return out, nil
 }
 
-// CheckDataDir reads a stopped broker's files with their checksums, and changes nothing. path is a data directory on
-// the operating system's disk, a path in one down to a partition (also a packed one, which has no directory of its
-// own), or a copy of a partition's directory. CheckDataDir returns false for any other path.
+// CheckDataDir verifies the checksums of a stopped broker's files, and changes nothing. path is a data directory on the operating system's disk, a path within one down to a partition (also a packed one, which has no directory of its own), or a copy of a partition's directory. CheckDataDir returns false for any other path.
 //
-// It calls checked for each log and file that it has read: with lines for people, which may be none, and with the
-// damage or the reason why it could not be read. Files that it does not name are not checked. It ends early with ctx.
+// It calls checked for each log and file that it has read, with a human-readable summary, which may be empty, and with the corruption or read error that it found. Other files are not checked. It stops early if ctx ends.
 func CheckDataDir(ctx context.Context, path string, checked func(path, summary string, err error)) bool {
 	return dircheck.Check(ctx, path, checked)
 }

@@ -11,15 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/metrics"
 )
 
-// ErrNotServing is what the error of Health wraps while a broker runs and cannot do all that clients may ask.
+// ErrNotServing is wrapped by the error of Health while a broker runs but cannot serve every request.
 var ErrNotServing = broker.ErrNotServing
 
-// Health is nil while the broker serves clients in full. Else it says why not: ErrClosed, or an ErrNotServing if the broker is shutting down, is cut
-// off from the ensemble, or has a replica that is offline or on a full disk. It does not wait.
+// Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the broker is shutting down, is cut off from the ensemble, or has a replica that is offline or on a full disk. It does not block.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns what an operator should mend although Health may be nil, one sentence each: that the broker
-// has an Authorizer and its znodes are open to other clients of the ensemble (docs/security.md). It does not wait.
+// HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md). It does not block.
 func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 
 // Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its partitions that has a leader, apart
@@ -28,7 +26,7 @@ func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 // If ctx ends first, the error wraps ctx's and an ErrNotServing that says what is missing. With a ctx that has ended, Ready checks once.
 func (b *Broker) Ready(ctx context.Context) error { return b.broker.Ready(ctx) }
 
-// Health is the Health of every broker, stopped ones included, in one error; nil if all serve.
+// Health joins the Health errors of all brokers, stopped ones included. It returns nil if all serve.
 func (c *Cluster) Health() error {
 	var errs []error
 	for _, id := range c.IDs() {
@@ -41,7 +39,7 @@ func (c *Cluster) Health() error {
 	return errors.Join(errs...)
 }
 
-// HealthDetails are those of every broker that runs.
+// HealthDetails returns the HealthDetails of all running brokers.
 func (c *Cluster) HealthDetails() (details []string) {
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {
@@ -64,11 +62,9 @@ func (c *Cluster) Ready(ctx context.Context) error {
 	return err
 }
 
-// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to Kafka's. The controller adds
-// those of the whole cluster, such as the lag of groups, under the names of kafka_exporter. The query scope=broker or scope=cluster selects one of the
-// two sets on any broker. docs/monitoring.md lists them.
+// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to Kafka's. The controller adds cluster-wide metrics, such as the lag of groups, under the names of kafka_exporter. The query scope=broker or scope=cluster selects one of the two sets on any broker. docs/monitoring.md lists them.
 //
-// The handler asks for no password, and tells the names of all topics and groups.
+// The handler has no authentication, and reveals the names of all topics and groups.
 func (b *Broker) MetricsHandler() http.Handler {
 	return metrics.Handler(func() []*broker.Broker { return []*broker.Broker{b.broker} }, false)
 }
@@ -83,23 +79,23 @@ func (c *Cluster) MetricsHandler() http.Handler {
 	}, true)
 }
 
-// BrokerStats is what a broker has done and holds. Counters begin at zero when it starts.
+// BrokerStats holds a broker's counters and state. Counters begin at zero when it starts.
 type BrokerStats struct {
 	Uptime time.Duration
 	// Controller says that this broker is the cluster's controller.
 	Controller bool
-	// Connections are those of clients and of other brokers that are open, by the name of the listener.
+	// Connections counts the open connections of clients and other brokers, by listener name.
 	Connections map[string]int
-	// Requests are by the name of the API, such as Produce. Fetch is divided into FetchConsumer and FetchFollower.
+	// Requests is keyed by API name, such as Produce. Fetch is divided into FetchConsumer and FetchFollower.
 	Requests map[string]RequestStats
-	// Traffic is of all topics, internal and deleted ones too. Topics has it for each topic of which the broker has a replica.
+	// Traffic covers all topics, also internal and deleted ones. Topics has it for each topic with a replica here.
 	Traffic Traffic
 	Topics  map[string]Traffic
 	// Replicas are those assigned to the broker, by topic and partition.
 	Replicas []ReplicaStats
-	// Leaders is how many partitions the broker leads. Of them UnderReplicated lack an in-sync replica, and UnderMinInsync refuse acks=all.
+	// Leaders counts the partitions that the broker leads. Of those, UnderReplicated have a replica out of sync, and UnderMinInsync reject acks=all.
 	Leaders, UnderReplicated, UnderMinInsync int
-	// OfflineReplicas are this broker's whose logs have failed. OfflinePartitions are the whole cluster's that have no leader.
+	// OfflineReplicas counts this broker's failed logs, and OfflinePartitions the cluster's partitions without a leader.
 	OfflineReplicas, OfflinePartitions int
 	// ISRShrinks, ISRExpands and UncleanElections count changes of partitions that this broker led afterwards.
 	ISRShrinks, ISRExpands, UncleanElections int64
@@ -111,22 +107,21 @@ type BrokerStats struct {
 	Compaction      CompactionStats
 }
 
-// Traffic counts what went into and out of logs. Bytes are those of record batches, compressed if they are.
+// Traffic counts what was written to and read from logs. Bytes are those of record batches, after any compression.
 type Traffic struct {
-	// RecordsIn and BytesIn were appended as a leader, without repetitions of idempotent producers. BytesOut went to consumers, or were read for queues.
+	// RecordsIn and BytesIn were appended as leader, without duplicates from idempotent producers. BytesOut went to consumers or queues.
 	RecordsIn, BytesIn, BytesOut int64
 	// ReplicationBytesIn came from leaders, ReplicationBytesOut went to followers.
 	ReplicationBytesIn, ReplicationBytesOut int64
-	// Produces and Fetches count each partition of a request; fetches are those of consumers. A client that is sent to
-	// another broker or offset has not failed.
+	// Produces and Fetches count each partition of a request; fetches are those of consumers. Redirecting a client to another broker or offset is not a failure.
 	Produces, FailedProduces int64
 	Fetches, FailedFetches   int64
 }
 
-// RequestStats describes the requests of one API. Times reach from a request's arrival until its answer is ready, and include long polls.
+// RequestStats describes one API's requests. Times run from arrival until the response is ready, long polls included.
 type RequestStats struct {
 	Count int64
-	Time  time.Duration // of all together
+	Time  time.Duration // the total
 	// The quantiles are up to a quarter too high. They cover the last one or two minutes, or the time since statistics were last read if that is
 	// longer, and are 0 without requests.
 	P50, P95, P99, P999 time.Duration
@@ -138,16 +133,15 @@ type ReplicaStats struct {
 	Partition int32
 	// Leads says that this replica is the leader, Offline that its log has failed or cannot be opened.
 	Leads, Offline bool
-	// Replicas is how many the partition has, without those being added; InSync how many are in sync; MinInsync how many acks=all needs.
+	// Replicas counts the partition's replicas except those being added, InSync its ISR. MinInsync is what acks=all needs.
 	Replicas, InSync, MinInsync int
-	// The log reaches from LogStart to LogEnd. Consumers read below HighWatermark, those of committed records below LastStable.
+	// The log runs from LogStart to LogEnd. Consumers read below HighWatermark, with ReadCommitted below LastStable.
 	LogStart, LastStable, HighWatermark, LogEnd int64
 	// Bytes is the size of the log.
 	Bytes int64
 }
 
-// Stats returns the broker's counters, which are the caller's. It takes time in proportion to the number of partitions and connections, and the numbers
-// are not of one instant. It reads no records, but the first call opens the logs that were not used since the start.
+// Stats returns a copy of the broker's counters, which is not an atomic snapshot. It takes time in proportion to the number of partitions and connections. It reads no records, but the first call opens the logs that are not yet open.
 func (b *Broker) Stats() BrokerStats {
 	s := b.broker.Stats()
 	out := BrokerStats{
@@ -170,16 +164,16 @@ func (b *Broker) Stats() BrokerStats {
 	return out
 }
 
-// CompactionStats tells how far a broker is with the compaction of its logs. The counters begin at zero when the broker starts.
+// CompactionStats is the progress of a broker's log compaction. The counters begin at zero when the broker starts.
 type CompactionStats struct {
 	// Topic and Partition name the log that is being compacted; Topic is empty if none is.
 	Topic     string
 	Partition int32
 	// DirtyBytes is the size of the full segments that had not been compacted when the broker last looked at all its logs.
 	DirtyBytes int64
-	// Runs counts the compactions that have ended, Failures those that ended with an error. The broker logs it and tries again.
+	// Runs counts finished compactions, and Failures those that failed. The broker logs a failure and tries again.
 	Runs, Failures int64
-	// BytesRead grows while a compaction goes on; RecordsRemoved and Time, which includes pauses, when it ends.
+	// BytesRead grows during a compaction. RecordsRemoved and Time, which includes pauses, grow when it ends.
 	BytesRead, RecordsRemoved int64
 	Time                      time.Duration
 }

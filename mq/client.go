@@ -23,12 +23,11 @@ import (
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
 type ClientConfig struct {
-	// Seeds are addresses host:port of some brokers, port 9092 where it is not named. One that answers is enough; the others are learned from it.
+	// Seeds are the host:port addresses of some brokers; the default port is 9092. The client learns the other brokers from any one that responds.
 	Seeds []string
 	// Network carries the connections. It must not call the client. Nil: TCP.
 	Network Network
-	// TLS encrypts them, and may hold the client's certificate; TLSStores makes one of files. Without a ServerName, each broker's certificate must name its host.
-	// If it has GetConfigForClient, that is asked for the certificates and authorities of each new connection. Nil: no TLS.
+	// TLS encrypts the connections, and may hold the client's certificate; TLSStores builds one from files. Without a ServerName, each broker's certificate must name its host. If GetConfigForClient is set, it supplies the certificates and authorities of each new connection. Nil: no TLS.
 	TLS *tls.Config
 	// SASL is how the client logs in. Nil: it does not.
 	SASL *SASLLogin
@@ -36,14 +35,11 @@ type ClientConfig struct {
 	ClientID string
 	// DialTimeout bounds one attempt to connect. 0: 5 s.
 	DialTimeout time.Duration
-	// RequestTimeout is how long a broker may take for one request, not counting the time it was asked to wait. After it the
-	// connection counts as dead. 0: 10 s.
+	// RequestTimeout is how long a broker may take for one request, beyond the time that the request asks it to wait. After that the connection counts as dead. 0: 10 s.
 	RequestTimeout time.Duration
-	// RetryBackoff is the wait before the second attempt of a retried request; it doubles up to RetryBackoffMax and is
-	// jittered by half of itself. 0: 5 ms and 200 ms.
+	// RetryBackoff is the delay before a request's first retry. It doubles up to RetryBackoffMax, and jitter shortens it by up to half. 0: 5 ms and 200 ms.
 	RetryBackoff, RetryBackoffMax time.Duration
-	// MetadataMaxAge is how old the client's idea of topics, leaders and brokers may become while nothing fails. 0: 5 minutes.
-	// A client of a single vivarium broker also asks each second whether more have joined.
+	// MetadataMaxAge is how old the metadata of topics, leaders and brokers may become while nothing fails. 0: 5 minutes. A client of a single vivarium broker also asks every second whether more brokers have joined.
 	MetadataMaxAge time.Duration
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.
@@ -52,11 +48,9 @@ type ClientConfig struct {
 	Logger *slog.Logger
 }
 
-// Client is a connection to a cluster: what producers, consumers and administration share. It connects to a broker when it is
-// first needed and again when a connection breaks. All methods are safe for concurrent use.
+// Client holds the connections and metadata that producers, consumers and administrative calls share. It connects to a broker on first use, and again when a connection breaks. All methods are safe for concurrent use.
 //
-// Administrative calls retry what is safe to retry until their context ends. A change whose answer was lost returns an
-// error that is ErrUnknownOutcome.
+// Administrative calls retry what is safe to retry until their context ends. A change whose response was lost returns an error that wraps ErrUnknownOutcome.
 type Client struct {
 	cfg     ClientConfig
 	pool    *transport.Pool
@@ -71,7 +65,7 @@ type Client struct {
 	mu struct {
 		sync.Mutex
 		closed   bool
-		release  func() bool              // parts the client from the cluster that it would end with; nil: there is none
+		release  func() bool // undoes endWith; may be nil
 		children map[clientChild]struct{} // producers and consumers, closed with the client
 	}
 }
@@ -79,12 +73,11 @@ type Client struct {
 // clientChild is what Client.Close closes first.
 type clientChild interface {
 	Close() error
-	// called is the callback that Close waits for.
+	// called returns the callback that Close waits for.
 	called() *callback
 }
 
-// Connect returns a client once one of the seeds has answered. ctx bounds the connecting only; it is retried until ctx ends.
-// Errors: the configuration's, or the last attempt's. ErrSASLAuthenticationFailed, ErrUnsupportedSASLMechanism and a refused certificate end the attempts.
+// Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life. It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed, ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -125,7 +118,7 @@ func (cfg *ClientConfig) protocolHint(err error) string {
 	return ""
 }
 
-// endWith makes the client close when ctx ends, without waiting for brokers: there are none any more.
+// endWith closes the client when ctx ends, without waiting for the brokers, which have stopped by then.
 func (c *Client) endWith(ctx context.Context) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -202,15 +195,14 @@ func (c *Client) adopt(child clientChild) error {
 	return nil
 }
 
-// disown is adopt's opposite.
+// disown undoes adopt.
 func (c *Client) disown(child clientChild) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	delete(c.mu.children, child)
 }
 
-// Close closes the client's producers and consumers as their own Close does, then all connections. Calls in progress return
-// ErrClosed. It is idempotent. Called from a callback of one of them, it returns at once, and the client ends when the callback has returned.
+// Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is idempotent. From a callback of a producer or consumer it returns at once, and the client closes after that callback.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -241,12 +233,9 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// ClientConfigFromProperties returns what the properties of a Java client say about reaching a cluster: bootstrap.servers, client.id,
-// socket.connection.setup.timeout.ms, request.timeout.ms, retry.backoff.ms, retry.backoff.max.ms, metadata.max.age.ms, security.protocol,
-// ssl.* and sasl.*. Other keys are passed over, and fields whose keys are missing stay zero. Without sasl.jaas.config the login is the
-// section KafkaClient of the file that the key java.security.auth.login.config names.
+// ClientConfigFromProperties builds a ClientConfig from a Java client's properties: bootstrap.servers, client.id, socket.connection.setup.timeout.ms, request.timeout.ms, retry.backoff.ms, retry.backoff.max.ms, metadata.max.age.ms, security.protocol, ssl.* and sasl.*. Other keys are ignored, and fields whose keys are missing stay zero. Without sasl.jaas.config the login is the section KafkaClient of the file that java.security.auth.login.config names.
 //
-// It reads the files that keys name. The error joins a *ConfigError for each wrong key, and repeats no password.
+// It reads the files that keys name. The error joins a *ConfigError for each invalid key, and contains no password.
 func ClientConfigFromProperties(properties map[string]string) (ClientConfig, error) {
 	f := kafkacfg.OfClient(properties)
 	secure, login := f.ClientSecurity()
@@ -275,7 +264,7 @@ type Network interface {
 	DialContext(ctx context.Context, network, address string) (net.Conn, error)
 }
 
-// tcpNetwork is the Network a zero configuration means.
+// tcpNetwork is the default Network.
 type tcpNetwork struct {
 	net.Dialer
 	net.ListenConfig

@@ -16,8 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// clientVersions are the versions this client speaks. The highest ones are those of Kafka 2.8, which every broker since
-// understands, but where a group of a later protocol would not be seen or a static leader be kept in the dark (KIP-814); the lowest are those that need record batches of format 2.
+// clientVersions lists the request versions that this client supports. The highest are mostly those of Kafka 2.8, which all later brokers understand; they are higher where groups of newer protocols or static leaders (KIP-814) need it. The lowest are those that require record batches of format 2.
 var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.Produce:                 {Min: 3, Max: 9},
 	kmsg.Fetch:                   {Min: 4, Max: 12},
@@ -38,7 +37,7 @@ var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.InitProducerID:          {Min: 0, Max: 4},
 	kmsg.OffsetForLeaderEpoch:    {Min: 2, Max: 3},
 	kmsg.DescribeConfigs:         {Min: 0, Max: 4},
-	kmsg.ElectLeaders:            {Min: 1, Max: 2}, // 0 cannot say which election
+	kmsg.ElectLeaders:            {Min: 1, Max: 2}, // 0 has no election type
 	kmsg.IncrementalAlterConfigs: {Min: 0, Max: 1},
 	kmsg.CreatePartitions:        {Min: 0, Max: 3},
 	kmsg.DeleteGroups:            {Min: 0, Max: 2},
@@ -116,8 +115,7 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// retry calls op until it returns nil, an error that is not temporary, or ctx ends; the last error is then returned, and the
-// context's with it.
+// retry calls op until it succeeds, its error is not temporary, or ctx ends. If ctx ends during a backoff, the error wraps both ctx's error and op's last one.
 func (c *Client) retry(ctx context.Context, op func() error) error {
 	for failures := 1; ; failures++ {
 		err := op()
@@ -131,7 +129,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 			return err
 		}
 		doublings := failures
-		if errors.Is(err, ErrConcurrentTransactions) { // a moment after each transaction, until its markers are written
+		if errors.Is(err, ErrConcurrentTransactions) { // normal after each transaction, until its markers are written
 			doublings = 1 + failures/8
 		}
 		if serr := c.sleep(ctx, c.backoff(doublings)); serr != nil {
@@ -140,12 +138,12 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 	}
 }
 
-// finalError ends Client.retry.
+// finalError stops Client.retry, which returns err.
 type finalError struct{ err error }
 
 func (e *finalError) Error() string { return e.err.Error() }
 
-// final makes an error final.
+// final wraps a non-nil error so that Client.retry does not retry it.
 func final(err error) error {
 	if err == nil {
 		return nil

@@ -19,13 +19,11 @@ type ClusterConfig struct {
 	Brokers int
 	// Servers is how many servers the cluster's own ensemble has. 0: 3. Ignored if Ensemble or Zookeeper is set.
 	Servers int
-	// Ensemble is a running ensemble to use; it is the caller's to close. Of Zookeeper SASL and Auth count then. Nil: see Zookeeper.
+	// Ensemble is a running ensemble to use, which the caller must close. With it, only SASL and Auth of Zookeeper are used. Nil: see Zookeeper.
 	Ensemble *zk.Ensemble
-	// Zookeeper is an ensemble elsewhere, any ZooKeeper 3.6 or later. No Servers: the cluster starts an ensemble of its own,
-	// and closes it with itself; only Auth counts then.
+	// Zookeeper is an external ensemble, any ZooKeeper 3.6 or later. Without Servers, the cluster starts and closes an ensemble of its own, and only Auth is used.
 	Zookeeper zk.ClientConfig
-	// Network carries the brokers', the clients' and the own ensemble's connections. Nil: the Ensemble's if there is one, else
-	// one in memory. For TCP say &struct{ net.Dialer; net.ListenConfig }{} and brokers listen on 127.0.0.1.
+	// Network carries the connections of brokers, clients and the cluster's own ensemble. Nil: the Ensemble's if there is one, else one in memory. For TCP use &struct{ net.Dialer; net.ListenConfig }{}; brokers then listen on 127.0.0.1.
 	Network Network
 	// DataDir holds a directory mq-ID for each broker and those of the own ensemble. Empty: memory.
 	DataDir string
@@ -37,7 +35,7 @@ type ClusterConfig struct {
 	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and a free
 	// port, which the broker keeps when it is restarted.
 	Listen func(id int32) []Listener
-	// Seed seeds what is random: what a killed broker's memory disk had written, backoffs. 0: a random seed.
+	// Seed seeds backoffs, and which unsynced writes survive on a killed broker's memory disk. 0: a random seed.
 	Seed uint64
 	// Logger receives what an operator should know, each line with its broker. Nil: nothing is logged.
 	Logger *slog.Logger
@@ -52,7 +50,7 @@ type Cluster struct {
 	cancel  context.CancelFunc
 
 	mu sync.Mutex
-	// brokers are those that Broker has returned, by id: the same one each time, until it is started anew.
+	// brokers caches the results of Broker by id, so that it returns the same pointer until a restart.
 	brokers map[int32]*Broker
 }
 
@@ -89,8 +87,7 @@ func (c ClusterConfig) internal() broker.ClusterConfig {
 	return out
 }
 
-// Connect returns a client of the cluster. ctx bounds the connecting. Close the client before the cluster: one that is still open when the cluster
-// has closed is closed then, and its calls return ErrClosed. It uses the first listener, and there the brokers' own certificate and login.
+// Connect returns a client of the cluster's first listener, with the brokers' own certificate and login. ctx bounds only the connecting. Close the client before the cluster; otherwise it is closed afterwards, and calls return ErrClosed.
 func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 	secure, login := c.cluster.Credentials()
 	return connectWithin(ctx, c.ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
@@ -115,16 +112,16 @@ func connectWithin(ctx, life context.Context, cfg ClientConfig) (*Client, error)
 	return client, nil
 }
 
-// Addrs are the addresses of the running brokers' first listeners, by id: the seeds of a client. They are dialed over Network.
+// Addrs returns the running brokers' first listeners in id order, as seeds for a client that dials over Network.
 func (c *Cluster) Addrs() []string { return c.cluster.Addrs() }
 
-// Network is what the cluster's connections are made over; a third-party client is given its DialContext.
+// Network returns the network of the cluster's connections. Pass its DialContext to a third-party client.
 func (c *Cluster) Network() Network { return c.cluster.Network() }
 
-// Ensemble is the ensemble in this process that the brokers use, nil if it is elsewhere.
+// Ensemble returns the brokers' ensemble if it runs in this process, and otherwise nil.
 func (c *Cluster) Ensemble() *zk.Ensemble { return c.cluster.Ensemble() }
 
-// IDs are the ids of all brokers, running or not, ascending.
+// IDs returns the ids of all brokers, running or not, ascending.
 func (c *Cluster) IDs() []int32 { return c.cluster.IDs() }
 
 // Broker returns a running broker, nil if it does not run or there is none of this id.
@@ -145,23 +142,20 @@ func (c *Cluster) Broker(id int32) *Broker {
 // Settle waits until all running brokers know one another, and a controller.
 func (c *Cluster) Settle(ctx context.Context) error { return c.cluster.Settle(ctx) }
 
-// Leader is the broker that leads a partition, as the newest metadata of a running broker has it; -1 if none does.
+// Leader returns a partition's leader according to the newest metadata of any running broker, or -1 if it has none.
 func (c *Cluster) Leader(topic string, partition int32) int32 {
 	return c.cluster.Leader(topic, partition)
 }
 
-// InSync is a partition's in-sync replicas, ascending, as the newest metadata of a running broker has them; nil if there is no
-// such partition.
+// InSync returns a partition's in-sync replicas, ascending, according to the newest metadata of any running broker, or nil if there is no such partition.
 func (c *Cluster) InSync(topic string, partition int32) []int32 {
 	return c.cluster.InSync(topic, partition)
 }
 
-// Controller is the broker that is the cluster's controller, as a running broker that has a connection to the ensemble has it;
-// -1 if none is.
+// Controller returns the controller according to a running broker that is connected to the ensemble, or -1 for none.
 func (c *Cluster) Controller() int32 { return c.cluster.Controller() }
 
-// Kill ends a broker without warning: connections break and its session is left to expire. On disk it leaves what kill -9 leaves, in
-// memory what a power failure does. Other in-sync replicas take over at once (docs/failover.md). Killing a broker that does not run does nothing.
+// Kill stops a broker without warning: connections break and its session is left to expire. On disk that is like kill -9, in memory like a power failure. Other in-sync replicas take over at once (docs/failover.md). Killing a broker that does not run does nothing.
 func (c *Cluster) Kill(id int32) error { return c.cluster.Kill(id) }
 
 // Stop ends a broker gracefully.
@@ -183,20 +177,18 @@ func (c *Cluster) Close() error {
 	return c.cluster.Close()
 }
 
-// AddBroker starts one more broker, under the next id, and returns when the running ones know it. It gets replicas of new topics, and others by
-// Client.Reassign. To start the cluster again on the same DataDir, set ClusterConfig.Brokers to its highest id.
+// AddBroker starts one more broker, with the next id, and returns when the running brokers know it. It gets replicas of new topics, and others through Client.Reassign. To start the cluster again on the same DataDir, set ClusterConfig.Brokers to its highest id.
 func (c *Cluster) AddBroker(ctx context.Context) (id int32, err error) {
 	return c.cluster.Add(ctx)
 }
 
-// RemoveBroker moves a broker's replicas to the others as Client.DrainBroker does, stops it and forgets it. After an error it is still one of the
-// cluster's. The last broker that runs cannot be removed.
+// RemoveBroker moves a broker's replicas to the others as Client.DrainBroker does, then stops and removes it. After an error it still belongs to the cluster. The last running broker cannot be removed.
 func (c *Cluster) RemoveBroker(ctx context.Context, id int32) error {
 	client, err := c.Connect(ctx)
 	if err != nil {
 		return err
 	}
 	defer client.Close()
-	defer c.Broker(id) // which lets go of one that has ended
+	defer c.Broker(id) // drops the stopped broker from c.brokers
 	return c.cluster.Remove(ctx, id, func() error { return client.DrainBroker(ctx, id) })
 }

@@ -20,30 +20,25 @@ import (
 type ConsumerConfig struct {
 	// Group is the group's name.
 	Group string
-	// Topics to consume. A topic need not exist yet.
+	// Topics are the topics to consume. They need not exist yet.
 	Topics []string
-	// Partitions to consume, each from the given offset, or OffsetEarliest, OffsetLatest, OffsetCommitted.
+	// Partitions maps each partition to its start: an offset, OffsetEarliest, OffsetLatest or OffsetCommitted.
 	Partitions map[TopicPartition]int64
-	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. The position found is
-	// committed at once, also without AutoCommitInterval, unless records were consumed that are not committed: from then on the group goes on
-	// from there, whoever restarts. A partition or topic that is created after the consumer began is read from its start under ResetLatest too.
+	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. The consumer commits that position at once, even without AutoCommitInterval, unless it has uncommitted records, so that a restart continues from there. A partition or topic that is created after the consumer is read from its start, even under ResetLatest.
 	AutoOffsetReset Reset
-	// Isolation says which records of transactions are seen.
+	// Isolation says whether records of open and aborted transactions are yielded.
 	Isolation Isolation
 	// Rack (client.rack) is where the consumer runs. If a partition's leader is in another rack and an in-sync follower is in this one, the
 	// consumer reads from the follower (KIP-392). Apache Kafka needs replica.selector.class for that. Empty: it reads from leaders.
 	Rack string
-	// AutoCommitInterval commits in the background what Commit would, and once more before partitions are given away and in
-	// Close. A record whose loop body was left by break or return is not covered by that, only by a call of Commit. 0: off, which leaves
-	// it to the caller to commit what was consumed.
+	// AutoCommitInterval is how often the consumer calls Commit in the background. It also commits before partitions are revoked, and in Close. These commits exclude a record whose loop body was left by break or return; only an explicit Commit covers that. 0: off, and the caller must commit.
 	AutoCommitInterval time.Duration
 
-	// GroupProtocol says how the group divides its partitions. 0: GroupProtocolAuto.
+	// GroupProtocol selects the rebalance protocol. 0: GroupProtocolAuto.
 	GroupProtocol GroupProtocol
-	// SessionTimeout is how long the group waits for a heartbeat before it gives this member's partitions away. 0: 10 s.
+	// SessionTimeout is how long the group waits for a heartbeat before it reassigns this member's partitions. 0: 10 s.
 	SessionTimeout time.Duration
-	// HeartbeatInterval is how often the member reports, and thus how soon it learns of a rebalance. 0: 1 s, or a third of
-	// SessionTimeout if that is less.
+	// HeartbeatInterval is how often the member sends a heartbeat, and so how soon it learns of a rebalance. 0: 1 s, or a third of SessionTimeout if that is less.
 	HeartbeatInterval time.Duration
 	// RebalanceTimeout is how long the group waits for this member to rejoin in a rebalance. Half of it is how long a
 	// rebalance waits for the loop body that is running. 0: 60 s.
@@ -55,19 +50,16 @@ type ConsumerConfig struct {
 	Assignors []Assignor
 	// OnAssigned is called when this member was given partitions, before their first record is yielded. It may call Seek.
 	OnAssigned func(ctx context.Context, c *Consumer, partitions []TopicPartition)
-	// OnRevoked is called when partitions are about to be given away, after the last of their records was yielded and its
-	// loop body ended; a Commit in it is still accepted. ctx ends when the group will wait no longer.
+	// OnRevoked is called before partitions are revoked, after the loop body of their last record has ended. A Commit in it is still accepted. ctx ends when the group will wait no longer.
 	OnRevoked func(ctx context.Context, c *Consumer, partitions []TopicPartition)
-	// OnLost is called when partitions were lost because the group gave this member up; others may already consume them.
-	// Nil: OnRevoked.
+	// OnLost is called after the group has removed this member; other members may already consume the partitions. Nil: OnRevoked.
 	OnLost func(ctx context.Context, c *Consumer, partitions []TopicPartition)
 
-	// FetchWaitMax is how long a broker holds a fetch back while there are fewer than FetchBytesMin bytes. 0: 500 ms.
+	// FetchWaitMax is how long a broker delays a fetch while it has fewer than FetchBytesMin bytes. 0: 500 ms.
 	FetchWaitMax time.Duration
-	// FetchBytesMin: 0 means 1, an answer as soon as there is anything.
+	// FetchBytesMin is how many bytes a broker waits for. 0: 1, so it responds as soon as it has any record.
 	FetchBytesMin int
-	// FetchBytesMax bounds one answer; PartitionBytesMax the part of one partition. A single batch larger than either is
-	// still delivered. 0: 16 MiB and 1 MiB.
+	// FetchBytesMax bounds one response, and PartitionBytesMax each partition's share of it. A single batch larger than either is still delivered. 0: 16 MiB and 1 MiB.
 	FetchBytesMax, PartitionBytesMax int
 	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: no fetch is sent while there are more. 0: 32 MiB.
 	PrefetchBytesMax int
@@ -132,8 +124,7 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 
 // Consumer reads records: see Records. Its other methods are safe for concurrent use, also from the loop's body.
 //
-// Goroutines, all of which end with Close: run keeps the group membership, or the list of partitions; one fetch for each broker that leads a
-// partition; keepCommits with a group; one that takes or gives back partitions under the consumer protocol.
+// Close ends all its goroutines: one for the membership or the list of partitions, one fetcher per broker, one for background commits, and one that takes or revokes partitions under GroupProtocolConsumer.
 type Consumer struct {
 	c      *Client
 	cfg    ConsumerConfig
@@ -145,42 +136,42 @@ type Consumer struct {
 
 	iterating atomic.Bool
 	active    atomic.Pointer[consumerPartition] // whose records are being yielded
-	idle      chan struct{}                     // capacity 1: active changed, while somebody waits
+	idle      chan struct{} // capacity 1: active has changed
 	more      chan struct{}                     // capacity 1: there is something to yield
 	topicsNew chan struct{}                     // capacity 1: the topics' partitions may have changed
-	found     chan struct{}                     // capacity 1: a reset found a position that the group does not know
+	found     chan struct{} // capacity 1: a reset found a position that is not committed
 
 	mu struct {
 		sync.Mutex
 		closed     bool
-		revoking   bool // partitions are being given back: transactions get no records
+		revoking   bool // partitions are being revoked: transactions get no records
 		partitions map[TopicPartition]*consumerPartition
-		former     map[TopicPartition]*consumerPartition // given back before the group knew their start
+		former     map[TopicPartition]*consumerPartition // revoked before their start offset was committed
 		topics     map[string]topicBegin                 // of the configuration, once seen
 		fetchers   map[int32]*consumerFetcher
 		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		buffered   int                // bytes of chunks, those of the one being yielded included
 		errs       []error            // to be yielded
-		refused    time.Time          // when the last refusal was among them
-		left       *consumerPartition // whose last record's body was left by break or return…
-		leftNext   int64              // …and the offset after it
+		refused    time.Time // when an authorization error was last reported
+		left       *consumerPartition // whose last loop body was left by break or return
+		leftNext   int64 // the offset after that record
 	}
 	txn        consumerTxn   // guarded by mu, too
-	committing chan struct{} // holds a value while no commit is in progress
+	committing chan struct{} // a lock: holds a value while no commit is in progress
 	callback   callback      // of the configuration's functions
 	end        ending
 }
 
-// consumerTxn is what a consumer knows of the transaction that consumes with it.
+// consumerTxn is a consumer's state for the transaction that it is enlisted in.
 type consumerTxn struct {
 	on         bool
-	used       bool         // it has been given records…
-	lost       bool         // …of partitions that were given back since
-	committing bool         // it has taken the turn to commit…
-	items      []commitItem // …these offsets
+	used       bool // records were yielded to it
+	lost       bool // some of their partitions were revoked since
+	committing bool // it holds Consumer.committing
+	items      []commitItem // the offsets that it commits
 }
 
-// NewConsumer returns a consumer that begins to join its group and to fetch at once. Errors are the configuration's, or ErrClosed.
+// NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with ErrClosed.
 func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -220,7 +211,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	return k, nil
 }
 
-// Assignment returns the partitions that the consumer has at the moment, in order.
+// Assignment returns the consumer's current partitions, sorted.
 func (c *Consumer) Assignment() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -236,8 +227,7 @@ func (c *Consumer) assignmentLocked() []TopicPartition {
 	return partitions
 }
 
-// Position returns the offset of the next record to be yielded of a partition, negative while it is not yet known. It returns
-// ErrNotAssigned if the consumer does not have the partition.
+// Position returns the offset of a partition's next record to be yielded, or a negative number while that is unknown. It returns ErrNotAssigned if the consumer does not have the partition.
 func (c *Consumer) Position(tp TopicPartition) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -248,9 +238,7 @@ func (c *Consumer) Position(tp TopicPartition) (int64, error) {
 	return pp.position.Load(), nil
 }
 
-// Seek makes a partition go on at an offset, which may be OffsetEarliest or OffsetLatest. Records before it count as consumed for
-// Commit, those from it on do not. Called from the loop's body, it takes effect with the next record. It returns
-// ErrNotAssigned if the consumer does not have the partition.
+// Seek makes a partition continue at an offset, which may be OffsetEarliest or OffsetLatest. For Commit, exactly the records before it count as consumed. In the loop's body, Seek takes effect with the next record. It returns ErrNotAssigned if the consumer does not have the partition.
 func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	if offset < 0 && offset != OffsetEarliest && offset != OffsetLatest {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: fmt.Errorf("mq: invalid offset %d", offset)}
@@ -274,9 +262,7 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	return nil
 }
 
-// Rewind makes the record be yielded again, with all after it in its partition, and not count as consumed: for a record that could not
-// be processed. The more often in a row it is rewound, the longer the partition pauses first, up to five times ClientConfig.RetryBackoffMax. It returns
-// ErrNotAssigned if the consumer no longer has the partition.
+// Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times ClientConfig.RetryBackoffMax. It returns ErrNotAssigned if the consumer no longer has the partition.
 func (c *Consumer) Rewind(r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	c.mu.Lock()
@@ -293,8 +279,7 @@ func (c *Consumer) Rewind(r *Record) error {
 	return nil
 }
 
-// Shutdown commits what AutoCommitInterval would, if that is on, leaves the group, and closes. ctx bounds the first two. It does not wait for the loop's body.
-// Called from OnAssigned, OnRevoked, OnLost or an Assignor it commits and returns, and the consumer leaves and ends when they have returned.
+// Shutdown makes a last automatic commit if AutoCommitInterval is set, leaves the group, and closes. ctx bounds the commit and the leaving. It does not wait for the loop's body. From OnAssigned, OnRevoked, OnLost or an Assignor it only commits; the consumer leaves and closes once that callback has returned.
 func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -314,7 +299,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.end.end([]*callback{&c.callback}, func() {
 		c.wg.Wait()
 		if c.group != nil {
-			if c.end.behind.Load() { // the caller's time for this is over
+			if c.end.behind.Load() { // the caller has returned, so ctx may have ended
 				after, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 				defer cancel()
 				ctx = after
@@ -330,7 +315,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 
 func (c *Consumer) called() *callback { return &c.callback }
 
-// closeTimeout bounds what Consumer.Close does out of courtesy.
+// closeTimeout bounds the best-effort requests of Consumer.Close.
 const closeTimeout = 2 * time.Second
 
 // Close is Shutdown within 2 seconds. It is idempotent.
@@ -340,7 +325,7 @@ func (c *Consumer) Close() error {
 	return c.Shutdown(ctx)
 }
 
-// signal makes a channel of capacity 1 hold a value.
+// signal sends on a channel of capacity 1, unless it is full.
 func signal(ch chan struct{}) {
 	select {
 	case ch <- struct{}{}:
@@ -348,7 +333,7 @@ func signal(ch chan struct{}) {
 	}
 }
 
-// checkNames refuses names that are too long.
+// checkNames rejects names that are too long.
 func (cfg *ConsumerConfig) checkNames() error {
 	err := cmp.Or(transport.CheckString("Group", cfg.Group), transport.CheckString("InstanceID", cfg.InstanceID), transport.CheckString("Rack", cfg.Rack))
 	if err != nil {
@@ -364,11 +349,9 @@ func (cfg *ConsumerConfig) checkNames() error {
 	return nil
 }
 
-// Lag returns, for each partition that the consumer has, how many offsets lie between its Position and the end of what it may read: the high watermark,
-// or under ReadCommitted the last stable offset. It asks the leaders, so the answer is also right for a consumer that stands still. Records that were
-// fetched and not yielded count, as do the markers of transactions and the gaps of compaction.
+// Lag returns, for each assigned partition, the number of offsets from its Position to the high watermark, or under ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer. Prefetched records count, as do transaction markers and gaps left by compaction.
 //
-// A partition whose position is not known yet is left out. With an error Lag returns what it could find out; errors are those of Client.ListOffsets.
+// Partitions without a known position are left out. An error, as of Client.ListOffsets, comes with a partial result.
 func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {
 	if c.ctx.Err() != nil {
 		return nil, &OpError{Op: "lag", Err: ErrClosed}

@@ -13,7 +13,7 @@ import (
 // Assignor divides the partitions of a group's topics among its members (the "protocol" of a classic group). The
 // member that the broker elects leader runs it. It must be deterministic.
 type Assignor interface {
-	// Name is what members agree on; those of this package have Kafka's names, "range" and "roundrobin".
+	// Name identifies the assignor in the group. This package's have Kafka's names, "range" and "roundrobin".
 	Name() string
 	// Assign returns the partitions of each member, by member id. partitions holds the number of partitions of each topic
 	// that exists; members are in order of their instance ids, or else of their ids.
@@ -25,11 +25,10 @@ type GroupMember struct {
 	ID         string
 	InstanceID string // empty for a dynamic member
 	Topics     []string
-	Owned      []TopicPartition // what it had before, if it says so
+	Owned      []TopicPartition // its previous partitions, if it reports them
 }
 
-// The assignors of every Kafka client. RangeAssignor gives each member a contiguous part of each topic, so that the same
-// partitions of different topics meet; RoundRobinAssignor deals all partitions out one by one, which is more even.
+// The assignors that every Kafka client has. RangeAssignor gives each member a contiguous range of each topic, so that equal partition numbers of different topics go to one member. RoundRobinAssignor deals all partitions out in turn, which is more even.
 var (
 	RangeAssignor      Assignor = rangeAssignor{}
 	RoundRobinAssignor Assignor = roundRobinAssignor{}
@@ -90,7 +89,7 @@ func (roundRobinAssignor) Assign(members []GroupMember, partitions map[string]in
 	return assigned
 }
 
-// encodeSubscription is a member's metadata in JoinGroup (the "consumer" embedded protocol, version 1).
+// encodeSubscription encodes a member's metadata for JoinGroup (the "consumer" embedded protocol, version 1).
 func encodeSubscription(topics []string, owned []TopicPartition) []byte {
 	m := kmsg.NewConsumerMemberMetadata()
 	m.Version = 1
@@ -104,7 +103,7 @@ func encodeSubscription(topics []string, owned []TopicPartition) []byte {
 	return m.AppendTo(nil)
 }
 
-// byTopic groups partitions.
+// byTopic groups partition numbers by topic.
 func byTopic(partitions []TopicPartition) map[string][]int32 {
 	m := make(map[string][]int32)
 	for _, tp := range partitions {
@@ -113,7 +112,7 @@ func byTopic(partitions []TopicPartition) map[string][]int32 {
 	return m
 }
 
-// decodeMember decodes what another member said about itself. An error leaves it without topics.
+// decodeMember decodes a member's subscription. After an error the member has no topics.
 func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
 	gm := GroupMember{ID: m.MemberID}
 	if m.InstanceID != nil {
@@ -138,7 +137,7 @@ func compareMembers(a, b GroupMember) int {
 	return cmp.Or(cmp.Compare(key(a), key(b)), cmp.Compare(a.ID, b.ID))
 }
 
-// encodeAssignment is a member's part in SyncGroup.
+// encodeAssignment encodes a member's partitions for SyncGroup.
 func encodeAssignment(partitions []TopicPartition) []byte {
 	a := kmsg.NewConsumerMemberAssignment()
 	grouped := byTopic(partitions)
@@ -150,7 +149,7 @@ func encodeAssignment(partitions []TopicPartition) []byte {
 	return a.AppendTo(nil)
 }
 
-// decodeAssignment is its opposite. No bytes mean no partitions.
+// decodeAssignment is the inverse of encodeAssignment. No bytes mean no partitions.
 func decodeAssignment(b []byte) ([]TopicPartition, error) {
 	if len(b) == 0 {
 		return nil, nil

@@ -15,12 +15,11 @@ import (
 )
 
 const (
-	// commitRenewal is how often commits are repeated that the coordinator would forget otherwise: those of consumers that are no members, and
-	// before Kafka 2.1 all. Brokers keep them for a day at least unless told otherwise.
+	// commitRenewal is how often commits are repeated that would otherwise expire: those of non-members, and before Kafka 2.1 all. By default, brokers keep offsets for at least a day.
 	commitRenewal = time.Hour
-	// commitBytesMax bounds a commit's records in __consumer_offsets: a request's are appended as one batch, for which brokers have a limit of 1 MB.
+	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1 MB.
 	commitBytesMax = 1_000_000
-	// commitItemBytes is what such a record takes beside the names and the text in it.
+	// commitItemBytes is the size of such a record without its group, topic and metadata.
 	commitItemBytes = 64
 )
 
@@ -29,7 +28,7 @@ type commitScope int
 
 const (
 	commitStarts   commitScope = iota // positions that a reset found
-	commitAgain                       // these, and what was committed before, lest it expire
+	commitAgain // these, and the committed offsets again, so that they do not expire
 	commitConsumed                    // what AutoCommitInterval commits
 	commitAll                         // also a record whose body was left: what Commit commits
 )
@@ -39,14 +38,12 @@ type commitItem struct {
 	pp    *consumerPartition
 	tp    TopicPartition
 	o     CommittedOffset
-	start CommittedOffset // the partition's when the commit began
+	start CommittedOffset // pp.start when the commit began
 }
 
-// Commit commits, for every partition the consumer has, the offset after the last record whose loop body has ended; called from the body,
-// it does not cover the record at hand. Of a partition without such a record it commits where the consumer started. It retries until ctx ends.
+// Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the body, it does not cover the current record. For a partition without such a record it commits the start offset. It retries until ctx ends.
 //
-// Errors: ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has moved on, and that the records may be
-// delivered again, here or elsewhere; ErrUnknownTopicOrPartition means that a topic was deleted, and all other partitions are committed; those of the broker; ctx's, which is also ErrUnknownOutcome if a commit was sent; ErrClosed.
+// ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has rebalanced, and the records may be delivered again, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other partitions are committed. Commit also returns the broker's other errors, ErrClosed, and ctx's error, which wraps ErrUnknownOutcome if a commit was sent.
 func (c *Consumer) Commit(ctx context.Context) error {
 	if c.group == nil {
 		return &OpError{Op: "commit", Err: errors.New("mq: the consumer has no Group")}
@@ -60,7 +57,7 @@ func (c *Consumer) Commit(ctx context.Context) error {
 	return c.commit(ctx, commitAll)
 }
 
-// commit commits what the scope says and the group does not have yet.
+// commit commits the offsets in scope that are not committed yet.
 func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	select {
 	case <-c.committing: // one at a time, so that no older commit overtakes a newer one
@@ -69,7 +66,7 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	}
 	defer func() { c.committing <- struct{}{} }()
 
-	generation, member := c.group.membership() // before the offsets, which must not be committed under a later one
+	generation, member := c.group.membership() // before the offsets, which must not be committed in a later generation
 	c.mu.Lock()
 	if scope == commitAll {
 		if c.mu.closed {
@@ -87,7 +84,7 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 		if generation >= 0 || len(c.cfg.Partitions) > 0 {
 			err = c.group.commit(ctx, generation, member, items[:n])
 		}
-		if errors.Is(err, ErrUnknownTopicOrPartition) { // the others of the request are committed
+		if errors.Is(err, ErrUnknownTopicOrPartition) { // the request's other partitions are committed
 			unknown = cmp.Or(unknown, error(&OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}))
 			items = items[n:]
 			continue
@@ -105,7 +102,7 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	return unknown
 }
 
-// commitItemsLocked returns what a commit has to say, in the order of the partitions.
+// commitItemsLocked returns the offsets to commit, sorted by partition.
 func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 	var items []commitItem
 	for tp, pp := range c.mu.partitions {
@@ -137,8 +134,7 @@ func (c *Consumer) commitFit(items []commitItem) int {
 	return len(items)
 }
 
-// commitLast commits what nobody has to ask for, while the consumer still has its partitions. Without AutoCommitInterval that is where it started, and
-// no error if it fails.
+// commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
 	if c.cfg.AutoCommitInterval > 0 {
 		return c.commit(ctx, commitConsumed)
@@ -158,8 +154,7 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 	return nil
 }
 
-// keepCommits commits in the background until the consumer is closed: what was consumed every AutoCommitInterval, where a reset has made the
-// consumer start as soon as that is known, and every commitRenewal what would expire.
+// keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start offsets as soon as a reset has found them, and every commitRenewal the offsets that would expire.
 func (c *Consumer) keepCommits() {
 	var auto <-chan time.Time
 	if c.cfg.AutoCommitInterval > 0 {
@@ -195,21 +190,21 @@ func (c *Consumer) keepCommits() {
 	}
 }
 
-// startsCommitted takes note of a commit that the caller knows nothing of, and therefore hears nothing of.
+// startsCommitted logs the failure of a commit that the caller did not ask for, and retries it if that may help.
 func (c *Consumer) startsCommitted(err error) {
 	if err == nil || c.ctx.Err() != nil || groupMovedOn(err) {
 		return
 	}
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
 	if transport.Temporary(err) {
-		signal(c.found) // it was tried for as long as a request may take
+		signal(c.found) // no backoff: the attempt already lasted a whole timeout
 	}
 }
 
-// offsetFetchKeeps is the first version of OffsetFetch whose brokers keep offsets while members subscribe to the topic (KIP-211, Kafka 2.1).
+// offsetFetchKeeps is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka 2.1).
 const offsetFetchKeeps = 5
 
-// groupMovedOn reports whether a commit failed because of a rebalance, which is no error worth reporting.
+// rebalanced reports whether a commit failed because of a rebalance, which is not worth reporting.
 func groupMovedOn(err error) bool {
 	return errors.Is(err, ErrIllegalGeneration) || errors.Is(err, ErrUnknownMemberID) || errors.Is(err, ErrRebalanceInProgress)
 }
@@ -238,7 +233,7 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	}
 	for failures := 1; ; failures++ {
 		err := g.coordinator.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
-		if errors.Is(err, ErrStaleMemberEpoch) { // the answer with the next epoch has come meanwhile, or is on its way
+		if errors.Is(err, ErrStaleMemberEpoch) { // the heartbeat response with the next epoch has come, or soon will
 			if err := g.c.c.sleep(ctx, g.c.c.backoff(failures)); err != nil {
 				return err
 			}
@@ -256,7 +251,7 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 // offsetCommitEpochs is the first version of OffsetCommit for members of the consumer protocol.
 const offsetCommitEpochs = 9
 
-// stillHas reports whether the consumer has had the items' partitions ever since the commit began, and sends heartbeats.
+// stillHas reports whether the consumer is running and has had the items' partitions ever since the commit began.
 func (c *Consumer) stillHas(items []commitItem) bool {
 	c.mu.Lock()
 	defer c.mu.Unlock()

@@ -20,7 +20,7 @@ type groupClient struct {
 	group        string
 	transactions bool // group is a TransactionalID
 	class        transport.Class
-	// forgetful: the coordinator lets offsets expire though members subscribe to the topic.
+	// expiresOffsets: the coordinator lets offsets expire even while members subscribe to the topic.
 	forgetful atomic.Bool
 	mu        struct {
 		sync.Mutex
@@ -30,7 +30,7 @@ type groupClient struct {
 	}
 }
 
-// find returns the coordinator's address, asking the cluster if it is not known. One attempt.
+// find returns the coordinator's address. If that is not cached, it makes one attempt to look it up.
 func (k *groupClient) find(ctx context.Context) (string, error) {
 	k.mu.Lock()
 	known, addr := k.mu.known, k.mu.addr
@@ -59,14 +59,14 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	return k.mu.addr, nil
 }
 
-// forget makes the next request ask again.
+// forget drops the cached address.
 func (k *groupClient) forget() {
 	k.mu.Lock()
 	defer k.mu.Unlock()
 	k.mu.known = false
 }
 
-// once sends req to the coordinator in one attempt. Wait is how long the coordinator is asked to hold the answer back. After a failure the coordinator is looked for anew.
+// once makes one attempt to send req to the coordinator. wait is how long req asks it to delay the response. After a failure that suggests that the coordinator has moved, the next call looks it up again.
 func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Request, check func(kmsg.Response) error) error {
 	addr, err := k.find(ctx)
 	if err != nil {
@@ -82,8 +82,7 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 	return err
 }
 
-// do sends req until the coordinator has answered with something that is not temporary, or ctx ends. What the coordinator answers may be called temporary and
-// stay so for ever; see patience.
+// do sends req, and retries temporary errors until ctx ends or retryLimit is reached.
 func (k *groupClient) do(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
 	lost, err := k.try(ctx, ctx, req, check)
 	if err != nil && lost && ctx.Err() != nil {
@@ -92,8 +91,7 @@ func (k *groupClient) do(ctx context.Context, req kmsg.Request, check func(kmsg.
 	return err
 }
 
-// try is do whose error does not tell whether the request may have taken effect; lost says that one was sent whose answer never came. Attempt is the context of a single
-// attempt.
+// try is do without ErrUnknownOutcome: lost reports that an attempt got no response. attempt bounds each attempt.
 func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check func(kmsg.Response) error) (lost bool, err error) {
 	var last Error
 	var since time.Time
@@ -112,8 +110,7 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	return lost, err
 }
 
-// patience is for how long a coordinator's answer is worth another attempt, though the protocol calls it retriable: a topic may have been deleted for good, and
-// a transaction may stay open for as long as its producer likes. 0: as long as the caller has.
+// retryLimit returns how long to retry a retriable code that may last forever: a topic may have been deleted, and a transaction stays open as long as its producer likes. 0 means no limit.
 func (c *Client) patience(code Error) time.Duration {
 	switch code {
 	case ErrUnknownTopicOrPartition, ErrUnknownTopicID:
@@ -124,7 +121,7 @@ func (c *Client) patience(code Error) time.Duration {
 	return 0
 }
 
-// commitError returns what an answer to a commit complains of. A partition that is not there comes last, since it keeps no other from being committed.
+// commitError returns the first error in the response. An unknown partition ranks last, since the others are committed.
 func commitError(resp *kmsg.OffsetCommitResponse) error {
 	var unknown error
 	for _, t := range resp.Topics {
@@ -152,7 +149,7 @@ func lostCoordinator(err error) bool {
 	return code == ErrNotCoordinator || code == ErrCoordinatorNotAvailable || code == ErrBrokerNotAvailable
 }
 
-// nameCoordinatorLimit adds to a coordinator's refusal the limit that it stands for: these responses have no field for a message.
+// nameCoordinatorLimit adds the exceeded limit to a coordinator's error, since these responses have no message field.
 func nameCoordinatorLimit(err error, id string, transactional bool) error {
 	switch {
 	case transactional && errors.Is(err, ErrPolicyViolation):
@@ -165,5 +162,5 @@ func nameCoordinatorLimit(err error, id string, transactional bool) error {
 	return err
 }
 
-// coordinatedIDMax is what this package's brokers take of a group id or a transactional id, in bytes. Apache's take more, so the client tries.
+// coordinatedIDMax is the longest group or transactional id that vivarium's brokers accept. Apache's accept longer ones.
 const coordinatedIDMax = 1024

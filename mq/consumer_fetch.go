@@ -18,26 +18,24 @@ import (
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
 	partitionChunksMax = 2
-	// starvedWait is the longest pause after a fetch that left out partitions because their records wait to be yielded. Such a fetch does
-	// not wait at the broker: the others' silence would hold those up when they have room again.
+	// starvedWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a fetch does not long-poll, because idle partitions would then delay the omitted ones once those have space again.
 	starvedWait = 20 * time.Millisecond
 	// consumerErrorsMax bounds the errors that wait to be yielded; the oldest go first.
 	consumerErrorsMax = 64
 )
 
-// consumerFetcher fetches from one broker: one request at a time, for all partitions it serves that have room. Its run goroutine lives until the
-// consumer is closed.
+// consumerFetcher fetches from one broker, one request at a time, for all its partitions that have buffer space. Its run goroutine lives until the consumer is closed.
 type consumerFetcher struct {
 	c      *Consumer
 	broker int32
 	wake   chan struct{} // capacity 1: partitions may have become fetchable
-	// fetching says that a fetch is planned or on its way. It is guarded by Consumer.mu.
+	// fetching is set while a fetch is planned or in flight. Consumer.mu guards it.
 	fetching bool
 
-	// Requests share these until hurryLocked cancels a fetch.
+	// Requests share this context until refetchLocked cancels it.
 	ctx    context.Context
 	cancel context.CancelFunc
-	// Memory for each fetch.
+	// Memory that each fetch reuses.
 	req    kmsg.FetchRequest
 	items  []fetchItem
 	poller transport.Poller
@@ -50,14 +48,14 @@ type fetchItem struct {
 	offset  int64
 }
 
-// wakeLocked lets the partition's fetcher know that there is something to do for it.
+// wakeLocked tells the partition's fetcher that it has work.
 func (c *Consumer) wakeLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
 		signal(f.wake)
 	}
 }
 
-// hurryLocked is wakeLocked for a partition that should not wait until the fetch in progress is answered.
+// refetchLocked is wakeLocked that also cancels the fetch in flight, so that the partition need not wait for it.
 func (c *Consumer) hurryLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
 		if f.fetching {
@@ -67,7 +65,7 @@ func (c *Consumer) hurryLocked(pp *consumerPartition) {
 	}
 }
 
-// seekLocked makes the partition go on at offset, after a record of the given leader epoch.
+// seekLocked makes the partition continue at offset, after a record of the given leader epoch.
 func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) {
 	pp.version++
 	pp.moved.Store(true)
@@ -96,14 +94,14 @@ func (c *Consumer) purgeLocked(pp *consumerPartition) {
 	})
 }
 
-// backOffLocked keeps the partition from being fetched for a moment.
+// backOffLocked delays the partition's next fetch.
 func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.failures++
 	d := c.c.backoff(pp.failures)
 	pp.notBefore = time.Now().Add(d)
 }
 
-// report makes an error be yielded.
+// reportLocked queues an error for Records to yield.
 func (c *Consumer) reportLocked(err error) {
 	if len(c.mu.errs) >= consumerErrorsMax {
 		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
@@ -169,7 +167,7 @@ func (c *Consumer) startFetcherLocked(id int32) {
 	}
 }
 
-// identifyLocked notices that the partition belongs to another topic than before: the old one was deleted, and nothing of the new one was seen.
+// identifyLocked records the partition's topic id. If it changed, the topic was recreated and is read from its start.
 func (c *Consumer) identifyLocked(pp *consumerPartition, topic [16]byte) {
 	was := pp.topic
 	if topic == was || topic == [16]byte{} {
@@ -221,7 +219,7 @@ func (f *consumerFetcher) run() {
 	}
 }
 
-// rest waits for a wake, or for the pause if there is one.
+// idle waits until the fetcher is woken, or for pause if that is positive.
 func (f *consumerFetcher) rest(pause time.Duration) {
 	var timer <-chan time.Time
 	if pause > 0 {
@@ -236,7 +234,7 @@ func (f *consumerFetcher) rest(pause time.Duration) {
 	}
 }
 
-// plan makes a fetch for what can be fetched now. pause is how long the first backoff still runs; starved: a partition has no room.
+// plan builds the next fetch. pause is the time until the first backoff ends; starved reports a partition with a full buffer.
 func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, starved bool) {
 	c := f.c
 	now := time.Now()
@@ -271,7 +269,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 		req.MaxWaitMillis = min(req.MaxWaitMillis, int32(max(pause/time.Millisecond, 1)))
 	}
 	req.Rack = c.rackLocked(items, now)
-	slices.SortFunc(items, func(a, b fetchItem) int { // those with less in store first
+	slices.SortFunc(items, func(a, b fetchItem) int { // those with less buffered first
 		return cmp.Or(cmp.Compare(a.pp.chunks, b.pp.chunks), compareTopicPartitions(a.pp.tp, b.pp.tp))
 	})
 	for _, it := range items {
@@ -290,7 +288,7 @@ func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pau
 	return req, items, pause, starved
 }
 
-// request sends a request on the consumer's own class. The answer is valid until the next one.
+// request sends req over the consumer's own connection. The response is valid until the next request.
 func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Response, error) {
 	c := f.c
 	addr, ok := c.c.cluster.View().Brokers[f.broker]
@@ -304,7 +302,7 @@ func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Re
 	return f.poller.RoundTrip(f.ctx, conn, req, wait)
 }
 
-// fetch sends the request and files the answer.
+// fetch sends the request and stores the response.
 func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error {
 	c := f.c
 	resp, err := f.request(req, c.cfg.FetchWaitMax)
@@ -341,13 +339,12 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	return nil
 }
 
-// mattersLocked reports whether an answer about the item still does: the partition may have been sought, taken away or, by way of another leader, fetched
-// further meanwhile.
+// currentLocked reports whether a response for the item is still wanted. Meanwhile the partition may have been sought, revoked, or fetched further from another leader.
 func (f *consumerFetcher) mattersLocked(it fetchItem) bool {
 	return it.pp.version == it.version && it.pp.next == it.offset && it.pp.source() == f.broker && !it.pp.revoked.Load()
 }
 
-// fileLocked takes what a fetch brought of one partition. It returns true if the metadata seem to be out of date.
+// storeLocked processes one partition of a fetch response. It returns true if the metadata seems stale.
 func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (kick bool) {
 	c := f.c
 	code := Error(part.ErrorCode)
@@ -359,7 +356,7 @@ func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResp
 	case pp.replica.chosen: // also an offset out of range: the leader decides
 		c.leaveFollowerLocked(pp, true)
 		return true
-	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // what is in store is yielded first
+	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // buffered records are yielded first
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:
@@ -413,7 +410,7 @@ func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResp
 	return false
 }
 
-// offsetIn returns the offset with which every format of stored records begins: in formats 0 and 1 that of the last record that is stored as one.
+// offsetIn returns the offset that every message format begins with. In formats 0 and 1 it is a wrapper's last offset.
 func offsetIn(b []byte) int64 {
 	if len(b) < 8 {
 		return -1
@@ -421,7 +418,7 @@ func offsetIn(b []byte) int64 {
 	return int64(binary.BigEndian.Uint64(b))
 }
 
-// resetLocked handles an offset that the log does not have.
+// resetLocked handles an offset that is out of range.
 func (c *Consumer) resetLocked(pp *consumerPartition) {
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: offset out of range",
 		slog.String("partition", pp.tp.String()), slog.Int64("offset", pp.next))
@@ -449,7 +446,7 @@ func (c *Consumer) resetLocked(pp *consumerPartition) {
 	}
 }
 
-// truncatedLocked handles a leader whose log ends, or differs, before what was consumed: an unclean election lost records.
+// truncatedLocked handles a leader whose log ends or diverges below the fetch offset: an unclean election lost records.
 func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
 	pp.validate = false
 	if end >= pp.next {
@@ -463,6 +460,6 @@ func (c *Consumer) truncatedLocked(pp *consumerPartition, end int64) {
 	pp.origin = min(pp.origin, end)
 	c.seekLocked(pp, end, -1)
 	if pp.covered.Load() > end || c.mu.left == pp && c.mu.leftNext > end {
-		c.coverLocked(pp, end) // what will be there was not seen
+		c.coverLocked(pp, end) // the new records at these offsets have not been consumed
 	}
 }

@@ -18,15 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing: join, get partitions, report
-// until the group rebalances or gives this member up, give the partitions back, join again. With ConsumerConfig.Partitions it is never
-// a member and only commits.
+// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing: join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join again. With ConsumerConfig.Partitions the consumer never joins and only commits.
 type consumerGroup struct {
 	c           *Consumer
 	coordinator groupClient
-	counts      map[string]int32 // as leader, how many partitions of each topic the assignment was made for; used by run only
-	returned    []string         // the group's topics, if this is a static member that leads an assignment made earlier, or may do so; used by run only
-	reason      string           // of the next join, for the coordinator's log (KIP-800); used by run only
+	counts      map[string]int32 // as leader: the partition counts that the assignment was made for
+	returned    []string // the group's topics, if this is a restarted static member that may be the leader
+	reason      string // of the next join, for the coordinator's log (KIP-800)
 
 	// incremental is the membership while the consumer protocol is used; generation is its epoch then.
 	incremental atomic.Pointer[incrementalMember]
@@ -57,13 +55,13 @@ func (g *consumerGroup) set(generation int32, member string) {
 	g.mu.generation, g.mu.member = generation, member
 }
 
-// Internal to a join: the membership must be renewed, with the member id kept if it is still valid; the group has just given a member id out.
+// Both errors ask for another join: errRejoin with the member id if that is still valid, errMemberID with a new one.
 var (
 	errRejoin   = errors.New("mq: the group rebalances")
 	errMemberID = errors.New("mq: the group wants the member id it has given out")
 )
 
-// runClassic is a classic member until ctx ends.
+// runClassic takes part in the group by the classic protocol until ctx ends.
 func (g *consumerGroup) runClassic(ctx context.Context) {
 	for failures := 0; ctx.Err() == nil; {
 		partitions, err := g.join(ctx)
@@ -91,7 +89,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 	}
 }
 
-// giveBack ends the possession of all partitions before the next join.
+// revokeAll gives up all partitions before the next join.
 func (g *consumerGroup) giveBack(ctx context.Context, lost bool) {
 	limit, cancel := context.WithTimeout(ctx, g.c.cfg.RebalanceTimeout/2)
 	defer cancel()
@@ -102,8 +100,7 @@ func (g *consumerGroup) giveBack(ctx context.Context, lost bool) {
 	g.reporting(limit, func() { g.c.unassign(limit, g.c.Assignment(), true) })
 }
 
-// reporting calls fn and sends heartbeats meanwhile, so that the session does not end while a loop body or a callback runs. What the group answers is for
-// stay or the next join.
+// withHeartbeats calls fn and sends heartbeats meanwhile, so that the session survives a long loop body or callback. It ignores their errors, which keepSession or the next join will see.
 func (g *consumerGroup) reporting(ctx context.Context, fn func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
@@ -187,7 +184,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	return partitions, g.forgotten(err)
 }
 
-// forgotten forgets the member id if the error says that it is not valid, and makes errors that only ask for another join errRejoin.
+// rejoinOn maps errors that only call for another join to errRejoin, and drops the member id if it is invalid.
 func (g *consumerGroup) forgotten(err error) error {
 	switch {
 	case err == nil:
@@ -201,7 +198,7 @@ func (g *consumerGroup) forgotten(err error) error {
 	return err
 }
 
-// divide makes the assignment of the whole group, as its leader.
+// assignAll computes the assignment of the whole group, as its leader.
 func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
 	g.c.c.cluster.Track(false, topics...)
@@ -230,11 +227,11 @@ func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupRespon
 	return parts, nil
 }
 
-// members returns the group's members in order, as its leader is told of them, and the topics that they subscribe to.
+// members returns the sorted members of a leader's JoinGroup response, and the topics that they subscribe to.
 func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupResponse) (members []GroupMember, topics []string) {
 	for i := range joined.Members {
 		m, err := decodeMember(&joined.Members[i])
-		if err != nil { // the others get their part all the same
+		if err != nil { // the others still get their partitions
 			g.c.c.cfg.Logger.LogAttrs(ctx, slog.LevelWarn, "mq consumer: a member gets no partitions, since its subscription cannot be read",
 				slog.String("group", g.c.cfg.Group), slog.String("member", m.ID), slog.Any("err", err))
 		}
@@ -246,17 +243,15 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 	return members, slices.Compact(topics)
 }
 
-// joinTellsLeader is the first version of JoinGroup in which a static member that has restarted learns that it leads its group (KIP-814).
+// joinTellsLeader is the first JoinGroup version that tells a restarted static member that it is the leader (KIP-814).
 const joinTellsLeader = 9
 
-// resumeLead makes a static member that has restarted look after the group's assignment as its leader does. It is the leader, or may be: older
-// coordinators do not say so, lest it assign. When the topics have partitions that nobody was given the member joins again, by
-// which the coordinator rebalances if it is the leader.
+// resumeLead makes a restarted static member watch the partition counts, as a leader does. It is the leader, or may be: older coordinators hide that, to keep it from assigning. When the topics have unassigned partitions the member joins again, which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
 	defer cancel()
 	info, err := g.c.c.DescribeGroup(ctx, g.c.cfg.Group)
-	if err != nil { // as far as this member knows, all is as it was
+	if err != nil { // assume that nothing has changed
 		g.counts = g.partitionCounts(g.returned)
 		return
 	}
@@ -270,7 +265,7 @@ func (g *consumerGroup) resumeLead(ctx context.Context) {
 		}
 	}
 	g.c.c.cluster.Track(false, slices.Collect(maps.Keys(g.counts))...)
-	_ = g.c.c.cluster.Refresh(ctx) // after which stay compares
+	_ = g.c.c.cluster.Refresh(ctx) // keepSession then compares the counts
 }
 
 // partitionCounts returns how many partitions each topic has, 0 for those that are not there.
@@ -292,7 +287,7 @@ func existing(counts map[string]int32) map[string]int32 {
 	return m
 }
 
-// stay reports to the coordinator until the group rebalances, or gives this member up (lost), or ctx ends.
+// keepSession sends heartbeats until the group rebalances, the group removes this member (lost), or ctx ends.
 func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 	cfg := &g.c.cfg
 	last := time.Now()
@@ -327,7 +322,7 @@ func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 			return true
 		case time.Since(last) > cfg.SessionTimeout:
 			g.reason = "the coordinator could not be reached for a session"
-			return true // the group must have given us up, or will before it hears of us
+			return true // the session has expired, or will before a heartbeat arrives
 		default:
 			failures++
 			wait = min(wait, g.c.c.backoff(failures))
@@ -336,7 +331,6 @@ func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 	}
 }
 
-// heartbeat reports once.
 func (g *consumerGroup) heartbeat(ctx context.Context) error {
 	ctx, cancel := context.WithTimeout(ctx, min(g.c.c.cfg.RequestTimeout, g.c.cfg.SessionTimeout/2))
 	defer cancel()
@@ -382,23 +376,17 @@ func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	g.set(-1, "")
 }
 
-// GroupProtocol says how the members of a group divide its partitions. Members of both protocols can be in one group, so a group changes its protocol
-// while its members are replaced one by one.
+// GroupProtocol selects a group's rebalance protocol. Members of both protocols can share a group, so a rolling restart can change the protocol.
 type GroupProtocol int8
 
 const (
-	// GroupProtocolAuto is GroupProtocolConsumer, with partitions divided as by RangeAssignor, wherever a program can rely on all that it can with
-	// GroupProtocolClassic. It is GroupProtocolClassic if the configuration has Assignors, an InstanceID or a callback; if a classic member of the group
-	// prefers another assignor; and on Apache Kafka and other brokers that would ignore SessionTimeout.
+	// GroupProtocolAuto is GroupProtocolConsumer, with partitions divided as by RangeAssignor, wherever that keeps all guarantees of GroupProtocolClassic. It is GroupProtocolClassic if the configuration has Assignors, an InstanceID or a callback; if a classic member of the group prefers another assignor; and on Apache Kafka and other brokers that would ignore SessionTimeout.
 	GroupProtocolAuto GroupProtocol = iota
-	// GroupProtocolClassic has all members give all partitions back in a rebalance, and one of them divide them anew.
+	// GroupProtocolClassic revokes all partitions from all members in a rebalance, and one member assigns them again.
 	GroupProtocolClassic
-	// GroupProtocolConsumer is that of KIP-848, on every broker that offers it for the group, and else GroupProtocolClassic. The broker divides the
-	// partitions: evenly and with few moves, or as RangeAssignor does if that is the first of Assignors. Only the partitions that move are stopped, and
-	// the callbacks get only those.
+	// GroupProtocolConsumer is the protocol of KIP-848, if the broker offers it for the group, and else GroupProtocolClassic. The broker assigns the partitions: evenly and with few moves, or as RangeAssignor does if that is the first of Assignors. Only the partitions that move are paused, and the callbacks get only those.
 	//
-	// The group's consumer.session.timeout.ms takes the place of SessionTimeout if it is set, and on Apache Kafka always. A static member whose
-	// predecessor was not closed gets ErrUnreleasedInstanceID until that one's session has ended.
+	// The group's consumer.session.timeout.ms overrides SessionTimeout if it is set, and on Apache Kafka always. A static member whose predecessor was not closed gets ErrUnreleasedInstanceID until the predecessor's session has ended.
 	GroupProtocolConsumer
 )
 
@@ -413,7 +401,7 @@ func (cfg *ConsumerConfig) checkProtocol() error {
 	return nil
 }
 
-// assignors are those of a classic member.
+// assignors returns the assignors of a classic member.
 func (cfg *ConsumerConfig) assignors() []Assignor {
 	if len(cfg.Assignors) == 0 {
 		return []Assignor{RangeAssignor, RoundRobinAssignor}
@@ -421,7 +409,7 @@ func (cfg *ConsumerConfig) assignors() []Assignor {
 	return cfg.Assignors
 }
 
-// serverAssignor returns the assignor to ask the broker for, nil for its default; false if the consumer is a classic member in any case.
+// serverAssignor returns the assignor to ask the broker for, nil for its default. ok is false for a classic-only member.
 func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
@@ -432,7 +420,7 @@ func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	return name, cfg.GroupProtocol == GroupProtocolConsumer
 }
 
-// run is a member until ctx ends: by the consumer protocol for as long as that is possible, and from then on by the classic one.
+// run takes part in the group until ctx ends: by the consumer protocol while it can, and then by the classic one.
 func (g *consumerGroup) run(ctx context.Context) {
 	if assignor, ok := g.c.cfg.serverAssignor(); ok {
 		m := newIncrementalMember(g, assignor)
@@ -448,7 +436,7 @@ func (g *consumerGroup) run(ctx context.Context) {
 	g.runClassic(ctx)
 }
 
-// leave tells the group that this member has ended. A static member stays one until its session ends (KIP-345).
+// leave tells the group that this member is closing. A static member stays one until its session ends (KIP-345).
 func (g *consumerGroup) leave(ctx context.Context) {
 	switch m := g.incremental.Load(); {
 	case m == nil:
@@ -460,7 +448,7 @@ func (g *consumerGroup) leave(ctx context.Context) {
 	}
 }
 
-// report has an error of the membership yielded, unless the next attempt may well succeed.
+// report queues a membership error for Records to yield, unless it is temporary.
 func (g *consumerGroup) report(ctx context.Context, err error) {
 	if ctx.Err() == nil && !transport.Temporary(err) {
 		g.c.mu.Lock()

@@ -14,10 +14,9 @@ import (
 
 // HandleConfig says what Consumer.Handle does about records that fail.
 type HandleConfig struct {
-	// DeliveriesMax is how often a record is tried before it is given up. Each call of Handle counts for itself. 0: 5.
+	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5.
 	DeliveriesMax int
-	// DeadLetters is the topic that gets the records which are given up, with the headers of a Queue's dead letters. It is created if it is missing.
-	// Empty: Handle returns the record's error, and the consumer stays at the record.
+	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
 	DeadLetters string
 	// RetryBackoff and RetryBackoffMax are as in QueueConfig.
 	RetryBackoff, RetryBackoffMax time.Duration
@@ -26,12 +25,9 @@ type HandleConfig struct {
 // handleCommitPeriod is how often Handle commits.
 const handleCommitPeriod = time.Second
 
-// Handle calls handle for one record at a time until ctx ends, and then returns nil. The result means what it does to Queue.Receive, but order is kept: while a
-// record waits to be tried again its partition waits too, and the other partitions go on. With a Group, what is handled or in the dead letters is
-// committed every second, and when Handle returns.
+// Handle calls handle for one record at a time until ctx ends, and then returns nil. The handler's result has the same meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second, and when Handle returns.
 //
-// Errors: the first that Records yields; that of a record which is given up and cannot be put among dead letters; that of the last commit. Handle may be
-// called again afterwards.
+// Handle returns the first error that Records yields, the error of a record that is given up and cannot be dead-lettered, or the error of the last commit. It may be called again afterwards.
 func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
 	switch {
 	case handle == nil:
@@ -54,7 +50,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	var wg sync.WaitGroup
 	wg.Go(func() {
 		for c.c.sleep(committing, handleCommitPeriod) == nil {
-			_ = c.Commit(committing) // the next one covers the same
+			_ = c.Commit(committing) // after a failure, the next commit covers the same records
 		}
 	})
 	err = h.run(ctx)
@@ -125,7 +121,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	return &OpError{Op: "handle", Subject: fmt.Sprintf("%s at offset %d", tp, f.offset), Err: failure}
 }
 
-// retry has a partition pause, and go on with the record, unless it has been given away.
+// retry pauses the partition and seeks back to the record, unless the partition has been revoked.
 func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 	h.failing[tp] = f
 	h.c.mu.Lock()

@@ -15,37 +15,35 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// Member epochs with a meaning of their own in a heartbeat.
+// The member epochs that have a special meaning in a heartbeat.
 const (
 	joinEpoch  int32 = 0
 	leaveEpoch int32 = -1
 	pauseEpoch int32 = -2 // a static member will be back
 )
 
-// incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeats tell it what to have, and it gets there in steps: it gives
-// back, says so, takes, says so. A step waits for loop bodies and callbacks, so it has a goroutine of its own while heartbeats go on.
+// incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeat responses carry a target assignment, which the member reaches in steps: revoke, acknowledge, assign, acknowledge. A step waits for loop bodies and callbacks, so it runs on its own goroutine while heartbeats continue.
 //
-// A step begins only right after an answer, and owned includes what a step is busy with. So the coordinator never takes a partition for free that the
-// consumer is about to take. The fields belong to the consumer's run goroutine.
+// A step starts only right after a response, and owned includes the partitions of a running step. So the coordinator never considers a partition free that the consumer is about to take. The consumer's run goroutine owns the fields.
 type incrementalMember struct {
 	*consumerGroup
 	id       string
 	assignor *string
 	epoch    int32
-	// known says that the coordinator may have the member; informed, that it has its subscription and knows what it owns.
+	// known: the coordinator may have the member. informed: it has the subscription and the owned partitions.
 	known, informed bool
-	// session and interval are the ones that hold; heard is when the last heartbeat was sent that renewed the session.
+	// session and interval are the values in effect. renewed is when the last successful heartbeat was sent.
 	session, interval time.Duration
 	heard             time.Time
 	target            []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
 	// owned has the id of each partition's topic.
 	owned map[TopicPartition][16]byte
-	// reached says that owned is the target.
+	// reached is set when owned equals target.
 	reached bool
-	// stepped delivers the partitions that the running step has given back, or failed to take; it is nil while none runs.
+	// stepped delivers the partitions that the running step revoked or failed to take. It is nil while no step runs.
 	stepped  chan []TopicPartition
 	stopStep context.CancelFunc
-	// quitting is why the member is to give everything back, and go on as a classic one.
+	// quitting is why the member must revoke everything and fall back to the classic protocol.
 	quitting error
 }
 
@@ -60,7 +58,7 @@ func newIncrementalMember(g *consumerGroup, assignor *string) *incrementalMember
 	}
 }
 
-// run is a member until ctx ends, or it returns why the protocol cannot be used. It has no partitions then.
+// run takes part in the group until ctx ends, or revokes everything and returns why the protocol cannot be used.
 func (m *incrementalMember) run(ctx context.Context) error {
 	if m.c.cfg.GroupProtocol == GroupProtocolAuto {
 		if err := m.c.c.retry(ctx, func() error { return m.probe(ctx) }); err != nil {
@@ -88,7 +86,7 @@ func (m *incrementalMember) run(ctx context.Context) error {
 	}
 }
 
-// probe asks whether the coordinator lets a member choose its session timeout. It describes no group for that: on some brokers any heartbeat converts one.
+// probe asks whether the coordinator lets a member choose its session timeout. It sends a describe request without groups, because on some brokers any heartbeat converts a group to this protocol.
 func (m *incrementalMember) probe(ctx context.Context) error {
 	req, tagged := kmsg.NewPtrConsumerGroupDescribeRequest(), false
 	wire.SetSessionTimeout(&req.UnknownTags, 0)
@@ -119,13 +117,13 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	case joining:
 		m.report(ctx, err)
 		return client.longBackoff(failures)
-	case time.Since(m.heard) >= m.session: // the group has given the member up, or will before it hears of it
+	case time.Since(m.heard) >= m.session: // the session has expired, or will before a heartbeat arrives
 		m.lose(ctx)
 	}
 	return min(m.interval, client.backoff(failures))
 }
 
-// pause waits until the next heartbeat is due: after d, when a step has ended, or when there is news of topics that the member waits for.
+// pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	timer := time.NewTimer(d)
 	defer timer.Stop()
@@ -143,7 +141,7 @@ func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 	}
 }
 
-// request returns a heartbeat that says who sends it.
+// request returns a heartbeat with only the member's identity.
 func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatRequest {
 	req := kmsg.NewPtrConsumerGroupHeartbeatRequest()
 	req.Group, req.MemberID, req.MemberEpoch = m.c.cfg.Group, m.id, epoch
@@ -154,7 +152,7 @@ func (m *incrementalMember) request(epoch int32) *kmsg.ConsumerGroupHeartbeatReq
 	return req
 }
 
-// inform adds all that there is to say, which makes the coordinator repeat the assignment too.
+// inform adds the subscription and the owned partitions, which also makes the coordinator repeat the assignment.
 func (m *incrementalMember) inform(req *kmsg.ConsumerGroupHeartbeatRequest) {
 	cfg := &m.c.cfg
 	req.RebalanceTimeoutMillis, req.SubscribedTopicNames, req.ServerAssignor = int32(cfg.RebalanceTimeout.Milliseconds()), cfg.Topics, m.assignor
@@ -164,7 +162,7 @@ func (m *incrementalMember) inform(req *kmsg.ConsumerGroupHeartbeatRequest) {
 	}
 }
 
-// beat sends a heartbeat, and takes note of the answer.
+// beat sends a heartbeat and records the response.
 func (m *incrementalMember) beat(ctx context.Context) error {
 	req, limit, sent := m.request(m.epoch), m.c.c.cfg.RequestTimeout, time.Now()
 	if !m.informed {
@@ -201,7 +199,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 	return nil
 }
 
-// wanted returns the target as far as the client knows the names of its topics, and whether that is all of it.
+// wanted returns the part of the target whose topic names the client knows, and whether that is all of it.
 func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool) {
 	if m.quitting != nil {
 		return nil, true
@@ -228,7 +226,7 @@ func (m *incrementalMember) wanted() (want map[TopicPartition][16]byte, all bool
 	return want, all
 }
 
-// without returns the partitions of a that b does not have, in order. Those of a topic that was created anew are other ones.
+// without returns the partitions of a that b lacks, sorted. A partition with another topic id counts as different.
 func without(a, b map[TopicPartition][16]byte) []TopicPartition {
 	return slices.DeleteFunc(slices.SortedFunc(maps.Keys(a), compareTopicPartitions), func(tp TopicPartition) bool { return a[tp] == b[tp] })
 }
@@ -266,7 +264,7 @@ func (m *incrementalMember) step(ctx context.Context) {
 	}
 }
 
-// begin runs a step.
+// begin runs a step on its own goroutine.
 func (m *incrementalMember) begin(ctx context.Context, step func(context.Context) []TopicPartition) {
 	stepped := make(chan []TopicPartition, 1)
 	ctx, m.stopStep = context.WithCancel(ctx)
@@ -274,7 +272,7 @@ func (m *incrementalMember) begin(ctx context.Context, step func(context.Context
 	m.c.wg.Go(func() { stepped <- step(ctx) })
 }
 
-// ended takes note that the step has ended.
+// ended records the end of a step.
 func (m *incrementalMember) ended(gone []TopicPartition) {
 	for _, tp := range gone {
 		delete(m.owned, tp)
@@ -291,7 +289,7 @@ func (m *incrementalMember) interrupt() {
 	}
 }
 
-// lose drops all partitions, which others may have by now. The next heartbeat joins again.
+// lose drops all partitions, which other members may have by now. The next heartbeat joins again.
 func (m *incrementalMember) lose(ctx context.Context) {
 	m.set(-1, "")
 	m.c.withhold(m.c.Assignment()) // at once: the step may be in a callback

@@ -8,8 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// locate finds out where to fetch for those of the broker's partitions for which that is not known: what the earliest or latest offset
-// is, and after a change of leader whether the new one has what was consumed. It returns true if it did something.
+// locate resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks that the new leader has the records fetched so far. It returns false if there was nothing to do.
 func (f *consumerFetcher) locate() bool {
 	c := f.c
 	var search, validate []fetchItem
@@ -66,7 +65,7 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 			i = len(req.Topics) - 1
 		}
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
-		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the meanings of -1 and -2 are the protocol's
+		rp.Partition, rp.Timestamp = it.pp.tp.Partition, it.offset // the protocol also uses -1 and -2
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 	}
 	resp, err := f.request(req, 0)
@@ -111,7 +110,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if err != nil { // the broker is too old to be asked
+	if err != nil { // the broker is too old for this request
 		for _, it := range items {
 			it.pp.validate = false
 		}
@@ -130,7 +129,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	return nil
 }
 
-// answeredLocked returns the partition that a part of an answer is about, if that still matters and is no error.
+// partitionOfLocked returns the partition that a part of a response is for, or nil if that part is stale or an error.
 func (f *consumerFetcher) answeredLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
 	i := slices.IndexFunc(items, func(it fetchItem) bool {
 		return it.pp.tp.Partition == partition && it.pp.tp.Topic == topic
@@ -151,18 +150,17 @@ func (f *consumerFetcher) answeredLocked(items []fetchItem, topic string, partit
 	return pp
 }
 
-// followerLease is how long a consumer stays with a follower that has no records for it before it asks the leader again: the follower may
-// be cut off without knowing. For as long it stays with the leader after a follower has failed.
+// followerLease is how long a consumer stays with a follower that returns no records, and may be cut off without knowing, before it asks the leader again. It is also how long the consumer stays with the leader after a follower has failed.
 const followerLease = 30 * time.Second
 
-// readReplica is the follower in the consumer's rack to which a partition's leader has referred it (KIP-392). The zero value is none.
+// readReplica is the follower in the consumer's rack that the leader has chosen (KIP-392). The zero value is none.
 type readReplica struct {
 	chosen bool
 	broker int32
-	until  time.Time // of the lease; if none is chosen, the consumer wants none before
+	until  time.Time // the lease's end; if none is chosen, when the consumer may use one again
 }
 
-// source is the broker that the partition is fetched from.
+// source returns the broker that the partition is fetched from.
 func (pp *consumerPartition) source() int32 {
 	if pp.replica.chosen {
 		return pp.replica.broker
@@ -170,7 +168,7 @@ func (pp *consumerPartition) source() int32 {
 	return pp.leader
 }
 
-// referLocked has the partition fetched from a follower. It returns false if the client does not know that broker.
+// referLocked switches the partition to a follower. It returns false if the client does not know that broker.
 func (c *Consumer) referLocked(pp *consumerPartition, follower int32) bool {
 	if _, known := c.c.cluster.View().Brokers[follower]; !known {
 		c.backOffLocked(pp)
@@ -182,7 +180,7 @@ func (c *Consumer) referLocked(pp *consumerPartition, follower int32) bool {
 	return true
 }
 
-// leaveFollowerLocked has the partition fetched from its leader again, if a follower serves it.
+// leaveFollowerLocked switches the partition back to its leader, if a follower serves it.
 func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 	if !pp.replica.chosen {
 		return
@@ -193,7 +191,7 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 	c.hurryLocked(pp)
 }
 
-// renewLocked prolongs the lease of a follower that has answered with records, and ends one that is over.
+// renewLocked extends the lease of a follower that returned records, and ends a lease that has expired.
 func (c *Consumer) renewLocked(pp *consumerPartition, records bool) {
 	switch {
 	case !pp.replica.chosen:
@@ -204,7 +202,7 @@ func (c *Consumer) renewLocked(pp *consumerPartition, records bool) {
 	}
 }
 
-// rackLocked is the rack that a fetch names: none while the leader would refer a partition to a follower that has just failed.
+// rackLocked returns the rack for a fetch, or none while the leader would choose a follower that has just failed.
 func (c *Consumer) rackLocked(items []fetchItem, now time.Time) string {
 	if c.cfg.Rack == "" || slices.ContainsFunc(items, func(it fetchItem) bool { return it.pp.replica.chosen }) {
 		return c.cfg.Rack

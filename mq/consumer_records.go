@@ -17,62 +17,58 @@ import (
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
-// consumerPartition is a partition that the consumer has. The atomics are written by the goroutine that iterates, or while it does not
-// iterate over this partition; the rest is guarded by Consumer.mu.
+// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine, or while that is not iterating over this partition. Consumer.mu guards the other fields.
 type consumerPartition struct {
 	tp       TopicPartition
-	revoked  atomic.Bool  // given away: nothing more of it is yielded
+	revoked  atomic.Bool // no more of its records are yielded
 	moved    atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
 	position atomic.Int64 // of the next record to yield
 	covered  atomic.Int64 // what Commit commits: the offset after the last record whose body ended; negative: nothing
 	epoch    atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	origin      int64           // where the consumer goes back to if a transaction is aborted; negative: where next says
+	origin      int64 // where an aborted transaction rewinds to; negative: to what next resolves to
 	committed   CommittedOffset // by this consumer, or found; negative: nothing
-	start       CommittedOffset // found by a reset, and to be committed though nobody asks for it; negative: nothing
-	reset       bool            // what is found for next will be such a start
-	version     int             // counts seeks: answers to fetches from before are dropped
-	next        int64           // offset to fetch; OffsetEarliest, OffsetLatest: to be asked
+	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
+	reset       bool // the offset that next resolves to becomes start
+	version     int // counts seeks; responses to earlier fetches are dropped
+	next        int64 // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
 	nextEpoch   int32           // leader epoch of the record before next; -1: unknown
 	topic       [16]byte        // id, if known
 	leader      int32           // -1: none known
 	leaderEpoch int32
 	replica     readReplica
-	validate    bool // the leader changed: see whether it has what was consumed (KIP-320)
-	held        bool // OnAssigned runs: not to be fetched yet
-	stuck       bool // it has no offset to go on from: not to be fetched before a Seek
+	validate    bool // the leader changed: check for truncation (KIP-320)
+	held        bool // not to be fetched yet, as while OnAssigned runs
+	stuck       bool // it has no valid offset: not to be fetched before a Seek
 	chunks      int  // fetched and not yet yielded
 	failures    int
-	notBefore   time.Time // a backoff
-	rewound     int64     // the offset that Rewind was last called for…
-	rewinds     int       // …and how often in a row
+	notBefore   time.Time // the end of a backoff
+	rewound     int64 // the offset of the last Rewind
+	rewinds     int // consecutive calls of Rewind for that offset
 }
 
-// consumerChunk is what one fetch brought of a partition.
+// consumerChunk is one partition's batches from one fetch.
 type consumerChunk struct {
 	pp      *consumerPartition
 	version int
 	bytes   []byte // whole batches
-	size    int    // as accounted
+	size    int // as counted in Consumer.mu.buffered
 	aborted []abortedTxn
 }
 
 // abortedTxn is a transaction whose records are skipped under ReadCommitted.
 type abortedTxn struct{ producer, first int64 }
 
-// Records yields records as they come, those of a partition in the order of their offsets, until the loop is left, ctx ends or the consumer is
-// closed. When ctx ends the loop just ends. When the consumer is closed ErrClosed is yielded, and the loop ends. Other
-// errors, yielded with a nil record, are about one partition or about the group; the loop goes on if it is not left: the consumer keeps trying.
+// Records yields records as they arrive, in offset order within each partition, until the loop is left, ctx ends or the consumer is closed. When ctx ends the loop just ends. When the consumer is closed, it yields ErrClosed and ends. Other errors come with a nil record and concern one partition or the group; the consumer keeps trying, so the loop may continue.
 //
-// A record counts as consumed, for Commit, once its loop body has ended. If it was left by break or return, the record is covered by an
-// explicit Commit, or when Records is called again, but not by auto commit or Close, since the body may have failed.
+// For Commit, a record counts as consumed once its loop body has ended. If the body was left by break or return it may have failed, so only an explicit Commit or the next call of Records covers that record, not auto commit or Close.
 //
 // A Consumer has one loop at a time; a second one gets an error.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) { c.records(ctx, false, yield) }
 }
 
-// records is Records, or Transaction.Records, which ends when it has had something and no more is there.
+// records implements Records, and Transaction.Records, which ends once it has yielded records and no more are buffered.
 func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Record, error) bool) {
 	if !c.iterating.CompareAndSwap(false, true) {
 		yield(nil, errors.New("mq: Records is in use by another loop"))
@@ -99,7 +95,7 @@ func (c *Consumer) records(ctx context.Context, transaction bool, yield func(*Re
 	}
 }
 
-// coverLocked makes Commit commit the offset, or nothing if it is negative, whatever was consumed before.
+// coverLocked sets the offset that Commit commits, regardless of what was consumed. Negative means none.
 func (c *Consumer) coverLocked(pp *consumerPartition, offset int64) {
 	pp.covered.Store(offset)
 	if c.mu.left == pp {
@@ -115,7 +111,7 @@ func (c *Consumer) coverLeftLocked() {
 	}
 }
 
-// nextChunk returns what is to be yielded next, waiting for it; nil if a transaction has had some, and no more is there.
+// nextChunk waits for the next chunk to yield. It returns nil if a transaction has had records and none are buffered.
 func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerChunk, error) {
 	for {
 		if err := ctx.Err(); err != nil {
@@ -158,7 +154,7 @@ func (c *Consumer) nextChunk(ctx context.Context, transaction bool) (*consumerCh
 	}
 }
 
-// releaseLocked accounts for a chunk that is done with, and lets its partition be fetched again.
+// releaseLocked frees a chunk's buffer space, and lets its partition be fetched again.
 func (c *Consumer) releaseLocked(chunk *consumerChunk) {
 	c.mu.buffered -= chunk.size
 	chunk.pp.chunks--
@@ -175,7 +171,7 @@ func (c *Consumer) yieldChunk(ctx context.Context, chunk *consumerChunk, yield f
 		c.mu.Lock()
 		c.active.Store(nil)
 		if finished {
-			chunk.pp.failures = 0 // not when it was fetched: it might have been corrupt again
+			chunk.pp.failures = 0 // only now, since a successful fetch may bring corrupt bytes again
 		}
 		if finished || chunk.version != chunk.pp.version || chunk.pp.revoked.Load() {
 			c.releaseLocked(chunk)
@@ -225,7 +221,7 @@ func (c *Consumer) yieldCorrupt(pp *consumerPartition, next int64, cause error, 
 	return yield(nil, unreadable(pp.tp, position, next, cause))
 }
 
-// unreadable is the error for records from offset on, up to next if that is known.
+// unreadable returns the error for the records from offset on, up to next if that is known.
 func unreadable(tp TopicPartition, offset, next int64, cause error) error {
 	return &OpError{
 		Op: "read", Subject: fmt.Sprintf("%s at offset %d", tp, offset),
@@ -243,7 +239,7 @@ type chunkYielder struct {
 
 // batch yields the records of one batch from the position on.
 func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) error {
-	if h.LastOffset() < y.pp.position.Load() { // consumed, by an earlier loop perhaps
+	if h.LastOffset() < y.pp.position.Load() { // already consumed, perhaps by an earlier loop
 		_, err := filter.skips(&h, b)
 		return err
 	}
@@ -270,7 +266,7 @@ func (y *chunkYielder) batch(h batch.Header, b []byte, filter *abortFilter) erro
 			return err
 		}
 	}
-	// What the batch holds beyond its last visible record, markers and what compaction removed, is consumed with it.
+	// Offsets after the batch's last visible record, of markers or compacted records, are consumed with the batch.
 	position, covered := y.pp.position.Load(), y.pp.covered.Load()
 	if y.pp.revoked.Load() || y.pp.moved.Load() || !y.pp.position.CompareAndSwap(position, h.NextOffset()) {
 		return errOutOfDate
@@ -371,10 +367,10 @@ func (f *abortFilter) skips(h *batch.Header, b []byte) (bool, error) {
 	return h.IsTransactional() && f.open[h.ProducerID], nil
 }
 
-// refusalInterval is how often a consumer yields a refusal that lasts. It keeps trying: a permission may be given any time.
+// denialInterval is how often a consumer yields a lasting authorization error. It keeps trying, since ACLs may change.
 const refusalInterval = time.Second
 
-// refusedLocked has a refusal yielded, unless one has just been.
+// reportDeniedLocked queues an authentication or authorization error, at most one per denialInterval.
 func (c *Consumer) refusedLocked(err error) {
 	if now := time.Now(); now.Sub(c.mu.refused) >= refusalInterval {
 		c.mu.refused = now
@@ -382,7 +378,7 @@ func (c *Consumer) refusedLocked(err error) {
 	}
 }
 
-// noteHiddenLocked tells of topics that the consumer may not describe, which would otherwise seem to have no records.
+// reportHiddenLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
 func (c *Consumer) noteHiddenLocked(v *transport.View) {
 	note := func(topic string) {
 		if tv := v.Topics[topic]; tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// run keeps the consumer's partitions until it is closed.
+// run maintains the consumer's assignment until it is closed.
 func (c *Consumer) run() {
 	switch {
 	case len(c.cfg.Partitions) > 0:
@@ -88,7 +88,7 @@ func (c *Consumer) runTopics() {
 	}
 }
 
-// assign adds partitions. Offsets says where to start; nil means at the committed offsets.
+// assign adds partitions. offsets says where they start; nil means at the committed offsets.
 func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64) error {
 	committed, err := c.committedFor(ctx, partitions, offsets)
 	if err != nil {
@@ -126,7 +126,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 	return nil
 }
 
-// call runs a callback, if there is one, on a goroutine of its own, since it may end that as FailNow does.
+// call runs a callback, if it is set, on its own goroutine, since it may exit the goroutine as t.FailNow does.
 func (c *Consumer) call(ctx context.Context, callback func(context.Context, *Consumer, []TopicPartition), partitions []TopicPartition) {
 	if callback == nil {
 		return
@@ -136,7 +136,7 @@ func (c *Consumer) call(ctx context.Context, callback func(context.Context, *Con
 	wg.Wait()
 }
 
-// committedFor asks for the committed offsets that the start needs.
+// committedFor fetches the committed offsets of those partitions that start from one.
 func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition, offsets map[TopicPartition]int64) (map[TopicPartition]CommittedOffset, error) {
 	var ask []TopicPartition
 	for _, tp := range partitions {
@@ -156,8 +156,7 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 	return committed, nil
 }
 
-// unassign takes partitions away: no more of their records are yielded, and once the loop body that is running has ended the callback is called.
-// Commits says that the group still accepts commits.
+// unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the callback. commits says whether the group still accepts commits.
 func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, commits bool) {
 	if len(partitions) == 0 {
 		return
@@ -195,8 +194,7 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	signal(c.more)
 }
 
-// withhold has no more records of the partitions yielded; unassign must follow. Until then a transaction gets no records of others either:
-// transactions back to back would keep unassign waiting, and one would commit the positions that an aborted one has left in these partitions.
+// withhold stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records of other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions that an aborted one left in these partitions.
 func (c *Consumer) withhold(partitions []TopicPartition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -209,7 +207,7 @@ func (c *Consumer) withhold(partitions []TopicPartition) {
 	}
 }
 
-// awaitBody waits until the running loop body is not one of a revoked partition and no transaction has records of this consumer, or ctx ends.
+// awaitBody waits until no loop body of a revoked partition runs and no transaction holds records, or until ctx ends.
 func (c *Consumer) awaitBody(ctx context.Context) {
 	for {
 		c.mu.Lock()
@@ -226,20 +224,17 @@ func (c *Consumer) awaitBody(ctx context.Context) {
 	}
 }
 
-// Where partitions start. The rule is that a position counts from when it is known: what a reset found is committed at once, before anything
-// else can be, so that neither a restart nor a rebalance makes somebody look for "latest" anew and skip what was written meanwhile.
+// A position counts as soon as it is known: the offset that a reset found is committed at once, before any other. Otherwise a restart or a rebalance would resolve "latest" again and skip the records written meanwhile.
 
-// noOffset is no offset.
 var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: -1}
 
-// topicBegin is what a topic was when the consumer first saw it.
+// topicBegin is a topic's state when the consumer first saw it.
 type topicBegin struct {
 	id         [16]byte // if known
-	partitions int      // those from here on are new; 0: all are
+	partitions int // partitions from this number on were created later; 0: all were
 }
 
-// noteTopicsLocked takes note of the topics' first partitions. A topic that is not there yet will be new, and so is one that replaces another;
-// but an old view may lack one that was created before the consumer began.
+// noteTopicsLocked records which partitions the topics began with. A missing topic will be new, as is a recreated one. But if the view is old, it may lack a topic that was created before the consumer.
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics[topic]
@@ -254,7 +249,7 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 			}
 			c.mu.topics[topic] = topicBegin{tv.ID, len(tv.Partitions)}
 		case len(tv.Partitions) == 0 || tv.ID == was.id:
-		case was.id == [16]byte{}: // it is there by now, or the cluster has learned to say ids
+		case was.id == [16]byte{}: // the topic exists by now, or the cluster has begun to report ids
 			c.mu.topics[topic] = topicBegin{tv.ID, was.partitions}
 		default:
 			c.mu.topics[topic] = topicBegin{id: tv.ID}
@@ -262,7 +257,7 @@ func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	}
 }
 
-// resetToLocked is where a partition starts that has no offset.
+// resetToLocked returns where a partition without a committed offset starts.
 func (c *Consumer) resetToLocked(tp TopicPartition) int64 {
 	begin, known := c.mu.topics[tp.Topic]
 	if c.cfg.AutoOffsetReset == ResetLatest && (!known || int(tp.Partition) < begin.partitions) {
@@ -288,7 +283,7 @@ func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition
 		pp.next, pp.nextEpoch = o.Offset, o.LeaderEpoch
 		pp.covered.Store(o.Offset)
 		pp.epoch.Store(o.LeaderEpoch)
-	case former != nil: // the group could not be told; if the topic is another by now, followLocked will notice
+	case former != nil: // its start was never committed; followLocked notices if the topic was recreated
 		pp.topic, pp.reset = former.topic, true
 		c.beginLocked(pp, former.start)
 	case c.cfg.AutoOffsetReset == ResetNone:
@@ -301,7 +296,7 @@ func (c *Consumer) startLocked(pp *consumerPartition, offsets map[TopicPartition
 	pp.origin = pp.next
 }
 
-// beginLocked makes the partition go on at an offset that was asked for: what is before it counts as consumed.
+// beginLocked makes the partition continue at an offset that was looked up. Earlier records count as consumed.
 func (c *Consumer) beginLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.next, pp.nextEpoch, pp.validate = o.Offset, o.LeaderEpoch, false
 	pp.position.CompareAndSwap(OffsetEarliest, o.Offset)

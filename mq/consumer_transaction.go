@@ -10,12 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// consumed reports whether records were yielded that would come again after an abort. The consumer's mutex is held.
+// consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
 func (pp *consumerPartition) consumed() bool {
 	return pp.origin >= 0 && pp.position.Load() > pp.origin
 }
 
-// committedLocked takes note that the group has the offset.
+// committedLocked records that the offset is committed.
 func (it *commitItem) committedLocked() {
 	it.pp.committed = it.o
 	if it.pp.start == it.start {
@@ -26,7 +26,7 @@ func (it *commitItem) committedLocked() {
 	}
 }
 
-// enlist has a transaction consume: it commits what is yielded until settled is called.
+// enlist ties the consumer to a transaction, which commits the yielded records, until settled is called.
 func (c *Consumer) enlist() error {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -44,7 +44,7 @@ func (c *Consumer) enlist() error {
 	return nil
 }
 
-// commitIn has the transaction commit what it has been given. No other commit comes between that and the transaction's end.
+// commitIn adds the offsets of the yielded records to the transaction. Other commits wait until it has ended.
 func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	select {
 	case <-c.committing:
@@ -79,8 +79,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		}
 		items = items[n:]
 	}
-	// The member may have given a partition up meanwhile, got it back in the same epoch, and read its offset before these arrived. From here on
-	// it would have to wait for the transaction's end.
+	// Meanwhile the member may have lost a partition, got it back in the same epoch, and fetched its offset before this commit arrived. From now on such a fetch waits for the transaction's end.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.txn.lost {
@@ -89,7 +88,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	return nil
 }
 
-// announceGroup has the group's offsets join the transaction.
+// addOffsets adds the group's offsets to the transaction.
 func (tx *Transaction) announceGroup(group string) error {
 	tx.mu.Lock()
 	tx.mu.begun = true
@@ -105,7 +104,7 @@ func (tx *Transaction) announceGroup(group string) error {
 	})
 }
 
-// commitIn sends the offsets to the group's coordinator, which keeps them back until the transaction is committed.
+// commitIn sends the offsets to the group's coordinator, which holds them back until the transaction commits.
 func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generation int32, member string, items []commitItem) error {
 	req := kmsg.NewPtrTxnOffsetCommitRequest()
 	req.TransactionalID, req.Group = tx.t.p.cfg.TransactionalID, g.c.cfg.Group
@@ -140,7 +139,7 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	})
 }
 
-// settled ends what enlist began. After an abort the consumer goes back to where the transaction found it.
+// settled undoes enlist. After an abort it rewinds the consumer to where the transaction began.
 func (c *Consumer) settled(outcome txnOutcome) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -168,14 +167,14 @@ func (c *Consumer) settled(outcome txnOutcome) {
 	signal(c.idle)
 }
 
-// returnLocked has the partition go on at an offset as if nothing had been consumed from there on.
+// returnLocked rewinds the partition to an offset, and treats everything from there on as not consumed.
 func (c *Consumer) returnLocked(pp *consumerPartition, o CommittedOffset) {
 	pp.origin = o.Offset
 	c.seekLocked(pp, o.Offset, o.LeaderEpoch)
 	c.coverLocked(pp, o.Offset)
 }
 
-// recallLocked has the partitions of which a transaction has consumed pause until the group knows what has become of it, and go on at its offsets.
+// reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are stable, and then continue from those.
 func (c *Consumer) recallLocked() {
 	if c.mu.closed {
 		return

@@ -13,20 +13,17 @@ import (
 var (
 	// ErrClosed is returned by every call on a client, producer, consumer, broker or cluster that was closed.
 	ErrClosed = kerr.ErrClosed
-	// ErrUnknownOutcome says that a write was sent and its answer never came: it may have happened or not, now or, while
-	// the old request is still on its way, later. It wraps the reason.
+	// ErrUnknownOutcome means that a write was sent and no response came. The write may have taken effect, or may still do so while the request is in transit. The error also wraps the cause.
 	ErrUnknownOutcome = errors.New("outcome unknown: the request was sent and may have taken effect")
-	// ErrDeliveryTimeout says that a record was given up after ProducerConfig.DeliveryTimeout. Unless the error also is
-	// ErrUnknownOutcome, the record was never sent.
+	// ErrDeliveryTimeout means that a record was not written within ProducerConfig.DeliveryTimeout. Unless the error also wraps ErrUnknownOutcome, the record is not in the log.
 	ErrDeliveryTimeout = errors.New("mq: delivery timeout")
-	// ErrNotAssigned says that a call named a partition the consumer does not have (any more).
+	// ErrNotAssigned means that a call named a partition that the consumer does not have, or no longer has.
 	ErrNotAssigned = errors.New("mq: partition is not assigned to this consumer")
-	// ErrNoOffset says that a partition has no committed offset, or that its offset is out of range, and that
-	// ConsumerConfig.AutoOffsetReset is ResetNone.
+	// ErrNoOffset means that a partition's offset is missing or out of range, and ConsumerConfig.AutoOffsetReset is ResetNone.
 	ErrNoOffset = errors.New("mq: no valid offset to start from")
-	// ErrProtocol says that a peer sent bytes that the Kafka protocol does not allow. The connection is closed.
+	// ErrProtocol means that a peer sent bytes that the Kafka protocol does not allow. The connection is closed.
 	ErrProtocol = transport.ErrProtocol
-	// ErrVersion says that client and broker have no version of a request in common.
+	// ErrVersion means that client and broker have no version of a request in common.
 	ErrVersion = transport.ErrVersion
 )
 
@@ -54,12 +51,11 @@ func codeError(code int16) error {
 	return Error(code)
 }
 
-// OpError says what was being done when an error happened, and to what. Err is what happened: an Error from a broker, a
-// network error, a context's error, or one of the variables above. errors.Is and errors.As look through it.
+// OpError adds the operation and its subject to an error. Err is the cause: an Error from a broker, a network error, a context's error, or one of this package's Err variables. errors.Is and errors.As unwrap it.
 type OpError struct {
 	Op      string // "create topic", "commit", …
 	Subject string // what it was done to: "orders", "orders/3", "group billing"; may be empty
-	Detail  string // what the broker said beside its code; may be empty
+	Detail  string // the broker's message for its code; may be empty
 	Err     error
 }
 
@@ -79,8 +75,7 @@ func (e *OpError) Error() string {
 // Unwrap returns Err.
 func (e *OpError) Unwrap() error { return e.Err }
 
-// UnreadableError is what Consumer.Records yields, within an *OpError, for records that cannot be read: they are damaged, of the
-// message formats 0 and 1 that brokers wrote before Kafka 0.11, or take more memory than ConsumerConfig.BatchBytesMax allows. The consumer tries again and again, unless the program skips them:
+// UnreadableError is what Consumer.Records yields, within an *OpError, for records that cannot be read: they are corrupt, have message format 0 or 1 from before Kafka 0.11, or exceed ConsumerConfig.BatchBytesMax. The consumer keeps retrying unless the program skips them:
 //
 //	if bad, ok := errors.AsType[*mq.UnreadableError](err); ok {
 //		err = consumer.Seek(bad.TopicPartition, bad.Next)
@@ -115,7 +110,7 @@ func unknownOutcome(cause error) error {
 	return &unknownOutcomeError{cause}
 }
 
-// oneLineError is errors.Join's error within an OpError, which is one line.
+// oneLineError joins errors as errors.Join does, but on one line, for use within an OpError.
 type oneLineError []error
 
 func (e oneLineError) Error() string {

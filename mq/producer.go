@@ -20,35 +20,29 @@ import (
 
 // ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not linger.
 type ProducerConfig struct {
-	// Acks says which replicas must have a record before its callback. Other than AcksAll turns idempotence off.
+	// Acks says which replicas must have a record before its callback runs. Any value but AcksAll disables idempotence.
 	Acks Acks
-	// DisableIdempotence lets a retry write a record twice, and keeps one batch in flight for each partition so that order
-	// is kept.
+	// DisableIdempotence lets a retry write a record twice. To keep the order, each partition then has only one batch in flight.
 	DisableIdempotence bool
 	// Partitioner chooses the partition. Nil: DefaultPartitioner.
 	Partitioner Partitioner
-	// Compression of batches; a batch that would grow is sent as it is.
+	// Compression is the codec for batches. A batch that would grow is sent uncompressed.
 	Compression Compression
-	// Linger is how long a batch that is not full waits for more records. 0: a batch leaves as soon as its broker has a
-	// free place in flight, so batches form by themselves under load.
+	// Linger is how long a batch that is not full waits for more records. 0: a batch is sent as soon as InFlightMax allows, so batches form by themselves under load.
 	Linger time.Duration
 	// BatchBytesMax bounds one batch before compression; it must not exceed the topic's max.message.bytes. 0: 1,000,000.
 	BatchBytesMax int
-	// BufferBytesMax bounds the encoded records that wait for their answer; Send blocks beyond it. 0: 64 MiB.
+	// BufferBytesMax bounds the encoded records that are not yet acknowledged; Send blocks beyond it. 0: 64 MiB.
 	BufferBytesMax int
-	// InFlightMax is how many requests may be unanswered on each broker. 0: 5, which is also the most that brokers
-	// deduplicate.
+	// InFlightMax bounds the requests in flight to each broker. 0: 5, which is also the most that brokers deduplicate.
 	InFlightMax int
-	// DeliveryTimeout is how long after Send a record may be tried. 0: 2 minutes.
+	// DeliveryTimeout is how long after Send the producer keeps trying to write a record. 0: 2 minutes.
 	DeliveryTimeout time.Duration
-	// UnknownTopicTimeout is for how long Send waits for a topic or partition that the cluster does not know, since a new one takes a
-	// moment to be known everywhere. 0: 5 s.
+	// UnknownTopicTimeout is how long Send waits for an unknown topic or partition, since a new one takes a moment to reach all brokers. 0: 5 s.
 	UnknownTopicTimeout time.Duration
-	// TransactionalID makes the producer transactional: it sends within Transact and Process only. The cluster knows it by this name, and ends what an earlier one of the same
-	// name has left open. So let it name one running instance of the program, the same after each restart. Empty: the producer has no transactions.
+	// TransactionalID makes the producer transactional: it sends only within Transact and Process. The cluster ends any transaction that an earlier producer with this id left open, so give each instance of the program its own id, the same after each restart. Empty: no transactions.
 	TransactionalID string
-	// TransactionTimeout is how long a transaction may take before the cluster aborts it, so that readers of committed records need not wait for a program that has
-	// died. 0: 1 minute. Brokers refuse more than 15 unless told otherwise.
+	// TransactionTimeout is how long a transaction may stay open before the cluster aborts it, so that ReadCommitted consumers do not wait for a dead producer. 0: 1 minute. By default, brokers reject more than 15 minutes.
 	TransactionTimeout time.Duration
 	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set.
 	AutoCreateTopics bool
@@ -106,11 +100,9 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	return cfg, nil
 }
 
-// Producer writes records. All methods are safe for concurrent use; records of one goroutine for one partition keep their
-// order.
+// Producer writes records. All methods are safe for concurrent use. Records that one goroutine sends to one partition keep their order.
 //
-// It is idempotent by default: a retry never writes a record twice or out of order (KIP-98, KIP-360). What it cannot know it says:
-// an error that is ErrUnknownOutcome means the record may be in the log.
+// It is idempotent by default: a retry never writes a record twice or out of order (KIP-98, KIP-360). An error that wraps ErrUnknownOutcome means that the record may or may not be in the log.
 type Producer struct {
 	c      *Client
 	cfg    ProducerConfig
@@ -124,18 +116,18 @@ type Producer struct {
 	finisher producerFinisher
 	identity producerIdentity
 	txns     *transactor // nil without a TransactionalID
-	waits    sync.Pool   // of *syncWait; not the package's, since channels belong to a synctest bubble
+	waits    sync.Pool // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	mu struct {
 		sync.Mutex
 		closed bool
 		sinks  map[int32]*producerSink
 	}
-	requests atomic.Int64 // produce requests made, to number them
+	requests atomic.Int64 // numbers the produce requests
 	flushing atomic.Int32 // calls of Flush in progress: nothing lingers meanwhile
 }
 
-// NewProducer returns a producer. It connects when it is first used. Errors are the configuration's, or ErrClosed.
+// NewProducer returns a producer, which connects on first use. It fails if cfg is invalid, or with ErrClosed.
 func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -161,13 +153,11 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	return p, nil
 }
 
-// Send adds a record to its partition's batch. It blocks while the buffer is full, and for the first record of a topic or of a partition until that is
-// known; ctx bounds that blocking only, not the delivery. Done is called once when the record was written or given up, on one
-// goroutine for the whole producer and for each partition in the order of Send; it must not block. It may be nil. If Send
-// returns an error, the record was not accepted and done is not called.
+// Send adds a record to its partition's batch. It blocks while the buffer is full, and until the metadata of a new topic or partition is known; ctx bounds only that blocking, not the delivery. Record says who owns r and its bytes.
 //
-// Errors: ErrClosed, ctx's, ErrMessageTooLarge, ErrUnknownTopicOrPartition. Errors that done gets: those of brokers, ErrDeliveryTimeout,
-// ErrClosed; all may be ErrUnknownOutcome too. See Record for who owns what.
+// done, which may be nil, is called once, when the record has been written or has failed. A producer's callbacks all run on one goroutine, for each partition in the order of Send, and must not block. If Send returns an error, the record was not accepted and done is not called.
+//
+// Send returns ErrClosed, ErrMessageTooLarge, ErrUnknownTopicOrPartition or ctx's error. done gets a broker's error, ErrDeliveryTimeout or ErrClosed, any of which may also wrap ErrUnknownOutcome.
 func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error)) error {
 	if p.txns != nil {
 		return errOutsideTransaction
@@ -175,8 +165,7 @@ func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error
 	return p.send(ctx, r, producerEntry{record: r, done: done})
 }
 
-// SendSync sends the records and waits for all of them. It returns the errors of those that failed, joined, each naming its
-// partition. If ctx ends first, so does the waiting: the records may still be written, and must not be reused before Flush has returned.
+// SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
 func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	if p.txns != nil {
 		return errOutsideTransaction
@@ -193,7 +182,7 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	case <-w.done:
 	case <-ctx.Done():
 		select {
-		case <-w.done: // what became of the records is known all the same
+		case <-w.done: // all outcomes are known after all
 		default:
 			return unknownOutcome(ctx.Err())
 		}
@@ -203,7 +192,6 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	return err
 }
 
-// send is Send with the entry made.
 func (p *Producer) send(ctx context.Context, r *Record, entry producerEntry) error {
 	size := batch.HeaderLen + recordSizeBound(r)
 	if size > p.cfg.BatchBytesMax {
@@ -237,7 +225,7 @@ func (p *Producer) send(ctx context.Context, r *Record, entry producerEntry) err
 	return nil
 }
 
-// recordSizeBound is at least what the record takes in a batch.
+// recordSizeBound returns an upper bound for the record's size in a batch.
 func recordSizeBound(r *Record) int {
 	n := batch.SizeOf(r.Key, r.Value, nil)
 	for i := range r.Headers {
@@ -246,8 +234,7 @@ func recordSizeBound(r *Record) int {
 	return n
 }
 
-// Flush sends what lingers and returns when every record accepted before the call has been written or given up and its callback has
-// run. Errors: ctx's, ErrClosed. Called from one of these callbacks, it returns an error at once, since it would wait for that.
+// Flush sends lingering batches, and waits until every record accepted before the call has been written or has failed, and its callback has run. It returns ctx's error or ErrClosed. From a callback it fails at once, since it would deadlock.
 func (p *Producer) Flush(ctx context.Context) error {
 	if err := p.refuseCallback("flush"); err != nil {
 		return err
@@ -258,7 +245,7 @@ func (p *Producer) Flush(ctx context.Context) error {
 	return p.finisher.barrier(ctx)
 }
 
-// written is Flush without the callbacks.
+// written is Flush without waiting for the callbacks.
 func (p *Producer) written(ctx context.Context) error {
 	p.flushing.Add(1)
 	defer p.flushing.Add(-1)
@@ -268,7 +255,7 @@ func (p *Producer) written(ctx context.Context) error {
 			pp.flush(w)
 		}
 	}
-	w.done() // the count's own
+	w.done() // the count starts at one
 	select {
 	case <-w.all:
 		return nil
@@ -277,7 +264,7 @@ func (p *Producer) written(ctx context.Context) error {
 	}
 }
 
-// refuseCallback is an error within a callback of this producer.
+// refuseCallback returns an error if it is called from one of this producer's callbacks, where waiting would deadlock.
 func (p *Producer) refuseCallback(op string) error {
 	if currentCallback() != &p.finisher.callback {
 		return nil
@@ -285,8 +272,7 @@ func (p *Producer) refuseCallback(op string) error {
 	return &OpError{Op: op, Err: errors.New("mq: called from a callback of the producer, for which it would wait")}
 }
 
-// Shutdown flushes, then closes. If ctx ends before all is written, the rest is given up as by Close, and ctx's error is returned. Called from a callback of the
-// producer it returns an error at once, as Flush does, and the producer stays open.
+// Shutdown flushes, then closes. If ctx ends first, the remaining records fail as in Close, and Shutdown returns ctx's error. From one of the producer's callbacks it fails at once, as Flush does, and the producer stays open.
 func (p *Producer) Shutdown(ctx context.Context) error {
 	if err := p.refuseCallback("shut down"); err != nil {
 		return err
@@ -295,8 +281,7 @@ func (p *Producer) Shutdown(ctx context.Context) error {
 	return errors.Join(err, p.Close())
 }
 
-// Close gives up what is not yet written: callbacks get ErrClosed, and ErrUnknownOutcome too if the record was sent. They have
-// run when it returns; called from one, it returns at once, and the others run behind that. It is idempotent. Shutdown loses nothing.
+// Close fails the records that are not yet written with ErrClosed, and also ErrUnknownOutcome if they were sent; use Shutdown to lose nothing. It waits for their callbacks, unless it is called from one: then it returns at once and the others run afterwards. It is idempotent.
 func (p *Producer) Close() error {
 	p.mu.Lock()
 	if p.mu.closed {
@@ -329,19 +314,16 @@ func (p *Producer) Close() error {
 
 func (p *Producer) called() *callback { return &p.finisher.callback }
 
-// isClosed reports whether Close was called.
 func (p *Producer) isClosed() bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	return p.mu.closed
 }
 
-// Partitioner chooses the partition of a record, among n > 0 partitions. sticky is the partition that records without a
-// preference share for the moment; it changes with every batch. It is called by Send, concurrently.
+// Partitioner chooses a record's partition among n > 0. sticky is the partition that records without a preference currently share; it changes with every batch. Send calls the partitioner, concurrently.
 type Partitioner func(r *Record, n, sticky int32) int32
 
-// DefaultPartitioner is Kafka's: records with a key go where murmur2 of the key says, as with the Java client; the
-// others stick to a random partition for a batch (KIP-480).
+// DefaultPartitioner partitions as Kafka's Java client does: by the murmur2 hash of the key, and records without a key stick to one random partition for a batch (KIP-480).
 func DefaultPartitioner(r *Record, n, sticky int32) int32 {
 	if r.Key == nil {
 		return sticky
@@ -349,7 +331,7 @@ func DefaultPartitioner(r *Record, n, sticky int32) int32 {
 	return int32(murmur2(r.Key)&0x7fffffff) % n
 }
 
-// ManualPartitioner goes by Record.Partition.
+// ManualPartitioner returns Record.Partition.
 func ManualPartitioner(r *Record, _, _ int32) int32 { return r.Partition }
 
 // murmur2 is the hash of Kafka's clients: MurmurHash2 with Kafka's seed.
@@ -381,10 +363,9 @@ func murmur2(b []byte) uint32 {
 	return h ^ h>>15
 }
 
-// producerIdentity is the producer id that the cluster gave (KIP-98). Partitions count sequences for themselves, and may raise the
-// epoch for themselves, since brokers keep both for each partition.
+// producerIdentity is the producer id that the cluster assigned (KIP-98). Each partition counts its own sequence and may bump its own epoch, since brokers keep both per partition.
 type producerIdentity struct {
-	turn chan struct{} // holds a value while nobody asks the cluster
+	turn chan struct{} // a lock: holds a value while no InitProducerID is in flight
 
 	mu    sync.Mutex
 	known bool
@@ -397,7 +378,6 @@ func (i *producerIdentity) init() {
 	i.turn <- struct{}{}
 }
 
-// cached returns the identity if there is one.
 func (i *producerIdentity) cached() (id int64, epoch int16, ok bool) {
 	i.mu.Lock()
 	defer i.mu.Unlock()

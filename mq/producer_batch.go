@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 )
 
-// pooledBatchBytes is the largest batch whose buffers are kept for another one.
+// pooledBatchBytes is the size of the largest batch whose buffers are reused.
 const pooledBatchBytes = 2 << 20
 
 // batchState is where a batch is.
@@ -16,13 +16,12 @@ type batchState int8
 
 const (
 	batchQueued   batchState = iota // in producerPartition.queue
-	batchInFlight                   // in producerPartition.sent, its answer awaited
-	batchFailed                     // in producerPartition.sent, to be sent again once nothing of the partition is in flight
+	batchInFlight // in producerPartition.sent, awaiting its response
+	batchFailed // in producerPartition.sent, to be resent once the partition has nothing in flight
 	batchDone                       // in neither
 )
 
-// producerBatch is a record batch on its way. It is guarded by its partition's mutex, except that while busy is set its builder
-// and bytes belong to the sink that encodes it, and that after it is done its entries belong to the finisher.
+// producerBatch is an unfinished record batch. Its partition's mutex guards it, with two exceptions: while busy is set, builder and bytes belong to the sink that encodes it, and once it is done, entries belongs to the finisher.
 type producerBatch struct {
 	pp      *producerPartition
 	builder batch.Builder
@@ -30,17 +29,17 @@ type producerBatch struct {
 	entries []producerEntry
 
 	created     time.Time
-	stamp       time.Time     // what now returned last
-	stampUntil  time.Duration // how long after created that holds
+	stamp       time.Time // the cached result of now
+	stampUntil  time.Duration // how long after created the cache is valid
 	size        int64         // accounted in the producer's buffer
-	callbacks   int           // entries with one
+	callbacks   int // how many entries have a callback
 	state       batchState
-	sealed      bool // takes no more records
+	sealed      bool // accepts no more records
 	busy        bool // being encoded
 	leaked      bool // done while busy: left to the garbage collector
 	sequenced   bool
-	maybe       bool // an attempt may have written it
-	attempt     int  // number of the send, unique in the partition, so that late answers are recognized
+	maybe       bool // by an earlier attempt
+	attempt     int // unique in the partition, so that late responses are recognized
 	pid         int64
 	epoch       int16
 	seq         int32
@@ -49,7 +48,7 @@ type producerBatch struct {
 	err         error // for callbacks, once done
 }
 
-// producerEntry is a record in a batch and who wants to hear of it.
+// producerEntry is a record in a batch, with its callback or its waiter.
 type producerEntry struct {
 	record *Record
 	done   func(*Record, error)
@@ -64,7 +63,7 @@ func newProducerBatch(pp *producerPartition) *producerBatch {
 	return b
 }
 
-// recycle gives the batch's memory back. Nobody may refer to it any more.
+// recycle returns the batch to the pool. It must not be used afterwards.
 func (b *producerBatch) recycle() {
 	if b.leaked || cap(b.entries) > 1<<16 || b.builder.Size() > pooledBatchBytes {
 		return
@@ -75,7 +74,7 @@ func (b *producerBatch) recycle() {
 	batchPool.Put(b)
 }
 
-// now is the time of day in whole milliseconds. Until the next one begins it reads the monotonic clock only, which is half the work.
+// now returns the wall time in whole milliseconds. Within one it reads only the monotonic clock, which halves the cost.
 func (b *producerBatch) now() time.Time {
 	if b.stamp.IsZero() || time.Since(b.created) >= b.stampUntil {
 		now := time.Now()
@@ -98,7 +97,7 @@ func (b *producerBatch) append(r *Record, entry producerEntry, size int, headers
 	return nil
 }
 
-// encode makes bytes what goes on the wire now. Only while busy.
+// encode sets bytes to the batch with its current producer id, epoch and sequence. The batch must be busy.
 func (b *producerBatch) encode(c Compression) error {
 	if b.bytes != nil {
 		if b.pid >= 0 {
@@ -126,7 +125,7 @@ func (b *producerBatch) encode(c Compression) error {
 	return err
 }
 
-// settle fills in what the records learn from the answer. Base is -1 if the broker did not say.
+// settle copies the response's results to the records. base is -1 if the broker sent no offset.
 func (b *producerBatch) settle(base int64, appendTime int64, err error) {
 	b.err = err
 	if err != nil {

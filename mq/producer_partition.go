@@ -11,38 +11,36 @@ import (
 
 // producerPartition is a producer's queue for one partition.
 //
-// Invariants: sent and queue together hold the unfinished batches in the order of Send; all sequenced batches come before all
-// others; sent holds at most inFlightMax batches, and none is sent while recovering. A batch that must be sent again is sent with the sequence it
-// had, so that the broker recognizes it, unless the epoch was raised after it was certain that it is not in the log.
+// Invariants: sent and queue together hold the unfinished batches in the order of Send; sequenced batches come before all others; sent holds at most inFlightMaxLocked batches; nothing is sent while recovering. A resent batch keeps its sequence number, so that the broker can deduplicate it, unless the epoch was bumped once it was certainly not in the log.
 type producerPartition struct {
 	p      *Producer
 	topic  *producerTopic
 	number int32
 
 	mu          sync.Mutex
-	closed      error         // why it takes no more records
-	bytesMax    int           // of a batch: less than BatchBytesMax once the broker has refused one as too large
+	closed      error // why it accepts no more records
+	bytesMax    int // of a batch; lowered when the broker rejects one as too large
 	sink        *producerSink // of the leader; nil: none is known
 	leaderEpoch int32
 	queue       []*producerBatch // to be sent, in order; only the last one may be unsealed
 	sent        []*producerBatch // sent, in order; batchInFlight or batchFailed
-	inFlight    int              // of sent, how many are batchInFlight
+	inFlight    int // how many of sent are batchInFlight
 	scheduled   bool             // in sink's ready list
 	recovering  bool             // something failed: nothing is sent until nothing is in flight
-	raise       bool             // …and then the epoch is raised, once nothing in the queue can have been written under this one
-	divided     bool             // …of which the cause is gone: it needs no backoff
-	held        bool             // a backoff runs
+	raise       bool // after the recovery, once no queued batch can be in the log
+	divided     bool // the recovery is only for a split batch: no backoff
+	held        bool // a backoff is running
 	hold        *time.Timer      // ends the backoff, or the linger of the first batch
 	failures    int              // in a row
-	refusal     Error            // the code of the leader's last answer
-	unknown     time.Time        // since when the leader says that there is no such partition
+	refusal     Error // of the leader's last response
+	unknown     time.Time // since when the leader reports the partition as unknown
 	attempts    int
-	request     int64                // number of the last one with a batch of the partition
+	request     int64 // number of the last request with a batch of this partition
 	headers     []batch.RecordHeader // scratch
 
 	pid   int64 // -1: none yet
 	epoch int16
-	next  int32 // sequence
+	next  int32 // the next sequence number
 	known bool  // a batch of this pid and epoch was acknowledged
 }
 
@@ -50,9 +48,7 @@ func (pp *producerPartition) name() string {
 	return TopicPartition{pp.topic.name, pp.number}.String()
 }
 
-// inFlightMaxLocked is how many batches of the partition may be in flight. It is one until the broker has acknowledged the first of a sequence, since a
-// broker that knows nothing of the producer accepts any sequence number: if it refused the first batch, say because it was not yet
-// leader, and took the second, their order would be lost.
+// inFlightMaxLocked returns how many batches may be in flight. That is one until the broker has acknowledged the first of a sequence, since a broker accepts any sequence number from an unknown producer: if it rejected the first batch, say because it was not yet the leader, and accepted the second, their order would be lost.
 func (pp *producerPartition) inFlightMaxLocked() int {
 	switch {
 	case pp.p.cfg.Acks == AcksNone:
@@ -121,7 +117,7 @@ func (pp *producerPartition) sendableLocked() bool {
 	return pp.closed == nil && !pp.recovering && !pp.held && len(pp.queue) > 0 && len(pp.sent) < pp.inFlightMaxLocked()
 }
 
-// lingerLocked returns how long the first batch still waits for company.
+// lingerLocked returns how much longer the first batch waits for more records.
 func (pp *producerPartition) lingerLocked() time.Duration {
 	first := pp.queue[0]
 	if pp.p.cfg.Linger == 0 || first.sealed || len(pp.queue) > 1 || pp.p.flushing.Load() > 0 {
@@ -155,13 +151,12 @@ func (pp *producerPartition) resumeLocked() {
 	pp.scheduleLocked()
 }
 
-// take gives the first batch to the sink, sequenced and busy, or nil if there is nothing to send to it now. Request is the number of the request that the
-// batch is for, which may hold one of a partition: of two, Apache Kafka sees the last.
+// take passes the first batch to the sink, sequenced and busy, or returns nil if there is nothing to send to it now. request numbers the request, which may hold only one batch per partition: of two, Apache Kafka sees only the last.
 func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int16) *producerBatch {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if pp.sink != s || pp.request == request {
-		return nil // it moved meanwhile; metadataChanged cleared scheduled
+		return nil // the leader changed meanwhile; metadataChanged cleared scheduled
 	}
 	pp.scheduled = false
 	if !pp.sendableLocked() {
@@ -186,7 +181,7 @@ func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int
 	return b
 }
 
-// sequenceLocked gives the batch its place in the partition's sequence, unless it has one.
+// sequenceLocked assigns the batch's sequence number, unless it has one.
 func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch int16) {
 	if pp.p.txns != nil && (pp.pid != pid || pp.epoch != epoch) {
 		pp.known = pp.known && pp.pid == pid
@@ -204,8 +199,7 @@ func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch i
 	b.pid = pp.pid
 }
 
-// findLocked returns the place in sent of the given send, -1 if its answer no longer matters. The batch must not be touched before, since it may be
-// another's by now.
+// findLocked returns the index in sent of the given attempt, or -1 if its response no longer matters. The caller must not touch b before that, since b may have been recycled.
 func (pp *producerPartition) findLocked(b *producerBatch, attempt int) int {
 	for i, s := range pp.sent {
 		if s == b && s.attempt == attempt && s.state == batchInFlight {
@@ -215,7 +209,7 @@ func (pp *producerPartition) findLocked(b *producerBatch, attempt int) int {
 	return -1
 }
 
-// encoded says that the sink no longer reads the batch.
+// encoded records that the sink no longer reads the batch.
 func (pp *producerPartition) encoded(b *producerBatch, attempt int) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -229,18 +223,18 @@ func (pp *producerPartition) encoded(b *producerBatch, attempt int) {
 	}
 }
 
-// producerResult is a broker's answer about one batch.
+// producerResult is a broker's response for one batch.
 type producerResult struct {
 	code       Error
 	message    string
-	bad        map[int]string // the records because of which the batch was refused, by their place in it, and what the broker says of each
+	bad        map[int]string // the broker's message for each invalid record, by index in the batch
 	base       int64
 	appendTime int64
-	lost       error // instead of all of the above: there was no answer
+	lost       error // there was no response, and the fields above are unset
 	sent       bool  // the request may have reached the broker
 }
 
-// answered takes the outcome of a send.
+// handleResult processes the outcome of one attempt to send a batch.
 func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerResult) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -252,7 +246,7 @@ func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerR
 	b.state = batchFailed // until found otherwise
 	if r.lost != nil {
 		b.maybe = b.maybe || r.sent
-		if r.sent && pp.p.cfg.Acks == AcksNone { // nobody will ever say
+		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
 			pp.finishLocked(i, -1, -1, unknownOutcome(r.lost))
 		}
 		pp.recovering = true
@@ -287,12 +281,12 @@ func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerR
 	default:
 		pp.refusedLocked(i, r)
 	}
-	pp.recovering = pp.recovering || pp.raise // what the raise waits for may be over
+	pp.recovering = pp.recovering || pp.raise // what the bump waits for may be over
 	pp.settleLocked()
 	pp.scheduleLocked()
 }
 
-// headersOf returns the record's headers as a builder takes them, until the next call.
+// headersOf converts the record's headers for a batch.Builder. The result is valid until the next call.
 func (pp *producerPartition) headersOf(r *Record) []batch.RecordHeader {
 	pp.headers = pp.headers[:0]
 	for _, h := range r.Headers {
@@ -301,14 +295,14 @@ func (pp *producerPartition) headersOf(r *Record) []batch.RecordHeader {
 	return pp.headers
 }
 
-// finishLocked removes sent[i], which is not in flight, and tells those who wait.
+// finishLocked removes sent[i], which is not in flight, and completes it.
 func (pp *producerPartition) finishLocked(i int, base, appendTime int64, err error) {
 	b := pp.sent[i]
 	pp.sent = slices.Delete(pp.sent, i, i+1)
 	pp.doneLocked(b, base, appendTime, err)
 }
 
-// doneLocked tells those who wait for a batch that is in neither list any more.
+// doneLocked completes a batch that is in neither list: it frees its buffer space and notifies its waiters.
 func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64, err error) {
 	b.state, b.leaked = batchDone, b.busy
 	if err != nil && pp.p.txns != nil {
@@ -323,7 +317,7 @@ func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64
 	}
 	flushers := b.flushers
 	if b.callbacks > 0 {
-		pp.p.finisher.push(finished{b: b}) // the batch is the finisher's now
+		pp.p.finisher.push(finished{b: b}) // the finisher owns the batch now
 	} else {
 		b.recycle()
 	}
@@ -332,8 +326,7 @@ func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64
 	}
 }
 
-// settleLocked ends a recovery once nothing is in flight: what failed goes back to the front of the queue. While the first batch there may have been written, it
-// is sent again as it was, since the broker recognizes it only under the old epoch.
+// settleLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue. While the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under the old epoch.
 func (pp *producerPartition) settleLocked() {
 	if !pp.recovering || pp.inFlight > 0 || slices.ContainsFunc(pp.sent, func(b *producerBatch) bool { return b.busy }) {
 		return
@@ -359,8 +352,7 @@ func (pp *producerPartition) settleLocked() {
 	}
 }
 
-// raiseEpochLocked starts a new sequence: under the next epoch, or under a new producer id if there is none. What is in the queue is
-// not in the log: the first batch was refused or never sent, and the others come after it.
+// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others come after it.
 func (pp *producerPartition) raiseEpochLocked() {
 	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
 		queue := pp.queue
@@ -382,8 +374,7 @@ func (pp *producerPartition) raiseEpochLocked() {
 	}
 }
 
-// moved follows the partition to its leader. What is in flight to another broker is given up and sent again: the new leader recognizes what
-// it has.
+// moved points the partition to its leader. Batches in flight to another broker are resent; the new leader deduplicates.
 func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -410,14 +401,14 @@ func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	pp.scheduleLocked()
 }
 
-// forgotten says that the partition is a new one of the old name, which knows nothing of this producer and takes any sequence of it.
+// recreated records that the topic was created again, so the broker does not know this producer and accepts any sequence.
 func (pp *producerPartition) forgotten() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	pp.known, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
 }
 
-// unreachable backs off since the leader could not be connected to; nothing was sent.
+// unreachable starts a backoff after a failed connect to the leader. Nothing was sent.
 func (pp *producerPartition) unreachable(s *producerSink) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -429,7 +420,7 @@ func (pp *producerPartition) unreachable(s *producerSink) {
 	pp.holdLocked(pp.p.c.backoff(pp.failures))
 }
 
-// fail gives up all batches that are not in flight.
+// fail fails all queued batches.
 func (pp *producerPartition) fail(err error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -437,7 +428,7 @@ func (pp *producerPartition) fail(err error) {
 	pp.failQueueLocked(func(*producerBatch) error { return &OpError{Op: "produce to", Subject: pp.name(), Err: err} })
 }
 
-// failQueueLocked gives up the batches in the queue for which cause returns an error.
+// failQueueLocked fails the queued batches for which cause returns an error.
 func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 	kept := pp.queue[:0]
 	for _, b := range pp.queue {
@@ -460,7 +451,7 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 	}
 }
 
-// lateError says that a record was given up, and why if the partition has no leader or that refuses it. The partition is locked.
+// lateError returns ErrDeliveryTimeout, with the reason if there is no leader or it returned an error. pp.mu is held.
 func (pp *producerPartition) lateError() error {
 	e := &OpError{Op: "produce to", Subject: pp.name(), Err: ErrDeliveryTimeout}
 	if t := pp.p.c.cluster.View().Topics[pp.topic.name]; t != nil && int(pp.number) < len(t.Partitions) {
@@ -472,8 +463,7 @@ func (pp *producerPartition) lateError() error {
 	return e
 }
 
-// expire gives up what was not written in time. If that was sent, so is everything after it that was sent: without it the rest cannot be in
-// sequence, and its outcome could not be told.
+// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too: without it they cannot be in sequence, and their outcome could not be determined.
 func (pp *producerPartition) expire(now time.Time) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -509,7 +499,7 @@ func (pp *producerPartition) expire(now time.Time) {
 	pp.scheduleLocked()
 }
 
-// flush makes what lingers leave and adds w to all unfinished batches.
+// flush ends a linger and adds w to all unfinished batches.
 func (pp *producerPartition) flush(w *flushWait) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -520,12 +510,12 @@ func (pp *producerPartition) flush(w *flushWait) {
 		}
 	}
 	if pp.hold != nil && !pp.held {
-		pp.resumeLocked() // a linger
+		pp.resumeLocked()
 	}
 	pp.scheduleLocked()
 }
 
-// close gives up everything, and what comes later, with the given error.
+// close fails all batches, and all later records, with cause.
 func (pp *producerPartition) close(cause error) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 )
 
-// doubtLeaderLocked has the client ask the other brokers who leads.
+// suspectLeaderLocked asks for new metadata, preferably from another broker than the leader.
 func (pp *producerPartition) doubtLeaderLocked() {
 	if pp.sink != nil {
 		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
@@ -20,7 +20,7 @@ func (pp *producerPartition) doubtLeaderLocked() {
 	pp.p.c.cluster.RefreshSoon()
 }
 
-// unknownForLongLocked reports whether the cluster has not known the partition for longer than it takes a new one to be known.
+// unknownForLongLocked reports whether the leader has not known the partition for longer than UnknownTopicTimeout.
 func (pp *producerPartition) unknownForLongLocked(code Error) bool {
 	if code != ErrUnknownTopicOrPartition {
 		return false
@@ -31,18 +31,16 @@ func (pp *producerPartition) unknownForLongLocked(code Error) bool {
 	return time.Since(pp.unknown) > pp.p.cfg.UnknownTopicTimeout
 }
 
-// outOfSequenceLocked handles a broker that does not accept the sequence of sent[i].
+// outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
 //
-// If an earlier batch is unfinished, that is what was to be expected. So it is if one before it was refused for good, and then the batch is not in the log.
-// Otherwise the broker has lost what it knew of this producer (its records were all deleted, or lost by an unclean election): if no attempt can have
-// written the batch, it is safe to go on under a higher epoch (KIP-360); if one can, nobody can tell whether the batch is in the log.
+// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently, and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher epoch (KIP-360); if one can have, the outcome is unknown.
 func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	b := pp.sent[i]
 	pp.recovering = true
 	if i > 0 {
 		return
 	}
-	if pp.p.txns != nil { // no epoch but the coordinator's will do
+	if pp.p.txns != nil { // only the coordinator may bump the epoch
 		pp.raise = true
 		pp.finishLocked(i, -1, -1, pp.errorOf(r))
 		return
@@ -52,7 +50,7 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 		return
 	}
 	if r.code == ErrInvalidProducerIDMapping {
-		pp.epoch = math.MaxInt16 // no epoch of this id will do
+		pp.epoch = math.MaxInt16 // forces a new producer id
 	}
 	if !pp.raise {
 		pp.raise = true
@@ -63,20 +61,17 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	}
 }
 
-// divideLocked replaces sent[i] by batches of at most limit bytes, which have its place in the sequence. Records that are bad are alone in theirs. It returns
-// the place in the old batch of each one's first record.
+// splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets a batch of its own. It returns the index in the old batch of each new batch's first record.
 //
-// A batch that the broker takes for too large is divided by about half its size, since the broker does not say what it takes. A record that it does not take
-// by itself comes to be alone in its batch, and fails alone. Batches to come are not larger: those that were refused show that the limit is at least half
-// of theirs.
+// A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
 func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (first []int) {
 	b := pp.sent[i]
 	var parts []*producerBatch
 	seq := b.seq
-	encoded := b.builder.Records() // the bytes of e.record are the caller's again since Send returned
+	encoded := b.builder.Records() // not e.record, whose bytes the caller may have reused since Send
 	for k, e := range b.entries {
 		if !encoded.Next() {
-			panic(encoded.Err()) // the builder has written it
+			panic(encoded.Err()) // unreachable: the builder wrote these bytes
 		}
 		r := decodedRecord(encoded.Record())
 		size := batch.HeaderLen + recordSizeBound(&r)
@@ -92,7 +87,7 @@ func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (fir
 			parts, first = append(parts, last), append(first, k)
 		}
 		if err := last.append(&r, e, size, pp.headersOf(&r)); err != nil {
-			panic(err) // it was in a batch before
+			panic(err) // unreachable: the record was in a batch before
 		}
 		seq = batch.AddSequence(seq, 1)
 	}
@@ -112,7 +107,7 @@ func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (fir
 	return first
 }
 
-// refusedForLocked handles a broker that refuses sent[i] because of some of its records, and names them (KIP-467): these fail, and the others are sent again.
+// rejectRecordsLocked fails the records of sent[i] that the broker named as invalid (KIP-467), and resends the others.
 func (pp *producerPartition) refusedForLocked(i int, r producerResult) {
 	n := len(pp.sent[i].entries)
 	maps.DeleteFunc(r.bad, func(k int, _ string) bool { return k < 0 || k >= n })
@@ -127,11 +122,11 @@ func (pp *producerPartition) refusedForLocked(i int, r producerResult) {
 			continue
 		}
 		r.message = message
-		pp.refusedLocked(i, r) // which takes it out of sent
+		pp.refusedLocked(i, r) // removes sent[i]
 	}
 }
 
-// refusedLocked fails sent[i] for good. Its sequence number is thereby missing, so the epoch must be raised.
+// rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
 func (pp *producerPartition) refusedLocked(i int, r producerResult) {
 	err := pp.errorOf(r)
 	if pp.sent[i].maybe || !notWritten(r.code) {
@@ -156,7 +151,7 @@ func sequenceError(code Error) bool {
 	return false
 }
 
-// notWritten reports whether a broker that answers with the code has certainly not appended the batch.
+// notWritten reports whether a broker that responds with the code has certainly not appended the batch.
 func notWritten(code Error) bool {
 	switch code {
 	case ErrCorruptMessage, ErrUnknownTopicOrPartition, ErrLeaderNotAvailable, ErrMessageTooLarge, ErrInvalidTopicException,

@@ -26,7 +26,7 @@ type producerTopic struct {
 	missing    time.Time // since when the cluster does not know the topic; guarded by the producer's mutex
 }
 
-// moveSticky chooses another sticky partition if it is the given one and another one has a leader.
+// moveSticky moves the sticky partition away from the given one, if another partition has a leader.
 func (t *producerTopic) moveSticky(from int32) {
 	n := int32(len(*t.partitions.Load()))
 	if n < 2 || t.sticky.Load()%n != from {
@@ -43,7 +43,7 @@ func (t *producerTopic) moveSticky(from int32) {
 	}
 }
 
-// topic returns the topic's partitions, waiting until the cluster knows it.
+// topic returns the topic, and first waits for its metadata if necessary.
 func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, error) {
 	if t := (*p.topics.Load())[name]; t != nil {
 		return t, nil
@@ -58,7 +58,7 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 	ctx, cancel := context.WithTimeoutCause(ctx, p.cfg.UnknownTopicTimeout, ErrUnknownTopicOrPartition)
 	defer cancel()
 	defer context.AfterFunc(p.ctx, cancel)()
-	for fresh := false; ; fresh = true { // an old refusal may be over: permissions change
+	for fresh := false; ; fresh = true { // a cached error may be stale: permissions change
 		v := p.c.cluster.View()
 		if tv := v.Topics[name]; tv != nil {
 			if len(tv.Partitions) > 0 {
@@ -73,14 +73,14 @@ func (p *Producer) topic(ctx context.Context, name string) (*producerTopic, erro
 				return nil, ErrClosed
 			}
 			if ctx.Err() != nil && v.Topics[name] != nil {
-				return nil, context.Cause(ctx) // the caller's own, or ours: the cluster does not know it
+				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
 			}
 			return nil, err
 		}
 	}
 }
 
-// awaitPartition returns the topic's partitions when there is one of the given number, which may have been added since the client last asked.
+// awaitPartition refreshes the metadata until the topic has the given partition, and returns all its partitions.
 func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number int32) ([]*producerPartition, error) {
 	if number < 0 {
 		return nil, ErrUnknownTopicOrPartition
@@ -97,7 +97,7 @@ func (p *Producer) awaitPartition(ctx context.Context, t *producerTopic, number 
 			case p.ctx.Err() != nil:
 				return nil, ErrClosed
 			case ctx.Err() != nil:
-				return nil, context.Cause(ctx) // the caller's own, or ours: the cluster does not know it
+				return nil, context.Cause(ctx) // the caller's error, or UnknownTopicTimeout
 			}
 			return nil, err
 		}
@@ -139,7 +139,7 @@ func (t *producerTopic) growLocked(n int) {
 	t.partitions.Store(&partitions)
 }
 
-// anewLocked follows a topic that was deleted and created anew, with n partitions. The producer's mutex is held.
+// recreatedLocked adapts to a topic that was deleted and created again with n partitions. The producer's mutex is held.
 func (t *producerTopic) anewLocked(id [16]byte, n int) {
 	t.id = id
 	partitions := *t.partitions.Load()
@@ -155,8 +155,7 @@ func (t *producerTopic) anewLocked(id [16]byte, n int) {
 	}
 }
 
-// missingForLongLocked reports whether the topic was deleted, longer ago than it takes all brokers to know one that was created anew. The producer's
-// mutex is held.
+// missingForLongLocked reports whether the topic has been missing for longer than a recreated one takes to reach all brokers. The producer's mutex is held.
 func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 	if Error(tv.ErrorCode) != ErrUnknownTopicOrPartition || len(tv.Partitions) > 0 {
 		t.missing = time.Time{}
@@ -168,7 +167,7 @@ func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 	return time.Since(t.missing) > t.p.cfg.UnknownTopicTimeout
 }
 
-// dropLocked gives up the records of a topic that was deleted: the buffer is everybody's. The producer's mutex is held.
+// dropLocked fails the records of a deleted topic, to free the buffer for other topics. The producer's mutex is held.
 func (p *Producer) dropLocked(t *producerTopic) {
 	topics := maps.Clone(*p.topics.Load())
 	delete(topics, t.name)
@@ -185,7 +184,7 @@ func (p *Producer) metadataChanged() {
 		p.mu.Unlock()
 		return
 	}
-	v := p.c.cluster.View() // the newest, whichever call this is
+	v := p.c.cluster.View() // read under the mutex, so that it is the newest
 	type move struct {
 		pp    *producerPartition
 		sink  *producerSink
@@ -207,7 +206,7 @@ func (p *Producer) metadataChanged() {
 		for _, pp := range *t.partitions.Load() {
 			id, epoch, ok := v.Leader(name, pp.number)
 			if !ok {
-				t.moveSticky(pp.number) // records that may go anywhere are not to wait for it
+				t.moveSticky(pp.number) // records without a key should not wait for this leader
 				leaderless = true
 				moves = append(moves, move{pp, nil, epoch})
 				continue
@@ -220,7 +219,7 @@ func (p *Producer) metadataChanged() {
 			moves = append(moves, move{pp, s, epoch})
 		}
 	}
-	for _, m := range moves { // under the mutex, so that an older view does not come after a newer one
+	for _, m := range moves { // under the mutex, so that an older view cannot follow a newer one
 		m.pp.moved(m.sink, m.epoch)
 	}
 	p.mu.Unlock()
@@ -229,7 +228,7 @@ func (p *Producer) metadataChanged() {
 	}
 }
 
-// expire gives up records that were not written in time, until the producer is closed.
+// expire fails the records that pass DeliveryTimeout, until the producer is closed.
 func (p *Producer) expire() {
 	tick := time.NewTicker(max(p.cfg.DeliveryTimeout/20, 10*time.Millisecond))
 	defer tick.Stop()
@@ -251,11 +250,11 @@ func (p *Producer) warn(msg, partition string, err error) {
 	p.c.cfg.Logger.LogAttrs(p.ctx, slog.LevelWarn, msg, slog.String("partition", partition), slog.Any("err", err))
 }
 
-// producerSink sends to one broker. Its goroutine begins with the first batch and ends with the producer.
+// producerSink sends to one broker. Its goroutine starts with the first batch and ends with the producer.
 type producerSink struct {
 	p      *Producer
 	broker int32
-	req    kmsg.ProduceRequest // memory for each request
+	req    kmsg.ProduceRequest // reused for each request
 
 	mu struct {
 		sync.Mutex
@@ -300,7 +299,7 @@ func (s *producerSink) startLocked() {
 	signal(s.mu.more)
 }
 
-// finished gives a place in flight back.
+// finished frees an in-flight slot.
 func (s *producerSink) finished() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -316,7 +315,7 @@ func (s *producerSink) close() {
 	}
 }
 
-// drain sends until there is nothing ready or no place in flight. It takes a spare list, and returns one.
+// drain sends until nothing is ready or InFlightMax is reached. It takes a spare slice, and returns one for reuse.
 func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
 	for {
 		s.mu.Lock()
@@ -337,7 +336,7 @@ func (s *producerSink) drain(ready []*producerPartition) []*producerPartition {
 	}
 }
 
-// request sends one request with a batch of each partition, and returns the partitions for which there was no room.
+// request sends one request with a batch of each partition, and returns the partitions that did not fit.
 func (s *producerSink) request(ready []*producerPartition) (rest []*producerPartition) {
 	p := s.p
 	var conn *transport.Conn
@@ -350,7 +349,7 @@ func (s *producerSink) request(ready []*producerPartition) (rest []*producerPart
 	*req = kmsg.ProduceRequest{Topics: req.Topics[:0]}
 	var tx *Transaction
 	if p.txns != nil && err == nil {
-		if tx = p.txns.use(); tx == nil { // what was to be sent has been given up
+		if tx = p.txns.use(); tx == nil { // the transaction has ended, and its batches have failed
 			for _, pp := range ready {
 				pp.unschedule(s)
 			}
@@ -399,7 +398,7 @@ func (s *producerSink) request(ready []*producerPartition) (rest []*producerPart
 	return rest
 }
 
-// fill takes batches and puts them into the request.
+// fill takes a batch from each partition and adds it to the request.
 func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition, pid int64, epoch int16) (items []sinkItem, rest []*producerPartition) {
 	cfg := &s.p.cfg
 	req.TimeoutMillis = int32(max(s.holdMax()/time.Millisecond, 1))
@@ -443,12 +442,12 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 	return items, nil
 }
 
-// holdMax is how long a broker may wait for replicas before it answers.
+// ackTimeout returns how long a broker may wait for replicas before it responds.
 func (s *producerSink) holdMax() time.Duration {
 	return min(s.p.c.cfg.RequestTimeout, s.p.cfg.DeliveryTimeout)
 }
 
-// send encodes the request, after which the batches' bytes are no longer needed for it, and sends it.
+// send encodes the request, releases the batches' bytes, and sends it.
 func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, items []sinkItem) {
 	f := conn.Encode(req)
 	for _, it := range items {
@@ -479,7 +478,7 @@ func (s *producerSink) settle(items []sinkItem, r producerResult) {
 	s.finished()
 }
 
-// answered hands each batch its part of the answer. It runs on the connection's reading goroutine.
+// handleResponse passes each batch its part of the response. It runs on the connection's reading goroutine.
 func (s *producerSink) answered(conn *transport.Conn, version int16, items []sinkItem, body []byte, err error) {
 	var resp *kmsg.ProduceResponse
 	if err == nil {
@@ -497,7 +496,7 @@ func (s *producerSink) answered(conn *transport.Conn, version int16, items []sin
 		t := &resp.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			i := next // answers come in the order of the request, usually
+			i := next // partitions usually come in the order of the request
 			if i >= len(items) || items[i].pp == nil || items[i].pp.number != part.Partition || items[i].pp.topic.name != t.Topic {
 				i = slices.IndexFunc(items, func(it sinkItem) bool {
 					return it.pp != nil && it.pp.number == part.Partition && it.pp.topic.name == t.Topic
@@ -513,7 +512,7 @@ func (s *producerSink) answered(conn *transport.Conn, version int16, items []sin
 		}
 	}
 	for _, it := range items {
-		if it.pp != nil { // the broker forgot it
+		if it.pp != nil { // missing from the response
 			it.pp.answered(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
 		}
 	}

@@ -8,7 +8,7 @@ import (
 	"sync/atomic"
 )
 
-// producerBuffer accounts for the bytes that wait for their answer.
+// producerBuffer accounts for the bytes that are not yet acknowledged.
 type producerBuffer struct {
 	limit   int64
 	used    atomic.Int64
@@ -38,7 +38,7 @@ func (b *producerBuffer) acquire(size int64) bool {
 	}
 }
 
-// wait is acquire that waits, until ctx or the producer's context ends.
+// wait blocks until acquire succeeds, or ctx or the producer's context ends.
 func (b *producerBuffer) wait(ctx, closed context.Context, size int64) error {
 	b.waiting.Add(1)
 	defer b.waiting.Add(-1)
@@ -59,7 +59,6 @@ func (b *producerBuffer) wait(ctx, closed context.Context, size int64) error {
 	}
 }
 
-// release gives bytes back.
 func (b *producerBuffer) release(size int64) {
 	b.used.Add(-size)
 	if b.waiting.Load() == 0 {
@@ -124,8 +123,7 @@ func (w *flushWait) done() {
 	}
 }
 
-// producerFinisher runs callbacks, in the order in which batches were done. Its goroutine begins with the first one and ends when the producer is closed
-// and none is left.
+// producerFinisher runs callbacks, in the order in which batches complete. Its goroutine starts with the first callback, and ends when the producer is closed and none is left.
 type producerFinisher struct {
 	p        *Producer
 	callback callback
@@ -138,10 +136,10 @@ type producerFinisher struct {
 	}
 }
 
-// finished is a batch whose callbacks are to be run, or a channel to close when all before it have.
+// finished is a batch whose callbacks are due, or a barrier to close once all earlier callbacks have run.
 type finished struct {
 	b       *producerBatch
-	next    int // entry
+	next    int // index of the next entry
 	barrier chan struct{}
 }
 
@@ -149,7 +147,7 @@ func (f *producerFinisher) init(p *Producer) {
 	f.p, f.more = p, make(chan struct{}, 1)
 }
 
-// push enqueues. The caller holds a lock that Producer.Close takes before it waits, or is a method that Close does not overlap.
+// push queues an item. The caller holds a lock that Producer.Close takes before it waits, or cannot overlap with Close.
 func (f *producerFinisher) push(item finished) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -167,7 +165,7 @@ func (f *producerFinisher) start() {
 	f.p.wg.Go(func() { f.callback.run(f.run) })
 }
 
-// run works the queue off. If a callback ends the goroutine, another one goes on behind it.
+// run works through the queue. If a callback exits the goroutine, as t.FailNow does, a new goroutine continues.
 func (f *producerFinisher) run() {
 	var taken, queue []finished // queue is what is left of taken
 	defer func() {

@@ -9,25 +9,21 @@ import (
 
 // Record is one record of a topic's partition.
 //
-// Producing: set Topic, Value, and Key, Headers and Timestamp as wanted. Send encodes the record before it returns and keeps
-// no reference to Key, Value and Headers; it does keep the pointer until the record's callback has run, and fills in Partition,
-// Offset, LeaderEpoch and, if it was zero, Timestamp before that. Do not change or send the same Record before then.
+// To produce, set Topic and Value, and optionally Key, Headers and Timestamp. Send encodes the record before it returns and keeps no reference to Key, Value and Headers. It keeps the pointer until the record's callback has run, and before that fills in Partition, Offset, LeaderEpoch and a zero Timestamp. Do not change or resend the Record until then.
 //
-// Consuming: the record, Key, Value and the headers' values are the caller's to keep and to read, for as long as wanted; nothing
-// overwrites them. They share memory with the other records of their batch, though: to keep few records for long, clone
-// the bytes (bytes.Clone), otherwise whole batches stay in memory. Do not modify the bytes.
+// A consumed record and its bytes stay valid for as long as the caller keeps them, but must not be modified. They share memory with their whole batch, so use bytes.Clone to keep a few records for long.
 type Record struct {
 	Topic     string
-	Partition int32 // set by Send, unless the partitioner is Manual
+	Partition int32 // set by Send, except with ManualPartitioner
 	Offset    int64 // set by the broker; -1 if it did not say (AcksNone)
 	// LeaderEpoch is the epoch of the leader that appended the record, -1 if unknown.
 	LeaderEpoch int32
-	// LogAppendTime says of a consumed record that Timestamp is the broker's. Send ignores it.
+	// LogAppendTime reports that a consumed record's Timestamp is the broker's. Send ignores it.
 	LogAppendTime bool
 	// Timestamp has millisecond precision. Zero when producing: the time of Send. When consuming it is the
 	// producer's time or the broker's, as the topic's message.timestamp.type says.
 	Timestamp time.Time
-	// Key chooses the partition and is what compaction goes by. Nil is no key, which differs from an empty one.
+	// Key selects the partition, and identifies the record for compaction. Nil is no key, which differs from an empty one.
 	Key []byte
 	// Value is the payload. Nil is no value: a tombstone on a compacted topic.
 	Value   []byte
@@ -50,9 +46,7 @@ func (r *Record) Header(key string) ([]byte, bool) {
 	return nil, false
 }
 
-// DecodeBatch returns the records of the record batch that b begins with, for programs that look into a broker's files. The batch is of
-// format 2 and decompresses to bytesMax bytes at most; a transaction's marker is a record too. Records have no Topic and Partition, and may
-// share memory with b. The checksum is not looked at: beside an error come the records before the damage.
+// DecodeBatch returns the records of the record batch at the start of b, for programs that inspect a broker's files. The batch must have format 2 and decompress to at most bytesMax bytes. A transaction marker counts as a record. The records have no Topic and Partition, and may share memory with b. DecodeBatch does not verify the checksum; with an error it returns the records before the damage.
 func DecodeBatch(b []byte, bytesMax int) (records []Record, _ error) {
 	h, b, _, err := batch.Cut(b)
 	if err != nil {

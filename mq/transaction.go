@@ -9,51 +9,45 @@ import (
 	"time"
 )
 
-// Transaction is what Producer.Transact and Producer.Process hand to their function, and good for as long as that runs. Its methods are safe for
-// concurrent use.
+// Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function returns. Its methods are safe for concurrent use.
 type Transaction struct {
 	t      *transactor
-	ctx    context.Context // ends with the transaction and with the producer, too
+	ctx    context.Context // ends with the transaction or the producer
 	cancel context.CancelFunc
-	unlink func() bool // parts ctx from the producer
-	// implicit: partitions join by what is written to them (KIP-890); else they are announced.
+	unlink func() bool // detaches ctx from the producer's context
+	// implicit: partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	implicit bool
-	joining  chan struct{}  // holds a value while no partitions are being announced
+	joining  chan struct{} // a lock: holds a value while no AddPartitionsToTxn is in flight
 	sending  sync.WaitGroup // calls of Send
-	users    sync.WaitGroup // sinks that make a request of it
+	users    sync.WaitGroup // sinks that are building a request for it
 
 	mu struct {
 		sync.Mutex
-		ended     bool                        // it takes nothing more
+		ended     bool // it accepts nothing more
 		err       error                       // why it cannot be committed
 		begun     bool                        // the coordinator may know of it
-		joined    map[*producerPartition]bool // those with records; true once announced
+		joined    map[*producerPartition]bool // those with records; true once added
 		consumers []*Consumer                 // whose records it consumes
 	}
 }
 
-// Transact calls fn and commits what it has sent with tx, to any topics: consumers with ReadCommitted see all of it, or nothing. If fn returns an error,
-// panics, or leaves a record that cannot be written, the transaction is aborted. The error tells what has become of it:
+// Transact calls fn and commits what fn sent with tx, to any topics: consumers with ReadCommitted see all of it or nothing. If fn returns an error or panics, or a record cannot be written, the transaction is aborted. The error tells the outcome:
 //
 //   - nil: it is committed;
-//   - ErrUnknownOutcome: ctx ended while it was being committed, and nobody could say whether it was. Nothing is left half done;
-//   - any other: it is aborted, and ReadCommitted will never show anything of it. If fn returned an error, it is that one.
+//   - ErrUnknownOutcome: ctx ended during the commit, and it is either committed or aborted as a whole;
+//   - any other: it is aborted, and ReadCommitted never shows any of it. If fn returned an error, it is that one.
 //
-// ErrProducerFenced, alone or beside fn's error, says that the cluster has given the TransactionalID to a newer producer: this one can only be closed. On Apache Kafka before 4 that is also what a producer is
-// told whose transaction has taken longer than TransactionTimeout. After every other error it may be used again.
+// ErrProducerFenced, alone or joined with fn's error, means that a newer producer has taken over the TransactionalID, and this one can only be closed. Apache Kafka before 4 also returns it after a transaction has exceeded TransactionTimeout. After any other error the producer may be used again.
 //
-// A producer has one transaction at a time; a second one gets an error. The first one of a producer ends what others with its TransactionalID have left open.
+// A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier producers with its TransactionalID left open.
 func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error) error {
 	_, err := p.transact(ctx, fn)
 	return err
 }
 
-// Process consumes, calls fn for each record, and writes what fn sends with tx exactly once: the consumer's offsets are committed in the same transaction
-// (KIP-447). A transaction takes the records that are there, for a tenth of a second at most.
+// Process consumes, calls fn for each record, and writes what fn sends with tx exactly once: the consumer's offsets are committed in the same transaction (KIP-447). Each transaction takes the available records, for 100 ms at most.
 //
-// It goes on until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error. That aborts the transaction and takes the
-// consumer back to where it began, so that the next call, in this process or another, goes on as if the records had not been consumed. A rebalance does the same,
-// and Process goes on by itself. So fn may see a record more than once, and what it does besides sending happens as often.
+// Process runs until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error. That aborts the transaction and rewinds the consumer to the transaction's start, so the next call, in any process, consumes those records again. A rebalance does the same, but Process continues by itself. So fn may see a record more than once, and its side effects other than sending are repeated.
 //
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions; Process must be its only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
@@ -83,8 +77,7 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 	}
 }
 
-// Send adds records to the transaction. It may return before they are written: whether they are, Transact says. It blocks as Producer.Send does, until
-// the context of Transact ends. Once it has returned an error, the transaction can only be aborted. The records are the transaction's until that has ended; see Record.
+// Send adds records to the transaction. It may return before they are written; Transact reports whether they were. It blocks as Producer.Send does, until the context of Transact ends. After an error, the transaction can only be aborted. The transaction owns the records until it has ended; see Record.
 func (tx *Transaction) Send(records ...*Record) error {
 	tx.mu.Lock()
 	err := tx.mu.err
@@ -107,12 +100,10 @@ func (tx *Transaction) Send(records ...*Record) error {
 	return nil
 }
 
-// transactionSpan is for how long Transaction.Records goes on while there are records. Their transaction stays small, and its readers do not wait.
+// transactionSpan bounds the loop of Transaction.Records, so that transactions stay small and readers do not wait long.
 const transactionSpan = 100 * time.Millisecond
 
-// Records yields records of a consumer as Consumer.Records does, and has the transaction commit their offsets: all that were yielded, whether their loop
-// bodies have ended or not. It waits for the first one, and ends when no more are there or a tenth of a second has gone by. See Process for
-// what the consumer needs, and what an abort does to it. When ctx ends, so does the loop.
+// Records yields a consumer's records as Consumer.Records does, and makes the transaction commit the offsets of all that were yielded, whether or not their loop bodies ended. It waits for the first record, and ends when no more are available, after 100 ms, or with the context of Transact. Process says what the consumer needs, and how an abort rewinds it.
 func (tx *Transaction) Records(c *Consumer) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		if err := tx.enlist(c); err != nil {
@@ -147,7 +138,7 @@ func (tx *Transaction) enlist(c *Consumer) error {
 	return nil
 }
 
-// fail makes it certain that the transaction is not committed, unless err is nil. The first reason counts.
+// fail prevents the commit, unless err is nil. The first error is kept.
 func (tx *Transaction) fail(err error) {
 	if err == nil {
 		return
@@ -155,7 +146,7 @@ func (tx *Transaction) fail(err error) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	if lost, ok := errors.AsType[*unknownOutcomeError](err); ok {
-		err = lost.cause // of the record, not of the transaction
+		err = lost.cause // the record's outcome is unknown, but the transaction is certainly aborted
 	}
 	if tx.mu.err == nil {
 		tx.mu.err = err
@@ -168,7 +159,7 @@ func (tx *Transaction) failure() error {
 	return tx.mu.err
 }
 
-// end has the transaction take nothing more.
+// end makes the transaction reject further calls, and waits for those of Send.
 func (tx *Transaction) end() {
 	tx.mu.Lock()
 	tx.mu.ended = true
@@ -176,7 +167,7 @@ func (tx *Transaction) end() {
 	tx.sending.Wait()
 }
 
-// transact is Transact. Again says that the same may well succeed: the transaction failed for a reason that has gone with it.
+// transact is Transact. again reports that the failure was transient, so that a new transaction may succeed.
 func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (again bool, err error) {
 	if p.txns == nil {
 		return false, &OpError{Op: "begin a transaction", Err: errors.New("mq: the producer has no TransactionalID")}
@@ -188,7 +179,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	defer p.txns.over(tx)
 	returned := false
 	defer func() {
-		if !returned { // fn has panicked, or ended its goroutine
+		if !returned { // fn panicked or called runtime.Goexit
 			tx.end()
 			tx.abort(ctx)
 		}
@@ -216,13 +207,13 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	return again, &OpError{Op: "commit a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 }
 
-// passing reports whether what made a transaction fail ends with it.
+// transientTxnError reports whether err affects only the transaction that it failed.
 func passing(err error) bool {
 	code, ok := errors.AsType[Error](err)
 	return ok && (groupMovedOn(err) || sequenceError(code) || code == ErrTransactionAbortable || code == ErrInvalidTxnState)
 }
 
-// commit has everything written, then the transaction committed. On an error that is not ErrUnknownOutcome it is aborted.
+// commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is aborted.
 func (tx *Transaction) commit(ctx context.Context) error {
 	if tx.failure() == nil {
 		var wg sync.WaitGroup
@@ -245,7 +236,7 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		tx.release(txnCommitted)
 		return nil
 	}
-	tx.t.doubt = doubt && !errors.Is(err, ErrInvalidTxnState) // which says that it is not committed
+	tx.t.doubt = doubt && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
 	switch tx.abort(ctx) {
 	case txnCommitted:
 		return nil
@@ -262,8 +253,7 @@ func (tx *Transaction) begun() bool {
 	return tx.mu.begun
 }
 
-// abort gives up what is not written and has the transaction aborted. It may take a moment longer than ctx, since readers wait for the end of every transaction. If
-// that time does not suffice, the next transaction begins with it.
+// abort fails the unwritten records and aborts the transaction. It may outlast ctx a little, since readers wait for the end of every transaction. If that time is not enough, the next transaction completes the abort first.
 func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	tx.cancel()
 	limit := tx.t.p.c.cfg.RequestTimeout
@@ -283,7 +273,7 @@ func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	return outcome
 }
 
-// release tells the consumers what has become of the transaction.
+// release tells the consumers the transaction's outcome.
 func (tx *Transaction) release(outcome txnOutcome) {
 	for _, c := range tx.mu.consumers {
 		c.settled(outcome)

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// txnOutcome is what has become of a transaction.
+// txnOutcome is how a transaction ended.
 type txnOutcome int8
 
 const (
@@ -23,34 +23,32 @@ const (
 	txnUnknown
 )
 
-// The versions of requests by which partitions join a transaction, and by which each transaction gets an epoch of its own (KIP-890). Brokers take them so once the
-// cluster has finalized transaction.version at level 2.
+// The request versions with which partitions join a transaction implicitly, and each transaction gets its own epoch (KIP-890). Brokers treat them so once the cluster has finalized transaction.version at level 2.
 const (
 	produceJoins         = 12
 	txnOffsetCommitJoins = 5
 	endTxnRaisesEpoch    = 5
-	initProducerIDRenews = 3 // the first version that tells a producer that goes on from a newer one (KIP-360, Kafka 2.5)
+	initProducerIDRenews = 3 // the first to tell a recovering producer from a new one (KIP-360, Kafka 2.5)
 )
 
 // transactor is a transactional producer's side of the protocol with the coordinator of its TransactionalID.
 //
-// The coordinator gives the producer an id and an epoch, by which it fences older producers. Between transactions all queues of the producer are
-// empty, so partitions begin a new sequence whenever id or epoch are new.
+// The coordinator assigns the producer an id and an epoch, which fence older producers. All partition queues are empty between transactions, so partitions start a new sequence whenever the id or the epoch changes.
 type transactor struct {
 	p           *Producer
 	coordinator groupClient
-	busy        atomic.Bool // a transaction goes on
+	busy        atomic.Bool // a transaction is in progress
 
-	// Of the goroutine that has set busy:
-	fenced   bool // for good
-	open     bool // a transaction has begun whose end the coordinator has not confirmed…
-	doubt    bool // …of which a commit may have been executed
-	implicit bool // …and how its partitions joined it
+	// Owned by the goroutine that set busy:
+	fenced   bool // permanent
+	open     bool // the coordinator has not confirmed the end of the last transaction
+	doubt    bool // a commit of that transaction may have been executed
+	implicit bool // its partitions joined implicitly
 
 	mu struct {
 		sync.Mutex
 		tx    *Transaction // nil: none
-		ready bool         // id and epoch will do for the next transaction
+		ready bool // id and epoch are valid for the next transaction
 		id    int64        // -1: none yet
 		epoch int16
 	}
@@ -63,7 +61,7 @@ func newTransactor(p *Producer) *transactor {
 	return t
 }
 
-// begin begins a transaction, after what a former one has left to do.
+// begin starts a transaction, after completing what the previous one left undone.
 func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	if !t.busy.CompareAndSwap(false, true) {
 		return nil, errors.New("mq: the producer has one already")
@@ -85,7 +83,7 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 	return tx, nil
 }
 
-// over makes room for the next transaction.
+// retire cleans up after a transaction, so that the next can begin.
 func (t *transactor) over(tx *Transaction) {
 	tx.unlink()
 	tx.cancel()
@@ -96,7 +94,7 @@ func (t *transactor) over(tx *Transaction) {
 	}
 }
 
-// detach returns when nothing more is sent for the transaction.
+// detach waits until no sink sends anything more for the transaction.
 func (t *transactor) detach(tx *Transaction) {
 	t.mu.Lock()
 	t.mu.tx = nil
@@ -111,7 +109,7 @@ func (t *transactor) close() {
 	}
 }
 
-// prepare settles the former transaction and obtains an id and an epoch, as far as that is necessary.
+// prepare settles the previous transaction and obtains an id and an epoch, where necessary.
 func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if t.p.isClosed() {
 		return false, ErrClosed
@@ -155,7 +153,7 @@ func (t *transactor) connect(ctx context.Context) (conn *transport.Conn, err err
 	return conn, err
 }
 
-// identify obtains an id and an epoch, or the next epoch. The coordinator first ends a transaction that another producer has left.
+// initProducerID obtains an id and an epoch, or the next epoch. The coordinator first ends any open transaction.
 func (t *transactor) identify(ctx context.Context) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID = &t.p.cfg.TransactionalID
@@ -183,21 +181,21 @@ func (t *transactor) identified(id int64, epoch int16) {
 	t.mu.ready, t.mu.id, t.mu.epoch = true, id, epoch
 }
 
-// spoil has the next transaction begin with a new epoch: the sequence of a partition has a gap.
+// needNewEpoch makes the next transaction begin with a new epoch, because a partition's sequence has a gap.
 func (t *transactor) spoil() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.ready = false
 }
 
-// current returns the transaction that goes on.
+// current returns the transaction in progress, or nil.
 func (t *transactor) current() *Transaction {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	return t.mu.tx
 }
 
-// use is current for a sink, which says Done to users.
+// use is current for a sink, which must call tx.users.Done afterwards.
 func (t *transactor) use() *Transaction {
 	t.mu.Lock()
 	defer t.mu.Unlock()
@@ -207,13 +205,13 @@ func (t *transactor) use() *Transaction {
 	return t.mu.tx
 }
 
-// ask sends a request to the coordinator until it has answered with something that is not temporary, or ctx ends.
+// request sends req to the coordinator, and retries temporary errors until ctx ends.
 func (t *transactor) ask(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
 	_, err := t.coordinator.try(ctx, ctx, req, check)
 	return t.heed(err)
 }
 
-// heed makes the errors of a producer that has been replaced one, and remembers it.
+// noteFenced maps both codes for a replaced producer to ErrProducerFenced, and remembers it.
 func (t *transactor) heed(err error) error {
 	if errors.Is(err, ErrProducerFenced) || errors.Is(err, ErrInvalidProducerEpoch) {
 		t.fenced = true
@@ -222,7 +220,7 @@ func (t *transactor) heed(err error) error {
 	return err
 }
 
-// finish asks the coordinator to commit or to abort. After an error doubt says that it may have done so all the same.
+// finish asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
 func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err error) {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.Commit = t.p.cfg.TransactionalID, commit
@@ -233,7 +231,7 @@ func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err e
 	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			doubt = doubt || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // its log may have it
+			doubt = doubt || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // it may be in the coordinator's log
 			return err
 		}
 		if r.Version >= endTxnRaisesEpoch && r.ProducerID >= 0 {
@@ -247,8 +245,7 @@ func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err e
 	return doubt || lost, t.heed(err)
 }
 
-// settle aborts the open transaction. If it is not there to be aborted, it has been committed, or none has begun. An error says that the coordinator could not be
-// asked, and the next transaction has to begin with it.
+// settle aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An error means that the coordinator could not be asked, and the next transaction must call settle again.
 func (t *transactor) settle(ctx context.Context) (txnOutcome, error) {
 	_, err := t.finish(ctx, false)
 	committed := txnAborted
@@ -263,7 +260,7 @@ func (t *transactor) settle(ctx context.Context) (txnOutcome, error) {
 			committed = txnCommitted
 		}
 		fallthrough
-	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator knows nothing of this producer any more
+	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
 		t.open, t.doubt = false, false
 		t.spoil()
 		return committed, nil
@@ -271,7 +268,7 @@ func (t *transactor) settle(ctx context.Context) (txnOutcome, error) {
 	return committed, err
 }
 
-// join has partitions join the transaction before their records are sent, and returns the identity for these. All that have records by then are announced at once.
+// join adds partitions to the transaction before their records are sent, and returns the identity for those records. One request adds all partitions that have records by then.
 func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, err error) {
 	id, epoch = tx.t.identity()
 	if tx.haveJoined(ready) {
@@ -308,7 +305,7 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	return id, epoch, nil
 }
 
-// joinedOf returns those of the partitions that have joined. One that has got its first record since then, or none, is to be put on the sink's list again.
+// joinedOf returns those of ready that have joined. The others, which got their first record after join or have none, are scheduled again.
 func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*producerPartition {
 	if tx.implicit {
 		return ready
@@ -329,7 +326,7 @@ func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*
 	return joined
 }
 
-// haveJoined reports whether the partitions need not be announced. From then on the coordinator may know of the transaction.
+// haveJoined reports whether no partition of ready needs adding. From then on the coordinator may know the transaction.
 func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -337,7 +334,7 @@ func (tx *Transaction) haveJoined(ready []*producerPartition) bool {
 	return tx.implicit || !slices.ContainsFunc(ready, func(pp *producerPartition) bool { return !tx.mu.joined[pp] })
 }
 
-// touch takes note of a partition that has records.
+// touch notes that a partition has records.
 func (tx *Transaction) touch(pp *producerPartition) {
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
@@ -346,7 +343,7 @@ func (tx *Transaction) touch(pp *producerPartition) {
 	}
 }
 
-// announce tells the coordinator that partitions join.
+// addPartitions sends AddPartitionsToTxn.
 func (tx *Transaction) announce(id int64, epoch int16, fresh []*producerPartition) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch = tx.t.p.cfg.TransactionalID, id, epoch
@@ -373,7 +370,7 @@ func (tx *Transaction) announce(id int64, epoch int16, fresh []*producerPartitio
 	})
 }
 
-// ask has a coordinator take something into the transaction. When ctx ends, what was sent is waited for a moment longer: it must not overtake the transaction's end.
+// request sends a request of the transaction to a coordinator. When ctx ends, it waits a little longer for an attempt in flight, which must not arrive after the transaction's end.
 func (tx *Transaction) ask(ctx context.Context, k *groupClient, req kmsg.Request, check func(kmsg.Response) error) error {
 	attempt, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
@@ -385,10 +382,10 @@ func (tx *Transaction) ask(ctx context.Context, k *groupClient, req kmsg.Request
 	return err
 }
 
-// errOutsideTransaction is for a transactional producer's Send.
+// errOutsideTransaction is returned by a transactional producer's Send and SendSync.
 var errOutsideTransaction = errors.New("mq: a producer with a TransactionalID sends within Transact or Process")
 
-// touch takes note of a partition that has records for the transaction. The partition's mutex is held.
+// touch notes that a partition has records for the transaction. The partition's mutex is held.
 func (t *transactor) touch(pp *producerPartition) {
 	if tx := t.current(); tx != nil {
 		tx.touch(pp)
@@ -405,8 +402,7 @@ func (pp *producerPartition) unschedule(s *producerSink) {
 	}
 }
 
-// failed says that records will not be written, which fails the transaction. If they had their place in the sequence, nothing can follow them under this epoch. The
-// partition's mutex is held.
+// failed fails the transaction because records will not be written. If they had sequence numbers, nothing can follow them under this epoch. The partition's mutex is held.
 func (t *transactor) failed(sequenced bool, err error) {
 	if sequenced {
 		t.spoil()
@@ -416,8 +412,7 @@ func (t *transactor) failed(sequenced bool, err error) {
 	}
 }
 
-// abandon gives up what the transaction has not sent, and waits until it is clear what has become of the rest: a request that is still on its way must not come to
-// a broker after the transaction's end. What is not clear when ctx ends is given up as well.
+// abandon fails the transaction's unsent batches and waits for the outcome of the others, because no request may reach a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
 func (p *Producer) abandon(ctx context.Context) {
 	for _, all := range []bool{false, true} {
 		for _, t := range *p.topics.Load() {
@@ -431,7 +426,7 @@ func (p *Producer) abandon(ctx context.Context) {
 	}
 }
 
-// abandon gives up the batches that were never sent, or all.
+// abandon fails the batches that were never sent, or all of them.
 func (pp *producerPartition) abandon(all bool) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
