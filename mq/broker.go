@@ -10,15 +10,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
 
-// Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes part in
-// the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts them together.
-// All methods are safe for concurrent use.
+// Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
+// part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
+// them together. All methods are safe for concurrent use.
 type Broker struct{ broker *broker.Broker }
 
-// StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds only the start. A broker that restarts before its previous session has expired waits for that, one session timeout at most.
+// StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx
+// bounds only the start. A broker that restarts before its previous session has expired waits for that, one session
+// timeout at most.
 //
-// Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
-// directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
+// Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
+// data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
 func StartBroker(ctx context.Context, cfg Config) (*Broker, error) {
 	b, err := broker.Start(ctx, cfg.internal())
 	if err != nil {
@@ -46,11 +48,13 @@ func (b *Broker) Done() <-chan struct{} { return b.broker.Done() }
 // Err returns nil while the broker runs, ErrClosed after Shutdown or Close, and otherwise the error that stopped it.
 func (b *Broker) Err() error { return b.broker.Err() }
 
-// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and leaves the
-// ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
+// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
+// leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
 func (b *Broker) Shutdown(ctx context.Context) error { return b.broker.Shutdown(ctx) }
 
-// Close stops the broker abruptly, as a kill would: connections break and no leadership is handed over. The cluster notices when the port refuses connections or the session expires. Close returns when no goroutine or open file is left.
+// Close stops the broker abruptly, as a kill would: connections break and no leadership is handed over. The cluster
+// notices when the port refuses connections or the session expires. Close returns when no goroutine or open file is
+// left.
 func (b *Broker) Close() error { return b.broker.Close() }
 
 // ReplicaStatus describes a broker's replica of one partition.
@@ -68,7 +72,8 @@ type ReplicaStatus struct {
 	Checksum uint32
 }
 
-// Replicas describes the broker's replicas of a topic in partition order, or those of all topics if topic is empty. It reads the logs, and fails if one cannot be read or there is no such replica.
+// Replicas describes the broker's replicas of a topic in partition order, or those of all topics if topic is empty. It
+// reads the logs, and fails if one cannot be read or there is no such replica.
 func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	all, err := b.broker.Replicas(topic)
 	if failed, ok := errors.AsType[*replicas.ReplicaError](err); ok {
@@ -84,9 +89,12 @@ func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 	return out, nil
 }
 
-// CheckDataDir verifies the checksums of a stopped broker's files, and changes nothing. path is a data directory on the operating system's disk, a path within one down to a partition (also a packed one, which has no directory of its own), or a copy of a partition's directory. CheckDataDir returns false for any other path.
+// CheckDataDir verifies the checksums of a stopped broker's files, and changes nothing. path is a data directory on the
+// operating system's disk, a path within one down to a partition (also a packed one, which has no directory of its
+// own), or a copy of a partition's directory. CheckDataDir returns false for any other path.
 //
-// It calls checked for each log and file that it has read, with a human-readable summary, which may be empty, and with the corruption or read error that it found. Other files are not checked. It stops early if ctx ends.
+// It calls checked for each log and file that it has read, with a human-readable summary, which may be empty, and with
+// the corruption or read error that it found. Other files are not checked. It stops early if ctx ends.
 func CheckDataDir(ctx context.Context, path string, checked func(path, summary string, err error)) bool {
 	return dircheck.Check(ctx, path, checked)
 }

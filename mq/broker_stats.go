@@ -14,16 +14,21 @@ import (
 // ErrNotServing is wrapped by the error of Health while a broker runs but cannot serve every request.
 var ErrNotServing = broker.ErrNotServing
 
-// Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the broker is shutting down, is cut off from the ensemble, or has a replica that is offline or on a full disk. It does not block.
+// Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
+// broker is shutting down, is cut off from the ensemble, or has a replica that is offline or on a full disk. It does
+// not block.
 func (b *Broker) Health() error { return b.broker.Health() }
 
-// HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md). It does not block.
+// HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an
+// Authorizer, but its znodes are open to other clients of the ensemble (docs/security.md). It does not block.
 func (b *Broker) HealthDetails() []string { return b.broker.HealthDetails() }
 
-// Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its partitions that has a leader, apart
-// from those that a reassignment is adding. A rolling restart may then stop the next broker.
+// Ready waits until the broker is healthy, knows a controller and has caught up: it is in sync in each of its
+// partitions that has a leader, apart from those that a reassignment is adding. A rolling restart may then stop the
+// next broker.
 //
-// If ctx ends first, the error wraps ctx's and an ErrNotServing that says what is missing. With a ctx that has ended, Ready checks once.
+// If ctx ends first, the error wraps ctx's and an ErrNotServing that says what is missing. With a ctx that has ended,
+// Ready checks once.
 func (b *Broker) Ready(ctx context.Context) error { return b.broker.Ready(ctx) }
 
 // Health joins the Health errors of all brokers, stopped ones included. It returns nil if all serve.
@@ -62,7 +67,9 @@ func (c *Cluster) Ready(ctx context.Context) error {
 	return err
 }
 
-// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to Kafka's. The controller adds cluster-wide metrics, such as the lag of groups, under the names of kafka_exporter. The query scope=broker or scope=cluster selects one of the two sets on any broker. docs/monitoring.md lists them.
+// MetricsHandler serves the broker's metrics in Prometheus' text format, under the names that the JMX exporter gives to
+// Kafka's. The controller adds cluster-wide metrics, such as the lag of groups, under the names of kafka_exporter. The
+// query scope=broker or scope=cluster selects one of the two sets on any broker. docs/monitoring.md lists them.
 //
 // The handler has no authentication, and reveals the names of all topics and groups.
 func (b *Broker) MetricsHandler() http.Handler {
@@ -93,9 +100,11 @@ type BrokerStats struct {
 	Topics  map[string]Traffic
 	// Replicas are those assigned to the broker, by topic and partition.
 	Replicas []ReplicaStats
-	// Leaders counts the partitions that the broker leads. Of those, UnderReplicated have a replica out of sync, and UnderMinInsync reject acks=all.
+	// Leaders counts the partitions that the broker leads. Of those, UnderReplicated have a replica out of sync, and
+	// UnderMinInsync reject acks=all.
 	Leaders, UnderReplicated, UnderMinInsync int
-	// OfflineReplicas counts this broker's failed logs, and OfflinePartitions the cluster's partitions without a leader.
+	// OfflineReplicas counts this broker's failed logs, and OfflinePartitions the cluster's partitions without a
+	// leader.
 	OfflineReplicas, OfflinePartitions int
 	// ISRShrinks, ISRExpands and UncleanElections count changes of partitions that this broker led afterwards.
 	ISRShrinks, ISRExpands, UncleanElections int64
@@ -109,11 +118,13 @@ type BrokerStats struct {
 
 // Traffic counts what was written to and read from logs. Bytes are those of record batches, after any compression.
 type Traffic struct {
-	// RecordsIn and BytesIn were appended as leader, without duplicates from idempotent producers. BytesOut went to consumers or queues.
+	// RecordsIn and BytesIn were appended as leader, without duplicates from idempotent producers. BytesOut went to
+	// consumers or queues.
 	RecordsIn, BytesIn, BytesOut int64
 	// ReplicationBytesIn came from leaders, ReplicationBytesOut went to followers.
 	ReplicationBytesIn, ReplicationBytesOut int64
-	// Produces and Fetches count each partition of a request; fetches are those of consumers. Redirecting a client to another broker or offset is not a failure.
+	// Produces and Fetches count each partition of a request; fetches are those of consumers. Redirecting a client to
+	// another broker or offset is not a failure.
 	Produces, FailedProduces int64
 	Fetches, FailedFetches   int64
 }
@@ -122,8 +133,8 @@ type Traffic struct {
 type RequestStats struct {
 	Count int64
 	Time  time.Duration // the total
-	// The quantiles are up to a quarter too high. They cover the last one or two minutes, or the time since statistics were last read if that is
-	// longer, and are 0 without requests.
+	// The quantiles are up to a quarter too high. They cover the last one or two minutes, or the time since statistics
+	// were last read if that is longer, and are 0 without requests.
 	P50, P95, P99, P999 time.Duration
 }
 
@@ -133,7 +144,8 @@ type ReplicaStats struct {
 	Partition int32
 	// Leads says that this replica is the leader, Offline that its log has failed or cannot be opened.
 	Leads, Offline bool
-	// Replicas counts the partition's replicas except those being added, InSync its ISR. MinInsync is what acks=all needs.
+	// Replicas counts the partition's replicas except those being added, InSync its ISR. MinInsync is what acks=all
+	// needs.
 	Replicas, InSync, MinInsync int
 	// The log runs from LogStart to LogEnd. Consumers read below HighWatermark, with ReadCommitted below LastStable.
 	LogStart, LastStable, HighWatermark, LogEnd int64
@@ -141,7 +153,8 @@ type ReplicaStats struct {
 	Bytes int64
 }
 
-// Stats returns a copy of the broker's counters, which is not an atomic snapshot. It takes time in proportion to the number of partitions and connections. It reads no records, but the first call opens the logs that are not yet open.
+// Stats returns a copy of the broker's counters, which is not an atomic snapshot. It takes time in proportion to the
+// number of partitions and connections. It reads no records, but the first call opens the logs that are not yet open.
 func (b *Broker) Stats() BrokerStats {
 	s := b.broker.Stats()
 	out := BrokerStats{
@@ -169,7 +182,8 @@ type CompactionStats struct {
 	// Topic and Partition name the log that is being compacted; Topic is empty if none is.
 	Topic     string
 	Partition int32
-	// DirtyBytes is the size of the full segments that had not been compacted when the broker last looked at all its logs.
+	// DirtyBytes is the size of the full segments that had not been compacted when the broker last looked at all its
+	// logs.
 	DirtyBytes int64
 	// Runs counts finished compactions, and Failures those that failed. The broker logs a failure and tries again.
 	Runs, Failures int64

@@ -7,19 +7,21 @@ import (
 	"sync/atomic"
 )
 
-// A callback is a function of the caller's that runs on a goroutine of this package: OnAssigned and its like, Assignor.Assign, and what Send calls when a
-// record was written. Close waits for callbacks, so that nothing runs behind it. Where a callback itself calls Close it must not:
+// callback tracks one of the caller's functions that runs on a goroutine of this package: OnAssigned and its siblings,
+// Assignor.Assign, or a callback of Send. Close waits for callbacks, so that none runs after it. When a callback itself
+// calls Close, that must not wait for:
 //
-//   - its own producer or consumer ends when it has returned;
-//   - one whose callback is in a Close, too, might be waiting for this one. Of those that wait in a circle the last one to come finds the next one closing.
+//   - the same callback: its producer or consumer finishes closing after it has returned;
+//   - another callback that is in a Close, which might be waiting for this one. The last to join such a cycle sees
+//     that.
 type callback struct {
-	closing atomic.Int32 // calls of Close that it is in
+	closing atomic.Int32 // calls of Close that the callback is inside
 }
 
 // callbacks holds the *callback of each goroutine that runs some, by the goroutine's id.
 var callbacks sync.Map
 
-// run makes this goroutine the callback's while fn runs.
+// run calls fn, and registers this goroutine as running cb meanwhile.
 func (cb *callback) run(fn func()) {
 	id := goroutineID()
 	callbacks.Store(id, cb)
@@ -34,7 +36,7 @@ func currentCallback() *callback {
 	return current
 }
 
-// goroutineID returns the number by which tracebacks call this goroutine: "goroutine 18 [running]: …".
+// goroutineID returns the id in the first line of this goroutine's stack trace: "goroutine 18 [running]: …".
 func goroutineID() uint64 {
 	const prefix = len("goroutine ")
 	var b [prefix + 20]byte
@@ -48,20 +50,21 @@ func goroutineID() uint64 {
 	return id
 }
 
-// mayAwait reports whether a Close within cb may wait until others have returned. A nil cb is no callback, and may.
+// mayAwait reports whether a Close within cb may wait until others have returned. A nil cb is no callback, and may
+// wait.
 func (cb *callback) mayAwait(others []*callback) bool {
 	return cb == nil || !slices.ContainsFunc(others, func(other *callback) bool { return other == cb || other.closing.Load() > 0 })
 }
 
-// ending is the end of a client, producer or consumer.
+// ending tracks the closing of a client, producer or consumer.
 type ending struct {
-	behind atomic.Bool   // the first Close has not waited for it
-	done   chan struct{} // closed when nothing is left
+	background atomic.Bool   // the first Close returned without waiting
+	done       chan struct{} // closed when the closing is complete
 }
 
 func newEnding() ending { return ending{done: make(chan struct{})} }
 
-// end calls finish, which waits for callbacks, and returns when it has. If it is called within a callback that stands in the way, finish goes on behind it.
+// end calls finish, which waits for the awaited callbacks. If that could deadlock, finish runs in the background.
 func (e *ending) end(awaited []*callback, finish func()) {
 	cb := currentCallback()
 	if cb != nil {
@@ -73,16 +76,16 @@ func (e *ending) end(awaited []*callback, finish func()) {
 		finish()
 		return
 	}
-	e.behind.Store(true)
+	e.background.Store(true)
 	go func() {
 		defer close(e.done)
 		finish()
 	}()
 }
 
-// again is what another Close does: nobody may have waited for the end yet.
+// again makes a repeated Close wait for a closing that runs in the background, unless it is called from a callback.
 func (e *ending) again() {
-	if e.behind.Load() && currentCallback() == nil {
+	if e.background.Load() && currentCallback() == nil {
 		<-e.done
 	}
 }

@@ -9,6 +9,7 @@ import (
 	"log/slog"
 	"maps"
 	"net"
+	"reflect"
 	"slices"
 	"sync"
 	"syscall"
@@ -23,11 +24,14 @@ import (
 
 // ClientConfig says how to reach a cluster. Only Seeds has no default.
 type ClientConfig struct {
-	// Seeds are the host:port addresses of some brokers; the default port is 9092. The client learns the other brokers from any one that responds.
+	// Seeds are the host:port addresses of some brokers; the default port is 9092. The client learns the other brokers
+	// from any one that responds.
 	Seeds []string
 	// Network carries the connections. It must not call the client. Nil: TCP.
 	Network Network
-	// TLS encrypts the connections, and may hold the client's certificate; TLSStores builds one from files. Without a ServerName, each broker's certificate must name its host. If GetConfigForClient is set, it supplies the certificates and authorities of each new connection. Nil: no TLS.
+	// TLS encrypts the connections, and may hold the client's certificate; TLSStores builds one from files. Without a
+	// ServerName, each broker's certificate must name its host. If GetConfigForClient is set, it supplies the
+	// certificates and authorities of each new connection. Nil: no TLS.
 	TLS *tls.Config
 	// SASL is how the client logs in. Nil: it does not.
 	SASL *SASLLogin
@@ -35,11 +39,14 @@ type ClientConfig struct {
 	ClientID string
 	// DialTimeout bounds one attempt to connect. 0: 5 s.
 	DialTimeout time.Duration
-	// RequestTimeout is how long a broker may take for one request, beyond the time that the request asks it to wait. After that the connection counts as dead. 0: 10 s.
+	// RequestTimeout is how long a broker may take for one request, beyond the time that the request asks it to wait.
+	// After that the connection counts as dead. 0: 10 s.
 	RequestTimeout time.Duration
-	// RetryBackoff is the delay before a request's first retry. It doubles up to RetryBackoffMax, and jitter shortens it by up to half. 0: 5 ms and 200 ms.
+	// RetryBackoff is the delay before a request's first retry. It doubles up to RetryBackoffMax, and jitter shortens
+	// it by up to half. 0: 5 ms and 200 ms.
 	RetryBackoff, RetryBackoffMax time.Duration
-	// MetadataMaxAge is how old the metadata of topics, leaders and brokers may become while nothing fails. 0: 5 minutes. A client of a single vivarium broker also asks every second whether more brokers have joined.
+	// MetadataMaxAge is how old the metadata of topics, leaders and brokers may become while nothing fails. 0: 5
+	// minutes. A client of a single vivarium broker also asks every second whether more brokers have joined.
 	MetadataMaxAge time.Duration
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.
@@ -48,9 +55,11 @@ type ClientConfig struct {
 	Logger *slog.Logger
 }
 
-// Client holds the connections and metadata that producers, consumers and administrative calls share. It connects to a broker on first use, and again when a connection breaks. All methods are safe for concurrent use.
+// Client holds the connections and metadata that producers, consumers and administrative calls share. It connects to a
+// broker on first use, and again when a connection breaks. All methods are safe for concurrent use.
 //
-// Administrative calls retry what is safe to retry until their context ends. A change whose response was lost returns an error that wraps ErrUnknownOutcome.
+// Administrative calls retry what is safe to retry until their context ends. A change whose response was lost returns
+// an error that wraps ErrUnknownOutcome.
 type Client struct {
 	cfg     ClientConfig
 	pool    *transport.Pool
@@ -65,7 +74,7 @@ type Client struct {
 	mu struct {
 		sync.Mutex
 		closed   bool
-		release  func() bool // undoes endWith; may be nil
+		release  func() bool              // undoes endWith; may be nil
 		children map[clientChild]struct{} // producers and consumers, closed with the client
 	}
 }
@@ -77,7 +86,9 @@ type clientChild interface {
 	called() *callback
 }
 
-// Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life. It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed, ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
+// Connect returns a client once a seed has responded. It retries until ctx ends; ctx does not bound the client's life.
+// It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed,
+// ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -142,20 +153,8 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 			return cfg, fmt.Errorf("mq: ClientConfig.SASL: %w", err)
 		}
 	}
-	for _, d := range []struct {
-		name  string
-		value time.Duration
-	}{
-		{"DialTimeout", cfg.DialTimeout},
-		{"RequestTimeout", cfg.RequestTimeout},
-		{"RetryBackoff", cfg.RetryBackoff},
-		{"RetryBackoffMax", cfg.RetryBackoffMax},
-		{"MetadataMaxAge", cfg.MetadataMaxAge},
-		{"ResponseBytesMax", time.Duration(cfg.ResponseBytesMax)},
-	} {
-		if d.value < 0 {
-			return cfg, fmt.Errorf("mq: ClientConfig.%s is negative", d.name)
-		}
+	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
+		return cfg, err
 	}
 	if err := transport.CheckString("mq: ClientConfig.ClientID", cfg.ClientID); err != nil {
 		return cfg, err
@@ -174,6 +173,16 @@ func (cfg ClientConfig) withDefaults() (ClientConfig, error) {
 	setDefault(&cfg.MetadataMaxAge, 5*time.Minute)
 	setDefault(&cfg.ResponseBytesMax, 128<<20)
 	return cfg, nil
+}
+
+// checkNotNegative returns an error for the first int or time.Duration field of a config struct that is negative.
+func checkNotNegative(cfg reflect.Value) error {
+	for field, v := range cfg.Fields() {
+		if (v.Kind() == reflect.Int || v.Kind() == reflect.Int64) && v.Int() < 0 {
+			return fmt.Errorf("mq: %s.%s is negative", cfg.Type().Name(), field.Name)
+		}
+	}
+	return nil
 }
 
 // setDefault sets *v to def if it is zero.
@@ -202,7 +211,8 @@ func (c *Client) disown(child clientChild) {
 	delete(c.mu.children, child)
 }
 
-// Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is idempotent. From a callback of a producer or consumer it returns at once, and the client closes after that callback.
+// Close closes the client's producers and consumers, then all connections. Calls in progress return ErrClosed. It is
+// idempotent. From a callback of a producer or consumer it returns at once, and the client closes after that callback.
 func (c *Client) Close() error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -233,7 +243,10 @@ func (c *Client) Close() error {
 	return nil
 }
 
-// ClientConfigFromProperties builds a ClientConfig from a Java client's properties: bootstrap.servers, client.id, socket.connection.setup.timeout.ms, request.timeout.ms, retry.backoff.ms, retry.backoff.max.ms, metadata.max.age.ms, security.protocol, ssl.* and sasl.*. Other keys are ignored, and fields whose keys are missing stay zero. Without sasl.jaas.config the login is the section KafkaClient of the file that java.security.auth.login.config names.
+// ClientConfigFromProperties builds a ClientConfig from a Java client's properties: bootstrap.servers, client.id,
+// socket.connection.setup.timeout.ms, request.timeout.ms, retry.backoff.ms, retry.backoff.max.ms, metadata.max.age.ms,
+// security.protocol, ssl.* and sasl.*. Other keys are ignored, and fields whose keys are missing stay zero. Without
+// sasl.jaas.config the login is the section KafkaClient of the file that java.security.auth.login.config names.
 //
 // It reads the files that keys name. The error joins a *ConfigError for each invalid key, and contains no password.
 func ClientConfigFromProperties(properties map[string]string) (ClientConfig, error) {
@@ -251,12 +264,12 @@ func ClientConfigFromProperties(properties map[string]string) (ClientConfig, err
 	return c, nil
 }
 
-// Network is how the parties of a cluster reach one another: brokers listen on it, clients and other brokers dial over it.
-// It has the same method set as the Network of package zk, so one value serves both.
+// Network is how the parties of a cluster reach one another: brokers listen on it, clients and other brokers dial over
+// it. It has the same method set as the Network of package zk, so one value serves both.
 //
 // A struct{ net.Dialer; net.ListenConfig } satisfies it as it is, and speaks TCP. Implementations must be safe for
-// concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and must
-// support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
+// concurrent use, must return the network errors of package net (net.ErrClosed, os.ErrDeadlineExceeded, io.EOF) and
+// must support port 0 in Listen. A deadline must also end a Read that already waits, as net.Conn says.
 type Network interface {
 	// Listen announces on address. network is "tcp" for every call this package makes.
 	Listen(ctx context.Context, network, address string) (net.Listener, error)

@@ -16,7 +16,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// clientVersions lists the request versions that this client supports. The highest are mostly those of Kafka 2.8, which all later brokers understand; they are higher where groups of newer protocols or static leaders (KIP-814) need it. The lowest are those that require record batches of format 2.
+// clientVersions lists the request versions that this client supports. The highest are mostly those of Kafka 2.8, which
+// all later brokers understand; they are higher where groups of newer protocols or static leaders (KIP-814) need it.
+// The lowest are those that require record batches of format 2.
 var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.Produce:                 {Min: 3, Max: 9},
 	kmsg.Fetch:                   {Min: 4, Max: 12},
@@ -115,7 +117,8 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 	return nil
 }
 
-// retry calls op until it succeeds, its error is not temporary, or ctx ends. If ctx ends during a backoff, the error wraps both ctx's error and op's last one.
+// retry calls op until it succeeds, its error is not temporary, or ctx ends. If ctx ends during a backoff, the error
+// wraps both ctx's error and op's last one.
 func (c *Client) retry(ctx context.Context, op func() error) error {
 	for failures := 1; ; failures++ {
 		err := op()

@@ -19,21 +19,25 @@ type ClusterConfig struct {
 	Brokers int
 	// Servers is how many servers the cluster's own ensemble has. 0: 3. Ignored if Ensemble or Zookeeper is set.
 	Servers int
-	// Ensemble is a running ensemble to use, which the caller must close. With it, only SASL and Auth of Zookeeper are used. Nil: see Zookeeper.
+	// Ensemble is a running ensemble to use, which the caller must close. With it, only SASL and Auth of Zookeeper are
+	// used. Nil: see Zookeeper.
 	Ensemble *zk.Ensemble
-	// Zookeeper is an external ensemble, any ZooKeeper 3.6 or later. Without Servers, the cluster starts and closes an ensemble of its own, and only Auth is used.
+	// Zookeeper is an external ensemble, any ZooKeeper 3.6 or later. Without Servers, the cluster starts and closes an
+	// ensemble of its own, and only Auth is used.
 	Zookeeper zk.ClientConfig
-	// Network carries the connections of brokers, clients and the cluster's own ensemble. Nil: the Ensemble's if there is one, else one in memory. For TCP use &struct{ net.Dialer; net.ListenConfig }{}; brokers then listen on 127.0.0.1.
+	// Network carries the connections of brokers, clients and the cluster's own ensemble. Nil: the Ensemble's if there
+	// is one, else one in memory. For TCP use &struct{ net.Dialer; net.ListenConfig }{}; brokers then listen on
+	// 127.0.0.1.
 	Network Network
 	// DataDir holds a directory mq-ID for each broker and those of the own ensemble. Empty: memory.
 	DataDir string
 	// FS is the disk under DataDir. Nil: the operating system's. Ignored if DataDir is empty.
 	FS vfs.FS
-	// Broker is the configuration every broker starts from. BrokerID, DataDir, FS, Network, Zookeeper, Seed and Logger are set
-	// by the cluster; so are Listeners, unless Listen is set.
+	// Broker is the configuration every broker starts from. BrokerID, DataDir, FS, Network, Zookeeper, Seed and Logger
+	// are set by the cluster; so are Listeners, unless Listen is set.
 	Broker Config
-	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and a free
-	// port, which the broker keeps when it is restarted.
+	// Listen returns the listeners of a broker. Nil: in memory host mq-ID port 9092, over other networks 127.0.0.1 and
+	// a free port, which the broker keeps when it is restarted.
 	Listen func(id int32) []Listener
 	// Seed seeds backoffs, and which unsynced writes survive on a killed broker's memory disk. 0: a random seed.
 	Seed uint64
@@ -41,8 +45,8 @@ type ClusterConfig struct {
 	Logger *slog.Logger
 }
 
-// Cluster is a set of brokers in this process, with or without an ensemble of their own. All methods are safe for concurrent
-// use.
+// Cluster is a set of brokers in this process, with or without an ensemble of their own. All methods are safe for
+// concurrent use.
 type Cluster struct {
 	cluster *broker.Cluster
 	logger  *slog.Logger
@@ -54,8 +58,8 @@ type Cluster struct {
 	brokers map[int32]*Broker
 }
 
-// StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx bounds
-// the start only. On an error nothing is left running.
+// StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
+// bounds the start only. On an error nothing is left running.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	c, err := broker.StartCluster(ctx, cfg.internal())
 	if err != nil {
@@ -87,7 +91,9 @@ func (c ClusterConfig) internal() broker.ClusterConfig {
 	return out
 }
 
-// Connect returns a client of the cluster's first listener, with the brokers' own certificate and login. ctx bounds only the connecting. Close the client before the cluster; otherwise it is closed afterwards, and calls return ErrClosed.
+// Connect returns a client of the cluster's first listener, with the brokers' own certificate and login. ctx bounds
+// only the connecting. Close the client before the cluster; otherwise it is closed afterwards, and calls return
+// ErrClosed.
 func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
 	secure, login := c.cluster.Credentials()
 	return connectWithin(ctx, c.ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
@@ -147,7 +153,8 @@ func (c *Cluster) Leader(topic string, partition int32) int32 {
 	return c.cluster.Leader(topic, partition)
 }
 
-// InSync returns a partition's in-sync replicas, ascending, according to the newest metadata of any running broker, or nil if there is no such partition.
+// InSync returns a partition's in-sync replicas, ascending, according to the newest metadata of any running broker, or
+// nil if there is no such partition.
 func (c *Cluster) InSync(topic string, partition int32) []int32 {
 	return c.cluster.InSync(topic, partition)
 }
@@ -155,14 +162,16 @@ func (c *Cluster) InSync(topic string, partition int32) []int32 {
 // Controller returns the controller according to a running broker that is connected to the ensemble, or -1 for none.
 func (c *Cluster) Controller() int32 { return c.cluster.Controller() }
 
-// Kill stops a broker without warning: connections break and its session is left to expire. On disk that is like kill -9, in memory like a power failure. Other in-sync replicas take over at once (docs/failover.md). Killing a broker that does not run does nothing.
+// Kill stops a broker without warning: connections break and its session is left to expire. On disk that is like kill
+// -9, in memory like a power failure. Other in-sync replicas take over at once (docs/failover.md). Killing a broker
+// that does not run does nothing.
 func (c *Cluster) Kill(id int32) error { return c.cluster.Kill(id) }
 
 // Stop ends a broker gracefully.
 func (c *Cluster) Stop(ctx context.Context, id int32) error { return c.cluster.Stop(ctx, id) }
 
-// Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is registered
-// again, which may take as long as its former session has left. Restarting a running broker does nothing.
+// Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is
+// registered again, which may take as long as its former session has left. Restarting a running broker does nothing.
 func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.cluster.Restart(ctx, id) }
 
 // Shutdown ends every broker gracefully, then the cluster's own ensemble. If ctx ends first the rest is ended abruptly.
@@ -177,12 +186,15 @@ func (c *Cluster) Close() error {
 	return c.cluster.Close()
 }
 
-// AddBroker starts one more broker, with the next id, and returns when the running brokers know it. It gets replicas of new topics, and others through Client.Reassign. To start the cluster again on the same DataDir, set ClusterConfig.Brokers to its highest id.
+// AddBroker starts one more broker, with the next id, and returns when the running brokers know it. It gets replicas of
+// new topics, and others through Client.Reassign. To start the cluster again on the same DataDir, set
+// ClusterConfig.Brokers to its highest id.
 func (c *Cluster) AddBroker(ctx context.Context) (id int32, err error) {
 	return c.cluster.Add(ctx)
 }
 
-// RemoveBroker moves a broker's replicas to the others as Client.DrainBroker does, then stops and removes it. After an error it still belongs to the cluster. The last running broker cannot be removed.
+// RemoveBroker moves a broker's replicas to the others as Client.DrainBroker does, then stops and removes it. After an
+// error it still belongs to the cluster. The last running broker cannot be removed.
 func (c *Cluster) RemoveBroker(ctx context.Context, id int32) error {
 	client, err := c.Connect(ctx)
 	if err != nil {

@@ -5,6 +5,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"maps"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -15,8 +17,9 @@ import (
 
 // ConsumerConfig configures a Consumer: what it consumes, and how.
 //
-// With Group and Topics the consumer is a member of a group, whose members share the partitions of the topics. With Topics
-// alone it consumes all their partitions. With Partitions it consumes exactly those; a Group then only holds its commits.
+// With Group and Topics the consumer is a member of a group, whose members share the partitions of the topics. With
+// Topics alone it consumes all their partitions. With Partitions it consumes exactly those; a Group then only holds its
+// commits.
 type ConsumerConfig struct {
 	// Group is the group's name.
 	Group string
@@ -24,44 +27,56 @@ type ConsumerConfig struct {
 	Topics []string
 	// Partitions maps each partition to its start: an offset, OffsetEarliest, OffsetLatest or OffsetCommitted.
 	Partitions map[TopicPartition]int64
-	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. The consumer commits that position at once, even without AutoCommitInterval, unless it has uncommitted records, so that a restart continues from there. A partition or topic that is created after the consumer is read from its start, even under ResetLatest.
+	// AutoOffsetReset says where to start when the group has no committed offset, or the offset is out of range. The
+	// consumer commits that position at once, even without AutoCommitInterval, unless it has uncommitted records, so
+	// that a restart continues from there. A partition or topic that is created after the consumer is read from its
+	// start, even under ResetLatest.
 	AutoOffsetReset Reset
 	// Isolation says whether records of open and aborted transactions are yielded.
 	Isolation Isolation
-	// Rack (client.rack) is where the consumer runs. If a partition's leader is in another rack and an in-sync follower is in this one, the
-	// consumer reads from the follower (KIP-392). Apache Kafka needs replica.selector.class for that. Empty: it reads from leaders.
+	// Rack (client.rack) is where the consumer runs. If a partition's leader is in another rack and an in-sync follower
+	// is in this one, the consumer reads from the follower (KIP-392). Apache Kafka needs replica.selector.class for
+	// that. Empty: it reads from leaders.
 	Rack string
-	// AutoCommitInterval is how often the consumer calls Commit in the background. It also commits before partitions are revoked, and in Close. These commits exclude a record whose loop body was left by break or return; only an explicit Commit covers that. 0: off, and the caller must commit.
+	// AutoCommitInterval is how often the consumer calls Commit in the background. It also commits before partitions
+	// are revoked, and in Close. These commits exclude a record whose loop body was left by break or return; only an
+	// explicit Commit covers that. 0: off, and the caller must commit.
 	AutoCommitInterval time.Duration
 
 	// GroupProtocol selects the rebalance protocol. 0: GroupProtocolAuto.
 	GroupProtocol GroupProtocol
 	// SessionTimeout is how long the group waits for a heartbeat before it reassigns this member's partitions. 0: 10 s.
 	SessionTimeout time.Duration
-	// HeartbeatInterval is how often the member sends a heartbeat, and so how soon it learns of a rebalance. 0: 1 s, or a third of SessionTimeout if that is less.
+	// HeartbeatInterval is how often the member sends a heartbeat, and so how soon it learns of a rebalance. 0: 1 s, or
+	// a third of SessionTimeout if that is less.
 	HeartbeatInterval time.Duration
 	// RebalanceTimeout is how long the group waits for this member to rejoin in a rebalance. Half of it is how long a
 	// rebalance waits for the loop body that is running. 0: 60 s.
 	RebalanceTimeout time.Duration
-	// InstanceID makes this a static member (KIP-345): it may be away for a session timeout without a rebalance, and Close
-	// does not leave the group. Empty: a dynamic member.
+	// InstanceID makes this a static member (KIP-345): it may be away for a session timeout without a rebalance, and
+	// Close does not leave the group. Empty: a dynamic member.
 	InstanceID string
 	// Assignors, in order of preference; all members must have one in common. Nil: RangeAssignor, RoundRobinAssignor.
 	Assignors []Assignor
-	// OnAssigned is called when this member was given partitions, before their first record is yielded. It may call Seek.
+	// OnAssigned is called when this member was given partitions, before their first record is yielded. It may call
+	// Seek.
 	OnAssigned func(ctx context.Context, c *Consumer, partitions []TopicPartition)
-	// OnRevoked is called before partitions are revoked, after the loop body of their last record has ended. A Commit in it is still accepted. ctx ends when the group will wait no longer.
+	// OnRevoked is called before partitions are revoked, after the loop body of their last record has ended. A Commit
+	// in it is still accepted. ctx ends when the group will wait no longer.
 	OnRevoked func(ctx context.Context, c *Consumer, partitions []TopicPartition)
-	// OnLost is called after the group has removed this member; other members may already consume the partitions. Nil: OnRevoked.
+	// OnLost is called after the group has removed this member; other members may already consume the partitions. Nil:
+	// OnRevoked.
 	OnLost func(ctx context.Context, c *Consumer, partitions []TopicPartition)
 
 	// FetchWaitMax is how long a broker delays a fetch while it has fewer than FetchBytesMin bytes. 0: 500 ms.
 	FetchWaitMax time.Duration
 	// FetchBytesMin is how many bytes a broker waits for. 0: 1, so it responds as soon as it has any record.
 	FetchBytesMin int
-	// FetchBytesMax bounds one response, and PartitionBytesMax each partition's share of it. A single batch larger than either is still delivered. 0: 16 MiB and 1 MiB.
+	// FetchBytesMax bounds one response, and PartitionBytesMax each partition's share of it. A single batch larger than
+	// either is still delivered. 0: 16 MiB and 1 MiB.
 	FetchBytesMax, PartitionBytesMax int
-	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: no fetch is sent while there are more. 0: 32 MiB.
+	// PrefetchBytesMax bounds the fetched bytes that wait to be yielded: no fetch is sent while there are more. 0: 32
+	// MiB.
 	PrefetchBytesMax int
 	// BatchBytesMax bounds one batch after decompression. 0: 64 MiB.
 	BatchBytesMax int
@@ -69,24 +84,8 @@ type ConsumerConfig struct {
 
 // withDefaults checks the configuration and fills in what is zero.
 func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
-	for _, v := range []struct {
-		name  string
-		value int64
-	}{
-		{"AutoCommitInterval", int64(cfg.AutoCommitInterval)},
-		{"SessionTimeout", int64(cfg.SessionTimeout)},
-		{"HeartbeatInterval", int64(cfg.HeartbeatInterval)},
-		{"RebalanceTimeout", int64(cfg.RebalanceTimeout)},
-		{"FetchWaitMax", int64(cfg.FetchWaitMax)},
-		{"FetchBytesMin", int64(cfg.FetchBytesMin)},
-		{"FetchBytesMax", int64(cfg.FetchBytesMax)},
-		{"PartitionBytesMax", int64(cfg.PartitionBytesMax)},
-		{"PrefetchBytesMax", int64(cfg.PrefetchBytesMax)},
-		{"BatchBytesMax", int64(cfg.BatchBytesMax)},
-	} {
-		if v.value < 0 {
-			return cfg, fmt.Errorf("mq: ConsumerConfig.%s is negative", v.name)
-		}
+	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
+		return cfg, err
 	}
 	switch {
 	case (len(cfg.Topics) == 0) == (len(cfg.Partitions) == 0):
@@ -124,7 +123,8 @@ func (cfg ConsumerConfig) withDefaults() (ConsumerConfig, error) {
 
 // Consumer reads records: see Records. Its other methods are safe for concurrent use, also from the loop's body.
 //
-// Close ends all its goroutines: one for the membership or the list of partitions, one fetcher per broker, one for background commits, and one that takes or revokes partitions under GroupProtocolConsumer.
+// Close ends all its goroutines: one for the membership or the list of partitions, one fetcher per broker, one for
+// background commits, and one that takes or revokes partitions under GroupProtocolConsumer.
 type Consumer struct {
 	c      *Client
 	cfg    ConsumerConfig
@@ -136,10 +136,10 @@ type Consumer struct {
 
 	iterating atomic.Bool
 	active    atomic.Pointer[consumerPartition] // whose records are being yielded
-	idle      chan struct{} // capacity 1: active has changed
+	idle      chan struct{}                     // capacity 1: active has changed
 	more      chan struct{}                     // capacity 1: there is something to yield
 	topicsNew chan struct{}                     // capacity 1: the topics' partitions may have changed
-	found     chan struct{} // capacity 1: a reset found a position that is not committed
+	found     chan struct{}                     // capacity 1: a reset found a position that is not committed
 
 	mu struct {
 		sync.Mutex
@@ -152,9 +152,9 @@ type Consumer struct {
 		chunks     []*consumerChunk   // fetched and not yet yielded, in order of arrival
 		buffered   int                // bytes of chunks, those of the one being yielded included
 		errs       []error            // to be yielded
-		refused    time.Time // when an authorization error was last reported
+		refused    time.Time          // when an authorization error was last reported
 		left       *consumerPartition // whose last loop body was left by break or return
-		leftNext   int64 // the offset after that record
+		leftNext   int64              // the offset after that record
 	}
 	txn        consumerTxn   // guarded by mu, too
 	committing chan struct{} // a lock: holds a value while no commit is in progress
@@ -165,13 +165,14 @@ type Consumer struct {
 // consumerTxn is a consumer's state for the transaction that it is enlisted in.
 type consumerTxn struct {
 	on         bool
-	used       bool // records were yielded to it
-	lost       bool // some of their partitions were revoked since
-	committing bool // it holds Consumer.committing
+	used       bool         // records were yielded to it
+	lost       bool         // some of their partitions were revoked since
+	committing bool         // it holds Consumer.committing
 	items      []commitItem // the offsets that it commits
 }
 
-// NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with ErrClosed.
+// NewConsumer returns a consumer, which starts to join and fetch at once. It fails if cfg is invalid, or with
+// ErrClosed.
 func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -215,19 +216,13 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 func (c *Consumer) Assignment() []TopicPartition {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	return c.assignmentLocked()
-}
-
-func (c *Consumer) assignmentLocked() []TopicPartition {
-	partitions := make([]TopicPartition, 0, len(c.mu.partitions))
-	for tp := range c.mu.partitions {
-		partitions = append(partitions, tp)
-	}
+	partitions := slices.AppendSeq(make([]TopicPartition, 0, len(c.mu.partitions)), maps.Keys(c.mu.partitions))
 	slices.SortFunc(partitions, compareTopicPartitions)
 	return partitions
 }
 
-// Position returns the offset of a partition's next record to be yielded, or a negative number while that is unknown. It returns ErrNotAssigned if the consumer does not have the partition.
+// Position returns the offset of a partition's next record to be yielded, or a negative number while that is unknown.
+// It returns ErrNotAssigned if the consumer does not have the partition.
 func (c *Consumer) Position(tp TopicPartition) (int64, error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -238,7 +233,9 @@ func (c *Consumer) Position(tp TopicPartition) (int64, error) {
 	return pp.position.Load(), nil
 }
 
-// Seek makes a partition continue at an offset, which may be OffsetEarliest or OffsetLatest. For Commit, exactly the records before it count as consumed. In the loop's body, Seek takes effect with the next record. It returns ErrNotAssigned if the consumer does not have the partition.
+// Seek makes a partition continue at an offset, which may be OffsetEarliest or OffsetLatest. For Commit, exactly the
+// records before it count as consumed. In the loop's body, Seek takes effect with the next record. It returns
+// ErrNotAssigned if the consumer does not have the partition.
 func (c *Consumer) Seek(tp TopicPartition, offset int64) error {
 	if offset < 0 && offset != OffsetEarliest && offset != OffsetLatest {
 		return &OpError{Op: "seek", Subject: tp.String(), Err: fmt.Errorf("mq: invalid offset %d", offset)}
@@ -262,7 +259,9 @@ func (c *Consumer) seekToLocked(tp TopicPartition, offset int64) error {
 	return nil
 }
 
-// Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times ClientConfig.RetryBackoffMax. It returns ErrNotAssigned if the consumer no longer has the partition.
+// Rewind seeks back to a record that could not be processed, so that it does not count as consumed and is yielded
+// again. The partition first pauses, longer with each consecutive Rewind of the record, up to five times
+// ClientConfig.RetryBackoffMax. It returns ErrNotAssigned if the consumer no longer has the partition.
 func (c *Consumer) Rewind(r *Record) error {
 	tp := TopicPartition{r.Topic, r.Partition}
 	c.mu.Lock()
@@ -279,7 +278,9 @@ func (c *Consumer) Rewind(r *Record) error {
 	return nil
 }
 
-// Shutdown makes a last automatic commit if AutoCommitInterval is set, leaves the group, and closes. ctx bounds the commit and the leaving. It does not wait for the loop's body. From OnAssigned, OnRevoked, OnLost or an Assignor it only commits; the consumer leaves and closes once that callback has returned.
+// Shutdown makes a last automatic commit if AutoCommitInterval is set, leaves the group, and closes. ctx bounds the
+// commit and the leaving. It does not wait for the loop's body. From OnAssigned, OnRevoked, OnLost or an Assignor it
+// only commits; the consumer leaves and closes once that callback has returned.
 func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Lock()
 	if c.mu.closed {
@@ -299,7 +300,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.end.end([]*callback{&c.callback}, func() {
 		c.wg.Wait()
 		if c.group != nil {
-			if c.end.behind.Load() { // the caller has returned, so ctx may have ended
+			if c.end.background.Load() { // the caller has returned, so ctx may have ended
 				after, cancel := context.WithTimeout(context.WithoutCancel(ctx), closeTimeout)
 				defer cancel()
 				ctx = after
@@ -349,7 +350,9 @@ func (cfg *ConsumerConfig) checkNames() error {
 	return nil
 }
 
-// Lag returns, for each assigned partition, the number of offsets from its Position to the high watermark, or under ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer. Prefetched records count, as do transaction markers and gaps left by compaction.
+// Lag returns, for each assigned partition, the number of offsets from its Position to the high watermark, or under
+// ReadCommitted to the last stable offset. It asks the leaders, so it is also right for a stalled consumer. Prefetched
+// records count, as do transaction markers and gaps left by compaction.
 //
 // Partitions without a known position are left out. An error, as of Client.ListOffsets, comes with a partial result.
 func (c *Consumer) Lag(ctx context.Context) (map[TopicPartition]int64, error) {

@@ -15,8 +15,8 @@ import (
 type Assignor interface {
 	// Name identifies the assignor in the group. This package's have Kafka's names, "range" and "roundrobin".
 	Name() string
-	// Assign returns the partitions of each member, by member id. partitions holds the number of partitions of each topic
-	// that exists; members are in order of their instance ids, or else of their ids.
+	// Assign returns the partitions of each member, by member id. partitions holds the number of partitions of each
+	// topic that exists; members are in order of their instance ids, or else of their ids.
 	Assign(members []GroupMember, partitions map[string]int32) map[string][]TopicPartition
 }
 
@@ -28,7 +28,9 @@ type GroupMember struct {
 	Owned      []TopicPartition // its previous partitions, if it reports them
 }
 
-// The assignors that every Kafka client has. RangeAssignor gives each member a contiguous range of each topic, so that equal partition numbers of different topics go to one member. RoundRobinAssignor deals all partitions out in turn, which is more even.
+// The assignors that every Kafka client has. RangeAssignor gives each member a contiguous range of each topic, so that
+// equal partition numbers of different topics go to one member. RoundRobinAssignor deals all partitions out in turn,
+// which is more even.
 var (
 	RangeAssignor      Assignor = rangeAssignor{}
 	RoundRobinAssignor Assignor = roundRobinAssignor{}
@@ -95,9 +97,7 @@ func encodeSubscription(topics []string, owned []TopicPartition) []byte {
 	m.Version = 1
 	m.Topics = slices.Sorted(slices.Values(topics))
 	for topic, numbers := range byTopic(owned) {
-		op := kmsg.NewConsumerMemberMetadataOwnedPartition()
-		op.Topic, op.Partitions = topic, numbers
-		m.OwnedPartitions = append(m.OwnedPartitions, op)
+		m.OwnedPartitions = append(m.OwnedPartitions, kmsg.ConsumerMemberMetadataOwnedPartition{Topic: topic, Partitions: numbers})
 	}
 	slices.SortFunc(m.OwnedPartitions, func(a, b kmsg.ConsumerMemberMetadataOwnedPartition) int { return cmp.Compare(a.Topic, b.Topic) })
 	return m.AppendTo(nil)
@@ -114,10 +114,7 @@ func byTopic(partitions []TopicPartition) map[string][]int32 {
 
 // decodeMember decodes a member's subscription. After an error the member has no topics.
 func decodeMember(m *kmsg.JoinGroupResponseMember) (GroupMember, error) {
-	gm := GroupMember{ID: m.MemberID}
-	if m.InstanceID != nil {
-		gm.InstanceID = *m.InstanceID
-	}
+	gm := GroupMember{ID: m.MemberID, InstanceID: deref(m.InstanceID)}
 	meta, err := wire.DecodeSubscription(m.ProtocolMetadata)
 	if err != nil {
 		return gm, err
@@ -142,9 +139,7 @@ func encodeAssignment(partitions []TopicPartition) []byte {
 	a := kmsg.NewConsumerMemberAssignment()
 	grouped := byTopic(partitions)
 	for _, topic := range slices.Sorted(maps.Keys(grouped)) {
-		t := kmsg.NewConsumerMemberAssignmentTopic()
-		t.Topic, t.Partitions = topic, grouped[topic]
-		a.Topics = append(a.Topics, t)
+		a.Topics = append(a.Topics, kmsg.ConsumerMemberAssignmentTopic{Topic: topic, Partitions: grouped[topic]})
 	}
 	return a.AppendTo(nil)
 }

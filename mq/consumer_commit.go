@@ -15,9 +15,11 @@ import (
 )
 
 const (
-	// commitRenewal is how often commits are repeated that would otherwise expire: those of non-members, and before Kafka 2.1 all. By default, brokers keep offsets for at least a day.
+	// commitRenewal is how often commits are repeated that would otherwise expire: those of non-members, and before
+	// Kafka 2.1 all. By default, brokers keep offsets for at least a day.
 	commitRenewal = time.Hour
-	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1 MB.
+	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1
+	// MB.
 	commitBytesMax = 1_000_000
 	// commitItemBytes is the size of such a record without its group, topic and metadata.
 	commitItemBytes = 64
@@ -28,7 +30,7 @@ type commitScope int
 
 const (
 	commitStarts   commitScope = iota // positions that a reset found
-	commitAgain // these, and the committed offsets again, so that they do not expire
+	commitAgain                       // these, and the committed offsets again, so that they do not expire
 	commitConsumed                    // what AutoCommitInterval commits
 	commitAll                         // also a record whose body was left: what Commit commits
 )
@@ -41,9 +43,14 @@ type commitItem struct {
 	start CommittedOffset // pp.start when the commit began
 }
 
-// Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the body, it does not cover the current record. For a partition without such a record it commits the start offset. It retries until ctx ends.
+// Commit commits, for every assigned partition, the offset after the last record whose loop body has ended. In the
+// body, it does not cover the current record. For a partition without such a record it commits the start offset. It
+// retries until ctx ends.
 //
-// ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has rebalanced, and the records may be delivered again, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other partitions are committed. Commit also returns the broker's other errors, ErrClosed, and ctx's error, which wraps ErrUnknownOutcome if a commit was sent.
+// ErrIllegalGeneration, ErrUnknownMemberID and ErrRebalanceInProgress mean that the group has rebalanced, and the
+// records may be delivered again, to any member. ErrUnknownTopicOrPartition means that a topic was deleted; all other
+// partitions are committed. Commit also returns the broker's other errors, ErrClosed, and ctx's error, which wraps
+// ErrUnknownOutcome if a commit was sent.
 func (c *Consumer) Commit(ctx context.Context) error {
 	if c.group == nil {
 		return &OpError{Op: "commit", Err: errors.New("mq: the consumer has no Group")}
@@ -134,7 +141,8 @@ func (c *Consumer) commitFit(items []commitItem) int {
 	return len(items)
 }
 
-// commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only start offsets, and does not report a failure.
+// commitLast makes the automatic commit before partitions are given up. Without AutoCommitInterval it commits only
+// start offsets, and does not report a failure.
 func (c *Consumer) commitLast(ctx context.Context) error {
 	if c.cfg.AutoCommitInterval > 0 {
 		return c.commit(ctx, commitConsumed)
@@ -154,24 +162,18 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 	return nil
 }
 
-// keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start offsets as soon as a reset has found them, and every commitRenewal the offsets that would expire.
+// keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start
+// offsets as soon as a reset has found them, and every commitRenewal the offsets that would expire.
 func (c *Consumer) keepCommits() {
-	var auto <-chan time.Time
-	if c.cfg.AutoCommitInterval > 0 {
-		tick := time.NewTicker(c.cfg.AutoCommitInterval)
-		defer tick.Stop()
-		auto = tick.C
-	}
-	renewal := time.NewTicker(commitRenewal)
-	defer renewal.Stop()
+	auto, renewal := time.Tick(c.cfg.AutoCommitInterval), time.Tick(commitRenewal) // auto is nil without an interval
 	for {
 		scope := commitStarts
 		select {
 		case <-auto:
 			scope = commitConsumed
 		case <-c.found:
-		case <-renewal.C:
-			if len(c.cfg.Partitions) > 0 || c.group.coordinator.forgetful.Load() {
+		case <-renewal:
+			if len(c.cfg.Partitions) > 0 || c.group.coordinator.expiresOffsets.Load() {
 				scope = commitAgain
 			}
 		case <-c.ctx.Done():
@@ -182,17 +184,15 @@ func (c *Consumer) keepCommits() {
 		cancel()
 		if scope != commitConsumed {
 			c.startsCommitted(err)
-		} else if err != nil && c.ctx.Err() == nil && !groupMovedOn(err) {
-			c.mu.Lock()
-			c.reportLocked(err)
-			c.mu.Unlock()
+		} else if err != nil && c.ctx.Err() == nil && !rebalanced(err) {
+			c.report(err)
 		}
 	}
 }
 
 // startsCommitted logs the failure of a commit that the caller did not ask for, and retries it if that may help.
 func (c *Consumer) startsCommitted(err error) {
-	if err == nil || c.ctx.Err() != nil || groupMovedOn(err) {
+	if err == nil || c.ctx.Err() != nil || rebalanced(err) {
 		return
 	}
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
@@ -205,7 +205,7 @@ func (c *Consumer) startsCommitted(err error) {
 const offsetFetchKeeps = 5
 
 // rebalanced reports whether a commit failed because of a rebalance, which is not worth reporting.
-func groupMovedOn(err error) bool {
+func rebalanced(err error) bool {
 	return errors.Is(err, ErrIllegalGeneration) || errors.Is(err, ErrUnknownMemberID) || errors.Is(err, ErrRebalanceInProgress)
 }
 
@@ -219,9 +219,7 @@ func (g *consumerGroup) commit(ctx context.Context, generation int32, member str
 	}
 	for _, it := range items {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
-			t := kmsg.NewOffsetCommitRequestTopic()
-			t.Topic = it.tp.Topic
-			req.Topics = append(req.Topics, t)
+			req.Topics = append(req.Topics, kmsg.OffsetCommitRequestTopic{Topic: it.tp.Topic})
 		}
 		part := kmsg.NewOffsetCommitRequestTopicPartition()
 		part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = it.tp.Partition, it.o.Offset, it.o.LeaderEpoch, &it.o.Metadata
@@ -266,9 +264,7 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 	if partitions != nil {
 		req.Topics = []kmsg.OffsetFetchRequestTopic{}
 		for topic, numbers := range byTopic(partitions) {
-			t := kmsg.NewOffsetFetchRequestTopic()
-			t.Topic, t.Partitions = topic, numbers
-			req.Topics = append(req.Topics, t)
+			req.Topics = append(req.Topics, kmsg.OffsetFetchRequestTopic{Topic: topic, Partitions: numbers})
 		}
 	}
 	found := make(map[TopicPartition]CommittedOffset)
@@ -286,17 +282,14 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 				if part.Offset < 0 {
 					continue
 				}
-				o := CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch}
-				if part.Metadata != nil {
-					o.Metadata = *part.Metadata
-				}
+				o := CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch, Metadata: deref(part.Metadata)}
 				found[TopicPartition{t.Topic, part.Partition}] = o
 			}
 		}
 		return nil
 	})
 	if err == nil {
-		k.forgetful.Store(req.GetVersion() < offsetFetchKeeps)
+		k.expiresOffsets.Store(req.GetVersion() < offsetFetchKeeps)
 	}
 	return found, err
 }

@@ -21,8 +21,8 @@ type groupClient struct {
 	transactions bool // group is a TransactionalID
 	class        transport.Class
 	// expiresOffsets: the coordinator lets offsets expire even while members subscribe to the topic.
-	forgetful atomic.Bool
-	mu        struct {
+	expiresOffsets atomic.Bool
+	mu             struct {
 		sync.Mutex
 		known  bool
 		broker int32
@@ -66,7 +66,8 @@ func (k *groupClient) forget() {
 	k.mu.known = false
 }
 
-// once makes one attempt to send req to the coordinator. wait is how long req asks it to delay the response. After a failure that suggests that the coordinator has moved, the next call looks it up again.
+// once makes one attempt to send req to the coordinator. wait is how long req asks it to delay the response. After a
+// failure that suggests that the coordinator has moved, the next call looks it up again.
 func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Request, check func(kmsg.Response) error) error {
 	addr, err := k.find(ctx)
 	if err != nil {
@@ -97,12 +98,12 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	var since time.Time
 	err = k.c.retry(ctx, func() error {
 		err := k.once(attempt, 0, req, check)
-		code, answered := errors.AsType[Error](err)
-		lost = err != nil && (lost || !answered && transport.WasSent(err))
+		code, responded := errors.AsType[Error](err)
+		lost = err != nil && (lost || !responded && transport.WasSent(err))
 		if code != last {
 			last, since = code, time.Now()
 		}
-		if limit := k.c.patience(code); limit > 0 && time.Since(since) >= limit {
+		if limit := k.c.retryLimit(code); limit > 0 && time.Since(since) >= limit {
 			return final(err)
 		}
 		return err
@@ -110,8 +111,9 @@ func (k *groupClient) try(ctx, attempt context.Context, req kmsg.Request, check 
 	return lost, err
 }
 
-// retryLimit returns how long to retry a retriable code that may last forever: a topic may have been deleted, and a transaction stays open as long as its producer likes. 0 means no limit.
-func (c *Client) patience(code Error) time.Duration {
+// retryLimit returns how long to retry a retriable code that may last forever: a topic may have been deleted, and a
+// transaction stays open as long as its producer likes. 0 means no limit.
+func (c *Client) retryLimit(code Error) time.Duration {
 	switch code {
 	case ErrUnknownTopicOrPartition, ErrUnknownTopicID:
 		return newTopicTime
@@ -142,8 +144,8 @@ func commitError(resp *kmsg.OffsetCommitResponse) error {
 
 // lostCoordinator reports whether another broker may be the coordinator by now.
 func lostCoordinator(err error) bool {
-	code, answered := errors.AsType[Error](err)
-	if !answered {
+	code, responded := errors.AsType[Error](err)
+	if !responded {
 		return true
 	}
 	return code == ErrNotCoordinator || code == ErrCoordinatorNotAvailable || code == ErrBrokerNotAvailable
@@ -162,5 +164,6 @@ func nameCoordinatorLimit(err error, id string, transactional bool) error {
 	return err
 }
 
-// coordinatedIDMax is the longest group or transactional id that vivarium's brokers accept. Apache's accept longer ones.
+// coordinatedIDMax is the longest group or transactional id that vivarium's brokers accept. Apache's accept longer
+// ones.
 const coordinatedIDMax = 1024

@@ -18,13 +18,15 @@ import (
 const (
 	// partitionChunksMax is how many chunks of a partition may wait: one being yielded, one behind it.
 	partitionChunksMax = 2
-	// starvedWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a fetch does not long-poll, because idle partitions would then delay the omitted ones once those have space again.
+	// starvedWait is the longest pause after a fetch that omitted partitions whose prefetch buffer is full. Such a
+	// fetch does not long-poll, because idle partitions would then delay the omitted ones once those have space again.
 	starvedWait = 20 * time.Millisecond
 	// consumerErrorsMax bounds the errors that wait to be yielded; the oldest go first.
 	consumerErrorsMax = 64
 )
 
-// consumerFetcher fetches from one broker, one request at a time, for all its partitions that have buffer space. Its run goroutine lives until the consumer is closed.
+// consumerFetcher fetches from one broker, one request at a time, for all its partitions that have buffer space. Its
+// run goroutine lives until the consumer is closed.
 type consumerFetcher struct {
 	c      *Consumer
 	broker int32
@@ -56,7 +58,7 @@ func (c *Consumer) wakeLocked(pp *consumerPartition) {
 }
 
 // refetchLocked is wakeLocked that also cancels the fetch in flight, so that the partition need not wait for it.
-func (c *Consumer) hurryLocked(pp *consumerPartition) {
+func (c *Consumer) refetchLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
 		if f.fetching {
 			f.cancel()
@@ -79,7 +81,7 @@ func (c *Consumer) seekLocked(pp *consumerPartition, offset int64, epoch int32) 
 	if offset < 0 { // only the leader finds offsets
 		c.leaveFollowerLocked(pp, false)
 	}
-	c.hurryLocked(pp)
+	c.refetchLocked(pp)
 }
 
 // purgeLocked drops the partition's waiting chunks.
@@ -97,11 +99,16 @@ func (c *Consumer) purgeLocked(pp *consumerPartition) {
 // backOffLocked delays the partition's next fetch.
 func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.failures++
-	d := c.c.backoff(pp.failures)
-	pp.notBefore = time.Now().Add(d)
+	pp.notBefore = time.Now().Add(c.c.backoff(pp.failures))
 }
 
-// reportLocked queues an error for Records to yield.
+// report queues an error for Records to yield.
+func (c *Consumer) report(err error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	c.reportLocked(err)
+}
+
 func (c *Consumer) reportLocked(err error) {
 	if len(c.mu.errs) >= consumerErrorsMax {
 		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
@@ -119,7 +126,7 @@ func (c *Consumer) metadataChanged() {
 	}
 	v := c.c.cluster.View()
 	c.noteTopicsLocked(v, false)
-	c.noteHiddenLocked(v)
+	c.reportHiddenLocked(v)
 	leaderless := false
 	for _, pp := range c.mu.partitions {
 		leaderless = !c.followLocked(v, pp) || leaderless
@@ -151,7 +158,7 @@ func (c *Consumer) followLocked(v *transport.View, pp *consumerPartition) bool {
 	pp.leader, pp.leaderEpoch = id, epoch
 	c.startFetcherLocked(id)
 	if moved {
-		c.hurryLocked(pp)
+		c.refetchLocked(pp)
 	} else {
 		c.wakeLocked(pp)
 	}
@@ -193,19 +200,19 @@ func (f *consumerFetcher) run() {
 		}
 		req, items, pause, starved := f.plan()
 		if len(items) == 0 {
-			f.rest(pause)
+			f.idle(pause)
 			continue
 		}
 		err := f.fetch(req, items)
 		if err == nil && starved {
-			f.rest(starvedWait)
+			f.idle(starvedWait)
 		}
 		if err == nil || f.ctx.Err() != nil {
 			continue
 		}
 		c.mu.Lock()
 		if transport.AuthenticationFailed(err) {
-			c.refusedLocked(err)
+			c.reportDeniedLocked(err)
 		}
 		for _, it := range items {
 			c.backOffLocked(it.pp)
@@ -220,7 +227,7 @@ func (f *consumerFetcher) run() {
 }
 
 // idle waits until the fetcher is woken, or for pause if that is positive.
-func (f *consumerFetcher) rest(pause time.Duration) {
+func (f *consumerFetcher) idle(pause time.Duration) {
 	var timer <-chan time.Time
 	if pause > 0 {
 		t := time.NewTimer(pause)
@@ -234,7 +241,8 @@ func (f *consumerFetcher) rest(pause time.Duration) {
 	}
 }
 
-// plan builds the next fetch. pause is the time until the first backoff ends; starved reports a partition with a full buffer.
+// plan builds the next fetch. pause is the time until the first backoff ends; starved reports a partition with a full
+// buffer.
 func (f *consumerFetcher) plan() (req *kmsg.FetchRequest, items []fetchItem, pause time.Duration, starved bool) {
 	c := f.c
 	now := time.Now()
@@ -315,37 +323,36 @@ func (f *consumerFetcher) fetch(req *kmsg.FetchRequest, items []fetchItem) error
 	if err := codeError(r.ErrorCode); err != nil {
 		return err
 	}
-	kick := false
+	stale := false
 	for ti := range r.Topics {
 		t := &r.Topics[ti]
 		for pi := range t.Partitions {
 			part := &t.Partitions[pi]
-			i := slices.IndexFunc(items, func(it fetchItem) bool {
-				return it.pp.tp.Partition == part.Partition && it.pp.tp.Topic == t.Topic
-			})
-			if i < 0 {
-				continue
+			if pp := f.currentLocked(items, t.Topic, part.Partition); pp != nil {
+				stale = f.storeLocked(pp, part) || stale
 			}
-			it := items[i]
-			if !f.mattersLocked(it) {
-				continue
-			}
-			kick = f.fileLocked(it.pp, part) || kick
 		}
 	}
-	if kick {
+	if stale {
 		c.c.cluster.RefreshSoon()
 	}
 	return nil
 }
 
-// currentLocked reports whether a response for the item is still wanted. Meanwhile the partition may have been sought, revoked, or fetched further from another leader.
-func (f *consumerFetcher) mattersLocked(it fetchItem) bool {
-	return it.pp.version == it.version && it.pp.next == it.offset && it.pp.source() == f.broker && !it.pp.revoked.Load()
+// currentLocked returns the partition of items that a response names, or nil if the response is stale for it: meanwhile
+// it may have been sought, revoked, or fetched further from another leader.
+func (f *consumerFetcher) currentLocked(items []fetchItem, topic string, partition int32) *consumerPartition {
+	for _, it := range items {
+		if pp := it.pp; pp.tp.Partition == partition && pp.tp.Topic == topic &&
+			pp.version == it.version && pp.next == it.offset && pp.source() == f.broker && !pp.revoked.Load() {
+			return pp
+		}
+	}
+	return nil
 }
 
 // storeLocked processes one partition of a fetch response. It returns true if the metadata seems stale.
-func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (kick bool) {
+func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchResponseTopicPartition) (stale bool) {
 	c := f.c
 	code := Error(part.ErrorCode)
 	switch {
@@ -356,7 +363,7 @@ func (f *consumerFetcher) fileLocked(pp *consumerPartition, part *kmsg.FetchResp
 	case pp.replica.chosen: // also an offset out of range: the leader decides
 		c.leaveFollowerLocked(pp, true)
 		return true
-	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // buffered records are yielded first
+	case code == ErrOffsetOutOfRange && pp.chunks > 0 && pp.position.Load() < pp.next: // yield the buffered ones first
 		c.backOffLocked(pp)
 		return false
 	case code == ErrOffsetOutOfRange:

@@ -18,13 +18,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing: join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join again. With ConsumerConfig.Partitions the consumer never joins and only commits.
+// consumerGroup is the consumer's membership in its group. This file has the classic protocol with eager rebalancing:
+// join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join
+// again. With ConsumerConfig.Partitions the consumer never joins and only commits.
 type consumerGroup struct {
 	c           *Consumer
 	coordinator groupClient
-	counts      map[string]int32 // as leader: the partition counts that the assignment was made for
-	returned    []string // the group's topics, if this is a restarted static member that may be the leader
-	reason      string // of the next join, for the coordinator's log (KIP-800)
+
+	// These three belong to the consumer's run goroutine.
+	counts   map[string]int32 // as leader: the partition counts that the assignment was made for
+	returned []string         // the group's topics, if this is a restarted static member that may be the leader
+	reason   string           // of the next join, for the coordinator's log (KIP-800)
 
 	// incremental is the membership while the consumer protocol is used; generation is its epoch then.
 	incremental atomic.Pointer[incrementalMember]
@@ -68,7 +72,7 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 		if err != nil {
 			err = &OpError{Op: "join", Subject: "group " + g.c.cfg.Group, Err: err}
 		} else {
-			g.reporting(ctx, func() {
+			g.withHeartbeats(ctx, func() {
 				if err = g.c.assign(ctx, partitions, nil); err == nil && g.returned != nil {
 					g.resumeLead(ctx)
 				}
@@ -81,27 +85,28 @@ func (g *consumerGroup) runClassic(ctx context.Context) {
 			continue
 		}
 		failures = 0
-		lost := g.stay(ctx)
+		lost := g.keepSession(ctx)
 		if ctx.Err() != nil {
 			return
 		}
-		g.giveBack(ctx, lost)
+		g.revokeAll(ctx, lost)
 	}
 }
 
 // revokeAll gives up all partitions before the next join.
-func (g *consumerGroup) giveBack(ctx context.Context, lost bool) {
+func (g *consumerGroup) revokeAll(ctx context.Context, lost bool) {
 	limit, cancel := context.WithTimeout(ctx, g.c.cfg.RebalanceTimeout/2)
 	defer cancel()
 	if lost {
 		g.c.unassign(limit, g.c.Assignment(), false)
 		return
 	}
-	g.reporting(limit, func() { g.c.unassign(limit, g.c.Assignment(), true) })
+	g.withHeartbeats(limit, func() { g.c.unassign(limit, g.c.Assignment(), true) })
 }
 
-// withHeartbeats calls fn and sends heartbeats meanwhile, so that the session survives a long loop body or callback. It ignores their errors, which keepSession or the next join will see.
-func (g *consumerGroup) reporting(ctx context.Context, fn func()) {
+// withHeartbeats calls fn and sends heartbeats meanwhile, so that the session survives a long loop body or callback. It
+// ignores their errors, which keepSession or the next join will see.
+func (g *consumerGroup) withHeartbeats(ctx context.Context, fn func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	var wg sync.WaitGroup
 	defer wg.Wait()
@@ -151,7 +156,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 		return codeError(joined.ErrorCode)
 	})
 	if err != nil {
-		return nil, g.forgotten(err)
+		return nil, g.rejoinOn(err)
 	}
 	g.set(joined.Generation, joined.MemberID)
 
@@ -165,7 +170,7 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 	case !leads && req.Version < joinTellsLeader && member == "" && cfg.InstanceID != "":
 		g.returned = cfg.Topics
 	case leads:
-		if sync.GroupAssignment, err = g.divide(ctx, joined); err != nil {
+		if sync.GroupAssignment, err = g.assignAll(ctx, joined); err != nil {
 			return nil, err
 		}
 	}
@@ -181,11 +186,11 @@ func (g *consumerGroup) joinOnce(ctx context.Context) ([]TopicPartition, error) 
 		}
 		return nil
 	})
-	return partitions, g.forgotten(err)
+	return partitions, g.rejoinOn(err)
 }
 
 // rejoinOn maps errors that only call for another join to errRejoin, and drops the member id if it is invalid.
-func (g *consumerGroup) forgotten(err error) error {
+func (g *consumerGroup) rejoinOn(err error) error {
 	switch {
 	case err == nil:
 		return nil
@@ -199,7 +204,7 @@ func (g *consumerGroup) forgotten(err error) error {
 }
 
 // assignAll computes the assignment of the whole group, as its leader.
-func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
+func (g *consumerGroup) assignAll(ctx context.Context, joined *kmsg.JoinGroupResponse) ([]kmsg.SyncGroupRequestGroupAssignment, error) {
 	members, topics := g.members(ctx, joined)
 	g.c.c.cluster.Track(false, topics...)
 	attempt, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
@@ -207,10 +212,7 @@ func (g *consumerGroup) divide(ctx context.Context, joined *kmsg.JoinGroupRespon
 	if err := g.c.c.cluster.Refresh(attempt); err != nil {
 		return nil, err
 	}
-	name := ""
-	if joined.Protocol != nil {
-		name = *joined.Protocol
-	}
+	name := deref(joined.Protocol)
 	i := slices.IndexFunc(g.c.cfg.assignors(), func(a Assignor) bool { return a.Name() == name })
 	if i < 0 {
 		return nil, fmt.Errorf("%w: the group chose assignor %q", ErrProtocol, name)
@@ -246,7 +248,9 @@ func (g *consumerGroup) members(ctx context.Context, joined *kmsg.JoinGroupRespo
 // joinTellsLeader is the first JoinGroup version that tells a restarted static member that it is the leader (KIP-814).
 const joinTellsLeader = 9
 
-// resumeLead makes a restarted static member watch the partition counts, as a leader does. It is the leader, or may be: older coordinators hide that, to keep it from assigning. When the topics have unassigned partitions the member joins again, which starts a rebalance if it is the leader.
+// resumeLead makes a restarted static member watch the partition counts, as a leader does. It is the leader, or may be:
+// older coordinators hide that, to keep it from assigning. When the topics have unassigned partitions the member joins
+// again, which starts a rebalance if it is the leader.
 func (g *consumerGroup) resumeLead(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, g.c.c.cfg.RequestTimeout)
 	defer cancel()
@@ -288,7 +292,7 @@ func existing(counts map[string]int32) map[string]int32 {
 }
 
 // keepSession sends heartbeats until the group rebalances, the group removes this member (lost), or ctx ends.
-func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
+func (g *consumerGroup) keepSession(ctx context.Context) (lost bool) {
 	cfg := &g.c.cfg
 	last := time.Now()
 	timer := time.NewTimer(cfg.HeartbeatInterval)
@@ -318,7 +322,7 @@ func (g *consumerGroup) stay(ctx context.Context) (lost bool) {
 			return false
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedInstanceID), errors.Is(err, ErrIllegalGeneration):
 			g.reason = "the group gave this member up: " + err.Error()
-			_ = g.forgotten(err)
+			_ = g.rejoinOn(err)
 			return true
 		case time.Since(last) > cfg.SessionTimeout:
 			g.reason = "the coordinator could not be reached for a session"
@@ -360,7 +364,8 @@ func (g *consumerGroup) missingTopics() bool {
 	return false
 }
 
-// leaveClassic tells the group that this member will not be back. Static members stay members until their session ends (KIP-345).
+// leaveClassic tells the group that this member will not be back. Static members stay members until their session ends
+// (KIP-345).
 func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	_, member := g.membership()
 	if member == "" || g.c.cfg.InstanceID != "" {
@@ -376,17 +381,25 @@ func (g *consumerGroup) leaveClassic(ctx context.Context) {
 	g.set(-1, "")
 }
 
-// GroupProtocol selects a group's rebalance protocol. Members of both protocols can share a group, so a rolling restart can change the protocol.
+// GroupProtocol selects a group's rebalance protocol. Members of both protocols can share a group, so a rolling restart
+// can change the protocol.
 type GroupProtocol int8
 
 const (
-	// GroupProtocolAuto is GroupProtocolConsumer, with partitions divided as by RangeAssignor, wherever that keeps all guarantees of GroupProtocolClassic. It is GroupProtocolClassic if the configuration has Assignors, an InstanceID or a callback; if a classic member of the group prefers another assignor; and on Apache Kafka and other brokers that would ignore SessionTimeout.
+	// GroupProtocolAuto is GroupProtocolConsumer, with partitions divided as by RangeAssignor, wherever that keeps all
+	// guarantees of GroupProtocolClassic. It is GroupProtocolClassic if the configuration has Assignors, an InstanceID
+	// or a callback; if a classic member of the group prefers another assignor; and on Apache Kafka and other brokers
+	// that would ignore SessionTimeout.
 	GroupProtocolAuto GroupProtocol = iota
 	// GroupProtocolClassic revokes all partitions from all members in a rebalance, and one member assigns them again.
 	GroupProtocolClassic
-	// GroupProtocolConsumer is the protocol of KIP-848, if the broker offers it for the group, and else GroupProtocolClassic. The broker assigns the partitions: evenly and with few moves, or as RangeAssignor does if that is the first of Assignors. Only the partitions that move are paused, and the callbacks get only those.
+	// GroupProtocolConsumer is the protocol of KIP-848, if the broker offers it for the group, and else
+	// GroupProtocolClassic. The broker assigns the partitions: evenly and with few moves, or as RangeAssignor does if
+	// that is the first of Assignors. Only the partitions that move are paused, and the callbacks get only those.
 	//
-	// The group's consumer.session.timeout.ms overrides SessionTimeout if it is set, and on Apache Kafka always. A static member whose predecessor was not closed gets ErrUnreleasedInstanceID until the predecessor's session has ended.
+	// The group's consumer.session.timeout.ms overrides SessionTimeout if it is set, and on Apache Kafka always. A
+	// static member whose predecessor was not closed gets ErrUnreleasedInstanceID until the predecessor's session has
+	// ended.
 	GroupProtocolConsumer
 )
 
@@ -409,7 +422,8 @@ func (cfg *ConsumerConfig) assignors() []Assignor {
 	return cfg.Assignors
 }
 
-// serverAssignor returns the assignor to ask the broker for, nil for its default. ok is false for a classic-only member.
+// serverAssignor returns the assignor to ask the broker for, nil for its default. ok is false for a classic-only
+// member.
 func (cfg *ConsumerConfig) serverAssignor() (name *string, ok bool) {
 	switch {
 	case cfg.GroupProtocol == GroupProtocolAuto:
@@ -451,8 +465,6 @@ func (g *consumerGroup) leave(ctx context.Context) {
 // report queues a membership error for Records to yield, unless it is temporary.
 func (g *consumerGroup) report(ctx context.Context, err error) {
 	if ctx.Err() == nil && !transport.Temporary(err) {
-		g.c.mu.Lock()
-		defer g.c.mu.Unlock()
-		g.c.reportLocked(err)
+		g.c.report(err)
 	}
 }

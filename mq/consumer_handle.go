@@ -16,7 +16,8 @@ import (
 type HandleConfig struct {
 	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5.
 	DeliveriesMax int
-	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
+	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created
+	// if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
 	DeadLetters string
 	// RetryBackoff and RetryBackoffMax are as in QueueConfig.
 	RetryBackoff, RetryBackoffMax time.Duration
@@ -25,9 +26,12 @@ type HandleConfig struct {
 // handleCommitPeriod is how often Handle commits.
 const handleCommitPeriod = time.Second
 
-// Handle calls handle for one record at a time until ctx ends, and then returns nil. The handler's result has the same meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its partition pauses and the others continue. With a Group, handled and dead-lettered records are committed every second, and when Handle returns.
+// Handle calls handle for one record at a time until ctx ends, and then returns nil. The handler's result has the same
+// meaning as in Queue.Receive, but order is kept: while a record waits for a retry, its partition pauses and the others
+// continue. With a Group, handled and dead-lettered records are committed every second, and when Handle returns.
 //
-// Handle returns the first error that Records yields, the error of a record that is given up and cannot be dead-lettered, or the error of the last commit. It may be called again afterwards.
+// Handle returns the first error that Records yields, the error of a record that is given up and cannot be
+// dead-lettered, or the error of the last commit. It may be called again afterwards.
 func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx context.Context, r *Record) error) error {
 	switch {
 	case handle == nil:

@@ -22,9 +22,12 @@ const (
 	pauseEpoch int32 = -2 // a static member will be back
 )
 
-// incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeat responses carry a target assignment, which the member reaches in steps: revoke, acknowledge, assign, acknowledge. A step waits for loop bodies and callbacks, so it runs on its own goroutine while heartbeats continue.
+// incrementalMember is the consumer's membership by the consumer protocol (KIP-848). Heartbeat responses carry a target
+// assignment, which the member reaches in steps: revoke, acknowledge, assign, acknowledge. A step waits for loop bodies
+// and callbacks, so it runs on its own goroutine while heartbeats continue.
 //
-// A step starts only right after a response, and owned includes the partitions of a running step. So the coordinator never considers a partition free that the consumer is about to take. The consumer's run goroutine owns the fields.
+// A step starts only right after a response, and owned includes the partitions of a running step. So the coordinator
+// never considers a partition free that the consumer is about to take. The consumer's run goroutine owns the fields.
 type incrementalMember struct {
 	*consumerGroup
 	id       string
@@ -34,7 +37,7 @@ type incrementalMember struct {
 	known, informed bool
 	// session and interval are the values in effect. renewed is when the last successful heartbeat was sent.
 	session, interval time.Duration
-	heard             time.Time
+	renewed           time.Time
 	target            []kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic
 	// owned has the id of each partition's topic.
 	owned map[TopicPartition][16]byte
@@ -86,7 +89,8 @@ func (m *incrementalMember) run(ctx context.Context) error {
 	}
 }
 
-// probe asks whether the coordinator lets a member choose its session timeout. It sends a describe request without groups, because on some brokers any heartbeat converts a group to this protocol.
+// probe asks whether the coordinator lets a member choose its session timeout. It sends a describe request without
+// groups, because on some brokers any heartbeat converts a group to this protocol.
 func (m *incrementalMember) probe(ctx context.Context) error {
 	req, tagged := kmsg.NewPtrConsumerGroupDescribeRequest(), false
 	wire.SetSessionTimeout(&req.UnknownTags, 0)
@@ -117,7 +121,7 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 	case joining:
 		m.report(ctx, err)
 		return client.longBackoff(failures)
-	case time.Since(m.heard) >= m.session: // the session has expired, or will before a heartbeat arrives
+	case time.Since(m.renewed) >= m.session: // the session has expired, or will before a heartbeat arrives
 		m.lose(ctx)
 	}
 	return min(m.interval, client.backoff(failures))
@@ -125,8 +129,6 @@ func (m *incrementalMember) failed(ctx context.Context, err error, failures int)
 
 // pause waits until the next heartbeat is due: after d, when a step ends, or on new metadata that the member waits for.
 func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
-	timer := time.NewTimer(d)
-	defer timer.Stop()
 	var news chan struct{}
 	if m.informed && m.stepped == nil && (!m.reached || len(m.owned) == 0) {
 		news = m.c.topicsNew
@@ -136,7 +138,7 @@ func (m *incrementalMember) pause(ctx context.Context, d time.Duration) {
 		m.ended(gone)
 	case <-news:
 		m.informed = false
-	case <-timer.C:
+	case <-time.After(d):
 	case <-ctx.Done():
 	}
 }
@@ -169,7 +171,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 		m.inform(req)
 	}
 	if m.epoch != joinEpoch {
-		limit = min(limit, m.session/2, m.session-sent.Sub(m.heard))
+		limit = min(limit, m.session/2, m.session-sent.Sub(m.renewed))
 	}
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
@@ -180,7 +182,7 @@ func (m *incrementalMember) beat(ctx context.Context) error {
 	})
 	m.informed, m.known = err == nil, m.known || err == nil || transport.WasSent(err) && transport.Temporary(err)
 	if err == nil || errors.Is(err, ErrInconsistentGroupProtocol) {
-		m.heard = sent
+		m.renewed = sent
 	}
 	if err != nil {
 		return &OpError{Op: "join", Subject: "group " + req.Group, Detail: deref(r.ErrorMessage), Err: err}
@@ -294,7 +296,7 @@ func (m *incrementalMember) lose(ctx context.Context) {
 	m.set(-1, "")
 	m.c.withhold(m.c.Assignment()) // at once: the step may be in a callback
 	m.interrupt()
-	m.giveBack(ctx, true)
+	m.revokeAll(ctx, true)
 	clear(m.owned)
 	m.epoch, m.target, m.informed = joinEpoch, nil, false
 }

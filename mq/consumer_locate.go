@@ -8,7 +8,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// locate resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks that the new leader has the records fetched so far. It returns false if there was nothing to do.
+// locate resolves OffsetEarliest and OffsetLatest for the broker's partitions, and after a leader change checks that
+// the new leader has the records fetched so far. It returns false if there was nothing to do.
 func (f *consumerFetcher) locate() bool {
 	c := f.c
 	var search, validate []fetchItem
@@ -59,9 +60,7 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 	for _, it := range items {
 		i := slices.IndexFunc(req.Topics, func(t kmsg.ListOffsetsRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
 		if i < 0 {
-			t := kmsg.NewListOffsetsRequestTopic()
-			t.Topic = it.pp.tp.Topic
-			req.Topics = append(req.Topics, t)
+			req.Topics = append(req.Topics, kmsg.ListOffsetsRequestTopic{Topic: it.pp.tp.Topic})
 			i = len(req.Topics) - 1
 		}
 		rp := kmsg.NewListOffsetsRequestTopicPartition()
@@ -76,11 +75,9 @@ func (f *consumerFetcher) search(items []fetchItem) error {
 	defer c.mu.Unlock()
 	for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 		for _, part := range t.Partitions {
-			pp := f.answeredLocked(items, t.Topic, part.Partition, part.ErrorCode)
-			if pp == nil {
-				continue
+			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+				c.beginLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
 			}
-			c.beginLocked(pp, CommittedOffset{Offset: part.Offset, LeaderEpoch: part.LeaderEpoch})
 		}
 	}
 	return nil
@@ -94,9 +91,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	for _, it := range items {
 		i := slices.IndexFunc(req.Topics, func(t kmsg.OffsetForLeaderEpochRequestTopic) bool { return t.Topic == it.pp.tp.Topic })
 		if i < 0 {
-			t := kmsg.NewOffsetForLeaderEpochRequestTopic()
-			t.Topic = it.pp.tp.Topic
-			req.Topics = append(req.Topics, t)
+			req.Topics = append(req.Topics, kmsg.OffsetForLeaderEpochRequestTopic{Topic: it.pp.tp.Topic})
 			i = len(req.Topics) - 1
 		}
 		rp := kmsg.NewOffsetForLeaderEpochRequestTopicPartition()
@@ -118,7 +113,7 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	}
 	for _, t := range resp.(*kmsg.OffsetForLeaderEpochResponse).Topics {
 		for _, part := range t.Partitions {
-			if pp := f.answeredLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
+			if pp := f.partitionOfLocked(items, t.Topic, part.Partition, part.ErrorCode); pp != nil {
 				pp.validate = false
 				if part.EndOffset >= 0 { // else the leader has no epochs that old: there is nothing to compare
 					c.truncatedLocked(pp, part.EndOffset)
@@ -129,15 +124,12 @@ func (f *consumerFetcher) validate(items []fetchItem, epochs map[*consumerPartit
 	return nil
 }
 
-// partitionOfLocked returns the partition that a part of a response is for, or nil if that part is stale or an error.
-func (f *consumerFetcher) answeredLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
-	i := slices.IndexFunc(items, func(it fetchItem) bool {
-		return it.pp.tp.Partition == partition && it.pp.tp.Topic == topic
-	})
-	if i < 0 || !f.mattersLocked(items[i]) {
+// partitionOfLocked is currentLocked that also handles the partition's error code, and returns nil after an error.
+func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, partition int32, code int16) *consumerPartition {
+	pp := f.currentLocked(items, topic, partition)
+	if pp == nil {
 		return nil
 	}
-	pp := items[i].pp
 	if err := Error(code); err != 0 {
 		f.c.backOffLocked(pp)
 		if !err.Retriable() {
@@ -150,7 +142,9 @@ func (f *consumerFetcher) answeredLocked(items []fetchItem, topic string, partit
 	return pp
 }
 
-// followerLease is how long a consumer stays with a follower that returns no records, and may be cut off without knowing, before it asks the leader again. It is also how long the consumer stays with the leader after a follower has failed.
+// followerLease is how long a consumer stays with a follower that returns no records, and may be cut off without
+// knowing, before it asks the leader again. It is also how long the consumer stays with the leader after a follower has
+// failed.
 const followerLease = 30 * time.Second
 
 // readReplica is the follower in the consumer's rack that the leader has chosen (KIP-392). The zero value is none.
@@ -176,7 +170,7 @@ func (c *Consumer) referLocked(pp *consumerPartition, follower int32) bool {
 	}
 	pp.replica = readReplica{true, follower, time.Now().Add(followerLease)}
 	c.startFetcherLocked(follower)
-	c.hurryLocked(pp)
+	c.refetchLocked(pp)
 	return true
 }
 
@@ -188,7 +182,7 @@ func (c *Consumer) leaveFollowerLocked(pp *consumerPartition, failed bool) {
 	if pp.replica = (readReplica{}); failed {
 		pp.replica.until = time.Now().Add(followerLease)
 	}
-	c.hurryLocked(pp)
+	c.refetchLocked(pp)
 }
 
 // renewLocked extends the lease of a follower that returned records, and ends a lease that has expired.

@@ -17,21 +17,22 @@ import (
 // recordSlab is how many records are allocated at a time.
 const recordSlab = 64
 
-// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine, or while that is not iterating over this partition. Consumer.mu guards the other fields.
+// consumerPartition is an assigned partition. Its atomics are written by the iterating goroutine, or while that is not
+// iterating over this partition. Consumer.mu guards the other fields.
 type consumerPartition struct {
 	tp       TopicPartition
-	revoked  atomic.Bool // no more of its records are yielded
+	revoked  atomic.Bool  // no more of its records are yielded
 	moved    atomic.Bool  // a seek or truncation happened: what is being yielded is out of date
 	position atomic.Int64 // of the next record to yield
 	covered  atomic.Int64 // what Commit commits: the offset after the last record whose body ended; negative: nothing
 	epoch    atomic.Int32 // leader epoch of the last record that was yielded; -1: unknown, as after a seek
 
-	origin      int64 // where an aborted transaction rewinds to; negative: to what next resolves to
+	origin      int64           // where an aborted transaction rewinds to; negative: to what next resolves to
 	committed   CommittedOffset // by this consumer, or found; negative: nothing
 	start       CommittedOffset // found by a reset, and to be committed automatically; negative: nothing
-	reset       bool // the offset that next resolves to becomes start
-	version     int // counts seeks; responses to earlier fetches are dropped
-	next        int64 // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
+	reset       bool            // the offset that next resolves to becomes start
+	version     int             // counts seeks; responses to earlier fetches are dropped
+	next        int64           // offset to fetch, or OffsetEarliest or OffsetLatest until resolved
 	nextEpoch   int32           // leader epoch of the record before next; -1: unknown
 	topic       [16]byte        // id, if known
 	leader      int32           // -1: none known
@@ -43,8 +44,8 @@ type consumerPartition struct {
 	chunks      int  // fetched and not yet yielded
 	failures    int
 	notBefore   time.Time // the end of a backoff
-	rewound     int64 // the offset of the last Rewind
-	rewinds     int // consecutive calls of Rewind for that offset
+	rewound     int64     // the offset of the last Rewind
+	rewinds     int       // consecutive calls of Rewind for that offset
 }
 
 // consumerChunk is one partition's batches from one fetch.
@@ -52,16 +53,20 @@ type consumerChunk struct {
 	pp      *consumerPartition
 	version int
 	bytes   []byte // whole batches
-	size    int // as counted in Consumer.mu.buffered
+	size    int    // as counted in Consumer.mu.buffered
 	aborted []abortedTxn
 }
 
 // abortedTxn is a transaction whose records are skipped under ReadCommitted.
 type abortedTxn struct{ producer, first int64 }
 
-// Records yields records as they arrive, in offset order within each partition, until the loop is left, ctx ends or the consumer is closed. When ctx ends the loop just ends. When the consumer is closed, it yields ErrClosed and ends. Other errors come with a nil record and concern one partition or the group; the consumer keeps trying, so the loop may continue.
+// Records yields records as they arrive, in offset order within each partition, until the loop is left, ctx ends or the
+// consumer is closed. When ctx ends the loop just ends. When the consumer is closed, it yields ErrClosed and ends.
+// Other errors come with a nil record and concern one partition or the group; the consumer keeps trying, so the loop
+// may continue.
 //
-// For Commit, a record counts as consumed once its loop body has ended. If the body was left by break or return it may have failed, so only an explicit Commit or the next call of Records covers that record, not auto commit or Close.
+// For Commit, a record counts as consumed once its loop body has ended. If the body was left by break or return it may
+// have failed, so only an explicit Commit or the next call of Records covers that record, not auto commit or Close.
 //
 // A Consumer has one loop at a time; a second one gets an error.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
@@ -368,21 +373,21 @@ func (f *abortFilter) skips(h *batch.Header, b []byte) (bool, error) {
 }
 
 // denialInterval is how often a consumer yields a lasting authorization error. It keeps trying, since ACLs may change.
-const refusalInterval = time.Second
+const denialInterval = time.Second
 
 // reportDeniedLocked queues an authentication or authorization error, at most one per denialInterval.
-func (c *Consumer) refusedLocked(err error) {
-	if now := time.Now(); now.Sub(c.mu.refused) >= refusalInterval {
+func (c *Consumer) reportDeniedLocked(err error) {
+	if now := time.Now(); now.Sub(c.mu.refused) >= denialInterval {
 		c.mu.refused = now
 		c.reportLocked(err)
 	}
 }
 
 // reportHiddenLocked reports topics that the consumer may not describe, which would otherwise just seem empty.
-func (c *Consumer) noteHiddenLocked(v *transport.View) {
+func (c *Consumer) reportHiddenLocked(v *transport.View) {
 	note := func(topic string) {
 		if tv := v.Topics[topic]; tv != nil && Error(tv.ErrorCode) == ErrTopicAuthorizationFailed {
-			c.refusedLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
+			c.reportDeniedLocked(&OpError{Op: "consume", Subject: topic, Err: ErrTopicAuthorizationFailed})
 		}
 	}
 	for _, topic := range c.cfg.Topics {

@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"log/slog"
+	"maps"
 	"slices"
 	"sync"
 	"time"
@@ -26,19 +27,13 @@ func (c *Consumer) run() {
 
 // runFixed consumes the configured partitions.
 func (c *Consumer) runFixed() {
-	partitions := make([]TopicPartition, 0, len(c.cfg.Partitions))
-	for tp := range c.cfg.Partitions {
-		partitions = append(partitions, tp)
-	}
-	slices.SortFunc(partitions, compareTopicPartitions)
+	partitions := slices.SortedFunc(maps.Keys(c.cfg.Partitions), compareTopicPartitions)
 	for failures := 1; c.ctx.Err() == nil; failures++ {
 		err := c.assign(c.ctx, partitions, c.cfg.Partitions)
 		if err == nil || c.ctx.Err() != nil {
 			return
 		}
-		c.mu.Lock()
-		c.reportLocked(err)
-		c.mu.Unlock()
+		c.report(err)
 		_ = retry.Sleep(c.ctx, c.c.longBackoff(failures))
 	}
 }
@@ -65,18 +60,11 @@ func (c *Consumer) runTopics() {
 			c.mu.Unlock()
 		}
 		if len(offsets) > 0 {
-			added := make([]TopicPartition, 0, len(offsets))
-			for tp := range offsets {
-				added = append(added, tp)
-			}
-			slices.SortFunc(added, compareTopicPartitions)
-			_ = c.assign(c.ctx, added, offsets)
+			_ = c.assign(c.ctx, slices.SortedFunc(maps.Keys(offsets), compareTopicPartitions), offsets)
 		}
 		var again <-chan time.Time
 		if missing {
-			t := time.NewTimer(c.c.longBackoff(10))
-			again = t.C
-			defer t.Stop()
+			again = time.After(c.c.longBackoff(10))
 		}
 		select {
 		case <-c.topicsNew:
@@ -119,7 +107,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 			if pp.leader < 0 {
 				c.c.cluster.RefreshSoon()
 			}
-			c.hurryLocked(pp)
+			c.refetchLocked(pp)
 		}
 	}
 	c.mu.Unlock()
@@ -156,7 +144,8 @@ func (c *Consumer) committedFor(ctx context.Context, partitions []TopicPartition
 	return committed, nil
 }
 
-// unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the callback. commits says whether the group still accepts commits.
+// unassign revokes partitions: it stops yielding their records, waits for the running loop body, and calls the
+// callback. commits says whether the group still accepts commits.
 func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, commits bool) {
 	if len(partitions) == 0 {
 		return
@@ -164,10 +153,8 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	c.withhold(partitions)
 	if commits {
 		c.awaitBody(ctx)
-		if err := c.commitLast(ctx); err != nil && !groupMovedOn(err) && !errors.Is(err, context.Canceled) {
-			c.mu.Lock()
-			c.reportLocked(err)
-			c.mu.Unlock()
+		if err := c.commitLast(ctx); err != nil && !rebalanced(err) && !errors.Is(err, context.Canceled) {
+			c.report(err)
 		}
 	}
 	c.c.cfg.Logger.LogAttrs(ctx, slog.LevelDebug, "mq consumer: partitions revoked", slog.Any("partitions", partitions), slog.Bool("lost", !commits))
@@ -194,7 +181,9 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	signal(c.more)
 }
 
-// withhold stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records of other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions that an aborted one left in these partitions.
+// withhold stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records of
+// other partitions either: back-to-back transactions would keep unassign waiting, and one would commit the positions
+// that an aborted one left in these partitions.
 func (c *Consumer) withhold(partitions []TopicPartition) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -224,17 +213,19 @@ func (c *Consumer) awaitBody(ctx context.Context) {
 	}
 }
 
-// A position counts as soon as it is known: the offset that a reset found is committed at once, before any other. Otherwise a restart or a rebalance would resolve "latest" again and skip the records written meanwhile.
+// A position counts as soon as it is known: the offset that a reset found is committed at once, before any other.
+// Otherwise a restart or a rebalance would resolve "latest" again and skip the records written meanwhile.
 
 var noOffset = CommittedOffset{Offset: -1, LeaderEpoch: -1}
 
 // topicBegin is a topic's state when the consumer first saw it.
 type topicBegin struct {
 	id         [16]byte // if known
-	partitions int // partitions from this number on were created later; 0: all were
+	partitions int      // partitions from this number on were created later; 0: all were
 }
 
-// noteTopicsLocked records which partitions the topics began with. A missing topic will be new, as is a recreated one. But if the view is old, it may lack a topic that was created before the consumer.
+// noteTopicsLocked records which partitions the topics began with. A missing topic will be new, as is a recreated one.
+// But if the view is old, it may lack a topic that was created before the consumer.
 func (c *Consumer) noteTopicsLocked(v *transport.View, old bool) {
 	for _, topic := range c.cfg.Topics {
 		tv := v.Topics[topic]

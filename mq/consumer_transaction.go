@@ -68,7 +68,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 	c.mu.Unlock()
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
 	if len(items) > 0 {
-		if err := tx.announceGroup(c.cfg.Group); err != nil {
+		if err := tx.addOffsets(c.cfg.Group); err != nil {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}
 		}
 	}
@@ -79,7 +79,8 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 		}
 		items = items[n:]
 	}
-	// Meanwhile the member may have lost a partition, got it back in the same epoch, and fetched its offset before this commit arrived. From now on such a fetch waits for the transaction's end.
+	// Meanwhile the member may have lost a partition, got it back in the same epoch, and fetched its offset before this
+	// commit arrived. From now on such a fetch waits for the transaction's end.
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.txn.lost {
@@ -89,7 +90,7 @@ func (c *Consumer) commitIn(ctx context.Context, tx *Transaction) error {
 }
 
 // addOffsets adds the group's offsets to the transaction.
-func (tx *Transaction) announceGroup(group string) error {
+func (tx *Transaction) addOffsets(group string) error {
 	tx.mu.Lock()
 	tx.mu.begun = true
 	tx.mu.Unlock()
@@ -99,7 +100,7 @@ func (tx *Transaction) announceGroup(group string) error {
 	req := kmsg.NewPtrAddOffsetsToTxnRequest()
 	req.TransactionalID, req.Group = tx.t.p.cfg.TransactionalID, group
 	req.ProducerID, req.ProducerEpoch = tx.t.identity()
-	return tx.ask(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
 		return codeError(resp.(*kmsg.AddOffsetsToTxnResponse).ErrorCode)
 	})
 }
@@ -118,16 +119,14 @@ func (g *consumerGroup) commitIn(ctx context.Context, tx *Transaction, generatio
 	}
 	for _, it := range items {
 		if n := len(req.Topics); n == 0 || req.Topics[n-1].Topic != it.tp.Topic {
-			t := kmsg.NewTxnOffsetCommitRequestTopic()
-			t.Topic = it.tp.Topic
-			req.Topics = append(req.Topics, t)
+			req.Topics = append(req.Topics, kmsg.TxnOffsetCommitRequestTopic{Topic: it.tp.Topic})
 		}
 		part := kmsg.NewTxnOffsetCommitRequestTopicPartition()
 		part.Partition, part.Offset, part.LeaderEpoch, part.Metadata = it.tp.Partition, it.o.Offset, it.o.LeaderEpoch, &it.o.Metadata
 		t := &req.Topics[len(req.Topics)-1]
 		t.Partitions = append(t.Partitions, part)
 	}
-	return tx.ask(ctx, &g.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(ctx, &g.coordinator, req, func(resp kmsg.Response) error {
 		for _, t := range resp.(*kmsg.TxnOffsetCommitResponse).Topics {
 			for _, part := range t.Partitions {
 				if err := codeError(part.ErrorCode); err != nil {
@@ -158,7 +157,7 @@ func (c *Consumer) settled(outcome txnOutcome) {
 			}
 		}
 	case txnUnknown:
-		c.recallLocked()
+		c.reloadOffsetsLocked()
 	}
 	if c.txn.committing {
 		c.committing <- struct{}{}
@@ -174,8 +173,9 @@ func (c *Consumer) returnLocked(pp *consumerPartition, o CommittedOffset) {
 	c.coverLocked(pp, o.Offset)
 }
 
-// reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are stable, and then continue from those.
-func (c *Consumer) recallLocked() {
+// reloadOffsetsLocked handles a transaction with an unknown outcome. Its partitions pause until the group's offsets are
+// stable, and then continue from those.
+func (c *Consumer) reloadOffsetsLocked() {
 	if c.mu.closed {
 		return
 	}
@@ -210,7 +210,7 @@ func (c *Consumer) recallLocked() {
 				if pp.version == version { // else a Seek came between
 					c.returnLocked(pp, o)
 				}
-				c.hurryLocked(pp)
+				c.refetchLocked(pp)
 			}
 			return
 		}

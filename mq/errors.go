@@ -13,13 +13,16 @@ import (
 var (
 	// ErrClosed is returned by every call on a client, producer, consumer, broker or cluster that was closed.
 	ErrClosed = kerr.ErrClosed
-	// ErrUnknownOutcome means that a write was sent and no response came. The write may have taken effect, or may still do so while the request is in transit. The error also wraps the cause.
+	// ErrUnknownOutcome means that a write was sent and no response came. The write may have taken effect, or may still
+	// do so while the request is in transit. The error also wraps the cause.
 	ErrUnknownOutcome = errors.New("outcome unknown: the request was sent and may have taken effect")
-	// ErrDeliveryTimeout means that a record was not written within ProducerConfig.DeliveryTimeout. Unless the error also wraps ErrUnknownOutcome, the record is not in the log.
+	// ErrDeliveryTimeout means that a record was not written within ProducerConfig.DeliveryTimeout. Unless the error
+	// also wraps ErrUnknownOutcome, the record is not in the log.
 	ErrDeliveryTimeout = errors.New("mq: delivery timeout")
 	// ErrNotAssigned means that a call named a partition that the consumer does not have, or no longer has.
 	ErrNotAssigned = errors.New("mq: partition is not assigned to this consumer")
-	// ErrNoOffset means that a partition's offset is missing or out of range, and ConsumerConfig.AutoOffsetReset is ResetNone.
+	// ErrNoOffset means that a partition's offset is missing or out of range, and ConsumerConfig.AutoOffsetReset is
+	// ResetNone.
 	ErrNoOffset = errors.New("mq: no valid offset to start from")
 	// ErrProtocol means that a peer sent bytes that the Kafka protocol does not allow. The connection is closed.
 	ErrProtocol = transport.ErrProtocol
@@ -27,7 +30,8 @@ var (
 	ErrVersion = transport.ErrVersion
 )
 
-// Error is an error code of the Kafka protocol, as a broker sent it. The constants ErrXxx name them; compare with errors.Is:
+// Error is an error code of the Kafka protocol, as a broker sent it. The constants ErrXxx name them; compare with
+// errors.Is:
 //
 //	if errors.Is(err, mq.ErrTopicAlreadyExists) { … }
 //
@@ -40,7 +44,8 @@ func (e Error) Error() string { return kerr.Code(e).String() }
 // Code returns the number on the wire.
 func (e Error) Code() int16 { return int16(e) }
 
-// Retriable reports whether the protocol calls the error retriable: the same request may succeed later without a change.
+// Retriable reports whether the protocol calls the error retriable: the same request may succeed later without a
+// change.
 func (e Error) Retriable() bool { return kerr.Code(e).Retriable() }
 
 // codeError returns nil for code 0 and an Error otherwise.
@@ -51,7 +56,8 @@ func codeError(code int16) error {
 	return Error(code)
 }
 
-// OpError adds the operation and its subject to an error. Err is the cause: an Error from a broker, a network error, a context's error, or one of this package's Err variables. errors.Is and errors.As unwrap it.
+// OpError adds the operation and its subject to an error. Err is the cause: an Error from a broker, a network error, a
+// context's error, or one of this package's Err variables. errors.Is and errors.As unwrap it.
 type OpError struct {
 	Op      string // "create topic", "commit", …
 	Subject string // what it was done to: "orders", "orders/3", "group billing"; may be empty
@@ -75,7 +81,9 @@ func (e *OpError) Error() string {
 // Unwrap returns Err.
 func (e *OpError) Unwrap() error { return e.Err }
 
-// UnreadableError is what Consumer.Records yields, within an *OpError, for records that cannot be read: they are corrupt, have message format 0 or 1 from before Kafka 0.11, or exceed ConsumerConfig.BatchBytesMax. The consumer keeps retrying unless the program skips them:
+// UnreadableError is what Consumer.Records yields, within an *OpError, for records that cannot be read: they are
+// corrupt, have message format 0 or 1 from before Kafka 0.11, or exceed ConsumerConfig.BatchBytesMax. The consumer
+// keeps retrying unless the program skips them:
 //
 //	if bad, ok := errors.AsType[*mq.UnreadableError](err); ok {
 //		err = consumer.Seek(bad.TopicPartition, bad.Next)

@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"maps"
 	"math"
+	"reflect"
 	"slices"
 	"sync"
 	"sync/atomic"
@@ -18,19 +19,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not linger.
+// ProducerConfig configures a Producer. The zero value is idempotent, waits for every in-sync replica and does not
+// linger.
 type ProducerConfig struct {
 	// Acks says which replicas must have a record before its callback runs. Any value but AcksAll disables idempotence.
 	Acks Acks
-	// DisableIdempotence lets a retry write a record twice. To keep the order, each partition then has only one batch in flight.
+	// DisableIdempotence lets a retry write a record twice. To keep the order, each partition then has only one batch
+	// in flight.
 	DisableIdempotence bool
 	// Partitioner chooses the partition. Nil: DefaultPartitioner.
 	Partitioner Partitioner
 	// Compression is the codec for batches. A batch that would grow is sent uncompressed.
 	Compression Compression
-	// Linger is how long a batch that is not full waits for more records. 0: a batch is sent as soon as InFlightMax allows, so batches form by themselves under load.
+	// Linger is how long a batch that is not full waits for more records. 0: a batch is sent as soon as InFlightMax
+	// allows, so batches form by themselves under load.
 	Linger time.Duration
-	// BatchBytesMax bounds one batch before compression; it must not exceed the topic's max.message.bytes. 0: 1,000,000.
+	// BatchBytesMax bounds one batch before compression; it must not exceed the topic's max.message.bytes. 0:
+	// 1,000,000.
 	BatchBytesMax int
 	// BufferBytesMax bounds the encoded records that are not yet acknowledged; Send blocks beyond it. 0: 64 MiB.
 	BufferBytesMax int
@@ -38,11 +43,15 @@ type ProducerConfig struct {
 	InFlightMax int
 	// DeliveryTimeout is how long after Send the producer keeps trying to write a record. 0: 2 minutes.
 	DeliveryTimeout time.Duration
-	// UnknownTopicTimeout is how long Send waits for an unknown topic or partition, since a new one takes a moment to reach all brokers. 0: 5 s.
+	// UnknownTopicTimeout is how long Send waits for an unknown topic or partition, since a new one takes a moment to
+	// reach all brokers. 0: 5 s.
 	UnknownTopicTimeout time.Duration
-	// TransactionalID makes the producer transactional: it sends only within Transact and Process. The cluster ends any transaction that an earlier producer with this id left open, so give each instance of the program its own id, the same after each restart. Empty: no transactions.
+	// TransactionalID makes the producer transactional: it sends only within Transact and Process. The cluster ends any
+	// transaction that an earlier producer with this id left open, so give each instance of the program its own id, the
+	// same after each restart. Empty: no transactions.
 	TransactionalID string
-	// TransactionTimeout is how long a transaction may stay open before the cluster aborts it, so that ReadCommitted consumers do not wait for a dead producer. 0: 1 minute. By default, brokers reject more than 15 minutes.
+	// TransactionTimeout is how long a transaction may stay open before the cluster aborts it, so that ReadCommitted
+	// consumers do not wait for a dead producer. 0: 1 minute. By default, brokers reject more than 15 minutes.
 	TransactionTimeout time.Duration
 	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set.
 	AutoCreateTopics bool
@@ -53,21 +62,8 @@ const requestBytesMax = 8 << 20
 
 // withDefaults checks the configuration and fills in what is zero.
 func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
-	for _, v := range []struct {
-		name  string
-		value int64
-	}{
-		{"Linger", int64(cfg.Linger)},
-		{"BatchBytesMax", int64(cfg.BatchBytesMax)},
-		{"BufferBytesMax", int64(cfg.BufferBytesMax)},
-		{"InFlightMax", int64(cfg.InFlightMax)},
-		{"DeliveryTimeout", int64(cfg.DeliveryTimeout)},
-		{"UnknownTopicTimeout", int64(cfg.UnknownTopicTimeout)},
-		{"TransactionTimeout", int64(cfg.TransactionTimeout)},
-	} {
-		if v.value < 0 {
-			return cfg, fmt.Errorf("mq: ProducerConfig.%s is negative", v.name)
-		}
+	if err := checkNotNegative(reflect.ValueOf(cfg)); err != nil {
+		return cfg, err
 	}
 	switch {
 	case cfg.Acks < AcksAll || cfg.Acks > AcksNone:
@@ -100,9 +96,11 @@ func (cfg ProducerConfig) withDefaults() (ProducerConfig, error) {
 	return cfg, nil
 }
 
-// Producer writes records. All methods are safe for concurrent use. Records that one goroutine sends to one partition keep their order.
+// Producer writes records. All methods are safe for concurrent use. Records that one goroutine sends to one partition
+// keep their order.
 //
-// It is idempotent by default: a retry never writes a record twice or out of order (KIP-98, KIP-360). An error that wraps ErrUnknownOutcome means that the record may or may not be in the log.
+// It is idempotent by default: a retry never writes a record twice or out of order (KIP-98, KIP-360). An error that
+// wraps ErrUnknownOutcome means that the record may or may not be in the log.
 type Producer struct {
 	c      *Client
 	cfg    ProducerConfig
@@ -116,7 +114,7 @@ type Producer struct {
 	finisher producerFinisher
 	identity producerIdentity
 	txns     *transactor // nil without a TransactionalID
-	waits    sync.Pool // of *syncWait; per producer, since channels belong to a synctest bubble
+	waits    sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	mu struct {
 		sync.Mutex
@@ -153,11 +151,15 @@ func (c *Client) NewProducer(cfg ProducerConfig) (*Producer, error) {
 	return p, nil
 }
 
-// Send adds a record to its partition's batch. It blocks while the buffer is full, and until the metadata of a new topic or partition is known; ctx bounds only that blocking, not the delivery. Record says who owns r and its bytes.
+// Send adds a record to its partition's batch. It blocks while the buffer is full, and until the metadata of a new
+// topic or partition is known; ctx bounds only that blocking, not the delivery. Record says who owns r and its bytes.
 //
-// done, which may be nil, is called once, when the record has been written or has failed. A producer's callbacks all run on one goroutine, for each partition in the order of Send, and must not block. If Send returns an error, the record was not accepted and done is not called.
+// done, which may be nil, is called once, when the record has been written or has failed. A producer's callbacks all
+// run on one goroutine, for each partition in the order of Send, and must not block. If Send returns an error, the
+// record was not accepted and done is not called.
 //
-// Send returns ErrClosed, ErrMessageTooLarge, ErrUnknownTopicOrPartition or ctx's error. done gets a broker's error, ErrDeliveryTimeout or ErrClosed, any of which may also wrap ErrUnknownOutcome.
+// Send returns ErrClosed, ErrMessageTooLarge, ErrUnknownTopicOrPartition or ctx's error. done gets a broker's error,
+// ErrDeliveryTimeout or ErrClosed, any of which may also wrap ErrUnknownOutcome.
 func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error)) error {
 	if p.txns != nil {
 		return errOutsideTransaction
@@ -165,7 +167,8 @@ func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error
 	return p.send(ctx, r, producerEntry{record: r, done: done})
 }
 
-// SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
+// SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its
+// partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
 func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	if p.txns != nil {
 		return errOutsideTransaction
@@ -234,7 +237,9 @@ func recordSizeBound(r *Record) int {
 	return n
 }
 
-// Flush sends lingering batches, and waits until every record accepted before the call has been written or has failed, and its callback has run. It returns ctx's error or ErrClosed. From a callback it fails at once, since it would deadlock.
+// Flush sends lingering batches, and waits until every record accepted before the call has been written or has failed,
+// and its callback has run. It returns ctx's error or ErrClosed. From a callback it fails at once, since it would
+// deadlock.
 func (p *Producer) Flush(ctx context.Context) error {
 	if err := p.refuseCallback("flush"); err != nil {
 		return err
@@ -272,7 +277,8 @@ func (p *Producer) refuseCallback(op string) error {
 	return &OpError{Op: op, Err: errors.New("mq: called from a callback of the producer, for which it would wait")}
 }
 
-// Shutdown flushes, then closes. If ctx ends first, the remaining records fail as in Close, and Shutdown returns ctx's error. From one of the producer's callbacks it fails at once, as Flush does, and the producer stays open.
+// Shutdown flushes, then closes. If ctx ends first, the remaining records fail as in Close, and Shutdown returns ctx's
+// error. From one of the producer's callbacks it fails at once, as Flush does, and the producer stays open.
 func (p *Producer) Shutdown(ctx context.Context) error {
 	if err := p.refuseCallback("shut down"); err != nil {
 		return err
@@ -281,7 +287,9 @@ func (p *Producer) Shutdown(ctx context.Context) error {
 	return errors.Join(err, p.Close())
 }
 
-// Close fails the records that are not yet written with ErrClosed, and also ErrUnknownOutcome if they were sent; use Shutdown to lose nothing. It waits for their callbacks, unless it is called from one: then it returns at once and the others run afterwards. It is idempotent.
+// Close fails the records that are not yet written with ErrClosed, and also ErrUnknownOutcome if they were sent; use
+// Shutdown to lose nothing. It waits for their callbacks, unless it is called from one: then it returns at once and the
+// others run afterwards. It is idempotent.
 func (p *Producer) Close() error {
 	p.mu.Lock()
 	if p.mu.closed {
@@ -320,10 +328,12 @@ func (p *Producer) isClosed() bool {
 	return p.mu.closed
 }
 
-// Partitioner chooses a record's partition among n > 0. sticky is the partition that records without a preference currently share; it changes with every batch. Send calls the partitioner, concurrently.
+// Partitioner chooses a record's partition among n > 0. sticky is the partition that records without a preference
+// currently share; it changes with every batch. Send calls the partitioner, concurrently.
 type Partitioner func(r *Record, n, sticky int32) int32
 
-// DefaultPartitioner partitions as Kafka's Java client does: by the murmur2 hash of the key, and records without a key stick to one random partition for a batch (KIP-480).
+// DefaultPartitioner partitions as Kafka's Java client does: by the murmur2 hash of the key, and records without a key
+// stick to one random partition for a batch (KIP-480).
 func DefaultPartitioner(r *Record, n, sticky int32) int32 {
 	if r.Key == nil {
 		return sticky
@@ -363,7 +373,8 @@ func murmur2(b []byte) uint32 {
 	return h ^ h>>15
 }
 
-// producerIdentity is the producer id that the cluster assigned (KIP-98). Each partition counts its own sequence and may bump its own epoch, since brokers keep both per partition.
+// producerIdentity is the producer id that the cluster assigned (KIP-98). Each partition counts its own sequence and
+// may bump its own epoch, since brokers keep both per partition.
 type producerIdentity struct {
 	turn chan struct{} // a lock: holds a value while no InitProducerID is in flight
 

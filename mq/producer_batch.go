@@ -16,36 +16,37 @@ type batchState int8
 
 const (
 	batchQueued   batchState = iota // in producerPartition.queue
-	batchInFlight // in producerPartition.sent, awaiting its response
-	batchFailed // in producerPartition.sent, to be resent once the partition has nothing in flight
+	batchInFlight                   // in producerPartition.sent, awaiting its response
+	batchFailed                     // in producerPartition.sent, to be resent once the partition has nothing in flight
 	batchDone                       // in neither
 )
 
-// producerBatch is an unfinished record batch. Its partition's mutex guards it, with two exceptions: while busy is set, builder and bytes belong to the sink that encodes it, and once it is done, entries belongs to the finisher.
+// producerBatch is an unfinished record batch. Its partition's mutex guards it, with two exceptions: while busy is set,
+// builder and bytes belong to the sink that encodes it, and once it is done, entries belongs to the finisher.
 type producerBatch struct {
 	pp      *producerPartition
 	builder batch.Builder
 	bytes   []byte // the encoded batch, valid once it was sent; aliases the builder
 	entries []producerEntry
 
-	created     time.Time
-	stamp       time.Time // the cached result of now
-	stampUntil  time.Duration // how long after created the cache is valid
-	size        int64         // accounted in the producer's buffer
-	callbacks   int // how many entries have a callback
-	state       batchState
-	sealed      bool // accepts no more records
-	busy        bool // being encoded
-	leaked      bool // done while busy: left to the garbage collector
-	sequenced   bool
-	maybe       bool // by an earlier attempt
-	attempt     int // unique in the partition, so that late responses are recognized
-	pid         int64
-	epoch       int16
-	seq         int32
-	leaderEpoch int32
-	flushers    []*flushWait
-	err         error // for callbacks, once done
+	created      time.Time
+	stamp        time.Time     // the cached result of now
+	stampUntil   time.Duration // how long after created the cache is valid
+	size         int64         // accounted in the producer's buffer
+	callbacks    int           // how many entries have a callback
+	state        batchState
+	sealed       bool // accepts no more records
+	busy         bool // being encoded
+	leaked       bool // done while busy: left to the garbage collector
+	sequenced    bool
+	maybeWritten bool // by an earlier attempt
+	attempt      int  // unique in the partition, so that late responses are recognized
+	pid          int64
+	epoch        int16
+	seq          int32
+	leaderEpoch  int32
+	flushers     []*flushWait
+	err          error // for callbacks, once done
 }
 
 // producerEntry is a record in a batch, with its callback or its waiter.

@@ -11,31 +11,34 @@ import (
 
 // producerPartition is a producer's queue for one partition.
 //
-// Invariants: sent and queue together hold the unfinished batches in the order of Send; sequenced batches come before all others; sent holds at most inFlightMaxLocked batches; nothing is sent while recovering. A resent batch keeps its sequence number, so that the broker can deduplicate it, unless the epoch was bumped once it was certainly not in the log.
+// Invariants: sent and queue together hold the unfinished batches in the order of Send; sequenced batches come before
+// all others; sent holds at most inFlightMaxLocked batches; nothing is sent while recovering. A resent batch keeps its
+// sequence number, so that the broker can deduplicate it, unless the epoch was bumped once it was certainly not in the
+// log.
 type producerPartition struct {
 	p      *Producer
 	topic  *producerTopic
 	number int32
 
 	mu          sync.Mutex
-	closed      error // why it accepts no more records
-	bytesMax    int // of a batch; lowered when the broker rejects one as too large
+	closed      error         // why it accepts no more records
+	bytesMax    int           // of a batch; lowered when the broker rejects one as too large
 	sink        *producerSink // of the leader; nil: none is known
 	leaderEpoch int32
 	queue       []*producerBatch // to be sent, in order; only the last one may be unsealed
 	sent        []*producerBatch // sent, in order; batchInFlight or batchFailed
-	inFlight    int // how many of sent are batchInFlight
+	inFlight    int              // how many of sent are batchInFlight
 	scheduled   bool             // in sink's ready list
 	recovering  bool             // something failed: nothing is sent until nothing is in flight
-	raise       bool // after the recovery, once no queued batch can be in the log
-	divided     bool // the recovery is only for a split batch: no backoff
-	held        bool // a backoff is running
+	bump        bool             // after the recovery, once no queued batch can be in the log
+	split       bool             // the recovery is only for a split batch: no backoff
+	held        bool             // a backoff is running
 	hold        *time.Timer      // ends the backoff, or the linger of the first batch
 	failures    int              // in a row
-	refusal     Error // of the leader's last response
-	unknown     time.Time // since when the leader reports the partition as unknown
+	lastCode    Error            // of the leader's last response
+	unknown     time.Time        // since when the leader reports the partition as unknown
 	attempts    int
-	request     int64 // number of the last request with a batch of this partition
+	request     int64                // number of the last request with a batch of this partition
 	headers     []batch.RecordHeader // scratch
 
 	pid   int64 // -1: none yet
@@ -48,12 +51,14 @@ func (pp *producerPartition) name() string {
 	return TopicPartition{pp.topic.name, pp.number}.String()
 }
 
-// inFlightMaxLocked returns how many batches may be in flight. That is one until the broker has acknowledged the first of a sequence, since a broker accepts any sequence number from an unknown producer: if it rejected the first batch, say because it was not yet the leader, and accepted the second, their order would be lost.
+// inFlightMaxLocked returns how many batches may be in flight. That is one until the broker has acknowledged the first
+// of a sequence, since a broker accepts any sequence number from an unknown producer: if it rejected the first batch,
+// say because it was not yet the leader, and accepted the second, their order would be lost.
 func (pp *producerPartition) inFlightMaxLocked() int {
 	switch {
 	case pp.p.cfg.Acks == AcksNone:
 		return pp.p.cfg.InFlightMax
-	case pp.p.cfg.DisableIdempotence, !pp.known, pp.raise:
+	case pp.p.cfg.DisableIdempotence, !pp.known, pp.bump:
 		return 1
 	}
 	return pp.p.cfg.InFlightMax
@@ -151,7 +156,8 @@ func (pp *producerPartition) resumeLocked() {
 	pp.scheduleLocked()
 }
 
-// take passes the first batch to the sink, sequenced and busy, or returns nil if there is nothing to send to it now. request numbers the request, which may hold only one batch per partition: of two, Apache Kafka sees only the last.
+// take passes the first batch to the sink, sequenced and busy, or returns nil if there is nothing to send to it now.
+// request numbers the request, which may hold only one batch per partition: of two, Apache Kafka sees only the last.
 func (pp *producerPartition) take(s *producerSink, request, pid int64, epoch int16) *producerBatch {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -199,7 +205,8 @@ func (pp *producerPartition) sequenceLocked(b *producerBatch, pid int64, epoch i
 	b.pid = pp.pid
 }
 
-// findLocked returns the index in sent of the given attempt, or -1 if its response no longer matters. The caller must not touch b before that, since b may have been recycled.
+// findLocked returns the index in sent of the given attempt, or -1 if its response no longer matters. The caller must
+// not touch b before that, since b may have been recycled.
 func (pp *producerPartition) findLocked(b *producerBatch, attempt int) int {
 	for i, s := range pp.sent {
 		if s == b && s.attempt == attempt && s.state == batchInFlight {
@@ -235,7 +242,7 @@ type producerResult struct {
 }
 
 // handleResult processes the outcome of one attempt to send a batch.
-func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerResult) {
+func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r producerResult) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	i := pp.findLocked(b, attempt)
@@ -245,17 +252,17 @@ func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerR
 	pp.inFlight--
 	b.state = batchFailed // until found otherwise
 	if r.lost != nil {
-		b.maybe = b.maybe || r.sent
+		b.maybeWritten = b.maybeWritten || r.sent
 		if r.sent && pp.p.cfg.Acks == AcksNone { // no response will ever tell
 			pp.finishLocked(i, -1, -1, unknownOutcome(r.lost))
 		}
 		pp.recovering = true
-		pp.doubtLeaderLocked()
+		pp.suspectLeaderLocked()
 		pp.settleLocked()
 		pp.scheduleLocked()
 		return
 	}
-	pp.refusal = r.code
+	pp.lastCode = r.code
 	if r.code != ErrUnknownTopicOrPartition {
 		pp.unknown = time.Time{}
 	}
@@ -267,21 +274,21 @@ func (pp *producerPartition) answered(b *producerBatch, attempt int, r producerR
 	case sequenceError(r.code) && !pp.p.cfg.DisableIdempotence:
 		pp.outOfSequenceLocked(i, r)
 	case r.code.Retriable() && !pp.unknownForLongLocked(r.code):
-		b.maybe = b.maybe || !notWritten(r.code)
+		b.maybeWritten = b.maybeWritten || !notWritten(r.code)
 		pp.recovering = true
 		if r.code != ErrNotEnoughReplicas && r.code != ErrNotEnoughReplicasAfterAppend && r.code != ErrConcurrentTransactions {
-			pp.doubtLeaderLocked()
+			pp.suspectLeaderLocked()
 		}
-	case (r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge) && len(b.entries) > 1 && !b.maybe:
+	case (r.code == ErrMessageTooLarge || r.code == ErrRecordListTooLarge) && len(b.entries) > 1 && !b.maybeWritten:
 		limit := b.builder.Size() / 2
 		pp.bytesMax = min(pp.bytesMax, limit)
-		pp.divideLocked(i, limit, nil)
-	case len(r.bad) > 0 && !b.maybe && notWritten(r.code):
-		pp.refusedForLocked(i, r)
+		pp.splitLocked(i, limit, nil)
+	case len(r.bad) > 0 && !b.maybeWritten && notWritten(r.code):
+		pp.rejectRecordsLocked(i, r)
 	default:
-		pp.refusedLocked(i, r)
+		pp.rejectLocked(i, r)
 	}
-	pp.recovering = pp.recovering || pp.raise // what the bump waits for may be over
+	pp.recovering = pp.recovering || pp.bump // what the bump waits for may be over
 	pp.settleLocked()
 	pp.scheduleLocked()
 }
@@ -326,23 +333,25 @@ func (pp *producerPartition) doneLocked(b *producerBatch, base, appendTime int64
 	}
 }
 
-// settleLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue. While the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under the old epoch.
+// settleLocked ends a recovery once nothing is in flight: the failed batches return to the front of the queue. While
+// the first of them may have been written, it is resent unchanged, since the broker deduplicates it only under the old
+// epoch.
 func (pp *producerPartition) settleLocked() {
 	if !pp.recovering || pp.inFlight > 0 || slices.ContainsFunc(pp.sent, func(b *producerBatch) bool { return b.busy }) {
 		return
 	}
 	pp.recovering = false
 	if len(pp.sent) > 0 {
-		if !pp.divided {
+		if !pp.split {
 			pp.failures++
 		}
-		pp.divided = false
+		pp.split = false
 		pp.queue = slices.Concat(pp.sent, pp.queue)
 		pp.sent = pp.sent[:0]
 	}
-	if pp.raise && (len(pp.queue) == 0 || !pp.queue[0].maybe) {
-		pp.raise = false
-		pp.raiseEpochLocked()
+	if pp.bump && (len(pp.queue) == 0 || !pp.queue[0].maybeWritten) {
+		pp.bump = false
+		pp.bumpEpochLocked()
 	}
 	for _, b := range pp.queue {
 		b.state = batchQueued
@@ -352,8 +361,9 @@ func (pp *producerPartition) settleLocked() {
 	}
 }
 
-// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the epochs are exhausted. No queued batch is in the log: the first was rejected or never sent, and the others come after it.
-func (pp *producerPartition) raiseEpochLocked() {
+// bumpEpochLocked starts a new sequence under the next epoch, or under a new producer id if the epochs are exhausted.
+// No queued batch is in the log: the first was rejected or never sent, and the others come after it.
+func (pp *producerPartition) bumpEpochLocked() {
 	if pp.p.txns != nil { // the transaction has failed, and the next one has another epoch
 		queue := pp.queue
 		pp.queue = nil
@@ -370,11 +380,12 @@ func (pp *producerPartition) raiseEpochLocked() {
 	}
 	pp.next, pp.known = 0, false
 	for _, b := range pp.queue {
-		b.sequenced, b.maybe = false, false
+		b.sequenced, b.maybeWritten = false, false
 	}
 }
 
-// moved points the partition to its leader. Batches in flight to another broker are resent; the new leader deduplicates.
+// moved points the partition to its leader. Batches in flight to another broker are resent; the new leader
+// deduplicates.
 func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -388,7 +399,7 @@ func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	}
 	for _, b := range pp.sent {
 		if b.state == batchInFlight {
-			b.state, b.maybe = batchFailed, true
+			b.state, b.maybeWritten = batchFailed, true
 			pp.inFlight--
 			pp.recovering = true
 		}
@@ -401,8 +412,9 @@ func (pp *producerPartition) moved(s *producerSink, leaderEpoch int32) {
 	pp.scheduleLocked()
 }
 
-// recreated records that the topic was created again, so the broker does not know this producer and accepts any sequence.
-func (pp *producerPartition) forgotten() {
+// recreated records that the topic was created again, so the broker does not know this producer and accepts any
+// sequence.
+func (pp *producerPartition) recreated() {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	pp.known, pp.bytesMax = false, pp.p.cfg.BatchBytesMax
@@ -437,17 +449,17 @@ func (pp *producerPartition) failQueueLocked(cause func(*producerBatch) error) {
 			kept = append(kept, b)
 			continue
 		}
-		if b.maybe {
+		if b.maybeWritten {
 			err = unknownOutcome(err)
 		}
-		pp.raise = pp.raise || b.sequenced
+		pp.bump = pp.bump || b.sequenced
 		pp.doneLocked(b, -1, -1, err)
 	}
 	clear(pp.queue[len(kept):])
 	pp.queue = kept
-	if pp.raise && len(pp.sent) == 0 && !pp.recovering {
-		pp.raise = false
-		pp.raiseEpochLocked()
+	if pp.bump && len(pp.sent) == 0 && !pp.recovering {
+		pp.bump = false
+		pp.bumpEpochLocked()
 	}
 }
 
@@ -457,13 +469,14 @@ func (pp *producerPartition) lateError() error {
 	if t := pp.p.c.cluster.View().Topics[pp.topic.name]; t != nil && int(pp.number) < len(t.Partitions) {
 		e.Detail = PartitionInfo(t.Partitions[pp.number]).noLeader()
 	}
-	if e.Detail == "" && pp.refusal != 0 {
-		e.Detail = "the leader's last answer was " + pp.refusal.Error()
+	if e.Detail == "" && pp.lastCode != 0 {
+		e.Detail = "the leader's last answer was " + pp.lastCode.Error()
 	}
 	return e
 }
 
-// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too: without it they cannot be in sequence, and their outcome could not be determined.
+// expire fails the batches that were not written in time. If one of them was sent, all later sent batches fail too:
+// without it they cannot be in sequence, and their outcome could not be determined.
 func (pp *producerPartition) expire(now time.Time) {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
@@ -475,7 +488,7 @@ func (pp *producerPartition) expire(now time.Time) {
 		for len(pp.sent) > 0 {
 			b := pp.sent[0]
 			err := pp.lateError()
-			if b.maybe || b.state == batchInFlight {
+			if b.maybeWritten || b.state == batchInFlight {
 				err = unknownOutcome(err)
 			}
 			pp.finishLocked(0, -1, -1, err)
@@ -493,8 +506,8 @@ func (pp *producerPartition) expire(now time.Time) {
 		})
 	}
 	if raise && pp.pid >= 0 {
-		pp.raise = false
-		pp.raiseEpochLocked()
+		pp.bump = false
+		pp.bumpEpochLocked()
 	}
 	pp.scheduleLocked()
 }
@@ -525,7 +538,7 @@ func (pp *producerPartition) close(cause error) {
 	}
 	for _, b := range slices.Concat(pp.sent, pp.queue) {
 		err := error(&OpError{Op: "produce to", Subject: pp.name(), Err: cause})
-		if b.maybe || b.state == batchInFlight {
+		if b.maybeWritten || b.state == batchInFlight {
 			err = unknownOutcome(err)
 		}
 		pp.doneLocked(b, -1, -1, err)

@@ -10,7 +10,7 @@ import (
 )
 
 // suspectLeaderLocked asks for new metadata, preferably from another broker than the leader.
-func (pp *producerPartition) doubtLeaderLocked() {
+func (pp *producerPartition) suspectLeaderLocked() {
 	if pp.sink != nil {
 		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
 			pp.p.c.cluster.Suspect(addr)
@@ -33,7 +33,10 @@ func (pp *producerPartition) unknownForLongLocked(code Error) bool {
 
 // outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
 //
-// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently, and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher epoch (KIP-360); if one can have, the outcome is unknown.
+// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently,
+// and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of
+// its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher
+// epoch (KIP-360); if one can have, the outcome is unknown.
 func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 	b := pp.sent[i]
 	pp.recovering = true
@@ -41,30 +44,32 @@ func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
 		return
 	}
 	if pp.p.txns != nil { // only the coordinator may bump the epoch
-		pp.raise = true
+		pp.bump = true
 		pp.finishLocked(i, -1, -1, pp.errorOf(r))
 		return
 	}
-	if pp.raise && r.code == ErrOutOfOrderSequenceNumber {
-		b.maybe = false
+	if pp.bump && r.code == ErrOutOfOrderSequenceNumber {
+		b.maybeWritten = false
 		return
 	}
 	if r.code == ErrInvalidProducerIDMapping {
 		pp.epoch = math.MaxInt16 // forces a new producer id
 	}
-	if !pp.raise {
-		pp.raise = true
+	if !pp.bump {
+		pp.bump = true
 		pp.p.warn("mq producer: the broker no longer knows this producer's sequence", pp.name(), r.code)
 	}
-	if b.maybe {
+	if b.maybeWritten {
 		pp.finishLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
 	}
 }
 
-// splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets a batch of its own. It returns the index in the old batch of each new batch's first record.
+// splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets
+// a batch of its own. It returns the index in the old batch of each new batch's first record.
 //
-// A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
-func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (first []int) {
+// A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record
+// that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
+func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (first []int) {
 	b := pp.sent[i]
 	var parts []*producerBatch
 	seq := b.seq
@@ -103,37 +108,37 @@ func (pp *producerPartition) divideLocked(i, limit int, bad map[int]string) (fir
 	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
 	b.state, b.leaked = batchDone, b.busy
 	b.recycle()
-	pp.recovering, pp.divided = true, true
+	pp.recovering, pp.split = true, true
 	return first
 }
 
 // rejectRecordsLocked fails the records of sent[i] that the broker named as invalid (KIP-467), and resends the others.
-func (pp *producerPartition) refusedForLocked(i int, r producerResult) {
+func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
 	n := len(pp.sent[i].entries)
 	maps.DeleteFunc(r.bad, func(k int, _ string) bool { return k < 0 || k >= n })
 	if len(r.bad) == 0 {
-		pp.refusedLocked(i, r)
+		pp.rejectLocked(i, r)
 		return
 	}
-	for _, k := range pp.divideLocked(i, math.MaxInt, r.bad) {
+	for _, k := range pp.splitLocked(i, math.MaxInt, r.bad) {
 		message, bad := r.bad[k]
 		if !bad {
 			i++
 			continue
 		}
 		r.message = message
-		pp.refusedLocked(i, r) // removes sent[i]
+		pp.rejectLocked(i, r) // removes sent[i]
 	}
 }
 
 // rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
-func (pp *producerPartition) refusedLocked(i int, r producerResult) {
+func (pp *producerPartition) rejectLocked(i int, r producerResult) {
 	err := pp.errorOf(r)
-	if pp.sent[i].maybe || !notWritten(r.code) {
+	if pp.sent[i].maybeWritten || !notWritten(r.code) {
 		err = unknownOutcome(err)
 	}
 	if !pp.p.cfg.DisableIdempotence {
-		pp.recovering, pp.raise = true, true
+		pp.recovering, pp.bump = true, true
 	}
 	pp.finishLocked(i, -1, -1, err)
 }

@@ -140,11 +140,11 @@ func (t *producerTopic) growLocked(n int) {
 }
 
 // recreatedLocked adapts to a topic that was deleted and created again with n partitions. The producer's mutex is held.
-func (t *producerTopic) anewLocked(id [16]byte, n int) {
+func (t *producerTopic) recreatedLocked(id [16]byte, n int) {
 	t.id = id
 	partitions := *t.partitions.Load()
 	for _, pp := range partitions {
-		pp.forgotten()
+		pp.recreated()
 	}
 	if len(partitions) <= n {
 		return
@@ -155,7 +155,8 @@ func (t *producerTopic) anewLocked(id [16]byte, n int) {
 	}
 }
 
-// missingForLongLocked reports whether the topic has been missing for longer than a recreated one takes to reach all brokers. The producer's mutex is held.
+// missingForLongLocked reports whether the topic has been missing for longer than a recreated one takes to reach all
+// brokers. The producer's mutex is held.
 func (t *producerTopic) missingForLongLocked(tv *transport.Topic) bool {
 	if Error(tv.ErrorCode) != ErrUnknownTopicOrPartition || len(tv.Partitions) > 0 {
 		t.missing = time.Time{}
@@ -199,7 +200,7 @@ func (p *Producer) metadataChanged() {
 				continue
 			}
 			if len(tv.Partitions) > 0 && tv.ID != t.id {
-				t.anewLocked(tv.ID, len(tv.Partitions))
+				t.recreatedLocked(tv.ID, len(tv.Partitions))
 			}
 			t.growLocked(len(tv.Partitions))
 		}
@@ -401,7 +402,7 @@ func (s *producerSink) request(ready []*producerPartition) (rest []*producerPart
 // fill takes a batch from each partition and adds it to the request.
 func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition, pid int64, epoch int16) (items []sinkItem, rest []*producerPartition) {
 	cfg := &s.p.cfg
-	req.TimeoutMillis = int32(max(s.holdMax()/time.Millisecond, 1))
+	req.TimeoutMillis = int32(max(s.ackTimeout()/time.Millisecond, 1))
 	switch cfg.Acks {
 	case AcksAll:
 		req.Acks = -1
@@ -421,7 +422,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 		}
 		if err := b.encode(cfg.Compression); err != nil {
 			attempt := b.attempt
-			pp.answered(b, attempt, producerResult{code: ErrUnknownServerError, message: err.Error()})
+			pp.handleResult(b, attempt, producerResult{code: ErrUnknownServerError, message: err.Error()})
 			continue
 		}
 		total += len(b.bytes)
@@ -443,7 +444,7 @@ func (s *producerSink) fill(req *kmsg.ProduceRequest, ready []*producerPartition
 }
 
 // ackTimeout returns how long a broker may wait for replicas before it responds.
-func (s *producerSink) holdMax() time.Duration {
+func (s *producerSink) ackTimeout() time.Duration {
 	return min(s.p.c.cfg.RequestTimeout, s.p.cfg.DeliveryTimeout)
 }
 
@@ -456,14 +457,14 @@ func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, item
 	for i := range req.Topics {
 		clear(req.Topics[i].Partitions)
 	}
-	version, timeout := req.Version, s.holdMax()+s.p.c.cfg.RequestTimeout/2
+	version, timeout := req.Version, s.ackTimeout()+s.p.c.cfg.RequestTimeout/2
 	var err error
 	if req.Acks == 0 {
 		err = conn.SendOneWay(f, timeout, func(err error) {
 			s.settle(items, producerResult{base: -1, appendTime: -1, lost: err, sent: transport.WasSent(err)})
 		})
 	} else {
-		err = conn.Send(f, timeout, func(body []byte, err error) { s.answered(conn, version, items, body, err) })
+		err = conn.Send(f, timeout, func(body []byte, err error) { s.handleResponse(conn, version, items, body, err) })
 	}
 	if err != nil {
 		s.settle(items, producerResult{lost: err})
@@ -473,13 +474,13 @@ func (s *producerSink) send(conn *transport.Conn, req *kmsg.ProduceRequest, item
 // settle gives all batches of a request the same result.
 func (s *producerSink) settle(items []sinkItem, r producerResult) {
 	for _, it := range items {
-		it.pp.answered(it.b, it.attempt, r)
+		it.pp.handleResult(it.b, it.attempt, r)
 	}
 	s.finished()
 }
 
 // handleResponse passes each batch its part of the response. It runs on the connection's reading goroutine.
-func (s *producerSink) answered(conn *transport.Conn, version int16, items []sinkItem, body []byte, err error) {
+func (s *producerSink) handleResponse(conn *transport.Conn, version int16, items []sinkItem, body []byte, err error) {
 	var resp *kmsg.ProduceResponse
 	if err == nil {
 		var r kmsg.Response
@@ -508,12 +509,12 @@ func (s *producerSink) answered(conn *transport.Conn, version int16, items []sin
 			it := items[i]
 			items[i].pp = nil
 			next = i + 1
-			it.pp.answered(it.b, it.attempt, resultOf(part))
+			it.pp.handleResult(it.b, it.attempt, resultOf(part))
 		}
 	}
 	for _, it := range items {
 		if it.pp != nil { // missing from the response
-			it.pp.answered(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
+			it.pp.handleResult(it.b, it.attempt, producerResult{lost: ErrProtocol, sent: true})
 		}
 	}
 	s.finished()
@@ -521,9 +522,7 @@ func (s *producerSink) answered(conn *transport.Conn, version int16, items []sin
 
 func resultOf(part *kmsg.ProduceResponseTopicPartition) producerResult {
 	r := producerResult{code: Error(part.ErrorCode), base: part.BaseOffset, appendTime: part.LogAppendTime}
-	if part.ErrorMessage != nil {
-		r.message = *part.ErrorMessage
-	}
+	r.message = deref(part.ErrorMessage)
 	for _, e := range part.ErrorRecords {
 		if r.bad == nil {
 			r.bad = make(map[int]string, len(part.ErrorRecords))

@@ -123,7 +123,8 @@ func (w *flushWait) done() {
 	}
 }
 
-// producerFinisher runs callbacks, in the order in which batches complete. Its goroutine starts with the first callback, and ends when the producer is closed and none is left.
+// producerFinisher runs callbacks, in the order in which batches complete. Its goroutine starts with the first
+// callback, and ends when the producer is closed and none is left.
 type producerFinisher struct {
 	p        *Producer
 	callback callback

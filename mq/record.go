@@ -9,9 +9,13 @@ import (
 
 // Record is one record of a topic's partition.
 //
-// To produce, set Topic and Value, and optionally Key, Headers and Timestamp. Send encodes the record before it returns and keeps no reference to Key, Value and Headers. It keeps the pointer until the record's callback has run, and before that fills in Partition, Offset, LeaderEpoch and a zero Timestamp. Do not change or resend the Record until then.
+// To produce, set Topic and Value, and optionally Key, Headers and Timestamp. Send encodes the record before it returns
+// and keeps no reference to Key, Value and Headers. It keeps the pointer until the record's callback has run, and
+// before that fills in Partition, Offset, LeaderEpoch and a zero Timestamp. Do not change or resend the Record until
+// then.
 //
-// A consumed record and its bytes stay valid for as long as the caller keeps them, but must not be modified. They share memory with their whole batch, so use bytes.Clone to keep a few records for long.
+// A consumed record and its bytes stay valid for as long as the caller keeps them, but must not be modified. They share
+// memory with their whole batch, so use bytes.Clone to keep a few records for long.
 type Record struct {
 	Topic     string
 	Partition int32 // set by Send, except with ManualPartitioner
@@ -23,7 +27,8 @@ type Record struct {
 	// Timestamp has millisecond precision. Zero when producing: the time of Send. When consuming it is the
 	// producer's time or the broker's, as the topic's message.timestamp.type says.
 	Timestamp time.Time
-	// Key selects the partition, and identifies the record for compaction. Nil is no key, which differs from an empty one.
+	// Key selects the partition, and identifies the record for compaction. Nil is no key, which differs from an empty
+	// one.
 	Key []byte
 	// Value is the payload. Nil is no value: a tombstone on a compacted topic.
 	Value   []byte
@@ -46,7 +51,10 @@ func (r *Record) Header(key string) ([]byte, bool) {
 	return nil, false
 }
 
-// DecodeBatch returns the records of the record batch at the start of b, for programs that inspect a broker's files. The batch must have format 2 and decompress to at most bytesMax bytes. A transaction marker counts as a record. The records have no Topic and Partition, and may share memory with b. DecodeBatch does not verify the checksum; with an error it returns the records before the damage.
+// DecodeBatch returns the records of the record batch at the start of b, for programs that inspect a broker's files.
+// The batch must have format 2 and decompress to at most bytesMax bytes. A transaction marker counts as a record. The
+// records have no Topic and Partition, and may share memory with b. DecodeBatch does not verify the checksum; with an
+// error it returns the records before the damage.
 func DecodeBatch(b []byte, bytesMax int) (records []Record, _ error) {
 	h, b, _, err := batch.Cut(b)
 	if err != nil {

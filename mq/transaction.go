@@ -9,7 +9,8 @@ import (
 	"time"
 )
 
-// Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function returns. Its methods are safe for concurrent use.
+// Transaction is what Producer.Transact and Producer.Process pass to their function. It is valid until that function
+// returns. Its methods are safe for concurrent use.
 type Transaction struct {
 	t      *transactor
 	ctx    context.Context // ends with the transaction or the producer
@@ -17,13 +18,13 @@ type Transaction struct {
 	unlink func() bool // detaches ctx from the producer's context
 	// implicit: partitions join by being written to (KIP-890), not by AddPartitionsToTxn.
 	implicit bool
-	joining  chan struct{} // a lock: holds a value while no AddPartitionsToTxn is in flight
+	joining  chan struct{}  // a lock: holds a value while no AddPartitionsToTxn is in flight
 	sending  sync.WaitGroup // calls of Send
 	users    sync.WaitGroup // sinks that are building a request for it
 
 	mu struct {
 		sync.Mutex
-		ended     bool // it accepts nothing more
+		ended     bool                        // it accepts nothing more
 		err       error                       // why it cannot be committed
 		begun     bool                        // the coordinator may know of it
 		joined    map[*producerPartition]bool // those with records; true once added
@@ -31,25 +32,35 @@ type Transaction struct {
 	}
 }
 
-// Transact calls fn and commits what fn sent with tx, to any topics: consumers with ReadCommitted see all of it or nothing. If fn returns an error or panics, or a record cannot be written, the transaction is aborted. The error tells the outcome:
+// Transact calls fn and commits what fn sent with tx, to any topics: consumers with ReadCommitted see all of it or
+// nothing. If fn returns an error or panics, or a record cannot be written, the transaction is aborted. The error tells
+// the outcome:
 //
 //   - nil: it is committed;
 //   - ErrUnknownOutcome: ctx ended during the commit, and it is either committed or aborted as a whole;
 //   - any other: it is aborted, and ReadCommitted never shows any of it. If fn returned an error, it is that one.
 //
-// ErrProducerFenced, alone or joined with fn's error, means that a newer producer has taken over the TransactionalID, and this one can only be closed. Apache Kafka before 4 also returns it after a transaction has exceeded TransactionTimeout. After any other error the producer may be used again.
+// ErrProducerFenced, alone or joined with fn's error, means that a newer producer has taken over the TransactionalID,
+// and this one can only be closed. Apache Kafka before 4 also returns it after a transaction has exceeded
+// TransactionTimeout. After any other error the producer may be used again.
 //
-// A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier producers with its TransactionalID left open.
+// A producer has one transaction at a time; a concurrent call fails. Its first transaction ends any that earlier
+// producers with its TransactionalID left open.
 func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error) error {
 	_, err := p.transact(ctx, fn)
 	return err
 }
 
-// Process consumes, calls fn for each record, and writes what fn sends with tx exactly once: the consumer's offsets are committed in the same transaction (KIP-447). Each transaction takes the available records, for 100 ms at most.
+// Process consumes, calls fn for each record, and writes what fn sends with tx exactly once: the consumer's offsets are
+// committed in the same transaction (KIP-447). Each transaction takes the available records, for 100 ms at most.
 //
-// Process runs until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error. That aborts the transaction and rewinds the consumer to the transaction's start, so the next call, in any process, consumes those records again. A rebalance does the same, but Process continues by itself. So fn may see a record more than once, and its side effects other than sending are repeated.
+// Process runs until ctx ends, and then returns ctx's error, or until fn, the consumer or the cluster returns an error.
+// That aborts the transaction and rewinds the consumer to the transaction's start, so the next call, in any process,
+// consumes those records again. A rebalance does the same, but Process continues by itself. So fn may see a record more
+// than once, and its side effects other than sending are repeated.
 //
-// The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions; Process must be its only loop.
+// The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
+// Process must be its only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
 	for failures := 0; ; {
 		again, err := p.transact(ctx, func(tx *Transaction) error {
@@ -77,7 +88,9 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 	}
 }
 
-// Send adds records to the transaction. It may return before they are written; Transact reports whether they were. It blocks as Producer.Send does, until the context of Transact ends. After an error, the transaction can only be aborted. The transaction owns the records until it has ended; see Record.
+// Send adds records to the transaction. It may return before they are written; Transact reports whether they were. It
+// blocks as Producer.Send does, until the context of Transact ends. After an error, the transaction can only be
+// aborted. The transaction owns the records until it has ended; see Record.
 func (tx *Transaction) Send(records ...*Record) error {
 	tx.mu.Lock()
 	err := tx.mu.err
@@ -103,7 +116,10 @@ func (tx *Transaction) Send(records ...*Record) error {
 // transactionSpan bounds the loop of Transaction.Records, so that transactions stay small and readers do not wait long.
 const transactionSpan = 100 * time.Millisecond
 
-// Records yields a consumer's records as Consumer.Records does, and makes the transaction commit the offsets of all that were yielded, whether or not their loop bodies ended. It waits for the first record, and ends when no more are available, after 100 ms, or with the context of Transact. Process says what the consumer needs, and how an abort rewinds it.
+// Records yields a consumer's records as Consumer.Records does, and makes the transaction commit the offsets of all
+// that were yielded, whether or not their loop bodies ended. It waits for the first record, and ends when no more are
+// available, after 100 ms, or with the context of Transact. Process says what the consumer needs, and how an abort
+// rewinds it.
 func (tx *Transaction) Records(c *Consumer) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
 		if err := tx.enlist(c); err != nil {
@@ -176,7 +192,7 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	if err != nil {
 		return false, &OpError{Op: "begin a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 	}
-	defer p.txns.over(tx)
+	defer p.txns.retire(tx)
 	returned := false
 	defer func() {
 		if !returned { // fn panicked or called runtime.Goexit
@@ -203,17 +219,18 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 	if ended := ctx.Err(); ended != nil && !errors.Is(err, ended) {
 		err = oneLine(ended, err)
 	}
-	again = !p.txns.fenced && ctx.Err() == nil && passing(err)
+	again = !p.txns.fenced && ctx.Err() == nil && transientTxnError(err)
 	return again, &OpError{Op: "commit a transaction of", Subject: p.cfg.TransactionalID, Err: err}
 }
 
 // transientTxnError reports whether err affects only the transaction that it failed.
-func passing(err error) bool {
+func transientTxnError(err error) bool {
 	code, ok := errors.AsType[Error](err)
-	return ok && (groupMovedOn(err) || sequenceError(code) || code == ErrTransactionAbortable || code == ErrInvalidTxnState)
+	return ok && (rebalanced(err) || sequenceError(code) || code == ErrTransactionAbortable || code == ErrInvalidTxnState)
 }
 
-// commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is aborted.
+// commit writes all records and offsets, then commits. After any error but ErrUnknownOutcome the transaction is
+// aborted.
 func (tx *Transaction) commit(ctx context.Context) error {
 	if tx.failure() == nil {
 		var wg sync.WaitGroup
@@ -231,12 +248,12 @@ func (tx *Transaction) commit(ctx context.Context) error {
 		tx.release(txnCommitted)
 		return nil
 	}
-	doubt, err := tx.t.finish(ctx, true)
+	maybeDone, err := tx.t.finish(ctx, true)
 	if err == nil {
 		tx.release(txnCommitted)
 		return nil
 	}
-	tx.t.doubt = doubt && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
+	tx.t.maybeCommitted = maybeDone && !errors.Is(err, ErrInvalidTxnState) // that code means "not committed"
 	switch tx.abort(ctx) {
 	case txnCommitted:
 		return nil
@@ -253,7 +270,8 @@ func (tx *Transaction) begun() bool {
 	return tx.mu.begun
 }
 
-// abort fails the unwritten records and aborts the transaction. It may outlast ctx a little, since readers wait for the end of every transaction. If that time is not enough, the next transaction completes the abort first.
+// abort fails the unwritten records and aborts the transaction. It may outlast ctx a little, since readers wait for the
+// end of every transaction. If that time is not enough, the next transaction completes the abort first.
 func (tx *Transaction) abort(ctx context.Context) txnOutcome {
 	tx.cancel()
 	limit := tx.t.p.c.cfg.RequestTimeout

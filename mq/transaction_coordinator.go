@@ -23,7 +23,8 @@ const (
 	txnUnknown
 )
 
-// The request versions with which partitions join a transaction implicitly, and each transaction gets its own epoch (KIP-890). Brokers treat them so once the cluster has finalized transaction.version at level 2.
+// The request versions with which partitions join a transaction implicitly, and each transaction gets its own epoch
+// (KIP-890). Brokers treat them so once the cluster has finalized transaction.version at level 2.
 const (
 	produceJoins         = 12
 	txnOffsetCommitJoins = 5
@@ -33,22 +34,23 @@ const (
 
 // transactor is a transactional producer's side of the protocol with the coordinator of its TransactionalID.
 //
-// The coordinator assigns the producer an id and an epoch, which fence older producers. All partition queues are empty between transactions, so partitions start a new sequence whenever the id or the epoch changes.
+// The coordinator assigns the producer an id and an epoch, which fence older producers. All partition queues are empty
+// between transactions, so partitions start a new sequence whenever the id or the epoch changes.
 type transactor struct {
 	p           *Producer
 	coordinator groupClient
 	busy        atomic.Bool // a transaction is in progress
 
 	// Owned by the goroutine that set busy:
-	fenced   bool // permanent
-	open     bool // the coordinator has not confirmed the end of the last transaction
-	doubt    bool // a commit of that transaction may have been executed
-	implicit bool // its partitions joined implicitly
+	fenced         bool // permanent
+	open           bool // the coordinator has not confirmed the end of the last transaction
+	maybeCommitted bool // a commit of that transaction may have been executed
+	implicit       bool // its partitions joined implicitly
 
 	mu struct {
 		sync.Mutex
 		tx    *Transaction // nil: none
-		ready bool // id and epoch are valid for the next transaction
+		ready bool         // id and epoch are valid for the next transaction
 		id    int64        // -1: none yet
 		epoch int16
 	}
@@ -84,7 +86,7 @@ func (t *transactor) begin(ctx context.Context) (*Transaction, error) {
 }
 
 // retire cleans up after a transaction, so that the next can begin.
-func (t *transactor) over(tx *Transaction) {
+func (t *transactor) retire(tx *Transaction) {
 	tx.unlink()
 	tx.cancel()
 	t.detach(tx)
@@ -135,7 +137,7 @@ func (t *transactor) prepare(ctx context.Context) (implicit bool, err error) {
 	if versions, _ := conn.Versions(kmsg.InitProducerID.Int16()); renewal && versions.Max < initProducerIDRenews {
 		return false, fmt.Errorf("%w: to go on after an error takes a broker of Kafka 2.5", ErrVersion)
 	}
-	return conn.TransactionsV2(), t.identify(ctx)
+	return conn.TransactionsV2(), t.initProducerID(ctx)
 }
 
 // connect returns a connection to the coordinator.
@@ -154,17 +156,17 @@ func (t *transactor) connect(ctx context.Context) (conn *transport.Conn, err err
 }
 
 // initProducerID obtains an id and an epoch, or the next epoch. The coordinator first ends any open transaction.
-func (t *transactor) identify(ctx context.Context) error {
+func (t *transactor) initProducerID(ctx context.Context) error {
 	req := kmsg.NewPtrInitProducerIDRequest()
 	req.TransactionalID = &t.p.cfg.TransactionalID
 	req.TransactionTimeoutMillis = int32(t.p.cfg.TransactionTimeout / time.Millisecond)
 	req.ProducerID, req.ProducerEpoch = t.identity()
-	return t.ask(ctx, req, func(resp kmsg.Response) error {
+	return t.request(ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.InitProducerIDResponse)
 		if err := codeError(r.ErrorCode); err != nil {
 			return err
 		}
-		t.identified(r.ProducerID, r.ProducerEpoch)
+		t.setIdentity(r.ProducerID, r.ProducerEpoch)
 		return nil
 	})
 }
@@ -175,14 +177,14 @@ func (t *transactor) identity() (id int64, epoch int16) {
 	return t.mu.id, t.mu.epoch
 }
 
-func (t *transactor) identified(id int64, epoch int16) {
+func (t *transactor) setIdentity(id int64, epoch int16) {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.ready, t.mu.id, t.mu.epoch = true, id, epoch
 }
 
 // needNewEpoch makes the next transaction begin with a new epoch, because a partition's sequence has a gap.
-func (t *transactor) spoil() {
+func (t *transactor) needNewEpoch() {
 	t.mu.Lock()
 	defer t.mu.Unlock()
 	t.mu.ready = false
@@ -206,13 +208,13 @@ func (t *transactor) use() *Transaction {
 }
 
 // request sends req to the coordinator, and retries temporary errors until ctx ends.
-func (t *transactor) ask(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
+func (t *transactor) request(ctx context.Context, req kmsg.Request, check func(kmsg.Response) error) error {
 	_, err := t.coordinator.try(ctx, ctx, req, check)
-	return t.heed(err)
+	return t.noteFenced(err)
 }
 
 // noteFenced maps both codes for a replaced producer to ErrProducerFenced, and remembers it.
-func (t *transactor) heed(err error) error {
+func (t *transactor) noteFenced(err error) error {
 	if errors.Is(err, ErrProducerFenced) || errors.Is(err, ErrInvalidProducerEpoch) {
 		t.fenced = true
 		return ErrProducerFenced
@@ -221,7 +223,7 @@ func (t *transactor) heed(err error) error {
 }
 
 // finish asks the coordinator to commit or abort. After an error, maybeDone reports that it may have done so anyway.
-func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err error) {
+func (t *transactor) finish(ctx context.Context, commit bool) (maybeDone bool, err error) {
 	req := kmsg.NewPtrEndTxnRequest()
 	req.TransactionalID, req.Commit = t.p.cfg.TransactionalID, commit
 	req.ProducerID, req.ProducerEpoch = t.identity()
@@ -231,44 +233,46 @@ func (t *transactor) finish(ctx context.Context, commit bool) (doubt bool, err e
 	lost, err := t.coordinator.try(ctx, ctx, req, func(resp kmsg.Response) error {
 		r := resp.(*kmsg.EndTxnResponse)
 		if err := codeError(r.ErrorCode); err != nil {
-			doubt = doubt || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // it may be in the coordinator's log
+			maybeDone = maybeDone || transport.Temporary(err) || r.ErrorCode == ErrUnknownServerError.Code() // may be logged
 			return err
 		}
 		if r.Version >= endTxnRaisesEpoch && r.ProducerID >= 0 {
-			t.identified(r.ProducerID, r.ProducerEpoch)
+			t.setIdentity(r.ProducerID, r.ProducerEpoch)
 		}
 		return nil
 	})
 	if err == nil {
-		t.open, t.doubt = false, false
+		t.open, t.maybeCommitted = false, false
 	}
-	return doubt || lost, t.heed(err)
+	return maybeDone || lost, t.noteFenced(err)
 }
 
-// settle aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An error means that the coordinator could not be asked, and the next transaction must call settle again.
+// settle aborts the open transaction. If the coordinator has none to abort, it was committed or never began. An error
+// means that the coordinator could not be asked, and the next transaction must call settle again.
 func (t *transactor) settle(ctx context.Context) (txnOutcome, error) {
 	_, err := t.finish(ctx, false)
 	committed := txnAborted
-	if t.doubt {
+	if t.maybeCommitted {
 		committed = txnUnknown
 	}
 	switch {
 	case err == nil:
 		return txnAborted, nil
 	case errors.Is(err, ErrInvalidTxnState):
-		if t.doubt {
+		if t.maybeCommitted {
 			committed = txnCommitted
 		}
 		fallthrough
 	case errors.Is(err, ErrInvalidProducerIDMapping): // the coordinator no longer knows this producer
-		t.open, t.doubt = false, false
-		t.spoil()
+		t.open, t.maybeCommitted = false, false
+		t.needNewEpoch()
 		return committed, nil
 	}
 	return committed, err
 }
 
-// join adds partitions to the transaction before their records are sent, and returns the identity for those records. One request adds all partitions that have records by then.
+// join adds partitions to the transaction before their records are sent, and returns the identity for those records.
+// One request adds all partitions that have records by then.
 func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, err error) {
 	id, epoch = tx.t.identity()
 	if tx.haveJoined(ready) {
@@ -294,7 +298,7 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	if len(fresh) == 0 {
 		return id, epoch, nil
 	}
-	if err := tx.announce(id, epoch, fresh); err != nil {
+	if err := tx.addPartitions(id, epoch, fresh); err != nil {
 		return id, epoch, err
 	}
 	tx.mu.Lock()
@@ -305,7 +309,8 @@ func (tx *Transaction) join(ready []*producerPartition) (id int64, epoch int16, 
 	return id, epoch, nil
 }
 
-// joinedOf returns those of ready that have joined. The others, which got their first record after join or have none, are scheduled again.
+// joinedOf returns those of ready that have joined. The others, which got their first record after join or have none,
+// are scheduled again.
 func (tx *Transaction) joinedOf(s *producerSink, ready []*producerPartition) []*producerPartition {
 	if tx.implicit {
 		return ready
@@ -344,7 +349,7 @@ func (tx *Transaction) touch(pp *producerPartition) {
 }
 
 // addPartitions sends AddPartitionsToTxn.
-func (tx *Transaction) announce(id int64, epoch int16, fresh []*producerPartition) error {
+func (tx *Transaction) addPartitions(id int64, epoch int16, fresh []*producerPartition) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.TransactionalID, req.ProducerID, req.ProducerEpoch = tx.t.p.cfg.TransactionalID, id, epoch
 	partitions := make([]TopicPartition, 0, len(fresh))
@@ -352,11 +357,9 @@ func (tx *Transaction) announce(id int64, epoch int16, fresh []*producerPartitio
 		partitions = append(partitions, TopicPartition{pp.topic.name, pp.number})
 	}
 	for topic, numbers := range byTopic(partitions) {
-		t := kmsg.NewAddPartitionsToTxnRequestTopic()
-		t.Topic, t.Partitions = topic, numbers
-		req.Topics = append(req.Topics, t)
+		req.Topics = append(req.Topics, kmsg.AddPartitionsToTxnRequestTopic{Topic: topic, Partitions: numbers})
 	}
-	return tx.ask(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
+	return tx.request(tx.ctx, &tx.t.coordinator, req, func(resp kmsg.Response) error {
 		var first error
 		for _, t := range resp.(*kmsg.AddPartitionsToTxnResponse).Topics {
 			for _, part := range t.Partitions {
@@ -370,8 +373,9 @@ func (tx *Transaction) announce(id int64, epoch int16, fresh []*producerPartitio
 	})
 }
 
-// request sends a request of the transaction to a coordinator. When ctx ends, it waits a little longer for an attempt in flight, which must not arrive after the transaction's end.
-func (tx *Transaction) ask(ctx context.Context, k *groupClient, req kmsg.Request, check func(kmsg.Response) error) error {
+// request sends a request of the transaction to a coordinator. When ctx ends, it waits a little longer for an attempt
+// in flight, which must not arrive after the transaction's end.
+func (tx *Transaction) request(ctx context.Context, k *groupClient, req kmsg.Request, check func(kmsg.Response) error) error {
 	attempt, cancel := context.WithCancel(context.WithoutCancel(ctx))
 	defer cancel()
 	defer context.AfterFunc(ctx, func() {
@@ -402,17 +406,19 @@ func (pp *producerPartition) unschedule(s *producerSink) {
 	}
 }
 
-// failed fails the transaction because records will not be written. If they had sequence numbers, nothing can follow them under this epoch. The partition's mutex is held.
+// failed fails the transaction because records will not be written. If they had sequence numbers, nothing can follow
+// them under this epoch. The partition's mutex is held.
 func (t *transactor) failed(sequenced bool, err error) {
 	if sequenced {
-		t.spoil()
+		t.needNewEpoch()
 	}
 	if tx := t.current(); tx != nil {
 		tx.fail(err)
 	}
 }
 
-// abandon fails the transaction's unsent batches and waits for the outcome of the others, because no request may reach a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
+// abandon fails the transaction's unsent batches and waits for the outcome of the others, because no request may reach
+// a broker after the transaction's end. Batches that are still open when ctx ends fail as well.
 func (p *Producer) abandon(ctx context.Context) {
 	for _, all := range []bool{false, true} {
 		for _, t := range *p.topics.Load() {

@@ -1,11 +1,12 @@
 package mq
 
 import (
+	"cmp"
 	"fmt"
 	"time"
 )
 
-// Offsets with a meaning of their own, for ConsumerConfig.Partitions, Consumer.Seek and Client.ListOffsets.
+// Special offsets, for ConsumerConfig.Partitions, Consumer.Seek and Client.ListOffsets.
 const (
 	// OffsetLatest is the offset after the last record a consumer may see.
 	OffsetLatest int64 = -1
@@ -26,13 +27,7 @@ func (tp TopicPartition) String() string { return fmt.Sprintf("%s/%d", tp.Topic,
 
 // compareTopicPartitions orders by topic, then partition.
 func compareTopicPartitions(a, b TopicPartition) int {
-	switch {
-	case a.Topic < b.Topic:
-		return -1
-	case a.Topic > b.Topic:
-		return 1
-	}
-	return int(a.Partition) - int(b.Partition)
+	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
 // TopicSpec describes a topic to create.
@@ -48,7 +43,7 @@ type TopicSpec struct {
 	Configs map[string]string
 }
 
-// TopicInfo is what the cluster says about a topic.
+// TopicInfo is a topic's metadata.
 type TopicInfo struct {
 	Name       string
 	ID         [16]byte // zero if the cluster has no topic ids
@@ -56,7 +51,7 @@ type TopicInfo struct {
 	Partitions []PartitionInfo
 }
 
-// PartitionInfo is what the cluster says about a partition.
+// PartitionInfo is a partition's metadata.
 type PartitionInfo struct {
 	Partition   int32
 	Leader      int32 // broker id; -1: none at the moment
@@ -74,14 +69,14 @@ type BrokerInfo struct {
 	Rack string
 }
 
-// ClusterInfo is what the cluster says about itself.
+// ClusterInfo is the cluster's metadata.
 type ClusterInfo struct {
 	ID         string
 	Controller int32        // broker id; -1: none at the moment
 	Brokers    []BrokerInfo // by id
 }
 
-// ListedOffset is an answer of Client.ListOffsets.
+// ListedOffset is a result of Client.ListOffsets.
 type ListedOffset struct {
 	Offset      int64     // -1: no record has such a timestamp
 	LeaderEpoch int32     // of the record at Offset; -1: unknown
@@ -176,13 +171,14 @@ type Acks int8
 const (
 	AcksAll    Acks = iota // every in-sync replica
 	AcksLeader             // the leader alone
-	AcksNone               // nobody: no answer is sent, no error noticed, offsets are -1
+	AcksNone               // none: there is no response, so errors go unnoticed and offsets are -1
 )
 
-// Reset says where a consumer starts where no offset is committed or the committed one is gone.
+// Reset says where a consumer starts if its committed offset is missing or out of range.
 type Reset int8
 
-// The choices of ConsumerConfig.AutoOffsetReset. Apache Kafka's default is latest; here it is earliest, which loses nothing.
+// The choices of ConsumerConfig.AutoOffsetReset. Apache Kafka's default is latest; here it is earliest, which loses
+// nothing.
 const (
 	ResetEarliest Reset = iota
 	ResetLatest
@@ -195,5 +191,5 @@ type Isolation int8
 // The isolation levels, with the protocol's numbers.
 const (
 	ReadUncommitted Isolation = 0 // all records, as they arrived
-	ReadCommitted   Isolation = 1 // records of committed transactions and those of none, up to the last stable offset
+	ReadCommitted   Isolation = 1 // committed and non-transactional records, up to the last stable offset
 )

@@ -180,13 +180,10 @@ func (c *Cluster) run() {
 // While the client knows only one broker, it polls for more. No error would tell it that the cluster has grown, and if
 // that broker died there would be no other to ask.
 func (c *Cluster) awaitDue(ctx context.Context) {
-	age := time.NewTimer(c.pool.cfg.MetadataMaxAge)
-	defer age.Stop()
+	age := time.After(c.pool.cfg.MetadataMaxAge)
 	var poll <-chan time.Time
 	if len(c.View().Brokers) == 1 {
-		tick := time.NewTicker(wire.LookoutMillis * time.Millisecond)
-		defer tick.Stop()
-		poll = tick.C
+		poll = time.Tick(wire.LookoutMillis * time.Millisecond)
 	}
 	for {
 		select {
@@ -194,7 +191,7 @@ func (c *Cluster) awaitDue(ctx context.Context) {
 			c.pollBrokers()
 			continue
 		case <-c.wake:
-		case <-age.C:
+		case <-age:
 		case <-ctx.Done():
 		}
 		return

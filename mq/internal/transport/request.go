@@ -39,7 +39,8 @@ func (c *Conn) IsVivarium() bool {
 func (c *Conn) TransactionsV2() bool { return c.transactionsV2 }
 
 // SetVersion sets the highest version of req that the broker and Config.Versions have in common. If req already has a
-// higher version than Config.Versions lists, the caller relies on that version's meaning, and only that version will do.
+// higher version than Config.Versions lists, the caller relies on that version's meaning, and only that version will
+// do.
 func (c *Conn) SetVersion(req kmsg.Request) error {
 	ours, ok := c.pool.cfg.Versions[kmsg.Key(req.Key())]
 	if v := req.GetVersion(); v > ours.Max {

@@ -11,8 +11,8 @@ import (
 // defaultPort is the port of a seed that names none.
 const defaultPort = "9092"
 
-// ParseSeeds returns seeds as host:port addresses. A string may hold several, separated by commas and spaces. A seed may
-// lack the port, and may have a prefix such as "SSL://" if that names the given security protocol.
+// ParseSeeds returns seeds as host:port addresses. A string may hold several, separated by commas and spaces. A seed
+// may lack the port, and may have a prefix such as "SSL://" if that names the given security protocol.
 func ParseSeeds(seeds []string, protocol string) (addrs []string, err error) {
 	for _, text := range seeds {
 		for seed := range strings.SplitSeq(text, ",") {
