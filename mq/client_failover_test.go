@@ -8,7 +8,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// A client that has long been looking for a missing topic refreshes its metadata rarely. It must not be that patient when a broker dies.
+// A client that has long been missing a topic refreshes its metadata rarely, but must refresh at once when a broker
+// dies.
 func TestFailoverWhileATopicIsMissing(t *testing.T) {
 	withClient(t, ClusterConfig{Brokers: 3, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t", Partitions: 1, Replicas: 3}))
@@ -22,7 +23,7 @@ func TestFailoverWhileATopicIsMissing(t *testing.T) {
 		eventually(t, ctx, "a pause between refreshes begins", func() bool { return client.cluster.View() != view })
 
 		require.NoError(t, c.Kill(c.Leader("t", 0)))
-		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // of the bubble's time
+		soon, cancel := context.WithTimeout(ctx, 200*time.Millisecond) // virtual time
 		defer cancel()
 		require.NoError(t, p.SendSync(soon, &Record{Topic: "t"}))
 	})

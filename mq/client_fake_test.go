@@ -20,7 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// fakeCluster is a scripted cluster in memory: brokers that answer by a small model of Kafka, unless the test's hook says otherwise.
+// fakeCluster is a scripted cluster in memory. Its brokers follow a small model of Kafka, unless the hook overrides it.
 type fakeCluster struct {
 	t      testing.TB
 	net    *memnet.Network
@@ -34,7 +34,7 @@ type fakeCluster struct {
 	conns     map[int32]map[net.Conn]bool
 	topics    map[string][]*fakePartition
 	ids       map[string]byte                  // topic ids, where tests care
-	versions  map[int16]transport.VersionRange // instead of all
+	versions  map[int16]transport.VersionRange // overrides fakeVersions
 	hook      func(broker int32, req kmsg.Request) fakeAction
 	count     map[string]int // requests seen, by name
 	pids      int64
@@ -43,16 +43,16 @@ type fakeCluster struct {
 	gen       int32
 	txns      *fakeTxns // nil: no transactions
 
-	anySequence bool // of producers that are not known
+	anySequence bool // accept any sequence number from an unknown producer
 }
 
 // fakeAction says what a broker does with a request.
 type fakeAction struct {
-	drop   bool            // hang up without looking at it
-	lose   bool            // obey, then hang up instead of answering
-	silent bool            // never answer
-	code   Error           // answer with this code everywhere
-	hold   <-chan struct{} // answer once it is closed
+	drop   bool            // close the connection without handling it
+	lose   bool            // handle it, then close the connection instead of responding
+	silent bool            // never respond
+	code   Error           // put this code in every error field
+	hold   <-chan struct{} // respond once this is closed
 	edit   func(kmsg.Response)
 }
 
@@ -189,7 +189,7 @@ func valuesOf(t testing.TB, b []byte) (values []string) {
 	return values
 }
 
-// serve answers a connection's requests, one after the other.
+// serve handles a connection's requests in order.
 func (f *fakeCluster) serve(id int32, conn net.Conn) {
 	for {
 		var head [4]byte
@@ -251,7 +251,7 @@ func (f *fakeCluster) serve(id int32, conn net.Conn) {
 	}
 }
 
-// answer obeys a request. With a code it only complains.
+// answer executes a request and returns its response. With a code it only returns that error.
 func (f *fakeCluster) answer(id int32, req kmsg.Request, code Error) kmsg.Response {
 	if fetch, ok := req.(*kmsg.FetchRequest); ok {
 		return f.fetch(id, fetch, code)
@@ -325,7 +325,7 @@ func (f *fakeCluster) deleteRecords(r *kmsg.DeleteRecordsRequest, out *kmsg.Dele
 	}
 }
 
-// fakeVersions are all that the client speaks, but for the consumer protocol: consumers fall back.
+// fakeVersions returns the client's versions without the consumer protocol, so that consumers fall back to classic.
 func fakeVersions() map[int16]transport.VersionRange {
 	versions := make(map[int16]transport.VersionRange)
 	for key, v := range clientVersions {
@@ -375,7 +375,7 @@ func (f *fakeCluster) metadata(r *kmsg.MetadataRequest, out *kmsg.MetadataRespon
 	}
 }
 
-// append is what a leader does with a batch, KIP-98 included.
+// append appends a batch as a leader does, with the deduplication of KIP-98.
 func (f *fakeCluster) append(id int32, topic string, partition int32, records []byte) (int64, int16) {
 	if int(partition) >= len(f.topics[topic]) {
 		return -1, ErrUnknownTopicOrPartition.Code()
@@ -609,13 +609,13 @@ func (f *fakeCluster) groupAnswer(req kmsg.Request, resp kmsg.Response, code Err
 		}
 	case *kmsg.AddPartitionsToTxnRequest, *kmsg.AddOffsetsToTxnRequest, *kmsg.TxnOffsetCommitRequest, *kmsg.EndTxnRequest:
 		f.txnAnswer(req, resp, code)
-	case *kmsg.CreateTopicsRequest, *kmsg.DescribeGroupsRequest, *kmsg.ListGroupsRequest, *kmsg.ConsumerGroupDescribeRequest: // the test's hook answers
+	case *kmsg.CreateTopicsRequest, *kmsg.DescribeGroupsRequest, *kmsg.ListGroupsRequest, *kmsg.ConsumerGroupDescribeRequest: // the test's hook fills in the response
 	default:
 		f.t.Errorf("the fake cluster does not know %T", req)
 	}
 }
 
-// connect gives a client on a host of its own.
+// connect returns a client on a host of its own.
 func (f *fakeCluster) connect(mod ...func(*ClientConfig)) *Client {
 	f.t.Helper()
 	cfg := ClientConfig{Seeds: []string{"b1:9092", "b2:9092", "b3:9092"}, Network: f.net.Host("client")}

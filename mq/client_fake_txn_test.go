@@ -11,16 +11,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// fakeTxns is the fake cluster's coordinator of one TransactionalID, by the rules of Kafka 2.8 or, with implicit, of Kafka 4.
+// fakeTxns is the fake cluster's coordinator of one TransactionalID, by the rules of Kafka 2.8 or, with implicit, of
+// Kafka 4.
 type fakeTxns struct {
 	implicit  bool // each transaction gets an epoch, and partitions join by being written to
 	id        int64
 	epoch     int16 // of the producer; -1: none yet
 	last      int16 // the one before, if its producer is the same
 	ongoing   bool
-	committed bool // what the last transaction came to
+	committed bool // the outcome of the last transaction
 	joined    map[TopicPartition]bool
-	offsets   map[TopicPartition]int64 // that wait for the end
+	offsets   map[TopicPartition]int64 // pending until the transaction ends
 	all       []fakeWritten
 }
 
@@ -31,7 +32,7 @@ type fakeWritten struct {
 	end    int8 // 0: none yet; 1: committed; 2: aborted
 }
 
-// transactions makes the cluster know them.
+// transactions enables transactions in the fake cluster.
 func (f *fakeCluster) transactions(implicit bool) {
 	f.txns = &fakeTxns{implicit: implicit, epoch: -1, last: -1, joined: map[TopicPartition]bool{}, offsets: map[TopicPartition]int64{}}
 	if implicit {
@@ -83,7 +84,7 @@ func (x *fakeTxns) check(id int64, epoch int16) Error {
 
 // end is EndTxn.
 func (x *fakeTxns) end(r *kmsg.EndTxnRequest, committed map[TopicPartition]int64) Error {
-	again := x.implicit && !x.ongoing && r.ProducerEpoch == x.last // its answer was lost
+	again := x.implicit && !x.ongoing && r.ProducerEpoch == x.last // a retry after a lost response
 	if code := x.check(r.ProducerID, r.ProducerEpoch); code != 0 && !again {
 		return code
 	}
@@ -114,7 +115,7 @@ func (x *fakeTxns) end(r *kmsg.EndTxnRequest, committed map[TopicPartition]int64
 	return 0
 }
 
-// txnAnswer obeys a request to the coordinator of transactions.
+// txnAnswer executes a request to the transaction coordinator.
 func (f *fakeCluster) txnAnswer(req kmsg.Request, resp kmsg.Response, code Error) {
 	x := f.txns
 	switch r := req.(type) {

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// TestConnectErrors covers what Connect says when it cannot.
+// TestConnectErrors covers the errors of Connect.
 func TestConnectErrors(t *testing.T) {
 	_, err := Connect(context.Background(), ClientConfig{})
 	require.ErrorContains(t, err, "Seeds")
@@ -44,7 +44,7 @@ func TestNegotiation(t *testing.T) {
 				f.hook = func(_ int32, req kmsg.Request) fakeAction {
 					if r, ok := req.(*kmsg.ApiVersionsRequest); ok && r.Version > 0 {
 						if act.code != 0 {
-							r.Version = 0 // the answer is in version 0
+							r.Version = 0 // the response has version 0
 						}
 						return act
 					}
@@ -64,7 +64,7 @@ func TestNegotiation(t *testing.T) {
 	}
 }
 
-// TestMetadataHedge has a broker that does not answer: the next one is asked soon.
+// TestMetadataHedge checks that the client soon asks the next broker when one does not respond.
 func TestMetadataHedge(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -79,7 +79,7 @@ func TestMetadataHedge(t *testing.T) {
 	})
 }
 
-// TestClientClose ends what is in progress.
+// TestClientClose checks that Close ends the calls in progress.
 func TestClientClose(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -36,8 +36,8 @@ func (f *fakeCluster) committedOffset(tp TopicPartition) int64 {
 	return f.committed[tp]
 }
 
-// TestGroupRebalanceWaitsForBody lets a rebalance fall into a loop body: no further record is yielded, the body is waited for, what it covers is
-// committed, and the next owner, here the same, goes on behind it.
+// TestGroupRebalanceWaitsForBody starts a rebalance during a loop body. The consumer yields no further record, waits
+// for the body and commits it. The next owner, here the same member, continues after that record.
 func TestGroupRebalanceWaitsForBody(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -80,7 +80,7 @@ func TestGroupRebalanceWaitsForBody(t *testing.T) {
 	})
 }
 
-// TestGroupSlowCallbacks has callbacks that take longer than a session: the member reports meanwhile.
+// TestGroupSlowCallbacks checks that heartbeats continue during callbacks that outlast the session timeout.
 func TestGroupSlowCallbacks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -99,7 +99,7 @@ func TestGroupSlowCallbacks(t *testing.T) {
 	})
 }
 
-// TestGroupCallbackEnds has callbacks that end their goroutine, as FailNow does: the consumer goes on.
+// TestGroupCallbackEnds checks that the consumer survives callbacks that exit their goroutine, as FailNow does.
 func TestGroupCallbackEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -114,7 +114,7 @@ func TestGroupCallbackEnds(t *testing.T) {
 	})
 }
 
-// TestGroupLost has the group give the member up: it comes back under a new member id, from the committed offset.
+// TestGroupLost removes the member from the group. It rejoins with a new member id, from the committed offset.
 func TestGroupLost(t *testing.T) {
 	for _, code := range []Error{ErrUnknownMemberID, ErrIllegalGeneration} {
 		t.Run(code.Error(), func(t *testing.T) {
@@ -141,7 +141,8 @@ func TestGroupLost(t *testing.T) {
 	}
 }
 
-// TestGroupSessionEnds cuts the member off from the coordinator for longer than its session: it stops yielding by itself.
+// TestGroupSessionEnds cuts the member off from the coordinator for longer than its session: it stops yielding by
+// itself.
 func TestGroupSessionEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
@@ -177,7 +178,7 @@ func TestGroupNewPartitions(t *testing.T) {
 	})
 }
 
-// TestCommit covers what Commit covers, and what it says when it fails.
+// TestCommit checks which records Commit covers, and its errors.
 func TestCommit(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -243,8 +244,8 @@ func TestCommit(t *testing.T) {
 	})
 }
 
-// TestCommitOfFormerMember commits when the group has given the member up, and after Close: as a tool's, without a generation, the commit would be
-// accepted, and take a group back whose other members have come and gone.
+// TestCommitOfFormerMember commits after the group has removed the member, and after Close. Sent without a generation,
+// as by a tool, the commit would be accepted and rewind a group whose other members have come and gone.
 func TestCommitOfFormerMember(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -269,7 +270,7 @@ func TestCommitOfFormerMember(t *testing.T) {
 	})
 }
 
-// TestGroupJoinFaults loses everything a join consists of, once.
+// TestGroupJoinFaults loses each request of a join once.
 func TestGroupJoinFaults(t *testing.T) {
 	for _, act := range []fakeAction{{drop: true}, {lose: true}, {code: ErrNotCoordinator}, {code: ErrCoordinatorLoadInProgress}} {
 		bubble(t, func(t *testing.T) {
@@ -294,7 +295,7 @@ func TestGroupJoinFaults(t *testing.T) {
 	}
 }
 
-// TestGroupCloseWhileJoining closes a member whose join is not answered: it leaves at once.
+// TestGroupCloseWhileJoining closes a member whose join has no response yet. It leaves at once.
 func TestGroupCloseWhileJoining(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -313,7 +314,7 @@ func TestGroupCloseWhileJoining(t *testing.T) {
 	})
 }
 
-// TestGroupError yields an error that trying again does not cure.
+// TestGroupError checks that a permanent group error is yielded.
 func TestGroupError(t *testing.T) {
 	for _, key := range []kmsg.Key{kmsg.JoinGroup, kmsg.OffsetFetch} {
 		t.Run(key.Name(), func(t *testing.T) {
@@ -346,8 +347,8 @@ func TestGroupError(t *testing.T) {
 	}
 }
 
-// TestStaticLeaderReturns restarts a static member that leads its group, while a topic grows and before another one does: it notices both. Coordinators before
-// version 9 of JoinGroup do not tell it that it leads.
+// TestStaticLeaderReturns restarts a static member that leads its group. One topic grows during the restart and another
+// afterwards, and the member notices both. Before version 9, JoinGroup does not tell it that it leads.
 func TestStaticLeaderReturns(t *testing.T) {
 	newest := clientVersions[kmsg.JoinGroup]
 	defer func() { clientVersions[kmsg.JoinGroup] = newest }()
@@ -435,7 +436,7 @@ func TestGroupCodec(t *testing.T) {
 	subscription := kmsg.NewConsumerMemberMetadata()
 	subscription.Topics = []string{"a"}
 	m.ProtocolMetadata = subscription.AppendTo(nil)
-	for _, version := range []byte{1, 2, 3, 4} { // which it says, without what they add
+	for _, version := range []byte{1, 2, 3, 4} { // only the version number changes, not the fields
 		m.ProtocolMetadata[1] = version
 		gm, err = decodeMember(&m)
 		require.NoError(t, err)
@@ -449,7 +450,7 @@ func TestGroupCodec(t *testing.T) {
 	}
 }
 
-// TestDeleteGroupsAnswerLost deletes a group whose coordinator hangs up instead of saying so.
+// TestDeleteGroupsAnswerLost deletes a group whose coordinator closes the connection instead of responding.
 func TestDeleteGroupsAnswerLost(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

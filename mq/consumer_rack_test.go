@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// meteredNetwork counts what a client reads from one address, and can refuse it that address.
+// meteredNetwork counts the bytes that a client reads from one address, and can block that address.
 type meteredNetwork struct {
 	Network
 	addr string
@@ -46,7 +46,7 @@ func (c *meteredConn) Read(b []byte) (int, error) {
 	return n, err
 }
 
-// startBrokerAt starts a broker whose rack is named as its host is.
+// startBrokerAt starts a broker whose rack has the name of its host.
 func startBrokerAt(ctx context.Context, t *testing.T, network Network, ens *zk.Ensemble, id int32, host string) *Broker {
 	b, err := StartBroker(ctx, Config{BrokerID: id, Rack: host, Network: network, Zookeeper: ens.ClientConfig(), Listeners: []Listener{{Address: host + ":1"}}})
 	require.NoError(t, err)

@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// onCommit has commits answered as act says.
+// onCommit makes the coordinator treat commits as act says.
 func (f *fakeCluster) onCommit(act func(r *kmsg.OffsetCommitRequest) fakeAction) {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -34,7 +34,7 @@ func (f *fakeCluster) commitsOf() map[TopicPartition]int64 {
 	return maps.Clone(f.committed)
 }
 
-// located waits until the consumer knows its positions in n partitions, and has committed what it commits by itself.
+// located waits until the consumer knows its positions in n partitions, and has made its automatic commits.
 func located(t *testing.T, ctx context.Context, c *Consumer, n int) {
 	t.Helper()
 	eventually(t, ctx, "the consumer knows its positions", func() bool {
@@ -49,14 +49,14 @@ func located(t *testing.T, ctx context.Context, c *Consumer, n int) {
 	synctest.Wait()
 }
 
-// patient makes a consumer send little in a long time.
+// patient configures a consumer to send few requests over a long time.
 func patient(cfg ConsumerConfig) ConsumerConfig {
 	cfg.FetchWaitMax, cfg.HeartbeatInterval, cfg.SessionTimeout = time.Minute, time.Minute, 5*time.Minute
 	return cfg
 }
 
-// TestStartIsCommitted restarts the only member of a group before its topic had a record for it, by each reset, with and without auto commit: what was
-// written meanwhile is consumed, and one request was enough for that.
+// TestStartIsCommitted restarts a group's only member before its topic has a record for it, with each reset policy,
+// with and without auto commit. Records written meanwhile are consumed, at the cost of one commit request.
 func TestStartIsCommitted(t *testing.T) {
 	tp := TopicPartition{"t", 0}
 	for _, auto := range []time.Duration{0, time.Minute} {
@@ -92,7 +92,8 @@ func TestStartIsCommitted(t *testing.T) {
 	}
 }
 
-// TestStartOutlivesRefusedCommits has the group rebalance, or give the member up, when it knows where it starts and could not commit that: it goes on from there.
+// TestStartOutlivesRefusedCommits rebalances, or removes the member, after it has found its start offset but before it
+// could commit that. The member resumes from that offset.
 func TestStartOutlivesRefusedCommits(t *testing.T) {
 	for _, code := range []Error{ErrRebalanceInProgress, ErrIllegalGeneration, ErrUnknownMemberID} {
 		t.Run(code.Error(), func(t *testing.T) {
@@ -133,7 +134,8 @@ func TestStartOutlivesRefusedCommits(t *testing.T) {
 	}
 }
 
-// TestStartAndCoordinator commits where the group starts though its coordinator moves, and is cut off for longer than a request may take.
+// TestStartAndCoordinator commits the start offset although the coordinator moves, and is cut off beyond
+// RequestTimeout.
 func TestStartAndCoordinator(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -160,8 +162,9 @@ func TestStartAndCoordinator(t *testing.T) {
 	})
 }
 
-// TestStartOutOfRange has the group's offset out of range. What the reset finds is committed unasked if nothing was consumed that is not committed; else
-// the caller may still be at work on records that a truncated log has, and says so by Commit.
+// TestStartOutOfRange puts the group's offset out of range. The reset's offset is committed automatically only if no
+// consumed record is uncommitted: otherwise the caller may still be processing records that the truncated log has, and
+// must call Commit.
 func TestStartOutOfRange(t *testing.T) {
 	tp := TopicPartition{"t", 0}
 	cut := func(f *fakeCluster) {
@@ -183,7 +186,7 @@ func TestStartOutOfRange(t *testing.T) {
 					take(t, c, consumed)
 					cut(f)
 				}
-				time.Sleep(time.Second) // until the next fetch is answered
+				time.Sleep(time.Second) // until the next fetch response
 				if consumed > 0 {
 					require.Equal(t, map[TopicPartition]int64{tp: 0}, f.commitsOf())
 					require.NoError(t, c.Commit(t.Context()))
@@ -194,7 +197,7 @@ func TestStartOutOfRange(t *testing.T) {
 	}
 }
 
-// TestStartSought leaves it to those who seek what is committed.
+// TestStartSought checks that after a Seek only the caller commits.
 func TestStartSought(t *testing.T) {
 	tp := TopicPartition{"t", 0}
 	for offset, want := range map[int64]int64{3: 3, OffsetEarliest: 0, OffsetLatest: 10} {
@@ -217,7 +220,8 @@ func TestStartSought(t *testing.T) {
 	}
 }
 
-// TestStartBeforeCommit rewinds the first record, and seeks before it, while the group cannot be told where it started: it is told the earliest of these.
+// TestStartBeforeCommit rewinds the first record, and seeks before it, while the start offset cannot be committed. The
+// earliest of these offsets is committed later.
 func TestStartBeforeCommit(t *testing.T) {
 	tp := TopicPartition{"t", 0}
 	for _, back := range []int64{0, 3} {
@@ -262,7 +266,8 @@ func TestStartUnknown(t *testing.T) {
 	}
 }
 
-// TestStartOfManyPartitions commits where thousands of partitions start in one request, and in more only if the coordinator could not append it as one batch.
+// TestStartOfManyPartitions commits the start offsets of thousands of partitions in one request, and in several only if
+// they would not fit into one batch at the coordinator.
 func TestStartOfManyPartitions(t *testing.T) {
 	for name, requests := range map[string]int{"t": 1, strings.Repeat("t", 249): 4} {
 		bubble(t, func(t *testing.T) {
@@ -283,8 +288,8 @@ func TestStartOfManyPartitions(t *testing.T) {
 	}
 }
 
-// TestCommitsAreRenewed keeps a quiet partition's offset from expiring where the coordinator goes by the time of the commit: for a consumer that is no
-// member, and for members before Kafka 2.1.
+// TestCommitsAreRenewed keeps a quiet partition's offset from expiring where expiry counts from the commit: for a
+// non-member, and for members before Kafka 2.1.
 func TestCommitsAreRenewed(t *testing.T) {
 	tp := TopicPartition{"t", 0}
 	member := patient(ConsumerConfig{Group: "g", Topics: []string{"t"}})
@@ -315,7 +320,8 @@ func TestCommitsAreRenewed(t *testing.T) {
 	}
 }
 
-// TestNewPartitionsUnderLatest reads partitions and topics that are new since the consumer began from their start, and a topic that replaces another.
+// TestNewPartitionsUnderLatest reads partitions and topics from their start if they were created, or recreated, after
+// the consumer.
 func TestNewPartitionsUnderLatest(t *testing.T) {
 	for _, group := range []string{"", "g"} {
 		t.Run(group, func(t *testing.T) {
@@ -352,8 +358,8 @@ func TestNewPartitionsUnderLatest(t *testing.T) {
 	}
 }
 
-// TestSeekCommitsNoEpoch seeks over records of another leader epoch than the last one that was read, and commits: the next consumer starts there, and does not
-// take the log for truncated.
+// TestSeekCommitsNoEpoch seeks past records of a later leader epoch than the last one read, and commits. The next
+// consumer starts there, and does not conclude that the log was truncated.
 func TestSeekCommitsNoEpoch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -377,8 +383,8 @@ func TestSeekCommitsNoEpoch(t *testing.T) {
 	})
 }
 
-// TestMembersJoinUnderLatest has members join and leave a group that starts at the end, one after the other, while records are written: from the moment
-// that the first one knows its position each record is consumed by somebody.
+// TestMembersJoinUnderLatest has members join and leave a ResetLatest group in turn, while records are written. Once
+// the first member knows its position, every record is consumed by some member.
 func TestMembersJoinUnderLatest(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		cluster := startTestCluster(ctx, t, ClusterConfig{})
@@ -436,7 +442,8 @@ func TestMembersJoinUnderLatest(t *testing.T) {
 	})
 }
 
-// TestConsumerStartsWithoutABroker begins while the only replica of a partition is down: the records of the other one come, and its own when it is back.
+// TestConsumerStartsWithoutABroker starts while a partition's only replica is down. The other partition's records
+// arrive at once, and the first one's when the broker is back.
 func TestConsumerStartsWithoutABroker(t *testing.T) {
 	partitions := func(offset int64) ConsumerConfig {
 		return ConsumerConfig{Partitions: map[TopicPartition]int64{{"t", 0}: offset, {"t", 1}: offset}}

@@ -31,7 +31,8 @@ func (f *fakeCluster) unknownCommits(_ int32, req kmsg.Request) (act fakeAction)
 	return act
 }
 
-// A topic that is deleted while a group consumes it does not keep the group from its other topics: nobody waits for its offsets to be committed.
+// A topic that is deleted while a group consumes it does not block the group's other topics: no member waits for its
+// offsets to be committed.
 func TestGroupDeletedTopic(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -42,7 +43,7 @@ func TestGroupDeletedTopic(t *testing.T) {
 		var once sync.Once
 		f.hook = func(broker int32, req kmsg.Request) fakeAction {
 			if _, ok := req.(*kmsg.OffsetCommitRequest); ok && f.topics["gone"] == nil {
-				once.Do(func() { go f.fill("kept", 0, 1) }) // while the group gives its partitions back
+				once.Do(func() { go f.fill("kept", 0, 1) }) // while the partitions are being revoked
 			}
 			return f.unknownCommits(broker, req)
 		}
@@ -70,7 +71,8 @@ func TestGroupDeletedTopic(t *testing.T) {
 	})
 }
 
-// The wait for a transaction that commits offsets has an end, and the error says what was waited for. So it is with a commit for a topic that is not there.
+// The wait for a transaction's pending offsets is bounded, and the error names the cause. The same holds for a commit
+// to a missing topic.
 func TestOffsetsThatStayUnsettled(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -93,7 +95,7 @@ func TestOffsetsThatStayUnsettled(t *testing.T) {
 	})
 }
 
-// A consumer waits for a commit that is under way, as its partition's former owner may have sent it, and goes on behind that.
+// A consumer waits for a pending commit, which the partition's previous owner may have sent, and continues from it.
 func TestConsumerWaitsForACommit(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -142,7 +144,7 @@ func TestConsumerRewindsForEver(t *testing.T) {
 	})
 }
 
-// A batch that takes more memory than the consumer may use is named, and can be skipped.
+// A batch that exceeds the consumer's memory limit is reported, and can be skipped.
 func TestConsumerSkipsWhatIsTooLarge(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -175,7 +177,7 @@ func TestConsumerSkipsWhatIsTooLarge(t *testing.T) {
 	})
 }
 
-// So can records of the formats from before Kafka 0.11.
+// Records in the formats from before Kafka 0.11 are reported, and can be skipped.
 func TestConsumerSkipsOldFormats(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

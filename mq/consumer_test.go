@@ -163,7 +163,8 @@ func TestConsumerFailover(t *testing.T) {
 	})
 }
 
-// TestConsumerTruncation has a new leader that lacks records: the consumer finds out by leader epoch and goes back (KIP-320).
+// TestConsumerTruncation has a new leader that lacks records: the consumer finds out by leader epoch and goes back
+// (KIP-320).
 func TestConsumerTruncation(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
@@ -187,7 +188,8 @@ func TestConsumerTruncation(t *testing.T) {
 	})
 }
 
-// TestConsumerLateEpochAnswer has a leader say where its log ends only when another one leads and more was consumed: nothing is yielded twice.
+// TestConsumerLateEpochAnswer delays a leader's OffsetForLeaderEpoch response until another broker leads and more was
+// consumed. Nothing is yielded twice.
 func TestConsumerLateEpochAnswer(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -224,7 +226,7 @@ func TestConsumerLateEpochAnswer(t *testing.T) {
 	})
 }
 
-// TestConsumerTruncationCommit commits after records were lost that had been consumed: what replaces them is not covered.
+// TestConsumerTruncationCommit commits after consumed records were truncated. Their replacements are not covered.
 func TestConsumerTruncationCommit(t *testing.T) {
 	for name, epochs := range map[string]bool{"found by epoch": true, "out of range": false} {
 		t.Run(name, func(t *testing.T) {
@@ -296,7 +298,7 @@ func TestConsumerOutOfRange(t *testing.T) {
 	}
 }
 
-// TestConsumerSeekOnAssigned gives partitions their offsets when they are assigned: that there is no other is no error then.
+// TestConsumerSeekOnAssigned seeks in OnAssigned, after which a missing committed offset is not an error.
 func TestConsumerSeekOnAssigned(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -315,7 +317,7 @@ func TestConsumerSeekOnAssigned(t *testing.T) {
 	})
 }
 
-// meddler is a context that does something whenever it is asked whether it has ended.
+// meddler is a context that runs a function on each call of Err.
 type meddler struct {
 	context.Context
 	do func()
@@ -326,8 +328,8 @@ func (m meddler) Err() error {
 	return m.Context.Err()
 }
 
-// TestConsumerSeekBetweenRecords seeks, as another goroutine may, at every moment at which the loop looks at its context; one of them is just before a record
-// is yielded.
+// TestConsumerSeekBetweenRecords seeks, as another goroutine might, at each point where the loop checks its context.
+// One of those is just before a record is yielded.
 func TestConsumerSeekBetweenRecords(t *testing.T) {
 	for _, offset := range []int64{0, 1, 5, 8} {
 		for moment := 1; moment < 8; moment++ {
@@ -367,7 +369,7 @@ func TestConsumerSeekBetweenRecords(t *testing.T) {
 	}
 }
 
-// TestConsumerTopicAnew deletes a topic and creates another of its name, which soon has more records than were consumed of the first: none is skipped.
+// TestConsumerTopicAnew recreates a topic, which soon has more records than were consumed before. None is skipped.
 func TestConsumerTopicAnew(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -397,7 +399,7 @@ func TestConsumerTopicAnew(t *testing.T) {
 	})
 }
 
-// TestConsumerRetention deletes the whole log while a slow caller has records in store: it gets those before the consumer goes on elsewhere.
+// TestConsumerRetention deletes the whole log while a slow caller has records buffered. It gets those before the reset.
 func TestConsumerRetention(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -418,7 +420,7 @@ func TestConsumerRetention(t *testing.T) {
 	})
 }
 
-// TestConsumerCorrupt yields an error for bytes that are not what was written, and goes on when they are right again.
+// TestConsumerCorrupt yields an error for corrupt bytes, and continues once they are intact again.
 func TestConsumerCorrupt(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -444,7 +446,7 @@ func TestConsumerCorrupt(t *testing.T) {
 	})
 }
 
-// TestConsumerCorruptForGood does not fetch what stays corrupt as fast as it can.
+// TestConsumerCorruptForGood checks that the consumer backs off from records that stay corrupt.
 func TestConsumerCorruptForGood(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -556,7 +558,7 @@ func TestConsumerConfigErrors(t *testing.T) {
 	}
 }
 
-// A consumer of a topic that is not there waits for it, and says so once.
+// A consumer of a missing topic waits for it, and logs that once.
 func TestConsumerNamesMissingTopics(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -602,7 +604,7 @@ func TestConsumerSeekWhileItConnects(t *testing.T) {
 	})
 }
 
-// gatedNetwork has dials wait for open once it is shut.
+// gatedNetwork blocks dials, once it is shut, until open is closed.
 type gatedNetwork struct {
 	Network
 	shut atomic.Bool

@@ -63,7 +63,7 @@ func (m *machines) try(limit time.Duration, id int32, disk *vfs.Mem, hosts ...st
 	return StartNode(ctx, cfg)
 }
 
-// tryAll starts those of the nodes that do not run, side by side.
+// tryAll concurrently starts those of the nodes that are not running.
 func (m *machines) tryAll(limit time.Duration, ids ...int32) error {
 	errs := make([]error, len(ids))
 	var wg sync.WaitGroup
@@ -148,7 +148,7 @@ func (l *nodeLoad) goesOn() {
 	eventually(l.m.T, l.m.ctx, "the load stands still", func() bool { return l.sent.Load() >= want && l.read.Load() >= want })
 }
 
-// finish finds every number once.
+// finish checks that every number was read exactly once.
 func (l *nodeLoad) finish() {
 	l.goesOn()
 	l.stop.Store(true)
@@ -332,7 +332,7 @@ func TestNodeOnTheDirectoryOfACluster(t *testing.T) {
 	})
 }
 
-// The authority changes under running nodes: they must dial a restarted one with their new certificates.
+// The certificate authority changes while nodes run. They must dial a restarted node with their new certificates.
 func TestNodesRenewCertificates(t *testing.T) {
 	old, next := testcert.New(t.TempDir()), testcert.New(t.TempDir())
 	keys, renewed := old.Issue("node", "a", "b", "c"), next.Issue("node", "a", "b", "c")
@@ -387,7 +387,8 @@ func TestNodesWithoutAMajority(t *testing.T) {
 	})
 }
 
-// After a restart of all nodes there is a moment at which they answer and none is registered. The client's only seed may stay away.
+// After all nodes restart, there is a moment when they respond but none is registered. The client's only seed may stay
+// down.
 func TestClientOutlivesAnEmptyListOfBrokers(t *testing.T) {
 	withMachines(t, func(m *machines) {
 		m.start(1, 2, 3)

@@ -29,7 +29,8 @@ func batchOf(c batch.Codec, value []byte, compress func([]byte) []byte) []byte {
 	return b
 }
 
-// produceRaw sends one request with the batch for each of the first partitions of topic "t", and counts the responses by their codes.
+// produceRaw sends one request with the batch for each of the first partitions of topic "t", and counts the responses
+// by their codes.
 func produceRaw(ctx context.Context, t *testing.T, client *Client, b []byte, partitions int32) map[Error]int {
 	req := &kmsg.ProduceRequest{Version: 9, Acks: -1, TimeoutMillis: 5000, Topics: []kmsg.ProduceRequestTopic{{Topic: "t"}}}
 	for i := range partitions {

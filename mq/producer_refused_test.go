@@ -12,8 +12,8 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// TestProducerDivides: the broker takes no batch above 1,000 bytes. Batches are divided until it takes them, each record is written once and in order, and
-// a record that is too large by itself fails alone.
+// TestProducerDivides has a broker that rejects batches above 1,000 bytes. Batches are split until it accepts them,
+// each record is written once and in order, and a record that is too large by itself fails alone.
 func TestProducerDivides(t *testing.T) {
 	for _, cfg := range []ProducerConfig{{}, {DisableIdempotence: true, InFlightMax: 1}} {
 		bubble(t, func(t *testing.T) {
@@ -63,8 +63,8 @@ func TestProducerDivides(t *testing.T) {
 	}
 }
 
-// TestProducerLeaderCutOff: the leader is cut off from the other brokers but not from the client. It takes no records, or says nothing, and names itself the
-// leader still: the producer asks the others.
+// TestProducerLeaderCutOff cuts the leader off from the other brokers but not from the client. It rejects records or
+// stays silent, and still claims to be the leader, so the producer must ask the other brokers.
 func TestProducerLeaderCutOff(t *testing.T) {
 	for name, act := range map[string]fakeAction{"times out": {code: ErrRequestTimedOut}, "says nothing": {silent: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -103,7 +103,8 @@ func TestProducerLeaderCutOff(t *testing.T) {
 	}
 }
 
-// TestProducerThrottled: a broker whose quota is used up answers, and reads nothing for a minute. Nobody takes it for dead.
+// TestProducerThrottled exceeds a quota, so that the broker responds and then reads nothing for a minute. The client
+// does not consider it dead.
 func TestProducerThrottled(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -150,7 +151,7 @@ func TestProducerSparesTheLeaderless(t *testing.T) {
 	})
 }
 
-// TestProducerTopicDeleted: records for a topic that was deleted are given up soon, and don't keep those of others waiting for the buffer they fill.
+// TestProducerTopicDeleted checks that records for a deleted topic fail soon, and free the buffer for other topics.
 func TestProducerTopicDeleted(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -181,7 +182,7 @@ func TestProducerTopicDeleted(t *testing.T) {
 	})
 }
 
-// A broker refuses a batch because of two of its records, and says which: these fail, and the others are written, once and in order.
+// A broker rejects a batch and names two invalid records. Those fail, and the others are written once and in order.
 func TestProducerBadRecords(t *testing.T) {
 	for _, cfg := range []ProducerConfig{{}, {DisableIdempotence: true, InFlightMax: 1}} {
 		bubble(t, func(t *testing.T) {

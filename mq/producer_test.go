@@ -59,7 +59,7 @@ func onceEach(actions map[int]fakeAction) func(int32, kmsg.Request) fakeAction {
 	}
 }
 
-// TestProducerFaults loses requests and answers, and checks that every record is in the log once and in order.
+// TestProducerFaults loses requests and responses, and checks that every record is in the log once and in order.
 func TestProducerFaults(t *testing.T) {
 	for name, hook := range map[string]func(int32, kmsg.Request) fakeAction{
 		"none":                  nil,
@@ -94,8 +94,8 @@ func TestProducerFaults(t *testing.T) {
 	}
 }
 
-// TestProducerFirstBatch has a broker that is not yet leader when the first batch comes, and that takes any sequence of a producer it does not know, as Apache
-// Kafka does.
+// TestProducerFirstBatch has a broker that is not yet leader when the first batch arrives, and that accepts any
+// sequence number from an unknown producer, as Apache Kafka does.
 func TestProducerFirstBatch(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -136,7 +136,7 @@ func TestProducerCodecs(t *testing.T) {
 	})
 }
 
-// TestProducerFailover kills the leader with requests in flight; what it had appended but not answered is not written twice.
+// TestProducerFailover kills the leader with requests in flight. Unacknowledged appends are not written twice.
 func TestProducerFailover(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -170,8 +170,8 @@ func TestProducerFailover(t *testing.T) {
 	})
 }
 
-// TestProducerSilentLeader moves leadership away from a broker that no longer answers: the producer goes to the new one as soon as metadata
-// say so, without waiting for a timeout, and a late answer does no harm.
+// TestProducerSilentLeader moves leadership away from a broker that no longer responds. The producer follows the
+// metadata without waiting for a timeout, and a late response does no harm.
 func TestProducerSilentLeader(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 3)
@@ -199,8 +199,8 @@ func TestProducerSilentLeader(t *testing.T) {
 	})
 }
 
-// TestProducerLeaderReturns takes a partition's leader away and gives it back while its batches wait for a place in flight: no request holds two of them,
-// of which Apache Kafka would see the last one only.
+// TestProducerLeaderReturns moves a partition's leader away and back while its batches wait for an in-flight slot. No
+// request holds two of them, of which Apache Kafka would see only the last.
 func TestProducerLeaderReturns(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -244,7 +244,7 @@ func TestProducerLeaderReturns(t *testing.T) {
 	})
 }
 
-// TestProducerRefused fails a batch for good in the middle: the others are written, in order, under a new epoch.
+// TestProducerRefused rejects a batch in the middle permanently. The others are written in order, under a new epoch.
 func TestProducerRefused(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -270,8 +270,8 @@ func TestProducerRefused(t *testing.T) {
 	})
 }
 
-// sendThree sends v0, v1 and v2 as batches of their own that are in flight together, and returns their errors. Attempt says what the broker does with the
-// produce requests, by their number from 1.
+// sendThree sends v0, v1 and v2 as separate batches that are in flight together, and returns their errors. attempt says
+// what the broker does with each produce request, numbered from 1.
 func sendThree(t *testing.T, f *fakeCluster, attempt func(n int, broker int32, records []byte) fakeAction) []error {
 	p, err := f.connect().NewProducer(ProducerConfig{})
 	require.NoError(t, err)
@@ -300,8 +300,8 @@ func sendThree(t *testing.T, f *fakeCluster, attempt func(n int, broker int32, r
 	return errs
 }
 
-// TestProducerRefusedAfterTimeout has a batch written whose replicas were too slow, and the next one refused for good: the first is recognized
-// when it is sent again, before the epoch is raised.
+// TestProducerRefusedAfterTimeout has one batch written but timed out, and the next rejected permanently. The first is
+// resent and deduplicated before the epoch is bumped.
 func TestProducerRefusedAfterTimeout(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -323,8 +323,8 @@ func TestProducerRefusedAfterTimeout(t *testing.T) {
 	})
 }
 
-// TestProducerForgotten has two batches written whose answers were lost or say nothing, and then a broker that no longer knows the producer: neither is
-// written again.
+// TestProducerForgotten has two batches written whose responses are lost or inconclusive, and then a broker that no
+// longer knows the producer. Neither is written again.
 func TestProducerForgotten(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -349,7 +349,7 @@ func TestProducerForgotten(t *testing.T) {
 	})
 }
 
-// TestProducerUnknownOutcome checks what is said of a batch whose answer was lost and that the broker then does not recognize.
+// TestProducerUnknownOutcome checks the error of a batch whose response was lost and whose retry is not recognized.
 func TestProducerUnknownOutcome(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -381,7 +381,7 @@ func TestSendSyncNotAccepted(t *testing.T) {
 	})
 }
 
-// TestProducerCallbackEnds has a callback that ends its goroutine, as FailNow does: the others are called all the same.
+// TestProducerCallbackEnds has a callback that exits its goroutine, as FailNow does. The others are still called.
 func TestProducerCallbackEnds(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -405,7 +405,7 @@ func TestProducerCallbackEnds(t *testing.T) {
 	})
 }
 
-// TestProducerDeliveryTimeout gives records up: the one that was sent with unknown outcome, the one that was not without.
+// TestProducerDeliveryTimeout times out two records. Only the one that was sent has an unknown outcome.
 func TestProducerDeliveryTimeout(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -466,8 +466,8 @@ func TestProducerBackpressure(t *testing.T) {
 	})
 }
 
-// TestProducerAcksNoneBackpressure has a broker that no longer reads: what was not written takes room in the buffer, and the connection does not count as
-// alive for ever.
+// TestProducerAcksNoneBackpressure has a broker that no longer reads. Unwritten records take up buffer space, and the
+// connection eventually times out.
 func TestProducerAcksNoneBackpressure(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -482,7 +482,7 @@ func TestProducerAcksNoneBackpressure(t *testing.T) {
 			err = p.Send(ctx, &Record{Topic: "t", Value: make([]byte, 1000)}, nil)
 		}
 		require.ErrorIs(t, err, context.DeadlineExceeded)
-		last := strings.Repeat("x", 1000) // no room for it before the others are given up
+		last := strings.Repeat("x", 1000) // no buffer space for it until the others have failed
 		require.NoError(t, p.SendSync(context.Background(), &Record{Topic: "t", Value: []byte(last)}))
 		synctest.Wait()
 		values := f.values("t", 0)
@@ -490,7 +490,8 @@ func TestProducerAcksNoneBackpressure(t *testing.T) {
 	})
 }
 
-// TestProducerAcksNoneNotSent sends again what waited for a connection that broke: only what may have left is of unknown outcome.
+// TestProducerAcksNoneNotSent resends what was queued on a connection that broke. Only what may have been written to
+// the connection has an unknown outcome.
 func TestProducerAcksNoneNotSent(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -517,7 +518,7 @@ func TestProducerAcksNoneNotSent(t *testing.T) {
 	})
 }
 
-// TestProducerClose gives up what was not written, saying what may have been.
+// TestProducerClose checks that Close fails unwritten records, with ErrUnknownOutcome if they were sent.
 func TestProducerClose(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -565,7 +566,7 @@ func TestProducerCloseWhileSending(t *testing.T) {
 	})
 }
 
-// TestProducerTopics covers topics that are not there, and those that come.
+// TestProducerTopics covers missing topics, and topics that appear later.
 func TestProducerTopics(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 2)
@@ -594,7 +595,8 @@ func TestProducerTopics(t *testing.T) {
 	})
 }
 
-// TestProducerTopicAnew deletes a topic and creates it with fewer partitions: records for those that are gone fail, and new ones go to those that are there.
+// TestProducerTopicAnew recreates a topic with fewer partitions. Records for the removed partitions fail, and new
+// records go to the remaining ones.
 func TestProducerTopicAnew(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)
@@ -619,7 +621,7 @@ func TestProducerTopicAnew(t *testing.T) {
 	})
 }
 
-// TestProducerEpochsRunOut makes the producer raise its epoch beyond the last one: it gets another id.
+// TestProducerEpochsRunOut bumps the epoch beyond its maximum, so that the producer gets a new id.
 func TestProducerEpochsRunOut(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

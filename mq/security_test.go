@@ -21,7 +21,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// secured is a cluster with an authorizer and two listeners: SASL_SSL on port 9092, where brokers log in too, and SSL with client certificates on 9093.
+// secured is a cluster with an authorizer and two listeners: SASL_SSL on port 9092, where brokers log in too, and SSL
+// with client certificates on 9093.
 type secured struct {
 	*Cluster
 	t     *testing.T
@@ -215,7 +216,7 @@ func TestClientCertificates(t *testing.T) {
 		require.ErrorContains(t, send(with(other.Issue("Alice"), s.ca.File)), "mq: connect")
 		require.ErrorContains(t, send(with(s.ca.Issue("Alice"), other.File)), "unknown authority")
 
-		// Another authority takes over, in the same files. A broken file in between changes nothing.
+		// Another certificate authority takes over, in the same files. A broken file in between changes nothing.
 		trust, err := os.ReadFile(s.ca.File)
 		require.NoError(t, err)
 		former := loaded(t, TLSStores{KeyStore: s.ca.Issue("Former"), TrustStorePEM: string(trust)})
@@ -256,7 +257,8 @@ func (c closeCountingConn) Close() error {
 	return c.Conn.Close()
 }
 
-// Sessions of three seconds are renewed on the same connections, among brokers too; a user whose password has gone is out when the session ends.
+// SASL sessions of three seconds are renewed on the same connections, also between brokers. A user whose password was
+// deleted is rejected when the session ends.
 func TestSessionsAreRenewed(t *testing.T) {
 	withSecured(t, 3, SASLConfig{SessionMax: 3 * time.Second}, func(ctx context.Context, t *testing.T, s *secured) {
 		require.NoError(t, s.admin.SetSCRAMPassword(ctx, SCRAMUser{Name: "carol"}, "c"))
@@ -308,7 +310,7 @@ func TestTokensEndSessions(t *testing.T) {
 	})
 }
 
-// Each refusal reaches the program, and a permission that is given or taken counts for clients that run.
+// Each denial reaches the program, and granting or revoking a permission affects running clients.
 func TestClientUnderACLs(t *testing.T) {
 	withSecured(t, 3, SASLConfig{}, func(ctx context.Context, t *testing.T, s *secured) {
 		alice := s.as("alice")
@@ -417,7 +419,7 @@ func TestACLsAreKept(t *testing.T) {
 	})
 }
 
-// The times are the bubble's: ten seconds' worth passes at once, the rest at the rate.
+// In virtual time, ten seconds' worth of quota passes at once, and the rest at the quota's rate.
 func TestQuotasHoldClientsBack(t *testing.T) {
 	withSecured(t, 3, SASLConfig{}, func(ctx context.Context, t *testing.T, s *secured) {
 		s.allow("*", ACLAll, ACLTopic, "*")
