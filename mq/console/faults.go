@@ -13,11 +13,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// NewFaultNetwork returns TCP on which a console can cut off and slow down the brokers of one cluster: use it as mq.ClusterConfig.Network. Every byte
-// takes a detour through memory, so it is for development.
+// NewFaultNetwork returns a TCP network on which a console can cut off and slow down a cluster's brokers: use it as
+// mq.ClusterConfig.Network. Every byte is proxied through memory, so it is for development.
 func NewFaultNetwork() mq.Network { return &faultproxy.Network{Links: zk.NewMemoryNetwork()} }
 
-// slowness is the delay, each way, of a machine that is slowed down. Sessions of one second survive it.
+// slowness is the one-way delay of a slowed machine. Sessions of one second survive it.
 const slowness = 100 * time.Millisecond
 
 // machine names a broker or a server in this process.
@@ -26,7 +26,7 @@ type machine struct {
 	ID   int64  `json:"id"`
 }
 
-// host is its name on a network in memory.
+// host returns the machine's name on an in-memory network.
 func (m machine) host() string {
 	if m.Kind == "broker" {
 		return fmt.Sprint("mq-", m.ID)
@@ -34,7 +34,7 @@ func (m machine) host() string {
 	return fmt.Sprint("zk-", m.ID)
 }
 
-// faults is what viewers have done to the network of a cluster.
+// faults holds the faults that viewers have injected into a cluster's network.
 type faults struct {
 	cluster *mq.Cluster
 	mu      struct {
@@ -64,7 +64,7 @@ func (f *faults) machines() (all []machine) {
 	return all
 }
 
-// network is the one on which a machine can be cut off, or nil.
+// network returns the network on which a machine can be cut off, or nil.
 func (f *faults) network(m machine) *zk.MemoryNetwork {
 	network := f.cluster.Network()
 	if m.Kind == "server" {
@@ -76,7 +76,7 @@ func (f *faults) network(m machine) *zk.MemoryNetwork {
 	return memory
 }
 
-// link is whole, cut or slow; empty if it cannot be changed.
+// link returns whole, cut or slow; empty if the link cannot be changed.
 func (f *faults) link(m machine) string {
 	f.mu.Lock()
 	defer f.mu.Unlock()
@@ -100,7 +100,7 @@ func (f *faults) setLink(m machine, link string) error {
 	return nil
 }
 
-// shapeLocked gives each way to a machine the worse state of its two ends.
+// shapeLocked gives each path to a machine the worse state of its two ends.
 func (f *faults) shapeLocked(m machine) {
 	others := map[string]string{"": "", faultproxy.Outside: ""} // the first is the host of this program's clients
 	for _, o := range f.machines() {
@@ -144,12 +144,12 @@ func (f *faults) apply(ctx context.Context, m machine, action string) error {
 		}
 		return f.cluster.Kill(int32(m.ID))
 	case "restart":
-		_ = f.setLink(m, "") // cut off, it could not start
+		_ = f.setLink(m, "") // it could not start while cut off
 		if m.Kind == "broker" {
 			return f.cluster.Restart(ctx, int32(m.ID))
 		}
 		if s := f.cluster.Ensemble().Server(m.ID); s != nil && s.Err() == nil {
-			return nil // a second press
+			return nil // a repeated click
 		}
 		return f.cluster.Ensemble().Restart(ctx, m.ID)
 	}

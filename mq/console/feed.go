@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// feed is a value that one goroutine renews and many read. A slow reader misses values and holds nobody up.
+// feed is a value that one goroutine updates and many read. A slow reader misses values and blocks nobody.
 type feed[T any] struct{ last atomic.Pointer[issue[T]] }
 
 type issue[T any] struct {
@@ -22,13 +22,13 @@ func newFeed[T any]() *feed[T] {
 	return f
 }
 
-// latest returns the zero value until the first look is done.
+// latest returns the zero value until the first poll is done.
 func (f *feed[T]) latest() (T, <-chan struct{}) {
 	last := f.last.Load()
 	return last.value, last.outdated
 }
 
-// run looks again and again, with a pause in between, until ctx ends.
+// run calls look repeatedly, with a pause in between, until ctx ends.
 func (f *feed[T]) run(ctx context.Context, pause time.Duration, look func(context.Context) T) {
 	for more := true; more; more = retry.Sleep(ctx, pause) == nil {
 		if value := look(ctx); ctx.Err() == nil {

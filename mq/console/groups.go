@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// reader is how a group does in one topic, or in all.
+// reader summarizes a group's progress in one topic, or in all.
 type reader struct {
 	Name    string `json:"name"`
 	Type    string `json:"type"`
@@ -35,7 +35,7 @@ type group struct {
 	members   []*member
 	positions map[mq.TopicPartition]*position
 	byTopic   map[string]*reader
-	busy      map[*member]bool // has moved in some partition lately; nil stands for consumers that are no members
+	busy      map[*member]bool // members with recent progress in some partition; nil stands for standalone consumers
 	err       error            // members and positions are those of an earlier sample
 }
 
@@ -57,8 +57,8 @@ type position struct {
 	Counts    *share.Counts `json:"census,omitempty"`
 	Stall     *stall        `json:"stall,omitempty"`
 
-	moved time.Time // when Offset last changed; zero: not while the console has looked
-	since time.Time // from when on it has had a lag and has not moved
+	moved time.Time // when Offset last changed; zero: not since the console began watching
+	since time.Time // since when it has lagged without moving
 	next  nextRecord
 }
 
@@ -85,7 +85,7 @@ func (g *group) assign(m *member, topic string, partitions []int32) {
 	}
 }
 
-// remembered is the group as a later sample shows it, which could not ask about it.
+// remembered returns the group for a later sample that failed to query it.
 func (g *group) remembered(err error) *group {
 	out := newGroup(g.id, g.Type, g.State, g.Coordinator)
 	out.members, out.err = g.members, err

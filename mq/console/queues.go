@@ -14,10 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// settingsAgeMax is how long the settings of a queue are not asked for again.
+// settingsAgeMax is how long a queue's settings are cached.
 const settingsAgeMax = 10 * time.Second
 
-// queue is what a share group has beyond other groups.
+// queue holds the fields that only a share group has.
 type queue struct {
 	DeadLetters string `json:"deadLetters,omitempty"`
 	// Dead counts the records in DeadLetters that no redrive has read.
@@ -111,7 +111,7 @@ func deadLetterTopic(entries []mq.ConfigEntry) string {
 	return cmp.Or(valueOf(entries, share.KeyDeadLetters), valueOf(entries, share.KeyLetterTopic))
 }
 
-// countDead goes by the group in which Queue.Redrive keeps its progress. That group never has members, so it is not listed as standing still.
+// countDead uses the progress group of Queue.Redrive. That group never has members, so it is not listed as stalled.
 func (s *sample) countDead(g *group) {
 	t, progress := s.topics[g.Queue.DeadLetters], s.groups[legible(g.id+".redrive")]
 	if progress != nil && len(progress.members) == 0 {
@@ -134,7 +134,7 @@ func (s *sample) countDead(g *group) {
 	}
 }
 
-// readCounts asks the leaders about locks and waits. Apache's brokers could not tell.
+// readCounts asks the leaders about locks and backoffs. Apache Kafka does not support this.
 func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.answering()
 	answers := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))

@@ -12,17 +12,17 @@ import (
 )
 
 const (
-	// patience is how long a group with members may go without progress: twice the interval of Kafka's automatic commits.
+	// patience is how long a group with members may go without progress: twice Kafka's auto-commit interval.
 	patience = 10 * time.Second
-	// busyPatience is the same for one partition of a member that is at work in another.
+	// busyPatience is the same for one partition of a member that makes progress in another.
 	busyPatience = time.Minute
-	// markersMax is the largest lag without an owner that is probed for being mere markers of transactions.
+	// markersMax is the largest ownerless lag that is probed for consisting only of transaction markers.
 	markersMax = 10
 	// probesMax bounds the partitions whose next record one sample fetches.
 	probesMax = 16
 )
 
-// stall says why a group stands still: in a word or two, and in a sentence.
+// stall says why a group makes no progress, as a short label and as a sentence.
 type stall struct {
 	Cause  string `json:"cause"`
 	Detail string `json:"detail"`
@@ -40,7 +40,7 @@ type nextRecord struct {
 	open    bool      // it is behind the start of an open transaction
 }
 
-// judgeGroups works out lags and stalls, and enters the groups as readers of their topics.
+// judgeGroups computes lags and stalls, and lists the groups as readers of their topics.
 func (s *sample) judgeGroups(ctx context.Context, client *mq.Client, before *sample) {
 	var still []*position
 	for name, g := range s.groups {
@@ -85,7 +85,7 @@ func (s *sample) follow(g, before *group) (still []*position) {
 	return still
 }
 
-// inherit keeps the clock running, unless there is progress, an owner has come or gone, or records have come behind mere markers.
+// inherit keeps the stall timer running, unless there is progress, the owner changed, or records followed the markers.
 func (p *position) inherit(old *position, now time.Time) {
 	if p.moved = old.moved; old.Offset != p.Offset {
 		p.moved = now
@@ -133,7 +133,7 @@ func (s *sample) judge(g, before *group) {
 	}
 }
 
-// stall is what holds up the whole group, or nil.
+// stall returns what blocks the whole group, or nil.
 func (g *group) stall() *stall {
 	if g.err != nil {
 		return stalled("no answer", "The coordinator tells nothing (%s). These are the last figures known.", explain(g.err))
@@ -149,7 +149,7 @@ func (g *group) stall() *stall {
 	return nil
 }
 
-// stallAt is what holds up a group in one partition, or nil.
+// stallAt returns what blocks a group in one partition, or nil.
 func (s *sample) stallAt(g *group, p *position) *stall {
 	part, still := s.partitionOf(p), s.at.Sub(p.since)
 	switch {

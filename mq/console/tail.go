@@ -11,11 +11,11 @@ import (
 
 const (
 	tailPause = 300 * time.Millisecond
-	// tailBytesMax is what a tail reads for one event at most.
+	// tailBytesMax bounds what a tail reads for one event.
 	tailBytesMax = 8 << 20
 )
 
-// tail follows the ends of a topic. It passes over what no viewer could read, so a busy topic costs no more than pageRecords a partition and event.
+// tail follows a topic's ends. It skips ahead, so a busy topic costs at most pageRecords per partition and event.
 type tail struct {
 	topic [16]byte
 	next  cursor

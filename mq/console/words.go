@@ -15,10 +15,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// wordBytesMax bounds the answer to a four-letter word.
+// wordBytesMax bounds the response to a four-letter word.
 const wordBytesMax = 8 << 20
 
-// servers returns those of Config.Zookeeper, and the chroot without a slash at its end.
+// servers returns the servers of Config.Zookeeper, and the chroot without a trailing slash.
 func (h *Handler) servers() (addresses []string, chroot string) {
 	chroot = h.cfg.Zookeeper.Chroot
 	for _, entry := range h.cfg.Zookeeper.Servers {
@@ -28,7 +28,7 @@ func (h *Handler) servers() (addresses []string, chroot string) {
 	return addresses, strings.TrimSuffix(chroot, "/")
 }
 
-// say sends a four-letter word to a server elsewhere: ZooKeeper's client protocol tells nothing about servers and sessions.
+// say sends a four-letter word to a remote server: the client protocol reveals nothing about servers and sessions.
 func (h *Handler) say(ctx context.Context, address, word string) (string, error) {
 	dial := new(net.Dialer).DialContext
 	if network := h.cfg.Zookeeper.Network; network != nil {
@@ -76,7 +76,7 @@ func (h *Handler) remoteServer(ctx context.Context, address string) process {
 	return process{Address: address, Role: cmp.Or(told["Mode"], "not serving"), Zxid: told["Zxid"], Znodes: told["Node count"], Connections: told["Connections"]}
 }
 
-// remoteSessions returns what a server tells, beside an error for the first word that it refuses.
+// remoteSessions returns what a server reports, with an error for the first word that it refuses.
 func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session, error) {
 	connections, err := h.say(ctx, address, "cons")
 	if err != nil {
@@ -89,7 +89,7 @@ func (h *Handler) remoteSessions(ctx context.Context, address string) ([]session
 
 var connectionLine = regexp.MustCompile(`/(\S+)\[\d+\]\(.*sid=(0x[0-9a-f]+),.*\bto=(\d+)`)
 
-// parseSessions reads the answers to cons, wchc and dump.
+// parseSessions parses the responses to cons, wchc and dump.
 func parseSessions(connections, watches, dump string) (all []session) {
 	watched, owned := pathsBySession(watches), pathsBySession(dump)
 	for _, m := range connectionLine.FindAllStringSubmatch(connections, -1) {

@@ -1,13 +1,13 @@
-// Package mqtest gives tests a cluster in a line, and the faults to try it with.
+// Package mqtest starts a cluster for a test in one line, and injects faults into it.
 //
 //	c := mqtest.Start(t)
 //	client := c.Connect()
 //	c.Kill(c.Leader("orders", 0))
 //	c.Network.Partition(mqtest.Host(1), mqtest.Host(2))
 //
-// Brokers and their ensemble are in this process and in memory, end with the test, and work inside and outside of testing/synctest
-// bubbles. A third-party client whose dialer can be set reaches them through Network.DialContext. A method that fails ends the
-// test.
+// Brokers and their ensemble are in this process and in memory, end with the test, and work inside and outside of
+// testing/synctest bubbles. A third-party client whose dialer can be set reaches them through Network.DialContext. A
+// method that fails ends the test.
 package mqtest
 
 import (
@@ -27,20 +27,19 @@ import (
 // patience bounds each step of a test; inside a bubble it is virtual time.
 const patience = 30 * time.Second
 
-// Cluster is a cluster of a test. Its methods belong to the test's goroutine.
+// Cluster is a test's cluster. Call its methods only from the test's goroutine.
 type Cluster struct {
 	*mq.Cluster
-	// Network is what everything runs on: broker N is the host mq-N, server N of the ensemble the host zk-N, and clients made by
-	// Connect are the host "". Its methods inject faults.
+	// Network is what everything runs on: broker N is the host mq-N, server N of the ensemble the host zk-N, and
+	// clients made by Connect are the host "". Its methods inject faults.
 	Network *zk.MemoryNetwork
 
 	t testing.TB
 }
 
-// Start starts a cluster of three brokers on three servers, unless the configuration says otherwise. A Network in it must be a
-// *zk.MemoryNetwork.
-//
-// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What CheckClosed would find is named there, too.
+// Start starts a cluster, by default of three brokers and three servers. A Network in the configuration must be a
+// *zk.MemoryNetwork. Without a Logger the log goes to the test's output, which go test prints on failure or with -v.
+// Leaks that CheckClosed would find are logged there too.
 func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	t.Helper()
 	var c mq.ClusterConfig
@@ -59,7 +58,7 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	}
 	testwatch.Watch(t, false)
 	log, mute := testwatch.Logger(t)
-	defer t.Cleanup(mute) // so that it runs first: the end of the servers is no part of the test
+	defer t.Cleanup(mute) // runs first, because the servers' shutdown is not part of the test
 	c.Logger = cmp.Or(c.Logger, log)
 	ctx, cancel := tc.context()
 	defer cancel()
@@ -76,11 +75,12 @@ func Start(t testing.TB, cfg ...mq.ClusterConfig) *Cluster {
 	return tc
 }
 
-// CheckClosed fails the test if it starts a cluster, node or broker by itself and leaves that running. The error names the line that started it. It is then
-// closed, so that a synctest bubble can end. Call CheckClosed first; it sees the test's goroutine and those that this one creates.
+// CheckClosed fails the test if it starts a cluster, node or broker itself and leaves it running. The error names the
+// line that started it, and it is then closed so that a synctest bubble can end. Call CheckClosed first; it covers the
+// test's goroutine and those that it creates.
 func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
-// context is one step's.
+// context returns the context for one step.
 func (c *Cluster) context() (context.Context, context.CancelFunc) {
 	return context.WithTimeout(context.WithoutCancel(c.t.Context()), patience)
 }
@@ -129,7 +129,7 @@ func (c *Cluster) Restart(id int32) {
 	}
 }
 
-// Isolate cuts a broker from the other brokers and from the ensemble. Clients reach it still.
+// Isolate cuts a broker off from the other brokers and the ensemble. Clients can still reach it.
 func (c *Cluster) Isolate(id int32) {
 	for _, o := range c.IDs() {
 		if o != id {

@@ -14,7 +14,7 @@ import (
 type (
 	// Type is a type of resources.
 	Type = kmsg.ACLResourceType
-	// Pattern says how a resource's name is meant.
+	// Pattern says how a resource's name is matched.
 	Pattern = kmsg.ACLResourcePatternType
 	// Operation is what a principal does.
 	Operation = kmsg.ACLOperation
@@ -49,7 +49,7 @@ const (
 	AlterConfigs    = kmsg.ACLOperationAlterConfigs
 	IdempotentWrite = kmsg.ACLOperationIdempotentWrite
 
-	anything = 1 // in filters, for each of the four
+	anything = 1 // the value ANY of each of the four enums, in filters
 )
 
 const (
@@ -64,7 +64,7 @@ const (
 	everybody = UserPrefix + Wildcard
 )
 
-// Names are those of the protocol's values, as znodes spell them.
+// Names lists the names of an enum's values, as znodes spell them.
 type Names []string
 
 // The names of each kind, by value.
@@ -122,7 +122,7 @@ type Binding struct {
 	Entry
 }
 
-// CheckPrincipal says what is wrong with a principal.
+// CheckPrincipal validates a principal.
 func CheckPrincipal(p string) error {
 	if !strings.Contains(p, ":") || !utf8.ValidString(p) {
 		return fmt.Errorf("principal %.100q is not TYPE:NAME, such as User:alice", p)
@@ -130,7 +130,7 @@ func CheckPrincipal(p string) error {
 	return nil
 }
 
-// Created returns the ACL that a client wants created, or what is wrong with it.
+// Created validates a client's creation request and returns its ACL.
 func Created(c *kmsg.CreateACLsRequestCreation) (Binding, error) {
 	b := Binding{Resource{c.ResourceType, c.ResourcePatternType, c.ResourceName}, Entry{c.Principal, c.Host, c.Operation, c.PermissionType}}
 	switch {
@@ -158,7 +158,7 @@ func (e *Entry) check() error {
 	return CheckPrincipal(e.Principal)
 }
 
-// CheckFilter says what is wrong with a filter.
+// CheckFilter validates a filter.
 func CheckFilter(f *Filter) error {
 	if Types.known(int8(f.ResourceType)) && Patterns.known(int8(f.ResourcePatternType)) && Operations.known(int8(f.Operation)) && Permissions.known(int8(f.PermissionType)) {
 		return nil
@@ -166,7 +166,7 @@ func CheckFilter(f *Filter) error {
 	return errors.New("the filter has an unknown type of resources, pattern, operation or permission")
 }
 
-// Fits says whether a filter selects ACLs of the resource.
+// Fits reports whether a filter selects ACLs of the resource.
 func (r Resource) Fits(f *Filter) bool {
 	match := f.ResourcePatternType == kmsg.ACLResourcePatternTypeMatch
 	switch {
@@ -180,7 +180,7 @@ func (r Resource) Fits(f *Filter) bool {
 	return match && strings.HasPrefix(*f.ResourceName, r.Name)
 }
 
-// Fits says whether a filter selects the entry, if it selects its resource.
+// Fits reports whether a filter selects the entry, given that it selects the resource.
 func (e Entry) Fits(f *Filter) bool {
 	return (f.Principal == nil || *f.Principal == e.Principal) && (f.Host == nil || *f.Host == e.Host) &&
 		(f.Operation == anything || f.Operation == e.Operation) && (f.PermissionType == anything || f.PermissionType == e.Permission)

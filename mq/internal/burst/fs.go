@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// FS is vfs.OS for the files below one directory. Syncs of directories, and the first sync of an opened file, are shared when many wait. Later
-// syncs of a file are the steady work of a log, and wait for nothing else.
+// FS is vfs.OS for the files below one directory. Directory syncs, and the first sync of an opened file, are coalesced
+// when many wait. Later syncs of a file are a log's steady work, and wait for nothing else.
 type FS struct {
 	vfs.FS
 	above  map[string]bool // the directories above the root
@@ -19,7 +19,7 @@ type FS struct {
 	rounds *rounds
 }
 
-// Open returns the FS for a directory that is durable, with all above it.
+// Open returns the FS for a directory that is durable, as are its ancestors.
 func Open(root string) *FS {
 	f := &FS{FS: vfs.OS, above: map[string]bool{}}
 	for dir := filepath.Clean(root); dir != filepath.Dir(dir); dir = filepath.Dir(dir) {
@@ -29,7 +29,7 @@ func Open(root string) *FS {
 	return f
 }
 
-// Close comes after the last sync.
+// Close must be called after the last sync.
 func (f *FS) Close() { f.volume.close() }
 
 // Boot implements vfs.Booter.

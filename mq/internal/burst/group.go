@@ -6,10 +6,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 )
 
-// inline is how many functions a Group runs on the caller's goroutine before it starts others: a few are no burst.
+// inline is how many functions a Group runs on the caller's goroutine before it starts workers.
 const inline = 4
 
-// Group runs functions that mostly wait, side by side. It belongs to one goroutine. The zero value is ready, and allocates nothing until it starts a worker.
+// Group runs I/O-bound functions concurrently for one goroutine. The zero value allocates nothing until a worker
+// starts.
 type Group struct {
 	calls   int
 	workers *workers
@@ -17,11 +18,11 @@ type Group struct {
 
 type workers struct {
 	work chan func()
-	left int // may still be started
+	left int // workers that may still be started
 	wg   sync.WaitGroup
 }
 
-// Go runs fn, and waits if too many run already.
+// Go runs fn, and blocks while too many are running.
 func (g *Group) Go(fn func()) {
 	if g.calls++; g.calls <= inline {
 		fn()
@@ -48,7 +49,7 @@ func (g *Group) Go(fn func()) {
 	w.work <- fn
 }
 
-// Wait returns when all functions have. It ends the group.
+// Wait waits for all functions and ends the group.
 func (g *Group) Wait() {
 	if g.workers != nil {
 		close(g.workers.work)

@@ -10,10 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// Classic members of a group of this protocol. None of them leads. A JoinGroup is a heartbeat that says what the member has, its generation is the
-// member's epoch, SyncGroup fetches the assignment, and Heartbeat asks the member to join again whenever it has a step to take.
+// Classic members of a group of this protocol. None of them leads. A JoinGroup is a heartbeat that says what the member
+// has, its generation is the member's epoch, SyncGroup fetches the assignment, and Heartbeat asks the member to join
+// again whenever it has a step to take.
 
-// Join passes a JoinGroup to the group of that name. A group of this protocol without members makes way for a classic one.
+// Join passes a JoinGroup to the group of that name. A group of this protocol without members makes way for a classic
+// one.
 func (g *Groups) Join(now int64, name string, j group.Join) {
 	if g.shares.byName[name] != nil {
 		g.reply(j.Token, group.JoinReply{Token: j.Token, Code: kerr.InconsistentGroupProtocol, Generation: -1, MemberID: j.MemberID})
@@ -22,7 +24,7 @@ func (g *Groups) Join(now int64, name string, j group.Join) {
 	e := g.consumerAt(now, name)
 	if e != nil && len(e.ordered) > 0 {
 		g.refresh(e)
-		g.answer(e, j.Token, e.classicJoin(&j))
+		g.respond(e, j.Token, e.classicJoin(&j))
 		return
 	}
 	if e != nil && j.MemberID == "" {
@@ -35,7 +37,7 @@ func (g *Groups) Join(now int64, name string, j group.Join) {
 func (g *Groups) Sync(now int64, name string, s group.Sync) {
 	if e := g.consumerAt(now, name); e != nil {
 		g.refresh(e)
-		g.answer(e, s.Token, e.classicSync(&s))
+		g.respond(e, s.Token, e.classicSync(&s))
 		return
 	}
 	g.Groups.Sync(now, name, s)
@@ -117,7 +119,8 @@ func (g *Group) classicJoin(j *group.Join) group.JoinReply {
 	return group.JoinReply{Generation: m.epoch, ProtocolType: protocolType, Protocol: m.protocols[0].Name, MemberID: m.id}
 }
 
-// checkJoin says why a JoinGroup cannot be considered. Classic members need an assignor in common for the day that they are by themselves again.
+// checkJoin says why a JoinGroup cannot be considered. Classic members need an assignor in common for the day that they
+// are by themselves again.
 func (g *Group) checkJoin(j *group.Join) kerr.Code {
 	common := func(p group.Protocol) bool {
 		return !slices.ContainsFunc(g.ordered, func(m *member) bool { return !m.accepts(p.Name) })
@@ -141,8 +144,8 @@ func (p *profile) accepts(assignor string) bool {
 	return !p.classic() || slices.ContainsFunc(p.protocols, func(q group.Protocol) bool { return q.Name == assignor })
 }
 
-// identifyClassic returns the member that sends a JoinGroup, a new one if need be. A member whose session has ended must learn that, or it
-// would go on where it was in partitions that others have had since.
+// identifyClassic returns the member that sends a JoinGroup, a new one if need be. A member whose session has ended
+// must learn that, or it would go on where it was in partitions that others have had since.
 func (g *Group) identifyClassic(j *group.Join) (*member, kerr.Code) {
 	if static := g.static[j.InstanceID]; static != nil && j.MemberID == "" {
 		return g.replace(static, j.NewMemberID), kerr.None
@@ -194,7 +197,8 @@ func (g *Group) classicSync(s *group.Sync) group.SyncReply {
 	return group.SyncReply{ProtocolType: protocolType, Protocol: cmp.Or(s.Protocol, m.protocols[0].Name), Assignment: g.encodeAssignment(m, m.assigned)}
 }
 
-// classicHeartbeat takes a Heartbeat. A member that waits for partitions joins again when all are free, since a join may stop those that it has.
+// classicHeartbeat takes a Heartbeat. A member that waits for partitions joins again when all are free, since a join
+// may stop those that it has.
 func (g *Group) classicHeartbeat(id, instance string, generation int32) kerr.Code {
 	m, code := g.hear(id, instance, generation)
 	if code != kerr.None {

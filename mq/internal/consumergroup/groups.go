@@ -10,21 +10,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Groups are all groups of one partition of __consumer_offsets: a fsm.Machine. A name is that of a group of this protocol or of a classic one: it is
-// classic while all members are (migrate.go). Offsets are with the classic groups, whose methods are those that are not declared here.
+// Groups is the fsm.Machine for all groups of one partition of __consumer_offsets. A group is classic while all its
+// members are (migrate.go). The embedded classic groups store all offsets, and provide the methods not declared here.
 type Groups struct {
 	*group.Groups
 	cfg    Config
 	now    int64
 	topics Topics
-	// fresh says that the groups have been told of topics; they are at topicsAt at the earliest.
+	// fresh means that the groups know the current topics; topicsAt is the earliest time of the next update.
 	fresh    bool
 	topicsAt int64
 	byName   map[string]*entry
-	// ordered are the same, by name.
+	// ordered holds the same entries, sorted by name.
 	ordered []*entry
 	loading bool
-	// writes are on their way, oldest first; lastWrite is the newest one's id.
+	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
 	expireAt  int64
@@ -33,13 +33,13 @@ type Groups struct {
 }
 
 const (
-	// topicsPeriod is how often groups are told of new topics at most, in milliseconds: regular expressions look at all of them.
+	// topicsPeriod is the least time between topic updates, in milliseconds: regular expressions scan all topics.
 	topicsPeriod = 200
-	// expiryPeriod is how often groups are looked for that have neither members nor offsets, in milliseconds.
+	// expiryPeriod is how often groups without members and offsets are looked for, in milliseconds.
 	expiryPeriod = 10 * 60 * 1000
-	// replyMax is how long a reply waits for its records to be replicated, in milliseconds; the member may try again then.
+	// replyMax is how long a reply waits for replication, in milliseconds, before the member may retry.
 	replyMax = 5000
-	// retryPause is how long records wait that could not be written, in milliseconds.
+	// retryPause is the pause before a failed write is retried, in milliseconds.
 	retryPause = 500
 )
 
@@ -66,7 +66,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	}
 	if !Owns(key) {
 		if k, err := group.ParseKey(key); err == nil && !k.IsOffset && value != nil && g.byName[k.Group] != nil {
-			g.byName[k.Group].gone = true // the name has become a classic group's
+			g.byName[k.Group].gone = true // a classic group has taken the name
 		}
 		return g.Groups.Load(offset, key, value)
 	}
@@ -84,7 +84,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	}
 	if k.kind == keyGroup {
 		if e.gone, e.recorded = value == nil, value != nil; !e.gone {
-			if err := g.Groups.Load(offset, group.AppendGroupKey(nil, name), nil); err != nil { // nor is it a classic one any more
+			if err := g.Groups.Load(offset, group.AppendGroupKey(nil, name), nil); err != nil { // the group is no longer a classic one either
 				return err
 			}
 		}
@@ -92,7 +92,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return e.load(k, value)
 }
 
-// loaded makes groups of what the log holds. Those without a record of their own have been deleted, or are classic: what is left of them is deleted too.
+// loaded builds the groups after loading. One without its own record is deleted or classic; its leftovers are deleted.
 func (g *Groups) loaded() {
 	g.loading = false
 	for name, e := range g.byName {
@@ -113,19 +113,18 @@ func (g *Groups) loaded() {
 	g.expireAt = g.now + expiryPeriod
 }
 
-// SetTopics takes note of the cluster's topics. Heartbeats are refused until it has been called once.
+// SetTopics sets the cluster's topics. Heartbeats are refused until the first call.
 func (g *Groups) SetTopics(topics Topics) {
 	g.topics, g.fresh = topics, g.fresh && g.topics == topics
 }
 
-// refresh tells one group of the topics at once: a member that joins may have just created its own.
+// refresh updates one group's topics at once: a joining member may have just created its topic.
 func (g *Groups) refresh(e *entry) {
 	if e.topics != g.topics {
 		e.setTopics(g.topics, g.topics.TopicNames)
 	}
 }
 
-// tellTopics tells the groups of the topics.
 func (g *Groups) tellTopics() {
 	var names []string
 	for _, e := range g.ordered {
@@ -171,7 +170,7 @@ func (g *Groups) Tick(now int64) {
 	}
 }
 
-// ConsumerHeartbeat takes the heartbeat of a member of this protocol. The reply is a HeartbeatReply.
+// ConsumerHeartbeat handles a ConsumerGroupHeartbeat. The reply is a HeartbeatReply.
 func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	e := g.consumerAt(now, name)
 	refusal := refused(hb.check(&g.cfg))
@@ -184,7 +183,8 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 	case e == nil && hb.Epoch == JoinEpoch && g.shares.byName[name] == nil:
 		e, refusal = g.open(name, &hb)
 	case e == nil && len(g.Handover(name).Members) > 0:
-		// The group went back to the classic protocol when this member's session ended. Clients join again after this code, and give up after the next.
+		// The group became classic when this member's session ended. Clients rejoin after this code, but give up after
+		// the one below.
 		refusal = refused(kerr.UnknownMemberID, fmt.Sprintf("Group %.100s has only classic members.", name))
 	case e == nil:
 		refusal = refused(kerr.GroupIDNotFound, fmt.Sprintf("Group %.100s is not a consumer group.", name))
@@ -195,20 +195,20 @@ func (g *Groups) ConsumerHeartbeat(now int64, name string, hb Heartbeat) {
 		g.reply(hb.Token, refusal)
 		return
 	}
-	g.answer(e, hb.Token, e.heartbeat(&hb))
+	g.respond(e, hb.Token, e.heartbeat(&hb))
 }
 
-// tooMany refuses a member whose group would be one too many.
+// tooMany refuses a member whose group would exceed the limit on groups.
 func (g *Groups) tooMany() HeartbeatReply {
 	return refused(kerr.PolicyViolation, fmt.Sprintf("the coordinator's partition has %d groups of this kind (max.groups)", g.cfg.classic.GroupsMax))
 }
 
-// search finds a name's place in the order.
+// search finds a name's position in ordered.
 func (g *Groups) search(name string) (int, bool) {
 	return slices.BinarySearchFunc(g.ordered, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
 }
 
-// consumer returns the group of this protocol that has a name, or nil.
+// consumer returns the consumer protocol group with this name, or nil.
 func (g *Groups) consumer(name string) *entry {
 	if e := g.byName[name]; e != nil && !e.gone {
 		return e
@@ -216,7 +216,7 @@ func (g *Groups) consumer(name string) *entry {
 	return nil
 }
 
-// consumerAt is consumer for a request that comes at now.
+// consumerAt is like consumer, for a request that arrives at now.
 func (g *Groups) consumerAt(now int64, name string) *entry {
 	g.now = max(g.now, now)
 	e := g.consumer(name)
@@ -226,7 +226,7 @@ func (g *Groups) consumerAt(now int64, name string) *entry {
 	return e
 }
 
-// Delete forgets a group without members, and its offsets.
+// Delete deletes an empty group and its offsets.
 func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.consumerAt(now, name)
 	switch {
@@ -238,13 +238,13 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 		g.delete(e)
 	default:
 		e.end()
-		g.answer(e, token, kerr.None)
+		g.respond(e, token, kerr.None)
 		return
 	}
 	g.Groups.Delete(now, token, name)
 }
 
-// DeleteOffsets is that of classic groups; a group of this protocol may have none.
+// DeleteOffsets extends the classic method to consumer protocol groups, which may have no offsets.
 func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []group.TopicPartition) []kerr.Code {
 	if e := g.consumer(name); e != nil && !g.Has(name) {
 		codes := make([]kerr.Code, len(partitions))
@@ -260,7 +260,7 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 	return g.Groups.DeleteOffsets(now, token, name, partitions)
 }
 
-// ValidateFetch says why a member may not ask for offsets, None if it may. Who is no member names none, and a negative epoch.
+// ValidateFetch checks whether a member may fetch offsets. A non-member passes no id and a negative epoch.
 func (g *Groups) ValidateFetch(name, memberID string, epoch int32) kerr.Code {
 	e := g.consumer(name)
 	if e == nil || memberID == "" && epoch < 0 {
@@ -270,7 +270,7 @@ func (g *Groups) ValidateFetch(name, memberID string, epoch int32) kerr.Code {
 	return code
 }
 
-// DescribeConsumer describes a group of this protocol; false if the name is no such group's.
+// DescribeConsumer describes a consumer protocol group; false if there is none with this name.
 func (g *Groups) DescribeConsumer(name string) (Description, bool) {
 	if e := g.consumer(name); e != nil {
 		return e.describe(), true
@@ -278,7 +278,7 @@ func (g *Groups) DescribeConsumer(name string) (Description, bool) {
 	return Description{}, false
 }
 
-// Describe describes a classic group: a name that is a group's of this protocol is none.
+// Describe describes a classic group. A consumer protocol group counts as missing.
 func (g *Groups) Describe(name string) group.Snapshot {
 	if g.consumer(name) != nil {
 		return group.Snapshot{Group: name, State: group.Dead}
@@ -286,7 +286,7 @@ func (g *Groups) Describe(name string) group.Snapshot {
 	return g.Groups.Describe(name)
 }
 
-// Listed is a group as lists show it.
+// Listed is a group in a ListGroups response.
 type Listed struct {
 	Group string
 	// Type is classic or consumer.
@@ -310,11 +310,25 @@ func (g *Groups) List() []Listed {
 	return out
 }
 
-// MetadataBytes is how much the members of all groups have told of themselves.
+// MetadataBytes returns the size of the metadata of all members.
 func (g *Groups) MetadataBytes() int64 {
 	n := g.Groups.MetadataBytes() + g.shares.told
 	for _, e := range g.ordered {
 		n += e.told
 	}
 	return n
+}
+
+// Due implements fsm.Timed.
+func (g *Groups) Due() int64 {
+	due := g.Groups.Due()
+	for _, s := range g.shares.byName {
+		for _, m := range s.members {
+			due = min(due, max(m.deadline, g.shares.lookAt))
+		}
+	}
+	for _, e := range g.ordered {
+		due = min(due, e.next)
+	}
+	return due
 }

@@ -17,8 +17,9 @@ var (
 	first = flag.Uint64("groups.seed", 1, "the first one's seed")
 )
 
-// Members come, go, die and change what they subscribe to, topics too, coordinators are replaced, writes fail and answers are lost. No partition ever has two
-// owners, epochs never go back, every partition has an owner in the end, and whoever reads the log finds the groups as they are.
+// Members come, go, die and change what they subscribe to, topics too, coordinators are replaced, writes fail and
+// responses are lost. No partition ever has two owners, epochs never go back, every partition has an owner in the end,
+// and whoever reads the log finds the groups as they are.
 func TestHistories(t *testing.T) {
 	for seed := *first; seed < *first+uint64(*seeds); seed++ {
 		if !t.Run(fmt.Sprint(seed), func(t *testing.T) { history(t, seed) }) {
@@ -133,8 +134,8 @@ func compacted(log []fsm.Record) []fsm.Record {
 	return out
 }
 
-// A thousand members are settled again after another one has joined once each of them has sent the next heartbeat that it was to send anyway, and one more
-// if it had to give something back.
+// A thousand members are settled again after another one has joined once each of them has sent the next heartbeat that
+// it was to send anyway, and one more if it had to give something back.
 func TestThousandMembersSettleWithinAnInterval(t *testing.T) {
 	s := newSim(t, rand.New(rand.NewPCG(1, 1)), testTopics{"a": 3000})
 	for i := range 1000 {

@@ -90,7 +90,8 @@ func TestTagsOfMembers(t *testing.T) {
 	}
 }
 
-// A member that has not chosen the protocol waits for others as a classic one does, and tools that know only classic groups see it.
+// A member that has not chosen the protocol waits for others as a classic one does, and tools that know only classic
+// groups see it.
 func TestClassicRange(t *testing.T) {
 	s := quietSim(t, testTopics{"a": 2})
 	s.m.cfg.classic.InitialRebalanceDelay = 3000

@@ -11,25 +11,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 )
 
-// The kinds of records of __consumer_offsets that hold these groups: what their keys begin with.
+// The record types of these groups in __consumer_offsets, with which their keys begin.
 const (
 	// keyGroup is the group's epoch.
 	keyGroup int16 = 3
-	// keyTopics has the topics that members subscribe to, in records of Kafka 3.7 to 4.0. It is read over, and never written.
+	// keyTopics holds the subscribed topics in Kafka 3.7 to 4.0. It is skipped, and never written.
 	keyTopics int16 = 4
-	// keyMember is what a member has told of itself.
+	// keyMember is a member's metadata.
 	keyMember int16 = 5
 	// keyTargetEpoch is the epoch of the members' targets.
 	keyTargetEpoch int16 = 6
-	// keyTarget is what a member is to have.
+	// keyTarget is a member's target assignment.
 	keyTarget int16 = 7
-	// keyCurrent is a member's epoch, and what it has.
+	// keyCurrent is a member's epoch and current assignment.
 	keyCurrent int16 = 8
 	// keyRegex has the topics that a regular expression matches.
 	keyRegex int16 = 16
 )
 
-// order is the order of the kinds in a write that comes in parts: whoever finds only the first of them finds an epoch without a target, and computes that.
+// order sorts the records of a split write, so that a prefix yields an epoch without a target, which is recomputed.
 var order = map[int16]int{keyGroup: 0, keyMember: 1, keyRegex: 2, keyTarget: 3, keyTargetEpoch: 4, keyCurrent: 5}
 
 // recordKey names a record of a group.
@@ -39,7 +39,7 @@ type recordKey struct {
 	name string
 }
 
-// Owns says whether a record of __consumer_offsets is one of these groups.
+// Owns reports whether a record of __consumer_offsets belongs to these groups.
 func Owns(key []byte) bool {
 	if len(key) < 2 {
 		return false
@@ -52,7 +52,6 @@ func appendKeyText(b []byte, s string) []byte {
 	return append(binary.BigEndian.AppendUint16(b, uint16(len(s))), s...)
 }
 
-// appendKey appends a record's key.
 func appendKey(b []byte, group string, k recordKey) []byte {
 	b = appendKeyText(binary.BigEndian.AppendUint16(b, uint16(k.kind)), group)
 	if k.kind != keyGroup && k.kind != keyTargetEpoch {
@@ -74,7 +73,7 @@ func parseKey(b []byte) (group string, k recordKey, err error) {
 	return group, k, r.err
 }
 
-// takeUnsaved returns the keys of records to be written, in their order, and forgets them.
+// takeUnsaved returns and clears the keys of the records to write, in write order.
 func (g *Group) takeUnsaved() []recordKey {
 	keys := make([]recordKey, 0, len(g.unsaved))
 	for k := range g.unsaved {
@@ -87,7 +86,7 @@ func (g *Group) takeUnsaved() []recordKey {
 	return keys
 }
 
-// record returns a record that says what the group is like now: a tombstone if there is no such thing any more.
+// record returns a key's record for the group's current state, or a tombstone if its subject no longer exists.
 func (g *Group) record(k recordKey, gone bool) fsm.Record {
 	rec := fsm.Record{Key: appendKey(nil, g.name, k)}
 	m, v := g.members[k.name], []byte{0, 0} // the value's version
@@ -126,9 +125,10 @@ const unchosenTag = 10_000
 
 // The tagged fields of a keyMember.
 const (
-	// classicTag is null, or has the session timeout and the protocols of a classic member. Kafka takes a member without the field for a classic one.
+	// classicTag is null, or holds a classic member's session timeout and protocols. Kafka reads its absence as
+	// classic.
 	classicTag = 0
-	// sessionTag has the session timeout that another member has asked for. Kafka does not know it.
+	// sessionTag holds the session timeout that a non-classic member requested. Kafka does not know it.
 	sessionTag = 10_000
 )
 
@@ -147,7 +147,7 @@ func (p *profile) appendTags(b []byte) []byte {
 	return appendTag(append(b, 1), classicTag, []byte{0})
 }
 
-// loadTag takes one of them.
+// loadTag reads a tagged field of a keyMember.
 func (p *profile) loadTag(tag uint64, r *reader) {
 	switch {
 	case tag == sessionTag:
@@ -161,7 +161,7 @@ func (p *profile) loadTag(tag uint64, r *reader) {
 	}
 }
 
-// load takes a record of the group. finishLoading makes sense of them all.
+// load reads one record of the group. finishLoading combines them.
 func (g *Group) load(k recordKey, value []byte) error {
 	r := reader{b: value}
 	if value == nil {
@@ -201,7 +201,6 @@ func (g *Group) load(k recordKey, value []byte) error {
 	return g.loadMember(k, value, &r)
 }
 
-// loadMember takes a record of a member.
 func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	m := g.members[k.name]
 	if m == nil {
@@ -236,9 +235,9 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 	return nil
 }
 
-// finishLoading makes a group of what its records say. Its members have a whole session to show themselves to their new coordinator. What only a torn
-// series of writes can leave behind is cleared away: a member without a profile, a second one with the same instance id, and a second
-// owner of a partition. No member was told of those writes.
+// finishLoading builds the group from its records. Members get a full session timeout to reach the new coordinator. It
+// discards what only a torn series of writes can leave, of which no member was told: a member without a profile, a
+// second member with the same instance id, and a second owner of a partition.
 func (g *Group) finishLoading(now int64) {
 	loaded, patterns := g.members, g.patterns
 	g.members, g.patterns, g.now, g.emptySince = map[string]*member{}, map[string]*pattern{}, now, now

@@ -8,29 +8,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// entry is a group, and what of it is on its way to the log.
+// entry is a group and the state of its writes.
 type entry struct {
 	*Group
-	// gone says that the group was deleted. It is kept until its tombstones are replicated.
+	// gone means that the group was deleted. It is kept until its tombstones are replicated.
 	gone bool
-	// recorded says that the log has its keyGroup; it is used while the log is loaded.
+	// recorded means that the log has the group's keyGroup. It is used during loading.
 	recorded bool
-	// former says that the record of the classic group that had the name is still to be deleted.
+	// former means that the record of the classic group with this name is still to be deleted.
 	former bool
-	// Of a keyGroup and a classic group's record the later one in the log counts, so one record switches the protocol however many writes the members
-	// take. arriving says that the keyGroup waits for the records of members that were taken over; departing, that the tombstones wait for the
-	// classic group's record.
+	// The later of a keyGroup and a classic group's record wins, so one record switches the protocol however many
+	// writes the members need. arriving: the keyGroup waits for the migrated members' records. departing: the
+	// tombstones wait for the classic group's record.
 	arriving, departing bool
-	// waiting are replies that say what is not known to be replicated, oldest first.
+	// waiting holds the replies that depend on unreplicated records, oldest first.
 	waiting []heldReply
-	// newest is the group's newest write, saving how many are on their way.
+	// newest is the group's latest write, and saving the number in flight.
 	newest uint64
 	saving int
-	// retryAt is when records are written again that could not be.
+	// retryAt is when failed writes are retried.
 	retryAt int64
 }
 
-// saved says that the log says what the group does.
+// saved reports whether the log matches the group.
 func (e *entry) saved() bool { return e.saving == 0 && len(e.unsaved) == 0 }
 
 // end removes the members and marks the group's records for deletion.
@@ -48,7 +48,7 @@ type heldReply struct {
 	deadline int64
 }
 
-// write is a write on its way, with what it consists of.
+// write is a write in flight, with its contents.
 type write struct {
 	id     uint64
 	entry  *entry
@@ -57,13 +57,13 @@ type write struct {
 }
 
 const (
-	// ownWrites tells the ids of this package's writes from those of the classic groups.
+	// ownWrites distinguishes this package's write ids from those of the classic groups.
 	ownWrites = 1 << 63
-	// writeBytes is about how large a write becomes: all of a write is in one batch, whose size is bounded.
+	// writeBytes roughly bounds a write, which must fit into one batch.
 	writeBytes = 128 << 10
 )
 
-// save has everything written that has changed in a group.
+// save writes everything that has changed in a group.
 func (g *Groups) save(e *entry) {
 	if e.departing || len(e.unsaved) == 0 {
 		return
@@ -106,8 +106,8 @@ func (g *Groups) save(e *entry) {
 	queue()
 }
 
-// answer replies once everything is replicated that the group says now.
-func (g *Groups) answer(e *entry, token fsm.Token, value any) {
+// respond replies once the group's current state is replicated.
+func (g *Groups) respond(e *entry, token fsm.Token, value any) {
 	g.save(e)
 	if e.saving == 0 {
 		g.reply(token, value)
@@ -120,7 +120,7 @@ func (g *Groups) reply(token fsm.Token, value any) {
 	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
-// fail tells everybody who waits for a group's records that they may not be there.
+// fail tells all requests that wait for a group's records that the write may have failed.
 func (g *Groups) fail(e *entry, code kerr.Code) {
 	for _, r := range e.waiting {
 		switch v := r.Value.(type) {
@@ -137,7 +137,7 @@ func (g *Groups) fail(e *entry, code kerr.Code) {
 	e.waiting = nil
 }
 
-// Ready implements fsm.Machine. What this package writes comes first: a tombstone of a group is before what the classic group of its name writes.
+// Ready implements fsm.Machine. Own writes come first, so a group's tombstone precedes its classic successor's records.
 func (g *Groups) Ready() (fsm.Ready, bool) {
 	rd := g.ready
 	g.ready = fsm.Ready{}
@@ -171,7 +171,7 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		for _, k := range w.keys {
 			e.unsaved[k] = true
 		}
-		e.former = e.former || w.former && !e.gone // else the record may be a new classic group's
+		e.former = e.former || w.former && !e.gone // otherwise the record may be a new classic group's
 		e.retryAt = g.now + retryPause
 		g.fail(e, code)
 		return
@@ -202,7 +202,7 @@ func (g *Groups) Fail(code kerr.Code) {
 	g.Groups.Fail(code)
 }
 
-// delete forgets a group without members. Its offsets stay.
+// delete deletes an empty group. Its offsets stay.
 func (g *Groups) delete(e *entry) {
 	e.end()
 	g.save(e)

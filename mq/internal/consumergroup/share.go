@@ -10,27 +10,28 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// shareGroup has the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep members apart (package share), so
-// there is nothing to rebalance, and no record waits while a member is idle. The group keeps its name until it is deleted.
+// shareGroup holds the members of a share group (KIP-932). Each is assigned every partition of its topics: locks keep
+// members apart (package share), so there is no rebalance, and no record waits while a member is idle. The group keeps
+// its name until it is deleted.
 type shareGroup struct {
 	epoch   int32
 	members map[string]*shareMember
 	// recorded says that the log had the group's own record when it was loaded.
 	recorded bool
-	// writes counts those of the group, so that a deletion knows whether one has followed it.
+	// writes counts the group's writes, so that a deletion can tell whether one followed it.
 	writes int
 }
 
 type shareMember struct {
 	rack, clientID, clientHost string
 	topics                     []string // ascending
-	epoch                      int32    // 0: loaded from the log, and not heard of since
+	epoch                      int32    // 0: loaded from the log, with no heartbeat since
 	assigned                   []Partition
 	deadline                   int64
 	saved                      bool
 }
 
-// ShareLimits are those of one share group. Times are in milliseconds.
+// ShareLimits holds the limits of one share group. Times are in milliseconds.
 type ShareLimits struct {
 	MembersMax                        int
 	SessionTimeout, HeartbeatInterval int64
@@ -52,7 +53,7 @@ func (s *shareGroup) state() string {
 	return "Stable"
 }
 
-// shareGroup returns the share group of a name. If create is set and no group has the name, it makes one.
+// shareGroup returns the named share group. It creates one if create is set and the name is free.
 func (g *Groups) shareGroup(name string, create bool) *shareGroup {
 	if create && g.consumer(name) == nil && !g.Has(name) {
 		return g.shares.add(name)
@@ -60,12 +61,12 @@ func (g *Groups) shareGroup(name string, create bool) *shareGroup {
 	return g.shares.byName[name]
 }
 
-// refusesNewShare says that there is no share group of this name, and no room for another.
+// refusesNewShare reports whether this share group is missing and the limit on groups is reached.
 func (g *Groups) refusesNewShare(name string) bool {
 	return g.cfg.classic.Full(len(g.shares.byName)) && g.shares.byName[name] == nil
 }
 
-// ShareHeartbeat takes the heartbeat of a share group's member, after SetTopics. The reply is a HeartbeatReply.
+// ShareHeartbeat handles a ShareGroupHeartbeat, after SetTopics. The reply is a HeartbeatReply.
 func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 	limits := g.cfg.Share(name)
 	s, refusal := g.admitShare(name, &hb, limits.MembersMax)
@@ -139,7 +140,7 @@ func (m *shareMember) update(hb *Heartbeat) {
 	}
 }
 
-// assign gives a member its partitions, in a new epoch if they are others than before, and says whether all its topics exist.
+// assign sets a member's partitions, with a new epoch if they changed, and reports whether all its topics exist.
 func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 	assigned, complete := make([]Partition, 0, len(m.assigned)), true
 	for _, name := range m.topics {
@@ -156,7 +157,7 @@ func (s *shareGroup) assign(m *shareMember, topics Topics) (complete bool) {
 	return complete
 }
 
-// DescribeShare describes a share group; false if the name is no such group's.
+// DescribeShare describes a share group; false if there is none with this name.
 func (g *Groups) DescribeShare(name string) (Description, bool) {
 	s := g.shares.byName[name]
 	if s == nil {
@@ -172,7 +173,7 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 	return d, true
 }
 
-// VacantShare replies None if the name is that of a share group without members, which it makes if create is set.
+// VacantShare replies None if the name is an empty share group, which it creates if create is set.
 func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create bool) {
 	if create && g.refusesNewShare(name) {
 		g.shares.Respond(token, kerr.PolicyViolation)
@@ -181,7 +182,7 @@ func (g *Groups) VacantShare(now int64, token fsm.Token, name string, create boo
 	}
 }
 
-// DeleteShare forgets a share group without members. The reply is a code.
+// DeleteShare deletes an empty share group. The reply is a code.
 func (g *Groups) DeleteShare(now int64, token fsm.Token, name string) {
 	s := g.shares.byName[name]
 	if !g.shares.vacant(token, s) {

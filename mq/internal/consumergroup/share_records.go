@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// keyShareMember and keyShareGroup are Kafka's kinds of records for a member's subscription and a share group's epoch. Assignments follow from the
-	// subscriptions, and have no records.
+	// keyShareMember and keyShareGroup are Kafka's record types for a member's subscription and a share group's epoch.
+	// Assignments follow from the subscriptions, and have no records.
 	keyShareMember = 10
 	keyShareGroup  = 11
-	// shareWrites tells the ids of these writes from the others.
+	// shareWrites distinguishes the ids of these writes from the others.
 	shareWrites = 1 << 62
-	// sharePeriod is how often silent members are looked for, in milliseconds.
+	// sharePeriod is how often sessions are checked for expiry, in milliseconds.
 	sharePeriod = 250
 )
 
@@ -24,7 +24,7 @@ type shareGroups struct {
 	fsm.Outbox
 	byName map[string]*shareGroup
 	lookAt int64 // 0 while the log is being loaded
-	told   int64 // bytes that members have told of themselves, as of the last look
+	told   int64 // bytes of member metadata, as of the last check
 }
 
 func (g *shareGroups) add(name string) *shareGroup {
@@ -37,7 +37,7 @@ func (g *shareGroups) add(name string) *shareGroup {
 	return g.byName[name]
 }
 
-// vacant says whether a group exists and has no members, and answers the request otherwise.
+// vacant reports whether a group exists and is empty, and otherwise replies to the request.
 func (g *shareGroups) vacant(token fsm.Token, s *shareGroup) bool {
 	switch {
 	case s == nil:
@@ -56,7 +56,7 @@ func (g *shareGroups) write(now int64, name string, f *fsm.Flight, records ...fs
 	g.Send(f, records...)
 }
 
-// drain adds what the share groups want done.
+// drain adds the share groups' output.
 func (g *shareGroups) drain(rd *fsm.Ready) {
 	own, _ := g.Ready()
 	for _, w := range own.Writes {
@@ -66,7 +66,7 @@ func (g *shareGroups) drain(rd *fsm.Ready) {
 	rd.Replies = append(rd.Replies, own.Replies...)
 }
 
-// tick removes the members that have been silent for a session. If that cannot be written, the next coordinator removes them again.
+// tick removes members whose session has expired. If that write fails, the next coordinator removes them again.
 func (g *shareGroups) tick(now int64, limits func(group string) ShareLimits) {
 	if g.Expire(now); now < g.lookAt {
 		return
@@ -107,7 +107,7 @@ func (s *shareGroup) record(name string) fsm.Record {
 	return fsm.Record{Key: appendKeyText([]byte{0, keyShareGroup}, name), Value: append(appendInt64(appendInt32([]byte{0, 0}, s.epoch), 0), 0)}
 }
 
-// memberRecord is a tombstone for a member that has gone.
+// memberRecord returns a member's record, or a tombstone if the member has left.
 func (s *shareGroup) memberRecord(name, id string) fsm.Record {
 	r := fsm.Record{Key: appendKeyText(appendKeyText([]byte{0, keyShareMember}, name), id)}
 	if m := s.members[id]; m != nil {

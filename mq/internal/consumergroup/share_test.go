@@ -52,7 +52,7 @@ func TestShareMembers(t *testing.T) {
 	load()
 	g.SetTopics(&testTopics{"a": 3})
 	now += 800
-	for range 2 { // the first answer is lost
+	for range 2 { // the first response is lost
 		require.Len(t, beat("ann", ann.Epoch).Assignment, 3)
 	}
 	g.Join(now, "g", group.Join{Token: 1})

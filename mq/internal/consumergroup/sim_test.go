@@ -41,12 +41,12 @@ type sim struct {
 	topics testTopics
 	m      *Groups
 	log    []fsm.Record
-	// queue are writes on their way.
+	// queue are writes in flight.
 	queue   []fsm.Write
 	token   fsm.Token
 	replies map[fsm.Token]func(any)
 	clients []*simClient
-	// faults is how many in a hundred writes fail, and answers are lost.
+	// faults is how many in a hundred writes fail, and responses are lost.
 	faults int
 	epochs map[string]int32
 	// beats counts the heartbeats.
@@ -188,7 +188,8 @@ type simClient struct {
 	owned, assignment   []Partition
 	next, givenAt       int64
 	asking, dead        bool
-	// whole says that the next heartbeat tells everything, because of an error; changed that it tells what the client has.
+	// whole says that the next heartbeat tells everything, because of an error; changed that it tells what the client
+	// has.
 	whole, changed bool
 	beats          int
 	last           HeartbeatReply
@@ -235,7 +236,7 @@ func (c *simClient) heartbeat() {
 	c.s.act()
 }
 
-// told takes the answer to a heartbeat.
+// told takes the response to a heartbeat.
 func (c *simClient) told(r HeartbeatReply) {
 	c.last = r
 	switch r.Code {

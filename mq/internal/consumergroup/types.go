@@ -11,13 +11,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// Member epochs with a meaning of their own in a Heartbeat.
+// Member epochs with a special meaning in a Heartbeat.
 const (
-	// JoinEpoch is that of a member that joins, or joins again because it was fenced: it has no partitions.
+	// JoinEpoch is sent by a member that joins, or rejoins after being fenced. It has no partitions.
 	JoinEpoch int32 = 0
-	// LeaveEpoch is that of a member that leaves.
+	// LeaveEpoch is sent by a member that leaves.
 	LeaveEpoch int32 = -1
-	// PauseEpoch is that of a static member that will be back before its session ends.
+	// PauseEpoch is sent by a static member that will be back before its session ends.
 	PauseEpoch int32 = -2
 )
 
@@ -25,32 +25,32 @@ const (
 type Config struct {
 	// MembersMax bounds the members of a group; 0: no bound.
 	MembersMax int
-	// SessionTimeout is how long a member may say nothing, in milliseconds.
+	// SessionTimeout is how long a member may go without a heartbeat, in milliseconds.
 	SessionTimeout int64
 	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.interval.
 	HeartbeatInterval int64
-	// Settings returns what is set for one group; nil: nothing is.
+	// Settings returns one group's overrides. Nil: there are none.
 	Settings func(group string) Settings
 
-	// classic has the limits of classic groups, which hold for members that choose their session timeout.
+	// classic holds the limits of classic groups, which also apply to members that choose their session timeout.
 	classic group.Config
 	// Share returns the limits of a share group.
 	Share func(group string) ShareLimits
 }
 
-// full says that a group of so many members takes no other.
+// full reports whether a group of this size accepts no more members.
 func (c *Config) full(members int) bool { return c.MembersMax > 0 && members >= c.MembersMax }
 
 func (c *Config) fullMessage() string {
 	return fmt.Sprintf("The group has %d members, which is all that group.max.size allows.", c.MembersMax)
 }
 
-// Settings take the place of Config's values in one group, where they are not 0.
+// Settings override Config for one group, where they are not 0.
 type Settings struct {
 	SessionTimeout, HeartbeatInterval int64
 }
 
-// Topics are the topics of the cluster at one moment. The value does not change, and is comparable.
+// Topics is an immutable, comparable snapshot of the cluster's topics.
 type Topics interface {
 	// Topic returns a topic's id and how many partitions it has; false if there is none of this name.
 	Topic(name string) (id layout.ID, partitions int, ok bool)
@@ -72,7 +72,7 @@ func (p Partition) compare(q Partition) int {
 type Heartbeat struct {
 	// Token names the request in the reply.
 	Token fsm.Token
-	// MemberID is empty for a newcomer that wants an id: it gets NewMemberID, which the caller draws.
+	// MemberID is empty for a new member that wants an id. It gets NewMemberID, which the caller generates.
 	MemberID, NewMemberID string
 	Epoch                 int32
 	// InstanceID is the static member's id; empty means dynamic.
@@ -80,11 +80,11 @@ type Heartbeat struct {
 	ClientID, ClientHost string
 	// SessionTimeout is the one that the member asks for when it joins, in milliseconds; 0: none.
 	SessionTimeout int64
-	// RebalanceTimeout is how long the member may take to give partitions back, in milliseconds. What follows is nil, and this is -1, where the
-	// member has nothing new to say.
+	// RebalanceTimeout is how long the member may take to revoke partitions, in milliseconds. If unchanged it is -1,
+	// and the fields below are nil.
 	RebalanceTimeout int64
 	Rack             *string
-	// Topics are the names that it subscribes to, Regex is for those that it does not know by name. A member may have both.
+	// Topics and Regex are the subscription by name and by pattern. A member may have both.
 	Topics   []string
 	Regex    *string
 	Assignor *string
@@ -92,12 +92,12 @@ type Heartbeat struct {
 	Owned []Partition
 }
 
-// whole says that the member has told everything, so that it is to be told everything.
+// whole reports whether this is a full heartbeat, which gets a full response.
 func (hb *Heartbeat) whole() bool {
 	return hb.Epoch == JoinEpoch || hb.RebalanceTimeout >= 0 && (hb.Topics != nil || hb.Regex != nil) && hb.Owned != nil
 }
 
-// Bytes is how much the member tells of itself.
+// Bytes returns the size of the member's metadata.
 func (hb *Heartbeat) Bytes() int64 {
 	n := 0
 	for _, t := range hb.Topics {
@@ -109,10 +109,10 @@ func (hb *Heartbeat) Bytes() int64 {
 	return int64(n)
 }
 
-// HeartbeatReply answers a Heartbeat.
+// HeartbeatReply is the response to a Heartbeat.
 type HeartbeatReply struct {
 	Code kerr.Code
-	// Message says more about Code, for people.
+	// Message explains Code to a person.
 	Message  string
 	MemberID string
 	Epoch    int32
@@ -120,7 +120,7 @@ type HeartbeatReply struct {
 	Interval int64
 	// SessionTimeout is how long the member may be silent, in milliseconds.
 	SessionTimeout int64
-	// Assignment is what the member may have, by topic and number; nil if it knows.
+	// Assignment lists the member's partitions, sorted by topic and index; nil if the member already knows them.
 	Assignment []Partition
 }
 
@@ -146,7 +146,7 @@ type MemberDescription struct {
 	Epoch                                            int32
 	Topics                                           []string
 	Regex                                            string
-	// Assigned is what the member may have or has yet to give back, Target what it is to have.
+	// Assigned is the current assignment, including partitions still to be revoked. Target is the target assignment.
 	Assigned, Target []Partition
 	// Classic says that the member uses the classic protocol.
 	Classic bool

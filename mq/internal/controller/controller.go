@@ -66,8 +66,8 @@ func (c *Controller) Start(session, nowMillis int64) {
 	c.consider()
 }
 
-// Stop ends its controllership or its candidature: the session has expired, or the broker shuts down. Requests under way are
-// answered NotController. Writes under way may still be reported.
+// Stop ends its controllership or its candidature: the session has expired, or the broker shuts down. Requests under
+// way are answered NotController. Writes under way may still be reported.
 func (c *Controller) Stop() {
 	c.standing = false
 	c.consider()
@@ -241,8 +241,8 @@ func (c *Controller) hold(ref layout.Ref, n int) {
 	}
 }
 
-// ReadDone says that a path of Ready.Reads has been shown again or, if not ok, that it could not be read: then it is asked
-// for again, and the shell paces that.
+// ReadDone says that a path of Ready.Reads has been shown again or, if not ok, that it could not be read: then it is
+// asked for again, and the shell paces that.
 func (c *Controller) ReadDone(path string, ok bool) {
 	switch {
 	case c.reads[path] == 0:
@@ -265,7 +265,7 @@ func (c *Controller) Ready() (Ready, bool) {
 	if c.role.Active && c.blocked == 0 {
 		c.work()
 	}
-	c.answer()
+	c.respond()
 	rd := c.out
 	c.out = Ready{}
 	if c.told != c.role {
@@ -275,8 +275,8 @@ func (c *Controller) Ready() (Ready, bool) {
 	return rd, rd.Role != nil || rd.Watch || len(rd.Suspected)+len(rd.Writes)+len(rd.Reads)+len(rd.Replies)+len(rd.Notes) > 0
 }
 
-// stand tries to become the controller: /controller and the next epoch in one multi (KAFKA-6082). /controller says which epoch is
-// its own, so that reading it alone shows who won, also after an unknown outcome.
+// stand tries to become the controller: /controller and the next epoch in one multi (KAFKA-6082). /controller says
+// which epoch is its own, so that reading it alone shows who won, also after an unknown outcome.
 func (c *Controller) stand() {
 	e := layout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: c.epoch + 1, EpochVersion: c.epochVersion + 1}
 	bump := layout.Set(layout.ControllerEpochPath, layout.EncodeControllerEpoch(e.Epoch), c.epochVersion)

@@ -176,7 +176,7 @@ func BenchmarkFailover(b *testing.B) {
 	}
 }
 
-// Who asks for partitions that ZooKeeper does not take, such as too many for one znode, is told, and may ask for others.
+// A request for partitions that ZooKeeper refuses, such as too many for one znode, fails, and a later one may succeed.
 func TestGrowthThatIsRefused(t *testing.T) {
 	s := &stage{nodes: map[string]Node{}, ids: map[string]string{}}
 	s.c = New(Config{Broker: 1, Rand: rand.New(rand.NewPCG(7, 7))})
@@ -211,7 +211,7 @@ func TestGrowthThatIsRefused(t *testing.T) {
 	require.Contains(t, settle(""), "reply 3: 0")
 }
 
-// Whoever asks for a topic that is being created hears that it exists when it does, not before: it may never.
+// A request for a topic that is being created learns that it exists only once it does, since creation may fail.
 func TestTopicsExistWhenTheyAreCreated(t *testing.T) {
 	for _, outcome := range []layout.Outcome{layout.Committed, layout.Unknown} {
 		c := acting(0)
@@ -249,8 +249,8 @@ func TestDeletionByID(t *testing.T) {
 	require.Len(t, rd.Writes, 1)
 }
 
-// The mark of a topic to delete may be read before the topic goes and shown afterwards. That is no reason to say that the topic still
-// exists: who was told that it is deleted would not create it again.
+// A deletion mark may be read before the topic goes, and applied afterwards. The topic must not then be reported as
+// existing: a client that saw it deleted could not create it again.
 func TestCreationBehindADeletion(t *testing.T) {
 	c := acting(1)
 	c.DeleteTopic(1, "topic-0", layout.ID{})

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// topicCounts is what a new topic is checked against. It is kept up to date, since counting anew for each would be quadratic.
+// topicCounts is what a new topic is checked against. It is maintained incrementally, as recounting would be quadratic.
 type topicCounts struct {
 	partitions int                 // of all topics
 	alike      map[string][]string // the topics' names, by flatName
@@ -25,7 +25,7 @@ func (c *topicCounts) count(t *topic) {
 	}
 }
 
-// uncount takes back what count has done.
+// uncount undoes count.
 func (c *topicCounts) uncount(t *topic) {
 	if flat := flatName(t.name); t.exists {
 		c.partitions -= len(t.value.Replicas)
@@ -50,7 +50,7 @@ func (c *Controller) collides(name string) string {
 	return slices.Min(others)
 }
 
-// checkPartitionLimit says why the cluster cannot have more partitions, beside those that it has and those being created.
+// checkPartitionLimit checks that more partitions fit beside the existing ones and those being created.
 func (c *Controller) checkPartitionLimit(name string, more int) (kerr.Code, string) {
 	total := c.partitions
 	promise := func(name string, partitions int) {

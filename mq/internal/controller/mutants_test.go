@@ -6,8 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// TestMutants breaks rules whose occasions are too rare for package mqsim, and demands that a script notices. Without the flag it only
-// checks that the mutants still apply.
+// TestMutants breaks rules whose occasions are too rare for package mqsim, and demands that a script notices. Without
+// the flag it only checks that the mutants still apply.
 //
 //	go test ./mq/internal/controller -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {

@@ -13,7 +13,7 @@ import (
 // PartitionsMax is the most partitions that a topic can have: its assignment is one znode.
 const PartitionsMax = 20000
 
-// requests are what clients asked for and has not been answered.
+// requests holds the client requests that await a response.
 type requests struct {
 	creations map[string]*creation
 	growths   map[string]*growth
@@ -22,13 +22,13 @@ type requests struct {
 	wishes    map[string]map[int32]*wish // by topic and partition
 	shutdowns []shutdown
 	leaving   map[int32]int64 // brokers about to stop: incarnation
-	// touched are the topics about which something has changed since requests were looked at.
+	// touched holds the topics that have changed since the requests were last checked.
 	touched map[string]bool
 }
 
 type creation struct {
 	token uint64
-	also  []uint64 // who asked for a topic of this name meanwhile
+	also  []uint64 // later requests for a topic of this name
 	spec  TopicSpec
 	flat  string // flatName of its name
 	topic Created
@@ -51,7 +51,7 @@ type deletion struct {
 type election struct {
 	token uint64
 	how   Election
-	epoch int32 // leader epoch before
+	epoch int32 // the leader epoch before the election
 	reply bool
 }
 
@@ -68,14 +68,14 @@ func newRequests() requests {
 	}
 }
 
-// touch has the requests about a topic looked at.
+// touch marks the requests about a topic for checking.
 func (r *requests) touch(topic string) {
 	if r.creations[topic] != nil || r.growths[topic] != nil || r.deletions[topic] != nil {
 		r.touched[topic] = true
 	}
 }
 
-// touchAll has all requests looked at.
+// touchAll marks all requests for checking.
 func (r *requests) touchAll() {
 	for name := range r.creations {
 		r.touched[name] = true
@@ -88,7 +88,7 @@ func (r *requests) touchAll() {
 	}
 }
 
-// none reports whether nothing is to be answered.
+// none reports whether no request is pending.
 func (r *requests) none() bool {
 	return len(r.creations)+len(r.growths)+len(r.deletions)+len(r.elections)+len(r.shutdowns) == 0
 }
@@ -99,7 +99,7 @@ func (c *Controller) refuse(token uint64, code kerr.Code, format string, args ..
 	c.reply(Reply{Token: token, Code: code, Text: fmt.Sprintf(format, args...)})
 }
 
-// failRequests answers everything: this broker is no longer the controller.
+// failRequests fails all requests, because this broker is no longer the controller.
 func (c *Controller) failRequests() {
 	var tokens []uint64
 	for _, r := range c.creations {
@@ -163,7 +163,7 @@ func (c *Controller) CreateTopic(token uint64, spec TopicSpec) {
 	c.touch(spec.Name)
 }
 
-// endCreation answers whoever asked for a topic.
+// endCreation responds to all requests for a topic.
 func (c *Controller) endCreation(name string, code kerr.Code, format string, args ...any) {
 	r := c.creations[name]
 	delete(c.creations, name)
@@ -209,8 +209,8 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 	return replicas, kerr.None, ""
 }
 
-// spread assigns partitions to the live brokers and, where these are too few, to others that are known; nil if all are too few, or none lives. A topic can
-// thus be created and extended while a broker restarts.
+// spread assigns partitions to the live brokers and, if these are too few, to other known ones, so that a topic can be
+// created or extended while a broker restarts. It returns nil if there are still too few, or none is alive.
 func (c *Controller) spread(spec placement.Spec) [][]int32 {
 	spec.Brokers = c.live()
 	spec.Racks = c.racks(spec.Brokers)
@@ -225,12 +225,12 @@ func (c *Controller) spread(spec placement.Spec) [][]int32 {
 
 func (c *Controller) isLive(broker int32) bool { _, ok := c.brokers[broker]; return ok }
 
-// isKnown reports whether a broker lives, or has lived.
+// isKnown reports whether a broker is or has been registered.
 func (c *Controller) isKnown(broker int32) bool {
 	return c.isLive(broker) || c.has(layout.IncarnationPath(broker))
 }
 
-// known returns all such brokers, ascending.
+// known returns the brokers for which isKnown holds, ascending.
 func (c *Controller) known() []int32 {
 	all := slices.Collect(maps.Keys(c.brokers))
 	for path := range c.seen {
@@ -247,7 +247,7 @@ func (c *Controller) live() []int32 {
 	return slices.DeleteFunc(slices.Sorted(maps.Keys(c.brokers)), func(b int32) bool { return !c.stays(b) })
 }
 
-// racks returns the brokers' racks, nil unless all of them name one.
+// racks returns the brokers' racks, or nil unless all of them have one.
 func (c *Controller) racks(brokers []int32) map[int32]string {
 	racks := make(map[int32]string, len(brokers))
 	for _, b := range brokers {
@@ -258,8 +258,8 @@ func (c *Controller) racks(brokers []int32) map[int32]string {
 	return racks
 }
 
-// planCreations writes topics to create and deletions asked for, as far as nothing stands in the way. A topic that is marked for
-// deletion does: it is about to go, or has gone and the mark is still to be seen.
+// planCreations plans the writes for requested creations and deletions. A deletion mark blocks them: the topic is about
+// to go, or is gone and the removal of the mark has not been seen yet.
 func (c *Controller) planCreations() {
 	touched := slices.Sorted(maps.Keys(c.touched))
 	for _, name := range touched {
@@ -283,8 +283,8 @@ func (c *Controller) planCreations() {
 	}
 }
 
-// lingers reports whether a live broker may still have replicas of a deleted topic of this name: it would take for them what
-// clients send to a new one. A dead broker looks again before it is back.
+// lingers reports whether a live broker may still have replicas of a deleted topic of this name, into which it would
+// put the new topic's records. A dead broker checks again before it rejoins.
 func (c *Controller) lingers(name string) bool {
 	for _, s := range c.tombstonesOf[name] {
 		if slices.ContainsFunc(s.value.Brokers(), func(b int32) bool { return c.isLive(b) && !s.confirmed[b] }) {
@@ -317,8 +317,8 @@ func (c *Controller) writeCreation(t *topic, r *creation) {
 	c.emit("create topic "+t.name, pending{topic: t.name}, ops...)
 }
 
-// CreatePartitions adds partitions until there are total; assignment, if not nil, is that of the new ones. The reply comes when
-// their states are written.
+// CreatePartitions adds partitions until there are total; assignment, if not nil, places the new ones. The reply comes
+// when their states are written.
 func (c *Controller) CreatePartitions(token uint64, topic string, total int, assignment [][]int32, validateOnly bool) {
 	t := c.topics[topic]
 	switch {
@@ -368,7 +368,7 @@ func (c *Controller) grown(t *topic, total int, assignment [][]int32) ([][]int32
 	return slices.Concat(have, more), kerr.None, ""
 }
 
-// planGrowth writes a longer assignment; false: the topic has it.
+// planGrowth plans the write of a longer assignment. It returns false if the topic already has it.
 func (c *Controller) planGrowth(t *topic) bool {
 	g := c.growths[t.name]
 	if len(t.value.Replicas) >= g.total {
@@ -390,7 +390,8 @@ func (c *Controller) planGrowth(t *topic) bool {
 	return true
 }
 
-// DeleteTopic deletes a topic, if it has this id or id is zero. The reply comes when the deletion is certain; local data goes later (R12).
+// DeleteTopic deletes a topic, if it has this id or id is zero. The reply comes when the deletion is certain; local
+// data is removed later (R12).
 func (c *Controller) DeleteTopic(token uint64, topic string, id layout.ID) {
 	t := c.topics[topic]
 	switch {
@@ -425,8 +426,8 @@ func (c *Controller) ElectLeader(token uint64, topic string, partition int32, ho
 	}
 }
 
-// ShutDown moves leadership and ISR membership away from a broker that is about to stop, registered as incarnation. The
-// reply says what it still leads; asked again, it tries again. A new registration of the broker ends it.
+// ShutDown moves leadership and ISR membership away from a stopping broker, registered as incarnation. The reply lists
+// what it still leads; another call retries. A new registration of the broker ends the shutdown.
 func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	switch was, ok := c.brokers[broker]; {
 	case !c.role.Active:
@@ -442,8 +443,8 @@ func (c *Controller) ShutDown(token uint64, broker int32, incarnation int64) {
 	}
 }
 
-// Rebalance elects the preferred leader of every partition that has another one and could have it, as Kafka's
-// auto.leader.rebalance does, on brokers that miss more than percent of the partitions that prefer them.
+// Rebalance elects eligible preferred leaders, like Kafka's auto.leader.rebalance, for each broker that does not lead
+// more than percent of the partitions that prefer it.
 func (c *Controller) Rebalance(percent int) {
 	if !c.role.Active {
 		return

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// stage is a controller in front of a ZooKeeper that the script plays: nothing is shown and nothing is written unless it says so.
+// stage is a controller in front of a ZooKeeper that the script plays: nothing is shown and nothing is written unless
+// it says so.
 type stage struct {
 	nodes  map[string]Node
 	zxid   int64
@@ -152,7 +153,8 @@ func parseAssignment(c *script.Cmd, text string) [][]int32 {
 	return all
 }
 
-// set writes a znode as somebody else does; hide writes it without showing it. Topic ids may be named as they are printed.
+// set writes a znode as somebody else does; hide writes it without showing it. Topic ids may be named as they are
+// printed.
 func (s *stage) set(c *script.Cmd) {
 	owner := int64(c.IntOr("owner", 0))
 	path := c.Positional()[0]
@@ -214,8 +216,8 @@ func (s *stage) multi(ops []layout.Op, session int64) bool {
 	return true
 }
 
-// do carries out what is waiting, until nothing is: "do unanswered" tells the controller nothing of the outcome of the first write, "do lost"
-// drops it, "do once" stops after what is waiting now.
+// do carries out what is waiting, until nothing is: "do unanswered" tells the controller nothing of the outcome of the
+// first write, "do lost" drops it, "do once" stops after what is waiting now.
 func (s *stage) do(c *script.Cmd) {
 	for first := true; len(s.writes)+len(s.reads) > 0; first = false {
 		writes, reads := s.writes, s.reads

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// checkAssignment checks an assignment given by a client, of partitions that follow one another from first on. Brokers that are known may be dead, but not
-// all of a partition's.
+// checkAssignment validates a client's assignment of consecutive partitions from first on. Known brokers may be dead,
+// but not all replicas of a partition.
 func checkAssignment(assignment [][]int32, replicas int, known, live func(int32) bool) (kerr.Code, string) {
 	for p, r := range assignment {
 		if text := checkBrokers(p, r, known); text != "" {
@@ -24,7 +24,7 @@ func checkAssignment(assignment [][]int32, replicas int, known, live func(int32)
 	return kerr.None, ""
 }
 
-// checkBrokers says what is wrong with the replicas of one partition.
+// checkBrokers validates the replicas of one partition.
 func checkBrokers(p int, replicas []int32, known func(int32) bool) string {
 	if len(replicas) == 0 {
 		return fmt.Sprintf("partition %d has no replica", p)

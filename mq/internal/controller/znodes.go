@@ -11,14 +11,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// whole stands for a topic as such, where a partition's number is expected.
+// whole stands for the whole topic where a partition index is expected.
 const whole int32 = -1
 
-// refusalsMax is how many writes of a topic in a row may be refused while nothing about it changes.
+// refusalsMax is how many consecutive writes of an unchanged topic may be refused.
 const refusalsMax = 8
 
-// znodes are what the controller knows of the cluster: each znode in its newest version, and what follows from them. (Requests are answered from
-// another model of the same znodes, meta.Image, which is immutable.)
+// znodes is the controller's view of the cluster: the latest version of each znode, and what follows from them.
+// (Brokers serve requests from meta.Image, an immutable model of the same znodes.)
 type znodes struct {
 	seen  map[string]seen // every znode of a kind that matters
 	reads map[string]int  // paths being read again
@@ -32,9 +32,9 @@ type znodes struct {
 	hasEpoch     bool
 
 	brokers        map[int32]int64           // live brokers: incarnation
-	features       map[int32]layout.Features // of brokers as they registered last
+	features       map[int32]layout.Features // as of each broker's last registration
 	rackOf         map[int32]string          // of brokers that name one
-	unclean        map[string]bool           // unclean.leader.election.enable as it was changed, by the name below /config/brokers
+	unclean        map[string]bool           // dynamic unclean.leader.election.enable, by entity below /config/brokers
 	topics         map[string]*topic
 	tombstones     map[layout.ID]*tombstone
 	tombstoneQueue map[layout.ID]bool
@@ -42,11 +42,11 @@ type znodes struct {
 	topicCounts
 }
 
-// seen says which version of a znode is known.
+// seen is the known version of a znode.
 type seen struct {
 	version int32
 	mzxid   int64
-	local   bool // as our own write left it; not seen since
+	local   bool // from our own write, and not read since
 }
 
 // topic is a topic, or what is left of one.
@@ -58,9 +58,9 @@ type topic struct {
 	version    int32     // of /brokers/topics/T
 	deleting   bool      // under /admin/delete_topics
 	unclean    bool      // unclean.leader.election.enable
-	uncleanSet bool      // the topic's configuration has a word on that
+	uncleanSet bool      // the topic's configuration sets it
 	parts      map[int32]*part
-	stated     int // partitions below have a state znode, as far as is known; see topic.unstated
+	stated     int // partitions below this are known to have a state znode; see topic.unstated
 
 	busy     bool // a write of the topic as a whole is under way
 	writes   int  // writes of partitions under way
@@ -114,7 +114,7 @@ func (p *znodes) tombstone(id layout.ID) *tombstone {
 	return s
 }
 
-// setTombstone notes that a tombstone is there, or not.
+// setTombstone records whether a tombstone exists.
 func (c *Controller) setTombstone(id layout.ID, s *tombstone, exists bool) {
 	name := s.value.Topic
 	if s.exists = exists; exists {
@@ -128,8 +128,8 @@ func (c *Controller) setTombstone(id layout.ID, s *tombstone, exists bool) {
 	c.touch(name)
 }
 
-// unstated returns the first partition that has no state znode, len(t.value.Replicas) if each has one. Looking for it anew would take longer the
-// more partitions there are, for each of them.
+// unstated returns the first partition without a state znode, or len(t.value.Replicas). It resumes from t.stated,
+// because searching from the start each time would be quadratic.
 func (t *topic) unstated() int {
 	for t.stated < len(t.value.Replicas) {
 		if p := t.parts[int32(t.stated)]; p == nil || !p.there {
@@ -151,7 +151,7 @@ func (p *znodes) has(path string) bool { _, ok := p.seen[path]; return ok }
 
 func compareID(a, b layout.ID) int { return bytes.Compare(a[:], b[:]) }
 
-// show takes a znode; local says that it is our own write.
+// show applies a znode; local means that it is our own write.
 func (c *Controller) show(n Node, local bool) {
 	ref := layout.ParsePath(n.Path)
 	if ref.Kind == layout.KindOther {
@@ -268,7 +268,7 @@ func (c *Controller) decodeTopic(ref layout.Ref, n Node) (err error) {
 	return err
 }
 
-// uncleanIn reads unclean.leader.election.enable; ok is false if the configuration has no word on it.
+// uncleanIn reads unclean.leader.election.enable; ok is false if the configuration does not set it.
 func uncleanIn(config map[string]string) (value, ok bool) {
 	switch strings.ToLower(strings.TrimSpace(config["unclean.leader.election.enable"])) {
 	case "true":
@@ -279,7 +279,7 @@ func uncleanIn(config map[string]string) (value, ok bool) {
 	return false, false
 }
 
-// setUnclean takes the configuration of a broker, or of all brokers.
+// setUnclean applies the configuration of a broker, or of all brokers.
 func (c *Controller) setUnclean(entity string, config map[string]string) {
 	before := c.mayElectUncleanly()
 	delete(c.unclean, entity)
@@ -287,11 +287,11 @@ func (c *Controller) setUnclean(entity string, config map[string]string) {
 		c.unclean[entity] = v
 	}
 	if !before && c.mayElectUncleanly() {
-		c.enqueueAll() // what waits for a leader may have one now
+		c.enqueueAll() // leaderless partitions may be electable now
 	}
 }
 
-// mayElectUncleanly says what holds where a topic does not say. The configuration of the controller's own broker decides, as in Apache Kafka.
+// mayElectUncleanly uses the controller's own broker configuration for a topic without a setting, as Apache Kafka does.
 func (c *Controller) mayElectUncleanly() bool {
 	for _, entity := range [...]string{strconv.Itoa(int(c.cfg.Broker)), layout.DefaultEntity} {
 		if v, ok := c.unclean[entity]; ok {
@@ -371,7 +371,7 @@ func (c *Controller) dropTopic(ref layout.Ref) {
 		}
 	case layout.KindDeleteTopic:
 		t.deleting = false
-		if t.exists { // it stays, and its partitions were passed over while it was marked
+		if t.exists { // the topic stays, and its partitions were skipped while it was marked
 			for p := range t.value.Replicas {
 				c.enqueue(t.name, int32(p))
 			}
@@ -382,7 +382,7 @@ func (c *Controller) dropTopic(ref layout.Ref) {
 	c.enqueue(t.name, whole)
 }
 
-// brokerLives notes a registration. A broker that registers anew has died and returned.
+// brokerLives records a registration. A broker that registers again has died and returned.
 func (c *Controller) brokerLives(broker int32, incarnation int64, k *contact) {
 	if was, ok := c.brokers[broker]; ok && was == incarnation {
 		return
@@ -418,7 +418,7 @@ func (c *Controller) enqueueAll() {
 	}
 }
 
-// enqueueBroker queues everything that a broker's death or return matters to: first what it leads, since that stands still.
+// enqueueBroker queues everything affected by a broker's death or return, starting with the partitions that it leads.
 func (c *Controller) enqueueBroker(broker int32) {
 	c.touchAll()
 	if !c.role.Active {

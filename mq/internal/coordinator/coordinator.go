@@ -9,25 +9,24 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// Config says what a Coordinator carries.
+// Config configures a Coordinator.
 type Config[M fsm.Machine] struct {
 	// New returns a partition's machine before its records are loaded.
 	New func() M
-	// Replicated keeps a shard from loading until all of its log is replicated. A new leader may have records that the next one lacks: a machine
-	// whose effects cannot be taken back must not act on them.
+	// Replicated delays loading until the whole log is replicated. A new leader may have records that the next one
+	// lacks, and a machine with irreversible effects must not act on those.
 	Replicated bool
 	// Loaded is called when a machine has been loaded, before any request reaches it. It may be nil.
 	Loaded func(m M, now int64)
-	// Effect is called with each of the machines' fsm.Ready.Effects, one after the other and in order for a shard, without its mutex: it may
-	// call the shard. It must not wait. Machines without effects need none.
+	// Effect is called for each of fsm.Ready.Effects, in order within a shard and without its mutex, so it may call the
+	// shard. It must not block. It may be nil if the machines have no effects.
 	Effect func(s *Shard[M], effect any)
-	// Ticked is called whenever all machines have been ticked. It may be nil.
+	// Ticked is called after each tick of all machines. It may be nil.
 	Ticked func()
-	// Logger receives what an operator should know.
 	Logger *slog.Logger
 }
 
-// Coordinator has a shard for each partition of one topic that this broker leads. All methods are safe for concurrent use.
+// Coordinator has a shard for each partition of one topic that this broker leads. It is safe for concurrent use.
 type Coordinator[M fsm.Machine] struct {
 	cfg   Config[M]
 	wg    sync.WaitGroup
@@ -40,14 +39,14 @@ type Coordinator[M fsm.Machine] struct {
 		closed bool
 		shards map[int32]*Shard[M]
 	}
-	// roles are the newest roles that have not been acted on, by partition.
+	// roles holds the latest unapplied role of each partition.
 	roles struct {
 		sync.Mutex
 		m map[int32]role
 	}
 }
 
-// role is what has become of a partition: the log is nil where another broker leads it.
+// role is this broker's role for a partition. The log is nil if another broker leads.
 type role struct {
 	log   Log
 	epoch int32
@@ -67,12 +66,12 @@ func (c *Coordinator[M]) Start() {
 	c.wg.Go(c.tick)
 }
 
-// Lead says that this broker leads a partition in an epoch. Call it and Resign in the order of the roles; neither blocks.
+// Lead reports that this broker leads a partition. Call it and Resign in the order of role changes; neither blocks.
 func (c *Coordinator[M]) Lead(partition int32, log Log, epoch int32) {
 	c.roleChanged(partition, role{log, epoch})
 }
 
-// Resign says that this broker does not lead a partition.
+// Resign reports that this broker no longer leads a partition.
 func (c *Coordinator[M]) Resign(partition int32) { c.roleChanged(partition, role{}) }
 
 func (c *Coordinator[M]) roleChanged(partition int32, r role) {
@@ -85,7 +84,7 @@ func (c *Coordinator[M]) roleChanged(partition int32, r role) {
 	}
 }
 
-// followRoles begins and ends shards, in the order of leader epochs.
+// followRoles starts and closes shards, in the order of leader epochs.
 func (c *Coordinator[M]) followRoles() {
 	for {
 		select {
@@ -103,7 +102,7 @@ func (c *Coordinator[M]) followRoles() {
 	}
 }
 
-// follow ends the shard of an earlier epoch and, if this broker leads, begins one for the new epoch.
+// follow closes the shard of an earlier epoch and, if this broker leads, starts one for the new epoch.
 func (c *Coordinator[M]) follow(partition int32, r role) {
 	c.mu.Lock()
 	old := c.mu.shards[partition]
@@ -137,7 +136,7 @@ func (c *Coordinator[M]) Shard(partition int32) *Shard[M] {
 	return c.mu.shards[partition]
 }
 
-// Shards returns all of them, by partition.
+// Shards returns all shards, sorted by partition.
 func (c *Coordinator[M]) Shards() []*Shard[M] {
 	c.mu.RLock()
 	defer c.mu.RUnlock()
@@ -149,7 +148,7 @@ func (c *Coordinator[M]) Shards() []*Shard[M] {
 	return out
 }
 
-// Retire ends every shard for good: requests that wait are sent to the next coordinator.
+// Retire closes every shard permanently, which sends waiting requests to the next coordinator.
 func (c *Coordinator[M]) Retire() {
 	c.mu.Lock()
 	c.mu.closed = true
@@ -161,7 +160,7 @@ func (c *Coordinator[M]) Retire() {
 	}
 }
 
-// Close retires, and waits until no goroutine is left. Call it once.
+// Close calls Retire and waits for all goroutines. Call it once.
 func (c *Coordinator[M]) Close() {
 	c.Retire()
 	close(c.ended)

@@ -23,7 +23,7 @@ type counters struct {
 	ready   fsm.Ready
 }
 
-// add is an addition on its way into the log.
+// add is an addition in flight to the log.
 type add struct {
 	id    uint64
 	token fsm.Token
@@ -31,7 +31,7 @@ type add struct {
 	value uint64
 }
 
-// counted answers an addition.
+// counted is the reply to an addition.
 type counted struct {
 	value uint64
 	code  kerr.Code
@@ -73,7 +73,7 @@ func (c *counters) Fail(code kerr.Code) {
 	}
 }
 
-// Add adds to a counter, behind the additions that are on their way.
+// Add adds to a counter, behind the additions that are in flight.
 func (c *counters) Add(token fsm.Token, name string, n uint64) {
 	a := add{id: uint64(token), token: token, name: name, value: c.values[name] + n}
 	for _, w := range c.waiting {
@@ -174,7 +174,7 @@ func start(t *testing.T) *coordinator.Coordinator[*counters] {
 	return c
 }
 
-// ask begins an addition; what it is answered appears in the channel.
+// ask starts an addition, whose reply appears in the channel.
 func ask(s *coordinator.Shard[*counters], name string, n uint64) <-chan counted {
 	reply := make(chan counted, 1)
 	code := coordinator.Ask(s, func(m *counters, _ int64, token fsm.Token) { m.Add(token, name, n) }, func(r counted) { reply <- r })
@@ -218,7 +218,7 @@ func TestASecondMachine(t *testing.T) {
 	})
 }
 
-// Requests wait until their partition can be read, and whoever waits for a reply when the partition moves is told so.
+// Requests wait until their partition can be read, and waiting requests fail when the partition moves.
 func TestLoadingAndMoving(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c, log := start(t), &memoryLog{}

@@ -9,13 +9,13 @@ import (
 )
 
 const (
-	// loadBytes is how much of the partition is read at a time when it is loaded.
+	// loadBytes is the size of one read during loading.
 	loadBytes = 1 << 20
-	// loadRetryPause is the pause after a partition could not be loaded.
+	// loadRetryPause is the pause after a failed load.
 	loadRetryPause = time.Second
 )
 
-// awaitReplicated waits until the log is replicated up to its end; false: the shard's time is over.
+// awaitReplicated waits until the whole log is replicated, and returns false if the shard ends first.
 func (s *Shard[M]) awaitReplicated() bool {
 	_, end := s.log.Bounds()
 	replicated := make(chan bool, 1)
@@ -28,8 +28,7 @@ func (s *Shard[M]) awaitReplicated() bool {
 	}
 }
 
-// load shows a new machine the partition from its start to its end as it is now, and opens the shard for requests. Nobody else calls the
-// machine before that, so the mutex is not needed while it reads.
+// load replays the partition into a new machine, without the mutex since nobody else calls it yet, and opens the shard.
 func (s *Shard[M]) load() error {
 	m := s.cfg.New()
 	show := s.showTo(m)
@@ -47,7 +46,7 @@ func (s *Shard[M]) load() error {
 			}
 			break // a gap up to the end
 		}
-		if err != nil { // it arrived like this, and was none of ours
+		if err != nil { // the batch was stored like this, and no coordinator wrote it
 			s.cfg.Logger.Error("a batch of a coordinator's state is passed over", "partition", s.partition, "before", after, "err", err)
 		}
 		next = after
@@ -71,8 +70,8 @@ func (s *Shard[M]) load() error {
 	return nil
 }
 
-// showTo returns what shows a machine the records of a batch from an offset on. Those of transactions, and the markers that end them, are for a
-// fsm.Transactional only.
+// showTo returns a function that loads a batch's records from an offset on. Only an fsm.Transactional gets
+// transactional records and markers.
 func (s *Shard[M]) showTo(m M) func(h *batch.Header, b []byte, from int64) error {
 	passed := func(offset int64, err error) {
 		if err != nil {

@@ -9,26 +9,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Log is a partition as its leader has it. Values of it are comparable.
+// Log is a partition's log on its leader. Its values are comparable.
 type Log interface {
-	// Bounds are the offset of the first record and the one after the last.
+	// Bounds returns the log start offset and the log end offset.
 	Bounds() (start, end int64)
-	// Read appends whole batches from an offset on to dst: one at least, about bytesMax, and none that begins at upTo or later.
+	// Read appends whole batches from an offset to dst: at least one, about bytesMax, none starting at or after upTo.
 	Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error)
-	// Append appends a batch if the partition is in this leader epoch, and calls done once it is replicated, or is not: on any goroutine. guard is
-	// that of a batch which is part of a transaction (fsm.Txn), else 0. records are not used after Append returns.
+	// Append appends a batch in this leader epoch only, and calls done, on any goroutine, once it is replicated or has
+	// failed. guard is fsm.Txn.Guard, or 0 outside a transaction. Append does not retain records.
 	Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code))
-	// Replicated calls done, on any goroutine, once the records below end are replicated; with false if the leader epoch is over first.
+	// Replicated calls done, on any goroutine, once the log is replicated up to end; with false if the epoch ends
+	// first.
 	Replicated(epoch int32, end int64, done func(ok bool))
-	// Unreadable is told why a partition cannot be loaded. It is tried again.
+	// Unreadable reports why the partition cannot be loaded. Loading is retried.
 	Unreadable(err error)
 }
 
-// batchBytes is how large a batch becomes, unless one write alone is larger: that one may be refused, and then nothing else may be in its
-// batch.
+// batchBytes bounds a batch. A larger write may be refused, so it gets a batch of its own.
 const batchBytes = 256 << 10
 
-// keptBytes is the largest batch whose memory is kept for the next.
+// keptBytes is the largest batch whose buffer is reused.
 const keptBytes = 4 << 10
 
 // run loads the machine and then appends what is queued, until the shard is closed.
@@ -37,7 +37,7 @@ func (s *Shard[M]) run() {
 		return
 	}
 	for err := s.load(); err != nil; err = s.load() {
-		// A machine without some of its records would, for one, have groups start over, or skip records.
+		// A machine that lacks some records could, for example, make groups start over or skip records.
 		s.cfg.Logger.Error("loading a coordinator's state failed", "partition", s.partition, "epoch", s.epoch, "err", err)
 		s.log.Unreadable(err)
 		select {
@@ -56,7 +56,8 @@ func (s *Shard[M]) run() {
 	}
 }
 
-// appendQueued appends the oldest writes as one batch, and leaves the rest to run. A write of a transaction is a batch of its own. The caller is appending.
+// appendQueued appends the oldest writes as one batch, and leaves the rest to run. A transactional write gets its own
+// batch. The caller has set appending.
 func (s *Shard[M]) appendQueued() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,7 +77,7 @@ func (s *Shard[M]) appendQueued() {
 	s.wakeLocked()
 }
 
-// size is how many bytes of keys and values a write has.
+// size returns the bytes of a write's keys and values.
 func size(w fsm.Write) int {
 	n := 0
 	for _, r := range w.Records {
@@ -85,13 +86,13 @@ func size(w fsm.Write) int {
 	return n
 }
 
-// appended is a batch of writes on its way.
+// appended is a batch of writes that awaits replication.
 type appended struct {
 	writes []fsm.Write
 	offset int64 // -1 until it is replicated
 }
 
-// appendBatch appends some writes as one batch, and tells the machine what becomes of it.
+// appendBatch appends writes as one batch, and reports the outcome to the machine.
 func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	b := &s.builder
 	defer func() {
@@ -111,7 +112,7 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	}
 	spec, guard := batch.NewSpec(), uint64(0)
 	if t := writes[0].Txn; t != nil {
-		// Without a sequence: the producer numbers only what it sends itself.
+		// No sequence number: a producer numbers only the batches that it sends itself.
 		spec.Attributes, spec.ProducerID, spec.ProducerEpoch, guard = batch.Transactional, t.Producer, t.Epoch, t.Guard
 	}
 	s.mu.Lock()
@@ -120,7 +121,7 @@ func (s *Shard[M]) appendBatch(writes []fsm.Write) {
 	s.log.Append(s.epoch, b.Build(spec), guard, func(offset int64, code kerr.Code) { s.written(a, offset, code) })
 }
 
-// written takes note of what has become of a batch. The log may tell of two at once; the machine learns of those that are replicated in the log's order.
+// written records a batch's outcome. Outcomes may arrive concurrently; the machine gets successes in log order.
 func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 	s.mu.Lock()
 	if s.mu.closed {
@@ -139,7 +140,7 @@ func (s *Shard[M]) written(a *appended, offset int64, code kerr.Code) {
 	s.unlock()
 }
 
-// tellLocked tells the machine what has become of a batch's writes.
+// tellLocked reports the outcome of a batch's writes to the machine.
 func (s *Shard[M]) tellLocked(a *appended, code kerr.Code) {
 	offset := a.offset
 	for _, w := range a.writes {
@@ -148,7 +149,7 @@ func (s *Shard[M]) tellLocked(a *appended, code kerr.Code) {
 	}
 }
 
-// clientCode is what a coordinator's client is told about an append: it knows nothing of the partition.
+// clientCode maps an append's error to one for a coordinator's client, which knows nothing of the partition.
 func clientCode(code kerr.Code) kerr.Code {
 	switch code {
 	case kerr.None, kerr.InvalidTxnState, kerr.InvalidProducerEpoch:

@@ -11,8 +11,8 @@ import (
 
 // Shard is one machine, on one partition, for one leader epoch. All methods are safe for concurrent use.
 //
-// Its mutex guards the machine and is never held while anything is appended or answered: one goroutine at a time appends what was queued, in order, and
-// replies are delivered by the goroutine that called the machine, after the mutex is released.
+// Its mutex guards the machine and is never held during an append or a reply: one goroutine at a time appends the
+// queued writes in order, and the goroutine that called the machine delivers the replies after unlocking.
 type Shard[M fsm.Machine] struct {
 	role
 	cfg       *Config[M]
@@ -29,17 +29,17 @@ type Shard[M fsm.Machine] struct {
 		loaded  bool
 		closed  bool
 		token   fsm.Token
-		// waiting are the requests that wait for their replies.
+		// waiting holds the callbacks of requests that await their replies.
 		waiting map[fsm.Token]func(any)
-		// queue are writes to be appended, oldest first.
+		// queue holds the writes to append, oldest first.
 		queue []fsm.Write
-		// appending says that a goroutine takes from queue, and looks at it again afterwards.
+		// appending is set while a goroutine drains queue; it checks queue again before it stops.
 		appending bool
-		// appended are the batches that the log has not told of, and those behind them; oldest first.
+		// appended holds the batches from the oldest one without an outcome on.
 		appended []*appended
 		// reports wait for the machine to be loaded.
 		reports []func(m M, now int64)
-		// effects are to be carried out, oldest first; acting says that a goroutine is at it.
+		// effects are pending, oldest first; acting is set while a goroutine runs them.
 		effects []any
 		acting  bool
 	}
@@ -51,13 +51,13 @@ func newShard[M fsm.Machine](cfg *Config[M], alarm *alarm, partition int32, r ro
 	return s
 }
 
-// Epoch is the leader epoch that the shard is for.
+// Epoch returns the shard's leader epoch.
 func (s *Shard[M]) Epoch() int32 { return s.epoch }
 
-// Partition is the number of the shard's partition.
+// Partition returns the shard's partition index.
 func (s *Shard[M]) Partition() int32 { return s.partition }
 
-// Available is None if the shard takes requests, else what a client is told.
+// Available returns None if the shard accepts requests, or else the error for the client.
 func (s *Shard[M]) Available() kerr.Code {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -83,8 +83,7 @@ func (s *Shard[M]) availableLocked() kerr.Code {
 	return kerr.None
 }
 
-// Do calls fn with the machine and the time in milliseconds, and carries out what the machine wants. If it returns another code than None it
-// has not called fn.
+// Do calls fn with the machine and the time in milliseconds, then processes Ready. On an error fn was not called.
 func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 	s.mu.Lock()
 	if code := s.availableLocked(); code != kerr.None {
@@ -96,8 +95,8 @@ func (s *Shard[M]) Do(fn func(m M, now int64)) kerr.Code {
 	return kerr.None
 }
 
-// Report calls fn as Do does, with what has become of the partition's records: it must not get lost. While the machine is being loaded fn waits
-// for that, and may tell what the machine has just read. The next machine reads it itself, so a shard that is closed forgets fn.
+// Report is like Do for news about the partition's records, which must not be lost. During loading fn is deferred, and
+// may repeat what the machine has just read. A closed shard drops fn: the next machine reads the log itself.
 func (s *Shard[M]) Report(fn func(m M, now int64)) {
 	s.mu.Lock()
 	if !s.mu.closed && !s.mu.loaded {
@@ -109,13 +108,13 @@ func (s *Shard[M]) Report(fn func(m M, now int64)) {
 	s.Do(fn)
 }
 
-// Ask is Do for a request whose reply comes later, perhaps at once: done is called with it, on any goroutine. If Ask returns another code than
-// None, done is never called.
+// Ask is like Do for a request with an asynchronous reply, which goes to done, on any goroutine and perhaps at once. If
+// Ask returns an error, done is never called.
 func Ask[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
 	return s.Do(func(m M, now int64) { request(m, now, expectLocked(s, done)) })
 }
 
-// AskNow is Ask for a caller that may wait for the disk: unless another goroutine is appending, it appends one batch itself.
+// AskNow is like Ask for a caller that may block on the disk: it appends a batch itself if no other goroutine does.
 func AskNow[R any, M fsm.Machine](s *Shard[M], request func(m M, now int64, token fsm.Token), done func(R)) kerr.Code {
 	mine := false
 	code := s.Do(func(m M, now int64) {
@@ -134,16 +133,15 @@ func expectLocked[R any, M fsm.Machine](s *Shard[M], done func(R)) fsm.Token {
 	return s.mu.token
 }
 
-// wakeLocked has run append what is queued, unless a goroutine is at it.
+// wakeLocked makes run append the queued writes, unless a goroutine is already appending.
 func (s *Shard[M]) wakeLocked() {
 	if len(s.mu.queue) > 0 && !s.mu.appending {
 		s.mu.appending = true
-		s.wake <- struct{}{} // it has room: run has taken the last one before appending ended
+		s.wake <- struct{}{} // never blocks: run took the last signal before appending was cleared
 	}
 }
 
-// unlock releases the mutex, once it has queued what the machine wants written, and then delivers the machine's replies and carries out its
-// effects.
+// unlock queues the machine's writes, releases the mutex, and then delivers the replies and runs the effects.
 func (s *Shard[M]) unlock() {
 	type reply struct {
 		deliver func(any)
@@ -176,8 +174,7 @@ func (s *Shard[M]) unlock() {
 	s.act()
 }
 
-// act carries out the effects that wait, unless another goroutine is at it, or this one further up: that call takes them all, so that they keep
-// their order.
+// act runs the pending effects, unless another call, possibly up this stack, is running them: that keeps their order.
 func (s *Shard[M]) act() {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -195,7 +192,7 @@ func (s *Shard[M]) act() {
 	s.mu.acting = false
 }
 
-// Close ends the shard: requests that wait are told that the coordinator is elsewhere. It may be called again.
+// Close ends the shard, and tells waiting requests that the coordinator has moved. It is idempotent.
 func (s *Shard[M]) Close() {
 	s.mu.Lock()
 	if s.mu.closed {

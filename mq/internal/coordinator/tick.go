@@ -9,11 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// TickPeriod is how often machines are ticked while a request waits, and how exactly fsm.Timed is served. Otherwise they are ticked every
-// beat.Rest, and a coordinator without shards sleeps.
+// TickPeriod is the interval of ticks while a request waits, and the resolution of fsm.Timed. Otherwise machines are
+// ticked every beat.Rest, and a coordinator without shards sleeps.
 const TickPeriod = 20 * time.Millisecond
 
-// alarm brings the next tick forward. It rings once between two ticks.
+// alarm brings the next tick forward. It fires at most once between two ticks.
 type alarm struct {
 	set  atomic.Bool
 	rung chan struct{}
@@ -28,7 +28,7 @@ func (a *alarm) ring() {
 	}
 }
 
-// tick moves the machines' time.
+// tick advances the machines' time.
 func (c *Coordinator[M]) tick() {
 	t := time.NewTimer(0)
 	defer t.Stop()
@@ -41,7 +41,7 @@ func (c *Coordinator[M]) tick() {
 		case <-c.ended:
 			return
 		}
-		c.alarm.set.Store(true) // before the look at the shards; one with a waiting request rings it when it is ticked
+		c.alarm.set.Store(true) // before visiting the shards: one with a waiting request fires the alarm when ticked
 		shards, due := c.Shards(), int64(math.MaxInt64)
 		for _, s := range shards {
 			s.Do(func(m M, now int64) {

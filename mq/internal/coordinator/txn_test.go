@@ -80,7 +80,8 @@ func told(s *coordinator.Shard[*journal]) (out []string) {
 	return out
 }
 
-// A transaction's write is a batch of its own that names the producer, and the next machine is shown it as such, with the marker behind it.
+// A transaction's write is a batch of its own that names the producer, and the next machine is shown it as such, with
+// the marker behind it.
 func TestWritesOfTransactions(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}
@@ -125,7 +126,8 @@ func TestTransactionsAreNotForAll(t *testing.T) {
 	})
 }
 
-// The log tells of several batches at once, on any goroutine. The machine hears of them in the log's order, and at once of what was refused.
+// The log tells of several batches at once, on any goroutine. The machine hears of them in the log's order, and at once
+// of what was refused.
 func TestWritesCompleteInOrder(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		log := &memoryLog{}

@@ -8,17 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// Waiting is a message that has not left its log.
+// Waiting is a delayed message that has not been delivered.
 type Waiting struct {
 	batch.Record
 	Address
-	// Moved says that a broker has appended the message again, after it had waited at a lower offset.
+	// Moved reports that a broker appended the message again after it had waited at a lower offset.
 	Moved bool
 }
 
-// Backlog works out from the batches of a partition of Topic which messages wait, for a reader other than its leader.
+// Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
 type Backlog struct {
-	// Wanted chooses the messages by their topics.
+	// Wanted selects messages by their target topic.
 	Wanted func(topic string) bool
 	// Next is the offset to read next.
 	Next     int64
@@ -26,7 +26,7 @@ type Backlog struct {
 	messages []Waiting
 }
 
-// Read takes batches that cover Next, of which the last may be cut off. It stops as soon as the backlog is Complete.
+// Read consumes batches that cover Next; the last may be truncated. It stops as soon as the backlog is Complete.
 func (b *Backlog) Read(batches []byte, end int64) error {
 	for len(batches) > 0 && !b.Complete(end) {
 		h, whole, rest, err := batch.Cut(batches)
@@ -64,17 +64,17 @@ func (b *Backlog) readBatch(h batch.Header, section []byte) error {
 	return r.Err()
 }
 
-// Skip goes on at the log's start. The messages below it have left, or an administrator has deleted them.
+// Skip advances to the log start offset. Messages below it were delivered, or deleted by an administrator.
 func (b *Backlog) Skip(start int64) {
 	b.Next = max(b.Next, start)
 	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return w.Offset < start })
 }
 
-// Complete says that the log has been read up to end, and on to a point at which no batch is pending. There
-// each message either waits or is in its topic.
+// Complete reports whether the log has been read up to end, and on to a point with no pending batch. There each message
+// either waits or is in its topic.
 func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.plan.Pending) == 0 }
 
-// Messages returns those that wait, by ascending offsets.
+// Messages returns the waiting messages in offset order.
 func (b *Backlog) Messages() []Waiting {
 	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return b.plan.left(w.Offset, w.Due) })
 	return b.messages

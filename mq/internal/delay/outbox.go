@@ -10,23 +10,24 @@ import (
 
 // Times are in milliseconds.
 const (
-	// refusedWait is how much longer a message waits whose partition has not taken it.
+	// refusedWait is the extra delay of a message that its partition did not accept.
 	refusedWait = 1000
 	// retryWait is the pause before a pending batch is sent again.
 	retryWait = 250
-	// patience is how long a pending batch that may have arrived keeps its ticket. It holds the log's start back meanwhile.
+	// patience is how long a batch in doubt keeps its ticket. Meanwhile it holds back the log start offset.
 	patience = 60_000
 )
 
 const (
-	// pendingMax bounds the pending batches to partitions, and doubtedMax the messages that keep their tickets, so that a Plan fits into a batch.
+	// pendingMax bounds the batches for target partitions, and doubtedMax the messages in doubt, so a Plan fits a
+	// batch.
 	pendingMax = 4096
 	doubtedMax = 100_000
-	// growthMax is how many bytes longer a record may be in its pending batch.
+	// growthMax is the most bytes that a record grows by in a pending batch.
 	growthMax = 16
 )
 
-// Target is a partition as a message names it. The zero value is the log that the message waits in.
+// Target is a message's destination partition. The zero value is the log that the message waits in.
 type Target struct {
 	Topic     string
 	Partition int32
@@ -36,33 +37,33 @@ type Target struct {
 type PendingBatch struct {
 	Ticket share.Ticket
 	Target
-	// NotBefore is when messages that go back into the log are due at the earliest.
+	// NotBefore is the earliest due time of messages that go back into the log.
 	NotBefore int64
 	Offsets   []int64
 
-	doubted   int64 // since when it may have arrived; 0: it has not
+	doubted   int64 // since when the batch may have arrived; 0: it certainly has not
 	inherited bool  // from an earlier leader
 	ended     bool
 }
 
-// Outcome is what has become of an attempt to append a pending batch.
+// Outcome is the result of an attempt to append a pending batch.
 type Outcome uint8
 
-// All outcomes but the first two say that this attempt has appended nothing.
+// All outcomes but the first two mean that this attempt appended nothing.
 const (
 	Arrived Outcome = iota
 	Unknown
-	Away    // the partition takes nothing just now
-	Refused // it does not take this batch
-	Fenced  // it has seen a later ticket
+	Away    // the partition is unavailable
+	Refused // the partition rejects this batch
+	Fenced  // the partition has seen a later ticket
 )
 
-// Outbox has the pending batches that are not known to have arrived. Its caller saves the Plan while it is Unsaved, sends the SendQueues, and reports on them, until neither is
-// left. It is not safe for concurrent use.
+// Outbox holds the batches that are not known to have arrived. The caller saves the Plan while it is Unsaved, sends the
+// SendQueues and calls Report, until nothing is left. It is not safe for concurrent use.
 type Outbox struct {
-	pending []*PendingBatch // those of one sender by ascending tickets
-	next      share.Ticket
-	triedAt   int64 // of the last failure
+	pending []*PendingBatch // each sender's batches are in ticket order
+	next    share.Ticket
+	triedAt int64 // of the last failure
 	// Unsaved is for the caller to clear.
 	Unsaved bool
 }
@@ -75,7 +76,7 @@ func NewOutbox(now int64, first share.Ticket, pending []*PendingBatch) *Outbox {
 	return &Outbox{pending: pending, next: first}
 }
 
-// Plan returns what is to be saved. All messages that have left by this progress have been added.
+// Plan returns the plan to save. The caller has added all messages that p counts as having left.
 func (o *Outbox) Plan(p Progress) *Plan { return &Plan{p, o.pending} }
 
 func (o *Outbox) open(to Target, notBefore int64) *PendingBatch {
@@ -84,7 +85,8 @@ func (o *Outbox) open(to Target, notBefore int64) *PendingBatch {
 	return s
 }
 
-// Add makes pending batches of messages, within the size of batch that their topics take. Those for a partition with a pending batch in doubt go back into the log.
+// Add packs messages into batches within their topics' size limits. Messages for a partition with a batch in doubt go
+// back into the log.
 func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) {
 	type way struct {
 		Target
@@ -92,7 +94,7 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	}
 	type filling struct {
 		*PendingBatch
-		room int
+		free int
 	}
 	stuck, open := map[Target]bool{}, map[way]filling{}
 	for _, s := range o.pending {
@@ -107,12 +109,12 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 			w = way{}
 		}
 		f := open[w]
-		if f.room < size {
+		if f.free < size {
 			if f = (filling{o.open(w.Target, w.notBefore), MessageBytesMax}); w.Topic != "" {
-				f.room = min(f.room, bytesMax(w.Topic)-batch.HeaderLen)
+				f.free = min(f.free, bytesMax(w.Topic)-batch.HeaderLen)
 			}
 		}
-		f.Offsets, f.room = append(f.Offsets, l.Offset), f.room-size
+		f.Offsets, f.free = append(f.Offsets, l.Offset), f.free-size
 		open[w] = f
 	}
 	o.Unsaved = true
@@ -129,11 +131,11 @@ func (o *Outbox) WakeAt(now int64) int64 {
 	return o.triedAt + retryWait
 }
 
-// SendQueue is the pending batches for one target. Different lines may be sent at the same time.
+// SendQueue holds the pending batches for one target. Different queues may be sent concurrently.
 type SendQueue struct {
 	pending []*PendingBatch
-	arrived   int
-	outcome   Outcome // of the next one
+	arrived int
+	outcome Outcome // of the first batch that did not arrive
 }
 
 // SendQueues returns what is to be sent now.
@@ -152,8 +154,8 @@ func (o *Outbox) SendQueues(now int64) (queues []*SendQueue) {
 	return queues
 }
 
-// Send appends one pending batch after the other, up to the first that fails. Because every leader does so, a later ticket of an earlier leader shows that its
-// earlier ones have arrived.
+// Send appends the batches in order, and stops at the first failure. Because every leader does so, a later ticket of an
+// earlier leader proves that its earlier ones have arrived.
 func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	for _, s := range l.pending {
 		if l.outcome = attempt(s); l.outcome != Arrived && (l.outcome != Fenced || !s.inherited) {
@@ -163,7 +165,8 @@ func (l *SendQueue) Send(attempt func(*PendingBatch) Outcome) {
 	}
 }
 
-// Report takes the lines that were sent. Messages that have certainly not arrived go back into the log, so that a partition that is away holds up no other.
+// Report applies the outcomes of sent queues. Messages that certainly did not arrive go back into the log, so that an
+// unavailable partition blocks no other.
 func (o *Outbox) Report(now int64, queues []*SendQueue) {
 	doubted := 0
 	for _, l := range queues {
@@ -189,7 +192,7 @@ func (o *Outbox) Report(now int64, queues []*SendQueue) {
 }
 
 func (o *Outbox) takeBack(now int64, offsets []int64, refused bool) {
-	if refused { // it may be for the first message, which must not hold up the others for ever
+	if refused { // the first message may be the cause, and must not block the others forever
 		o.open(Target{}, now+11*refusedWait).Offsets, offsets = offsets[:1], offsets[1:]
 	}
 	if len(offsets) > 0 {

@@ -9,10 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of the Progress, big-endian. Under planKey
-// the pending batches follow, each as varints: ticket, partition, not before, length of the topic, number of offsets, each offset less the one before; then the topic.
+// The keys of a Plan's record, which has no headers, so that no client can write one. Its value is the six numbers of
+// the Progress, big-endian. Under planKey the pending batches follow, each as varints (ticket, partition, not before,
+// length of the topic, number of offsets, offset deltas) and then the topic.
 //
-// Earlier releases read only progressKey. They go back to the last plan without pending batches, and send again what has left since.
+// Earlier releases read only progressKey: they resume from the last plan without pending batches, and resend the rest.
 const (
 	progressKey = "progress.v1"
 	planKey     = "plan.v1"
@@ -24,7 +25,7 @@ type Plan struct {
 	Pending []*PendingBatch
 }
 
-// Start is the first offset of the log that is still needed.
+// Start returns the first offset of the log that is still needed.
 func (p *Plan) Start() int64 {
 	start := p.Floor
 	for _, s := range p.Pending {
@@ -52,7 +53,7 @@ func (p *Plan) Encode() (key, value []byte) {
 	return []byte(planKey), b
 }
 
-// PlanOf reads a record; false if it is a message, or damaged.
+// PlanOf decodes a record. It returns false for a message or a damaged plan.
 func PlanOf(r *batch.Record) (_ Plan, ok bool) {
 	if r.Headers.Len() > 0 || string(r.Key) != progressKey && string(r.Key) != planKey {
 		return Plan{}, false

@@ -1,5 +1,5 @@
-// Package faultproxy gives a real network the faults of one in memory. Each connection of a host passes through a link in memory, its cable, which can be
-// cut or delayed.
+// Package faultproxy injects faults into a real network. Each connection of a host passes through an in-memory link,
+// which can be cut or delayed.
 package faultproxy
 
 import (
@@ -10,18 +10,18 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Outside is the host at the far end of every cable.
+// Outside is the host at the far end of every link.
 const Outside = "outside"
 
-// Network is TCP. A cluster on it gives each broker a cable.
+// Network is TCP. A cluster on it proxies the connections of each broker.
 type Network struct {
 	net.Dialer
 	net.ListenConfig
-	// Links carries the cables: a fault between a host and Outside applies to all connections of the host.
+	// Links carries the links: a fault between a host and Outside applies to all connections of the host.
 	Links *zk.MemoryNetwork
 }
 
-// Through returns a network as a host sees it through its cable. Nil is TCP.
+// Through returns network with the named host's connections proxied. A nil network means TCP.
 func (n *Network) Through(name string, network zk.Network) zk.Network {
 	if network == nil {
 		network = n
@@ -35,7 +35,7 @@ type host struct {
 	network zk.Network
 }
 
-// link returns the two ends of a new connection in memory. It waits while the cable is cut.
+// link returns the two ends of a new in-memory connection. It blocks while the host is cut off.
 func (h *host) link(ctx context.Context) (near, far net.Conn, err error) {
 	l, err := h.links.Host(Outside).Listen(ctx, "tcp", Outside+":0")
 	if err != nil {
@@ -105,7 +105,7 @@ func (l *listener) Close() error {
 	return l.Listener.Close()
 }
 
-// splice copies between far and outer, on two goroutines that end when either side has closed and the cable has carried that.
+// splice copies between far and outer, on two goroutines that end once a close of either side has crossed the link.
 func splice(near, far, outer net.Conn) net.Conn {
 	carry := func(to, from net.Conn) {
 		_, _ = io.Copy(to, from)

@@ -20,9 +20,9 @@ type Commit struct {
 	Group, Member, Instance string
 	// Generation is the member's epoch in a group of the consumer protocol.
 	Generation int32
-	// Epochs says that the client knows of that protocol and its errors (request version 9 and later).
+	// Epochs means that the client knows the consumer protocol and its errors (request version 9 and later).
 	Epochs bool
-	// Retention is how long the offsets are to be kept, in milliseconds; not positive: for as long as the broker keeps them.
+	// Retention is how long to keep the offsets, in milliseconds; if not positive, the broker's setting applies.
 	Retention int64
 	Offsets   []OffsetCommit
 }
@@ -32,12 +32,11 @@ type OffsetFetched struct {
 	TopicPartition
 	Offset
 	Known bool
-	// Unstable says that another offset is being committed.
+	// Unstable means that another offset is being committed.
 	Unstable bool
 }
 
-// Commit commits offsets if their group allows it: they are visible when they are replicated. A client that is no member makes the group if
-// need be.
+// Commit commits offsets if the group allows it; they are visible once replicated. A non-member may create the group.
 func (g *Groups) Commit(now int64, token fsm.Token, c Commit) { g.commit(now, token, c, nil) }
 
 func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
@@ -67,7 +66,7 @@ func (g *Groups) commit(now int64, token fsm.Token, c Commit, txn *fsm.Txn) {
 	g.write(w, records...)
 }
 
-// validate says why offsets may not be committed, None if they may.
+// validate checks whether the offsets may be committed.
 func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
 	if k := g.keeper(c.Group); k != nil {
 		g.now = now
@@ -89,10 +88,10 @@ func (g *Groups) validate(now int64, c *Commit, inTxn bool) kerr.Code {
 	return e.group.ValidateCommit(c.Member, c.Instance, c.Generation)
 }
 
-// stored takes note that the records of a commit are in the log, from offset on, or are not.
+// stored applies the outcome of a commit's write at offset.
 func (g *Groups) stored(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	if code == kerr.None {
-		e := g.entry(c.Group) // the group may have been forgotten by a record before this one
+		e := g.entry(c.Group) // an earlier record may have deleted the group
 		for i := range c.Offsets {
 			o, at := &c.Offsets[i], offset+int64(i)
 			if in == nil {
@@ -109,9 +108,9 @@ func (g *Groups) stored(c Commit, in *fsm.Txn, offset int64, code kerr.Code) {
 	}
 }
 
-// Committed returns the committed offset of each partition, in order; nil partitions mean all that the group has. A caller that wants stable offsets also learns
-// which partitions have a commit under way, or one in an open transaction: a member that got a partition from one that has just committed would go on
-// before that.
+// Committed returns each partition's committed offset, in order; nil means all partitions. A caller that wants stable
+// offsets also learns which have a commit in flight or in an open transaction: a partition's new owner would otherwise
+// resume before that commit.
 func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool) []OffsetFetched {
 	e := g.byName[name]
 	if e == nil {
@@ -143,7 +142,7 @@ func (g *Groups) Committed(name string, partitions []TopicPartition, stable bool
 	return out
 }
 
-// committing returns the offsets that are being committed: a tombstone queued at this moment comes behind them in the log.
+// committing returns the offsets being committed, which a tombstone queued now would follow in the log.
 func (g *Groups) committing() map[groupPartition]bool {
 	out := map[groupPartition]bool{}
 	for _, w := range g.writes {
@@ -154,7 +153,7 @@ func (g *Groups) committing() map[groupPartition]bool {
 	return out
 }
 
-// Delete forgets an empty group with its offsets.
+// Delete deletes an empty group and its offsets.
 func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	e := g.find(now, name, false)
 	if code := g.deletable(e); code != kerr.None {
@@ -165,7 +164,7 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	for _, w := range g.writes {
 		for _, c := range w.commits {
 			if c.group == name {
-				old = append(old, c.TopicPartition) // or it would be there again for the next coordinator
+				old = append(old, c.TopicPartition) // or the next coordinator would load it again
 			}
 		}
 	}
@@ -173,8 +172,8 @@ func (g *Groups) Delete(now int64, token fsm.Token, name string) {
 	g.erase(token, name, slices.Compact(old), true)
 }
 
-// DeleteOffsets forgets offsets of partitions, but for those of topics that members subscribe to. It returns a code for each; the reply is
-// about the group.
+// DeleteOffsets deletes offsets, except in subscribed topics. It returns a code for each; the reply is the group's
+// code.
 func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitions []TopicPartition) []kerr.Code {
 	codes := make([]kerr.Code, len(partitions))
 	e := g.find(now, name, false)
@@ -202,7 +201,7 @@ func (g *Groups) DeleteOffsets(now int64, token fsm.Token, name string, partitio
 	return codes
 }
 
-// deletable says why a group's offsets may not be deleted, None if they may.
+// deletable checks whether a group's offsets may be deleted.
 func (g *Groups) deletable(e *entry) kerr.Code {
 	if e == nil {
 		return kerr.GroupIDNotFound
@@ -218,7 +217,7 @@ func (g *Groups) deletable(e *entry) kerr.Code {
 	return kerr.None
 }
 
-// erase writes the tombstones of a group's offsets, and if whole is set of the group too. What is committed or joined behind them stays.
+// erase writes tombstones for a group's offsets and, if whole is set, for the group. Later commits and joins survive.
 func (g *Groups) erase(token fsm.Token, name string, partitions []TopicPartition, whole bool) {
 	records := make([]fsm.Record, len(partitions))
 	for i, tp := range partitions {

@@ -19,14 +19,14 @@ type Group struct {
 	protocolType string
 	protocol     string
 	leader       string
-	// members in the order they joined first. Invariant: ids are unique, instance ids too where set.
+	// members is in order of first join. Invariant: ids are unique, and so are instance ids that are set.
 	members []*member
-	// pending are newcomers told to come back with the id they were given, with their deadlines.
+	// pending holds the new members that must rejoin with the id they were given, with their deadlines.
 	pending []pendingMember
 
 	// joinDeadline ends PreparingRebalance and is meaningful there only.
 	joinDeadline int64
-	// syncDeadline is when members lose their place that have joined the generation and not synced.
+	// syncDeadline is when members that joined the generation but did not sync are removed.
 	syncDeadline int64
 	// initial: this rebalance is the first of an empty group, which waits for more members.
 	initial bool
@@ -36,7 +36,7 @@ type Group struct {
 	ready Ready
 	// persistID numbers writes; outstanding is the newest that is not confirmed, 0 if none.
 	persistID, outstanding uint64
-	// onPersist is what the outstanding write's completion answers.
+	// onPersist is what the outstanding write completes.
 	onPersist persistPurpose
 	// heldJoins wait for the outstanding write: replies to replaced static members.
 	heldJoins []JoinReply
@@ -47,7 +47,7 @@ type persistPurpose uint8
 
 const (
 	persistNothing persistPurpose = iota
-	// persistAssignment makes the group Stable and answers the members' syncs.
+	// persistAssignment makes the group Stable and responds to the members' syncs.
 	persistAssignment
 )
 
@@ -56,7 +56,7 @@ type pendingMember struct {
 	deadline int64
 }
 
-// member is one member. Invariant: at most one join and one sync of it wait for an answer.
+// member is one member. Invariant: at most one join and one sync of it await a response.
 type member struct {
 	id, instance, clientID, clientHost string
 	session, rebalance                 int64
@@ -64,13 +64,13 @@ type member struct {
 	assignment                         []byte
 	// assigning is the leader's new assignment while it is being written.
 	assigning []byte
-	// heartbeatDeadline is when it is taken for dead unless it waits for the group.
+	// heartbeatDeadline is when its session expires, unless it is waiting for the group.
 	heartbeatDeadline int64
 	join, sync        fsm.Token
 	joining, syncing  bool
 	// joined: it has joined the generation being prepared.
 	joined bool
-	// owesSync: it has not yet asked for its part of the generation.
+	// owesSync: it has not yet synced in this generation.
 	owesSync bool
 	// behind is how much older its generation is than the group's, from Groups.Adopt to the next generation.
 	behind int32
@@ -81,8 +81,7 @@ func New(cfg Config, id string, now int64) *Group {
 	return &Group{cfg: cfg, id: id, now: now, stateTime: now}
 }
 
-// Restore returns the group a record of __consumer_offsets describes. Its members have a full session timeout from now to show
-// themselves to their new coordinator.
+// Restore builds a group from its record. Members get a full session timeout to reach the new coordinator.
 func Restore(cfg Config, s Snapshot, now int64) *Group {
 	g := New(cfg, s.Group, now)
 	g.stateTime = s.StateTimestamp
@@ -102,16 +101,16 @@ func Restore(cfg Config, s Snapshot, now int64) *Group {
 	return g
 }
 
-// ID is the group's id.
+// ID returns the group's id.
 func (g *Group) ID() string { return g.id }
 
-// State is the group's state.
+// State returns the group's state.
 func (g *Group) State() State { return g.state }
 
 // StateTime is when the state last changed, in milliseconds.
 func (g *Group) StateTime() int64 { return g.stateTime }
 
-// ProtocolType is what kind of group this is, "consumer" as a rule; empty before the first member.
+// ProtocolType returns the group's protocol type, usually "consumer"; empty before the first member.
 func (g *Group) ProtocolType() string { return g.protocolType }
 
 // Generation is the number of the last completed rebalance.
@@ -122,7 +121,7 @@ func (g *Group) Idle() bool {
 	return len(g.members) == 0 && len(g.pending) == 0 && g.state != PreparingRebalance
 }
 
-// MetadataBytes is how much the members' protocols and assignments hold.
+// MetadataBytes returns the size of the members' protocols and assignments.
 func (g *Group) MetadataBytes() int64 {
 	n := int64(0)
 	for _, m := range g.members {
@@ -147,15 +146,14 @@ func (g *Group) Snapshot() Snapshot {
 	return s
 }
 
-// Ready returns what is to be done and forgets it; false if there is nothing.
+// Ready returns and clears the pending output; false if there is none.
 func (g *Group) Ready() (Ready, bool) {
 	rd := g.ready
 	g.ready = Ready{}
 	return rd, rd.Persist != nil || len(rd.Joins) > 0 || len(rd.Syncs) > 0
 }
 
-// Tick moves time to now (milliseconds; earlier values are ignored) and expires what is due: pending newcomers, members whose
-// session ended, and rebalances that waited long enough.
+// Tick advances time to now (milliseconds; never backwards) and expires pending members, sessions and rebalances.
 func (g *Group) Tick(now int64) {
 	if now <= g.now {
 		return
@@ -182,8 +180,8 @@ func (g *Group) Tick(now int64) {
 	}
 }
 
-// Fail ends the group with code for everybody who waits: its partition is moving to another coordinator, or it was deleted.
-// Afterwards the group is Dead and answers everything with CoordinatorNotAvailable.
+// Fail fails all waiting requests with code, because the partition is moving or the group was deleted. The group is
+// then Dead, and responds to everything with CoordinatorNotAvailable.
 func (g *Group) Fail(code kerr.Code) {
 	for _, m := range g.members {
 		g.failWaiting(m, code)
@@ -194,7 +192,7 @@ func (g *Group) Fail(code kerr.Code) {
 	g.setState(Dead)
 }
 
-// failWaiting answers what m waits for with code.
+// failWaiting fails m's waiting requests with code.
 func (g *Group) failWaiting(m *member, code kerr.Code) {
 	if m.joining {
 		m.joining = false
@@ -213,35 +211,33 @@ func (g *Group) failWaiting(m *member, code kerr.Code) {
 	})
 }
 
-// setState changes the state and remembers when.
 func (g *Group) setState(s State) {
 	if g.state != s {
 		g.state, g.stateTime = s, g.now
 	}
 }
 
-// persist offers the group's metadata for writing. A newer offer supersedes an older one that nobody has confirmed.
+// persist offers the group's metadata for writing. A newer offer supersedes an unconfirmed older one.
 func (g *Group) persist(why persistPurpose) {
 	g.persistID++
 	g.outstanding, g.onPersist = g.persistID, why
 	g.ready.Persist = &Persist{ID: g.persistID, Snapshot: g.Snapshot()}
 }
 
-// Persisted reports that the write offered as id is replicated (code None) or failed. Completions of superseded writes are
-// ignored.
+// Persisted reports that write id is replicated (code None) or has failed. Superseded writes are ignored.
 func (g *Group) Persisted(id uint64, code kerr.Code) {
 	if id != g.outstanding || g.state == Dead {
 		return
 	}
 	why := g.onPersist
 	g.outstanding, g.onPersist = 0, persistNothing
-	g.releaseHeldJoins(code) // whatever this write was for: theirs came before it
+	g.releaseHeldJoins(code) // whatever this write was for, their write preceded it
 	if why == persistAssignment && g.state == CompletingRebalance {
 		g.completeSync(code)
 	}
 }
 
-// releaseHeldJoins answers static members that came back; a failed write sends them away to try again.
+// releaseHeldJoins responds to static members that came back. After a failed write they must retry.
 func (g *Group) releaseHeldJoins(code kerr.Code) {
 	for _, r := range g.heldJoins {
 		if code != kerr.None {
@@ -278,7 +274,7 @@ func (g *Group) findStatic(instance string) *member {
 // touch restarts m's session.
 func (g *Group) touch(m *member) { m.heartbeatDeadline = g.now + m.session }
 
-// identify returns the member that a request names by member and instance id, or why it is not one.
+// identify returns the member that a request names by member and instance id, or an error code.
 func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
 	if instanceID != "" {
 		m := g.findStatic(instanceID)
@@ -297,7 +293,7 @@ func (g *Group) identify(memberID, instanceID string) (*member, kerr.Code) {
 	return m, kerr.None
 }
 
-// hear notes that a member is alive, if it is one of this generation.
+// hear restarts the session of a member of this generation.
 func (g *Group) hear(memberID, instanceID string, generation int32) kerr.Code {
 	m, code := g.identify(memberID, instanceID)
 	if code != kerr.None {
@@ -324,7 +320,7 @@ func (g *Group) Heartbeat(memberID, instanceID string, generation int32) kerr.Co
 	return kerr.None
 }
 
-// Leave removes members, and newcomers that were told to come back. It answers for each in order.
+// Leave removes members, including pending ones, and returns a code for each.
 func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 	codes := make([]kerr.Code, len(leavers))
 	for i, l := range leavers {
@@ -350,15 +346,15 @@ func (g *Group) Leave(leavers []Leaver) []kerr.Code {
 	return codes
 }
 
-// dropPending forgets a newcomer that was given id; false if there is none.
+// dropPending removes the pending member with this id; false if there is none.
 func (g *Group) dropPending(id string) bool {
 	before := len(g.pending)
 	g.pending = slices.DeleteFunc(g.pending, func(p pendingMember) bool { return p.id == id })
 	return len(g.pending) != before
 }
 
-// ValidateCommit says whether a member may commit offsets now. A negative generation without a member is a consumer that uses
-// the group for its offsets only, which is fine while the group has no members.
+// ValidateCommit checks whether a member may commit offsets now. A negative generation without a member id is a
+// standalone consumer, which may commit while the group is empty.
 func (g *Group) ValidateCommit(memberID, instanceID string, generation int32) kerr.Code {
 	if g.state == Dead {
 		return kerr.CoordinatorNotAvailable
@@ -378,8 +374,8 @@ func (g *Group) ValidateCommit(memberID, instanceID string, generation int32) ke
 	return kerr.None
 }
 
-// ValidateTxnCommit is ValidateCommit within a transaction (KIP-447). Who names neither member nor generation, as old clients do, may always commit, and
-// so may a member during a rebalance: one that is replaced by it has an old generation then.
+// ValidateTxnCommit is ValidateCommit for a transaction (KIP-447). Old clients, which send neither member nor
+// generation, may always commit. So may a member during a rebalance: if it is replaced, its generation becomes stale.
 func (g *Group) ValidateTxnCommit(memberID, instanceID string, generation int32) kerr.Code {
 	switch {
 	case g.state == Dead:

@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// harness runs one script against one group. Requests are named by the words of the script: "join a" uses token 1, and so on.
+// harness runs one script against one group. Requests are named by the words of the script: "join a" uses token 1, and
+// so on.
 type harness struct {
 	g     *group.Group
 	now   int64

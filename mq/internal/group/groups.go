@@ -10,37 +10,38 @@ import (
 )
 
 const (
-	// writeTimeout is how long a commit or a deletion waits to be replicated, in milliseconds; its client may try again then.
+	// writeTimeout is how long a commit or deletion waits for replication, in milliseconds, before the client may
+	// retry.
 	writeTimeout = 5000
-	// writesMax bounds the writes that are on their way; commits beyond it are refused.
+	// writesMax bounds the writes in flight; commits beyond it are refused.
 	writesMax = 100_000
-	// expiryPeriod is how often offsets are looked at that may have expired, in milliseconds.
+	// expiryPeriod is how often offsets are checked for expiry, in milliseconds.
 	expiryPeriod = 10 * 60 * 1000
-	// forgetPeriod is how often it is tried again to forget the offsets of deleted topics, in milliseconds.
+	// forgetPeriod is how often removing the offsets of deleted topics is retried, in milliseconds.
 	forgetPeriod = 1000
 )
 
-// Groups are the groups of one partition of __consumer_offsets with the offsets that they have committed: a fsm.Machine.
+// Groups is the fsm.Machine for the groups and committed offsets of one partition of __consumer_offsets.
 //
-// Each method for requests takes the time in milliseconds. Those that take a token reply by Ready: Join with a JoinReply, Sync with a SyncReply,
-// the others with a kerr.Code.
+// Request methods take the time in milliseconds. Those with a token reply through Ready: Join with a JoinReply, Sync
+// with a SyncReply, the others with a kerr.Code.
 type Groups struct {
 	cfg    Config
 	now    int64
 	byName map[string]*entry
-	// ordered are the same, by name: no order of a map reaches the log.
+	// ordered holds the same entries sorted by name, so that no map order reaches the log.
 	ordered []*entry
-	// restored are the newest snapshots in the log while that is loaded, nil afterwards.
+	// restored holds the latest snapshots during loading, and is nil afterwards.
 	restored map[string]Snapshot
-	// writes are on their way, oldest first; lastWrite is the newest one's id.
+	// writes are in flight, oldest first; lastWrite is the newest one's id.
 	writes    []*write
 	lastWrite uint64
-	// txns are the producers with offsets that are pending, or on their way.
+	// txns holds the producers with offsets that are pending or in flight.
 	txns     map[int64]*txn
 	expireAt int64
 	// keepers finds groups of other protocols; it may be nil.
 	keepers func(group string) Keeper
-	// deleted says when topics were deleted that still have offsets here, which were being replaced.
+	// deleted holds the deletion time of topics that still have offsets here, because those were being replaced.
 	deleted  map[string]int64
 	forgetAt int64
 	metadata int64
@@ -52,24 +53,24 @@ type entry struct {
 	name    string
 	group   *Group
 	offsets Offsets
-	// pending are the offsets of open transactions, one a producer at most.
+	// pending holds the offsets of open transactions, at most one per producer.
 	pending map[TopicPartition][]pendingOffset
 	// recorded is the function that Adopt was given, until it has been called.
 	recorded func()
 }
 
-// unused says that the group has no members, and nobody is about to join it.
+// unused reports whether the group has no members, not even pending ones.
 func (e *entry) unused() bool { return e.group.State() == Empty && e.group.Idle() }
 
-// blank says that the group has no offsets, pending ones included.
+// blank reports whether the group has no offsets, not even pending ones.
 func (e *entry) blank() bool { return e.offsets.Len() == 0 && len(e.pending) == 0 }
 
-// write is a write on its way, and what follows.
+// write is a write in flight, with its completion.
 type write struct {
 	id uint64
-	// then is called when the records are replicated, from offset on, or not.
+	// then is called when the records are replicated at offset, or have failed.
 	then func(offset int64, code kerr.Code)
-	// token is answered with the outcome, or at the deadline; 0: no client waits.
+	// token gets a reply with the outcome, or at the deadline; 0: no client waits.
 	token    fsm.Token
 	deadline int64
 	// commits are the offsets that it commits, txn the transaction that they are part of.
@@ -89,7 +90,7 @@ func NewGroups(cfg Config) *Groups {
 	return &Groups{cfg: cfg, byName: map[string]*entry{}, restored: map[string]Snapshot{}, txns: map[int64]*txn{}, deleted: map[string]int64{}}
 }
 
-// Load implements fsm.Machine. Records of kinds that this version does not know are errors.
+// Load implements fsm.Machine. Unknown record types are errors.
 func (g *Groups) Load(offset int64, key, value []byte) error {
 	k, err := ParseKey(key)
 	if err != nil {
@@ -119,7 +120,7 @@ func (g *Groups) Load(offset int64, key, value []byte) error {
 	return nil
 }
 
-// loaded makes groups of what the log holds.
+// loaded builds the groups after loading.
 func (g *Groups) loaded() {
 	slices.SortFunc(g.ordered, func(a, b *entry) int { return cmp.Compare(a.name, b.name) })
 	g.ordered = slices.DeleteFunc(g.ordered, func(e *entry) bool {
@@ -164,7 +165,7 @@ func (g *Groups) Tick(now int64) {
 		if now <= w.deadline {
 			break
 		}
-		g.answer(w, kerr.CoordinatorNotAvailable)
+		g.respond(w, kerr.CoordinatorNotAvailable)
 	}
 }
 
@@ -182,11 +183,11 @@ func (g *Groups) Written(id uint64, offset int64, code kerr.Code) {
 		return
 	}
 	w := g.writes[i]
-	copy(g.writes[1:i+1], g.writes[:i]) // none, as a rule: the oldest completes first
+	copy(g.writes[1:i+1], g.writes[:i]) // usually copies nothing: the oldest completes first
 	g.writes[0] = nil
 	g.writes = g.writes[1:]
 	w.then(offset, code)
-	g.answer(w, code)
+	g.respond(w, code)
 }
 
 // Fail implements fsm.Machine.
@@ -198,12 +199,12 @@ func (g *Groups) Fail(code kerr.Code) {
 		}
 	}
 	for _, w := range g.writes {
-		g.answer(w, code)
+		g.respond(w, code)
 	}
 	g.writes = nil
 }
 
-// write queues records that are appended together.
+// write queues records to be appended atomically.
 func (g *Groups) write(w *write, records ...fsm.Record) {
 	g.lastWrite++
 	w.id, w.deadline = g.lastWrite, g.now+writeTimeout
@@ -211,8 +212,8 @@ func (g *Groups) write(w *write, records ...fsm.Record) {
 	g.ready.Writes = append(g.ready.Writes, fsm.Write{ID: w.id, Records: records, Txn: w.txn})
 }
 
-// answer tells the client that waits for a write, unless it has been told.
-func (g *Groups) answer(w *write, code kerr.Code) {
+// respond replies to the client that waits for a write, unless it already has a reply.
+func (g *Groups) respond(w *write, code kerr.Code) {
 	if w.token != 0 {
 		g.reply(w.token, code)
 		w.token = 0
@@ -223,7 +224,7 @@ func (g *Groups) reply(token fsm.Token, value any) {
 	g.ready.Replies = append(g.ready.Replies, fsm.Reply{Token: token, Value: value})
 }
 
-// entry returns a group's entry, which is made if need be.
+// entry returns a group's entry, which it creates if necessary.
 func (g *Groups) entry(name string) *entry {
 	if e := g.byName[name]; e != nil {
 		return e
@@ -240,12 +241,11 @@ func (g *Groups) entry(name string) *entry {
 	return e
 }
 
-// search finds a name's place in the order.
+// search finds a name's position in ordered.
 func (g *Groups) search(name string) (int, bool) {
 	return slices.BinarySearchFunc(g.ordered, name, func(e *entry, name string) int { return cmp.Compare(e.name, name) })
 }
 
-// forget removes a group.
 func (g *Groups) forget(e *entry) {
 	delete(g.byName, e.name)
 	if i, ok := g.search(e.name); ok {
@@ -253,7 +253,7 @@ func (g *Groups) forget(e *entry) {
 	}
 }
 
-// refusesNew says that there is no group of this name, and no room for another.
+// refusesNew reports whether this group is missing and the limit on groups is reached.
 func (g *Groups) refusesNew(name string) bool {
 	return g.cfg.Full(len(g.byName)) && g.byName[name] == nil
 }
@@ -266,12 +266,12 @@ func (g *Groups) find(now int64, name string, create bool) *entry {
 		e = g.entry(name)
 	}
 	if e != nil && e.group.Idle() {
-		e.group.Tick(now) // idle groups are not ticked: a session that begins at this moment would have ended long ago
+		e.group.Tick(now) // idle groups are not ticked, so a new session would otherwise start in the past
 	}
 	return e
 }
 
-// drain passes on what a group wants: its replies, and its metadata to be written.
+// drain forwards a group's replies and metadata writes.
 func (g *Groups) drain(e *entry) {
 	for rd, ok := e.group.Ready(); ok; rd, ok = e.group.Ready() {
 		for _, r := range rd.Joins {
@@ -298,10 +298,10 @@ func (g *Groups) drain(e *entry) {
 	}
 }
 
-// MetadataBytes is how much the members of all groups told of themselves, as of the last tick.
+// MetadataBytes returns the size of the metadata of all members, as of the last tick.
 func (g *Groups) MetadataBytes() int64 { return g.metadata }
 
-// Join passes a join to its group. A newcomer makes the group if need be.
+// Join passes a join to its group, which a new member creates if necessary.
 func (g *Groups) Join(now int64, name string, j Join) {
 	made := g.byName[name] == nil
 	if j.MemberID == "" && g.refusesNew(name) {
@@ -341,7 +341,7 @@ func (g *Groups) Heartbeat(now int64, name, member, instance string, generation 
 	return e.group.Heartbeat(member, instance, generation)
 }
 
-// Leave removes members, and answers for each in order.
+// Leave removes members, and returns a code for each.
 func (g *Groups) Leave(now int64, name string, leavers []Leaver) []kerr.Code {
 	e := g.find(now, name, false)
 	if e == nil {
@@ -366,4 +366,35 @@ func (g *Groups) List() []Snapshot {
 		out[i] = e.group.Snapshot()
 	}
 	return out
+}
+
+// Due implements fsm.Timed.
+func (g *Groups) Due() int64 {
+	due := int64(math.MaxInt64)
+	for _, e := range g.ordered {
+		if !e.group.Idle() {
+			due = min(due, e.group.due())
+		}
+	}
+	return due
+}
+
+// due is when Tick next removes a member or ends a phase.
+func (g *Group) due() int64 {
+	due := int64(math.MaxInt64)
+	switch g.state {
+	case PreparingRebalance:
+		due = g.joinDeadline
+	case CompletingRebalance, Stable:
+		due = g.syncDeadline
+	}
+	for _, p := range g.pending {
+		due = min(due, p.deadline)
+	}
+	for _, m := range g.members {
+		if !m.joining && !m.syncing {
+			due = min(due, m.heartbeatDeadline)
+		}
+	}
+	return due
 }

@@ -56,7 +56,7 @@ func (c *carrier) write(n int, code kerr.Code) {
 	}
 }
 
-// Whatever clients ask, and whichever writes fail: the next coordinator finds the offsets in the log that this one answered with.
+// Whatever clients request and whichever writes fail, the next coordinator loads the offsets that this one reported.
 func TestTheLogHoldsWhatIsAnswered(t *testing.T) {
 	names, topics := []string{"a", "b", "c"}, []string{"t", "u"}
 	for seed := range uint64(300) {
@@ -114,7 +114,7 @@ func TestCommitThatIsNotReplicated(t *testing.T) {
 	require.Empty(t, c.replies)
 }
 
-// Who wants stable offsets learns which ones are about to be replaced, also those that a group has none of yet.
+// A fetch of stable offsets learns which are about to be replaced, even if the group has none yet.
 func TestCommitUnderWay(t *testing.T) {
 	c := carry(nil, 1)
 	commit := func(partition int32, offset int64) {

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Join takes a JoinGroup request; the answer comes out of Ready.
+// Join handles a JoinGroup request; the response comes from Ready.
 func (g *Group) Join(j Join) {
 	if code := g.checkJoin(&j); code != kerr.None {
 		g.failJoin(j.Token, code, j.MemberID)
@@ -30,7 +30,7 @@ func (g *Group) Join(j Join) {
 	g.rejoin(m, &j)
 }
 
-// checkJoin says why a join cannot be considered at all.
+// checkJoin validates a join.
 func (g *Group) checkJoin(j *Join) kerr.Code {
 	if g.state == Dead {
 		return kerr.CoordinatorNotAvailable
@@ -47,7 +47,7 @@ func (g *Group) checkJoin(j *Join) kerr.Code {
 	return kerr.None
 }
 
-// accepts says whether the group has room for the joiner.
+// accepts reports whether the group's size limit admits the joiner.
 func (g *Group) accepts(j *Join) bool {
 	if g.cfg.MembersMax == 0 || len(g.members)+len(g.pending) < g.cfg.MembersMax {
 		return true
@@ -58,7 +58,7 @@ func (g *Group) accepts(j *Join) bool {
 	return slices.ContainsFunc(g.pending, func(p pendingMember) bool { return p.id == j.MemberID }) && len(g.members) < g.cfg.MembersMax
 }
 
-// supports says whether the joiner's protocols leave the group one that everybody supports.
+// supports reports whether the joiner shares a protocol with all members.
 func (g *Group) supports(j *Join) bool {
 	if j.ProtocolType == "" || len(j.Protocols) == 0 {
 		return false
@@ -74,7 +74,7 @@ func (g *Group) supports(j *Join) bool {
 	})
 }
 
-// joinNewcomer takes a join without a member id: a static member, known or not, or a dynamic one.
+// joinNewcomer handles a join without a member id: a static member, known or not, or a dynamic one.
 func (g *Group) joinNewcomer(j *Join) {
 	if m := g.findStatic(j.InstanceID); m != nil {
 		g.replaceStatic(m, j)
@@ -106,7 +106,7 @@ func (g *Group) addMember(j *Join, id string) {
 	g.maybeCompleteJoin()
 }
 
-// takeJoin records a join of m that waits for the rebalance. A join of m that still waits is answered: its connection is gone.
+// takeJoin records m's join until the rebalance completes. An earlier waiting join is failed: its connection is gone.
 func (g *Group) takeJoin(m *member, j *Join) {
 	if m.joining {
 		g.failJoin(m.join, kerr.UnknownMemberID, m.id)
@@ -116,7 +116,7 @@ func (g *Group) takeJoin(m *member, j *Join) {
 	g.touch(m)
 }
 
-// update takes a member's own description from its join.
+// update copies a member's metadata from its join.
 func (m *member) update(j *Join) {
 	m.clientID, m.clientHost = j.ClientID, j.ClientHost
 	m.session, m.rebalance = j.SessionTimeout, j.RebalanceTimeout
@@ -126,7 +126,7 @@ func (m *member) update(j *Join) {
 	m.protocols = j.Protocols
 }
 
-// rejoin takes a join of an existing member.
+// rejoin handles a join of an existing member.
 func (g *Group) rejoin(m *member, j *Join) {
 	switch g.state {
 	case CompletingRebalance:
@@ -146,8 +146,8 @@ func (g *Group) rejoin(m *member, j *Join) {
 	g.maybeCompleteJoin()
 }
 
-// replaceStatic gives a static member that came back without its id a new one; the old id is fenced. In a Stable group that
-// keeps its protocol nobody else notices.
+// replaceStatic gives a returning static member a new id and fences the old one. A Stable group that keeps its protocol
+// does not rebalance.
 func (g *Group) replaceStatic(m *member, j *Join) {
 	g.failWaiting(m, kerr.FencedInstanceID)
 	oldLeader := g.leader
@@ -158,7 +158,8 @@ func (g *Group) replaceStatic(m *member, j *Join) {
 	m.update(j)
 	g.touch(m)
 	if g.state == Stable && g.chooseProtocol() == g.protocol {
-		// A leader is not to compute an assignment, for which nobody waits. Where it cannot be told so, the old leader's id keeps it from that.
+		// The leader must not compute an assignment, since nobody waits for one. A client that cannot be told so gets
+		// the old leader's id instead.
 		leader := oldLeader
 		if j.SkipsAssignment {
 			leader = g.leader
@@ -181,7 +182,7 @@ func (g *Group) prepareRebalance() {
 	}
 	for _, m := range g.members {
 		if g.state == CompletingRebalance {
-			m.assignment, m.assigning = nil, nil // nobody knows what became of it
+			m.assignment, m.assigning = nil, nil // the outcome of its write is unknown
 		}
 		if m.syncing {
 			m.syncing = false
@@ -190,7 +191,7 @@ func (g *Group) prepareRebalance() {
 		}
 	}
 	if g.onPersist == persistAssignment {
-		// That assignment is history: whatever becomes of the write, nobody waits for it.
+		// That assignment is obsolete: nobody waits for the outcome of its write.
 		g.onPersist = persistNothing
 	}
 	g.initial = g.state == Empty && g.cfg.InitialRebalanceDelay > 0
@@ -202,7 +203,7 @@ func (g *Group) prepareRebalance() {
 	g.setState(PreparingRebalance)
 }
 
-// rebalanceTimeout is the longest any member asks for, in milliseconds.
+// rebalanceTimeout returns the longest rebalance timeout of any member, in milliseconds.
 func (g *Group) rebalanceTimeout() int64 {
 	var t int64
 	for _, m := range g.members {
@@ -222,14 +223,13 @@ func (g *Group) maybeCompleteJoin() {
 	g.completeJoin()
 }
 
-// endInitialOrComplete is what the end of the time for joining means.
+// endInitialOrComplete handles the join deadline.
 func (g *Group) endInitialOrComplete() {
 	g.initial = false
 	g.completeJoin()
 }
 
-// completeJoin starts the next generation with the members that joined. Dynamic members that did not are removed; static ones
-// stay, for their session decides.
+// completeJoin starts the next generation. Absent dynamic members are removed; static ones stay for their session.
 func (g *Group) completeJoin() {
 	g.members = slices.DeleteFunc(g.members, func(m *member) bool { return !m.joined && m.instance == "" })
 	if len(g.members) == 0 {
@@ -260,7 +260,7 @@ func (g *Group) completeJoin() {
 	}
 }
 
-// nextGeneration counts up and wraps to 0 rather than below it.
+// nextGeneration increments the generation, wrapping to 0 instead of going negative.
 func nextGeneration(n int32) int32 {
 	if n == 1<<31-1 {
 		return 0
@@ -268,7 +268,7 @@ func nextGeneration(n int32) int32 {
 	return n + 1
 }
 
-// becomeEmpty starts the generation without members, and has it written.
+// becomeEmpty starts a generation without members, and persists it.
 func (g *Group) becomeEmpty() {
 	g.generation = nextGeneration(g.generation)
 	g.protocol, g.leader = "", ""
@@ -277,8 +277,7 @@ func (g *Group) becomeEmpty() {
 	g.persist(persistNothing)
 }
 
-// chooseProtocol counts the members' votes, each for the first of its protocols that all support; ties go to the vote cast
-// first.
+// chooseProtocol counts each member's vote for its first commonly supported protocol. Ties go to the earliest vote.
 func (g *Group) chooseProtocol() string {
 	var names []string
 	votes := make(map[string]int)
@@ -303,7 +302,7 @@ func (g *Group) chooseProtocol() string {
 	return best
 }
 
-// currentReply is a join's answer from the generation as it stands.
+// currentReply builds a join response from the current generation.
 func (g *Group) currentReply(m *member, t fsm.Token, leader string) JoinReply {
 	r := JoinReply{
 		Token: t, Generation: g.generation, ProtocolType: g.protocolType, Protocol: g.protocol,
@@ -317,17 +316,16 @@ func (g *Group) currentReply(m *member, t fsm.Token, leader string) JoinReply {
 	return r
 }
 
-// replyCurrent answers a join from the generation as it stands.
+// replyCurrent responds to a join from the current generation.
 func (g *Group) replyCurrent(m *member, t fsm.Token, leader string) {
 	g.ready.Joins = append(g.ready.Joins, g.currentReply(m, t, leader))
 }
 
-// failJoin refuses a join.
 func (g *Group) failJoin(t fsm.Token, code kerr.Code, memberID string) {
 	g.ready.Joins = append(g.ready.Joins, JoinReply{Token: t, Code: code, Generation: -1, MemberID: memberID})
 }
 
-// remove takes a member out of the group, answers what it waits for, and rebalances the others.
+// remove removes a member, fails its waiting requests, and rebalances the others.
 func (g *Group) remove(m *member) {
 	g.failWaiting(m, kerr.UnknownMemberID)
 	g.members = slices.DeleteFunc(g.members, func(o *member) bool { return o == m })
@@ -346,12 +344,12 @@ func (g *Group) remove(m *member) {
 	}
 }
 
-// speaks says whether m supports the protocol.
+// speaks reports whether m supports the protocol.
 func (m *member) speaks(name string) bool {
 	return slices.ContainsFunc(m.protocols, func(p Protocol) bool { return p.Name == name })
 }
 
-// metadata is what m said under the protocol.
+// metadata returns m's metadata for the protocol.
 func (m *member) metadata(protocol string) []byte {
 	for _, p := range m.protocols {
 		if p.Name == protocol {
@@ -361,7 +359,7 @@ func (m *member) metadata(protocol string) []byte {
 	return nil
 }
 
-// matches says whether the protocols are those m joined with, byte for byte.
+// matches reports whether the protocols are those m joined with, byte for byte.
 func (m *member) matches(protocols []Protocol) bool {
 	return slices.EqualFunc(m.protocols, protocols, func(a, b Protocol) bool {
 		return a.Name == b.Name && bytes.Equal(a.Metadata, b.Metadata)

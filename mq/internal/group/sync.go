@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Sync takes a SyncGroup request; the answer comes out of Ready.
+// Sync handles a SyncGroup request; the response comes from Ready.
 func (g *Group) Sync(s Sync) {
 	m, code := g.checkSync(&s)
 	if code != kerr.None {
@@ -50,7 +50,8 @@ func (g *Group) checkSync(s *Sync) (*member, kerr.Code) {
 	return m, kerr.None
 }
 
-// assign takes the leader's assignments and has them written. Who got none has an empty one. Until that is done the members are described with what they had.
+// assign persists the leader's assignments; an omitted member gets an empty one. Until then Snapshot shows the old
+// ones.
 func (g *Group) assign(assignments []Assignment) {
 	for _, a := range assignments {
 		if m := g.find(a.MemberID); m != nil {
@@ -84,8 +85,8 @@ func (g *Group) completeSync(code kerr.Code) {
 	}
 }
 
-// expireSync removes the members that did not sync in time, also when the others have long had their parts: what the late ones were given is consumed by
-// nobody. That rebalances the rest.
+// expireSync removes members that did not sync in time, even from a stable group, since nobody consumes their
+// partitions. The rest rebalance.
 func (g *Group) expireSync() {
 	if !slices.ContainsFunc(g.members, func(m *member) bool { return m.owesSync }) {
 		g.syncDeadline = math.MaxInt64
@@ -107,7 +108,7 @@ func (g *Group) expireSync() {
 	g.maybeCompleteJoin()
 }
 
-// syncReply is m's assignment.
+// syncReply returns the response with m's assignment.
 func (g *Group) syncReply(m *member, t fsm.Token) SyncReply {
 	return SyncReply{Token: t, ProtocolType: g.protocolType, Protocol: g.protocol, Assignment: m.assignment}
 }

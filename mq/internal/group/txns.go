@@ -8,19 +8,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
-// pendingOffset is an offset that an open transaction commits. Its record is in the log, and counts from the marker that commits it.
+// pendingOffset is an offset in an open transaction. Its record is in the log, and counts from the commit marker on.
 type pendingOffset struct {
 	producer int64
 	committed
 }
 
-// txn is what a producer has to do with the groups of this partition. A transaction of it begins only when the marker that ended the one before has
-// been told of here.
+// txn is a producer's state in this partition. Its next transaction starts only after EndTxn has reported the last.
 type txn struct {
-	// pending is where the open transaction has offsets. What a tombstone has removed may still be in it.
+	// pending lists where the open transaction has offsets. It may include some that a tombstone has removed.
 	pending []groupPartition
-	// writes is how many writes are on their way. While there are any, markers keeps those that have been told of, by offset: what is written may
-	// turn out to be before them.
+	// writes counts the writes in flight. While there are any, markers keeps the reported markers by offset, because a
+	// write may turn out to precede them.
 	writes  int
 	markers []marker
 }
@@ -31,14 +30,13 @@ type marker struct {
 	commit bool
 }
 
-// CommitTxn is Commit within a transaction (KIP-98, KIP-447): the offsets are visible once a marker has committed that. guard is the log's for its first
-// record in the partition, 0 if there is one.
+// CommitTxn is Commit within a transaction (KIP-98, KIP-447): the offsets become visible at the commit marker. guard is
+// fsm.Txn.Guard.
 func (g *Groups) CommitTxn(now int64, token fsm.Token, producer int64, producerEpoch int16, guard uint64, c Commit) {
 	g.commit(now, token, c, &fsm.Txn{Producer: producer, Epoch: producerEpoch, Guard: guard})
 }
 
-// EndTxn takes note of a marker that is replicated in this partition, and so ends a producer's transaction. It may be told again, and before the writes
-// that come before it: what counts is where they are in the log.
+// EndTxn applies a replicated marker. It may be reported twice, or before earlier writes: only log order counts.
 func (g *Groups) EndTxn(now int64, producer int64, markerOffset int64, commit bool) {
 	g.now = now
 	g.endTxn(producer, marker{markerOffset, commit})
@@ -65,7 +63,7 @@ func (g *Groups) LoadMarker(offset, producer int64, commit bool) {
 	g.endTxn(producer, marker{offset, commit})
 }
 
-// txn returns what is known of a producer's transaction.
+// txn returns a producer's state.
 func (g *Groups) txn(producer int64) *txn {
 	t := g.txns[producer]
 	if t == nil {
@@ -75,7 +73,7 @@ func (g *Groups) txn(producer int64) *txn {
 	return t
 }
 
-// forgetTxn forgets a producer that has nothing under way.
+// forgetTxn drops a producer that has nothing in progress.
 func (g *Groups) forgetTxn(producer int64, t *txn) {
 	if t.writes == 0 {
 		t.markers = nil
@@ -85,7 +83,7 @@ func (g *Groups) forgetTxn(producer int64, t *txn) {
 	}
 }
 
-// pend takes an offset of a transaction, whose record is in the log: it is pending, unless the marker behind it has been told of.
+// pend applies a transactional offset whose record is in the log. It is pending unless a later marker was reported.
 func (g *Groups) pend(producer int64, k groupPartition, c committed) {
 	t, e := g.txn(producer), g.entry(k.group)
 	for _, m := range t.markers {
@@ -109,7 +107,7 @@ func (g *Groups) pend(producer int64, k groupPartition, c committed) {
 	t.pending = append(t.pending, k)
 }
 
-// endTxn has the producer's pending offsets count that are before a marker, or forgets them.
+// endTxn commits or drops the producer's pending offsets that precede a marker.
 func (g *Groups) endTxn(producer int64, m marker) {
 	t := g.txns[producer]
 	if t == nil {
@@ -140,7 +138,7 @@ func (g *Groups) endTxn(producer int64, m marker) {
 	g.forgetTxn(producer, t)
 }
 
-// settle removes those of a partition's pending offsets that done says are.
+// settle removes the pending offsets of a partition for which done returns true.
 func (e *entry) settle(tp TopicPartition, done func(p *pendingOffset) bool) {
 	left := slices.DeleteFunc(e.pending[tp], func(p pendingOffset) bool { return done(&p) })
 	if len(left) > 0 {
@@ -150,7 +148,7 @@ func (e *entry) settle(tp TopicPartition, done func(p *pendingOffset) bool) {
 	}
 }
 
-// erase forgets a partition's offsets, also the pending ones, that are before a tombstone at offset at.
+// erase removes a partition's offsets, pending ones too, that precede a tombstone at offset at.
 func (e *entry) erase(tp TopicPartition, at int64) {
 	e.offsets.Delete(tp, at)
 	e.settle(tp, func(p *pendingOffset) bool { return p.at < at })

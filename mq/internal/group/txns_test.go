@@ -21,7 +21,8 @@ type logged struct {
 	marker, commit bool
 }
 
-// ledger is the partition that groups are on, with transactions, as its leader has it. It reports writes and markers when the test says so.
+// ledger is the partition that groups are on, with transactions, as its leader has it. It reports writes and markers
+// when the test says so.
 type ledger struct {
 	t       *testing.T
 	groups  *group.Groups
@@ -30,11 +31,12 @@ type ledger struct {
 	reports []func() // of writes that are replicated, oldest first
 	markers []func() // of markers that are
 	replies map[fsm.Token]any
-	// open are the transactions under way in the log, ended how often each producer's was ended there: what its guards are good for.
+	// open are the transactions under way in the log, ended how often each producer's was ended there: what its guards
+	// are good for.
 	open  map[int64]bool
 	ended map[int64]uint64
-	// closing are the transactions whose marker has not been reported, by producer: until then the coordinator lets it begin nothing new, and only sends
-	// the same marker again.
+	// closing are the transactions whose marker has not been reported, by producer: until then the coordinator lets it
+	// begin nothing new, and only sends the same marker again.
 	closing map[int64]*closing
 }
 
@@ -63,7 +65,8 @@ func (l *ledger) load(now int64) *group.Groups {
 	return g
 }
 
-// move has another coordinator take over: what was not appended is lost. Markers may be reported to it that it has read.
+// move has another coordinator take over: what was not appended is lost. Markers may be reported to it that it has
+// read.
 func (l *ledger) move(now int64) { l.groups, l.queue, l.reports = l.load(now), nil, nil }
 
 func (l *ledger) take() {
@@ -157,7 +160,8 @@ func (l *ledger) settle() {
 	}
 }
 
-// replayed is what a group's offsets are by definition: of each partition the newest record that counts, and "?" if a transaction may still change that.
+// replayed is what a group's offsets are by definition: of each partition the newest record that counts, and "?" if a
+// transaction may still change that.
 func (l *ledger) replayed(name string) string {
 	newest, unstable := map[group.TopicPartition]string{}, map[group.TopicPartition]bool{}
 	for i, r := range l.log {
@@ -219,7 +223,8 @@ func offset(topic string, partition int32, at int64) group.OffsetCommit {
 	return group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: topic, Partition: partition}, Offset: group.Offset{Offset: at}}
 }
 
-// Whatever clients ask, whichever writes fail, and in whatever order the log tells of writes and markers: the offsets are those of the log.
+// Whatever clients ask, whichever writes fail, and in whatever order the log tells of writes and markers: the offsets
+// are those of the log.
 func TestTransactionsAreAsTheLogSays(t *testing.T) {
 	names, topics := []string{"a", "b"}, []string{"t", "u"}
 	compared, pending := 0, 0
@@ -304,8 +309,8 @@ func (l *ledger) endNow(now, producer int64, commit bool) {
 	l.settle()
 }
 
-// The offsets of a transaction count from its marker, at the place where they are in the log. Until then nobody sees them, and who wants stable offsets
-// waits (K26).
+// Transactional offsets count from their marker on, at their own position in the log. Until then they are invisible,
+// and a fetch of stable offsets waits (K26).
 func TestPendingOffsets(t *testing.T) {
 	l := newLedger(t)
 	visible := func() int64 {
@@ -375,7 +380,8 @@ func TestDeletedWithPendingOffsets(t *testing.T) {
 	require.Equal(t, group.Dead, l.groups.Describe("g").State)
 }
 
-// Offsets of a deleted topic go, pending ones too. Those of a new topic with its name stay, and when they are aborted the old ones are not there again.
+// Offsets of a deleted topic go, pending ones too. Those of a new topic with its name stay, and when they are aborted
+// the old ones are not there again.
 func TestPendingOffsetsOfDeletedTopics(t *testing.T) {
 	l := newLedger(t)
 	tick := func(now int64) {

@@ -5,7 +5,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// State is where a group is in its life.
+// State is a group's lifecycle state.
 type State uint8
 
 // The states of a classic group.
@@ -37,25 +37,25 @@ func (s State) String() string {
 type Config struct {
 	// MembersMax bounds the members of a group; 0 means no bound.
 	MembersMax int
-	// GroupsMax bounds the groups that requests may make in one partition; 0 means no bound.
+	// GroupsMax bounds the groups that requests may create in one partition; 0 means no bound.
 	GroupsMax int
-	// SessionTimeoutMin and SessionTimeoutMax bound what members may ask for, in milliseconds; a zero maximum means no bound.
+	// SessionTimeoutMin and SessionTimeoutMax bound members' timeouts, in milliseconds; a zero maximum means no bound.
 	SessionTimeoutMin, SessionTimeoutMax int64
-	// InitialRebalanceDelay in milliseconds: how long the first member of an empty group waits for others. 0: not at all.
+	// InitialRebalanceDelay is how long the first member of an empty group waits for others, in milliseconds.
 	InitialRebalanceDelay int64
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
 }
 
-// Full says whether a partition that has so many groups takes no further one.
+// Full reports whether a partition with this many groups accepts no more.
 func (c *Config) Full(groups int) bool { return c.GroupsMax > 0 && groups >= c.GroupsMax }
 
-// AllowsSession says whether a member may ask for a session timeout.
+// AllowsSession reports whether a session timeout is within the bounds.
 func (c *Config) AllowsSession(timeout int64) bool {
 	return timeout > 0 && timeout >= c.SessionTimeoutMin && (c.SessionTimeoutMax == 0 || timeout <= c.SessionTimeoutMax)
 }
 
-// Protocol is one assignment strategy a member supports, with what it wants the leader to know.
+// Protocol is an assignment strategy that a member supports, with its metadata for the leader.
 type Protocol struct {
 	Name     string
 	Metadata []byte
@@ -69,11 +69,11 @@ type Join struct {
 	MemberID string
 	// InstanceID is the static member's id; empty means dynamic.
 	InstanceID string
-	// NewMemberID is the id the newcomer gets if it needs one; unique, drawn by the caller.
+	// NewMemberID is the id for a new member that needs one. The caller generates it, and it is unique.
 	NewMemberID string
 	// RequireKnownMemberID makes a dynamic newcomer come back with its id first (request version 4 and later).
 	RequireKnownMemberID bool
-	// SkipsAssignment says that a member can lead without assigning (request version 9 and later); see JoinReply.
+	// SkipsAssignment means that the member can lead without assigning (request version 9 and later); see JoinReply.
 	SkipsAssignment      bool
 	ClientID, ClientHost string
 	// SessionTimeout and RebalanceTimeout in milliseconds.
@@ -83,10 +83,10 @@ type Join struct {
 	Protocols []Protocol
 }
 
-// MetadataBytes is how much the protocols hold.
+// MetadataBytes returns the size of the join's protocols.
 func (j *Join) MetadataBytes() int64 { return ProtocolBytes(j.Protocols) }
 
-// ProtocolBytes is how much protocols hold.
+// ProtocolBytes returns the size of protocols.
 func ProtocolBytes(protocols []Protocol) int64 {
 	n := 0
 	for i := range protocols {
@@ -101,7 +101,7 @@ type JoinedMember struct {
 	Metadata             []byte
 }
 
-// JoinReply answers a Join.
+// JoinReply is the response to a Join.
 type JoinReply struct {
 	Token        fsm.Token
 	Code         kerr.Code
@@ -110,7 +110,7 @@ type JoinReply struct {
 	Protocol     string
 	Leader       string
 	MemberID     string
-	// SkipAssignment tells a leader that the assignment stands, and that it only has to watch for changes of the topics (KIP-814).
+	// SkipAssignment tells the leader to keep the assignment, and only watch for topic changes (KIP-814).
 	SkipAssignment bool
 	// Members is set for the leader only, in the order they joined.
 	Members []JoinedMember
@@ -133,7 +133,7 @@ type Sync struct {
 	Assignments []Assignment
 }
 
-// SyncReply answers a Sync.
+// SyncReply is the response to a Sync.
 type SyncReply struct {
 	Token                  fsm.Token
 	Code                   kerr.Code
@@ -152,12 +152,12 @@ type Persist struct {
 	Snapshot Snapshot
 }
 
-// Ready is what the group wants done, in order.
+// Ready is the group's output, in order.
 type Ready struct {
 	Joins []JoinReply
 	Syncs []SyncReply
-	// Persist is nil if there is nothing to write. One is outstanding at most, except that a newer supersedes an older: writes
-	// must reach the log in the order they were offered.
+	// Persist is nil if there is nothing to write. A newer write supersedes an outstanding one, so writes must reach
+	// the log in the order they were offered.
 	Persist *Persist
 }
 

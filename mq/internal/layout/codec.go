@@ -11,7 +11,7 @@ import (
 	"strings"
 )
 
-// errUnversioned answers a value that Kafka's decoders would not take for one either.
+// errUnversioned is returned for a value without a version, which Kafka's decoders reject too.
 var errUnversioned = errors.New("has no version")
 
 type brokerJSON struct {
@@ -121,8 +121,8 @@ func looseInt(v any) int64 {
 type incarnationJSON struct {
 	Version     int         `json:"version"`
 	Directories []Directory `json:"directories"`
-	// Several takes the place of Directories if there is more than one. A release that uses only one must not find it registered: it would
-	// take the replicas of the others for empty.
+	// Several replaces Directories if there is more than one. A release that supports only one must not find its
+	// directory registered, or it would consider the replicas in the others empty.
 	Several []Directory `json:"logDirs,omitempty"`
 	Features
 }
@@ -243,7 +243,7 @@ func fromNumbers(m map[string][]int32) (map[int32][]int32, error) {
 	return all, nil
 }
 
-// checkReplicas refuses a replica set that names a broker twice or names none that can exist.
+// checkReplicas rejects a replica set with a duplicate or an impossible broker id.
 func checkReplicas(r []int32) error {
 	for i, b := range r {
 		if b < 0 || slices.Contains(r[:i], b) {

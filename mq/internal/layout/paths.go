@@ -79,7 +79,8 @@ func TopicConfigPath(topic string) string { return TopicConfigsPath + "/" + topi
 // BrokerConfigPath holds the dynamic configuration of a broker; of every broker for DefaultEntity.
 func BrokerConfigPath(entity string) string { return BrokerConfigsPath + "/" + entity }
 
-// BrokerEntity is the name below BrokerConfigsPath of a broker that a client calls so; an empty name stands for every broker.
+// BrokerEntity is the name below BrokerConfigsPath of a broker that a client calls so; an empty name stands for every
+// broker.
 func BrokerEntity(name string) string {
 	id, err := strconv.ParseInt(name, 10, 32)
 	if err != nil {
@@ -132,8 +133,8 @@ type Ref struct {
 	Entity    string
 }
 
-// ParsePath takes a path apart. It does not allocate for the paths of topics and partitions. A path below a known parent
-// whose name cannot be read (a broker id that is no number) is KindOther.
+// ParsePath takes a path apart. It does not allocate for the paths of topics and partitions. A path below a known
+// parent whose name cannot be read (a broker id that is no number) is KindOther.
 func ParsePath(path string) Ref {
 	switch path {
 	case ControllerPath:
@@ -253,4 +254,28 @@ func atoi(s string) (int32, bool) {
 		n = n*10 + int64(s[i]-'0')
 	}
 	return int32(n), n <= 1<<31-1
+}
+
+// GroupConfigsPath is the parent of the configurations of groups.
+const GroupConfigsPath = "/config/groups"
+
+// GroupConfigPath holds the configuration of a group. It exists while the group has one.
+func GroupConfigPath(group string) string { return GroupConfigsPath + "/" + GroupEntity(group) }
+
+// GroupEntity is the name of a group's znode. A group id may be any text, so every byte is percent-encoded that is not
+// a letter, a digit, '-', '_' or, after the first, '.'.
+func GroupEntity(group string) string {
+	const digits = "0123456789ABCDEF"
+	var b strings.Builder
+	done := 0
+	for i := range len(group) {
+		c := group[i]
+		if 'a' <= c && c <= 'z' || 'A' <= c && c <= 'Z' || '0' <= c && c <= '9' || c == '-' || c == '_' || c == '.' && i > 0 {
+			continue
+		}
+		b.WriteString(group[done:i])
+		b.Write([]byte{'%', digits[c>>4], digits[c&15]})
+		done = i + 1
+	}
+	return b.String() + group[done:]
 }

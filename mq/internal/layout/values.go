@@ -11,7 +11,7 @@ import (
 const (
 	// NoLeader is the leader of a partition that has none.
 	NoLeader int32 = -1
-	// NoIncarnation is the incarnation of a registration that does not name one: Apache Kafka's.
+	// NoIncarnation is the incarnation of a registration without one, such as Apache Kafka's.
 	NoIncarnation int64 = -1
 )
 
@@ -34,35 +34,35 @@ type Broker struct {
 // Directory is a data directory of a broker.
 type Directory struct {
 	ID ID `json:"id"`
-	// OfflineSince is the incarnation from which on the broker has started without the directory; 0 if it is in use.
+	// OfflineSince is the first incarnation that started without the directory; 0 if it is in use.
 	OfflineSince int64 `json:"offlineSince,omitempty"`
 }
 
-// Incarnation is the value of /brokers/incarnations/N. The incarnation itself is the znode's data version, an int64
-// everywhere else: only registering writes this znode, so the version grows with each registration of the broker.
+// Incarnation is the value of /brokers/incarnations/N. The incarnation itself, an int64 elsewhere, is the znode's data
+// version: only registration writes this znode, so the version grows with each one.
 type Incarnation struct {
 	Directories []Directory // as they were when the broker last finished rejoining
 	Features
 }
 
-// Features are what a broker, as it registered last, can do that earlier versions cannot. What needs one waits until every broker concerned
-// has it.
+// Features lists what a broker supported at its last registration. A feature is used once all brokers concerned have
+// it.
 type Features struct {
-	// Sparse: it follows logs with gaps in their offsets, as compaction leaves them.
+	// Sparse: it replicates logs with the offset gaps that compaction leaves.
 	Sparse bool `json:"sparse,omitempty"`
-	// OfflineReplicas: it keeps PartitionState.Offline, and as the controller goes by it.
+	// OfflineReplicas: it maintains PartitionState.Offline, and honors it as the controller.
 	OfflineReplicas bool `json:"offlineReplicas,omitempty"`
-	// Envelopes: as the controller it takes forwarded requests in an Envelope, with their principals.
+	// Envelopes: as the controller it accepts forwarded requests in an Envelope, with their principals.
 	Envelopes bool `json:"envelopes,omitempty"`
-	// Reassignments: it finishes them as the controller, and as a leader waits for in-sync replicas that it does not know yet.
+	// Reassignments: it completes them as the controller, and as a leader waits for ISR members it does not know yet.
 	Reassignments bool `json:"reassignments,omitempty"`
 	// Transactions: it takes part in transactions, as a coordinator and as a leader.
 	Transactions bool `json:"transactions,omitempty"`
 	// ConsumerGroups: it coordinates groups of the consumer protocol, and finds those of others.
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
-	// Failover: it honors suspicions as the controller, and refutes those of itself.
+	// Failover: it honors suspicions as the controller, and refutes those about itself.
 	Failover bool `json:"failover,omitempty"`
-	// Packs: it reads partitions that share a journal. Until all do, any broker may go back to its former release.
+	// Packs: it reads partitions that share a journal. Until all brokers do, any of them may be rolled back.
 	Packs bool `json:"packs,omitempty"`
 	// FollowerReads: it serves consumers as a follower.
 	FollowerReads bool `json:"followerReads,omitempty"`
@@ -86,23 +86,23 @@ type PartitionState struct {
 	Leader          int32 // NoLeader: offline
 	LeaderEpoch     int32 // grows by one with each election
 	ISR             []int32
-	// LeaderIncarnation is the incarnation of the leader that was elected. A broker leads only in that one: one
-	// that comes back with its epoch unchanged would write other records under the epoch of those it lost.
+	// LeaderIncarnation is the incarnation in which the leader was elected, and the only one in which it leads: a
+	// restarted broker would otherwise write new records under the epoch of those it lost.
 	LeaderIncarnation int64
-	// Suspect are members of the ISR whose data is not what it was when they joined: an unclean start without fsync, another
-	// data directory. None of them is elected unless a person says so.
+	// Suspect lists ISR members that may have lost data since they joined: after an unclean start without fsync, or
+	// with another data directory. Only an operator can have one elected.
 	Suspect []int32
-	// Offline are replicas whose data directories have failed. None of them is elected until its broker takes that back.
+	// Offline lists replicas in failed data directories. None is elected until its broker removes it from the list.
 	Offline []int32
 	// Pending says why the leader does not serve yet. Clients are told that the partition has no leader.
 	Pending Pending
-	// Overruled are replicas that may hold acknowledged records which the leader lacks. They set aside what they
+	// Overruled lists replicas that may hold acknowledged records which the leader lacks. They set aside what they
 	// truncate. A replica leaves the list when it joins the ISR.
 	Overruled []int32
 	// Inherited is the latest tail that a leader committed without a record of its own epoch.
 	Inherited Tail
-	// LogStart is the highest log start offset that a comparison of logs has seen, if the best log began below it. The
-	// leader deletes the records below it. It is 0 again when the ISR grows.
+	// LogStart is the highest log start offset seen in a comparison of logs, if the best log began below it. The leader
+	// deletes the records below it. It is reset to 0 when the ISR grows.
 	LogStart int64
 }
 
@@ -113,7 +113,7 @@ type Pending string
 const (
 	// PendingUnclean follows an unclean election, until the best of the live replicas has been found.
 	PendingUnclean Pending = "unclean"
-	// PendingRecords says that the leader lacks records which a replica that is absent may have.
+	// PendingRecords means that the leader lacks records which an absent replica may have.
 	PendingRecords Pending = "records"
 )
 
@@ -132,7 +132,7 @@ func (s PartitionState) Clone() PartitionState {
 	return s
 }
 
-// Equal reports whether both states say the same.
+// Equal reports whether two states are the same.
 func (s PartitionState) Equal(o PartitionState) bool {
 	return s.ControllerEpoch == o.ControllerEpoch && s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch &&
 		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) &&
@@ -143,7 +143,7 @@ func (s PartitionState) Equal(o PartitionState) bool {
 type ControllerEntry struct {
 	Broker    int32
 	Timestamp int64 // milliseconds since 1970
-	// Epoch and EpochVersion are the value and the data version that /controller_epoch got in the same multi: what the
+	// Epoch and EpochVersion are the value and data version that /controller_epoch got in the same multi, which the
 	// controller's writes check. Both are -1 in an entry of Apache Kafka.
 	Epoch        int32
 	EpochVersion int32
@@ -183,7 +183,7 @@ func decodeError(what string, data []byte, err error) error {
 	return fmt.Errorf("layout: %s %.80q: %w", what, data, err)
 }
 
-// unmarshal reads one JSON value and nothing behind it.
+// unmarshal decodes exactly one JSON value.
 func unmarshal(what string, data []byte, v any) error {
 	if err := json.Unmarshal(data, v); err != nil {
 		return decodeError(what, data, err)
@@ -191,7 +191,7 @@ func unmarshal(what string, data []byte, v any) error {
 	return nil
 }
 
-// marshal writes v in the order of its fields, without escaping what only HTML minds. Values of this package always encode.
+// marshal encodes v in field order, without HTML escaping. Values of this package always encode.
 func marshal(v any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)

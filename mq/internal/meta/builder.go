@@ -28,7 +28,7 @@ type Builder struct {
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
-	// what else the next image must not share with the last
+	// other parts that the next image must not share with the last
 	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
 	groupsDirty, suspicionsDirty bool
@@ -46,7 +46,7 @@ type topicNodes struct {
 	states         map[int32]stateNode
 }
 
-// changes are what has changed about a topic since the last image: partitions whose states did, or more.
+// changes records what has changed in a topic since the last image: partition states, or more.
 type changes struct {
 	states []int32
 	whole  bool
@@ -71,8 +71,8 @@ func NewBuilder() *Builder {
 	}
 }
 
-// Set takes a znode. Znodes that no image shows, and versions already seen, are ignored. An unreadable value is an error and
-// counts as missing, or among ACLs as a denial.
+// Set applies a znode, unless it is irrelevant or already seen. An unreadable value is an error and counts as missing,
+// or, for ACLs, as a denial.
 func (b *Builder) Set(n Node) error {
 	ref := layout.ParsePath(n.Path)
 	if ref.Kind == layout.KindOther {
@@ -92,7 +92,7 @@ func (b *Builder) Set(n Node) error {
 	return err
 }
 
-// Remove takes note that a znode does not exist.
+// Remove records that a znode does not exist.
 func (b *Builder) Remove(path string) {
 	if _, ok := b.seen[path]; !ok {
 		return
@@ -101,8 +101,7 @@ func (b *Builder) Remove(path string) {
 	b.drop(layout.ParsePath(path))
 }
 
-// Missing returns the known znodes that are not in found, sorted: what a full scan says was deleted. The caller passes each to
-// Remove.
+// Missing returns the known znodes that a full scan did not find, sorted. The caller passes each to Remove.
 func (b *Builder) Missing(found map[string]bool) []string {
 	var gone []string
 	for path := range b.seen {
@@ -280,7 +279,7 @@ func (b *Builder) drop(ref layout.Ref) {
 	}
 }
 
-// other returns the next image, to change a plain field of.
+// other returns the next image, so that the caller can change a plain field.
 func (b *Builder) other() *Image {
 	if !b.otherDirty {
 		next := *b.image
@@ -289,7 +288,7 @@ func (b *Builder) other() *Image {
 	return b.image
 }
 
-// own makes the next image's copy of one of its maps the first time it changes.
+// own copies one of the next image's maps the first time it changes.
 func own[K comparable, V any](b *Builder, dirty *bool, field func(*Image) *map[K]V) map[K]V {
 	m := field(b.other())
 	if !*dirty {
@@ -333,8 +332,7 @@ func (b *Builder) tombstone(id layout.ID) *Tombstone {
 	return t
 }
 
-// Image returns what has been read so far, and the names of the topics that changed since the last call, sorted. Without any
-// change the same Image comes back.
+// Image returns the current image and the sorted topics changed since the last call; the same Image if nothing changed.
 func (b *Builder) Image() (img *Image, changed []string) {
 	if len(b.dirty) > 0 {
 		next := b.other()
@@ -385,7 +383,7 @@ func (b *Builder) rebuild(next *Image, name string) {
 	next.put(t)
 }
 
-// patch makes a topic of next from how it was before and the states that have changed.
+// patch builds a topic of next from its previous version and the changed states.
 func (b *Builder) patch(next *Image, old *Topic, states []int32) {
 	t := *old
 	t.Partitions = slices.Clone(old.Partitions)

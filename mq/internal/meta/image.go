@@ -1,6 +1,7 @@
 package meta
 
 import (
+	"net/url"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -20,7 +21,7 @@ type Image struct {
 	Deleting map[string]bool
 	// Tombstones of deleted topics.
 	Tombstones map[layout.ID]*Tombstone
-	// Features are those of brokers, alive or not.
+	// Features holds each broker's supported features, whether it is alive or not.
 	Features map[int32]layout.Features
 	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
 	BrokerConfigs map[string]map[string]string
@@ -41,7 +42,7 @@ type Broker struct {
 	Owner, Czxid int64
 }
 
-// Endpoint returns the broker's address on a listener, of the security protocol of that listener.
+// Endpoint returns the broker's endpoint on a listener.
 func (b *Broker) Endpoint(listener string) (layout.Endpoint, bool) {
 	i := slices.IndexFunc(b.Endpoints, func(e layout.Endpoint) bool { return e.Listener == listener })
 	if i < 0 {
@@ -89,7 +90,7 @@ func (img *Image) Leader(p *Partition) int32 {
 	return p.State.Leader
 }
 
-// Tombstone is a deleted topic, and who has deleted its data.
+// Tombstone is a deleted topic, with the brokers that have deleted its data.
 type Tombstone struct {
 	layout.Tombstone
 	Confirmed map[int32]bool
@@ -141,34 +142,32 @@ func (img *Image) TopicNames() []string {
 	return names
 }
 
-// Reassignments says that every live broker, and so the controller, knows them.
+// Reassignments reports whether every live broker, and so the controller, supports reassignments.
 func (img *Image) Reassignments() bool {
 	return img.all(func(a layout.Features) bool { return a.Reassignments })
 }
 
-// Transactional says that every live broker takes part in transactions: one of an earlier version would show readers of committed records what
-// is not committed.
+// Transactional reports whether every live broker supports transactions. An older one would expose uncommitted records.
 func (img *Image) Transactional() bool {
 	return img.all(func(a layout.Features) bool { return a.Transactions })
 }
 
-// ConsumerGroups says that every live broker knows groups of the consumer protocol: one of an earlier version that becomes their coordinator would pass
-// over their records.
+// ConsumerGroups reports whether every live broker supports KIP-848 groups. An older coordinator skips their records.
 func (img *Image) ConsumerGroups() bool {
 	return img.all(func(a layout.Features) bool { return a.ConsumerGroups })
 }
 
-// Queues says that every live broker knows share groups and delayed messages: one of an earlier version would not serve the partitions that it leads.
+// Queues reports whether every live broker supports share groups and delays. An older leader would not serve them.
 func (img *Image) Queues() bool {
 	return img.all(func(a layout.Features) bool { return a.Queues })
 }
 
-// Packs says that every live broker knows packed partitions.
+// Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })
 }
 
-// all says that every live broker has an ability.
+// all reports whether every live broker has a feature.
 func (img *Image) all(has func(a layout.Features) bool) bool {
 	for id := range img.Brokers {
 		if !has(img.Features[id]) {
@@ -176,4 +175,23 @@ func (img *Image) all(has func(a layout.Features) bool) bool {
 		}
 	}
 	return true
+}
+
+// ConfiguredGroups returns the groups that have a configuration of their own, in order.
+func (img *Image) ConfiguredGroups() (groups []string) {
+	for entity := range img.groupConfigs {
+		if group, err := url.PathUnescape(entity); err == nil && len(img.GroupConfig(group)) > 0 {
+			groups = append(groups, group)
+		}
+	}
+	slices.Sort(groups)
+	return slices.Compact(groups)
+}
+
+// CountGroupConfigs returns how many groups have a configuration, and the bytes of their znodes' names.
+func (img *Image) CountGroupConfigs() (groups, nameBytes int) {
+	for entity := range img.groupConfigs {
+		nameBytes += len(entity)
+	}
+	return len(img.groupConfigs), nameBytes
 }

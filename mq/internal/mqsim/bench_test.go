@@ -258,7 +258,7 @@ func (n *bench) produce(c *script.Cmd, b *benchBroker) {
 	}
 }
 
-// fetch does a follower's whole fetch; with hold= the answer is kept for deliver, with lost it is lost.
+// fetch does a follower's whole fetch; with hold= the response is kept for deliver, with lost it is lost.
 func (n *bench) fetch(c *script.Cmd, b *benchBroker) {
 	req, ok := b.r.NextFetch()
 	if !ok {
@@ -317,7 +317,8 @@ func (n *bench) deliver(b *benchBroker, a replica.FetchResponse, recs []rec, syn
 	}
 }
 
-// write carries out what a leader wants to write: as it is; with answer=lost; with lost; or with hold=NAME, to land later.
+// write carries out what a leader wants to write: as it is; with answer=lost; with lost; or with hold=NAME, to land
+// later.
 func (n *bench) write(c *script.Cmd, b *benchBroker) {
 	w := b.write
 	if w == nil {

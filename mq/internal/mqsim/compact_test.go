@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// compaction is what a model log lacks. The records stay in recs, since everything else that is checked goes by offsets.
+// compaction is what a model log lacks. The records stay in recs, since everything else that is checked goes by
+// offsets.
 type compaction struct {
 	gone   map[int64]bool
 	done   int64 // compacted below this offset

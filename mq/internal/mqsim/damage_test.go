@@ -61,7 +61,8 @@ func (b *broker) cutTail(r *rand.Rand) {
 	}
 }
 
-// mayDamage reports whether a broker's damage leaves a minority damaged, and another replica with all that is committed.
+// mayDamage reports whether a broker's damage leaves a minority damaged, and another replica with all that is
+// committed.
 func (c *cluster) mayDamage(b *broker) bool {
 	for n, t := range c.check.truth {
 		whole := func(m int32) bool {
@@ -190,7 +191,8 @@ func (k *checker) kept(b, n int32) int64 {
 	return o
 }
 
-// evidence returns a starting replica's saved high watermark if its log ends below it. That must not happen without a loss.
+// evidence returns a starting replica's saved high watermark if its log ends below it. That must not happen without a
+// loss.
 func (k *checker) evidence(b *broker, n int32) int64 {
 	t, hw := k.truth[n], b.disk.hw[n]
 	if hw <= b.disk.logs[n].end() {

@@ -111,7 +111,7 @@ func (c *cluster) calm() {
 	c.e.After(8*time.Second, c.human)
 }
 
-// human is a person who finds partitions offline because every replica that could lead is suspect.
+// human is an operator who finds partitions offline because every replica that could lead is suspect.
 func (c *cluster) human() {
 	for _, n := range c.nums {
 		s, ok := c.state(n)
@@ -135,7 +135,8 @@ func (c *cluster) later(b *broker, r *rand.Rand, mean time.Duration) {
 	})
 }
 
-// mayWipe reports whether the fault model allows to lose a broker's disk: each partition has another member of its ISR that holds all.
+// mayWipe reports whether the fault model allows to lose a broker's disk: each partition has another member of its ISR
+// that holds all.
 func (c *cluster) mayWipe(b *broker) bool {
 	for _, n := range c.nums {
 		t := c.check.truth[n]

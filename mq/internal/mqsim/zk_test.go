@@ -160,8 +160,9 @@ type zkSession struct {
 	lost    time.Duration // since when it has no connection; negative: it has one
 }
 
-// ensemble is the model of ZooKeeper: writes take effect at once in the truth, servers follow late, watches fire when a server
-// applies, and a connection that breaks loses answers and events on their way, while a request on its way may still take effect.
+// ensemble is the model of ZooKeeper: writes take effect at once in the truth, servers follow late, watches fire when a
+// server applies, and a connection that breaks loses responses and events in flight, while a request in flight may
+// still take effect.
 type ensemble struct {
 	e        *sim.Engine
 	r        *rand.Rand
@@ -170,7 +171,7 @@ type ensemble struct {
 	sessions map[int64]*zkSession
 	lag      time.Duration // mean delay of a server
 	net      time.Duration // mean delay of a message
-	snap     float64       // probability that a connection breaks while a write is on its way
+	snap     float64       // probability that a connection breaks while a write is in flight
 	onCommit func(t txn)
 }
 
@@ -241,7 +242,7 @@ type zkConn struct {
 	broken   bool
 	watching bool
 	sent     time.Duration // arrival of the last request
-	received time.Duration // arrival of the last answer or event
+	received time.Duration // arrival of the last response or event
 	wrote    int64         // zxid that its last write must be seen at
 	calls    []*zkCall
 	onEvent  func(path string, zxid int64)
@@ -254,8 +255,8 @@ type zkCall struct {
 	fail func()
 }
 
-// connect opens a connection for a session, or with id 0 a new session; nil if the session has expired. seen is the zxid
-// that the client has seen: it is not shown an older state.
+// connect opens a connection for a session, or with id 0 a new session; nil if the session has expired. seen is the
+// zxid that the client has seen: it is not shown an older state.
 func (z *ensemble) connect(id int64, timeout time.Duration, seen int64) *zkConn {
 	s := z.sessions[id]
 	if id == 0 {
@@ -275,8 +276,8 @@ func (z *ensemble) connect(id int64, timeout time.Duration, seen int64) *zkConn 
 	return c
 }
 
-// sever breaks a connection: what is on its way to the client is lost, requests on their way may still arrive. The session ends
-// unless it finds another connection in time.
+// sever breaks a connection: what is in flight to the client is lost, requests in flight may still arrive. The
+// session ends unless it finds another connection in time.
 func (c *zkConn) sever() {
 	if c.broken {
 		return
@@ -319,7 +320,7 @@ func (c *zkConn) close() {
 	c.z.expire(c.session)
 }
 
-// request sends fn to the server. A write on its way when the connection breaks may take effect much later.
+// request sends fn to the server. A write in flight when the connection breaks may take effect much later.
 func (c *zkConn) request(write bool, fn func(), fail func()) *zkCall {
 	call := &zkCall{fail: fail}
 	c.calls = slices.DeleteFunc(c.calls, func(o *zkCall) bool { return o.done })
@@ -350,7 +351,7 @@ func (c *zkConn) request(write bool, fn func(), fail func()) *zkCall {
 	return call
 }
 
-// answer brings fn to the client behind everything sent to it before.
+// answer delivers fn to the client after everything sent to it before.
 func (c *zkConn) answer(fn func()) {
 	c.received = max(c.received, c.z.e.Now()+sim.Exp(c.z.r, c.z.net))
 	c.z.e.At(c.received, func() {
@@ -394,7 +395,8 @@ func (c *zkConn) multi(ops []layout.Op, done func(layout.Outcome)) {
 	}, func() { done(layout.Unknown) })
 }
 
-// read reads paths; synced: as of now or later, else as the server has them. paths ending in / stand for everything below.
+// read reads paths; synced: as of now or later, else as the server has them. paths ending in / stand for everything
+// below.
 func (c *zkConn) read(synced bool, done func(nodes []nodeView, ok bool), paths ...string) {
 	var call *zkCall
 	call = c.request(false, func() {

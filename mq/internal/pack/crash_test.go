@@ -174,7 +174,7 @@ func TestCrashEverywhere(t *testing.T) {
 	}
 }
 
-// Each operation of the disk fails once, for good or for want of room.
+// Each disk operation fails once, permanently or for lack of free space.
 func TestErrorWalk(t *testing.T) {
 	step := int64(1)
 	if testing.Short() {
@@ -198,7 +198,7 @@ func TestErrorWalk(t *testing.T) {
 	}
 }
 
-// A log refuses appends while the journal has no room, and takes them again afterwards.
+// A log refuses appends while the journal's disk is full, and accepts them again afterwards.
 func TestRoomComesBack(t *testing.T) {
 	var full atomic.Bool
 	f := open(vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
@@ -222,7 +222,7 @@ func TestRoomComesBack(t *testing.T) {
 	}
 }
 
-// The journal has no room for the news that a directory is unpacked. What happens to that on the disk counts all the same.
+// The journal is too full to record that a directory is unpacked. Later changes of it on the disk still count.
 func TestJournalIsBehind(t *testing.T) {
 	var full atomic.Bool
 	disk, rng, s := vfs.NewMem(), rand.New(rand.NewPCG(1, 1)), &story{promised: map[string]int{}}
@@ -243,7 +243,8 @@ func TestJournalIsBehind(t *testing.T) {
 	holds(t, disk.CrashClone(rng), s.promised, rng, 1)
 }
 
-// In the midst of its sync the journal is short of a descriptor, and a packed file is closed for it. That file is synced all the same.
+// In the midst of its sync the journal is short of a descriptor, and a packed file is closed for it. That file is
+// synced all the same.
 func TestShortOfDescriptors(t *testing.T) {
 	closeAll := func() { _ = descriptors.Retry(func() error { return syscall.EMFILE }, vfs.OutOfFiles) }
 	synctest.Test(t, func(t *testing.T) {

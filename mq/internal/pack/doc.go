@@ -1,30 +1,33 @@
 // Package pack keeps the directories of small partitions in one journal.
 //
-// A replica with files of its own costs five inodes and some ten syncs for its first record, and some forty system calls at a start after a kill.
-// That is most of the work of a broker with thousands of nearly empty partitions. An [FS] holds such directories in memory, and appends every
-// change to one wal.Log, whose syncs they share. Packages partition and wal see the same files either way.
+// A replica with files of its own costs five inodes and some ten syncs for its first record, and some forty system
+// calls at a start after a kill. That is most of the work of a broker with thousands of nearly empty partitions. An
+// [FS] holds such directories in memory, and appends every change to one wal.Log, whose syncs they share. Packages
+// partition and wal see the same files either way.
 //
 // # A directory's life
 //
-// Directories lie two levels below the root, as in topic/partition. [FS.Add] creates a packed one; all other names are the disk's.
-// When it outgrows its place, the caller has [Dir.Unpack] write it to the disk, where it stays. Open files follow.
+// Directories lie two levels below the root, as in topic/partition. [FS.Add] creates a packed one; all other names are
+// the disk's. When it outgrows its place, the caller has [Dir.Unpack] write it to the disk, where it stays. Open files
+// follow.
 //
-// Unpack writes one file, the marker file, after all others are durable. A directory on the disk that has its marker file counts, whatever the journal
-// says; one without it is the remainder of an attempt. So no damage to the journal can cost an unpacked directory.
+// Unpack writes the commit marker file after all others are durable. A directory on the disk that has it overrides the
+// journal; one without it is left from a failed attempt. So damage to the journal cannot lose an unpacked directory.
 //
 // # The journal
 //
-// It is the directory "packed" below the root. A record is the name of a directory and some changes, which count together:
+// It is the directory "packed" below the root. A record is the name of a directory and some changes, which apply
+// atomically:
 //
 //	record = text(directory) change…
 //	change = kind(1 byte) text(name) uvarint(offset) text(data)
 //	text   = uvarint(length) bytes
 //
-// When the journal is twice as large as its directories, each is appended anew as a whole, and the segments before go. So the journal may begin
-// with changes to directories that it has yet to introduce, and Open passes over those.
+// When the journal is twice as large as its directories, each is appended anew as a whole, and older segments are
+// deleted. So the journal may begin with changes to directories that it has yet to introduce, and Open skips those.
 //
 // # Locks
 //
-// Dir.turn, then journal.turn; both are held across I/O. FS.mu is a leaf. Closing a file takes no turn: package wal does that from within any
-// call that is short of descriptors, those of the journal and of Unpack included.
+// Dir.turn, then journal.turn; both are held across I/O. FS.mu is a leaf. Closing a file takes no turn: package wal
+// does that from within any call that is short of descriptors, those of the journal and of Unpack included.
 package pack

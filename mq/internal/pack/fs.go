@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// FS is a disk with the packed directories in their places. Everything below its root must be changed through it.
+// FS overlays the packed directories on a disk. Everything below its root must be changed through it.
 type FS struct {
 	cfg     Config
 	disk    vfs.FS
@@ -27,7 +27,7 @@ type FS struct {
 
 	bytes     atomic.Int64 // of all packed directories
 	trimming  atomic.Bool
-	trimAgain atomic.Int64 // after a trim that failed: the journal's size for the next
+	trimAgain atomic.Int64 // after a failed trim: the journal size at which to retry
 
 	mu struct {
 		sync.Mutex
@@ -36,7 +36,7 @@ type FS struct {
 	}
 }
 
-// place is where a name leads.
+// place is a resolved name.
 type place struct {
 	name   string // below the root, with slashes
 	depth  int    // the root's is 0; -1: not below it
@@ -74,8 +74,8 @@ func pathError(op, name string, err error) error {
 	return &fs.PathError{Op: op, Path: name, Err: err}
 }
 
-// doubt replaces the disk's word that a directory or its marker file is missing, if the journal could not be read.
-func (f *FS) doubt(at place, err error) error {
+// explainMissing returns the journal's read error, if any, in place of a missing directory or marker file.
+func (f *FS) explainMissing(at place, err error) error {
 	if f.err != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
 		return f.err
 	}
@@ -91,7 +91,7 @@ func (f *FS) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error)
 	if !at.dir.enter() {
 		defer f.changed(at)
 		opened, err := f.disk.OpenFile(name, flag, perm)
-		return opened, f.doubt(at, err)
+		return opened, f.explainMissing(at, err)
 	}
 	defer at.dir.leave()
 	opened, err := at.dir.openFile(at.inside, flag)
@@ -138,7 +138,8 @@ func (f *FS) Remove(name string) error {
 	return f.disk.Remove(name)
 }
 
-// letGo comes before a name on the disk goes. Without its parent or its marker file, a directory whose drop is not durable would come back.
+// letGo precedes a removal on the disk. Without its parent or marker file, a directory whose drop is not durable would
+// come back.
 func (f *FS) letGo(at place) error {
 	if at.depth == 1 || at.inside == f.cfg.MarkerFile {
 		return f.journal.settle()
@@ -156,13 +157,13 @@ func (f *FS) ReadDir(name string) ([]string, error) {
 		}
 		return d.tree.list(at.inside), nil
 	}
-	packed := f.packedIn(at.name, math.MaxInt) // first: one that is being unpacked is then in either list, or in both
+	packed := f.packedIn(at.name, math.MaxInt) // read first, so that a directory being unpacked is in at least one list
 	names, err := f.disk.ReadDir(name)
 	if f.cfg.ReadOnly && len(packed) > 0 && errors.Is(err, fs.ErrNotExist) { // a parent that Open would have created
 		err = nil
 	}
 	if err != nil {
-		return nil, f.doubt(at, err)
+		return nil, f.explainMissing(at, err)
 	}
 	names = slices.DeleteFunc(append(names, packed...), func(base string) bool { return at.depth == 0 && base == JournalDir })
 	slices.Sort(names)

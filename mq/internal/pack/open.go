@@ -23,20 +23,20 @@ const JournalDir = "packed"
 type Config struct {
 	Disk       vfs.FS
 	Root       string // the caller holds a lock on it
-	MarkerFile string // a file that every directory has when it is unpacked
+	MarkerFile string // the commit marker file: every unpacked directory has it, and Unpack writes it last
 	Logger     *slog.Logger
 	// Wanted is asked before a directory is added.
 	Wanted func() bool
 	// DirBytes bounds a packed directory, 0: 64 KiB; TotalBytes all of them, 0: 32 MiB.
 	DirBytes, TotalBytes int64
-	// SegmentBytes is the journal's; 0: 2 MiB.
+	// SegmentBytes is the journal's segment size; 0: 2 MiB.
 	SegmentBytes int64
-	// ReadOnly is for a look at the directories: Open changes nothing, and no packed directory can be changed.
+	// ReadOnly is for inspection: Open changes nothing, and no packed directory can be changed.
 	ReadOnly bool
 }
 
-// Open reads the journal, or creates none until a directory is added. If it cannot be read, Err says why, and so does every use of a directory that
-// is not on the disk: it may be in there.
+// Open reads the journal, which is created only when a directory is added. If it is unreadable, Err says why, and so
+// does every use of a directory that is not on the disk, since it may be in the journal.
 func Open(cfg Config) *FS {
 	cfg.DirBytes, cfg.TotalBytes, cfg.SegmentBytes = cmp.Or(cfg.DirBytes, 64<<10), cmp.Or(cfg.TotalBytes, 32<<20), cmp.Or(cfg.SegmentBytes, 2<<20)
 	f := &FS{cfg: cfg, disk: cfg.Disk, root: filepath.ToSlash(filepath.Clean(cfg.Root)), flusher: wal.NewFlusher(1)}
@@ -48,7 +48,7 @@ func Open(cfg Config) *FS {
 		err = f.compare()
 	}
 	if err != nil {
-		// Not wrapped: a file that the journal lacks must not pass for a directory that was never there.
+		// Not wrapped: a missing journal file must not look like a directory that never existed.
 		f.err = fmt.Errorf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), err)
 		clear(f.mu.dirs)
 		clear(f.mu.parents)
@@ -124,7 +124,7 @@ func (f *FS) redo(rec wal.Record) error {
 	return nil
 }
 
-// compare settles what the last process left half done: parents that it had not synced, and directories that it was unpacking.
+// compare finishes what the last process left half done: unsynced parents, and directories being unpacked.
 func (f *FS) compare() error {
 	maps.DeleteFunc(f.mu.parents, func(_ string, p *parent) bool { return len(p.packed) == 0 })
 	for name := range f.mu.parents {

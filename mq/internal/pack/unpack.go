@@ -87,7 +87,7 @@ func (n *node) save(disk vfs.FS, name string) error {
 	return errors.Join(err, f.Close())
 }
 
-// redirect leads the open files to their copies: all of them, or none.
+// redirect switches the open files to their copies: all of them, or none.
 func (d *Dir) redirect() error {
 	f := d.fs
 	f.mu.Lock()
@@ -129,7 +129,7 @@ func (d *Dir) removeRemains() error {
 	disk, dir := d.fs.disk, d.path(".")
 	for _, step := range []func() error{
 		func() error { return vfs.Remove(disk, d.path(d.fs.cfg.MarkerFile)) },
-		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to
+		func() error { return vfs.SyncDir(disk, dir) }, // an earlier attempt may have failed to sync
 		func() error { return removeAll(disk, dir) },
 		func() error { return vfs.SyncDir(disk, filepath.Dir(dir)) },
 	} {

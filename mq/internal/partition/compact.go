@@ -12,11 +12,10 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// compactKeysMax bounds the keys that one compaction remembers, and with them its
-// memory: some 50 bytes each. The next one takes the keys beyond.
+// compactKeysMax bounds one compaction's keys, at about 50 bytes of memory each. The next compaction takes the rest.
 const compactKeysMax = 1 << 20
 
-// compaction is one under way.
+// compaction is a compaction in progress.
 type compaction struct {
 	p        *Partition
 	log      *wal.Log
@@ -27,38 +26,32 @@ type compaction struct {
 	now      int64
 
 	from, to int64 // the log's first offset, and the first of the segments that stay as they are
-	covered  int64 // up to where latest knows the keys
-	ripe     int64 // tombstones below it go
+	covered  int64 // latest knows the keys up to here
+	ripe     int64 // tombstones below this offset are removed
 	latest   map[keyHash]int64
 	seeds    [2]maphash.Seed
 
 	heads      heads
 	txns       cleaner
 	epoch      int32 // of the batch before
-	erased     int64 // after the last tombstone that went
-	tombstones bool  // some stayed that may go later
+	erased     int64 // offset after the last removed tombstone
+	tombstones bool  // some tombstones stayed that may be removed later
 	removed    int   // records
 
 	section, records, packed, out []byte
 }
 
-// keyHash stands for a key. Two that collide would cost a record; of 128 bits
-// that nobody can foresee none do.
+// keyHash stands for a key. A collision would lose a record, but 128 unpredictable bits do not collide.
 type keyHash [2]uint64
 
-// Compact removes the records that later ones of the same key supersede, if the
-// settings say that it is time to at now (milliseconds), and the tombstones that
-// have stayed long enough. Records without a key stay. Only full segments below
-// upTo, the high watermark, and below the last stable offset are looked
-// at. The rest of the log, and readers, go on meanwhile; a crash leaves the log as
-// it was or compacted.
+// Compact removes superseded records and expired tombstones, if the settings make that due at now (milliseconds), and
+// returns how many. Records without a key stay. It considers only full segments below upTo, the high watermark, and
+// below the last stable offset. Appends and reads continue; a crash leaves the log unchanged or compacted.
 //
-// Of a batch that loses all its records the header stays if it says where a leader
-// epoch begins or which sequences a producer sent last, so that state remains a
-// function of the log, for those who copy it too.
+// An emptied batch keeps its header if that marks the start of a leader epoch or a producer's last sequences, so that
+// state remains a function of the log, on followers too.
 //
-// pace is called with the bytes read since the last call, and may wait; its error
-// ends the compaction. Compact returns how many records it removed.
+// pace is called with the bytes read since the last call, and may block; its error ends the compaction.
 func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
 	p.compacting.lock()
 	defer p.compacting.unlock()
@@ -88,7 +81,7 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 // planCompaction returns nil if there is nothing to do yet.
 func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	s := p.settings.Load()
-	// A log that nobody has used since the start can wait, unless a time is promised.
+	// A log that is unused since the start can wait, unless a setting promises a deadline.
 	if !s.Compacts || p.log.Load() == nil && (s.Compaction.LagMax <= 0 || p.leo.Load() == p.logStart.Load()) {
 		return nil, nil
 	}
@@ -115,7 +108,7 @@ func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	return c, nil
 }
 
-// plan chooses the segments, and says whether it is time.
+// plan chooses the segments, and reports whether compaction is due.
 func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64) bool {
 	if len(segments) < 2 {
 		return false
@@ -172,8 +165,7 @@ func (c *compaction) each(from int64, fn func(h *batch.Header, b []byte) (bool, 
 	}
 }
 
-// scanKeys finds the last record of every key in what was not compacted before. The
-// keys in the rest are there once.
+// scanKeys finds each key's last record in the uncompacted part. In the compacted part every key is unique.
 func (c *compaction) scanKeys() error {
 	c.latest, c.seeds = map[keyHash]int64{}, [2]maphash.Seed{maphash.MakeSeed(), maphash.MakeSeed()}
 	c.covered = c.to
@@ -210,8 +202,7 @@ func (c *compaction) hash(key []byte) keyHash {
 	return keyHash{maphash.Bytes(c.seeds[0], key), maphash.Bytes(c.seeds[1], key)}
 }
 
-// unpack returns the records of a batch; false for one that is to stay as it is: a
-// transaction's marker, or what cannot be read, which consumers can skip.
+// unpack returns a batch's records, or false to keep it as is: a marker, or an unreadable batch, which consumers skip.
 func (c *compaction) unpack(h *batch.Header, b []byte) ([]byte, bool) {
 	section := batch.Section(b)
 	if h.IsControl() || h.Codec() == batch.None {
@@ -243,7 +234,7 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 	})
 }
 
-// reduce returns a batch without the records that go; nil if it goes itself.
+// reduce returns a batch without the removed records, or nil to remove the whole batch.
 func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	tells := h.LeaderEpoch != c.epoch || c.heads.has(h)
 	c.epoch = h.LeaderEpoch
@@ -280,7 +271,7 @@ func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
 	return c.out
 }
 
-// keeps says whether a record stays.
+// keeps reports whether a record stays.
 func (c *compaction) keeps(rec *batch.Record) bool {
 	if rec.Key == nil {
 		return true
@@ -307,8 +298,7 @@ func (c *compaction) drops(*batch.Record) bool {
 	return false
 }
 
-// commit puts the replacement into the log's place. The meta file speaks of missing
-// tombstones before they are gone, and of compacted records after.
+// commit swaps the replacement in. The meta file records removed tombstones before the swap, compacted records after.
 func (c *compaction) commit(r *wal.Replacement) error {
 	p := c.p
 	p.upkeep.lock()
@@ -356,15 +346,14 @@ func (c *compaction) commit(r *wal.Replacement) error {
 	if err := p.writeMeta(m); err != nil {
 		return err
 	}
-	// One that ends within the segments replaced fits the log no more.
+	// A checkpoint that ends within the replaced segments no longer matches the log.
 	return p.checkpoint(1)
 }
 
-// activeSegment is the segment that is appended to, as upkeep has seen it first.
+// activeSegment is the active segment, as upkeep first saw it.
 type activeSegment struct{ id, since int64 }
 
-// endOldSegment ends the segment that is appended to if it is old enough. Upkeep
-// calls it; the segment's age counts from the first call that finds it.
+// endOldSegment rolls the active segment if it is old enough. Its age counts from when upkeep first saw it.
 func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now int64) error {
 	age := s.SegmentMillis
 	if s.Compacts && s.Compaction.LagMax > 0 && (age <= 0 || s.Compaction.LagMax < age) {

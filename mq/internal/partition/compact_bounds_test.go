@@ -44,7 +44,8 @@ func TestCompactionRemembersFewKeys(t *testing.T) {
 	require.Equal(t, want, got)
 }
 
-// A reader has fewer bytes and fewer files to get through afterwards, even where a compressed batch loses only one record.
+// A reader has fewer bytes and fewer files to get through afterwards, even where a compressed batch loses only one
+// record.
 func TestCompactionLeavesLessToRead(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), compacting).lead(1)
 	for i := range 20 {

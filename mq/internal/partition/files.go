@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// MarkerFile is the file without which a directory is no partition's.
+// MarkerFile is the commit marker file: a directory without it is not a partition.
 const MarkerFile = metaFile
 
 // Names in a partition's directory.
@@ -38,7 +38,7 @@ const (
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// meta is the file of that name: what must be known before the log is.
+// meta is the content of the meta file: what must be known before the log is opened.
 type meta struct {
 	topicID  [16]byte
 	logStart int64
@@ -47,7 +47,7 @@ type meta struct {
 	compacted
 }
 
-// A file of ours is magic (4), version (1), body, CRC-32C of all before (4).
+// Each file is magic (4), version (1), body, and the CRC-32C of all before (4).
 func seal(magic string, format byte, body func(b []byte) []byte) []byte {
 	b := append([]byte(magic), format)
 	b = body(b)
@@ -69,7 +69,7 @@ func unseal(magic string, newest byte, b []byte) (format byte, body []byte, err 
 	return format, b[5:], nil
 }
 
-// encode writes a log that was never compacted as every version reads it.
+// encode uses the format that every release reads if the log was never compacted.
 func (m *meta) encode() []byte {
 	format := byte(formatV1)
 	if m.compacted != (compacted{}) {
@@ -118,9 +118,8 @@ func decodeMeta(b []byte) (meta, error) {
 	return m, nil
 }
 
-// encode writes a checkpoint; producers go in order of their ids, so that equal
-// states are equal bytes. A log that had no transactions is written as the versions
-// before them read it.
+// encode writes a checkpoint, with producers sorted by id so that equal states give equal bytes. A log without
+// transactions uses the format that earlier releases read.
 func (s *state) encode() []byte {
 	format := byte(formatV2)
 	if s.sawMarkers() {
@@ -237,7 +236,7 @@ func decodeState(b []byte) (*state, error) {
 		s.index = append(s.index, indexEntry{Offset: f.int(), Max: f.int()})
 	}
 	s.sinceIndex = f.int()
-	if s.untimed = s.end; format >= formatV2 { // before, headers were believed
+	if s.untimed = s.end; format >= formatV2 { // earlier formats trusted batch headers
 		s.untimed = f.int()
 	}
 	if format >= formatV3 {
@@ -290,8 +289,7 @@ func removeFile(fsys vfs.FS, name string) error {
 	return nil
 }
 
-// Remove deletes a partition's directory, which nobody has open. What was
-// removed is gone for good; see R12 in mq/DESIGN.md for when that is allowed.
+// Remove permanently deletes a partition's directory, which must not be open. R12 in mq/DESIGN.md says when it may.
 func Remove(fsys vfs.FS, dir string) error {
 	logs := filepath.Join(dir, logDir)
 	for _, d := range []string{logs, dir} {
@@ -321,8 +319,7 @@ type Offset struct {
 	Offset    int64
 }
 
-// SaveOffsets writes offsets, such as the high watermarks of all partitions of a
-// data directory, to a file, atomically and durably.
+// SaveOffsets writes offsets, such as a data directory's high watermarks, to a file, atomically and durably.
 func SaveOffsets(fsys vfs.FS, name string, offsets []Offset) error {
 	return vfs.WriteFile(fsys, name, seal(offsetsMagic, formatV1, func(b []byte) []byte {
 		b = slices.Grow(b, len(offsets)*28+4)
@@ -335,8 +332,7 @@ func SaveOffsets(fsys vfs.FS, name string, offsets []Offset) error {
 	}))
 }
 
-// LoadOffsets reads what SaveOffsets wrote; a file that does not exist holds
-// none. A damaged file is an error wrapping ErrCorrupt.
+// LoadOffsets reads what SaveOffsets wrote. A missing file holds none; a damaged one gives an ErrCorrupt.
 func LoadOffsets(fsys vfs.FS, name string) ([]Offset, error) {
 	b, err := vfs.ReadFile(fsys, name, stateFileMax)
 	if errors.Is(err, fs.ErrNotExist) {

@@ -18,8 +18,8 @@ import (
 
 const hour = 3600_000
 
-// TestMutants breaks each rule of retention and compaction, and demands that a test notices. Without the flag it only checks that the mutants
-// still apply.
+// TestMutants breaks each rule of retention and compaction, and demands that a test notices. Without the flag it only
+// checks that the mutants still apply.
 //
 //	go test ./mq/internal/partition -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
@@ -88,7 +88,8 @@ func TestCompactionLagsAndRatio(t *testing.T) {
 	require.Positive(t, b.clean(now+11*hour), "but it has waited for long enough")
 }
 
-// Records without a key stay, which a topic took before it was compacted; under "compact,delete" retention takes them in the end.
+// Records without a key stay, which a topic took before it was compacted; under "compact,delete" retention takes them
+// in the end.
 func TestCompactionKeepsRecordsWithoutAKey(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(1)
 	b.add(1, keyed(batch.NewSpec(), batch.None, [2]string{"", "one"}, [2]string{"", "two"}))

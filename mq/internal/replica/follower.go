@@ -7,12 +7,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Retire says that the broker is about to stop: once the replica is out of the ISR it fetches no more, so that the leader
-// does not let it in again.
+// Retire prepares for shutdown: once out of the ISR the replica stops fetching, so the leader does not add it back.
 func (r *Replica) Retire() { r.retiring = true }
 
-// NextFetch returns the follower's next fetch; false if it is not to fetch now: it has no leader, a change of the log is
-// under way, records are not synced yet (on durable topics the offset asked for is the synced end), or the broker is not registered.
+// NextFetch returns the follower's next fetch. It returns false if there is no leader, the log is being changed, the
+// broker is not registered, or records are unsynced (on durable topics the fetch offset is the synced end).
 func (r *Replica) NextFetch() (FetchRequest, bool) {
 	if r.role.Kind != Follower || r.busy != idle || r.position() < r.end || r.cfg.Incarnation < 0 {
 		return FetchRequest{}, false
@@ -26,8 +25,7 @@ func (r *Replica) NextFetch() (FetchRequest, bool) {
 	}, true
 }
 
-// lastEpoch returns the epoch of the last record, -1 if there is none. The newest entries of the cache may be of epochs
-// in which this replica led without any record (K7); they are passed over.
+// lastEpoch returns the epoch of the last record, or -1. It skips epochs that this replica led without a record (K7).
 func (r *Replica) lastEpoch() int32 {
 	if r.start == r.end {
 		return -1
@@ -43,8 +41,8 @@ func (r *Replica) lastEpoch() int32 {
 	return epoch
 }
 
-// HandleFetch takes the answer to a fetch; records says whether any came with it. An answer to an earlier fetch is ignored.
-// After Append, Truncate or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
+// HandleFetch handles a fetch response, unless it is stale; records says whether it carried any. After Append, Truncate
+// or Reset the shell changes the log and calls EndAppend, EndTruncate or EndReset.
 func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	if r.role.Kind != Follower || r.busy != idle || a.LeaderEpoch != r.role.Epoch || a.Offset != r.end || a.LastEpoch != r.lastEpoch() {
 		return Action{}
@@ -62,7 +60,7 @@ func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	if a.DivergingEpoch >= 0 {
 		return r.truncate(a)
 	}
-	if a.Erased > r.end { // what a tombstone deleted that is gone would stay here for ever, and come back when this replica leads
+	if a.Erased > r.end { // keys whose tombstones are gone would stay here forever, and return when this replica leads
 		return r.reset(a.LogStart, a.Erased)
 	}
 	r.trust.follow(a.LogEnd)
@@ -75,8 +73,8 @@ func (r *Replica) HandleFetch(a FetchResponse, records bool) Action {
 	return Action{}
 }
 
-// outOfRange starts the log anew where the leader's begins. A log without records that is beyond the leader's end goes
-// there; one with records is compared by epoch, so it waits: the leader is behind its own log for a moment.
+// outOfRange resets the log to the leader's start. An empty log beyond the leader's end moves to that end. A log with
+// records is compared by epoch, so it waits: the leader briefly lags its own log.
 func (r *Replica) outOfRange(a FetchResponse) Action {
 	switch {
 	case r.end < a.LogStart:
@@ -92,8 +90,8 @@ func (r *Replica) reset(start, erased int64) Action {
 	return Action{Kind: Reset, Offset: start, Erased: erased}
 }
 
-// truncate removes what differs from the leader's log (KIP-101, KIP-279): everything behind the end of the largest epoch
-// that both may have; everything at all if they have none in common. The next fetch compares again.
+// truncate removes what diverges from the leader's log (KIP-101, KIP-279): everything after the largest epoch that both
+// may have, or the whole log if they share none. The next fetch compares again.
 func (r *Replica) truncate(a FetchResponse) Action {
 	if a.DivergingEnd <= a.LogStart {
 		return r.preserving(r.reset(a.LogStart, a.Erased), a.LogStart)
@@ -109,8 +107,7 @@ func (r *Replica) truncate(a FetchResponse) Action {
 	return r.preserving(Action{Kind: Truncate, Offset: target}, target)
 }
 
-// preserving has the records from an offset on set aside, if they may have been acknowledged. A leader that is in sync
-// lacks only records that were not.
+// preserving sets aside the records from an offset on if they may be acknowledged. An in-sync leader has all of those.
 func (r *Replica) preserving(action Action, from int64) Action {
 	from = max(from, r.start)
 	if from < r.end && (from < r.hw || slices.Contains(r.state.Overruled, r.cfg.Broker)) {
@@ -119,14 +116,14 @@ func (r *Replica) preserving(action Action, from int64) Action {
 	return action
 }
 
-// CancelChange ends a Truncate or Reset that the shell has not begun. The next fetch calls for it again.
+// CancelChange cancels a Truncate or Reset that the shell has not begun. The next fetch calls for it again.
 func (r *Replica) CancelChange() {
 	if r.role.Kind != Failed {
 		r.endChange()
 	}
 }
 
-// EndTruncate says that the log durably ends at end. Like EndReset it is ignored if the log failed meanwhile.
+// EndTruncate records that the log durably ends at end. Like EndReset, it is ignored if the log failed meanwhile.
 func (r *Replica) EndTruncate(end int64) {
 	if r.role.Kind == Failed {
 		return
@@ -137,7 +134,7 @@ func (r *Replica) EndTruncate(end int64) {
 	r.endChange()
 }
 
-// EndReset says that the log is empty, and starts and ends at start.
+// EndReset records that the log is empty, and starts and ends at start.
 func (r *Replica) EndReset(start int64) {
 	if r.role.Kind == Failed {
 		return

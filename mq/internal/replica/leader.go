@@ -10,13 +10,13 @@ import (
 type member struct {
 	broker      int32
 	incarnation int64    // the newest that fetched; -1: none yet
-	end         int64    // how far its log counts, from its last fetch in this leader epoch; -1: it has not fetched yet
-	start       int64    // where its log begins, as of then
+	end         int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
+	start       int64    // its log start offset at that fetch
 	caughtUp    int      // it has everything that the leader had at this tick
-	goal        int64    // a log end of the leader that it is on its way to
+	goal        int64    // a log end offset of the leader that it is catching up to
 	goalAt      int      // tick at which the leader's log ended there
-	barred      int64    // incarnation that ZooKeeper did not let into the ISR; -1: none
-	barredAt    int      // tick at which it did not
+	barred      int64    // incarnation that ZooKeeper refused for the ISR; -1: none
+	barredAt    int      // tick of that refusal
 	reported    bool     // it has fetched during the comparison of logs
 	log         Position // as of that fetch
 }
@@ -25,9 +25,9 @@ func newMember(broker int32) member {
 	return member{broker: broker, incarnation: -1, end: -1, barred: -1}
 }
 
-// BeginAppend asks to append on behalf of a producer. expected is the leader epoch that the caller's state belongs to,
-// -1 for any; acksAll refuses an ISR below min.insync.replicas. On OK the shell stamps the batches with the epoch
-// returned, and EndAppend or Fail follows.
+// BeginAppend starts an append for a producer. expected is the caller's leader epoch, or -1 for any; acksAll refuses an
+// ISR below min.insync.replicas. On OK the shell stamps the batches with the returned epoch, then calls EndAppend or
+// Fail.
 func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code kerr.Code) {
 	switch {
 	case r.role.Kind == Failed:
@@ -47,8 +47,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	return r.role.Epoch, kerr.None
 }
 
-// WaitAll queues a producer with acks=all until the high watermark reaches end, the offset behind its last record. epoch
-// is the one that BeginAppend returned.
+// WaitAll queues an acks=all producer until the high watermark reaches end. epoch is the one from BeginAppend.
 func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	switch {
 	case r.role.Kind != Leader || r.role.Epoch != epoch:
@@ -62,8 +61,8 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	}
 }
 
-// WaitReplicated is WaitAll for who has to know what becomes of the records: a broker whose own state they are. It goes on waiting when the ISR becomes too
-// small, since they stay in the log, and is released by nothing but the high watermark or another role.
+// WaitReplicated is WaitAll for a broker's own state, whose outcome it must know. Only the high watermark or a role
+// change releases it: when the ISR becomes too small, the records stay in the log.
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 	if r.role.Kind == Leader && r.role.Epoch == epoch && end > r.hw {
 		r.all.push(end, token, true)
@@ -72,8 +71,8 @@ func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 	r.WaitAll(epoch, end, token)
 }
 
-// WaitSynced queues a producer with acks=1 until the leader's own log is synced to end. On a topic that relaxes flush it
-// is released at once. epoch is the one that BeginAppend returned.
+// WaitSynced queues a producer with acks=1 until the leader's own log is synced to end. On a topic that relaxes flush
+// it is released at once. epoch is the one that BeginAppend returned.
 func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	switch {
 	case r.role.Kind != Leader || r.role.Epoch != epoch:
@@ -100,11 +99,10 @@ func (r *Replica) checkLeader(epoch int32) kerr.Code {
 	return kerr.None
 }
 
-// CheckReader checks a consumer's fetch: its current leader epoch, -1 for none. The records below the high watermark may
-// be served.
+// CheckReader checks a consumer's current leader epoch (-1: none). Records below the high watermark may then be served.
 func (r *Replica) CheckReader(currentEpoch int32) kerr.Code { return r.checkLeader(currentEpoch) }
 
-// OffsetForEpoch answers OffsetForLeaderEpoch: the largest epoch <= asked and its end, -1 and -1 if there is none.
+// OffsetForEpoch serves OffsetForLeaderEpoch: the largest epoch <= asked and its end, or -1 and -1.
 func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epoch int32, end int64) {
 	if code := r.checkLeader(currentEpoch); code != kerr.None {
 		return code, -1, -1
@@ -113,8 +111,8 @@ func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epo
 	return kerr.None, epoch, end
 }
 
-// Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset on if the answer is OK without a
-// diverging epoch. A Comparing replica notes where the follower's log ends, and refuses: the follower asks again.
+// Fetch handles a follower's fetch on the leader. The shell adds records from req.Offset if the response is OK without
+// a diverging epoch. A Comparing replica records the follower's log end and refuses; the follower retries.
 func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	a := FetchResponse{LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch, DivergingEpoch: -1, DivergingEnd: -1}
 	a.Code = r.admit(req)
@@ -165,8 +163,8 @@ func (r *Replica) member(broker int32) *member {
 	return nil
 }
 
-// diverges compares the epoch of the follower's last record with this log (KIP-595). If this log begins in a later epoch
-// nothing can be compared: the follower is to begin where this log does, since what it holds below may differ too.
+// diverges compares the epoch of the follower's last record with this log (KIP-595). If this log starts in a later
+// epoch, the follower must restart at this log's start, since its earlier records may differ too.
 func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bool) {
 	if req.LastEpoch < 0 {
 		return -1, -1, false
@@ -178,7 +176,7 @@ func (r *Replica) diverges(req FetchRequest) (epoch int32, end int64, differs bo
 	return epoch, end, epoch < req.LastEpoch || end < req.Offset
 }
 
-// fetched notes how far a follower is: it has everything below the offset that it asks for.
+// fetched records a follower's progress: it has everything below its fetch offset.
 func (r *Replica) fetched(req FetchRequest) {
 	m := r.member(req.Replica)
 	if req.Incarnation > m.incarnation {
@@ -187,8 +185,8 @@ func (r *Replica) fetched(req FetchRequest) {
 		*m = fresh
 	}
 	m.end, m.start = req.Offset, req.LogStart
-	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but a leader here appends while earlier requests of the
-	// same connection wait, so that one producer can keep it more than a fetch ahead of healthy followers for as long as it sends.
+	// The goal stays until the follower reaches it. Kafka moves it with every fetch, but this leader appends while
+	// earlier requests of a connection wait, so one producer could keep it ahead of healthy followers indefinitely.
 	if req.Offset >= m.goal {
 		m.caughtUp = max(m.caughtUp, m.goalAt)
 		m.goal, m.goalAt = r.end, r.now
@@ -200,7 +198,7 @@ func (r *Replica) fetched(req FetchRequest) {
 	r.expand(m)
 }
 
-// Deleted reports whether every member of the ISR has deleted what is below start: whoever leads next does not have it.
+// Deleted reports whether every ISR member, and so any next leader, has deleted the records below start.
 func (r *Replica) Deleted(start int64) bool {
 	return !slices.ContainsFunc(r.members, func(m member) bool { return m.start < start && slices.Contains(r.state.ISR, m.broker) })
 }
@@ -211,7 +209,8 @@ func (r *Replica) advance() {
 	if r.role.Kind != Leader || len(r.state.ISR) < min(r.cfg.MinInsync, len(r.cfg.Replicas)) {
 		return
 	}
-	// A reassignment changes assignment and ISR together, but they are seen one after the other. Nothing is known of a member that is in the latter only.
+	// A reassignment changes assignment and ISR together, but they are observed separately. Nothing is known of a
+	// member that is only in the ISR.
 	if slices.ContainsFunc(r.state.ISR, r.unassigned) || slices.ContainsFunc(r.isr.proposed, r.unassigned) {
 		return
 	}
@@ -238,7 +237,7 @@ func (r *Replica) releaseSynced() {
 	}
 }
 
-// checkMinInsync answers those who wait for an ISR that has become too small; their records stay in the log.
+// checkMinInsync fails the producers that wait for an ISR that has become too small; their records stay in the log.
 func (r *Replica) checkMinInsync() {
 	if len(r.state.ISR) < r.cfg.MinInsync {
 		r.release(&r.all, kerr.NotEnoughReplicasAfterAppend, false)
@@ -250,7 +249,7 @@ func (r *Replica) releaseAll(code kerr.Code) {
 	r.release(&r.one, code, true)
 }
 
-// release answers those in a queue with a code, the patient ones only if patient is set.
+// release completes a queue's waiters with a code; patient waiters only if patient is set.
 func (r *Replica) release(q *waiters, code kerr.Code, patient bool) {
 	stay := 0
 	for _, w := range q.list[q.head:] {
@@ -264,7 +263,7 @@ func (r *Replica) release(q *waiters, code kerr.Code, patient bool) {
 	q.list, q.head = q.list[:stay], 0
 }
 
-// waiters is a queue of producers in the order of their appends; its memory is used again.
+// waiters is a queue of producers in append order. Its memory is reused.
 type waiters struct {
 	list []waiter
 	head int
@@ -284,7 +283,7 @@ func (q *waiters) push(end int64, token uint64, patient bool) {
 	q.list = append(q.list, waiter{end, token, patient})
 }
 
-// pop takes the first waiter if it waits for reached or less.
+// pop removes the first waiter if its offset is at most reached.
 func (q *waiters) pop(reached int64) (waiter, bool) {
 	if q.head == len(q.list) || q.list[q.head].end > reached {
 		return waiter{}, false
@@ -294,4 +293,22 @@ func (q *waiters) pop(reached int64) (waiter, bool) {
 		q.list, q.head = q.list[:0], 0
 	}
 	return w, true
+}
+
+// ReadReplica chooses, on the leader, a follower from which a consumer can read at offset (KIP-392): of those that near
+// accepts, that are in sync and whose logs reach there, the one that has most.
+func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broker int32, ok bool) {
+	end := offset - 1
+	for i := range r.members {
+		if m := &r.members[i]; m.start <= offset && m.end > end && slices.Contains(r.state.ISR, m.broker) && near(m.broker) {
+			broker, end, ok = m.broker, m.end, true
+		}
+	}
+	return broker, ok
+}
+
+// FollowsInSync reports whether the replica is a follower in the ISR, whose records below its high watermark are the
+// leader's.
+func (r *Replica) FollowsInSync() bool {
+	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker)
 }

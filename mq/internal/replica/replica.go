@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// change is what is being done to the log at present.
+// change is the operation in progress on the log.
 type change uint8
 
 const (
@@ -26,10 +26,10 @@ type Replica struct {
 	// The log. Invariant: start <= hw <= end, synced <= end.
 	start, end, synced, hw int64
 	busy                   change
-	leaderHW               int64 // follower: what the leader said with the records being appended
+	leaderHW               int64 // follower: the leader's high watermark that came with the records being appended
 	cut                    int64 // where the log is being truncated or reset to
 
-	// The newest state that counts, and a newer one that waits for the end of a change of the log.
+	// The state in effect, and a newer one that waits for a change of the log to end.
 	state        layout.PartitionState
 	version      int32
 	later        layout.PartitionState
@@ -67,8 +67,7 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 	return r
 }
 
-// Register says that the broker has registered anew, as this incarnation. A leader elected in the
-// former one no longer leads.
+// Register records the broker's new incarnation. A leader elected in the previous one no longer leads.
 func (r *Replica) Register(incarnation int64) {
 	if r.cfg.Incarnation = incarnation; incarnation >= 0 && r.trust.registeredAt < 0 {
 		r.trust.registeredAt = r.now
@@ -82,8 +81,7 @@ func (r *Replica) Register(incarnation int64) {
 	}
 }
 
-// Configure changes the assignment and the topic's configuration; Broker, CompareTicks and Live stay what they were
-// in New, and Incarnation what it was there or in Register.
+// Configure changes the assignment and topic configuration. It ignores Broker, CompareTicks, Live and Incarnation.
 func (r *Replica) Configure(cfg Config) {
 	if r.cfg.Replicas != nil {
 		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
@@ -115,7 +113,7 @@ func (r *Replica) Configure(cfg Config) {
 	r.review()
 }
 
-// SetState hands over the partition's state znode as it has been seen; older versions are ignored.
+// SetState applies the partition's state znode; older versions are ignored.
 func (r *Replica) SetState(s layout.PartitionState, version int32) {
 	if version <= max(r.version, r.laterVersion) {
 		return
@@ -127,7 +125,7 @@ func (r *Replica) SetState(s layout.PartitionState, version int32) {
 	r.adopt(s.Clone(), version)
 }
 
-// adopt makes s the state that counts, and takes the role that it gives.
+// adopt puts s into effect, and takes the role that it gives.
 func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	if abandoned(r.state) && !abandoned(s) {
 		r.acceptLoss()
@@ -154,7 +152,7 @@ func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	r.review()
 }
 
-// lead begins a leader epoch. compared says that every other replica's log is known to be no better.
+// lead starts a leader epoch. compared means that no other replica has a better log.
 func (r *Replica) lead(compared bool) {
 	role := Role{Kind: Leader, Leader: r.cfg.Broker, Epoch: r.state.LeaderEpoch, EpochStart: r.end}
 	if start := min(r.state.LogStart, r.end); start > r.start {
@@ -166,7 +164,7 @@ func (r *Replica) lead(compared bool) {
 	r.forgetMembers()
 }
 
-// forgetMembers notes that nothing is known of any follower in this epoch yet.
+// forgetMembers resets what is known of the followers, for a new epoch.
 func (r *Replica) forgetMembers() {
 	for i := range r.members {
 		m := newMember(r.members[i].broker)
@@ -175,7 +173,7 @@ func (r *Replica) forgetMembers() {
 	}
 }
 
-// step takes a role that is not the present one's continuation.
+// step switches to a role that does not continue the current one.
 func (r *Replica) step(role Role) {
 	if r.role == role {
 		return
@@ -186,7 +184,7 @@ func (r *Replica) step(role Role) {
 	r.role, r.roleMoved = role, true
 }
 
-// endChange ends a change of the log; a state that came meanwhile counts from here on.
+// endChange ends a change of the log, and applies a state that arrived meanwhile.
 func (r *Replica) endChange() {
 	r.busy = idle
 	if r.laterVersion >= 0 {
@@ -196,7 +194,7 @@ func (r *Replica) endChange() {
 	}
 }
 
-// StateGone says that the state znode is missing: the topic is being deleted.
+// StateGone records that the state znode is missing: the topic is being deleted.
 func (r *Replica) StateGone() {
 	if r.role.Kind == Failed {
 		return
@@ -206,11 +204,11 @@ func (r *Replica) StateGone() {
 	r.step(Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: r.role.Epoch})
 }
 
-// Tick says that one tick has passed.
+// Tick advances time by one tick.
 func (r *Replica) Tick() { r.At(r.now + 1) }
 
-// At says what time it is, in ticks. A shell with many replicas says it before it calls anything else and, while that is so, to each that is
-// Behind; others have no use for the time.
+// At sets the time, in ticks. A shell with many replicas calls it before any other method, and regularly on replicas
+// that are Behind; the others do not need the time.
 func (r *Replica) At(now int) {
 	if now <= r.now {
 		return
@@ -222,8 +220,7 @@ func (r *Replica) At(now int) {
 	}
 }
 
-// Behind reports whether the replica waits for others: it compares logs, or it leads and a member of the ISR lacks
-// records or has not been heard of.
+// Behind reports whether the replica is comparing logs, or leads while an ISR member lags or has not fetched.
 func (r *Replica) Behind() bool {
 	if r.role.Kind != Leader {
 		return r.role.Kind == Comparing
@@ -260,8 +257,7 @@ func (r *Replica) Ready() (Ready, bool) {
 	return rd, rd.Role != nil || rd.Write != nil || rd.Read || len(rd.Acks) > 0 || rd.HighWatermarkMoved
 }
 
-// EndAppend says that the log now ends at end. It is ignored if the log failed meanwhile: a sync or a read found out, on
-// another goroutine.
+// EndAppend records the new log end. It is ignored if a concurrent sync or read has found the log failed.
 func (r *Replica) EndAppend(end int64) {
 	if r.role.Kind == Failed {
 		return
@@ -274,7 +270,7 @@ func (r *Replica) EndAppend(end int64) {
 		r.raise(min(r.leaderHW, r.end))
 		r.trust.reached(r.end)
 	} else {
-		for i := range r.members { // who has everything has nothing to ask for, and is behind only from now on
+		for i := range r.members { // a caught-up follower has nothing to fetch, and lags only from now on
 			if m := &r.members[i]; m.end >= r.end {
 				m.caughtUp = r.now
 			}
@@ -285,8 +281,8 @@ func (r *Replica) EndAppend(end int64) {
 	r.endChange()
 }
 
-// Synced says that the log is on disk below end. The shell reads end from its log under the partition's lock, so that
-// it never speaks of records that a truncation has removed since.
+// Synced records that the log is on disk below end. The shell reads end under the partition's lock, so that it never
+// covers truncated records.
 func (r *Replica) Synced(end int64) {
 	if end = min(end, r.end); end <= r.synced {
 		return
@@ -298,14 +294,14 @@ func (r *Replica) Synced(end int64) {
 	}
 }
 
-// SetLogStart says that the log's start moved up: retention, or DeleteRecords.
+// SetLogStart records that retention or DeleteRecords raised the log start offset.
 func (r *Replica) SetLogStart(start int64) {
 	r.start = max(r.start, min(start, r.end))
 	r.raise(r.start)
 }
 
-// Fail says that the log has failed and will not take another append (K15). It ends a change of the log under way. The
-// replica leaves the ISR, if it is not alone there, and never leads again.
+// Fail records that the log accepts no more appends (K15), and ends any change in progress. The replica leaves the ISR
+// unless it is the only member, and never leads again.
 func (r *Replica) Fail() {
 	if r.role.Kind == Failed {
 		return
@@ -323,14 +319,14 @@ func (r *Replica) raise(hw int64) {
 	}
 }
 
-// Role returns what the replica is at present.
+// Role returns the replica's current role.
 func (r *Replica) Role() Role { return r.role }
 
-// State returns the newest state that counts and its version, -1 if there is none. The slices are the replica's.
+// State returns the state in effect and its version, -1 if there is none. The slices belong to the replica.
 func (r *Replica) State() (layout.PartitionState, int32) { return r.state, r.version }
 
-// HighWatermark returns the high watermark, and whether a leader may tell it to clients as the latest offset. A new
-// leader's may be behind what the last one told, until it has reached the end of the log as it was at the election.
+// HighWatermark returns the high watermark, and whether a leader may give it to clients as the latest offset. A new
+// leader's may trail its predecessor's until it reaches the log end offset at the election.
 func (r *Replica) HighWatermark() (hw int64, known bool) {
 	return r.hw, r.role.Kind == Leader && r.hw >= r.role.EpochStart
 }
@@ -338,7 +334,7 @@ func (r *Replica) HighWatermark() (hw int64, known bool) {
 // LogEnd returns the log end offset and the synced end.
 func (r *Replica) LogEnd() (end, synced int64) { return r.end, r.synced }
 
-// position is how far this replica's own log counts.
+// position returns how much of this replica's log counts toward the high watermark.
 func (r *Replica) position() int64 {
 	if r.cfg.Durable {
 		return r.synced

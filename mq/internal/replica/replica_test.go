@@ -110,7 +110,8 @@ func TestStateWaitsForTheEndOfAnAppend(t *testing.T) {
 	require.Equal(t, []Ack{{3, kerr.NotLeaderOrFollower}, {4, kerr.NotLeaderOrFollower}}, drain(p.lead))
 }
 
-// Producers are told when the ISR has become too small for their records, which stay in the log all the same. Who has to know what becomes of them waits on.
+// Producers get an error when the ISR becomes too small, although their records stay in the log. WaitReplicated keeps
+// waiting.
 func TestWaitReplicated(t *testing.T) {
 	p := newPair(t)
 	p.produce(1, 1)
@@ -351,7 +352,7 @@ func TestFollowerMissesATombstone(t *testing.T) {
 	ans := FetchResponse{LastEpoch: -1, DivergingEpoch: -1, LogEnd: 5, HighWatermark: 5, Erased: 3}
 	require.Equal(t, Action{Kind: Reset, Erased: 3}, p.follow.HandleFetch(ans, true))
 	p.follow.EndReset(0)
-	ans.Erased = 0 // the log was begun anew
+	ans.Erased = 0 // the log was reset
 	require.Equal(t, Action{Kind: Append}, p.follow.HandleFetch(ans, true))
 	p.f.Assign(0, 0)
 	p.f.End = 5
@@ -360,7 +361,7 @@ func TestFollowerMissesATombstone(t *testing.T) {
 	require.Equal(t, Action{}, p.follow.HandleFetch(ans, false), "it has seen all that is gone")
 }
 
-// A sync or a read may find the log broken while something is being appended to it, cut off it or begun anew.
+// A sync or a read may find the log broken during an append, a truncation or a reset.
 func TestFailDuringAChangeOfTheLog(t *testing.T) {
 	p := newPair(t)
 	epoch, code := p.lead.BeginAppend(-1, false)
@@ -405,7 +406,8 @@ func TestRefusedMemberIsTriedAgain(t *testing.T) {
 	require.NotZero(t, joins())
 }
 
-// A leader that hears of an in-sync replica before it hears of its assignment acknowledges nothing without it: it may be elected.
+// A leader that hears of an in-sync replica before it hears of its assignment acknowledges nothing without it: it may
+// be elected.
 func TestUnassignedMemberHoldsTheHighWatermark(t *testing.T) {
 	p := newPair(t)
 	p.lead.SetState(state(1, 0, 1, 2, 3), 1)

@@ -5,10 +5,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// Busy is no code of Kafka's: an append is under way, and the caller tries again after it.
+// Busy is not a Kafka code: an append is in progress, and the caller retries after it.
 const Busy kerr.Code = -2
 
-// Epochs is what a replica asks of its log's leader epochs. The shell's log implements it; EpochList does, in memory.
+// Epochs is a log's leader epoch cache. The shell's log implements it, and so does EpochList, in memory.
 type Epochs interface {
 	// LatestEpoch returns the epoch of the newest entry of the cache, -1 if there is none.
 	LatestEpoch() int32
@@ -27,7 +27,7 @@ type Config struct {
 	LagTicks    int     // replica.lag.time.max in ticks; 0: 30
 	// CompareTicks is how long a comparison of logs waits for other replicas.
 	CompareTicks int
-	// Live reports whether a broker is registered and not taken for dead. Nil: none is.
+	// Live reports whether a broker is registered and not suspected dead. Nil: none is.
 	Live func(broker int32) bool
 }
 
@@ -37,15 +37,15 @@ type Log struct {
 	End           int64 // log end offset
 	Synced        int64 // everything below is on disk; at start usually End
 	HighWatermark int64 // as last saved (Replica.Checkpoint); beyond End, it shows that records were lost
-	// Reopened says that an earlier process had this replica, so that the log may not be what it was.
+	// Reopened means that an earlier process had this replica, so the log may have lost records.
 	Reopened bool
 }
 
 // Kind is a replica's role.
 type Kind uint8
 
-// The roles. A Waiting replica has no leader it could fetch from; a Failed one has lost its log; a Comparing one is
-// elected, and does not lead before it has seen that no other replica has a better log.
+// The roles. A Waiting replica has no leader to fetch from. A Failed one has lost its log. A Comparing one is elected,
+// but does not lead until it knows that no other replica has a better log.
 const (
 	Waiting Kind = iota
 	Follower
@@ -59,7 +59,7 @@ func (k Kind) String() string {
 	return [...]string{"waiting", "follower", "leader", "failed", "comparing"}[k]
 }
 
-// Role says what a replica is at present.
+// Role describes a replica's current role.
 type Role struct {
 	Kind       Kind
 	Leader     int32 // layout.NoLeader if there is none
@@ -72,32 +72,31 @@ type Role struct {
 type FetchRequest struct {
 	Replica     int32
 	Incarnation int64
-	Leader      int32 // to whom
+	Leader      int32 // the destination
 	LeaderEpoch int32 // current leader epoch
-	Offset      int64 // from where; on durable topics also the follower's synced end
+	Offset      int64 // fetch offset; on durable topics also the follower's synced end
 	LastEpoch   int32 // leader epoch of the record before Offset; -1 if there is none
 	LogStart    int64
 }
 
-// FetchResponse is what the leader's core has to say of a fetch; the shell adds the records from the offset asked for, if
-// Code is OK and DivergingEpoch is -1. On the wire LeaderEpoch, Offset and LastEpoch do not travel: the follower's shell
-// fills them in from the request that was answered.
+// FetchResponse is the leader core's response to a fetch; the shell adds records if Code is OK and DivergingEpoch is
+// -1. LeaderEpoch, Offset and LastEpoch are not on the wire: the follower's shell copies them from its request.
 type FetchResponse struct {
 	Code           kerr.Code
-	LeaderEpoch    int32 // the epoch that the fetch was made in: the follower drops an answer to an earlier one
-	Offset         int64 // the offset asked for, likewise
+	LeaderEpoch    int32 // the request's; the follower drops a response to an earlier one
+	Offset         int64 // the request's, likewise
 	LastEpoch      int32 // the request's, likewise
 	DivergingEpoch int32 // >= 0: the logs differ; the leader's largest epoch <= the one asked, and its end
 	DivergingEnd   int64
 	HighWatermark  int64
 	LogStart       int64
 	LogEnd         int64
-	// Erased is an offset below which the leader's log may lack tombstones, read after the records were; 0 if the follower's log has been
-	// begun anew since. See partition.Erased.
+	// Erased is an offset below which the leader's log may lack tombstones, read after the records; 0 if the follower's
+	// log has been reset since. See partition.Erased.
 	Erased int64
 }
 
-// ActionKind is what a follower does with an answer.
+// ActionKind is the kind of an Action.
 type ActionKind uint8
 
 // The actions. Ignore ends at once; every other is followed by the call named.
@@ -109,13 +108,13 @@ const (
 	Stale                      // fetch again after a pause; if the leader knows another epoch, Ready.Read comes first
 )
 
-// Action is what a follower does with an answer.
+// Action is what a follower does with a fetch response.
 type Action struct {
 	Kind   ActionKind
 	Offset int64
-	Erased int64 // of a Reset: the leader's, which holds for what the log is filled with now
-	// SetAside says that a Truncate or Reset removes records that may have been acknowledged: those from AsideFrom on.
-	// The shell saves them first, and calls CancelChange if it cannot.
+	Erased int64 // for a Reset: the leader's value, which applies to the refilled log
+	// SetAside means that a Truncate or Reset removes possibly acknowledged records, from AsideFrom on. The shell saves
+	// them first, and calls CancelChange if it cannot.
 	SetAside  bool
 	AsideFrom int64
 }
@@ -125,7 +124,7 @@ type StateWrite struct {
 	ID      uint64
 	State   layout.PartitionState
 	Version int32  // the data version that the state must have
-	Joins   []Join // members let in: the multi checks that they have not registered anew
+	Joins   []Join // new ISR members; the multi checks that they have not registered again
 	Reason  Reason
 }
 
@@ -147,8 +146,8 @@ const (
 	Abandon  Reason = "abandon"  // records are missing from all replicas
 )
 
-// ChoosesISR reports whether the write makes replicas the ISR on the word of a comparison. The shell's multi must then
-// check that the topic's assignment holds all of them; if it cannot, the outcome is Refused.
+// ChoosesISR reports whether the write sets the ISR from a comparison of logs. The shell's multi must then check that
+// the topic's assignment contains all members; if it cannot, the outcome is Refused.
 func (r Reason) ChoosesISR() bool { return r == Yield || r == Overrule || r == Abandon }
 
 // Join is a broker that a write lets into the ISR.
@@ -157,7 +156,7 @@ type Join struct {
 	Incarnation int64
 }
 
-// Ack releases a producer's answer.
+// Ack releases a producer's response.
 type Ack struct {
 	Token uint64
 	Code  kerr.Code
@@ -168,6 +167,6 @@ type Ready struct {
 	Role               *Role       // the role changed; comes before anything else is done
 	Write              *StateWrite // carry out as one multi, then WriteDone
 	Read               bool        // sync with ZooKeeper, read the state znode, SetState, then ReadDone
-	Acks               []Ack       // answer these producers
-	HighWatermarkMoved bool        // wake who waits for it
+	Acks               []Ack       // respond to these producers
+	HighWatermarkMoved bool        // wake its waiters
 }

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its tools pass over what they do not
-// know. Numbers are unsigned varints, and a text has its length before it.
+// Everything here begins with two bytes of format, where Kafka has the type of a record or the key of a request: its
+// tools pass over what they do not know. Numbers are unsigned varints, and a text has its length before it.
 //
 //	key     format, group, topic id, partition, slot
 //	value   format, leader epoch, owner, number, state
@@ -46,7 +46,7 @@ func appendState(b []byte, s *State) []byte {
 	return b
 }
 
-// reader returns zeros once something is missing or out of bounds, and has err set.
+// reader is sticky: after a missing or out-of-range value it sets err and returns zeros.
 type reader struct {
 	b   []byte
 	err error
@@ -156,7 +156,7 @@ func (a *Response) Encode() []byte {
 	return b
 }
 
-// ParseResponse reads another broker's answer.
+// ParseResponse reads another broker's response.
 func ParseResponse(b []byte) (Response, error) {
 	r := newReader(b)
 	a := Response{Code: kerr.Code(r.upTo(math.MaxUint16)), State: r.state()}
@@ -182,6 +182,35 @@ func ParseRemark(b []byte) (Remark, error) {
 	return m, r.err
 }
 
-// CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its answer. Kafka's own fields have no room for waits
-// and keys, and stay empty.
+// CallTag is the tagged field of WriteShareGroupState in which brokers exchange a Call and its Response. Kafka's own
+// fields cannot express backoffs and keys, and stay empty.
 const CallTag = 10_000
+
+// StateTag is a tagged field that carries a whole State between a client and a broker, where Kafka has only the start
+// offset. In a request of DescribeShareGroupOffsets it asks for states, which come in the partitions of the response.
+// In a partition of AlterShareGroupOffsets it replaces the start offset, and the response has it to confirm that.
+const StateTag = 10_001
+
+// Encode returns what ParseState reads.
+func (s *State) Encode() []byte { return appendState(begin(), s) }
+
+// ParseState reads the value of StateTag. It drops the tickets of dead letters, which mean nothing in another cluster,
+// and with which a client could have a broker's batch pass for a duplicate.
+func ParseState(b []byte) (State, error) {
+	r := newReader(b)
+	in := r.state()
+	if r.err != nil || len(r.b) > 0 {
+		return State{}, errFormat
+	}
+	out := State{Next: in.Next, Recall: in.Recall}
+	for _, run := range in.Runs {
+		if run.Fate == Done {
+			return State{}, errFormat
+		}
+		if run.Fate != Open {
+			run.Due = 0
+		}
+		out.add(run)
+	}
+	return out, nil
+}

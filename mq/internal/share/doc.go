@@ -1,7 +1,8 @@
-// Package share decides which member of a share group (KIP-932) gets which record, as pure state machines. Package queues runs them.
+// Package share decides which member of a share group (KIP-932) gets which record, as pure state machines. Package
+// queues runs them.
 //
-// A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once, up to an offset called next, and
-// keeps an entry for each record below next that is not finished:
+// A Partition is one group's progress in one partition, on the broker that leads the partition. It reads the log once,
+// up to an offset called next, and keeps an entry for each record below next that is not finished:
 //
 //	           its key is free              a member fetches            verdict, or the lock ends
 //	blocked ───────────────────► free ───────────────────────► locked ───────────────────────────► saving ──► gone
@@ -9,18 +10,18 @@
 //	                              └────────────── waiting ◄──────────────── released ───────────────┘ ▼ │ dead letter written
 //	                                    due                                                          dying
 //
-// A verdict takes effect when it is saved: only then does the record come again, or the next one of its key. Locks end with the leader, unless
-// they are durable: then each is saved before its member hears of it.
+// A verdict takes effect when it is saved: only then is the record redelivered, or the next one of its key delivered.
+// Locks end with the leader, unless they are durable: then each is saved before its member gets the record.
 //
-// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition begins by claiming its State, which
-// fences the one before it.
+// The Store keeps what Partitions save, as the state machine of __share_group_state (package coordinator). A Partition
+// begins by claiming its State, which fences the one before it.
 //
 //	partition.go    entries, time, saving
 //	acquire.go      fetches
 //	acknowledge.go  verdicts
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
-//	state.go        what is saved; store.go keeps it, codec.go has its formats, export.go shows it to clients
+//	state.go        what is saved; store.go keeps it, codec.go has its formats
 //	turns.go        which priority a receiver serves next
 //	settings.go     the settings of a group
 package share

@@ -2,11 +2,11 @@ package share
 
 import "crypto/sha256"
 
-// dedupEntriesMax bounds the ids that a group remembers in one partition; beyond it the oldest are forgotten early.
+// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
 const dedupEntriesMax = 250_000
 
-// dedupWindow are the ids of recent records. They are a function of the log, so the next leader reads them again and nothing but an offset is saved. For
-// that a duplicate counts as a dedupEntry too: otherwise what a record is would depend on records from before the window.
+// dedupWindow holds the ids of recent records. It is a function of the log, so only an offset is saved and the next
+// leader rereads it. Duplicates get entries too; otherwise the result would depend on records before the window.
 type dedupWindow struct {
 	list   []dedupEntry // oldest first
 	newest map[[16]byte]moment
@@ -19,7 +19,7 @@ type dedupEntry struct {
 	moment
 }
 
-// oldest is the offset of the first dedupEntry, or none if there is no dedupEntry.
+// oldest returns the offset of the first entry, or none if the window is empty.
 func (s *dedupWindow) oldest(none int64) int64 {
 	if len(s.list) == 0 {
 		return none
@@ -27,7 +27,7 @@ func (s *dedupWindow) oldest(none int64) int64 {
 	return s.list[0].offset
 }
 
-// forget drops the dedupWindow up to a time.
+// forget drops the entries up to a time.
 func (s *dedupWindow) forget(upTo int64) {
 	for ; len(s.list) > 0 && (s.list[0].timestamp <= upTo || len(s.list) >= dedupEntriesMax); s.list = s.list[1:] {
 		if old := s.list[0]; s.newest[old.id] == old.moment {
@@ -36,7 +36,7 @@ func (s *dedupWindow) forget(upTo int64) {
 	}
 }
 
-// repeats notes a record's id, and says whether the last record with it is less than a window older.
+// repeats adds a record's id, and reports whether the previous record with that id is within the window.
 func (s *dedupWindow) repeats(r *Record, id []byte, window int64) bool {
 	sum := sha256.Sum256(id)
 	now := dedupEntry{[16]byte(sum[:]), moment{r.Offset, r.Timestamp}}

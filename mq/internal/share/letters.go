@@ -8,8 +8,9 @@ type Letter struct {
 	Reason string
 }
 
-// Letters returns those that are next. With a ticket, the caller writes them as one batch and calls LettersWritten. Without one they are the oldest n at most, and
-// the caller has as many stamped as fit into a batch. One batch has a ticket at a time.
+// Letters returns the next dead letters. If they have a ticket, the caller writes them as one batch and calls
+// LettersWritten. Otherwise they are the oldest n at most, and the caller stamps as many as fit into a batch. Only one
+// batch has a ticket at a time.
 func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 	offsets := p.stamped
 	if len(offsets) == 0 && p.HasLetters() {
@@ -22,7 +23,7 @@ func (p *Partition) Letters(n int) (out []Letter, t Ticket) {
 	return out, t
 }
 
-// HasLetters says that Letters returns some.
+// HasLetters reports whether Letters would return any.
 func (p *Partition) HasLetters() bool {
 	return len(p.stamped) > 0 || len(p.dying) > 0 && p.Has(p.stampedIn)
 }
@@ -36,7 +37,7 @@ func (p *Partition) Stamp(n int, t Ticket) {
 	p.dying, p.stampedIn = p.dying[n:], p.Confirm()
 }
 
-// LettersWritten says that the Letters with a ticket are written.
+// LettersWritten records that the Letters with a ticket are written.
 func (p *Partition) LettersWritten() {
 	for _, offset := range p.stamped {
 		p.decide(p.at(offset), Done, 0)
@@ -44,7 +45,8 @@ func (p *Partition) LettersWritten() {
 	p.stamped = nil
 }
 
-// Postpone puts the Letters with a ticket, or else the first one, behind the others, so that what cannot be written holds up no other. They lose their ticket.
+// Postpone moves the Letters with a ticket, or else the first one, to the back and drops their ticket, so that an
+// unwritable letter blocks no others.
 func (p *Partition) Postpone() {
 	if len(p.stamped) == 0 {
 		p.dying = append(p.dying[1:], p.dying[0])

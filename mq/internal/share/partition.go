@@ -6,13 +6,13 @@ import (
 	"sort"
 )
 
-// Never is the time of what is not going to happen.
+// Never is the time of an event that will not happen.
 const Never = math.MaxInt64
 
-// Holder stands for a member's session with this broker.
+// Holder identifies a member's session with this broker.
 type Holder uint64
 
-// phase is where an entry is in the diagram of the package's documentation.
+// phase is an entry's state in the diagram of the package documentation.
 type phase uint8
 
 const (
@@ -39,30 +39,31 @@ type entry struct {
 	fate   Fate
 }
 
-// Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not safe for concurrent use.
+// Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
+// safe for concurrent use.
 type Partition struct {
 	group string
 	set   *Settings
 	next  int64
-	// entries are ascending; gone of them wait to be swept out, and locks of them are locked.
+	// entries is in offset order; gone counts those that await removal, and locks those that are locked.
 	entries     []entry
 	gone, locks int
 	free        []int64          // offsets of the free entries, ascending
-	dying       []int64          // offsets of the dying ones without a ticket, oldest first
-	stamped     []int64          // and of those with one
-	stampedIn   int64            // the change that has the last ticket
-	reasons     map[int64]string // what members have said of dying records
+	dying       []int64          // offsets of the dying entries without a ticket, oldest first
+	stamped     []int64          // offsets of the dying entries with a ticket
+	stampedIn   int64            // the change that saves the last ticket
+	reasons     map[int64]string // the members' reasons for dying records
 	lastOfKey   map[uint64]int64
 	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
-	wakeAt      int64 // no lock ends and no wait is over before then
+	wakeAt      int64 // no lock or backoff ends earlier
 
-	// Changes are numbered, and one is on its way at a time: sent is saved, or saved+1.
+	// Changes are numbered, and at most one is in flight: sent is saved or saved+1.
 	sent, saved     int64
 	sentNext        int64
 	wanted          bool    // another change is to be sent
-	changed, flying []int64 // entries that are saving: with the next change, with change sent
-	held            []int64 // entries whose locks go with the next change
+	changed, flying []int64 // entries being saved: by the next change, and by change sent
+	held            []int64 // entries whose locks the next change saves
 }
 
 // NewPartition continues from a state that the Store has returned.
@@ -84,7 +85,7 @@ func NewPartition(now int64, group string, set *Settings, s State) *Partition {
 // Configure replaces the settings.
 func (p *Partition) Configure(set *Settings) { p.set = set }
 
-// add appends a blocked entry, and says whether it is the first of its key.
+// add appends a blocked entry, and reports whether it is the first of its key.
 func (p *Partition) add(e entry) (_ *entry, first bool) {
 	first = true
 	if e.key != 0 {
@@ -97,7 +98,7 @@ func (p *Partition) add(e entry) (_ *entry, first bool) {
 	return &p.entries[len(p.entries)-1], first
 }
 
-// index is the place of the first entry from an offset on.
+// index returns the position of the first entry at or after an offset.
 func (p *Partition) index(offset int64) int {
 	return sort.Search(len(p.entries), func(i int) bool { return p.entries[i].offset >= offset })
 }
@@ -142,10 +143,10 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	p.changed, p.wanted = append(p.changed, e.offset), true
 }
 
-// WakeAt is when Tick has something to do at the earliest.
+// WakeAt returns the earliest time at which Tick has work.
 func (p *Partition) WakeAt() int64 { return p.wakeAt }
 
-// Tick ends the locks and the waits whose time has come.
+// Tick ends the locks and backoffs that are due.
 func (p *Partition) Tick(now int64) {
 	if now < p.wakeAt {
 		return
@@ -165,16 +166,16 @@ func (p *Partition) Tick(now int64) {
 	slices.Sort(p.free)
 }
 
-// Confirm asks for a change even if nothing has changed, and returns its number: the Store's answer tells whether this Partition still owns the state.
+// Confirm forces a change and returns its number: the Store's response shows if this Partition still owns the state.
 func (p *Partition) Confirm() int64 {
 	p.wanted = true
 	return p.sent + 1
 }
 
-// Unsaved says that Change has something to return.
+// Unsaved reports whether Change has something to return.
 func (p *Partition) Unsaved() bool { return p.wanted && p.sent == p.saved }
 
-// Change returns what is to be saved, and its number, if Unsaved. The caller sends it until the Store has it, and then calls Saved.
+// Change returns the next change and its number, if Unsaved. The caller retries until it is stored, then calls Saved.
 func (p *Partition) Change() (State, int64) {
 	s := State{Next: p.next, Recall: p.ids.oldest(p.recall)}
 	slices.Sort(p.changed)
@@ -194,7 +195,7 @@ func (p *Partition) Change() (State, int64) {
 	return s, p.sent
 }
 
-// run saves a durable lock as what it comes to if it runs out: one more delivery, and none before its end.
+// run encodes a durable lock as if it had expired: one more delivery counted, and none before the lock's end.
 func (p *Partition) run(e *entry) Run {
 	r := Run{First: e.offset, Last: e.offset, Fate: e.fate}
 	if e.fate != Done {
@@ -208,7 +209,7 @@ func (p *Partition) run(e *entry) Run {
 	return r
 }
 
-// Saved says that the Store has the last change.
+// Saved records that the Store has the last change.
 func (p *Partition) Saved(now int64) {
 	p.saved = p.sent
 	before := len(p.free)
@@ -223,10 +224,49 @@ func (p *Partition) Saved(now int64) {
 	}
 }
 
-// Has says whether the change of this number is saved.
+// Has reports whether the change with this number is saved.
 func (p *Partition) Has(change int64) bool { return change <= p.saved }
 
-// Idle says that dropping the Partition loses nothing and leaves no dead letter unwritten.
+// Idle reports whether the Partition can be dropped without losing state or an unwritten dead letter.
 func (p *Partition) Idle() bool {
 	return p.locks == 0 && !p.wanted && p.sent == p.saved && len(p.dying)+len(p.stamped) == 0
+}
+
+// CountsTag is a tagged field of DescribeShareGroupOffsets. In a request it asks about the partitions that the broker
+// currently serves to members, instead of the stored offsets. In each partition of the response it holds JSON Counts.
+const CountsTag = 10_000
+
+// Counts tallies the unfinished records that a group has read in a partition.
+type Counts struct {
+	Locked   int `json:"locked"`
+	Retrying int `json:"retrying"` // wait for their next delivery
+	Blocked  int `json:"blocked"`  // wait behind a record of the same key
+	Dying    int `json:"dying"`    // their dead letter is not written yet
+	// RetryMillis is the time until the first retrying record is due.
+	RetryMillis int64 `json:"retryMillis"`
+	// The oldest lock, if there is any: its record, its age and its member.
+	LockOffset int64  `json:"lockOffset,string"`
+	LockMillis int64  `json:"lockMillis"`
+	LockMember string `json:"lockMember"`
+}
+
+// Counts tallies the records, and returns the holder of the oldest lock, from which the caller sets LockMember.
+func (p *Partition) Counts(now int64) (c Counts, oldest Holder) {
+	for i := range p.entries {
+		switch e := &p.entries[i]; e.phase {
+		case locked:
+			if c.Locked++; c.Locked == 1 || now-e.since > c.LockMillis {
+				c.LockOffset, c.LockMillis, oldest = e.offset, now-e.since, e.holder
+			}
+		case waiting:
+			if c.Retrying++; c.Retrying == 1 || e.due-now < c.RetryMillis {
+				c.RetryMillis = e.due - now
+			}
+		case blocked:
+			c.Blocked++
+		case dying:
+			c.Dying++
+		}
+	}
+	return c, oldest
 }

@@ -6,7 +6,7 @@ import (
 	"strings"
 )
 
-// Keys of a group's configuration that clients name too. Those that begin with "queue." are not Kafka's.
+// Group configuration keys that clients use too. Those with the prefix "queue." are not Kafka's.
 const (
 	KeyReset           = "share.auto.offset.reset"
 	KeyDeliveriesMax   = "share.delivery.count.limit"
@@ -22,16 +22,16 @@ const (
 	KeyOrdered         = "queue.order.by.key"
 )
 
-// PriorityInfix stands between a queue's topic and the level in the name of the topic of a higher priority.
+// PriorityInfix separates a queue's topic from the level in the name of a higher priority's topic.
 const PriorityInfix = ".priority"
 
-// KeyTakesLetters is the configuration by which a topic agrees to take dead letters.
+// KeyTakesLetters is the topic configuration that allows dead letters.
 const KeyTakesLetters = "errors.deadletterqueue.group.enable"
 
-// KeyLetterPrefix is the configuration of brokers that says what the names of such topics begin with.
+// KeyLetterPrefix is the broker configuration that sets the required prefix of dead-letter topics.
 const KeyLetterPrefix = "errors.deadletterqueue.topic.name.prefix"
 
-// Settings are what a group's configuration comes to. Times are in milliseconds.
+// Settings is a group's parsed configuration. Times are in milliseconds.
 type Settings struct {
 	Start           Start
 	Committed       bool
@@ -45,7 +45,7 @@ type Settings struct {
 	LetterPrefix    string   // what the topic's name must begin with
 	LetterCreates   bool     // the topic is created if it is missing
 	LettersFrom     string   // KeyLettersFrom
-	LetterTopics    []string // what the function LetterTopics returns
+	LetterTopics    []string // see the function LetterTopics
 	Filter          Filter
 	Ordered         bool
 	DuplicateWindow int64
@@ -65,7 +65,7 @@ func LetterTopics(value func(key string) string) (topics []string) {
 // Start is where a group begins in a partition: at Latest, at Earliest, or so many milliseconds ago.
 type Start int64
 
-// They are what ListOffsets calls them.
+// The values are those of ListOffsets.
 const (
 	Latest   Start = -1
 	Earliest Start = -2

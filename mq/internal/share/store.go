@@ -10,21 +10,21 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// Op is what a Call asks of the Store. The numbers travel between brokers.
+// Op is the operation of a Call. The numbers are part of the inter-broker protocol.
 type Op uint8
 
 const (
-	// Claim makes Owner the only one that may save, and returns the state: State if there is none yet, and nothing from End on.
+	// Claim makes Owner the only writer, and returns the state (State if there is none yet), truncated at End.
 	Claim Op = iota
 	// Save applies State, the owner's change of this Number.
 	Save
 	// Reset replaces the state by State, and fences its owner.
 	Reset
-	// Delete forgets the group's states in Part.Topic, or all of them if that is zero.
+	// Delete removes the group's states in Part.Topic, or all of them if that is zero.
 	Delete
 	// List returns the group's Progress.
 	List
-	// Read returns the State. A store of an earlier release refuses it, and the client then gets the start offset alone.
+	// Read returns the State. An earlier release refuses it, and the client then gets only the start offset.
 	Read
 )
 
@@ -36,18 +36,18 @@ type Call struct {
 	LeaderEpoch int32
 	Owner       uint64 // drawn at random for each attempt to claim; not 0
 	Number      int64
-	End         int64 // of the partition's log, which an unclean election may have cut
+	End         int64 // of the partition's log, which an unclean election may have truncated
 	State       State
 }
 
-// Response answers a Call.
+// Response is the response to a Call.
 type Response struct {
 	Code     kerr.Code
 	State    State
 	Progress []Progress // ascending
 }
 
-// Progress sums a State up. The group lags by the partition's end less Finished.
+// Progress summarizes a State. The group's lag is the log end offset minus Finished.
 type Progress struct {
 	Part
 	LeaderEpoch     int32
@@ -56,13 +56,13 @@ type Progress struct {
 
 // kept is one group's state in one partition.
 //
-// Its records are a snapshot, in slot 0, and the changes since, in slots 1, 2 and so on. The slot is part of the key. Compaction therefore keeps the last
-// snapshot and every change behind it; the changes that it leaves of earlier snapshots come before the last one, which replaces them.
+// Its records are a snapshot in slot 0, and later changes in slots 1, 2 and so on. The slot is part of the key, so
+// compaction keeps the last snapshot and every change after it. Leftover older changes precede that snapshot.
 type kept struct {
 	version
 	key         []byte // of slot 0, once that was written
 	slot, slots int    // the last slot written, and the highest that may have a record
-	gone        bool   // there is no snapshot, or its tombstone is on its way
+	gone        bool   // there is no snapshot, or its tombstone is in flight
 	orphan      bool   // the last Sweep did not find the topic
 }
 
@@ -80,17 +80,17 @@ const (
 	smallRuns = 4
 	// responseMax is how long a Call waits for its records to be replicated, in milliseconds.
 	responseMax = 5000
-	// flyingMax bounds the writes on their way.
+	// flyingMax bounds the writes in flight.
 	flyingMax = 100_000
 )
 
-// Store has the states of the groups of one partition of __share_group_state: a fsm.Machine.
+// Store is the fsm.Machine that holds the group states of one partition of __share_group_state.
 //
-// It changes its memory first and answers when the record is replicated. After a write has failed, the next one for that state is a repeated Save, a Claim
-// or a Reset, each of which writes a snapshot: so no change follows one that the log lacks.
+// It updates memory first and responds when the record is replicated. After a failed write, the next one for that state
+// is a repeated Save, a Claim or a Reset, each of which writes a snapshot, so no change follows a missing one.
 type Store struct {
 	fsm.Outbox
-	// GroupsMax bounds the groups that calls may give a state, since a fetch needs no membership. 0: no bound.
+	// GroupsMax bounds the groups with a state, since a fetch needs no membership. 0: no bound.
 	GroupsMax int
 	groups    map[string]map[Part]*kept
 }
@@ -98,7 +98,7 @@ type Store struct {
 // NewStore returns the store of an empty partition.
 func NewStore() *Store { return &Store{groups: map[string]map[Part]*kept{}} }
 
-// find returns a state, one that is gone if there was none.
+// find returns a state, which it creates as gone if there was none.
 func (s *Store) find(group string, part Part) *kept {
 	if s.groups[group] == nil {
 		s.groups[group] = map[Part]*kept{}
@@ -142,7 +142,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 // Tick implements fsm.Machine.
 func (s *Store) Tick(now int64) { s.Expire(now) }
 
-// Serve takes a call. The reply is an Response.
+// Serve handles a call. The reply is a Response.
 func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
 	switch {
 	case s.Flying() >= flyingMax:
@@ -189,7 +189,7 @@ func (s *Store) claim(now int64, token fsm.Token, c *Call) {
 	if k.gone {
 		k.gone, k.state = false, c.State
 	}
-	// Within an epoch the log only grows, and the End of a claim that was long on its way is out of date.
+	// Within an epoch the log only grows, and the End of a delayed claim is stale.
 	if c.End < k.state.Next && (c.LeaderEpoch > k.leaderEpoch || k.owner == 0) {
 		k.state = k.state.changed(&State{Next: c.End, Recall: min(k.state.Recall, c.End)})
 	}
@@ -238,7 +238,7 @@ func codeResponse(code kerr.Code) any {
 
 var success any = Response{}
 
-// delete writes the tombstones of some states, one write for each: all together may not fit into a batch.
+// delete writes the tombstones of states, one write each, since one batch may not hold them all.
 func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Part) bool) {
 	var last *fsm.Flight
 	failed := kerr.None
@@ -268,7 +268,7 @@ func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Par
 	}
 }
 
-// Sweep deletes the states of topics that two calls in a row have not found: at the first, the broker may not have heard of a new topic yet.
+// Sweep deletes the states of topics that are missing twice in a row: the first time, the topic may just be new.
 func (s *Store) Sweep(now int64, exists func(layout.ID) bool) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
 		s.delete(now, 0, group, func(p Part) bool {

@@ -1,5 +1,5 @@
-// Package txn is Kafka's transaction coordinator as a pure state machine: the transactions of one partition of __transaction_state, a
-// state machine of package coordinator.
+// Package txn is Kafka's transaction coordinator as a pure state machine (package coordinator) for one partition of
+// __transaction_state.
 //
 // A transactional id stands for one producer at a time. Its state, as its record has it:
 //
@@ -9,9 +9,9 @@
 //	                       │  └── time is up, or a successor: PrepareAbort, with a higher epoch
 //	                       └───── add a partition ◄── CompleteCommit, CompleteAbort
 //
-// Whether a transaction is committed is decided when the record that says PrepareCommit or PrepareAbort is replicated. Then the machine wants
-// [Markers] written to each partition; the next coordinator wants them again, if need be.
+// The outcome is decided when the PrepareCommit or PrepareAbort record is replicated. The machine then requests
+// [Markers] for each partition; if it fails over first, the next coordinator requests them again.
 //
-// Producers of Kafka 4 get a new epoch with the end of each transaction (KIP-890): a request that arrives late belongs to an epoch that is
-// over, and cannot touch the next transaction. Those before keep theirs until a successor or an error bumps it.
+// Kafka 4 producers get a new epoch at the end of each transaction (KIP-890), so a late request cannot touch the next
+// transaction. Older producers keep their epoch until a successor or an error bumps it.
 package txn

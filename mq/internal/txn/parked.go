@@ -7,27 +7,27 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// parkedMax is how long a request waits for the transaction before it to end, in milliseconds. Clients that are told to try again do so much
-// later than the markers take.
+// parkedMax is how long a request waits for the previous transaction to end, in milliseconds. A client's retry backoff
+// is much longer than the markers take.
 const parkedMax = 500
 
 // parked is a request that waits for a transaction to settle.
 type parked struct {
 	token    fsm.Token
 	deadline int64
-	again    func()              // handles the request once more
-	refuse   func(kerr.Code) any // makes a reply of a code
+	again    func()              // handles the request again
+	refuse   func(kerr.Code) any // builds the reply for an error code
 }
 
-// park has a request wait until nothing is under way for a transactional id, or too long.
+// park holds a request until nothing is in progress for its transactional id, or for parkedMax.
 func (m *Transactions) park(e *entry, token fsm.Token, again func(), refuse func(kerr.Code) any) {
 	p := &parked{token, m.now + parkedMax, again, refuse}
 	e.parked = slices.DeleteFunc(e.parked, func(p *parked) bool { return p.token == 0 }) // markers may be held up for days
 	e.parked, m.parked = append(e.parked, p), append(m.parked, p)
 }
 
-// unpark handles what waits for a transaction that has settled; the first may have the others wait on. Where the log has refused what was under
-// way, they are told so.
+// unpark resumes the requests parked on a settled transaction; the first may park the others again. If the pending
+// write failed, they get its error.
 func (m *Transactions) unpark(e *entry, code kerr.Code) {
 	waiting := e.parked
 	e.parked = nil
@@ -41,7 +41,7 @@ func (m *Transactions) unpark(e *entry, code kerr.Code) {
 	}
 }
 
-// expireParked answers what has waited too long.
+// expireParked fails the requests that have waited too long.
 func (m *Transactions) expireParked() {
 	for len(m.parked) > 0 && (m.parked[0].token == 0 || m.now > m.parked[0].deadline) {
 		m.refuseParked(m.parked[0], kerr.ConcurrentTransactions)

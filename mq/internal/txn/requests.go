@@ -7,28 +7,28 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Init is an InitProducerId request: a producer takes over a transactional id, or goes on after an error.
+// Init is an InitProducerId request: a producer takes over a transactional id, or resumes after an error.
 type Init struct {
 	ID      string
 	Timeout int64 // milliseconds
-	// Producer and Epoch are what a producer that goes on has, None for one that begins.
+	// Producer and Epoch are those of a resuming producer, and None for a new one.
 	Producer int64
 	Epoch    int16
 	// Fresh is a producer id never used before.
 	Fresh int64
 }
 
-// Granted answers Init and End: what the producer goes on with.
+// Granted is the reply to Init and End: the id and epoch that the producer continues with.
 type Granted struct {
 	Code     kerr.Code
 	Producer int64
 	Epoch    int16
 }
 
-// refused answers that there is nothing to go on with.
+// refused returns a Granted that carries only an error.
 func refused(code kerr.Code) Granted { return Granted{code, None, None} }
 
-// Init replies with Granted. A transaction that is under way is aborted first.
+// Init replies with Granted. An ongoing transaction is aborted first.
 func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	m.now = now
 	if r.Timeout <= 0 || r.Timeout > m.cfg.TimeoutMax {
@@ -56,7 +56,7 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 		m.Respond(token, refused(kerr.ProducerFenced))
 	case e.State == Ongoing && r.Epoch != None && (r.Producer != e.Producer || r.Epoch != e.Epoch): // a zombie must not abort its successor's work
 		m.Respond(token, refused(kerr.ProducerFenced))
-	case e.State == Ongoing && r.Epoch != None: // the producer goes on after an error (KIP-360), and must not fence itself
+	case e.State == Ongoing && r.Epoch != None: // the producer resumes after an error (KIP-360), and must not fence itself
 		m.abortFor(e)
 		m.park(e, token, again, refuse)
 	case e.State == Ongoing:
@@ -75,12 +75,12 @@ func (m *Transactions) Init(now int64, token fsm.Token, r Init) {
 	}
 }
 
-// goesOn says whether a producer that names its id and epoch may be the one that has the transactional id. One that begins names none.
+// goesOn reports whether a producer's id and epoch may be those of the current owner. A new producer has neither.
 func (t *Transaction) goesOn(producer int64, epoch int16) bool {
 	return epoch == None || t.Epoch == None || producer == t.Producer || producer == t.Previous && epoch >= LastEpoch
 }
 
-// successor is the transaction as the next producer finds it, or the same after an error; false: another has taken over.
+// successor returns the transaction for the next producer, or for a resuming one; false if another has taken over.
 func (t *Transaction) successor(r Init) (Transaction, bool) {
 	next := *t
 	next.State, next.Start, next.Partitions, next.Before = Empty, None, nil, r.Epoch
@@ -89,26 +89,26 @@ func (t *Transaction) successor(r Init) (Transaction, bool) {
 		next.Previous, next.Producer, next.Epoch = t.Producer, r.Fresh, 0
 	case t.Epoch == None || r.Epoch == None || r.Epoch == t.Epoch:
 		next.Epoch = t.Epoch + 1
-	case r.Epoch == t.Before: // the answer to the first attempt was lost
+	case r.Epoch == t.Before: // the response to the first attempt was lost
 	default:
 		return next, false
 	}
 	return next, true
 }
 
-// awaitsID says that the coordinator has aborted a transaction of the last epoch on behalf of the producer with that epoch, which has not
-// been given its next id yet. A producer that was fenced has no Before.
+// awaitsID reports whether the coordinator aborted a transaction in the highest epoch on behalf of its producer, which
+// has not yet been given its next id. A fenced producer has no Before.
 func (t *Transaction) awaitsID(epoch int16) bool {
 	return t.Epoch > LastEpoch && t.Next == None && t.Before == LastEpoch && epoch == LastEpoch
 }
 
-// Join is an AddPartitionsToTxn request: partitions take part in the producer's transaction, which begins with the first.
+// Join is an AddPartitionsToTxn request. The first one starts the transaction.
 type Join struct {
 	ID         string
 	Producer   int64
 	Epoch      int16
 	Partitions []Partition
-	// Bumps says that the producer gets a new epoch with the end of each transaction.
+	// Bumps means that the producer gets a new epoch at the end of each transaction.
 	Bumps bool
 }
 
@@ -120,7 +120,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	if e != nil {
 		code = e.admits(r.Producer, r.Epoch)
 	}
-	if e != nil && (e.next != nil || code == kerr.ConcurrentTransactions) { // what comes next decides, and the producer may have been told of it
+	if e != nil && (e.next != nil || code == kerr.ConcurrentTransactions) { // the next state decides, and the producer may already know it
 		m.park(e, token, func() { m.Join(m.now, token, r) }, func(code kerr.Code) any { return code })
 		return
 	}
@@ -137,7 +137,7 @@ func (m *Transactions) Join(now int64, token fsm.Token, r Join) {
 	m.move(e, next, token, func(code kerr.Code) any { return code })
 }
 
-// admits says whether a producer may take part with partitions now.
+// admits checks whether a producer may add partitions now.
 func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 	switch {
 	case t.isNext(producer, epoch):
@@ -150,11 +150,11 @@ func (t *Transaction) admits(producer int64, epoch int16) kerr.Code {
 	return kerr.None
 }
 
-// granted says whether an epoch is one that producers are given.
+// granted reports whether an epoch is one that producers are given.
 func granted(epoch int16) bool { return epoch >= 0 && epoch <= LastEpoch }
 
-// isNext says whether a request is about the transaction that comes after this one, whose markers are on their way. The producer has been told already with
-// which id and epoch it goes on.
+// isNext reports whether a request is for the transaction after this one, whose markers are still in flight. The
+// producer already knows its next id and epoch.
 func (t *Transaction) isNext(producer int64, epoch int16) bool {
 	if t.Next != None {
 		return t.State.ending() && producer == t.Next && epoch == 0
@@ -184,7 +184,8 @@ type End struct {
 	Producer int64
 	Epoch    int16
 	Commit   bool
-	// Bumps says that the producer takes a new epoch from the answer; Fresh is an id never used before, for when there is none left.
+	// Bumps means that the producer takes a new epoch from the response; Fresh is an unused id, for when epochs run
+	// out.
 	Bumps bool
 	Fresh int64
 }
@@ -212,7 +213,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 		m.Respond(token, Granted{kerr.None, e.Producer, e.Epoch})
 		return
 	}
-	// Bumps is this request's, however the partitions have joined: they refuse a marker that claims a new epoch and has the old one.
+	// Use this request's Bumps, however the partitions joined: they refuse a marker that claims a bump it lacks.
 	next.State, next.Updated, next.Bumps = PrepareAbort, now, r.Bumps
 	if r.Commit {
 		next.State = PrepareCommit
@@ -233,7 +234,7 @@ func (m *Transactions) End(now int64, token fsm.Token, r End) {
 	m.grant(e, next, token, after)
 }
 
-// grant has a transaction become next, and answers with after once that is replicated.
+// grant moves a transaction to next, and replies with after once that is replicated.
 func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after Granted) {
 	m.move(e, next, token, func(code kerr.Code) any {
 		if code != kerr.None {
@@ -243,14 +244,14 @@ func (m *Transactions) grant(e *entry, next Transaction, token fsm.Token, after 
 	})
 }
 
-// mayEnd says whether a transaction can end as asked, or has done so already: then the request is a repetition.
+// mayEnd checks whether a transaction can end as requested, or already has, in which case the request is a retry.
 func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 	bumped := r.Bumps && e.Producer == r.Producer && e.Epoch == r.Epoch+1 && (r.Epoch < LastEpoch || e.Next != None || e.awaitsID(r.Epoch))
 	overflowed := r.Bumps && e.Previous == r.Producer && r.Epoch == LastEpoch && e.Epoch == 0
 	repeated := e.Bumps && (bumped || overflowed)
 	decided := e.State != Empty && e.State != Ongoing
 	switch {
-	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // first: the producer may have been told of what comes next
+	case r.Bumps && (e.next != nil || e.isNext(r.Producer, r.Epoch)): // checked first: the producer may already know the next state
 		return kerr.ConcurrentTransactions, false
 	case e.Producer != r.Producer && !overflowed:
 		return kerr.InvalidProducerIDMapping, false
@@ -269,7 +270,7 @@ func (e *entry) mayEnd(r End) (code kerr.Code, done bool) {
 		return kerr.InvalidTxnState, false
 	case decided && same && (repeated || !r.Bumps):
 		return kerr.None, true
-	case r.Bumps && !r.Commit && !repeated: // an empty transaction; its epoch is over all the same
+	case r.Bumps && !r.Commit && !repeated: // an empty transaction still ends its epoch
 		return kerr.None, false
 	}
 	return kerr.InvalidTxnState, false

@@ -13,23 +13,22 @@ import (
 type Config struct {
 	// TimeoutMax bounds the timeout that a producer may ask for (transaction.max.timeout.ms).
 	TimeoutMax int64
-	// Expiration is how long a transactional id is kept after its last transaction (transactional.id.expiration.ms); 0: for ever.
+	// Expiration is how long an idle transactional id is kept (transactional.id.expiration.ms); 0: forever.
 	Expiration int64
 	// IDsMax bounds the transactional ids that producers may add; 0: no bound.
 	IDsMax int
 }
 
 const (
-	// idBytesMax bounds a new transactional id. Longer ones that older releases have stored go on working.
+	// idBytesMax bounds a new transactional id. Longer ones that older releases stored keep working.
 	idBytesMax = 1024
-	// writeTimeout is how long a request waits for its record to be replicated; its client may try again then.
+	// writeTimeout is how long a request waits for its record to be replicated before the client may retry.
 	writeTimeout = 5000
-	// lookPeriod is how often transactions are looked at whose time may be up.
+	// lookPeriod is how often transactions are checked for timeouts.
 	lookPeriod = 1000
 )
 
-// Markers is an effect that the machine wants: every partition of a transaction gets a marker that says how it ended. Marked reports that
-// all have it.
+// Markers is the effect that writes a marker to every partition of a transaction. Marked reports its completion.
 type Markers struct {
 	ID         string
 	Producer   int64
@@ -39,25 +38,25 @@ type Markers struct {
 	Partitions []Partition
 }
 
-// Transactions are those of one partition of __transaction_state: a fsm.Machine. Methods for requests take the time in milliseconds, and
-// reply by Ready.
+// Transactions is the fsm.Machine for one partition of __transaction_state. Request methods take the time in
+// milliseconds, and reply through Ready.
 type Transactions struct {
 	fsm.Outbox
 	cfg    Config
 	now    int64
 	byID   map[string]*entry
-	all    []*entry  // the same, in an order that depends on nothing but what happened
+	all    []*entry  // the same entries, in a deterministic order
 	parked []*parked // of all transactions, oldest first
 	loaded bool
 	lookAt int64
 }
 
-// entry is a transaction as its newest replicated record has it.
+// entry is a transaction as of its latest replicated record.
 type entry struct {
 	Transaction
-	// next is what it becomes if a record on its way is replicated; nil: none is on its way.
+	// next is the state in the record in flight, or nil if there is none.
 	next   *Transaction
-	place  int // in all
+	place  int // index in all
 	parked []*parked
 }
 
@@ -125,7 +124,7 @@ func (m *Transactions) Tick(now int64) {
 	}
 }
 
-// Marked reports that the markers of a transaction are in all of its partitions, or that these are gone.
+// Marked records that each partition of a transaction has its marker or no longer exists.
 func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16) {
 	m.now = now
 	if e := m.byID[id]; e != nil && e.State.ending() && e.Producer == producer && e.Epoch == epoch {
@@ -134,7 +133,6 @@ func (m *Transactions) Marked(now int64, id string, producer int64, epoch int16)
 	}
 }
 
-// add makes an entry.
 func (m *Transactions) add(t Transaction) *entry {
 	e := &entry{Transaction: t, place: len(m.all)}
 	m.byID[t.ID] = e
@@ -142,7 +140,6 @@ func (m *Transactions) add(t Transaction) *entry {
 	return e
 }
 
-// forget removes an entry.
 func (m *Transactions) forget(e *entry) {
 	last := m.all[len(m.all)-1]
 	m.all[e.place], last.place = last, e.place
@@ -150,7 +147,7 @@ func (m *Transactions) forget(e *entry) {
 	delete(m.byID, e.ID)
 }
 
-// move has a transaction become next once that is replicated. The request, if any, is answered with what reply makes of the outcome.
+// move switches a transaction to next once that is replicated. The request, if any, gets reply's value for the outcome.
 func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply func(kerr.Code) any) {
 	e.next = &next
 	m.Send(&fsm.Flight{
@@ -167,12 +164,12 @@ func (m *Transactions) move(e *entry, next Transaction, token fsm.Token, reply f
 	}, next.record())
 }
 
-// record is the transaction as the log keeps it.
+// record encodes the transaction for the log.
 func (t *Transaction) record() fsm.Record {
 	return fsm.Record{Key: appendKey(nil, t.ID), Value: t.appendValue(nil)}
 }
 
-// settle wants what follows from the state that a transaction has reached.
+// settle starts whatever follows from the state that a transaction has reached.
 func (m *Transactions) settle(e *entry) {
 	switch {
 	case !e.State.ending():
@@ -186,19 +183,19 @@ func (m *Transactions) settle(e *entry) {
 	}
 }
 
-// fence aborts a transaction in the place of its producer, which is shut out by a higher epoch.
+// fence aborts a transaction and fences its producer with a higher epoch.
 func (m *Transactions) fence(e *entry) {
 	next := e.Transaction
 	next.State, next.Updated, next.Before = PrepareAbort, m.now, None
-	next.Epoch++ // there is one above LastEpoch for this
+	next.Epoch++ // one epoch above LastEpoch is reserved for this
 	if e.Bumps && e.Epoch < LastEpoch {
-		next.Epoch++ // one more would be what the producer itself ends the transaction with
+		next.Epoch++ // a single bump is what the producer itself would end the transaction with
 	}
 	m.move(e, next, 0, nil)
 }
 
-// timeOut aborts a transaction whose time is up. For a producer with an epoch for each transaction that is as if it had asked for the abort: once
-// it does, it learns its next epoch and goes on. Other producers are fenced.
+// timeOut aborts an expired transaction. A producer that bumps its epoch per transaction is treated as if it had asked
+// for the abort: when it does, it learns its next epoch and continues. Other producers are fenced.
 func (m *Transactions) timeOut(e *entry) {
 	if !e.Bumps {
 		m.fence(e)
@@ -207,15 +204,15 @@ func (m *Transactions) timeOut(e *entry) {
 	m.abortFor(e)
 }
 
-// abortFor aborts a transaction on behalf of its producer, which may go on in the next epoch or, after the last, with another id.
+// abortFor aborts on behalf of the producer, which may continue in the next epoch or, after the last, with a new id.
 func (m *Transactions) abortFor(e *entry) {
 	next := e.Transaction
 	next.State, next.Updated, next.Before, next.Epoch = PrepareAbort, m.now, e.Epoch, e.Epoch+1
 	m.move(e, next, 0, nil)
 }
 
-// complete ends a transaction whose markers are written. Nothing waits for the record that says so, and the first record of the next transaction
-// may share its batch: if the log gets neither, the next coordinator writes the markers again, which changes nothing.
+// complete ends a transaction whose markers are written. Nothing waits for its record, which may share a batch with the
+// next transaction's first: if both are lost, the next coordinator harmlessly writes the markers again.
 func (m *Transactions) complete(e *entry) {
 	next := e.Transaction
 	next.Updated, next.Partitions = m.now, nil
@@ -249,4 +246,12 @@ func (m *Transactions) List() []Transaction {
 	}
 	slices.SortFunc(out, func(a, b Transaction) int { return cmp.Compare(a.ID, b.ID) })
 	return out
+}
+
+// Due implements fsm.Timed.
+func (m *Transactions) Due() int64 {
+	if len(m.all) == 0 {
+		return math.MaxInt64
+	}
+	return m.lookAt
 }

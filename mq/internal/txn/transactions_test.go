@@ -64,7 +64,7 @@ func (d *desk) drain() {
 	}
 }
 
-// ask returns what a request is answered.
+// ask returns the reply to a request.
 func ask[R any](d *desk, request func(token fsm.Token)) R {
 	d.token++
 	request(d.token)
@@ -115,7 +115,8 @@ func (d *desk) state() State {
 
 var one, two = Partition{"t", 0}, Partition{"s", 3}
 
-// A transaction from its beginning to its end, with and without an epoch for each, over one coordinator and over several.
+// A transaction from its beginning to its end, with and without an epoch for each, over one coordinator and over
+// several.
 func TestOneAfterAnother(t *testing.T) {
 	for name, bumps := range map[string]bool{"as before Kafka 4": false, "an epoch for each": true} {
 		for moves, move := range map[string]func(*desk) *desk{"stays": func(d *desk) *desk { return d }, "moves": (*desk).next} {
@@ -324,7 +325,7 @@ func TestFailures(t *testing.T) {
 	require.Equal(t, CompleteCommit, d.state())
 }
 
-// Whoever waits for a record that is not replicated in time is told so, and so is everybody when the coordinator moves.
+// A request fails if its record is not replicated in time, and all requests fail when the coordinator moves.
 func TestWaiting(t *testing.T) {
 	m := New(Config{TimeoutMax: 1000})
 	m.Tick(0)

@@ -1,61 +1,59 @@
-// Package fsm is what package coordinator asks of the state machines that it carries: values in, values out.
+// Package fsm defines the pure state machines that package coordinator replicates.
 package fsm
 
 import "github.com/vivarium-go/vivarium/mq/internal/kerr"
 
-// Machine is a coordinator's state for one partition of an internal topic, while one broker leads that. It does no I/O, reads no clock and
-// starts no goroutine; it is called by one goroutine at a time, and whatever it wants done comes out of Ready. Its own methods take requests.
-//
-// What it holds is what its partition's records say: a change counts once its record is replicated, which Written reports.
+// Machine is a coordinator's state for one partition of an internal topic, while one broker leads it. It does no I/O,
+// reads no clock and starts no goroutine. One goroutine at a time calls it, and its output comes from Ready. Each
+// implementation adds methods for its requests. A change counts once Written reports its record replicated.
 type Machine interface {
-	// Load takes one record of the partition, oldest first, before anything else is called. It keeps neither key nor value. A record that it
-	// returns an error for is passed over.
+	// Load replays one record, oldest first, before any other call. It retains neither key nor value. A record for
+	// which it returns an error is skipped.
 	Load(offset int64, key, value []byte) error
-	// Tick moves time to now, in milliseconds, many times a second. The first Tick says that everything has been loaded.
+	// Tick advances time to now, in milliseconds, many times a second. The first Tick means that loading is complete.
 	Tick(now int64)
-	// Ready returns what is to be done and forgets it; false if there is nothing.
+	// Ready returns and clears the pending output; false if there is none.
 	Ready() (Ready, bool)
-	// Written reports that a write's records are replicated, from offset on, or why they are not. Writes complete in their order, but for those
-	// that are refused.
+	// Written reports that a write is replicated at offset, or why not. Writes complete in order, except refused ones.
 	Written(id uint64, offset int64, code kerr.Code)
-	// Fail ends the machine: every request that waits for a reply gets one that says code. Nothing but Ready is called afterwards.
+	// Fail ends the machine and replies to every waiting request with code. Only Ready is called afterwards.
 	Fail(code kerr.Code)
 }
 
-// Timed is a Machine with deadlines that no request waits for, such as the end of a member's session. It is ticked at those, too.
+// Timed is a Machine that is also ticked at deadlines for which no request waits, such as a session's end.
 type Timed interface {
-	// Due returns the earliest of them after a Tick, in milliseconds; math.MaxInt64 if there is none.
+	// Due returns the earliest deadline after a Tick, in milliseconds; math.MaxInt64 if there is none.
 	Due() int64
 }
 
-// Transactional is a Machine whose partition has records of transactions too. They count from the marker that commits them, at the place where
-// they are themselves: a record behind them that is none of a transaction stays the newer one. Other machines are not shown them.
+// Transactional is a Machine that also loads transactional records. They take effect at their commit marker but keep
+// their own position: a later non-transactional record stays the newer one. Other machines never see them.
 type Transactional interface {
 	Machine
 	// LoadTxn is Load for a record of a producer's transaction.
 	LoadTxn(offset int64, producer int64, key, value []byte) error
-	// LoadMarker takes the end of a producer's transaction, in order with the records.
+	// LoadMarker replays the end of a producer's transaction, in log order.
 	LoadMarker(offset int64, producer int64, commit bool)
 }
 
-// Token names a request whose reply comes later. It is never 0.
+// Token identifies a request whose reply comes later. It is never 0.
 type Token uint64
 
-// Ready is what a machine wants done, in order.
+// Ready is a machine's output, in order.
 type Ready struct {
 	Writes  []Write
 	Replies []Reply
-	// Effects are what else is to be done outside, in values that the machine and coordinator.Config.Effect have agreed on. Those that have not
-	// begun when the machine ends are dropped: the next one takes them from its records.
+	// Effects are passed to coordinator.Config.Effect. Those that have not started when the machine ends are dropped:
+	// the next machine derives them from its records.
 	Effects []any
 }
 
-// Write is some records that reach the partition together or not at all.
+// Write is a set of records that is appended atomically.
 type Write struct {
-	// ID is the machine's name for it.
+	// ID identifies the write in Machine.Written.
 	ID      uint64
 	Records []Record
-	// Txn, if set, makes them part of a transaction. Written says then that they are replicated, not that they count.
+	// Txn, if set, makes the records transactional. Written then means replicated, not committed.
 	Txn *Txn
 }
 
@@ -63,16 +61,16 @@ type Write struct {
 type Txn struct {
 	Producer int64
 	Epoch    int16
-	// Guard is what the log has given for a transaction that begins there with this write, 0 if it is under way (partition.Partition.Guard).
+	// Guard is partition.Partition.Guard's result if this write starts the transaction in the log, and otherwise 0.
 	Guard uint64
 }
 
 // Record is a record of an internal topic. A nil value is a tombstone.
 type Record struct{ Key, Value []byte }
 
-// Reply answers a request.
+// Reply is the response to a request.
 type Reply struct {
 	Token Token
-	// Value is of the type that the request's answer has.
+	// Value has the response type of the request.
 	Value any
 }

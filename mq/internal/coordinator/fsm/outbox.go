@@ -6,20 +6,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Outbox gathers what a machine wants done, and knows what follows each of its writes. The zero value is empty.
+// Outbox collects a machine's output and tracks its writes in flight. The zero value is empty.
 type Outbox struct {
 	ready   Ready
 	flights []*Flight // oldest first
 	last    uint64
 }
 
-// Flight is a write on its way to the log.
+// Flight is a write in flight.
 type Flight struct {
 	id uint64
-	// Then is called once the records are replicated, from offset on, or are not. It may be nil.
+	// Then is called when the records are replicated at offset, or have failed. It may be nil.
 	Then func(offset int64, code kerr.Code)
-	// Token names the request that waits for the write, 0: none. It is answered with what Reply makes of the outcome, after Then; at
-	// the deadline, in milliseconds, with COORDINATOR_NOT_AVAILABLE, though the write goes on.
+	// Token is the waiting request, or 0. After Then it gets Reply's value for the outcome. At Deadline, in
+	// milliseconds, it gets the value for COORDINATOR_NOT_AVAILABLE, although the write continues.
 	Token    Token
 	Reply    func(code kerr.Code) any
 	Deadline int64
@@ -32,7 +32,7 @@ func (o *Outbox) Ready() (Ready, bool) {
 	return rd, len(rd.Writes) > 0 || len(rd.Replies) > 0 || len(rd.Effects) > 0
 }
 
-// Send queues records that are appended together.
+// Send queues records to be appended atomically.
 func (o *Outbox) Send(f *Flight, records ...Record) {
 	o.last++
 	f.id = o.last
@@ -48,7 +48,7 @@ func (o *Outbox) Respond(token Token, value any) {
 // Want adds an effect.
 func (o *Outbox) Want(effect any) { o.ready.Effects = append(o.ready.Effects, effect) }
 
-// Flying is how many writes are on their way.
+// Flying returns the number of writes in flight.
 func (o *Outbox) Flying() int { return len(o.flights) }
 
 // Written implements Machine.
@@ -58,7 +58,7 @@ func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
 		return
 	}
 	f := o.flights[i]
-	copy(o.flights[1:i+1], o.flights[:i]) // none, as a rule: the oldest completes first
+	copy(o.flights[1:i+1], o.flights[:i]) // usually copies nothing: the oldest completes first
 	o.flights[0] = nil
 	o.flights = o.flights[1:]
 	if f.Then != nil {
@@ -67,7 +67,7 @@ func (o *Outbox) Written(id uint64, offset int64, code kerr.Code) {
 	o.land(f, code)
 }
 
-// Expire answers the requests whose deadline has passed.
+// Expire fails the requests whose deadline has passed.
 func (o *Outbox) Expire(now int64) {
 	for _, f := range o.flights {
 		if now <= f.Deadline {
@@ -77,7 +77,7 @@ func (o *Outbox) Expire(now int64) {
 	}
 }
 
-// Fail implements Machine, as far as requests wait for writes.
+// Fail implements Machine for the requests that wait for writes.
 func (o *Outbox) Fail(code kerr.Code) {
 	for _, f := range o.flights {
 		o.land(f, code)
@@ -85,7 +85,7 @@ func (o *Outbox) Fail(code kerr.Code) {
 	o.flights = nil
 }
 
-// land answers the request that waits for a write, unless it has its answer.
+// land replies to the request that waits for a write, unless it already has a reply.
 func (o *Outbox) land(f *Flight, code kerr.Code) {
 	if f.Token != 0 {
 		o.Respond(f.Token, f.Reply(code))

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// client is a consumer. It has one request on its way at most.
+// client is a consumer. It has one request in flight at most.
 type client struct {
 	w            *world
 	modern       bool // of KIP-848
@@ -21,10 +21,12 @@ type client struct {
 	// positions are those of the partitions that it has; assigned is what it was last told to have.
 	positions map[int32]int64
 	assigned  []int32
-	// rejoin says that a classic member is to join; divided is how many partitions it has divided as the leader, -1 if another round is due.
+	// rejoin says that a classic member is to join; divided is how many partitions it has divided as the leader, -1 if
+	// another round is due.
 	rejoin  bool
 	divided int32
-	// sent is when the last request left. Until lease the session certainly lasts; afterwards the client goes on as a zombie would.
+	// sent is when the last request left. Until lease the session certainly lasts; afterwards the client goes on as a
+	// zombie would.
 	sent, lease, stall time.Duration
 	retiring, dead     bool
 }
@@ -125,7 +127,7 @@ func (c *client) consume() {
 	}
 }
 
-// commit commits the positions, and goes on whatever the answer is.
+// commit commits the positions, and goes on whatever the response is.
 func (c *client) commit(then func()) {
 	w := c.w
 	req := group.Commit{Group: name, Member: c.id, Instance: c.instance, Generation: c.epoch, Epochs: c.modern}

@@ -27,7 +27,8 @@ func TestSim(t *testing.T) {
 	}.Test(t)
 }
 
-// TestMutants puts known bugs back and demands that the simulator finds them. Without the flag it only checks that they still apply.
+// TestMutants puts known bugs back and demands that the simulator finds them. Without the flag it only checks that they
+// still apply.
 //
 //	go test ./mq/internal/mqsim/groupsim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {

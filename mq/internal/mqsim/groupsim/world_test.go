@@ -34,7 +34,8 @@ type world struct {
 	r   *rand.Rand
 	err error
 
-	// What the seed has drawn: no faults at all; classic members keep their partitions while they join; how often writes fail; the members' client id and host.
+	// What the seed has drawn: no faults at all; classic members keep their partitions while they join; how often
+	// writes fail; the members' client id and host.
 	gentle, cooperative bool
 	failing             float64
 	padding             string
@@ -45,13 +46,14 @@ type world struct {
 	m       *consumergroup.Groups
 	listed  consumergroup.Listed // the group when it was last looked at
 	log     []fsm.Record
-	queue   []fsm.Write // on their way to the log
+	queue   []fsm.Write // in flight to the log
 	token   fsm.Token
 	replies map[fsm.Token]func(any)
 
 	clients []*client // alive, oldest first
 	ids     int
-	// committed is the greatest offset whose commit was acknowledged, delivered the one after the last record that any member got.
+	// committed is the greatest offset whose commit was acknowledged, delivered the one after the last record that any
+	// member got.
 	committed, delivered map[int32]int64
 }
 
@@ -92,7 +94,7 @@ func (w *world) grow() {
 	w.m.SetTopics(w.topic)
 }
 
-// elect replaces the coordinator. The next one finds the first few of the writes that were on their way.
+// elect replaces the coordinator. The next one finds the first few of the writes that were in flight.
 func (w *world) elect() {
 	kept := w.r.IntN(len(w.queue) + 1)
 	w.e.Tracef("another coordinator finds %d of %d writes", kept, len(w.queue))
@@ -206,13 +208,14 @@ func (w *world) ask(request func(fsm.Token), reply func(any)) {
 	w.act()
 }
 
-// answer replies to a request that the coordinator answers at once.
+// answer sends a response that the coordinator gives at once.
 func (w *world) answer(t fsm.Token, reply any) {
 	w.replies[t](reply)
 	delete(w.replies, t)
 }
 
-// call sends a client's request and calls done with the answer. If either is lost the client takes its next turn instead.
+// call sends a client's request and calls done with the response. If either is lost the client takes its next turn
+// instead.
 func call[R any](c *client, request func(fsm.Token), done func(R)) {
 	w := c.w
 	travel := func(arrive func()) {

@@ -253,7 +253,8 @@ func (l *leader) once(change int64, tell func()) {
 	}
 }
 
-// hand gives a member its record. A durable lock holds across leaders, and every delivery that a member has begun is counted.
+// hand gives a member its record. A durable lock holds across leaders, and every delivery that a member has begun is
+// counted.
 func (q *queue) hand(l *leader, h share.Holder, d share.Delivery, k *held) {
 	if f := q.facts[d.Offset]; q.set.DurableLocks && k.holder != 0 && q.now() < k.told {
 		if last := f.lock; last != nil {

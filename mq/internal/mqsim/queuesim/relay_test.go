@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// relays is a relay.Hub with clients that ask and answer, stall and lose their connections. Each may have two subscriptions.
+// relays is a relay.Hub whose clients request, reply, stall and lose connections. Each may have two subscriptions.
 type relays struct {
 	*world
 	hub       *relay.Hub

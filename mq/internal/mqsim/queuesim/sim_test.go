@@ -33,7 +33,8 @@ func TestSim(t *testing.T) {
 	}.Test(t)
 }
 
-// TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still apply.
+// TestMutants puts bugs in and demands that the simulator finds them. Without the flag it only checks that they still
+// apply.
 //
 //	go test ./mq/internal/mqsim/queuesim -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) { sim.Mutants{Dir: "../..", Seeds: "1-200"}.Test(t) }
@@ -146,7 +147,8 @@ type lastBatch struct {
 	records int
 }
 
-// send offers the partition a batch, and calls appended if it is new there. The batch or its answer may be lost or late.
+// send offers the partition a batch, and calls appended if it is new there. The batch or its response may be lost or
+// late.
 func (p producers) send(w *world, spec batch.Spec, records int, appended func()) delay.Outcome {
 	arrive := func() delay.Outcome {
 		switch last, known := p[spec.ProducerID]; {

@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// client is a producer with a transactional id. Others with the same id may have come after it: then it is a zombie, and goes on until it is told.
+// client is a producer with a transactional id. Others with the same id may have come after it: then it is a zombie,
+// and goes on until it is told.
 type client struct {
 	w        *world
 	id       string
@@ -150,7 +151,8 @@ func (c *client) join(t *txnTruth, chosen []int32) {
 	})
 }
 
-// write sends batches to each partition, and ends the transaction when all are acknowledged, or one cannot be, or it has no patience.
+// write sends batches to each partition, and ends the transaction when all are acknowledged, or one cannot be, or it
+// has no patience.
 func (c *client) write(t *txnTruth, to []int32) {
 	left, failed := len(to), false
 	done := func(ok bool) {
@@ -248,7 +250,7 @@ func (c *client) end(t *txnTruth, commit bool) {
 		c.w.e.Mark(map[bool]string{true: "committed", false: "aborted"}[commit])
 		if c.bumps {
 			c.take(g)
-			c.unsettled = false // what is on its way belongs to an epoch that is over
+			c.unsettled = false // what is in flight belongs to an epoch that is over
 		}
 		if c.unsettled {
 			c.init(c.producer, c.epoch)

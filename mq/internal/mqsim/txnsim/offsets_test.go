@@ -91,7 +91,8 @@ func (c *client) fetchOffset(done func(int64)) {
 	})
 }
 
-// commitOffset is a TxnOffsetCommit. It has no sequence, so that only an epoch for each transaction keeps a late one out of the next.
+// commitOffset is a TxnOffsetCommit. It has no sequence, so that only an epoch for each transaction keeps a late one
+// out of the next.
 func (c *client) commitOffset(t *txnTruth, done func(ok bool)) {
 	spec := batch.Spec{ProducerID: c.producer, ProducerEpoch: c.epoch, BaseSequence: batch.NoSequence}
 	c.send(t, !c.bumps, func(reply func(kerr.Code)) {
@@ -107,7 +108,8 @@ func (c *client) commitOffset(t *txnTruth, done func(ok bool)) {
 	}, done)
 }
 
-// finalOffsets checks that the transactions that count have consumed each offset once (K26), and that a new coordinator knows where they ended.
+// finalOffsets checks that the transactions that count have consumed each offset once (K26), and that a new coordinator
+// knows where they ended.
 func (w *world) finalOffsets() {
 	next := map[string]int64{}
 	for _, t := range w.txns {

@@ -130,7 +130,7 @@ func (p *part) replicate() {
 	p.advance()
 }
 
-// advance moves the high watermark, and answers who waited for that.
+// advance moves the high watermark, and releases its waiters.
 func (p *part) advance() {
 	hw := p.leader().LEO()
 	if !p.alone {
@@ -190,7 +190,7 @@ func (w *world) codeOf(err error) kerr.Code {
 	return kerr.KafkaStorageError
 }
 
-// appended answers when an append is replicated.
+// appended responds when an append is replicated.
 func (p *part) appended(a partition.Appended, err error, reply func(kerr.Code)) {
 	if err != nil {
 		reply(p.w.codeOf(err))

@@ -68,11 +68,12 @@ func (w *world) deliver(fn func()) {
 	w.e.After(d, fn)
 }
 
-// patience is how long an answer is waited for.
+// patience is how long a response is waited for.
 const patience = 250 * time.Millisecond
 
-// call sends a request and calls done once: with the answer, or false if it takes too long. The request may still arrive then, behind others that
-// were sent later, unless it is prompt: as if it had been given up with its connection before anybody read it.
+// call sends a request and calls done once: with the answer, or false if it takes too long. The request may still
+// arrive then, behind others that were sent later, unless it is prompt: as if it had been given up with its connection
+// before anybody read it.
 func call[T any](w *world, prompt bool, ask func(reply func(T)), done func(answer T, ok bool)) {
 	over := false
 	finish := func(answer T, ok bool) {

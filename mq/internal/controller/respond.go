@@ -10,8 +10,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// answer replies to the requests that are done, as the znodes show.
-func (c *Controller) answer() {
+// respond replies to the requests that are done, as the znodes show.
+func (c *Controller) respond() {
 	if !c.role.Active || c.none() {
 		return
 	}
@@ -21,7 +21,7 @@ func (c *Controller) answer() {
 	}
 	for _, name := range touched {
 		if r := c.creations[name]; r != nil {
-			c.answerCreation(name, r)
+			c.respondToCreation(name, r)
 		}
 	}
 	for _, name := range touched {
@@ -56,8 +56,8 @@ func (c *Controller) answer() {
 			c.refuse(r.token, kerr.RequestTimedOut, "the deletion of topic %q could not be written", name)
 		}
 	}
-	c.answerElections()
-	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.answerShutdown)
+	c.respondToElections()
+	c.shutdowns = slices.DeleteFunc(c.shutdowns, c.respondToShutdown)
 }
 
 // quiet reports whether nothing about the topic as a whole is under way.
@@ -76,7 +76,7 @@ func (c *Controller) complete(t *topic) bool {
 	return true
 }
 
-func (c *Controller) answerCreation(name string, r *creation) {
+func (c *Controller) respondToCreation(name string, r *creation) {
 	t := c.topics[name]
 	if t != nil && t.exists && t.deleting && t.value.ID == r.topic.ID {
 		c.endCreation(name, kerr.UnknownTopicOrPartition, "topic %q was deleted", name) // or it would be created again when it is gone
@@ -93,7 +93,7 @@ func (c *Controller) answerCreation(name string, r *creation) {
 	}
 }
 
-func (c *Controller) answerElections() {
+func (c *Controller) respondToElections() {
 	for _, tp := range slices.SortedFunc(maps.Keys(c.elections), compareTP) {
 		e := c.elections[tp]
 		t := c.topics[tp.Topic]
@@ -134,8 +134,8 @@ func compareTP(a, b TopicPartition) int {
 	return cmp.Or(cmp.Compare(a.Topic, b.Topic), cmp.Compare(a.Partition, b.Partition))
 }
 
-// answerShutdown answers a shutdown once nothing is under way that could still take leadership from the broker.
-func (c *Controller) answerShutdown(r shutdown) bool {
+// respondToShutdown answers a shutdown once nothing is under way that could still take leadership from the broker.
+func (c *Controller) respondToShutdown(r shutdown) bool {
 	if _, ok := c.leaving[r.broker]; !ok {
 		c.refuse(r.token, kerr.StaleBrokerEpoch, "broker %d has gone or come back meanwhile", r.broker)
 		return true
