@@ -114,7 +114,7 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	stop()
 	conn.Close()
 	if err != nil {
-		return nil, fmt.Errorf("%w: %w", backend.ErrAnswerLost, err)
+		return nil, fmt.Errorf("%w: %w", backend.ErrResponseLost, err)
 	}
 	if sealed {
 		if resp, err = backend.Unseal(req, resp); err != nil {

@@ -12,13 +12,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// access is what the client of a call may do, by the ACLs as they were when the request arrived, or at the last renew. It is nil if the client may do everything: there is no
-// authorizer, or the client is a super user. can and need take a nil access.
+// access authorizes the client of a call, by the ACLs as of the request's arrival or the last renew. It is nil if there
+// is no authorizer or the client is a super user. can and need accept a nil access, and allow everything.
 type access struct {
 	cl     *call
 	client acl.Client
 	img    *meta.Image
-	// amendments complete the handler's answer.
+	// amendments change the handler's response before it is sent.
 	amendments []func(kmsg.Response)
 }
 
@@ -38,15 +38,15 @@ func (s *Server) accessOf(cl *call) *access {
 
 // rule authorizes the requests of one API before their handler runs.
 type rule struct {
-	// upTo is the last version that the rule was written for: a later one may name resources in new ways.
+	// upTo is the last version that the rule was written for. A later version may name resources in new ways.
 	upTo int16
-	// check takes what is refused out of the request. It returns false if it has answered the call.
+	// check removes the denied resources from the request. It returns false if it has responded itself.
 	check func(*access) bool
 }
 
-// ruled makes a rule of a function that puts refusals into an empty response. If that returns false they are the answer. Otherwise the handler runs, and
-// the function has had them added to the handler's answer.
-func ruled[Req kmsg.Request, Resp kmsg.Response](upTo int16, check func(a *access, req Req, refusals Resp) bool) rule {
+// newRule makes a rule of a function that writes denials into an empty response. If check returns false, that response
+// is sent. Otherwise the handler runs, and check must have registered amendments for its denials.
+func newRule[Req kmsg.Request, Resp kmsg.Response](upTo int16, check func(a *access, req Req, refusals Resp) bool) rule {
 	return rule{upTo, func(a *access) bool {
 		refusals := response[Resp](a.cl)
 		if check(a, a.cl.req.(Req), refusals) {
@@ -61,7 +61,7 @@ func ruled[Req kmsg.Request, Resp kmsg.Response](upTo int16, check func(a *acces
 	}}
 }
 
-// authorize applies the rule of the call's API, and says whether the handler is to run. A request without a rule ends its connection.
+// authorize applies the API's rule, and reports whether the handler is to run. Without a rule the connection ends.
 func (a *access) authorize() (bool, error) {
 	r, ok := rules[a.cl.key]
 	if !ok || a.cl.version > r.upTo {
@@ -70,28 +70,30 @@ func (a *access) authorize() (bool, error) {
 	return r.check(a), nil
 }
 
-// amend has the handler's answer changed before it is sent, on the goroutine that sends it.
+// amend registers a change to the handler's response, which runs on the goroutine that sends it.
 func amend[Resp kmsg.Response](a *access, change func(Resp)) {
 	a.amendments = append(a.amendments, func(resp kmsg.Response) { change(resp.(Resp)) })
 }
 
-// sift takes out of a request's list what judge refuses, and returns the refusals. A list that was not nil does not become nil, which often means "all".
-func sift[T, R any](asked *[]T, judge func(*T) kerr.Code, refusal func(item *T, code int16) R) (refused []R) {
-	kept := (*asked)[:0]
-	for i := range *asked {
-		item := &(*asked)[i]
-		if code := judge(item); code != kerr.None {
+// removeDenied removes the items that check denies from a request's list, and returns a refusal for each. The list
+// never becomes nil, which often means "all".
+func removeDenied[T, R any](requested *[]T, check func(*T) kerr.Code, refusal func(item *T, code int16) R) (refused []R) {
+	kept := (*requested)[:0]
+	for i := range *requested {
+		item := &(*requested)[i]
+		if code := check(item); code != kerr.None {
 			refused = append(refused, refusal(item, int16(code)))
 		} else {
 			kept = append(kept, *item)
 		}
 	}
-	*asked = kept
+	*requested = kept
 	return refused
 }
 
-// beside has a list of refusals added to the same list of the handler's answer. It returns whether the handler has anything to do with what is left.
-func beside[Resp kmsg.Response, R any](a *access, left int, refusals Resp, list func(Resp) *[]R) bool {
+// mergeDenied has a list of refusals appended to the same list of the handler's response. It reports whether the
+// handler is to run: it is not if there are refusals and no item is left.
+func mergeDenied[Resp kmsg.Response, R any](a *access, left int, refusals Resp, list func(Resp) *[]R) bool {
 	refused := *list(refusals)
 	if len(refused) == 0 {
 		return true
@@ -100,13 +102,13 @@ func beside[Resp kmsg.Response, R any](a *access, left int, refusals Resp, list 
 	return left > 0
 }
 
-// passes puts a code into the refusal of a whole request, and says that there is none.
-func passes(field *int16, code kerr.Code) bool {
+// permits stores the error code for a whole request in field, and reports whether it is None.
+func permits(field *int16, code kerr.Code) bool {
 	*field = int16(code)
 	return code == kerr.None
 }
 
-// can says whether the client may do something. It is for what is left out silently, or has another way.
+// can reports whether the client may do something. Unlike need it logs nothing, so it suits filters and alternatives.
 func (a *access) can(op acl.Operation, t acl.Type, name string) bool {
 	if a != nil && t == acl.Topic {
 		return a.canTopic(op, name)
@@ -118,13 +120,13 @@ func (a *access) grants(v acl.Verdict) bool {
 	return !a.img.ACLsHidden && (v == acl.Allowed || v == acl.NoACL && a.cl.c.s.cfg.Authorizer.AllowEveryoneIfNoACLFound)
 }
 
-// need returns None if the client may do something, and else logs that and returns the code for the resource's type.
+// need returns None if the client may do something. Otherwise it logs the denial and returns its error code.
 func (a *access) need(op acl.Operation, t acl.Type, name string) kerr.Code {
 	if a.can(op, t, name) {
 		return kerr.None
 	}
 	level := slog.LevelInfo
-	if op == acl.ClusterAction { // most likely a broker, and then replication stands still
+	if op == acl.ClusterAction { // the client is most likely a broker, whose replication then stalls
 		level = slog.LevelWarn
 	}
 	a.cl.c.s.accessLog.log(level, "access denied", "principal", fmt.Sprintf("%.300s", a.client.Principal), "host", a.client.Host,
@@ -146,7 +148,8 @@ func (a *access) needCluster(op acl.Operation) kerr.Code {
 	return a.need(op, acl.Cluster, acl.ClusterName)
 }
 
-// needTopic is need for a topic that goes by its id from a version of the request on. An unknown id is refused here: the handler might know it by then.
+// needTopic is need for a topic that requests name by id from version idsFrom on. It refuses an unknown id itself,
+// because the handler might know the id by the time it runs.
 func (a *access) needTopic(op acl.Operation, name string, id [16]byte, idsFrom int16) kerr.Code {
 	if a.cl.version >= idsFrom {
 		if name = topicName(a.img, id); name == "" {
@@ -156,10 +159,9 @@ func (a *access) needTopic(op acl.Operation, name string, id [16]byte, idsFrom i
 	return a.need(op, acl.Topic, name)
 }
 
-// sees says that the client may know of a topic.
-func (a *access) sees(topic string) bool { return a.can(acl.Describe, acl.Topic, topic) }
+func (a *access) canDescribe(topic string) bool { return a.can(acl.Describe, acl.Topic, topic) }
 
-// narrow leaves of the operations that an answer lists (KIP-430) those that the client may do. A negative value says that none were asked for.
+// narrow reduces the authorized operations in a response (KIP-430) to the client's. A negative value: not requested.
 func (a *access) narrow(operations *int32, t acl.Type, name string) {
 	for op := acl.Read; *operations > 0 && int(op) < len(acl.Operations); op++ {
 		if *operations&(1<<op) != 0 && !a.can(op, t, name) {

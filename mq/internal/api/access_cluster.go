@@ -12,7 +12,7 @@ import (
 
 // The rules for configurations and for the cluster itself.
 
-// narrowCluster is narrow for the cluster: a client that may not describe it is told of no operation.
+// narrowCluster is narrow for the cluster. A client that may not describe the cluster gets no operations.
 func (a *access) narrowCluster(operations *int32) {
 	if *operations > 0 && !a.canCluster(acl.Describe) {
 		*operations = 0
@@ -35,17 +35,17 @@ func (a *access) needConfigs(op acl.Operation, kind kmsg.ConfigResourceType, nam
 	return a.needCluster(op)
 }
 
-func (a *access) describeConfigs(req *kmsg.DescribeConfigsRequest, no *kmsg.DescribeConfigsResponse) bool {
-	no.Resources = sift(&req.Resources, func(r *kmsg.DescribeConfigsRequestResource) kerr.Code {
+func (a *access) describeConfigs(req *kmsg.DescribeConfigsRequest, denied *kmsg.DescribeConfigsResponse) bool {
+	denied.Resources = removeDenied(&req.Resources, func(r *kmsg.DescribeConfigsRequestResource) kerr.Code {
 		return a.needConfigs(acl.DescribeConfigs, r.ResourceType, r.ResourceName)
 	}, func(r *kmsg.DescribeConfigsRequestResource, code int16) kmsg.DescribeConfigsResponseResource {
 		return kmsg.DescribeConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})
-	return beside(a, len(req.Resources), no, func(r *kmsg.DescribeConfigsResponse) *[]kmsg.DescribeConfigsResponseResource { return &r.Resources })
+	return mergeDenied(a, len(req.Resources), denied, func(r *kmsg.DescribeConfigsResponse) *[]kmsg.DescribeConfigsResponseResource { return &r.Resources })
 }
 
-func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfigsResponse) bool {
-	no.Resources = sift(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
+func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, denied *kmsg.AlterConfigsResponse) bool {
+	denied.Resources = removeDenied(&req.Resources, func(r *kmsg.AlterConfigsRequestResource) kerr.Code {
 		changes := map[string]*string{}
 		for _, c := range r.Configs {
 			changes[c.Name] = new(text(c.Value))
@@ -54,11 +54,11 @@ func (a *access) alterConfigs(req *kmsg.AlterConfigsRequest, no *kmsg.AlterConfi
 	}, func(r *kmsg.AlterConfigsRequestResource, code int16) kmsg.AlterConfigsResponseResource {
 		return kmsg.AlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})
-	return beside(a, len(req.Resources), no, func(r *kmsg.AlterConfigsResponse) *[]kmsg.AlterConfigsResponseResource { return &r.Resources })
+	return mergeDenied(a, len(req.Resources), denied, func(r *kmsg.AlterConfigsResponse) *[]kmsg.AlterConfigsResponseResource { return &r.Resources })
 }
 
-func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsRequest, no *kmsg.IncrementalAlterConfigsResponse) bool {
-	no.Resources = sift(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
+func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsRequest, denied *kmsg.IncrementalAlterConfigsResponse) bool {
+	denied.Resources = removeDenied(&req.Resources, func(r *kmsg.IncrementalAlterConfigsRequestResource) kerr.Code {
 		changes := map[string]*string{} // the handler refuses a key that is named twice
 		for _, c := range r.Configs {
 			if changes[c.Name] = nil; c.Op != kmsg.IncrementalAlterConfigOpDelete {
@@ -69,85 +69,85 @@ func (a *access) incrementalAlterConfigs(req *kmsg.IncrementalAlterConfigsReques
 	}, func(r *kmsg.IncrementalAlterConfigsRequestResource, code int16) kmsg.IncrementalAlterConfigsResponseResource {
 		return kmsg.IncrementalAlterConfigsResponseResource{ResourceType: r.ResourceType, ResourceName: r.ResourceName, ErrorCode: code}
 	})
-	return beside(a, len(req.Resources), no, func(r *kmsg.IncrementalAlterConfigsResponse) *[]kmsg.IncrementalAlterConfigsResponseResource {
+	return mergeDenied(a, len(req.Resources), denied, func(r *kmsg.IncrementalAlterConfigsResponse) *[]kmsg.IncrementalAlterConfigsResponseResource {
 		return &r.Resources
 	})
 }
 
-func (a *access) electLeaders(req *kmsg.ElectLeadersRequest, no *kmsg.ElectLeadersResponse) bool {
-	if passes(&no.ErrorCode, a.needCluster(acl.Alter)) {
+func (a *access) electLeaders(req *kmsg.ElectLeadersRequest, denied *kmsg.ElectLeadersResponse) bool {
+	if permits(&denied.ErrorCode, a.needCluster(acl.Alter)) {
 		return true
 	}
 	for _, t := range req.Topics {
 		out := kmsg.ElectLeadersResponseTopic{Topic: t.Topic}
 		for _, p := range t.Partitions {
-			out.Partitions = append(out.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: no.ErrorCode})
+			out.Partitions = append(out.Partitions, kmsg.ElectLeadersResponseTopicPartition{Partition: p, ErrorCode: denied.ErrorCode})
 		}
-		no.Topics = append(no.Topics, out)
+		denied.Topics = append(denied.Topics, out)
 	}
 	return false
 }
 
-func (a *access) controlledShutdown(_ *kmsg.ControlledShutdownRequest, no *kmsg.ControlledShutdownResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.ClusterAction))
+func (a *access) controlledShutdown(_ *kmsg.ControlledShutdownRequest, denied *kmsg.ControlledShutdownResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.ClusterAction))
 }
 
-func (a *access) envelope(_ *kmsg.EnvelopeRequest, no *kmsg.EnvelopeResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.ClusterAction))
+func (a *access) envelope(_ *kmsg.EnvelopeRequest, denied *kmsg.EnvelopeResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.ClusterAction))
 }
 
-func (a *access) describeACLs(_ *kmsg.DescribeACLsRequest, no *kmsg.DescribeACLsResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+func (a *access) describeACLs(_ *kmsg.DescribeACLsRequest, denied *kmsg.DescribeACLsResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.Describe))
 }
 
-func (a *access) createACLs(req *kmsg.CreateACLsRequest, no *kmsg.CreateACLsResponse) bool {
+func (a *access) createACLs(req *kmsg.CreateACLsRequest, denied *kmsg.CreateACLsResponse) bool {
 	code := a.needCluster(acl.Alter)
-	no.Results = slices.Repeat([]kmsg.CreateACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Creations))
+	denied.Results = slices.Repeat([]kmsg.CreateACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Creations))
 	return code == kerr.None
 }
 
-func (a *access) deleteACLs(req *kmsg.DeleteACLsRequest, no *kmsg.DeleteACLsResponse) bool {
+func (a *access) deleteACLs(req *kmsg.DeleteACLsRequest, denied *kmsg.DeleteACLsResponse) bool {
 	code := a.needCluster(acl.Alter)
-	no.Results = slices.Repeat([]kmsg.DeleteACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Filters))
+	denied.Results = slices.Repeat([]kmsg.DeleteACLsResponseResult{{ErrorCode: int16(code)}}, len(req.Filters))
 	return code == kerr.None
 }
 
-func (a *access) describeClientQuotas(_ *kmsg.DescribeClientQuotasRequest, no *kmsg.DescribeClientQuotasResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.DescribeConfigs))
+func (a *access) describeClientQuotas(_ *kmsg.DescribeClientQuotasRequest, denied *kmsg.DescribeClientQuotasResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.DescribeConfigs))
 }
 
-func (a *access) alterClientQuotas(req *kmsg.AlterClientQuotasRequest, no *kmsg.AlterClientQuotasResponse) bool {
+func (a *access) alterClientQuotas(req *kmsg.AlterClientQuotasRequest, denied *kmsg.AlterClientQuotasResponse) bool {
 	code := a.needCluster(acl.AlterConfigs)
 	for i := range req.Entries {
-		no.Entries = append(no.Entries, alteredQuota(&req.Entries[i], backend.Outcome{Code: code}))
+		denied.Entries = append(denied.Entries, alteredQuota(&req.Entries[i], backend.Outcome{Code: code}))
 	}
 	return code == kerr.None
 }
 
-func (a *access) describeUserSCRAMCredentials(req *kmsg.DescribeUserSCRAMCredentialsRequest, no *kmsg.DescribeUserSCRAMCredentialsResponse) bool {
+func (a *access) describeUserSCRAMCredentials(req *kmsg.DescribeUserSCRAMCredentialsRequest, denied *kmsg.DescribeUserSCRAMCredentialsResponse) bool {
 	code := a.needCluster(acl.Describe)
 	for _, u := range req.Users {
-		no.Results = append(no.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{User: u.Name, ErrorCode: int16(code)})
+		denied.Results = append(denied.Results, kmsg.DescribeUserSCRAMCredentialsResponseResult{User: u.Name, ErrorCode: int16(code)})
 	}
-	return passes(&no.ErrorCode, code)
+	return permits(&denied.ErrorCode, code)
 }
 
-func (a *access) alterUserSCRAMCredentials(req *kmsg.AlterUserSCRAMCredentialsRequest, no *kmsg.AlterUserSCRAMCredentialsResponse) bool {
+func (a *access) alterUserSCRAMCredentials(req *kmsg.AlterUserSCRAMCredentialsRequest, denied *kmsg.AlterUserSCRAMCredentialsResponse) bool {
 	code := a.needCluster(acl.Alter)
 	for _, user := range alteredUsers(req) {
-		no.Results = append(no.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(code)})
+		denied.Results = append(denied.Results, kmsg.AlterUserSCRAMCredentialsResponseResult{User: user, ErrorCode: int16(code)})
 	}
 	return code == kerr.None
 }
 
-func (a *access) alterReassignments(_ *kmsg.AlterPartitionAssignmentsRequest, no *kmsg.AlterPartitionAssignmentsResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.Alter))
+func (a *access) alterReassignments(_ *kmsg.AlterPartitionAssignmentsRequest, denied *kmsg.AlterPartitionAssignmentsResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.Alter))
 }
 
-func (a *access) listReassignments(_ *kmsg.ListPartitionReassignmentsRequest, no *kmsg.ListPartitionReassignmentsResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+func (a *access) listReassignments(_ *kmsg.ListPartitionReassignmentsRequest, denied *kmsg.ListPartitionReassignmentsResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.Describe))
 }
 
-func (a *access) describeLogDirs(_ *kmsg.DescribeLogDirsRequest, no *kmsg.DescribeLogDirsResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.Describe))
+func (a *access) describeLogDirs(_ *kmsg.DescribeLogDirsRequest, denied *kmsg.DescribeLogDirsResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.Describe))
 }

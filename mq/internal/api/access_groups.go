@@ -12,8 +12,8 @@ import (
 
 // The rules for groups and their offsets.
 
-func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, no *kmsg.FindCoordinatorResponse) bool {
-	judge := func(key *string) kerr.Code {
+func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, denied *kmsg.FindCoordinatorResponse) bool {
+	check := func(key *string) kerr.Code {
 		switch req.CoordinatorType {
 		case coordinatorGroup:
 			return a.need(acl.Describe, acl.Group, *key)
@@ -23,35 +23,35 @@ func (a *access) findCoordinator(req *kmsg.FindCoordinatorRequest, no *kmsg.Find
 		return a.needCluster(acl.ClusterAction)
 	}
 	if req.Version < findManyVersion {
-		no.NodeID, no.Port = -1, -1
-		return passes(&no.ErrorCode, judge(&req.CoordinatorKey))
+		denied.NodeID, denied.Port = -1, -1
+		return permits(&denied.ErrorCode, check(&req.CoordinatorKey))
 	}
 	req.CoordinatorKeys = distinct(req.CoordinatorKeys)
-	no.Coordinators = sift(&req.CoordinatorKeys, judge, func(key *string, code int16) kmsg.FindCoordinatorResponseCoordinator {
+	denied.Coordinators = removeDenied(&req.CoordinatorKeys, check, func(key *string, code int16) kmsg.FindCoordinatorResponseCoordinator {
 		return kmsg.FindCoordinatorResponseCoordinator{Key: *key, NodeID: -1, Port: -1, ErrorCode: code}
 	})
-	return beside(a, len(req.CoordinatorKeys), no, func(r *kmsg.FindCoordinatorResponse) *[]kmsg.FindCoordinatorResponseCoordinator {
+	return mergeDenied(a, len(req.CoordinatorKeys), denied, func(r *kmsg.FindCoordinatorResponse) *[]kmsg.FindCoordinatorResponseCoordinator {
 		return &r.Coordinators
 	})
 }
 
-func (a *access) joinGroup(req *kmsg.JoinGroupRequest, no *kmsg.JoinGroupResponse) bool {
-	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+func (a *access) joinGroup(req *kmsg.JoinGroupRequest, denied *kmsg.JoinGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
 }
 
-func (a *access) syncGroup(req *kmsg.SyncGroupRequest, no *kmsg.SyncGroupResponse) bool {
-	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+func (a *access) syncGroup(req *kmsg.SyncGroupRequest, denied *kmsg.SyncGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
 }
 
-func (a *access) heartbeat(req *kmsg.HeartbeatRequest, no *kmsg.HeartbeatResponse) bool {
-	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+func (a *access) heartbeat(req *kmsg.HeartbeatRequest, denied *kmsg.HeartbeatResponse) bool {
+	return permits(&denied.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
 }
 
-func (a *access) leaveGroup(req *kmsg.LeaveGroupRequest, no *kmsg.LeaveGroupResponse) bool {
-	return passes(&no.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
+func (a *access) leaveGroup(req *kmsg.LeaveGroupRequest, denied *kmsg.LeaveGroupResponse) bool {
+	return permits(&denied.ErrorCode, a.need(acl.Read, acl.Group, req.Group))
 }
 
-// needSubscription says why the client may not be a member of a group with these topics.
+// needSubscription checks that the client may be a member of a group with these topics.
 func (a *access) needSubscription(group string, topics []string) kerr.Code {
 	code := a.need(acl.Read, acl.Group, group)
 	for i := 0; code == kerr.None && i < len(topics); i++ {
@@ -60,33 +60,33 @@ func (a *access) needSubscription(group string, topics []string) kerr.Code {
 	return code
 }
 
-// consumerGroupHeartbeat also keeps topics that a regular expression has found from a member that may not know of them.
-func (a *access) consumerGroupHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest, no *kmsg.ConsumerGroupHeartbeatResponse) bool {
+// consumerGroupHeartbeat also hides assigned topics that the member may not describe, which a regex can match.
+func (a *access) consumerGroupHeartbeat(req *kmsg.ConsumerGroupHeartbeatRequest, denied *kmsg.ConsumerGroupHeartbeatResponse) bool {
 	amend(a, func(resp *kmsg.ConsumerGroupHeartbeatResponse) {
 		if resp.Assignment == nil {
 			return
 		}
 		img := a.cl.c.s.backend.Metadata.Image() // the assignment may be newer than the request
 		resp.Assignment.Topics = slices.DeleteFunc(resp.Assignment.Topics, func(t kmsg.ConsumerGroupHeartbeatResponseAssignmentTopic) bool {
-			return !a.sees(topicName(img, t.TopicID))
+			return !a.canDescribe(topicName(img, t.TopicID))
 		})
 	})
-	return passes(&no.ErrorCode, a.needSubscription(req.Group, req.SubscribedTopicNames))
+	return permits(&denied.ErrorCode, a.needSubscription(req.Group, req.SubscribedTopicNames))
 }
 
 func (a *access) needDescribeGroup(name *string) kerr.Code {
 	return a.need(acl.Describe, acl.Group, *name)
 }
 
-func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, no *kmsg.ConsumerGroupDescribeResponse) bool {
+func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, denied *kmsg.ConsumerGroupDescribeResponse) bool {
 	refusal := func(name *string, code int16) kmsg.ConsumerGroupDescribeResponseGroup {
 		g := kmsg.NewConsumerGroupDescribeResponseGroup()
 		g.Group, g.ErrorCode = *name, code
 		return g
 	}
 	req.Groups = distinct(req.Groups)
-	no.Groups = sift(&req.Groups, a.needDescribeGroup, refusal)
-	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.sees(t.Topic) }
+	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, refusal)
+	hidden := func(t kmsg.AssignmentTopicPartition) bool { return !a.canDescribe(t.Topic) }
 	amend(a, func(resp *kmsg.ConsumerGroupDescribeResponse) {
 		for i := range resp.Groups {
 			g := &resp.Groups[i]
@@ -98,14 +98,14 @@ func (a *access) consumerGroupDescribe(req *kmsg.ConsumerGroupDescribeRequest, n
 			}
 		}
 	})
-	return beside(a, len(req.Groups), no, func(r *kmsg.ConsumerGroupDescribeResponse) *[]kmsg.ConsumerGroupDescribeResponseGroup {
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.ConsumerGroupDescribeResponse) *[]kmsg.ConsumerGroupDescribeResponseGroup {
 		return &r.Groups
 	})
 }
 
-func (a *access) describeGroups(req *kmsg.DescribeGroupsRequest, no *kmsg.DescribeGroupsResponse) bool {
+func (a *access) describeGroups(req *kmsg.DescribeGroupsRequest, denied *kmsg.DescribeGroupsResponse) bool {
 	req.Groups = distinct(req.Groups)
-	no.Groups = sift(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
+	denied.Groups = removeDenied(&req.Groups, a.needDescribeGroup, func(name *string, code int16) kmsg.DescribeGroupsResponseGroup {
 		g := kmsg.NewDescribeGroupsResponseGroup()
 		g.Group, g.ErrorCode = *name, code
 		return g
@@ -115,7 +115,7 @@ func (a *access) describeGroups(req *kmsg.DescribeGroupsRequest, no *kmsg.Descri
 			a.narrow(&resp.Groups[i].AuthorizedOperations, acl.Group, resp.Groups[i].Group)
 		}
 	})
-	return beside(a, len(req.Groups), no, func(r *kmsg.DescribeGroupsResponse) *[]kmsg.DescribeGroupsResponseGroup { return &r.Groups })
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.DescribeGroupsResponse) *[]kmsg.DescribeGroupsResponseGroup { return &r.Groups })
 }
 
 func (a *access) listGroups(_ *kmsg.ListGroupsRequest, _ *kmsg.ListGroupsResponse) bool {
@@ -127,18 +127,18 @@ func (a *access) listGroups(_ *kmsg.ListGroupsRequest, _ *kmsg.ListGroupsRespons
 	return true
 }
 
-func (a *access) deleteGroups(req *kmsg.DeleteGroupsRequest, no *kmsg.DeleteGroupsResponse) bool {
-	no.Groups = sift(&req.Groups, func(name *string) kerr.Code {
+func (a *access) deleteGroups(req *kmsg.DeleteGroupsRequest, denied *kmsg.DeleteGroupsResponse) bool {
+	denied.Groups = removeDenied(&req.Groups, func(name *string) kerr.Code {
 		return a.need(acl.Delete, acl.Group, *name)
 	}, func(name *string, code int16) kmsg.DeleteGroupsResponseGroup {
 		return kmsg.DeleteGroupsResponseGroup{Group: *name, ErrorCode: code}
 	})
-	return beside(a, len(req.Groups), no, func(r *kmsg.DeleteGroupsResponse) *[]kmsg.DeleteGroupsResponseGroup { return &r.Groups })
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.DeleteGroupsResponse) *[]kmsg.DeleteGroupsResponseGroup { return &r.Groups })
 }
 
-func (a *access) offsetCommit(req *kmsg.OffsetCommitRequest, no *kmsg.OffsetCommitResponse) bool {
+func (a *access) offsetCommit(req *kmsg.OffsetCommitRequest, denied *kmsg.OffsetCommitResponse) bool {
 	whole := a.need(acl.Read, acl.Group, req.Group)
-	no.Topics = sift(&req.Topics, func(t *kmsg.OffsetCommitRequestTopic) kerr.Code {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetCommitRequestTopic) kerr.Code {
 		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, offsetIDsVersion))
 	}, func(t *kmsg.OffsetCommitRequestTopic, code int16) kmsg.OffsetCommitResponseTopic {
 		out := kmsg.OffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -147,26 +147,27 @@ func (a *access) offsetCommit(req *kmsg.OffsetCommitRequest, no *kmsg.OffsetComm
 		}
 		return out
 	})
-	return whole == kerr.None && beside(a, len(req.Topics), no, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
+	return whole == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetCommitResponse) *[]kmsg.OffsetCommitResponseTopic { return &r.Topics })
 }
 
-// offsetFetch refuses groups before the handler, and topics in its answer: one that was named has an error, others are left out.
-func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchResponse) bool {
+// offsetFetch checks groups before the handler, and topics after it. A denied topic gets an error if the request names
+// it, and is omitted otherwise.
+func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFetchResponse) bool {
 	if req.Version >= offsetFetchGroupsVersion {
-		return a.offsetFetchGroups(req, no)
+		return a.offsetFetchGroups(req, denied)
 	}
-	if !passes(&no.ErrorCode, a.needDescribeGroup(&req.Group)) {
-		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no code for the whole
+	if !permits(&denied.ErrorCode, a.needDescribeGroup(&req.Group)) {
+		for i := 0; req.Version < 2 && i < len(req.Topics); i++ { // these versions have no top-level error code
 			out := kmsg.OffsetFetchResponseTopic{Topic: req.Topics[i].Topic}
 			for _, p := range req.Topics[i].Partitions {
 				out.Partitions = append(out.Partitions, kmsg.OffsetFetchResponseTopicPartition(noOffset(p, kerr.GroupAuthorizationFailed)))
 			}
-			no.Topics = append(no.Topics, out)
+			denied.Topics = append(denied.Topics, out)
 		}
 		return false
 	}
 	amend(a, func(resp *kmsg.OffsetFetchResponse) {
-		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.sees(t.Topic) })
+		resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.OffsetFetchResponseTopic) bool { return req.Topics == nil && !a.canDescribe(t.Topic) })
 		for _, t := range resp.Topics {
 			code := a.need(acl.Describe, acl.Topic, t.Topic)
 			for i := 0; code != kerr.None && i < len(t.Partitions); i++ {
@@ -177,9 +178,9 @@ func (a *access) offsetFetch(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchR
 	return true
 }
 
-func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, no *kmsg.OffsetFetchResponse) bool {
-	req.Groups = once(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group })
-	no.Groups = sift(&req.Groups, func(g *kmsg.OffsetFetchRequestGroup) kerr.Code {
+func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, denied *kmsg.OffsetFetchResponse) bool {
+	req.Groups = distinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group })
+	denied.Groups = removeDenied(&req.Groups, func(g *kmsg.OffsetFetchRequestGroup) kerr.Code {
 		return a.needDescribeGroup(&g.Group)
 	}, func(g *kmsg.OffsetFetchRequestGroup, code int16) kmsg.OffsetFetchResponseGroup {
 		return kmsg.OffsetFetchResponseGroup{Group: g.Group, ErrorCode: code}
@@ -188,7 +189,7 @@ func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, no *kmsg.Offset
 		for i := range resp.Groups {
 			g, all := &resp.Groups[i], req.Groups[i].Topics == nil
 			g.Topics = slices.DeleteFunc(g.Topics, func(t kmsg.OffsetFetchResponseGroupTopic) bool {
-				return all && !a.sees(cmp.Or(t.Topic, topicName(a.img, t.TopicID)))
+				return all && !a.canDescribe(cmp.Or(t.Topic, topicName(a.img, t.TopicID)))
 			})
 			for _, t := range g.Topics {
 				code := a.needTopic(acl.Describe, t.Topic, t.TopicID, offsetIDsVersion)
@@ -198,14 +199,14 @@ func (a *access) offsetFetchGroups(req *kmsg.OffsetFetchRequest, no *kmsg.Offset
 			}
 		}
 	})
-	return beside(a, len(req.Groups), no, func(r *kmsg.OffsetFetchResponse) *[]kmsg.OffsetFetchResponseGroup { return &r.Groups })
+	return mergeDenied(a, len(req.Groups), denied, func(r *kmsg.OffsetFetchResponse) *[]kmsg.OffsetFetchResponseGroup { return &r.Groups })
 }
 
-func (a *access) offsetDelete(req *kmsg.OffsetDeleteRequest, no *kmsg.OffsetDeleteResponse) bool {
-	if !passes(&no.ErrorCode, a.need(acl.Delete, acl.Group, req.Group)) {
+func (a *access) offsetDelete(req *kmsg.OffsetDeleteRequest, denied *kmsg.OffsetDeleteResponse) bool {
+	if !permits(&denied.ErrorCode, a.need(acl.Delete, acl.Group, req.Group)) {
 		return false
 	}
-	refused := sift(&req.Topics, func(t *kmsg.OffsetDeleteRequestTopic) kerr.Code {
+	refused := removeDenied(&req.Topics, func(t *kmsg.OffsetDeleteRequestTopic) kerr.Code {
 		return a.need(acl.Read, acl.Topic, t.Topic)
 	}, func(t *kmsg.OffsetDeleteRequestTopic, code int16) kmsg.OffsetDeleteResponseTopic {
 		out := kmsg.OffsetDeleteResponseTopic{Topic: t.Topic}

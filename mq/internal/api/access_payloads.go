@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// The rules for topics that hold the payloads of other topics: a payload is as closed there as in its own topic.
+// The rules for topics that hold payloads of other topics. A client that may not read the source may not read these.
 
 // canTopic is can for a topic.
 func (a *access) canTopic(op acl.Operation, name string) bool {
@@ -29,19 +29,19 @@ func (a *access) canTopic(op acl.Operation, name string) bool {
 	return a.granted(op, name)
 }
 
-// granted says what the ACLs of a topic itself allow.
+// granted reports what a topic's own ACLs allow.
 func (a *access) granted(op acl.Operation, topic string) bool {
 	return a.grants(a.img.ACLs.Judge(a.client, op, acl.Topic, topic))
 }
 
-// canEveryTopic says whether no topic, present or future, is refused to the client.
+// canEveryTopic reports whether the client may do something to every topic, present or future.
 func (a *access) canEveryTopic(op acl.Operation) bool {
 	return a.grants(a.img.ACLs.JudgeEvery(a.client, op, acl.Topic))
 }
 
-// readsOwn says whether the client may read a topic, apart from dead letters. The topics of a queue's replies and
-// priorities are created on demand and often have no ACLs, so a wildcard or the lack of an ACL opens them only to the
-// users of the queue's topic. An ACL that names them is a decision, and holds.
+// readsOwn reports whether the client may read a topic, ignoring its dead letters. A queue's reply and priority topics
+// are created on demand and often have no ACLs. So a wildcard, or the lack of an ACL, opens them only to users of the
+// queue's topic. An ACL that names them always applies.
 func (a *access) readsOwn(topic string) bool {
 	if !a.granted(acl.Read, topic) {
 		return false
@@ -51,7 +51,7 @@ func (a *access) readsOwn(topic string) bool {
 		a.img.ACLs.JudgeNamed(a.client, acl.Read, acl.Topic, topic, len(queue)) == acl.Allowed
 }
 
-// queueTopicOf returns the topic whose replies, or messages of a higher priority, a topic has by its name; else "".
+// queueTopicOf returns the queue's topic for the name of a reply or priority topic, and otherwise "".
 func queueTopicOf(topic string) (queue string, replies bool) {
 	dot := strings.LastIndexByte(topic, '.')
 	if dot < 0 {
@@ -68,7 +68,7 @@ func queueTopicOf(topic string) (queue string, replies bool) {
 	return "", false
 }
 
-// readsLetterSources says whether the client may read every topic of which a topic holds dead letters.
+// readsLetterSources reports whether the client may read every source of the dead letters in a topic.
 func (a *access) readsLetterSources(topic string) bool {
 	t := a.img.Topics[topic]
 	if t == nil {
@@ -85,8 +85,8 @@ func (a *access) readsLetterSources(topic string) bool {
 	return true
 }
 
-// renew moves the access to the newest image, and says whether that is another. A request that has waited for records
-// calls it before it reads: the records may be the first dead letters of a source, or an ACL may have changed.
+// renew switches to the newest image, and reports whether that differs. A request that has waited for records calls it
+// before it reads: an ACL may have changed, or the records may be the first dead letters of a source.
 func (a *access) renew() bool {
 	if a == nil {
 		return false

@@ -12,12 +12,12 @@ import (
 
 // The rules for the records of partitions.
 
-func (a *access) produce(req *kmsg.ProduceRequest, no *kmsg.ProduceResponse) bool {
+func (a *access) produce(req *kmsg.ProduceRequest, denied *kmsg.ProduceResponse) bool {
 	whole := kerr.None
 	if req.TransactionID != nil {
 		whole = a.need(acl.Write, acl.Txn, *req.TransactionID)
 	}
-	no.Topics = sift(&req.Topics, func(t *kmsg.ProduceRequestTopic) kerr.Code {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.ProduceRequestTopic) kerr.Code {
 		return cmp.Or(whole, a.needTopic(acl.Write, t.Topic, t.TopicID, produceIDsVersion))
 	}, func(t *kmsg.ProduceRequestTopic, code int16) kmsg.ProduceResponseTopic {
 		out := kmsg.ProduceResponseTopic{Topic: strings.Clone(t.Topic), TopicID: t.TopicID}
@@ -28,10 +28,10 @@ func (a *access) produce(req *kmsg.ProduceRequest, no *kmsg.ProduceResponse) boo
 		}
 		return out
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.ProduceResponse) *[]kmsg.ProduceResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.ProduceResponse) *[]kmsg.ProduceResponseTopic { return &r.Topics })
 }
 
-// isFollower says that a request claims to be another replica's.
+// isFollower reports whether a request claims to come from another replica.
 func isFollower(req *kmsg.FetchRequest) bool {
 	if req.Version >= fetchReplicaStateVersion {
 		return req.ReplicaState.ID >= 0
@@ -39,13 +39,14 @@ func isFollower(req *kmsg.FetchRequest) bool {
 	return req.ReplicaID >= 0
 }
 
-// fetch refuses followers that are no brokers. A consumer's session has partitions that its request does not name, so the handler asks needFetch for each.
-func (a *access) fetch(req *kmsg.FetchRequest, no *kmsg.FetchResponse) bool {
+// fetch refuses followers that are not brokers. For consumers the handler calls needFetch, because a fetch session has
+// partitions that the request does not name.
+func (a *access) fetch(req *kmsg.FetchRequest, denied *kmsg.FetchResponse) bool {
 	if !isFollower(req) || a.needCluster(acl.ClusterAction) == kerr.None {
 		return true
 	}
 	if req.SessionEpoch > 0 {
-		return passes(&no.ErrorCode, kerr.FetchSessionIDNotFound)
+		return permits(&denied.ErrorCode, kerr.FetchSessionIDNotFound)
 	}
 	for _, t := range req.Topics {
 		out := kmsg.FetchResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -54,12 +55,12 @@ func (a *access) fetch(req *kmsg.FetchRequest, no *kmsg.FetchResponse) bool {
 			p.Partition, p.ErrorCode, p.HighWatermark, p.RecordBatches = t.Partitions[i].Partition, int16(kerr.TopicAuthorizationFailed), -1, []byte{}
 			out.Partitions = append(out.Partitions, p)
 		}
-		no.Topics = append(no.Topics, out)
+		denied.Topics = append(denied.Topics, out)
 	}
 	return false
 }
 
-// needFetch says why a Fetch that has passed its rule may not read a topic.
+// needFetch checks that a Fetch which has passed its rule may read a topic.
 func (a *access) needFetch(t topicRef, follower bool) kerr.Code {
 	if a == nil || follower {
 		return kerr.None
@@ -67,8 +68,8 @@ func (a *access) needFetch(t topicRef, follower bool) kerr.Code {
 	return a.needTopic(acl.Read, t.name, t.id, fetchIDsVersion)
 }
 
-func (a *access) listOffsets(req *kmsg.ListOffsetsRequest, no *kmsg.ListOffsetsResponse) bool {
-	no.Topics = sift(&req.Topics, func(t *kmsg.ListOffsetsRequestTopic) kerr.Code {
+func (a *access) listOffsets(req *kmsg.ListOffsetsRequest, denied *kmsg.ListOffsetsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.ListOffsetsRequestTopic) kerr.Code {
 		return a.need(acl.Describe, acl.Topic, t.Topic)
 	}, func(t *kmsg.ListOffsetsRequestTopic, code int16) kmsg.ListOffsetsResponseTopic {
 		out := kmsg.ListOffsetsResponseTopic{Topic: t.Topic}
@@ -79,14 +80,14 @@ func (a *access) listOffsets(req *kmsg.ListOffsetsRequest, no *kmsg.ListOffsetsR
 		}
 		return out
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.ListOffsetsResponse) *[]kmsg.ListOffsetsResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.ListOffsetsResponse) *[]kmsg.ListOffsetsResponseTopic { return &r.Topics })
 }
 
-func (a *access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, no *kmsg.OffsetForLeaderEpochResponse) bool {
+func (a *access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, denied *kmsg.OffsetForLeaderEpochResponse) bool {
 	if a.canCluster(acl.ClusterAction) {
 		return true
 	}
-	no.Topics = sift(&req.Topics, func(t *kmsg.OffsetForLeaderEpochRequestTopic) kerr.Code {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.OffsetForLeaderEpochRequestTopic) kerr.Code {
 		return a.need(acl.Describe, acl.Topic, t.Topic)
 	}, func(t *kmsg.OffsetForLeaderEpochRequestTopic, code int16) kmsg.OffsetForLeaderEpochResponseTopic {
 		out := kmsg.OffsetForLeaderEpochResponseTopic{Topic: t.Topic}
@@ -97,11 +98,11 @@ func (a *access) offsetForLeaderEpoch(req *kmsg.OffsetForLeaderEpochRequest, no 
 		}
 		return out
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.OffsetForLeaderEpochResponse) *[]kmsg.OffsetForLeaderEpochResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.OffsetForLeaderEpochResponse) *[]kmsg.OffsetForLeaderEpochResponseTopic { return &r.Topics })
 }
 
-func (a *access) deleteRecords(req *kmsg.DeleteRecordsRequest, no *kmsg.DeleteRecordsResponse) bool {
-	no.Topics = sift(&req.Topics, func(t *kmsg.DeleteRecordsRequestTopic) kerr.Code {
+func (a *access) deleteRecords(req *kmsg.DeleteRecordsRequest, denied *kmsg.DeleteRecordsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DeleteRecordsRequestTopic) kerr.Code {
 		return a.need(acl.Delete, acl.Topic, t.Topic)
 	}, func(t *kmsg.DeleteRecordsRequestTopic, code int16) kmsg.DeleteRecordsResponseTopic {
 		out := kmsg.DeleteRecordsResponseTopic{Topic: t.Topic}
@@ -110,11 +111,11 @@ func (a *access) deleteRecords(req *kmsg.DeleteRecordsRequest, no *kmsg.DeleteRe
 		}
 		return out
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.DeleteRecordsResponse) *[]kmsg.DeleteRecordsResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.DeleteRecordsResponse) *[]kmsg.DeleteRecordsResponseTopic { return &r.Topics })
 }
 
-func (a *access) describeProducers(req *kmsg.DescribeProducersRequest, no *kmsg.DescribeProducersResponse) bool {
-	no.Topics = sift(&req.Topics, func(t *kmsg.DescribeProducersRequestTopic) kerr.Code {
+func (a *access) describeProducers(req *kmsg.DescribeProducersRequest, denied *kmsg.DescribeProducersResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeProducersRequestTopic) kerr.Code {
 		return a.need(acl.Read, acl.Topic, t.Topic)
 	}, func(t *kmsg.DescribeProducersRequestTopic, code int16) kmsg.DescribeProducersResponseTopic {
 		out := kmsg.DescribeProducersResponseTopic{Topic: t.Topic}
@@ -123,5 +124,5 @@ func (a *access) describeProducers(req *kmsg.DescribeProducersRequest, no *kmsg.
 		}
 		return out
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.DescribeProducersResponse) *[]kmsg.DescribeProducersResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.DescribeProducersResponse) *[]kmsg.DescribeProducersResponseTopic { return &r.Topics })
 }

@@ -12,7 +12,7 @@ import (
 
 // The rules for topics as a whole. A client that may not describe a topic does not learn whether it exists.
 
-// needCreate says why the client may not create a topic.
+// needCreate checks that the client may create a topic.
 func (a *access) needCreate(topic string) kerr.Code {
 	if a.canCluster(acl.Create) {
 		return kerr.None
@@ -20,19 +20,19 @@ func (a *access) needCreate(topic string) kerr.Code {
 	return a.need(acl.Create, acl.Topic, topic)
 }
 
-// autoCreates says that the client's question about a topic may create it.
+// autoCreates reports whether the client's Metadata request may create a topic.
 func (a *access) autoCreates(topic string) bool {
-	return a == nil || a.sees(topic) && (a.canCluster(acl.Create) || a.can(acl.Create, acl.Topic, topic))
+	return a == nil || a.canDescribe(topic) && (a.canCluster(acl.Create) || a.can(acl.Create, acl.Topic, topic))
 }
 
-// metadata has the handler, which asks autoCreates, describe everything, and takes back what the client may not know.
+// metadata lets the handler describe everything, and then removes what the client may not see. See also autoCreates.
 func (a *access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) bool {
 	all := len(req.Topics) == 0
 	creates := a.cl.c.s.cfg.AutoCreates && (req.AllowAutoTopicCreation || req.Version < 4)
 	amend(a, func(resp *kmsg.MetadataResponse) {
 		a.narrowCluster(&resp.AuthorizedOperations)
 		if all {
-			resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return !a.sees(text(t.Topic)) })
+			resp.Topics = slices.DeleteFunc(resp.Topics, func(t kmsg.MetadataResponseTopic) bool { return !a.canDescribe(text(t.Topic)) })
 		}
 		for i := range resp.Topics {
 			t := &resp.Topics[i]
@@ -45,7 +45,7 @@ func (a *access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) b
 			}
 			if code == kerr.None {
 				a.narrow(&t.AuthorizedOperations, acl.Topic, *t.Topic)
-			} else { // the answer is in the order of the request, and repeats only what that says
+			} else { // the response is in the order of the request, so this reveals nothing new
 				*t = unknownTopic(req.Topics[i].Topic, req.Topics[i].TopicID, code)
 			}
 		}
@@ -53,11 +53,11 @@ func (a *access) metadata(req *kmsg.MetadataRequest, _ *kmsg.MetadataResponse) b
 	return true
 }
 
-// describeTopicPartitions names the topics that the client sees in a request for all: the cursor of a page would tell of the others.
-func (a *access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsRequest, no *kmsg.DescribeTopicPartitionsResponse) bool {
+// describeTopicPartitions rewrites a request for all topics to name the visible ones: a cursor would reveal others.
+func (a *access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsRequest, denied *kmsg.DescribeTopicPartitionsResponse) bool {
 	if len(req.Topics) == 0 {
 		for _, name := range a.img.TopicNames() {
-			if a.sees(name) {
+			if a.canDescribe(name) {
 				req.Topics = append(req.Topics, kmsg.DescribeTopicPartitionsRequestTopic{Topic: name})
 			}
 		}
@@ -68,7 +68,7 @@ func (a *access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsReques
 	req.Topics = slices.DeleteFunc(req.Topics, func(t kmsg.DescribeTopicPartitionsRequestTopic) bool {
 		return from.Partition >= 0 && t.Topic < from.Topic
 	})
-	no.Topics = sift(&req.Topics, func(t *kmsg.DescribeTopicPartitionsRequestTopic) kerr.Code {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.DescribeTopicPartitionsRequestTopic) kerr.Code {
 		return a.need(acl.Describe, acl.Topic, t.Topic)
 	}, func(t *kmsg.DescribeTopicPartitionsRequestTopic, code int16) kmsg.DescribeTopicPartitionsResponseTopic {
 		return describedPage(new(unknownTopic(new(t.Topic), [16]byte{}, kerr.Code(code))))
@@ -80,13 +80,13 @@ func (a *access) describeTopicPartitions(req *kmsg.DescribeTopicPartitionsReques
 		for i := range resp.Topics {
 			a.narrow(&resp.Topics[i].AuthorizedOperations, acl.Topic, text(resp.Topics[i].Topic))
 		}
-		resp.Topics = append(resp.Topics, no.Topics...)
+		resp.Topics = append(resp.Topics, denied.Topics...)
 	})
 	return len(req.Topics) > 0
 }
 
-func (a *access) createTopics(req *kmsg.CreateTopicsRequest, no *kmsg.CreateTopicsResponse) bool {
-	no.Topics = sift(&req.Topics, func(t *kmsg.CreateTopicsRequestTopic) kerr.Code {
+func (a *access) createTopics(req *kmsg.CreateTopicsRequest, denied *kmsg.CreateTopicsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.CreateTopicsRequestTopic) kerr.Code {
 		return a.needCreate(t.Topic)
 	}, func(t *kmsg.CreateTopicsRequestTopic, code int16) kmsg.CreateTopicsResponseTopic {
 		out := kmsg.NewCreateTopicsResponseTopic()
@@ -100,40 +100,40 @@ func (a *access) createTopics(req *kmsg.CreateTopicsRequest, no *kmsg.CreateTopi
 			}
 		}
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.CreateTopicsResponse) *[]kmsg.CreateTopicsResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.CreateTopicsResponse) *[]kmsg.CreateTopicsResponseTopic { return &r.Topics })
 }
 
-func (a *access) deleteTopics(req *kmsg.DeleteTopicsRequest, no *kmsg.DeleteTopicsResponse) bool {
-	byName := sift(&req.TopicNames, func(name *string) kerr.Code {
+func (a *access) deleteTopics(req *kmsg.DeleteTopicsRequest, denied *kmsg.DeleteTopicsResponse) bool {
+	byName := removeDenied(&req.TopicNames, func(name *string) kerr.Code {
 		return a.needDelete(*name)
 	}, func(name *string, code int16) kmsg.DeleteTopicsResponseTopic {
 		return kmsg.DeleteTopicsResponseTopic{Topic: new(*name), ErrorCode: code}
 	})
-	no.Topics = append(byName, sift(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
+	denied.Topics = append(byName, removeDenied(&req.Topics, func(t *kmsg.DeleteTopicsRequestTopic) kerr.Code {
 		switch {
 		case t.Topic == nil:
 			return cmp.Or(a.needTopic(acl.Describe, "", t.TopicID, 0), a.needTopic(acl.Delete, "", t.TopicID, 0))
 		case t.TopicID != [16]byte{}:
-			return kerr.InvalidRequest // name and id might be of two topics
+			return kerr.InvalidRequest // name and id might refer to two topics
 		}
 		return a.needDelete(*t.Topic)
 	}, func(t *kmsg.DeleteTopicsRequestTopic, code int16) kmsg.DeleteTopicsResponseTopic {
 		out := kmsg.DeleteTopicsResponseTopic{Topic: t.Topic, TopicID: t.TopicID, ErrorCode: code}
-		if name := topicName(a.img, t.TopicID); t.Topic == nil && a.sees(name) {
+		if name := topicName(a.img, t.TopicID); t.Topic == nil && a.canDescribe(name) {
 			out.Topic = optional(name)
 		}
 		return out
 	})...)
-	return beside(a, len(req.Topics)+len(req.TopicNames), no, func(r *kmsg.DeleteTopicsResponse) *[]kmsg.DeleteTopicsResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics)+len(req.TopicNames), denied, func(r *kmsg.DeleteTopicsResponse) *[]kmsg.DeleteTopicsResponseTopic { return &r.Topics })
 }
 
 func (a *access) needDelete(topic string) kerr.Code { return a.need(acl.Delete, acl.Topic, topic) }
 
-func (a *access) createPartitions(req *kmsg.CreatePartitionsRequest, no *kmsg.CreatePartitionsResponse) bool {
-	no.Topics = sift(&req.Topics, func(t *kmsg.CreatePartitionsRequestTopic) kerr.Code {
+func (a *access) createPartitions(req *kmsg.CreatePartitionsRequest, denied *kmsg.CreatePartitionsResponse) bool {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.CreatePartitionsRequestTopic) kerr.Code {
 		return a.need(acl.Alter, acl.Topic, t.Topic)
 	}, func(t *kmsg.CreatePartitionsRequestTopic, code int16) kmsg.CreatePartitionsResponseTopic {
 		return kmsg.CreatePartitionsResponseTopic{Topic: t.Topic, ErrorCode: code}
 	})
-	return beside(a, len(req.Topics), no, func(r *kmsg.CreatePartitionsResponse) *[]kmsg.CreatePartitionsResponseTopic { return &r.Topics })
+	return mergeDenied(a, len(req.Topics), denied, func(r *kmsg.CreatePartitionsResponse) *[]kmsg.CreatePartitionsResponseTopic { return &r.Topics })
 }

@@ -13,22 +13,22 @@ import (
 
 // The rules for producers' ids and transactions.
 
-// brokersJoinVersion is the first version of AddPartitionsToTxn that brokers send, and no producer.
+// brokersJoinVersion is the first version of AddPartitionsToTxn that only brokers send.
 const brokersJoinVersion = 4
 
-func (a *access) initProducerID(req *kmsg.InitProducerIDRequest, no *kmsg.InitProducerIDResponse) bool {
-	no.ProducerEpoch = -1
+func (a *access) initProducerID(req *kmsg.InitProducerIDRequest, denied *kmsg.InitProducerIDResponse) bool {
+	denied.ProducerEpoch = -1
 	if req.TransactionalID != nil {
-		return passes(&no.ErrorCode, a.need(acl.Write, acl.Txn, *req.TransactionalID))
+		return permits(&denied.ErrorCode, a.need(acl.Write, acl.Txn, *req.TransactionalID))
 	}
 	some := a.img.ACLs.JudgeSome(a.client, acl.Write, acl.Topic)
-	return a.grants(some) || passes(&no.ErrorCode, a.needCluster(acl.IdempotentWrite))
+	return a.grants(some) || permits(&denied.ErrorCode, a.needCluster(acl.IdempotentWrite))
 }
 
 // addPartitionsToTxn adds no partition if one is refused.
-func (a *access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, no *kmsg.AddPartitionsToTxnResponse) bool {
+func (a *access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, denied *kmsg.AddPartitionsToTxnResponse) bool {
 	if req.Version >= brokersJoinVersion {
-		return passes(&no.ErrorCode, a.needCluster(acl.ClusterAction))
+		return permits(&denied.ErrorCode, a.needCluster(acl.ClusterAction))
 	}
 	whole := a.need(acl.Write, acl.Txn, req.TransactionalID)
 	refused := whole != kerr.None
@@ -46,23 +46,23 @@ func (a *access) addPartitionsToTxn(req *kmsg.AddPartitionsToTxnRequest, no *kms
 			}
 			out.Partitions = append(out.Partitions, kmsg.AddPartitionsToTxnResponseTopicPartition{Partition: p, ErrorCode: int16(cmp.Or(code, otherwise))})
 		}
-		no.Topics = append(no.Topics, out)
+		denied.Topics = append(denied.Topics, out)
 	}
 	return !refused
 }
 
-func (a *access) addOffsetsToTxn(req *kmsg.AddOffsetsToTxnRequest, no *kmsg.AddOffsetsToTxnResponse) bool {
-	return passes(&no.ErrorCode, cmp.Or(a.need(acl.Write, acl.Txn, req.TransactionalID), a.need(acl.Read, acl.Group, req.Group)))
+func (a *access) addOffsetsToTxn(req *kmsg.AddOffsetsToTxnRequest, denied *kmsg.AddOffsetsToTxnResponse) bool {
+	return permits(&denied.ErrorCode, cmp.Or(a.need(acl.Write, acl.Txn, req.TransactionalID), a.need(acl.Read, acl.Group, req.Group)))
 }
 
-func (a *access) endTxn(req *kmsg.EndTxnRequest, no *kmsg.EndTxnResponse) bool {
-	return passes(&no.ErrorCode, a.need(acl.Write, acl.Txn, req.TransactionalID))
+func (a *access) endTxn(req *kmsg.EndTxnRequest, denied *kmsg.EndTxnResponse) bool {
+	return permits(&denied.ErrorCode, a.need(acl.Write, acl.Txn, req.TransactionalID))
 }
 
-func (a *access) txnOffsetCommit(req *kmsg.TxnOffsetCommitRequest, no *kmsg.TxnOffsetCommitResponse) bool {
+func (a *access) txnOffsetCommit(req *kmsg.TxnOffsetCommitRequest, denied *kmsg.TxnOffsetCommitResponse) bool {
 	const idsVersion = 6
 	whole := cmp.Or(a.need(acl.Write, acl.Txn, req.TransactionalID), a.need(acl.Read, acl.Group, req.Group))
-	no.Topics = sift(&req.Topics, func(t *kmsg.TxnOffsetCommitRequestTopic) kerr.Code {
+	denied.Topics = removeDenied(&req.Topics, func(t *kmsg.TxnOffsetCommitRequestTopic) kerr.Code {
 		return cmp.Or(whole, a.needTopic(acl.Read, t.Topic, t.TopicID, idsVersion))
 	}, func(t *kmsg.TxnOffsetCommitRequestTopic, code int16) kmsg.TxnOffsetCommitResponseTopic {
 		out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
@@ -71,11 +71,11 @@ func (a *access) txnOffsetCommit(req *kmsg.TxnOffsetCommitRequest, no *kmsg.TxnO
 		}
 		return out
 	})
-	return whole == kerr.None && beside(a, len(req.Topics), no, func(r *kmsg.TxnOffsetCommitResponse) *[]kmsg.TxnOffsetCommitResponseTopic { return &r.Topics })
+	return whole == kerr.None && mergeDenied(a, len(req.Topics), denied, func(r *kmsg.TxnOffsetCommitResponse) *[]kmsg.TxnOffsetCommitResponseTopic { return &r.Topics })
 }
 
-// writeTxnMarkers is for brokers, and for administrators who abort a transaction that hangs.
-func (a *access) writeTxnMarkers(req *kmsg.WriteTxnMarkersRequest, no *kmsg.WriteTxnMarkersResponse) bool {
+// writeTxnMarkers admits brokers, and administrators who abort a hanging transaction.
+func (a *access) writeTxnMarkers(req *kmsg.WriteTxnMarkersRequest, denied *kmsg.WriteTxnMarkersResponse) bool {
 	if a.canCluster(acl.Alter) || a.needCluster(acl.ClusterAction) == kerr.None {
 		return true
 	}
@@ -88,15 +88,15 @@ func (a *access) writeTxnMarkers(req *kmsg.WriteTxnMarkersRequest, no *kmsg.Writ
 			}
 			marker.Topics = append(marker.Topics, out)
 		}
-		no.Markers = append(no.Markers, marker)
+		denied.Markers = append(denied.Markers, marker)
 	}
 	return false
 }
 
-func (a *access) describeTransactions(req *kmsg.DescribeTransactionsRequest, no *kmsg.DescribeTransactionsResponse) bool {
+func (a *access) describeTransactions(req *kmsg.DescribeTransactionsRequest, denied *kmsg.DescribeTransactionsResponse) bool {
 	type state = kmsg.DescribeTransactionsResponseTransactionState
 	req.TransactionalIDs = distinct(req.TransactionalIDs)
-	no.TransactionStates = sift(&req.TransactionalIDs, func(id *string) kerr.Code {
+	denied.TransactionStates = removeDenied(&req.TransactionalIDs, func(id *string) kerr.Code {
 		return a.need(acl.Describe, acl.Txn, *id)
 	}, func(id *string, code int16) state {
 		return state{TransactionalID: *id, ErrorCode: code}
@@ -104,10 +104,10 @@ func (a *access) describeTransactions(req *kmsg.DescribeTransactionsRequest, no 
 	amend(a, func(resp *kmsg.DescribeTransactionsResponse) {
 		for i := range resp.TransactionStates {
 			s := &resp.TransactionStates[i]
-			s.Topics = slices.DeleteFunc(s.Topics, func(t kmsg.DescribeTransactionsResponseTransactionStateTopic) bool { return !a.sees(t.Topic) })
+			s.Topics = slices.DeleteFunc(s.Topics, func(t kmsg.DescribeTransactionsResponseTransactionStateTopic) bool { return !a.canDescribe(t.Topic) })
 		}
 	})
-	return beside(a, len(req.TransactionalIDs), no, func(r *kmsg.DescribeTransactionsResponse) *[]state { return &r.TransactionStates })
+	return mergeDenied(a, len(req.TransactionalIDs), denied, func(r *kmsg.DescribeTransactionsResponse) *[]state { return &r.TransactionStates })
 }
 
 func (a *access) listTransactions(_ *kmsg.ListTransactionsRequest, _ *kmsg.ListTransactionsResponse) bool {

@@ -19,7 +19,7 @@ func invalid(err error) backend.Outcome {
 	return backend.Outcome{Code: kerr.InvalidRequest, Text: err.Error()}
 }
 
-// checkACLs says why one of n ACLs or filters is refused; err is what is wrong with it.
+// checkACLs checks one of a request's n ACLs or filters. err is the result of its validation.
 func (s *Server) checkACLs(n int, err error) backend.Outcome {
 	switch {
 	case s.cfg.Authorizer == nil:
@@ -32,7 +32,6 @@ func (s *Server) checkACLs(n int, err error) backend.Outcome {
 	return backend.Outcome{}
 }
 
-// describeACLs answers DescribeAcls from the broker's image.
 func (s *Server) describeACLs(cl *call, req *kmsg.DescribeACLsRequest) {
 	resp := response[*kmsg.DescribeACLsResponse](cl)
 	defer cl.reply(resp)
@@ -58,22 +57,22 @@ func (s *Server) describeACLs(cl *call, req *kmsg.DescribeACLsRequest) {
 	}
 }
 
-// updatesMax is how many resources of a request are written at once.
+// updatesMax is how many resources of a request are written concurrently.
 const updatesMax = 32
 
-// createACLs answers CreateAcls. The ACLs of one resource are added together.
+// createACLs handles CreateAcls. The ACLs of one resource are added together.
 func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.CreateACLsResponse](cl)
 		resp.Results = make([]kmsg.CreateACLsResponseResult, len(req.Creations))
-		answer := func(at int, out backend.Outcome) {
+		result := func(at int, out backend.Outcome) {
 			resp.Results[at].ErrorCode, resp.Results[at].ErrorMessage = int16(out.Code), optional(out.Text)
 		}
 		places, added := map[acl.Resource][]int{}, map[acl.Resource][]acl.Entry{}
 		for i := range req.Creations {
 			b, err := acl.Created(&req.Creations[i])
 			if out := s.checkACLs(len(req.Creations), err); out.Code != kerr.None {
-				answer(i, out)
+				result(i, out)
 				continue
 			}
 			places[b.Resource], added[b.Resource] = append(places[b.Resource], i), append(added[b.Resource], b.Entry)
@@ -86,17 +85,17 @@ func (s *Server) createACLs(cl *call, req *kmsg.CreateACLsRequest) {
 					return distinct(append(entries, added[r]...))
 				})
 				for _, at := range places[r] {
-					answer(at, out)
+					result(at, out)
 				}
 				return nil
 			})
 		}
-		_ = updates.Wait() // each answer has its own error
+		_ = updates.Wait() // each result has its own error
 		cl.reply(resp)
 	})
 }
 
-// deleteACLs answers DeleteAcls. An ACL that several filters select is listed with the first.
+// deleteACLs handles DeleteAcls. An ACL that several filters select is listed with the first.
 func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.DeleteACLsResponse](cl)
@@ -115,7 +114,8 @@ func (s *Server) deleteACLs(cl *call, req *kmsg.DeleteACLsRequest) {
 	})
 }
 
-// selected returns the resources with ACLs that a filter selects. One that it names exactly is always among them: another broker may have just written it.
+// selected returns the resources with ACLs that a filter selects. It always includes a resource that the filter names
+// exactly, since another broker may have just written that.
 func (s *Server) selected(f *acl.Filter) []acl.Resource {
 	if f.ResourceType != kmsg.ACLResourceTypeAny && text(f.ResourceName) != "" && f.ResourcePatternType >= acl.Literal {
 		return []acl.Resource{{Type: f.ResourceType, Pattern: f.ResourcePatternType, Name: *f.ResourceName}}
@@ -126,9 +126,9 @@ func (s *Server) selected(f *acl.Filter) []acl.Resource {
 	})
 }
 
-// deleteEntries deletes what a filter selects of one resource, and adds that to the result.
+// deleteEntries deletes the entries of one resource that a filter selects, and adds them to the result.
 func (s *Server) deleteEntries(r acl.Resource, f *acl.Filter, result *kmsg.DeleteACLsResponseResult) {
-	var gone []acl.Entry // of all attempts: one whose answer was lost may have succeeded
+	var gone []acl.Entry // of all attempts: one whose response was lost may have succeeded
 	out := s.backend.Security.UpdateACLs(s.ctx, r, func(entries []acl.Entry) []acl.Entry {
 		return slices.DeleteFunc(entries, func(e acl.Entry) bool {
 			if e.Fits(f) {

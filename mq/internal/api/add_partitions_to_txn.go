@@ -8,27 +8,27 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// addPartitionsToTxn answers AddPartitionsToTxn. Producers send versions up to 3, for one transaction; brokers send the later ones, for many,
-// and may ask only whether partitions take part.
+// addPartitionsToTxn handles AddPartitionsToTxn. Producers send versions up to 3, for one transaction. Brokers send the
+// later ones, for many transactions, and may only ask for verification.
 func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnRequest) {
-	asked := req.Transactions
+	requested := req.Transactions
 	if cl.version < 4 {
 		one := kmsg.AddPartitionsToTxnRequestTransaction{TransactionalID: req.TransactionalID, ProducerID: req.ProducerID, ProducerEpoch: req.ProducerEpoch}
 		for _, t := range req.Topics {
 			one.Topics = append(one.Topics, kmsg.AddPartitionsToTxnRequestTransactionTopic{Topic: t.Topic, Partitions: t.Partitions})
 		}
-		asked = []kmsg.AddPartitionsToTxnRequestTransaction{one}
+		requested = []kmsg.AddPartitionsToTxnRequestTransaction{one}
 	}
 	cl.background(func() {
-		answers := make([]<-chan []kerr.Code, len(asked))
-		for i := range asked {
-			answers[i] = s.joinTxn(&asked[i], cl.version >= 5)
+		responses := make([]<-chan []kerr.Code, len(requested))
+		for i := range requested {
+			responses[i] = s.joinTxn(&requested[i], cl.version >= 5)
 		}
 		resp := response[*kmsg.AddPartitionsToTxnResponse](cl)
-		for i := range asked {
-			topics := joined(cl, &asked[i], <-answers[i])
+		for i := range requested {
+			topics := joined(cl, &requested[i], <-responses[i])
 			if cl.version >= 4 {
-				resp.Transactions = append(resp.Transactions, kmsg.AddPartitionsToTxnResponseTransaction{TransactionalID: asked[i].TransactionalID, Topics: topics})
+				resp.Transactions = append(resp.Transactions, kmsg.AddPartitionsToTxnResponseTransaction{TransactionalID: requested[i].TransactionalID, Topics: topics})
 				continue
 			}
 			for _, t := range topics {
@@ -43,14 +43,14 @@ func (s *Server) addPartitionsToTxn(cl *call, req *kmsg.AddPartitionsToTxnReques
 	})
 }
 
-// joinTxn has the partitions take part in a transaction, or asks whether they do. The codes are in the order of the request.
-func (s *Server) joinTxn(asked *kmsg.AddPartitionsToTxnRequestTransaction, bumps bool) <-chan []kerr.Code {
-	answer := make(chan []kerr.Code, 1)
-	r := txn.Join{ID: asked.TransactionalID, Producer: asked.ProducerID, Epoch: asked.ProducerEpoch, Bumps: bumps}
+// joinTxn adds partitions to a transaction, or verifies them. The codes are in the order of the request.
+func (s *Server) joinTxn(requested *kmsg.AddPartitionsToTxnRequestTransaction, bumps bool) <-chan []kerr.Code {
+	result := make(chan []kerr.Code, 1)
+	r := txn.Join{ID: requested.TransactionalID, Producer: requested.ProducerID, Epoch: requested.ProducerEpoch, Bumps: bumps}
 	img := s.backend.Metadata.Image()
 	var codes []kerr.Code
 	unknown := false
-	for _, t := range asked.Topics {
+	for _, t := range requested.Topics {
 		for _, p := range t.Partitions {
 			r.Partitions = append(r.Partitions, txn.Partition{Topic: t.Topic, Index: p})
 			code := kerr.OperationNotAttempted
@@ -64,26 +64,26 @@ func (s *Server) joinTxn(asked *kmsg.AddPartitionsToTxnRequestTransaction, bumps
 		for i := range codes {
 			codes[i] = code
 		}
-		answer <- codes
+		result <- codes
 	}
 	switch {
-	case unknown: // then none takes part
-		answer <- codes
+	case unknown: // then no partition is added
+		result <- codes
 	case r.ID == "":
 		all(kerr.InvalidRequest)
-	case asked.VerifyOnly:
-		s.backend.Txns.VerifyTxn(r, func(codes []kerr.Code) { answer <- codes })
+	case requested.VerifyOnly:
+		s.backend.Txns.VerifyTxn(r, func(codes []kerr.Code) { result <- codes })
 	default:
 		s.backend.Txns.JoinTxn(r, all)
 	}
-	return answer
+	return result
 }
 
-// joined tells the codes by topic.
-func joined(cl *call, asked *kmsg.AddPartitionsToTxnRequestTransaction, codes []kerr.Code) []kmsg.AddPartitionsToTxnResponseTransactionTopic {
-	out := make([]kmsg.AddPartitionsToTxnResponseTransactionTopic, len(asked.Topics))
+// joined groups the codes by topic.
+func joined(cl *call, requested *kmsg.AddPartitionsToTxnRequestTransaction, codes []kerr.Code) []kmsg.AddPartitionsToTxnResponseTransactionTopic {
+	out := make([]kmsg.AddPartitionsToTxnResponseTransactionTopic, len(requested.Topics))
 	next := 0
-	for i, t := range asked.Topics {
+	for i, t := range requested.Topics {
 		out[i].Topic = t.Topic
 		for _, p := range t.Partitions {
 			out[i].Partitions = append(out[i].Partitions, kmsg.AddPartitionsToTxnResponseTransactionTopicPartition{
@@ -95,7 +95,7 @@ func joined(cl *call, asked *kmsg.AddPartitionsToTxnRequestTransaction, codes []
 	return out
 }
 
-// addOffsetsToTxn answers AddOffsetsToTxn: the partition that holds the group's offsets takes part in the transaction.
+// addOffsetsToTxn handles AddOffsetsToTxn: it adds the partition that holds the group's offsets to the transaction.
 func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 	reply := func(code kerr.Code) {
 		resp := response[*kmsg.AddOffsetsToTxnResponse](cl)
@@ -111,7 +111,7 @@ func (s *Server) addOffsetsToTxn(cl *call, req *kmsg.AddOffsetsToTxnRequest) {
 		return
 	}
 	cl.background(func() {
-		if s.backend.Metadata.Image().Topics[backend.OffsetsTopic] == nil { // only the topic tells which partition it is
+		if s.backend.Metadata.Image().Topics[backend.OffsetsTopic] == nil { // the partition depends on the topic's size
 			if _, code := s.backend.Groups.Coordinator(s.ctx, req.Group); code != kerr.None {
 				reply(code)
 				return

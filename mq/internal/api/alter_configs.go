@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// alterConfigs answers AlterConfigs: the configuration of a topic or a group, or what brokers have been told, is replaced.
+// alterConfigs handles AlterConfigs, which replaces the whole dynamic configuration of a resource.
 func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterConfigsResponse](cl)
@@ -36,7 +36,7 @@ func (s *Server) alterConfigs(cl *call, req *kmsg.AlterConfigsRequest) {
 	})
 }
 
-// repeated says for each key in a list whether it is there more than once.
+// repeated reports for each key in a list whether it occurs more than once.
 func repeated[T any, K comparable](list []T, key func(*T) K) map[K]bool {
 	again := make(map[K]bool, len(list))
 	for i := range list {
@@ -47,7 +47,7 @@ func repeated[T any, K comparable](list []T, key func(*T) K) map[K]bool {
 	return again
 }
 
-// namedOnce refuses to change a resource that a request names twice, or of which it names a configuration twice: one of the two would be lost.
+// namedOnce refuses a request that names a resource, or one of its keys, twice: one of the values would be lost.
 func namedOnce[T any](resourceAgain bool, configs []T, name func(*T) string) backend.Outcome {
 	if resourceAgain {
 		return backend.Outcome{Code: kerr.InvalidRequest, Text: "the request names the resource more than once"}
@@ -70,7 +70,7 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 	if out := s.checkResource(of); out.Code != kerr.None {
 		return out
 	}
-	given := map[string]string{} // what another release has left there is no reason to refuse what is new
+	given := map[string]string{} // only new values are validated, not those that another release has left
 	for name, v := range changes {
 		if v != nil {
 			given[name] = *v
@@ -86,11 +86,11 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 	return s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
 }
 
-// checkResource says why this broker does not change the configuration of a resource.
+// checkResource checks that this broker can change the configuration of a resource.
 func (s *Server) checkResource(of backend.Resource) backend.Outcome {
 	switch {
 	case of.Type == kmsg.ConfigResourceTypeBroker:
-		if why := s.anotherBroker(of.Name); why != "" {
+		if why := s.checkBrokerName(of.Name); why != "" {
 			return backend.Outcome{Code: kerr.InvalidRequest, Text: why}
 		}
 	case of.Type == kmsg.ConfigResourceTypeGroupConfig:

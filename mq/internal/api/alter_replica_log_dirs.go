@@ -10,25 +10,25 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// alterReplicaLogDirs answers AlterReplicaLogDirs (KIP-113) when the moves have begun.
+// alterReplicaLogDirs responds to AlterReplicaLogDirs (KIP-113) when the moves have begun.
 func (s *Server) alterReplicaLogDirs(cl *call, req *kmsg.AlterReplicaLogDirsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterReplicaLogDirsResponse](cl)
-		answerMoves(req, resp, s.backend.Dirs.MoveReplica)
+		respondMoves(req, resp, s.backend.Dirs.MoveReplica)
 		cl.reply(resp)
 	})
 }
 
-func (a *access) alterReplicaLogDirs(req *kmsg.AlterReplicaLogDirsRequest, no *kmsg.AlterReplicaLogDirsResponse) bool {
+func (a *access) alterReplicaLogDirs(req *kmsg.AlterReplicaLogDirsRequest, denied *kmsg.AlterReplicaLogDirsResponse) bool {
 	code := a.needCluster(acl.Alter)
 	if code != kerr.None {
-		answerMoves(req, no, func(string, int32, string) kerr.Code { return code })
+		respondMoves(req, denied, func(string, int32, string) kerr.Code { return code })
 	}
 	return code == kerr.None
 }
 
-// answerMoves answers once for each partition. Of several directories for one the last counts.
-func answerMoves(req *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse, move func(topic string, partition int32, dir string) kerr.Code) {
+// respondMoves adds one result for each partition. If a request names several directories for it, the last counts.
+func respondMoves(req *kmsg.AlterReplicaLogDirsRequest, resp *kmsg.AlterReplicaLogDirsResponse, move func(topic string, partition int32, dir string) kerr.Code) {
 	targets := map[string]map[int32]string{}
 	for _, d := range req.Dirs {
 		for _, t := range d.Topics {

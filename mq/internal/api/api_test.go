@@ -99,7 +99,7 @@ func (p *fakePartition) Watch(backend.Watcher, bool) {}
 func (p *fakePartition) Unwatch(backend.Watcher)     {}
 func (p *fakePartition) Fetched(int, kerr.Code)      {}
 
-// fakeMembers keeps what it is given, and answers a sync with it. Who leaves is counted, and waits for open.
+// fakeMembers records its input, and returns it from Sync. Leave counts its callers, and waits for open.
 type fakeMembers struct {
 	backend.Members
 	metadata []byte
@@ -128,7 +128,7 @@ func (f *fakeMembers) Sync(_ string, s group.Sync, done func(group.SyncReply)) {
 	done(group.SyncReply{Assignment: f.metadata})
 }
 
-// What a member says of itself outlives its request, whose frame the next one overwrites.
+// A member's metadata must outlive its request, whose frame the next request overwrites.
 func TestMemberBytesAreKept(t *testing.T) {
 	t.Parallel()
 	dial, _ := startFake(t, nil)
@@ -213,7 +213,7 @@ func frame(t *testing.T, c net.Conn) []byte {
 	return body
 }
 
-// KIP-511: a version of ApiVersions that is not known is answered in version 0, with the list.
+// KIP-511: an unknown version of ApiVersions gets a version 0 response with the list of APIs.
 func TestApiVersions(t *testing.T) {
 	t.Parallel()
 	dial, _ := startFake(t, nil)
@@ -244,7 +244,7 @@ func TestApiVersions(t *testing.T) {
 	require.NotEmpty(t, resp.ApiKeys)
 }
 
-// Who produces messages of formats 0 and 1 hears that they are not taken; nothing is appended.
+// A producer of message formats 0 and 1 gets an error, and nothing is appended.
 func TestProduceOfOldFormats(t *testing.T) {
 	t.Parallel()
 	dial, _ := startFake(t, nil)
@@ -257,7 +257,7 @@ func TestProduceOfOldFormats(t *testing.T) {
 	}
 }
 
-// The responses that are written by hand are those that kmsg reads.
+// kmsg can decode the responses that fetchWriter encodes.
 func TestFetchVersions(t *testing.T) {
 	t.Parallel()
 	data := bytes.Repeat([]byte("0123456789abcdef"), 20_000)
@@ -304,14 +304,14 @@ func produceTo(acks int16) *kmsg.ProduceRequest {
 	return req
 }
 
-// sizedBatch looks like a batch of n bytes, to who does not read its records.
+// sizedBatch returns n bytes that pass for a batch as long as nobody reads its records.
 func sizedBatch(n int) []byte {
 	b := make([]byte, n)
 	binary.BigEndian.PutUint32(b[8:], uint32(n-12))
 	return b
 }
 
-// What a new leader does not know yet is said in words that the client knows (KIP-207).
+// A new leader that does not know its offsets yet returns a code that the client's version knows (KIP-207).
 func TestOffsetNotAvailable(t *testing.T) {
 	t.Parallel()
 	dial, _ := startFake(t, nil)
@@ -328,7 +328,7 @@ func TestOffsetNotAvailable(t *testing.T) {
 	}
 }
 
-// Pipelined requests are answered in order, although produces complete later; acks=0 has no answer.
+// Pipelined requests get their responses in order, although produces complete later. acks=0 gets no response.
 func TestPipelining(t *testing.T) {
 	t.Parallel()
 	dial, _ := startFake(t, nil)
@@ -354,7 +354,7 @@ func TestPipelining(t *testing.T) {
 	}
 }
 
-// Who announces large requests and does not send them holds up others' large requests only.
+// A client that announces large requests and does not send them delays only the large requests of others.
 func TestSilentFrames(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -368,7 +368,7 @@ func TestSilentFrames(t *testing.T) {
 	})
 }
 
-// A connection that waits for its own answers holds nothing that others need.
+// A connection that waits for its own responses holds nothing that others need.
 func TestWaitingForRoom(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -390,7 +390,7 @@ func TestWaitingForRoom(t *testing.T) {
 	})
 }
 
-// Requests are accounted for with what they decode to.
+// Requests are budgeted by their decoded size.
 func TestDenseRequests(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -427,7 +427,7 @@ func (f *fakeGroups) DeleteGroup(context.Context, string) kerr.Code {
 	return kerr.None
 }
 
-// So are those whose handlers go on in the background.
+// Requests whose handlers continue in the background are budgeted too.
 func TestDenseRequestsInTheBackground(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -448,7 +448,7 @@ func TestDenseRequestsInTheBackground(t *testing.T) {
 	})
 }
 
-// Large fetches that wait for data are bounded, too: those for which there is no room do not wait.
+// Large fetches that wait for data are budgeted too. One that does not fit responds at once.
 func TestLargeFetchesThatWait(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -475,7 +475,7 @@ func TestLargeFetchesThatWait(t *testing.T) {
 	})
 }
 
-// Drain returns when what was received is answered, though a request after it will never arrive in whole.
+// Drain returns when the received requests have their responses, although a later request never arrives in full.
 func TestDrainWaitsForAnswers(t *testing.T) {
 	t.Parallel()
 	for name, rest := range map[string][]byte{"idle": nil, "within a request": {0, 0, 1, 0, 0, 0}} {
@@ -488,12 +488,12 @@ func TestDrainWaitsForAnswers(t *testing.T) {
 				_, err := c.Write(append(kmsg.NewRequestFormatter().AppendRequest(nil, req, 42), rest...))
 				require.NoError(t, err)
 				synctest.Wait()
-				answered := make(chan kmsg.Response, 1)
-				go func() { answered <- receive(t, c, req) }()
+				responded := make(chan kmsg.Response, 1)
+				go func() { responded <- receive(t, c, req) }()
 				require.NoError(t, s.Drain(t.Context()))
 				synctest.Wait()
 				select {
-				case resp := <-answered:
+				case resp := <-responded:
 					require.Equal(t, int64(7), resp.(*kmsg.ProduceResponse).Topics[0].Partitions[0].BaseOffset)
 				default:
 					require.Fail(t, "drained before the answer")
@@ -503,7 +503,7 @@ func TestDrainWaitsForAnswers(t *testing.T) {
 	}
 }
 
-// A client that does not read its answers does not keep a server from closing that was drained before.
+// A client that does not read its responses cannot keep a drained server from closing.
 func TestCloseAfterDrain(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -537,7 +537,7 @@ func TestCheckTopicName(t *testing.T) {
 	}
 }
 
-// No bytes make the decoder of any api panic.
+// No input makes the decoder of any API panic.
 func FuzzRequest(f *testing.F) {
 	for key, a := range apis {
 		for v := a.min; v <= a.max; v++ {
@@ -565,8 +565,7 @@ func FuzzRequest(f *testing.F) {
 	})
 }
 
-// Clients that do not take what they fetch hold only so much together: others get less at a time, and all of it again when they
-// are gone.
+// Clients that do not read their fetch responses share a budget. Others get smaller responses until those are gone.
 func TestUntakenAnswers(t *testing.T) {
 	t.Parallel()
 	synctest.Test(t, func(t *testing.T) {
@@ -592,7 +591,7 @@ func TestUntakenAnswers(t *testing.T) {
 			_, err := c.Write(kmsg.NewRequestFormatter().AppendRequest(nil, fetch, 42))
 			require.NoError(t, err)
 			slow = append(slow, c)
-			synctest.Wait() // one at a time: those that are read together share what there is
+			synctest.Wait() // one at a time, since concurrent reads would split the budget
 		}
 		require.Equal(t, 300<<10, got())
 		for _, c := range slow {

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// apiVersions answers ApiVersions. Its response header is always version 0, and a version that is not served gets the version 0
-// body with an error and the list, so that a client from the future can settle for less (KIP-511).
+// apiVersions handles ApiVersions. The response header is always version 0. An unsupported version gets a version 0
+// body with an error and the list of APIs, so that a newer client can fall back (KIP-511).
 func (cl *call) apiVersions(body []byte) error {
 	resp := kmsg.NewPtrApiVersionsResponse()
 	resp.ApiKeys = apiVersionsKeys(cl.c.s.backend.Metadata.Image())
@@ -36,8 +36,8 @@ func (cl *call) apiVersions(body []byte) error {
 	return nil
 }
 
-// checkExpected tells a client that another broker listens at this address than the one that it names (KIP-1242). A client names both
-// cluster and broker, or neither.
+// checkExpected refuses a client that expects another broker at this address (KIP-1242). A client names both cluster
+// and broker, or neither.
 func (s *Server) checkExpected(req *kmsg.ApiVersionsRequest) kerr.Code {
 	switch m := s.backend.Metadata; {
 	case (req.ClusterID == nil) != (req.NodeID == -1):
@@ -48,8 +48,8 @@ func (s *Server) checkExpected(req *kmsg.ApiVersionsRequest) kerr.Code {
 	return kerr.None
 }
 
-// addFeatures says what the brokers have agreed on, which versions of requests do not tell: with transaction.version 2 each transaction has an
-// epoch of its own, and partitions join it by being produced to (KIP-890); with share.version 2 there are share groups with dead letters (KIP-1191).
+// addFeatures adds the features that all brokers support. With transaction.version 2 each transaction has its own
+// epoch, and Produce adds partitions to it (KIP-890). share.version 2 means share groups with dead letters (KIP-1191).
 func (s *Server) addFeatures(resp *kmsg.ApiVersionsResponse) {
 	img := s.backend.Metadata.Image()
 	resp.FinalizedFeaturesEpoch = 0
@@ -65,5 +65,5 @@ func addFeature(resp *kmsg.ApiVersionsResponse, name string, newest int16, agree
 	}
 	finalized := kmsg.ApiVersionsResponseFinalizedFeature{Name: name, MinVersionLevel: newest, MaxVersionLevel: newest}
 	resp.FinalizedFeatures = append(resp.FinalizedFeatures, finalized)
-	resp.FinalizedFeaturesEpoch++ // clients take note of what is newer only
+	resp.FinalizedFeaturesEpoch++ // clients ignore an epoch that is not newer
 }

@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// call is one request on its way to its answer. The handler owns it until it calls reply, replyRaw or replyNothing, once.
+// call is one request in progress. The handler owns it until it calls reply, end or replyNothing, exactly once.
 type call struct {
 	c        *conn
 	api      *api
@@ -26,49 +26,49 @@ type call struct {
 	corr     int32
 	clientID string
 	flexible bool
-	// steady says that req is in the reader's memory, which the next request overwrites.
+	// steady reports that req lives in the reader's memory, which the next request overwrites.
 	steady bool
 	req    kmsg.Request
-	// kind is where the request is counted, arrived when it came, by the server's clock.
+	// kind is the request's index in the statistics. arrived is its arrival by the server's clock.
 	kind    int16
 	arrived time.Duration
-	// decoded is what req holds of the server's budget for requests, until the handler returns or its background is over.
+	// decoded is what req holds of Server.decoded, until the handler returns or its background work ends.
 	decoded int64
-	// inline says that the answer comes from the goroutine that reads or polls. A handler that lets others answer clears it first.
+	// inline marks a response from the goroutine that reads or polls. A handler clears it before others may respond.
 	inline bool
-	// prompt has any goroutine that answers try to write, too, rather than wake the writer.
+	// prompt makes whichever goroutine responds also try to write, rather than wake the writer.
 	prompt bool
-	// waiting is the fetch that waits for data, if this is one. The handler sets it.
+	// waiting is set by the handler of a request that waits for data.
 	waiting longPoll
-	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request that has come in an envelope.
+	// access and metered are nil unless ACLs and quotas apply. forwarded is the client of a request in an Envelope.
 	access    *access
 	metered   *metered
 	forwarded *acl.Client
 
-	// buf is the answer, frame size included; empty if there is none. done is guarded by the connection's mutex.
-	buf   *[]byte
-	done  bool
-	holes []backend.Hole // in buf
-	// held is what a fetch answer holds of the server's budget for them.
+	// buf is the response with its frame size, or empty if there is none. The connection's mutex guards done.
+	buf     *[]byte
+	done    bool
+	regions []backend.FileRegion // in buf
+	// held is what a fetch response holds of Server.responses.
 	held int64
-	// relayed is what an answer with relayed messages holds of the budget for those.
+	// relayed is what a relay response holds of relays.buffered.
 	relayed int64
 }
 
-// errNoTopics is what the hello of a ZooKeeper client at the wrong port comes to.
+// errNoTopics is the result of a ZooKeeper client's hello at the wrong port, which parses as an empty Produce.
 var errNoTopics = errors.New("nothing to produce")
 
-// errMalformed says that a request cannot be decoded.
 var errMalformed = errors.New("malformed request")
 
-// denseBytes is the size from which on it counts what a request decodes to: many times its own, if it is made for that.
+// denseBytes is the size above which a request's decoded size is budgeted. A crafted one decodes to many times its
+// size.
 const denseBytes = 8 << 10
 
 func (cl *call) malformed(err error) error {
 	return fmt.Errorf("%w: api key %d version %d: %w", errMalformed, cl.key, cl.version, err)
 }
 
-// parseHeader reads a request header, version 1 or 2, and returns what is left to decode: nothing, if memory has taken the request.
+// parseHeader reads a request header of version 1 or 2. It returns the body, or nil if memory has decoded that too.
 func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	cl.key = kmsg.Key(binary.BigEndian.Uint16(frame))
 	cl.version = int16(binary.BigEndian.Uint16(frame[2:]))
@@ -94,7 +94,7 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	cl.req.SetVersion(cl.version)
 	cl.flexible = cl.req.IsFlexible()
 	if !cl.flexible || !cl.api.serves(cl.version) {
-		return rest, nil // answered or refused, whatever follows
+		return rest, nil // the body does not matter for an unsupported version
 	}
 	rest, err := wire.SkipTags(rest)
 	if err != nil {
@@ -103,8 +103,8 @@ func (cl *call) parseHeader(frame []byte, memory *wire.Steady) ([]byte, error) {
 	return rest, nil
 }
 
-// decode reads the request's body. Bytes alias the frame, which the next request overwrites, and so do the strings of Produce and
-// Fetch: see keep.
+// decode reads the request's body. Byte slices alias the frame, which the next request overwrites. So do the strings of
+// Produce and Fetch: see keep.
 func (cl *call) decode(body []byte) error {
 	if cl.steady {
 		return nil
@@ -130,7 +130,7 @@ func (cl *call) keep(s string) string {
 	return strings.Clone(s)
 }
 
-// begin starts the answer's frame: its size, to be set by end, and the response header.
+// begin starts the response frame with a placeholder for its size, and the response header.
 func (cl *call) begin() []byte {
 	cl.buf = getBuffer(cl.key == kmsg.Fetch)
 	b := append(*cl.buf, 0, 0, 0, 0)
@@ -141,7 +141,7 @@ func (cl *call) begin() []byte {
 	return b
 }
 
-// end completes the answer that begin started and sends it in its turn.
+// end completes the frame that begin started, and sends it in request order.
 func (cl *call) end(b []byte) {
 	binary.BigEndian.PutUint32(b, uint32(len(b)-4))
 	if cl.metered != nil {
@@ -151,20 +151,20 @@ func (cl *call) end(b []byte) {
 	cl.c.finish(cl, cl.inline)
 }
 
-// release gives back the answer's buffer, and what it holds of the budget.
+// release returns the response's buffer and budget.
 func (cl *call) release() {
 	putBuffer(cl.buf)
-	cl.holes = nil
+	cl.regions = nil
 	if cl.held > 0 {
-		cl.c.s.answers.put(cl.held)
+		cl.c.s.responses.put(cl.held)
 	}
 	if cl.relayed > 0 {
-		cl.c.s.relays.room.put(cl.relayed)
+		cl.c.s.relays.buffered.put(cl.relayed)
 	}
 	cl.buf, cl.held, cl.relayed = nil, 0, 0
 }
 
-// reply answers. Any goroutine may call it.
+// reply sends a response. Any goroutine may call it.
 func (cl *call) reply(resp kmsg.Response) {
 	resp.SetVersion(cl.version)
 	if cl.access != nil {
@@ -173,7 +173,7 @@ func (cl *call) reply(resp kmsg.Response) {
 		}
 	}
 	if cl.metered != nil {
-		cl.metered.tell(resp)
+		cl.metered.setThrottle(resp)
 	}
 	if cl.forwarded != nil {
 		resp = &kmsg.EnvelopeResponse{ResponseData: resp.AppendTo(nil)}
@@ -181,7 +181,7 @@ func (cl *call) reply(resp kmsg.Response) {
 	cl.end(resp.AppendTo(cl.begin()))
 }
 
-// replyNothing is for requests that have no answer: their place in the order is given up.
+// replyNothing completes a request that has no response, so that later responses can be sent.
 func (cl *call) replyNothing() {
 	if cl.access != nil && len(cl.access.amendments) > 0 {
 		cl.c.close() // a part was refused, and there is no other way to tell the client
@@ -199,9 +199,9 @@ func response[T kmsg.Response](cl *call) T {
 	return r.(T)
 }
 
-// once returns a list without repetitions: a request that names one thing a million times, in a few bytes each, would have a million
-// answers, each as large as the thing. The list is changed in place.
-func once[T any, K comparable](list []T, key func(*T) K) []T {
+// distinctBy removes repeats from a list, in place. Otherwise a small request that names one thing a million times
+// would get a million large results.
+func distinctBy[T any, K comparable](list []T, key func(*T) K) []T {
 	if len(list) < 2 {
 		return list
 	}
@@ -214,11 +214,11 @@ func once[T any, K comparable](list []T, key func(*T) K) []T {
 	})
 }
 
-// distinct is once for elements that are their own keys.
-func distinct[T comparable](list []T) []T { return once(list, func(v *T) T { return *v }) }
+// distinct is distinctBy for elements that are their own keys.
+func distinct[T comparable](list []T) []T { return distinctBy(list, func(v *T) T { return *v }) }
 
-// background runs the rest of a handler on a goroutine of its own: for what waits, other than for data or for members. ctx-bound
-// by the server; the connection's limit of requests in flight bounds how many there are.
+// background runs the rest of a handler on its own goroutine, for work that blocks on something other than records or
+// group members. The connection's limit of requests in flight bounds the number of these goroutines.
 func (cl *call) background(fn func()) {
 	cl.inline = false
 	held := cl.decoded
@@ -229,7 +229,7 @@ func (cl *call) background(fn func()) {
 	})
 }
 
-// text is the string behind p, or empty.
+// text returns *p, or "" for nil.
 func text(p *string) string {
 	if p == nil {
 		return ""
@@ -237,12 +237,12 @@ func text(p *string) string {
 	return *p
 }
 
-// optional is p for a text, nil for an empty one.
+// optional returns a pointer to s, or nil for "".
 func optional(s string) *string {
 	if s == "" {
 		return nil
 	}
-	return new(s) // &s would allocate for the empty ones too
+	return new(s) // &s would also allocate for empty strings
 }
 
 // backgroundFor is background with a context that ends after timeout, or with the server.
@@ -254,10 +254,10 @@ func (cl *call) backgroundFor(timeout time.Duration, fn func(context.Context)) {
 	})
 }
 
-// writeTo writes the call's answer. After an error the connection is of no more use.
+// writeTo writes the call's response. After an error the connection is unusable.
 func (cl *call) writeTo(w io.Writer) error {
 	b, at := *cl.buf, 0
-	for _, h := range cl.holes {
+	for _, h := range cl.regions {
 		if _, err := w.Write(b[at:h.At]); err != nil {
 			return err
 		}

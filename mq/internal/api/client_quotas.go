@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
-// describeClientQuotas answers DescribeClientQuotas (KIP-546) from the broker's image.
+// describeClientQuotas handles DescribeClientQuotas (KIP-546) from the broker's image.
 func (s *Server) describeClientQuotas(cl *call, req *kmsg.DescribeClientQuotasRequest) {
 	resp := response[*kmsg.DescribeClientQuotasResponse](cl)
 	defer cl.reply(resp)
@@ -62,7 +62,7 @@ func checkQuotaFilter(req *kmsg.DescribeClientQuotasRequest) backend.Outcome {
 	return backend.Outcome{}
 }
 
-// selectsEntity says whether a valid filter selects an entity.
+// selectsEntity reports whether a valid filter selects an entity.
 func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 	for _, c := range req.Components {
 		part := e.Part(c.EntityType)
@@ -74,7 +74,6 @@ func selectsEntity(req *kmsg.DescribeClientQuotasRequest, e quota.Entity) bool {
 	return !req.Strict || e == quota.Entity{}
 }
 
-// alterClientQuotas answers AlterClientQuotas.
 func (s *Server) alterClientQuotas(cl *call, req *kmsg.AlterClientQuotasRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.AlterClientQuotasResponse](cl)
@@ -99,9 +98,9 @@ func (s *Server) alterQuota(entry *kmsg.AlterClientQuotasRequestEntry, validateO
 	if err != nil {
 		return invalid(err)
 	}
-	changes := map[string]string{} // empty: removed
+	changes := map[string]string{} // an empty value removes the key
 	for _, op := range entry.Ops {
-		kind, err := quota.KindOf(e, op.Key) // also to remove one: a user's passwords are in the same configuration
+		kind, err := quota.KindOf(e, op.Key) // checked for removals too: a user's passwords are in the same configuration
 		if _, twice := changes[op.Key]; twice {
 			err = fmt.Errorf("%s is named twice", op.Key)
 		}

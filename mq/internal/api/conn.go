@@ -18,60 +18,61 @@ import (
 )
 
 const (
-	// coalesceBytes: answers up to this size are written together.
+	// coalesceBytes is the size up to which responses are written together.
 	coalesceBytes = 16 << 10
-	// unsentBytesMax is how many bytes of answers may wait to be written before the connection is not read any more.
+	// unsentBytesMax is how many response bytes may wait to be written before the server stops reading the connection.
 	unsentBytesMax = 8 << 20
 )
 
 // conn is one client's connection.
 type conn struct {
-	// working says that the client has produced or fetched here. It belongs to the reader.
+	// working reports that the client has produced or fetched on this connection. The reader owns it.
 	working bool
-	// librdkafka belongs to the reader too; see noteOffsets for both.
+	// The reader owns librdkafka too. See noteOffsets for both fields.
 	librdkafka  bool
 	owesOffsets atomic.Bool
 
 	s        *Server
 	nc       net.Conn
-	now      nowait.Conn // of nc; nil if that can only wait
+	now      nowait.Conn // writes to nc without blocking; nil if nc cannot
 	listener string
 	remote   string
 	host     string // the client's address without its port
 	via      *Listener
 	// client is set by the reader before any call can read it.
 	client acl.Client
-	// stranger is its place among the connections that have not authenticated, under the server's mutex; opened is the janitor's round then.
-	stranger *list.Element
-	opened   int64
+	// unauthenticated is the connection's element in the server's list of that name, and the server's mutex guards it.
+	// opened is the janitor's tick at which the connection was accepted.
+	unauthenticated *list.Element
+	opened          int64
 
-	// The fetch sessions of a follower and of a consumer, and what serves a consumer's fetches. They belong to the goroutine that reads.
+	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
 	session  *fetchSession
 	consumer *consumerSession
 	fetch    *fetchOp
-	// shares is set if share sessions may depend on the connection. It belongs to the goroutine that reads.
+	// shares is set if share sessions may depend on the connection. The reader owns it.
 	shares *shareWaits
-	// relay is set by the first relay request. It belongs to the goroutine that reads.
+	// relay is set by the first relay request. The reader owns it.
 	relay *relayLink
-	// polls takes fetches to the goroutine of startPolls. The goroutine that reads makes it, and closes it when none waits any more.
+	// polls passes fetches to the goroutine of startPolls. The reader creates it, and closes it when no fetch waits.
 	polls chan func()
 
-	// The janitor's clocks, in rounds; 0 means not waiting.
+	// Timestamps in ticks of the janitor; 0 means not waiting.
 	lastFrame, frameSince, writeSince atomic.Int64
 	writerUntil                       atomic.Int64 // see HasWriters
 
 	mu struct {
 		sync.Mutex
 		queue    []*call // in order; the head is the next to be written
-		due      []*call // scratch of the goroutine that writes
+		due      []*call // scratch space of the goroutine that writes
 		unsent   int     // bytes of done calls in queue
 		writing  bool
 		closed   bool
 		draining bool      // no more requests are read
-		muted    time.Time // until then a quota keeps requests from being read
+		muted    time.Time // a quota suspends reading until then
 	}
-	ready *sync.Cond // the head of the queue is done, or the connection is closed
-	room  *sync.Cond // the queue has become shorter
+	ready  *sync.Cond // the head of the queue is done, or the connection is closed
+	shrunk *sync.Cond // the queue has become shorter
 }
 
 func newConn(s *Server, nc net.Conn, l *Listener) *conn {
@@ -85,12 +86,12 @@ func newConn(s *Server, nc net.Conn, l *Listener) *conn {
 		c.host = host
 	}
 	c.client = acl.Client{Principal: acl.Anonymous, Host: acl.CanonicalHost(c.host)}
-	c.ready, c.room = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
+	c.ready, c.shrunk = sync.NewCond(&c.mu), sync.NewCond(&c.mu)
 	c.lastFrame.Store(s.ticks.Load())
 	return c
 }
 
-// close breaks the connection. Any goroutine may call it, any number of times.
+// close closes the connection. Any goroutine may call it, any number of times.
 func (c *conn) close() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -99,7 +100,7 @@ func (c *conn) close() {
 	}
 }
 
-// closeLocked is close for who holds the mutex. Answers that wait to be written never will be.
+// closeLocked closes the connection, and drops the responses that wait to be written.
 func (c *conn) closeLocked() {
 	c.mu.closed = true
 	_ = c.nc.Close()
@@ -110,20 +111,20 @@ func (c *conn) closeLocked() {
 	}
 	c.mu.queue = nil
 	c.ready.Broadcast()
-	c.room.Broadcast()
+	c.shrunk.Broadcast()
 }
 
-// drain has the connection end when everything received has been answered.
+// drain closes the connection as soon as every received request has its response.
 func (c *conn) drain() {
 	c.mu.Lock()
 	c.mu.draining = true
 	c.mu.Unlock()
 	_ = c.nc.SetReadDeadline(time.Unix(1, 0))
-	c.room.Broadcast()
+	c.shrunk.Broadcast()
 	c.ready.Broadcast()
 }
 
-// overdue says why the connection should be closed, if it should, and how much that is worth telling.
+// overdue returns why the connection should be closed, or "", and the level at which to log that.
 func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	if t := c.writeSince.Load(); t != 0 && now-t > stall {
 		return "an answer was not taken in time", slog.LevelWarn
@@ -142,8 +143,8 @@ func (c *conn) overdue(now, idle, stall int64) (why string, level slog.Level) {
 	return "", 0
 }
 
-// startPolls starts the goroutine for fetches that were not answered at once, unless it runs. It lasts as long as the connection is
-// read: a new one would have to grow its stack each time. Only the goroutine that reads calls it.
+// startPolls starts the goroutine that resumes parked fetches, unless it runs. The goroutine lasts as long as the
+// reader, because a new one would have to grow its stack each time. Only the reader calls startPolls.
 func (c *conn) startPolls() {
 	if c.polls == nil {
 		c.polls = make(chan func())
@@ -155,7 +156,7 @@ func (c *conn) startPolls() {
 	}
 }
 
-// poll has fn called on that goroutine, or on a new one if a client that does not read holds it up. It never blocks.
+// poll runs fn on that goroutine, or on a new one if a slow client blocks it. poll itself never blocks.
 func (c *conn) poll(fn func()) {
 	select {
 	case c.polls <- fn:
@@ -164,7 +165,7 @@ func (c *conn) poll(fn func()) {
 	}
 }
 
-// finish takes a call's answer. A goroutine of the connection (inline) writes it itself if nothing is before it.
+// finish queues a call's response. With inline, the calling goroutine writes it if no earlier response is pending.
 func (c *conn) finish(cl *call, inline bool) {
 	c.s.times.add(cl.kind, time.Since(c.s.meter.began)-cl.arrived)
 	c.mu.Lock()
@@ -194,8 +195,8 @@ func (c *conn) finish(cl *call, inline bool) {
 	c.mu.Unlock()
 }
 
-// writeNowLocked writes as much of the only answer as the connection takes without waiting. The rest, and any error, are left to the
-// writer. The mutex is released while writing.
+// writeNowLocked writes as much of the only queued response as the connection takes without blocking. It leaves the
+// rest, and any error, to the writer. It releases the mutex while writing.
 func (c *conn) writeNowLocked(cl *call) {
 	c.mu.writing, c.mu.queue = true, c.mu.queue[:0]
 	c.mu.Unlock()
@@ -209,10 +210,10 @@ func (c *conn) writeNowLocked(cl *call) {
 		return
 	}
 	cl.release()
-	c.room.Broadcast()
+	c.shrunk.Broadcast()
 }
 
-// write writes the answers that other goroutines completed, until the connection is closed or drained.
+// write writes the responses that other goroutines completed, until the connection is closed or drained.
 func (c *conn) write() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -221,7 +222,7 @@ func (c *conn) write() {
 			if c.mu.draining && len(c.mu.queue) == 0 && !c.mu.writing {
 				c.mu.closed = true
 				_ = c.nc.Close()
-				c.room.Broadcast()
+				c.shrunk.Broadcast()
 				return
 			}
 			c.ready.Wait()
@@ -233,7 +234,7 @@ func (c *conn) write() {
 	}
 }
 
-// flushLocked writes every answer that is due. The mutex is released while writing.
+// flushLocked writes every response that is ready. It releases the mutex while writing.
 func (c *conn) flushLocked() {
 	c.mu.writing = true
 	for !c.mu.closed && len(c.mu.queue) > 0 && c.mu.queue[0].done {
@@ -251,7 +252,7 @@ func (c *conn) flushLocked() {
 		clear(due)
 		c.mu.Lock()
 		c.mu.due = due
-		c.room.Broadcast()
+		c.shrunk.Broadcast()
 		if err != nil && !c.mu.closed {
 			c.closeLocked()
 		}
@@ -262,14 +263,14 @@ func (c *conn) flushLocked() {
 	}
 }
 
-// send writes answers, small ones together, and gives their buffers back.
+// send writes responses, small ones together, and releases their buffers.
 func (c *conn) send(due []*call) error {
 	c.writeSince.Store(max(c.s.ticks.Load(), 1))
 	defer c.writeSince.Store(0)
 	var err error
 	for i := 0; i < len(due); i++ {
 		first := due[i]
-		for len(*first.buf) < coalesceBytes && i+1 < len(due) && len(due[i+1].holes) == 0 {
+		for len(*first.buf) < coalesceBytes && i+1 < len(due) && len(due[i+1].regions) == 0 {
 			*first.buf = append(*first.buf, *due[i+1].buf...)
 			due[i+1].release()
 			i++
@@ -282,15 +283,14 @@ func (c *conn) send(due []*call) error {
 	return err
 }
 
-// Response buffers are pooled by size, so that a fetch finds one that has room for what the last one read, and a heartbeat does
-// not take it away.
+// Response buffers are pooled by size, so that a heartbeat does not take the large buffer that the next fetch needs.
 var (
 	smallBuffers = sync.Pool{New: func() any { b := make([]byte, 0, 512); return &b }}
 	largeBuffers = sync.Pool{New: func() any { b := make([]byte, 0, largeBufferBytes); return &b }}
 )
 
 const (
-	// largeBufferBytes is from where on a buffer is a large one.
+	// largeBufferBytes is the smallest capacity of a large buffer.
 	largeBufferBytes = 64 << 10
 	// bufferKeepBytes is the largest buffer that goes back to its pool.
 	bufferKeepBytes = 16 << 20
@@ -306,7 +306,7 @@ func getBuffer(large bool) *[]byte {
 	return b
 }
 
-// putBuffer gives a buffer back. In tests it is poisoned first, so that who still reads it notices.
+// putBuffer returns a buffer to its pool. Tests poison it first, to expose any use after that.
 func putBuffer(b *[]byte) {
 	if b == nil || cap(*b) > bufferKeepBytes {
 		return
@@ -327,10 +327,10 @@ func putBuffer(b *[]byte) {
 // poisonBuffers is set by this package's tests.
 var poisonBuffers bool
 
-// writerTicks is for how many of the janitor's rounds a connection counts as a writer's.
+// writerTicks is for how many ticks of the janitor a connection counts for HasWriters.
 const writerTicks = 5
 
-// noteWriter notes a request that a client sends to a leader or coordinator that it remembers, and whose failure its caller would see.
+// noteWriter records a request that clients send to a cached leader or coordinator, and whose failure users would see.
 func (c *conn) noteWriter(key kmsg.Key, now int64) {
 	switch key {
 	case kmsg.Produce, kmsg.OffsetCommit, kmsg.TxnOffsetCommit, kmsg.EndTxn:
@@ -338,19 +338,20 @@ func (c *conn) noteWriter(key kmsg.Key, now int64) {
 	}
 }
 
-// After AddOffsetsToTxn librdkafka sends the offsets to the group's coordinator as it remembers it. If that broker has left the metadata since, also for
-// a restart only, version 2.16 waits for ever, beyond the caller's timeout. It looks again only when one of its connections goes up or down. So the
-// server closes the idle connection to the transaction's coordinator. A producer that was merely slow connects again, and its transaction goes on.
+// After AddOffsetsToTxn, librdkafka sends the offsets to the group coordinator that it has cached. If that broker has
+// left the metadata since, even for a restart, version 2.16 waits forever, beyond the caller's timeout. It looks again
+// only when one of its connections goes up or down. So the server closes the idle connection to the transaction
+// coordinator. A producer that was merely slow reconnects, and its transaction goes on.
 
-// offsetsTicks is for how many of the janitor's rounds such a producer may be silent.
+// offsetsTicks is for how many ticks of the janitor such a producer may be idle.
 const offsetsTicks = 3
 
-// isLibrdkafka goes by the name in ApiVersions, which Confluent's bindings replace by their own.
+// isLibrdkafka checks the software name in ApiVersions, which Confluent's bindings replace by their own.
 func isLibrdkafka(software string) bool {
 	return strings.Contains(software, "rdkafka") || strings.HasPrefix(software, "confluent-kafka-")
 }
 
-// noteOffsets notes whether the open transaction has announced offsets. Only the goroutine that reads calls it.
+// noteOffsets records whether the open transaction has sent AddOffsetsToTxn. Only the reader calls it.
 func (c *conn) noteOffsets(key kmsg.Key) {
 	if c.librdkafka && (key == kmsg.AddOffsetsToTxn || key == kmsg.EndTxn || key == kmsg.InitProducerID) {
 		c.owesOffsets.Store(key == kmsg.AddOffsetsToTxn)

@@ -13,7 +13,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// consumerGroupHeartbeat answers ConsumerGroupHeartbeat.
 func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbeatRequest) {
 	session, tagged := wire.SessionTimeout(&req.UnknownTags)
 	reply := func(r consumergroup.HeartbeatReply) {
@@ -69,7 +68,7 @@ func (s *Server) consumerGroupHeartbeat(cl *call, req *kmsg.ConsumerGroupHeartbe
 	s.backend.Consumers.ConsumerHeartbeat(req.Group, hb, reply)
 }
 
-// byTopic returns the partitions of each topic, from a list that is sorted by topic.
+// byTopic iterates over the partitions of each topic, in a list that is sorted by topic.
 func byTopic(list []consumergroup.Partition) func(yield func(layout.ID, []int32) bool) {
 	return func(yield func(layout.ID, []int32) bool) {
 		for len(list) > 0 {
@@ -89,7 +88,6 @@ func byTopic(list []consumergroup.Partition) func(yield func(layout.ID, []int32)
 	}
 }
 
-// consumerGroupDescribe answers ConsumerGroupDescribe.
 func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribeRequest) {
 	resp := response[*kmsg.ConsumerGroupDescribeResponse](cl)
 	if millis, tagged := wire.SessionTimeout(&req.UnknownTags); tagged {
@@ -129,7 +127,7 @@ func (s *Server) consumerGroupDescribe(cl *call, req *kmsg.ConsumerGroupDescribe
 	cl.reply(resp)
 }
 
-// named lists partitions with the names of their topics; those of deleted topics are left out.
+// named adds topic names to a list of partitions, and omits those of deleted topics.
 func (s *Server) named(list []consumergroup.Partition) (out []kmsg.AssignmentTopicPartition) {
 	img := s.backend.Metadata.Image()
 	for id, indexes := range byTopic(list) {

@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// controlledShutdown answers ControlledShutdown, which another broker sends to the controller before it stops.
+// controlledShutdown handles ControlledShutdown, which another broker sends to the controller before it stops.
 func (s *Server) controlledShutdown(cl *call, req *kmsg.ControlledShutdownRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.ControlledShutdownResponse](cl)

@@ -9,7 +9,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// createPartitions answers CreatePartitions.
 func (s *Server) createPartitions(cl *call, req *kmsg.CreatePartitionsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.CreatePartitionsResponse](cl)

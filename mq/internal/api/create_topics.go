@@ -11,15 +11,15 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// createTopicsMax is how many topics a request may name. The description of each is a hundred times as long as its name, and
-// validating costs nothing else.
+// createTopicsMax bounds the topics of a request. Each result is a hundred times as long as the topic's name, and a
+// request that only validates has no other cost.
 const createTopicsMax = 10_000
 
-// createPartitionsMax is how many partitions the topics of a request may have together: the cluster does little else while it creates them.
+// createPartitionsMax bounds the partitions of a request: the cluster does little else while it creates them.
 const createPartitionsMax = 100_000
 
-// tooMuch says why a request is refused as a whole; empty if it is not.
-func tooMuch(req *kmsg.CreateTopicsRequest) string {
+// checkCreateLimits returns why a request is refused as a whole, or "".
+func checkCreateLimits(req *kmsg.CreateTopicsRequest) string {
 	if len(req.Topics) > createTopicsMax {
 		return fmt.Sprintf("a request may create %d topics at most", createTopicsMax)
 	}
@@ -33,10 +33,10 @@ func tooMuch(req *kmsg.CreateTopicsRequest) string {
 	return ""
 }
 
-// createTopics answers CreateTopics when the topics' leaders are elected, or why they are not created.
+// createTopics responds to CreateTopics when every topic has leaders or has failed.
 func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
-		why := optional(tooMuch(req))
+		why := optional(checkCreateLimits(req))
 		fail := func(code kerr.Code) {
 			resp := response[*kmsg.CreateTopicsResponse](cl)
 			for i := range req.Topics {
@@ -61,14 +61,14 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 		resp.Topics = make([]kmsg.CreateTopicsResponseTopic, len(names))
 		var creating burst.Group
 		for i, n := 0, 0; n < len(resp.Topics); i++ {
-			t, answer := &req.Topics[i], &resp.Topics[n]
+			t, result := &req.Topics[i], &resp.Topics[n]
 			switch names[t.Topic] {
 			case 0:
-				continue // answered
+				continue // a repeat, which has its result already
 			case 1:
-				creating.Go(func() { *answer = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
+				creating.Go(func() { *result = s.createdTopic(t, s.createTopic(ctx, t, req.ValidateOnly)) })
 			default:
-				*answer = s.createdTopic(t, backend.Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
+				*result = s.createdTopic(t, backend.Outcome{Code: kerr.InvalidRequest, Text: "the topic is named twice in the request"})
 			}
 			names[t.Topic] = 0
 			n++
@@ -78,12 +78,11 @@ func (s *Server) createTopics(cl *call, req *kmsg.CreateTopicsRequest) {
 	})
 }
 
-// createTopic creates one topic of a request.
 func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTopic, validateOnly bool) backend.Outcome {
 	if why := backend.CheckTopicName(t.Topic); why != "" {
 		return backend.Outcome{Code: kerr.InvalidTopicException, Text: why}
 	}
-	if s.backend.Metadata.Image().Topics[t.Topic] != nil { // else what is wrong with the new one would be told instead
+	if s.backend.Metadata.Image().Topics[t.Topic] != nil { // this error takes precedence over invalid parameters
 		return backend.Outcome{Code: kerr.TopicAlreadyExists, Text: fmt.Sprintf("Topic '%s' already exists.", t.Topic)} // scripts look for Kafka's words
 	}
 	n := backend.NewTopic{Name: t.Topic, Partitions: t.NumPartitions, Replicas: t.ReplicationFactor, Config: map[string]string{}, ValidateOnly: validateOnly}
@@ -115,8 +114,7 @@ func (s *Server) createTopic(ctx context.Context, t *kmsg.CreateTopicsRequestTop
 	return s.backend.Admin.CreateTopic(ctx, n)
 }
 
-// createdTopic describes a created topic. From version 5 on its configuration is part of the answer; Java's admin client fails
-// without.
+// createdTopic describes a created topic. From version 5 on that includes its configuration, which Java's client needs.
 func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outcome) kmsg.CreateTopicsResponseTopic {
 	r := kmsg.NewCreateTopicsResponseTopic()
 	r.Topic, r.ErrorCode, r.ErrorMessage = t.Topic, int16(out.Code), optional(out.Text)

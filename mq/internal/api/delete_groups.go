@@ -2,7 +2,6 @@ package api
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// deleteGroups answers DeleteGroups.
 func (s *Server) deleteGroups(cl *call, req *kmsg.DeleteGroupsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.DeleteGroupsResponse](cl)

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// deleteRecords answers DeleteRecords: the log start of partitions led here moves up. It writes to disk, so not on the reading
-// goroutine. The answer waits for the in-sync replicas, or the records would be there again if one of them led next.
+// deleteRecords handles DeleteRecords in the background, because it writes to disk. The response waits for the in-sync
+// replicas: otherwise the records would reappear if one of them became the leader.
 func (s *Server) deleteRecords(cl *call, req *kmsg.DeleteRecordsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.DeleteRecordsResponse](cl)

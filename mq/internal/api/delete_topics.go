@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// deleteTopics answers DeleteTopics when the topics are gone for clients; their data goes later.
+// deleteTopics responds to DeleteTopics when clients no longer see the topics. Their data is deleted later.
 func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		topics := req.Topics
@@ -47,10 +47,10 @@ func (s *Server) deleteTopics(cl *call, req *kmsg.DeleteTopicsRequest) {
 	})
 }
 
-// deleteTopic deletes one topic, named or by id; the answer carries both.
+// deleteTopic deletes one topic by name or by id, and fills in the other of the two for the response.
 func (s *Server) deleteTopic(ctx context.Context, t *kmsg.DeleteTopicsRequestTopic) backend.Outcome {
 	img := s.backend.Metadata.Image()
-	var id layout.ID // zero: whatever topic has the name
+	var id layout.ID // zero matches any topic of that name
 	if t.Topic == nil {
 		known := img.TopicByID(layout.ID(t.TopicID))
 		if known == nil {

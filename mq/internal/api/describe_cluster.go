@@ -14,7 +14,7 @@ const (
 	endpointControllers = 2
 )
 
-// describeCluster answers DescribeCluster from the broker's image. It lists no fenced brokers: a registration ends with its session.
+// describeCluster handles DescribeCluster. It lists no fenced brokers, since a registration ends with its session.
 func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 	resp := response[*kmsg.DescribeClusterResponse](cl)
 	if kind := req.EndpointType; kind != endpointBrokers {

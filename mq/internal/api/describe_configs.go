@@ -11,10 +11,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// describeConfigs answers DescribeConfigs for topics, for groups, for this broker and for all brokers.
+// describeConfigs handles DescribeConfigs for topics, for groups, for this broker and for all brokers.
 func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 	resp := response[*kmsg.DescribeConfigsResponse](cl)
-	req.Resources = once(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
+	req.Resources = distinctBy(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
 	for i := range req.Resources {
@@ -38,7 +38,7 @@ func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 				own, values = t.Config, s.backend.Metadata.TopicDefaults(replicas)
 			}
 		case kmsg.ConfigResourceTypeBroker:
-			if why = s.anotherBroker(rr.ResourceName); why != "" {
+			if why = s.checkBrokerName(rr.ResourceName); why != "" {
 				code = kerr.InvalidRequest
 			} else {
 				values = s.backend.Metadata.BrokerConfigs(rr.ResourceName == "")
@@ -58,9 +58,9 @@ func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 	cl.reply(resp)
 }
 
-// anotherBroker says what is wrong with a name that means neither this broker nor, being empty, all of them. Apache Kafka's brokers do not speak
-// for one another either, so clients ask the right one.
-func (s *Server) anotherBroker(name string) string {
+// checkBrokerName returns an error text unless name means this broker or, being empty, all brokers. Apache Kafka's
+// brokers do not describe one another either, so clients ask the right one.
+func (s *Server) checkBrokerName(name string) string {
 	self := s.backend.Metadata.Self()
 	if id, err := strconv.ParseInt(name, 10, 32); name == "" || err == nil && int32(id) == self {
 		return ""
@@ -68,7 +68,7 @@ func (s *Server) anotherBroker(name string) string {
 	return fmt.Sprintf("broker %d was asked about the configuration of broker %.40q; it knows its own, and by an empty name that of all brokers", self, name)
 }
 
-// describedConfigs lists the values asked for: own ones, else the defaults.
+// describedConfigs lists the requested keys with the resource's own values, or else the defaults.
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	for _, v := range values {
@@ -98,7 +98,7 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 	return out
 }
 
-// sourceOf says where a value comes from.
+// sourceOf returns the source of the value in effect.
 func sourceOf(given []backend.GivenConfig) kmsg.ConfigSource {
 	if len(given) == 0 {
 		return kmsg.ConfigSourceDefaultConfig

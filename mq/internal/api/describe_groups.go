@@ -12,7 +12,7 @@ import (
 // describeErrorVersion is the first version in which a group that does not exist is an error.
 const describeErrorVersion = 6
 
-// describeGroups answers DescribeGroups. A group that does not exist, or is not a classic one, is described as Dead, as Kafka does.
+// describeGroups handles DescribeGroups. Like Kafka, it describes a missing or non-classic group as Dead.
 func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	resp := response[*kmsg.DescribeGroupsResponse](cl)
 	for _, name := range distinct(req.Groups) {
@@ -40,14 +40,13 @@ func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
 	cl.reply(resp)
 }
 
-// describedMembers lists a group's members.
 func describedMembers(snap group.Snapshot) []kmsg.DescribeGroupsResponseGroupMember {
 	var out []kmsg.DescribeGroupsResponseGroupMember
 	for i := range snap.Members {
 		m := &snap.Members[i]
 		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: m.ClientHost}
 		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
-		if snap.State == group.Stable { // else the members are about to tell other things of themselves
+		if snap.State == group.Stable { // during a rebalance the members' metadata is about to change
 			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)
 		}
 		out = append(out, r)

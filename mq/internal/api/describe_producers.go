@@ -10,10 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// describeProducers answers DescribeProducers: what this broker's replicas know of producers, and where their transactions began.
+// describeProducers handles DescribeProducers: the partitions' active producers, and where their transactions began.
 func (s *Server) describeProducers(cl *call, req *kmsg.DescribeProducersRequest) {
 	resp := response[*kmsg.DescribeProducersResponse](cl)
-	for _, rt := range once(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
+	for _, rt := range distinctBy(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
 		out := kmsg.DescribeProducersResponseTopic{Topic: rt.Topic}
 		for _, index := range distinct(rt.Partitions) {
 			po := kmsg.DescribeProducersResponseTopicPartition{Partition: index}

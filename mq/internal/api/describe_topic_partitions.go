@@ -8,10 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// describedPartitionsMax bounds a page of DescribeTopicPartitions, as Kafka's max.request.partition.size.limit does by default.
+// describedPartitionsMax bounds a page of DescribeTopicPartitions. It is Kafka's max.request.partition.size.limit.
 const describedPartitionsMax = 2000
 
-// describeTopicPartitions answers DescribeTopicPartitions (KIP-966): what Metadata says of topics, in pages, in the order of their names.
+// describeTopicPartitions handles DescribeTopicPartitions (KIP-966): the topics of Metadata, in pages, sorted by name.
 func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartitionsRequest) {
 	resp := response[*kmsg.DescribeTopicPartitionsResponse](cl)
 	defer cl.reply(resp)
@@ -34,10 +34,10 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 	if len(names) == 0 {
 		names = img.TopicNames()
 	}
-	room := min(max(int(req.ResponsePartitionLimit), 1), describedPartitionsMax)
+	free := min(max(int(req.ResponsePartitionLimit), 1), describedPartitionsMax)
 	first, _ := slices.BinarySearch(names, from.Topic)
 	for _, name := range names[first:] {
-		if room == 0 {
+		if free == 0 {
 			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name}
 			return
 		}
@@ -46,18 +46,18 @@ func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartit
 		if name == from.Topic {
 			t.Partitions = t.Partitions[min(int(from.Partition), len(t.Partitions)):]
 		}
-		if len(t.Partitions) > room {
-			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: t.Partitions[room].Partition}
-			t.Partitions = t.Partitions[:room]
+		if len(t.Partitions) > free {
+			resp.NextCursor = &kmsg.DescribeTopicPartitionsResponseNextCursor{Topic: name, Partition: t.Partitions[free].Partition}
+			t.Partitions = t.Partitions[:free]
 		}
-		room -= len(t.Partitions)
+		free -= len(t.Partitions)
 		if resp.Topics = append(resp.Topics, describedPage(&t)); resp.NextCursor != nil {
 			return
 		}
 	}
 }
 
-// describedPage converts what Metadata says. No replica is an eligible leader outside the ISR here.
+// describedPage converts a topic of Metadata. These brokers have no eligible leaders outside the ISR.
 func describedPage(t *kmsg.MetadataResponseTopic) kmsg.DescribeTopicPartitionsResponseTopic {
 	out := kmsg.DescribeTopicPartitionsResponseTopic{
 		ErrorCode: t.ErrorCode, Topic: t.Topic, TopicID: t.TopicID, IsInternal: t.IsInternal, AuthorizedOperations: t.AuthorizedOperations,

@@ -11,7 +11,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// describeTransactions answers DescribeTransactions.
 func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRequest) {
 	resp := response[*kmsg.DescribeTransactionsResponse](cl)
 	for _, id := range distinct(req.TransactionalIDs) {
@@ -36,7 +35,7 @@ func (s *Server) describeTransactions(cl *call, req *kmsg.DescribeTransactionsRe
 	cl.reply(resp)
 }
 
-// listTransactions answers ListTransactions: those that this broker coordinates.
+// listTransactions lists the transactions that this broker coordinates.
 func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 	resp := response[*kmsg.ListTransactionsResponse](cl)
 	var states []txn.State

@@ -12,14 +12,13 @@ import (
 )
 
 const (
-	// electionsMax is how many elections of a request are under way at once.
+	// electionsMax is how many elections of a request run concurrently.
 	electionsMax = 100
 	// uncleanElection is the election type that accepts the loss of records; 0 is the preferred one.
 	uncleanElection = 1
 )
 
-// electLeaders answers ElectLeaders (KIP-183, KIP-460) when the elections have ended. Without topics it is for all partitions that
-// need one.
+// electLeaders responds to ElectLeaders (KIP-183, KIP-460) after the elections. Null topics mean all that need one.
 func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		fail := func(code kerr.Code) {
@@ -41,7 +40,7 @@ func (s *Server) electLeaders(cl *call, req *kmsg.ElectLeadersRequest) {
 		}
 		resp := response[*kmsg.ElectLeadersResponse](cl)
 		resp.Topics = s.elect(ctx, topics, unclean)
-		if all { // what came to have a leader meanwhile is no news
+		if all { // omit the partitions that have got a leader meanwhile
 			for i := range resp.Topics {
 				t := &resp.Topics[i]
 				t.Partitions = slices.DeleteFunc(t.Partitions, func(p kmsg.ElectLeadersResponseTopicPartition) bool {
@@ -73,7 +72,7 @@ func (s *Server) wantElection(unclean bool) []kmsg.ElectLeadersRequestTopic {
 	return topics
 }
 
-// elect has the leaders of partitions elected, many at a time, and returns what became of each.
+// elect runs the elections concurrently, and returns the result of each.
 func (s *Server) elect(ctx context.Context, topics []kmsg.ElectLeadersRequestTopic, unclean bool) []kmsg.ElectLeadersResponseTopic {
 	out := make([]kmsg.ElectLeadersResponseTopic, len(topics))
 	var group errgroup.Group
@@ -92,6 +91,6 @@ func (s *Server) elect(ctx context.Context, topics []kmsg.ElectLeadersRequestTop
 			})
 		}
 	}
-	_ = group.Wait() // each answer has its own error
+	_ = group.Wait() // each result has its own error
 	return out
 }

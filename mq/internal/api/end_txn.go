@@ -7,7 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// endTxn answers EndTxn when the outcome is decided. From version 5 on the producer takes a new epoch from the answer (KIP-890).
+// endTxn responds to EndTxn when the outcome is decided. From version 5 on it returns a new producer epoch (KIP-890).
 func (s *Server) endTxn(cl *call, req *kmsg.EndTxnRequest) {
 	r := txn.End{ID: req.TransactionalID, Producer: req.ProducerID, Epoch: req.ProducerEpoch, Commit: req.Commit, Bumps: cl.version >= 5}
 	reply := func(g txn.Granted) {

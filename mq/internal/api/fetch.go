@@ -14,36 +14,36 @@ import (
 
 // The versions of Fetch that change how a request is handled.
 const (
-	fetchIDsVersion          = 13 // topics go by their ids
-	fetchReplicaStateVersion = 15 // a follower names its incarnation
-	fetchHintsVersion        = 16 // a refusal names the leader
+	fetchIDsVersion          = 13 // topics are named by id
+	fetchReplicaStateVersion = 15 // a follower sends its incarnation
+	fetchHintsVersion        = 16 // an error names the current leader
 )
 
-// fetchOp serves a connection's Fetch requests, other than those of a follower's session, one after the other. It goes on watching their
-// partitions in between: a consumer asks for the same ones again.
+// fetchOp serves a connection's Fetch requests one at a time, except those of a follower's session. It keeps watching
+// their partitions between requests, because a consumer fetches the same ones again.
 //
-// A request holds the turn from when it is read until it is answered, and owns the fields below parking meanwhile.
+// A request holds turn from its arrival until its response, and meanwhile owns the fields below parking.
 type fetchOp struct {
 	turn     chan struct{}
-	again    func()      // run, bound once
+	again    func()      // the method value of run, allocated once
 	cutShort atomic.Bool // another request has arrived behind this one
 	parking  parking
 
-	fetchAsk
+	fetchRequest
 	follower bool
 	watched  []backend.Partition
-	named    []*fetchPart // by the request; they are in store
+	named    []*fetchPart // the partitions that the request names; they point into store
 	store    []fetchPart
 	w        fetchWriter
 }
 
-// fetchAsk is one request of a fetchOp.
-type fetchAsk struct {
+// fetchRequest is the current request of a fetchOp.
+type fetchRequest struct {
 	cl                 *call
 	bytesMin, bytesMax int
 	until              time.Time
-	parked             int64            // what it holds of that budget while it waits
-	parts              []*fetchPart     // in the order of the answer
+	parked             int64            // what it holds of Server.parked while it waits
+	parts              []*fetchPart     // in the order of the response
 	session            *consumerSession // nil if there is none
 }
 
@@ -53,27 +53,27 @@ type fetchPart struct {
 	p    backend.Partition
 	code kerr.Code // why p is nil
 	read backend.Read
-	// seen is what the last look found, told what the last answer in a session said.
-	seen, told fetchMarks
-	// bytes of records and outcome are those of the last look.
+	// seen is the result of the last read. sent is what the session's last response reported.
+	seen, sent fetchMarks
+	// bytes and outcome are the size of the records and the error code of the last read.
 	bytes   int
 	outcome kerr.Code
 }
 
-// fetchMarks are the offsets that an answer tells of a partition. They are not valid before the first answer, and after an error.
+// fetchMarks are the offsets that a response reports. They are invalid before the first response, and after an error.
 type fetchMarks struct {
 	valid                               bool
 	highWatermark, lastStable, logStart int64
 }
 
-// readCommitted is the isolation level of those who read committed records only.
+// readCommitted is the isolation level read_committed.
 const readCommitted = 1
 
 // fetchWaitMax bounds how long a client may ask to wait for data.
 const fetchWaitMax = 5 * time.Minute
 
-// fetch answers Fetch: with what there is, if that is enough or wrong or nothing is to be waited for; else when a partition has
-// more, when the wait is over, or when the next request arrives.
+// fetch handles Fetch. It responds at once if there are enough records, an error, or no wait time. Otherwise it
+// responds when there are enough, when the wait is over, or when the next request arrives.
 func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	if req.ReplicaID >= 0 || req.ReplicaState.ID >= 0 {
 		cl.kind = followerFetch
@@ -90,7 +90,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 		op.unwatch()
 		op.follower = follower
 	}
-	op.fetchAsk = fetchAsk{
+	op.fetchRequest = fetchRequest{
 		cl: cl, bytesMin: int(req.MinBytes), bytesMax: min(s.cfg.FetchBytesMax, int(max(req.MaxBytes, 0))), parked: cl.decoded,
 	}
 	op.parts = op.partsOf(req)
@@ -102,7 +102,7 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	op.find(s, &who)
 	body, total, settled := op.build(cl.begin())
 	if settled || total >= op.bytesMin || req.MaxWaitMillis <= 0 || !s.parked.all(op.parked) {
-		op.answer(body)
+		op.respond(body)
 		return
 	}
 	*cl.buf = body
@@ -110,14 +110,13 @@ func (s *Server) fetch(cl *call, req *kmsg.FetchRequest) {
 	op.wait(min(time.Duration(req.MaxWaitMillis)*time.Millisecond, fetchWaitMax))
 }
 
-// refuseFetch refuses a request as a whole.
 func refuseFetch(cl *call, code kerr.Code) {
 	resp := response[*kmsg.FetchResponse](cl)
 	resp.ErrorCode = int16(code)
 	cl.reply(resp)
 }
 
-// partsOf returns the partitions that a request names. They keep nothing of its frame.
+// partsOf returns the partitions that a request names. They do not alias its frame.
 func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	n := 0
 	for i := range req.Topics {
@@ -141,29 +140,29 @@ func (op *fetchOp) partsOf(req *kmsg.FetchRequest) []*fetchPart {
 	return parts
 }
 
-// find looks the partitions up, and completes their questions by what the request says of its sender.
+// find authorizes and looks up the partitions, and copies the sender's fields into each read.
 func (op *fetchOp) find(s *Server, who *backend.Read) {
-	asked := 0
+	requested := 0
 	_, plain := op.cl.c.nc.(*net.TCPConn)
 	for _, part := range op.parts {
 		r := &part.read
-		r.Holes = plain && !op.follower
+		r.Regions = plain && !op.follower
 		r.Follower, r.Incarnation, r.Committed, r.Rack, r.Listener, r.Again = who.Follower, who.Incarnation, who.Committed, who.Rack, who.Listener, false
 		if part.p, part.code = nil, op.cl.access.needFetch(part.topicRef, op.follower); part.code == kerr.None {
 			part.p, part.code = s.findPartition(part.partitionRef, op.cl.version >= fetchIDsVersion)
 		}
-		asked = min(asked+r.MaxBytes, op.bytesMax)
+		requested = min(requested+r.MaxBytes, op.bytesMax)
 	}
-	op.bytesMax = asked
+	op.bytesMax = requested
 }
 
-// build appends the response. total is the bytes of records in it; settled says that it must not wait: the client has to act.
+// build appends the response, and returns the size of its records. settled means that the client must act at once.
 func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
-	answers := &op.cl.c.s.answers
-	room := answers.some(int64(op.bytesMax))
+	responses := &op.cl.c.s.responses
+	free := responses.some(int64(op.bytesMax))
 	defer func() {
-		op.cl.held = min(int64(total), room)
-		answers.put(room - op.cl.held)
+		op.cl.held = min(int64(total), free)
+		responses.put(free - op.cl.held)
 	}()
 	w := &op.w
 	*w = fetchWriter{b: dst, version: op.cl.version, hints: leaderHints{c: op.cl.c}}
@@ -177,15 +176,15 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 		partitionsAt, partitions := w.topic(topic), 0
 		for ; len(rest) > 0 && rest[0].topicRef == topic; rest = rest[1:] {
 			part, at := rest[0], len(w.b)
-			n, bad := w.partition(part, int(room)-total, total == 0)
+			n, bad := w.partition(part, int(free)-total, total == 0)
 			part.bytes, part.outcome = n, w.res.Code
 			part.seen = fetchMarks{w.res.Code == kerr.None, w.res.HighWatermark, w.res.LastStable, w.res.LogStart}
-			if n == 0 && !bad && part.seen == part.told {
+			if n == 0 && !bad && part.seen == part.sent {
 				w.b = w.b[:at]
 				continue
 			}
 			total, settled = total+n, settled || bad
-			op.cl.holes = append(op.cl.holes, w.res.Holes...)
+			op.cl.regions = append(op.cl.regions, w.res.Regions...)
 			partitions++
 		}
 		if partitions == 0 {
@@ -202,15 +201,15 @@ func (op *fetchOp) build(dst []byte) (body []byte, total int, settled bool) {
 	return body, total, settled
 }
 
-// answer sends what build made last.
-func (op *fetchOp) answer(body []byte) {
+// respond sends the response that build made last.
+func (op *fetchOp) respond(body []byte) {
 	for _, part := range op.parts {
 		if part.p != nil && !op.follower {
 			part.p.Fetched(part.bytes, part.outcome)
 		}
 	}
 	if op.session != nil {
-		op.session.answered()
+		op.session.responded()
 	}
 	cl := op.cl
 	op.finish()
@@ -218,14 +217,14 @@ func (op *fetchOp) answer(body []byte) {
 }
 
 const (
-	// rereadPause is the least time between two looks of a fetch that wants more than one byte, so that small appends do not have
-	// it read everything again and again.
+	// rereadPause is the least time between two reads of a fetch that wants more than one byte. Without it, each small
+	// append would make the fetch read everything again.
 	rereadPause = 2 * time.Millisecond
-	// keptPartsMax is for how many partitions a connection keeps memory and watches between two fetches.
+	// keptPartsMax bounds the partitions for which a connection keeps memory and watches between fetches.
 	keptPartsMax = 16
 )
 
-// beginFetch returns the connection's fetchOp with its turn taken. The request before has been cut short. Only the goroutine that reads calls it.
+// beginFetch takes the turn of the connection's fetchOp. Only the reader calls it, after cutting the last fetch short.
 func (c *conn) beginFetch() *fetchOp {
 	op := c.fetch
 	if op == nil {
@@ -238,7 +237,7 @@ func (c *conn) beginFetch() *fetchOp {
 	return op
 }
 
-// finish gives the turn back.
+// finish releases the turn.
 func (op *fetchOp) finish() {
 	if len(op.watched) > keptPartsMax {
 		op.unwatch()
@@ -247,7 +246,7 @@ func (op *fetchOp) finish() {
 	if cap(op.named) > keptPartsMax {
 		op.store, op.named = nil, nil
 	}
-	op.fetchAsk = fetchAsk{}
+	op.fetchRequest = fetchRequest{}
 	<-op.turn
 }
 
@@ -260,7 +259,7 @@ func (c *conn) endFetches() {
 	}
 }
 
-// wait leaves the request to be answered when there is enough to read, or no more time.
+// wait parks the request until there is enough to read, or d has passed.
 func (op *fetchOp) wait(d time.Duration) {
 	for _, part := range op.parts {
 		part.read.Again = true
@@ -272,7 +271,7 @@ func (op *fetchOp) wait(d time.Duration) {
 	}
 }
 
-// watch has the request's partitions watched. It reports whether that is new, so that something may have come unnoticed since the first look.
+// watch watches the request's partitions. It returns true if the watches are new, and may have missed an append.
 func (op *fetchOp) watch() bool {
 	unwatched := func(part *fetchPart) bool { return !slices.Contains(op.watched, part.p) }
 	if len(op.parts) == len(op.watched) && !slices.ContainsFunc(op.parts, unwatched) {
@@ -296,13 +295,13 @@ func (op *fetchOp) unwatch() {
 	op.watched = op.watched[:0]
 }
 
-// Wake implements Watcher.
+// Wake implements backend.Watcher.
 func (op *fetchOp) Wake() { op.parking.wake() }
 
-// Note implements Watcher.
+// Note implements backend.Watcher.
 func (op *fetchOp) Note() {}
 
-// cut has a waiting fetch answer now.
+// cut implements longPoll.
 func (op *fetchOp) cut() {
 	op.cutShort.Store(true)
 	op.parking.wake()
@@ -310,7 +309,7 @@ func (op *fetchOp) cut() {
 
 func (op *fetchOp) resume() { op.cl.c.poll(op.again) }
 
-// reauthorize refuses the partitions that have been closed to the client while the request waited.
+// reauthorize fails the partitions for which the client has lost its rights while the request waited.
 func (op *fetchOp) reauthorize() {
 	if !op.cl.access.renew() {
 		return
@@ -322,7 +321,7 @@ func (op *fetchOp) reauthorize() {
 	}
 }
 
-// run looks at the partitions, and answers or parks the request again.
+// run reads the partitions, and responds or parks the request again.
 func (op *fetchOp) run() {
 	for {
 		left := time.Until(op.until)
@@ -330,7 +329,7 @@ func (op *fetchOp) run() {
 		body, total, settled := op.build(op.cl.begin())
 		if left <= 0 || settled || total >= op.bytesMin || op.cutShort.Load() {
 			op.cl.c.s.parked.put(op.parked)
-			op.answer(body)
+			op.respond(body)
 			return
 		}
 		*op.cl.buf = body

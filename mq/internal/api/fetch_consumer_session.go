@@ -9,17 +9,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// consumerSession remembers the partitions that a consumer fetches (KIP-227): a request names those of which it asks something else than
-// before, and an answer those with records, an error or other offsets than before. Unlike a follower's questions (fetchSession), a
-// consumer's stay open after records have answered them.
+// consumerSession is a consumer's fetch session (KIP-227). A request lists only the partitions whose fetch position
+// changed, and a response only those with records, an error or new offsets. Unlike in a follower's fetchSession, a
+// partition is fetched again after it has returned records.
 //
-// A connection has one session at most, which ends with it: no other client can use or evict it. The request that holds the turn of
-// the connection's fetchOp owns parts and byKey. The rest belongs to the connection's reader.
+// A connection has at most one session, which ends with it, so no other client can use or evict it. The request that
+// holds the turn of the connection's fetchOp owns parts and byKey. The reader owns the rest.
 type consumerSession struct {
 	id, epoch int32        // epoch is the next request's
-	byID      bool         // topics go by their ids
-	held      int64        // of the server's budget
-	parts     []*fetchPart // those that had records longest ago come first
+	byID      bool         // topics are named by id
+	held      int64        // of Server.parked
+	parts     []*fetchPart // least recently served first
 	byKey     map[partitionRef]*fetchPart
 }
 
@@ -29,7 +29,7 @@ const (
 	epochNoSession  = -1
 )
 
-// enterSession begins, continues or ends the connection's session, as the request says. In a session, op.parts are the session's afterwards.
+// enterSession starts, continues or ends the connection's session. In a session it sets op.parts to the session's.
 func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	c, byID := op.cl.c, req.Version >= fetchIDsVersion
 	f, forgotten := c.consumer, req.ForgottenTopics
@@ -64,34 +64,34 @@ func (op *fetchOp) enterSession(req *kmsg.FetchRequest) kerr.Code {
 	return kerr.None
 }
 
-// cost is about how many bytes a session needs for the partition.
-func (k *partitionRef) cost() int64 { return questionBytes + int64(len(k.name)) }
+// cost returns about how many bytes a session needs for the partition.
+func (k *partitionRef) cost() int64 { return sessionPartBytes + int64(len(k.name)) }
 
-// add takes the questions of a request; false: there is no room for them.
-func (f *consumerSession) add(parts []*fetchPart, room *budget) bool {
+// add adds or updates the partitions of a request. It returns false if the budget is used up.
+func (f *consumerSession) add(parts []*fetchPart, parked *budget) bool {
 	for _, part := range parts {
 		if old := f.byKey[part.partitionRef]; old != nil {
 			old.read = part.read
 			continue
 		}
-		if !room.all(part.cost()) {
+		if !parked.all(part.cost()) {
 			return false
 		}
 		f.held += part.cost()
-		own := *part // else it would keep all the request's parts in memory
+		own := *part // a copy, so that the session does not keep all the request's parts in memory
 		f.parts, f.byKey[own.partitionRef] = append(f.parts, &own), &own
 	}
 	return true
 }
 
-// forget drops the partitions that a request takes back.
-func (f *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, room *budget) {
+// forget removes a request's forgotten partitions.
+func (f *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, parked *budget) {
 	for i := range topics {
 		for _, index := range topics[i].Partitions {
 			if key := (partitionRef{topicRef{topics[i].Topic, topics[i].TopicID}, index}); f.byKey[key] != nil {
 				delete(f.byKey, key)
 				f.held -= key.cost()
-				room.put(key.cost())
+				parked.put(key.cost())
 			}
 		}
 	}
@@ -100,13 +100,13 @@ func (f *consumerSession) forget(topics []kmsg.FetchRequestForgottenTopic, room 
 	}
 }
 
-// answered notes what the consumer is told. Partitions with records go to the end, so that one which fills every
-// answer does not starve the others.
-func (f *consumerSession) answered() {
+// responded records what the consumer was sent. It moves partitions with records to the end, so that one which fills
+// every response does not starve the others.
+func (f *consumerSession) responded() {
 	var served []*fetchPart
 	others := f.parts[:0]
 	for _, part := range f.parts {
-		if part.told, part.p = part.seen, nil; part.bytes > 0 {
+		if part.sent, part.p = part.seen, nil; part.bytes > 0 {
 			served = append(served, part)
 		} else {
 			others = append(others, part)
@@ -115,7 +115,7 @@ func (f *consumerSession) answered() {
 	f.parts = append(others, served...)
 }
 
-// endConsumerSession ends the connection's session, if it has one. Only the goroutine that reads the connection calls it.
+// endConsumerSession ends the connection's consumer session, if it has one. Only the reader calls it.
 func (c *conn) endConsumerSession() {
 	if c.consumer != nil {
 		c.s.parked.put(c.consumer.held)

@@ -5,28 +5,28 @@ import (
 	"time"
 )
 
-// parking is where a Fetch request waits, without a goroutine. The goroutine that takes the request out owns it.
+// parking holds a Fetch request that waits, without a goroutine. The goroutine that unparks the request owns it.
 type parking struct {
 	mu    sync.Mutex
 	op    resumable
-	woken bool        // while op was nil: its owner is to look again
-	timer *time.Timer // wakes it
+	woken bool        // wake was called while op was nil, so the request's owner must read again
+	timer *time.Timer // calls wake
 }
 
 // resumable is a request that can be parked.
 type resumable interface {
-	// resume has it look again, on a goroutine of its connection. It never blocks.
+	// resume makes the request read again, on a goroutine of its connection. It never blocks.
 	resume()
 }
 
-// forget drops a wake that came for an earlier request. The caller looks afterwards.
+// forget drops a wake that was meant for an earlier request. The caller must read afterwards.
 func (p *parking) forget() {
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.woken = false
 }
 
-// park leaves a request for at most d. It reports false, and the request stays the caller's, if it was woken meanwhile.
+// park parks a request for at most d. If a wake came meanwhile it returns false, and the caller keeps the request.
 func (p *parking) park(op resumable, d time.Duration) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -42,7 +42,7 @@ func (p *parking) park(op resumable, d time.Duration) bool {
 	return true
 }
 
-// unpark returns the request that waits, or nil.
+// unpark removes and returns the parked request, or nil.
 func (p *parking) unpark() resumable {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -58,7 +58,7 @@ func (p *parking) wake() {
 	}
 }
 
-// close ends the timer. No request waits.
+// close stops the timer. No request may be parked.
 func (p *parking) close() {
 	p.mu.Lock()
 	defer p.mu.Unlock()

@@ -15,14 +15,15 @@ import (
 // narrowConn takes only so many bytes without waiting.
 type narrowConn struct {
 	net.Conn
-	room int
+	free int
 }
 
-func (c narrowConn) WriteNow(p []byte) (int, error) { return c.Write(p[:min(len(p), c.room)]) }
+func (c narrowConn) WriteNow(p []byte) (int, error) { return c.Write(p[:min(len(p), c.free)]) }
 
-// TestServe has a parked request answered by another goroutine, over connections that take none, some and all of the answer at once.
+// TestServe responds to a parked request from another goroutine, over connections that accept none, some or all of the
+// response without blocking.
 func TestServe(t *testing.T) {
-	for _, room := range []int{0, 9, 1000} {
+	for _, free := range []int{0, 9, 1000} {
 		synctest.Test(t, func(t *testing.T) {
 			p := &countedPartition{res: backend.ReadResult{DivergingEpoch: -1}}
 			s := New(Config{
@@ -31,7 +32,7 @@ func TestServe(t *testing.T) {
 			}, backend.Backend{Logs: &countedLogs{parts: []*countedPartition{p}}})
 			defer s.Close()
 			near, far := net.Pipe()
-			s.admit(narrowConn{far, room}, &Listener{})
+			s.admit(narrowConn{far, free}, &Listener{})
 			f := &follower{t: t, nc: near}
 			f.ask(0, 0, 0)
 			w := p.w

@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// fetchWriter writes a Fetch response by hand, so that records go straight from the log into the answer. Versions 4 to 18:
+// fetchWriter writes a Fetch response by hand, so that records go straight from the log into the response. Versions 4
+// to 18:
 //
 //	throttle int32
 //	error code int16, session id int32                                     version 7 and later
@@ -26,7 +27,7 @@ import (
 type fetchWriter struct {
 	b       []byte
 	version int16
-	read    backend.Read       // what the last partition was asked; here, it is not allocated for each
+	read    backend.Read       // a field, so that it is not allocated for each partition
 	res     backend.ReadResult // of the last partition
 	hints   leaderHints        // the zero value gives none
 }
@@ -49,7 +50,7 @@ func (w *fetchWriter) tags() {
 	}
 }
 
-// countLater makes room for the length of an array, and returns where setCount is to write it.
+// countLater reserves the length of an array, and returns its position for setCount.
 func (w *fetchWriter) countLater() (at int) {
 	at = len(w.b)
 	if w.flexible() {
@@ -68,7 +69,6 @@ func (w *fetchWriter) setCount(at, n int) {
 	}
 }
 
-// text writes a string.
 func (w *fetchWriter) text(s string) {
 	if w.flexible() {
 		w.count(len(s))
@@ -78,7 +78,7 @@ func (w *fetchWriter) text(s string) {
 	w.b = append(w.b, s...)
 }
 
-// header begins the response, and returns where the number of its topics goes.
+// header begins the response, and returns the position of its topic count.
 func (w *fetchWriter) header(session int32) (countAt int) {
 	w.b = binary.BigEndian.AppendUint32(w.b, 0)
 	if w.version >= 7 {
@@ -111,7 +111,7 @@ func (w *fetchWriter) trailer() {
 	w.b = append(w.b, list.b...)
 }
 
-// topic begins a topic, and returns where the number of its partitions goes.
+// topic begins a topic, and returns the position of its partition count.
 func (w *fetchWriter) topic(t topicRef) (countAt int) {
 	if w.version >= fetchIDsVersion {
 		w.b = append(w.b, t.id[:]...)
@@ -121,10 +121,10 @@ func (w *fetchWriter) topic(t topicRef) (countAt int) {
 	return w.countLater()
 }
 
-// partition writes one partition with its records, at most room bytes of them, and returns how many bytes; first says that
-// nothing was read for the request before, so that one batch may be longer than allowed. bad: it has an error, diverges or is to be read elsewhere.
-func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, bad bool) {
-	// Everything before the records has the same length whatever it says, so it is written after them.
+// partition writes one partition with at most free bytes of records, and returns their size. With first, the response
+// has no records yet, so one batch may exceed the limit. bad reports an error, a divergence or a preferred replica.
+func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, bad bool) {
+	// The fields before the records have a fixed size, so they are filled in after the read.
 	at := len(w.b)
 	w.b = append(w.b, make([]byte, w.fixedBytes())...)
 	start := len(w.b)
@@ -132,9 +132,9 @@ func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, b
 	if part.p != nil {
 		w.read = part.read
 		r := &w.read
-		r.MaxBytes = min(r.MaxBytes, room)
+		r.MaxBytes = min(r.MaxBytes, free)
 		r.Whole = first
-		if room <= 0 && !first {
+		if free <= 0 && !first {
 			r.MaxBytes = 0
 		}
 		w.b, res = part.p.Read(w.b, r)
@@ -173,10 +173,10 @@ func (w *fetchWriter) partition(part *fetchPart, room int, first bool) (n int, b
 	return n, bad
 }
 
-// lengthBytes is the width of a compact length that is written before it is known: a varint padded with empty groups.
+// lengthBytes is the width of a compact length that is reserved before it is known: a padded varint.
 const lengthBytes = 5
 
-// fixedBytes is the size of a partition before its records.
+// fixedBytes returns the size of a partition's fields before its records.
 func (w *fetchWriter) fixedBytes() int {
 	n := 4 + 2 + 8 + 8
 	if w.version >= 5 {
@@ -191,7 +191,7 @@ func (w *fetchWriter) fixedBytes() int {
 	return n + 4 + 4
 }
 
-// abortedAt is where the aborted transactions of a partition are, counted back from its records.
+// abortedAt returns how many bytes before the records the list of aborted transactions begins.
 func (w *fetchWriter) abortedAt() int {
 	n := 4 + 4
 	if w.flexible() {
@@ -203,8 +203,8 @@ func (w *fetchWriter) abortedAt() int {
 	return n
 }
 
-// aborted puts a list in the place of the null before the records that begin at start. They move: that is rare, and costs less than a second
-// look at the log.
+// aborted replaces the null list before the records, which begin at start. That moves the records, but it is rare, and
+// cheaper than a second read of the log.
 func (w *fetchWriter) aborted(start int, all []batch.AbortedTxn) {
 	at := start - w.abortedAt()
 	list := fetchWriter{version: w.version}

@@ -13,30 +13,30 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// fetchSession remembers what a follower asks of this broker, so that its requests name only what is new to the broker, and the answers only
-// what is new to the follower (KIP-227). Both cost what has changed, however many partitions there are.
+// fetchSession is a follower's fetch session (KIP-227). A request lists only the partitions whose fetch position
+// changed, and a response only those with news. So both cost in proportion to the changes, not to the partitions.
 //
-// A question is about one partition. It stays open until it is answered with records, an error or word that the logs differ (see Answered);
-// then the follower asks anew. What else there is to tell, such as a high watermark, goes with the next answer, and leaves the question open.
+// A partition's fetch stays open until a response has records, an error or a divergence for it (backend.EndsFetch). The
+// follower then names the partition again. Other news, such as a high watermark, goes with the next response.
 //
-// A session lasts as long as its connection. All but changed belongs to who holds the turn: a request, from when it is read until it is answered.
+// A session lasts as long as its connection. A request holds turn until its response, and owns all fields but changed.
 type fetchSession struct {
 	s         *Server
 	id, epoch int32 // epoch is the next request's
 	turn      chan struct{}
-	questions map[partitionKey]*question
-	// joining are the open questions of a follower that is not in sync, though there is nothing for it to fetch. It has no reason to ask again,
-	// so the partition is asked again on its behalf, at joinAt. That is not at once: a follower that is about to stop takes its questions back
-	// when it hears that it has left the in-sync replicas.
-	joining map[*question]struct{}
+	parts     map[partitionKey]*followerPart
+	// joining has the open fetches of a follower that is out of the ISR although it has caught up. The follower has no
+	// reason to fetch again, so the session repeats the read for it at joinAt. The delay lets a follower that is about
+	// to stop withdraw its fetches when it learns that it has left the ISR.
+	joining map[*followerPart]struct{}
 	joinAt  time.Time
-	held    int64 // of the server's budget
+	held    int64 // of Server.parked
 	parking parking
 
 	changed struct {
 		sync.Mutex
-		urgent []*question // there may be an answer
-		news   []*question // there may be something to tell with one
+		urgent []*followerPart // these may need a response
+		news   []*followerPart // these may have news for the next response
 	}
 }
 
@@ -45,40 +45,40 @@ type partitionKey struct {
 	index int32
 }
 
-// question is what a follower wants to know of a partition. It is the Watcher of it.
-type question struct {
+// followerPart is a follower's fetch of one partition, and the backend.Watcher of that partition.
+type followerPart struct {
 	of   *fetchSession
 	key  partitionKey
-	p    backend.Partition // nil: there is none
-	read backend.Read      // Again is set once the partition has heard how far the follower is
+	p    backend.Partition // nil if the broker has no replica
+	read backend.Read      // Again is set once the replica knows the follower's position
 	open bool
-	// What the follower was told last.
+	// The offsets last sent to the follower.
 	highWatermark, logStart int64
 	// Guarded by changed.
 	urgent, news bool
 }
 
-// joinPause is how long a follower that is not in sync has to take its question back.
+// joinPause is how long a follower that is out of the ISR has to withdraw its fetch.
 const joinPause = 50 * time.Millisecond
 
-// questionBytes is about what a question takes.
-const questionBytes = 512
+// sessionPartBytes is about the memory that a partition takes in a session.
+const sessionPartBytes = 512
 
-// sessions counts them: their ids.
+// sessions is the counter for session ids.
 var sessions atomic.Int32
 
 func newSessionID() int32 { return max(sessions.Add(1)&(1<<31-1), 1) }
 
-// Wake implements Watcher.
-func (q *question) Wake() {
+// Wake implements backend.Watcher.
+func (q *followerPart) Wake() {
 	q.of.note(q, true)
 	q.of.parking.wake()
 }
 
-// Note implements Watcher.
-func (q *question) Note() { q.of.note(q, false) }
+// Note implements backend.Watcher.
+func (q *followerPart) Note() { q.of.note(q, false) }
 
-func (f *fetchSession) note(q *question, urgent bool) {
+func (f *fetchSession) note(q *followerPart, urgent bool) {
 	f.changed.Lock()
 	defer f.changed.Unlock()
 	switch {
@@ -91,11 +91,11 @@ func (f *fetchSession) note(q *question, urgent bool) {
 	}
 }
 
-// takeChanged returns what was noted since the last time.
-func (f *fetchSession) takeChanged(urgent bool) []*question {
+// takeChanged removes and returns one of the two lists of changed partitions.
+func (f *fetchSession) takeChanged(urgent bool) []*followerPart {
 	f.changed.Lock()
 	defer f.changed.Unlock()
-	var list []*question
+	var list []*followerPart
 	if urgent {
 		list, f.changed.urgent = f.changed.urgent, nil
 		for _, q := range list {
@@ -110,19 +110,19 @@ func (f *fetchSession) takeChanged(urgent bool) []*question {
 	return list
 }
 
-// fetchInSession answers a fetch of a session; false: there is no room for one, and the request is like any other.
+// fetchInSession handles a follower's fetch in a session. It returns false if there is no budget for a new session.
 func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	c := cl.c
 	f := c.session
 	if req.SessionEpoch == 0 {
 		c.endSession()
 		f = &fetchSession{s: s, id: newSessionID(), turn: make(chan struct{}, 1)}
-		f.questions, f.joining = map[partitionKey]*question{}, map[*question]struct{}{}
+		f.parts, f.joining = map[partitionKey]*followerPart{}, map[*followerPart]struct{}{}
 	} else if f == nil || req.SessionID != f.id || req.SessionEpoch != f.epoch {
 		refuseFetch(cl, kerr.FetchSessionIDNotFound)
 		return true
 	}
-	f.turn <- struct{}{} // the request before has been cut short
+	f.turn <- struct{}{} // the previous request has been cut short
 	if !f.reserve(req) {
 		<-f.turn
 		if c.endSession(); req.SessionEpoch == 0 {
@@ -145,13 +145,13 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	return true
 }
 
-// reserve takes from the server's budget what the request's new questions need.
+// reserve takes the budget for the partitions that the request adds.
 func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 	n := int64(0)
 	for i := range req.Topics {
-		n += int64(len(req.Topics[i].Partitions)) * questionBytes
+		n += int64(len(req.Topics[i].Partitions)) * sessionPartBytes
 	}
-	if n += int64(len(f.questions)) * questionBytes; n <= f.held {
+	if n += int64(len(f.parts)) * sessionPartBytes; n <= f.held {
 		return true
 	}
 	if !f.s.parked.all(n - f.held) {
@@ -161,7 +161,7 @@ func (f *fetchSession) reserve(req *kmsg.FetchRequest) bool {
 	return true
 }
 
-// take takes the request's questions, and forgets those that it takes back.
+// take adds or updates the request's partitions, and removes the forgotten ones.
 func (f *fetchSession) take(req *kmsg.FetchRequest) {
 	for i := range req.ForgottenTopics {
 		t := &req.ForgottenTopics[i]
@@ -175,11 +175,11 @@ func (f *fetchSession) take(req *kmsg.FetchRequest) {
 			rp := &t.Partitions[j]
 			key := partitionKey{t.TopicID, rp.Partition}
 			p := f.s.backend.Logs.Replica(key.topic, key.index)
-			q := f.questions[key]
+			q := f.parts[key]
 			if q == nil || q.p != p {
 				f.forget(key)
-				q = &question{of: f, key: key, p: p, highWatermark: -1, logStart: -1}
-				f.questions[key] = q
+				q = &followerPart{of: f, key: key, p: p, highWatermark: -1, logStart: -1}
+				f.parts[key] = q
 				if p != nil {
 					p.Watch(q, true)
 				}
@@ -195,7 +195,7 @@ func (f *fetchSession) take(req *kmsg.FetchRequest) {
 }
 
 func (f *fetchSession) forget(key partitionKey) {
-	q := f.questions[key]
+	q := f.parts[key]
 	if q == nil {
 		return
 	}
@@ -203,11 +203,11 @@ func (f *fetchSession) forget(key partitionKey) {
 		q.p.Unwatch(q)
 	}
 	q.open = false
-	delete(f.questions, key)
+	delete(f.parts, key)
 	delete(f.joining, q)
 }
 
-// endSession ends the connection's session, if it has one. Only the goroutine that reads the connection calls it.
+// endSession ends the connection's follower session, if it has one. Only the reader calls it.
 func (c *conn) endSession() {
 	f := c.session
 	if f == nil {
@@ -215,7 +215,7 @@ func (c *conn) endSession() {
 	}
 	c.session = nil
 	f.turn <- struct{}{}
-	for key := range f.questions {
+	for key := range f.parts {
 		f.forget(key)
 	}
 	f.parking.close()
@@ -231,12 +231,12 @@ type sessionFetch struct {
 	until    time.Time
 	cutShort atomic.Bool
 	w        fetchWriter
-	told     int // partitions in the answer
+	sent     int // partitions in the response
 	total    int // bytes of records in it
-	room     int
+	free     int
 }
 
-// try looks at what has changed and answers, if there is an answer to a question, or if it is to answer anyway. It gives the turn back then.
+// try reads the changed partitions. If there is something to send, or anyway is set, it responds and releases the turn.
 func (op *sessionFetch) try(anyway bool) bool {
 	anyway = anyway || op.cutShort.Load()
 	if len(op.joining) > 0 && !time.Now().Before(op.joinAt) {
@@ -250,28 +250,28 @@ func (op *sessionFetch) try(anyway bool) bool {
 	if !anyway && len(urgent) == 0 {
 		return false
 	}
-	answers := &op.s.answers
+	responses := &op.s.responses
 	wanted := 0
 	for _, q := range urgent {
 		wanted = min(wanted+q.read.MaxBytes, op.bytesMax)
 	}
-	room := answers.some(int64(wanted))
-	op.w, op.told, op.total, op.room = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(room)
-	count := op.w.header(op.id) // each partition has a topic of its own in the answer
-	op.look(urgent, false)
-	if op.told > 0 || anyway {
+	free := responses.some(int64(wanted))
+	op.w, op.sent, op.total, op.free = fetchWriter{b: op.cl.begin(), version: op.cl.version}, 0, 0, int(free)
+	count := op.w.header(op.id) // the response has one topic entry for each partition
+	op.readParts(urgent, false)
+	if op.sent > 0 || anyway {
 		anyway = true
-		op.look(op.takeChanged(false), true)
+		op.readParts(op.takeChanged(false), true)
 	}
-	op.cl.held = min(int64(op.total), room)
-	answers.put(room - op.cl.held)
+	op.cl.held = min(int64(op.total), free)
+	responses.put(free - op.cl.held)
 	if !anyway {
 		*op.cl.buf = op.w.b
 		op.cl.release()
 		return false
 	}
 	op.w.tags()
-	op.w.setCount(count, op.told)
+	op.w.setCount(count, op.sent)
 	body := op.w.b
 	op.w.b = nil
 	<-op.turn
@@ -279,26 +279,26 @@ func (op *sessionFetch) try(anyway bool) bool {
 	return true
 }
 
-// look writes what there is to say about some partitions: answers, or with news also what else has changed.
-func (op *sessionFetch) look(list []*question, news bool) {
+// readParts writes the partitions of a list that need a response. With news it also writes those with minor changes.
+func (op *sessionFetch) readParts(list []*followerPart, news bool) {
 	for i, q := range list {
 		if !q.open {
 			continue
 		}
-		if op.total > 0 && op.total >= op.room {
+		if op.total > 0 && op.total >= op.free {
 			for _, q := range list[i:] {
 				op.note(q, !news)
 			}
 			return
 		}
-		op.lookAt(q, news)
+		op.readPart(q, news)
 	}
 }
 
-func (op *sessionFetch) lookAt(q *question, news bool) {
+func (op *sessionFetch) readPart(q *followerPart, news bool) {
 	at := len(op.w.b)
 	op.w.setCount(op.w.topic(topicRef{id: q.key.topic}), 1)
-	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: q.key.index}, p: q.p, code: kerr.UnknownTopicID, read: q.read}, op.room-op.total, op.total == 0)
+	n, _ := op.w.partition(&fetchPart{partitionRef: partitionRef{index: q.key.index}, p: q.p, code: kerr.UnknownTopicID, read: q.read}, op.free-op.total, op.total == 0)
 	op.w.tags()
 	res := &op.w.res
 	switch {
@@ -306,7 +306,7 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 		q.read.Again = false
 		op.w.b = op.w.b[:at]
 		return
-	case res.Answered(n):
+	case res.EndsFetch(n):
 		q.open = false
 		delete(op.joining, q)
 	default:
@@ -318,7 +318,7 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 			}
 			op.joining[q] = struct{}{}
 		}
-		if res.LastStable > q.read.Offset { // its first batch is longer than what is left of the answer
+		if res.LastStable > q.read.Offset { // its first batch does not fit into the rest of the response
 			op.note(q, true)
 		}
 		if res.HighWatermark == q.highWatermark && res.LogStart == q.logStart {
@@ -333,20 +333,20 @@ func (op *sessionFetch) lookAt(q *question, news bool) {
 		}
 	}
 	q.highWatermark, q.logStart = res.HighWatermark, res.LogStart
-	op.told++
+	op.sent++
 	op.total += n
 }
 
-// behind reports whether the replica here has yet to hear what the follower knows: that it leads. It is asked again when it has a new role.
-// Followers that were refused would ask again and again, for each of the partitions of a broker that starts.
-func (op *sessionFetch) behind(q *question, code kerr.Code) bool {
+// behind reports whether the local replica has yet to learn what the follower knows: that it is the leader. The fetch
+// then waits for the new role. Refused followers would retry again and again, for every partition of a starting broker.
+func (op *sessionFetch) behind(q *followerPart, code kerr.Code) bool {
 	return (code == kerr.UnknownLeaderEpoch || code == kerr.NotLeaderOrFollower) && q.p != nil && op.s.backend.Logs.Replica(q.key.topic, q.key.index) == q.p
 }
 
-var _ backend.InlineWatcher = (*question)(nil)
+var _ backend.InlineWatcher = (*followerPart)(nil)
 
 // Serve implements backend.InlineWatcher.
-func (q *question) Serve() {
+func (q *followerPart) Serve() {
 	q.of.note(q, true)
 	if op, ok := q.of.parking.unpark().(*sessionFetch); ok {
 		op.cl.inline, op.cl.prompt = false, true
@@ -359,7 +359,7 @@ func (op *sessionFetch) resume() {
 	op.cl.c.poll(op.run)
 }
 
-// run answers if there is something to say, or no more time; else it parks the request.
+// run responds if there is something to send or the wait is over. Otherwise it parks the request.
 func (op *sessionFetch) run() {
 	for {
 		left := time.Until(op.until)
@@ -375,7 +375,7 @@ func (op *sessionFetch) run() {
 	}
 }
 
-// cut has it answer now.
+// cut implements longPoll.
 func (op *sessionFetch) cut() {
 	op.cutShort.Store(true)
 	op.parking.wake()

@@ -62,14 +62,14 @@ func (p *countedPartition) set(records []byte, hw int64) {
 	p.records, p.res.HighWatermark = records, hw
 }
 
-// follower asks questions over a connection.
+// follower sends session fetches over a connection.
 type follower struct {
 	t              *testing.T
 	nc             net.Conn
 	session, epoch int32
 }
 
-// ask asks about partitions at an offset, and returns what is answered by partition.
+// ask fetches partitions at an offset, and returns the response by partition.
 func (f *follower) ask(wait time.Duration, offset int64, partitions ...int32) (map[int32]kmsg.FetchResponseTopicPartition, kerr.Code) {
 	f.t.Helper()
 	req := kmsg.NewPtrFetchRequest()
@@ -106,7 +106,7 @@ func (f *follower) ask(wait time.Duration, offset int64, partitions ...int32) (m
 	return out, kerr.Code(resp.ErrorCode)
 }
 
-// TestFetchSession follows a session: what has not changed is neither asked, nor looked at, nor told.
+// TestFetchSession checks that unchanged partitions are neither requested, nor read, nor part of a response.
 func TestFetchSession(t *testing.T) {
 	t.Parallel()
 	const n = 1000
@@ -157,7 +157,7 @@ func TestFetchSession(t *testing.T) {
 	require.Equal(t, int64(4), got[6].HighWatermark)
 	require.LessOrEqual(t, reads()-before, 4, "others were looked at")
 
-	// The question has been answered: no more is said until it is asked again.
+	// The fetch has ended, so the partition is not reported until the follower names it again.
 	logs.parts[5].w.Wake()
 	got, _ = f.ask(0, 0)
 	require.Empty(t, got)

@@ -21,7 +21,7 @@ type growingLog struct {
 	mu       sync.Mutex
 	end      int64
 	watchers []backend.Watcher
-	sly      bool // it grows right after the next read
+	sly      bool // the log grows right after the next read
 }
 
 func (p *growingLog) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
@@ -82,7 +82,7 @@ func (f *tailing) ask(bytesMin, from, to int32) {
 	synctest.Wait()
 }
 
-// gets expects so many bytes of the first partition, after so much virtual time.
+// gets expects a number of bytes from the first partition, after an exact virtual time.
 func (f *tailing) gets(bytes int, after time.Duration) {
 	f.t.Helper()
 	began := time.Now()

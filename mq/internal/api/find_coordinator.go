@@ -18,12 +18,11 @@ const (
 const (
 	// findManyVersion is the first version that asks for many keys (KIP-699).
 	findManyVersion = 4
-	// findManyWait is how long all of them together wait for coordinators to be elected.
+	// findManyWait is how long such a request waits in total for coordinators to be elected.
 	findManyWait = 3 * time.Second
 )
 
-// findCoordinator answers FindCoordinator. The first call ever in a cluster creates the topic that groups live in, so it does
-// not run on the reading goroutine.
+// findCoordinator handles FindCoordinator in the background, since a cluster's first one creates the internal topic.
 func (s *Server) findCoordinator(cl *call, req *kmsg.FindCoordinatorRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.FindCoordinatorResponse](cl)
@@ -40,7 +39,7 @@ func (s *Server) findCoordinator(cl *call, req *kmsg.FindCoordinatorRequest) {
 	})
 }
 
-// coordinatorFor answers for one key.
+// coordinatorFor finds the coordinator of one key.
 func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key string) kmsg.FindCoordinatorResponseCoordinator {
 	c := kmsg.FindCoordinatorResponseCoordinator{Key: key, NodeID: -1, Port: -1}
 	id, code := int32(-1), kerr.InvalidRequest

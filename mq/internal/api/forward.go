@@ -21,7 +21,8 @@ var forwardable = []kmsg.Key{
 	kmsg.AlterPartitionAssignments, kmsg.ListPartitionReassignments,
 }
 
-// openEnvelope makes the call one for the request in its envelope, and serves that. The sender's right to speak for others has been checked.
+// openEnvelope replaces the call's request by the one in its Envelope, and serves that. The caller has checked that the
+// sender may act for others.
 func (r *reader) openEnvelope(cl *call) error {
 	envelope, corr := cl.req.(*kmsg.EnvelopeRequest), cl.corr
 	data := envelope.RequestData
@@ -39,12 +40,12 @@ func (r *reader) openEnvelope(cl *call) error {
 	return r.serve(cl, body)
 }
 
-// adminTimeout is how long a change of the cluster is waited for, as the client asks, within bounds.
+// adminTimeout clamps the timeout that a client gives for an administrative request.
 func adminTimeout(millis int32) time.Duration {
 	return min(max(time.Duration(millis)*time.Millisecond, time.Second), 5*time.Minute)
 }
 
-// forward has the controller answer a request if this broker is not the controller. It reports false if it is.
+// forward passes a request to the controller and responds. It returns false if this broker is the controller.
 func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bool {
 	if s.backend.Admin.Controls() {
 		return false
@@ -59,8 +60,8 @@ func (s *Server) forward(ctx context.Context, cl *call, fail func(kerr.Code)) bo
 	}
 	if err != nil {
 		s.cfg.Logger.Info("forwarding to the controller failed", "key", cl.key.Int16(), "err", err)
-		if errors.Is(err, backend.ErrAnswerLost) {
-			fail(kerr.RequestTimedOut) // not NotController, after which clients send it again: the topic may be another by then
+		if errors.Is(err, backend.ErrResponseLost) {
+			fail(kerr.RequestTimedOut) // after NotController clients would retry, and might hit a new topic of that name
 		} else {
 			fail(kerr.NotController)
 		}

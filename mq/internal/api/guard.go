@@ -16,9 +16,9 @@ const (
 	addPartitionsTo               // CreatePartitions
 )
 
-// guard says why a client may not change a topic in this way; the zero Outcome if it may. Every request that changes topics asks it, and
-// those that change configurations ask GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the same codes, and lets
-// whoever may delete or extend an internal topic.
+// guard checks that a client may change a topic in this way. Every request that changes topics calls it, and changes of
+// configurations go through backend.GuardConfig. Apache Kafka refuses Produce and DeleteRecords with the same codes,
+// but lets authorized clients delete or extend an internal topic.
 func (s *Server) guard(topic string, what change) backend.Outcome {
 	if backend.InternalTopic(topic) && (topic != delay.Topic || what != appendTo) { // Queues.CheckDelayed guards that
 		switch what {
@@ -40,7 +40,7 @@ func (s *Server) guard(topic string, what change) backend.Outcome {
 	return backend.Outcome{}
 }
 
-// topicDefault is the value of a configuration where a topic does not say.
+// topicDefault returns the default of a topic configuration key.
 func (s *Server) topicDefault(name string) string {
 	for _, d := range s.backend.Metadata.TopicDefaults(0) {
 		if d.Name == name {

@@ -6,7 +6,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// heartbeat answers Heartbeat.
 func (s *Server) heartbeat(cl *call, req *kmsg.HeartbeatRequest) {
 	resp := response[*kmsg.HeartbeatResponse](cl)
 	if req.Group == "" {
@@ -16,7 +15,7 @@ func (s *Server) heartbeat(cl *call, req *kmsg.HeartbeatRequest) {
 	}
 	code := s.backend.Members.Heartbeat(req.Group, req.MemberID, text(req.InstanceID), req.Generation)
 	if code == kerr.CoordinatorLoadInProgress {
-		code = kerr.None // as Kafka does: the member's session begins when its group has been read
+		code = kerr.None // as in Kafka: the member's session begins when its group has been loaded
 	}
 	resp.ErrorCode = int16(code)
 	cl.reply(resp)

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// incrementalAlterConfigs answers IncrementalAlterConfigs (KIP-339).
+// incrementalAlterConfigs handles IncrementalAlterConfigs (KIP-339).
 func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterConfigsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.IncrementalAlterConfigsResponse](cl)
@@ -41,7 +41,7 @@ func (s *Server) incrementalAlterConfigs(cl *call, req *kmsg.IncrementalAlterCon
 func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (map[string]*string, backend.Outcome) {
 	changes := map[string]*string{}
 	present, lists := map[string]string{}, map[string]bool{}
-	// The name of a topic is looked at later, as in Kafka: what cannot be done to a configuration comes first.
+	// As in Kafka, an invalid operation takes precedence over an invalid topic name, which is checked later.
 	if out := s.checkResource(backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName}); out.Code == kerr.InvalidRequest && rr.ResourceType != kmsg.ConfigResourceTypeTopic {
 		return nil, out
 	}
@@ -85,7 +85,7 @@ func (s *Server) increments(rr *kmsg.IncrementalAlterConfigsRequestResource) (ma
 	return changes, backend.Outcome{}
 }
 
-// configsOf returns the keys that a resource can have, and the values that it has been given.
+// configsOf returns the keys that a resource can have, and its own values.
 func (s *Server) configsOf(of backend.Resource) (known []backend.ConfigValue, own map[string]string) {
 	m := s.backend.Metadata
 	switch of.Type {

@@ -7,8 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// initProducerID answers InitProducerID. A producer without a transactional id gets a new producer id, as in Kafka, even if it names the one
-// it had.
+// initProducerID handles InitProducerID. As in Kafka, a producer without a transactional id always gets a new id.
 func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	r := txn.Init{ID: text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
 	if cl.version >= 3 {
@@ -37,7 +36,7 @@ func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
 	})
 }
 
-// fencedBefore is a code for a client whose request's version may be older than the one that knows PRODUCER_FENCED.
+// fencedBefore replaces PRODUCER_FENCED for requests below version, whose clients do not know that code.
 func fencedBefore(cl *call, version int16, code kerr.Code) kerr.Code {
 	if code == kerr.ProducerFenced && cl.version < version {
 		return kerr.InvalidProducerEpoch

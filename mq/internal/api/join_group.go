@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// joinGroup answers JoinGroup when the group's rebalance is complete.
+// joinGroup responds to JoinGroup when the group's rebalance is complete.
 func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 	if req.Group == "" {
 		cl.joinReply(group.JoinReply{Code: kerr.InvalidGroupID, Generation: -1, MemberID: req.MemberID})
@@ -36,14 +36,13 @@ func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
 // reasonBytesMax bounds what is logged of a reason.
 const reasonBytesMax = 255
 
-// logReason logs why a client says that a member joins or leaves (KIP-800).
+// logReason logs the reason that a client gives for joining or leaving (KIP-800).
 func (s *Server) logReason(what, name, member string, reason *string) {
 	if why := text(reason); why != "" {
 		s.cfg.Logger.Debug(what, "group", name, "member", member, "reason", why[:min(len(why), reasonBytesMax)])
 	}
 }
 
-// joinReply answers with what became of a join.
 func (cl *call) joinReply(r group.JoinReply) {
 	resp := response[*kmsg.JoinGroupResponse](cl)
 	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = int16(r.Code), r.Generation, r.Leader, r.MemberID

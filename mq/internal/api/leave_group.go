@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// leaveGroup answers LeaveGroup. Before version 3 one member leaves, and its error is the response's.
+// leaveGroup handles LeaveGroup. Before version 3 one member leaves, and its error is the response's.
 func (s *Server) leaveGroup(cl *call, req *kmsg.LeaveGroupRequest) {
 	resp := response[*kmsg.LeaveGroupResponse](cl)
 	if req.Group == "" {

@@ -11,12 +11,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, no *kmsg.ListConfigResourcesResponse) bool {
-	return passes(&no.ErrorCode, a.needCluster(acl.DescribeConfigs))
+func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, denied *kmsg.ListConfigResourcesResponse) bool {
+	return permits(&denied.ErrorCode, a.needCluster(acl.DescribeConfigs))
 }
 
-// listConfigResources answers ListConfigResources (KIP-1142), by which tools find groups that have a configuration and no members yet.
-// There are no loggers and no subscriptions to metrics, which are all that version 0 asks about.
+// listConfigResources handles ListConfigResources (KIP-1142), by which tools find configured groups without members.
+// Version 0 asks only for metrics subscriptions. These brokers have none, and no loggers either.
 func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequest) {
 	resp := response[*kmsg.ListConfigResourcesResponse](cl)
 	img := s.backend.Metadata.Image()

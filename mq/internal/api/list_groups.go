@@ -7,7 +7,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// listGroups answers ListGroups with the groups that this broker coordinates.
+// listGroups handles ListGroups with the groups that this broker coordinates.
 func (s *Server) listGroups(cl *call, req *kmsg.ListGroupsRequest) {
 	resp := response[*kmsg.ListGroupsResponse](cl)
 	groups, code := s.backend.Groups.List()

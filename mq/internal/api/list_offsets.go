@@ -7,24 +7,23 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// namedOffsetVersions are the first versions that may ask for them.
+// namedOffsetVersions has the first version of ListOffsets that supports each special timestamp.
 var namedOffsetVersions = map[int64]int16{
 	backend.OffsetLatest: 0, backend.OffsetEarliest: 0, backend.OffsetMaxTimestamp: 7, backend.OffsetEarliestLocal: 8, backend.OffsetLatestTiered: 9, backend.OffsetPendingUpload: 11,
 }
 
-// listOffsets answers ListOffsets.
 func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 	resp := response[*kmsg.ListOffsetsResponse](cl)
-	asked := map[partitionRef]int{} // a search reads the log: once for each partition
+	requested := map[partitionRef]int{} // a search reads the log, so a partition may be named only once
 	for i := range req.Topics {
 		for _, rp := range req.Topics[i].Partitions {
-			asked[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
+			requested[partitionRef{topicRef{name: req.Topics[i].Topic}, rp.Partition}]++
 		}
 	}
 	for i := range req.Topics {
 		rt := &req.Topics[i]
 		out := kmsg.ListOffsetsResponseTopic{Topic: rt.Topic}
-		rt.Partitions = once(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
+		rt.Partitions = distinctBy(rt.Partitions, func(p *kmsg.ListOffsetsRequestTopicPartition) int32 { return p.Partition })
 		for j := range rt.Partitions {
 			rp := &rt.Partitions[j]
 			po := kmsg.NewListOffsetsResponseTopicPartition()
@@ -33,17 +32,17 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 			if cl.version < 4 {
 				current = -1
 			}
-			if asked[partitionRef{topicRef{name: rt.Topic}, rp.Partition}] > 1 {
+			if requested[partitionRef{topicRef{name: rt.Topic}, rp.Partition}] > 1 {
 				po.ErrorCode = int16(kerr.InvalidRequest)
 			} else if since, ok := namedOffsetVersions[rp.Timestamp]; rp.Timestamp < 0 && (!ok || cl.version < since) {
 				po.ErrorCode = int16(kerr.UnsupportedVersion)
 			} else {
 				r := s.listOffset(req, rt.Topic, rp, current)
 				if r.Code == kerr.OffsetNotAvailable && cl.version < 5 {
-					r.Code = kerr.LeaderNotAvailable // as Kafka says it to those who do not know the other, and would give up
+					r.Code = kerr.LeaderNotAvailable // as in Kafka: older clients would give up on a code that they do not know
 				}
 				po.ErrorCode, po.Offset, po.Timestamp, po.LeaderEpoch = int16(r.Code), r.Offset, r.Timestamp, r.LeaderEpoch
-				if cl.version == 0 && r.Offset >= 0 && rp.MaxNumOffsets > 0 { // monitors such as Burrow still ask so
+				if cl.version == 0 && r.Offset >= 0 && rp.MaxNumOffsets > 0 { // monitors such as Burrow still use version 0
 					po.OldStyleOffsets = []int64{r.Offset}
 				}
 			}
@@ -54,7 +53,7 @@ func (s *Server) listOffsets(cl *call, req *kmsg.ListOffsetsRequest) {
 	cl.reply(resp)
 }
 
-// anyReplica is the replica id with which a tool asks a broker about its own replica, whether that leads or not.
+// anyReplica is the replica id with which a tool queries a broker's own replica, leader or not.
 const anyReplica = -2
 
 func (s *Server) listOffset(req *kmsg.ListOffsetsRequest, topic string, rp *kmsg.ListOffsetsRequestTopicPartition, epoch int32) backend.ListedOffset {

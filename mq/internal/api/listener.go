@@ -21,49 +21,49 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// Listener says how the clients of one address are served.
+// Listener configures how the clients of one address are served.
 type Listener struct {
-	// Name: its clients are told the addresses of listeners of that name.
+	// Name selects the addresses that clients are given: those of the brokers' listeners with the same name.
 	Name string
-	// TLS and SASL are nil without them. Rules count without SASL only.
+	// TLS and SASL are nil if they are not used. Rules map certificates to users, and apply only without SASL.
 	TLS   *tls.Config
 	SASL  *sasl.Server
 	Rules tlsconn.Rules
-	// Unmetered exempts it from Config.ConnectionRate.
+	// Unmetered exempts the listener from Config.ConnectionRate.
 	Unmetered bool
 }
 
-// authenticates says that a connection is a stranger's at first.
+// authenticates reports whether new connections start out unauthenticated.
 func (l *Listener) authenticates() bool { return l.TLS != nil || l.SASL != nil }
 
-// authenticated takes a connection from the strangers.
+// authenticated removes a connection from the list of unauthenticated ones.
 func (s *Server) authenticated(c *conn) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	s.forgetStrangerLocked(c)
+	s.unlistUnauthenticatedLocked(c)
 }
 
-func (s *Server) forgetStrangerLocked(c *conn) {
-	if c.stranger != nil {
-		s.mu.strangers.Remove(c.stranger)
-		c.stranger = nil
+func (s *Server) unlistUnauthenticatedLocked(c *conn) {
+	if c.unauthenticated != nil {
+		s.mu.unauthenticated.Remove(c.unauthenticated)
+		c.unauthenticated = nil
 	}
 }
 
-// evictLocked closes the oldest connection that has not authenticated, if it was opened before a round of the janitor; false if there is none.
+// evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
 func (s *Server) evictLocked(before int64, why string) bool {
-	oldest := s.mu.strangers.Front()
+	oldest := s.mu.unauthenticated.Front()
 	if oldest == nil || oldest.Value.(*conn).opened >= before {
 		return false
 	}
 	c := oldest.Value.(*conn)
-	s.forgetStrangerLocked(c)
+	s.unlistUnauthenticatedLocked(c)
 	s.connLog.log(slog.LevelWarn, "connection closed", "remote", c.remote, "reason", why)
 	c.close()
 	return true
 }
 
-// Serve accepts connections from l, which the server closes, until the server is closed. It returns at once.
+// Serve accepts connections from l in the background, until the server closes l.
 func (s *Server) Serve(l net.Listener, how Listener) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -76,8 +76,7 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 	s.wg.Go(func() { s.accept(l, &how) })
 }
 
-// accept takes connections until the listener is closed. Errors that may pass, such as having no file descriptors left, slow it
-// down.
+// accept accepts connections until the listener is closed. It backs off after errors, such as a lack of descriptors.
 func (s *Server) accept(l net.Listener, how *Listener) {
 	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
 	for failures := 0; s.ctx.Err() == nil; {
@@ -96,7 +95,8 @@ func (s *Server) accept(l net.Listener, how *Listener) {
 	}
 }
 
-// admit starts serving a connection, or closes it if there are too many. Connections that have not authenticated make room, so that they keep no client out.
+// admit starts serving a connection, or closes it if too many are open. It first evicts an unauthenticated connection,
+// so that those cannot keep clients out.
 func (s *Server) admit(nc net.Conn, l *Listener) {
 	c := newConn(s, nc, l)
 	all, each := s.cfg.ConnectionsMax()
@@ -106,12 +106,12 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	s.mu.Lock()
 	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
 	if s.mu.closed || s.mu.draining || full {
-		tell := !s.mu.closed && !s.mu.draining && s.turningAway.Load() < turningAwayMax
+		tell := !s.mu.closed && !s.mu.draining && s.rejecting.Load() < rejectingMax
 		if tell {
-			s.turningAway.Add(1)
+			s.rejecting.Add(1)
 			s.wg.Go(func() {
-				defer s.turningAway.Add(-1)
-				turnAway(c.nc)
+				defer s.rejecting.Add(-1)
+				rejectConn(c.nc)
 			})
 		}
 		s.mu.Unlock()
@@ -126,7 +126,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	s.mu.conns[c] = struct{}{}
 	s.mu.hosts[c.host]++
 	if l.authenticates() {
-		c.stranger = s.mu.strangers.PushBack(c)
+		c.unauthenticated = s.mu.unauthenticated.PushBack(c)
 	}
 	read := make(chan struct{})
 	s.wg.Go(func() {
@@ -138,7 +138,7 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		<-read
 		s.mu.Lock()
 		delete(s.mu.conns, c)
-		s.forgetStrangerLocked(c)
+		s.unlistUnauthenticatedLocked(c)
 		if s.mu.hosts[c.host]--; s.mu.hosts[c.host] == 0 {
 			delete(s.mu.hosts, c.host)
 		}
@@ -147,16 +147,16 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 	s.mu.Unlock()
 }
 
-// A connection beyond the limit has helloWait to send helloBytesMax, and turningAwayMax of them at a time. Others are closed at once.
+// Up to rejectingMax excess connections get helloWait to send helloBytesMax. Further ones are closed at once.
 const (
-	helloWait      = 250 * time.Millisecond
-	helloBytesMax  = 1 << 10
-	turningAwayMax = 16
+	helloWait     = 250 * time.Millisecond
+	helloBytesMax = 1 << 10
+	rejectingMax  = 16
 )
 
-// turnAway closes a connection for which there is no room. The protocol has no word for that, so only this module's client is told: by an error
-// that Kafka never gives to ApiVersions.
-func turnAway(nc net.Conn) {
+// rejectConn closes a connection that exceeds the limit. The protocol has no error for that, so only this module's
+// client is told, by a code that Kafka never returns for ApiVersions.
+func rejectConn(nc net.Conn) {
 	defer nc.Close()
 	_ = nc.SetDeadline(time.Now().Add(helloWait))
 	var size uint32

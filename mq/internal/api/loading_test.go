@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// away is a coordinator that answers everything with one code: its groups are still being read, or are elsewhere.
+// away is a coordinator that returns one code for everything: its groups are still loading, or are elsewhere.
 type away kerr.Code
 
 func (a away) NewMemberID(string) string { return "m" }
@@ -62,8 +62,8 @@ func (withTopicT) Image() *meta.Image {
 	return &meta.Image{Topics: map[string]*meta.Topic{"t": {Partitions: make([]meta.Partition, 1)}}}
 }
 
-// A member whose group is still being read stays in it, but starts an unfinished rebalance over. All others are to come again, or to look for another
-// coordinator.
+// A member whose group is still loading stays in it, but restarts an unfinished rebalance. All other requests are told
+// to retry, or to find another coordinator.
 func TestGroupsThatAreAway(t *testing.T) {
 	t.Parallel()
 	commit := kmsg.NewPtrOffsetCommitRequest()
@@ -110,14 +110,14 @@ func TestGroupsThatAreAway(t *testing.T) {
 					s.backend.Metadata = withTopicT{s.backend.Metadata}
 					s.backend.Members, s.backend.Offsets, s.backend.Groups = away(state), away(state), away(state)
 					nameGroup(c.req)
-					require.Equal(t, want, answeredCode(exchange(t, dial(), c.req)))
+					require.Equal(t, want, responseCode(exchange(t, dial(), c.req)))
 				})
 			})
 		}
 	}
 }
 
-// nameGroup has a request be about group g.
+// nameGroup sets a request's group to g.
 func nameGroup(req kmsg.Request) {
 	switch r := req.(type) {
 	case *kmsg.JoinGroupRequest:
@@ -139,8 +139,8 @@ func nameGroup(req kmsg.Request) {
 	}
 }
 
-// answeredCode is the code of an answer about one group.
-func answeredCode(resp kmsg.Response) kerr.Code {
+// responseCode returns the error code of a response about one group.
+func responseCode(resp kmsg.Response) kerr.Code {
 	switch r := resp.(type) {
 	case *kmsg.JoinGroupResponse:
 		return kerr.Code(r.ErrorCode)

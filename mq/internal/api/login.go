@@ -17,29 +17,29 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
-// What a client gets until it has authenticated. None of it comes out of the budgets that other connections wait for.
+// The limits for a client that has not authenticated. It uses none of the budgets that other connections wait for.
 const (
 	loginTimeMax     = 10 * time.Second
 	loginBytesMax    = frameStepBytes // of one request
 	loginRequestsMax = 32
-	// loginFailurePause is how long a client waits to hear that it has failed (connection.failed.authentication.delay.ms).
+	// loginFailurePause delays the response to a failed login (connection.failed.authentication.delay.ms).
 	loginFailurePause = 100 * time.Millisecond
 )
 
-// login is where a connection of a listener with SASL stands. It belongs to the reader.
+// login is the SASL state of a connection. The reader owns it.
 type login struct {
 	mechanism string
 	exchange  sasl.Exchange // nil: no login is under way
 	raw       bool          // its messages come in frames without a header, as before Kafka 1.0
-	requests  int           // since the last one succeeded
-	succeeded bool          // once, at least
+	requests  int           // since the last successful login
+	succeeded bool          // at least once
 	expiry    time.Time     // zero: never
 }
 
-// pending says that the client has to log in before it can go on. l may be nil.
+// pending reports whether the client must log in before it can go on. l may be nil.
 func (l *login) pending() bool { return l != nil && (!l.succeeded || l.exchange != nil) }
 
-// admit says why a request is not read.
+// admit returns an error if the state of the login does not allow a request.
 func (l *login) admit(key kmsg.Key, size int64) error {
 	expected := key == kmsg.SASLHandshake || key == kmsg.ApiVersions
 	if l.exchange != nil {
@@ -62,8 +62,8 @@ func (l *login) admit(key kmsg.Key, size int64) error {
 	return nil
 }
 
-// greet does what comes before the first request: the quota of connections, and the handshake of TLS.
-func (r *reader) greet() error {
+// handshake applies the connection quota and runs the TLS handshake, before the first request.
+func (r *reader) handshake() error {
 	if err := r.s.meterConnection(r.client.Host); err != nil {
 		return err
 	}
@@ -75,7 +75,7 @@ func (r *reader) greet() error {
 		return nil
 	}
 	if err := secure.Handshake(); err != nil {
-		if tlsconn.Refused(err) { // else it would pass for an end of the socket, which is not logged
+		if tlsconn.Refused(err) { // wrapped, it would look like a closed socket, which is not logged
 			return fmt.Errorf("TLS handshake: %v", err)
 		}
 		return fmt.Errorf("TLS handshake: %w", err)
@@ -94,7 +94,7 @@ func (r *reader) greet() error {
 	return err
 }
 
-// saslHandshake answers SaslHandshake, which begins a login.
+// saslHandshake handles SaslHandshake, which begins a login.
 func (r *reader) saslHandshake(cl *call) error {
 	mechanism := cl.req.(*kmsg.SASLHandshakeRequest).Mechanism
 	resp := response[*kmsg.SASLHandshakeResponse](cl)
@@ -120,7 +120,7 @@ func (r *reader) saslHandshake(cl *call) error {
 	return nil
 }
 
-// saslAuthenticate answers SaslAuthenticate, which carries one message of a login.
+// saslAuthenticate handles SaslAuthenticate, which carries one message of a login.
 func (r *reader) saslAuthenticate(cl *call) error {
 	resp := response[*kmsg.SASLAuthenticateResponse](cl)
 	defer cl.reply(resp)
@@ -129,18 +129,18 @@ func (r *reader) saslAuthenticate(cl *call) error {
 		resp.ErrorCode, resp.ErrorMessage = int16(kerr.IllegalSASLState), new("no login is under way")
 		return nil
 	}
-	answer, err := r.loginStep(cl.req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes)
+	challenge, err := r.loginStep(cl.req.(*kmsg.SASLAuthenticateRequest).SASLAuthBytes)
 	if err != nil {
 		resp.ErrorCode, resp.ErrorMessage = int16(kerr.SASLAuthenticationFailed), new("Authentication failed: invalid credentials for SASL mechanism "+l.mechanism)
 		return err
 	}
-	if resp.SASLAuthBytes = answer; !l.pending() && !l.expiry.IsZero() {
+	if resp.SASLAuthBytes = challenge; !l.pending() && !l.expiry.IsZero() {
 		resp.SessionLifetimeMillis = max(time.Until(l.expiry).Round(time.Millisecond).Milliseconds(), 1)
 	}
 	return nil
 }
 
-// readRaw takes a message of a login that comes without a header, and answers in kind. A failure has no answer.
+// readRaw handles a SASL message that comes without a header, and responds without one. A failure gets no response.
 func (r *reader) readRaw(size int64) error {
 	if err := r.login.admit(kmsg.SASLAuthenticate, size); err != nil {
 		return err
@@ -149,7 +149,7 @@ func (r *reader) readRaw(size int64) error {
 		return r.readEnd(err)
 	}
 	r.frameSince.Store(0)
-	answer, err := r.loginStep(r.frame)
+	challenge, err := r.loginStep(r.frame)
 	if err != nil {
 		return err
 	}
@@ -158,11 +158,11 @@ func (r *reader) readRaw(size int64) error {
 		return err
 	}
 	cl.buf = getBuffer(false)
-	cl.end(append(binary.BigEndian.AppendUint32(*cl.buf, 0), answer...))
+	cl.end(append(binary.BigEndian.AppendUint32(*cl.buf, 0), challenge...))
 	return nil
 }
 
-// loginStep has the mechanism answer a message. A connection keeps its principal: calls that are under way read it.
+// loginStep passes a message to the mechanism. A connection's principal never changes, since running calls read it.
 func (r *reader) loginStep(message []byte) ([]byte, error) {
 	ctx, cancel := context.WithTimeout(r.s.ctx, loginTimeMax)
 	defer cancel()
@@ -176,7 +176,7 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	}
 	if err != nil {
 		_ = retry.Sleep(r.s.ctx, loginFailurePause)
-		return nil, fmt.Errorf("login by %s: %v", l.mechanism, err) // not wrapped: a hook's network error is no end of this socket
+		return nil, fmt.Errorf("login by %s: %v", l.mechanism, err) // not wrapped: a hook's network error must not look like this socket's
 	}
 	if !l.succeeded {
 		r.client.Principal = acl.UserPrefix + res.User

@@ -12,7 +12,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// metadata answers Metadata from the broker's image.
 func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	resp := response[*kmsg.MetadataResponse](cl)
 	if s.cfg.AwaitFailover != nil {
@@ -39,7 +38,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		name string
 		id   [16]byte
 	}
-	req.Topics = once(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
+	req.Topics = distinctBy(req.Topics, func(t *kmsg.MetadataRequestTopic) subject {
 		if t.TopicID != [16]byte{} { // the id decides
 			return subject{id: t.TopicID}
 		}
@@ -64,7 +63,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	cl.reply(resp)
 }
 
-// withoutOffline leaves out the replicas of dead brokers, and says so: clients of version 0 expect to be able to reach all that they are told.
+// withoutOffline removes offline replicas and sets an error: clients of version 0 expect to reach every listed broker.
 func withoutOffline(topics []kmsg.MetadataResponseTopic) {
 	for i := range topics {
 		for j := range topics[i].Partitions {
@@ -73,7 +72,7 @@ func withoutOffline(topics []kmsg.MetadataResponseTopic) {
 				continue
 			}
 			offline := func(id int32) bool { return slices.Contains(p.OfflineReplicas, id) }
-			p.Replicas = slices.DeleteFunc(slices.Clone(p.Replicas), offline) // the image's own are shared
+			p.Replicas = slices.DeleteFunc(slices.Clone(p.Replicas), offline) // the slices belong to the image
 			p.ISR = slices.DeleteFunc(slices.Clone(p.ISR), offline)
 			if p.ErrorCode == 0 {
 				p.ErrorCode = int16(kerr.ReplicaNotAvailable)
@@ -82,7 +81,7 @@ func withoutOffline(topics []kmsg.MetadataResponseTopic) {
 	}
 }
 
-// What clients may do, as bits (KIP-430): without access control all that there is to do.
+// The bits of authorized operations (KIP-430). Without an authorizer a client has all of them.
 const (
 	mayRead, mayWrite, mayCreate, mayDelete, mayAlter, mayDescribe            = 1 << 3, 1 << 4, 1 << 5, 1 << 6, 1 << 7, 1 << 8
 	mayActAsBroker, mayDescribeConfigs, mayAlterConfigs, mayWriteIdempotently = 1 << 9, 1 << 10, 1 << 11, 1 << 12
@@ -122,13 +121,12 @@ func unknownTopic(name *string, id [16]byte, code kerr.Code) kmsg.MetadataRespon
 	return t
 }
 
-// brokerFor is a live broker as clients of a listener see it; false if it has no such listener.
+// brokerFor describes a live broker to the clients of a listener. It returns false if the broker has no such listener.
 func brokerFor(b *meta.Broker, listener string) (kmsg.MetadataResponseBroker, bool) {
 	e, ok := b.Endpoint(listener)
 	return kmsg.MetadataResponseBroker{NodeID: b.ID, Host: e.Host, Port: e.Port, Rack: optional(b.Rack)}, ok
 }
 
-// topicFor describes a topic with its partitions.
 func topicFor(img *meta.Image, t *meta.Topic, listener string) kmsg.MetadataResponseTopic {
 	r := kmsg.NewMetadataResponseTopic()
 	r.Topic, r.TopicID, r.IsInternal = &t.Name, t.ID, backend.InternalTopic(t.Name)
@@ -167,7 +165,7 @@ type partitionRef struct {
 	index int32
 }
 
-// topicName returns the name of the topic that has an id, empty if there is none.
+// topicName returns the name of the topic with an id, or "".
 func topicName(img *meta.Image, id [16]byte) string {
 	if t := img.TopicByID(id); t != nil {
 		return t.Name
@@ -175,7 +173,7 @@ func topicName(img *meta.Image, id [16]byte) string {
 	return ""
 }
 
-// findPartition returns the broker's replica of a partition; nil with the reason.
+// findPartition returns the broker's replica of a partition, or nil and an error code.
 func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, kerr.Code) {
 	if byID {
 		return s.backend.Logs.FindByID(p.id, p.index)
@@ -183,13 +181,13 @@ func (s *Server) findPartition(p partitionRef, byID bool) (backend.Partition, ke
 	return s.backend.Logs.Find(p.name, p.index)
 }
 
-// leaderHints tells a client whose request is refused where the partition's leader is, which saves it a Metadata request (KIP-951).
+// leaderHints adds the current leader to a partition's error, which saves the client a Metadata request (KIP-951).
 type leaderHints struct {
 	c       *conn
-	brokers []kmsg.MetadataResponseBroker // that were named
+	brokers []kmsg.MetadataResponseBroker // the leaders named so far
 }
 
-// leader returns a partition's leader and its epoch, -1 for what the broker does not know.
+// leader returns a partition's leader and leader epoch. Each is -1 if the broker does not know it.
 func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id, epoch int32) {
 	m := h.c.s.backend.Metadata
 	img := m.Image()
@@ -201,7 +199,7 @@ func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id
 		return -1, -1
 	}
 	id = img.Leader(p)
-	if id == m.Self() && refusal == kerr.NotLeaderOrFollower { // the image is behind: the client would come back without a pause
+	if id == m.Self() && refusal == kerr.NotLeaderOrFollower { // the image lags, and the client would retry here without a pause
 		return -1, -1
 	}
 	if img.Brokers[id] == nil {

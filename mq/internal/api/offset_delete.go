@@ -7,7 +7,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// offsetDelete answers OffsetDelete: committed offsets of a group are forgotten.
 func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.OffsetDeleteResponse](cl)
@@ -17,15 +16,15 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			return
 		}
 		img := s.backend.Metadata.Image()
-		var asked []group.TopicPartition
+		var requested []group.TopicPartition
 		for i := range req.Topics {
 			for j := range req.Topics[i].Partitions {
 				if tp := (group.TopicPartition{Topic: req.Topics[i].Topic, Partition: req.Topics[i].Partitions[j].Partition}); img.Partition(tp.Topic, tp.Partition) != nil {
-					asked = append(asked, tp)
+					requested = append(requested, tp)
 				}
 			}
 		}
-		codes, code := s.backend.Offsets.Delete(s.ctx, req.Group, asked)
+		codes, code := s.backend.Offsets.Delete(s.ctx, req.Group, requested)
 		if resp.ErrorCode = int16(code); code != kerr.None {
 			cl.reply(resp)
 			return
@@ -34,9 +33,9 @@ func (s *Server) offsetDelete(cl *call, req *kmsg.OffsetDeleteRequest) {
 			t := kmsg.OffsetDeleteResponseTopic{Topic: req.Topics[i].Topic}
 			for j := range req.Topics[i].Partitions {
 				p := kmsg.OffsetDeleteResponseTopicPartition{Partition: req.Topics[i].Partitions[j].Partition, ErrorCode: int16(kerr.UnknownTopicOrPartition)}
-				if len(asked) > 0 && asked[0] == (group.TopicPartition{Topic: t.Topic, Partition: p.Partition}) {
+				if len(requested) > 0 && requested[0] == (group.TopicPartition{Topic: t.Topic, Partition: p.Partition}) {
 					p.ErrorCode = int16(codes[0])
-					asked, codes = asked[1:], codes[1:]
+					requested, codes = requested[1:], codes[1:]
 				}
 				t.Partitions = append(t.Partitions, p)
 			}

@@ -10,46 +10,46 @@ import (
 // offsetFetchGroupsVersion is the first version that asks for many groups.
 const offsetFetchGroupsVersion = 8
 
-// offsetFetch answers OffsetFetch. Null topics, from version 2 on, mean every offset of the group. From version 7 on clients may refuse offsets that are about to be
-// replaced.
+// offsetFetch handles OffsetFetch. From version 2 on, null topics select all of the group's offsets. From version 7 on,
+// clients can require offsets that no pending commit is about to replace.
 func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
 	if cl.version >= offsetFetchGroupsVersion {
-		for _, g := range once(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
+		for _, g := range distinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
 			resp.Groups = append(resp.Groups, s.offsetFetchGroup(cl, &g, req.RequireStable))
 		}
 		cl.reply(resp)
 		return
 	}
-	var asked []group.TopicPartition
+	var requested []group.TopicPartition
 	if req.Topics != nil {
-		asked = []group.TopicPartition{}
+		requested = []group.TopicPartition{}
 	}
 	for i := range req.Topics {
 		for _, p := range req.Topics[i].Partitions {
-			asked = append(asked, group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
+			requested = append(requested, group.TopicPartition{Topic: req.Topics[i].Topic, Partition: p})
 		}
 	}
-	asked = distinct(asked)
+	requested = distinct(requested)
 	if cl.version == 0 {
 		cl.background(func() {
-			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, asked)
-			replyOffsets(cl, asked, offsets, code)
+			offsets, code := s.backend.ZnodeOffsets.FetchFromZnodes(s.ctx, req.Group, requested)
+			replyOffsets(cl, requested, offsets, code)
 		})
 		return
 	}
-	offsets, code := s.backend.Offsets.Fetch(req.Group, asked, req.RequireStable)
-	replyOffsets(cl, asked, offsets, code)
+	offsets, code := s.backend.Offsets.Fetch(req.Group, requested, req.RequireStable)
+	replyOffsets(cl, requested, offsets, code)
 }
 
-// replyOffsets answers a request for one group.
-func replyOffsets(cl *call, asked []group.TopicPartition, offsets []group.OffsetFetched, code kerr.Code) {
+// replyOffsets responds to a request of the versions that name one group.
+func replyOffsets(cl *call, requested []group.TopicPartition, offsets []group.OffsetFetched, code kerr.Code) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
 	resp.ErrorCode = int16(code)
 	if code != kerr.None {
-		offsets = make([]group.OffsetFetched, len(asked))
+		offsets = make([]group.OffsetFetched, len(requested))
 		for i := range offsets {
-			offsets[i].TopicPartition = asked[i]
+			offsets[i].TopicPartition = requested[i]
 		}
 	}
 	for i := range offsets {
@@ -69,12 +69,12 @@ func replyOffsets(cl *call, asked []group.TopicPartition, offsets []group.Offset
 	cl.reply(resp)
 }
 
-// offsetFetchGroup answers for one of many groups. From version 9 on a member says who it is.
+// offsetFetchGroup returns the result for one of many groups. From version 9 on a member identifies itself.
 func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, stable bool) kmsg.OffsetFetchResponseGroup {
 	resp := kmsg.OffsetFetchResponseGroup{Group: g.Group}
-	var asked []group.TopicPartition
+	var requested []group.TopicPartition
 	if g.Topics != nil {
-		asked = []group.TopicPartition{}
+		requested = []group.TopicPartition{}
 	}
 	img, byID := s.backend.Metadata.Image(), cl.version >= offsetIDsVersion
 	var unknown []kmsg.OffsetFetchResponseGroupTopic
@@ -86,14 +86,14 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 			}
 		}
 		for _, p := range g.Topics[i].Partitions {
-			asked = append(asked, group.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
+			requested = append(requested, group.TopicPartition{Topic: g.Topics[i].Topic, Partition: p})
 		}
 	}
-	asked = distinct(asked)
+	requested = distinct(requested)
 	var offsets []group.OffsetFetched
 	code := s.backend.Consumers.ValidateFetch(g.Group, text(g.MemberID), g.MemberEpoch)
 	if code == kerr.None {
-		offsets, code = s.backend.Offsets.Fetch(g.Group, asked, stable)
+		offsets, code = s.backend.Offsets.Fetch(g.Group, requested, stable)
 	}
 	if resp.ErrorCode = int16(code); code != kerr.None {
 		return resp
@@ -114,7 +114,7 @@ func (s *Server) offsetFetchGroup(cl *call, g *kmsg.OffsetFetchRequestGroup, sta
 	return resp
 }
 
-// refusedOffsets answers for all the partitions of a topic with an error.
+// refusedOffsets returns the same error for all partitions of a topic.
 func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.OffsetFetchResponseGroupTopic {
 	out := kmsg.OffsetFetchResponseGroupTopic{Topic: t.Topic, TopicID: t.TopicID}
 	for _, index := range t.Partitions {
@@ -123,7 +123,6 @@ func refusedOffsets(t *kmsg.OffsetFetchRequestGroupTopic, code kerr.Code) kmsg.O
 	return out
 }
 
-// fetchedOffset is an offset as it is answered.
 func fetchedOffset(o *group.OffsetFetched) kmsg.OffsetFetchResponseGroupTopicPartition {
 	p := noOffset(o.Partition, kerr.None)
 	switch {

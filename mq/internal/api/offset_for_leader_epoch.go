@@ -2,7 +2,7 @@ package api
 
 import "github.com/twmb/franz-go/pkg/kmsg"
 
-// offsetForLeaderEpoch answers OffsetForLeaderEpoch (KIP-101, KIP-279, KIP-320).
+// offsetForLeaderEpoch handles OffsetForLeaderEpoch (KIP-101, KIP-279, KIP-320).
 func (s *Server) offsetForLeaderEpoch(cl *call, req *kmsg.OffsetForLeaderEpochRequest) {
 	resp := response[*kmsg.OffsetForLeaderEpochResponse](cl)
 	for i := range req.Topics {

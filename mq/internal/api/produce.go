@@ -16,41 +16,39 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// produceOp is a Produce request whose partitions answer one by one.
+// produceOp is a Produce request whose partitions complete one by one.
 type produceOp struct {
 	cl     *call
 	resp   kmsg.ProduceResponse
-	cold   burst.Group  // appends that wait for the disk; the handler's
-	budget codec.Budget // of what its batches inflate to
+	cold   burst.Group  // appends that wait for the disk; the handler owns it
+	budget codec.Budget // bounds what the request's batches decompress to
 
 	mu      sync.Mutex
-	left    int  // partitions without an answer, and one for the handler itself
-	replied bool // by the timeout
+	left    int  // pending partitions, plus one for the handler itself
+	replied bool // the timeout has sent the response
 	timer   *time.Timer
 }
 
-// pendingCode marks a partition that has not answered. It is no code of the protocol.
+// pendingCode marks a partition whose append has not completed. It is not a code of the protocol.
 const pendingCode = 1<<15 - 1
 
-// produceVersionMin is the first version that carries record batches. Those before it bring messages of formats 0 and 1, which are
-// refused.
+// produceVersionMin is the first version with record batches. Earlier ones carry formats 0 and 1, which are refused.
 const produceVersionMin = 3
 
 const (
-	produceHintsVersion = 10 // a refusal names the leader
-	produceIDsVersion   = 13 // topics go by their ids
+	produceHintsVersion = 10 // an error names the current leader
+	produceIDsVersion   = 13 // topics are named by id
 )
 
-// produceTimeoutMax bounds how long a client may have its answer waited for.
+// produceTimeoutMax bounds the timeout that a client may ask for.
 const produceTimeoutMax = 10 * time.Minute
 
-// produce answers Produce: every partition's batches are appended at once, in order; the answer goes when all of them are
-// replicated as acks asks, or when the request's time is over. acks=0 has no answer; if it fails, the connection is closed, as
-// Kafka does, so that the client notices.
+// produce handles Produce. It appends every partition's batch at once, in order, and responds when all are replicated
+// as acks demands, or at the timeout. acks=0 gets no response: as in Kafka, a failure closes the connection instead.
 func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op := &produceOp{cl: cl, left: 1}
 	cl.inline = false
-	// Waking a goroutine takes longer than a small write. Under load it pays, since the goroutine finds more to do.
+	// Waking a goroutine takes longer than a small write. It pays only under load, when the goroutine finds more to do.
 	cl.prompt = s.producing.Add(1) == 1 && req.Acks == -1 && len(req.Topics) == 1 && len(req.Topics[0].Partitions) == 1
 	refuse := kerr.None
 	switch {
@@ -62,7 +60,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 		refuse = kerr.InvalidProducerIDMapping
 	}
 	op.resp.Topics = make([]kmsg.ProduceResponseTopic, len(req.Topics))
-	at := 0 // the partition's place in joined
+	at := 0 // the partition's index in joined
 	for i := range req.Topics {
 		rt, out := &req.Topics[i], &op.resp.Topics[i]
 		*out = kmsg.NewProduceResponseTopic()
@@ -94,7 +92,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	if op.left == 0 {
 		op.mu.Unlock()
 		cl.inline = true
-		op.answer(req.Acks)
+		op.respond(req.Acks)
 		return
 	}
 	timeout := min(time.Duration(max(req.TimeoutMillis, 0))*time.Millisecond, produceTimeoutMax)
@@ -102,7 +100,7 @@ func (s *Server) produce(cl *call, req *kmsg.ProduceRequest) {
 	op.mu.Unlock()
 }
 
-// transactional says that a batch of the request belongs to a transaction.
+// transactional reports whether a batch of the request belongs to a transaction.
 func transactional(req *kmsg.ProduceRequest) bool {
 	const lengthAt, lengthEnd, attributesAt, flag = 8, 12, 21, 1 << 4
 	for i := range req.Topics {
@@ -116,7 +114,7 @@ func transactional(req *kmsg.ProduceRequest) bool {
 	return false
 }
 
-// append has one partition append its batches; join is nil for batches that belong to no transaction.
+// append appends one partition's batch. join is nil for a batch outside of transactions.
 func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, out *kmsg.ProduceResponseTopicPartition, acks int16, refuse kerr.Code, join *backend.Joined) {
 	*out = kmsg.NewProduceResponseTopicPartition()
 	out.Partition, out.ErrorCode = rp.Partition, pendingCode
@@ -139,7 +137,7 @@ func (op *produceOp) append(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 	case refuse != kerr.None:
 		done(backend.AppendResult{Code: refuse, BaseOffset: -1, LogAppendTime: -1, LogStart: -1})
 	case p.Cold(len(rp.Records)):
-		cold := p // a variable that is assigned twice would be captured on the heap, by every append
+		cold := p // capturing p, which is assigned twice, would move it to the heap on every append
 		op.cold.Go(func() { appendJoined(cold, join, rp.Records, &op.budget, acks, done) })
 	case op.cl.prompt && join == nil && len(rp.Records) < coalesceBytes:
 		p.AppendAlone(rp.Records, &op.budget, acks, done)
@@ -156,7 +154,7 @@ func appendJoined(p backend.Partition, join *backend.Joined, records []byte, bud
 	}
 }
 
-// target returns the partition that a batch is for; nil with why the request may not append it.
+// target returns the partition that a batch is for, or nil and the reason why the request may not append to it.
 func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kmsg.ProduceRequestTopicPartition, acks int16) (backend.Partition, kerr.Code) {
 	byID := op.cl.version >= produceIDsVersion
 	if byID && topic.Topic == "" {
@@ -181,8 +179,7 @@ func (op *produceOp) target(s *Server, topic *kmsg.ProduceResponseTopic, rp *kms
 // produceZstdVersion is the first version whose clients know zstd (KIP-110).
 const produceZstdVersion = 7
 
-// checkProduced says why a request may not carry these records: it has one whole batch for each partition. What is in the batch is the
-// partition's to check.
+// checkProduced checks that records are exactly one batch, in a codec that the version allows. The log checks the rest.
 func checkProduced(records []byte, version int16) kerr.Code {
 	const lengthAt, lengthEnd, codecAt, codecMask, zstd = 8, 12, 22, 7, 4
 	switch {
@@ -194,7 +191,7 @@ func checkProduced(records []byte, version int16) kerr.Code {
 	return kerr.None
 }
 
-// done takes one partition's answer.
+// done records one partition's result.
 func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.AppendResult, acks int16) {
 	op.mu.Lock()
 	if op.replied {
@@ -219,11 +216,11 @@ func (op *produceOp) done(out *kmsg.ProduceResponseTopicPartition, r backend.App
 		if timer != nil {
 			timer.Stop()
 		}
-		op.answer(acks)
+		op.respond(acks)
 	}
 }
 
-// expire answers for the partitions that have not: their batches may or may not be replicated yet.
+// expire responds with a timeout for the pending partitions. Their batches may or may not be replicated.
 func (op *produceOp) expire() {
 	op.mu.Lock()
 	if op.left == 0 {
@@ -239,11 +236,11 @@ func (op *produceOp) expire() {
 		}
 	}
 	op.mu.Unlock()
-	op.answer(-1)
+	op.respond(-1)
 }
 
-// answer sends the response. Nobody else touches it any more.
-func (op *produceOp) answer(acks int16) {
+// respond sends the response. No other goroutine uses it any more.
+func (op *produceOp) respond(acks int16) {
 	op.cl.c.s.producing.Add(-1)
 	if acks != 0 {
 		if op.cl.version >= produceHintsVersion {
@@ -281,7 +278,7 @@ func (op *produceOp) hintLeaders() {
 const (
 	// produceAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
 	produceAbortableVersion = 11
-	// produceJoinsVersion is the first version in which partitions join a transaction by their first batch.
+	// produceJoinsVersion is the first version in which a partition's first batch adds it to the transaction.
 	produceJoinsVersion = 12
 )
 
@@ -291,7 +288,7 @@ func txnOf(records []byte) (batch.Header, bool) {
 	return h, err == nil && h.IsTransactional() && h.IsIdempotent()
 }
 
-// severalProducers says whether a request has transactional batches of more than one producer.
+// severalProducers reports whether a request has transactional batches of more than one producer.
 func severalProducers(req *kmsg.ProduceRequest) bool {
 	var one *batch.Header
 	for i := range req.Topics {
@@ -308,19 +305,19 @@ func severalProducers(req *kmsg.ProduceRequest) bool {
 	return false
 }
 
-// join has the partitions of a request join the producer's transaction, all at once, and waits for the answers: batches are to be appended
-// in the order of the requests. It returns an answer for each partition of the request, nil where the batch is of no transaction.
+// join adds the request's partitions to the producer's transaction, concurrently. It waits for the results, because
+// batches must be appended in request order. It returns one for each partition, nil if the batch is not transactional.
 func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined {
-	type answer struct {
+	type result struct {
 		at     int
 		joined backend.Joined
 	}
 	joined := make([]*backend.Joined, op.left)
-	answers := make(chan answer, op.left)
+	responses := make(chan result, op.left)
 	txn := backend.Txn{
 		ID: strings.Clone(*req.TransactionID), Add: op.cl.version >= produceJoinsVersion, Abortable: op.cl.version >= produceAbortableVersion,
 	}
-	at, asked := 0, 0
+	at, requested := 0, 0
 	for i := range req.Topics {
 		for j := range req.Topics[i].Partitions {
 			rp, here := &req.Topics[i].Partitions[j], at
@@ -336,13 +333,13 @@ func (op *produceOp) join(s *Server, req *kmsg.ProduceRequest) []*backend.Joined
 			}
 			one := txn
 			one.Producer, one.ProducerEpoch, one.Sequence = h.ProducerID, h.ProducerEpoch, h.BaseSequence
-			asked++
-			p.Join(&one, func(j backend.Joined) { answers <- answer{here, j} })
+			requested++
+			p.Join(&one, func(j backend.Joined) { responses <- result{here, j} })
 		}
 	}
-	for range asked {
+	for range requested {
 		select {
-		case a := <-answers:
+		case a := <-responses:
 			joined[a.at] = &a.joined
 		case <-s.ctx.Done():
 			for i := range joined {

@@ -26,15 +26,14 @@ const (
 // errDraining ends a connection's reading when the server drains.
 var errDraining = errors.New("draining")
 
-// reader takes a connection's requests. It belongs to the goroutine that reads: what only that may do is a method of reader, what any
-// goroutine may do one of conn.
+// reader reads a connection's requests. Only the reading goroutine may call its methods, unlike those of conn.
 type reader struct {
 	*conn
 	br     *bufio.Reader
 	head   [8]byte
 	frame  []byte
 	steady wire.Steady
-	// clientID is that of the latest request, and as a rule of the next.
+	// clientID is the client id of the latest request. The next one usually has the same, and reuses the string.
 	clientID string
 	// waiting is the fetch that waits for data, to be cut short by the next request.
 	waiting longPoll
@@ -46,13 +45,13 @@ type reader struct {
 
 // longPoll is a request that waits for data.
 type longPoll interface {
-	// cut has it answer now.
+	// cut makes the request respond now.
 	cut()
 }
 
-// read takes requests until the connection ends.
+// read handles requests until the connection ends.
 func (r *reader) read() {
-	err := r.greet()
+	err := r.handshake()
 	for err == nil {
 		err = r.readOne()
 	}
@@ -77,13 +76,13 @@ func (r *reader) read() {
 	r.close()
 }
 
-// quietEnd says whether a connection's end is nothing to tell.
+// quietEnd reports whether the error that ended a connection is not worth logging.
 func quietEnd(err error) bool {
 	var ne net.Error
 	return errors.Is(err, io.EOF) || errors.Is(err, net.ErrClosed) || errors.As(err, &ne)
 }
 
-// readOne takes one request and has it handled.
+// readOne reads and handles one request.
 func (r *reader) readOne() error {
 	head := &r.head
 	if _, err := io.ReadFull(r.br, head[:4]); err != nil {
@@ -117,13 +116,13 @@ func (r *reader) readOne() error {
 	}
 	r.noteWriter(key, now)
 	r.noteOffsets(key)
-	// Nothing is held that others wait for while this connection waits for itself.
+	// The connection holds no shared budget while it waits for its own responses.
 	r.frameSince.Store(0)
 	r.cutWaiting()
-	if err := r.awaitRoom(key); err != nil {
+	if err := r.awaitCapacity(key); err != nil {
 		return err
 	}
-	if size > frameStepBytes { // small ones need no more than a connection has, and nobody can hold them up
+	if size > frameStepBytes { // small frames need no budget, so that other clients cannot delay them
 		if !r.s.queued.take(size) {
 			return net.ErrClosed
 		}
@@ -141,8 +140,8 @@ func (r *reader) readOne() error {
 	return err
 }
 
-// readEnd tells the end of the connection from the end of what is to be read while it drains. A request of which only a part has
-// arrived by then has no answer; those before it have.
+// readEnd turns a read error into errDraining while the server drains. A partly received request then gets no response,
+// but the earlier ones do.
 func (r *reader) readEnd(err error) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -168,7 +167,7 @@ func (r *reader) readBody(first []byte, n int) error {
 			grown := make([]byte, len(r.frame), min(n, 2*cap(r.frame)))
 			copy(grown, r.frame)
 			r.frame = grown
-			r.frameSince.Store(max(r.s.ticks.Load(), 1)) // a large frame on a slow line gets on
+			r.frameSince.Store(max(r.s.ticks.Load(), 1)) // a large frame on a slow link is making progress
 		}
 		step := r.frame[len(r.frame):min(n, cap(r.frame))]
 		if _, err := io.ReadFull(r.br, step); err != nil {
@@ -179,7 +178,7 @@ func (r *reader) readBody(first []byte, n int) error {
 	return nil
 }
 
-// cutWaiting has a fetch answer that waits for data.
+// cutWaiting makes the fetch that waits for data respond now.
 func (r *reader) cutWaiting() {
 	if r.waiting != nil {
 		r.waiting.cut()
@@ -187,9 +186,9 @@ func (r *reader) cutWaiting() {
 	}
 }
 
-// awaitRoom waits while too many requests wait for their answers, or too many answers to be taken, or a quota says so.
-// For a request that may not overlap with those before it, one is too many.
-func (r *reader) awaitRoom(key kmsg.Key) error {
+// awaitCapacity blocks while too many requests are in flight, too many response bytes are unsent, or a quota mutes the
+// connection. A request that may not overlap with earlier ones waits until none is in flight.
+func (r *reader) awaitCapacity(key kmsg.Key) error {
 	limit := r.s.cfg.InFlightMax
 	if !overlaps(r.last, key) {
 		limit = 1
@@ -199,7 +198,7 @@ func (r *reader) awaitRoom(key kmsg.Key) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	for !r.mu.closed && (len(r.mu.queue) >= limit || r.mu.unsent > unsentBytesMax) {
-		r.room.Wait()
+		r.shrunk.Wait()
 	}
 	if !r.mu.muted.IsZero() {
 		r.awaitUnmutedLocked()
@@ -210,7 +209,7 @@ func (r *reader) awaitRoom(key kmsg.Key) error {
 	return nil
 }
 
-// enqueue takes a call's place in the order of answers, after awaitRoom.
+// enqueue reserves a call's place in the order of responses. It follows awaitCapacity.
 func (r *reader) enqueue(cl *call) error {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -270,7 +269,7 @@ func (r *reader) serve(cl *call, body []byte) error {
 	return r.dispatch(cl)
 }
 
-// dispatch takes a request past quotas and ACLs to its handler. There is no other way to a handler.
+// dispatch applies quotas and ACLs to a request, and calls its handler. It is the only caller of handlers.
 func (r *reader) dispatch(cl *call) error {
 	if r.s.cfg.Authorizer != nil {
 		cl.access = r.s.accessOf(cl)
@@ -296,19 +295,19 @@ func (r *reader) dispatch(cl *call) error {
 	return nil
 }
 
-// overlaps reports whether a request may be handled while the one before it on its connection has no answer yet.
+// overlaps reports whether a request may be handled before the previous one on its connection has its response.
 //
-// Kafka handles one request of a connection at a time, and clients count on it: they ask for offsets right behind a commit or a
-// deletion, or change a setting twice, without waiting in between. Only requests that gain from it overlap here.
+// Kafka handles one request of a connection at a time, and clients rely on that: without waiting in between, they fetch
+// offsets after a commit or a deletion, or change a setting twice. Only requests that gain from it overlap here.
 func overlaps(earlier, later kmsg.Key) bool {
 	if earlier == later && (later == kmsg.CreateTopics || later == kmsg.DeleteTopics) {
-		return true // they share the ensemble's syncs
+		return true // they share ZooKeeper's disk syncs
 	}
 	return pipelined(earlier) && pipelined(later)
 }
 
-// pipelined reports whether an API is part of the steady work of producers and consumers. Such a request either takes its place in
-// a log or a group before the next one is read, or its sender needs the answer to go on.
+// pipelined reports whether an API is part of the steady work of producers and consumers. Such a request either takes
+// its place in a log or a group before the next one is read, or its sender needs the response to go on.
 func pipelined(key kmsg.Key) bool {
 	switch key {
 	case kmsg.Produce, kmsg.Fetch, kmsg.Metadata, kmsg.FindCoordinator,

@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// alterReassignments answers AlterPartitionReassignments (KIP-455) when the reassignments have begun.
+// alterReassignments responds to AlterPartitionReassignments (KIP-455) when the reassignments have begun.
 func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignmentsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.AlterPartitionAssignmentsResponse](cl)
@@ -21,12 +21,12 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 		}
 		var moving burst.Group
 		for _, t := range req.Topics {
-			answers := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
-			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: answers})
+			responses := make([]kmsg.AlterPartitionAssignmentsResponseTopicPartition, len(t.Partitions))
+			resp.Topics = append(resp.Topics, kmsg.AlterPartitionAssignmentsResponseTopic{Topic: t.Topic, Partitions: responses})
 			for i, p := range t.Partitions {
 				moving.Go(func() {
 					out := s.backend.Placement.Reassign(ctx, t.Topic, p.Partition, p.Replicas, !req.AllowReplicationFactorChange)
-					answers[i].Partition, answers[i].ErrorCode, answers[i].ErrorMessage = p.Partition, int16(out.Code), optional(out.Text)
+					responses[i].Partition, responses[i].ErrorCode, responses[i].ErrorMessage = p.Partition, int16(out.Code), optional(out.Text)
 				})
 			}
 		}
@@ -35,7 +35,7 @@ func (s *Server) alterReassignments(cl *call, req *kmsg.AlterPartitionAssignment
 	})
 }
 
-// listReassignments answers ListPartitionReassignments, as the controller sees them: a caller that has just begun one must not take it for finished.
+// listReassignments forwards to the controller: a lagging broker would show a new reassignment as finished.
 func (s *Server) listReassignments(cl *call, req *kmsg.ListPartitionReassignmentsRequest) {
 	cl.backgroundFor(adminTimeout(req.TimeoutMillis), func(ctx context.Context) {
 		resp := response[*kmsg.ListPartitionReassignmentsResponse](cl)
@@ -64,7 +64,7 @@ func reassignmentsOf(t *meta.Topic, wanted func(string, int32) bool) (moving []k
 	return moving
 }
 
-// describeLogDirs answers DescribeLogDirs (KIP-113).
+// describeLogDirs handles DescribeLogDirs (KIP-113).
 func (s *Server) describeLogDirs(cl *call, req *kmsg.DescribeLogDirsRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.DescribeLogDirsResponse](cl)
@@ -73,7 +73,7 @@ func (s *Server) describeLogDirs(cl *call, req *kmsg.DescribeLogDirsRequest) {
 	})
 }
 
-// selection says which partitions a request names; a list of null names all.
+// selection returns a predicate for the partitions that a request names. A null list selects all.
 func selection[T any](topics []T, of func(T) (string, []int32)) func(topic string, partition int32) bool {
 	named := map[string][]int32{}
 	for _, t := range topics {

@@ -20,18 +20,19 @@ import (
 const (
 	keyRelay  = relay.Key
 	relayPoll = relay.PollMillis * time.Millisecond
-	// relaySilenceMax is how long a client may leave the broker without a request to answer. Until then one that is cut off takes its turns in its groups.
+	// relaySilenceMax is how long a client may go without a poll. Until then its groups give it messages, even if it is
+	// gone.
 	relaySilenceMax = 10 * time.Second
 	// See relay.Limits.
 	relayBytesFree, relayBytesMax = 64 << 10, 32 << 20
 )
 
-// relays are the hubs of a server, by partition 0 of their topics. Lock order: relays.mu, relayHub.mu, conn.mu.
+// relays holds a server's hubs, keyed by partition 0 of their topics. Lock order: relays.mu, relayHub.mu, conn.mu.
 type relays struct {
-	// room is for messages that wait for their clients, until they are written.
-	room budget
-	mu   sync.Mutex
-	hubs map[backend.Partition]*relayHub
+	// buffered is the budget for messages that have not been written to their clients yet.
+	buffered budget
+	mu       sync.Mutex
+	hubs     map[backend.Partition]*relayHub
 }
 
 // relayHub lasts while it has links.
@@ -41,7 +42,7 @@ type relayHub struct {
 	links map[*relay.Member]*relayLink
 }
 
-// relayLink is a connection as a member of a hub. It has no goroutine: the reader of the publisher's connection answers the polls of the subscribers.
+// relayLink is a connection's membership in a hub. It has no goroutine: a publisher's reader responds to the polls.
 type relayLink struct {
 	c      *conn
 	topic  string
@@ -52,13 +53,13 @@ type relayLink struct {
 	cheap  bool // writing to the connection costs less than waking its writer
 
 	// The hub's mutex guards the rest.
-	rights   relay.Rights
-	judged   *meta.Image // that the rights are from
-	poll     *call
-	answered time.Time
+	rights       relay.Rights
+	authorizedBy *meta.Image // the image that rights were computed from
+	poll         *call
+	responded    time.Time
 }
 
-// requestFor returns an empty request of an API that is served.
+// requestFor returns an empty request of a supported API.
 func requestFor(key kmsg.Key) kmsg.Request {
 	if key == keyRelay {
 		return new(relay.Request)
@@ -66,20 +67,19 @@ func requestFor(key kmsg.Key) kmsg.Request {
 	return key.Request()
 }
 
-// offerRelay lists the API to our own clients. Kafka's tools would show it as unknown.
+// offerRelay advertises the relay API to our own clients only. Kafka's tools would show it as unknown.
 func offerRelay(req *kmsg.ApiVersionsRequest, resp *kmsg.ApiVersionsResponse) {
 	if req.ClientSoftwareName == relay.Software {
 		resp.ApiKeys = append(resp.ApiKeys, kmsg.ApiVersionsResponseApiKey{ApiKey: keyRelay})
 	}
 }
 
-// relay leaves the single operations to judgeLocked.
-func (a *access) relay(req *relay.Request, no *relay.Response) bool {
-	no.Code = a.need(acl.Describe, acl.Topic, string(req.Topic))
-	return no.Code == kerr.None
+// relay leaves the individual operations to authorizeLocked.
+func (a *access) relay(req *relay.Request, denied *relay.Response) bool {
+	denied.Code = a.need(acl.Describe, acl.Topic, string(req.Topic))
+	return denied.Code == kerr.None
 }
 
-// relay answers a relay.Request.
 func (s *Server) relay(cl *call, req *relay.Request) {
 	l, code := s.relayLink(cl.c, req.Topic)
 	if code != kerr.None {
@@ -88,13 +88,13 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	}
 	h := l.hub
 	h.mu.Lock()
-	l.judgeLocked(cl.access)
+	l.authorizeLocked(cl.access)
 	for _, m := range h.core.Apply(l.member, req.Ops, &l.rights) {
-		h.links[m].answerLocked()
+		h.links[m].respondLocked()
 	}
 	l.poll, *req = cl, relay.Request{} // a poll does not keep the frame
-	if l.member.HasMail() || l.answered.IsZero() {
-		l.answerAndUnlock()
+	if l.member.HasMail() || l.responded.IsZero() {
+		l.respondAndUnlock()
 		return
 	}
 	cl.waiting = l
@@ -102,7 +102,7 @@ func (s *Server) relay(cl *call, req *relay.Request) {
 	h.mu.Unlock()
 }
 
-// relayLink returns that of a connection, if the broker leads the topic's partition 0.
+// relayLink returns a connection's link. It fails unless the broker leads the topic's partition 0.
 func (s *Server) relayLink(c *conn, topic []byte) (*relayLink, kerr.Code) {
 	if c.relay == nil {
 		name := string(topic)
@@ -131,7 +131,7 @@ func (l *relayLink) join() {
 	all.mu.Lock()
 	defer all.mu.Unlock()
 	if l.hub = all.hubs[l.log]; l.hub == nil {
-		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.room.all})
+		core := relay.NewHub(relay.Limits{BytesFree: relayBytesFree, BytesMax: relayBytesMax, Reserve: all.buffered.all})
 		l.hub = &relayHub{core: core, links: map[*relay.Member]*relayLink{}}
 		all.hubs[l.log] = l.hub
 	}
@@ -153,15 +153,15 @@ func (l *relayLink) leave() {
 	l.hub.mu.Lock()
 	defer l.hub.mu.Unlock()
 	l.timer.Stop()
-	all.room.put(l.hub.core.Leave(l.member))
+	all.buffered.put(l.hub.core.Leave(l.member))
 	if delete(l.hub.links, l.member); len(l.hub.links) == 0 {
 		delete(all.hubs, l.log)
 	}
 }
 
-// judgeLocked works the client's rights out, once for each image.
-func (l *relayLink) judgeLocked(a *access) {
-	if l.rights.Subscribe != nil && (a == nil || a.img == l.judged) {
+// authorizeLocked computes the client's rights, once for each image.
+func (l *relayLink) authorizeLocked(a *access) {
+	if l.rights.Subscribe != nil && (a == nil || a.img == l.authorizedBy) {
 		return
 	}
 	writes := func(topic string) kerr.Code {
@@ -181,21 +181,21 @@ func (l *relayLink) judgeLocked(a *access) {
 		if l.rights.Ask = kerr.None; a.img.ACLs.Judge(a.client, acl.Read, acl.Topic, l.topic+relay.RepliesSuffix) == acl.Denied {
 			l.rights.Ask = kerr.TopicAuthorizationFailed
 		}
-		l.judged = a.img
+		l.authorizedBy = a.img
 		l.hub.core.Review(l.member, &l.rights)
 	}
 }
 
-// takeLocked ends the poll, and returns it with its answer.
+// takeLocked ends the poll, and returns it with its response.
 func (l *relayLink) takeLocked() (*call, []byte) {
 	cl, resp := l.poll, relay.Response{Refusals: l.rights.Refusals}
 	resp.Ops, cl.relayed = l.hub.core.Take(l.member)
-	l.poll, l.answered = nil, time.Now()
+	l.poll, l.responded = nil, time.Now()
 	return cl, resp.AppendTo(cl.begin())
 }
 
-// answerLocked answers the poll, if there is one, without waiting for the connection.
-func (l *relayLink) answerLocked() {
+// respondLocked responds to the pending poll, if there is one, without blocking on the connection.
+func (l *relayLink) respondLocked() {
 	if l.poll != nil {
 		cl, frame := l.takeLocked()
 		cl.inline, cl.prompt = false, l.cheap
@@ -203,8 +203,8 @@ func (l *relayLink) answerLocked() {
 	}
 }
 
-// answerAndUnlock is for the connection's reader, which writes the answer itself.
-func (l *relayLink) answerAndUnlock() {
+// respondAndUnlock is respondLocked for the connection's reader, which writes the response itself.
+func (l *relayLink) respondAndUnlock() {
 	if l.poll == nil {
 		l.hub.mu.Unlock()
 		return
@@ -217,13 +217,13 @@ func (l *relayLink) answerAndUnlock() {
 // cut implements longPoll.
 func (l *relayLink) cut() {
 	l.hub.mu.Lock()
-	l.answerAndUnlock()
+	l.respondAndUnlock()
 }
 
-// Wake implements Watcher. The partition may have another leader, which the client learns with its next request.
+// Wake implements backend.Watcher. It ends the poll, so that the client's next request finds out about a new leader.
 func (l *relayLink) Wake() { l.timer.Reset(0) }
 
-// Note implements Watcher.
+// Note implements backend.Watcher.
 func (l *relayLink) Note() {}
 
 // expire ends a poll that has waited long enough, or the connection of a client that has stopped polling.
@@ -233,13 +233,13 @@ func (l *relayLink) expire() {
 		l.hub.mu.Unlock()
 		return
 	}
-	l.answerLocked()
+	l.respondLocked()
 	l.c.mu.Lock()
-	if time.Now().Before(l.c.mu.muted) { // the silence is the quota's doing
-		l.answered = time.Now()
+	if time.Now().Before(l.c.mu.muted) { // a quota keeps the client's polls from being read
+		l.responded = time.Now()
 	}
 	l.c.mu.Unlock()
-	silent := !l.answered.IsZero() && time.Since(l.answered) > relaySilenceMax
+	silent := !l.responded.IsZero() && time.Since(l.responded) > relaySilenceMax
 	l.timer.Reset(relayPoll)
 	l.hub.mu.Unlock()
 	if silent {

@@ -18,9 +18,9 @@ type RequestStats struct {
 }
 
 const (
-	// followerFetch is where fetches of other brokers are counted: after all API keys.
+	// followerFetch is the index at which followers' fetches are counted, after all API keys.
 	followerFetch = kmsg.MaxKey + 1
-	// relayKind is where the one API is counted whose key is above those of Kafka.
+	// relayKind is the index of the relay API, whose key is far above Kafka's.
 	relayKind = followerFetch + 1
 	// latencyBuckets reach from a microsecond to over an hour, four for each doubling.
 	latencyBuckets = 128
@@ -28,10 +28,10 @@ const (
 	latencyWindow = time.Minute
 )
 
-// requestTimes has the latencies of each kind of request that was ever answered.
+// requestTimes has the latencies of each kind of request. An entry is nil until the first response of its kind.
 type requestTimes [relayKind + 1]atomic.Pointer[latencies]
 
-// latencies is a histogram. Writers only add; readers keep earlier copies, and subtract one to get what is recent.
+// latencies is a histogram. Writers only add. Readers keep earlier copies, and subtract one to get the recent counts.
 type latencies struct {
 	micros  atomic.Int64
 	buckets [latencyBuckets]atomic.Int64
@@ -93,7 +93,7 @@ func (l *latencies) stats() RequestStats {
 	return s
 }
 
-// Requests describes the requests that were answered, by the names that Kafka's metrics give them.
+// Requests returns the statistics of completed requests, under the names that Kafka's metrics give them.
 func (s *Server) Requests() map[string]RequestStats {
 	out := map[string]RequestStats{}
 	for kind := range s.times {

@@ -10,8 +10,8 @@ import (
 
 func TestLatencyBuckets(t *testing.T) {
 	for micros := int64(0); micros < time.Hour.Microseconds(); micros += 1 + micros/50 {
-		told := bucketMax(bucketOf(micros)).Microseconds()
-		require.True(t, micros <= told && told <= micros+micros/4, "%d is told as %d", micros, told)
+		sent := bucketMax(bucketOf(micros)).Microseconds()
+		require.True(t, micros <= sent && sent <= micros+micros/4, "%d is told as %d", micros, sent)
 	}
 	require.Equal(t, latencyBuckets-1, bucketOf(1<<62))
 }

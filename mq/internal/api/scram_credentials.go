@@ -13,20 +13,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 )
 
-// describeUserSCRAMCredentials answers DescribeUserScramCredentials (KIP-554) from the broker's image: mechanisms and iterations, no secrets.
+// describeUserSCRAMCredentials (KIP-554) returns mechanisms and iteration counts, and no secrets.
 func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSCRAMCredentialsRequest) {
 	resp := response[*kmsg.DescribeUserSCRAMCredentialsResponse](cl)
 	configs := s.backend.Metadata.Image().ClientConfigs
-	asked := map[string]int{} // how often
+	requested := map[string]int{} // how often the request names each user
 	for _, u := range req.Users {
-		asked[u.Name]++
+		requested[u.Name]++
 	}
 	if len(req.Users) == 0 {
 		for e := range configs {
-			asked[e.User.Name] = 0
+			requested[e.User.Name] = 0
 		}
 	}
-	for _, user := range slices.Sorted(maps.Keys(asked)) {
+	for _, user := range slices.Sorted(maps.Keys(requested)) {
 		r := kmsg.DescribeUserSCRAMCredentialsResponseResult{User: user}
 		for _, m := range sasl.SCRAMs {
 			if c, ok := sasl.ParseCredential(configs[quota.Entity{User: quota.Named(user)}][m.Name]); ok {
@@ -34,9 +34,9 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 			}
 		}
 		switch {
-		case asked[user] > 1:
+		case requested[user] > 1:
 			r.ErrorCode, r.ErrorMessage, r.CredentialInfos = int16(kerr.DuplicateResource), new("the user is named twice"), nil
-		case r.CredentialInfos == nil && asked[user] == 0:
+		case r.CredentialInfos == nil && requested[user] == 0:
 			continue
 		case r.CredentialInfos == nil:
 			r.ErrorCode, r.ErrorMessage = int16(kerr.ResourceNotFound), new("the user has no password")
@@ -46,7 +46,7 @@ func (s *Server) describeUserSCRAMCredentials(cl *call, req *kmsg.DescribeUserSC
 	cl.reply(resp)
 }
 
-// alteredUsers are the users that a request names, each once.
+// alteredUsers returns the distinct users that a request names.
 func alteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
 	for i := range req.Deletions {
 		users = append(users, req.Deletions[i].Name)
@@ -57,16 +57,16 @@ func alteredUsers(req *kmsg.AlterUserSCRAMCredentialsRequest) (users []string) {
 	return distinct(users)
 }
 
-// saltBytesMax bounds a salt, which every client that names the user is sent.
+// saltBytesMax bounds a salt, which the broker sends to every client that names the user.
 const saltBytesMax = 1024
 
-// passwordChanges are those of one user, which are made together.
+// passwordChanges are the changes for one user, which are applied together.
 type passwordChanges struct {
-	credentials map[string]string // by mechanism; empty: deleted
+	credentials map[string]string // by mechanism; an empty value deletes the password
 	refusal     backend.Outcome
 }
 
-// add takes a new password, or a deletion if u is nil.
+// add records a new password, or a deletion if u is nil.
 func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRAMCredentialsRequestUpsertion) {
 	m := sasl.SCRAMByCode(mechanism)
 	switch {
@@ -94,7 +94,8 @@ func (p *passwordChanges) add(user string, mechanism int8, u *kmsg.AlterUserSCRA
 	p.credentials[m.Name] = m.Credential(u.SaltedPassword, u.Salt, int(u.Iterations)).Encode()
 }
 
-// apply returns the function that makes the changes. Only its first call misses a password: later the deletion may have been its own.
+// apply returns the function that makes the changes. Only its first call refuses to delete a missing password: a retry
+// may be seeing the result of the first attempt.
 func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 	again := false
 	return func(config map[string]string) backend.Outcome {
@@ -109,7 +110,6 @@ func (p *passwordChanges) apply() func(map[string]string) backend.Outcome {
 	}
 }
 
-// alterUserSCRAMCredentials answers AlterUserScramCredentials.
 func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCredentialsRequest) {
 	users, changes := alteredUsers(req), map[string]*passwordChanges{}
 	for _, user := range users {
@@ -118,7 +118,7 @@ func (s *Server) alterUserSCRAMCredentials(cl *call, req *kmsg.AlterUserSCRAMCre
 	for _, d := range req.Deletions {
 		changes[d.Name].add(d.Name, d.Mechanism, nil)
 	}
-	for _, u := range req.Upsertions { // now: their bytes are the frame's
+	for _, u := range req.Upsertions { // before the handler returns, because the bytes alias the frame
 		changes[u.Name].add(u.Name, u.Mechanism, &u)
 	}
 	cl.background(func() {

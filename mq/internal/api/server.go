@@ -17,96 +17,95 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
-// Config holds the limits of a Server. All must be set, and positive, unless their comments say otherwise.
+// Config holds the limits of a Server. Each must be set and positive, unless its comment says otherwise.
 type Config struct {
 	// RequestBytesMax bounds a frame, FetchBytesMax a fetch response whatever the client asks.
 	RequestBytesMax, FetchBytesMax int
-	// ConnectionsMax returns how many connections may be open now, in all and from one host; further ones are closed at once.
+	// ConnectionsMax returns the current limits on open connections, in total and from one host.
 	ConnectionsMax func() (all, host int)
-	// HostConnectionsMax has the hosts that have a limit of their own, by their addresses.
+	// HostConnectionsMax overrides the limit for single hosts, by address.
 	HostConnectionsMax map[string]int
-	// InFlightMax is how many requests of a connection may wait for their answers before it is not read any more.
+	// InFlightMax is how many requests of a connection may await their responses before the server stops reading it.
 	InFlightMax int
-	// QueuedBytesMax bounds, each for itself, the bytes of all large requests being received, what all requests being handled decode
-	// to, what all fetches that wait do, and fetch answers that are not taken, but for one batch each.
+	// QueuedBytesMax is the size of each of the server's budgets: for large frames, decoded requests, parked fetches,
+	// unsent fetch responses (each may exceed it by one batch), and relayed messages.
 	QueuedBytesMax int64
-	// IdleMax is how long a connection may say nothing.
+	// IdleMax is how long a connection may be idle.
 	IdleMax time.Duration
-	// StallMax is how long a frame may take to arrive, and an answer to be taken.
+	// StallMax is how long a frame may take to arrive, and a response to be written.
 	StallMax time.Duration
-	// ConnectionRate returns how many connections are accepted a second. Nil or 0: any number.
+	// ConnectionRate returns how many connections are accepted a second. If it is nil or returns 0, there is no limit.
 	ConnectionRate func() int
-	// QuotaWindow is for how long an unused quota adds up; it may be 0.
+	// QuotaWindow is for how long an unused quota accumulates. It may be 0.
 	QuotaWindow time.Duration
 	// Authorizer is nil if every client may do everything.
 	Authorizer *acl.Authorizer
-	// AutoCreates says that Admin.AutoCreate does.
+	// AutoCreates reports whether Admin.AutoCreate creates topics.
 	AutoCreates bool
-	// AwaitFailover may hold up Metadata for a moment, while leaders are about to change. working says that the client has produced or fetched
-	// on the same connection. It may be nil.
+	// AwaitFailover may delay a Metadata response briefly while leaders are about to change. working reports that the
+	// client has produced or fetched on the same connection. It may be nil.
 	AwaitFailover func(working bool)
-	// Logger is told of connections that misbehave.
+	// Logger logs misbehaving connections and denied requests.
 	Logger *slog.Logger
 }
 
-// Server serves the Kafka protocol on any number of listeners. See the package's comment. Its methods may be called
-// concurrently.
+// Server serves the Kafka protocol on any number of listeners. Its methods are safe for concurrent use.
 type Server struct {
 	cfg     Config
 	backend backend.Backend
 	ctx     context.Context // ends with the server
 	cancel  context.CancelFunc
 	wg      sync.WaitGroup
-	// queued is for frames, decoded for what they decode to: who waits for it holds of the former, never the other way round.
+	// queued budgets frames, and decoded their decoded form. A reader always takes from queued first.
 	queued, decoded budget
-	// answers is for fetch answers that clients have not taken. Nobody waits for it: they become smaller when it runs out.
-	answers budget
-	// parked is for fetches that wait for data, by what they decode to. Those for which there is no room do not wait.
+	// responses budgets unsent fetch responses. Nobody waits for it: responses get smaller when it runs out.
+	responses budget
+	// parked budgets the decoded size of waiting fetches. A fetch that does not fit responds at once.
 	parked budget
 	relays relays
-	// ticks counts the janitor's rounds: the clock of idle and stalled connections.
+	// ticks counts the janitor's rounds. It is the clock for idle and stalled connections.
 	ticks atomic.Int64
-	// producing counts the Produce requests that have no answer yet.
+	// producing counts the Produce requests that have no response yet.
 	producing atomic.Int32
-	// turningAway counts the connections that are being told that there is no room.
-	turningAway atomic.Int32
-	meter       meter
-	times       requestTimes
-	// connLog and accessLog are apart, so that strangers cannot hide what users are denied.
-	connLog, accessLog sparseLog
+	// rejecting counts the running calls of rejectConn.
+	rejecting atomic.Int32
+	meter     meter
+	times     requestTimes
+	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.
+	connLog, accessLog limitedLog
 
 	mu struct {
 		sync.Mutex
-		closed    bool
-		draining  bool
-		listeners []net.Listener
-		conns     map[*conn]struct{}
-		hosts     map[string]int // how many of them are from each host
-		strangers list.List      // those that have not authenticated, the oldest first
+		closed          bool
+		draining        bool
+		listeners       []net.Listener
+		conns           map[*conn]struct{}
+		hosts           map[string]int // the number of connections from each host
+		unauthenticated list.List      // oldest first
 	}
 }
 
-// janitorPeriod is how often connections are looked at; idle and stall limits are that exact.
+// janitorPeriod is how often the janitor checks connections, and so the precision of the idle and stall limits.
 const janitorPeriod = time.Second
 
-// New returns a server without listeners. Close it.
+// New returns a server without listeners. The caller must close it.
 func New(cfg Config, b backend.Backend) *Server {
 	s := &Server{cfg: cfg, backend: b}
 	s.ctx, s.cancel = context.WithCancel(context.Background())
 	s.meter = meter{began: time.Now(), seed: maphash.MakeSeed(), window: cfg.QuotaWindow, buckets: map[bucketKey]quota.Bucket{}}
-	s.connLog, s.accessLog = sparseLog{logger: cfg.Logger, clock: s.meter.now}, sparseLog{logger: cfg.Logger, clock: s.meter.now}
+	s.connLog, s.accessLog = limitedLog{logger: cfg.Logger, clock: s.meter.now}, limitedLog{logger: cfg.Logger, clock: s.meter.now}
 	s.queued.init(cfg.QueuedBytesMax)
 	s.decoded.init(cfg.QueuedBytesMax)
-	s.answers.init(cfg.QueuedBytesMax)
+	s.responses.init(cfg.QueuedBytesMax)
 	s.parked.init(cfg.QueuedBytesMax)
-	s.relays.room.init(cfg.QueuedBytesMax)
+	s.relays.buffered.init(cfg.QueuedBytesMax)
 	s.relays.hubs = map[backend.Partition]*relayHub{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
 	s.wg.Go(s.janitor)
 	return s
 }
 
-// Drop closes every connection and listener now, without waiting: nothing that a handler answers from here on reaches anybody.
+// Drop closes every connection and listener without waiting. No later response reaches a client.
 func (s *Server) Drop() {
 	s.mu.Lock()
 	s.mu.closed = true
@@ -122,14 +121,14 @@ func (s *Server) Drop() {
 	s.decoded.close()
 }
 
-// Close drops everything and waits until no goroutine of the server is left. Handlers must have been made to answer.
+// Close calls Drop and waits for the server's goroutines. The caller must have made every handler respond.
 func (s *Server) Close() {
 	s.Drop()
 	s.wg.Wait()
 }
 
-// Drain stops accepting, lets every connection answer what it has received, then closes it; it returns when all are closed, or
-// when ctx ends.
+// Drain stops accepting, and closes each connection once it has responded to the requests that it has received. It
+// returns when all are closed, or when ctx ends.
 func (s *Server) Drain(ctx context.Context) error {
 	s.mu.Lock()
 	s.mu.draining = true
@@ -148,14 +147,14 @@ func (s *Server) Drain(ctx context.Context) error {
 	return nil
 }
 
-// Connections is how many connections are open.
+// Connections returns the number of open connections.
 func (s *Server) Connections() int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	return len(s.mu.conns)
 }
 
-// janitor closes connections that are idle or do not authenticate, whose frame does not arrive, or whose answer is not taken.
+// janitor closes the connections that are idle, do not authenticate in time, or stall in a request or a response.
 func (s *Server) janitor() {
 	t := beat.New(janitorPeriod)
 	defer t.Stop()
@@ -197,7 +196,7 @@ func (b *budget) init(n int64) {
 	b.free = sync.NewCond(&b.mu)
 }
 
-// take waits for n bytes; a request larger than the whole waits for all of it. It returns false when the budget is closed.
+// take waits for n bytes, or for the whole budget if that is smaller. It returns false if the budget is closed.
 func (b *budget) take(n int64) bool {
 	n = min(n, b.max)
 	b.mu.Lock()
@@ -209,7 +208,7 @@ func (b *budget) take(n int64) bool {
 	return !b.shut
 }
 
-// some takes n bytes, or what there is, without waiting, and returns how many.
+// some takes up to n bytes without waiting, and returns how many it took.
 func (b *budget) some(n int64) int64 {
 	b.mu.Lock()
 	defer b.mu.Unlock()
@@ -218,7 +217,7 @@ func (b *budget) some(n int64) int64 {
 	return n
 }
 
-// all takes n bytes if there are as many, without waiting.
+// all takes n bytes or none, without waiting, and reports which.
 func (b *budget) all(n int64) bool {
 	if n == 0 {
 		return true
@@ -230,7 +229,7 @@ func (b *budget) all(n int64) bool {
 	return got == n
 }
 
-// put gives n bytes back.
+// put returns n bytes to the budget.
 func (b *budget) put(n int64) {
 	if n == 0 {
 		return
@@ -260,7 +259,7 @@ func (s *Server) HasWriters() bool {
 	return false
 }
 
-// ListenerConnections is how many connections are open, by listener.
+// ListenerConnections returns the number of open connections of each listener.
 func (s *Server) ListenerConnections() map[string]int {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -271,14 +270,14 @@ func (s *Server) ListenerConnections() map[string]int {
 	return out
 }
 
-// A sparseLog takes so many lines at once, and after them one in so many seconds.
+// A limitedLog writes a burst of logBurst lines, and after that one line every logSeconds.
 const (
 	logBurst   = 50
 	logSeconds = 10
 )
 
-// sparseLog is for lines that clients can cause at will. The next line that it takes says how many it has left out.
-type sparseLog struct {
+// limitedLog rate-limits the log lines that clients can cause at will. The next line reports how many were dropped.
+type limitedLog struct {
 	logger *slog.Logger
 	clock  func() float64
 
@@ -287,7 +286,7 @@ type sparseLog struct {
 	omitted int
 }
 
-func (l *sparseLog) log(level slog.Level, message string, args ...any) {
+func (l *limitedLog) log(level slog.Level, message string, args ...any) {
 	if !l.logger.Enabled(context.Background(), level) {
 		return
 	}

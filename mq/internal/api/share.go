@@ -16,7 +16,7 @@ import (
 // shareIDMax bounds the id and the rack of a member, in bytes.
 const shareIDMax = 255
 
-// checkShareMember says what is wrong with the names in a member's request.
+// checkShareMember returns why the ids in a member's request are invalid, or "".
 func checkShareMember(group, member string) string {
 	switch {
 	case strings.TrimSpace(group) == "" || len(group) > backend.GroupNameMax:
@@ -29,7 +29,6 @@ func checkShareMember(group, member string) string {
 
 const sharesNotYet = "some brokers are of a release without share groups"
 
-// shareGroupHeartbeat answers ShareGroupHeartbeat.
 func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequest) {
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
@@ -59,7 +58,6 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 	}
 }
 
-// shareGroupDescribe answers ShareGroupDescribe.
 func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeRequest) {
 	resp := response[*kmsg.ShareGroupDescribeResponse](cl)
 	for _, name := range distinct(req.GroupIDs) {
@@ -85,7 +83,7 @@ func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeReques
 	cl.reply(resp)
 }
 
-// shareMessage goes with a coordinator's code: Apache's tools print nothing else.
+// shareMessage returns the message for a coordinator's error code. Apache's tools print only the message.
 func shareMessage(group string, code kerr.Code) *string {
 	switch code {
 	case kerr.GroupIDNotFound:
@@ -96,7 +94,7 @@ func shareMessage(group string, code kerr.Code) *string {
 	return nil
 }
 
-// writeShareGroupState answers another broker's share.Call.
+// writeShareGroupState handles another broker's share.Call.
 func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
 	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)

@@ -14,10 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// shareSettleMax is how long an answer waits for a store, beyond the time that the client asks for.
+// shareSettleMax is how long a response waits for the share store, beyond the client's own wait time.
 const shareSettleMax = 5 * time.Second
 
-// shareOp carries a ShareExchange. Once it has answered it serves another request of its connection.
+// shareOp runs a ShareExchange. After its response it is reused for another request of its connection.
 type shareOp struct {
 	backend.ShareRequest
 	backend.ShareExchange
@@ -25,12 +25,12 @@ type shareOp struct {
 	bytesMax int
 	fetching bool
 	cutShort atomic.Bool
-	// Memory for answers.
+	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
 	acked   kmsg.ShareAcknowledgeResponse
 }
 
-// newShareOp returns an op for a request. A late wake for the last one makes it look once more.
+// newShareOp returns an op for a request. A late wake for the op's previous request only causes an extra read.
 func newShareOp(cl *call, r backend.ShareRequest) *shareOp {
 	if cl.c.shares == nil {
 		cl.c.shares = &shareWaits{work: make(chan func())}
@@ -52,7 +52,7 @@ func (op *shareOp) name(topic layout.ID, index int32) *backend.ShareAcks {
 	return named
 }
 
-// shareAck reads an acknowledgement. One with a damaged remark is left without verdicts, for which it is refused.
+// shareAck converts an acknowledgement. If its remark is malformed it drops the verdicts, which gets it refused.
 func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) share.Ack {
 	a := share.Ack{First: b.FirstOffset, Last: b.LastOffset, Verdicts: b.AcknowledgeTypes}
 	if remark := wire.Tagged(&b.UnknownTags, share.RemarkTag); remark != nil {
@@ -64,7 +64,7 @@ func shareAck(b kmsg.ShareAcknowledgeRequestTopicPartitionAcknowledgementBatch) 
 	return a
 }
 
-// shareFetch answers ShareFetch as soon as there is a record, whatever MinBytes says: a record that is locked should not wait.
+// shareFetch responds as soon as there is a record, whatever MinBytes says, since an acquired record should not wait.
 func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	op := newShareOp(cl, backend.ShareRequest{
 		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
@@ -97,7 +97,6 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 	}
 }
 
-// shareAcknowledge answers ShareAcknowledge.
 func (s *Server) shareAcknowledge(cl *call, req *kmsg.ShareAcknowledgeRequest) {
 	op := newShareOp(cl, backend.ShareRequest{Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Renews: req.IsRenewAck})
 	for _, t := range req.Topics {
@@ -123,7 +122,7 @@ func (op *shareOp) refuse(code kerr.Code, why string) {
 	}
 }
 
-// run begins the exchange on the reading goroutine, so that a session's requests keep their order, and waits on another one if it has to.
+// run begins the exchange on the reader, to keep a session's requests in order. Any waiting is on another goroutine.
 func (op *shareOp) run(wait time.Duration) {
 	cl, s := op.cl, op.cl.c.s
 	if why := checkShareMember(op.Group, op.Member); why != "" {
@@ -141,7 +140,7 @@ func (op *shareOp) run(wait time.Duration) {
 	}
 	parked := cl.decoded
 	if op.advance(wait <= 0) || !s.parked.all(parked) {
-		op.answer()
+		op.respond()
 		return
 	}
 	cl.waiting, cl.inline = op, false
@@ -149,16 +148,16 @@ func (op *shareOp) run(wait time.Duration) {
 		defer s.parked.put(parked)
 		op.wait(wait)
 		cl.inline = true // this goroutine has nothing else to do
-		op.answer()
+		op.respond()
 	})
 }
 
-// shareWaits keeps two goroutines for a connection's requests that wait, a fetch and an acknowledgement, until work is closed: growing the stack of a new
-// one for each took a tenth of a job's time.
+// shareWaits keeps two goroutines for a connection's waiting requests, a fetch and an acknowledgement, until work is
+// closed. Growing the stack of a new goroutine for each request took a tenth of a job's time.
 type shareWaits struct {
 	work chan func()
 	kept int
-	// spare has answered a small request. Any goroutine may set it.
+	// spare is a finished op that can be reused. Any goroutine may set it.
 	spare atomic.Pointer[shareOp]
 }
 
@@ -180,20 +179,20 @@ func (w *shareWaits) run(s *Server, fn func()) {
 	})
 }
 
-// advance says whether the answer is complete. over says that the client's wait is.
+// advance reports whether the response is complete. over means that the client's wait time has passed.
 func (op *shareOp) advance(over bool) bool {
 	if op.fetching = op.fetching && !op.cutShort.Load(); op.fetching {
-		answers := &op.cl.c.s.answers
-		room := answers.some(int64(max(op.bytesMax, 1)))
-		bytes, due, unsure := op.Fetch(max(int(room), 1))
-		op.cl.held = min(int64(bytes), room)
-		answers.put(room - op.cl.held)
+		responses := &op.cl.c.s.responses
+		free := responses.some(int64(max(op.bytesMax, 1)))
+		bytes, due, unsure := op.Fetch(max(int(free), 1))
+		op.cl.held = min(int64(bytes), free)
+		responses.put(free - op.cl.held)
 		op.fetching = !due && (!over || unsure)
 	}
 	return !op.fetching && op.Settled()
 }
 
-// cut has a waiting fetch answer as soon as its acknowledgements are saved.
+// cut makes a waiting fetch respond as soon as its acknowledgements are saved.
 func (op *shareOp) cut() {
 	op.cutShort.Store(true)
 	op.Waiter.Wake()
@@ -221,7 +220,7 @@ func (op *shareOp) wait(wait time.Duration) {
 	}
 }
 
-func (op *shareOp) answer() {
+func (op *shareOp) respond() {
 	results, lock := op.End()
 	if op.Adds {
 		op.cl.reply(op.delivered(results, lock))
@@ -280,7 +279,7 @@ func (op *shareOp) acknowledged(results []backend.ShareResult, lock int32) *kmsg
 	return resp
 }
 
-// leaderOf names the other broker that leads a partition which this one has refused, if there is one, and adds it to nodes.
+// leaderOf returns the leader of a partition that this broker refused, if that is another one, and adds it to nodes.
 func (op *shareOp) leaderOf(r *backend.ShareResult, nodes *[]kmsg.ShareFetchResponseNodeEndpoint) (out kmsg.ShareFetchResponseTopicPartitionCurrentLeader) {
 	if out.LeaderID, out.LeaderEpoch = -1, -1; r.Code != kerr.NotLeaderOrFollower && r.AckCode != kerr.NotLeaderOrFollower {
 		return out

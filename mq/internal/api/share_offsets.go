@@ -17,19 +17,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// shareAdminMax bounds a request about the offsets of share groups, which names no time itself.
+// shareAdminMax bounds a request about the offsets of share groups, which has no timeout of its own.
 const shareAdminMax = 20 * time.Second
 
-// shareAdmin answers such a request in the background.
-func (s *Server) shareAdmin(cl *call, answer func(ctx context.Context, img *meta.Image) kmsg.Response) {
-	cl.backgroundFor(shareAdminMax, func(ctx context.Context) { cl.reply(answer(ctx, s.backend.Metadata.Image())) })
+// shareAdmin handles such a request in the background.
+func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *meta.Image) kmsg.Response) {
+	cl.backgroundFor(shareAdminMax, func(ctx context.Context) { cl.reply(build(ctx, s.backend.Metadata.Image())) })
 }
 
-// describeShareGroupOffsets answers DescribeShareGroupOffsets. A group that does not exist has no offsets, which is no error.
+// describeShareGroupOffsets handles DescribeShareGroupOffsets. A missing group has no offsets, which is not an error.
 func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
-		for _, rg := range once(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
+		for _, rg := range distinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
 			if wire.Tagged(&req.UnknownTags, share.CountsTag) != nil {
 				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))
 				continue
@@ -104,7 +104,7 @@ func (s *Server) addShareStates(ctx context.Context, group string, t *kmsg.Descr
 	}
 }
 
-// vacantShare says why a group's offsets may not be changed.
+// vacantShare checks that a group's offsets may be changed, which requires that it has no members.
 func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string, create bool) kerr.Code {
 	switch {
 	case group == "":
@@ -115,8 +115,8 @@ func (s *Server) vacantShare(ctx context.Context, img *meta.Image, group string,
 	return s.backend.ShareMembers.VacantShare(ctx, group, create)
 }
 
-// alterShareGroupOffsets answers AlterShareGroupOffsets: the group starts over at these offsets, without delivery counts,
-// or with the state in share.StateTag.
+// alterShareGroupOffsets restarts a group at the given offsets, without delivery counts, or with the state in
+// share.StateTag.
 func (s *Server) alterShareGroupOffsets(cl *call, req *kmsg.AlterShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.AlterShareGroupOffsetsResponse](cl)
@@ -163,7 +163,6 @@ func (s *Server) resetShare(ctx context.Context, group string, topic layout.ID, 
 	return p
 }
 
-// deleteShareGroupOffsets answers DeleteShareGroupOffsets.
 func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DeleteShareGroupOffsetsResponse](cl)
@@ -183,7 +182,7 @@ func (s *Server) deleteShareGroupOffsets(cl *call, req *kmsg.DeleteShareGroupOff
 	})
 }
 
-// shareCounts answers for one group of a request with share.CountsTag. A topic is named once for each of its partitions.
+// shareCounts returns one group's result for a request with share.CountsTag. It has a topic entry for each partition.
 func (s *Server) shareCounts(img *meta.Image, group string) kmsg.DescribeShareGroupOffsetsResponseGroup {
 	g := kmsg.DescribeShareGroupOffsetsResponseGroup{GroupID: group}
 	for part, counts := range s.backend.ShareStates.Counts(group) {
@@ -192,7 +191,7 @@ func (s *Server) shareCounts(img *meta.Image, group string) kmsg.DescribeShareGr
 			continue
 		}
 		p := []kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition{{Partition: part.Index, StartOffset: -1, Lag: -1}}
-		text, _ := json.Marshal(counts) // numbers and a string
+		text, _ := json.Marshal(counts) // cannot fail for numbers and a string
 		p[0].UnknownTags.Set(share.CountsTag, text)
 		g.Topics = append(g.Topics, kmsg.DescribeShareGroupOffsetsResponseGroupTopic{Topic: t.Name, TopicID: part.Topic, Partitions: p})
 	}

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// syncGroup answers SyncGroup when the leader's assignment is replicated.
+// syncGroup responds to SyncGroup when the leader's assignment is replicated.
 func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
 	sy := group.Sync{
 		MemberID: req.MemberID, InstanceID: text(req.InstanceID), Generation: req.Generation,

@@ -18,12 +18,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
-// A client over its quota is answered at once and told how long to pause; for so long its connection is not read (KIP-219).
+// A client over its quota gets its response at once, with a throttle time during which the server does not read its
+// connection (KIP-219).
 
 const (
-	// bucketsMax bounds what is measured at once. Clients choose their ids, so further ones share a bucket.
+	// bucketsMax bounds the quota buckets, since clients choose their own ids. Further clients share a bucket.
 	bucketsMax = 100_000
-	// briefPause is the longest pause for the time of requests, and before a connection is served.
+	// briefPause is the longest pause for the request time quota, and before a new connection is served.
 	briefPause = time.Second
 	pauseMax   = math.MaxInt32 * time.Millisecond
 )
@@ -40,10 +41,10 @@ type meter struct {
 
 type bucketKey struct {
 	kind    quota.Kind
-	sharers uint64 // hashed: a client id may be of 32 KiB
+	sharers uint64 // hashed, because a client id may have 32 KiB
 }
 
-// now is the clock of buckets.
+// now returns the buckets' clock, in seconds.
 func (m *meter) now() float64 { return time.Since(m.began).Seconds() }
 
 // use counts an amount and returns the pause that is due.
@@ -69,7 +70,7 @@ func (m *meter) sweep() {
 	maps.DeleteFunc(m.buckets, func(_ bucketKey, b quota.Bucket) bool { return b.Empty(now) })
 }
 
-// meterAccept holds a listener back while the broker gets too many connections.
+// meterAccept delays a listener while the broker exceeds its connection rate.
 func (s *Server) meterAccept(l *Listener) {
 	if s.cfg.ConnectionRate == nil || l.Unmetered {
 		return
@@ -81,7 +82,7 @@ func (s *Server) meterAccept(l *Listener) {
 
 var errConnectionRate = errors.New("the address is over its connection_creation_rate")
 
-// meterConnection holds a new connection back while its address makes too many, and refuses it if that would take long (KIP-612).
+// meterConnection delays a connection whose address is over its quota, or refuses it if the delay is long (KIP-612).
 func (s *Server) meterConnection(host string) error {
 	table := s.quotas()
 	if table == nil {
@@ -102,7 +103,7 @@ func (s *Server) meterConnection(host string) error {
 	return errConnectionRate
 }
 
-// quotas are the cluster's; nil if it has none.
+// quotas returns the cluster's quotas, or nil if it has none.
 func (s *Server) quotas() *quota.Table {
 	if s.backend.Security == nil {
 		return nil
@@ -110,7 +111,7 @@ func (s *Server) quotas() *quota.Table {
 	return s.backend.Metadata.Image().Quotas
 }
 
-// metered is a call that quotas count.
+// metered is the quota accounting of one call.
 type metered struct {
 	c            *conn
 	table        *quota.Table
@@ -119,7 +120,7 @@ type metered struct {
 	pause        time.Duration // as of the request's arrival
 }
 
-// startMeter counts a request of so many bytes. It returns nil for those of brokers: holding them back would harm every client.
+// startMeter counts a request and its bytes. It returns nil for brokers' requests: throttling those harms every client.
 func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	if cl.forwarded != nil || amongBrokers(cl.req) && cl.access.can(acl.ClusterAction, acl.Cluster, acl.ClusterName) {
 		return nil
@@ -133,7 +134,7 @@ func (cl *call) startMeter(table *quota.Table, bytes int) *metered {
 	return m
 }
 
-// amongBrokers says that a request is one that brokers send each other.
+// amongBrokers reports whether a request is one that brokers send each other.
 func amongBrokers(req kmsg.Request) bool {
 	switch r := req.(type) {
 	case *kmsg.FetchRequest:
@@ -153,10 +154,10 @@ func (m *metered) use(kind quota.Kind, amount float64) time.Duration {
 	return m.c.s.meter.use(kind, sharers, amount, limit)
 }
 
-// handled counts the time that the request has taken of its connection's reader.
+// handled counts the time that the connection's reader has spent on the request.
 func (m *metered) handled() { m.use(quota.Request, 100*time.Since(m.began).Seconds()) }
 
-// admit counts and bounds what an authorized request asks for. It returns false if it has answered the call.
+// admit counts and limits what an authorized request asks for. It returns false if it has responded itself.
 func (m *metered) admit(cl *call) bool {
 	if n := mutations(cl); n > 0 {
 		m.pause = max(m.pause, m.use(quota.Mutation, float64(n)))
@@ -166,7 +167,7 @@ func (m *metered) admit(cl *call) bool {
 	if !ok {
 		return true
 	}
-	// An answer has a second's worth, so that pauses are short. A new connection or session is no way around a long one.
+	// A response gets one second's quota, so that pauses are short. A new connection or session cannot evade a pause.
 	second := int32(min(max(limit, 1), math.MaxInt32))
 	switch req := cl.req.(type) {
 	case *kmsg.FetchRequest:
@@ -185,7 +186,7 @@ func (m *metered) admit(cl *call) bool {
 	return true
 }
 
-// mutations is how many partitions a request would create or delete. A topic of the default size counts as one.
+// mutations returns how many partitions a request would create or delete. A topic of the default size counts as one.
 func mutations(cl *call) (n int) {
 	has := func(name string) int {
 		_, partitions, _ := cl.c.s.backend.Metadata.Image().Topic(name)
@@ -215,14 +216,14 @@ func mutations(cl *call) (n int) {
 	return n
 }
 
-// tell puts the pause into an answer.
-func (m *metered) tell(resp kmsg.Response) {
+// setThrottle sets the throttle time of a response.
+func (m *metered) setThrottle(resp kmsg.Response) {
 	if r, ok := resp.(kmsg.SetThrottleResponse); ok {
 		r.SetThrottle(int32(m.pause.Milliseconds()))
 	}
 }
 
-// fetched counts an answer with records, and puts the pause into its frame: it is the first field.
+// fetched counts a response with records, and patches the throttle time, its first field, into the encoded frame.
 func (m *metered) fetched(cl *call, frame []byte) {
 	if cl.key != kmsg.Fetch && cl.key != kmsg.ShareFetch && cl.key != keyRelay {
 		return
@@ -235,7 +236,7 @@ func (m *metered) fetched(cl *call, frame []byte) {
 	binary.BigEndian.PutUint32(frame[at:], uint32(max(pause, m.pause).Milliseconds()))
 }
 
-// mute has the connection not be read for a while. What is less than a millisecond cannot be told, and stays in the bucket.
+// mute suspends reading from the connection. The protocol cannot express under a millisecond, so that stays owed.
 func (c *conn) mute(pause time.Duration) {
 	if pause < time.Millisecond {
 		return
@@ -253,9 +254,9 @@ func (c *conn) awaitUnmutedLocked() {
 		wake := time.AfterFunc(time.Until(c.mu.muted), func() {
 			c.mu.Lock()
 			defer c.mu.Unlock()
-			c.room.Broadcast()
+			c.shrunk.Broadcast()
 		})
-		c.room.Wait()
+		c.shrunk.Wait()
 		wake.Stop()
 	}
 	c.mu.muted = time.Time{}

@@ -13,13 +13,13 @@ const (
 	txnOffsetsLoadingVersion = 2
 	// txnOffsetsAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
 	txnOffsetsAbortableVersion = 4
-	// txnOffsetsJoinVersion is the first version in which the group's partition joins the transaction by this request. Before, AddOffsetsToTxn has it join.
+	// txnOffsetsJoinVersion is the first version that adds the group's partition without an AddOffsetsToTxn.
 	txnOffsetsJoinVersion = 5
-	// txnOffsetsByIDVersion is the first version that names topics by id, and whose clients know GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
+	// txnOffsetsByIDVersion is the first version with topic ids, GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
 	txnOffsetsByIDVersion = 6
 )
 
-// txnOffsetCommit answers TxnOffsetCommit when the offsets are replicated; they are visible when the transaction is committed.
+// txnOffsetCommit responds when the offsets are replicated. They become visible when the transaction commits.
 func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
 	byID := cl.version >= txnOffsetsByIDVersion
 	c := s.newCommit(byID, group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID})

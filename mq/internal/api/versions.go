@@ -9,21 +9,21 @@ import (
 // api is one Kafka API: the versions served, and its handler.
 type api struct {
 	min, max int16
-	// hidden APIs are not advertised: brokers speak them among themselves.
+	// hidden APIs are not advertised, since only brokers use them.
 	hidden bool
-	// needs, if set, says whether the API is advertised in a cluster.
+	// needs, if set, reports whether the API is advertised in a cluster.
 	needs func(img *meta.Image) bool
 	// requestBytesMax bounds its frames; 0: apiRequestBytesMax.
 	requestBytesMax int
 	handle          func(*Server, *call)
 }
 
-// apiRequestBytesMax bounds frames of every API but Produce, whatever Config.RequestBytesMax allows: none of them carries
-// records. It is as much as an assignment of 50,000 partitions takes.
+// apiRequestBytesMax bounds the frames of every API but Produce, whatever Config.RequestBytesMax allows. No other API
+// carries records, and an assignment of 50,000 partitions fits.
 const apiRequestBytesMax = 4 << 20
 
-// apis is the table of what is served. Versions end where Kafka 4.4's do. Produce is listed from version 0 on, as by
-// Apache Kafka 4, since librdkafka compresses nothing for brokers that do not list it; see produceVersionMin.
+// apis lists the supported APIs, up to the versions of Kafka 4.4. Like Apache Kafka 4 it lists Produce from version 0,
+// since librdkafka does not compress for brokers that do not; see produceVersionMin.
 var apis = map[kmsg.Key]*api{
 	kmsg.Produce:                    {max: 13, requestBytesMax: -1, handle: handler((*Server).produce)},
 	kmsg.Fetch:                      {min: 4, max: 18, handle: handler((*Server).fetch)},
@@ -69,7 +69,7 @@ var apis = map[kmsg.Key]*api{
 	kmsg.DescribeTopicPartitions:    {handle: handler((*Server).describeTopicPartitions)},
 	kmsg.ControlledShutdown:         {min: 3, max: 3, hidden: true, handle: handler((*Server).controlledShutdown)},
 
-	kmsg.SASLHandshake:                {max: 1}, // these three are the reader's own
+	kmsg.SASLHandshake:                {max: 1}, // the reader handles these three
 	kmsg.SASLAuthenticate:             {max: 2},
 	kmsg.Envelope:                     {hidden: true},
 	kmsg.DescribeACLs:                 {max: 3, handle: handler((*Server).describeACLs)},
@@ -98,12 +98,12 @@ func handler[Req kmsg.Request](handle func(*Server, *call, Req)) func(*Server, *
 	return func(s *Server, cl *call) { handle(s, cl, cl.req.(Req)) }
 }
 
-// serves says whether version is one of the API's.
+// serves reports whether version is one of the API's.
 func (a *api) serves(version int16) bool {
 	return version >= a.min && version <= a.max
 }
 
-// apiVersionsKeys lists what ApiVersions advertises in a cluster, by key.
+// apiVersionsKeys lists what ApiVersions advertises in a cluster, sorted by key.
 func apiVersionsKeys(img *meta.Image) []kmsg.ApiVersionsResponseApiKey {
 	var keys []kmsg.ApiVersionsResponseApiKey
 	for key := range kmsg.Key(kmsg.MaxKey + 1) {

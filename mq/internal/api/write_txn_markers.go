@@ -13,8 +13,8 @@ import (
 // bumpingTxnVersion is the transaction.version of Kafka in which each transaction has an epoch of its own.
 const bumpingTxnVersion = 2
 
-// writeTxnMarkers answers WriteTxnMarkers when every marker is replicated, or refused. Transaction coordinators send it, and Kafka's tool that
-// aborts a transaction which hangs.
+// writeTxnMarkers responds when every marker is replicated or refused. Transaction coordinators send this request, and
+// so does Kafka's tool that aborts a hanging transaction.
 func (s *Server) writeTxnMarkers(cl *call, req *kmsg.WriteTxnMarkersRequest) {
 	cl.background(func() {
 		resp := response[*kmsg.WriteTxnMarkersResponse](cl)
@@ -22,26 +22,26 @@ func (s *Server) writeTxnMarkers(cl *call, req *kmsg.WriteTxnMarkersRequest) {
 		now := time.Now().UnixMilli()
 		var left sync.WaitGroup
 		for i := range req.Markers {
-			asked, out := &req.Markers[i], &resp.Markers[i]
-			m := batch.Marker{Type: batch.Abort, CoordinatorEpoch: asked.CoordinatorEpoch, Timestamp: now}
-			if asked.Committed {
+			requested, out := &req.Markers[i], &resp.Markers[i]
+			m := batch.Marker{Type: batch.Abort, CoordinatorEpoch: requested.CoordinatorEpoch, Timestamp: now}
+			if requested.Committed {
 				m.Type = batch.Commit
 			}
-			out.ProducerID, out.Topics = asked.ProducerID, make([]kmsg.WriteTxnMarkersResponseMarkerTopic, len(asked.Topics))
-			for j, t := range asked.Topics {
+			out.ProducerID, out.Topics = requested.ProducerID, make([]kmsg.WriteTxnMarkersResponseMarkerTopic, len(requested.Topics))
+			for j, t := range requested.Topics {
 				out.Topics[j].Topic = t.Topic
 				out.Topics[j].Partitions = make([]kmsg.WriteTxnMarkersResponseMarkerTopicPartition, len(t.Partitions))
 				for k, index := range t.Partitions {
-					answer := &out.Topics[j].Partitions[k]
-					answer.Partition = index
+					result := &out.Topics[j].Partitions[k]
+					result.Partition = index
 					p, code := s.backend.Logs.Find(t.Topic, index)
 					if p == nil {
-						answer.ErrorCode = int16(code)
+						result.ErrorCode = int16(code)
 						continue
 					}
 					left.Add(1)
-					p.AppendMarker(asked.ProducerID, asked.ProducerEpoch, m, asked.TransactionVersion >= bumpingTxnVersion, func(code kerr.Code) {
-						answer.ErrorCode = int16(code)
+					p.AppendMarker(requested.ProducerID, requested.ProducerEpoch, m, requested.TransactionVersion >= bumpingTxnVersion, func(code kerr.Code) {
+						result.ErrorCode = int16(code)
 						left.Done()
 					})
 				}

@@ -14,35 +14,35 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// Admin changes the cluster. Calls end with their context.
+// Admin changes the cluster. A call returns when its context ends.
 type Admin interface {
-	// Controls says whether this broker is the controller; if not, Forward takes requests to the one that is.
+	// Controls reports whether this broker is the controller. If it is not, Forward sends a request to the controller.
 	Controls() bool
 	Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error)
 	Topics
-	// ProducerID returns an id never given out before.
+	// ProducerID returns a producer id that has never been used.
 	ProducerID(ctx context.Context) (int64, error)
-	// ElectLeader elects a partition's leader: the preferred one, or if unclean any replica that is alive, where there is none.
+	// ElectLeader elects the preferred leader, or with unclean any live replica of a partition that has no leader.
 	ElectLeader(ctx context.Context, topic string, partition int32, unclean bool) Outcome
-	// ControlledShutdown moves leadership off a broker; it returns how many partitions it still leads.
+	// ControlledShutdown moves leadership off a broker, and returns how many partitions that broker still leads.
 	ControlledShutdown(ctx context.Context, broker int32, incarnation int64) (remaining int, code kerr.Code)
 }
 
-// Topics changes topics. All but AlterConfig are for the controller only.
+// Topics changes topics. Only the controller may call its methods, except for AlterConfig.
 type Topics interface {
 	CreateTopic(ctx context.Context, t NewTopic) Outcome
 	CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) Outcome
-	// DeleteTopic deletes the topic of this name and id; a zero id: whatever topic has the name.
+	// DeleteTopic deletes the topic with this name and id. A zero id matches any topic of that name.
 	DeleteTopic(ctx context.Context, topic string, id layout.ID) Outcome
-	// AlterConfig replaces (replace) or changes the configuration of a topic, of a group, of this broker or of all; a nil value removes one.
+	// AlterConfig replaces or changes the configuration of a resource. A nil value removes its key.
 	AlterConfig(ctx context.Context, of Resource, changes map[string]*string, replace, validateOnly bool) Outcome
-	// AutoCreate creates a topic because a client asked about it, if the broker is configured to. It does not wait.
+	// AutoCreate starts to create a topic that a client has requested, if the broker allows that. It does not wait.
 	AutoCreate(topic string) bool
 }
 
-// Placement is where replicas are: on which brokers, and in which directories of this one.
+// Placement assigns replicas to brokers.
 type Placement interface {
-	// Reassign has the controller move a partition to these brokers; nil cancels. keepFactor refuses another number of them than it has.
+	// Reassign moves a partition to these brokers; nil cancels a move. keepFactor forbids a new replication factor.
 	Reassign(ctx context.Context, topic string, partition int32, replicas []int32, keepFactor bool) Outcome
 }
 
@@ -50,23 +50,23 @@ type Placement interface {
 type Dirs interface {
 	// MoveReplica begins to move this broker's replica to another of its data directories.
 	MoveReplica(topic string, partition int32, dir string) kerr.Code
-	// LogDirs describes the broker's data directories, with the partitions that are wanted.
+	// LogDirs describes the broker's data directories, and lists the partitions that wanted selects.
 	LogDirs(wanted func(topic string, partition int32) bool) []kmsg.DescribeLogDirsResponseDir
 }
 
 // Security changes ACLs, users and quotas. A call returns when this broker's image shows the change.
 type Security interface {
-	// UpdateACLs replaces the entries of a resource by what change makes of them. change may be called again, with newer ones.
+	// UpdateACLs replaces a resource's entries by the result of change, which may be called again with newer entries.
 	UpdateACLs(ctx context.Context, r acl.Resource, change func([]acl.Entry) []acl.Entry) Outcome
-	// UpdateClientConfig has change alter the configuration of an entity, likewise; nothing is written if it returns a refusal.
+	// UpdateClientConfig is like UpdateACLs for an entity's configuration. It writes nothing if change fails.
 	UpdateClientConfig(ctx context.Context, e quota.Entity, change func(config map[string]string) Outcome) Outcome
 }
 
-// Outcome is what became of a change of the cluster.
+// Outcome is the result of an administrative change.
 type Outcome struct {
 	Code kerr.Code
 	Text string
-	// ID and Replicas describe a topic created.
+	// ID and Replicas describe a created topic.
 	ID       layout.ID
 	Replicas [][]int32
 }
@@ -84,8 +84,8 @@ type NewTopic struct {
 // ErrControls is returned by Admin.Forward when this broker has become the controller.
 var ErrControls = errors.New("this broker is the controller")
 
-// ErrAnswerLost is returned by Admin.Forward when the controller may have done what it was asked.
-var ErrAnswerLost = errors.New("the controller's answer was lost")
+// ErrResponseLost is returned by Admin.Forward when the controller may have executed the request.
+var ErrResponseLost = errors.New("the controller's answer was lost")
 
 // OnBehalf is a client's request that a broker forwards to the controller.
 type OnBehalf struct {
@@ -93,8 +93,8 @@ type OnBehalf struct {
 	Client acl.Client
 }
 
-// Seal puts a request for the controller into an Envelope, with the principal and the host of the client as text. They are empty if the request is not
-// OnBehalf of one, but the broker's own.
+// Seal wraps a request for the controller in an Envelope. For an OnBehalf request it adds the client's principal and
+// host as text. For the broker's own requests it leaves them empty.
 func Seal(req kmsg.Request) kmsg.Request {
 	from, _ := req.(OnBehalf)
 	const sizeBytes = 4
@@ -104,7 +104,7 @@ func Seal(req kmsg.Request) kmsg.Request {
 	}
 }
 
-// Unseal returns the answer to req that an Envelope's holds, without a header.
+// Unseal returns the response to req, which the Envelope response holds without a header.
 func Unseal(req kmsg.Request, sealed kmsg.Response) (kmsg.Response, error) {
 	envelope, resp := sealed.(*kmsg.EnvelopeResponse), req.ResponseKind()
 	if envelope.ErrorCode != 0 {
@@ -112,7 +112,7 @@ func Unseal(req kmsg.Request, sealed kmsg.Response) (kmsg.Response, error) {
 	}
 	resp.SetVersion(req.GetVersion())
 	if err := wire.Decode(resp, envelope.ResponseData); err != nil {
-		return nil, fmt.Errorf("%w: %w", ErrAnswerLost, err)
+		return nil, fmt.Errorf("%w: %w", ErrResponseLost, err)
 	}
 	return resp, nil
 }

@@ -14,68 +14,69 @@ import (
 
 // Logs finds the partitions that the broker has replicas of.
 type Logs interface {
-	// Find returns a partition by its topic's name; nil with UnknownTopicOrPartition or NotLeaderOrFollower.
+	// Find looks a partition up by topic name. It fails with UnknownTopicOrPartition or NotLeaderOrFollower.
 	Find(topic string, partition int32) (Partition, kerr.Code)
-	// FindByID returns a partition by its topic's id; nil with UnknownTopicID or NotLeaderOrFollower.
+	// FindByID looks a partition up by topic id. It fails with UnknownTopicID or NotLeaderOrFollower.
 	FindByID(topic layout.ID, partition int32) (Partition, kerr.Code)
-	// Replica returns the replica of a partition, whether it leads or not; nil if there is none. It does not wait.
+	// Replica returns the local replica of a partition, leader or follower, or nil. It does not wait.
 	Replica(topic layout.ID, partition int32) Partition
 }
 
 // Partition is the broker's replica of one partition. Its methods may be called concurrently.
 type Partition interface {
-	// Append appends record batches as the leader. done is called once, inline or later on any goroutine; it must be quick.
-	// records may be changed, and are not used after Append returns. budget is the request's.
+	// Append appends record batches as the leader. It calls done once, inline or later on any goroutine, and done must
+	// be quick. It may change records, and does not keep them. budget bounds what the whole request decompresses to.
 	Append(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
-	// AppendAlone is Append when the broker has nothing else to do: it passes the followers that watch to Serve.
+	// AppendAlone is Append for an otherwise idle broker: it calls Serve on the followers' watchers itself.
 	AppendAlone(records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
-	// Cold says that an append of size bytes has files to create, and waits for the disk.
+	// Cold reports whether an append of size bytes must create files, and so waits for the disk.
 	Cold(size int) bool
-	// AppendMarker ends a producer's transaction, as the leader; done is called when that is replicated. strict is partition.AppendMarker's.
+	// AppendMarker writes a transaction marker, and calls done when it is replicated. Package partition explains
+	// strict.
 	AppendMarker(producer int64, epoch int16, m batch.Marker, strict bool, done func(kerr.Code))
-	// Join asks whether a producer's batch may be part of its transaction here, and AppendTxn appends it then.
+	// Join checks that a batch may be part of its producer's transaction in this partition. AppendTxn then appends it.
 	Join(t *Txn, done func(Joined))
 	AppendTxn(j Joined, records []byte, budget *codec.Budget, acks int16, done func(AppendResult))
 	// Read appends record batches to dst for a consumer or a follower.
 	Read(dst []byte, r *Read) ([]byte, ReadResult)
-	// Fetched counts what a consumer was sent. A fetch that waits reads more often than it answers.
+	// Fetched counts the bytes sent to a consumer. Read cannot, since a waiting fetch reads more often than it
+	// responds.
 	Fetched(bytes int, code kerr.Code)
-	// Watch has w told whenever there may be more to read; Unwatch ends that.
+	// Watch notifies w whenever there may be more to read, until Unwatch.
 	Watch(w Watcher, follower bool)
 	Unwatch(w Watcher)
-	// Leader is the part of a partition that only leaders answer.
 	Leader
 }
 
-// Leader answers questions that only a partition's leader may answer.
+// Leader has the methods that only a partition's leader serves.
 type Leader interface {
-	// ListOffset finds an offset: at is a time in milliseconds, or OffsetLatest or its like. The end of those who read committed records only is
-	// the last stable offset.
+	// ListOffset finds the offset for at, which is a time in milliseconds or a constant such as OffsetLatest. With
+	// committed, the log ends at the last stable offset.
 	ListOffset(currentEpoch int32, at int64, follower, committed bool) ListedOffset
-	// LogEnd returns the log's end and the epoch of its last record, also on a replica that does not lead.
+	// LogEnd returns the log end offset and the epoch of the last record. It also works on a follower.
 	LogEnd() ListedOffset
 	// Producers describes the producers that the leader knows, in any order.
 	Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code)
-	// EpochEnd answers OffsetForLeaderEpoch.
+	// EpochEnd serves OffsetForLeaderEpoch.
 	EpochEnd(currentEpoch, asked int32) (code kerr.Code, epoch int32, end int64)
-	// DeleteRecords removes what is before offset, -1 for the high watermark, and returns the new log start.
+	// DeleteRecords deletes the records before offset (-1: the high watermark), and returns the new log start offset.
 	DeleteRecords(offset int64) (logStart int64, code kerr.Code)
-	// AwaitDeleted waits until the in-sync replicas have removed what is before logStart, too.
+	// AwaitDeleted waits until the in-sync replicas have also deleted the records before logStart.
 	AwaitDeleted(ctx context.Context, logStart int64) kerr.Code
 }
 
-// What ListOffsets asks for in the place of a time.
+// The special timestamps of ListOffsets.
 const (
 	OffsetLatest        = -1
 	OffsetEarliest      = -2
 	OffsetMaxTimestamp  = -3 // the first of the records with the largest timestamp (KIP-734)
 	OffsetEarliestLocal = -4 // all records are local here
-	// Offsets in tiered storage, of which there are none.
+	// Offsets in tiered storage, which these brokers do not have.
 	OffsetLatestTiered  = -5
 	OffsetPendingUpload = -6
 )
 
-// ListedOffset is the answer to ListOffset.
+// ListedOffset is the result of ListOffset.
 type ListedOffset struct {
 	Code        kerr.Code
 	Offset      int64 // -1: none
@@ -83,17 +84,17 @@ type ListedOffset struct {
 	LeaderEpoch int32
 }
 
-// Txn is what a Produce says of its transaction, and of one partition's batch.
+// Txn describes the transaction of one partition's batch in a Produce request.
 type Txn struct {
 	ID            string
 	Producer      int64
 	ProducerEpoch int16
 	Sequence      int32
-	Add           bool // the partition joins the transaction by this very request, else it must have joined before
+	Add           bool // this request adds the partition to the transaction; otherwise it must have been added before
 	Abortable     bool // the client knows TRANSACTION_ABORTABLE
 }
 
-// Joined is a partition's answer to Join, which AppendTxn wants: Guard is partition.Guard's, in the leader epoch.
+// Joined is the result of Join, to be passed to AppendTxn. Guard comes from partition.Guard, in LeaderEpoch.
 type Joined struct {
 	Code        kerr.Code
 	LeaderEpoch int32
@@ -104,77 +105,78 @@ type Joined struct {
 type AppendResult struct {
 	Code          kerr.Code
 	Message       string  // for people; may be empty
-	Records       []int32 // for which the batch is refused, by their places in it
+	Records       []int32 // the indexes of the records for which the batch is refused
 	BaseOffset    int64
-	LogAppendTime int64 // milliseconds, -1 if the topic keeps the producer's
+	LogAppendTime int64 // milliseconds; -1 if the topic keeps the producer's timestamps
 	LogStart      int64
 }
 
-// Read is what a fetch asks of one partition.
+// Read holds the parameters of a fetch from one partition.
 type Read struct {
-	// Follower is the fetching broker, -1 for a consumer; Incarnation is the number of its registration.
+	// Follower is the fetching broker, or -1 for a consumer. Incarnation numbers that broker's registration.
 	Follower    int32
 	Incarnation int64
 	Offset      int64
-	// MaxBytes bounds what is read, except that a first batch is read whole if Whole is set.
+	// MaxBytes bounds the read. With Whole, the first batch is read even if it is larger.
 	MaxBytes     int
 	Whole        bool
 	CurrentEpoch int32 // -1: not checked
 	LastEpoch    int32 // leader epoch of the record before Offset, -1 unknown
 	LogStart     int64 // the follower's
 	Committed    bool  // read_committed
-	// Rack is the consumer's, if it may be sent to a follower there that has its Listener.
+	// Rack is the consumer's rack. The consumer may be referred to a follower in that rack which has Listener.
 	Rack, Listener string
-	// Holes says that the connection can take records from the files.
-	Holes bool
-	// Again says that this is another look on behalf of a request that was looked at before: no news of the follower.
+	// Regions allows file regions in the result, because the connection can send from files.
+	Regions bool
+	// Again marks a repeated read for the same request, which says nothing new about the follower's position.
 	Again bool
 }
 
-// ReadResult is what a fetch learns of one partition besides its records.
+// ReadResult is the result of a Read, apart from the records.
 type ReadResult struct {
 	Code          kerr.Code
 	HighWatermark int64
 	LastStable    int64
 	LogStart      int64
-	// DivergingEpoch is -1, or the epoch up to which the follower's log agrees at best, ending at DivergingEnd.
+	// DivergingEpoch is -1, or the last epoch in which the follower's log can agree. That epoch ends at DivergingEnd.
 	DivergingEpoch int32
 	DivergingEnd   int64
-	// Aborted are the aborted transactions with records in what was read, for who reads committed records only.
+	// Aborted lists the aborted transactions that have records in the result. It is set for read_committed only.
 	Aborted []batch.AbortedTxn
-	// Holes are in what was read, in order, if Read.Holes allows them. There are none with Committed.
-	Holes []Hole
-	// Erased, for followers: tombstones may be missing below this offset; 0: none that the follower has not seen.
+	// Regions are the file regions of the result, in order, if Read.Regions allows them. Committed reads have none.
+	Regions []FileRegion
+	// Erased tells a follower that tombstones may be missing below this offset. It is 0 if the follower missed none.
 	Erased int64
-	// Outside, for followers: the fetching one is not among the in-sync replicas.
+	// Outside reports that the fetching follower is not in the ISR.
 	Outside bool
-	// Urgent, for followers: consumers read from them, so that a new high watermark is reason enough to answer.
+	// Urgent reports that consumers read from followers, so that a new high watermark alone is worth a response.
 	Urgent bool
-	// Referred, for consumers: the broker ReadReplica has the records, in the consumer's rack.
+	// Referred sends a consumer to the broker ReadReplica, which has the records and is in the consumer's rack.
 	Referred    bool
 	ReadReplica int32
 }
 
-// Hole is a part of a consumer's fetch answer whose bytes are not in its buffer: the kernel sends them from the log's file. The buffer
-// has room for them all the same, so that lengths, budgets and quotas count them.
-type Hole struct {
+// FileRegion is a part of a consumer's fetch response that the kernel sends from a log file. The response buffer
+// reserves its bytes all the same, so that lengths, budgets and quotas count them.
+type FileRegion struct {
 	At, Len int
 	From    io.WriterTo
 }
 
-// Answered reports whether what a leader says of a partition ends the follower's question about it.
-func Answered(p *kmsg.FetchResponseTopicPartition) bool {
+// EndsFetch reports whether a leader's response for a partition ends the follower's outstanding fetch of it.
+func EndsFetch(p *kmsg.FetchResponseTopicPartition) bool {
 	return len(p.RecordBatches) > 0 || p.ErrorCode != 0 || p.DivergingEpoch.Epoch >= 0 || p.SnapshotID.EndOffset > 0
 }
 
-// Answered is the function Answered on the leader's side; n is how many bytes of records there are.
-func (r *ReadResult) Answered(n int) bool {
+// EndsFetch is the leader's side of the function EndsFetch. n is the number of record bytes.
+func (r *ReadResult) EndsFetch(n int) bool {
 	return n > 0 || r.Code != kerr.None || r.DivergingEpoch >= 0 || r.Erased > 0
 }
 
-// Watcher is told of a partition that it watches.
+// Watcher is notified of changes to a partition.
 type Watcher interface {
-	// Wake says that there may be more to read, Note that nothing but what is told with records has changed. Neither blocks.
+	// Wake signals that there may be more to read. Note signals a change that can wait for the next response with
+	// records. Neither blocks.
 	Wake()
 	Note()
 }
@@ -182,8 +184,8 @@ type Watcher interface {
 // InlineWatcher is a Watcher that can respond on its caller's goroutine: a follower's fetch session.
 type InlineWatcher interface {
 	Watcher
-	// Serve is like Wake, but responds to a parked fetch before it returns. It may read logs, so the caller must hold no
-	// lock. It never waits for a connection.
+	// Serve is like Wake, but responds to a parked fetch before it returns. It may read logs, so the caller must hold
+	// no lock. It never waits for a connection.
 	Serve()
 }
 
@@ -196,10 +198,10 @@ func Serve(w Watcher) {
 	}
 }
 
-// Waiter is woken when a partition it watches may have more to read.
+// Waiter is a Watcher that a goroutine waits on.
 type Waiter struct{ c chan struct{} }
 
-// NewWaiter returns a waiter that nobody has woken.
+// NewWaiter returns a Waiter that has not been woken.
 func NewWaiter() *Waiter { return &Waiter{c: make(chan struct{}, 1)} }
 
 // Wake wakes the waiter. It never blocks.
@@ -213,5 +215,5 @@ func (w *Waiter) Wake() {
 // Note implements Watcher.
 func (w *Waiter) Note() {}
 
-// Woken is received from when the waiter was woken.
+// Woken returns a channel that receives a value after Wake.
 func (w *Waiter) Woken() <-chan struct{} { return w.c }

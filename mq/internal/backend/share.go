@@ -11,37 +11,39 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// ShareMembers is the group coordinator as share groups (KIP-932) see it.
+// ShareMembers is the group coordinator for share groups (KIP-932).
 type ShareMembers interface {
 	// ShareHeartbeat calls done once, on any goroutine.
 	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
-	// DescribeShare describes a group; GroupIDNotFound if there is no share group of this name.
+	// DescribeShare describes a share group, or returns GroupIDNotFound.
 	DescribeShare(group string) (consumergroup.Description, kerr.Code)
-	// VacantShare is None for a share group without members, which it makes if create is set and the name is free.
+	// VacantShare returns None for a share group without members. With create, it creates the group if the name is
+	// free.
 	VacantShare(ctx context.Context, group string, create bool) kerr.Code
 }
 
-// ShareStates has the progress of share groups.
+// ShareStates stores the progress of share groups.
 type ShareStates interface {
-	// Serve takes another broker's call to a store on this one. It calls done once, on any goroutine.
+	// Serve passes another broker's call to a local store. It calls done once, on any goroutine.
 	Serve(c *share.Call, done func(share.Response))
-	// Call takes a call to its store, wherever that is, and tries again until ctx ends.
+	// Call sends a call to its store on whichever broker, and retries until ctx ends.
 	Call(ctx context.Context, c *share.Call) share.Response
-	// End asks a partition's leader for the high watermark; -1 if it does not answer.
+	// End returns a partition's high watermark, or -1 if its leader does not respond.
 	End(ctx context.Context, part share.Part) int64
-	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead letters.
+	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead
+	// letters.
 	AdmitSource(ctx context.Context, group string, topic layout.ID, rights Rights) kerr.Code
 	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
 	Counts(group string) map[share.Part]share.Counts
 }
 
-// Queues hands the records of the partitions that the broker leads to the members of share groups, and keeps delayed messages.
+// Queues delivers the records of the partitions that the broker leads to share groups, and holds delayed messages.
 type Queues interface {
-	// Begin moves a session on and takes the request's acknowledgements. Without an error the caller ends the exchange.
+	// Begin advances a share session and applies the request's acknowledgements. On success the caller must call End.
 	Begin(r *ShareRequest) (ShareExchange, kerr.Code)
 	// Disconnected ends the sessions whose last request came over a connection.
 	Disconnected(conn any)
-	// CheckDelayed says why a batch may not be appended to delay.Topic by a client that may write to some topics; the zero value if it may.
+	// CheckDelayed checks a client's batch for delay.Topic. It returns the zero value if the batch may be appended.
 	CheckDelayed(records []byte, rights Rights) AppendResult
 }
 
@@ -53,7 +55,7 @@ type Rights interface {
 	CanWrite(topic string) bool
 }
 
-// The session epochs with a meaning of their own.
+// The special epochs of a share session.
 const (
 	ShareOpen  = 0
 	ShareClose = -1
@@ -64,40 +66,40 @@ type ShareRequest struct {
 	Group, Member string
 	Epoch         int32
 	Conn          any
-	// Parts join the session if Adds is set; Forgotten leave it.
+	// Parts are added to the session if Adds is set. Forgotten are removed from it.
 	Parts     []ShareAcks
 	Adds      bool
 	Forgotten []share.Part
 	Renews    bool
-	// Records is how many to fetch, perhaps none. They are listed in ranges of about Batch.
+	// Records is how many records to acquire, possibly 0. The response lists them in ranges of about Batch records.
 	Records, Batch int
 	Strict         bool
 	// Rights are checked for each partition, because a session remembers topics that the request does not name.
 	Rights Rights
-	// Waiter is woken when the exchange may get further.
+	// Waiter is woken when the exchange may be able to proceed.
 	Waiter *Waiter
-	// Ended is nil, or an exchange whose answer has been sent. Begin may reuse its memory.
+	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
 }
 
-// ShareAcks is a partition that a request names.
+// ShareAcks is a partition that a request names, with its acknowledgements.
 type ShareAcks struct {
 	share.Part
 	Acks []share.Ack
 }
 
-// ShareExchange is a request on its way to its answer. One goroutine calls it at a time.
+// ShareExchange is a share request in progress. Only one goroutine may use it at a time.
 type ShareExchange interface {
-	// Fetch locks records of about so many bytes, and returns how many they have. The answer is due if there are records or errors, and unsure while some
-	// partitions have not said whether they have records.
+	// Fetch acquires about bytesMax of records, and returns their size. due reports that there are records or errors to
+	// send. unsure reports that some partitions do not know yet whether they have records.
 	Fetch(bytesMax int) (bytes int, due, unsure bool)
-	// Settled ends the fetching, and says whether all acknowledgements are saved or have failed.
+	// Settled stops fetching, and reports whether every acknowledgement is saved or has failed.
 	Settled() bool
-	// End returns the answer, by topic, and for how many milliseconds locks last.
+	// End returns the results sorted by topic, and the duration of acquisition locks in milliseconds.
 	End() ([]ShareResult, int32)
 }
 
-// ShareResult is the answer for one partition.
+// ShareResult is the response for one partition.
 type ShareResult struct {
 	share.Part
 	Code, AckCode kerr.Code

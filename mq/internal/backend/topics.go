@@ -18,8 +18,7 @@ const (
 	ShareTopic   = "__share_group_state"
 )
 
-// InternalTopic says whether the cluster itself owns the topic. What it holds is state that the brokers read back, not records that
-// may go.
+// InternalTopic reports whether the cluster owns a topic. Such a topic holds state that brokers read back.
 func InternalTopic(name string) bool {
 	return name == OffsetsTopic || name == TxnTopic || name == ShareTopic || name == delay.Topic
 }
@@ -27,7 +26,7 @@ func InternalTopic(name string) bool {
 // topicNameMax is the longest name of a topic, in bytes.
 const topicNameMax = 249
 
-// CheckTopicName says what is wrong with a topic's name; empty if nothing is.
+// CheckTopicName returns why a topic name is invalid, or "".
 func CheckTopicName(name string) string {
 	switch {
 	case name == "":
@@ -47,20 +46,20 @@ func CheckTopicName(name string) string {
 	return ""
 }
 
-// The configuration that says whether old records go, and its value that keeps the newest of each key.
+// The key of a topic's cleanup policy, and its value for compaction.
 const (
 	CleanupPolicy = "cleanup.policy"
 	compact       = "compact"
 )
 
-// DeletesRecords says whether old records of a topic go by retention: not those of an internal topic, whatever its configuration says,
-// nor those of one whose policy does not say so. standard is the policy where a topic does not say.
+// DeletesRecords reports whether retention deletes a topic's old records. It never does in an internal topic, whatever
+// its configuration. standard is the policy of topics that set none.
 func DeletesRecords(t *meta.Topic, standard string) bool {
 	return !InternalTopic(t.Name) && slices.Contains(policyOf(t, standard), "delete")
 }
 
-// OnlyCompacted says whether records of a topic stay although a client asks for their deletion. Those of one with neither policy go:
-// nothing else would ever remove them.
+// OnlyCompacted reports whether a topic refuses DeleteRecords. A topic with neither policy accepts that request,
+// because nothing else would ever remove its records.
 func OnlyCompacted(t *meta.Topic, standard string) bool {
 	policy := policyOf(t, standard)
 	return slices.Contains(policy, compact) && !slices.Contains(policy, "delete")
@@ -86,8 +85,8 @@ func SplitList(list string) []string {
 	return all
 }
 
-// GuardConfig makes a topic's new configuration keep what the cluster depends on: the cleanup policy of an internal topic is to compact,
-// which is added where the client does not say, and anything else is refused.
+// GuardConfig protects internal topics. It adds cleanup.policy=compact to their new configuration, and refuses any
+// other policy.
 func GuardConfig(topic string, config map[string]string) Outcome {
 	if !InternalTopic(topic) {
 		return Outcome{}
@@ -102,7 +101,7 @@ func GuardConfig(topic string, config map[string]string) Outcome {
 	return Outcome{}
 }
 
-// guardDelayConfig is GuardConfig for the topic of delayed messages, none of which may go before it is due by the broker's clock.
+// guardDelayConfig is GuardConfig for delay.Topic, which must keep each message until the broker's clock makes it due.
 func guardDelayConfig(config map[string]string) Outcome {
 	for _, must := range [][2]string{
 		{CleanupPolicy, "delete"},

@@ -17,13 +17,13 @@ import (
 var delayLimits = delay.Limits{Spans: 16 << 10, Slack: 10_000}
 
 const (
-	// spanBytes is how much a round reads at a time: mostly it wants few records of it.
+	// spanBytes is how much a round reads at a time. It is small because a round mostly needs few of those records.
 	spanBytes = 16 << 10
-	// trimPeriod is how often the log's start follows the messages that have left, in milliseconds.
+	// trimPeriod is how often delivered messages are deleted from the log, in milliseconds.
 	trimPeriod = 1000
 )
 
-// mover runs the schedule of one partition of delay.Topic, for one leader epoch.
+// mover delivers the delayed messages of one partition of delay.Topic, for one leader epoch.
 type mover struct {
 	s     *Service
 	log   backend.Partition
@@ -34,7 +34,7 @@ type mover struct {
 	trimmed, trimAt int64
 }
 
-// LeadDelays says that this broker leads a partition of delay.Topic, until the log says otherwise. It does not block.
+// LeadDelays starts a mover for a partition of delay.Topic, which runs until the epoch ends. It does not block.
 func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch int32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -47,7 +47,7 @@ func (s *Service) LeadDelays(log backend.Partition, own coordinator.Log, epoch i
 		log.Watch(grown, false)
 		defer log.Unwatch(grown)
 		for failures := 1; ; failures++ {
-			// After an error memory is ahead of the log, so the next mover begins with the log.
+			// After an error the mover's memory is ahead of the log, so a new mover starts over from the log.
 			err := (&mover{s: s, log: log, own: own, epoch: epoch}).run(grown)
 			if retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil || s.resigned(leadership{log, epoch}) {
 				return
@@ -63,7 +63,7 @@ type leadership struct {
 	epoch int32
 }
 
-// resigned says whether a leadership is over, and then forgets it.
+// resigned reports whether a leadership is over, and forgets it if so.
 func (s *Service) resigned(l leadership) bool {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -98,7 +98,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for err == nil {
-		if err = m.ship(nil); err != nil {
+		if err = m.flush(nil); err != nil {
 			break
 		}
 		if err = m.scan(m.Indexed(), m.Index); err != nil {
@@ -119,7 +119,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 	return err
 }
 
-// scan reads the log from an offset to the end that it has now.
+// scan reads the log from an offset to its current end.
 func (m *mover) scan(from int64, take func(*share.Page)) error {
 	end := logEnd(m.log, m.epoch)
 	for from < end.Offset && m.s.ctx.Err() == nil {
@@ -133,7 +133,7 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
 }
 
-// trim deletes what is below the floor, and returns when to come again. The record that has the floor is above it.
+// trim deletes the records below the plan's start, and returns when to call it again. The plan's own record stays.
 func (m *mover) trim() int64 {
 	floor := m.outbox.Plan(m.Progress).Start()
 	if now := millis(); floor > m.trimmed && now >= m.trimAt {
@@ -171,7 +171,7 @@ func (m *mover) round() error {
 	return m.send(out)
 }
 
-// CheckDelayed implements backend.Queues: the sender hears now of what the message's topic would refuse later.
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later.
 func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {

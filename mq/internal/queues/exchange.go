@@ -13,16 +13,16 @@ import (
 // exchange implements backend.ShareExchange.
 type exchange struct {
 	*backend.ShareRequest
-	s       *Service
-	m       *session
-	parts   []share.Part
-	lines   []*partition // for each of parts, the one in whose line the request stands
-	results []backend.ShareResult
-	named   int // so many of results, ascending, are of partitions that the request names
-	unsaved []unsaved
+	s        *Service
+	m        *session
+	parts    []share.Part
+	queuedIn []*partition // for each of parts, the partition in whose wait queue the request is
+	results  []backend.ShareResult
+	named    int // the first so many results, ascending, are for partitions that the request names
+	unsaved  []unsaved
 }
 
-// unsaved are the acknowledgements of a result, or its durable locks, that wait for a change.
+// unsaved is a result whose acknowledgements or durable locks wait for a state change to be saved.
 type unsaved struct {
 	p      *partition
 	change int64
@@ -40,10 +40,10 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if x == nil {
 		x = new(exchange)
 	}
-	*x = exchange{ShareRequest: r, s: s, m: m, lines: x.lines[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
+	*x = exchange{ShareRequest: r, s: s, m: m, queuedIn: x.queuedIn[:0], results: x.results[:0], unsaved: x.unsaved[:0]}
 	if r.Adds && r.Epoch != backend.ShareClose {
 		x.parts = m.update(r, s.cfg.Cluster.Image())
-		x.lines = append(x.lines, make([]*partition, len(x.parts))...)
+		x.queuedIn = append(x.queuedIn, make([]*partition, len(x.parts))...)
 	}
 	slices.SortStableFunc(r.Parts, func(a, b backend.ShareAcks) int { return a.Compare(b.Part) })
 	for i, named := range r.Parts {
@@ -85,8 +85,8 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 	return code, why
 }
 
-// Fetch implements backend.ShareExchange. Each request of a session begins at another partition, so that none is starved. (The epoch itself would not do
-// for that: every second request may be an acknowledgement.)
+// Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
+// It hashes the epoch for that, because every second request may be an acknowledgement.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
 	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax; n++ {
@@ -95,7 +95,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		p, code := x.use(x.parts[i])
 		f := share.Fetch{Holder: x.m.holder, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
-			x.stand(i, p)
+			x.enqueue(i, p)
 			var sure bool
 			sure, code = p.fetch(&f, &out, x.Waiter)
 			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure
@@ -115,7 +115,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 	return bytes, due, unsure
 }
 
-// result returns the place of a partition in results.
+// result returns the index of a partition in results, and adds it if needed.
 func (x *exchange) result(part share.Part) int {
 	if i, ok := slices.BinarySearchFunc(x.results[:x.named], part, backend.ShareResult.Compare); ok {
 		return i
@@ -124,23 +124,23 @@ func (x *exchange) result(part share.Part) int {
 	return len(x.results) - 1
 }
 
-// stand puts the request into the line of p, or into none, for one of its partitions.
-func (x *exchange) stand(i int, p *partition) {
-	if x.lines[i] == p {
+// enqueue moves the request to the wait queue of p for its ith partition. A nil p only removes it.
+func (x *exchange) enqueue(i int, p *partition) {
+	if x.queuedIn[i] == p {
 		return
 	}
-	if x.lines[i] != nil {
-		x.lines[i].line.leave(x.Waiter)
+	if x.queuedIn[i] != nil {
+		x.queuedIn[i].waitQueue.leave(x.Waiter)
 	}
-	if x.lines[i] = p; p != nil {
-		p.line.join(x.Waiter)
+	if x.queuedIn[i] = p; p != nil {
+		p.waitQueue.join(x.Waiter)
 	}
 }
 
 // Settled implements backend.ShareExchange.
 func (x *exchange) Settled() bool {
-	for i := range x.lines {
-		x.stand(i, nil)
+	for i := range x.queuedIn {
+		x.enqueue(i, nil)
 	}
 	x.unsaved = slices.DeleteFunc(x.unsaved, func(u unsaved) bool {
 		code, known := u.p.outcome(u.change, x.Waiter)
@@ -167,7 +167,7 @@ func (x *exchange) End() ([]backend.ShareResult, int32) {
 	return x.results, int32(x.m.settings.of(x.s.cfg.Cluster, x.Group).LockDuration)
 }
 
-// withdraw takes back records that their member is not going to get, so that a store that is away uses up no deliveries.
+// withdraw releases records that their member will not get, so that an unavailable store uses up no deliveries.
 func (p *partition) withdraw(h share.Holder, acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord) {
 	for _, a := range acquired {
 		p.acknowledge(h, []share.Ack{{First: a.FirstOffset, Last: a.LastOffset, Verdicts: []int8{share.Release}, Remark: share.Remark{Untouched: true}}}, false)

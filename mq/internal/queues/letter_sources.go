@@ -14,26 +14,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// closure is a topic of dead letters, and sources that its brokers list.
-type closure struct {
+// sourceList is a dead-letter topic, and the sources that its brokers are known to list.
+type sourceList struct {
 	topic   layout.ID
 	sources string
 }
 
-// noteSource closes a topic of dead letters to the clients that may not read their source, which may hold dead letters
-// itself. A handler's error counts as a payload: it often quotes the message.
+// noteSource closes a dead-letter topic to the clients that may not read the source topic, which may hold dead letters
+// itself. A handler's error counts as a payload, since it often quotes the message.
 //
 // Each broker authorizes by its own image, so every in-sync replica must have the change before it gets a letter.
-// Errors are not wrapped, since no batch was refused.
+// noteSource does not wrap errors, since no batch was refused.
 func (p *partition) noteSource(to, from *meta.Topic) error {
-	want := closure{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
+	want := sourceList{to.ID, share.JoinSources(from.Name, from.Config[share.KeyLetterSources])}
 	if !listsSources(to.Config[share.KeyLetterSources], want.sources) {
-		p.closure = closure{}
+		p.sourceList = sourceList{}
 		if err := errorOf(p.s.cfg.Cluster.AddLetterSources(p.s.ctx, to.Name, want.sources)); err != nil {
 			return fmt.Errorf("%s cannot be changed: %v", share.KeyLetterSources, err)
 		}
 	}
-	if p.closure == want {
+	if p.sourceList == want {
 		return nil
 	}
 	for _, broker := range to.Partitions[int(p.Index)%len(to.Partitions)].State.ISR {
@@ -41,20 +41,19 @@ func (p *partition) noteSource(to, from *meta.Topic) error {
 			return fmt.Errorf("broker %d has not confirmed %s: %v", broker, share.KeyLetterSources, err)
 		}
 	}
-	p.closure = want
+	p.sourceList = want
 	return nil
 }
 
-// listsSources reports whether a value of share.KeyLetterSources covers the wanted sources. A list that they would make
-// too long does not.
+// listsSources reports whether a value of share.KeyLetterSources stays the same when the wanted sources are added.
 func listsSources(has, want string) bool {
 	return share.JoinSources(has, want) == share.JoinSources(has)
 }
 
-// confirmSources returns an error unless a broker lists the sources for a topic. A broker of an earlier release, which
-// has no such setting, passes, as does one that may not be asked.
+// confirmSources returns an error unless a broker lists the sources for a topic. It accepts a broker of an earlier
+// release, which has no such setting, and one that denies the request.
 func (s *Service) confirmSources(broker int32, topic, sources string) error {
-	ctx, cancel := context.WithTimeout(s.ctx, askMax)
+	ctx, cancel := context.WithTimeout(s.ctx, requestTimeout)
 	defer cancel()
 	resp, err := s.cfg.Cluster.Ask(ctx, broker, &kmsg.DescribeConfigsRequest{Version: 1, Resources: []kmsg.DescribeConfigsRequestResource{{
 		ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: topic, ConfigNames: []string{share.KeyLetterSources},

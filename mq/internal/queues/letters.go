@@ -16,7 +16,7 @@ import (
 )
 
 const (
-	// lettersMax bounds the dead letters that are written together; heldBytesMax what they, or delayed messages, keep in memory.
+	// lettersMax bounds the dead letters in one batch. heldBytesMax bounds their memory, and that of delayed messages.
 	lettersMax   = 1000
 	heldBytesMax = 8 << 20
 )
@@ -24,12 +24,13 @@ const (
 // writeBackoff spaces the attempts to write dead letters or delayed messages.
 var writeBackoff = retry.Backoff{First: retryPause, Max: 10 * time.Second}
 
-// bury has dead letters stamped and writes them, until none is ready. A record stays unfinished for as long as its letter cannot be written.
-func (p *partition) bury() {
+// writeLetters gives pending dead letters a ticket and writes them, until none is left. A record stays unfinished for
+// as long as its letter cannot be written.
+func (p *partition) writeLetters() {
 	for p.alive() {
 		set := p.lock()
 		letters, ticket := p.mu.core.Letters(lettersMax)
-		p.mu.burying = len(letters) > 0
+		p.mu.writingLetters = len(letters) > 0
 		p.mu.Unlock()
 		if len(letters) == 0 {
 			return
@@ -64,7 +65,7 @@ func (p *partition) bury() {
 
 // write writes letters as one batch. Without a ticket it only returns how many fit into one.
 func (p *partition) write(set *share.Settings, letters []share.Letter, ticket share.Ticket) (int, error) {
-	if set.DeadLetters == "" { // no longer wanted
+	if set.DeadLetters == "" { // the group no longer has a dead-letter topic
 		return len(letters), nil
 	}
 	if set.LettersFrom != "" && !p.vouched(set) { // the records were locked before the list was set
@@ -112,7 +113,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 	return b.Count(), err
 }
 
-// letterTopic returns a group's topic for dead letters if it meets the rules of KIP-1191, which keep a group from writing to just any topic.
+// letterTopic returns a group's dead-letter topic, if it meets the rules by which KIP-1191 protects other topics.
 func (s *Service) letterTopic(set *share.Settings) (*meta.Topic, error) {
 	if !strings.HasPrefix(set.DeadLetters, set.LetterPrefix) {
 		return nil, fmt.Errorf("the topic's name does not begin with %q, which is errors.deadletterqueue.topic.name.prefix", set.LetterPrefix)

@@ -13,24 +13,24 @@ import (
 )
 
 const (
-	// pageBytes is about how much of a log a page has, decompressed, unless its first batch is larger; pageRecordsMax holds also then.
+	// pageBytes is about the decompressed size of a page. A first batch may exceed it, but never pageRecordsMax.
 	pageBytes      = 128 << 10
 	pageRecordsMax = 16 << 10
 	// recordBytes is about the size of a share.Record.
 	recordBytes = 128
-	// pagesMax is how many pages a partition keeps. Without them a member that takes ten records at a time would have a batch of ten thousand decompressed
-	// a thousand times.
+	// pagesMax is how many pages a partition caches. Without the cache, a member that takes ten records at a time would
+	// have a batch of ten thousand decompressed a thousand times.
 	pagesMax = 3
-	// pageAgeMax is for how many milliseconds a page is used, so that deleted records do not live on in it.
+	// pageAgeMax bounds how long a page is cached, in milliseconds, so that deleted records do not live on in it.
 	pageAgeMax = 1000
 )
 
-// page is a share.Page with the batches that its records are of. It does not change.
+// page is a share.Page with the batches that hold its records. It is immutable.
 type page struct {
 	share.Page
 	batches   []pageBatch
 	committed bool
-	cut       bool // it ends within a batch
+	cut       bool // the page ends within a batch
 	bytes     int
 	readAt    int64
 }
@@ -40,7 +40,7 @@ type pageBatch struct {
 	whole []byte
 }
 
-// readPage reads a log from an offset on; nil at its end, and with a code.
+// readPage reads a page from an offset on. It returns nil at the end of the log, and on an error.
 func readPage(log backend.Partition, epoch int32, from int64, bytes int, committed bool) (*page, kerr.Code) {
 	buf, res := log.Read(nil, &backend.Read{Follower: -1, Offset: from, MaxBytes: bytes, Whole: true, CurrentEpoch: epoch, LastEpoch: -1, Committed: committed})
 	log.Fetched(len(buf), res.Code)
@@ -75,7 +75,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	return g, kerr.None
 }
 
-// add takes the next batch. aborted are the aborted transactions whose markers have not come yet.
+// add appends the next batch. aborted lists the aborted transactions whose markers are still to come.
 func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err error) {
 	begun := func(t batch.AbortedTxn) bool { return t.Producer == h.ProducerID && t.First <= h.LastOffset() }
 	if h.IsControl() {
@@ -112,7 +112,7 @@ func (g *page) add(h batch.Header, b []byte, aborted *[]batch.AbortedTxn) (err e
 
 func (g *page) covers(offset int64) bool { return g != nil && g.From <= offset && offset < g.To }
 
-// pageLocked returns a page that covers an offset: the one just read, which may be nil, or one that was kept. Else it returns nil.
+// pageLocked returns a page that covers an offset, or nil. It tries read, which may be nil, and then the cache.
 func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 	if read.covers(offset) && read.committed == committed {
 		p.mu.pages = append(p.mu.pages, read)
@@ -129,13 +129,13 @@ func (p *partition) pageLocked(offset int64, committed bool, read *page) *page {
 			return g
 		}
 	}
-	if n := len(p.mu.pages); n > 0 && p.mu.pages[n-1].readAt <= fresh { // a quiet partition gives its memory back
+	if n := len(p.mu.pages); n > 0 && p.mu.pages[n-1].readAt <= fresh { // an idle partition frees its cache
 		p.keepPagesLocked(0)
 	}
 	return nil
 }
 
-// keepPagesLocked drops all pages but the n last used.
+// keepPagesLocked drops all but the n most recently used pages.
 func (p *partition) keepPagesLocked(n int) {
 	for len(p.mu.pages) > n {
 		p.s.cached.Add(-int64(p.mu.pages[0].bytes))
@@ -143,10 +143,10 @@ func (p *partition) keepPagesLocked(n int) {
 	}
 }
 
-// packer makes one partition's answer. A batch goes as it is if the member has locked all its records. Else it goes with only those, as compaction would
-// leave it.
+// packer builds one partition's response. It copies a batch whole if the member has acquired all its records, and
+// otherwise reduces it to the acquired ones, as compaction would.
 type packer struct {
-	ranges   int // a range of so many records ends with its batch
+	ranges   int // an acquired range that has this many records ends with its batch
 	records  []byte
 	acquired []kmsg.ShareFetchResponseTopicPartitionAcquiredRecord
 	section  []byte

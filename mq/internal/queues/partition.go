@@ -19,43 +19,43 @@ type partitionKey struct {
 	share.Part
 }
 
-// partition is one group in one partition, in one leader epoch. It ends when the epoch does, when its state is taken from it, or when no session uses it
-// and all is saved.
+// partition is the state of one group in one partition, for one leader epoch. It ends when the epoch ends, when the
+// store fences it, or when no session uses it and all changes are saved.
 type partition struct {
 	partitionKey
-	s        *Service
-	log      backend.Partition
-	epoch    int32
-	settings settings
-	line     line
-	work     *backend.Waiter // wakes run
-	ended    atomic.Bool
+	s         *Service
+	log       backend.Partition
+	epoch     int32
+	settings  settings
+	waitQueue waitQueue
+	work      *backend.Waiter // wakes run
+	ended     atomic.Bool
 	// vouchedUnder holds the settings under which a member last vouched for the topic. refused is set if the partition
 	// ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
 	refused      atomic.Bool
-	// These belong to bury: the next ticket, the failures in a row, and what noteSource has confirmed.
+	// writeLetters owns these: the next ticket, the consecutive failures, and what noteSource has confirmed.
 	ticket         share.Ticket
 	letterFailures int
-	closure        closure
+	sourceList     sourceList
 
 	mu struct {
 		sync.Mutex
 		core  *share.Partition // nil until the state is claimed
 		users map[share.Holder]bool
 		// confirmed is the change that has to be saved before records are handed out.
-		confirmed int64
-		change    share.Call        // the last one
-		failed    bool              // it is to be sent again
-		saving    []*backend.Waiter // requests that wait for the change on its way, or the next
-		wakeAt    int64             // when run wakes by itself
-		burying   bool
-		pages     []*page // the last used comes last
+		confirmed      int64
+		change         share.Call        // the latest change
+		failed         bool              // change must be sent again
+		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
+		wakeAt         int64             // when run wakes by itself
+		writingLetters bool
+		pages          []*page // least recently used first
 	}
 }
 
-// pagesPerLook bounds what a fetch reads of one partition before it turns to the others: a filter may pass over a long log.
-const pagesPerLook = 64
+// pagesPerFetch bounds what a fetch reads of one partition before it tries the others: a filter may skip a long log.
+const pagesPerFetch = 64
 
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
 	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), ticket: share.FirstTicket(random())}
@@ -63,12 +63,12 @@ func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int
 	return p
 }
 
-// logEnd returns the end of a log and its leader epoch, or a code if the broker does not lead it, in epoch unless that is -1.
+// logEnd returns the log end offset and the leader epoch. It fails unless the broker leads in epoch (-1: in any).
 func logEnd(log backend.Partition, epoch int32) backend.ListedOffset {
 	return log.ListOffset(epoch, int64(share.Latest), true, false)
 }
 
-// alive says whether the partition goes on, and ends it if its epoch is over.
+// alive reports whether the partition is still running, and ends it if its epoch is over.
 func (p *partition) alive() bool {
 	if !p.ended.Load() && logEnd(p.log, p.epoch).Code != kerr.None {
 		p.ended.Store(true)
@@ -77,7 +77,7 @@ func (p *partition) alive() bool {
 	return !p.ended.Load()
 }
 
-// lock locks the mutex and returns the group's newest settings, which the core then has.
+// lock locks the mutex, passes the group's newest settings to the core, and returns them.
 func (p *partition) lock() *share.Settings {
 	set := p.settings.of(p.s.cfg.Cluster, p.group)
 	p.mu.Lock()
@@ -89,13 +89,13 @@ func (p *partition) lock() *share.Settings {
 
 // unlock unlocks the mutex, and wakes run if it has something new to do.
 func (p *partition) unlock() {
-	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || !p.mu.burying && c.HasLetters() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
+	if c := p.mu.core; c != nil && (c.Unsaved() || p.mu.failed || !p.mu.writingLetters && c.HasLetters() || c.WakeAt() < p.mu.wakeAt || len(p.mu.users) == 0) {
 		p.work.Wake()
 	}
 	p.mu.Unlock()
 }
 
-// join adds a session; false if the partition has ended.
+// join adds a session. It returns false if the partition has ended.
 func (p *partition) join(h share.Holder) bool {
 	p.confirm()
 	p.mu.Lock()
@@ -104,8 +104,8 @@ func (p *partition) join(h share.Holder) bool {
 	return !p.ended.Load()
 }
 
-// confirm has the store asked before more is handed out. An administrator may have changed the offsets while the group had no members, and nothing else
-// would tell a partition that has nothing to save.
+// confirm holds back records until the store has confirmed the state. An administrator may have changed the offsets
+// while the group had no members, and a partition with nothing to save would not notice otherwise.
 func (p *partition) confirm() {
 	p.mu.Lock()
 	defer p.unlock()
@@ -122,7 +122,8 @@ func (p *partition) leave(h share.Holder, closed bool) {
 	}
 }
 
-// acknowledge takes verdicts. If direct is set and the store is on this broker, the caller takes them there itself, which saves four changes of goroutine.
+// acknowledge applies acknowledgements. With direct and a local store, it passes the change to the store on the
+// caller's goroutine, which saves four goroutine switches.
 func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (change int64, code kerr.Code, why string) {
 	var shard *coordinator.Shard[*share.Store]
 	if direct {
@@ -138,21 +139,21 @@ func (p *partition) acknowledge(h share.Holder, acks []share.Ack, direct bool) (
 	}
 	c := p.changeLocked()
 	p.unlock()
-	if away := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.answered); away != kerr.None {
-		p.answered(share.Response{Code: away})
+	if unavailable := coordinator.AskNow(shard, func(m *share.Store, now int64, token fsm.Token) { m.Serve(now, token, c) }, p.storeResponded); unavailable != kerr.None {
+		p.storeResponded(share.Response{Code: unavailable})
 	}
 	return change, code, why
 }
 
-// changeLocked returns the next change, which is the caller's until it calls answered.
+// changeLocked returns the next change. The caller owns it until it calls storeResponded.
 func (p *partition) changeLocked() *share.Call {
 	c := &p.mu.change
 	c.State, c.Number = p.mu.core.Change()
 	return c
 }
 
-// answered takes the store's answer to a change. After a failure run sends it again.
-func (p *partition) answered(a share.Response) {
+// storeResponded handles the store's response to a change. After a failure, run sends the change again.
+func (p *partition) storeResponded(a share.Response) {
 	p.mu.Lock()
 	defer p.unlock()
 	if p.mu.failed = a.Code != kerr.None; !p.mu.failed {
@@ -161,7 +162,7 @@ func (p *partition) answered(a share.Response) {
 	}
 }
 
-// outcome says what has become of a change. If that is not known yet, w is woken when it may be.
+// outcome returns the result of a change. If that is not known yet, it arranges for w to be woken later.
 func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, known bool) {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -176,10 +177,10 @@ func (p *partition) outcome(change int64, w *backend.Waiter) (code kerr.Code, kn
 	return kerr.RequestTimedOut, false
 }
 
-// fetch locks records and packs them. Unless it is sure that it has all there are, w will be woken.
+// fetch acquires records and packs them. If sure is false there may be more, and w will be woken.
 func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure bool, code kerr.Code) {
 	var read *page
-	for range pagesPerLook {
+	for range pagesPerFetch {
 		set := p.lock()
 		if c := p.mu.core; c == nil || !c.Has(p.mu.confirmed) || !p.mu.users[f.Holder] || p.ended.Load() {
 			p.mu.Unlock()
@@ -199,13 +200,13 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		}
 		p.unlock()
 		if read = nil; g != nil {
-			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // an answer has no batch twice
+			if out.add(g, f.Got); g.cut && len(f.Got) > 0 { // a response must not contain a batch twice
 				return true, kerr.None
 			}
 		} else if end := logEnd(p.log, p.epoch); end.Code == kerr.None && end.Offset == offset {
 			return true, kerr.None
 		} else if read, code = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); read == nil {
-			if len(out.acquired) > 0 { // the next fetch meets the error
+			if len(out.acquired) > 0 { // the next fetch reports the error
 				code = kerr.None
 			}
 			return true, code
@@ -215,9 +216,9 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 	return false, kerr.None
 }
 
-// run claims the state, then saves changes and keeps time until the partition ends.
+// run claims the state, and then saves changes and runs the timers until the partition ends.
 func (p *partition) run() {
-	p.log.Watch(&p.line, false)
+	p.log.Watch(&p.waitQueue, false)
 	defer p.end()
 	ok := p.claim()
 	timer := time.NewTimer(0)
@@ -238,9 +239,10 @@ func (p *partition) run() {
 	}
 }
 
-// claim tries until the store has given the partition its state.
+// claim retries until the store has given the partition its state. It returns false if the partition is to end.
 func (p *partition) claim() bool {
-	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not heard of it would begin at the end, and skip records for good.
+	// Clients set share.auto.offset.reset and subscribe at once. A leader that had not seen the setting would start at
+	// the end of the log, and skip records for good.
 	p.s.catchUp(p.s.ctx, p.group)
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
 	for p.alive() {
@@ -265,7 +267,7 @@ func (p *partition) claim() bool {
 				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
 				p.mu.Unlock()
-				p.line.wakeAll()
+				p.waitQueue.wakeAll()
 				return true
 			}
 		}
@@ -276,7 +278,7 @@ func (p *partition) claim() bool {
 	return false
 }
 
-// start is where a group without a state begins; -1 while the leader cannot tell.
+// start returns the first offset of a group without a state, or -1 while the leader cannot tell.
 func (p *partition) start(set *share.Settings) int64 {
 	latest := p.log.ListOffset(p.epoch, int64(share.Latest), false, set.Committed).Offset
 	at := int64(set.Start)
@@ -289,18 +291,18 @@ func (p *partition) start(set *share.Settings) int64 {
 	return latest
 }
 
-// step moves time on, and returns a change to save, or else when to come again.
+// step advances the core's clock. It returns a change to save, or else when to call it again.
 func (p *partition) step() (*share.Call, int64) {
 	p.lock()
 	defer p.mu.Unlock()
 	c := p.mu.core
 	if now := millis(); now >= c.WakeAt() {
 		c.Tick(now)
-		p.line.Wake()
+		p.waitQueue.Wake()
 	}
-	if !p.mu.burying && c.HasLetters() {
-		p.mu.burying = true
-		p.s.wg.Go(p.bury)
+	if !p.mu.writingLetters && c.HasLetters() {
+		p.mu.writingLetters = true
+		p.s.wg.Go(p.writeLetters)
 	}
 	if p.mu.wakeAt = c.WakeAt(); p.mu.failed {
 		p.mu.failed = false
@@ -315,14 +317,14 @@ func (p *partition) step() (*share.Call, int64) {
 	return nil, p.mu.wakeAt
 }
 
-// save sends a change until the store has it; false if the partition is to end.
+// save sends a change until the store accepts it. It returns false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
 	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
-		if !passing(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
+		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
 			return false
 		}
 	}
-	p.answered(share.Response{})
+	p.storeResponded(share.Response{})
 	return true
 }
 
@@ -332,14 +334,14 @@ func (p *partition) wakeLocked(all bool) {
 		w.Wake()
 	}
 	if p.mu.saving = p.mu.saving[:0]; all {
-		p.line.wakeAll()
+		p.waitQueue.wakeAll()
 	} else {
-		p.line.Wake()
+		p.waitQueue.Wake()
 	}
 }
 
 func (p *partition) end() {
-	p.log.Unwatch(&p.line)
+	p.log.Unwatch(&p.waitQueue)
 	p.s.mu.Lock()
 	defer p.s.mu.Unlock()
 	if p.s.mu.partitions[p.partitionKey] == p {

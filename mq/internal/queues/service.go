@@ -28,13 +28,13 @@ import (
 
 // Cluster is the broker that a Service runs on.
 type Cluster interface {
-	// Image is the newest image.
+	// Image returns the newest metadata image.
 	Image() *meta.Image
-	// Settings returns those of a group.
+	// Settings returns a group's settings.
 	Settings(img *meta.Image, group string) *share.Settings
-	// Rules says what a topic takes.
+	// Rules returns the limits of a topic.
 	Rules(img *meta.Image, t *meta.Topic) Rules
-	// Create makes sure that backend.ShareTopic exists, or a topic for dead letters.
+	// Create creates backend.ShareTopic or a dead-letter topic, unless it exists.
 	Create(ctx context.Context, topic string) kerr.Code
 	// AddLetterSources adds to a topic's share.KeyLetterSources.
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
@@ -42,19 +42,19 @@ type Cluster interface {
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
 }
 
-// Rules say what a topic takes.
+// Rules are the limits that a topic puts on batches.
 type Rules struct {
 	BatchBytesMax int
 	NeedsKeys     bool
 }
 
-// Config says what a Service runs on.
+// Config configures a Service.
 type Config struct {
 	// GroupsMax is share.Store.GroupsMax.
 	GroupsMax int
 	Cluster   Cluster
 	Logs      backend.Logs
-	// CatchUp waits until the image has what has been set for a group through any broker, or ctx ends.
+	// CatchUp waits until the image has the group's configuration as set through any broker, or until ctx ends.
 	CatchUp     func(ctx context.Context, group string)
 	SessionsMax int
 	// CacheBytesMax bounds the pages that are kept between fetches.
@@ -68,7 +68,7 @@ type Service struct {
 	ctx    context.Context
 	wg     sync.WaitGroup
 	cached atomic.Int64 // bytes of pages
-	// Stores is told the roles of backend.ShareTopic by the broker.
+	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
 	mu struct {
@@ -82,12 +82,12 @@ type Service struct {
 }
 
 const (
-	// retryPause is the pause before another broker is asked again.
+	// retryPause is the pause before a request to another broker is retried.
 	retryPause = 20 * time.Millisecond
-	// sweepPeriod is how often the states of deleted topics are looked for.
+	// sweepPeriod is how often the service removes the states of deleted topics.
 	sweepPeriod = 5 * time.Minute
-	// askMax bounds one question to a partition's leader.
-	askMax = 3 * time.Second
+	// requestTimeout bounds one request to another broker.
+	requestTimeout = 3 * time.Second
 )
 
 // Start returns a service that runs until ctx ends.
@@ -105,7 +105,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 	return s
 }
 
-// Close returns when no goroutine is left. The context has ended.
+// Close waits for the service's goroutines. The caller must have ended the context of Start.
 func (s *Service) Close() {
 	s.mu.Lock()
 	s.mu.closed = true
@@ -122,12 +122,12 @@ func random() uint64 {
 
 func millis() int64 { return time.Now().UnixMilli() }
 
-// until is how long it is until a time in milliseconds, a minute at most: the clock may be set meanwhile.
+// until returns the duration until a time in milliseconds. It returns a minute at most, since the clock may be set.
 func until(at int64) time.Duration { return time.Duration(min(at-millis(), 60_000)) * time.Millisecond }
 
 // catchUp calls Config.CatchUp with a timeout.
 func (s *Service) catchUp(ctx context.Context, group string) {
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.cfg.CatchUp(ctx, group)
 }
@@ -135,7 +135,8 @@ func (s *Service) catchUp(ctx context.Context, group string) {
 func (s *Service) sweep() {
 	for retry.Sleep(s.ctx, sweepPeriod) == nil {
 		img := s.cfg.Cluster.Image()
-		// A broker that is cut off from ZooKeeper would take a new topic for a deleted one, but it does not stay a leader for two periods.
+		// A broker that is cut off from ZooKeeper would mistake a new topic for a deleted one, but it does not stay a
+		// leader for two periods.
 		for _, shard := range s.Stores.Shards() {
 			shard.Do(func(m *share.Store, now int64) {
 				m.Sweep(now, func(id layout.ID) bool { return img.TopicByID(id) != nil })
@@ -144,7 +145,7 @@ func (s *Service) sweep() {
 	}
 }
 
-// storeOf is the partition of backend.ShareTopic that has all states of a group; -1 without the topic.
+// storeOf returns the partition of backend.ShareTopic that holds a group's states, or -1 if that topic is missing.
 func (s *Service) storeOf(name string) int32 {
 	if _, n, _ := s.cfg.Cluster.Image().Topic(backend.ShareTopic); n > 0 {
 		return group.PartitionFor(name, int32(n))
@@ -166,7 +167,7 @@ func (s *Service) Serve(c *share.Call, done func(share.Response)) {
 // Call implements backend.ShareStates.
 func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
 	for {
-		if a := s.callOnce(ctx, c); !passing(a.Code) {
+		if a := s.callOnce(ctx, c); !retriable(a.Code) {
 			return a
 		}
 		if retry.Sleep(ctx, retryPause) != nil {
@@ -175,44 +176,44 @@ func (s *Service) Call(ctx context.Context, c *share.Call) share.Response {
 	}
 }
 
-// passing says that a store's answer is worth another attempt.
-func passing(code kerr.Code) bool {
+// retriable reports whether a store's error code is worth another attempt.
+func retriable(code kerr.Code) bool {
 	return code == kerr.NotCoordinator || code == kerr.CoordinatorNotAvailable || code == kerr.CoordinatorLoadInProgress
 }
 
 func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
-	away := share.Response{Code: kerr.CoordinatorNotAvailable}
+	unavailable := share.Response{Code: kerr.CoordinatorNotAvailable}
 	if s.storeOf(c.Group) < 0 && s.cfg.Cluster.Create(ctx, backend.ShareTopic) != kerr.None {
-		return away
+		return unavailable
 	}
 	index := s.storeOf(c.Group)
 	if s.Stores.Shard(index) != nil {
-		answer := make(chan share.Response, 1)
-		s.Serve(c, func(a share.Response) { answer <- a })
-		return <-answer // a store answers in time, and when it ends
+		response := make(chan share.Response, 1)
+		s.Serve(c, func(a share.Response) { response <- a })
+		return <-response // a store responds by its deadline, or when it closes
 	}
 	req := kmsg.NewPtrWriteShareGroupStateRequest()
 	req.UnknownTags.Set(share.CallTag, c.Encode())
-	resp, err := s.askLeader(ctx, backend.ShareTopic, index, req)
+	resp, err := s.requestLeader(ctx, backend.ShareTopic, index, req)
 	if err != nil {
-		return away
+		return unavailable
 	}
 	a, err := share.ParseResponse(wire.Tagged(&resp.(*kmsg.WriteShareGroupStateResponse).UnknownTags, share.CallTag))
 	if err != nil {
-		return away
+		return unavailable
 	}
 	return a
 }
 
 var errNoLeader = errors.New("has no leader")
 
-func (s *Service) askLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
+func (s *Service) requestLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
 	img := s.cfg.Cluster.Image()
 	p := img.Partition(topic, index)
 	if p == nil || img.Leader(p) < 0 {
 		return nil, fmt.Errorf("partition %d of %s %w", index, topic, errNoLeader)
 	}
-	ctx, cancel := context.WithTimeout(ctx, askMax)
+	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	return s.cfg.Cluster.Ask(ctx, img.Leader(p), req)
 }
@@ -223,9 +224,9 @@ func (s *Service) End(ctx context.Context, part share.Part) int64 {
 	if t == nil {
 		return -1
 	}
-	asked := kmsg.ListOffsetsRequestTopicPartition{Partition: part.Index, Timestamp: int64(share.Latest)}
-	resp, err := s.askLeader(ctx, t.Name, part.Index, &kmsg.ListOffsetsRequest{
-		Version: 1, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: t.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{asked}}},
+	requested := kmsg.ListOffsetsRequestTopicPartition{Partition: part.Index, Timestamp: int64(share.Latest)}
+	resp, err := s.requestLeader(ctx, t.Name, part.Index, &kmsg.ListOffsetsRequest{
+		Version: 1, ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{{Topic: t.Name, Partitions: []kmsg.ListOffsetsRequestTopicPartition{requested}}},
 	})
 	if r, _ := resp.(*kmsg.ListOffsetsResponse); err == nil && len(r.Topics) == 1 && len(r.Topics[0].Partitions) == 1 {
 		return r.Topics[0].Partitions[0].Offset
@@ -239,7 +240,7 @@ type message struct {
 	headers    []batch.RecordHeader
 }
 
-// messageOf has a record's key, value, and those headers whose names do not begin with without.
+// messageOf copies a record's key and value, and the headers whose names do not have the prefix without.
 func messageOf(r *share.Record, without string) message {
 	m := message{key: r.Key, value: r.Value}
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
@@ -254,10 +255,10 @@ func (m *message) add(key, value string) {
 	m.headers = append(m.headers, batch.RecordHeader{Key: key, Value: []byte(value)})
 }
 
-// produce appends a batch to a partition, wherever it is led, and returns when it is replicated.
+// produce appends a batch to a partition on whichever broker leads it, and returns when the batch is replicated.
 func (s *Service) produce(topic string, index int32, records []byte) error {
-	resp, err := s.askLeader(s.ctx, topic, index, &kmsg.ProduceRequest{
-		Version: 9, Acks: -1, TimeoutMillis: int32(askMax.Milliseconds()),
+	resp, err := s.requestLeader(s.ctx, topic, index, &kmsg.ProduceRequest{
+		Version: 9, Acks: -1, TimeoutMillis: int32(requestTimeout.Milliseconds()),
 		Topics: []kmsg.ProduceRequestTopic{{Topic: topic, Partitions: []kmsg.ProduceRequestTopicPartition{{Partition: index, Records: records}}}},
 	})
 	if err != nil {

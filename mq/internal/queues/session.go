@@ -14,25 +14,25 @@ import (
 
 type sessionKey struct{ group, member string }
 
-// session is what the broker knows of a member. Its locks end with it, and it ends with its connection.
+// session is a member's share session. It ends with its connection, and its locks end with it.
 type session struct {
 	sessionKey
 	holder   share.Holder
 	settings settings
 	ended    atomic.Bool
-	// conn and epoch, that of the next request, are guarded by Service.mu.
+	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32
 
 	mu struct {
 		sync.Mutex
 		parts []share.Part // to fetch from, ascending; replaced, never changed
-		// used has also the partitions that the member has forgotten: it may still hold locks there.
+		// used includes the partitions that the member has forgotten, since it may still hold locks there.
 		used map[share.Part]*partition
 	}
 }
 
-// settings are those of a group, worked out once for each image.
+// settings caches a group's settings for the newest image.
 type settings struct {
 	last atomic.Pointer[settingsAt]
 }
@@ -51,7 +51,7 @@ func (c *settings) of(cluster Cluster, group string) *share.Settings {
 	return last.Settings
 }
 
-// session returns a request's session, and moves its epoch on. A member that opens its session again keeps its locks.
+// session returns a request's session, and advances its epoch. A member that reopens its session keeps its locks.
 func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -75,10 +75,10 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	return m, kerr.None
 }
 
-// strangersMax bounds the partitions of a session that the broker has not heard of. A few stay, since its metadata may be late.
-const strangersMax = 1000
+// unknownPartsMax bounds a session's partitions that are not in the image. Some are allowed, since the image may lag.
+const unknownPartsMax = 1000
 
-// update takes the partitions that a fetch adds and forgets, and returns all.
+// update adds and removes the partitions that a fetch names, and returns all of the session's.
 func (m *session) update(r *backend.ShareRequest, img *meta.Image) []share.Part {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -98,10 +98,10 @@ func (m *session) update(r *backend.ShareRequest, img *meta.Image) []share.Part 
 		return parts
 	}
 	slices.SortFunc(r.Forgotten, share.Part.Compare)
-	strangers := 0
+	unknown := 0
 	m.mu.parts = slices.DeleteFunc(slices.Compact(slices.SortedFunc(slices.Values(parts), share.Part.Compare)), func(p share.Part) bool {
 		if t := img.TopicByID(p.Topic); t == nil || img.Partition(t.Name, p.Index) == nil {
-			if strangers++; strangers > strangersMax {
+			if unknown++; unknown > unknownPartsMax {
 				return true
 			}
 		}
@@ -170,7 +170,7 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 	return p, kerr.None
 }
 
-// end releases the session's records. closed says that its member has asked for that.
+// end releases the session's records. closed reports that the member closed the session itself.
 func (m *session) end(closed bool) {
 	m.mu.Lock()
 	defer m.mu.Unlock()

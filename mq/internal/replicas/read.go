@@ -109,13 +109,13 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	at := len(dst)
 	var out []byte
 	var err error
-	var holes []backend.Hole
+	var regions []backend.FileRegion
 	switch {
 	case r.Committed && r.Follower < 0:
 		out, res.Aborted, err = p.log.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
-	case r.Holes:
+	case r.Regions:
 		out, err = p.log.ReadWithHoles(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
-			holes = append(holes, backend.Hole{At: at, Len: rest.Len(), From: rest})
+			regions = append(regions, backend.FileRegion{At: at, Len: rest.Len(), From: rest})
 		})
 	default:
 		out, err = p.log.Read(dst, r.Offset, max(r.MaxBytes, 1), upTo)
@@ -141,7 +141,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		res.Aborted = nil
 		return out[:at], res // the first batch alone is longer than what is left of the answer
 	}
-	res.Holes = holes
+	res.Regions = regions
 	return out, res
 }
 

@@ -399,7 +399,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 }
 
 func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
-	if backend.Answered(rp) {
+	if backend.EndsFetch(rp) {
 		delete(f.told, q.p.key) // asked anew when it has been looked at
 		f.stir(q.p)
 	}

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// send takes messages to their partitions, or back into this log.
+// send appends due messages to their target partitions, or back to this log.
 func (m *mover) send(out []delay.Leaving) error {
 	img := m.s.cfg.Cluster.Image()
 	m.outbox.Add(millis(), out, func(topic string) int {
@@ -26,11 +26,11 @@ func (m *mover) send(out []delay.Leaving) error {
 	for _, l := range out {
 		read[l.Offset] = l.Record
 	}
-	return m.ship(read)
+	return m.flush(read)
 }
 
-// ship works the outbox off, but for shipments in doubt. read has the records that need not be read again.
-func (m *mover) ship(read map[int64]*share.Record) error {
+// flush sends the outbox's pending batches, except those of unknown outcome. read holds the records already in memory.
+func (m *mover) flush(read map[int64]*share.Record) error {
 	for {
 		if m.outbox.Unsaved {
 			var b batch.Builder
@@ -43,15 +43,15 @@ func (m *mover) ship(read map[int64]*share.Record) error {
 			}
 			m.outbox.Unsaved = false
 		}
-		lines := m.outbox.SendQueues(millis())
-		if len(lines) == 0 {
+		queues := m.outbox.SendQueues(millis())
+		if len(queues) == 0 {
 			return nil
 		}
 		var wg sync.WaitGroup
-		var own error // one line is for this log
-		for _, line := range lines {
+		var own error // only one send queue is for this log
+		for _, queue := range queues {
 			wg.Go(func() {
-				line.Send(func(s *delay.PendingBatch) delay.Outcome {
+				queue.Send(func(s *delay.PendingBatch) delay.Outcome {
 					err := m.attempt(s, read)
 					switch outcome := outcomeOf(err); {
 					case outcome == delay.Arrived || outcome == delay.Fenced:
@@ -67,7 +67,7 @@ func (m *mover) ship(read map[int64]*share.Record) error {
 		if wg.Wait(); own != nil {
 			return own
 		}
-		m.outbox.Report(millis(), lines)
+		m.outbox.Report(millis(), queues)
 	}
 }
 
@@ -111,7 +111,7 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			return err
 		}
 	}
-	// The partition as it was named is the lane: in a topic that has become smaller, two lines lead to one partition.
+	// The requested partition selects the ticket's lane: if the topic has shrunk, two send queues share one partition.
 	switch records := b.Build(s.Ticket.Spec(s.Partition)); {
 	case b.Count() == 0:
 		return nil
@@ -142,16 +142,16 @@ func (m *mover) reread(offsets []int64) (map[int64]*share.Record, error) {
 	return read, nil
 }
 
-// outcomeOf says what an append's error, which may be nil, means for its batch.
+// outcomeOf classifies the error of an append, which may be nil.
 func outcomeOf(err error) delay.Outcome {
-	switch code, answered := errors.AsType[codeError](err); {
+	switch code, responded := errors.AsType[codeError](err); {
 	case err == nil:
 		return delay.Arrived
 	case errors.Is(err, errNoLeader), code.Code == kerr.NotEnoughReplicas:
 		return delay.Away
 	case code.Code == kerr.InvalidProducerEpoch:
 		return delay.Fenced
-	case answered && !code.Retriable():
+	case responded && !code.Retriable():
 		return delay.Refused
 	}
 	return delay.Unknown

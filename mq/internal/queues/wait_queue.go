@@ -7,20 +7,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 )
 
-// line has the fetches that wait for a group's records in a partition, oldest first. Only the first is woken, and it wakes the next when it leaves: members
-// take turns, and a record does not wake them all. It is an backend.Watcher.
-type line struct {
+// waitQueue holds the fetches that wait for a group's records in a partition, oldest first. Wake wakes only the first,
+// which wakes the next when it leaves. So members take turns, and one record does not wake them all.
+type waitQueue struct {
 	mu      sync.Mutex
 	waiters []*backend.Waiter
 }
 
-func (l *line) join(w *backend.Waiter) {
+func (l *waitQueue) join(w *backend.Waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.waiters = append(l.waiters, w)
 }
 
-func (l *line) leave(w *backend.Waiter) {
+func (l *waitQueue) leave(w *backend.Waiter) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	i := slices.Index(l.waiters, w)
@@ -30,7 +30,7 @@ func (l *line) leave(w *backend.Waiter) {
 }
 
 // Wake implements backend.Watcher.
-func (l *line) Wake() {
+func (l *waitQueue) Wake() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.waiters) > 0 {
@@ -39,9 +39,9 @@ func (l *line) Wake() {
 }
 
 // Note implements backend.Watcher.
-func (l *line) Note() {}
+func (l *waitQueue) Note() {}
 
-func (l *line) wakeAll() {
+func (l *waitQueue) wakeAll() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	for _, w := range l.waiters {
