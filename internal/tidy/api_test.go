@@ -16,15 +16,15 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// promised are the packages whose exported API is kept: programs that compile today compile with the next version.
+// promised lists the packages whose exported API is stable: programs that compile today compile with the next version.
 var promised = []string{"mq", "mq/console", "mq/mqtest", "wal", "wal/vfs", "zk", "zk/recipes", "zk/zktest"}
 
 const apiFile = "testdata/api.txt"
 
 var recordAPI = flag.Bool("record", false, "add to "+apiFile+" what the exported API has gained")
 
-// The listing holds one line for each exported constant, variable, function, type, field and method. A line that is no longer
-// true breaks somebody's program. What is new is free until it is recorded.
+// The listing has one line for each exported constant, variable, function, type, field and method. Losing a line breaks
+// somebody's program. New API may change until it is recorded.
 func TestAPIIsKept(t *testing.T) {
 	now := exportedAPI(t)
 	data, err := os.ReadFile(apiFile)
@@ -61,7 +61,7 @@ func exportedAPI(t *testing.T) []string {
 	return slices.Compact(lines)
 }
 
-// compiled imports packages of this module, and what they import, as the compiler has them.
+// compiled returns an importer for the export data of packages of this module and their dependencies.
 func compiled(t *testing.T, dirs ...string) types.Importer {
 	t.Helper()
 	args := []string{"list", "-export", "-deps", "-f", "{{.ImportPath}}={{.Export}}"}
@@ -101,8 +101,8 @@ func (l *listing) object(obj types.Object) {
 	}
 }
 
-// typ lists a type with the fields and methods that a program outside can use, promoted methods included. An interface is one line:
-// a method more breaks those who implement it.
+// typ lists a type with its exported fields and methods, promoted ones included. An interface is one line, because an
+// added method breaks its implementations.
 func (l *listing) typ(obj *types.TypeName) {
 	if obj.IsAlias() {
 		l.addf("type %s = %s", obj.Name(), typeName(types.Unalias(obj.Type())))
@@ -138,15 +138,15 @@ func (l *listing) typ(obj *types.TypeName) {
 	}
 }
 
-// signature is a function's parameters and results, without names: those may change.
+// signature returns a function's parameters and results without their names, which may change.
 func signature(s *types.Signature) string { return strings.TrimPrefix(typeName(s), "func") }
 
-// typeName writes packages of this module by their path in it.
+// typeName formats a type, qualifying this module's packages by their path within the module.
 func typeName(t types.Type) string {
 	return types.TypeString(unnamed(t), func(p *types.Package) string { return strings.TrimPrefix(p.Path(), module+"/") })
 }
 
-// unnamed is a type whose functions' parameters have no names.
+// unnamed returns t with the parameter names removed from its function types.
 func unnamed(t types.Type) types.Type {
 	switch t := t.(type) {
 	case *types.Slice:

@@ -1,3 +1,3 @@
-// Package tidy holds the tests that keep the house in order: who may import
-// whom, how long a file may be, what is documented. It has no code of its own.
+// Package tidy holds tests of the repository's structure: imports, layers, sizes, documentation and the exported API.
+// It has no code of its own.
 package tidy

@@ -20,7 +20,7 @@ var (
 	idUsed = regexp.MustCompile(`\b[PRZKENWS]\d{1,2}\b(?:(?:-| to )[PRZKENWS]\d{1,2}\b)?`)
 )
 
-// Who meets an id in a comment or a document can look it up.
+// Every id in a comment or a document is explained in idList.
 func TestIDsAreExplained(t *testing.T) {
 	list, err := os.ReadFile(filepath.Join(root, idList))
 	require.NoError(t, err)

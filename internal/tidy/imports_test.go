@@ -93,7 +93,7 @@ var layers = map[string][]string{
 	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk"},
 }
 
-// exactly are the entries above that do not cover what lies below them.
+// exactly lists the entries above that do not cover their subpackages.
 var exactly = []string{"zk", "wal", "mq", "mq/mqtest", "zk/zktest", "zk/recipes", "wal/vfs"}
 
 // pure packages are values in, values out: no
@@ -142,7 +142,7 @@ func mayImport(dir, target string) bool {
 			return true
 		case below && !slices.Contains(exactly, a):
 			return true
-		case below && a == best: // one's own family
+		case below && a == best: // a package's own subpackages
 			return true
 		case below && a == "wal" && target == "wal/vfs":
 			return true

@@ -131,8 +131,8 @@ func TestDocumented(t *testing.T) {
 	}
 }
 
-// undocumented returns the exported names of a declaration that nothing is said
-// about. A comment on a group of values covers them; methods of unexported types do not count.
+// undocumented returns the exported names of a declaration that have no comment. A comment on a group of values covers
+// them all. Methods of unexported types do not count.
 func undocumented(d ast.Decl) (names []*ast.Ident) {
 	switch d := d.(type) {
 	case *ast.FuncDecl:
@@ -158,8 +158,8 @@ func undocumented(d ast.Decl) (names []*ast.Ident) {
 	return names
 }
 
-// receiverExported is true of functions and of methods that users can see; those
-// that every reader knows need no words.
+// receiverExported reports whether d is a function or a method of an exported type. It returns false for well-known
+// methods such as String, which need no comment.
 func receiverExported(d *ast.FuncDecl) bool {
 	if d.Recv == nil {
 		return true
@@ -196,8 +196,7 @@ func TestExamples(t *testing.T) {
 	}
 }
 
-// Tests wait for what happens, not for time to pass; and whatever is random
-// comes from a seed that somebody can print.
+// Tests wait for events and never sleep, and pure packages take their randomness from a seed.
 func TestNoSleepNoGlobalRandomness(t *testing.T) {
 	for _, s := range sources(t) {
 		ast.Inspect(s.ast, func(n ast.Node) bool {
@@ -218,7 +217,7 @@ func TestNoSleepNoGlobalRandomness(t *testing.T) {
 	}
 }
 
-// inBubble: in a synctest bubble a sleep is a step of virtual time.
+// inBubble reports whether a file uses synctest, where a sleep only advances virtual time.
 func inBubble(s *source) bool { return strings.Contains(s.text, `"testing/synctest"`) }
 
 var globalRand = map[string]bool{
@@ -241,7 +240,7 @@ func TestPureStartsNothing(t *testing.T) {
 	}
 }
 
-// kmsg believes what it reads: mq/internal/wire checks it first.
+// kmsg does not validate its input, so only mq/internal/wire, which does, may decode with it.
 func TestOnlyWireDecodes(t *testing.T) {
 	for _, s := range sources(t) {
 		if s.test || s.dir == "mq/internal/wire" || !strings.HasPrefix(s.dir+"/", "mq/") {

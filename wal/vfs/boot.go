@@ -2,16 +2,14 @@ package vfs
 
 import "strconv"
 
-// Booter is what an FS may implement beside: Boot names the present run of the
-// machine. What a process wrote and did not sync outlives the process, in the
-// system's cache, and is lost at the earliest when the machine goes down. So
-// two calls that return the same name, not empty, have had everything that was
-// written in between kept, unless a Sync failed. Empty: it is not known.
+// Booter is an optional interface of an FS. Boot returns an ID of the machine's current boot, or "" if it is unknown.
+// Unsynced writes outlive their process in the page cache and are lost only when the machine goes down. So if two calls
+// return the same non-empty ID, everything written between them was kept, unless a Sync failed.
 type Booter interface {
 	Boot() string
 }
 
-// Boot returns what fsys says as a Booter, and nothing if it is none.
+// Boot returns the boot ID of fsys, or "" if fsys is not a Booter.
 func Boot(fsys FS) string {
 	if b, ok := fsys.(Booter); ok {
 		return b.Boot()
@@ -19,11 +17,11 @@ func Boot(fsys FS) string {
 	return ""
 }
 
-// Boot implements Booter where the system tells: on Linux and macOS.
+// Boot implements Booter. The ID is known on Linux and macOS.
 func (osFS) Boot() string { return bootID() }
 
-// Boot implements Booter: a crash clone lives in the next run of its machine.
+// Boot implements Booter. A crash clone has another ID than its original.
 func (m *Mem) Boot() string { return "memory-" + strconv.Itoa(m.crashes) }
 
-// Boot implements Booter where the file system behind it does.
+// Boot implements Booter if the wrapped file system does.
 func (i *injectFS) Boot() string { return Boot(i.fsys) }

@@ -2,7 +2,7 @@ package vfs
 
 import "syscall"
 
-// bootID is drawn by the kernel when it starts.
+// bootID returns the ID that the kernel generated at boot.
 func bootID() string {
 	id, err := syscall.Sysctl("kern.bootsessionuuid")
 	if err != nil {

@@ -5,7 +5,7 @@ import (
 	"strings"
 )
 
-// bootID is drawn by the kernel when it starts.
+// bootID returns the ID that the kernel generated at boot.
 func bootID() string {
 	id, err := os.ReadFile("/proc/sys/kernel/random/boot_id")
 	if err != nil {

@@ -2,5 +2,5 @@
 
 package vfs
 
-// bootID: the standard library has no call that tells.
+// bootID returns "": the standard library has no call for it on this system.
 func bootID() string { return "" }

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A boot is the same for all that looks at one machine, and another after a crash.
+// The boot ID is the same through Inject, and changes with each crash.
 func TestBoot(t *testing.T) {
 	require.Equal(t, vfs.Boot(vfs.OS), vfs.Boot(vfs.OS))
 	disk := vfs.NewMem()

@@ -107,7 +107,7 @@ func contentRules(t *testing.T, fsys vfs.FS, dir string) {
 	lifeRules(t, fsys, name, f, g)
 }
 
-// lifeRules: f and g are the named file, open; their content is "shared…".
+// lifeRules checks removal and closing. f and g are open on the named file, whose content starts with "shared".
 func lifeRules(t *testing.T, fsys vfs.FS, name string, f, g vfs.File) {
 	b := make([]byte, 10)
 	if runtime.GOOS != "windows" || vfs.InMemory(fsys) { // Windows does not remove an open file

@@ -12,7 +12,7 @@ import (
 // sectorBytes is what a disk writes at a time; a write is torn at its multiples.
 const sectorBytes = 512
 
-// What became of one unit of unsynced change.
+// The outcomes of a crash for one unit of unsynced change.
 const (
 	outcomeOld     = iota // as before
 	outcomeNew            // as written
@@ -20,7 +20,7 @@ const (
 	outcomeGarbage        // random bytes; data only
 )
 
-// unitKind tells which outcomes a unit has: data all four, the rest two.
+// unitKind tells which outcomes a unit can have: all four for data, only old and new for names and sizes.
 type unitKind bool
 
 const (
@@ -28,8 +28,7 @@ const (
 	unitMeta unitKind = false
 )
 
-// rewind returns the durable content below the pending writes, and for each of
-// them the bytes that it wrote.
+// rewind returns the content without the unsynced writes, and the bytes of each of those writes.
 func (n *inode) rewind() (base []byte, redo [][]byte) {
 	base = make([]byte, n.size)
 	n.copyOut(base, 0)
@@ -47,7 +46,7 @@ func (n *inode) rewind() (base []byte, redo [][]byte) {
 	return base, redo
 }
 
-// fit sets the length of an image, new bytes being zeros.
+// fit truncates b to size, or extends it with zeros.
 func fit(b []byte, size int64) []byte {
 	if size <= int64(len(b)) {
 		return b[:size]
@@ -64,16 +63,15 @@ func pieces(off, n int64, fn func(from, to int64)) {
 	}
 }
 
-// pendingOp is a change that a crash may undo: where its first unit's number
-// goes, and its units.
+// pendingOp is a change that a crash may undo. It holds the change's units, and where to store the first one's number.
 type pendingOp struct {
 	seq   uint64
 	unit  *int
 	kinds []unitKind
 }
 
-// units numbers everything that a crash may decide in the order in which it was
-// done, and returns the kind of each. The exclusive lock is held.
+// units numbers the units of unsynced change in the order in which they happened, and returns the kind of each. The
+// caller holds the exclusive lock.
 func (m *Mem) units() []unitKind {
 	var ops []pendingOp
 	seen := map[any]bool{}
@@ -119,8 +117,7 @@ func (op *fileOp) kinds() []unitKind {
 	return kinds
 }
 
-// eachNode calls fn for everything that the directory holds or may hold after a
-// crash, in the order of names and then of time.
+// eachNode calls fn for every node that the directory holds or may hold after a crash, ordered by name, then by time.
 func (d *dirNode) eachNode(fn func(node any)) {
 	names := make([]string, 0, len(d.entries))
 	for name := range d.entries {
@@ -136,8 +133,7 @@ func (d *dirNode) eachNode(fn func(node any)) {
 	}
 }
 
-// crash builds the state that the outcomes, one for each unit, describe. The
-// exclusive lock is held.
+// crash builds the file system that results from the outcomes, one for each unit. The caller holds the exclusive lock.
 func (m *Mem) crash(outcomes []uint8) *Mem {
 	c := NewMemNames(m.names)
 	c.crashes = m.crashes + 1
@@ -170,8 +166,8 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 	return c
 }
 
-// firstLost returns the first change of a name that the crash undoes: where names
-// are journalled in order, all that follow go with it.
+// firstLost returns the first directory change that the crash undoes. Where names are journalled in order, all later
+// changes are undone with it.
 func (d *dirNode) firstLost(outcomes []uint8) uint64 {
 	lost := uint64(math.MaxUint64)
 	d.eachNode(func(node any) {
@@ -187,8 +183,7 @@ func (d *dirNode) firstLost(outcomes []uint8) uint64 {
 	return lost
 }
 
-// crash returns what the directory holds when the changes from lost on are undone,
-// and those before as the outcomes say.
+// crash returns the directory's entries after undoing every change from lost on. The outcomes decide the earlier ones.
 func (d *dirNode) crash(outcomes []uint8, lost uint64) map[string]any {
 	entries := make(map[string]any, len(d.entries))
 	maps.Copy(entries, d.entries)
@@ -265,10 +260,9 @@ func (n *inode) crash(outcomes []uint8) *inode {
 	return c
 }
 
-// CrashClone returns what the disk may hold after power is lost now, drawn with
-// rng: a file system of its own, all durable, without locks. The original is
-// not changed. One time in four nothing unsynced survives, one time in four all
-// of it; else each unit of it fares on its own.
+// CrashClone returns a state that the disk may be in after a power loss now, chosen with rng. The result is an
+// independent file system, fully durable and without locks; the original does not change. With probability 1/4 no
+// unsynced change survives, with 1/4 all do, and otherwise each name, size and sector is decided separately.
 func (m *Mem) CrashClone(rng *rand.Rand) *Mem {
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -316,22 +310,19 @@ func draw(outcomes []uint8, kinds []unitKind, rng *rand.Rand) {
 	}
 }
 
-// CrashOptions says how far Crashes goes.
+// CrashOptions limits the states that Crashes yields.
 type CrashOptions struct {
-	// ExhaustiveMax is up to how many units of unsynced change (names, sizes,
-	// sectors) all 2^n subsets are tried. Beyond it come the prefixes, all but
-	// one and only one.
+	// ExhaustiveMax is the largest number n of unsynced units (names, sizes, sectors) for which all 2^n subsets are
+	// tried. With more units, Crashes tries every prefix, all units but one, and each unit alone.
 	ExhaustiveMax int
-	// Random is how many states drawn with Rand follow, with zeros and garbage
-	// among them, where there is something to draw.
+	// Random is the number of further states drawn with Rand, if anything is unsynced. They include zeros and garbage.
 	Random int
 	Rand   *rand.Rand
 }
 
-// Crashes yields states that the disk may be in after power is lost now:
-// subsets of the unsynced changes as the options say, then for each unsynced
-// sector zeros and garbage in it with all else old and with all else new, then
-// random draws. The file system must not be changed meanwhile.
+// Crashes yields states that the disk may be in after a power loss now. First come subsets of the unsynced changes, as
+// the options say. Then each unsynced sector holds zeros and garbage, with all other units old and with all new. Random
+// states come last. The caller must not change the file system meanwhile.
 func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 	return func(yield func(*Mem) bool) {
 		m.mu.Lock()
@@ -374,7 +365,7 @@ func (m *Mem) Crashes(o CrashOptions) iter.Seq[*Mem] {
 	}
 }
 
-// subsets tries sets of new units: all of them if there are few.
+// subsets calls try for subsets of surviving units: for every subset if there are few units.
 func subsets(outcomes []uint8, exhaustiveMax int, try func() bool) bool {
 	n := len(outcomes)
 	if n <= exhaustiveMax {

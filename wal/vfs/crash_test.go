@@ -45,7 +45,7 @@ func tree(t *testing.T, fsys vfs.FS) string {
 	return strings.TrimSpace(b.String())
 }
 
-// states returns all that a crash may leave, without garbage and drawn ones.
+// states returns every state that a crash may leave, except garbage and random ones.
 func states(t *testing.T, m *vfs.Mem) []string {
 	seen := map[string]bool{}
 	for c := range m.Crashes(vfs.CrashOptions{ExhaustiveMax: 12}) {
@@ -219,8 +219,7 @@ func TestInject(t *testing.T) {
 	require.Equal(t, "syncdir", vfs.OpSyncDir.String())
 }
 
-// TestUnsyncedHistory: a file that is never synced keeps a bounded history, and
-// still crashes right.
+// TestUnsyncedHistory checks that a file that is never synced keeps a bounded history and still crashes correctly.
 func TestUnsyncedHistory(t *testing.T) {
 	m := vfs.NewMem()
 	f := create(t, m, "f", "")

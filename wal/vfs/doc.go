@@ -1,30 +1,25 @@
-// Package vfs is the disk as the logs of this module see it: the operating
-// system's ([OS]), or one in memory ([Mem]) that can lose power.
+// Package vfs is the file system interface of this module's logs. [OS] is the operating system's file system, and [Mem]
+// is one in memory that can simulate a power loss. [Inject] calls a hook before every operation, which may fail it.
 //
-// [FS] and [File] name the few operations that a durable log needs, with the
-// two that make things durable spelled out: [File] Sync for what a file holds,
-// [FS] SyncDir for the names in a directory. Nothing else is durable on all systems,
-// and SyncDir does nothing on some: [WriteFile], [ReplaceFile], [Rename] and [Remove]
-// are durable on return wherever they run.
+// [FS] and [File] have the few operations that a durable log needs. Two of them make changes durable: [File] Sync for a
+// file's content, and [FS] SyncDir for a directory's entries. Nothing else is durable on all systems, and SyncDir does
+// nothing on some. [WriteFile], [ReplaceFile], [Rename] and [Remove] are durable on return on every system.
 //
-// A crash is a value here. [Mem.CrashClone] returns what a disk may hold after
-// power was lost at this moment, drawn at random; [Mem.Crashes] yields the
-// possible states one by one. The fault model: what was not synced survives per
-// 512-byte sector as the old bytes, zeros, garbage or the new bytes; names that
-// were created, removed or renamed may each be there or not; a truncation may be
-// undone; a file's size may be ahead of its data. [NameSync] has the systems that
-// make names durable in other ways. Bytes next to a write are
-// never harmed by it (powersafe overwrite).
+// Everything in the package is safe for concurrent use, and works inside a testing/synctest bubble.
 //
-// [Inject] puts a function in front of every operation, which may fail it.
+// # Crashes
+//
+// [Mem.CrashClone] returns a random state that the disk may be in after a power loss now, and [Mem.Crashes] yields the
+// possible states one by one. In the fault model, each unsynced 512-byte sector holds the old bytes, zeros, garbage or
+// the new bytes. Each unsynced creation, removal or rename may be lost. A truncation may be undone, and a file's size
+// may be ahead of its data. A write never harms the bytes next to it (powersafe overwrite). [NameSync] models systems
+// that make directory entries durable in other ways.
 //
 // # Wrappers
 //
 // A type that embeds an FS, for example to count or redirect operations, works wherever the FS does. [Lock] reaches the
 // wrapped file system through OpenFile, so the wrapper's OpenFile must pass on flags that it does not know, and return
-// errors unchanged or wrapped with %w. The optional interfaces are not inherited. Without [Booter], a restart is treated
-// like a loss of power; without [CacheDropper] and [Reserver], files are treated as on a system that lacks those calls.
-//
-// All of it may be used by several goroutines at once, and inside a
-// testing/synctest bubble.
+// errors unchanged or wrapped with %w. The optional interfaces are not inherited. Without [Booter], a restart is
+// treated like a loss of power; without [CacheDropper] and [Reserver], files are treated as on a system that lacks
+// those calls.
 package vfs

@@ -8,11 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// Exhausted says of an error that the system had run out of something that may be there
-// again soon: room on the disk, file descriptors, or memory.
-func Exhausted(err error) bool { return OutOfFiles(err) || isOneOf(err, noRoom) }
+// Exhausted reports whether err means that the system ran out of a resource that may soon be available again: disk
+// space, file descriptors or memory.
+func Exhausted(err error) bool { return OutOfFiles(err) || isOneOf(err, noSpace) }
 
-// OutOfFiles says of an error that the process, or the system, had no file descriptor left.
+// OutOfFiles reports whether err means that the process or the system had no file descriptor left.
 func OutOfFiles(err error) bool { return isOneOf(err, noDescriptor) }
 
 func isOneOf(err error, targets []error) bool {
@@ -24,14 +24,14 @@ func isOneOf(err error, targets []error) bool {
 	return false
 }
 
-// withDescriptor calls open, and again when somebody has given back a descriptor for it.
+// withDescriptor calls open, and retries it if it lacked a descriptor and a cached file could be closed.
 func withDescriptor(open func() error) error { return descriptors.Retry(open, OutOfFiles) }
 
 const busyPauseMax = 2 * time.Second
 
-// patiently repeats what fails because somebody else has the file open: on Windows a
-// virus scanner, an indexer or a backup does, for a moment. It gives up after two seconds.
-func patiently(busy func(error) bool, do func() error) error {
+// retryBusy retries an operation that fails because another process has the file open, as virus scanners, indexers and
+// backups briefly do on Windows. It gives up after two seconds.
+func retryBusy(busy func(error) bool, do func() error) error {
 	for failures := 1; ; failures++ {
 		err := do()
 		pause := retry.Backoff{First: time.Millisecond, Max: busyPauseMax}.Delay(failures)

@@ -6,5 +6,5 @@ import "syscall"
 
 var (
 	noDescriptor = []error{syscall.EMFILE, syscall.ENFILE}
-	noRoom       = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.ENOMEM}
+	noSpace      = []error{syscall.ENOSPC, syscall.EDQUOT, syscall.ENOMEM}
 )

@@ -21,9 +21,8 @@ func TestExhausted(t *testing.T) {
 	require.False(t, Exhausted(nil) || Exhausted(syscall.EIO) || Exhausted(fs.ErrNotExist))
 }
 
-// What a reader keeps from being replaced is tried again until the reader is gone, or
-// for two seconds; other errors come back at once.
-func TestPatiently(t *testing.T) {
+// An operation on a busy file is retried until it succeeds, for at most two seconds. Other errors return at once.
+func TestRetryBusy(t *testing.T) {
 	errBusy := errors.New("in use")
 	busy := func(err error) bool { return errors.Is(err, errBusy) }
 	synctest.Test(t, func(t *testing.T) {
@@ -37,7 +36,7 @@ func TestPatiently(t *testing.T) {
 			{100, 1, syscall.EIO, syscall.EIO},
 		} {
 			calls, start := 0, time.Now()
-			err := patiently(busy, func() error {
+			err := retryBusy(busy, func() error {
 				if calls++; calls > c.failures {
 					return nil
 				}

@@ -4,5 +4,5 @@ package vfs
 
 import "syscall"
 
-// fadvise fails where its call has another shape.
+// fadvise fails: the system call takes other arguments on these architectures.
 func fadvise(int, int) error { return syscall.ENOSYS }

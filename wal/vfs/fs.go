@@ -47,23 +47,20 @@ type File interface {
 	Close() error
 }
 
-// CacheDropper is what a File may implement beside: DropCache forgets what the
-// system holds of the file in memory and is not waiting to be written, so that
-// the next read shows what the disk has. It matters after a failed Sync, when
-// the cache may show bytes that never reached the disk. An error says that the
-// cache may hold what it did; it is all that some systems know to answer.
+// CacheDropper is an optional interface of a File. DropCache evicts the file's clean pages from the page cache, so that
+// the next read comes from the disk. It matters after a failed Sync, when the cache may show bytes that never reached
+// the disk. An error means that the cache may be unchanged; some systems always return one.
 type CacheDropper interface {
 	DropCache() error
 }
 
-// Reserver is what a File may implement beside: Reserve asks for room for n
-// bytes behind the end of the file, without changing its size. It is a hint that
-// keeps a growing file in one piece where the system has a call for it.
+// Reserver is an optional interface of a File. Reserve preallocates n bytes after the end of the file without changing
+// its size. It is a hint that keeps a growing file contiguous, on systems that have a call for it.
 type Reserver interface {
 	Reserve(n int64) error
 }
 
-// ErrLocked says that another holder has the lock. Returned by Lock.
+// ErrLocked is returned by Lock and LockShared when a conflicting lock is held.
 var ErrLocked = errors.New("locked by another holder")
 
 // flagLocate makes the OpenFile of OS and Mem open nothing and return a *located. It is how Lock gets through a
@@ -86,9 +83,8 @@ func (l *located) Error() string { return "vfs: located " + l.name + " for a loc
 // neither is nor wraps one of this package, the error Is errors.ErrUnsupported.
 func Lock(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, false) }
 
-// LockShared takes the lock together with others who share it, while nobody has
-// it exclusively. It creates nothing: a file that is not there is an error that
-// Is fs.ErrNotExist.
+// LockShared takes a shared lock, which conflicts only with an exclusive one. It creates nothing: for a missing file it
+// returns an error that Is fs.ErrNotExist.
 func LockShared(fsys FS, name string) (io.Closer, error) { return lock(fsys, name, true) }
 
 func lock(fsys FS, name string, shared bool) (io.Closer, error) {
@@ -125,7 +121,7 @@ func ReadFile(fsys FS, name string, limit int64) ([]byte, error) {
 	return data, nil
 }
 
-// temporary ends the name of a file that is being written, or removed.
+// temporary is the suffix of a file that is being written or removed.
 const temporary = ".tmp"
 
 // WriteFile replaces a file's content atomically and durably: after a crash it
@@ -144,8 +140,8 @@ func ReplaceFile(fsys FS, name string, write func(f File) error) error {
 	tmp := name + temporary
 	f, err := fsys.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 	if errors.Is(err, fs.ErrExist) {
-		// It must not be written over: after a crash in the midst of a rename it
-		// may be the very file that has the final name.
+		// The leftover must not be overwritten: after a crash during a rename, the final name may refer to the same
+		// file.
 		if err = fsys.Remove(tmp); err == nil {
 			f, err = fsys.OpenFile(tmp, os.O_RDWR|os.O_CREATE|os.O_EXCL, 0o600)
 		}
@@ -179,8 +175,8 @@ func Rename(fsys FS, oldName, newName string) error {
 	return err
 }
 
-// SyncName makes durable that a name leads to the file that it does, for a process
-// that finds the work of one before it, which may have died in the midst of Rename.
+// SyncName makes a file's directory entry durable. A process calls it for a file that it finds at startup, because the
+// previous process may have died in the middle of Rename.
 func SyncName(fsys FS, name string) error {
 	err := fsys.SyncDir(filepath.Dir(name))
 	if NoDirSync(err) || err == nil && !dirsSync(fsys) {
@@ -189,7 +185,7 @@ func SyncName(fsys FS, name string) error {
 	return err
 }
 
-// dirsSync tells whether SyncDir does something when it returns nil.
+// dirsSync reports whether a successful SyncDir has an effect.
 func dirsSync(fsys FS) bool {
 	if m := memory(fsys); m != nil {
 		return m.names == NamesByDir
@@ -209,9 +205,8 @@ func syncFile(fsys FS, name string) error {
 	return err
 }
 
-// Remove removes a file so that no crash brings it back, on every system: only a
-// rename is durable everywhere, so the file is name+".tmp" before it goes, and that
-// name may come back.
+// Remove removes a file so that no crash brings it back, on every system. Only a rename is durable everywhere, so
+// Remove first renames the file to name+".tmp". A crash may bring back that name.
 func Remove(fsys FS, name string) error {
 	if err := Rename(fsys, name, name+temporary); err != nil {
 		return err
@@ -219,8 +214,8 @@ func Remove(fsys FS, name string) error {
 	return fsys.Remove(name + temporary)
 }
 
-// SyncDir is FS.SyncDir, but nil where directories cannot be synced: names are then
-// durable as far as Rename, Remove and File.Sync make them so.
+// SyncDir is like FS.SyncDir, but returns nil where directories cannot be synced. Names are then only as durable as
+// Rename, Remove and File.Sync make them.
 func SyncDir(fsys FS, name string) error {
 	err := fsys.SyncDir(name)
 	if NoDirSync(err) {
@@ -229,17 +224,15 @@ func SyncDir(fsys FS, name string) error {
 	return err
 }
 
-// NoDirSync says of an error from FS.SyncDir that the file system cannot sync
-// directories at all, as those that a computer shares with its virtual machines and
-// containers.
+// NoDirSync reports whether an error from FS.SyncDir means that the file system cannot sync directories at all. Folders
+// that a host shares with its virtual machines and containers are an example.
 func NoDirSync(err error) bool {
 	return errors.Is(err, errors.ErrUnsupported) || errors.Is(err, syscall.EINVAL)
 }
 
-// MakeDir creates a directory and those above it, durably. Directories above it
-// that were there before are synced too, since nobody may have done so; those
-// that this process may not read, that lie on a read-only file system, or that do not
-// support it, are taken for durable.
+// MakeDir creates a directory and its parents, durably. It also syncs the parents that existed, since their creator may
+// not have. It assumes that a parent is durable if this process may not read it, if it is on a read-only file system,
+// or if it cannot be synced.
 func MakeDir(fsys FS, name string) error {
 	if err := fsys.MkdirAll(name, 0o700); err != nil {
 		return err

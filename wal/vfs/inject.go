@@ -11,7 +11,7 @@ type OpKind int
 
 // The operations. Those up to OpReadDir change nothing on the disk.
 const (
-	OpOpen OpKind = iota // of an existing file, or one that is not created by it
+	OpOpen OpKind = iota // OpenFile without O_CREATE and O_TRUNC
 	OpRead
 	OpSize
 	OpReadDir
@@ -54,9 +54,9 @@ type Op struct {
 // Changes reports whether the operation may change what is on the disk.
 func (o Op) Changes() bool { return o.Kind >= OpCreate }
 
-// ErrSyncLost makes an injected failure the worst of its kind. After a Sync, what
-// was not durable never will be, though it stays visible and later syncs succeed
-// (until DropCache). A Rename has changed the names, but not durably. Works on Mem.
+// ErrSyncLost, returned by a hook on a Mem, injects the worst form of a failure. After such a Sync, the unsynced writes
+// never become durable, although later syncs succeed and the writes stay visible until DropCache. Such a Rename changes
+// the names, but not durably.
 var ErrSyncLost = errors.New("writes lost by a failed sync")
 
 // ShortWriteError, injected into a write, lets its first N bytes through.
@@ -73,9 +73,8 @@ func (e *ShortWriteError) Error() string {
 // Unwrap returns the cause.
 func (e *ShortWriteError) Unwrap() error { return e.Err }
 
-// Inject returns a file system that calls hook before each operation of fsys and
-// its files. If hook returns an error the operation fails with it, undone. The
-// hook may be called by several goroutines at once.
+// Inject returns a file system that calls hook before each operation of fsys and its files. If hook returns an error,
+// the operation fails with that error and is not performed. Several goroutines may call the hook at once.
 func Inject(fsys FS, hook func(Op) error) FS {
 	return &injectFS{fsys: fsys, hook: hook}
 }
@@ -85,8 +84,8 @@ type injectFS struct {
 	hook func(Op) error
 }
 
-// InMemory says whether fsys is a *Mem, or one behind Inject: a disk that has
-// no use for zeros written ahead, or for a cache to be dropped.
+// InMemory reports whether fsys is a *Mem, directly or behind Inject. Such a disk gains nothing from preallocation or
+// from dropping a cache.
 func InMemory(fsys FS) bool { return memory(fsys) != nil }
 
 // memory returns the Mem that fsys is or has behind Inject, or nil.
@@ -130,7 +129,7 @@ func (i *injectFS) OpenFile(name string, flag int, perm fs.FileMode) (File, erro
 func (i *injectFS) Rename(oldName, newName string) error {
 	if err := i.fail(Op{Kind: OpRename, Name: oldName}); err != nil {
 		if m, ok := i.fsys.(*Mem); ok && errors.Is(err, ErrSyncLost) {
-			_ = m.rename(oldName, newName, false) // the first error counts
+			_ = m.rename(oldName, newName, false) // the injected error takes precedence
 		}
 		return err
 	}
@@ -206,7 +205,7 @@ func (f *injectFile) Truncate(size int64) error {
 	return f.f.Truncate(size)
 }
 
-// DropCache implements CacheDropper where the file below does.
+// DropCache implements CacheDropper. It fails if the wrapped file is not a CacheDropper.
 func (f *injectFile) DropCache() error {
 	if err := f.i.fail(Op{Kind: OpDropCache, Name: f.name}); err != nil {
 		return err

@@ -10,16 +10,16 @@ import (
 const (
 	// windowBytes is how much of a file is mapped at a time.
 	windowBytes = 1 << 20
-	// storeBytesMax is the longest write that goes through the mapping. Each page costs
-	// a fault, which has to be shared by several writes.
+	// storeBytesMax is the longest write that goes through the mapping. Each page costs a fault, so mapping pays off
+	// only if several writes share a page.
 	storeBytesMax = 1280
-	// storeAfter is how many small writes after a Sync are system calls still: each
-	// Sync makes the next store a fault.
+	// storeAfter is the number of small writes after a Sync that still use a system call, because the first store after
+	// each Sync causes a page fault.
 	storeAfter = 16
 )
 
-// mappedFile stores small writes that lie within the file into a mapping. Whatever goes
-// wrong with that, the write is made by a system call, which reports the reason.
+// mappedFile copies small writes within the file's size into a mapping. If that fails, it repeats the write with a
+// system call, which reports the cause.
 type mappedFile struct {
 	osFile
 	small atomic.Int32 // writes since the last Sync, up to storeAfter
@@ -27,8 +27,8 @@ type mappedFile struct {
 	mu struct {
 		sync.Mutex
 		window []byte // nil: none
-		base   int64  // where it begins in the file
-		size   int64  // the file is at least so long
+		base   int64  // file offset of window
+		size   int64  // a lower bound of the file's size
 		off    bool   // closed, or mapping has failed
 	}
 }
@@ -65,8 +65,8 @@ func (f *mappedFile) storeLocked(p []byte, off int64) bool {
 	return !f.mu.off
 }
 
-// store copies into a mapping. It returns false after a fault: an I/O error, a full
-// disk, or a file that another process has cut.
+// store copies into a mapping. It returns false after a fault: an I/O error, a full disk, or a file that another
+// process has truncated.
 func store(dst, src []byte) (ok bool) {
 	was := debug.SetPanicOnFault(true)
 	defer func() {
@@ -91,7 +91,7 @@ func (f *mappedFile) mapLocked(base int64) (err error) {
 
 func (f *mappedFile) unmapLocked() {
 	if f.mu.window != nil {
-		_ = syscall.Munmap(f.mu.window) // fails only for what is no mapping
+		_ = syscall.Munmap(f.mu.window) // fails only for an invalid mapping
 		f.mu.window = nil
 	}
 }
@@ -109,7 +109,7 @@ func (f *mappedFile) Truncate(size int64) error {
 	return f.osFile.Truncate(size)
 }
 
-// DropCache implements CacheDropper. The kernel keeps pages that are mapped.
+// DropCache implements CacheDropper. It unmaps first, because the kernel does not evict mapped pages.
 func (f *mappedFile) DropCache() error {
 	f.mu.Lock()
 	defer f.mu.Unlock()

@@ -28,7 +28,7 @@ func storing(t *testing.T, size int) *mappedFile {
 	return f
 }
 
-// Writes and cuts fall around the end of a window, where the file ends too.
+// Random writes and truncations fall around the end of a mapped window, where the file ends too.
 func TestMappedAgainstModel(t *testing.T) {
 	const from, span = windowBytes - 6000, 12000
 	rng := rand.New(rand.NewPCG(1, 2))

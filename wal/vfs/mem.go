@@ -13,49 +13,43 @@ import (
 	"syscall"
 )
 
-// Mem is a file system in memory that remembers what of it would survive a loss
-// of power. It starts with a root directory and nothing in it; relative names
-// are taken from there. Safe for concurrent use; make one with NewMem.
+// Mem is an in-memory file system that tracks which changes would survive a power loss. It starts with an empty root
+// directory, against which it resolves relative names. It is safe for concurrent use. Create one with NewMem.
 type Mem struct {
 	names NameSync // constant
-	// mu is held shared by operations on file contents and exclusively by those
-	// on names and by crashes, which thus see one instant. Content is guarded by
-	// the inode's own mutex besides.
+	// mu is held shared by operations on file contents, and exclusively by directory operations and crashes, which thus
+	// see a consistent state. Each inode's own mutex guards its content.
 	mu    sync.RWMutex
 	root  *dirNode
-	locks map[string]int // how many hold it; -1: one alone
+	locks map[string]int // number of shared holders; -1: held exclusively
 	seq   atomic.Uint64  // of the last change
-	// crashes are how many there have been before this file system began.
+	// crashes counts the crashes that led to this file system.
 	crashes int
 }
 
-// NameSync says what makes durable that a name in a directory of a Mem was given
-// to a file, taken from one, or removed.
+// NameSync selects the operations that make a Mem's directory changes durable: creations, renames and removals.
 type NameSync int
 
 const (
-	// NamesByDir: SyncDir, and nothing else; until then each change of a name may
-	// be lost or not, whatever became of the others. It is all that Linux, macOS
-	// and the other Unix systems promise.
+	// NamesByDir makes directory changes durable by SyncDir only. Until then a crash may lose any of them,
+	// independently of the others. Linux, macOS and the other Unix systems promise no more.
 	NamesByDir NameSync = iota
-	// NamesByRename: Rename, which is written through when it returns, and File.Sync,
-	// for the last change of the file's own name. Names are journalled in order, so
-	// what was done to others before is durable with them. SyncDir does nothing. So
-	// is NTFS to a program on Windows.
+	// NamesByRename makes them durable by Rename, which is written through, and by File.Sync, for the last change of
+	// the file's own name. Changes are journalled in order, so all earlier ones become durable too. SyncDir does
+	// nothing. This models NTFS on Windows.
 	NamesByRename
-	// NamesByFile: File.Sync alone, as with NamesByRename; SyncDir fails with
-	// syscall.EINVAL. So are folders that a computer shares with its virtual machines
-	// and containers.
+	// NamesByFile makes them durable by File.Sync only, which works as under NamesByRename. SyncDir fails with
+	// syscall.EINVAL. This models folders that a host shares with its virtual machines and containers.
 	NamesByFile
 )
 
-// dirNode is a directory: what is visible now, and what of it is not durable.
+// dirNode is a directory: its visible entries, and the changes to them that are not durable.
 type dirNode struct {
 	entries map[string]any // *dirNode or *inode
 	ops     []dirOp        // not durable, in order
 }
 
-// dirOp is an entry made (node non-nil) or removed, and what was there before.
+// dirOp records that an entry was created (node is not nil) or removed, and the previous node.
 type dirOp struct {
 	seq        uint64
 	name       string
@@ -68,8 +62,7 @@ var _ FS = (*Mem)(nil)
 // NewMem returns an empty file system; names are durable after SyncDir.
 func NewMem() *Mem { return NewMemNames(NamesByDir) }
 
-// NewMemNames returns an empty file system on which names become durable as on
-// another system.
+// NewMemNames returns an empty file system whose directory changes become durable as names says.
 func NewMemNames(names NameSync) *Mem {
 	return &Mem{names: names, root: newDir(), locks: map[string]int{}}
 }
@@ -91,7 +84,7 @@ func (m *Mem) setLocked(d *dirNode, name string, node any) {
 	}
 }
 
-// settle makes durable what was done to names up to a change.
+// settle makes the directory changes up to seq durable, in d and below it.
 func (d *dirNode) settle(seq uint64) {
 	d.eachNode(func(node any) {
 		if sub, ok := node.(*dirNode); ok {
@@ -171,8 +164,8 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 	return &memFile{m: m, ino: ino, name: name, readOnly: flag&(os.O_RDWR|os.O_WRONLY) == 0}, nil
 }
 
-// Rename implements FS. Where it is not written through, a crash may keep either
-// half of it alone: the new name without the loss of the old one, or the loss alone.
+// Rename implements FS. Unless it is written through, a crash may keep only one half of it: the creation of the new
+// name, or the removal of the old one.
 func (m *Mem) Rename(oldName, newName string) error {
 	return m.rename(oldName, newName, m.names == NamesByRename)
 }

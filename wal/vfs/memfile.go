@@ -9,34 +9,32 @@ import (
 
 const (
 	chunkBytes = 64 << 10
-	// opsMax is how many unsynced writes are kept apart. Beyond it, a write that
-	// continues the one before is joined to it, so that a file that nobody ever
-	// syncs does not grow a history.
+	// opsMax is the number of unsynced writes that are tracked separately. Beyond it, a write that continues the
+	// previous one is merged with it, so that the history of a file that is never synced stays bounded.
 	opsMax = 1024
-	// opsKept is for how many of them an idle file keeps room.
+	// opsKept is the capacity of the list of operations that an idle file keeps.
 	opsKept = 16
 )
 
 // inode is a file's content. All chunks but the last are chunkBytes long;
 // beyond their end, up to size, are zeros.
 type inode struct {
-	named  uint64 // the last change of a name that it has or had; guarded by Mem.mu
+	named  uint64 // seq of the last directory change that concerned it; guarded by Mem.mu
 	mu     sync.RWMutex
 	chunks [][]byte
 	size   int64
 	ops    []fileOp // since the last Sync, in order
 }
 
-// fileOp is a write, or a change of size, that is not durable, with what undoes
-// it: the bytes that it replaced or cut.
+// fileOp is an unsynced write or change of size, with the bytes that it replaced or truncated, for undoing it.
 type fileOp struct {
 	seq              uint64 // orders the operations of the whole file system
 	truncate         bool
 	off, n           int64 // the bytes written
 	old              []byte
 	oldSize, newSize int64
-	// lost: a Sync lied about it; it stays visible but never becomes durable.
-	// done: it was synced while the history had to be kept for lost ones.
+	// A lost operation was dropped by a failed Sync: it stays visible but never becomes durable. A done operation was
+	// synced, and stays in the history only because lost ones do.
 	lost, done bool
 	unit       int // see units
 }
@@ -103,8 +101,8 @@ func (n *inode) write(p []byte, off int64, seq uint64) {
 	n.copyIn(p, off)
 	n.size = op.newSize
 	if k := len(n.ops); k >= opsMax {
-		// If the last one went beyond the size it ends there, and this one
-		// replaces nothing: in either case old stays one run.
+		// If the last write extended the file, it ends at the file's end and this write replaces nothing. Either way
+		// the replaced bytes stay contiguous.
 		last := &n.ops[k-1]
 		if !last.truncate && !last.lost && !last.done && last.off+last.n == off {
 			last.n, last.old, last.newSize = last.n+op.n, append(last.old, op.old...), op.newSize
@@ -155,7 +153,7 @@ func (n *inode) sync() {
 	n.ops = n.ops[:0]
 }
 
-// loseWrites makes what is not durable stay so for ever, though visible.
+// loseWrites marks the unsynced writes as lost: they stay visible but never become durable.
 func (n *inode) loseWrites() {
 	for i := range n.ops {
 		n.ops[i].lost = n.ops[i].lost || !n.ops[i].done

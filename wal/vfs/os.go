@@ -8,10 +8,9 @@ import (
 
 const createFlags = os.O_CREATE | os.O_TRUNC
 
-// OS is the operating system's file system. Files are opened without following
-// a symbolic link in the last place, where the system can do that. A directory that
-// everybody may change is not one to keep anything in: MkdirAll refuses it, unless
-// it is sticky.
+// OS is the operating system's file system. Where the system allows, it does not follow a symbolic link in the last
+// element of a file's path. MkdirAll refuses a world-writable directory unless it is sticky, since anybody could
+// replace the files in it.
 var OS FS = osFS{}
 
 type osFS struct{}
@@ -27,7 +26,7 @@ func (osFS) OpenFile(name string, flag int, perm fs.FileMode) (File, error) {
 	return osFile{f}, nil
 }
 
-// openFile is os.OpenFile, but that others may close a file for it.
+// openFile is like os.OpenFile, but retries if it lacked a descriptor and a cached file could be closed.
 func openFile(name string, flag int, perm fs.FileMode) (f *os.File, err error) {
 	err = withDescriptor(func() error {
 		f, err = sysOpen(name, flag, perm)

@@ -6,7 +6,7 @@ import (
 	"unsafe"
 )
 
-// reserve asks for blocks behind the last one that the file has: F_PREALLOCATE.
+// reserve preallocates blocks after the file's last one, with F_PREALLOCATE.
 func reserve(f *os.File, n int64) error {
 	c, err := f.SyscallConn()
 	if err != nil {

@@ -5,8 +5,7 @@ import (
 	"syscall"
 )
 
-// syncData does not wait for times of change, which no reader needs; sizes and
-// block maps it does write.
+// syncData calls fdatasync. That writes sizes and block maps, but not modification times, which no reader needs.
 func syncData(f *os.File) error {
 	return control(f, "fdatasync", syscall.Fdatasync)
 }

@@ -4,5 +4,5 @@ package vfs
 
 import "os"
 
-// reserve does nothing: what the logs write ahead is reserved by being written.
+// reserve does nothing: the logs preallocate by writing zeros.
 func reserve(*os.File, int64) error { return nil }

@@ -23,8 +23,7 @@ func checkDir(name string) error {
 	return err
 }
 
-// sysOpen is os.OpenFile without the five system calls by which that finds out that a file on a
-// disk cannot be polled.
+// sysOpen is like os.OpenFile, without the five system calls that os spends on learning that a file cannot be polled.
 func sysOpen(name string, flag int, perm fs.FileMode) (*os.File, error) {
 	for {
 		fd, err := syscall.Open(name, flag|syscall.O_CLOEXEC, uint32(perm.Perm()))
@@ -48,8 +47,7 @@ func syncDir(name string) error {
 	return d.Sync()
 }
 
-// lockFile takes a flock, which ends with the process; who has it alone leaves
-// the pid in the file for people.
+// lockFile takes a flock, which ends with the process. An exclusive holder writes its pid into the file for diagnosis.
 func lockFile(name string, shared bool) (io.Closer, error) {
 	flag, how := os.O_RDWR|os.O_CREATE, syscall.LOCK_EX
 	if shared {
@@ -72,7 +70,7 @@ func lockFile(name string, shared bool) (io.Closer, error) {
 		return f, nil
 	}
 	if err := f.Truncate(0); err == nil {
-		_, _ = f.WriteAt(fmt.Appendf(nil, "%d", os.Getpid()), 0) // for people only
+		_, _ = f.WriteAt(fmt.Appendf(nil, "%d", os.Getpid()), 0) // for diagnosis only
 	}
 	return f, nil
 }

@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A directory in which everybody may put and replace files is refused, by name; one
-// whose files are safe from others is not, nor is one above it.
+// MkdirAll refuses a world-writable directory and names it. It accepts a sticky one, and one below a world-writable
+// one.
 func TestWorldWritableDirectory(t *testing.T) {
 	open := filepath.Join(t.TempDir(), "open")
 	require.NoError(t, vfs.OS.MkdirAll(open, 0o700))
@@ -25,8 +25,7 @@ func TestWorldWritableDirectory(t *testing.T) {
 	require.NoError(t, vfs.MakeDir(vfs.OS, open))
 }
 
-// What is opened, replaced or locked is a file of the directory itself, whatever
-// somebody has put in its place.
+// Opening, replacing and locking never follow a symbolic link that was put in a file's place.
 func TestSymbolicLinksAreNotFollowed(t *testing.T) {
 	dir := t.TempDir()
 	target, link := filepath.Join(dir, "target"), filepath.Join(dir, "link")

@@ -21,15 +21,15 @@ func dropCache(f *os.File) error {
 	return &fs.PathError{Op: "drop cache", Path: f.Name(), Err: errors.ErrUnsupported}
 }
 
-// checkDir does nothing: who may write is not in a file's mode.
+// checkDir does nothing: on Windows a file's mode does not say who may write.
 func checkDir(string) error { return nil }
 
 var moveFileEx = syscall.NewLazyDLL("kernel32.dll").NewProc("MoveFileExW")
 
-// rename is os.Rename, but returns when the file has been moved on the disk. Nobody may
-// have the file open that it replaces; it waits a little for those who do.
+// rename is like os.Rename, but returns only when the rename is on the disk. Windows cannot replace an open file, so
+// rename retries briefly in that case.
 func rename(oldName, newName string) error {
-	return patiently(inUse, func() error { return moveFile(oldName, newName) })
+	return retryBusy(inUse, func() error { return moveFile(oldName, newName) })
 }
 
 func moveFile(oldName, newName string) error {
@@ -63,9 +63,8 @@ func longPath(name string) (*uint16, error) {
 	return syscall.UTF16PtrFromString(abs)
 }
 
-// syncDir looks whether there is such a directory, no more: there is no call that
-// waits for the names in one. Renames are written through, and FlushFileBuffers is
-// for a file's metadata too, of which its name is part.
+// syncDir only checks that the directory exists, because Windows has no call to sync one. Renames are written through,
+// and FlushFileBuffers covers a file's metadata, including its name.
 func syncDir(name string) error {
 	info, err := os.Stat(name)
 	if err == nil && !info.IsDir() {
@@ -74,9 +73,8 @@ func syncDir(name string) error {
 	return err
 }
 
-// lockFile opens the file without sharing, or sharing it with readers only: the
-// system keeps the others out, and lets them in when the process ends, as with
-// LockFileEx, but for the name too, which thus cannot be removed meanwhile.
+// lockFile opens the file without sharing, or shared with readers only. As with LockFileEx, the system keeps others out
+// until the process ends. Unlike LockFileEx, this also keeps the file from being removed.
 func lockFile(name string, shared bool) (io.Closer, error) {
 	access, share, create := uint32(syscall.GENERIC_READ|syscall.GENERIC_WRITE), uint32(0), uint32(syscall.OPEN_ALWAYS)
 	if shared {

@@ -1,13 +1,12 @@
 package vfs
 
-// MemUse is how many bytes of memory a Mem has taken for contents. What only an open
-// File still refers to is not counted.
+// MemUse is the memory, in bytes, that a Mem uses for file contents. It excludes contents that only an open File still
+// refers to.
 type MemUse struct {
-	// Files is what the files take that can be opened.
+	// Files is the memory of the files that can be opened.
 	Files int64
-	// Undo is what is kept besides, since a loss of power might bring it back: files
-	// that were removed and bytes that were cut or written over. A File.Sync and a
-	// SyncDir give it back.
+	// Undo is the memory of what a power loss might bring back: removed files, and truncated or overwritten bytes.
+	// File.Sync and SyncDir release it.
 	Undo int64
 }
 
@@ -50,7 +49,7 @@ func (m *Mem) Use() MemUse {
 	return use
 }
 
-// use returns what the content takes, and what undoes its changes.
+// use returns the memory of the content, and that of the data for undoing its changes.
 func (n *inode) use() (content, undo int64) {
 	n.mu.RLock()
 	defer n.mu.RUnlock()

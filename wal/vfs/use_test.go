@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// TestUse: what a Mem holds is what its files have, and what a crash might bring back.
+// TestUse checks that a Mem's memory is that of its files plus what a crash might bring back.
 func TestUse(t *testing.T) {
 	const chunk = 64 << 10
 	m := vfs.NewMem()

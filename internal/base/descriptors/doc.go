@@ -1,18 +1,16 @@
-// Package descriptors lets those who keep files open only to be quick give one back
-// when the process has no descriptor left for another: package wal does, and whatever
-// package wal/vfs opens profits.
+// Package descriptors frees file descriptors when the process runs out of them. Package wal, which caches open files,
+// registers a function that closes one, and package wal/vfs calls it when an open fails.
 package descriptors
 
 import "sync/atomic"
 
 var giver atomic.Pointer[func() bool]
 
-// GiveBack names the function that closes a file, and reports whether there was one to
-// close. It is called by any goroutine, while that opens something.
+// GiveBack registers f, which closes a cached file and reports whether there was one. Any goroutine may call f while it
+// opens a file.
 func GiveBack(f func() bool) { giver.Store(&f) }
 
-// Retry calls open, and again as long as it fails for want of a descriptor and somebody
-// gives one back.
+// Retry calls open, and repeats it while it fails for lack of a descriptor and a cached file can be closed.
 func Retry(open func() error, short func(error) bool) error {
 	for {
 		err := open()
@@ -22,5 +20,6 @@ func Retry(open func() error, short func(error) bool) error {
 	}
 }
 
-// Burst is how many goroutines of one group may work on files side by side, each with a descriptor or two. A process has several such groups.
+// Burst returns how many goroutines of one group may work on files concurrently, each with a descriptor or two. A
+// process has several such groups.
 func Burst() int { return min(max(Limit()/64, 4), 256) }

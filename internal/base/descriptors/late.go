@@ -1,8 +1,8 @@
 package descriptors
 
-// LateSyncer is a file whose bytes may lie in another log. That log may be the very one that is short of a descriptor, so a sync before the file
-// is closed for it could wait for ever.
+// LateSyncer is a file whose bytes may be stored in another log. That log may be the one that waits for a descriptor,
+// so syncing the file before closing it to free one could deadlock.
 type LateSyncer interface {
-	// SyncLater returns a function that syncs the file after it was closed; nil if it has to be synced before.
+	// SyncLater returns a function that syncs the file after it is closed, or nil if it must be synced before.
 	SyncLater() func() error
 }

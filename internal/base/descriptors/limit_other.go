@@ -4,5 +4,5 @@ package descriptors
 
 import "math"
 
-// Limit is how many descriptors the system allows the process: any number.
+// Limit returns the process's limit on file descriptors. This system has none.
 func Limit() int { return math.MaxInt }

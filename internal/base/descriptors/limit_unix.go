@@ -7,7 +7,7 @@ import (
 	"syscall"
 )
 
-// Limit is how many descriptors the system allows the process now.
+// Limit returns the process's current limit on file descriptors.
 func Limit() int {
 	var r syscall.Rlimit
 	if err := syscall.Getrlimit(syscall.RLIMIT_NOFILE, &r); err != nil {

@@ -1,8 +1,7 @@
-// Package invariant states what must hold whatever the outside world does.
+// Package invariant checks conditions that must hold whatever the input.
 //
-// A failed check is a programmer's error, never a caller's or a peer's: bytes
-// from outside get an error instead. It panics, because a process whose state
-// contradicts itself must stop before it answers anybody.
+// A failed check is a programmer's error, never a caller's or a peer's: bad input gets an error instead. The check
+// panics, because a process with inconsistent state must stop before it responds to anybody.
 package invariant
 
 import "fmt"

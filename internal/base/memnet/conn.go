@@ -25,8 +25,7 @@ type conn struct {
 
 func (c *conn) Read(p []byte) (int, error) { return c.ReadOr(p, nil) }
 
-// ReadOr is Read, but where that would wait it returns 0 and nil, and has resume
-// called when there is something to read, or to fail with: see nowait.Reader.
+// ReadOr implements nowait.Reader.
 func (c *conn) ReadOr(p []byte, resume func(*workers.Worker)) (int, error) {
 	n, err := c.in.read(p, resume)
 	if err != nil && err != io.EOF {
@@ -35,7 +34,7 @@ func (c *conn) ReadOr(p []byte, resume func(*workers.Worker)) (int, error) {
 	return n, err
 }
 
-// Write is atomic against other writers and may keep nothing of p.
+// Write is atomic with respect to other writers, and does not retain p.
 func (c *conn) Write(p []byte) (int, error) {
 	n, err := c.out.write(p)
 	if err != nil {
@@ -44,8 +43,8 @@ func (c *conn) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// WriteNow is Write without waiting: it writes as much as there is room for. Where
-// a Write would fail it writes nothing, and leaves it to a Write to say why.
+// WriteNow writes as much as fits in the buffer, without blocking. Where Write would fail it writes nothing, and leaves
+// the error to the next Write.
 func (c *conn) WriteNow(p []byte) (int, error) { return c.out.writeNow(p), nil }
 
 // Close lets the peer read what was written, then io.EOF.

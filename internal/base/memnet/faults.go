@@ -2,14 +2,13 @@ package memnet
 
 import "time"
 
-// Partition cuts a from b in both directions until Heal: bytes under way stay
-// under way, dials hang.
+// Partition cuts a from b in both directions until Heal. Bytes in flight are held back, and dials hang.
 func (n *Network) Partition(a, b string) {
 	n.setLinks(func(l *link) { l.blocked = true }, direction{a, b}, direction{b, a})
 }
 
-// PartitionOneWay stops what from sends to to; the other direction goes on.
-// Since a connection needs both, dials hang either way.
+// PartitionOneWay blocks one direction between two hosts and leaves the other open. Dials hang both ways, since a
+// connection needs both directions.
 func (n *Network) PartitionOneWay(from, to string) {
 	n.setLinks(func(l *link) { l.blocked = true }, direction{from, to})
 }
@@ -66,8 +65,8 @@ func (n *Network) Reset(a, b string) {
 	})
 }
 
-// Down resets every connection of host, closes its listeners and refuses its
-// dials, as when its processes die. Up takes it back.
+// Down resets every connection of host, closes its listeners and refuses its dials, as when its processes die. Up
+// reverses it.
 func (n *Network) Down(host string) {
 	n.mu.Lock()
 	n.mu.down[host] = true
@@ -80,7 +79,7 @@ func (n *Network) Down(host string) {
 	n.mu.cond.Broadcast()
 	n.mu.Unlock()
 	for _, l := range ls {
-		_ = l.Close() // closed already is closed
+		_ = l.Close() // it may be closed already
 	}
 	n.resetWhere(func(c *conn) bool { return c.from == host || c.to == host })
 }
@@ -93,8 +92,8 @@ func (n *Network) Up(host string) {
 	n.mu.cond.Broadcast()
 }
 
-// CutAfter resets each connection between a and b that exists now once from a
-// to b count more bytes were written: a stream cut in the middle of a frame.
+// CutAfter resets each existing connection between a and b after count more bytes from a to b, for example in the
+// middle of a frame.
 func (n *Network) CutAfter(a, b string, count int64) {
 	n.mu.Lock()
 	defer n.mu.Unlock()

@@ -12,13 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
-// backlogMax is how many connections a listener holds that nobody accepted.
+// backlogMax is the number of unaccepted connections that a listener holds.
 const backlogMax = 1024
 
-// Network is a set of hosts that reach one another. As a value to dial and
-// listen with, it is the host whose name is empty: the program that embeds the
-// others, which listens under any name it likes. The zero value is not usable;
-// all methods are safe for concurrent use.
+// Network is a set of hosts that can reach one another. Its own Listen and DialContext act as the host with the empty
+// name: the embedding program, which may listen under any name. The zero value is not usable. All methods are safe for
+// concurrent use.
 type Network struct {
 	mu struct {
 		sync.Mutex
@@ -29,7 +28,7 @@ type Network struct {
 		down      map[string]bool
 		nextPort  int
 	}
-	pool *workers.Pool // reads connections for which nobody waits, see nowait.Reader
+	pool *workers.Pool // runs the callbacks of nowait.Reader
 }
 
 // direction is one way between two hosts.
@@ -62,7 +61,7 @@ type Host struct {
 // Host returns the host called name; hosts need no declaration.
 func (n *Network) Host(name string) *Host { return &Host{net: n, name: name} }
 
-// Of says whether the host is one of n.
+// Of reports whether the host belongs to n.
 func (h *Host) Of(n *Network) bool { return h.net == n }
 
 // Listen announces address on the host. An address without a host part takes
@@ -87,8 +86,7 @@ func (n *Network) DialContext(ctx context.Context, network, address string) (net
 	return n.dial(ctx, "", network, address)
 }
 
-// Addr is the address of an end of a connection. Its network is "tcp", so that
-// callers that look at it take it for what it stands in for.
+// Addr is the address of one end of a connection. Its network is "tcp", so that callers treat it as a TCP address.
 type Addr struct {
 	Host string
 	Port int
@@ -158,7 +156,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 	return l, nil
 }
 
-// portLocked returns the next port of the range that systems hand out.
+// portLocked returns the next ephemeral port.
 func (n *Network) portLocked() int {
 	n.mu.nextPort++
 	if n.mu.nextPort > 60999 {
@@ -228,7 +226,7 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 	return near
 }
 
-// shapeLocked applies the links between a connection's hosts to its halves.
+// shapeLocked applies the partitions and delays between a connection's hosts to its two halves.
 func (n *Network) shapeLocked(c *conn) {
 	there, back := n.mu.links[direction{c.from, c.to}], n.mu.links[direction{c.to, c.from}]
 	c.out.shape(there.blocked, there.latency)

@@ -180,7 +180,7 @@ func BenchmarkRoundTrip(b *testing.B) {
 	require.NoError(b, near.Close())
 }
 
-// A write that is longer than the ring arrives in order, however it is read, and says how much of it has.
+// A write that is longer than the ring arrives in order for any read size, and reports how much was written.
 func TestLongWrite(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := pair(t, memnet.New())

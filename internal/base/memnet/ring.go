@@ -12,8 +12,8 @@ import (
 )
 
 const (
-	ringFirst = 512       // bytes a ring starts with, which lie in its half
-	ringMin   = 4 << 10   // bytes that it has at least when it grows
+	ringFirst = 512       // a ring's initial size; this buffer is embedded in the half
+	ringMin   = 4 << 10   // a ring's smallest size once it grows
 	ringMax   = 512 << 10 // bytes in flight in one direction before a write waits
 )
 
@@ -23,15 +23,16 @@ const (
 // rest is the writer's. The ring's size is a power of two.
 type half struct {
 	mu        sync.Mutex
-	writing   bool // a Write is under way: it is atomic against others
+	writing   bool // a Write is in progress, and excludes others
 	finished  bool // the writer closed: the reader drains, then io.EOF
 	abandoned bool // the reader closed: writes fail
 	stalled   bool // a partition: bytes are kept, none arrive
 	readLate  bool // the reader's deadline has passed
-	writeLate bool // the writer's
+	writeLate bool // the writer's deadline has passed
 	ring      []byte
 	r, n      int
-	// lent is the rest of a Write that waits for room. When the ring is empty the reader takes from here, which saves a copy.
+	// lent is the rest of a Write that waits for free space. When the ring is empty the reader copies from here
+	// directly.
 	lent []byte
 
 	cutLeft int64         // bytes until the connection is cut; negative: never
@@ -41,8 +42,8 @@ type half struct {
 	broken  error         // reset: both ends fail at once, unread bytes are lost
 	cond    sync.Cond     // anything above changed, see changedLocked
 	pool    *workers.Pool
-	manned  bool                  // the pool counts this half
-	resume  func(*workers.Worker) // for the pool, when there is something to read; nil: nobody waits so
+	inPool  bool                  // this half is a member of the pool
+	resume  func(*workers.Worker) // the pool runs it when there is something to read; may be nil
 
 	readDeadline, writeDeadline deadline
 
@@ -52,7 +53,7 @@ type half struct {
 	cut    func()    // called without mu when cutLeft is used up
 }
 
-// mark says that bytes before position end (of all ever written) arrive at due.
+// mark records that the bytes before stream position end arrive at due.
 type mark struct {
 	end int64
 	due time.Time
@@ -67,9 +68,8 @@ func newHalf(c *workers.Pool) *half {
 	return h
 }
 
-// deadline is a point in time after which waiting ends. Its fields are guarded
-// by the half's mutex; generation tells a timer that was replaced from its
-// successor.
+// deadline is a read or write deadline. The half's mutex guards its fields. generation distinguishes a replaced timer
+// from its successor.
 type deadline struct {
 	half       *half
 	late       *bool
@@ -122,7 +122,7 @@ func (d *deadline) stopLocked() {
 	}
 }
 
-// changedLocked wakes who waits for a change of the half.
+// changedLocked wakes everybody who waits for a change of the half.
 func (h *half) changedLocked() {
 	h.cond.Broadcast()
 	if resume := h.resume; resume != nil && (h.n > 0 || h.finished || h.abandoned || h.broken != nil || h.readLate) {
@@ -131,7 +131,7 @@ func (h *half) changedLocked() {
 	}
 }
 
-// read waits for bytes or, with resume, has that called when it is worth another try.
+// read waits for bytes. If resume is not nil it returns instead, and the pool calls resume when a retry may succeed.
 func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -155,8 +155,8 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 		}
 		if resume != nil {
 			h.resume = resume
-			if !h.manned {
-				h.manned = true
+			if !h.inPool {
+				h.inPool = true
 				h.pool.Join()
 			}
 			return 0, nil
@@ -165,8 +165,7 @@ func (h *half) read(p []byte, resume func(*workers.Worker)) (int, error) {
 	}
 }
 
-// arrivedLocked returns how many bytes the reader may have by now, and sees to
-// it that somebody wakes when the next ones are due.
+// arrivedLocked returns how many bytes have arrived by now, and sets a timer for when the next ones are due.
 func (h *half) arrivedLocked() int {
 	if h.stalled || h.n == 0 {
 		return 0
@@ -205,7 +204,7 @@ func (h *half) takeLocked(p []byte) int {
 	}
 	h.r = (h.r + c) & (len(h.ring) - 1)
 	if h.n -= c; h.n == 0 {
-		h.r = 0 // where the processor's caches know it
+		h.r = 0 // the start of the ring is likely in the CPU cache
 	}
 	for read := h.total - int64(h.n); len(h.marks) > 0 && h.marks[0].end <= read; {
 		h.marks = h.marks[1:]
@@ -216,7 +215,7 @@ func (h *half) takeLocked(p []byte) int {
 	return c
 }
 
-// borrowLocked takes what a waiting Write has lent, unless bytes are before it or a fault has to count them.
+// borrowLocked copies directly from a blocked Write, unless the ring holds earlier bytes or a fault must count them.
 func (h *half) borrowLocked(p []byte) int {
 	if len(h.lent) == 0 || h.n > 0 || h.latency > 0 || h.cutLeft >= 0 || h.writeErrorLocked() != nil {
 		return 0
@@ -235,8 +234,8 @@ func (h *half) write(p []byte) (written int, err error) {
 	return written, err
 }
 
-// fill writes p, waiting for room. It returns what to call, without the lock,
-// if the byte was reached at which the connection is to be cut.
+// fill writes p, waiting for free space. If it reaches the byte at which the connection is to be cut, it returns a
+// function that the caller must call without the lock.
 func (h *half) fill(p []byte) (written int, hit func(), err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -335,7 +334,7 @@ func (h *half) growLocked(need int) {
 	h.ring, h.r = ring, 0
 }
 
-// finish is the writer's close, abandon the reader's, reset the end of both.
+// finish closes the writer's side. abandon closes the reader's, and reset breaks both.
 func (h *half) finish() {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -351,7 +350,7 @@ func (h *half) abandon() {
 	h.ring, h.r, h.n, h.marks = nil, 0, 0, nil
 	h.readDeadline.stopLocked()
 	h.changedLocked()
-	if h.manned {
+	if h.inPool {
 		h.pool.Leave()
 	}
 }

@@ -16,8 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
-// called reads a connection without waiting, as nowait.Reader has it, and says what came
-// and how it ended.
+// called reads a connection through nowait.Reader, and records the bytes and the final error.
 type called struct {
 	r     nowait.Reader
 	got   []byte
@@ -41,13 +40,13 @@ func (k *called) resume(*workers.Worker) {
 			return
 		}
 		if n == 0 {
-			return // k is somebody else's by now
+			return // another goroutine owns k now
 		}
 		k.got = append(k.got, b[:n]...)
 	}
 }
 
-// Who reads without waiting is called for whatever a Read would end with.
+// A callback reader is resumed for every event that would end a blocking Read.
 func TestReadOr(t *testing.T) {
 	for name, end := range map[string]struct {
 		do   func(n *memnet.Network, near, far net.Conn)
@@ -83,7 +82,7 @@ func TestReadOr(t *testing.T) {
 
 				end.do(n, near, far)
 				require.ErrorIs(t, <-k.ended, end.want)
-				_ = near.Close() // one of them is, at times
+				_ = near.Close() // it may be closed already
 				_ = far.Close()
 			})
 		})

@@ -1,8 +1,6 @@
-// Package nowait writes to connections, and reads them, without waiting.
+// Package nowait writes to and reads from connections without blocking.
 //
-// Who has produced bytes for a connection can then send them itself, where else
-// it would have to wake a goroutine for it, since a write may wait for a reader
-// that does not read. What the connection does not take at once is left to such
-// a goroutine after all. Likewise who has nothing to read need not be a goroutine
-// that waits.
+// A write can block on a slow reader, so a goroutine that produces output normally wakes a writer goroutine. With a
+// non-blocking write it sends the bytes itself, and wakes the writer only for what the connection did not take.
+// Likewise, an idle connection that is read by callbacks needs no blocked goroutine.
 package nowait

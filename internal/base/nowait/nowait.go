@@ -11,23 +11,22 @@ import (
 
 // Conn is a connection that can write without waiting.
 type Conn interface {
-	// WriteNow writes as much of p as there is room for. Less than all is no
-	// error: a Write of the rest waits for room, or tells what is wrong.
+	// WriteNow writes as much of p as fits in the send buffer. A short write is not an error: a Write of the rest waits
+	// for space or reports the error.
 	WriteNow(p []byte) (n int, err error)
 }
 
-// Reader is a connection, one in memory, that can be read without a goroutine of
-// its own: that costs less than half as much where each of many has little to read.
+// Reader is an in-memory connection that can be read by callbacks, without a goroutine of its own. That costs less than
+// half as much when many connections each have little to read.
 type Reader interface {
-	// ReadOr is Read, but where that would wait it returns 0 and nil, and has resume
-	// called, once, when it is worth another try. One goroutine at a time may read.
+	// ReadOr is like Read, but instead of blocking it returns 0 and nil, and arranges one call of resume when a retry
+	// may succeed. Only one goroutine may read at a time.
 	ReadOr(p []byte, resume func(*workers.Worker)) (n int, err error)
 }
 
-// New returns the Conn that c is, or can be made into: one in memory, where
-// writing is cheaper than waking a goroutine, or a TCP connection of the operating
-// system. It returns nil if c can only wait, like one with TLS. One goroutine at a
-// time may write, be it to the Conn or to c.
+// New returns c as a Conn if it is an in-memory or a TCP connection, and nil if it can only block, as with TLS. cheap
+// is true in memory, where a write costs less than waking a goroutine. Only one goroutine may write at a time, whether
+// to the Conn or to c.
 func New(c net.Conn) (w Conn, cheap bool) {
 	switch c := c.(type) {
 	case Conn:
@@ -41,7 +40,7 @@ func New(c net.Conn) (w Conn, cheap bool) {
 // socket is a connection of the operating system, which never blocks in write(2).
 type socket struct {
 	raw   syscall.RawConn
-	write func(fd uintptr) (done bool) // made once
+	write func(fd uintptr) (done bool) // allocated once
 
 	p   []byte
 	n   int
@@ -55,7 +54,7 @@ func (s *socket) WriteNow(p []byte) (int, error) {
 	if err == nil {
 		err = s.err
 	}
-	if errors.Is(err, os.ErrDeadlineExceeded) { // of the last Write; the next one has its own
+	if errors.Is(err, os.ErrDeadlineExceeded) { // the last Write's deadline; the next sets its own
 		err = nil
 	}
 	return s.n, err

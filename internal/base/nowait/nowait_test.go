@@ -40,21 +40,21 @@ func pair(t *testing.T, n network) (near, far net.Conn) {
 	require.NoError(t, err)
 	far, err = l.Accept()
 	require.NoError(t, err)
-	for _, c := range []net.Conn{near, far} { // else the system lets them grow
+	for _, c := range []net.Conn{near, far} { // otherwise the system grows the buffers
 		if tcp, ok := c.(*net.TCPConn); ok {
 			require.NoError(t, tcp.SetWriteBuffer(64<<10))
 			require.NoError(t, tcp.SetReadBuffer(64<<10))
 		}
 	}
 	t.Cleanup(func() {
-		_ = near.Close() // some tests have
+		_ = near.Close() // some tests have closed it
 		_ = far.Close()
 	})
 	return near, far
 }
 
-// What a connection takes at once arrives, and what it does not take is the
-// caller's: nothing is lost or sent twice, with a Write in between or not.
+// The bytes that WriteNow accepts arrive, and the rest stay with the caller. Nothing is lost or sent twice, with or
+// without a Write in between.
 func TestWriteNow(t *testing.T) {
 	for name, n := range networks {
 		t.Run(name, func(t *testing.T) {
@@ -93,7 +93,7 @@ func TestWriteNow(t *testing.T) {
 	}
 }
 
-// A deadline that has passed is for the next Write to tell, or to move.
+// WriteNow ignores an expired deadline; the next Write reports or moves it.
 func TestPastDeadline(t *testing.T) {
 	for name, n := range networks {
 		t.Run(name, func(t *testing.T) {
@@ -121,7 +121,7 @@ func TestClosed(t *testing.T) {
 			near, _ := pair(t, n)
 			w, _ := nowait.New(near)
 			require.NoError(t, near.Close())
-			k, _ := w.WriteNow([]byte("x")) // it says why, or leaves that to Write
+			k, _ := w.WriteNow([]byte("x")) // the error may be left to Write
 			require.Zero(t, k)
 			_, err := near.Write([]byte("x"))
 			require.Error(t, err)

@@ -7,14 +7,13 @@ import (
 	"syscall"
 )
 
-// Gather is called between waking up and taking what there is to do. It lets
-// goroutines that are ready to run add to it: a batch costs little more than one,
-// and the first of a batch loses the time that the others need to ask.
+// Gather yields the processor. A consumer calls it between waking up and taking its queue, so that runnable goroutines
+// can add to the batch. A batch costs little more than one item, and the first item is delayed only while the others
+// are queued.
 func Gather() { runtime.Gosched() }
 
-// HungUp says whether an error of a connection means that the other side has closed
-// it. What a client had asked for is done all the same: the C client ends its session,
-// and with it its ephemerals, without waiting for the answer.
+// HungUp reports whether a connection's error means that the peer has closed it. A server still executes the requests
+// that it has read: the C client closes its session, and with it its ephemerals, without waiting for the response.
 func HungUp(err error) bool {
 	return errors.Is(err, io.EOF) || errors.Is(err, syscall.ECONNRESET) || errors.Is(err, syscall.EPIPE)
 }

@@ -18,7 +18,7 @@ func newSocket(c *net.TCPConn) Conn {
 		switch err {
 		case nil:
 			s.n = n
-		case syscall.EAGAIN, syscall.EINTR: // no room; or a Write does it
+		case syscall.EAGAIN, syscall.EINTR: // the buffer is full, or a Write will retry
 		default:
 			s.err = err
 		}

@@ -16,7 +16,8 @@ func requireValid(t *testing.T, replicas []int32, n int, brokers []int32) {
 	require.Subset(t, brokers, replicas)
 }
 
-// The assignments that Kafka's AdminUtils makes, from its own test (AdminTest, testReplicaAssignment): 5 brokers, 10 partitions, start and shift 0.
+// The assignments that Kafka's AdminUtils makes, from its own test (AdminTest, testReplicaAssignment): 5 brokers, 10
+// partitions, start and shift 0.
 func TestAssign(t *testing.T) {
 	want := [][]int32{
 		{0, 1, 2},

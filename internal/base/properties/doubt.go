@@ -8,11 +8,10 @@ import (
 	"unicode/utf8"
 )
 
-// Doubt tells what the author of a value seems to have meant otherwise than Java
-// reads it: quotes around it, a comment behind it, a backslash that is no escape, a next
-// line that was drawn into it. Such characters are meant if a backslash stands before
-// them. known says whether a key is one of this kind of file. The error does not repeat the
-// value, and names the fix; nil if the value says what it seems to say.
+// Doubt returns an error if the value's author probably meant something other than what Java reads: enclosing quotes, a
+// trailing comment, a backslash that is not an escape, or a continuation that swallowed the next line. A backslash
+// before such a character marks it as intended. known reports whether a key is valid in this kind of file. The error
+// names the fix and does not repeat the value.
 func (p *Property) Doubt(known func(key string) bool) error {
 	for _, line := range p.more {
 		if key, _ := cut(line); known(key) {
@@ -37,8 +36,7 @@ func (p *Property) Doubt(known func(key string) bool) error {
 	return nil
 }
 
-// quoted says whether there is a quote at either end, one that an editor made of
-// them, too.
+// quoted reports whether v has a quotation mark at either end, typographic ones included.
 func quoted(v string) bool {
 	first, _ := utf8.DecodeRuneInString(v)
 	last, _ := utf8.DecodeLastRuneInString(v)

@@ -7,8 +7,8 @@ import (
 	"strings"
 )
 
-// Last returns the entries that count, the last of each key, in the order of their lines and without blanks around their keys.
-// It calls replaced for an entry that gives a key another value than an earlier one.
+// Last returns the effective entries, the last of each key, in line order and with their keys trimmed. It calls
+// replaced for each entry that overrides an earlier one with another value.
 func Last(all []Property, replaced func(earlier, later *Property)) []*Property {
 	last := make(map[string]*Property, len(all))
 	for i := range all {
@@ -22,7 +22,7 @@ func Last(all []Property, replaced func(earlier, later *Property)) []*Property {
 	return slices.SortedFunc(maps.Values(last), func(a, b *Property) int { return a.Line - b.Line })
 }
 
-// Place returns "file:line: key: " to begin a message with, without the parts that are zero.
+// Place returns the message prefix "file:line: key: ", without the parts that are zero.
 func Place(file string, line int, key string) string {
 	if line > 0 {
 		file = fmt.Sprintf("%s:%d", file, line)
@@ -36,23 +36,22 @@ func Place(file string, line int, key string) string {
 	return file + key
 }
 
-// Nearest returns the known key that was perhaps meant: in another letter case, or with a slip or two. It is empty if there is none.
+// Nearest returns the known key that differs from key only in case or by a typo or two, or "" if there is none.
 func Nearest(key string, known []string) string {
 	nearest, least := "", min(2, len(key)/4)+1
 	for _, k := range known {
 		if max(len(k)-len(key), len(key)-len(k)) >= least {
 			continue
 		}
-		if d := slips(strings.ToLower(key), strings.ToLower(k)); d < least {
+		if d := editDistance(strings.ToLower(key), strings.ToLower(k)); d < least {
 			nearest, least = k, d
 		}
 	}
 	return nearest
 }
 
-// slips is how many letters have to be inserted, deleted or replaced to make one
-// word of another.
-func slips(a, b string) int {
+// editDistance returns the Levenshtein distance between a and b.
+func editDistance(a, b string) int {
 	row := make([]int, len(b)+1)
 	for j := range row {
 		row[j] = j

@@ -14,14 +14,12 @@ type Property struct {
 	Key, Value string
 
 	raw  string   // Value with its escapes
-	more []string // the lines on which it goes on
+	more []string // its continuation lines
 }
 
-// Parse reads Java's properties syntax from a text that Decode returned:
-// comments of # or !, a key that ends at the first =, : or blank that is not
-// escaped, lines that go on behind a backslash, and the escapes \t \n \r \f and
-// \uXXXX. Later entries of a key follow earlier ones; who reads them decides. The
-// error is an *Error.
+// Parse reads Java's properties syntax from a text that Decode returned: comments that start with # or !, keys that end
+// at the first unescaped =, : or blank, lines continued by a backslash, and the escapes \t \n \r \f and \uXXXX. It
+// returns all entries in order, repeated keys included. The error is an *Error.
 func Parse(text string) ([]Property, error) {
 	var all []Property
 	lines := strings.Split(text, "\n")
@@ -52,26 +50,25 @@ func Parse(text string) ([]Property, error) {
 	return all, nil
 }
 
-// ByJava is the value as a program in Java has it that reads a file as bytes: each
-// of them is a character of ISO-8859-1.
+// ByJava returns the value as a Java program sees it that reads the file as ISO-8859-1, one character for each byte.
 func (p *Property) ByJava() string {
 	characters := make([]rune, len(p.raw))
 	for i := range len(p.raw) {
 		characters[i] = rune(p.raw[i])
 	}
-	value, _ := unescape(string(characters)) // Parse has done so
+	value, _ := unescape(string(characters)) // Parse has checked the escapes
 	return value
 }
 
 const blanks = " \t\f"
 
-// continues says whether a line ends in an odd number of backslashes.
+// continues reports whether a line ends in an odd number of backslashes.
 func continues(line string) bool {
 	n := len(line) - len(strings.TrimRight(line, `\`))
 	return n%2 == 1
 }
 
-// cut parts a logical line at the first separator that is not escaped.
+// cut splits a logical line at the first unescaped separator.
 func cut(line string) (key, value string) {
 	end := len(line)
 	for i := 0; i < len(line); i++ {
@@ -91,8 +88,7 @@ func cut(line string) (key, value string) {
 	return line[:end], rest
 }
 
-// unescape resolves the escapes of a key or a value. Errors do not repeat it: it may
-// be a password.
+// unescape resolves the escapes of a key or a value. Errors do not repeat the text, which may be a password.
 func unescape(s string) (string, error) {
 	if !utf8.ValidString(s) {
 		return "", errors.New(`is not UTF-8: save the file in that encoding, or write \uXXXX for what is not ASCII`)
@@ -108,7 +104,7 @@ func unescape(s string) (string, error) {
 		}
 		i++
 		if i == len(s) {
-			break // a last backslash with nothing behind it is dropped
+			break // a trailing backslash is dropped
 		}
 		switch s[i] {
 		case 't':

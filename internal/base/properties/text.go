@@ -1,6 +1,5 @@
-// Package properties reads the text files that people write: in the encoding in
-// which their editor saved them, and in the syntax of Java's properties, in which
-// the configuration files of ZooKeeper and Kafka are written.
+// Package properties reads hand-written text files in whichever encoding the editor saved them, and parses Java's
+// properties syntax, which the configuration files of ZooKeeper and Kafka use.
 package properties
 
 import (
@@ -13,10 +12,10 @@ import (
 	"unicode/utf16"
 )
 
-// ErrTooLong is returned for a file that is longer than its reader allows.
+// ErrTooLong is returned for a file that exceeds the caller's limit.
 var ErrTooLong = errors.New("too long")
 
-// The marks that tell an encoding, by the byte order of their two or three bytes.
+// The byte-order marks.
 const (
 	markUTF8    = "\xef\xbb\xbf"
 	markUTF16LE = "\xff\xfe"
@@ -35,11 +34,9 @@ func ReadText(r io.Reader, bytesMax int) (string, error) {
 	return Decode(data)
 }
 
-// Decode returns a text in UTF-8, without byte-order marks and with a line feed at
-// the end of each line. It may be in UTF-16 if its mark says so. Bytes without a
-// mark are returned as they are, though they may be in an older encoding: who needs
-// characters checks that they are UTF-8. A NUL is an error: no text has one, but UTF-16
-// without its mark does.
+// Decode returns data as UTF-8, without byte-order marks and with line feeds as line endings. It converts UTF-16 that
+// has a byte-order mark. It does not convert data without a mark, which may be in a legacy encoding, so a caller that
+// needs characters must check for valid UTF-8. A NUL is an error, because it indicates UTF-16 without a mark.
 func Decode(data []byte) (string, error) {
 	text := string(data)
 	switch {
@@ -48,7 +45,7 @@ func Decode(data []byte) (string, error) {
 	case bytes.HasPrefix(data, []byte(markUTF16BE)):
 		text = fromUTF16(data, binary.BigEndian)
 	}
-	// A mark within a text is that of a file that was appended to another one.
+	// A byte-order mark inside the text comes from concatenated files.
 	text = strings.NewReplacer("\r\n", "\n", "\r", "\n", markUTF8, "").Replace(text)
 	if before, _, ok := strings.Cut(text, "\x00"); ok {
 		return "", &Error{Line: 1 + strings.Count(before, "\n"), Err: errors.New("has a NUL in it: save the file as UTF-8")}
@@ -56,7 +53,7 @@ func Decode(data []byte) (string, error) {
 	return text, nil
 }
 
-// HasMark says whether data begins as a text in one of the encodings of Unicode.
+// HasMark reports whether data starts with a byte-order mark.
 func HasMark(data []byte) bool {
 	for _, mark := range []string{markUTF8, markUTF16LE, markUTF16BE} {
 		if bytes.HasPrefix(data, []byte(mark)) {
@@ -66,7 +63,7 @@ func HasMark(data []byte) bool {
 	return false
 }
 
-// fromUTF16 leaves the mark and a last odd byte away.
+// fromUTF16 converts UTF-16, dropping the byte-order mark and a trailing odd byte.
 func fromUTF16(data []byte, order binary.ByteOrder) string {
 	var units []uint16
 	for i := 2; i+1 < len(data); i += 2 {
@@ -75,10 +72,10 @@ func fromUTF16(data []byte, order binary.ByteOrder) string {
 	return string(utf16.Decode(units))
 }
 
-// Error is what is wrong in one place of a text.
+// Error is an error at a line of a text.
 type Error struct {
 	Line int    // from 1
-	Key  string // empty: not that of a key
+	Key  string // empty if the error concerns no key
 	Err  error
 }
 
@@ -89,5 +86,5 @@ func (e *Error) Error() string {
 	return fmt.Sprintf("line %d: %s: %v", e.Line, e.Key, e.Err)
 }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }

@@ -2,9 +2,10 @@ package sendfile
 
 import "os"
 
-// Source is what a vfs.File may implement besides. A wrapper that changes the bytes, or has to see every read, does not.
+// Source is an optional interface of a vfs.File. A wrapper that changes the bytes, or must see every read, must not
+// implement it.
 type Source interface {
-	// SendfileSource returns the file of the operating system that has the same bytes at the same places, or nil.
+	// SendfileSource returns the OS file that has the same bytes at the same offsets, or nil.
 	SendfileSource() *os.File
 }
 

@@ -9,8 +9,9 @@ import (
 
 const supported = true
 
-// Send sends up to n bytes at off of f, which may be nil, if w is a TCP connection. The caller reads and writes the rest, and
-// so learns of any error. The socket refers to the file's pages until its peer has them: they must never be overwritten.
+// Send sends up to n bytes of f from offset off, if f is not nil and w is a TCP connection. The caller copies the rest
+// itself, which also surfaces any error. The socket refers to the file's pages until the peer has received them, so
+// they must never be overwritten.
 func Send(w io.Writer, f *os.File, off, n int64) (sent int64) {
 	c, ok := w.(*net.TCPConn)
 	if !ok || f == nil {

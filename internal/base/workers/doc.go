@@ -1,8 +1,6 @@
-// Package workers runs functions for many who seldom have something to do, on few
-// goroutines.
+// Package workers runs the callbacks of many mostly idle connections on a few goroutines.
 //
-// A goroutine of its own for each of a thousand connections costs more than what
-// one message asks of it: it has to be scheduled, and its stack is in no cache. A
-// pool's goroutines are warm. They are as good as ones of one's own in this: who
-// says that it may block (Worker.MayBlock) keeps nobody else waiting.
+// With a goroutine for each of a thousand connections, scheduling it and loading its cold stack cost more than handling
+// a message. A pool's goroutines stay in the CPU cache. A callback may still block: once it has called Worker.MayBlock,
+// it delays no other callback.
 package workers

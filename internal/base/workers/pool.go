@@ -9,60 +9,60 @@ import (
 )
 
 const (
-	idleMax     = 4        // goroutines that stay with nothing to do
-	backlog     = 4        // functions queued for each goroutine on its way, above which another one comes
-	queueMax    = 4096     // functions that an empty queue keeps room for
+	idleMax     = 4        // idle goroutines that are kept
+	backlog     = 4        // queued functions for each active goroutine, above which another is woken
+	queueMax    = 4096     // capacity that an empty queue keeps
 	bufferBytes = 32 << 10 // of Worker.Buffer
 )
 
-// Pool is a queue of functions and the goroutines that run them, which are there
-// while it has members. Use New. All methods are safe for concurrent use.
+// Pool is a queue of functions and the goroutines that run them. Idle goroutines end when the pool has no members.
+// Create one with New. All methods are safe for concurrent use.
 type Pool struct {
 	mu struct {
 		sync.Mutex
-		wanted  sync.Cond // called is not 0, or members is
+		wanted  sync.Cond // signalled when called > 0 or members == 0
 		queue   []func(*Worker)
 		head    int // queue[:head] has been taken
-		idle    int // that wait
-		called  int // of them, those who are to come
+		idle    int // goroutines that wait on wanted
+		called  int // idle goroutines that have been signalled
 		members int
 	}
-	// coming is how many goroutines will look at the queue, whatever they run before. It is
-	// changed under mu, but for MayBlock.
-	coming    atomic.Int32
-	comingMax int32 // as many as can run at once
+	// active counts the goroutines that will return to the queue without blocking. It changes under mu, except in
+	// MayBlock.
+	active    atomic.Int32
+	activeMax int32 // GOMAXPROCS
 }
 
 // Worker is one of a pool's goroutines, or any other one that does the same work.
 type Worker struct {
-	// Goroutine is its number, see GoroutineID.
+	// Goroutine is the worker's GoroutineID.
 	Goroutine uint64
-	// Buffer is for what is read on it, and free again while callbacks run. A worker of no
-	// pool has none until somebody makes one.
+	// Buffer is scratch space for reads on this goroutine, and is free again while callbacks run. For a worker without
+	// a pool it is nil until a user allocates it.
 	Buffer []byte
 
-	pool  *Pool // nil: of none
-	alone bool  // it may block
+	pool     *Pool // may be nil
+	mayBlock bool  // MayBlock was called
 }
 
 // New returns a pool without members.
 func New() *Pool {
-	c := &Pool{comingMax: int32(runtime.GOMAXPROCS(0))}
+	c := &Pool{activeMax: int32(runtime.GOMAXPROCS(0))}
 	c.mu.wanted.L = &c.mu.Mutex
 	return c
 }
 
-// Self is the calling goroutine as a worker of no pool.
+// Self returns the calling goroutine as a worker without a pool.
 func Self() *Worker { return &Worker{Goroutine: GoroutineID()} }
 
-// Join adds a member, who may call Run until it leaves.
+// Join adds a member, which may call Run until it leaves.
 func (c *Pool) Join() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.members++
 }
 
-// Leave ends a Join. What is queued still runs.
+// Leave removes a member. Queued functions still run.
 func (c *Pool) Leave() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -71,20 +71,19 @@ func (c *Pool) Leave() {
 	}
 }
 
-// Run has a goroutine call fn. It does not wait, and may be called with locks held
-// that fn takes.
+// Run queues fn for a goroutine of the pool. It does not block, so the caller may hold locks that fn takes.
 func (c *Pool) Run(fn func(*Worker)) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	c.mu.queue = append(c.mu.queue, fn)
-	if coming := c.coming.Load(); coming < c.comingMax && len(c.mu.queue)-c.mu.head > backlog*int(coming) {
+	if active := c.active.Load(); active < c.activeMax && len(c.mu.queue)-c.mu.head > backlog*int(active) {
 		c.callLocked()
 	}
 }
 
-// callLocked has one more goroutine look at the queue.
+// callLocked wakes or starts one more goroutine.
 func (c *Pool) callLocked() {
-	c.coming.Add(1)
+	c.active.Add(1)
 	if c.mu.idle > c.mu.called {
 		c.mu.called++
 		c.mu.wanted.Signal()
@@ -93,25 +92,25 @@ func (c *Pool) callLocked() {
 	go c.work()
 }
 
-// MayBlock says that the function which h runs may block from now on, or end its
-// goroutine. Until then it must not: others may wait for it to return.
+// MayBlock declares that the function which h is running may block, or end its goroutine, from now on. Before this call
+// it must not, because other functions may be queued behind it.
 func (h *Worker) MayBlock() {
-	if h.pool == nil || h.alone {
+	if h.pool == nil || h.mayBlock {
 		return
 	}
-	h.alone = true
+	h.mayBlock = true
 	c := h.pool
-	if c.coming.Add(-1) > 0 {
+	if c.active.Add(-1) > 0 {
 		return
 	}
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if c.coming.Load() == 0 && c.mu.head < len(c.mu.queue) {
+	if c.active.Load() == 0 && c.mu.head < len(c.mu.queue) {
 		c.callLocked()
 	}
 }
 
-// work is a goroutine of the pool. It holds no lock around fn, which may panic or end it.
+// work is a goroutine of the pool. It holds no lock around fn, which may panic or end the goroutine.
 func (c *Pool) work() {
 	h := &Worker{Goroutine: GoroutineID(), Buffer: make([]byte, bufferBytes), pool: c}
 	for fn := c.next(h); fn != nil; fn = c.next(h) {
@@ -119,19 +118,19 @@ func (c *Pool) work() {
 	}
 }
 
-// next waits for what h is to run. It returns nil if h is to end.
+// next waits for h's next function. It returns nil if h must end.
 func (c *Pool) next(h *Worker) func(*Worker) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if h.alone {
-		h.alone = false
-		c.coming.Add(1)
+	if h.mayBlock {
+		h.mayBlock = false
+		c.active.Add(1)
 	}
 	for {
 		if fn := c.takeLocked(); fn != nil {
 			return fn
 		}
-		c.coming.Add(-1)
+		c.active.Add(-1)
 		if !c.waitLocked() {
 			return nil
 		}
@@ -152,7 +151,7 @@ func (c *Pool) takeLocked() func(*Worker) {
 	return fn
 }
 
-// waitLocked waits until the goroutine is called. It is false if it is to end.
+// waitLocked waits until the goroutine is signalled. It returns false if the goroutine must end.
 func (c *Pool) waitLocked() bool {
 	if c.mu.idle >= idleMax {
 		return false
@@ -169,8 +168,7 @@ func (c *Pool) waitLocked() bool {
 	return true
 }
 
-// GoroutineID is the number in "goroutine 17 [running]:" of the caller. It costs a
-// microsecond.
+// GoroutineID returns the caller's number, as in "goroutine 17 [running]:". It takes about a microsecond.
 func GoroutineID() uint64 {
 	var buf [48]byte
 	b := bytes.TrimPrefix(buf[:runtime.Stack(buf[:], false)], []byte("goroutine "))

@@ -12,8 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
-// Whatever is queued runs once, and when the last member has left nobody stays: the
-// bubble would not end.
+// Every queued function runs once. No goroutine outlives the last member, or the bubble would not end.
 func TestEverythingRuns(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := workers.New()
@@ -40,8 +39,7 @@ func TestEverythingRuns(t *testing.T) {
 	})
 }
 
-// Functions that wait for one another, a hundred deep, keep nobody waiting: each may
-// have a goroutine for as long as it likes.
+// A chain of a hundred functions that wait for one another completes, because each gets its own goroutine.
 func TestBlockedHinderNobody(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		c := workers.New()
@@ -54,7 +52,7 @@ func TestBlockedHinderNobody(t *testing.T) {
 		for i := range n {
 			c.Run(func(h *workers.Worker) {
 				h.MayBlock()
-				h.MayBlock() // said again, it changes nothing
+				h.MayBlock() // a second call changes nothing
 				<-done[i+1]
 				close(done[i])
 			})
@@ -96,6 +94,6 @@ func TestHandKnowsItsGoroutine(t *testing.T) {
 	got := <-ids
 	require.Equal(t, got[1], got[0])
 	require.NotEqual(t, workers.GoroutineID(), got[0])
-	workers.Self().MayBlock() // a goroutine of nobody's pool may do so anyway
+	workers.Self().MayBlock() // harmless without a pool
 	require.Equal(t, workers.GoroutineID(), workers.Self().Goroutine)
 }

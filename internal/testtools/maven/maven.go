@@ -16,7 +16,7 @@ var ErrUnavailable = errors.New("unavailable")
 // fetchTimeout bounds one run of Maven.
 const fetchTimeout = 5 * time.Minute
 
-// KafkaPOM names a release of Apache Kafka's broker.
+// KafkaPOM returns a POM that depends on a release of Apache Kafka's broker.
 func KafkaPOM(release string) string {
 	return `<project xmlns="http://maven.apache.org/POM/4.0.0"><modelVersion>4.0.0</modelVersion>
 <groupId>interop</groupId><artifactId>kafka</artifactId><version>1</version><packaging>pom</packaging><dependencies>

@@ -10,7 +10,7 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestJars has scripts stand for java and mvn: a fetch that failed is tried again, one that succeeded is not.
+// TestJars replaces java and mvn with scripts. A failed fetch is retried, and a successful one is not repeated.
 func TestJars(t *testing.T) {
 	dir := t.TempDir()
 	for _, name := range []string{"PATH", "HOME", "XDG_CACHE_HOME"} {

@@ -53,7 +53,7 @@ type Cmd struct {
 	t *testing.T
 }
 
-// Has says whether the command has a bare argument word, or one called name.
+// Has reports whether the command has name as a positional argument or as name=value.
 func (c *Cmd) Has(name string) bool {
 	return slices.ContainsFunc(c.Args, func(a Arg) bool {
 		return a.Name == name || a.Name == "" && a.Value == name
@@ -157,8 +157,8 @@ func Run(t *testing.T, file string, fn func(t *testing.T, c *Cmd) string) {
 	}
 }
 
-// parser walks the lines of a file once and copies to out what is not
-// expectation, so that a rewrite keeps comments and input as they were.
+// parser reads a file's lines once. It copies everything but the expected output to out, so that a rewrite keeps
+// comments and input.
 type parser struct {
 	t     *testing.T
 	file  string
@@ -202,8 +202,8 @@ func (p *parser) next() (c *Cmd, want string, ok bool) {
 	return c, p.expected(), true
 }
 
-// expected reads the output behind a separator: to the next blank line, or, if
-// a second separator follows at once, to the next two in a row.
+// expected reads the output after a separator: up to the next blank line or, if the separator is doubled, up to the
+// next doubled one.
 func (p *parser) expected() string {
 	framed := p.at < len(p.lines) && p.lines[p.at] == separator
 	if framed {

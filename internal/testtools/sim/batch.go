@@ -38,11 +38,11 @@ type Batch struct {
 	Run func(e *Engine) error
 }
 
-// Report is what a range of seeds came to.
+// Report is the result of a range of seeds.
 type Report struct {
 	Seeds   int
 	Steps   uint64
-	Virtual time.Duration // in all
+	Virtual time.Duration // summed over the seeds
 	Marks   map[string]uint64
 	Failed  []Failure // ordered by seed; at most a few, since a batch stops soon after a failure
 }
@@ -53,9 +53,9 @@ type Failure struct {
 	Err  error
 }
 
-// Test runs the seeds of the flag, or b.Seeds, logs the report, and fails t as
-// the type says. A failed seed is run again with a trace, which goes to t's
-// artifact directory, its end to the log.
+// Test runs the seeds of the flag -seeds, or else b.Seeds, and logs the report. It fails t for a failed seed or a
+// missed mark. It replays the first failed seed with a trace, which it writes to t's artifact directory and whose end
+// it logs.
 func (b Batch) Test(t *testing.T) {
 	t.Helper()
 	spec := b.Seeds

@@ -1,5 +1,5 @@
 // Package sim runs pure state machines against each other on virtual time: one
-// goroutine, one seed, and from the seed everything follows.
+// goroutine, and one seed that determines the whole run.
 //
 // An Engine is a heap of events. A Net carries messages between numbered nodes
 // and loses, delays, duplicates and cuts them; a Nemesis draws, for each seed,
@@ -21,5 +21,5 @@
 // Rules for what is simulated: randomness only from Engine.Rand, time only from
 // Engine.Now, no goroutines, and no map order that reaches a decision.
 //
-// An Engine and all that hangs on it belong to one goroutine.
+// An Engine, its Net and its Nemesis belong to one goroutine.
 package sim

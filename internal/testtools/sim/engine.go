@@ -9,8 +9,7 @@ import (
 	"time"
 )
 
-// Actor is told of events that were scheduled for it; arg is what it passed. It
-// spares the closure that After needs.
+// Actor receives the events that Engine.Wake scheduled for it. Unlike After, this allocates no closure.
 type Actor interface {
 	Act(arg uint64)
 }
@@ -111,7 +110,7 @@ func (e *Engine) Count(name string, n uint64) { e.marks[name] += n }
 // Marked returns how often name was marked.
 func (e *Engine) Marked(name string) uint64 { return e.marks[name] }
 
-// Tracing reports whether Tracef writes anywhere, for arguments that cost.
+// Tracing reports whether tracing is on, so that callers can avoid computing expensive arguments.
 func (e *Engine) Tracing() bool { return e.trace != nil }
 
 // TraceTo makes Tracef write to w; nil turns it off.

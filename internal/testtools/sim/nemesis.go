@@ -13,8 +13,8 @@ type Fault struct {
 	Mean time.Duration
 	// Do strikes, and reports whether it had an effect.
 	Do func(r *rand.Rand) bool
-	// Always puts the fault into every seed's set, in every period, whatever the
-	// limit: for what ends other faults.
+	// Always enables the fault in every seed and period, regardless of the limit. It is for actions that end other
+	// faults.
 	Always bool
 }
 
@@ -44,7 +44,7 @@ func NewNemesis(e *Engine, until time.Duration, limit int, faults []Fault) *Neme
 	return n
 }
 
-// draw picks each fault with probability one half, but at least one that is not there always.
+// draw picks each fault with probability one half, and at least one that is not marked Always.
 func (n *Nemesis) draw(faults []Fault) {
 	var idle []Fault
 	picked := false

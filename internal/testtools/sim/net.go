@@ -106,8 +106,8 @@ func (n *Net[M]) Calm() {
 	clear(n.paused)
 }
 
-// Send sends m. What is sent to a node that is down, or that crashed while it
-// was on its way, comes back as a reset, or vanishes if that node vanished silently.
+// Send sends m. If the receiver is down or crashes while m is in flight, the sender gets a reset, unless the receiver
+// went down silently.
 func (n *Net[M]) Send(from, to int, m M) {
 	invariant.Check(from != to, "node %d sends to itself", from)
 	if n.links[from*n.n+to].cut {
@@ -165,7 +165,7 @@ func (n *Net[M]) Act(i uint64) {
 	}
 }
 
-// refuse tells who that there is nobody at dead.
+// refuse sends node who a reset from node dead.
 func (n *Net[M]) refuse(dead, who int) {
 	if n.down[who] || n.silent[dead] || n.links[dead*n.n+who].cut {
 		return
@@ -183,8 +183,7 @@ func (n *Net[M]) ResetConn(a, b int) {
 	n.refuse(b, a)
 }
 
-// Down crashes node x: its connections break and those who write to it are
-// refused, unless it vanishes silently.
+// Down crashes node x. Its connections break and senders are refused, unless it goes down silently.
 func (n *Net[M]) Down(x int) {
 	if n.down[x] {
 		return

@@ -1,5 +1,6 @@
-// Package testwatch is what mqtest and zktest share: a log in the test's output, and a watch for servers that a test starts and does not close.
-// It does not import testing, since mq and zk tell it of every start. Outside of tests that costs a look into an empty map.
+// Package testwatch holds what mqtest and zktest share: a logger that writes to the test's output, and a check for
+// servers that a test starts and does not close. It does not import testing, because mq and zk report every start to
+// it. Outside tests that costs a lookup in an empty map.
 package testwatch
 
 import (
@@ -14,7 +15,7 @@ import (
 	"sync"
 )
 
-// Test is a part of testing.TB.
+// Test is the subset of testing.TB that this package needs.
 type Test interface {
 	Cleanup(func())
 	Errorf(format string, args ...any)
@@ -34,7 +35,8 @@ func (o *output) Write(p []byte) (int, error) {
 	return o.w.Write(p)
 }
 
-// Logger writes to the test's output until mute is called, which must happen before the test ends. A benchmark, whose output is always printed, gets no log.
+// Logger writes to the test's output until mute is called, which must happen before the test ends. A benchmark, whose
+// output is always printed, gets no log.
 func Logger(t Test) (log *slog.Logger, mute func()) {
 	if _, benchmark := t.(interface{ ResetTimer() }); benchmark {
 		return nil, func() {}
@@ -58,7 +60,7 @@ type watch struct {
 	started []started
 }
 
-// watches are by the goroutine of their test, so that parallel tests are not blamed for each other.
+// watches is keyed by the test's goroutine, so that parallel tests are not blamed for each other's servers.
 var watches = struct {
 	sync.Mutex
 	m map[string]*watch
@@ -74,8 +76,8 @@ func goroutines() (numbers []string) {
 	return numbers
 }
 
-// Watch names, at the end of the test, what its goroutine and those that it creates start from now on and leave running. With strict that fails the
-// test, and is closed.
+// Watch reports, at the end of the test, the servers that were started after this call and still run. It covers the
+// test's goroutine and the goroutines that it creates. With strict, such a server fails the test and is closed.
 func Watch(t Test, strict bool) {
 	id, w := goroutines()[0], &watch{strict: strict}
 	watches.Lock()
@@ -95,7 +97,8 @@ func Watch(t Test, strict bool) {
 	})
 }
 
-// report goes backwards: a cluster has finished starting after its own ensemble, which was started from the same line.
+// report goes through the servers backwards, because a cluster finishes starting after its own ensemble, which has the
+// same call site.
 func (w *watch) report(t Test) {
 	last := ""
 	for _, s := range slices.Backward(w.started) {
@@ -113,7 +116,7 @@ func (w *watch) report(t Test) {
 	}
 }
 
-// Started tells of a start. ended returns an error once it does not run any more.
+// Started records that a server was started. ended must return an error once the server has stopped.
 func Started(what string, ended, close func() error) {
 	watches.Lock()
 	defer watches.Unlock()
@@ -128,7 +131,7 @@ func Started(what string, ended, close func() error) {
 	}
 }
 
-// caller is the innermost line outside of the libraries.
+// caller returns the innermost call site outside the libraries.
 func caller() string {
 	pcs := make([]uintptr, 32)
 	frames := runtime.CallersFrames(pcs[:runtime.Callers(1, pcs)])
