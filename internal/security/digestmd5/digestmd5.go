@@ -10,13 +10,13 @@ import (
 	"strings"
 )
 
-// What servers of ZooKeeper are called under this mechanism, whatever their hosts.
+// Every ZooKeeper server uses this realm and URI, whatever its host name.
 const (
 	Realm = "zk-sasl-md5"
 	URI   = "zookeeper/" + Realm
 )
 
-// Tokens that are longer are not looked at.
+// Longer tokens are rejected without being parsed.
 const (
 	ChallengeBytesMax = 2048
 	ResponseBytesMax  = 4096
@@ -29,16 +29,15 @@ const (
 	protection = "auth"
 )
 
-// ErrRefused is what a wrong name, password or proof comes to, and a token that is
-// not made as it should be.
+// ErrRefused is returned for a wrong user name, password or proof, and for a malformed token.
 var ErrRefused = errors.New("DIGEST-MD5: refused")
 
 func refused(format string, args ...any) error {
 	return fmt.Errorf("%w: %s", ErrRefused, fmt.Sprintf(format, args...))
 }
 
-// Key is the hash of a user's name, realm and password: what either side needs of
-// them. It is as secret as the password.
+// Key is the hash of a user's name, realm and password, which is all that either side needs. It is as secret as the
+// password.
 type Key [md5.Size]byte
 
 // NewKey returns a user's key.
@@ -46,8 +45,8 @@ func NewKey(user, realm, password string) Key {
 	return md5.Sum([]byte(latin1(user) + ":" + latin1(realm) + ":" + latin1(password)))
 }
 
-// latin1 is s in ISO 8859-1 if that has all its characters, else s as it is: the
-// RFC hashes what it can as if there were no UTF-8.
+// latin1 converts s to ISO 8859-1 if that has all its characters, and otherwise returns s unchanged. The RFC requires
+// this before hashing.
 func latin1(s string) string {
 	b := make([]byte, 0, len(s))
 	for _, r := range s {
@@ -59,15 +58,14 @@ func latin1(s string) string {
 	return string(b)
 }
 
-// exchange is what the responses of both sides are made of.
+// exchange holds the inputs from which both sides compute their digests.
 type exchange struct {
 	key                Key
 	nonce, cnonce, uri string
-	authzid            *string // whom the client wants to act as; nil: not said
+	authzid            *string // the identity that the client wants to act as; nil if absent
 }
 
-// response is the value of the client's response, with the method "AUTHENTICATE",
-// or of the server's proof, with an empty one.
+// response computes the client's digest if method is "AUTHENTICATE", and the server's proof if method is empty.
 func (e *exchange) response(method string) string {
 	a1 := string(e.key[:]) + ":" + e.nonce + ":" + e.cnonce
 	if e.authzid != nil {
@@ -83,17 +81,15 @@ func hash(s string) string {
 
 const clientMethod = "AUTHENTICATE"
 
-// Challenge is a server's first token. The nonce must be random and may not have a
-// quote or a backslash in it.
+// Challenge returns a server's first token. The nonce must be random and must not contain a quote or a backslash.
 func Challenge(nonce string) []byte {
 	return fmt.Appendf(nil, `realm="%s",nonce="%s",charset=%s,algorithm=%s`, Realm, nonce, charset, algorithm)
 }
 
-// Verify checks the response to Challenge(nonce) and returns which of the users it
-// is from, and the proof for the client that the server knows the password. As in
-// Apache ZooKeeper whom the client wants to act as (authzid) does not count: it is
-// who knows the password. The time it takes does not tell whether a user exists,
-// nor how wrong a response is. An error is ErrRefused.
+// Verify checks a client's response to Challenge(nonce). It returns the authenticated user and the token that proves to
+// the client that the server knows the password. Like Apache ZooKeeper, it does not let authzid change the client's
+// identity. Its running time reveals neither whether a user exists nor how wrong a response is. Every error wraps
+// ErrRefused.
 func Verify(nonce string, response []byte, users map[string]Key) (user string, proof []byte, err error) {
 	d, err := parse(response, ResponseBytesMax, "username", "realm", "nonce", "cnonce", "nc", "qop", "digest-uri", "response", "charset", "authzid")
 	if err != nil {
@@ -118,7 +114,7 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 		return "", nil, refused("not a response to the challenge")
 	}
 	user = d["username"]
-	key, known := users[user] // of one unknown all is done as with the key 0
+	key, known := users[user] // an unknown user takes the same path with a zero key
 	e := exchange{key: key, nonce: nonce, cnonce: d["cnonce"], uri: d["digest-uri"]}
 	if id, there := d["authzid"]; there {
 		e.authzid = &id
@@ -130,8 +126,8 @@ func Verify(nonce string, response []byte, users map[string]Key) (user string, p
 	return user, []byte("rspauth=" + e.response("")), nil
 }
 
-// Respond answers a server's challenge. cnonce is the client's own nonce, as
-// Challenge's. The proof is what CheckProof is to find in the server's next token.
+// Respond returns the client's response to a challenge. cnonce is the client's nonce, with the same requirements as
+// that of Challenge. Pass proof to CheckProof together with the server's next token.
 func Respond(challenge []byte, user, password, cnonce string) (response []byte, proof string, err error) {
 	d, err := parse(challenge, ChallengeBytesMax, "realm", "nonce", "qop", "charset", "algorithm")
 	if err != nil {

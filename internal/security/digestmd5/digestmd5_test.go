@@ -22,7 +22,7 @@ func TestExampleOfTheRFC(t *testing.T) {
 	require.Equal(t, "ea40f60335c427b5527b84dbabcdfffd", e.response(""))
 }
 
-// As Java's server writes it for Apache ZooKeeper 3.9.5.
+// The challenge is the one that Apache ZooKeeper 3.9.5 sends.
 func TestChallenge(t *testing.T) {
 	require.Equal(t, `realm="zk-sasl-md5",nonce="n",charset=utf-8,algorithm=md5-sess`, string(Challenge("n")))
 }
@@ -42,14 +42,14 @@ func TestBothSides(t *testing.T) {
 	}
 }
 
-// Java hashes what ISO 8859-1 has as such, and all else as UTF-8.
+// Java hashes a text as ISO 8859-1 if it can, and otherwise as UTF-8.
 func TestCharacters(t *testing.T) {
 	require.Equal(t, "gr\xfcn", latin1("grün"))
 	require.Equal(t, "猫ü", latin1("猫ü"))
 	require.Equal(t, "\xff\xfe", latin1("\xff\xfe"), "not UTF-8: as it is")
 }
 
-// with is a right response of bob, edited.
+// with returns a valid response of the user bob with the given edits applied.
 func with(t *testing.T, edit ...string) []byte {
 	response, _, err := Respond(Challenge(testNonce), "bob", "secret", "c")
 	require.NoError(t, err)
@@ -109,7 +109,7 @@ func TestRefused(t *testing.T) {
 	require.ErrorIs(t, err, ErrRefused)
 }
 
-// What a client need not say, or may say in another way.
+// The server accepts responses that omit optional directives or spell them differently.
 func TestAccepted(t *testing.T) {
 	for name, token := range map[string][]byte{
 		"no count":      with(t, "nc=00000001,", ""),
@@ -153,8 +153,8 @@ func TestOddChallenges(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// No token makes either side panic, or in without the password; what a client
-// answers to a server's challenge is a token that can be read.
+// No token makes either side panic or authenticates without the password, and a client's response to any challenge can
+// be parsed.
 func FuzzTokens(f *testing.F) {
 	right, _, err := Respond(Challenge(testNonce), "bob", "secret", "c")
 	require.NoError(f, err)

@@ -1,6 +1,5 @@
-// Package digestmd5 is the SASL mechanism DIGEST-MD5 (RFC 2831) as clients and
-// servers of Apache ZooKeeper speak it: initial authentication with the quality of
-// protection auth, in one realm and for one URI that all of them share.
+// Package digestmd5 implements the SASL mechanism DIGEST-MD5 (RFC 2831) as Apache ZooKeeper's clients and servers use
+// it: initial authentication only, with the quality of protection "auth" and a fixed realm and URI.
 //
 //	client                         server
 //	empty token                →
@@ -9,12 +8,11 @@
 //	                           ←   Verify's proof that it knows the password, too
 //	CheckProof
 //
-// A nonce is drawn by the caller, for one attempt, and never used again.
+// The caller generates a new nonce for each attempt and never reuses one.
 //
-// The mechanism is weak: who listens can try out passwords at the speed of MD5, who
-// sits in between can take the session over once it is authenticated, and what
-// servers keep (Key) is as good as the password. RFC 6331 has retired it. Let TLS
-// carry it.
+// The mechanism is weak, and RFC 6331 has retired it. An eavesdropper can test passwords at the speed of MD5, a man in
+// the middle can take over the authenticated session, and the Key that servers store is as good as the password. Use it
+// over TLS.
 //
 // The package is pure: tokens in, tokens out.
 package digestmd5

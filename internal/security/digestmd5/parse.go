@@ -7,9 +7,8 @@ import (
 
 const blanks = " \t\r\n"
 
-// parse reads a token's directives, name=value or name="value" with commas or
-// blanks between them. It keeps those with the given names, each of which may be
-// there once.
+// parse parses a token's directives, name=value or name="value", separated by commas or white space. It returns those
+// with the given names, each of which may occur only once.
 func parse(token []byte, bytesMax int, names ...string) (map[string]string, error) {
 	if len(token) > bytesMax {
 		return nil, refused("a token of %d bytes", len(token))
@@ -41,8 +40,8 @@ func parse(token []byte, bytesMax int, names ...string) (map[string]string, erro
 	}
 }
 
-// cutValue takes a value from the front of s. A quoted one must end, and a blank, a
-// comma or nothing follow it.
+// cutValue splits a value off the front of s. A quoted value must be closed and be followed by white space, a comma or
+// the end.
 func cutValue(s string) (value, rest string, ok bool) {
 	if s == "" || s[0] != '"' {
 		end := strings.IndexAny(s, blanks+",")

@@ -1,4 +1,4 @@
-// Package jaas reads login configurations of Java, in which servers and clients name their users and passwords for SASL.
+// Package jaas parses Java's JAAS login configurations, which hold the SASL users and passwords of servers and clients.
 package jaas
 
 import (
@@ -14,10 +14,10 @@ type Module struct {
 	Options map[string]string
 }
 
-// File is a login configuration: its modules, by the names of their sections.
+// File is a login configuration. It maps the name of each section to its modules.
 type File map[string][]Module
 
-// Error is what is wrong with a line.
+// Error is a syntax error with its line number.
 type Error struct {
 	Line int
 	Err  error
@@ -25,7 +25,7 @@ type Error struct {
 
 func (e *Error) Error() string { return fmt.Sprintf("line %d: %v", e.Line, e.Err) }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the underlying error.
 func (e *Error) Unwrap() error { return e.Err }
 
 // Parse reads sections of the form
@@ -35,7 +35,7 @@ func (e *Error) Unwrap() error { return e.Err }
 //	    option="value" …;
 //	};
 //
-// with comments of C. Errors do not repeat values: they are passwords.
+// with C-style comments. Errors never quote a value, because it may be a password.
 func Parse(text string) (File, error) {
 	file := make(File)
 	s := scanner{rest: text, line: 1}
@@ -64,8 +64,8 @@ func Parse(text string) (File, error) {
 	return file, nil
 }
 
-// ParseModules reads modules without a section around them, as Kafka's sasl.jaas.config
-// has them. There a value may stand in single quotes too.
+// ParseModules parses modules without an enclosing section, as in Kafka's sasl.jaas.config. Values may also be in
+// single quotes there.
 func ParseModules(text string) ([]Module, error) {
 	var modules []Module
 	s := scanner{rest: text, line: 1, singleQuotes: true}
@@ -78,14 +78,13 @@ func ParseModules(text string) ([]Module, error) {
 	return modules, nil
 }
 
-// The kinds of tokens; marks are their own.
+// The kinds of tokens. The kind of a punctuation mark is the character itself.
 const (
 	end  = 0
 	word = 'w'
 )
 
-// scanner reads tokens until the first error, which is kept: from then on there
-// is only the end.
+// scanner splits text into tokens. After the first error, which it keeps in err, it yields only end.
 type scanner struct {
 	rest string
 	line int
@@ -119,7 +118,7 @@ func (s *scanner) stop(err error) {
 	s.kind, s.rest = end, ""
 }
 
-// word takes a word, which is what.
+// word consumes a word. what describes the expected word for the error message.
 func (s *scanner) word(what string) string {
 	if s.kind != word {
 		s.stop(fmt.Errorf("here should be %s", what))
@@ -164,7 +163,7 @@ func (s *scanner) next() {
 	}
 }
 
-// skip takes away blanks and comments, and counts lines.
+// skip skips white space and comments, and counts lines.
 func (s *scanner) skip() {
 	for s.rest != "" {
 		n := 1
@@ -187,7 +186,7 @@ func (s *scanner) skip() {
 
 var escapes = map[byte]byte{'a': '\a', 'b': '\b', 'f': '\f', 'n': '\n', 'r': '\r', 't': '\t', 'v': '\v'}
 
-// quoted reads a word in quotes, which ends on its line.
+// quoted reads a quoted word, which must end on the same line.
 func (s *scanner) quoted() {
 	var b strings.Builder
 	for i := 1; i < len(s.rest) && s.rest[i] != '\n' && s.rest[i] != '\r'; i++ {

@@ -22,8 +22,7 @@ func TestParse(t *testing.T) {
 	}, file)
 }
 
-// What is wrong in a JAAS file is said with its line, and without what may be a
-// password.
+// An error names its line and quotes nothing that may be a password.
 func TestErrors(t *testing.T) {
 	for text, want := range map[string]string{
 		"Server":                                 ":1: here should be {",
@@ -56,7 +55,7 @@ func TestErrors(t *testing.T) {
 	}
 }
 
-// No text makes the parser panic or go round in circles.
+// No input makes the parser panic or loop forever.
 func FuzzParse(f *testing.F) {
 	f.Add(sample)
 	f.Fuzz(func(t *testing.T, text string) {

@@ -32,8 +32,8 @@ var errJKSDamaged = errors.New("the JKS store is damaged")
 //	   or one certificate
 //	SHA-1 of password, whitening and all of the above
 //
-// where a certificate is its type, in version 2 only, its size (4) and its DER, and
-// a text has its size in 2 bytes before it. Passwords count in UTF-16.
+// where a certificate consists of its type (in version 2 only), its size (4) and its DER, and a string is preceded by
+// its size (2). Passwords are hashed as UTF-16.
 func readJKS(data []byte, p passwords) (*Store, error) {
 	secret := bigEndian(p.store)
 	if len(data) < 12+sha1.Size {
@@ -79,7 +79,7 @@ func readJKS(data []byte, p passwords) (*Store, error) {
 	return s, nil
 }
 
-// jksReader takes a store apart. After its first error it returns zeros.
+// jksReader decodes the fields of a JKS store. After the first error it returns zero values.
 type jksReader struct {
 	rest    []byte
 	version uint32
@@ -149,9 +149,9 @@ func (r *jksReader) key(secret []byte) (Key, error) {
 	return newKey(private, chain)
 }
 
-// openJKSKey undoes the protection of a key: a salt, the key XORed with a stream, and
-// a digest of password and key. Each block of the stream is the digest of the
-// password and the one before, of which the salt is the first.
+// openJKSKey decrypts a protected key, which consists of a salt, the key XORed with a key stream, and a digest of the
+// password and the key. Each block of the stream is the digest of the password and the previous block, starting with
+// the salt.
 func openJKSKey(sealed, secret []byte) ([]byte, error) {
 	var e encryptedKey
 	if rest, err := asn1.Unmarshal(sealed, &e); err != nil || len(rest) > 0 || len(e.Data) < 2*sha1.Size {
@@ -180,7 +180,7 @@ func hashed(parts ...[]byte) []byte {
 	return h.Sum(nil)
 }
 
-// bigEndian is a text in UTF-16, which Java's and PKCS12's passwords are in.
+// bigEndian encodes s as big-endian UTF-16, the encoding of passwords in JKS and PKCS12.
 func bigEndian(s string) (b []byte) {
 	for _, u := range utf16.Encode([]rune(s)) {
 		b = binary.BigEndian.AppendUint16(b, u)

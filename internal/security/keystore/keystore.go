@@ -18,12 +18,12 @@ const (
 )
 
 const (
-	iterationsMax = 10_000_000 // of all key derivations of a file: some seconds
+	iterationsMax = 10_000_000 // for all key derivations of a file together; takes a few seconds
 	keysMax       = 100
 	keyBytesMax   = 8 << 10 // more than an RSA key of 8,192 bits, the longest that TLS takes
 )
 
-// ErrPassword is returned when the password does not fit: it, or the file, is wrong.
+// ErrPassword is returned when the password is wrong or the file is corrupt.
 var ErrPassword = errors.New("the password is wrong or missing, or the file is damaged")
 
 var (
@@ -31,20 +31,19 @@ var (
 	errKeys        = fmt.Errorf("more than %d private keys", keysMax)
 )
 
-// Store is what a key store holds.
+// Store holds the contents of a key store.
 type Store struct {
 	Keys    []Key               // private keys with their chains, in the file's order
-	Trusted []*x509.Certificate // entries that are certificates alone
+	Trusted []*x509.Certificate // certificates that belong to no key
 }
 
-// Key is a private key with the certificates that say whose it is.
+// Key is a private key with its certificate chain.
 type Key struct {
 	Private crypto.Signer
-	Chain   []*x509.Certificate // leaf first, at least that
+	Chain   []*x509.Certificate // leaf first; never empty
 }
 
-// TypeOf returns JKS, PKCS12 or PEM by the first bytes of a store, and an error if
-// it is something else.
+// TypeOf detects whether a store is JKS, PKCS12 or PEM. It returns an error for any other format.
 func TypeOf(data []byte) (string, error) {
 	if len(data) >= 4 {
 		switch magic := binary.BigEndian.Uint32(data); {
@@ -52,7 +51,7 @@ func TypeOf(data []byte) (string, error) {
 			return JKS, nil
 		case magic == 0xcececece:
 			return "", errors.New("a JCEKS store is not supported: convert it with keytool -importkeystore -srcstoretype JCEKS -srckeystore FILE -deststoretype PKCS12 -destkeystore NEW.p12")
-		case magic>>24 == 0x30 && data[1] >= 0x80: // a sequence whose length is that of no text
+		case magic>>24 == 0x30 && data[1] >= 0x80: // a DER sequence whose length byte is not ASCII
 			return PKCS12, nil
 		}
 	}
@@ -62,19 +61,19 @@ func TypeOf(data []byte) (string, error) {
 	return "", errors.New("neither a JKS nor a PKCS12 store, nor PEM")
 }
 
-// Read reads a store of any type of TypeOf. The password opens its keys, too. It
-// returns ErrPassword, wrapped, if that is wrong.
+// Read parses a store in any format that TypeOf detects. The password also decrypts the keys. If it is wrong, the error
+// wraps ErrPassword.
 func Read(data []byte, password string) (*Store, error) {
 	return read(data, password, iterationsMax)
 }
 
-// ReadWith is Read for a store whose keys have a password of their own. As in Java, a
-// JKS store is not checked for damage if its password is not given.
+// ReadWith is like Read for a store whose keys have their own password. As in Java, the integrity of a JKS store is not
+// checked if password is empty.
 func ReadWith(data []byte, password, keyPassword string) (*Store, error) {
 	return readStore(data, passwords{store: password, key: keyPassword, unchecked: password == ""}, iterationsMax)
 }
 
-// passwords open a store and its keys.
+// passwords holds the passwords of a store and of its keys.
 type passwords struct {
 	store, key string
 	unchecked  bool
@@ -98,8 +97,8 @@ func readStore(data []byte, p passwords, iterations int) (*Store, error) {
 	return readPEM(data, newLock(p.key, iterations))
 }
 
-// readPEM reads text with at most one key: the first counts, as in crypto/tls. All
-// certificates are its chain then, the first one its own.
+// readPEM parses PEM text. As in crypto/tls, only the first private key is used. If there is a key, all certificates
+// form its chain, leaf first.
 func readPEM(data []byte, l *lock) (*Store, error) {
 	var certs []*x509.Certificate
 	var private crypto.Signer
@@ -140,7 +139,7 @@ func readPEM(data []byte, l *lock) (*Store, error) {
 // parseKey reads a private key in PKCS8, PKCS1 or SEC 1.
 func parseKey(der []byte) (crypto.Signer, error) {
 	if len(der) > keyBytesMax {
-		return nil, fmt.Errorf("a private key of more than %d bytes", keyBytesMax) // to check one takes the cube of its length
+		return nil, fmt.Errorf("a private key of more than %d bytes", keyBytesMax) // validation takes time cubic in the length
 	}
 	key, err := x509.ParsePKCS8PrivateKey(der)
 	if err != nil {

@@ -17,7 +17,7 @@ import (
 
 const testPassword = "changeit"
 
-// stores are what real tools wrote; testdata/make.sh has how.
+// stores lists files that real tools wrote; testdata/make.sh has the commands.
 var stores = []struct{ file, password, want string }{
 	{"pkcs8.pem", "", "key: localhost authority"},
 	{"sec1.pem", "", "key: localhost authority"},
@@ -52,7 +52,7 @@ func load(t testing.TB, file string) []byte {
 	return data
 }
 
-// summary is a store in short, and checks what Read promises of any.
+// summary returns a short description of a store, and checks the invariants that Read guarantees.
 func summary(t *testing.T, s *Store) string {
 	var all []string
 	for _, k := range s.Keys {
@@ -125,10 +125,10 @@ func TestRefused(t *testing.T) {
 	require.NoError(t, err)
 }
 
-// A store that a MAC covers is never read in part, nor otherwise than it was written.
+// If a store with a MAC is corrupted, Read never returns partial or altered contents.
 func TestDamaged(t *testing.T) {
 	for _, c := range stores {
-		step := 61 // to derive a key takes a while
+		step := 61 // key derivation is slow
 		if !testing.Short() && slices.Contains([]string{"java.jks", "java_trust.jks", "openssl1.p12", "openssl3.p12"}, c.file) {
 			step = 1
 		}
@@ -173,7 +173,7 @@ func TestRC2(t *testing.T) {
 	}
 }
 
-// A chain ends though its issuers go in a circle.
+// A chain is finite even if its issuers form a cycle.
 func TestChainInACircle(t *testing.T) {
 	a := &x509.Certificate{RawSubject: []byte("a"), RawIssuer: []byte("b")}
 	b := &x509.Certificate{RawSubject: []byte("b"), RawIssuer: []byte("a")}
@@ -181,7 +181,7 @@ func TestChainInACircle(t *testing.T) {
 	require.Less(t, len(c.chain(a)), 100)
 }
 
-// No bytes make it panic, or take long; a key that comes out has its certificate.
+// No input makes Read panic or take long, and every key that it returns has its certificate.
 func FuzzRead(f *testing.F) {
 	for _, c := range stores {
 		f.Add(load(f, c.file), c.password)

@@ -16,11 +16,11 @@ import (
 	"hash"
 )
 
-// lock is what a password protects, in PKCS12 and PKCS8. It counts what trying costs.
+// lock decrypts the password-protected parts of PKCS12 and PKCS8, within a budget of key derivation iterations.
 type lock struct {
 	password   string // for PBES2
 	wide       []byte // for PKCS12: UTF-16 with a final zero
-	iterations int    // that are left
+	iterations int    // the remaining budget
 }
 
 func newLock(password string, iterations int) *lock {
@@ -35,7 +35,7 @@ func (l *lock) spend(iterations int) error {
 	return nil
 }
 
-// digest is a hash function by its names.
+// digest is a hash function with its OIDs, plain and as an HMAC.
 type digest struct {
 	oid, hmac asn1.ObjectIdentifier
 	hash      func() hash.Hash
@@ -47,8 +47,7 @@ var digests = []digest{
 	{asn1.ObjectIdentifier{2, 16, 840, 1, 101, 3, 4, 2, 3}, asn1.ObjectIdentifier{1, 2, 840, 113549, 2, 11}, sha512.New},
 }
 
-// digestOf returns the hash function that an identifier names, alone or as a HMAC; nil
-// if it is not known.
+// digestOf returns the hash function that an OID names, plain or as an HMAC, or nil if it is unknown.
 func digestOf(oid asn1.ObjectIdentifier) *digest {
 	for i, d := range digests {
 		if oid.Equal(d.oid) || oid.Equal(d.hmac) {
@@ -119,7 +118,7 @@ func (l *lock) openKey(der []byte) ([]byte, error) {
 	return plain, err
 }
 
-// open decrypts what is one DER sequence: that tells a wrong password where no MAC does.
+// open decrypts data whose plaintext must be one DER sequence. That check detects a wrong password if there is no MAC.
 func (l *lock) open(a pkix.AlgorithmIdentifier, data []byte) ([]byte, error) {
 	var e *encryption
 	var key, iv []byte
@@ -163,7 +162,7 @@ func (l *lock) pbes2(parameters []byte) (e *encryption, key, iv []byte, err erro
 	if err := unmarshal(parameters, &p); err != nil {
 		return nil, nil, nil, err
 	}
-	d, h := p.Derivation.Parameters, &digests[0] // HMAC-SHA1, if none is said
+	d, h := p.Derivation.Parameters, &digests[0] // HMAC-SHA1 is the default
 	if d.HMAC.Algorithm != nil {
 		h = digestOf(d.HMAC.Algorithm)
 	}
@@ -197,14 +196,14 @@ func (l *lock) pkcs12(a pkix.AlgorithmIdentifier) (e *encryption, key, iv []byte
 	return e, key, derive(&digests[0], deriveIV, l.wide, p.Salt, p.Iterations, 8), nil
 }
 
-// What derive derives.
+// The purposes that derive accepts.
 const (
 	deriveKey = 1
 	deriveIV  = 2
 	deriveMAC = 3
 )
 
-// derive is the key derivation of RFC 7292, appendix B.2. Its names are in brackets.
+// derive implements the key derivation of RFC 7292, appendix B.2. The comments give the RFC's names for the values.
 func derive(d *digest, purpose byte, password, salt []byte, iterations, size int) (key []byte) {
 	h := d.hash()
 	v := h.BlockSize()
@@ -242,7 +241,7 @@ func fill(b []byte, size int) []byte {
 	return bytes.Repeat(b, n/len(b)+1)[:n]
 }
 
-// decryptCBC decrypts and takes the padding away; nil if there is none.
+// decryptCBC decrypts data and removes the padding. It returns nil if the lengths or the padding are invalid.
 func decryptCBC(b blockCipher, iv, data []byte) []byte {
 	size := b.BlockSize()
 	if len(iv) != size || len(data) == 0 || len(data)%size != 0 {

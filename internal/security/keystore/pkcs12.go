@@ -22,8 +22,7 @@ var (
 	oidTrustedUsage  = asn1.ObjectIdentifier{2, 16, 840, 1, 113894, 746875, 1, 1} // Java's mark of a trusted certificate
 )
 
-// The structures of RFC 7292, section 4. What is optional and says nothing here is
-// left out at their ends.
+// The structures of RFC 7292, section 4, without the trailing optional fields that are not needed here.
 type (
 	contentInfo struct {
 		Type    asn1.ObjectIdentifier
@@ -68,13 +67,13 @@ func readPKCS12(data []byte, p passwords, iterations int) (*Store, error) {
 	}
 	s, err := openPKCS12(data, l, keys)
 	if p.store == "" && errors.Is(err, ErrPassword) {
-		l.wide = nil // some write the empty password without its final zeros
+		l.wide = nil // some tools encode the empty password without the final zeros
 		s, err = openPKCS12(data, l, keys)
 	}
 	return s, err
 }
 
-// openPKCS12 reads a PFX: its version, what it holds, and a MAC of that or none.
+// openPKCS12 parses a PFX, which consists of a version, the contents and an optional MAC of the contents.
 func openPKCS12(data []byte, l, keys *lock) (*Store, error) {
 	pfx, err := sequence(data)
 	if err != nil {
@@ -161,7 +160,7 @@ func openContent(der []byte, l *lock) ([]byte, error) {
 	return l.open(e.Content.Algorithm, e.Content.Data)
 }
 
-// contents gathers keys and certificates, which PKCS12 does not order.
+// contents collects keys and certificates, which PKCS12 stores in any order.
 type contents struct {
 	keys  []privateKey
 	certs []*certificate
@@ -169,16 +168,17 @@ type contents struct {
 
 type privateKey struct {
 	crypto.Signer
-	id []byte // which its certificate has, too
+	id []byte // the local key id, shared with its certificate
 }
 
 type certificate struct {
 	*x509.Certificate
-	id      []byte // that of its key, if any
+	id      []byte // the local key id, if any
 	trusted bool   // by Java's mark
 }
 
-// add takes bags in. Those of other kinds, as secrets and revocations, are passed over.
+// add parses a sequence of safe bags. It skips bags that hold neither a key nor a certificate, such as secrets and
+// CRLs.
 func (c *contents) add(der []byte, l *lock) error {
 	bags, err := sequence(der)
 	if err != nil {
@@ -222,7 +222,7 @@ func (c *contents) add(der []byte, l *lock) error {
 	return nil
 }
 
-// attribute returns the values of an attribute; nil: it has none.
+// attribute returns the encoded values of an attribute, or nil if the bag lacks it.
 func (b *safeBag) attribute(oid asn1.ObjectIdentifier) []byte {
 	for _, a := range b.Attributes {
 		if a.Type.Equal(oid) {
@@ -232,13 +232,13 @@ func (b *safeBag) attribute(oid asn1.ObjectIdentifier) []byte {
 	return nil
 }
 
-// store puts chains together. Certificates alone are those that Java marks, which
-// keeps chains apart from them; openssl marks none, so in a store without keys all count.
+// store assembles the chain of each key. The trusted certificates are those that Java marks, to tell them from chains.
+// OpenSSL marks none, so in a store without keys every certificate is trusted.
 func (c *contents) store() (*Store, error) {
 	s := new(Store)
 	for _, k := range c.keys {
 		var leaf *certificate
-		for _, cert := range c.certs { // of several for one key that with its id
+		for _, cert := range c.certs { // if several match the key, prefer the one with its id
 			if fits(k, cert.Certificate) && (leaf == nil || !bytes.Equal(leaf.id, k.id) && bytes.Equal(cert.id, k.id)) {
 				leaf = cert
 			}
@@ -263,7 +263,7 @@ func (c *contents) store() (*Store, error) {
 
 // chain follows the issuers of a certificate as far as the store has them.
 func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
-	const longest = 20 // issuers may go in a circle
+	const longest = 20 // issuers may form a cycle
 	chain := []*x509.Certificate{leaf}
 	for last := leaf; len(chain) < longest && !bytes.Equal(last.RawIssuer, last.RawSubject); {
 		var issuer *x509.Certificate
@@ -280,7 +280,7 @@ func (c *contents) chain(leaf *x509.Certificate) []*x509.Certificate {
 	return chain
 }
 
-// sequence parts a DER sequence. Nothing may follow it.
+// sequence splits a DER sequence into its elements. Trailing bytes are an error.
 func sequence(der []byte) (parts []asn1.RawValue, err error) {
 	err = unmarshal(der, &parts)
 	return parts, err

@@ -5,8 +5,8 @@ import (
 	"math/bits"
 )
 
-// rc2 is the block cipher of RFC 2268, by which Java 8 and openssl 1.1 encrypt
-// certificates with a key of 40 bits: it hides nothing, but must be read.
+// rc2 is the block cipher of RFC 2268. Java 8 and OpenSSL 1.1 encrypt certificates with it, using a 40-bit key. That
+// protects nothing, but such files must be readable.
 type rc2 [64]uint16
 
 // rc2Table is PITABLE: a permutation of the bytes made of the digits of pi.

@@ -12,8 +12,8 @@ import (
 	"unicode/utf8"
 )
 
-// Subject is a certificate's subject by RFC 2253, as X500Principal.getName
-// writes it: ACLs and super users have its words.
+// Subject formats a certificate's subject according to RFC 2253, exactly as Java's X500Principal.getName does, because
+// ACLs and super users are written in that form.
 func Subject(cert *x509.Certificate) (string, error) {
 	var names []attributeSET
 	if _, err := asn1.Unmarshal(cert.RawSubject, &names); err != nil {
@@ -34,7 +34,7 @@ func Subject(cert *x509.Certificate) (string, error) {
 	return b.String(), nil
 }
 
-// attributeSET is a relative name; encoding/asn1 takes it for a SET by its own.
+// attributeSET is a relative distinguished name. The suffix of the type's name makes encoding/asn1 decode it as a SET.
 type attributeSET []attribute
 
 type attribute struct {
@@ -42,8 +42,7 @@ type attribute struct {
 	Value asn1.RawValue
 }
 
-// attributeNames are the types that RFC 2253 has words for. The others are numbers,
-// and their values in hexadecimal.
+// attributeNames maps the attribute types that RFC 2253 names. Other types are written as OIDs with hexadecimal values.
 var attributeNames = map[string]string{
 	"2.5.4.3": "CN", "2.5.4.6": "C", "2.5.4.7": "L", "2.5.4.8": "ST", "2.5.4.9": "STREET", "2.5.4.10": "O", "2.5.4.11": "OU",
 	"0.9.2342.19200300.100.1.25": "DC", "0.9.2342.19200300.100.1.1": "UID",

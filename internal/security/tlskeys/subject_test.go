@@ -9,8 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// The id of the scheme x509 is what Java's X500Principal.getName says, of which these are
-// answers (release 17): ACLs and X509SuperUser are written in its words.
+// The expected names are results of X500Principal.getName in Java 17. ACLs of the scheme x509 and X509SuperUser use
+// that form.
 func TestSubjectName(t *testing.T) {
 	const printable, ia5, utf8 = asn1.TagPrintableString, asn1.TagIA5String, asn1.TagUTF8String
 	name := func(tag int, value string, oid ...int) pkix.RelativeDistinguishedNameSET {

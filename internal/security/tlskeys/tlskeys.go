@@ -1,4 +1,5 @@
-// Package tlskeys makes TLS configurations of the settings ssl.* that Java's programs have: key stores and trust stores, protocols and ciphers.
+// Package tlskeys builds TLS configurations from the ssl.* settings of Java programs: key stores, trust stores,
+// protocols and cipher suites.
 package tlskeys
 
 import (
@@ -14,13 +15,13 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
-// fileBytesMax bounds a file that a setting names.
+// fileBytesMax is the size limit of a file that a setting names.
 const fileBytesMax = 1 << 20
 
-// Keys are the settings of one side, without their prefix. The zero value has none.
+// Keys holds the TLS settings of a server or a client, without their prefix. The zero value has no settings.
 type Keys map[string]string
 
-// Check says what is wrong with the value of a key, as far as the value itself shows it.
+// Check validates the value of one key by itself, without opening any file.
 func Check(key, value string) error {
 	var err error
 	switch key {
@@ -36,8 +37,8 @@ func Check(key, value string) error {
 	return err
 }
 
-// Server builds what the keys describe for a server, of which they demand more than of a client. Every file named is
-// read now and, if reload is set, again when it changes. The error is an *Error.
+// Server builds a server's configuration, which needs a key store, and a trust store if it verifies clients. It reads
+// every named file now and, if reload is set, again when the file changes. The error is an *Error.
 func (k Keys) Server(reload bool) (*tls.Config, error) {
 	c, err := k.load(tlsrenew.Files{Once: !reload})
 	if err != nil {
@@ -55,8 +56,8 @@ func (k Keys) Server(reload bool) (*tls.Config, error) {
 	return c, nil
 }
 
-// Client builds what the keys describe for a client. Without a key store there is no certificate. The files are read
-// now, and again when they change. The error is an *Error.
+// Client builds a client's configuration, which has no certificate if there is no key store. It reads the files now and
+// again when they change. The error is an *Error.
 func (k Keys) Client() (*tls.Config, error) {
 	return k.load(tlsrenew.Files{SkipHostname: strings.EqualFold(k["hostnameVerification"], "false")})
 }
@@ -117,7 +118,7 @@ func (k Keys) Protocols() (*tls.Config, error) {
 	return c, nil
 }
 
-// Error is what is wrong with a key, which is without its prefix.
+// Error is an error in the value of a key. Key has no prefix.
 type Error struct {
 	Key string
 	Err error
@@ -125,10 +126,11 @@ type Error struct {
 
 func (e *Error) Error() string { return e.Key + ": " + e.Err.Error() }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the underlying error.
 func (e *Error) Unwrap() error { return e.Err }
 
-// Certificate returns the first key of a store that was just read, with its chain, as Java takes the first that fits.
+// Certificate takes the results of reading a store and returns the store's first key with its chain. Java likewise uses
+// the first suitable key.
 func Certificate(s *keystore.Store, err error) (tls.Certificate, error) {
 	if err != nil {
 		return tls.Certificate{}, err
@@ -144,10 +146,10 @@ func Certificate(s *keystore.Store, err error) (tls.Certificate, error) {
 	return cert, nil
 }
 
-// Pool returns the trusted certificates of a store; open reads one that is not PEM.
+// Pool returns the trusted certificates of a store. It calls open unless data is PEM.
 func Pool(data []byte, open func() (*keystore.Store, error)) (*x509.CertPool, error) {
 	pool := x509.NewCertPool()
-	if kind, _ := keystore.TypeOf(data); kind == keystore.PEM { // whose keys mean nothing here, and may be locked
+	if kind, _ := keystore.TypeOf(data); kind == keystore.PEM { // ignore its private keys, which may be encrypted
 		if !pool.AppendCertsFromPEM(data) {
 			return nil, errNoCertificate
 		}
@@ -168,8 +170,8 @@ func Pool(data []byte, open func() (*keystore.Store, error)) (*x509.CertPool, er
 
 var errNoCertificate = errors.New("no trusted certificate in it")
 
-// read reads a key store or trust store and its password; nil if none is named. The
-// error is an *Error.
+// read returns the contents and the password of the key store or trust store. data is nil if the keys name no such
+// store. The error is an *Error.
 func (k Keys) read(kind string) (data []byte, password string, err error) {
 	path := k[kind+".location"]
 	if path == "" {
@@ -182,13 +184,13 @@ func (k Keys) read(kind string) (data []byte, password string, err error) {
 	if err != nil {
 		return nil, "", &Error{kind + ".location", fmt.Errorf("%s: %w", path, err)}
 	}
-	// Java reads JKS as PKCS12 and the other way round, and its keytool writes PKCS12
-	// into what is called a .jks: only PEM is something else.
+	// Java accepts JKS and PKCS12 under either type, and keytool writes PKCS12 to files named .jks. So only PEM has to
+	// match the declared type.
 	if said := strings.ToUpper(k[kind+".type"]); said != "" && (said == keystore.PEM) != (found == keystore.PEM) {
 		return nil, "", &Error{kind + ".type", fmt.Errorf("%s is %s, not %s", path, found, said)}
 	}
 	password = k[kind+".password"]
-	if file := k[kind+".passwordPath"]; file != "" { // goes before the other, as there
+	if file := k[kind+".passwordPath"]; file != "" { // overrides the password, as in ZooKeeper
 		text, err := ReadFile(file)
 		if err != nil {
 			return nil, "", &Error{kind + ".passwordPath", err}
@@ -198,7 +200,7 @@ func (k Keys) read(kind string) (data []byte, password string, err error) {
 	return data, password, nil
 }
 
-// ReadFile reads a file that a configuration names.
+// ReadFile reads a file of up to 1 MiB that a configuration names. It decodes text that has a byte-order mark.
 func ReadFile(path string) ([]byte, error) {
 	info, err := os.Stat(path)
 	if err != nil {
@@ -215,7 +217,7 @@ func ReadFile(path string) ([]byte, error) {
 	return []byte(text), err
 }
 
-// storeType checks the type of a store as a file gives it.
+// storeType validates the declared type of a store.
 func storeType(v string) error {
 	switch strings.ToUpper(v) {
 	case "", keystore.JKS, keystore.PKCS12, keystore.PEM:
@@ -238,7 +240,7 @@ func clientAuth(v string) (tls.ClientAuthType, error) {
 	return 0, fmt.Errorf("%.60q is not none, want or need", v)
 }
 
-// versions returns the least and the greatest of a list of protocols.
+// versions returns the lowest and the highest TLS version in a list of protocols.
 func versions(list string) (least, most uint16, err error) {
 	for v := range strings.SplitSeq(list, ",") {
 		var n uint16

@@ -27,7 +27,7 @@ func TestServer(t *testing.T) {
 	require.EqualValues(t, tls.VersionTLS13, c.MinVersion)
 }
 
-// An error names the key that is to blame.
+// An error names the key that caused it.
 func TestErrors(t *testing.T) {
 	for key, keys := range map[string]Keys{
 		"keyStore.location":   {},

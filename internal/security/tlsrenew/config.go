@@ -56,11 +56,12 @@ func Load(c *tls.Config, f Files) error {
 		o.pool = o.first.pool.Clone()
 	}
 	c.RootCAs, c.ClientCAs = o.pool, o.pool
-	c.SessionTicketsDisabled = true // a ticket would outlive the trust that it was given in
+	c.SessionTicketsDisabled = true // a ticket would stay valid after its issuer's trust is withdrawn
 	c.GetConfigForClient = o.configForClient
 	o.mark(c)
 	if f.SkipHostname {
-		// These serve dialers of other libraries; Dialing replaces them. Either one is enough, so the caller may set the other.
+		// These serve dialers of other libraries; Dialing replaces them. Either one is enough, so the caller may set
+		// the other.
 		c.InsecureSkipVerify, c.VerifyPeerCertificate, c.VerifyConnection = true, s.verifyPeer, s.verifyConnection
 	}
 	return nil
@@ -91,7 +92,7 @@ func hasLoadedCallback(c *tls.Config) bool {
 	return sameMethod(c.GetConfigForClient, (*origin)(nil).configForClient)
 }
 
-// renew is renewed for the values that came from o's files.
+// renew is like renewed, for the values that came from o's files.
 func (o *origin) renew(c *tls.Config) *tls.Config {
 	c = c.Clone()
 	now := o.current()
@@ -206,7 +207,7 @@ func CanServe(c *tls.Config) bool {
 	return c.GetConfigForClient != nil
 }
 
-// Expiry returns when the first of the certificates ends that c shows to a new connection, intermediates included.
+// Expiry returns the earliest expiry of the certificates that c presents on a new connection, including intermediates.
 // It returns false if c is nil or has no Certificates.
 func Expiry(c *tls.Config) (end time.Time, ok bool) {
 	if c == nil {

@@ -1,4 +1,5 @@
-// Package tlsrenew carries renewed certificates, keys and authorities from their files to every listener and dialer.
+// Package tlsrenew reloads renewed certificates, keys and certificate authorities from their files for every listener
+// and dialer.
 //
 // [Load] fills a tls.Config from files and marks it with its origin. The mark survives Clone, so callers may copy and
 // change the configuration freely. For each new connection, [Serving] and [Dialing] copy the configuration that they

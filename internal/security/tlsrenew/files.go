@@ -14,8 +14,8 @@ import (
 	"time"
 )
 
-// checkInterval is the least time between two reads of the files, and the longest that a connection waits for the read
-// of another connection.
+// checkInterval is the minimum time between two reads of the files. It also limits how long a connection waits for
+// another connection's read.
 const checkInterval = time.Second
 
 // Raw is a store before parsing. Changes are found by comparing Raw values, because modification times miss a file
@@ -31,15 +31,15 @@ type Store[T any] struct {
 	Parse func(Raw) (T, error)
 }
 
-// Files are the stores of one party.
+// Files describes the key store and the trust store of a server or a client.
 type Files struct {
 	Keys  Store[tls.Certificate]
 	Trust Store[*x509.CertPool]
 	// Once reads the files at Load only.
 	Once bool
-	// SkipHostname has dialers accept a trusted certificate whatever host it names.
+	// SkipHostname makes dialers accept a trusted certificate for any host name.
 	SkipHostname bool
-	// Logger is told of renewals and of files that are refused. Nil: see LogTo.
+	// Logger reports renewals and rejected files. Nil: see LogTo.
 	Logger *slog.Logger
 }
 
@@ -49,7 +49,7 @@ type content struct {
 	pool *x509.CertPool  // nil without a trust store
 }
 
-// source follows the files of one call of Load.
+// source watches the files of one call of Load.
 type source struct {
 	Files
 	loaded      *tls.Config // what Load has filled
@@ -67,7 +67,7 @@ type source struct {
 	trust tracked[*x509.CertPool]
 }
 
-// tracked is what the last read of a store has found.
+// tracked is the result of the last read of a store.
 type tracked[T any] struct {
 	raw     Raw
 	value   T
@@ -138,8 +138,9 @@ func checkValidity(leaf *x509.Certificate, now time.Time) error {
 	return nil
 }
 
-// current returns what the stores hold, after a check of the files if one is due. Connections wait for a running
-// check, since the former certificate may have expired in a quiet period, but not for a file system that hangs.
+// current returns the stores' contents, after checking the files if a check is due. Other connections wait for a
+// running check, because the previous certificate may have expired while no connection arrived. They wait at most
+// checkInterval, in case the file system hangs.
 func (s *source) current() *content {
 	if s.Once {
 		return s.now.Load()

@@ -37,7 +37,7 @@ func hasOwnCallback(c *tls.Config) bool { return c.GetConfigForClient != nil && 
 
 var errUnverified = errors.New("a certificate is required, and the client has shown none that was verified")
 
-// CheckClient judges a finished handshake of a listener with the configuration c. It returns an error if c requires a
+// CheckClient checks a finished handshake on a listener with the configuration c. It returns an error if c requires a
 // verified certificate and the connection has none.
 func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
 	if c.ClientAuth == tls.RequireAndVerifyClientCert && len(state.VerifiedChains) == 0 {
@@ -46,7 +46,7 @@ func CheckClient(c *tls.Config, state *tls.ConnectionState) error {
 	return nil
 }
 
-// askingConn tells configForClient which configuration asks, in a hello that this package makes up.
+// askingConn passes the configuration in use to configForClient, in a ClientHelloInfo that this package constructs.
 type askingConn struct {
 	net.Conn
 	config *tls.Config
@@ -54,8 +54,8 @@ type askingConn struct {
 
 // Dialing returns what a dialer with the configuration c passes to tls.Client for nc, a new connection to address: c's
 // settings and the files' current content. ServerName defaults to the host of address. A GetConfigForClient is asked
-// for certificates and authorities, as a server would ask it. Such a callback may be written for servers only and refuse
-// a hello that names another host, so its error is returned only if c has neither certificates nor authorities.
+// for certificates and authorities, as a server would ask it. Such a callback may be written for servers only and
+// refuse a hello that names another host, so its error is returned only if c has neither certificates nor authorities.
 func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	out := renewed(c)
 	if out.ServerName == "" {
@@ -80,7 +80,7 @@ func Dialing(c *tls.Config, nc net.Conn, address string) (*tls.Config, error) {
 	return out, nil
 }
 
-// verifyWithoutHostname has c verify the server's chain by its own RootCAs, and then run the caller's checks.
+// verifyWithoutHostname makes c verify the server's chain against c.RootCAs, and then run the caller's checks.
 func (s *source) verifyWithoutHostname(c *tls.Config) {
 	if sameMethod(c.VerifyConnection, s.verifyConnection) {
 		c.VerifyConnection = nil

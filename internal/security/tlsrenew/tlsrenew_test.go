@@ -47,7 +47,7 @@ func (p *party) load() *tls.Config {
 	return c
 }
 
-// put replaces a store, and lets the time pass after which connections use it.
+// put replaces a store and waits until new connections use it.
 func put(store string, files ...string) {
 	testcert.Join(store, files...)
 	time.Sleep(time.Second)

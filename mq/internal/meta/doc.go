@@ -1,12 +1,12 @@
-// Package meta is what a broker knows about its cluster: the image built from the znodes that package layout describes.
+// Package meta holds a broker's view of its cluster: an image built from the znodes that package layout describes.
 //
-// A Builder takes znodes as they are read (Set) or found missing (Remove), in any order, and yields immutable Images. Applying
-// the same znode again, or an older version of it, changes nothing, so the shell may read as often as it likes (R8): on every
-// connect it arms one recursive watch, reads everything into a fresh set of paths, hands that to Replace, and only then asks for
-// the next Image; until then the old one is acted on.
+// A Builder is told which znodes were read (Set) or found missing (Remove), in any order, and produces immutable
+// Images. Setting the same znode again, or an older version of it, changes nothing, so the caller may read as often as
+// it likes (R8). On every connect the caller sets one recursive watch, reads all znodes, removes those that Missing
+// returns, and only then asks for the next Image. Until then the broker keeps using the previous Image.
 //
-// An Image never changes. It shares what did not change with the Image before it, so publishing one costs as much as the topics
-// that changed, plus one copy of the map of topics.
+// An Image shares everything that did not change with its predecessor. Publishing one costs the topics that changed,
+// plus one copy of the map of topics.
 //
 // The package is pure. A Builder is not safe for concurrent use; an Image is.
 package meta

@@ -8,25 +8,26 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
-// Security is what an image has of ACLs, users and quotas.
+// Security is the part of an image that holds ACLs, users and quotas.
 type Security struct {
-	// ACLs is another pointer whenever one has changed; never nil in the images of a Builder.
+	// ACLs is a new pointer whenever an ACL has changed. It is never nil in an image from a Builder.
 	ACLs *acl.Set
-	// ACLsHidden says that the ensemble keeps znodes with ACLs from this broker. Any of them might hold a denial.
+	// ACLsHidden is true if ZooKeeper does not let this broker read some znodes that hold ACLs. Any of those might deny
+	// access.
 	ACLsHidden bool
 	// ClientConfigs are the configurations of users, client ids and addresses.
 	ClientConfigs map[quota.Entity]map[string]string
-	// Quotas are those among them; nil if there is none.
+	// Quotas holds the quotas among ClientConfigs; nil if there are none.
 	Quotas *quota.Table
 }
 
-// securityChanges is a builder's share of Security.
+// securityChanges is the Builder's state for Security.
 type securityChanges struct {
-	acls, configs bool            // the next image has its own
+	acls, configs bool            // the next image has its own copy
 	hidden        map[string]bool // by path
 }
 
-// Hide takes note of a znode that the ensemble does not let the broker read, until Set or Remove says otherwise.
+// Hide records that ZooKeeper does not let the broker read a znode. A later Set or Remove of the path clears that.
 func (b *Builder) Hide(path string) {
 	if layout.ParsePath(path).Kind != layout.KindACL {
 		return
@@ -46,7 +47,7 @@ func (b *Builder) acls() *acl.Set {
 	return b.image.ACLs
 }
 
-// putSecurity takes the value of a znode with ACLs or a client's configuration; nil if it is gone.
+// putSecurity decodes a znode that holds ACLs or a client's configuration. data is nil if the znode was deleted.
 func (b *Builder) putSecurity(ref layout.Ref, data []byte) error {
 	if ref.Kind == layout.KindACL {
 		delete(b.security.hidden, ref.Entity)
@@ -76,7 +77,7 @@ func (b *Builder) putSecurity(ref layout.Ref, data []byte) error {
 	return err
 }
 
-// finishSecurity completes the next image.
+// finishSecurity computes ACLsHidden and Quotas for the next image.
 func (b *Builder) finishSecurity() {
 	if b.security.acls {
 		b.image.ACLsHidden = len(b.security.hidden) > 0

@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// Suspected reports whether a registered broker is taken for dead because it refuses connections.
+// Suspected reports whether a registered broker is presumed dead because it refuses connections.
 func (img *Image) Suspected(id int32) bool {
 	incarnation, ok := img.suspicions[id]
 	return ok && img.Brokers[id] != nil && img.Brokers[id].Incarnation == incarnation
@@ -17,15 +17,16 @@ func (img *Image) Offline(p *Partition, id int32) bool {
 	return img.Brokers[id] == nil || img.Suspected(id) && !slices.Contains(p.State.ISR, id)
 }
 
-// Advertised returns the brokers that clients are told of, ascending. A suspected broker is among them while it is the controller or in an ISR:
-// the suspicion may be wrong, and clients need the address of every broker that an answer names.
+// Advertised returns the sorted ids of the brokers that metadata responses list. A suspected broker is listed while it
+// is the controller or in an ISR: the suspicion may be wrong, and clients need the address of every broker that a
+// response names.
 func (img *Image) Advertised() []int32 {
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
 		return img.Suspected(id) && id != img.Controller && !img.anyState(func(s *layout.PartitionState) bool { return slices.Contains(s.ISR, id) })
 	})
 }
 
-// Replaceable reports whether a broker has a role that another would take over if it died.
+// Replaceable reports whether a broker is the controller, or leads a partition that has another in-sync replica.
 func (img *Image) Replaceable(id int32) bool {
 	return img.Controller == id || img.anyState(func(s *layout.PartitionState) bool { return s.Leader == id && len(s.ISR) > 1 })
 }

@@ -85,7 +85,7 @@ func appendRows[T any](rows []row[T], l promtext.Labels, label string, m map[str
 	return rows
 }
 
-// counts writes rows that are nothing but a number.
+// counts writes a family whose rows are plain numbers.
 func counts(p *page, name, help string, rows []row[int]) {
 	table(p, rows, []column[int]{{name, help, func(n int) int64 { return int64(n) }}})
 }

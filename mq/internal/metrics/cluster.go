@@ -29,7 +29,7 @@ var partitionColumns = []column[partition]{
 	{"kafka_topic_partition_under_replicated_partition", "1 if a replica is not in sync.", func(p partition) int64 { return oneIf(len(p.State.ISR) < len(p.Replicas)) }},
 }
 
-// progress is a group's in a partition or a topic.
+// progress is a group's committed offset and lag in a partition or a topic.
 type progress struct{ offset, lag int64 }
 
 var progressColumns = []column[progress]{
@@ -81,7 +81,8 @@ func (p *page) cluster(s broker.Survey) {
 	p.shareGroups(s)
 }
 
-// groups goes by name: while a coordinator changes, two brokers may tell of the same group.
+// groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
+// group while its coordinator changes.
 func (p *page) groups(s broker.Survey, newest offsets) {
 	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
 	for _, b := range s.Brokers {
@@ -100,7 +101,7 @@ func (p *page) groups(s broker.Survey, newest offsets) {
 				}
 				at := progress{part.Offset, unknown}
 				if end := newest.of(t.Topic, part.Partition); end != unknown {
-					at.lag = max(end-at.offset, 0) // the two are not of one instant
+					at.lag = max(end-at.offset, 0) // the two offsets were read at different times
 				}
 				sum, whole = progress{sum.offset + at.offset, sum.lag + at.lag}, whole && at.lag != unknown
 				each = append(each, row[progress]{withPartition(g.labels, t.Topic, part.Partition), at})

@@ -1,5 +1,6 @@
-// Package metrics serves what brokers know in Prometheus' text format.
+// Package metrics serves the brokers' metrics in the Prometheus text format.
 //
-// broker.go has the series of one broker, named as the JMX exporter's usual rules name Kafka's MBeans. cluster.go has those of the whole cluster, named
-// as kafka_exporter names them. Series that neither has begin with vivarium_.
+// broker.go writes the series of one broker, with the names that the JMX exporter's usual rules give Kafka's MBeans.
+// cluster.go writes the series of the whole cluster, with the names of kafka_exporter. The names of all other series
+// begin with vivarium_.
 package metrics

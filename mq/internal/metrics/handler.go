@@ -16,7 +16,7 @@ import (
 const (
 	// surveyMax is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
 	surveyMax = 3 * time.Second
-	// scrapesMax are served at a time; others wait.
+	// scrapesMax is the number of scrapes served concurrently; further ones wait.
 	scrapesMax = 4
 )
 
@@ -26,7 +26,8 @@ type handler struct {
 	turns   chan struct{}
 }
 
-// Handler serves the metrics of those of the brokers that run. With several, series have a label broker, and the cluster's need no controller.
+// Handler serves the metrics of the running brokers. If several is true, the series have a broker label, and the
+// cluster's series are served even if none of the brokers is the controller.
 func Handler(brokers func() []*broker.Broker, several bool) http.Handler {
 	return &handler{brokers, several, make(chan struct{}, scrapesMax)}
 }
@@ -66,7 +67,8 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if scope != "cluster" {
 		p.brokers(running, h.several)
 	}
-	// Dashboards sum the cluster's series over all targets, or pick one target and expect all of them there. So one broker has them.
+	// Only one broker exports the cluster's series, because dashboards either sum them over all targets or expect all
+	// of them on one target.
 	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
 	if scope == "cluster" || scope == "" && (controller >= 0 || h.several) {
 		ctx, cancel := context.WithTimeout(r.Context(), surveyMax)

@@ -8,13 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 )
 
-// page writes series as they come, so that a scrape holds no more than a buffer. The series of a family must be written together.
+// page streams series, so that a scrape needs no more memory than one buffer. The series of a family must be written
+// together.
 type page struct {
 	w    *bufio.Writer
 	name string
 }
 
-// family begins the series of a name. Those that end in _total are counters.
+// family starts a metric family. A name that ends in _total is a counter.
 func (p *page) family(name, help string) {
 	kind := "gauge"
 	if p.name = name; strings.HasSuffix(name, "_total") {
@@ -44,19 +45,19 @@ func oneIf(ok bool) int64 {
 	return 0
 }
 
-// row is something that has series, and their labels.
+// row is an object that has series, with the labels of those series.
 type row[T any] struct {
 	labels promtext.Labels
 	of     T
 }
 
-// column is a family with a series for each row.
+// column is a metric family with one series for each row.
 type column[T any] struct {
 	name, help string
 	value      func(T) int64
 }
 
-// unknown as a column's value leaves the series out.
+// unknown is the value with which a column omits the series of a row.
 const unknown = -1 << 63
 
 func table[T any](p *page, rows []row[T], columns []column[T]) {

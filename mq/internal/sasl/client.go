@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Login is mq.SASLLogin, where every field is documented.
+// Login is the internal form of mq.SASLLogin, which documents the fields.
 type Login struct {
 	Mechanism       string
 	User, Password  string
@@ -28,7 +28,7 @@ type Login struct {
 	Custom          func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
 }
 
-// Name is the mechanism that the login uses.
+// Name returns the mechanism that the login uses.
 func (l *Login) Name() string {
 	switch {
 	case l.Mechanism != "":
@@ -39,7 +39,7 @@ func (l *Login) Name() string {
 	return SCRAMSHA512
 }
 
-// Validate says what is wrong with the login.
+// Validate returns an error if the login is incomplete or inconsistent.
 func (l *Login) Validate() error {
 	switch name := l.Name(); {
 	case l.TokenTLS != nil && !IsHTTPS(l.TokenURL):
@@ -60,14 +60,15 @@ func (l *Login) Validate() error {
 	return nil
 }
 
-// Client logs in, on any number of connections at once. It keeps what is costly to get: a hashed password, a token.
+// Client authenticates any number of connections concurrently. It caches the salted password and the token, which are
+// expensive to obtain.
 type Client struct {
 	Login
 	salted atomic.Pointer[saltedPassword]
 	issued atomic.Pointer[issuedToken]
 }
 
-// NewClient returns the client of a valid login; nil for none.
+// NewClient returns a client for a valid login, or nil if l is nil.
 func NewClient(l *Login) *Client {
 	if l == nil {
 		return nil
@@ -77,7 +78,7 @@ func NewClient(l *Login) *Client {
 	return c
 }
 
-// RefusedError says that one end has refused the other: the same login would fail again.
+// RefusedError is returned when one end has rejected the other, so that retrying the same login is pointless.
 type RefusedError struct {
 	Code kerr.Code
 	Text string
@@ -87,11 +88,12 @@ func (e *RefusedError) Error() string { return e.Code.String() + ": " + e.Text }
 
 func failed(text string) error { return &RefusedError{kerr.SASLAuthenticationFailed, text} }
 
-// sessionMax keeps a broker's number of milliseconds within a Duration.
+// sessionMax caps the session lifetime that a broker sends, so that it fits a Duration.
 const sessionMax = 10 * 365 * 24 * time.Hour
 
-// LogIn logs in by requests that ask sends. It returns from when on the next request has to wait for another login: after three quarters of the
-// session, and never if the time is zero.
+// LogIn authenticates, using ask to send each request. It returns the time from which the connection must
+// reauthenticate before its next request, which is after three quarters of the session's lifetime. The zero time means
+// never.
 func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Response, error)) (renew time.Time, err error) {
 	resp, err := ask(&kmsg.SASLHandshakeRequest{Version: 1, Mechanism: c.Name()})
 	if err != nil {
@@ -126,7 +128,7 @@ func (c *Client) LogIn(ctx context.Context, ask func(kmsg.Request) (kmsg.Respons
 	return renew, err
 }
 
-// run is the client's side of its mechanism.
+// run performs the client's side of the mechanism.
 func (c *Client) run(ctx context.Context, exchange func([]byte) ([]byte, error)) error {
 	switch {
 	case c.Custom != nil:

@@ -21,19 +21,20 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 )
 
-// rereadInterval is the least time between two readings of the keys, however many tokens name keys that are unknown.
+// rereadInterval is the minimum time between two reads of the keys, however many tokens name unknown keys.
 const rereadInterval = 10 * time.Second
 
-// keySet has an issuer's public keys (RFC 7517). Logins read them again, when they are old or lack a token's; while that fails, the former ones hold.
+// keySet caches an issuer's public keys (RFC 7517). A login reloads them if they are stale or lack its token's key. If
+// reloading fails, the previous keys stay in use.
 type keySet struct {
 	url     *url.URL
 	secure  *tls.Config
 	refresh time.Duration
 	now     atomic.Pointer[readKeys]
-	reading chan struct{} // full while a login reads
+	reading chan struct{} // a semaphore, held while a login reloads the keys
 }
 
-// readKeys are the keys by id, and under the empty id all of them.
+// readKeys is one version of a key set. byID lists all keys under the empty id.
 type readKeys struct {
 	byID        map[string][]issuerKey
 	read, tried time.Time
@@ -51,7 +52,7 @@ func newKeySet(ctx context.Context, address string, secure *tls.Config, refresh 
 	return s, s.now.Load().err
 }
 
-// read reads the keys, unless that was tried a moment ago.
+// read reloads the keys, unless the last attempt was too recent.
 func (s *keySet) read(ctx context.Context) {
 	next := *s.now.Load()
 	if time.Since(next.tried) < min(rereadInterval, s.refresh) {
@@ -70,7 +71,7 @@ func (s *keySet) read(ctx context.Context) {
 	s.now.Store(&next)
 }
 
-// find returns the keys that a token with this key id and algorithm may be signed by.
+// find returns the keys that may have signed a token with this key id and algorithm.
 func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.VerificationKeySet, err error) {
 	now := s.now.Load()
 	if now.byID[id] == nil || time.Since(now.read) >= s.refresh && len(s.reading) == 0 {
@@ -96,20 +97,20 @@ func (s *keySet) find(ctx context.Context, id, alg string) (set jwt.Verification
 	return set, nil
 }
 
-// webKey is one key of a set.
+// webKey is a JSON Web Key.
 type webKey struct {
 	Kty, Kid, Use, Alg, Crv, N, E, X, Y string
 	KeyOps                              []string `json:"key_ops"`
 }
 
-// issuerKey is a public key, and what its issuer permits it for (RFC 7517 4.3 and 4.4, RFC 8725 3.1).
+// issuerKey is a public key with the uses that its issuer permits (RFC 7517 4.3 and 4.4, RFC 8725 3.1).
 type issuerKey struct {
 	public   jwt.VerificationKey
 	alg      string // empty: any that fits the key
 	verifies bool
 }
 
-// parseKeys reads a key set. Keys that are not for signatures, malformed or of unknown types are passed over.
+// parseKeys parses a JSON Web Key Set. It skips keys that are malformed, of an unknown type, or not for signatures.
 func parseKeys(data []byte) (map[string][]issuerKey, error) {
 	var set struct{ Keys []json.RawMessage }
 	if err := json.Unmarshal(data, &set); err != nil {

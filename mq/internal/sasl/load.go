@@ -21,7 +21,7 @@ const (
 	loadTimeout  = 5 * time.Second
 )
 
-// parseURL reads the address of keys or of tokens. It may hold a secret, so the error does not repeat it.
+// parseURL parses the URL of a key set or a token endpoint. The URL may hold a secret, so the error does not quote it.
 func parseURL(text string) (*url.URL, error) {
 	u, err := url.Parse(strings.TrimSpace(text))
 	if err != nil || u.Scheme != "file" && (u.Scheme != "http" && u.Scheme != "https" || u.Host == "") {
@@ -30,14 +30,15 @@ func parseURL(text string) (*url.URL, error) {
 	return u, nil
 }
 
-// IsHTTPS reports whether a URL of keys or tokens is reached by TLS.
+// IsHTTPS reports whether text is a valid https URL.
 func IsHTTPS(text string) bool {
 	u, err := parseURL(text)
 	return err == nil && u.Scheme == "https"
 }
 
-// load returns what is at a URL, or what it answers to a form. Redirections are not followed: only the configured host is trusted.
-// secure is for https; nil trusts the authorities of the operating system.
+// load gets a URL, or posts form to it if form is not nil, and returns the body. It does not follow redirects, because
+// only the configured host is trusted. secure configures https; nil trusts the operating system's certificate
+// authorities.
 func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) ([]byte, error) {
 	if u.Scheme == "file" {
 		return tlskeys.ReadFile(cmp.Or(u.Path, u.Opaque))
@@ -55,7 +56,7 @@ func load(ctx context.Context, u *url.URL, secure *tls.Config, form url.Values) 
 	client := http.Client{Timeout: loadTimeout, CheckRedirect: func(*http.Request, []*http.Request) error { return http.ErrUseLastResponse }}
 	if secure != nil {
 		secure = secure.Clone()
-		secure.GetConfigForClient = nil // there is no connection to ask it about yet
+		secure.GetConfigForClient = nil // it needs a connection, and there is none yet
 		if secure, err = tlsrenew.Dialing(secure, nil, ""); err != nil {
 			return nil, err
 		}

@@ -38,7 +38,7 @@ func (l *Login) validateBearer() error {
 	return nil
 }
 
-// bearer is the client's side of OAUTHBEARER.
+// bearer performs the client's side of OAUTHBEARER.
 func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, error)) error {
 	token, err := c.token(ctx)
 	if err != nil {
@@ -56,11 +56,11 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 		return err
 	}
 	c.issued.Store(nil)
-	_, _ = exchange([]byte(separator)) // a refusal is acknowledged, and then repeated
+	_, _ = exchange([]byte(separator)) // the client must acknowledge the error, and the server then fails the login
 	return failed(fmt.Sprintf("the token is refused: %.200q", answer))
 }
 
-// issuedToken is a token, and until when it is used.
+// issuedToken is a cached token and the time until which the client reuses it.
 type issuedToken struct {
 	text  string
 	until time.Time

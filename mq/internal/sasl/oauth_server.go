@@ -12,7 +12,7 @@ import (
 	"github.com/golang-jwt/jwt/v5"
 )
 
-// OAuthConfig is mq.OAuthConfig, where every field is documented.
+// OAuthConfig is the internal form of mq.OAuthConfig, which documents the fields.
 type OAuthConfig struct {
 	JWKSURL      string
 	JWKSTLS      *tls.Config
@@ -52,7 +52,8 @@ type tokenChecker struct {
 	keys   *keySet
 }
 
-// signatures are the methods that tokens may be signed by. None has a shared secret, which a public key could be taken for.
+// signatures lists the accepted signing algorithms. It has no HMAC, with which a forger could use a public key as the
+// shared secret.
 var signatures = []string{"RS256", "RS384", "RS512", "PS256", "PS384", "PS512", "ES256", "ES384", "ES512", "EdDSA"}
 
 func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err error) {
@@ -71,7 +72,8 @@ func newTokenChecker(ctx context.Context, c OAuthConfig) (t *tokenChecker, err e
 	return t, err
 }
 
-// begin begins a login. A token that is refused is answered with a status first, and the login fails with the client's next message.
+// begin starts a login. If the token is rejected, the server first responds with an error status, and fails the login
+// at the client's next message.
 func (t *tokenChecker) begin() Exchange {
 	var refused error
 	return func(ctx context.Context, message []byte) (r Result, err error) {

@@ -31,7 +31,7 @@ func newServer(t testing.TB, c Config) *Server {
 	return s
 }
 
-// logIn runs a login. Each message, in either direction, goes through line.
+// logIn runs a login. It passes each message, in either direction, through line.
 func logIn(s *Server, c *Client, line func([]byte) []byte) (last Result, err error) {
 	step := s.Begin(c.Name())
 	err = c.run(context.Background(), func(message []byte) (_ []byte, err error) {
@@ -52,7 +52,7 @@ func TestSCRAMVector(t *testing.T) {
 	require.NoError(t, c.scram(SCRAMs[0], nonce[:20], func(m []byte) ([]byte, error) { return []byte(answers[string(m)]), nil }))
 }
 
-// A login fails if any one byte of it is damaged, and its messages are of no use a second time.
+// A login fails if any one byte of it is corrupted, and its messages cannot be replayed.
 func TestDamagedLoginsFail(t *testing.T) {
 	users := map[string]string{"a=,ü": "secret"}
 	s := newServer(t, Config{PlainUsers: users, SCRAMUsers: users})
@@ -161,7 +161,7 @@ func TestTokenEndpoint(t *testing.T) {
 	require.NotContains(t, err.Error(), "mistyped")
 }
 
-// No bytes log in without the secret, and none upset either end.
+// No input authenticates without the secret, and none makes either end panic.
 func FuzzMessages(f *testing.F) {
 	const keys = `{"keys":[{"kty":"OKP","crv":"Ed25519","x":"11qYAYKxCrfVS_7TyWQHOg7hcvPapiMlrwIaaPcHURo"}]}`
 	f.Add("n,,n=a,r=x", "c=biws,r=x,p=AA==")

@@ -17,14 +17,14 @@ import (
 	"strings"
 )
 
-// SCRAM is one of its mechanisms.
+// SCRAM is one mechanism of the SCRAM family.
 type SCRAM struct {
 	Name string
-	Code int8 // in requests
+	Code int8 // the mechanism's number in Kafka's requests
 	Hash func() hash.Hash
 }
 
-// SCRAMs are all of them.
+// SCRAMs lists the supported SCRAM mechanisms.
 var SCRAMs = []*SCRAM{{SCRAMSHA256, 1, sha256.New}, {SCRAMSHA512, 2, sha512.New}}
 
 // SCRAMByName returns a mechanism, or nil.
@@ -46,14 +46,15 @@ func SCRAMByCode(code int8) *SCRAM {
 }
 
 const (
-	// IterationsMin is the least that a password is hashed.
+	// IterationsMin is the smallest accepted iteration count for hashing a password.
 	IterationsMin = 4096
 	iterationsMax = 16384
-	// askedIterationsMax bounds the work that a server can ask of a client. Kafka's old tool writes credentials of any number.
+	// askedIterationsMax bounds the work that a server can demand of a client. It exceeds iterationsMax because Kafka's
+	// old tool writes credentials with any iteration count.
 	askedIterationsMax = 1 << 20
 )
 
-// CheckIterations says what is wrong with the iterations of a new credential.
+// CheckIterations returns an error if n is not a valid iteration count for a new credential.
 func CheckIterations(n int) error {
 	if n < IterationsMin || n > iterationsMax {
 		return fmt.Errorf("%d iterations, want %d to %d", n, IterationsMin, iterationsMax)
@@ -61,7 +62,7 @@ func CheckIterations(n int) error {
 	return nil
 }
 
-// Salted hashes a password.
+// Salted returns the SaltedPassword of RFC 5802.
 func (m *SCRAM) Salted(password string, salt []byte, iterations int) ([]byte, error) {
 	if password == "" {
 		return nil, errors.New("the password is empty")
@@ -75,7 +76,7 @@ func (m *SCRAM) mac(key []byte, text string) []byte {
 	return h.Sum(nil)
 }
 
-func (m *SCRAM) sum(b []byte) []byte {
+func (m *SCRAM) digest(b []byte) []byte {
 	h := m.Hash()
 	h.Write(b)
 	return h.Sum(nil)
@@ -83,26 +84,26 @@ func (m *SCRAM) sum(b []byte) []byte {
 
 func (m *SCRAM) clientKey(salted []byte) []byte { return m.mac(salted, "Client Key") }
 
-// Credential is what a server keeps of a password.
+// Credential is what a server stores in place of a password.
 type Credential struct {
 	Salt, StoredKey, ServerKey []byte
 	Iterations                 int
 }
 
-// Credential returns that of a salted password.
+// Credential derives the credential from a salted password.
 func (m *SCRAM) Credential(salted, salt []byte, iterations int) Credential {
-	return Credential{salt, m.sum(m.clientKey(salted)), m.mac(salted, "Server Key"), iterations}
+	return Credential{salt, m.digest(m.clientKey(salted)), m.mac(salted, "Server Key"), iterations}
 }
 
 var b64 = base64.StdEncoding
 
-// Encode returns the credential as a user's configuration has it.
+// Encode returns the credential in the format of a user's configuration in ZooKeeper.
 func (c Credential) Encode() string {
 	return fmt.Sprintf("salt=%s,stored_key=%s,server_key=%s,iterations=%d",
 		b64.EncodeToString(c.Salt), b64.EncodeToString(c.StoredKey), b64.EncodeToString(c.ServerKey), c.Iterations)
 }
 
-// ParseCredential reads what Encode writes; false if it is something else.
+// ParseCredential is the inverse of Encode. ok is false if the text is not a valid credential.
 func ParseCredential(text string) (c Credential, ok bool) {
 	v, ok := attributes(text, "salt", "stored_key", "server_key", "iterations")
 	if !ok {
@@ -116,7 +117,8 @@ func ParseCredential(text string) (c Credential, ok bool) {
 	return c, errors.Join(errs[:]...) == nil && c.Iterations >= IterationsMin
 }
 
-// attributes returns the values of a list NAME=VALUE,… that begins with these names. None is empty.
+// attributes returns the values from a list NAME=VALUE,… that begins with the given names, in order. ok is false if one
+// is missing or empty.
 func attributes(list string, names ...string) (values []string, ok bool) {
 	for _, name := range names {
 		var one string
@@ -134,7 +136,7 @@ func attributes(list string, names ...string) (values []string, ok bool) {
 type scramUsers struct {
 	stored     func(user string) map[string]string
 	configured map[string]map[string]string // in the same form
-	secret     []byte                       // makes up salts
+	secret     []byte                       // the key from which salts are derived
 }
 
 func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]string, secret []byte) (*scramUsers, error) {
@@ -153,15 +155,16 @@ func newSCRAMUsers(passwords map[string]string, stored func(string) map[string]s
 	return u, nil
 }
 
-// saltBytes is the length of rand.Text, of which our client makes salts.
+// saltBytes is the length of rand.Text, which our client uses for salts.
 const saltBytes = 26
 
-// salt is the same for a user each time, and looks like those that our client makes.
+// salt derives a user's salt. It is stable, and looks like the salts that our client generates.
 func (u *scramUsers) salt(m *SCRAM, user string) []byte {
 	return base32.StdEncoding.AppendEncode(nil, m.mac(u.secret, user))[:saltBytes]
 }
 
-// find returns a user's credential. An unknown user gets one that no proof fits, so that the login fails where a wrong password does.
+// find returns a user's credential. An unknown user gets one that matches no proof, so that the login fails at the same
+// step as with a wrong password.
 func (u *scramUsers) find(m *SCRAM, user string) Credential {
 	config := u.stored(user)
 	if config[SCRAMSHA256] == "" && config[SCRAMSHA512] == "" {
@@ -181,7 +184,7 @@ type scramServer struct {
 	// Set by the first message.
 	user, header       string
 	clientNonce, nonce string
-	said               string // the messages so far, as they are signed
+	authMessage        string // the messages so far, as they are signed
 	credential         Credential
 }
 
@@ -209,45 +212,45 @@ func (s *scramServer) first(message string) (Result, error) {
 	}
 	s.header, s.clientNonce, s.nonce = message[:len(message)-len(bare)], v[1], v[1]+rand.Text()
 	s.credential = s.users.find(s.SCRAM, s.user)
-	answer := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, b64.EncodeToString(s.credential.Salt), s.credential.Iterations)
-	s.said = bare + "," + answer
-	return Result{Answer: []byte(answer)}, nil
+	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, b64.EncodeToString(s.credential.Salt), s.credential.Iterations)
+	s.authMessage = bare + "," + response
+	return Result{Answer: []byte(response)}, nil
 }
 
 func (s *scramServer) final(message string) (Result, error) {
-	unproved, encoded, _ := strings.Cut(message, ",p=")
-	v, ok := attributes(unproved, "c", "r")
+	withoutProof, encoded, _ := strings.Cut(message, ",p=")
+	v, ok := attributes(withoutProof, "c", "r")
 	proof, err := b64.DecodeString(encoded)
 	if !ok || err != nil || len(proof) != s.Hash().Size() || v[0] != b64.EncodeToString([]byte(s.header)) {
 		return Result{}, errMalformed
 	}
-	if v[1] != s.nonce && v[1] != s.clientNonce+s.nonce { // older releases of librdkafka repeat their own
+	if v[1] != s.nonce && v[1] != s.clientNonce+s.nonce { // older releases of librdkafka repeat their own nonce
 		return Result{}, errors.New("the nonce is that of another login")
 	}
-	said := s.said + "," + unproved
-	subtle.XORBytes(proof, proof, s.mac(s.credential.StoredKey, said))
-	if !hmac.Equal(s.sum(proof), s.credential.StoredKey) {
+	authMessage := s.authMessage + "," + withoutProof
+	subtle.XORBytes(proof, proof, s.mac(s.credential.StoredKey, authMessage))
+	if !hmac.Equal(s.digest(proof), s.credential.StoredKey) {
 		return Result{}, wrongPassword(s.user)
 	}
-	return Result{Answer: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, said)), User: s.user}, nil
+	return Result{Answer: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, authMessage)), User: s.user}, nil
 }
 
-// saltedPassword is a password as it was hashed for a server's salt and iterations.
+// saltedPassword is a password hashed with a server's salt and iteration count.
 type saltedPassword struct {
 	salt       string
 	iterations int
 	hashed     []byte
 }
 
-// scram is the client's side of one login. The server has to prove that it knows the password, too.
+// scram performs the client's side of SCRAM. It also verifies that the server knows the password.
 func (c *Client) scram(m *SCRAM, nonce string, exchange func([]byte) ([]byte, error)) error {
 	const header = "n,,"
 	bare := "n=" + escapeName.Replace(c.User) + ",r=" + nonce
-	answer, err := exchange([]byte(header + bare))
+	response, err := exchange([]byte(header + bare))
 	if err != nil {
 		return err
 	}
-	v, ok := attributes(string(answer), "r", "s", "i")
+	v, ok := attributes(string(response), "r", "s", "i")
 	if !ok || !strings.HasPrefix(v[0], nonce) || v[0] == nonce {
 		return failed("the broker's first answer is malformed, or of another login")
 	}
@@ -264,14 +267,14 @@ func (c *Client) scram(m *SCRAM, nonce string, exchange func([]byte) ([]byte, er
 		}
 		c.salted.Store(salted)
 	}
-	unproved := "c=" + b64.EncodeToString([]byte(header)) + ",r=" + v[0]
-	said := bare + "," + string(answer) + "," + unproved
+	withoutProof := "c=" + b64.EncodeToString([]byte(header)) + ",r=" + v[0]
+	authMessage := bare + "," + string(response) + "," + withoutProof
 	credential, proof := m.Credential(salted.hashed, salt, iterations), m.clientKey(salted.hashed)
-	subtle.XORBytes(proof, proof, m.mac(credential.StoredKey, said))
-	if answer, err = exchange(b64.AppendEncode([]byte(unproved+",p="), proof)); err != nil {
+	subtle.XORBytes(proof, proof, m.mac(credential.StoredKey, authMessage))
+	if response, err = exchange(b64.AppendEncode([]byte(withoutProof+",p="), proof)); err != nil {
 		return err
 	}
-	if v, ok = attributes(string(answer), "v"); !ok || !hmac.Equal([]byte(v[0]), b64.AppendEncode(nil, m.mac(credential.ServerKey, said))) {
+	if v, ok = attributes(string(response), "v"); !ok || !hmac.Equal([]byte(v[0]), b64.AppendEncode(nil, m.mac(credential.ServerKey, authMessage))) {
 		return failed("the broker has not proved that it knows the password")
 	}
 	return nil

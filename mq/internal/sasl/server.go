@@ -21,7 +21,7 @@ const (
 	OAuthBearer = "OAUTHBEARER"
 )
 
-// Config is mq.SASLConfig, where every field is documented.
+// Config is the internal form of mq.SASLConfig, which documents the fields.
 type Config struct {
 	Mechanisms    []string
 	PlainUsers    map[string]string
@@ -32,7 +32,7 @@ type Config struct {
 	SessionMax    time.Duration
 }
 
-// available are the mechanisms that are set up, sorted.
+// available returns the configured mechanisms, sorted.
 func (c *Config) available() []string {
 	all := []string{SCRAMSHA256, SCRAMSHA512}
 	for name, begin := range c.Custom {
@@ -50,7 +50,7 @@ func (c *Config) available() []string {
 	return slices.Compact(all)
 }
 
-// Enabled are the mechanisms that clients may use.
+// Enabled returns the mechanisms that clients may use.
 func (c *Config) Enabled() []string {
 	if len(c.Mechanisms) > 0 {
 		return c.Mechanisms
@@ -58,7 +58,7 @@ func (c *Config) Enabled() []string {
 	return c.available()
 }
 
-// Validate says what is wrong with the configuration.
+// Validate returns all errors in the configuration, joined.
 func (c *Config) Validate() error {
 	var errs []error
 	for _, name := range c.Mechanisms {
@@ -89,8 +89,8 @@ type Server struct {
 	tokens *tokenChecker
 }
 
-// NewServer returns a server of a valid configuration. stored returns the configuration that the cluster keeps of a user, which has credentials by mechanism.
-// Keys of tokens are read now.
+// NewServer returns a server for a valid configuration, and loads the keys for OAUTHBEARER tokens. stored returns a
+// user's configuration in the cluster, which maps mechanisms to credentials.
 func NewServer(ctx context.Context, c Config, stored func(user string) map[string]string) (s *Server, err error) {
 	c.Mechanisms, c.PlainUsers, c.Custom = slices.Clone(c.Enabled()), maps.Clone(c.PlainUsers), maps.Clone(c.Custom)
 	c.SCRAMUsers = maps.Clone(c.SCRAMUsers)
@@ -106,7 +106,7 @@ func (s *Server) HasSCRAM() bool {
 	return slices.Contains(s.Mechanisms, SCRAMSHA256) || slices.Contains(s.Mechanisms, SCRAMSHA512)
 }
 
-// TakesUnsignedTokens reports whether any client can be any user.
+// TakesUnsignedTokens reports whether the server accepts unsigned tokens, with which any client can be any user.
 func (s *Server) TakesUnsignedTokens() bool {
 	return s.OAuth != nil && s.OAuth.Unsigned && slices.Contains(s.Mechanisms, OAuthBearer)
 }
@@ -122,10 +122,10 @@ func (s *Server) SetSaltSecret(secret []byte) error {
 	return err
 }
 
-// Result is a server's answer to one message.
+// Result is a server's response to one message.
 type Result struct {
 	Answer []byte
-	// User is set when the login has succeeded; Expiry, if its credential has an end.
+	// User is set once the login has succeeded. Expiry is set if the credential expires.
 	User   string
 	Expiry time.Time
 }
@@ -133,7 +133,7 @@ type Result struct {
 // Exchange is the server's side of one login. It is called for each message, until it returns a user or an error.
 type Exchange func(ctx context.Context, message []byte) (Result, error)
 
-// Begin begins a login; nil if the mechanism is not enabled.
+// Begin starts a login. It returns nil if the mechanism is not enabled.
 func (s *Server) Begin(mechanism string) Exchange {
 	switch {
 	case !slices.Contains(s.Mechanisms, mechanism):
@@ -161,7 +161,7 @@ func wrongPassword(user string) error {
 	return fmt.Errorf("user %.100q is unknown, or the password is wrong", user)
 }
 
-// plain takes the one message of PLAIN: a user to act as, the user and the password, with zeros between them.
+// plain handles the only message of PLAIN: the authorization id, the user and the password, separated by zero bytes.
 func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 	parts := strings.SplitN(string(message), "\x00", 4)
 	if len(parts) != 3 || parts[1] == "" || parts[2] == "" {
@@ -178,7 +178,7 @@ func (s *Server) plain(ctx context.Context, message []byte) (Result, error) {
 		}
 		return Result{User: user}, nil
 	}
-	a, b := sha256.Sum256([]byte(want)), sha256.Sum256([]byte(password)) // so that the time does not tell the length
+	a, b := sha256.Sum256([]byte(want)), sha256.Sum256([]byte(password)) // so that timing does not leak the length
 	if subtle.ConstantTimeCompare(a[:], b[:]) != 1 || !known {
 		return Result{}, wrongPassword(user)
 	}
@@ -190,7 +190,8 @@ var (
 	unescapeName = strings.NewReplacer("=3D", "=", "=2C", ",")
 )
 
-// cutHeader takes the header of RFC 5801 from the first message of SCRAM or OAUTHBEARER. actAs may be empty.
+// cutHeader splits the GS2 header (RFC 5801) off the first message of SCRAM or OAUTHBEARER. actAs is the authorization
+// id, which may be empty.
 func cutHeader(message string) (actAs, rest string, ok bool) {
 	parts := strings.SplitN(message, ",", 3)
 	if len(parts) != 3 || parts[0] != "n" && parts[0] != "y" {
@@ -200,7 +201,7 @@ func cutHeader(message string) (actAs, rest string, ok bool) {
 	return unescapeName.Replace(actAs), parts[2], named || actAs == ""
 }
 
-// Protocol is Kafka's name of a security protocol.
+// Protocol returns Kafka's name for a security protocol.
 func Protocol(withTLS, withSASL bool) string {
 	name := "PLAINTEXT"
 	if withTLS {

@@ -13,21 +13,21 @@ import (
 )
 
 const (
-	// recordBytes is the most that one record of TLS carries; crypto/tls makes a system call for each.
+	// recordBytes is the largest payload of a TLS record. crypto/tls makes one system call per record.
 	recordBytes = 16 << 10
 	// gatherBytes is how much of a large message is encrypted before it is written.
 	gatherBytes = 256 << 10
-	// bulkBytes: a connection gets a buffer of this size once a larger message is read from it.
+	// bulkBytes is the size of the read buffer that a connection gets once a larger message is read from it.
 	bulkBytes = 128 << 10
 )
 
-// Conn is a TLS connection. One goroutine reads at a time, and one writes.
+// Conn is a TLS connection. It supports one reader and one writer at a time.
 type Conn struct {
 	*tls.Conn
 	socket socket
 }
 
-// Server returns the server's end of a connection, before its handshake. cfg is a result of tlsrenew.Serving.
+// Server returns the server's end of a connection, before the handshake. cfg must come from tlsrenew.Serving.
 func Server(nc net.Conn, cfg *tls.Config) *Conn {
 	c := &Conn{socket: socket{Conn: nc}}
 	c.Conn = tls.Server(&c.socket, cfg)
@@ -49,14 +49,16 @@ func Client(ctx context.Context, nc net.Conn, addr string, cfg *tls.Config) (*Co
 	return c, nil
 }
 
-// Refused says that one end has refused the other's certificate or settings, so that another attempt would end the same way.
+// Refused reports whether err means that one end rejected the other's certificate or settings, so that a retry would
+// fail too.
 func Refused(err error) bool {
 	_, untrusted := errors.AsType[*tls.CertificateVerificationError](err)
 	op, _ := errors.AsType[*net.OpError](err)
 	return untrusted || op != nil && op.Op == "remote error"
 }
 
-// Close closes the socket without the alert of TLS, for which it might have to wait. Frames have lengths, so a cut one is noticed without it.
+// Close closes the socket without sending close_notify, which could block. Kafka's frames carry their length, so the
+// peer detects truncation anyway.
 func (c *Conn) Close() error { return c.socket.Close() }
 
 // Read implements net.Conn.
@@ -90,11 +92,12 @@ func (c *Conn) Write(b []byte) (int, error) {
 	return n, err
 }
 
-// socket is what crypto/tls reads and writes.
+// socket is the connection below crypto/tls, with optional buffers.
 type socket struct {
 	net.Conn
 	in *bufio.Reader // nil: reads go to the socket
-	// writing keeps records in order, as the lock of crypto/tls does, and like that one is held across I/O: the reading goroutine writes alerts and key updates.
+	// writing keeps records in order, because the reading goroutine also writes alerts and key updates. Like the lock
+	// in crypto/tls, it is held across I/O.
 	writing sync.Mutex
 	out     *bufio.Writer // nil: writes go to the socket
 }

@@ -9,23 +9,24 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
-// Rules make a user of a certificate's subject (ssl.principal.mapping.rules, KIP-371). Without rules the subject is the user.
+// Rules map a certificate's subject to a user name (ssl.principal.mapping.rules, KIP-371). Without rules the subject is
+// the user name.
 type Rules []rule
 
 type rule struct {
 	pattern *regexp.Regexp // nil: DEFAULT
 	whole   *regexp.Regexp // matches if pattern matches all of a text
-	// behind finds the first match of pattern behind a text's first character, as group 1. That character is context
-	// for ^ and \b, which package regexp has no other way to take when a search begins inside a text.
+	// behind finds the first match of pattern after a text's first character, as group 1. That character gives ^ and \b
+	// their context, which package regexp cannot otherwise see when a search starts inside a text.
 	behind   *regexp.Regexp
 	template string
 	letters  string // L or U: the case of the result
 }
 
-// ruleSyntax is one rule at the start of a list, with the comma after it.
+// ruleSyntax matches the first rule of a list and the comma after it.
 var ruleSyntax = regexp.MustCompile(`^\s*(?:DEFAULT|(RULE):((?:\\.|[^\\/])*)/((?:\\.|[^\\/])*)/([LU]?))\s*(?:,|$)`)
 
-// ParseRules reads a list of DEFAULT and RULE:pattern/replacement/[LU], with commas.
+// ParseRules parses a comma-separated list of DEFAULT and RULE:pattern/replacement/[LU].
 func ParseRules(text string) (Rules, error) {
 	var rules Rules
 	for strings.TrimSpace(text) != "" {
@@ -56,7 +57,8 @@ func ParseRules(text string) (Rules, error) {
 	return rules, nil
 }
 
-// template turns a replacement of Java into one of Go. There a reference has as many digits as name a group, and one to no group is text.
+// template converts a Java replacement string to Go's syntax. In Java a reference takes as many digits as still name an
+// existing group. A reference to no group is kept as text.
 func template(replacement string, groups int) string {
 	var b strings.Builder
 	for i := 0; i < len(replacement); i++ {
@@ -86,7 +88,7 @@ func template(replacement string, groups int) string {
 	return b.String()
 }
 
-// Apply returns the user of a subject, by the first rule whose pattern matches all of it.
+// Apply maps a subject to a user name with the first rule whose pattern matches the whole subject.
 func (rules Rules) Apply(subject string) (string, error) {
 	if len(rules) == 0 {
 		return subject, nil
@@ -122,7 +124,7 @@ func (r *rule) replaceAll(subject string) string {
 	return string(out) + subject[copied:]
 }
 
-// next returns the first match from the end of last on, or from one character further if last is empty.
+// next returns the first match at or after the end of last. If last is empty, the search starts one character later.
 func (r *rule) next(subject string, last []int) []int {
 	from := last[1]
 	if last[0] < last[1] {
@@ -141,7 +143,7 @@ func (r *rule) next(subject string, last []int) []int {
 	return m[2:]
 }
 
-// User returns the user of the client's certificate; ok is false if it has shown none that was verified.
+// User returns the user name of the client's certificate. ok is false if the client presented no verified certificate.
 func (c *Conn) User(rules Rules) (user string, ok bool, err error) {
 	state := c.ConnectionState()
 	if len(state.VerifiedChains) == 0 {

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
-// Stores is mq.TLSStores, where every field is documented.
+// Stores is the internal form of mq.TLSStores, which documents the fields.
 type Stores struct {
 	KeyStore                      string
 	KeyFile                       string
@@ -30,7 +30,7 @@ type Stores struct {
 	Logger                        *slog.Logger
 }
 
-// Load is mq.TLSStores.Load.
+// Load implements mq.TLSStores.Load.
 func Load(s Stores) (*tls.Config, error) {
 	if err := s.check(); err != nil {
 		return nil, err
@@ -68,7 +68,8 @@ func (s *Stores) check() error {
 	return nil
 }
 
-// safeProtocols leaves TLS 1.0 and 1.1 out of a list that has others, too: old files name them, and Java has turned them off as well.
+// safeProtocols removes TLS 1.0 and 1.1 from a list that also has other versions. Old files still name them, and Java
+// disables them too.
 func safeProtocols(list string) string {
 	safe := slices.DeleteFunc(strings.Split(list, ","), func(p string) bool {
 		return slices.Contains([]string{"TLSv1", "TLSv1.1"}, strings.TrimSpace(p))
@@ -76,10 +77,10 @@ func safeProtocols(list string) string {
 	return cmp.Or(strings.Join(safe, ","), list)
 }
 
-// pemMark is the line that begins or ends a block of PEM.
+// pemMark matches the line that begins or ends a PEM block.
 var pemMark = regexp.MustCompile(`\s*(-----(BEGIN|END) [A-Z0-9 ]+-----)\s*`)
 
-// readStore returns a store that is given as a file or as text; "" if it is given as neither.
+// readStore returns the contents of a store that is given as a file or as text, or "" if both are empty.
 func readStore(path, text string) (string, error) {
 	if path == "" {
 		return pemMark.ReplaceAllString(text, "\n$1\n"), nil

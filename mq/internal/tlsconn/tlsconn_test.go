@@ -28,7 +28,7 @@ func (c *counted) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// talk sends a megabyte from a client that expects a host to a server, and returns in how many writes.
+// talk sends a megabyte from a client, which expects the given host, to a server. It returns the number of writes.
 func talk(t *testing.T, server, client Stores, host string) (int, error) {
 	serving, err := Load(server)
 	require.NoError(t, err)
@@ -139,7 +139,7 @@ func FuzzRules(f *testing.F) {
 	})
 }
 
-// The users are what String.replaceAll of Java 17 returns.
+// The expected user names are the results of String.replaceAll in Java 17.
 func TestRulesWithoutAnchors(t *testing.T) {
 	for _, c := range []struct{ rule, subject, want string }{
 		{`(.*)/x$1`, "CN=a", "xCN=ax"},

@@ -17,9 +17,9 @@ import (
 )
 
 const (
-	// pollPeriod is how often a broker of an open cluster looks at the others' logins.
+	// pollPeriod is how often a broker of an open cluster checks the other brokers' logins.
 	pollPeriod = 500 * time.Millisecond
-	// recheckDelay is the time until the second walk of a session, by which the other brokers create closed znodes too.
+	// recheckDelay is the time until a session's second walk. By then the other brokers create closed znodes too.
 	recheckDelay = 4 * pollPeriod
 	// auditPeriod is the time between later walks, which find what tools and older releases have created.
 	auditPeriod = 10 * time.Minute
@@ -27,8 +27,8 @@ const (
 	walkers = 16
 )
 
-// Keep closes the brokers' znodes and keeps them closed, until ctx ends. c is the session of the registered broker
-// self. brokers returns those that must log in first: the live ones, and those that hold replicas.
+// Keep closes the brokers' znodes and keeps them closed until ctx is done. c is the session in which broker self is
+// registered. brokers returns the brokers that must have the login first: the live ones and those that hold replicas.
 func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers func() []int32, log *slog.Logger) {
 	for p.waiting.Load() {
 		missing, err := p.withoutLogin(ctx, c, self, brokers())
@@ -59,8 +59,8 @@ func (p *Policy) Keep(ctx context.Context, c *zk.Client, self int32, brokers fun
 	}
 }
 
-// withoutLogin returns the brokers whose registrations do not show this broker's login; none if another broker has
-// begun to close the cluster. On nodes every member of the ensemble counts as a broker.
+// withoutLogin returns the brokers whose registrations do not show this broker's login. It returns none if another
+// broker has begun to close the cluster. On nodes, every member of the ensemble counts as a broker.
 func (p *Policy) withoutLogin(ctx context.Context, c *zk.Client, self int32, brokers []int32) (missing []int32, err error) {
 	if list, _, err := c.ACL(ctx, layout.BrokerIDsPath); err != nil || !worldWrites(list) {
 		return nil, err
@@ -143,7 +143,7 @@ func (w *walk) visit(ctx context.Context, path string) error {
 	return w.tolerateLocked(path, err)
 }
 
-// close gives a znode the brokers' ACL, unless it has that.
+// close gives a znode the brokers' ACL, unless it is already closed.
 func (w *walk) close(ctx context.Context, path string) (zk.Stat, error) {
 	list, st, err := w.client.ACL(ctx, path)
 	if err == nil && w.policy.isClosed(path, list) {
@@ -161,7 +161,8 @@ func (w *walk) close(ctx context.Context, path string) (zk.Stat, error) {
 	return st, w.tolerateLocked(path, err)
 }
 
-// tolerateLocked drops the errors that concern one znode only.
+// tolerateLocked returns nil for the errors that affect only one znode, and records a znode that the brokers may not
+// access.
 func (w *walk) tolerateLocked(path string, err error) error {
 	switch {
 	case errors.Is(err, zk.ErrNoAuth):

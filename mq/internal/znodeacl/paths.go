@@ -8,14 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// consumersPath is where consumers before Kafka 0.9 write their own znodes. Only nodes close what is below it.
+// consumersPath is where consumers older than Kafka 0.9 write their own znodes. Only nodes close its descendants.
 const consumersPath = "/consumers"
 
-// sharedParents are the brokers' znodes whose names applications like too. Their children are the brokers' only if
-// they are among the roots.
+// sharedParents are znodes of the brokers whose names applications commonly use too. Their children belong to the
+// brokers only if they are in roots.
 var sharedParents = []string{"/config", "/admin", "/cluster"}
 
-// roots are the znodes that are the brokers' with everything below them.
+// roots are the znodes that belong to the brokers together with all their descendants.
 var roots = findRoots()
 
 func findRoots() (all []string) {
@@ -43,7 +43,7 @@ func within(path, root string) bool {
 	return ok && (rest == "" || rest[0] == '/')
 }
 
-// holdsPasswords reports whether a znode is hidden even where the others may be read.
+// holdsPasswords reports whether a znode may hold credentials, and so must not be world-readable.
 func holdsPasswords(path string) bool {
 	return within(path, layout.BrokerConfigsPath) || within(path, layout.UserConfigsPath)
 }

@@ -11,18 +11,20 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Policy says which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
+// Policy decides which ACL a broker gives its znodes. A nil Policy leaves them open. It is safe for concurrent use.
 type Policy struct {
 	chroot string
-	// owners are the identities of a node's broker, who alone may read and write. Empty for a broker on its own, which
-	// follows Kafka: the session's identities write, and everybody reads what holds no passwords.
+	// owners are the identities of a node's broker, which alone may read and write. It is empty for a standalone
+	// broker, which follows Kafka: the session's identities may write, and everybody may read the znodes without
+	// passwords.
 	owners []zk.ID
 
 	waiting atomic.Bool            // the cluster is open, and some broker may have no login
 	open    atomic.Pointer[string] // why znodes are open; nil if none is known to be
 }
 
-// New returns the policy of a broker whose client has this chroot. A node names the identities of its broker's login.
+// New returns the policy of a broker whose ZooKeeper client has this chroot. A node passes the identities of its
+// broker's login as owners.
 func New(chroot string, owners ...zk.ID) *Policy {
 	return &Policy{chroot: strings.TrimSuffix(chroot, "/"), owners: owners}
 }
@@ -62,8 +64,8 @@ func (p *Policy) ownersACL() (list []zk.ACL) {
 	return list
 }
 
-// isClosed reports whether a znode with this ACL needs no change. On its own a broker keeps what an operator has
-// granted to named identities.
+// isClosed reports whether a znode with this ACL needs no change. A standalone broker keeps the permissions that an
+// operator has granted to named identities.
 func (p *Policy) isClosed(path string, list []zk.ACL) bool {
 	want := p.closedACL(path)
 	if p.private() {
@@ -85,7 +87,7 @@ func worldPerms(list []zk.ACL) (perms zk.Perm) {
 
 func worldWrites(list []zk.ACL) bool { return worldPerms(list)&^zk.PermRead != 0 }
 
-// Probe finds out whether the cluster is closed. Call it with each new session, before ACL.
+// Probe checks whether the cluster is closed. Call it for each new session, before calling ACL.
 func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
 	if p == nil {
 		return nil
@@ -103,7 +105,8 @@ func (p *Policy) Probe(ctx context.Context, c *zk.Client) error {
 	return nil
 }
 
-// WhyOpen says why other clients of the ensemble may have access to the brokers' znodes; empty if they have none.
+// WhyOpen explains why other clients of the ensemble may have access to the brokers' znodes. It returns "" if they have
+// none.
 func (p *Policy) WhyOpen() string {
 	if p == nil {
 		return "give all brokers a login to the ensemble, and set ZookeeperSetACL (zookeeper.set.acl)"
@@ -114,8 +117,9 @@ func (p *Policy) WhyOpen() string {
 	return ""
 }
 
-// MayWrite is a node's zk.Config.MayWrite. The root stays open, for the znodes of applications, so no ACL stops an
-// application from creating or deleting /controller, from changing the root's ACL, or from setting a quota on /brokers.
+// MayWrite implements zk.Config.MayWrite for a node. It is needed because the root stays open for the znodes of
+// applications, so no ACL stops an application from creating or deleting /controller, changing the root's ACL, or
+// setting a quota on /brokers.
 func (p *Policy) MayWrite(who []zk.ID, perm zk.Perm, path string) bool {
 	if p.waiting.Load() || slices.ContainsFunc(who, func(id zk.ID) bool { return slices.Contains(p.owners, id) }) {
 		return true
