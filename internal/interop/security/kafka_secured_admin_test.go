@@ -189,5 +189,5 @@ func (s *securedBroker) useTools(t *testing.T) []string {
 	run("ConfigCommand", broker+" --describe --entity-type users --entity-name zack")
 	require.Contains(t, printed, "principal=User:tina")
 	require.Contains(t, printed, "SCRAM-SHA-512=iterations=8192")
-	return harness.SortedLines(strings.ReplaceAll(printed, " \n", "\n"))
+	return toolLines(printed)
 }

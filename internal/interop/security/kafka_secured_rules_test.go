@@ -381,9 +381,19 @@ var verdictsThatDiffer = []struct{ requests, part, why string }{
 	{`^4.4 (Alter|Delete)ShareGroupOffsets`, `/(yes|no)-id`, "we tell the ids of topics that are not refused"},
 }
 
+// whyVerdictsDiffer returns the reason if the difference is meant, and else "".
+func whyVerdictsDiffer(request, apache, ours string) string {
+	for _, d := range verdictsThatDiffer {
+		part := regexp.MustCompile(d.part)
+		if regexp.MustCompile(d.requests).MatchString(request) && part.ReplaceAllString(apache, "") == part.ReplaceAllString(ours, "") {
+			return d.why
+		}
+	}
+	return ""
+}
+
 func compareVerdicts(t *testing.T, release string, ours, apache map[sent][]string) {
 	same, meant, wrong := 0, map[string]int{}, map[string][]sent{}
-next:
 	for one := range apache {
 		if _, served := ours[one]; !served {
 			continue
@@ -393,12 +403,9 @@ next:
 			same++
 			continue
 		}
-		for _, d := range verdictsThatDiffer {
-			part := regexp.MustCompile(d.part)
-			if regexp.MustCompile(d.requests).MatchString(release+" "+one.String()) && part.ReplaceAllString(want, "") == part.ReplaceAllString(got, "") {
-				meant[d.why]++
-				continue next
-			}
+		if why := whyVerdictsDiffer(release+" "+one.String(), want, got); why != "" {
+			meant[why]++
+			continue
 		}
 		kind := fmt.Sprintf("%s %s: Apache [%s], ours [%s]", one.c.key.Name(), one.c.variant, want, got)
 		wrong[kind] = append(wrong[kind], one)
