@@ -210,8 +210,10 @@ type kafkaDifference struct {
 	path         string
 	ours, theirs string
 	steps        []kafkaStep // up to this one
+	route        kafkaRoute  // of this step, on Apache's side
+	answer       kafkaFields // our whole answer
 	apache       kafkaFields // its whole answer
-	aborted      bool        // Apache has aborted a transaction for InitProducerId, in this step or before
+	aborts       int         // transactions that Apache has aborted for InitProducerId, in this step or before
 }
 
 var inBrackets = regexp.MustCompile(`\[[^\]]*\]`)
@@ -245,9 +247,16 @@ func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 	if slices.Contains(theirs.aborted, i) && (x["ErrorCode"] == "90" || x["ErrorCode"] == "47") {
 		y["ErrorCode"] = "51" // its first answer: ours has aborted nothing
 	}
-	if maps.Equal(x, y) {
-		return nil
-	}
+	aborts, _ := slices.BinarySearch(theirs.aborted, i+1)
+	return kafkaDifference{steps: r.steps[:i+1], route: theirs.routes[i], answer: x, apache: y, aborts: aborts}.byField()
+}
+
+// byField compares the answers to the last of d's steps, and returns a copy of d for each field that differs.
+func (d kafkaDifference) byField() []kafkaDifference {
+	x, y := d.answer, d.apache
+	d.step = len(d.steps) - 1
+	req := d.steps[d.step].req
+	d.api, d.version = kmsg.NameForKey(req.Key()), req.GetVersion()
 	if x["answer"] != y["answer"] {
 		x, y = kafkaFields{"answer": cmp.Or(x["answer"], "given")}, kafkaFields{"answer": cmp.Or(y["answer"], "given")}
 	}
@@ -263,11 +272,8 @@ func (r *kafkaRun) differences(theirs *kafkaRun, i int) []kafkaDifference {
 		}) {
 			continue
 		}
-		req := r.steps[i].req
-		out = append(out, kafkaDifference{
-			step: i, api: kmsg.NameForKey(req.Key()), version: req.GetVersion(), path: path, ours: x[path], theirs: y[path], steps: r.steps[:i+1], apache: y,
-			aborted: len(theirs.aborted) > 0 && theirs.aborted[0] <= i,
-		})
+		d.path, d.ours, d.theirs = path, x[path], y[path]
+		out = append(out, d)
 	}
 	return out
 }

@@ -59,9 +59,6 @@ func (d *kafkaDiff) askOld(t *testing.T, newer, old *kafkaJudge, steps []kafkaSt
 			if rule := x.allowed(fromNewer); rule == nil || !rule.old {
 				continue
 			}
-			if strings.Contains(x.path, "[errors.deadletterqueue.") { // of Kafka 4.4: neither 3.9 nor 2.8 has it
-				continue
-			}
 			asked++
 			for _, o := range fromOld {
 				if o.path == x.path && !d.found[o.kind()] {

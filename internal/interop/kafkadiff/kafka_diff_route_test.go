@@ -2,6 +2,7 @@ package kafkadiff
 
 import (
 	"reflect"
+	"slices"
 	"strings"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -26,6 +27,23 @@ func (r *kafkaRun) to(st *kafkaStep) int32 {
 		id = id%int32(len(r.side.Addrs)) + 1
 	}
 	return id
+}
+
+// kafkaRoute is what the rules need to know about where and when a step was sent.
+type kafkaRoute struct {
+	pastLeader  bool // a Fetch to one of several brokers that is not known to lead its partition
+	sinceOutage bool // a broker is down, or was at an earlier step
+}
+
+func (r *kafkaRun) noteRoute(i int, to int32) {
+	if len(r.side.Addrs) == 1 {
+		return
+	}
+	r.routes[i].sinceOutage = r.side.Down.Load() != 0 || slices.ContainsFunc(r.routes, func(e kafkaRoute) bool { return e.sinceOutage })
+	if fetch, ok := r.steps[i].req.(*kmsg.FetchRequest); ok {
+		topic, partition := kafkaPartitionIn(fetch)
+		r.routes[i].pastLeader = to != r.leaders[strings.TrimPrefix(topic, "§")][partition].broker
+	}
 }
 
 // coordinator asks who coordinates a group.

@@ -2,12 +2,10 @@ package kafkadiff
 
 import (
 	"cmp"
-	"encoding/binary"
 	"fmt"
 	"os"
 	"path/filepath"
 	"slices"
-	"strconv"
 	"strings"
 	"testing"
 
@@ -17,153 +15,213 @@ import (
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
 )
 
-// kafkaDiffRule allows a difference.
+// kafkaDiffRule allows a difference between the responses to the requests that it names.
 type kafkaDiffRule struct {
-	api      string // "": every one
-	from, to int16  // versions; to 0: all
-	field    string // without the names of elements; with a star at its end: all that begin so
-	// ours and theirs are what was answered; "": anything.
-	ours, theirs string
-	when         func(d *kafkaDifference) bool // nil: always
-	old          bool                          // ours is what Apache Kafka 2.8 answers, as TestKafkaDiffOld sees
-	seldom       bool                          // it takes a race, several brokers or thousands of sequences
-	reason       string                        // as mq/DESIGN.md names it
+	reason string // as mq/DESIGN.md names it
+	part   string // tells the rules of one reason apart
+
+	// The requests.
+	kinds        []kmsg.Key
+	from, before int16     // versions; before 0: all later ones
+	covers       condition // on the request and those before it; nil: every request of these kinds
+
+	// The difference.
+	fields       string    // ends of paths without the names of elements, parted by spaces; with a star: all that begin so
+	ours, theirs string    // the values; "": anything
+	when         condition // on the responses; nil: always
+
+	old    bool // ours is what Apache Kafka 2.8 answers, as TestKafkaDiffOld sees
+	seldom bool // it takes a race, several brokers or thousands of sequences
 }
 
 const codeInPartition = "Topics.Partitions.ErrorCode"
 
+func kinds(keys ...kmsg.Key) []kmsg.Key { return keys }
+
+var (
+	showConfigs = kinds(kmsg.CreateTopics, kmsg.DescribeConfigs)
+	showEpochs  = kinds(kmsg.InitProducerID, kmsg.EndTxn, kmsg.DescribeTransactions, kmsg.DescribeProducers, kmsg.Fetch)
+	showMessage = kinds(kmsg.Produce, kmsg.Metadata, kmsg.FindCoordinator, kmsg.DescribeGroups, kmsg.CreateTopics, kmsg.DeleteTopics,
+		kmsg.CreatePartitions, kmsg.DescribeConfigs, kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs, kmsg.ElectLeaders,
+		kmsg.DescribeCluster, kmsg.DescribeProducers, kmsg.DeleteGroups, kmsg.ConsumerGroupHeartbeat, kmsg.ConsumerGroupDescribe)
+)
+
+// kafkaDiffRules has the differences that are meant. Each rule needs an entry in kafkaPlants.
 var kafkaDiffRules = []kafkaDiffRule{
-	{api: "ApiVersions", field: "ApiKeys*", reason: "versions"},
-	{api: "ApiVersions", field: "SupportedFeatures*", reason: "versions"},
-	{api: "ApiVersions", field: "FinalizedFeatures*", reason: "versions"},
-	{field: "ErrorMessage", reason: "messages"},
-	{api: "Fetch", field: "RecordBatches.rest", ours: "0 bytes", seldom: true, reason: "cut batches"},
-	{api: "Fetch", from: 11, field: codeInPartition, ours: "6", theirs: "0", seldom: true, reason: "followers"},
-	{api: "Fetch", from: 11, field: codeInPartition, ours: "6", theirs: "1", when: func(d *kafkaDifference) bool { return d.steps[d.step].broker != 0 }, seldom: true, reason: "followers"},
-	{api: "DescribeTopicPartitions", field: "EligibleLeaderReplicas", ours: "[]", seldom: true, reason: "last in-sync replica"},
-	{api: "DescribeTopicPartitions", field: "LastKnownELR", ours: "[]", seldom: true, reason: "last in-sync replica"},
-	{field: "Topics.Partitions.ISR", theirs: "[]", seldom: true, reason: "last in-sync replica"},
-	{api: "CreateTopics", from: 7, to: 7, field: "Topics.TopicID", ours: "no id", theirs: "another id", reason: "validated topics"},
-	{api: "Produce", field: "LogAppendTime", ours: "-1", theirs: "a record's time", seldom: true, reason: "retried batches"},
-	{api: "Produce", field: codeInPartition, theirs: "-1", reason: "unknown codecs"},
-	{field: "Topics.Configs", old: true, reason: "configurations"},
-	{field: "Resources.Configs", old: true, reason: "configurations"},
-	{field: "Value", ours: "67108864", theirs: "1073741824", reason: "defaults of configurations"},                                    // segment.bytes
-	{field: "Value", ours: "1", theirs: "9223372036854775807", reason: "defaults of configurations"},                                  // flush.messages
-	{api: "CreateTopics", field: "Topics.Configs.Source", ours: "5", theirs: "3", seldom: true, reason: "defaults of configurations"}, // min.insync.replicas
-	{api: "DescribeConfigs", to: 0, field: "Value", ours: "2.8-IV1", theirs: "3.0-IV1", old: true, reason: "defaults of configurations"},
-	{api: "DescribeConfigs", field: "IsDefault", ours: "true", theirs: "false", reason: "default or not"},
-	{api: "DescribeConfigs", field: "Value", ours: "604800000", theirs: "null", reason: "defaults of configurations"}, // log.retention.ms of a broker
-	{field: "Value", ours: "2", theirs: "1", reason: "defaults of configurations"},                                    // min.insync.replicas
-	{field: "Resources.ErrorCode", ours: "42", theirs: "0", seldom: true, reason: "unknown configurations of brokers"},
-	{api: "ElectLeaders", field: "Topics", theirs: "there", reason: "elections everywhere"},
+	{reason: "versions", kinds: kinds(kmsg.ApiVersions), fields: "ApiKeys* SupportedFeatures* FinalizedFeatures*", when: noAPIEndsEarlier},
+	{reason: "messages", part: "none", kinds: showMessage, fields: "ErrorMessage", ours: "null"},
+	{reason: "messages", part: "ours", kinds: showMessage, fields: "ErrorMessage", theirs: "null", when: besideAnError},
 
-	{api: "ListOffsets", field: "Topics.Partitions.OldStyleOffsets*", when: byTime, seldom: true, reason: "old offsets"},
-	{api: "ListOffsets", field: codeInPartition, theirs: "74", reason: "negative epochs"},
-	{api: "OffsetForLeaderEpoch", field: codeInPartition, theirs: "74", reason: "negative epochs"},
-	{api: "OffsetForLeaderEpoch", field: "Topics.Partitions.EndOffset", ours: "-1", theirs: "0", reason: "negative epochs"},
-	{api: "OffsetForLeaderEpoch", field: "Topics.Partitions.LeaderEpoch", ours: "-1", theirs: "-2", reason: "negative epochs"},
+	{
+		reason: "cut batches", kinds: kinds(kmsg.Fetch), covers: limitIsReached,
+		fields: "RecordBatches.rest", ours: "0 bytes", seldom: true,
+	},
+	{
+		reason: "followers", kinds: kinds(kmsg.Fetch), from: 11, covers: toFollowerWithoutRack,
+		fields: codeInPartition, ours: "6", when: theirsIn("0", "1"), seldom: true,
+	},
+	{
+		reason: "deleted topics in sessions", kinds: kinds(kmsg.Fetch), from: 13, covers: both(continuesSession, topicWasDeleted),
+		fields: codeInPartition, ours: "100", when: theirsIn("3", "103"), seldom: true,
+	},
+	{
+		reason: "aborted transactions", kinds: kinds(kmsg.Fetch), covers: readsCommitted,
+		fields: "AbortedTransactions", theirs: "there", when: beyondTheRecords, seldom: true,
+	},
 
-	{api: "OffsetFetch", field: "Topics", ours: "there", seldom: true, reason: "deleted topics"},
+	{
+		reason: "retried batches", kinds: kinds(kmsg.Produce), covers: producerWroteBefore,
+		fields: "LogAppendTime", ours: "-1", theirs: "a record's time", seldom: true,
+	},
+	{
+		reason: "unknown codecs", kinds: kinds(kmsg.Produce), covers: hasUnknownCodec,
+		fields: codeInPartition, theirs: "-1", when: refusedAsMalformed,
+	},
+	{
+		reason: "late retries", kinds: kinds(kmsg.Produce), before: 12, covers: afterLateRetry,
+		fields: codeInPartition, ours: "0", theirs: "45", seldom: true,
+	},
 
-	{api: "Fetch", from: 13, field: codeInPartition, ours: "100", theirs: "3", when: inSession, seldom: true, reason: "deleted topics in sessions"},
-	{api: "Fetch", from: 13, field: codeInPartition, ours: "100", theirs: "103", when: inSession, seldom: true, reason: "deleted topics in sessions"},
-	{api: "ListOffsets", from: 7, field: "Topics.Partitions.*", when: largestMayBeDeleted, seldom: true, reason: "largest timestamp"},
-	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: emptyGroup, seldom: true, reason: "empty groups"},
-	{api: "DescribeTopicPartitions", when: func(d *kafkaDifference) bool { return d.apache["Topics[].ErrorCode"] == "-1" }, seldom: true, reason: "topics without a name"},
-	{api: "ListOffsets", from: 7, field: "Topics.Partitions.Offset", when: largestIsTheClock, seldom: true, reason: "largest timestamp"},
-	{api: "Produce", to: 11, field: codeInPartition, ours: "0", theirs: "45", when: afterLateRetry, seldom: true, reason: "late retries"},
-	{api: "ConsumerGroupDescribe", field: "RackID", ours: "null", when: joinedWithoutRack, seldom: true, reason: "members that join again"},
-	{api: "Fetch", field: "AbortedTransactions", theirs: "there", when: beyondTheRecords, seldom: true, reason: "aborted transactions"},
-	{field: "ProducerEpoch", when: func(d *kafkaDifference) bool { return d.aborted && d.ahead() > 0 }, reason: "epochs after fencing"},
-	{api: "InitProducerID", from: 4, field: "ErrorCode", ours: "90", theirs: "51", seldom: true, reason: "zombies"},
-	{api: "InitProducerID", from: 3, to: 3, field: "ErrorCode", ours: "47", theirs: "51", seldom: true, reason: "zombies"},
-	{field: codeInPartition, ours: "48", theirs: "120", seldom: true, reason: "abortable or not"},
-	{field: codeInPartition, ours: "120", theirs: "48", seldom: true, reason: "abortable or not"},
-	{api: "ConsumerGroupHeartbeat", field: "ErrorCode", ours: "0", theirs: "111", seldom: true, reason: "static members that join twice"},
-	{api: "ConsumerGroupHeartbeat", field: "MemberEpoch", when: oneBehind, reason: "first epoch of a group"},
-	{api: "ConsumerGroupDescribe", field: "MemberEpoch", when: oneBehind, reason: "first epoch of a group"},
-	{api: "ConsumerGroupDescribe", field: "Epoch", when: oneBehind, reason: "first epoch of a group"},
-	{api: "ConsumerGroupDescribe", field: "AssignmentEpoch", when: oneBehind, reason: "first epoch of a group"},
+	{
+		reason: "old offsets", kinds: kinds(kmsg.ListOffsets), before: 1, covers: listsByTime,
+		fields: "OldStyleOffsets", when: oneOffsetAtMost, seldom: true,
+	},
+	{
+		reason: "largest timestamp", part: "deleted", kinds: kinds(kmsg.ListOffsets), from: 7, covers: both(listsLargest, offsetWasDeleted),
+		fields: "Offset Timestamp LeaderEpoch", seldom: true,
+	},
+	{
+		reason: "largest timestamp", part: "clock", kinds: kinds(kmsg.ListOffsets), from: 7, covers: listsLargest,
+		fields: "Offset", when: timeIsTheBrokers, seldom: true,
+	},
+	{
+		reason: "negative epochs", part: "current", kinds: kinds(kmsg.ListOffsets, kmsg.OffsetForLeaderEpoch), covers: currentEpochBelowNone,
+		fields: codeInPartition, theirs: "74",
+	},
+	{
+		reason: "negative epochs", part: "end", kinds: kinds(kmsg.OffsetForLeaderEpoch), covers: soughtEpochBelowNone,
+		fields: "EndOffset LeaderEpoch", ours: "-1",
+	},
+
+	{
+		reason: "last in-sync replica", part: "eligible", kinds: kinds(kmsg.DescribeTopicPartitions), covers: sinceOutage,
+		fields: "EligibleLeaderReplicas LastKnownELR", ours: "[]", seldom: true,
+	},
+	{
+		reason: "last in-sync replica", part: "ISR", kinds: kinds(kmsg.Metadata, kmsg.DescribeTopicPartitions), covers: sinceOutage,
+		fields: "ISR", theirs: "[]", when: oneReplicaWithoutLeader, seldom: true,
+	},
+	{
+		reason: "topics without a name", kinds: kinds(kmsg.DescribeTopicPartitions), covers: namesEmptyTopic,
+		fields: "Topics* NextCursor*", when: emptyTopicIsInvalid, seldom: true,
+	},
+	{
+		reason: "validated topics", kinds: kinds(kmsg.CreateTopics), from: 7, covers: onlyValidates,
+		fields: "Topics.TopicID", ours: "no id", theirs: "another id",
+	},
+	{
+		reason: "elections everywhere", kinds: kinds(kmsg.ElectLeaders), covers: electsEverywhere,
+		fields: "Topics", theirs: "there", when: topicHasNoPartitions,
+	},
+
+	{
+		reason: "configurations", kinds: showConfigs, covers: listsAllConfigs,
+		fields: "Configs", when: configIsAddedOrDropped, old: true,
+	},
+	{
+		reason: "configurations", part: "our own", kinds: showConfigs, covers: both(listsAllConfigs, isConfig("queue.dead.letter.sources")),
+		fields: "Configs", ours: "there",
+	},
+	{
+		reason: "configurations", part: "of Kafka 4.4", kinds: showConfigs, before: 1, // only 3.9 serves version 0
+		covers: both(listsAllConfigs, isConfig("errors.deadletterqueue.group.enable")), fields: "Configs", ours: "there",
+	},
+	{
+		reason: "defaults of configurations", part: "segment.bytes", kinds: showConfigs, covers: leftAtDefault("segment.bytes"),
+		fields: "Value", ours: "67108864", theirs: "1073741824",
+	},
+	{
+		reason: "defaults of configurations", part: "flush.messages", kinds: showConfigs, covers: leftAtDefault("flush.messages"),
+		fields: "Value", ours: "1", theirs: "9223372036854775807",
+	},
+	{
+		reason: "defaults of configurations", part: "message.format.version", kinds: kinds(kmsg.DescribeConfigs), before: 1,
+		covers: leftAtDefault("message.format.version"), fields: "Value", ours: "2.8-IV1", theirs: "3.0-IV1", old: true,
+	},
+	{
+		reason: "defaults of configurations", part: "log.retention.ms", kinds: kinds(kmsg.DescribeConfigs), covers: leftAtDefault("log.retention.ms"),
+		fields: "Value", ours: "604800000", theirs: "null",
+	},
+	{
+		reason: "defaults of configurations", part: "min.insync.replicas", kinds: showConfigs, covers: leftAtDefault("min.insync.replicas"),
+		fields: "Value", ours: "2", theirs: "1",
+	},
+	{
+		reason: "defaults of configurations", part: "source", kinds: kinds(kmsg.CreateTopics), covers: both(isConfig("min.insync.replicas"), brokersUnchanged),
+		fields: "Topics.Configs.Source", ours: "5", theirs: "3", seldom: true,
+	},
+	{
+		reason: "default or not", kinds: kinds(kmsg.DescribeConfigs), before: 1, covers: valueWasNotSet,
+		fields: "IsDefault", ours: "true", theirs: "false",
+	},
+	{
+		reason: "unknown configurations of brokers", kinds: kinds(kmsg.AlterConfigs, kmsg.IncrementalAlterConfigs), covers: altersUnknownBrokerConfig,
+		fields: "Resources.ErrorCode", ours: "42", theirs: "0", seldom: true,
+	},
+
+	{
+		reason: "epochs after fencing", kinds: showEpochs, covers: afterFencing,
+		fields: "ProducerEpoch", when: isAhead,
+	},
+	{
+		reason: "zombies", kinds: kinds(kmsg.InitProducerID), from: 4, covers: namesStaleProducer,
+		fields: "ErrorCode", ours: "90", theirs: "51", seldom: true,
+	},
+	{
+		reason: "zombies", part: "version 3", kinds: kinds(kmsg.InitProducerID), from: 3, before: 4, covers: namesStaleProducer,
+		fields: "ErrorCode", ours: "47", theirs: "51", seldom: true,
+	},
+	{
+		reason: "abortable or not", part: "old", kinds: kinds(kmsg.Produce, kmsg.TxnOffsetCommit), covers: writesInTransaction(false),
+		fields: codeInPartition, ours: "48", theirs: "120", seldom: true,
+	},
+	{
+		reason: "abortable or not", part: "new", kinds: kinds(kmsg.Produce, kmsg.TxnOffsetCommit), covers: writesInTransaction(true),
+		fields: codeInPartition, ours: "120", theirs: "48", seldom: true,
+	},
+
+	{
+		reason: "deleted topics", kinds: kinds(kmsg.OffsetFetch), covers: both(fetchesAllOffsets, topicWasDeleted),
+		fields: "Topics", ours: "there", seldom: true,
+	},
+	{
+		reason: "static members that join twice", kinds: kinds(kmsg.ConsumerGroupHeartbeat), covers: repeatsStaticJoin,
+		fields: "ErrorCode", ours: "0", theirs: "111", seldom: true,
+	},
+	{
+		reason: "first epoch of a group", part: "heartbeat", kinds: kinds(kmsg.ConsumerGroupHeartbeat), covers: staysInGroup,
+		fields: "MemberEpoch", when: oneBehind,
+	},
+	{
+		reason: "first epoch of a group", part: "describe", kinds: kinds(kmsg.ConsumerGroupDescribe), covers: groupHadHeartbeat(0),
+		fields: "MemberEpoch Epoch AssignmentEpoch", when: oneBehind,
+	},
+	{
+		reason: "empty groups", kinds: kinds(kmsg.ConsumerGroupDescribe), covers: groupHadHeartbeat(-1),
+		fields: "AssignmentEpoch", when: emptyGroupCaughtUp, seldom: true,
+	},
+	{
+		reason: "members that join again", kinds: kinds(kmsg.ConsumerGroupDescribe), covers: joinedWithoutRack,
+		fields: "RackID", ours: "null", seldom: true,
+	},
 }
 
-// ahead is by how much our number is greater.
-func (d *kafkaDifference) ahead() int {
-	ours, _ := strconv.Atoi(d.ours)
-	theirs, _ := strconv.Atoi(d.theirs)
-	return ours - theirs
-}
-
-func inSession(d *kafkaDifference) bool { return d.apache["SessionID"] == "a session" }
-
-func emptyGroup(d *kafkaDifference) bool {
-	return d.apache[strings.TrimSuffix(d.path, "AssignmentEpoch")+"State"] == "Empty"
-}
-
-// largestMayBeDeleted says that Apache has answered a question for the largest timestamp with an offset that DeleteRecords has covered.
-func largestMayBeDeleted(d *kafkaDifference) bool {
-	asked := d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0]
-	offset, _ := strconv.ParseInt(d.apache[d.path[:strings.LastIndex(d.path, ".")]+".Offset"], 10, 64)
-	return asked.Partitions[0].Timestamp == -3 && offset >= 0 && slices.ContainsFunc(d.steps, func(st kafkaStep) bool {
-		del, ok := st.req.(*kmsg.DeleteRecordsRequest)
-		if !ok || del.Topics[0].Topic != asked.Topic {
-			return false
-		}
-		p := del.Topics[0].Partitions[0]
-		return p.Partition == asked.Partitions[0].Partition && (p.Offset == -1 || p.Offset > offset)
-	})
-}
-
-// largestIsTheClock says that the broker has given the largest timestamp itself: whether two appends fall into one millisecond is chance.
-func largestIsTheClock(d *kafkaDifference) bool {
-	asked := d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0]
-	return asked.Partitions[0].Timestamp == -3 && d.apache[strings.TrimSuffix(d.path, "Offset")+"Timestamp"] == "now"
-}
-
-// afterLateRetry says that a batch has the sequence that is next, and its producer has sent an earlier one to the partition again before.
-func afterLateRetry(d *kafkaDifference) bool {
-	last := d.steps[d.step]
-	topic, partition := kafkaPartitionIn(last.req)
-	has := func(st kafkaStep, sequence int32) bool {
-		r, ok := st.req.(*kmsg.ProduceRequest)
-		if !ok || r.TransactionID == nil || st.slot != last.slot || r.Topics[0].Topic != topic {
-			return false
-		}
-		p := r.Topics[0].Partitions[0]
-		return p.Partition == partition && int32(binary.BigEndian.Uint32(p.Records[batchSequenceAt:])) == sequence
-	}
-	return has(last, kafkaLast) && slices.ContainsFunc(d.steps, func(st kafkaStep) bool { return has(st, kafkaLast-1) })
-}
-
-// joinedWithoutRack says that the member has named a rack, and later joined without one.
-func joinedWithoutRack(d *kafkaDifference) bool {
-	named := false
-	return slices.ContainsFunc(d.steps, func(st kafkaStep) bool {
-		r, ok := st.req.(*kmsg.ConsumerGroupHeartbeatRequest)
-		if !ok || !strings.Contains(d.path, r.MemberID) {
-			return false
-		}
-		named = named || r.RackID != nil
-		return named && r.MemberEpoch == 0 && r.RackID == nil
-	})
-}
-
-// beyondTheRecords says that an aborted transaction begins after the last batch of the answer.
-func beyondTheRecords(d *kafkaDifference) bool {
-	first, _ := strconv.Atoi(d.apache[d.path+".FirstOffset"])
-	for path, value := range d.apache {
-		if at, _ := strconv.Atoi(value); strings.Contains(path, "RecordBatches") && strings.HasSuffix(path, ".FirstOffset") && at >= first {
-			return false
-		}
-	}
-	return true
-}
-
-func oneBehind(d *kafkaDifference) bool { return d.ahead() == -1 }
+// name identifies the rule.
+func (r *kafkaDiffRule) name() string { return strings.TrimSuffix(r.reason+": "+r.part, ": ") }
 
 func (r *kafkaDiffRule) String() string {
 	any := "anything"
-	return fmt.Sprintf("%s %s: %s here, %s there: %s", cmp.Or(r.api, "every request"), cmp.Or(r.field, any), cmp.Or(r.ours, any), cmp.Or(r.theirs, any), r.reason)
+	return fmt.Sprintf("%s (%s: %s here, %s there)", r.name(), r.fields, cmp.Or(r.ours, any), cmp.Or(r.theirs, any))
 }
 
 // TestKafkaDiffRules looks whether what is allowed has its reason in the document, and whether what is left to other tests has them.
@@ -187,31 +245,29 @@ func TestKafkaDiffRules(t *testing.T) {
 // allowed finds the rule for a difference, or for the error code beside it.
 func (d *kafkaDifference) allowed(all []kafkaDifference) *kafkaDiffRule {
 	for i := range kafkaDiffRules {
-		r := &kafkaDiffRules[i]
-		if r.matches(d) {
+		if r := &kafkaDiffRules[i]; r.excuses(d, all) {
 			return r
-		}
-		for _, x := range all {
-			at, isCode := strings.CutSuffix(x.path, "ErrorCode")
-			if isCode && strings.HasPrefix(d.path, at) && r.matches(&x) {
-				return r
-			}
 		}
 	}
 	return nil
 }
 
-func (r *kafkaDiffRule) matches(d *kafkaDifference) bool {
-	if r.api != "" && r.api != d.api || d.version < r.from || r.to > 0 && d.version > r.to ||
-		r.ours != "" && r.ours != d.ours || r.theirs != "" && r.theirs != d.theirs || r.when != nil && !r.when(d) {
-		return false
-	}
-	if all, ok := strings.CutSuffix(r.field, "*"); ok {
-		return strings.HasPrefix(d.field(), all)
-	}
-	return r.field == "" || r.field == d.field() || strings.HasSuffix(d.field(), "."+r.field)
+// excuses reports whether the rule matches d, or the error code of an element that d is a part of.
+func (r *kafkaDiffRule) excuses(d *kafkaDifference, all []kafkaDifference) bool {
+	return r.matches(d) || slices.ContainsFunc(all, func(x kafkaDifference) bool {
+		at, isCode := strings.CutSuffix(x.path, "ErrorCode")
+		return isCode && strings.HasPrefix(d.path, at) && r.matches(&x)
+	})
 }
 
-func byTime(d *kafkaDifference) bool {
-	return d.steps[d.step].req.(*kmsg.ListOffsetsRequest).Topics[0].Partitions[0].Timestamp >= 0
+func (r *kafkaDiffRule) matches(d *kafkaDifference) bool {
+	isField := func(field string) bool {
+		if all, ok := strings.CutSuffix(field, "*"); ok {
+			return strings.HasPrefix(d.field(), all)
+		}
+		return strings.HasSuffix("."+d.field(), "."+field)
+	}
+	return slices.Contains(r.kinds, kmsg.Key(d.steps[d.step].req.Key())) && d.version >= r.from && (r.before == 0 || d.version < r.before) &&
+		slices.ContainsFunc(strings.Fields(r.fields), isField) && (r.ours == "" || r.ours == d.ours) && (r.theirs == "" || r.theirs == d.theirs) &&
+		(r.covers == nil || r.covers(d)) && (r.when == nil || r.when(d))
 }

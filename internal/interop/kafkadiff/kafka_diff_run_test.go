@@ -70,6 +70,7 @@ type kafkaRun struct {
 	slots     map[int]*kafkaSlot
 	answers   []kmsg.Response // by step
 	failures  []string        // instead of an answer
+	routes    []kafkaRoute    // by step
 	started   int64
 	names     map[string]string                       // member ids and others, as they are shown
 	pids      map[int64]string                        // producer ids
@@ -97,7 +98,7 @@ func newKafkaRun(side *harness.KafkaSide, barrier, prefix string, steps []kafkaS
 	return &kafkaRun{
 		side: side, barrier: barrier, prefix: prefix, steps: steps, slots: map[int]*kafkaSlot{},
 		answers: make([]kmsg.Response, len(steps)), failures: make([]string, len(steps)), started: time.Now().UnixMilli(),
-		names: map[string]string{}, pids: map[int64]string{}, ids: map[[16]byte]string{}, topics: map[string][16]byte{},
+		routes: make([]kafkaRoute, len(steps)), names: map[string]string{}, pids: map[int64]string{}, ids: map[[16]byte]string{}, topics: map[string][16]byte{},
 		leaders: map[string]map[int32]kafkaLeaderOfEpoch{}, sequences: map[kafkaStream]int32{},
 	}
 }
@@ -139,7 +140,9 @@ func (r *kafkaRun) step(i int) {
 		return
 	}
 	s := r.slot(st.slot)
-	addr := r.side.Addrs[r.to(st)-1]
+	to := r.to(st)
+	r.noteRoute(i, to)
+	addr := r.side.Addrs[to-1]
 	if !st.pipe || s.addr != addr {
 		r.read(s)
 	}
