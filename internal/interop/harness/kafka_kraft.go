@@ -37,6 +37,7 @@ type KraftOptions struct {
 	Newest  bool
 	TwoDirs bool   // with newest, of one broker
 	Feature string // name=level: an exception to newest
+	More    string // lines for server.properties
 	Racks   bool   // broker N is in the rack rackN, and consumers are sent to theirs
 }
 
@@ -52,7 +53,7 @@ func StartKraftKafkasWith(t testing.TB, release string, n int, o KraftOptions) *
 		brokers[i], side.Addrs = b, append(side.Addrs, b.Addr)
 		logs := filepath.Join(b.Dir, "logs")
 		require.NoError(t, os.Mkdir(logs, 0o700))
-		props := fmt.Sprintf(kraftProperties, b.ID, ports[n], logs, n, KafkaSession(n).Milliseconds())
+		props := fmt.Sprintf(kraftProperties, b.ID, ports[n], logs, n, KafkaSession(n).Milliseconds()) + o.More
 		if o.TwoDirs {
 			props += fmt.Sprintf("log.dirs=%s,%s/more\n", logs, b.Dir)
 		}

@@ -2,6 +2,7 @@ package kafkaclients
 
 import (
 	"context"
+	"flag"
 	"fmt"
 	"os"
 	"os/exec"
@@ -29,21 +30,44 @@ var franzFlows = []kafkaFlow{
 	{name: "franz-go many", run: flowFranzMany},
 }
 
+var (
+	franzApache     = flag.Bool("franz.apache", false, "TestFranzTests runs on Apache Kafka 4.4")
+	franzDeliveries = flag.String("franz.deliveries", "10", "group.share.delivery.count.limit of the brokers of TestFranzTests")
+	franzRecords    = flag.String("franz.records", "50000", "the records of each test that TestFranzTests runs")
+	franzShare      = flag.Int("franz.share", 0, "TestFranzTests runs only TestShareGroupETL, this many times or until it fails")
+)
+
 // TestFranzTests runs franz-go's own tests on brokers of ours.
 func TestFranzTests(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes a minute")
 	}
 	// The consumers of TestShareGroupETL release records on purpose, and what they have fetched ahead when they close. At times that adds up to five
-	// deliveries of one record, which the test then misses.
-	tg := harness.StartOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) {
-		cfg.Broker.Properties = map[string]string{"group.share.delivery.count.limit": "10"}
-	})
-	cmd := exec.Command("go", "test", "-count=1", "-v", "github.com/twmb/franz-go/pkg/kgo")
-	cmd.Args = append(cmd.Args, "-run="+franzClusterTests(t))
-	cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(tg.Seeds, ","), "KGO_TEST_RECORDS=50000", "KGO_LOG_LEVEL=none")
-	out, err := cmd.CombinedOutput()
-	require.NoError(t, err, "%s", harness.LastLines(out, 100))
+	// deliveries of one record, which the test then misses. Apache Kafka needs the higher limit too, and franz-go's own CI gives it 10.
+	// With the default of 5, 4.4 fails about one run in fifty by a missing record, and a record reaches its fifth delivery in one of five:
+	//
+	//	go test -run TestFranzTests -v -timeout 0 -franz.apache -franz.deliveries 5 -franz.records 2000 -franz.share 200
+	const limit = "group.share.delivery.count.limit"
+	var seeds []string
+	if *franzApache {
+		seeds = harness.StartKraftKafkasWith(t, "4.4.0", 3, harness.KraftOptions{Newest: true, More: limit + "=" + *franzDeliveries + "\n"}).Addrs
+	} else {
+		seeds = harness.StartOurKafka(t, 3, false, func(cfg *mq.ClusterConfig) { cfg.Broker.Properties = map[string]string{limit: *franzDeliveries} }).Seeds
+	}
+	run := func(args ...string) []byte {
+		cmd := exec.Command("go", append([]string{"test", "-v", "github.com/twmb/franz-go/pkg/kgo"}, args...)...)
+		cmd.Env = append(cmd.Environ(), "KGO_SEEDS="+strings.Join(seeds, ","), "KGO_TEST_RECORDS="+*franzRecords, "KGO_LOG_LEVEL=none")
+		out, err := cmd.CombinedOutput()
+		require.NoError(t, err, "%s", harness.LastLines(out, 100))
+		return out
+	}
+	if *franzShare > 0 {
+		for range *franzShare {
+			t.Logf("%s", regexp.MustCompile(`max dc \d+|--- .*`).FindAll(run("-count=1", "-run=^TestShareGroupETL$"), -1))
+		}
+		return
+	}
+	out := run("-count=1", "-run="+franzClusterTests(t))
 	require.Contains(t, string(out), "--- PASS: TestGroupETL")
 	require.Contains(t, string(out), "--- PASS: TestTxnEtl")
 	t.Log(strings.Join(regexp.MustCompile(`--- .*`).FindAllString(string(out), -1), "\n"))
