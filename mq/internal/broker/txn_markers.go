@@ -44,7 +44,7 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 	t.ending.Go(func() {
 		began, told := time.Now(), false
 		left := m.Partitions
-		for wait := markerPause; ; wait = min(2*wait, markerPauseMax) {
+		for failures := 1; ; failures++ {
 			var fenced bool
 			if left, fenced = t.mark(s.Epoch(), &m, left); fenced || s.Available() != kerr.None {
 				return // the next coordinator does it
@@ -58,7 +58,7 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 				t.cfg.Logger.Warn("a transaction has ended, but partitions cannot be told: readers of committed records wait there",
 					"transactional id", m.ID, "partitions", fmt.Sprint(left))
 			}
-			_ = retry.Sleep(t.ctx, wait)
+			_ = retry.Sleep(t.ctx, retry.Backoff{First: markerPause, Max: markerPauseMax}.Delay(failures))
 		}
 	})
 }

@@ -27,9 +27,9 @@ const (
 	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that they are fetched for together.
 	syncWaitMax = 20 * time.Millisecond
 	// fetchRetryPause is the pause after a fetch that failed, as a whole or for one partition. For a partition that fails again and again it
-	// doubles, fetchRetryDoublings times at most.
-	fetchRetryPause     = 20 * time.Millisecond
-	fetchRetryDoublings = 4
+	// doubles, up to fetchRetryPauseMax.
+	fetchRetryPause    = 20 * time.Millisecond
+	fetchRetryPauseMax = 16 * fetchRetryPause
 )
 
 // fetchLoop is a fetcher as its own goroutine has it.
@@ -195,9 +195,8 @@ func (f *fetchLoop) pauseAt(p *Replica, epoch int32) {
 		w = &fetchPause{epoch: epoch}
 		f.paused[p] = w
 	}
-	d := fetchRetryPause << min(w.fails, fetchRetryDoublings)
 	w.fails++
-	w.until = time.Now().Add(d)
+	w.until = time.Now().Add(retry.Backoff{First: fetchRetryPause, Max: fetchRetryPauseMax}.Delay(w.fails))
 	f.retryLater()
 }
 

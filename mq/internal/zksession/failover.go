@@ -102,7 +102,8 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 		return
 	}
 	endDoubt := func() {}
-	for wait := redialPause; ctx.Err() == nil; wait = min(2*wait, RedialPauseMax) {
+	backoff := retry.Backoff{First: redialPause, Max: RedialPauseMax}
+	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peer.ResponseBytesMax)
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
 		r.step(report)
@@ -111,14 +112,14 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 			conn.AwaitClose(ctx)
 			lasted.Stop()
 			if time.Since(since) >= RedialPauseMax {
-				wait = redialPause
+				failures = 1
 			}
-			if wait < dyingMax { // else it hangs up on every connection, or has only just become reachable
+			if backoff.Delay(failures) < dyingMax { // else it hangs up on every connection, or has only just become reachable
 				endDoubt = r.raiseDoubt(ctx, p.Broker)
 			}
 			r.step(report)
 		}
-		_ = retry.Sleep(ctx, wait)
+		_ = retry.Sleep(ctx, backoff.Delay(failures))
 	}
 }
 
