@@ -10,28 +10,25 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A busy process runs out of descriptors, of room on the disk or of memory, and has some
-// again a moment later. A log goes on after that where it can without a lie: an append is
-// taken back, and what only makes the log durable is tried again. A sync that failed is
-// never tried again, whatever the reason that it gave.
+// A busy process can run out of file descriptors, disk space or memory for a moment. A log survives that where it can
+// keep its guarantees: it rolls back a failed append, and retries the steps that only make the log durable. It never
+// retries a failed sync, whatever the error was.
 
-// unsyncedError is a failed sync, which nothing makes good.
+// unsyncedError is a failed sync, which no retry can repair.
 type unsyncedError struct{ cause error }
 
 func (e *unsyncedError) Error() string { return e.cause.Error() }
 func (e *unsyncedError) Unwrap() error { return e.cause }
 
-// mayPass says of an error that the same call may succeed later, and that nothing was
-// lost.
+// mayPass reports whether err is transient: the same call may succeed later, and no data was lost.
 func mayPass(err error) bool {
 	_, lost := errors.AsType[*unsyncedError](err)
 	return vfs.Exhausted(err) && !lost
 }
 
-// takeBack ends an append that failed. Where the cause may pass it removes what was
-// written, durably: the records that are appended next lie in the same place, and after
-// a crash those behind them must not be of this append. It returns false if the log is to
-// be poisoned.
+// takeBack rolls back a failed append. If the cause is transient it removes what was written, durably: the next records
+// go to the same place, and after a crash no record of this append may follow them. It returns false if the log must be
+// poisoned.
 func (l *Log) takeBack(w *writer, cause error) (error, bool) {
 	for _, s := range w.rolled {
 		l.flusher.files.drop(&s.file)
@@ -55,8 +52,8 @@ func (l *Log) takeBack(w *writer, cause error) (error, bool) {
 	return fmt.Errorf("wal: nothing was appended: %w", cause), true
 }
 
-// noRoomAhead gives back the zeros written ahead, which are a favour, when there is no
-// room for more of them. The records may still have some.
+// noRoomAhead releases the preallocated zeros, which are only an optimization, when there is no space for more. The
+// records may still fit.
 func (w *writer) noRoomAhead(cause error) error {
 	if !vfs.Exhausted(cause) && !errors.Is(cause, syscall.EFBIG) {
 		return cause
@@ -64,16 +61,16 @@ func (w *writer) noRoomAhead(cause error) error {
 	w.noRoom, w.seg.noAhead = cause, true
 	if err := w.f.Truncate(w.bufOff); err == nil {
 		w.seg.alloc = w.bufOff
-	} // else the room is lost until the log is closed, and nothing else
+	} // on failure the space is only lost until the log is closed
 	return nil
 }
 
-// roomWait is how long persist waits for room on the disk. A variable for tests.
+// roomWait is how long persist waits for free space. Tests change it.
 var roomWait = 2 * time.Second
 
-// persist does what can be done again from its beginning: it opens a file, or writes one
-// that nothing relies on yet. It waits for a descriptor as long as there is none, and for
-// room on the disk, which the file that the log keeps to recycle may be, for roomWait.
+// persist retries an operation that can be repeated from its start: opening a file, or writing one that nothing relies
+// on yet. It waits indefinitely for a file descriptor. For free space it first removes the file that the log keeps to
+// recycle, and then waits for roomWait.
 func (l *Log) persist(do func() error) error {
 	waited := time.Duration(0)
 	for failures := 1; ; failures++ {
@@ -95,8 +92,8 @@ func (l *Log) persist(do func() error) error {
 	}
 }
 
-// RemoveSpare removes the file of an old segment that the log may keep for its next one:
-// for when the disk is full. On a log that cannot be changed it does nothing.
+// RemoveSpare removes the file of an old segment that the log may keep for reuse, to free space on a full disk. On a
+// log that cannot be changed it does nothing.
 func (l *Log) RemoveSpare() {
 	l.mu.Lock()
 	err := l.usableLocked()

@@ -17,7 +17,7 @@ const (
 	readBufMin   = 4 << 10
 )
 
-// What a Reader says of a damaged record.
+// The reasons that a Reader gives for a damaged record.
 const (
 	badHeader  = "record header checksum mismatch"
 	badPayload = "record payload checksum mismatch"
@@ -29,7 +29,7 @@ const (
 // buffer. Not safe for concurrent use, but many Readers and the Log are.
 type Reader struct {
 	l      *Log
-	seg    *segment // nil: not positioned; looks for from
+	seg    *segment // nil: not positioned yet, must seek to from
 	from   uint64   // the position is before the first record with this key or more
 	gen    uint64
 	limit  int64 // records of seg are visible up to here
@@ -40,9 +40,9 @@ type Reader struct {
 	gone   bool
 	closed bool
 
-	// Of AppendNext:
-	borrowed *[]byte // what buf came in from scanBufs
-	long     bool    // the last record was
+	// Used by AppendNext:
+	borrowed *[]byte // the entry of scanBufs that buf came from
+	long     bool    // the last record was a long one
 	sendable bool    // the kernel can send the file that was read last
 }
 
@@ -65,11 +65,10 @@ func (r *Reader) Close() error {
 	return nil
 }
 
-// Next returns the next record. Its payload is valid until the next call on this
-// reader. At the end it returns io.EOF, and may be called again when more was
-// appended. It returns ErrGone if its position was truncated away, from then on
-// until Seek; ErrCorrupt for a damaged record, each time; ErrClosed after the
-// log or the reader was closed. An error of the file system may go away.
+// Next returns the next record. Its payload is valid until the next call on this reader. At the end it returns io.EOF,
+// and may be called again when more was appended. It returns ErrGone if its position was truncated away, from then on
+// until Seek; ErrCorrupt for a damaged record, each time; ErrClosed after the log or the reader was closed. An error of
+// the file system may be transient.
 func (r *Reader) Next() (Record, error) {
 	for {
 		if r.seg == nil || r.gen != r.l.gen.Load() || r.off+int64(r.r) >= r.limit {
@@ -116,8 +115,7 @@ func (r *Reader) parse() (Record, bool, error) {
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
-// corrupt reports damage, unless the log changed meanwhile: then the bytes may
-// be of another life of the file, and Next looks again.
+// corrupt reports damage, unless the log changed meanwhile: then the file may have been reused, and Next reads again.
 func (r *Reader) corrupt(at int64, reason string) error {
 	if r.gen != r.l.gen.Load() {
 		return nil
@@ -166,7 +164,7 @@ func (r *Reader) position() error {
 	}
 }
 
-// enter puts the reader at a place of a segment.
+// enter positions the reader at an offset of a segment.
 func (r *Reader) enter(s *segment, off int64) {
 	r.seg, r.off, r.r, r.w = s, off, 0, 0
 	r.limit, r.gen = s.end, r.l.gen.Load()
@@ -179,7 +177,7 @@ func (r *Reader) revalidateLocked() {
 	case s.dropped && s.droppedAtHead && at == s.end:
 		r.seg, r.from = nil, s.last+1
 	case s.replaced:
-		r.seg = nil // from is where it goes on
+		r.seg = nil // seek to from again
 	case s.dropped || at > s.end:
 		r.gone = true
 	default:
@@ -334,7 +332,7 @@ func (r *Reader) Wait(ctx context.Context) error {
 	}
 }
 
-// hasMoreLocked reports whether anything came since position said io.EOF.
+// hasMoreLocked reports whether records were appended since position returned io.EOF.
 func (r *Reader) hasMoreLocked() bool {
 	l := r.l
 	if r.seg == nil {

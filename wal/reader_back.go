@@ -117,7 +117,7 @@ func (r *Reader) parseBack() (Record, bool, error) {
 	return Record{Key: h.key, Payload: body[:h.len:h.len]}, true, nil
 }
 
-// before returns which record of the block ends at a place.
+// before returns the index of the block's record that ends at a file offset.
 func (b *backBlock) before(s *segment, at int64) (int, bool) {
 	if b.seg != s {
 		return 0, false
@@ -126,8 +126,8 @@ func (b *backBlock) before(s *segment, at int64) (int, bool) {
 	return i - 1, ok && i > 0
 }
 
-// loadBack reads the records that end at a place, as far back as is worth it. It
-// returns false without an error if the log changed.
+// loadBack reads a block of the records that end at a file offset. It returns false without an error if the log
+// changed.
 func (r *Reader) loadBack(at int64) (bool, error) {
 	l, s, b := r.l, r.seg, r.back
 	l.mu.Lock()
@@ -177,7 +177,7 @@ func (r *Reader) loadBack(at int64) (bool, error) {
 	return true, nil
 }
 
-// blockBefore returns where to begin reading the records that end at a place.
+// blockBefore returns where to begin reading the records that end at a file offset.
 func (x *sparseIndex) blockBefore(at int64) int64 {
 	i := sort.Search(len(x.entries), func(i int) bool { return x.entries[i].off >= at }) - 1
 	for i > 0 && at-x.entries[i].off < backBytes && at-x.entries[i-1].off <= backBytes {
@@ -213,8 +213,7 @@ func blockBefore(f vfs.File, s *segment, x *sparseIndex, at int64) (int64, error
 	return start, nil
 }
 
-// split finds the bounds of the records in buf, all of it, and otherwise where
-// it met something else.
+// split finds the bounds of the records that fill buf. If some bytes are not a record, it reports where they are.
 func (b *backBlock) split(seed uint32) (int64, bool) {
 	b.bounds = b.bounds[:0]
 	off, end := b.start, b.start+int64(len(b.buf))

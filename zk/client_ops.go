@@ -26,8 +26,8 @@ func (c *Client) Get(ctx context.Context, path string, opts ...ReadOption) ([]by
 	return res.Data, res.Stat, err
 }
 
-// Exists reads a znode's Stat. It is ErrNoNode if there is none; a watch is armed
-// all the same, for its creation.
+// Exists reads a znode's Stat. It returns ErrNoNode if there is none; a watch is still armed, and fires at its
+// creation.
 func (c *Client) Exists(ctx context.Context, path string, opts ...ReadOption) (Stat, error) {
 	res, err := c.read(ctx, ExistsOp(path), opts)
 	return res.Stat, err
@@ -69,14 +69,11 @@ func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
 	return c.read(ctx, op, nil)
 }
 
-// Go passes one operation on and returns: requests are executed in the order in
-// which they were passed, and the next need not wait for the answer of the last.
-// done is called once, with what became of it, in order with the callbacks of
-// watches and on their goroutine; the same rules hold for it. Go itself waits
-// only while OutstandingMax requests are outstanding.
+// Go submits one operation and returns. Requests are executed in the order of submission, and none waits for the
+// response to the previous one. done is called once with the outcome, in order with the callbacks of watches, on their
+// goroutine and under their rules. Go itself waits only while OutstandingMax requests are outstanding.
 //
-// ctx bounds the operation; when it ends first, done gets its error. A nil done
-// is told of nothing.
+// ctx bounds the operation; if it ends first, done gets its error. done may be nil.
 func (c *Client) Go(ctx context.Context, op Op, done func(OpResult)) {
 	r, err := c.newOpRequest(op)
 	if err != nil {
@@ -90,9 +87,9 @@ func (c *Client) Go(ctx context.Context, op Op, done func(OpResult)) {
 	c.goRequest(ctx, r, err)
 }
 
-// Multi executes create, set, delete and check operations as one: all or none,
-// with one zxid, and each sees what those before it did. If one fails, the error
-// is its, and the results say which one it was; see OpResult.
+// Multi executes create, set, delete and check operations atomically: all or none, with one zxid, and each sees the
+// effects of those before it. If one fails, Multi returns its error, and the results say which one it was; see
+// OpResult.
 func (c *Client) Multi(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.multi(ctx, ops, false)
 }
@@ -111,9 +108,8 @@ func (c *Client) GoMulti(ctx context.Context, done func([]OpResult, error), ops 
 	c.goRequest(ctx, r, err)
 }
 
-// MultiRead executes get and children operations at one point of the history.
-// Each has its own result; the error is nil if the request as a whole got
-// through. ZooKeeper has it since 3.6.
+// MultiRead executes get and children operations on one consistent state of the tree. Each has its own result; the
+// error is nil if the request as a whole succeeded. ZooKeeper has it since 3.6.
 func (c *Client) MultiRead(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.multi(ctx, ops, true)
 }
@@ -141,9 +137,8 @@ func (c *Client) SetACL(ctx context.Context, path string, aversion int32, acl ..
 	return r.res.Stat, err
 }
 
-// AddAuth shows a credential to the server, on this connection and all later
-// ones. A server that refuses it ends the connection, and so AddAuth ends the
-// client: ErrAuthFailed.
+// AddAuth sends a credential to the server, on this connection and all later ones. A server that rejects it closes the
+// connection, which ends the client with ErrAuthFailed.
 func (c *Client) AddAuth(ctx context.Context, auth Auth) error {
 	r, err := c.newAuthRequest(auth)
 	if err != nil {
@@ -228,8 +223,8 @@ func (c *Client) EnsurePath(ctx context.Context, path string, acl ...ACL) error 
 	return c.ensure(ctx, serverPath(c.cfg.Chroot, path), path, acl)
 }
 
-// ensure is EnsurePath for a path of the server. The znode itself comes first:
-// mostly it is all that is missing, and a client may have permissions there only.
+// ensure is EnsurePath for a path that includes the chroot. It tries the znode itself first: usually nothing else is
+// missing, and the client may have permissions only there.
 func (c *Client) ensure(ctx context.Context, full, path string, acl []ACL) error {
 	if full == "/" {
 		return nil // it is always there
@@ -242,7 +237,7 @@ func (c *Client) ensure(ctx context.Context, full, path string, acl []ACL) error
 		err = c.createAt(ctx, full, path, acl)
 	}
 	if errors.Is(err, ErrNoAuth) && c.existsAt(ctx, full, path) == nil {
-		return nil // permissions come before existence
+		return nil // the server checks permissions before existence
 	}
 	return ignore(err, ErrNodeExists)
 }

@@ -9,14 +9,14 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// writableFoundError ends a read-only connection: there is a better server.
+// writableFoundError ends a read-only connection because another server has a quorum.
 type writableFoundError struct{ server string }
 
 func (e *writableFoundError) Error() string {
 	return fmt.Sprintf("server %s has a quorum", e.server)
 }
 
-// Pauses between the questions of a prober, doubling.
+// probeBackoff spaces the prober's requests.
 var probeBackoff = retry.Backoff{First: 100 * time.Millisecond, Max: time.Minute}
 
 // probe is the prober goroutine of a connection to a read-only server: it asks

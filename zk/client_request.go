@@ -10,17 +10,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// A request's phase. It moves under Client.mu only.
+// The phases of a request. The phase changes only under Client.mu.
 const (
 	phaseNew      uint8 = iota
 	phaseQueued         // in clientState.queue; not sent
-	phaseSent           // in clientState.sent; an answer is due
-	phaseAnswered       // taken off both; whoever took it finishes it
+	phaseSent           // in clientState.sent; a response is due
+	phaseAnswered       // in neither list; the goroutine that removed it finishes it
 )
 
-// request is one call on its way. Its maker owns it until submit; then the
-// client does until it is finished, which is when ready is signalled or done is
-// called; then its maker again, unless the maker has abandoned it.
+// request is one call in flight. The caller owns it until submit. The client then owns it until it is finished, which
+// is when ready is signalled or done is called. After that the caller owns it again, unless the caller has abandoned
+// it.
 type request struct {
 	next *request // in a requestList
 
@@ -28,14 +28,14 @@ type request struct {
 	typ        jute.OpCode
 	xid        int32
 
-	// buf is the frame to send; once answered, the body of the reply.
+	// buf is the frame to send, and later the body of the response.
 	buf []byte
 
 	phase      uint8
 	lost       uint8 // connections that broke when it was the oldest on them
-	again      bool  // without effect on znodes: may be sent again when the answer was lost
+	again      bool  // changes no znode, so it may be resent after a lost response
 	abandoned  bool  // guarded by Client.mu: nobody waits for it
-	inCallback bool  // passed by a callback, which waits for it: never held back
+	inCallback bool  // submitted by a callback that waits for it: exempt from the limit
 
 	w          *watcher // to arm, if the reply says so
 	watchKind  watchKind
@@ -47,8 +47,8 @@ type request struct {
 	done  func(r *request) // asynchronous: called instead, on the delivery goroutine
 
 	context *contextWatch // if its context is watched for it
-	watched bool          // its maker need not look at its context
-	givenUp error         // why the watch gave it up; set before ready is signalled
+	watched bool          // the caller need not select on its context
+	givenUp error         // why the context's watcher abandoned it; set before ready is signalled
 
 	err     error // why it failed; an Error from the server, too
 	unknown bool  // see OpError
@@ -127,7 +127,7 @@ func (r *request) finalErr() error {
 	return &OpError{Op: r.name, Path: r.path, Err: r.err, Unknown: r.unknown}
 }
 
-// result is what Do and Go give.
+// result returns the outcome that Do and Go report.
 func (r *request) result() OpResult {
 	res := r.res
 	res.Zxid = r.zxid
@@ -178,7 +178,7 @@ func (o Op) code(multi bool) jute.OpCode {
 	return jute.OpError
 }
 
-// badOp is the error for what is refused without asking a server.
+// badOp returns the error for a request that the client rejects without sending it.
 func badOp(name, path, reason string) error {
 	return &OpError{Op: name, Path: path, Err: fmt.Errorf("%w: %s", ErrBadArguments, reason)}
 }
@@ -203,7 +203,7 @@ func (c *Client) checkOp(o Op, name string) error {
 	return c.checkPath(name, o.path)
 }
 
-// newRequest gives a request whose buf holds a header for the type.
+// newRequest returns a request whose buf holds the header for the type.
 func (c *Client) newRequest(name, path string, typ jute.OpCode) *request {
 	r := c.requests.Get().(*request)
 	r.name, r.path, r.typ = name, path, typ
@@ -228,7 +228,7 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	if o.kind == opCheck {
 		return nil, badOp(o.name(), o.path, "a check works in Multi only")
 	}
-	typ, _ := c.fit(o.code(false)) // submit refuses what does not
+	typ, _ := c.fit(o.code(false)) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
 	r.again = o.kind >= opGet
 	if typ == jute.OpCreate {
@@ -331,7 +331,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 		b := jute.AppendInt32(r.buf, int32(code))
 		b = jute.AppendInt32(append(b, 0), -1)
 		r.buf = c.appendOp(b, r.ops[i])
-		r.ops[i].data, r.ops[i].acl = nil, nil // the caller's
+		r.ops[i].data, r.ops[i].acl = nil, nil // do not retain the caller's memory
 	}
 	r.buf = jute.AppendMultiEnd(r.buf)
 	return c.sealed(r)
@@ -385,8 +385,7 @@ func (c *Client) newAddWatchRequest(path string, mode AddWatchMode, w *watcher) 
 	return c.sealed(r)
 }
 
-// newWatchesRequest is one about watches that are armed: jute.OpRemoveWatches or
-// jute.OpCheckWatches.
+// newWatchesRequest returns a request about armed watches: jute.OpRemoveWatches or jute.OpCheckWatches.
 func (c *Client) newWatchesRequest(name string, op jute.OpCode, path string, kind WatchKind) (*request, error) {
 	if err := c.checkPath(name, path); err != nil {
 		return nil, err
@@ -417,7 +416,7 @@ func (c *Client) newEphemeralsRequest(prefix string) (*request, error) {
 	}
 	r := c.newRequest("ephemerals", prefix, jute.OpGetEphemerals)
 	r.again = true
-	r.buf = jute.AppendString(r.buf, c.cfg.Chroot+prefix) // not of the chroot's siblings
+	r.buf = jute.AppendString(r.buf, c.cfg.Chroot+prefix) // excludes the chroot's siblings
 	return c.sealed(r)
 }
 

@@ -26,12 +26,11 @@ const (
 	// closeWait bounds how long Close waits for the server and for callbacks.
 	closeWait = time.Second
 
-	// lostMax is how many connections may break under one request, the oldest that
-	// is not answered, before it is not sent again.
+	// lostMax is how many connections may break while a request is the oldest outstanding one, before the client stops
+	// resending it.
 	lostMax = 10
 
-	// A round over all servers without success is followed by a pause, doubling
-	// between these.
+	// The bounds of the back-off after all servers have been tried without success.
 	pauseMin = 10 * time.Millisecond
 	pauseMax = time.Second
 )
@@ -144,7 +143,7 @@ func (c *Client) run(ctx context.Context) {
 		if time.Since(cn.begun) >= pauseMax {
 			failed, rounds = 0, 0
 		} else {
-			failed++ // a server that lets nobody stay is no better than none
+			failed++ // a server that drops each connection soon counts as failed
 		}
 		if better, ok := errors.AsType[*writableFoundError](err); ok {
 			next = slices.Index(servers, better.server) - 1
@@ -157,7 +156,7 @@ func (c *Client) run(ctx context.Context) {
 	c.end(StateClosed)
 }
 
-// endedBy is the final state that an error brings, or StateConnecting.
+// endedBy returns the final state that err causes, or StateConnecting if the session can go on.
 func endedBy(err error) State {
 	switch {
 	case errors.Is(err, ErrSessionExpired):
@@ -179,7 +178,7 @@ func (c *Client) noteFailure(server string, err error) {
 	}
 }
 
-// connect dials a server and takes up the session there.
+// connect dials a server and creates or resumes the session there.
 func (c *Client) connect(ctx context.Context, server string) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
 	dialCtx, cancel := context.WithTimeout(ctx, timeout)
@@ -218,7 +217,7 @@ func (c *Client) dial(ctx context.Context, server string) (net.Conn, error) {
 	return tc, nil
 }
 
-// serve uses a connection until it breaks, and says why it did.
+// serve uses a connection until it breaks, and returns the cause.
 func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	c.adopt(cn)
 	cn.goroutines.Add(1)
@@ -226,7 +225,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	cn.goroutines.Go(func() {
 		err := cn.write()
 		c.goOffline()            // the reader may be in a callback
-		if !nowait.HungUp(err) { // else there may be answers to read, and the reader ends it
+		if !nowait.HungUp(err) { // after a hang-up responses may remain, and the reader ends the connection
 			cn.fail(err)
 		}
 	})
@@ -240,7 +239,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	return cn.err
 }
 
-// goOffline ends what WhileConnected gave.
+// goOffline cancels the context that WhileConnected returned.
 func (c *Client) goOffline() {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -276,9 +275,9 @@ func (c *Client) adopt(cn *clientConn) {
 	c.log.Info("zk: connected", "server", cn.server, "session", fmt.Sprintf("%#x", c.SessionID()), "state", state)
 }
 
-// dismiss takes a broken connection away: reads are queued again, writes fail. So do the
-// writes behind one that was passed by Go, whose caller counts on the order: without it
-// they would be done alone.
+// dismiss detaches a broken connection. Outstanding reads are queued again, and outstanding writes fail. So do the
+// writes queued after one that was submitted by Go, whose caller relies on the order: they must not be executed without
+// it.
 func (c *Client) dismiss(cn *clientConn) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -286,9 +285,9 @@ func (c *Client) dismiss(cn *clientConn) {
 	c.mu.writerIdle = false
 	var again requestList
 	var items []item
-	hole := false // in the order of writes
+	hole := false // an earlier write has failed
 	for _, list := range []*requestList{&cn.authSent, &c.mu.sent} {
-		blamed := false // the oldest: a request that servers cannot stand would break every connection
+		blamed := false // only the oldest is: a request that servers cannot handle would break every connection
 		for r := list.pop(); r != nil; r = list.pop() {
 			if r.again && !r.abandoned && !blamed {
 				blamed = true
@@ -326,11 +325,10 @@ func (c *Client) dismiss(cn *clientConn) {
 	c.del.add(items)
 }
 
-// end gives everything that still waits its last news. The session goroutine
-// calls it, last.
+// end fails all waiting requests and delivers the final state. It is the session goroutine's last call.
 func (c *Client) end(state State) {
 	c.mu.Lock()
-	if state == StateExpired && c.mu.closeLost { // servers say so of a session that they have closed, too
+	if state == StateExpired && c.mu.closeLost { // servers also report a closed session as expired
 		state = StateClosed
 	}
 	err := finalError(state)
@@ -339,7 +337,7 @@ func (c *Client) end(state State) {
 	for r := c.mu.queue.pop(); r != nil; r = c.mu.queue.pop() {
 		c.answeredLocked(r)
 		if r.err = err; r.typ == jute.OpCloseSession {
-			r.err = nil // it is
+			r.err = nil // the session is closed
 		}
 		items = finished(items, r)
 	}
@@ -357,17 +355,16 @@ func (c *Client) end(state State) {
 		w.stop()
 		c.forgetLocked(w)
 	}
-	close(c.done) // first: who hears of the end finds that the client has ended
+	close(c.done) // first, so that a callback for the final state sees Done closed
 	c.del.add(items)
 	c.mu.Unlock()
 	c.del.close()
 }
 
-// Close ends the session: the ensemble deletes its ephemerals. Requests passed
-// before are executed first; later ones fail with ErrClosed. It waits for the
-// server's answer and for running callbacks, each at most a second. An error
-// says that no server is known to have ended the session: its timeout will.
-// Closing again, or after the session has expired, does nothing.
+// Close ends the session: the ensemble deletes its ephemerals. Requests submitted before are executed first; later ones
+// fail with ErrClosed. Close waits at most a second each for the server's response and for running callbacks. An error
+// means that no server is known to have ended the session, which will then expire. Closing again, or after the session
+// has expired, does nothing.
 func (c *Client) Close() error {
 	r := c.newRequest("close", "", jute.OpCloseSession)
 	r.again = true
@@ -378,9 +375,9 @@ func (c *Client) Close() error {
 		return c.waitEnded()
 	}
 	c.mu.refuse = ErrClosed
-	r.inCallback = true // never held back
+	r.inCallback = true // exempt from the limit on outstanding requests
 	c.enqueue(r)
-	c.del.onIt() // a callback lets others read
+	c.del.onIt() // within a callback, another goroutine must read
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()

@@ -13,7 +13,7 @@ import (
 // settleTime is how long copies may take to become equal once nothing changes.
 const settleTime = 20 * time.Second
 
-// settle asks until the answer is empty, which means equal, or time is up.
+// settle polls ask until it returns "", which means no difference, or until settleTime has passed.
 func settle(ctx context.Context, ask func(context.Context) string) string {
 	ctx, cancel := context.WithTimeout(ctx, settleTime)
 	defer cancel()

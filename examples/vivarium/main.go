@@ -19,10 +19,10 @@
 //
 // With -metrics [HOST:]PORT, up, node and broker serve metrics and health over HTTP: see mq/docs/monitoring.md.
 //
-// Real clients work against it as they are. SIGINT and SIGTERM stop up, node, zk and broker cleanly, also
-// while they start; a second one ends any command at once. Exit codes: 0 after a clean stop,
-// 1 after an error, 2 after a wrong flag, 127 after an unknown command of cli. The commands from topics on
-// have the flags, output and exit codes of Kafka's scripts, whose names links gives to this program: see mq/docs/commands.md.
+// Real clients work against it as they are. SIGINT and SIGTERM stop up, node, zk and broker cleanly, also while they
+// start; a second one ends any command at once. Exit codes: 0 after a clean stop, 1 after an error, 2 after a wrong
+// flag, 127 after an unknown command of cli. The commands from topics on have the flags, output and exit codes of
+// Kafka's scripts, whose names links gives to this program: see mq/docs/commands.md.
 package main
 
 import "github.com/vivarium-go/vivarium/examples/vivarium/internal/command"

@@ -48,7 +48,7 @@ func (v *visit) serveTail(w http.ResponseWriter, r *http.Request) error {
 			event.Problem = explain(err)
 		}
 		if sent.IsZero() {
-			event.Skipped = 0 // those are simply older
+			event.Skipped = 0 // the first event's skipped records are simply older
 		}
 		if len(event.Records) > 0 || event.Skipped > 0 || event.Problem != problem || time.Since(sent) >= heartbeat {
 			if r.Context().Err() != nil || !push(w, event) {

@@ -24,7 +24,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// patience bounds each step of a test; inside a bubble it is virtual time.
+// patience is the timeout of each step of a test; inside a synctest bubble it is virtual time.
 const patience = 30 * time.Second
 
 // Cluster is a test's cluster. Call its methods only from the test's goroutine.

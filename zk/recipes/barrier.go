@@ -38,7 +38,7 @@ func (b *Barrier) Lower(ctx context.Context) error {
 		switch {
 		case errors.Is(err, zk.ErrNoNode):
 			return nil
-		case !lostAnswer(ctx, err):
+		case !lostResponse(ctx, err):
 			return failed("lower", b.path, err)
 		}
 	}
@@ -159,7 +159,7 @@ func (b *DoubleBarrier) join(ctx context.Context) (path string, err error) {
 		case err == nil || errors.Is(err, zk.ErrNodeExists): // the name is ours alone
 			return path, nil
 		case errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrNoNode): // look again
-		case lostAnswer(ctx, err):
+		case lostResponse(ctx, err):
 			lost = true
 			if err := b.c.Sync(ctx, b.path); err != nil {
 				return path, err
@@ -192,7 +192,7 @@ func (b *DoubleBarrier) waitClosed(ctx context.Context, state *wakeup, version i
 // close closes an open barrier that everybody has left: nobody can enter before.
 func (b *DoubleBarrier) close(ctx context.Context, version int32) error {
 	_, err := b.c.Set(ctx, b.path, nil, version)
-	if errors.Is(err, zk.ErrBadVersion) || lostAnswer(ctx, err) {
+	if errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
 		return nil // somebody has, or we look again
 	}
 	return err
@@ -237,7 +237,7 @@ func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err 
 		}
 		_, err = b.c.Multi(ctx, ops...)
 		// Somebody has opened it, or left: look again.
-		if err != nil && !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNoNode) && !lostAnswer(ctx, err) {
+		if err != nil && !errors.Is(err, zk.ErrBadVersion) && !errors.Is(err, zk.ErrNoNode) && !lostResponse(ctx, err) {
 			return 0, err
 		}
 	}
@@ -274,7 +274,7 @@ func (p *Party) leave(ctx context.Context) error {
 		case len(names) == 1:
 			p.end(ErrReleased)
 			_, err = b.c.Multi(ctx, zk.DeleteOp(p.path, zk.AnyVersion), zk.SetOp(b.path, nil, p.round))
-			if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrBadVersion) || lostAnswer(ctx, err) {
+			if errors.Is(err, zk.ErrNoNode) || errors.Is(err, zk.ErrBadVersion) || lostResponse(ctx, err) {
 				err = nil
 			}
 		case i == 0:

@@ -64,7 +64,7 @@ func (k *Counter) update(ctx context.Context, change func(int64) (int64, bool, e
 	for stale := true; ; {
 		v, _, version, err := k.read(ctx)
 		if errors.Is(err, zk.ErrNoNode) {
-			if err = k.create(ctx); err == nil || lostAnswer(ctx, err) {
+			if err = k.create(ctx); err == nil || lostResponse(ctx, err) {
 				continue
 			}
 		}
@@ -96,7 +96,7 @@ func (k *Counter) set(ctx context.Context, v int64, version int32) error {
 	for lost := false; ; lost = true {
 		_, err := k.c.Set(ctx, k.path, []byte(strconv.FormatInt(v, 10)+" "+tag), version)
 		switch {
-		case lostAnswer(ctx, err): // the version lets one of the tries succeed
+		case lostResponse(ctx, err): // the version lets one of the tries succeed
 			continue
 		case err == nil || !lost:
 			return err

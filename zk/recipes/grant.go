@@ -255,7 +255,7 @@ func (g *Grant) SetData(ctx context.Context, data []byte) error {
 			return err
 		}
 		_, err := g.c.Set(ctx, g.path, data, zk.AnyVersion)
-		if !lostAnswer(ctx, err) {
+		if !lostResponse(ctx, err) {
 			return err
 		}
 	}

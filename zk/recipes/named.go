@@ -134,7 +134,7 @@ func (n *named) adopt(ctx context.Context, own node, data []byte) (czxid int64, 
 		return 0, false, w.wait(ctx, nil)
 	}
 	_, err = n.c.Set(ctx, own.path, data, zk.AnyVersion)
-	if errors.Is(err, zk.ErrNoNode) || lostAnswer(ctx, err) {
+	if errors.Is(err, zk.ErrNoNode) || lostResponse(ctx, err) {
 		return 0, false, nil
 	}
 	if err != nil {

@@ -95,7 +95,7 @@ func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) 
 				return failed("put into", q.path, err)
 			}
 			continue
-		case lostAnswer(ctx, err):
+		case lostResponse(ctx, err):
 			_, found := q.items.find(ctx, tag, false)
 			if found == nil {
 				return nil
@@ -342,7 +342,7 @@ func (it *Item) remove(ctx context.Context) error {
 		case errors.Is(err, zk.ErrNoNode):
 			removeAgain(it.c, node{path: it.Path(), czxid: it.token}) // if it is the item that is gone
 			return it.lost(errGone)
-		case lostAnswer(ctx, err):
+		case lostResponse(ctx, err):
 			continue
 		case err != nil && lost && !errors.Is(err, zk.ErrConnectionLoss):
 			return &zk.OpError{Op: "remove", Path: it.path, Err: err, Unknown: true}

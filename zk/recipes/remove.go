@@ -9,20 +9,19 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// What we leave has to go, whatever happens to connections, since others wait for
-// its end. A deletion whose answer was lost must not simply be tried again: if it
-// was executed, the name may be somebody else's by now.
+// A recipe's znode must be deleted whatever happens to the connection, since other clients wait for that. A deletion
+// whose response was lost must not simply be retried: if it was executed, another client may own the path by now.
 
-// node is a znode of ours. If its czxid is not known it is what our session has at
-// the path, made after a zxid.
+// node is a znode that this client created. If its czxid is unknown, it is the znode at the path that our session
+// created after a given zxid.
 type node struct {
 	path  string
 	czxid int64 // 0: not known
 	after int64
-	named bool // others make theirs at the same path
+	named bool // other clients create znodes at the same path
 }
 
-// is says whether what is at the path is the node.
+// is reports whether the znode at the path is n.
 func (n node) is(c *zk.Client, stat zk.Stat) bool {
 	if n.czxid != 0 {
 		return stat.Czxid == n.czxid
@@ -30,15 +29,15 @@ func (n node) is(c *zk.Client, stat zk.Stat) bool {
 	return stat.EphemeralOwner == c.SessionID() && stat.Czxid > n.after
 }
 
-// lostAnswer says that err is an unknown outcome and ctx lets us try again.
-func lostAnswer(ctx context.Context, err error) bool {
+// lostResponse reports whether err is an unknown outcome, and ctx still allows a retry.
+func lostResponse(ctx context.Context, err error) bool {
 	return errors.Is(err, zk.ErrConnectionLoss) && ctx.Err() == nil
 }
 
-// remove deletes a znode of ours. It is errGone if somebody else has. If it fails it
-// goes on in the background.
+// remove deletes one of our znodes. It returns errGone if another client has done so. After a failure it keeps trying
+// in the background.
 func remove(ctx context.Context, c *zk.Client, n node) error {
-	if n.named && c.WhileConnected().Err() != nil { // it may be gone unnoticed, and another there
+	if n.named && c.WhileConnected().Err() != nil { // ours may have been replaced unnoticed
 		err := removeOurs(ctx, c, n)
 		if err != nil && !errors.Is(err, errGone) {
 			removeAgain(c, n)
@@ -53,10 +52,10 @@ func remove(ctx context.Context, c *zk.Client, n node) error {
 		removeLater(c, n)
 		return err
 	}
-	for lostAnswer(ctx, err) {
+	for lostResponse(ctx, err) {
 		err = removeOurs(ctx, c, n)
 	}
-	if errors.Is(err, errGone) { // by us, as far as anybody knows
+	if errors.Is(err, errGone) { // presumably by our lost request
 		return nil
 	}
 	if err != nil {
@@ -65,8 +64,7 @@ func remove(ctx context.Context, c *zk.Client, n node) error {
 	return err
 }
 
-// removeLater is remove without waiting. What the client is asked for next comes
-// behind it.
+// removeLater is remove without waiting. The client's next request is ordered after the deletion.
 func removeLater(c *zk.Client, n node) {
 	c.Go(context.Background(), zk.DeleteOp(n.path, zk.AnyVersion), func(res zk.OpResult) {
 		if res.Err != nil && !errors.Is(res.Err, zk.ErrNoNode) {
@@ -86,8 +84,8 @@ func removeAgain(c *zk.Client, n node) <-chan struct{} {
 	})
 }
 
-// removeOurs deletes a znode if it is still ours, else it is errGone. The sync makes sure that the
-// server has what a lost answer was about.
+// removeOurs deletes a znode if it is still ours, and otherwise returns errGone. It syncs first, so that the server has
+// applied any request whose response was lost.
 func removeOurs(ctx context.Context, c *zk.Client, n node) error {
 	if err := c.Sync(ctx, n.path); err != nil {
 		return err
@@ -113,12 +111,11 @@ func unlink(ctx context.Context, c *zk.Client, path string) error {
 	return err
 }
 
-// persist runs fn until it succeeds or fails for good: not for want of an answer or
-// of a quorum.
+// persist retries fn until it succeeds, or fails for a reason other than a lost response or a missing quorum.
 func persist(ctx context.Context, fn func() error) error {
 	for {
 		err := fn()
-		if !errors.Is(err, zk.ErrNotReadOnly) && !lostAnswer(ctx, err) {
+		if !errors.Is(err, zk.ErrNotReadOnly) && !lostResponse(ctx, err) {
 			return err
 		}
 		if err := retry.Sleep(ctx, retryPause); err != nil {
@@ -127,12 +124,11 @@ func persist(ctx context.Context, fn func() error) error {
 	}
 }
 
-// retryPause is how long to wait for a server to have a quorum again, and the like.
+// retryPause is the time between retries, for example while a server has no quorum.
 const retryPause = 100 * time.Millisecond
 
-// cleanUp runs fn in the background, as long as the client lives, until it has
-// succeeded, once begun late from now, or is not allowed. The channel is closed
-// then.
+// cleanUp retries fn in the background while the client lives, until a call that began at least late from now succeeds,
+// or fn is denied by an ACL. Then it closes the channel.
 func cleanUp(c *zk.Client, late time.Duration, fn func(context.Context) error) <-chan struct{} {
 	done := make(chan struct{})
 	go func() {

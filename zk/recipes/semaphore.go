@@ -99,7 +99,7 @@ func (s *Semaphore) check(ctx context.Context) error {
 				return err
 			}
 			_, err := c.Create(ctx, s.path, []byte(want), zk.Persistent, s.ACL...)
-			if err != nil && !errors.Is(err, zk.ErrNodeExists) && !lostAnswer(ctx, err) {
+			if err != nil && !errors.Is(err, zk.ErrNodeExists) && !lostResponse(ctx, err) {
 				return err
 			}
 			continue

@@ -102,7 +102,7 @@ func sortEntries(names []string, kinds ...string) []entry {
 // ensurePath is the client's EnsurePath, whatever answers are lost.
 func ensurePath(ctx context.Context, c *zk.Client, path string, acl []zk.ACL) error {
 	for {
-		if err := c.EnsurePath(ctx, path, acl...); !lostAnswer(ctx, err) {
+		if err := c.EnsurePath(ctx, path, acl...); !lostResponse(ctx, err) {
 			return err
 		}
 	}
@@ -123,7 +123,7 @@ func ensureContainer(ctx context.Context, c *zk.Client, path string, acl []zk.AC
 			}
 		case errors.Is(err, zk.ErrUnimplemented):
 			mode = zk.Persistent
-		case !lostAnswer(ctx, err):
+		case !lostResponse(ctx, err):
 			return err
 		}
 	}

@@ -35,11 +35,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// patience bounds each step of a test; inside a bubble it is virtual time.
+// patience is the timeout of each step of a test; inside a synctest bubble it is virtual time.
 const patience = 30 * time.Second
 
-// Ensemble is an ensemble of a test. Its methods belong to the test's goroutine,
-// but for those on Memory.
+// Ensemble is a test's ensemble. Only the test's goroutine may call its methods; those of Memory are safe anywhere.
 type Ensemble struct {
 	*zk.Ensemble
 	// Memory is the network that it is on; server N is the host zk-N, and the
@@ -51,7 +50,7 @@ type Ensemble struct {
 	clients map[*zk.Client]string // their hosts
 }
 
-// disks is what is wrong with the servers' disks. Servers ask it.
+// disks holds the faults injected into the servers' disks. The servers' goroutines read it.
 type disks struct {
 	sync.Mutex
 	slow map[int64]time.Duration
@@ -63,7 +62,8 @@ type disks struct {
 // otherwise, and returns when every server serves clients. A Network in it must
 // be a *zk.MemoryNetwork.
 //
-// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What CheckClosed would find is named there, too.
+// Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What
+// CheckClosed would find is named there, too.
 func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	t.Helper()
 	var c zk.EnsembleConfig
@@ -86,7 +86,7 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	}
 	testwatch.Watch(t, false)
 	log, mute := testwatch.Logger(t)
-	defer t.Cleanup(mute) // so that it runs first: the end of the servers is no part of the test
+	defer t.Cleanup(mute) // runs first: the servers' shutdown is not part of the test's log
 	c.Logger = cmp.Or(c.Logger, log)
 	ctx, cancel := e.context()
 	defer cancel()
@@ -95,12 +95,13 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 	if err != nil {
 		t.Fatalf("zktest: %v", err)
 	}
-	t.Cleanup(func() { _ = e.Close() }) // what a test killed does not close well
+	t.Cleanup(func() { _ = e.Close() }) // a killed server may return an error
 	return e
 }
 
-// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names the line that started it. It is then
-// closed, so that a synctest bubble can end. Call CheckClosed first; it sees the test's goroutine and those that this one creates.
+// CheckClosed fails the test if it starts an ensemble or a server by itself and leaves that running. The error names
+// the line that started it. It is then closed, so that a synctest bubble can end. Call CheckClosed first; it sees the
+// test's goroutine and those that this one creates.
 func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
@@ -208,12 +209,11 @@ func (e *Ensemble) Isolate(ids ...int64) {
 	}
 }
 
-// Partition cuts two hosts from each other, by name: see Host and ClientHost.
-// Neither is told; both keep what they had sent.
+// Partition cuts two hosts off from each other, by name: see Host and ClientHost. Neither gets an error, and data in
+// flight is held, not lost.
 func (e *Ensemble) Partition(a, b string) { e.Memory.Partition(a, b) }
 
-// CutOff cuts a client from every server until Heal. It is not told: it notices
-// by their silence, as they do by its.
+// CutOff cuts a client off from every server until Heal. Neither side gets an error: both notice only by a timeout.
 func (e *Ensemble) CutOff(c *zk.Client) {
 	e.t.Helper()
 	for _, id := range e.IDs() {
@@ -229,9 +229,8 @@ func (e *Ensemble) Reset(c *zk.Client) {
 	}
 }
 
-// LoseReply breaks a client's connection when a server next sends something on
-// it, which is lost: the answer to the client's next request, if nothing else is
-// on its way. The request itself is executed.
+// LoseReply breaks a client's connection when a server next sends something on it, and drops that data. If nothing else
+// is in flight, that is the response to the client's next request. The request itself is executed.
 func (e *Ensemble) LoseReply(c *zk.Client) {
 	e.t.Helper()
 	for _, id := range e.IDs() {
@@ -287,15 +286,14 @@ func (d *disks) hook(id int64, op vfs.Op) error {
 	return nil
 }
 
-// Expire ends a client's session at the ensemble, as its timeout would: when it
-// returns, the session's ephemerals are gone. The client still takes itself for
-// connected or on its way to be, and learns of it when it next reaches a server.
+// Expire ends a client's session at the ensemble, as its timeout would: when Expire returns, the session's ephemerals
+// are gone. The client learns of it only when it next reaches a server.
 func (e *Ensemble) Expire(c *zk.Client) {
 	e.t.Helper()
 	ctx, cancel := e.context()
 	defer cancel()
 	host := e.ClientHost(c)
-	for _, id := range e.IDs() { // so that it does not take the session back
+	for _, id := range e.IDs() { // so that the client cannot resume the session
 		e.Memory.Partition(host, Host(id))
 		defer e.Memory.Join(host, Host(id))
 	}
@@ -308,7 +306,7 @@ func (e *Ensemble) Expire(c *zk.Client) {
 		if err != nil {
 			e.t.Fatalf("zktest: expire session %#x: %v", session.ID, err)
 		}
-		_ = thief.Close() // the next round tells
+		_ = thief.Close() // the next round checks the result
 	}
 }
 

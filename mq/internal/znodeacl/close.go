@@ -102,7 +102,7 @@ type walk struct {
 	foreign []string // znodes whose ACLs keep the brokers out
 }
 
-// run closes each parent before it lists the children, so that no other client can add one that the walk misses.
+// run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk misses.
 func (w *walk) run(ctx context.Context) error {
 	single := append([]string{layout.BrokerIDsPath}, sharedParents...)
 	if w.policy.chroot != "" {
@@ -128,7 +128,7 @@ func (w *walk) run(ctx context.Context) error {
 	return ctx.Err()
 }
 
-// visit closes a znode, and adds its children to the next level.
+// visit sets a znode's ACL, and adds its children to the next level.
 func (w *walk) visit(ctx context.Context, path string) error {
 	st, err := w.close(ctx, path)
 	if err != nil || st.NumChildren == 0 || path == consumersPath && !w.policy.private() {

@@ -26,7 +26,7 @@ func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 		if err := s.connections.enter(nc); err != nil {
 			s.stats.rejected.Add(1)
 			if !errors.Is(err, net.ErrClosed) {
-				s.log.Log(s.ctx, s.strangerLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", err)
+				s.log.Log(s.ctx, s.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", err)
 			}
 			_ = nc.Close()
 			continue
@@ -54,12 +54,12 @@ func (s *Server) serveClient(nc net.Conn, at Endpoint) {
 	if !errors.Is(why, errSessionClosed) && c.session != 0 {
 		s.stats.dropped.Add(1)
 	}
-	c.log.Log(s.ctx, s.strangerLevel(farewellLevel(why)), "client gone", "session", sessionID(c.session), "err", why)
+	c.log.Log(s.ctx, s.anonymousLevel(closeLevel(why)), "client gone", "session", sessionID(c.session), "err", why)
 }
 
-// farewellLevel says who wants to know why a connection ended: an operator, if
-// the client broke the protocol or has met a limit.
-func farewellLevel(why error) slog.Level {
+// closeLevel returns the log level for the end of a connection. An operator should see it if the client broke the
+// protocol or hit a limit.
+func closeLevel(why error) slog.Level {
 	for _, fault := range []error{
 		errClientFrame, jute.ErrMalformed, errUnknownOp, errSlowClient, errOutputFull, errWatchesMany, errSessionsMany, errSessionsFast,
 	} {
@@ -70,13 +70,12 @@ func farewellLevel(why error) slog.Level {
 	return slog.LevelDebug
 }
 
-// strangersTold is how many lines a second those may fill the log with who can do no
-// more than connect.
-const strangersTold = 100
+// anonymousLinesMax is how many log lines a second unauthenticated clients may cause.
+const anonymousLinesMax = 100
 
-// strangerLevel lowers a level when there have been enough lines.
-func (s *Server) strangerLevel(l slog.Level) slog.Level {
-	if l >= slog.LevelWarn && !s.strangers.take(strangersTold, time.Since(s.started)) {
+// anonymousLevel lowers level once unauthenticated clients have caused too many lines.
+func (s *Server) anonymousLevel(l slog.Level) slog.Level {
+	if l >= slog.LevelWarn && !s.strangers.take(anonymousLinesMax, time.Since(s.started)) {
 		return slog.LevelDebug
 	}
 	return l
@@ -116,8 +115,8 @@ func fourLetters(b []byte) (string, bool) {
 	return string(b[:4]), true
 }
 
-// hello reads the first frame: a connect request, or a four letter word, which
-// is answered here, and nil returned.
+// hello reads the first frame and returns the connect request. If it is a four-letter word, hello responds to that and
+// returns nil.
 func (q *requestReader) hello() (*jute.ConnectRequest, error) {
 	for {
 		if len(q.buf) >= 4 {
@@ -153,8 +152,8 @@ func (s *Server) clientList(dst []*conn) []*conn {
 	return dst
 }
 
-// endSession closes the connection of a session that ended or went to another
-// server, unless it is the client's own doing: then the reply goes out first.
+// endSession closes the connection of a session that has ended or moved to another server. If the client itself closed
+// the session, the response is sent first.
 func (s *Server) endSession(session int64, why error) {
 	s.pub.RLock()
 	c := s.bySession[session]
@@ -164,7 +163,7 @@ func (s *Server) endSession(session int64, why error) {
 	}
 }
 
-// finishing says whether the connection ends once its output is sent.
+// finishing reports whether the connection ends once its output is sent.
 func (c *conn) finishing() bool {
 	c.output.Lock()
 	defer c.output.Unlock()

@@ -22,7 +22,7 @@ import (
 const (
 	identitiesMax      = 64 // of one connection: every write carries them
 	identitiesBytesMax = 16 << 10
-	authRefusedPause   = 250 * time.Millisecond // before who guesses hears that it was wrong
+	authRefusedPause   = 250 * time.Millisecond // delays the rejection of a wrong password
 )
 
 var (
@@ -74,7 +74,7 @@ func (q *requestReader) auth(h *jute.RequestHeader, body *jute.Reader) error {
 	}
 	ids, err := q.c.authenticate(strings.Clone(a.Scheme), a.Auth)
 	if errors.Is(err, errOtherEnsemble) {
-		return err // without an answer: after AUTHFAILED clients try no other server
+		return err // no response: after AUTHFAILED clients try no other server
 	}
 	if err != nil {
 		return q.c.refuseAuth(h, err)
@@ -88,7 +88,7 @@ func (q *requestReader) auth(h *jute.RequestHeader, body *jute.Reader) error {
 	return nil
 }
 
-// authenticate returns who a credential makes of the client.
+// authenticate returns the identities that a credential gives the client.
 func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error) {
 	cfg := &c.s.cfg
 	switch scheme {
@@ -131,7 +131,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 	return ids, nil
 }
 
-// refuseAuth ends the connection with an answer, for the reason why.
+// refuseAuth sends an error response and ends the connection, for the reason why.
 func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
 	c.pauseRefused()
 	c.replyAt(0, h.Xid, jute.CodeAuthFailed, nil)
@@ -139,14 +139,14 @@ func (c *conn) refuseAuth(h *jute.RequestHeader, why error) error {
 	return why
 }
 
-// pauseRefused slows down who guesses passwords. Memory is this process.
+// pauseRefused slows down password guessing. Clients on the memory network are in this process, and are not delayed.
 func (c *conn) pauseRefused() {
 	if remoteIP(c.net) != nil {
 		_ = retry.Sleep(c.ctx, authRefusedPause)
 	}
 }
 
-// addIdentity says no to more identities than entries of the history can carry.
+// addIdentity adds an identity, unless the connection would have more than a log entry can carry.
 func (c *conn) addIdentity(id jute.ID) bool {
 	ids := c.identity()
 	if slices.Contains(ids, id) {
@@ -165,15 +165,15 @@ func (c *conn) addIdentity(id jute.ID) bool {
 
 var errSASLAgain = errors.New("it has authenticated by SASL before, or tried to")
 
-// saslAttempt is a connection's only attempt to authenticate by SASL, as in Apache
-// ZooKeeper: a challenge, and one response to it. It is the reader's.
+// saslAttempt is a connection's only attempt to authenticate by SASL, as in Apache ZooKeeper: a challenge, and one
+// response to it. The reader goroutine owns it.
 type saslAttempt struct {
 	nonce string // of the challenge; empty: none has been sent
 	over  bool
 }
 
-// next takes the client's next token, and returns the one for the client and, at the
-// end, who it is. A first token does not count, as there.
+// next takes the client's next token, and returns the server's token and, at the end, the user. As in Apache ZooKeeper,
+// the first token is ignored.
 func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (answer []byte, user string, err error) {
 	switch {
 	case len(token) > digestmd5.ResponseBytesMax:
@@ -198,9 +198,9 @@ func (c *Config) saslKeys() map[string]digestmd5.Key {
 	return keys
 }
 
-// sasl takes a token, behind the answers to what the client asked before: that it
-// asked as who it was then. Without users it answers as a server without a login
-// configuration does: no token, and the client goes on without, or does not.
+// sasl handles a token after the client's earlier requests, which keep the identity that they were sent with. Without
+// users it responds as a server without a login configuration does, with no token, and the client decides whether to go
+// on.
 func (q *requestReader) sasl(h *jute.RequestHeader, body *jute.Reader) error {
 	var token jute.SASLToken
 	token.Decode(body)
@@ -240,8 +240,8 @@ func (c *conn) addSASLIdentity(user string) error {
 	return nil
 }
 
-// refuseSASL ends the connection with an answer, or lets the client go on as nobody.
-// The answer has a null token: Java's client reads one whatever the error is.
+// refuseSASL responds to a failed login, and ends the connection or lets the client go on unauthenticated. The response
+// has a null token, because Java's client reads one whatever the error is.
 func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 	c := q.c
 	why = fmt.Errorf("%w: SASL: %w", errAuthRefused, why)
@@ -263,8 +263,8 @@ func (q *requestReader) refuseSASL(h *jute.RequestHeader, why error) error {
 
 var errAuthRequired = errors.New("zk: client has shown no credential of a scheme that RequireAuth names")
 
-// admit says whether a client may ask for anything but to be authenticated. It ends
-// the connection of one that may not, as Apache ZooKeeper does.
+// admit reports whether a client may send requests other than authentication. If not, it ends the connection, as Apache
+// ZooKeeper does.
 func (q *requestReader) admit(h *jute.RequestHeader) error {
 	if q.stranger = !q.c.s.cfg.isEnough(q.c.identity()); !q.stranger || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
 		return nil
@@ -274,7 +274,7 @@ func (q *requestReader) admit(h *jute.RequestHeader) error {
 	return errAuthRequired
 }
 
-// isEnough says whether these identities are all that RequireAuth asks for.
+// isEnough reports whether these identities satisfy RequireAuth.
 func (c *Config) isEnough(ids []jute.ID) bool {
 	return len(c.RequireAuth) == 0 || slices.ContainsFunc(ids, func(id jute.ID) bool { return slices.Contains(c.RequireAuth, id.Scheme) })
 }

@@ -13,19 +13,18 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
-// moveRetryPause is the time between tries to listen at an address that the
-// configuration has come to say.
+// moveRetryPause is the time between attempts to listen at a newly configured address.
 const moveRetryPause = time.Second
 
-// listeners are where a server listens. Their ports follow the configuration while the
-// server runs: others look for it there.
+// listeners are a server's listening sockets. Their ports follow reconfigurations while the server runs, since others
+// dial the configured addresses.
 type listeners struct {
 	mu            sync.Mutex
 	clients       []listener // in the order of Config.Clients
 	peers         []listener
 	wanted        addresses // the newest
-	moving        bool      // a goroutine sees to what is wanted
-	clientsClosed bool      // clients are not heard any more
+	moving        bool      // a goroutine is moving the listeners to wanted
+	clientsClosed bool      // no more clients are accepted
 	closed        bool
 }
 
@@ -44,8 +43,8 @@ func (a *addresses) equal(b *addresses) bool {
 	return slices.Equal(a.clients, b.clients) && slices.Equal(a.peers, b.peers)
 }
 
-// addresses returns where the configurations that count, or may come to, have the
-// server listen for peers, and the one in force for clients.
+// addresses returns the peer addresses of the committed and the pending configurations, and the client addresses of the
+// committed one.
 func (s *Server) addresses() addresses {
 	own := s.cfg.self()
 	var at addresses
@@ -71,8 +70,7 @@ func (s *Server) addresses() addresses {
 	return at
 }
 
-// Addrs returns where clients are heard, in the order of Config.Clients. A
-// reconfiguration may change it.
+// Addrs returns the client listeners' addresses, in the order of Config.Clients. A reconfiguration may change them.
 func (s *Server) Addrs() []net.Addr {
 	s.listeners.mu.Lock()
 	defer s.listeners.mu.Unlock()
@@ -83,7 +81,7 @@ func (s *Server) Addrs() []net.Addr {
 	return addrs
 }
 
-// listen begins where the server was told to at its start.
+// listen opens the listeners of the initial configuration.
 func (s *Server) listen(ctx context.Context) error {
 	tlsrenew.LogTo(s.cfg.PeerTLS, s.log)
 	for i := range s.cfg.Clients {
@@ -120,7 +118,7 @@ func (s *Server) listenPeers(ctx context.Context, address string) (listener, err
 
 func (s *Server) listenAt(ctx context.Context, n Network, whose, address string, authenticated bool) (listener, error) {
 	l, err := n.Listen(ctx, "tcp", address)
-	if err != nil && ctx.Err() != nil { // the caller has had enough, and the address may be right
+	if err != nil && ctx.Err() != nil { // cancelled: do not blame the address
 		return listener{}, fmt.Errorf("zk: server %d was stopped while it started: %w", s.cfg.ID, ctx.Err())
 	}
 	if err != nil {
@@ -147,8 +145,8 @@ func (e *AddressError) Error() string {
 }
 func (e *AddressError) Unwrap() error { return e.Err }
 
-// checkListener looks at where a listener really is, whatever its Network was
-// called. What other machines reach is said once, loudly (S1).
+// checkListener checks the address that a listener really has, whatever its Network is. It logs one warning if other
+// machines can reach that address.
 func (s *Server) checkListener(whose string, at net.Addr) error {
 	if host, _, err := net.SplitHostPort(at.String()); err != nil || isLoopback(host) {
 		return err
@@ -160,7 +158,7 @@ func (s *Server) checkListener(whose string, at net.Addr) error {
 	return nil
 }
 
-// hear starts the goroutines of the first listeners.
+// hear starts the accepting goroutines of the initial listeners.
 func (s *Server) hear() {
 	for i, l := range s.listeners.clients {
 		s.goroutines.Go(func() { s.acceptClients(l, s.cfg.Clients[i]) })
@@ -170,8 +168,8 @@ func (s *Server) hear() {
 	}
 }
 
-// follow has the server listen where the configuration has it by now. The loop calls it,
-// and does not wait: to look up a host takes as long as it takes.
+// follow moves the listeners to the currently configured addresses. The loop calls it, so it does not wait: resolving a
+// host can take arbitrarily long.
 func (s *loop) follow() {
 	at := s.addresses()
 	s.listeners.mu.Lock()
@@ -186,8 +184,8 @@ func (s *loop) follow() {
 	}
 }
 
-// move is a goroutine until the server listens where it is wanted. Nobody else replaces
-// listeners meanwhile.
+// move is a goroutine that retries until the server listens at the wanted addresses. Nothing else replaces listeners
+// meanwhile.
 func (s *Server) move() {
 	for s.ctx.Err() == nil {
 		s.listeners.mu.Lock()
@@ -202,7 +200,7 @@ func (s *Server) move() {
 	}
 }
 
-// arrived ends moving, unless the server is wanted elsewhere by now.
+// arrived ends the move. It returns false if the configured addresses have changed again.
 func (e *listeners) arrived(at *addresses) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -210,7 +208,7 @@ func (e *listeners) arrived(at *addresses) bool {
 	return !e.moving
 }
 
-// moveTo listens at new addresses before it leaves old ones, whose connections stay.
+// moveTo opens the new listeners before it closes the old ones, whose connections stay open.
 func (s *Server) moveTo(at *addresses) error {
 	var errs []error
 	for i, address := range at.clients {
@@ -262,7 +260,7 @@ func (e *listeners) addPeers(l listener) {
 	}
 }
 
-// leavePeers stops hearing peers anywhere else.
+// leavePeers closes the peer listeners at all other addresses.
 func (e *listeners) leavePeers(but []string) {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -275,13 +273,13 @@ func (e *listeners) leavePeers(but []string) {
 	})
 }
 
-// closeClients ends hearing new clients.
+// closeClients stops accepting clients.
 func (e *listeners) closeClients() {
 	e.mu.Lock()
 	defer e.mu.Unlock()
 	e.clientsClosed = true
 	for _, l := range e.clients {
-		_ = l.Close() // closed already is closed
+		_ = l.Close() // it may be closed already
 	}
 }
 

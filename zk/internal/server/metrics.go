@@ -23,7 +23,7 @@ const Version = "3.9.3-vivarium"
 // version is that in the form that old and new monitoring parses.
 const version = Version + ", built on 01/01/2026 00:00 GMT"
 
-// metricValues are the gauges and counters that mean something here.
+// metricValues computes ZooKeeper's gauges and counters from Stats.
 var metricValues = map[string]func(*Stats) float64{
 	"ephemerals_count":              func(s *Stats) float64 { return float64(s.Ephemerals) },
 	"num_alive_connections":         func(s *Stats) float64 { return float64(s.Connections) },
@@ -71,7 +71,7 @@ var metricValues = map[string]func(*Stats) float64{
 	"snap_count":                    func(s *Stats) float64 { return float64(s.SnapshotsSent) },
 	"diff_count":                    func(s *Stats) float64 { return float64(s.DiffsSent) },
 	"learner_commit_received_count": func(s *Stats) float64 { return float64(s.LearnerCommits) },
-	// What was made durable and was not proposed here.
+	// Entries that were made durable here and proposed by another server.
 	"learner_proposal_received_count": func(s *Stats) float64 { return float64(max(0, s.BatchSize.Sum-s.Proposals)) },
 	"snapshot_error_count":            func(s *Stats) float64 { return float64(s.SnapshotErrors) },
 	"stale_sessions_expired":          func(s *Stats) float64 { return float64(s.SessionsExpired) },
@@ -102,8 +102,7 @@ var metricValues = map[string]func(*Stats) float64{
 // never is the value of a metric that counts what does not happen here.
 func never(*Stats) float64 { return 0 }
 
-// metricSummaries are the distributions that mean something here, in the unit of
-// ZooKeeper: those of times, in ms there and in µs in Stats, have scale 1000.
+// metricSummaries are ZooKeeper's distributions. Times are in ms there and in µs in Stats, so their scale is 1000.
 var metricSummaries = map[string]struct {
 	of    func(*Stats) Distribution
 	scale float64
@@ -128,7 +127,7 @@ var metricSummaries = map[string]struct {
 	"node_children_watch_count":     {func(s *Stats) Distribution { return s.NodeChildrenWatches }, 1},
 }
 
-// latency is that of reads and writes together, without percentiles.
+// latency returns the latency of reads and writes together, without percentiles.
 func (s *Stats) latency() Distribution {
 	r, w := s.ReadLatency, s.WriteLatency
 	if r.Count == 0 {
@@ -142,14 +141,14 @@ func (s *Stats) latency() Distribution {
 
 func round4(v float64) float64 { return math.Round(v*10_000) / 10_000 }
 
-// metric is one line of mntr: a name without "zk_", and its value as there.
+// metric is one line of mntr: a name without "zk_", and its value as ZooKeeper formats it.
 type metric struct {
 	name  string
 	value string
 	text  bool // the value is no number
 }
 
-// isDouble are gauges that Java has as floating point numbers.
+// isDouble reports whether ZooKeeper prints a gauge as a floating-point number.
 func isDouble(name string) bool {
 	return name == "avg_latency" || name == "connection_drop_probability"
 }
@@ -162,7 +161,7 @@ func (s *Stats) gauges() []string {
 	})
 }
 
-// metrics returns what mntr tells.
+// metrics returns the lines of mntr.
 func (s *Stats) metrics() []metric {
 	all := []metric{{"version", version, true}, {"server_state", s.Status.State, true}}
 	if state := s.Status.peerState(); state != "" {
@@ -231,9 +230,8 @@ func (st *ServerStatus) peerState() string {
 	return ""
 }
 
-// MetricsHandler serves the server's metrics in Prometheus' text format, under
-// the names that ZooKeeper's own provider gives them. Mount it where they are to
-// be scraped: /metrics there.
+// MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider
+// gives them. That provider serves them at /metrics.
 func (s *Server) MetricsHandler() http.Handler {
 	return http.HandlerFunc(func(w http.ResponseWriter, r *http.Request) {
 		if r.Method != http.MethodGet && r.Method != http.MethodHead {
@@ -242,7 +240,7 @@ func (s *Server) MetricsHandler() http.Handler {
 		}
 		w.Header().Set("Content-Type", promtext.ContentType)
 		st := s.Stats()
-		_, _ = w.Write(appendProcess(s.appendCertificates(appendPrometheus(nil, &st)))) // who went away does not read it
+		_, _ = w.Write(appendProcess(s.appendCertificates(appendPrometheus(nil, &st)))) // fails if the scraper has gone
 	})
 }
 
@@ -341,20 +339,19 @@ var counterNames = []string{
 	"revalidate_count",
 }
 
-// summaryNames are distributions of which mntr tells average, least, most, number and sum.
+// summaryNames are the distributions for which mntr prints average, minimum, maximum, count and sum.
 var summaryNames = []string{
 	"leader_unavailable_time", "node_created_watch_count", "node_deleted_watch_count", "fsynctime", "snapshottime", "unavailable_time",
 	"dbinittime", "election_time", "sync_processor_batch_size", "node_children_watch_count", "node_changed_watch_count",
 }
 
-// percentileNames are those of which it tells percentiles, too.
+// percentileNames are the distributions for which mntr also prints percentiles.
 var percentileNames = []string{
 	"updatelatency", "readlatency", "quorum_ack_latency", "commit_propagation_latency", "proposal_ack_creation_latency", "proposal_latency",
 	"propagation_latency",
 }
 
-// quotaMetrics are told of each namespace: the gauges of those that have a quota,
-// the counter of those that had a refusal.
+// quotaMetrics are reported for each namespace: the gauges if it has a quota, the counter if a write to it was refused.
 var quotaMetrics = []struct {
 	name, kind string
 	of         func(*QuotaStats) int64
@@ -401,11 +398,11 @@ type processMetric struct {
 	value      float64
 }
 
-// clockTicks are those of /proc a second, on every architecture.
+// clockTicks is the ticks a second of the times in /proc, on every architecture.
 const clockTicks = 100
 
-// processStats returns what is known of this process: of the system where it has a /proc,
-// of the Go runtime everywhere.
+// processStats returns this process's metrics: the operating system's where there is a /proc, and the Go runtime's
+// everywhere.
 func processStats() []processMetric {
 	stat, _ := os.ReadFile("/proc/self/stat") // empty elsewhere
 	system, _ := os.ReadFile("/proc/stat")
@@ -429,7 +426,7 @@ func processStats() []processMetric {
 // systemStats reads /proc/self/stat, as proc(5) has it, and the time of booting from
 // /proc/stat.
 func systemStats(stat, system string) (all []processMetric) {
-	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // behind the name, which may be anything
+	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // after the name, which may contain anything
 	if len(fields) < 22 {
 		return nil
 	}

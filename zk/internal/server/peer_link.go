@@ -18,7 +18,7 @@ import (
 
 const (
 	peerDialTimeout   = 5 * time.Second
-	peerWriteTimeout  = 30 * time.Second // of one write; a peer that takes nothing for so long is gone
+	peerWriteTimeout  = 30 * time.Second // of one write; a peer that reads nothing for so long is considered dead
 	peerRedialMin     = 5 * time.Millisecond
 	peerRedialMax     = 500 * time.Millisecond
 	peerKeepBytesMax  = 1 << 20 // buffers beyond this are not kept for reuse
@@ -29,16 +29,15 @@ const (
 	peerQueueFactor   = 4 // see overflows
 )
 
-// link is the sending side towards one peer: a queue, and the goroutine that
-// dials and drains it. What a connection that broke had not delivered is lost:
-// the protocol above expects loss, and hears of it by onDown. While the first
-// bytes wait for a connection only a little of the election is kept.
+// link is the sending side towards one peer: a queue, and the goroutine that dials and drains it. Whatever a broken
+// connection had not delivered is lost; Zab expects loss, and learns of it through onDown. While there is no
+// connection, only a few election messages are queued.
 type link struct {
 	peer     zab.ServerID
 	hello    func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *peerCard, error)
 	card     *atomic.Pointer[peerCard]
 	said     func() string // the address in the peer's last hello; may be empty
-	turn     int           // the goroutine's
+	turn     int           // index into addresses; owned by run
 	stop     context.CancelFunc
 	network  Network
 	queueMax int
@@ -52,20 +51,20 @@ type link struct {
 		addresses []string // of the peer, tried in turn
 		queue     []outgoing
 		bytes     int
-		room      int       // for more than queueMax, until all is sent: see expect
-		moved     time.Time // when the peer took something last
+		room      int       // bytes allowed beyond queueMax until all is sent: see expect
+		moved     time.Time // when the peer last read something
 		since     time.Time // when it was connected
 		connected bool
-		cards     bool // the peer takes them
+		cards     bool // the peer accepts handshake updates
 		broken    bool // the queue overflowed: start over
 		ended     bool // see watch
 		closed    bool
 		conn      net.Conn
-		at        string      // where conn was made to
+		at        string      // the address that conn was dialled at
 		direct    nowait.Conn // conn; nil: only run's goroutine writes
 		cheap     bool        // see nowait.New
-		writing   bool        // somebody does
-		full      bool        // it did not take all: run's goroutine goes on
+		writing   bool        // a write is in progress
+		full      bool        // a direct write was partial: run's goroutine continues it
 		spare     []byte      // a buffer that was sent, for reuse
 	}
 	deadline writeDeadline
@@ -96,9 +95,8 @@ func newLink(s *Server, spec ServerSpec) *link {
 	return l
 }
 
-// goesTo has the next connection made to these addresses, where the peer is or will be:
-// one that there is serves until it ends. It is false if somebody had better dial them
-// at once.
+// goesTo sets the addresses for the next connection; an existing connection is used until it ends. Without a connection
+// it changes nothing and returns false: the new addresses should be dialled at once.
 func (l *link) goesTo(addresses []string) bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -112,8 +110,8 @@ func (l *link) goesTo(addresses []string) bool {
 	return true
 }
 
-// send queues what add appends to the frames that wait for flush. Without a
-// connection it keeps what is early, that is, may arrive late.
+// send queues the frames that add appends, until flush. Without a connection it keeps only early messages, those that
+// may safely arrive late.
 func (l *link) send(early bool, snapshot *snapshotHandle, add func(dst []byte) []byte) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -151,11 +149,10 @@ func (l *link) breakLocked() {
 	l.mu.cond.Broadcast()
 }
 
-// renew has the connection start over because its peer has made a new one, too: the
-// peer may be another machine by now, and the old one have gone without a word. TCP
-// takes a quarter of an hour to notice. A young connection stays: it is the answer to
-// one that was renewed, or the two would answer each other for ever. One to a host that
-// is not the peer's any more does not.
+// renew reconnects because the peer has made a new connection too: the peer may be another machine by now, and the old
+// one may have vanished, which TCP takes a quarter of an hour to notice. A young connection stays, since the peer's may
+// be the reaction to it, and the two would otherwise reconnect forever. A connection to a host that is no longer the
+// peer's is always closed.
 func (l *link) renew() {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -164,14 +161,13 @@ func (l *link) renew() {
 	}
 }
 
-// flush sends what is queued, as far as the connection takes it without waiting;
-// the rest is for run's goroutine, and so is all of it where that is better, see
-// conn.flush. Whoever sends flushes when there is no more at hand.
+// flush writes as much of the queue as the connection takes without blocking. run's goroutine writes the rest, or all
+// of it where that is better: see conn.flush. A sender calls flush when it has nothing more to send.
 func (l *link) flush(few bool) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.mu.queue) == 0 || l.mu.writing {
-		return // nothing, or seen to by who writes
+		return // nothing to write, or the current writer will do it
 	}
 	if l.mu.direct == nil || !few && !l.mu.cheap || l.mu.full || l.mu.broken || len(l.mu.queue) > 1 || l.mu.queue[0].snapshot != nil {
 		l.mu.cond.Broadcast()
@@ -183,11 +179,11 @@ func (l *link) flush(few bool) {
 	l.mu.Unlock()
 	n, err := direct.WriteNow(out)
 	if err != nil {
-		n = 0 // run's goroutine will hear of it
+		n = 0 // run's goroutine will get the error again
 	}
 	l.mu.Lock()
 	if l.mu.direct != direct {
-		return // it has ended, and with it what it had not taken
+		return // the connection has ended, and its unsent data is dropped
 	}
 	if n > 0 {
 		l.mu.moved = time.Now()
@@ -195,7 +191,7 @@ func (l *link) flush(few bool) {
 	l.gaveLocked(out, n)
 }
 
-// gaveLocked ends a write that the connection took n bytes of.
+// gaveLocked completes a direct write of n bytes.
 func (l *link) gaveLocked(frames []byte, n int) {
 	l.mu.writing = false
 	if n < len(frames) {
@@ -215,17 +211,15 @@ func (l *link) gaveLocked(frames []byte, n int) {
 	}
 }
 
-// overflows says whether a peer has too much to read. One that goes on reading may
-// have some times more: a history to synchronize it with is queued all at once,
-// and starting over would queue it all again.
+// overflows reports whether too much is queued for the peer. A peer that keeps reading may have several times more: the
+// history that synchronizes it is queued all at once, and reconnecting would queue it all again.
 func (l *link) overflows() bool {
 	bytes := l.mu.bytes - l.mu.room
 	return bytes > peerQueueFactor*l.queueMax || bytes > l.queueMax && time.Since(l.mu.moved) > peerStallMax
 }
 
-// expect makes room for a history of so many bytes, or for what clients write while a
-// snapshot of so many is sent: a peer that goes on reading is not cut off for that, since
-// it would need all of it again.
+// expect raises the queue's limit for a history of that many bytes, or for the clients' writes while a snapshot of that
+// size is sent. A peer that keeps reading is not disconnected for those, since it would need all of them again.
 func (l *link) expect(bytes int) {
 	if l == nil {
 		return
@@ -275,7 +269,7 @@ func (l *link) run(ctx context.Context) {
 			err = l.drain(conn)
 			_ = conn.Close()
 			watcher.Wait()
-			if time.Since(since) > peerRedialMax { // else it may have been refused
+			if time.Since(since) > peerRedialMax { // a short connection may have been rejected
 				failures, l.turn = 1, l.turn-1
 			}
 		}
@@ -320,11 +314,11 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 	return conn, nil
 }
 
-// greet dials an address, or where the peer was last, and says hello there.
+// greet dials an address, or the peer's previous one, and does the handshake.
 func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *peerCard, error) {
 	raw, err := l.network.DialContext(ctx, "tcp", *address)
 	if before := Moved(*address, *address, l.said()); err != nil && before != *address {
-		*address = before // the peer has not heard of its new port, and cannot before it is found
+		*address = before // the peer cannot learn its new port until it is reached at the old one
 		raw, err = l.network.DialContext(ctx, "tcp", *address)
 	}
 	if err != nil {
@@ -338,7 +332,7 @@ func (l *link) greet(ctx context.Context, address *string, version byte) (net.Co
 	return conn, card, err
 }
 
-// sendCard tells the peer what has changed since the hello.
+// sendCard sends the peer what has changed since the handshake.
 func (l *link) sendCard(c *peerCard) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
@@ -347,8 +341,8 @@ func (l *link) sendCard(c *peerCard) {
 	}
 }
 
-// watch has drain return when the peer ends the connection. Without it a link with
-// nothing to write would not dial again, and would lose its next message.
+// watch makes drain return when the peer closes the connection. Otherwise an idle link would not redial, and would lose
+// its next message.
 func (l *link) watch(conn net.Conn) {
 	_, _ = io.Copy(io.Discard, conn) // the peer sends nothing after the hello
 	l.mu.Lock()
@@ -462,8 +456,8 @@ func (l *link) close() {
 	l.mu.cond.Broadcast()
 }
 
-// flushLinks sends what is for peers, to one of them first: who has just asked for
-// something, or was the first to agree to it, is likely to have a client that waits.
+// flushLinks flushes all links, one of them first: the peer that has just sent a request, or was the first to
+// acknowledge one, is likely to have a waiting client.
 func (s *Server) flushLinks(few bool, first zab.ServerID) {
 	links := *s.links.Load()
 	if l := links[first]; l != nil {

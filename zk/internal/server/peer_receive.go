@@ -30,14 +30,13 @@ const (
 type receivers struct {
 	mu    sync.Mutex
 	conns map[zab.ServerID]net.Conn
-	all   map[net.Conn]uint64 // before their hellos by the order in which they came; peers 0
+	all   map[net.Conn]uint64 // the order of arrival before the handshake; 0 after it
 	came  uint64
 	done  bool
 }
 
-// add registers a connection before its hello; false if the server stops. If there
-// are too many, the one goes that has been silent for the longest time: strangers
-// must not keep peers away.
+// add registers a connection before its handshake, and returns false if the server is stopping. At the limit it closes
+// the oldest connection without a handshake, so that unauthenticated connections cannot lock out peers.
 func (r *receivers) add(c net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -49,7 +48,7 @@ func (r *receivers) add(c net.Conn) bool {
 	return true
 }
 
-// dropOldest closes the oldest connection that has not said who it is.
+// dropOldest closes the oldest connection that has not completed the handshake.
 func (r *receivers) dropOldest() bool {
 	var oldest net.Conn
 	for c, n := range r.all {
@@ -65,8 +64,7 @@ func (r *receivers) dropOldest() bool {
 	return true
 }
 
-// identify makes a connection its peer's, and says whether it takes the place of
-// an older one.
+// identify assigns a connection to its peer, and reports whether it replaces an older one.
 func (r *receivers) identify(from zab.ServerID, c net.Conn) (replaced bool) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -78,7 +76,7 @@ func (r *receivers) identify(from zab.ServerID, c net.Conn) (replaced bool) {
 	return old != nil
 }
 
-// remove forgets a connection and says whether it was still its peer's.
+// remove forgets a connection, and reports whether it was still its peer's current one.
 func (r *receivers) remove(from zab.ServerID, c net.Conn) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -145,8 +143,7 @@ func (s *Server) receive(conn net.Conn) {
 	}
 }
 
-// refusedError is why the server that says to be id does not get in; 0: it has not
-// said.
+// refusedError is why a server that claims to be id is rejected. id is 0 if it has not claimed any.
 type refusedError struct {
 	id  zab.ServerID
 	err error
@@ -155,8 +152,7 @@ type refusedError struct {
 func (e *refusedError) Error() string { return e.err.Error() }
 func (e *refusedError) Unwrap() error { return e.err }
 
-// refusals are when the log was last told of each server or host that was refused:
-// who is refused tries again at once, for as long as it runs.
+// refusals records when each rejected server or host was last logged: a rejected server retries at once, forever.
 type refusals struct {
 	mu   sync.Mutex
 	told map[string]time.Time
@@ -167,7 +163,7 @@ const (
 	refusalsMax     = 1024
 )
 
-// tell says whether the log is to hear of a refusal.
+// tell reports whether a rejection should be logged.
 func (r *refusals) tell(from net.Addr, err error) bool {
 	who, _, splitErr := net.SplitHostPort(from.String())
 	if splitErr != nil {
@@ -179,7 +175,7 @@ func (r *refusals) tell(from net.Addr, err error) bool {
 	return r.due(who)
 }
 
-// due says whether the log is to hear of somebody again.
+// due reports whether enough time has passed to log the same server or host again.
 func (r *refusals) due(who string) bool {
 	r.mu.Lock()
 	defer r.mu.Unlock()
@@ -226,13 +222,12 @@ func (s *Server) receiveFrom(raw net.Conn, from *zab.ServerID) error {
 	}
 }
 
-// peerReader takes frames off a connection. It tells the loop of all that have
-// come together at once.
+// peerReader reads frames from a connection. It passes frames that arrived together to the loop as one batch.
 type peerReader struct {
 	*bufio.Reader
 	s       *Server
 	from    zab.ServerID
-	pending []event // that the loop has not been told of
+	pending []event // not yet passed to the loop
 
 	bodies   byteSlab
 	messages slab[zab.Message]
@@ -247,8 +242,7 @@ func (r *peerReader) tell() {
 	}
 }
 
-// left is how many bytes of whole frames have come and were not taken, or 0 if the
-// next one is not whole.
+// left returns how many bytes of complete frames are buffered, or 0 if the next frame is incomplete.
 func (r *peerReader) left() int {
 	n := r.Buffered()
 	if n < peerFrameHead {
@@ -261,7 +255,7 @@ func (r *peerReader) left() int {
 	return n
 }
 
-// frame reads one frame into memory that nobody else uses: entries keep it.
+// frame reads one frame into newly allocated memory, because log entries keep references to it.
 func (r *peerReader) frame() (kind byte, body []byte, err error) {
 	var n uint32
 	head, err := r.Peek(peerFrameHead)
@@ -335,7 +329,7 @@ func (r *peerReader) handle(kind byte, body []byte) error {
 		if err := r.s.checkCard(r.from, c); err != nil {
 			return err
 		}
-		r.tell() // what came before it, before it
+		r.tell() // earlier messages go to the loop first
 		r.s.hearCard(r.from, c)
 	default:
 		return fmt.Errorf("%w: kind %d", errPeerFrame, kind)

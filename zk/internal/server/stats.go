@@ -24,8 +24,8 @@ type Stats struct {
 	PacketsReceived, PacketsSent int64 // frames of clients; reset by ResetStats
 	BytesReceived, BytesSent     int64
 	Connections                  int   // now, of clients
-	Outstanding                  int   // requests that are not answered yet
-	UnreadBytes                  int64 // room taken of Config.OutputBytesTotalMax
+	Outstanding                  int   // requests without a response yet
+	UnreadBytes                  int64 // used of Config.OutputBytesTotalMax
 	ReadLatency, WriteLatency    Distribution
 	LastResponseBytes            int64 // of a client's reply; -1: none yet
 	MinResponseBytes             int64
@@ -33,8 +33,8 @@ type Stats struct {
 
 	ConnectionsRejected   int64 // by the limits on connections
 	ConnectionsDropped    int64 // ended otherwise than by closing the session
-	ConnectionRequests    int64 // clients' hellos
-	SessionsRevalidated   int64 // hellos of sessions that were there
+	ConnectionRequests    int64 // connect requests of clients
+	SessionsRevalidated   int64 // connect requests for existing sessions
 	AuthFailures          int64
 	TLSFailures           int64 // handshakes of clients
 	LargeRequestsRejected int64
@@ -51,7 +51,7 @@ type Stats struct {
 	NodeChangedWatches           Distribution
 	NodeChildrenWatches          Distribution
 
-	// Since the leader proposed an entry, by the clocks of both servers, in steps of 1,000.
+	// Time since the leader proposed an entry, by the clocks of both servers, with a resolution of 1,000 µs.
 	ProposalLatency          Distribution // until it reached this learner
 	ProposalAckLatency       Distribution // until it was durable here
 	QuorumAckLatency         Distribution // until it was durable at a quorum, if this server leads
@@ -86,12 +86,12 @@ type Stats struct {
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
 
-	// Quotas are of the first namespaces, in order of name, that have a quota or had
-	// a write refused for one: 1,000 at most, with 64 KiB of names.
+	// Quotas covers the first namespaces, in order of name, that have a quota or had a write refused for one: 1,000 at
+	// most, with 64 KiB of names.
 	Quotas []QuotaStats
 }
 
-// synced returns whom this server has synchronized, if it leads.
+// synced returns the learners that this server has synchronized, if it leads.
 func (s *Server) synced() []zab.ServerID {
 	if ids := s.stats.learners.Load(); ids != nil {
 		return *ids
@@ -115,8 +115,8 @@ func (s *Server) ResetStats() {
 	st.gone = connTotals{}
 }
 
-// Stats returns the server's counters. It takes time in proportion to the
-// number of connections, watches and quotas; the numbers are not of one instant.
+// Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
+// and is not an atomic snapshot.
 func (s *Server) Stats() Stats {
 	out := s.counters()
 	out.Quotas = s.quotaStats()
@@ -248,9 +248,8 @@ func (s *Server) sizeOf(dir string) (n int64) {
 	return n
 }
 
-// QuotaStats is what the quotas of a namespace say together. A namespace is a
-// child of the root with all below it. The sums are ZooKeeper's (QuotaMetricsUtils):
-// -1, which is no limit, is added like any other number.
+// QuotaStats sums up the quotas of a namespace, which is a child of the root with its descendants. The sums are
+// ZooKeeper's (QuotaMetricsUtils): -1, which means no limit, is added like any other number.
 type QuotaStats struct {
 	Namespace string // the child's name
 	// Quotas is how many there are. 0: none any more, or they lie beyond the
@@ -267,9 +266,9 @@ type QuotaStats struct {
 }
 
 const (
-	// Clients fill /zookeeper/quota as they like.
+	// Limits on what is reported, since clients can fill /zookeeper/quota at will.
 	quotaNamespacesMax = 1000
-	quotaNameBytesMax  = 64 << 10 // of all that are told
+	quotaNameBytesMax  = 64 << 10 // of all reported names together
 	quotaZnodesMax     = 100_000
 )
 
@@ -299,7 +298,7 @@ func (st *serverStats) quotaRefusals() map[string]int64 {
 	return maps.Clone(st.overQuota.by)
 }
 
-// quotaStats returns the quotas that readers see, and what they have refused.
+// quotaStats returns the quotas that readers see, with their counts of refused writes.
 func (s *Server) quotaStats() []QuotaStats {
 	refused := s.stats.quotaRefusals()
 	var all []QuotaStats

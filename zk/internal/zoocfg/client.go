@@ -30,7 +30,7 @@ func ClientTLS(path string) (*tls.Config, error) {
 	return c, nil
 }
 
-// kafkaTLSNames pairs the keys below zookeeper.ssl. of Kafka's scripts with ZooKeeper's own.
+// kafkaTLSNames maps the keys below zookeeper.ssl. that Kafka's scripts use to ZooKeeper's own.
 var kafkaTLSNames = [][2]string{
 	{"keystore.location", "keyStore.location"},
 	{"keystore.password", "keyStore.password"},

@@ -18,8 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// serverIDOfZero is the id of server.0: files that count from 0 are in use, and
-// 0 is nobody's id here.
+// serverIDOfZero is the id of server.0. Some files count from 0, which is not a valid id here.
 const serverIDOfZero = server.ServerIDMax
 
 // configBytesMax bounds a configuration file.
@@ -148,7 +147,7 @@ func newFileConfig(file string) *FileConfig {
 	}
 }
 
-// wrong is an error about a key, which is empty if no single one is to blame.
+// wrong returns an error about key, which is empty if no single key is at fault.
 func (f *FileConfig) wrong(key, format string, args ...any) error {
 	return &Error{File: cmp.Or(f.files[key], f.File), Line: f.lines[key], Key: key, Err: fmt.Errorf(format, args...)}
 }
@@ -157,7 +156,7 @@ func (f *FileConfig) fail(key, format string, args ...any) {
 	f.errs = append(f.errs, f.wrong(key, format, args...))
 }
 
-// read takes every key of a file. Errors of values are gathered in errs.
+// read reads every key of a file. It collects the errors of values in errs.
 func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 	text, err := properties.ReadText(r, configBytesMax)
 	if err != nil {
@@ -187,14 +186,14 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 	return nil
 }
 
-// locate puts file and line before the warnings from one on.
+// locate prefixes the file and line to the warnings from an index on.
 func (f *FileConfig) locate(from int, file string, line int) {
 	for i, w := range f.Warnings[from:] {
 		f.Warnings[from+i] = fmt.Sprintf("%s:%d: %s", file, line, w)
 	}
 }
 
-// take takes one key.
+// take applies one key.
 func (f *FileConfig) take(key, value string, dynamic bool) error {
 	switch kind, number, dotted := strings.Cut(key, "."); {
 	case dotted && kind == "server":
@@ -251,7 +250,7 @@ func (f *FileConfig) take(key, value string, dynamic bool) error {
 	return nil
 }
 
-// warnOfJava says what an operator may count on and does not get here.
+// warnOfJava warns of features of the Java server that the file relies on and that this server lacks.
 func (f *FileConfig) warnOfJava(name, value string) {
 	class := value[strings.LastIndexByte(value, '.')+1:]
 	switch {
@@ -262,7 +261,7 @@ func (f *FileConfig) warnOfJava(name, value string) {
 	}
 }
 
-// propertyName is what a system property of a key is called.
+// propertyName returns the name of the Java system property for a key.
 func propertyName(key string) string {
 	if key == "jute.maxbuffer" || key == "readonlymode.enabled" || strings.HasPrefix(key, "java.") {
 		return key
@@ -324,7 +323,7 @@ func (f *FileConfig) applyGroups() {
 	}
 }
 
-// check finds what no single key is to blame for.
+// check finds the errors that involve more than one key.
 func (f *FileConfig) check() {
 	if f.lines["clientPort"] == 0 && f.ClientAddress != "" {
 		f.fail("clientPortAddress", "is set, but clientPort is not")
@@ -367,8 +366,8 @@ func (f *FileConfig) checkDynamic() {
 	}
 }
 
-// readDynamic reads the members from the file that dynamicConfigFile names. Its
-// version is the end of its name, where it has no key that says so.
+// readDynamic reads the members from the file that dynamicConfigFile names. If that file has no key version, the
+// version is the suffix of its name.
 func (f *FileConfig) readDynamic() error {
 	path := f.DynamicConfigFile
 	if v, err := strconv.ParseUint(strings.TrimPrefix(filepath.Ext(path), "."), 16, 64); err == nil {
@@ -382,8 +381,8 @@ func (f *FileConfig) readDynamic() error {
 	return f.read(path, file, true)
 }
 
-// alone says whether the file is about one server that is no ensemble, though
-// it may have a line server.N: its myid does not count.
+// alone reports whether the file describes a standalone server, which may still have a line server.N. Its myid is
+// ignored.
 func (f *FileConfig) alone() bool {
 	_, said := f.lines["standaloneEnabled"]
 	return len(f.Members) == 0 || len(f.Members) == 1 && (f.Server.Standalone || !said)
@@ -408,7 +407,7 @@ func (f *FileConfig) readMyID() error {
 		return readErrorOf(path, err)
 	}
 	text, _, _ = strings.Cut(strings.TrimSpace(text), "\n")
-	text = strings.Trim(strings.TrimSpace(text), `"'`) // as a shell of Windows leaves them
+	text = strings.Trim(strings.TrimSpace(text), `"'`) // Windows' echo writes the quotes
 	id, err := strconv.ParseInt(text, 10, 64)
 	if err == nil && id == 0 {
 		id, f.isZero = serverIDOfZero, true

@@ -17,7 +17,7 @@ func TestWrongUse(t *testing.T) {
 	}
 }
 
-// A command that looks at a server and is interrupted has found nothing out about it.
+// An interrupted status or elect says so, and does not claim that the server is down.
 func TestInterrupted(t *testing.T) {
 	ctx, cancel := context.WithCancel(t.Context())
 	cancel()

@@ -11,8 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// version prints what this program was built from, and which release of Apache
-// ZooKeeper its servers are to that one's tools.
+// version prints what this program was built from, and the ZooKeeper version that its servers report.
 func version(_ context.Context, args []string, stdout, stderr io.Writer) error {
 	if err := cmdline.Parse(cmdline.NewFlags("version"), args, stderr); err != nil {
 		return err

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// brokerShutdownTimeout leaves a broker time to close many logs, within what the service files wait.
+// brokerShutdownTimeout gives a broker time to close many logs, and is less than the service files' stop timeout.
 const brokerShutdownTimeout = 25 * time.Second
 
 // Broker runs one Kafka broker of a server.properties in the foreground.
@@ -44,12 +44,12 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}
 	defer stopMonitor()
 	manager := findManager(log)
-	manager.tell("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
+	manager.notify("STATUS=joins the cluster at " + strings.Join(cfg.Zookeeper.Servers, ","))
 	b, err := mq.StartBroker(ctx, cfg)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	monitor.show(b, b.MetricsHandler())
+	monitor.attach(b, b.MetricsHandler())
 	addrs := strings.Join(b.Addrs(), ",")
 	return serve(ctx, service{
 		stoppable: b, manager: manager, timeout: brokerShutdownTimeout,
@@ -58,7 +58,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	}, stdout, log)
 }
 
-// loadProperties makes a configuration of a server.properties, and logs its warnings. No path is an empty file.
+// loadProperties reads a server.properties, converts it with as, and logs its warnings. An empty path means defaults.
 func loadProperties[C mq.Config | mq.NodeConfig](path string, log *slog.Logger, as func(*mq.FileConfig) (C, error)) (cfg C, err error) {
 	if path == "" {
 		return as(new(mq.FileConfig))

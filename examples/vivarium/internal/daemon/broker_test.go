@@ -40,7 +40,7 @@ func (p *process) kafka(t *testing.T) *machine {
 	return &machine{kafka: first}
 }
 
-// A broker without an id gets one, and has it again after kill -9, with what it has acknowledged.
+// A broker without a configured id generates one, and keeps the id and all acknowledged records through kill -9.
 func TestBrokerKilled(t *testing.T) {
 	file := brokerFile(t, "zookeeper.session.timeout.ms=1000\nzookeeper.connection.timeout.ms=60000\nnum.partition=2\n")
 	for round, signal := range []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM} {

@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// console and elect reach a broker behind TLS by a client's properties, as Windows saves them.
+// console and elect reach a TLS broker with a properties file that has a byte-order mark and CRLF line ends.
 func TestConsoleOfARunningCluster(t *testing.T) {
 	ca := testcert.New(t.TempDir())
 	secure, err := mq.TLSStores{KeyStore: ca.Issue("broker", "127.0.0.1"), TrustStore: ca.File}.Load()

@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A manager that asks another process for signs of life, or none, gets none from this one.
+// The process sends no keep-alives if the watchdog is off, malformed, or meant for another process.
 func TestNotifyWatchdogOfOthers(t *testing.T) {
 	platform.SkipOnWindows(t, "there are no Unix datagram sockets")
 	socket := filepath.Join(t.TempDir(), "notify")

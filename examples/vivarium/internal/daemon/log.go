@@ -7,7 +7,7 @@ import (
 	"os"
 )
 
-// newLog returns the log of a server, a line of text a record.
+// newLog returns a server's logger, which writes one line of text for each record.
 func newLog(stderr io.Writer) *slog.Logger {
 	opts := slog.HandlerOptions{Level: slog.LevelInfo}
 	if _, ok := stderr.(journal); ok {
@@ -24,11 +24,10 @@ func withoutTime(groups []string, a slog.Attr) slog.Attr {
 	return a
 }
 
-// journal is a standard error that systemd's journal reads. Each line begins with the
-// priority that the journal is to file it under, in the form of sd-daemon(3).
+// journal wraps a standard error that systemd's journal reads. It prefixes each line with its priority (sd-daemon(3)).
 type journal struct{ w io.Writer }
 
-// ToJournal returns stderr as a journal if it is one.
+// ToJournal returns stderr, wrapped to mark the priority of each line if systemd's journal reads it.
 func ToJournal(stderr *os.File) io.Writer {
 	if isJournal(stderr) {
 		return journal{stderr}
@@ -36,8 +35,7 @@ func ToJournal(stderr *os.File) io.Writer {
 	return stderr
 }
 
-// priorities are those of lines by how they begin: the log's without a time, and the
-// error that ends a command.
+// priorities maps the start of a line (a log record without its time, or a command's final error) to its priority.
 var priorities = []struct{ begin, priority string }{
 	{"level=DEBUG", "<7>"},
 	{"level=INFO", "<6>"},
@@ -46,7 +44,7 @@ var priorities = []struct{ begin, priority string }{
 	{"vivarium: ", "<3>"},
 }
 
-// Write takes one record: all its lines have one priority.
+// Write writes one record, and gives all its lines the same priority.
 func (j journal) Write(record []byte) (int, error) {
 	for _, p := range priorities {
 		if !bytes.HasPrefix(record, []byte(p.begin)) {

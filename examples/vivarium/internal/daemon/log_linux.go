@@ -6,8 +6,7 @@ import (
 	"syscall"
 )
 
-// isJournal says whether systemd's journal reads f: $JOURNAL_STREAM has the device and
-// the inode of what it reads.
+// isJournal reports whether systemd's journal reads f, that is, whether $JOURNAL_STREAM has f's device and inode.
 func isJournal(f *os.File) bool {
 	info, err := f.Stat()
 	if err != nil {

@@ -4,5 +4,5 @@ package daemon
 
 import "os"
 
-// isJournal is about systemd's journal, which is Linux's.
+// isJournal returns false: systemd's journal exists only on Linux.
 func isJournal(*os.File) bool { return false }

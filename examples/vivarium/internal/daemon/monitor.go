@@ -12,9 +12,10 @@ import (
 	"sync/atomic"
 )
 
-// monitor serves metrics and health over HTTP. It listens before the service starts, so that a probe can tell a slow start from a dead process.
+// monitor serves metrics and health over HTTP. It listens before the service starts, so that a probe can tell a slow
+// start from a dead process.
 type monitor struct {
-	address string // empty: it serves nothing
+	address string // empty if -metrics is not given
 	routes  atomic.Pointer[http.ServeMux]
 }
 
@@ -51,27 +52,27 @@ func (m *monitor) listen(log *slog.Logger) (stop func(), err error) {
 func (m *monitor) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	switch routes := m.routes.Load(); {
 	case r.URL.Path == "/live":
-		answerProbe(w, nil)
+		respondToProbe(w, nil)
 	case routes == nil:
-		answerProbe(w, errors.New("starting"))
+		respondToProbe(w, errors.New("starting"))
 	default:
 		routes.ServeHTTP(w, r)
 	}
 }
 
-// checked is a broker, a cluster or a node.
-type checked interface {
+// healthChecker is the health interface of a broker, a cluster or a node.
+type healthChecker interface {
 	Health() error
 	HealthDetails() []string
 	Ready(context.Context) error
 }
 
-// show begins to tell of a service that has started. The caller may add routes.
-func (m *monitor) show(s checked, metrics http.Handler) *http.ServeMux {
+// attach starts serving the metrics and health of a service that has started. The caller may add routes.
+func (m *monitor) attach(s healthChecker, metrics http.Handler) *http.ServeMux {
 	routes := http.NewServeMux()
 	routes.Handle("/metrics", metrics)
 	routes.HandleFunc("GET /health", func(w http.ResponseWriter, _ *http.Request) {
-		answerProbe(w, s.Health())
+		respondToProbe(w, s.Health())
 		for _, detail := range s.HealthDetails() {
 			fmt.Fprintln(w, "warning:", detail)
 		}
@@ -81,15 +82,15 @@ func (m *monitor) show(s checked, metrics http.Handler) *http.ServeMux {
 		cancel()
 		err := s.Ready(once)
 		if both, ok := err.(interface{ Unwrap() []error }); ok {
-			err = both.Unwrap()[0] // without the context's
+			err = both.Unwrap()[0] // drop the error of the cancelled context
 		}
-		answerProbe(w, err)
+		respondToProbe(w, err)
 	})
 	m.routes.Store(routes)
 	return routes
 }
 
-func answerProbe(w http.ResponseWriter, err error) {
+func respondToProbe(w http.ResponseWriter, err error) {
 	if err != nil {
 		http.Error(w, err.Error(), http.StatusServiceUnavailable)
 		return

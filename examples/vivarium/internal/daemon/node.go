@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// parseNode reads the command line of node, and the files that it names. It carries -survivor out.
+// parseNode reads the command line of node and the files that it names. With -survivor it also runs the recovery.
 func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeConfig, m *monitor, err error) {
 	set, stores := cmdline.NewFlags("node"), mq.TLSStores{ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}
 	id := set.Uint("id", 0, "this node's place in -hosts, from 1")
@@ -56,8 +56,8 @@ func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeCo
 	return cfg, m, err
 }
 
-// recoverNode makes a stopped node's znodes those of a new ensemble, and returns errRecovered. The node does not start, so that the flag
-// cannot stay in a service's command line.
+// recoverNode turns a stopped node's znodes into a new ensemble, and returns errRecovered. The node does not start, so
+// nobody can leave the flag in a service's command line.
 func recoverNode(cfg *mq.NodeConfig) error {
 	id := int64(cfg.ID)
 	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id))})
@@ -83,12 +83,12 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	defer stop()
 	manager := findManager(log)
-	manager.tell("STATUS=waits for the other nodes")
+	manager.notify("STATUS=waits for the other nodes")
 	n, err := mq.StartNode(ctx, cfg)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	monitor.show(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	monitor.attach(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", n.Server().Addrs()[0], strings.Join(n.Broker().Addrs(), ","))
 	return serve(ctx, service{
 		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,

@@ -21,7 +21,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// answers waits until a route of the process's -metrics has a status, and returns the body.
+// answers waits until a route of the process's -metrics responds with status, and returns the body.
 func (p *process) answers(t *testing.T, route string, status int) string {
 	var body []byte
 	require.Eventually(t, func() bool {
@@ -49,7 +49,8 @@ func TestMetricsFlag(t *testing.T) {
 	}
 }
 
-// Under load one node becomes three, the first is killed and comes back, and the second is killed and replaced by an empty one.
+// Under load one node becomes three, the first is killed and comes back, and the second is killed and replaced by an
+// empty one.
 func TestNodeProcesses(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes several seconds")

@@ -11,17 +11,17 @@ import (
 )
 
 const (
-	statusPeriod  = 2 * time.Second // between two looks at what there is to tell
-	notifyTimeout = time.Second     // for a manager that does not read
+	statusPeriod  = 2 * time.Second // how often the status is checked for changes
+	notifyTimeout = time.Second     // bounds a write to a manager that does not read
 )
 
-// manager is the service manager that has started this process and wants to hear how
-// it is, as systemd does (sd_notify(3)). A nil one wants nothing.
+// manager is the connection to the service manager that started this process, such as systemd (sd_notify(3)). The
+// methods of a nil manager do nothing.
 type manager struct {
 	conn     net.Conn
 	log      *slog.Logger
-	watchdog bool          // it takes silence for a hang
-	period   time.Duration // between two signs of life
+	watchdog bool          // the manager expects keep-alives
+	period   time.Duration // between status checks and keep-alives
 }
 
 // findManager looks for the manager's socket in $NOTIFY_SOCKET: a path, or @ and a name
@@ -44,8 +44,8 @@ func findManager(log *slog.Logger) *manager {
 	return m
 }
 
-// tell sends assignments, such as READY=1.
-func (m *manager) tell(assignments ...string) {
+// notify sends assignments, such as READY=1.
+func (m *manager) notify(assignments ...string) {
 	if m == nil {
 		return
 	}
@@ -55,8 +55,7 @@ func (m *manager) tell(assignments ...string) {
 	}
 }
 
-// follow tells what state returns, whenever that is something new, and that the process
-// lives, if the manager asked for it. It goes on until the caller calls stop.
+// follow sends the result of state whenever it changes, and keep-alives if the watchdog is on, until stop is called.
 func (m *manager) follow(state func() string) (stop func()) {
 	if m == nil {
 		return func() {}
@@ -70,10 +69,10 @@ func (m *manager) follow(state func() string) (stop func()) {
 		for told := ""; ctx.Err() == nil; {
 			if now := oneLine(state()); now != told {
 				told = now
-				m.tell("STATUS=" + now)
+				m.notify("STATUS=" + now)
 			}
 			if m.watchdog {
-				m.tell("WATCHDOG=1")
+				m.notify("WATCHDOG=1")
 			}
 			select {
 			case <-ctx.Done():

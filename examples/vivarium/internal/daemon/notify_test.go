@@ -18,7 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 )
 
-// serviceManager is a socket as a service manager has it.
+// serviceManager listens as a service manager does, and sets $NOTIFY_SOCKET.
 func serviceManager(t *testing.T, address string) *net.UnixConn {
 	l, err := net.ListenUnixgram("unixgram", &net.UnixAddr{Name: address, Net: "unixgram"})
 	require.NoError(t, err)
@@ -27,7 +27,7 @@ func serviceManager(t *testing.T, address string) *net.UnixConn {
 	return l
 }
 
-// hearUntil reads what a server tells until a message that begins with last.
+// hearUntil reads notifications up to the first that begins with last.
 func hearUntil(t *testing.T, l *net.UnixConn, last string) (told []string) {
 	require.NoError(t, l.SetReadDeadline(time.Now().Add(time.Minute)))
 	b := make([]byte, 4096)
@@ -39,8 +39,7 @@ func hearUntil(t *testing.T, l *net.UnixConn, last string) (told []string) {
 	return told
 }
 
-// The service manager hears when clients are served, that the process lives, and that it
-// stops: at a path and at a name in the abstract namespace.
+// The service manager gets READY, WATCHDOG and STOPPING, on a socket with a path and on an abstract one.
 func TestNotify(t *testing.T) {
 	file := filepath.Join(t.TempDir(), "zoo.cfg")
 	text := "dataDir=" + filepath.Dir(file) + "\nclientPort=0\nclientPortAddress=127.0.0.1\nadmin.enableServer=false\n"

@@ -124,7 +124,7 @@ func (m *manual) kafka(file string) *mq.Client {
 	return c
 }
 
-// zookeeper is a session of the application at one node.
+// zookeeper opens a session of the application at one node.
 func (m *manual) zookeeper(i int) *zk.Client {
 	secure, err := zk.ClientTLSFromProperties("shop/zookeeper.properties")
 	require.NoError(m, err)
@@ -188,7 +188,7 @@ func (m *manual) requireClosed(shop *mq.Client) {
 	require.Error(m, own.VerifyHostname("127.0.0.1"), "the application could pose as a member")
 }
 
-// produce sends numbers until stop is called, which returns how many. goesOn waits for some more.
+// produce sends numbers until stop is called, which returns their count. goesOn waits until more have been sent.
 func (m *manual) produce(shop *mq.Client) (goesOn func(), stop func() int64) {
 	producer, err := shop.NewProducer(mq.ProducerConfig{})
 	require.NoError(m, err)
@@ -216,7 +216,8 @@ func (m *manual) produce(shop *mq.Client) (goesOn func(), stop func() int64) {
 	}
 }
 
-// The commands of security.md give a closed cluster, which serves an application through a renewal and a change of authority.
+// The commands of security.md set up a secured cluster, which keeps serving an application through a certificate
+// renewal and a change of CA.
 func TestSecurityManual(t *testing.T) {
 	if testing.Short() {
 		t.Skip("takes several seconds")

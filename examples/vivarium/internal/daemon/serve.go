@@ -25,22 +25,22 @@ type service struct {
 	manager *manager
 	timeout time.Duration                    // of a graceful stop
 	ready   func() (addrs string, err error) // waits until clients are served
-	state   func() string                    // for the manager
+	state   func() string                    // the status line for the service manager
 }
 
-// serve says when a service serves, and stops it when ctx ends.
+// serve prints the ready line once the service serves clients, and shuts the service down when ctx ends.
 func serve(ctx context.Context, s service, stdout io.Writer, log *slog.Logger) error {
 	unfollow := s.manager.follow(s.state)
 	if addrs, err := s.ready(); err == nil {
 		fmt.Fprintln(stdout, "ready", addrs)
-		s.manager.tell("READY=1")
+		s.manager.notify("READY=1")
 		select {
 		case <-ctx.Done():
 		case <-s.Done():
 		}
 	}
 	unfollow()
-	s.manager.tell("STOPPING=1", "STATUS=stopping")
+	s.manager.notify("STOPPING=1", "STATUS=stopping")
 	if ctx.Err() == nil {
 		return errors.Join(s.Err(), s.Close())
 	}

@@ -50,7 +50,7 @@ func checkUnit(t *testing.T, name, verb string) {
 	require.Contains(t, verify(strings.Replace(string(text), "WatchdogSec=", "WatchdogSeconds=", 1)), name)
 }
 
-// initScript runs the init script for a server of a file.
+// initScript runs the init script with one configuration file.
 type initScript struct {
 	t    *testing.T
 	path string
@@ -115,7 +115,7 @@ func TestInitScript(t *testing.T) {
 	expect("stop", 0, "has stopped")
 	expect("status", 3, "does not run")
 
-	// The number of a process that has ended may be another's, which must live.
+	// The pid of a process that has ended may have been reused. The script must not kill the new process.
 	require.NoError(t, os.WriteFile(s.pid, fmt.Appendln(nil, os.Getpid()), 0o600))
 	expect("status", 1, "has died")
 	expect("stop", 0, "does not run")

@@ -15,8 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/command"
 )
 
-// stopper is an output that ends a context when it has so many lines: each line of a log
-// stands for another phase of a start.
+// stopper is a writer that cancels a context after a number of lines. Each log line marks another phase of the start.
 type stopper struct {
 	lockedBuffer
 	after int
@@ -31,8 +30,7 @@ func (s *stopper) Write(p []byte) (int, error) {
 	return n, err
 }
 
-// stoppedAfter runs a command that is told to stop when its log has so many lines, or when
-// it is ready, and returns what it has printed.
+// stoppedAfter runs a command, cancels it after that many log lines or once it is ready, and returns its output.
 func stoppedAfter(t *testing.T, lines int, args ...string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
 	defer cancel()
@@ -47,8 +45,7 @@ func stoppedAfter(t *testing.T, lines int, args ...string) string {
 	return out.String()
 }
 
-// Who stops a server while it starts gets a clean stop, and no complaint about the
-// configuration.
+// A server that is stopped while it starts exits cleanly, and reports no configuration error.
 func TestStoppedWhileItStarts(t *testing.T) {
 	t.Run("zk", func(t *testing.T) {
 		for lines := range 2 {

@@ -98,7 +98,7 @@ func (h *machine) topics(t *testing.T, flags string) string {
 	return startProcess(t, strings.Fields("topics --zookeeper "+h.zookeeper+" "+flags)...).output(t)
 }
 
-// describes waits until the topic is described with so many partitions that have two replicas and a leader, and with in-sync sets of a pattern.
+// describes waits until --describe shows that many partitions with two replicas, a leader, and an ISR that matches isr.
 func (h *machine) describes(t *testing.T, partitions int, isr string) {
 	t.Helper()
 	want := fmt.Sprintf(`^Topic: test\t.*PartitionCount: %[1]d\tReplicationFactor: 2\t.*\n(\tTopic: test\tPartition: \d\tLeader: \d\tReplicas: \d,\d\tIsr: %[2]s(\t.*)?\n){%[1]d}$`, partitions, isr)
@@ -108,7 +108,7 @@ func (h *machine) describes(t *testing.T, partitions int, isr string) {
 	})
 }
 
-// until polls for a minute at most, and then fails with what it has seen last.
+// until polls for up to a minute, and then fails with the last value seen.
 func until(t *testing.T, look func() (ok bool, seen any)) {
 	t.Helper()
 	deadline := time.Now().Add(time.Minute)
@@ -137,7 +137,8 @@ func (h *machine) stored(t *testing.T, records int) {
 	})
 }
 
-// lesson goes through the textbook's commands. midway is called when half of the records are stored, while the producer goes on.
+// lesson goes through the textbook's commands. midway is called when half of the records are stored, while the producer
+// goes on.
 func lesson(t *testing.T, hosts [3]*machine, midway func()) {
 	require.Equal(t, "Created topic test.\n", hosts[0].topics(t, "--create --topic test --partitions 3 --replication-factor 2"))
 	hosts[0].describes(t, 3, `\d,\d`)

@@ -64,7 +64,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	return f, nil
 }
 
-// address is where member n (from 1) listens on loopback.
+// address returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.
 func address(port, n int) string {
 	if port > 0 {
 		port += n - 1
@@ -72,8 +72,8 @@ func address(port, n int) string {
 	return net.JoinHostPort("127.0.0.1", strconv.Itoa(port))
 }
 
-// Up starts everything, says where it is, and stops when ctx ends. Peers reach
-// one another in memory, clients over TCP.
+// Up runs an ensemble and a cluster in this process until ctx ends. The ZooKeeper servers reach one another in memory;
+// clients connect over TCP.
 func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	f, err := parseUp(args, stderr)
 	if err != nil {
@@ -94,15 +94,15 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	f.monitor.show(cluster, cluster.MetricsHandler())
+	f.monitor.attach(cluster, cluster.MetricsHandler())
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	addrs += f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
-	manager.tell("READY=1")
+	manager.notify("READY=1")
 	unfollow := manager.follow(func() string { return statusLine(ensemble.Health(), "serves "+addrs) })
 	<-ctx.Done()
 	unfollow()
-	manager.tell("STOPPING=1", "STATUS=stopping")
+	manager.notify("STOPPING=1", "STATUS=stopping")
 	log.Info("stopping")
 	f.console.close()
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
@@ -120,7 +120,7 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 	if err != nil {
 		return nil, nil, err
 	}
-	if own := shared.Zookeeper.SASL; login == nil && own != nil { // of zookeeper.set.acl
+	if own := shared.Zookeeper.SASL; login == nil && own != nil { // the login that zookeeper.set.acl needs
 		users := map[string]string{own.User: own.Password}
 		maps.Copy(users, settings.SASLUsers)
 		login, settings.SASLUsers = own, users
@@ -161,8 +161,8 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 	return ensemble, cluster, nil
 }
 
-// serverSettings reads what a zoo.cfg says of every server and, if clients must
-// authenticate by SASL, who the brokers are: the section Client of its JAAS file.
+// serverSettings reads the settings of a zoo.cfg that apply to every server. If clients must use SASL, it also returns
+// the brokers' login, which is the section Client of the JAAS file.
 func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.SASLLogin, err error) {
 	if path == "" {
 		return zk.Config{}, nil, nil

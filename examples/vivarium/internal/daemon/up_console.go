@@ -49,7 +49,7 @@ func (c *upConsole) listen() (err error) {
 	return nil
 }
 
-// network is the brokers' TCP.
+// network returns the TCP network of the brokers, with fault injection if -console-faults is set.
 func (c *upConsole) network() mq.Network {
 	if c.cfg.AllowFaults {
 		return console.NewFaultNetwork()
@@ -60,18 +60,18 @@ func (c *upConsole) network() mq.Network {
 	}{}
 }
 
-// serve returns the console's part of the ready line.
+// serve starts the console, and returns its part of the ready line.
 func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
 	if c.listener == nil {
 		return ""
 	}
 	c.cfg.Cluster = cluster
-	page, _ := console.New(c.cfg) // a cluster is all that it needs
+	page, _ := console.New(c.cfg) // cannot fail with a cluster
 	server := serveHTTP(c.listener, "console", page, log)
 	c.stop = func() {
 		_, _ = server.Close(), page.Close()
 		if c.cfg.AllowFaults && cluster.Ensemble().Leader() == 0 {
-			_ = cluster.Close() // viewers have left no quorum, without which brokers cannot hand anything over
+			_ = cluster.Close() // injected faults have left no quorum, which a controlled shutdown needs
 		}
 	}
 	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())

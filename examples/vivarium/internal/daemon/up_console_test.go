@@ -73,7 +73,7 @@ func TestUpConsoleFaultsOverTCP(t *testing.T) {
 		}, time.Minute, 20*time.Millisecond, step.action)
 	}
 	require.Equal(t, http.StatusOK, postToConsole(t, url+"api/produce", `{"topic":"t"}`))
-	for id := 1; id <= 3; id++ { // up has to end well even so
+	for id := 1; id <= 3; id++ { // up must exit cleanly even so
 		require.Equal(t, http.StatusOK, postToConsole(t, url+"api/fault", fmt.Sprintf(`{"kind":"server","id":%d,"action":"kill"}`, id)))
 	}
 }

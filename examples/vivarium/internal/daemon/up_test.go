@@ -22,8 +22,8 @@ import (
 
 var readyLine = regexp.MustCompile(`^ready zookeeper=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*) kafka=(127\.0\.0\.1:\d+(?:,127\.0\.0\.1:\d+)*)\n$`)
 
-// up says where it is, in one line, serves clients there, and stops cleanly;
-// started again on the same directory it still has what it had.
+// up prints its addresses on one line, serves clients there and stops cleanly. A restart on the same directory keeps
+// the data.
 func TestUp(t *testing.T) {
 	dir := t.TempDir()
 	for round := range 2 {

@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// initializeFile in dataDir says, as for Apache ZooKeeper, that the ensemble is
-// new and that an empty directory is no lost disk.
+// initializeFile, if it exists in dataDir, marks the ensemble as new, as in Apache ZooKeeper: an empty directory is
+// then not a lost disk.
 const initializeFile = "initialize"
 
 // Zookeeper runs one ZooKeeper server of a zoo.cfg in the foreground.
@@ -71,7 +71,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 // runServer starts a server and serves until ctx ends.
 func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bool, stdout io.Writer) error {
 	log := cfg.Logger
-	marked, err := begin(file, &cfg, isNew)
+	marked, err := decideBootstrap(file, &cfg, isNew)
 	if err != nil {
 		return err
 	}
@@ -79,10 +79,10 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 		log.Warn("everybody may replace what is in dataDir", "dir", file.DataDir, "mode", st.Mode())
 	}
 	keeper := newMemberKeeper(file, log)
-	cfg.OnMembership = keeper.hear
+	cfg.OnMembership = keeper.onMembership
 	s, err := zk.StartServer(ctx, cfg)
 	if errors.Is(err, zk.ErrNoState) {
-		return fmt.Errorf("%w. %s", err, hintAlone(file))
+		return fmt.Errorf("%w. %s", err, noStateHint(file))
 	}
 	if err != nil {
 		return file.Explain(err)
@@ -109,20 +109,20 @@ func runServer(ctx context.Context, file *zk.FileConfig, cfg zk.Config, isNew bo
 	}, stdout, log)
 }
 
-// hintAlone is for who has nothing and knows of nobody who could have something.
-func hintAlone(file *zk.FileConfig) string {
+// noStateHint returns advice for a server that has no data and knows no other server to get it from.
+func noStateHint(file *zk.FileConfig) string {
 	return "If the ensemble is new, start this server once with -new, or make the file " + filepath.Join(file.DataDir, initializeFile) +
 		"; if this server has lost its disk, and the ensemble has others by now, put their lines server.N into " + file.MembersFile() + ": they give it its state"
 }
 
-// begin says in cfg whether the ensemble is new, and returns whether a file does. A
-// Zookeeper that is alone in its file, and cannot have grown by reconfig since that was
-// written, may begin anew: nobody else can have what it has lost.
-func begin(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bool, err error) {
+// decideBootstrap sets cfg.Bootstrap, and reports whether initializeFile exists. A server that is the only member in
+// its file, and cannot have grown by reconfig since, may always bootstrap: no other server can have data that it has
+// lost. It returns an error if only Apache ZooKeeper's data is there, and has not been imported.
+func decideBootstrap(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bool, err error) {
 	_, err = os.Stat(filepath.Join(file.DataDir, initializeFile))
 	marked = err == nil
 	alone := len(file.Members) == 0 || len(file.Members) == 1 && !cfg.ReconfigEnabled
-	cfg.Bootstrap = isNew || marked || alone && file.DynamicConfigFile == "" // an empty one may be a lost one
+	cfg.Bootstrap = isNew || marked || alone && file.DynamicConfigFile == "" // an empty dynamic file may be a lost one
 	if !isEmpty(cfg.DataDir) {
 		return marked, nil
 	}
@@ -139,8 +139,7 @@ func begin(file *zk.FileConfig, cfg *zk.Config, isNew bool) (marked bool, err er
 	return marked, nil
 }
 
-// hasApacheData says whether an Apache ZooKeeper has written a snapshot or a log
-// below dir.
+// hasApacheData reports whether Apache ZooKeeper has written a snapshot or a log below dir.
 func hasApacheData(dir string) bool {
 	for _, pattern := range []string{"snapshot.*", "log.*"} {
 		if names, err := fs.Glob(os.DirFS(dir), "version-2/"+pattern); err == nil && len(names) > 0 {
@@ -150,13 +149,13 @@ func hasApacheData(dir string) bool {
 	return false
 }
 
-// source is where the data directory of a server to be comes from.
+// source has the flags that say what a new data directory is made from.
 type source struct {
 	apache, apacheLogs, snapshot string
 	survivor                     bool
 }
 
-// seed makes the data directory and prints what is in it.
+// seed creates the data directory and prints a summary of its contents.
 func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (err error) {
 	if src.survivor {
 		got, err := zk.Recover(cfg)
@@ -190,8 +189,7 @@ func (src source) seed(file *zk.FileConfig, cfg zk.Config, stdout io.Writer) (er
 	return nil
 }
 
-// otherDir returns the second directory of a server whose zoo.cfg has two, if dir is one
-// of them and both are there; else it is empty.
+// otherDir returns dataLogDir if dir is dataDir, and the reverse, provided that both exist. Otherwise it returns "".
 func otherDir(dir string, file *zk.FileConfig) string {
 	for _, pair := range [][2]string{{file.DataDir, file.DataLogDir}, {file.DataLogDir, file.DataDir}} {
 		if sameDir(pair[1], pair[1]) && (sameDir(dir, pair[0]) || sameDir(dir, filepath.Join(pair[0], "version-2"))) {
@@ -201,7 +199,7 @@ func otherDir(dir string, file *zk.FileConfig) string {
 	return ""
 }
 
-// clientAddrs are where a server hears clients.
+// clientAddrs returns the server's client addresses, separated by commas.
 func clientAddrs(s *zk.Server) string {
 	var addrs []string
 	for _, a := range s.Addrs() {

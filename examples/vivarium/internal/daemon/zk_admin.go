@@ -20,10 +20,8 @@ const (
 	headerKBytes = 16
 )
 
-// serveAdmin serves a server's commands and metrics where its zoo.cfg says, each
-// on a port of its own, until stop is called. As there, a member of an ensemble runs
-// without the AdminServer if its port is taken, and so does a server alone whose file
-// does not name the port.
+// serveAdmin serves the AdminServer and the metrics on the ports that zoo.cfg names, until stop is called. As in Apache
+// ZooKeeper, a taken AdminServer port is fatal only to a standalone server whose file names the port.
 func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member bool, log *slog.Logger) (stop func(), err error) {
 	var servers []*http.Server
 	stop = func() {
@@ -35,7 +33,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 		var lc net.ListenConfig
 		l, err := lc.Listen(ctx, "tcp", net.JoinHostPort(host, strconv.Itoa(port)))
 		if err != nil && ctx.Err() != nil {
-			return ctx.Err() // the address may be right
+			return ctx.Err() // do not blame the address
 		}
 		if err != nil && !must {
 			log.Warn("not served", "what", what, "err", err)

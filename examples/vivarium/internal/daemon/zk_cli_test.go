@@ -44,7 +44,7 @@ func TestCLIIsEnded(t *testing.T) {
 	}
 }
 
-// cli and status look after a server that has a TLS port only.
+// cli and status work with a server that has only a TLS port.
 func TestCLIOverTLS(t *testing.T) {
 	dir := t.TempDir()
 	store := writeStore(t, dir)
@@ -66,7 +66,7 @@ func TestCLIOverTLS(t *testing.T) {
 	}
 }
 
-// writeStore makes a file with a key and its certificate, which signs itself.
+// writeStore writes a PEM file with a key and its self-signed certificate.
 func writeStore(t *testing.T, dir string) string {
 	key, err := ecdsa.GenerateKey(elliptic.P256(), rand.Reader)
 	require.NoError(t, err)

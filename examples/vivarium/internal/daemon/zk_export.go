@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// export is where the data of a server goes for an Apache ZooKeeper to start from.
+// export has the flags for exporting a server's data in the format of Apache ZooKeeper.
 type export struct{ dir, snapshot string }
 
 func (e *export) flags(set *flag.FlagSet) {
@@ -20,7 +20,7 @@ func (e *export) flags(set *flag.FlagSet) {
 	set.StringVar(&e.snapshot, "export-snapshot", "", "what -export takes instead: this file, a snapshot of the admin server, while the server goes on")
 }
 
-// check refuses flags that do not go together; other says that another one has an end of its own.
+// check rejects flags that conflict. other is set if -new, -import, -restore or -survivor was given.
 func (e *export) check(other bool) error {
 	if e.dir != "" && other || e.dir == "" && e.snapshot != "" {
 		return fmt.Errorf("%w: -export goes with -config, -jaas and -export-snapshot only", cmdline.ErrUsage)
@@ -28,7 +28,7 @@ func (e *export) check(other bool) error {
 	return nil
 }
 
-// write writes the data and prints what it is.
+// write exports the data and prints a summary.
 func (e *export) write(cfg zk.Config, stdout io.Writer) error {
 	got, err := e.export(cfg)
 	if err != nil {

@@ -15,8 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// TestExport goes back to what an Apache ZooKeeper starts from, from a stopped server and from
-// the snapshot of one that runs, and says what the data is.
+// TestExport exports a stopped server, and the snapshot of a running one, for Apache ZooKeeper.
 func TestExport(t *testing.T) {
 	dir := t.TempDir()
 	config := filepath.Join(dir, "zoo.cfg")

@@ -35,7 +35,7 @@ func TestImport(t *testing.T) {
 	require.Equal(t, 1, command.Run(t.Context(), []string{"zk", "-config", config, "-import", apacheData}, &out, &log))
 	require.Contains(t, log.String(), filepath.Join(first, "vivarium")+": directory is not empty: the server starts from what is there")
 
-	// A dataLogDir of its own: that of the zoo.cfg, or an error, never without the logs.
+	// With a separate dataLogDir the import uses that of zoo.cfg or fails; it never leaves out the logs.
 	parted, logs := t.TempDir(), t.TempDir()
 	require.NoError(t, os.CopyFS(logs, os.DirFS(apacheData)))
 	require.NoError(t, os.MkdirAll(filepath.Join(parted, "version-2"), 0o700))
@@ -83,8 +83,7 @@ func TestImport(t *testing.T) {
 	require.Contains(t, log.String(), filepath.Join(first, "none"))
 }
 
-// A server started where an Apache ZooKeeper was does not begin with an empty tree
-// by itself.
+// A server that finds Apache ZooKeeper's data in its directory refuses to start with an empty tree.
 func TestDataOfApacheIsNotPassedOver(t *testing.T) {
 	dir, logs := t.TempDir(), t.TempDir()
 	require.NoError(t, os.CopyFS(dir, os.DirFS(apacheData)))

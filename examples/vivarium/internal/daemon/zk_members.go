@@ -14,9 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// memberKeeper keeps the dynamic configuration file in step with the ensemble's
-// configuration, or says that zoo.cfg is not: a server that has lost its disk knows
-// only from there who could give it its state back.
+// memberKeeper keeps the dynamic configuration file up to date with the ensemble's membership, or warns that zoo.cfg is
+// out of date. A server that has lost its disk learns only from these files whom to sync from.
 type memberKeeper struct {
 	file    *zk.FileConfig
 	log     *slog.Logger
@@ -28,8 +27,8 @@ func newMemberKeeper(file *zk.FileConfig, log *slog.Logger) *memberKeeper {
 	return &memberKeeper{file: file, log: log, changes: make(chan zk.Membership, 1), kept: make(chan struct{})}
 }
 
-// hear is Config.OnMembership, and does not wait.
-func (k *memberKeeper) hear(m zk.Membership) {
+// onMembership is the callback Config.OnMembership. It never blocks.
+func (k *memberKeeper) onMembership(m zk.Membership) {
 	for {
 		select {
 		case k.changes <- m:
@@ -37,14 +36,14 @@ func (k *memberKeeper) hear(m zk.Membership) {
 		default:
 		}
 		select {
-		case <-k.changes: // it is out of date
+		case <-k.changes: // drop the outdated membership
 		default:
 		}
 	}
 }
 
-// keep is a goroutine. It ends when close is called, which the server's end must
-// come before.
+// keep writes each new membership to the file. It runs until close is called, which must be after the server has
+// stopped.
 func (k *memberKeeper) keep() {
 	defer close(k.kept)
 	known, warned := membersText(k.file.Members), false
@@ -53,8 +52,8 @@ func (k *memberKeeper) keep() {
 		if !more {
 			return
 		}
-		now := membersText(k.asHere(m.Servers))
-		if m.Version == 0 || now == known { // 0: the file's own, which nobody has agreed upon
+		now := membersText(k.keepWildcardHost(m.Servers))
+		if m.Version == 0 || now == known { // version 0 comes from the file and was never committed
 			continue
 		}
 		if first {
@@ -83,9 +82,9 @@ func (k *memberKeeper) close() {
 	<-k.kept
 }
 
-// asHere returns the members as this server's file may have them: where that has
-// 0.0.0.0 as a server's host, which is its own, others have its name.
-func (k *memberKeeper) asHere(servers []zk.ServerSpec) []zk.ServerSpec {
+// keepWildcardHost returns servers as this server's file should list them. Where the file has the wildcard host, which
+// stands for this server, the wildcard stays, although the ensemble knows the server by name.
+func (k *memberKeeper) keepWildcardHost(servers []zk.ServerSpec) []zk.ServerSpec {
 	servers = slices.Clone(servers)
 	for i := range servers {
 		s := &servers[i]
@@ -109,8 +108,8 @@ func withHost(host, address string) string {
 	return net.JoinHostPort(host, port)
 }
 
-// membersText is a dynamic configuration file. It has no version, which Apache
-// ZooKeeper refuses there.
+// membersText returns the text of a dynamic configuration file, without the version that Apache ZooKeeper rejects
+// there.
 func membersText(servers []zk.ServerSpec) string {
 	text, _, _ := strings.Cut(zk.FormatMembers(servers, 0), "version=")
 	return text
@@ -118,8 +117,7 @@ func membersText(servers []zk.ServerSpec) string {
 
 func oneLine(text string) string { return strings.Join(strings.Fields(text), " ") }
 
-// replaceFile gives a file another content, atomically and durably, and leaves its
-// permissions and the links that lead to it.
+// replaceFile replaces a file's contents atomically and durably. Its permissions and symbolic links to it stay.
 func replaceFile(path, text string) error {
 	path, err := filepath.EvalSymlinks(path)
 	if err != nil {
@@ -139,7 +137,7 @@ func replaceFile(path, text string) error {
 		err = vfs.Rename(vfs.OS, f.Name(), path)
 	}
 	if err != nil {
-		_ = os.Remove(f.Name()) // unless it was renamed and only the sync failed
+		_ = os.Remove(f.Name()) // the file is gone if only the sync after the rename failed
 	}
 	return err
 }

@@ -75,9 +75,8 @@ func (g *growing) loseDisk(i int) {
 	require.NoError(g.t, os.RemoveAll(filepath.Join(g.dirs[i], "vivarium")))
 }
 
-// The first server of an ensemble that has grown loses its disk. Its zoo.cfg still
-// names nobody else, so it does not start: it would be a second ensemble, whose
-// writes the others never see.
+// The first server of a grown ensemble loses its disk. Its zoo.cfg still lists no other server, so it must not start:
+// it would form a second ensemble, whose writes the others never see.
 func TestFirstServerLosesItsDisk(t *testing.T) {
 	g := newGrowing(t, false)
 	require.Contains(t, refused(t, g.files[0]), "If the ensemble is new, start this server once with -new, or make the file "+filepath.Join(g.dirs[0], "initialize"))
@@ -102,7 +101,7 @@ func TestServerAloneInItsFile(t *testing.T) {
 	require.Zero(t, p.end(t, syscall.SIGTERM), p.log)
 }
 
-// A dynamicConfigFile that names nobody is no sign of a server that was always alone.
+// An empty dynamicConfigFile does not prove that the server was always alone.
 func TestEmptyDynamicConfigFile(t *testing.T) {
 	dir := t.TempDir()
 	file, dynamic := filepath.Join(dir, "zoo.cfg"), filepath.Join(dir, "dynamic")
@@ -111,7 +110,7 @@ func TestEmptyDynamicConfigFile(t *testing.T) {
 	require.Contains(t, refused(t, file), "put their lines server.N into "+dynamic)
 }
 
-// With a dynamicConfigFile it knows the others, and gets its state from them.
+// With a dynamicConfigFile, a server that has lost its disk knows the others and syncs from them.
 func TestDynamicConfigFileIsKept(t *testing.T) {
 	g := newGrowing(t, true)
 	g.grow()

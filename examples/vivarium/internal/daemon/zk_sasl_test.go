@@ -25,7 +25,7 @@ func writeJAAS(t *testing.T, password string) string {
 	return path
 }
 
-// A server of a zoo.cfg and a JAAS file lets in who is in it, and nobody else.
+// A server with a JAAS file admits the users in that file, and nobody else.
 func TestJAASFiles(t *testing.T) {
 	dir, jaas := t.TempDir(), writeJAAS(t, "bobsecret")
 	file := filepath.Join(dir, "zoo.cfg")

@@ -17,8 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Two of three servers have lost their disks for good. The third says what to do, and when
-// that is done the three are an ensemble with its data.
+// Two of three servers have lost their disks for good. The third logs what to do, and after that the three form an
+// ensemble with its data.
 func TestSurvivor(t *testing.T) {
 	files := writeEnsemble(t, 3)
 	servers := make([]*process, 3)

@@ -29,7 +29,7 @@ import (
 
 // The tests of this package send signals, run shell scripts and write paths into properties files, so they need Unix.
 
-// asVivarium in the environment makes this test binary the command itself.
+// asVivarium is the environment variable that makes this test binary run as the vivarium command.
 const asVivarium = "VIVARIUM_COMMAND"
 
 func TestMain(m *testing.M) {
@@ -99,7 +99,7 @@ func (p *process) ready(t *testing.T) []string {
 	return strings.Split(addrs, ",")
 }
 
-// end sends a signal and returns the exit code, -1 if the signal was the end.
+// end sends a signal and returns the exit code, which is -1 if the signal killed the process.
 func (p *process) end(t *testing.T, sig syscall.Signal) int {
 	require.NoError(t, p.cmd.Process.Signal(sig))
 	_, err := io.Copy(io.Discard, p.out)
@@ -108,8 +108,7 @@ func (p *process) end(t *testing.T, sig syscall.Signal) int {
 	return p.cmd.ProcessState.ExitCode()
 }
 
-// refused runs a server that must not start, and returns what it says. One that does
-// is stopped after a while.
+// refused runs a server that must not start, and returns its standard error. If it does start, a timeout stops it.
 func refused(t *testing.T, file string) string {
 	ctx, cancel := context.WithTimeout(t.Context(), 10*time.Second)
 	defer cancel()
@@ -119,8 +118,8 @@ func refused(t *testing.T, file string) string {
 	return errs.String()
 }
 
-// freePorts returns ports that were free a moment ago, below those that systems
-// hand out by themselves: nobody else takes one meanwhile by accident.
+// freePorts returns ports that were free a moment ago. They are below the ephemeral range, so that no other socket
+// takes one by accident.
 func freePorts(t *testing.T, n int) (ports []int) {
 	const first, last = 15_000, 32_000
 	for port := first + os.Getpid()*37%(last-first); len(ports) < n; port = max(first, (port+1)%last) {
@@ -151,8 +150,7 @@ func writeEnsemble(t *testing.T, n int) (files []string) {
 	return files
 }
 
-// Three processes of three zoo.cfg are an ensemble; what it acknowledged is
-// there after all three were killed, and SIGTERM ends each cleanly.
+// Three processes form an ensemble. Acknowledged writes survive killing all three, and SIGTERM ends each cleanly.
 func TestServersOfConfigFiles(t *testing.T) {
 	files := writeEnsemble(t, 3)
 	var servers []*process
@@ -204,7 +202,7 @@ func TestServersOfConfigFiles(t *testing.T) {
 	}
 }
 
-// A server alone needs no mark, and takes the one that is there away.
+// A standalone server needs no initialize file, and removes one that exists.
 func TestServerAlone(t *testing.T) {
 	dir := t.TempDir()
 	file := filepath.Join(dir, "zoo.cfg")
@@ -238,8 +236,8 @@ func TestServerAlone(t *testing.T) {
 	require.Contains(t, out.String(), "probably not running")
 }
 
-// A taken port of the AdminServer ends a server alone, and no member of an ensemble.
-// Such a one, if it is new among others, is not told to begin another ensemble.
+// A taken AdminServer port is fatal to a standalone server, but not to a member of an ensemble. A new member is not
+// advised to bootstrap another ensemble.
 func TestAdminPortTaken(t *testing.T) {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)

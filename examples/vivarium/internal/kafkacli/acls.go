@@ -45,7 +45,7 @@ var aclsTool = &tool{
 	},
 }
 
-// aclStore is the brokers, or the znodes.
+// aclStore keeps ACLs, through the brokers or directly in ZooKeeper.
 type aclStore interface {
 	CreateACLs(context.Context, ...mq.ACL) error
 	DescribeACLs(context.Context, mq.ACLFilter) ([]mq.ACL, error)
@@ -72,7 +72,7 @@ func acls(c *call) error {
 	if err != nil {
 		return err
 	}
-	if c.letSpread(); c.release == kafka2 {
+	if c.awaitPropagation(); c.release == kafka2 {
 		return listACLs(c, store, targets)
 	}
 	return nil
@@ -142,7 +142,7 @@ func addACLs(c *call, store aclStore, targets []aclTarget) error {
 
 func removeACLs(c *call, store aclStore, targets []aclTarget) error {
 	confirm := func(string) (bool, error) { return true, nil }
-	if !c.has("force") { // else standard input is left alone: a loop of the shell may be reading it
+	if !c.has("force") { // with --force standard input is left alone: a shell loop may be reading it
 		answers, stop := scanLines(c.ctx, c.env.stdin)
 		defer stop()
 		c.progress(nil)
@@ -202,7 +202,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 	return nil
 }
 
-// aclResource is a type of resources, with its operations, and those of them that --producer and --consumer stand for.
+// aclResource is a resource type with its valid operations, and the subsets that --producer and --consumer grant.
 type aclResource struct {
 	flag                           string
 	kind                           mq.ACLResource
@@ -225,7 +225,7 @@ type aclTarget struct {
 	acls     []mq.ACL
 }
 
-// allOr returns a flag's values without blanks around them.
+// allOr returns a flag's trimmed values, or otherwise if the flag is not given.
 func (f *flags) allOr(name, otherwise string) []string {
 	values := f.all(name)
 	if len(values) == 0 {
@@ -289,7 +289,7 @@ func parseACLFlags(f *flags) (targets []aclTarget, _ error) {
 			return nil, err
 		}
 		if len(operations) == 0 {
-			continue // the role needs nothing of it
+			continue // neither role needs this resource
 		}
 		for _, name := range f.allOr(r.flag, "") {
 			res := mq.ACL{Resource: r.kind, Name: name, Pattern: mq.ACLPattern(strings.TrimPrefix(pattern, "ANY"))}

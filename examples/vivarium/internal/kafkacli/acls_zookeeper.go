@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// aclZnodes is the aclStore in ZooKeeper, which needs neither a broker nor a permission of Kafka's. Each znode is a step of the call, so
-// its methods have no use for a context.
+// aclZnodes is the aclStore in ZooKeeper, which needs neither a broker nor a Kafka ACL. Its methods ignore their
+// context, because each znode gets a step of the call.
 type aclZnodes struct{ c *call }
 
 var aclRoots = map[mq.ACLPattern]string{mq.ACLLiteral: "/kafka-acl", mq.ACLPrefixed: "/kafka-acl-extended/prefixed"}
@@ -46,11 +46,11 @@ func (e aclEntry) on(a mq.ACL) mq.ACL {
 	return a
 }
 
-// put makes an ACL present or not.
+// put adds or removes one ACL.
 func (z aclZnodes) put(a mq.ACL, present bool) error {
-	news := announcement{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
+	news := changeNotification{"/kafka-acl-changes/acl_changes_", []byte(string(a.Resource) + ":" + a.Name)}
 	if a.Pattern == mq.ACLPrefixed {
-		news = announcement{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
+		news = changeNotification{"/kafka-acl-extended-changes/acl_changes_", jsonOf(map[string]any{"version": 1, "resourceType": a.Resource, "name": a.Name, "patternType": a.Pattern})}
 	}
 	return updateZnode(z.c, aclRoots[a.Pattern]+"/"+camelCase(a.Resource)+"/"+a.Name, news, func(v *aclZnode) (bool, error) {
 		v.Version, v.ACLs = 1, slices.DeleteFunc(v.ACLs, func(e aclEntry) bool { return e.on(a) == a })
@@ -62,7 +62,7 @@ func (z aclZnodes) put(a mq.ACL, present bool) error {
 }
 
 func (z aclZnodes) CreateACLs(_ context.Context, all ...mq.ACL) error {
-	for _, a := range slices.Backward(all) { // denials first, so that nothing is allowed in between that is not in the end
+	for _, a := range slices.Backward(all) { // denials first, so that no intermediate state allows more than the final one
 		if err := z.put(a, true); err != nil {
 			return err
 		}

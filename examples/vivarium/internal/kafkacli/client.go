@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// clientSettings gathers the client's properties: those of the file, over them single ones, over them flags that stand for one.
+// clientSettings merges the client's properties. Single properties override the file, and flags that set a property
+// override both.
 func (c *call) clientSettings() (*settings, error) {
 	s, err := c.readSettings("command-config", "command-property")
 	if err != nil {
@@ -29,7 +30,7 @@ func (c *call) clientSettings() (*settings, error) {
 	return s, s.err
 }
 
-// clientConfig is the one place where properties say how brokers are reached.
+// clientConfig converts properties to the configuration of the connections to the brokers.
 func clientConfig(s *settings, clientID string) (mq.ClientConfig, error) {
 	cfg, err := mq.ClientConfigFromProperties(s.values)
 	if at, ok := errors.AsType[*mq.ConfigError](err); ok {
@@ -63,7 +64,7 @@ func (c *call) connect(clientID string) error {
 	return err
 }
 
-// adminClientID is what Kafka's administrative tools call themselves, which quotas may go by.
+// adminClientID is the client id of Kafka's admin tools, to which quotas may apply.
 const adminClientID = "adminclient-1"
 
 func producerConfig(s *settings) (mq.ProducerConfig, error) {

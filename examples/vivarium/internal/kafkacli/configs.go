@@ -64,7 +64,7 @@ var entityTypes = []entityType{
 
 func (t entityType) singular() string { return strings.TrimSuffix(t.name, "s") }
 
-// entity is one of a type, the type's default, or all of the type.
+// entity is one named entity of a type, the type's default entity, or (if not named) all entities of the type.
 type entity struct {
 	kind  entityType
 	named bool
@@ -119,7 +119,7 @@ func (e entity) check(f *flags) error {
 		return usagef("%s need a name: they have no --entity-default", e.kind.name)
 	case e.name != "" && strings.HasPrefix(e.kind.name, "broker") && noID != nil:
 		return usagef("%q is not the id of a broker", e.name)
-	case e.name != "" && e.kind.name == "ips" && noAddr != nil && f.has("zookeeper"): // brokers judge for themselves
+	case e.name != "" && e.kind.name == "ips" && noAddr != nil && f.has("zookeeper"): // without --zookeeper the broker validates it
 		return usagef("%q is not an IP address", e.name)
 	case e.kind.label == "" && f.has("zookeeper"):
 		return usagef("%s need --bootstrap-server", e.kind.name)
@@ -219,7 +219,7 @@ func alterConfigs(c *call, res resource, change configChange) error {
 	return alterResource(c, res, change)
 }
 
-// resourceNames returns the resources of a type, and whether the cluster has told all of them.
+// resourceNames returns the names of the resources of a type, and whether the list is known to be complete.
 func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, complete bool, _ error) {
 	switch kind {
 	case kmsg.ConfigResourceTypeTopic:
@@ -235,13 +235,13 @@ func resourceNames(c *call, kind kmsg.ConfigResourceType) (names []string, compl
 		}
 		return append(names, ""), true, err
 	}
-	err := unlessUntold(ask(c, c.toAny, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
+	err := ignoreUnsupported(request(c, c.toAny, &kmsg.ListConfigResourcesRequest{Version: 1, ResourceTypes: []int8{int8(kind)}}, func(r *kmsg.ListConfigResourcesResponse) error {
 		if complete = r.ErrorCode == 0 && (r.Version > 0 || kind == kmsg.ConfigResourceTypeClientMetrics); complete {
 			for _, res := range r.ConfigResources {
 				names = append(names, res.Name)
 			}
 		}
-		return refusal("resources", r.ErrorCode, nil)
+		return responseError("resources", r.ErrorCode, nil)
 	}))
 	if kind == kmsg.ConfigResourceTypeGroupConfig {
 		all, errGroups := c.client.ListGroups(c.step())

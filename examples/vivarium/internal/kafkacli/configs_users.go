@@ -44,7 +44,7 @@ func parsePassword(key, value string) (password string, iterations int, _ error)
 	return m[2], iterations, nil
 }
 
-// checkUserChange looks at all of a change of users, clients or ips before any of it is made.
+// checkUserChange validates a whole change of users, clients or ips before any part of it is applied.
 func checkUserChange(entities []entity, change configChange) error {
 	e, valid := entities[len(entities)-1], clientRates
 	if e.kind.name == "ips" {
@@ -72,7 +72,7 @@ func checkUserChange(entities []entity, change configChange) error {
 	return nil
 }
 
-// entitiesText is user-principal 'alice', the default client-id.
+// entitiesText returns a text such as "user-principal 'alice', the default client-id".
 func entitiesText(entities []entity, article string) string {
 	var parts []string
 	for _, e := range entities {
@@ -96,7 +96,7 @@ func quotaEntity(entities []entity) (q mq.QuotaEntity) {
 	return q
 }
 
-// eachQuota calls f with the entities that have quotas, among those that are meant.
+// eachQuota calls f for each entity that matches meant and has quotas.
 func eachQuota(c *call, meant []entity, f func(found []entity, limits map[string]string)) error {
 	all, err := c.client.Quotas(c.step())
 	for _, q := range all {
@@ -126,11 +126,11 @@ func describeUsers(c *call, entities []entity) error {
 		return err
 	}
 	req := new(kmsg.DescribeUserSCRAMCredentialsRequest)
-	if e.named { // in the list of all users, Kafka 2.7 has names as their znodes spell them
+	if e.named { // in the list of all users, Kafka 2.7 returns the escaped names of the znodes
 		req.Users = []kmsg.DescribeUserSCRAMCredentialsRequestUser{{Name: e.name}}
 	}
 	mechanisms := make(map[string][]string)
-	err = ask(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
+	err = request(c, c.toController, req, func(r *kmsg.DescribeUserSCRAMCredentialsResponse) error {
 		for _, u := range r.Results {
 			for _, info := range u.CredentialInfos {
 				name := cmp.Or(map[int8]string{1: "SCRAM-SHA-256", 2: "SCRAM-SHA-512"}[info.Mechanism], "UNKNOWN")
@@ -138,7 +138,7 @@ func describeUsers(c *call, entities []entity) error {
 			}
 			slices.Sort(mechanisms[u.User])
 		}
-		return refusal("users", r.ErrorCode, r.ErrorMessage)
+		return responseError("users", r.ErrorCode, r.ErrorMessage)
 	})
 	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
 		c.printf("SCRAM credential configs for user-principal '%s' are %s\n", name, strings.Join(mechanisms[name], ", "))
@@ -169,7 +169,7 @@ func alterUsers(c *call, entities []entity, change configChange) error {
 			return err
 		}
 	}
-	c.letSpread()
+	c.awaitPropagation()
 	return nil
 }
 
@@ -184,7 +184,7 @@ func alterQuotas(c *call, entities []entity, change configChange) error {
 		all = append(all, mq.ConfigChange{Name: key, Value: change.set[key], Delete: slices.Contains(change.remove, key)})
 	}
 	if err = c.client.AlterQuotas(c.step(), quotaEntity(entities), all...); err == nil {
-		c.letSpread()
+		c.awaitPropagation()
 	}
 	return err
 }

@@ -28,8 +28,9 @@ func entityPath(entities []entity) string {
 	return strings.Join(parts, "/")
 }
 
-// configsInZookeeper reads znodes. It writes those of users, clients and ips, which has to work before the first broker runs: brokers may
-// need a password to talk to one another. Topics and brokers are changed by the brokers, which check the values.
+// configsInZookeeper runs configs with --zookeeper. It writes the znodes of users, clients and ips itself, which must
+// work before the first broker runs: brokers may need a password to talk to one another. Changes of topics and brokers
+// go through the brokers, which validate the values.
 func configsInZookeeper(c *call, entities []entity, change configChange) error {
 	c.release, entities = kafka2, userFirst(entities)
 	err := c.connectZookeeper(c.text("zookeeper"))
@@ -86,7 +87,7 @@ func alterConfigZnode(c *call, entities []entity, change configChange) error {
 		return err
 	}
 	path := entityPath(entities)
-	news := announcement{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
+	news := changeNotification{"/config/changes/config_change_", jsonOf(map[string]any{"version": 2, "entity_path": path})}
 	return updateZnode(c, "/config/"+path, news, func(v *configZnode) (bool, error) {
 		err := change.checkRemovals(v.Config)
 		v.Version, v.Config = 1, change.applyTo(v.Config)

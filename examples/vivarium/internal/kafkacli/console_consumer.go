@@ -75,11 +75,11 @@ func consoleConsumer(c *call) error {
 	k := &consumption{c: c, cfg: cfg, limit: c.number("max-messages", -1), idle: milliseconds(c.number("timeout-ms", -1))}
 	k.each = func(r *mq.Record) (err error) {
 		if line, err = format(line[:0], r); err == nil {
-			_, err = c.Write(line) // at once: the record may be committed as soon as this returns
+			_, err = c.Write(line) // unbuffered: the record may be committed as soon as this returns
 			return err
 		}
 		if err = fmt.Errorf("%s-%d at offset %d: %w", r.Topic, r.Partition, r.Offset, err); c.has("skip-message-on-error") {
-			c.complain(err)
+			c.printError(err)
 			return nil
 		}
 		unfit = err

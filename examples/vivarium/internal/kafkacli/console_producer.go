@@ -74,12 +74,12 @@ func consoleProducer(c *call) error {
 	c.progress(sender.status)
 	err = cmp.Or(err, p.Flush(context.WithoutCancel(c.ctx)))
 	if n := sender.failed.Load(); n > 0 {
-		c.complain(fmt.Errorf("%d of %d records failed", n, sender.read.Load())) // the script's status is 0 all the same
+		c.printError(fmt.Errorf("%d of %d records failed", n, sender.read.Load())) // the script's status is 0 all the same
 	}
 	return err
 }
 
-// lineSender sends lines and counts what becomes of them.
+// lineSender sends lines as records, and counts the outcomes.
 type lineSender struct {
 	c                     *call
 	p                     *mq.Producer

@@ -16,7 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Why consuming ends.
+// The reasons why a round of consuming ends.
 var (
 	errIdle        = errors.New("no record has come in time")
 	errEnough      = errors.New("enough records have come")
@@ -35,11 +35,11 @@ type consumption struct {
 	each  func(*mq.Record) error
 
 	pattern     *regexp.Regexp
-	internal    bool    // topics match too
+	internal    bool    // --include matches internal topics too
 	positions   offsets // where the last round has ended
 	matched     []mq.TopicPartition
-	begun, done atomic.Int64 // calls of each
-	ended       time.Time    // the last loop, before its consumer committed and left
+	begun, done atomic.Int64 // calls of each that have begun and ended
+	ended       time.Time    // when the last round stopped reading, before it committed and left
 }
 
 // connect prepares run.
@@ -63,7 +63,7 @@ func (k *consumption) connect(clientID string) (err error) {
 	if k.cfg.Partitions == nil {
 		k.cfg.Topics = []string{c.text("topic")}
 	}
-	return ask(c, c.toAny, req, func(r *kmsg.MetadataResponse) error {
+	return request(c, c.toAny, req, func(r *kmsg.MetadataResponse) error {
 		if len(r.Topics) > 0 && r.Topics[0].ErrorCode != 0 {
 			c.warnf("WARN topic %s: %v\n", c.text("topic"), mq.Error(r.Topics[0].ErrorCode))
 		}
@@ -88,7 +88,8 @@ func partitionsOf(t mq.TopicInfo) (all []mq.TopicPartition) {
 	return all
 }
 
-// run consumes until the limit is reached or the command is interrupted. Other ends are errors: errIdle, that of each, or the consumer's.
+// run consumes until the limit is reached or the command is interrupted. Any other end is an error: errIdle, or an
+// error of k.each or of the consumer.
 func (k *consumption) run() error {
 	if k.limit == 0 {
 		return nil
@@ -107,7 +108,7 @@ func (k *consumption) run() error {
 	}
 }
 
-// subscribe puts what matches into the configuration.
+// subscribe puts the matching topics or partitions into k.cfg.
 func (k *consumption) subscribe() {
 	k.cfg.Topics, k.cfg.Partitions = nil, make(map[mq.TopicPartition]int64)
 	for _, tp := range k.matched {
@@ -124,7 +125,8 @@ func (k *consumption) subscribe() {
 	}
 }
 
-// newConsumer starts a round's consumer. A member that commits nothing goes on from the last round's positions all the same.
+// newConsumer starts a round's consumer. A group member that does not commit still resumes at the last round's
+// positions.
 func (k *consumption) newConsumer() (*mq.Consumer, error) {
 	cfg, resume, tell := k.cfg, k.positions, k.cfg.OnAssigned
 	cfg.OnAssigned = func(ctx context.Context, consumer *mq.Consumer, partitions []mq.TopicPartition) {
@@ -141,7 +143,7 @@ func (k *consumption) newConsumer() (*mq.Consumer, error) {
 	return k.c.client.NewConsumer(cfg)
 }
 
-// round is the life of one consumer, and returns why it has ended.
+// round runs one consumer, and returns why it has ended.
 func (k *consumption) round() error {
 	ctx, end := context.WithCancelCause(k.c.ctx)
 	var wg sync.WaitGroup
@@ -178,7 +180,7 @@ func (k *consumption) round() error {
 	last, cancel := context.WithTimeout(context.WithoutCancel(ctx), k.c.timeout/2)
 	defer cancel()
 	if err := consumer.Shutdown(last); err != nil {
-		k.c.complain(err)
+		k.c.printError(err)
 	}
 	if failed != nil {
 		return failed

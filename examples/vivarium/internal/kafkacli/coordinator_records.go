@@ -12,10 +12,10 @@ import (
 type recordType struct {
 	key      func(r *fields) object
 	value    func(r *fields, version int64) object
-	flexible int64 // the first such version of the value
+	flexible int64 // the first version of the value with flexible encoding
 }
 
-// recordTypes has them by the number that their keys begin with.
+// recordTypes maps the number at the start of a record's key to its type.
 type recordTypes map[int64]recordType
 
 var (
@@ -75,7 +75,8 @@ func transactionValue(r *fields, _ int64) object {
 	return slices.Concat(id, tagged("previousProducerId", 0, 8), tagged("nextProducerId", 1, 8), epoch, tagged("nextProducerEpoch", 3, 2), rest, tagged("clientTransactionVersion", 2, 2))
 }
 
-// stateRecord is such a record. It has no key if its type is another one, and no value if it deletes.
+// stateRecord is a decoded coordinator record. Its key is nil for an unknown type, and its value is nil for a
+// tombstone.
 type stateRecord struct {
 	kind, version int64
 	key, value    object
@@ -97,7 +98,7 @@ func (types recordTypes) read(r *mq.Record) (s stateRecord, _ error) {
 	return s, nil
 }
 
-// stateFormatter prints JSON, and like the script nothing between records.
+// stateFormatter prints records as JSON, like the script without a separator.
 func stateFormatter(c *call, types recordTypes) formatter {
 	return func(dst []byte, r *mq.Record) ([]byte, error) {
 		s, err := types.read(r)
@@ -115,7 +116,7 @@ func stateFormatter(c *call, types recordTypes) formatter {
 	}
 }
 
-// commitLine prints a commit as the formatter did that Kafka had until release 4.
+// commitLine prints an offset commit as Kafka's formatter did before release 4.
 func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 	s, err := commitRecords.read(r)
 	if s.key == nil {
@@ -136,7 +137,7 @@ func commitLine(dst []byte, r *mq.Record) ([]byte, error) {
 
 var transactionStates = []string{"Empty", "Ongoing", "PrepareCommit", "PrepareAbort", "CompleteCommit", "CompleteAbort", "Dead", "PrepareEpochFence"}
 
-// nameStatus replaces the number of a transaction's status.
+// nameStatus replaces the number of a transaction's status with its name.
 func (s stateRecord) nameStatus() {
 	if n, ok := s.value.get("transactionStatus").(int64); ok && n >= 0 && int(n) < len(transactionStates) {
 		s.value[slices.Index(s.value, "transactionStatus")+1] = transactionStates[n]

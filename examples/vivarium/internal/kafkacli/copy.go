@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// copyTool stands in for no script, and so is not among scripts.
+// copyTool replaces none of Kafka's scripts, so it is not in the list scripts.
 var copyTool = &tool{
 	name: "copy", about: "copies topics to another cluster, with their settings, delayed messages, groups and queues", run: copyTopics,
 	flags: []flag{
@@ -31,7 +31,7 @@ var copyTool = &tool{
 	},
 }
 
-// logProgressEvery is how often a copy tells its progress where standard error is no terminal.
+// logProgressEvery is how often a copy logs its progress if standard error is not a terminal.
 const logProgressEvery = 10 * time.Second
 
 func copyTopics(c *call) error {
@@ -73,7 +73,7 @@ func copyTopics(c *call) error {
 		c.printf("copied %s\n", counts(sum))
 		c.printLeft(sum)
 	case c.ctx.Err() != nil: // exec prints nothing then
-		c.complain(err)
+		c.printError(err)
 	}
 	return err
 }
@@ -106,7 +106,7 @@ func (c *call) accepted() (kinds []transfer.Kind, _ error) {
 	return kinds, nil
 }
 
-// copyConfig reads the flags that are about neither cluster.
+// copyConfig reads the flags that apply to the copy as a whole.
 func (c *call) copyConfig() (transfer.Config, error) {
 	if len(c.stray) > 0 {
 		return transfer.Config{}, usagef("topics are chosen by --topics")
@@ -125,7 +125,7 @@ func (c *call) copyConfig() (transfer.Config, error) {
 	return cfg, cmp.Or(errTopics, errGroups, errAccept, c.excludes("verify", "follow"), c.atLeast(1, "replication-factor", "timeout-ms"))
 }
 
-// chooser returns the test of names that a flag gives.
+// chooser returns a predicate for the names that match a flag's pattern. Without the flag all names match.
 func (c *call) chooser(name string) (func(string) bool, error) {
 	if !c.has(name) {
 		return func(string) bool { return true }, nil
@@ -152,7 +152,7 @@ func (c *call) readSide(side string) (*settings, error) {
 	return s, nil
 }
 
-// connectSide returns a client. The call closes only the last one.
+// connectSide connects to one cluster. The call closes only the client that was connected last.
 func (c *call) connectSide(s *settings) (*mq.Client, error) {
 	c.props = s
 	err := c.connect("vivarium-copy")
@@ -171,7 +171,7 @@ func (c *call) copyProgress() func(done, total int64) {
 	}
 }
 
-// warnings is a screen's standard error.
+// warnings is an io.Writer for a screen's standard error.
 type warnings struct{ screen *screen }
 
 func (w warnings) Write(b []byte) (int, error) {

@@ -18,7 +18,7 @@ var deleteRecordsTool = &tool{
 	},
 }
 
-// parseJSON reads a file of version 1, which need not say so.
+// parseJSON decodes a file of version 1, whose field "version" may be missing.
 func parseJSON(text string, v any) error {
 	head := struct{ Version int }{1}
 	err := cmp.Or(json.Unmarshal([]byte(text), &head), json.Unmarshal([]byte(text), v))

@@ -27,7 +27,7 @@ const checksumFrom = 21
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// dumpContents returns what appends " key: … payload: …"; nil if the flags do not ask for that.
+// dumpContents returns the formatter that appends " key: … payload: …", or nil if the flags do not ask for contents.
 func dumpContents(f *flags) (formatter, error) {
 	for _, name := range []string{"cluster-metadata-decoder", "remote-log-metadata-decoder", "share-group-state-decoder"} {
 		if f.has(name) {

@@ -11,9 +11,9 @@ import (
 	"strings"
 )
 
-// This file prints what Apache Kafka keeps beside a segment. Brokers of ours have no such files.
+// This file prints the index and snapshot files that Apache Kafka keeps beside a segment. Our brokers have none.
 
-// whole reads a file that has entries of one size behind a header.
+// whole reads a file of fixed-size entries after a header.
 func (f *apacheFile) whole(header, entry int64) (*fields, error) {
 	if f.size > fileBytesMax || f.size < header || (f.size-header)%entry != 0 {
 		return nil, fmt.Errorf("%d bytes are not the length of such a file", f.size)
@@ -23,7 +23,7 @@ func (f *apacheFile) whole(header, entry int64) (*fields, error) {
 	return &fields{rest: b}, err
 }
 
-// indexEntry says that the batch that ends with an offset has a position, or a latest timestamp.
+// indexEntry maps the last offset of a batch to its position or its maximum timestamp.
 type indexEntry struct{ offset, value int64 }
 
 func (d *dump) offsetIndex(f *apacheFile) error {
@@ -51,7 +51,7 @@ func (d *dump) index(f *apacheFile, size int64, format string, read func(*fields
 	for len(r.rest) > 0 {
 		e := read(r)
 		if e.offset == 0 && len(entries) > 0 {
-			break // room for more
+			break // preallocated space
 		}
 		entries = append(entries, indexEntry{f.base + e.offset, e.value})
 	}

@@ -48,7 +48,7 @@ type dump struct {
 	out      *bufio.Writer
 	contents formatter // nil: keys and values are not printed
 	limit    int64
-	position atomic.Int64 // in the segment at hand
+	position atomic.Int64 // in the current segment
 }
 
 func dumpLog(c *call) error {
@@ -101,7 +101,7 @@ func (d *dump) file(path string) error {
 func (d *dump) begin(name string, start, size int64) {
 	d.printf("%s offset: %d\n", since(d.c, kafka3, "Log starting", "Starting"), start)
 	d.position.Store(0)
-	d.c.progress(func() string { return name + ": " + share(d.position.Load(), size, "bytes") })
+	d.c.progress(func() string { return name + ": " + progressLine(d.position.Load(), size, "bytes") })
 }
 
 // segments prints one segment of a log of ours, or all.
@@ -136,7 +136,7 @@ func (d *dump) segments(dir, only string) error {
 // apacheFile is a file of one of Apache Kafka's segments.
 type apacheFile struct {
 	*os.File
-	base, size int64 // the offset in its name; its bytes
+	base, size int64 // the offset in the file's name, and the file's length
 }
 
 func openApacheFile(path string) (*apacheFile, error) {
@@ -153,7 +153,7 @@ func openApacheFile(path string) (*apacheFile, error) {
 	return &apacheFile{f, base, info.Size()}, err
 }
 
-// batchPrefixLen is what a batch begins with: its offset, and the length of the rest.
+// batchPrefixLen is the length of a batch's first two fields: its offset, and the length of the rest.
 const batchPrefixLen = 12
 
 // eachBatch calls f with the whole batches among the first size bytes.

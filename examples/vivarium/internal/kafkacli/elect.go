@@ -17,8 +17,8 @@ import (
 // elections are the values of elect's -type, which are those of kafka-leader-election.sh.
 var elections = map[string]mq.Election{"preferred": mq.ElectPreferred, "unclean": mq.ElectUnclean}
 
-// Elect has leaders of partitions elected, where none can be without a person's
-// word too, and prints who leads. Before an unclean election it prints what each replica has.
+// Elect requests preferred or unclean leader elections, and prints the leaders. Before an unclean election it prints
+// where each replica's log ends.
 func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("elect")
 	server := set.String("server", "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
@@ -99,7 +99,7 @@ func printReplicas(ctx context.Context, c *mq.Client, partitions []mq.TopicParti
 }
 
 const (
-	// anyReplica is the replica id with which ListOffsets asks a broker about its own replica, whether that leads or not.
+	// anyReplica is the replica id with which ListOffsets asks a broker about its own replica, leader or follower.
 	anyReplica = -2
 	// logEndTimeout bounds the wait for one broker.
 	logEndTimeout = 3 * time.Second
@@ -129,8 +129,8 @@ func logEnd(ctx context.Context, c *mq.Client, broker int32, tp mq.TopicPartitio
 	return fmt.Sprintf("last-epoch=%d end=%d", p.LeaderEpoch, p.Offset), nil
 }
 
-// toElect returns the partitions that are named, those of the topic if it is named
-// alone, or without names all whose leader is not as an election would have it.
+// toElect returns the named partitions, or all partitions of the topic if only that is named. Without names it returns
+// all partitions that need an election of this type.
 func toElect(ctx context.Context, c *mq.Client, how mq.Election, names []string) ([]mq.TopicPartition, error) {
 	var partitions []mq.TopicPartition
 	if len(names) > 1 {

@@ -35,7 +35,7 @@ func TestElect(t *testing.T) {
 		require.NoError(t, p.SendSync(ctx, &mq.Record{Topic: "t", Value: []byte("x")}))
 	}
 	require.NoError(t, p.Close())
-	require.NoError(t, c.Kill(1)) // in memory the machine goes down with it
+	require.NoError(t, c.Kill(1)) // in memory this also loses what was not synced
 	require.NoError(t, c.Restart(ctx, 1))
 	elect := func(args ...string) (int, string) {
 		var out, errs bytes.Buffer

@@ -6,7 +6,7 @@ import (
 	"encoding/json"
 )
 
-// fields reads values in the encoding of Kafka's messages. Once the bytes have run out, short is set and all values are zero.
+// fields decodes values in Kafka's wire encoding. Once the input has run out, short is set and all values are zero.
 type fields struct {
 	rest     []byte
 	flexible bool // lengths are varints, and structures end in tagged fields (KIP-482)
@@ -22,7 +22,7 @@ func (r *fields) take(n int64) (b []byte) {
 	return b
 }
 
-// number reads a signed number of so many bytes.
+// number reads a big-endian signed integer of size bytes.
 func (r *fields) number(size int64) (n int64) {
 	for _, b := range r.take(size) {
 		n = n<<8 | int64(b)
@@ -39,7 +39,7 @@ func (r *fields) varint() int64 {
 	return int64(n)
 }
 
-// length is negative for null.
+// length reads the length of a string, byte array or array, which is negative for null.
 func (r *fields) length(size int64) int64 {
 	if r.flexible {
 		return r.varint() - 1
@@ -73,7 +73,7 @@ func (r *fields) array(item func() any) (items []any) {
 	return items
 }
 
-// tags reads the end of a structure.
+// tags reads the tagged fields at the end of a structure.
 func (r *fields) tags() map[int64][]byte {
 	if !r.flexible {
 		return nil
@@ -86,7 +86,7 @@ func (r *fields) tags() map[int64][]byte {
 	return all
 }
 
-// object is a JSON object that keeps its order: names and values in turn.
+// object is a JSON object with ordered members. Its elements alternate between names and values.
 type object []any
 
 func (o object) MarshalJSON() ([]byte, error) {
@@ -106,7 +106,7 @@ func (o object) get(name string) any {
 	return nil
 }
 
-// jsonOf encodes strings, whole numbers and what is made of them, which cannot fail.
+// jsonOf encodes v, which consists only of strings, integers and containers of them, so encoding cannot fail.
 func jsonOf(v any) []byte {
 	var b bytes.Buffer
 	e := json.NewEncoder(&b)

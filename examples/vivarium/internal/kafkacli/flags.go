@@ -12,10 +12,10 @@ import (
 type flag struct {
 	// names are the newest name and older ones, with | between them. Code uses the first.
 	names string
-	// arg names the value; empty: there is none. INT and LONG are whole numbers of 32 and 64 bits. [X] may be left out, with X… the flag may be
-	// repeated, and X+ takes all words up to the next flag.
+	// arg is the placeholder of the value, or empty if the flag takes none. INT and LONG are integers of 32 and 64
+	// bits. [X] is optional, X… lets the flag repeat, and X+ takes all words up to the next flag.
 	arg string
-	// help says what it does. "sets KEY" also makes it set that property of the client.
+	// help describes the flag. The text "sets KEY" also makes the flag set that client property.
 	help string
 }
 
@@ -143,7 +143,7 @@ func (f *flags) typed(name string) string {
 
 func either(names []string) string { return "--" + strings.Join(names, " or --") }
 
-// oneOf wants exactly one of the flags.
+// oneOf returns an error unless exactly one of the flags is given.
 func (f *flags) oneOf(names ...string) error {
 	if !f.has(names...) {
 		return usagef("%s is missing", either(names))
@@ -151,7 +151,7 @@ func (f *flags) oneOf(names ...string) error {
 	return f.apart(names...)
 }
 
-// apart wants one of the flags at most.
+// apart returns an error if more than one of the flags is given.
 func (f *flags) apart(names ...string) error {
 	for i, name := range names {
 		if err := f.excludes(name, names[i+1:]...); err != nil {
@@ -161,7 +161,7 @@ func (f *flags) apart(names ...string) error {
 	return nil
 }
 
-// excludes wants none of the others beside a flag.
+// excludes returns an error if name is given together with one of others.
 func (f *flags) excludes(name string, others ...string) error {
 	for _, other := range others {
 		if f.has(name) && f.has(other) {
@@ -171,7 +171,7 @@ func (f *flags) excludes(name string, others ...string) error {
 	return nil
 }
 
-// needs wants one of the others beside each of the flags, whose names have blanks between them.
+// needs returns an error if one of the space-separated names is given without any of others.
 func (f *flags) needs(names string, others ...string) error {
 	for name := range strings.FieldsSeq(names) {
 		if f.has(name) && !f.has(others...) {
@@ -188,7 +188,7 @@ func (f *flags) refuseController() error {
 	return nil
 }
 
-// atLeast wants the flags' numbers to be no less than least.
+// atLeast returns an error if the value of one of the flags is below least.
 func (f *flags) atLeast(least int64, names ...string) error {
 	for _, name := range names {
 		if f.number(name, least) < least {

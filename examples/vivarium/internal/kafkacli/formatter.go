@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// formatter appends what is printed of a record, or one column of that.
+// formatter appends the text of a record, or of one of its columns.
 type formatter func(dst []byte, r *mq.Record) ([]byte, error)
 
 func newFormatter(c *call) (formatter, error) {
@@ -109,7 +109,7 @@ type deserializer func(dst, b []byte) ([]byte, error)
 
 func asIs(dst, b []byte) ([]byte, error) { return append(dst, b...), nil }
 
-// fixed is the deserializer of a number of so many bytes.
+// fixed returns the deserializer of a number of size bytes.
 func fixed(size int, text func(dst []byte, bits uint64) []byte) deserializer {
 	return func(dst, b []byte) ([]byte, error) {
 		if len(b) != size {

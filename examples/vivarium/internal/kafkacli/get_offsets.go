@@ -101,7 +101,7 @@ func getOffsets(c *call) error {
 	if len(chosen) == 0 {
 		return errors.New("no partition matches the flags")
 	}
-	if c.release > kafka2 { // 10 comes before 2
+	if c.release > kafka2 { // these releases sort as text: 10 comes before 2
 		slices.SortFunc(chosen, func(a, b mq.TopicPartition) int { return cmp.Compare(dashed(a), dashed(b)) })
 	}
 	found, failed := listOffsets(c, chosen, at)

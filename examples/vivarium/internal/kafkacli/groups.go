@@ -123,7 +123,7 @@ var (
 	groupTypes  = []string{"Classic", "Consumer"}
 )
 
-// spelled returns the word as the list has it, whatever its case is; empty if it is not in the list.
+// spelled returns the element of list that equals word when case is ignored, or "" if there is none.
 func spelled(list []string, word string) string {
 	for _, w := range list {
 		if strings.EqualFold(w, word) {
@@ -216,14 +216,14 @@ func deleteOffsets(c *call, name string) error {
 	}
 	g := &group{GroupInfo: mq.GroupInfo{Group: name}, c: c}
 	partly := false
-	err := ask(c, g.toCoordinator, req, func(r *kmsg.OffsetDeleteResponse) error {
+	err := request(c, g.toCoordinator, req, func(r *kmsg.OffsetDeleteResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
-				results[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = refusal(t.Topic, p.ErrorCode, nil)
+				results[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = responseError(t.Topic, p.ErrorCode, nil)
 				partly = partly || p.ErrorCode != 0
 			}
 		}
-		return refusal(name, r.ErrorCode, nil)
+		return responseError(name, r.ErrorCode, nil)
 	})
 	for _, tp := range asked {
 		results[tp] = cmp.Or(err, results[tp])

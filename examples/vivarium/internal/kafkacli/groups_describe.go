@@ -13,14 +13,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// group is a description, and the way to the group's coordinator.
+// group is the description of a consumer group, with its coordinator once that has been found.
 type group struct {
 	mq.GroupInfo
 	c           *call
 	coordinator *kmsg.FindCoordinatorResponse
 }
 
-// toCoordinator is a route.
+// toCoordinator is the route to the group's coordinator.
 func (g *group) toCoordinator(ctx context.Context, failures int) (int32, error) {
 	broker, err := g.c.toAny(ctx, failures)
 	if err != nil {
@@ -31,7 +31,7 @@ func (g *group) toCoordinator(ctx context.Context, failures int) (int32, error) 
 		return 0, err
 	}
 	g.coordinator = resp.(*kmsg.FindCoordinatorResponse)
-	return g.coordinator.NodeID, refusal(g.Group, g.coordinator.ErrorCode, g.coordinator.ErrorMessage)
+	return g.coordinator.NodeID, responseError(g.Group, g.coordinator.ErrorCode, g.coordinator.ErrorMessage)
 }
 
 func readGroup(c *call, name string) (*group, error) {
@@ -47,7 +47,7 @@ func readGroup(c *call, name string) (*group, error) {
 // committed returns the group's offsets. Unlike mq.Client.CommittedOffsets it does not wait for open transactions.
 func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 	all := make(map[mq.TopicPartition]mq.CommittedOffset)
-	return all, ask(g.c, g.toCoordinator, &kmsg.OffsetFetchRequest{Version: 7, Group: g.Group}, func(r *kmsg.OffsetFetchResponse) error {
+	return all, request(g.c, g.toCoordinator, &kmsg.OffsetFetchRequest{Version: 7, Group: g.Group}, func(r *kmsg.OffsetFetchResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 && p.Offset >= 0 {
@@ -55,20 +55,20 @@ func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 				}
 			}
 		}
-		return refusal(g.Group, r.ErrorCode, nil)
+		return responseError(g.Group, r.ErrorCode, nil)
 	})
 }
 
-// epochs returns what only groups of the consumer protocol (KIP-848) have.
+// epochs describes a group of the consumer protocol (KIP-848). For other groups its epochs are -1.
 func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) {
 	if d.Epoch, d.AssignmentEpoch = -1, -1; g.Type != "consumer" {
 		return d, nil
 	}
-	err = ask(g.c, g.toCoordinator, &kmsg.ConsumerGroupDescribeRequest{Version: 1, Groups: []string{g.Group}}, func(r *kmsg.ConsumerGroupDescribeResponse) error {
+	err = request(g.c, g.toCoordinator, &kmsg.ConsumerGroupDescribeRequest{Version: 1, Groups: []string{g.Group}}, func(r *kmsg.ConsumerGroupDescribeResponse) error {
 		if len(r.Groups) > 0 {
 			d = r.Groups[0]
 		}
-		return refusal(g.Group, d.ErrorCode, d.ErrorMessage)
+		return responseError(g.Group, d.ErrorCode, d.ErrorMessage)
 	})
 	return d, err
 }
@@ -83,7 +83,7 @@ func describeGroups(c *call, names []string) error {
 		case g.State == "Dead" && c.has("all-groups"): // deleted meanwhile
 			continue
 		case g.State == "Dead" && c.release >= kafka4:
-			return refusal(name, mq.ErrGroupIDNotFound.Code(), new("Group "+name+" not found."))
+			return responseError(name, mq.ErrGroupIDNotFound.Code(), new("Group "+name+" not found."))
 		case g.State == "Dead":
 			c.printf("\nError: Consumer group '%s' does not exist.\n", name)
 			continue
@@ -129,7 +129,7 @@ func printLag(c *call, g *group) error {
 				at.Offset, at.LeaderEpoch, lag = -1, -1, missing
 			}
 			if failed[tp] != nil {
-				c.complain(fmt.Errorf("the end of %s is unknown: %w", dashed(tp), failed[tp]))
+				c.printError(fmt.Errorf("the end of %s is unknown: %w", dashed(tp), failed[tp]))
 				ends[tp], lag = -1, missing
 			}
 			rows = append(rows, []string{g.Group, tp.Topic, known(tp.Partition), known(at.LeaderEpoch), known(at.Offset), known(ends[tp]), lag, m.ID, m.Host, m.ClientID})

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// reset is where --reset-offsets is to take groups.
+// reset is the target of --reset-offsets.
 type reset struct {
 	c    *call
 	at   int64              // a time in milliseconds, for the flags that name one
@@ -136,7 +136,7 @@ func printReset(c *call, rows [][]string) {
 	}
 }
 
-// targets returns the new offsets of a group; none, and it says why, if the group has members or no plan.
+// targets returns a group's new offsets. If the group has members or no plan, it prints why and returns none.
 func (r *reset) targets(name string) (offsets, error) {
 	c := r.c
 	g, err := readGroup(c, name)
@@ -171,7 +171,7 @@ func (r *reset) targets(name string) (offsets, error) {
 	return r.choose(name, partitions, committed)
 }
 
-// choose returns the new offset of each partition, within what the partition has.
+// choose returns the new offset of each partition, clamped to the partition's start and end.
 func (r *reset) choose(name string, partitions []mq.TopicPartition, committed map[mq.TopicPartition]mq.CommittedOffset) (offsets, error) {
 	c := r.c
 	var timed offsets
@@ -184,7 +184,7 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed ma
 	chosen := make(offsets)
 	for _, tp := range partitions {
 		if err := cmp.Or(noTime[tp], noStart[tp], noEnd[tp]); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
-			return nil, sentencef("The partitions %q do not exist", dashed(tp))
+			return nil, scriptErrorf("The partitions %q do not exist", dashed(tp))
 		} else if err != nil {
 			return nil, fmt.Errorf("%s: %w", dashed(tp), err)
 		}

@@ -15,7 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/mqtest"
 )
 
-// shell runs commands on a cluster in memory. In a line, $B stands for the flag that names brokers and $Z for that of ZooKeeper.
+// shell runs commands on a cluster in memory. In a line, $B stands for the flag that names brokers and $Z for that of
+// ZooKeeper.
 type shell struct {
 	t *testing.T
 	*mqtest.Cluster

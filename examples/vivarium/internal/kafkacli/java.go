@@ -13,12 +13,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// This file spells errors and numbers as Java programs do.
+// This file formats errors and numbers, and parses and formats times, as Java programs do.
 
-// noJava is said of a plug-in.
+// noJava is the error text for a plug-in class.
 const noJava = "is a Java class that this program does not have"
 
-// className returns the name of one of Kafka's classes without its package, which releases have changed. Other names stay whole.
+// className returns the name of one of Kafka's classes without its package, which releases have changed. Other names
+// stay whole.
 func className(class string) string {
 	if !strings.HasPrefix(class, "kafka.") && !strings.HasPrefix(class, "org.apache.kafka.") {
 		return class
@@ -26,12 +27,12 @@ func className(class string) string {
 	return class[strings.LastIndexAny(class, ".$")+1:]
 }
 
-// sentence is an error in the words of a script.
-type sentence string
+// scriptError is an error with the exact text of Kafka's script.
+type scriptError string
 
-func (s sentence) Error() string { return string(s) }
+func (s scriptError) Error() string { return string(s) }
 
-func sentencef(format string, args ...any) error { return sentence(fmt.Sprintf(format, args...)) }
+func scriptErrorf(format string, args ...any) error { return scriptError(fmt.Sprintf(format, args...)) }
 
 // exceptions are the classes and messages that scripts print for error codes.
 var exceptions = map[mq.Error]struct{ class, message string }{
@@ -47,7 +48,7 @@ var exceptions = map[mq.Error]struct{ class, message string }{
 	mq.ErrSecurityDisabled:           {"SecurityDisabled", "Security features are disabled."},
 }
 
-// message returns the broker's words about an error, or else Java's, or else ours.
+// message returns the broker's message for err, or else the Java client's, or else ours.
 func message(err error) string {
 	if op, ok := errors.AsType[*mq.OpError](err); ok && op.Detail != "" {
 		return op.Detail
@@ -56,7 +57,7 @@ func message(err error) string {
 	return cmp.Or(exceptions[code].message, err.Error())
 }
 
-// exception is message behind the name of Java's class.
+// exception returns message(err), after the name of the Java exception if there is one.
 func exception(err error) string {
 	if code, _ := errors.AsType[mq.Error](err); exceptions[code].class != "" {
 		return "org.apache.kafka.common.errors." + exceptions[code].class + "Exception: " + message(err)

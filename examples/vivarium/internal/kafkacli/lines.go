@@ -14,8 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// scanLines reads lines that end in LF, CRLF or CR, until ctx ends. A read of standard input cannot be interrupted, so a goroutine does it,
-// which ends with its first read after stop.
+// scanLines reads lines that end in LF, CRLF or CR, until ctx ends. A read of standard input cannot be interrupted, so
+// a goroutine does the reading, and exits when its first read after stop returns.
 func scanLines(ctx context.Context, in io.Reader) (lines *bufio.Scanner, stop func()) {
 	r, w := io.Pipe()
 	go func() { w.CloseWithError(copyText(w, bufio.NewReader(in))) }()
@@ -88,12 +88,12 @@ func copyUTF16(w io.Writer, r *bufio.Reader, order binary.ByteOrder) error {
 	}
 }
 
-// lineParser makes a record of a line: headers, key and value, of which the first two are there if the properties say so.
+// lineParser parses a line into headers, key and value. The properties say whether a line has headers and a key.
 type lineParser struct {
 	keys, headers, lenient                 bool
 	afterKey, afterHeaders, afterHeaderKey []byte
 	betweenHeaders                         *regexp.Regexp
-	null                                   []byte // stands for null; nil: nothing does
+	null                                   []byte // the text that means null; nil if there is none
 }
 
 func newLineParser(s *settings) (*lineParser, error) {
@@ -111,7 +111,7 @@ func newLineParser(s *settings) (*lineParser, error) {
 	}
 	for a := range marks {
 		for b := range marks {
-			if a < b && b != "key.separator" && marks[a] == marks[b] { // the key may end as anything in the headers does
+			if a < b && b != "key.separator" && marks[a] == marks[b] { // key.separator may equal any separator of the headers
 				return nil, usagef("%s and %s are both %q", a, b, marks[a])
 			}
 		}
@@ -130,7 +130,7 @@ func (p *lineParser) orNull(b []byte) []byte {
 	return b
 }
 
-// parse fills in r, whose bytes are then those of line.
+// parse fills in r. Its key and value alias line.
 func (p *lineParser) parse(line []byte, r *mq.Record) (err error) {
 	var headers []byte
 	if p.headers {

@@ -47,7 +47,7 @@ func joinPairs(values map[string]string, separator string) string {
 // wholeMatch compiles a regular expression that has to match all of a name.
 func wholeMatch(expr string) (*regexp.Regexp, error) {
 	if _, err := regexp.Compile(expr); err != nil { // a)|(b must not get out of the parentheses
-		return nil, sentencef("%s is an invalid regex.", expr)
+		return nil, scriptErrorf("%s is an invalid regex.", expr)
 	}
 	return regexp.Compile("^(?:" + expr + ")$")
 }

@@ -22,7 +22,7 @@ var logDirsTool = &tool{
 // serversFlag is bootstrapFlag for the commands whose --broker-list has ids.
 var serversFlag = flag{bootstrapFlag.name(), bootstrapFlag.arg, bootstrapFlag.help}
 
-// listedBrokers returns the brokers of --broker-list, which have to be alive, or all that are.
+// listedBrokers returns the brokers of --broker-list, which must be alive, or without the flag all live brokers.
 func listedBrokers(c *call) (ids []int32, err error) {
 	if _, err := c.toAny(c.step(), 0); err != nil {
 		return nil, err
@@ -58,11 +58,11 @@ func logDirs(c *call) error {
 	var brokers []object
 	for _, id := range ids {
 		dirs := []object{}
-		err := ask(c, toBroker(id), &kmsg.DescribeLogDirsRequest{Version: 4}, func(r *kmsg.DescribeLogDirsResponse) error {
+		err := request(c, toBroker(id), &kmsg.DescribeLogDirsRequest{Version: 4}, func(r *kmsg.DescribeLogDirsResponse) error {
 			for _, d := range r.Dirs {
 				dirs = append(dirs, dirObject(c, d))
 			}
-			return refusal("log directories", r.ErrorCode, nil)
+			return responseError("log directories", r.ErrorCode, nil)
 		})
 		if err != nil {
 			return err

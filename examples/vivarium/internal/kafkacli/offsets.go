@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// offsets has an offset for each of some partitions.
+// offsets maps partitions to offsets.
 type offsets = map[mq.TopicPartition]int64
 
 func comparePartitions(a, b mq.TopicPartition) int {
@@ -26,7 +26,7 @@ func sortedPartitions[V any](m map[mq.TopicPartition]V) []mq.TopicPartition {
 	return slices.SortedFunc(maps.Keys(m), comparePartitions)
 }
 
-// dashed is a partition's name in Kafka.
+// dashed returns a partition's name as Kafka prints it: topic-0.
 func dashed(tp mq.TopicPartition) string { return fmt.Sprintf("%s-%d", tp.Topic, tp.Partition) }
 
 // byTopic yields topics and their partitions, both in order.
@@ -45,7 +45,7 @@ func byTopic(partitions []mq.TopicPartition) iter.Seq2[string, []int32] {
 	}
 }
 
-// Offsets with a meaning of their own, beside those of package mq.
+// The special timestamps of ListOffsets that package mq has no constants for.
 const (
 	offsetMaxTimestamp  = -3
 	offsetEarliestLocal = -4
@@ -53,13 +53,13 @@ const (
 	offsetPendingUpload = -6
 )
 
-// listOffsetsSince says which version of ListOffsets knows them. Older brokers would take them for times.
+// listOffsetsSince has the first ListOffsets version that knows each of them. Older brokers would read them as times.
 var listOffsetsSince = map[int64]int16{offsetMaxTimestamp: 7, offsetEarliestLocal: 8, offsetLatestTiered: 9, offsetPendingUpload: 11}
 
-// electionTime is how long a partition without a leader is waited for, before the others are shown without it.
+// electionTime is how long a command waits for a partition without a leader, before it shows the others.
 const electionTime = 3 * time.Second
 
-// listOffsets returns for each partition the offset at a time, which is -1 if no record is that late, or else why it cannot.
+// listOffsets returns each partition's offset at a time (-1 if no record is that late), or the partition's error.
 func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offsets, failed map[mq.TopicPartition]error) {
 	found, failed = make(offsets), make(map[mq.TopicPartition]error)
 	for began := time.Now(); ; {
@@ -82,7 +82,8 @@ func listOffsets(c *call, partitions []mq.TopicPartition, at int64) (found offse
 	}
 }
 
-// listOffsetsOfTopic asks each leader once. The last call of tell for a partition holds.
+// listOffsetsOfTopic sends one request to each leader, and passes the results to tell. A later call of tell for a
+// partition overrides an earlier one.
 func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, tell func(n int32, offset int64, err error)) {
 	info, err := c.client.DescribeTopic(c.step(), name)
 	led := make(map[int32][]kmsg.ListOffsetsRequestTopicPartition)
@@ -107,14 +108,14 @@ func listOffsetsOfTopic(c *call, name string, numbers []int32, at int64, tell fu
 			err = mq.ErrUnsupportedVersion
 		}
 		for _, p := range asked {
-			tell(p.Partition, -1, cmp.Or(err, mq.ErrProtocol)) // unless the answer has it
+			tell(p.Partition, -1, cmp.Or(err, mq.ErrProtocol)) // overridden if the response has the partition
 		}
 		if err != nil {
 			continue
 		}
 		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
 			for _, p := range t.Partitions {
-				tell(p.Partition, p.Offset, refusal(name, p.ErrorCode, nil))
+				tell(p.Partition, p.Offset, responseError(name, p.ErrorCode, nil))
 			}
 		}
 	}

@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 )
 
-// Work that has lasted progressAfter shows its progress, anew each progressEvery.
+// The progress line appears after progressAfter, and is redrawn every progressEvery.
 const (
 	progressAfter = time.Second
 	progressEvery = 250 * time.Millisecond
@@ -81,7 +81,7 @@ func (s *screen) startProgress(width int) {
 	})
 }
 
-// progress says what the line of progress shows from now on; nil removes it. Status is called by another goroutine.
+// progress sets the function that returns the progress line; nil removes the line. Another goroutine calls status.
 func (s *screen) progress(status func() string) {
 	s.take()
 	defer s.give()
@@ -90,7 +90,7 @@ func (s *screen) progress(status func() string) {
 	}
 }
 
-// doing is progress with a fixed text.
+// doing sets the progress line to a fixed text.
 func (s *screen) doing(format string, args ...any) {
 	s.progress(func() string { return fmt.Sprintf(format, args...) })
 }
@@ -149,7 +149,7 @@ func (col column) when(shown bool) column {
 // missing is a cell without a value.
 const missing = "-"
 
-// known returns a cell for a number that is negative if it is unknown.
+// known formats n for a cell. A negative n is unknown.
 func known[N int32 | int64](n N) string {
 	if n < 0 {
 		return missing
@@ -157,7 +157,7 @@ func known[N int32 | int64](n N) string {
 	return fmt.Sprint(n)
 }
 
-// table returns the titles and the rows, which have a cell for each column, hidden ones too.
+// table formats the titles and rows. Each row has a cell for every column, hidden ones included.
 func table(rows [][]string, columns ...column) string {
 	titles := make([]string, len(columns))
 	for i := range columns {

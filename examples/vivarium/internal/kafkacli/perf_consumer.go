@@ -84,7 +84,7 @@ func perfConsumerConfig(c *call, m *readMeter) (mq.ConsumerConfig, error) {
 	if _, err := formatDate(m.dateFormat, time.Now()); err != nil {
 		return mq.ConsumerConfig{}, usagef("--date-format: %v", err)
 	}
-	// The group of a file is not taken: a measurement would move the offsets of the program whose file it is.
+	// Ignore the group.id of the properties file: a measurement would move the offsets of the application that owns it.
 	c.props.set("group.id", cmp.Or(c.text("group"), fmt.Sprint("perf-consumer-", rand.Uint32())), "--group")
 	cfg, err := consumerConfig(c.props, "earliest")
 	if cfg.AutoOffsetReset = mq.ResetEarliest; c.has("from-latest") {
@@ -121,7 +121,7 @@ func perfConsumer(c *call) error {
 	if !c.has("hide-header") {
 		c.printf("%s, data.consumed.in.MB, MB.sec, data.consumed.in.nMsg, nMsg.sec, rebalance.time.ms, fetch.time.ms, fetch.MB.sec, fetch.nMsg.sec\n", titles)
 	}
-	c.progress(func() string { return share(k.done.Load(), k.limit, "records") })
+	c.progress(func() string { return progressLine(k.done.Load(), k.limit, "records") })
 	began := time.Now()
 	m.reported.since, m.unassigned = began, began
 	if err := k.run(); errors.Is(err, errIdle) {

@@ -10,8 +10,8 @@ import (
 
 const mebibyte = 1 << 20
 
-// share is a line of progress.
-func share(done, total int64, unit string) string {
+// progressLine formats a progress line.
+func progressLine(done, total int64, unit string) string {
 	return fmt.Sprintf("%d of %d %s (%.0f%%)", done, total, unit, 100*float64(done)/float64(max(total, 1)))
 }
 
@@ -24,15 +24,15 @@ func perSecond(n int64, d time.Duration) float64 {
 
 func fractionalMillis(d time.Duration) float64 { return d.Seconds() * 1000 }
 
-// tally sums up the records since a time.
+// tally accumulates the sizes and latencies of records since a point in time.
 type tally struct {
 	since          time.Time
 	records, bytes int64
-	waited, worst  float64 // milliseconds
-	byMillis       []int64 // how many records took so long, rounded
+	waited, worst  float64 // the total and the maximum latency, in milliseconds
+	byMillis       []int64 // a histogram of latencies, rounded to milliseconds
 }
 
-// latencyMillisMax is where percentiles end.
+// latencyMillisMax is the last bucket of the histogram.
 const latencyMillisMax = 1 << 20
 
 func (t *tally) add(millis float64, size int) {
@@ -75,7 +75,7 @@ func newSendMeter(c *call) *sendMeter {
 	return m
 }
 
-// add counts the record with a number, which has just been written.
+// add counts a record that has just been written. number is its position in the run.
 func (m *sendMeter) add(number int64, sent time.Time, size int) {
 	took := time.Since(sent)
 	if m.warmup > 0 && number >= m.warmup {

@@ -41,7 +41,7 @@ var perfProducerTool = &tool{
 	},
 }
 
-// source returns the key or value of the record with a number. The bytes are valid until the next call.
+// source returns the key or value of the n-th record. The bytes are valid until the next call.
 type source func(n int64) []byte
 
 func counter(of func(n int64) int64) source {
@@ -117,7 +117,7 @@ type load struct {
 	failed      atomic.Int64
 }
 
-// timedRecord is a record on its way.
+// timedRecord is a record in flight.
 type timedRecord struct {
 	mq.Record
 	number int64
@@ -164,7 +164,7 @@ func perfProducer(c *call) error {
 		return err
 	}
 	l.meter = newSendMeter(c)
-	c.progress(func() string { return share(l.meter.written.Load(), l.total, "records") })
+	c.progress(func() string { return progressLine(l.meter.written.Load(), l.total, "records") })
 	for transactional := c.props.has("transactional.id"); l.sent < l.total && err == nil; err = cmp.Or(err, c.ctx.Err()) {
 		if transactional {
 			err = l.p.Transact(c.ctx, l.fill)
@@ -178,7 +178,7 @@ func perfProducer(c *call) error {
 	}
 	l.meter.sumUp(l.failed.Load())
 	if n := l.failed.Load(); n > 0 {
-		c.complain(fmt.Errorf("%d of %d records failed", n, l.total)) // the script's status is 0 all the same
+		c.printError(fmt.Errorf("%d of %d records failed", n, l.total)) // the script's status is 0 all the same
 	}
 	return nil
 }
@@ -207,12 +207,13 @@ func (l *load) finish(r *timedRecord, err error) {
 	if err == nil {
 		l.meter.add(r.number, r.began, len(r.Value))
 	} else if l.failed.Add(1) <= failuresShown {
-		l.c.complain(err)
+		l.c.printError(err)
 	}
 	l.free.Put(r)
 }
 
-// flushRecords is after how many records a transaction waits for them, since it tells of no single one when that is written.
+// flushRecords is how many records a transaction sends between flushes. A transaction has no callback for each record,
+// so latencies are taken at a flush.
 const flushRecords = 10_000
 
 // fill sends the records of one transaction.

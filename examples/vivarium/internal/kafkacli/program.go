@@ -38,7 +38,7 @@ func Names() (names []string) {
 	return names
 }
 
-// Links makes links to this program with the names of Kafka's scripts. It replaces nothing.
+// Links creates symbolic links to this program with the names of Kafka's scripts. It overwrites nothing.
 func Links(_ context.Context, args []string, stdout, _ io.Writer) error {
 	if len(args) != 1 || strings.HasPrefix(args[0], "-") {
 		return fmt.Errorf("%w: links DIR", cmdline.ErrUsage)

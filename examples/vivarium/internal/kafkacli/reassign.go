@@ -138,7 +138,7 @@ func (m *mover) execute() error {
 		case before[tp] == nil:
 			return fmt.Errorf("there is no partition %s", dashed(tp))
 		case len(without(m.plan[tp], m.brokers)) > 0:
-			return sentencef("Unknown broker id %d", without(m.plan[tp], m.brokers)[0])
+			return scriptErrorf("Unknown broker id %d", without(m.plan[tp], m.brokers)[0])
 		case c.has("disallow-replication-factor-change") && len(m.plan[tp]) != len(m.sources(tp)):
 			return fmt.Errorf("%s would have %d replicas instead of %d", dashed(tp), len(m.plan[tp]), len(m.sources(tp)))
 		}
@@ -178,17 +178,17 @@ func (m *mover) alter(p assignment, success string) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
-	err := ask(m.c, m.c.toController, req, func(r *kmsg.AlterPartitionAssignmentsResponse) error {
-		errs := []error{refusal("reassignments", r.ErrorCode, r.ErrorMessage)}
+	err := request(m.c, m.c.toController, req, func(r *kmsg.AlterPartitionAssignmentsResponse) error {
+		errs := []error{responseError("reassignments", r.ErrorCode, r.ErrorMessage)}
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
-				errs = append(errs, refusal(fmt.Sprint(t.Topic, "-", p.Partition), p.ErrorCode, p.ErrorMessage))
+				errs = append(errs, responseError(fmt.Sprint(t.Topic, "-", p.Partition), p.ErrorCode, p.ErrorMessage))
 			}
 		}
 		return errors.Join(errs...)
 	})
 	if err == nil {
-		m.c.letSpread()
+		m.c.awaitPropagation()
 		m.c.printf(success, plural(len(names)), strings.Join(names, ","))
 	}
 	return err

@@ -20,7 +20,7 @@ type replicaName struct {
 
 func (r replicaName) String() string { return fmt.Sprint(dashed(r.TopicPartition), "-", r.broker) }
 
-// replicaDirs has a log directory for each of some replicas.
+// replicaDirs maps replicas to log directories.
 type replicaDirs map[replicaName]string
 
 func (d replicaDirs) sorted() []replicaName {
@@ -36,12 +36,13 @@ func (d replicaDirs) brokers() (ids []int32) {
 	return slices.Compact(ids)
 }
 
-// dirMoves is the part of a plan that names directories, and how things stand on its brokers.
+// dirMoves has the directories that a plan names, and the replicas' current and future directories on those brokers.
 type dirMoves struct {
 	plan, current, future replicaDirs
 }
 
-// readDirs asks the live brokers for which the plan names directories. A plan to be executed must name directories that are online.
+// readDirs describes the log directories of the live brokers for which the plan names any. With --execute, the plan's
+// directories must be online.
 func (m *mover) readDirs() error {
 	d := &m.dirs
 	d.current, d.future = replicaDirs{}, replicaDirs{}
@@ -76,7 +77,7 @@ func (m *mover) readDirs() error {
 	return nil
 }
 
-// moveDirs starts moves. It waits for brokers that have yet to hear of their new replicas.
+// moveDirs starts moves between directories. It retries while a broker does not know its new replica yet.
 func (m *mover) moveDirs(to replicaDirs) error {
 	c, began := m.c, time.Now()
 	for _, r := range to.sorted() {
@@ -122,7 +123,7 @@ func (m *mover) verifyDirs() (moving bool) {
 	return moving
 }
 
-// cancelDirs sends moving replicas to where they are, but for those that a cancelled reassignment takes from their brokers.
+// cancelDirs moves replicas back to their current directories, except those that the cancelled reassignment removes.
 func (m *mover) cancelDirs() error {
 	back := replicaDirs{}
 	for r := range m.dirs.plan {

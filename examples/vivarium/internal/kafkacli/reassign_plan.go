@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// assignment has the replicas of some partitions.
+// assignment maps partitions to their replicas.
 type assignment map[mq.TopicPartition][]int32
 
 func (p assignment) json(known replicaDirs) []byte {
@@ -26,7 +26,7 @@ func (p assignment) json(known replicaDirs) []byte {
 	return jsonOf(object{"version", 1, "partitions", all})
 }
 
-// parseReassignment also returns the directories that the text names.
+// parseReassignment parses a reassignment file into its replicas and its log directories.
 func parseReassignment(text string) (assignment, replicaDirs, error) {
 	var file struct {
 		Partitions []struct {
@@ -108,7 +108,7 @@ func (m *mover) generate() error {
 	return err
 }
 
-// spread lets the brokers lead in turn. A follower goes to the rack that has least of its partition, and there to the broker with the fewest replicas.
+// spread lets the brokers lead in turn, and places the followers with [placement.LeastLoaded].
 func spread(current assignment, brokers []int32, racks map[int32]string) (assignment, error) {
 	proposed, held, partitions := make(assignment), make(map[int32]int), sortedPartitions(current)
 	for i, tp := range partitions {

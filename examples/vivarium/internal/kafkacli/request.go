@@ -12,14 +12,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// route chooses the broker for a request, of which so many attempts have failed.
+// route chooses the broker for a request that has failed the given number of times.
 type route func(ctx context.Context, failures int) (int32, error)
 
 func toBroker(id int32) route {
 	return func(context.Context, int) (int32, error) { return id, nil }
 }
 
-// toAny takes the brokers in turn.
+// toAny is the route that tries the brokers in turn.
 func (c *call) toAny(ctx context.Context, failures int) (_ int32, err error) {
 	if failures > 0 || len(c.cluster.Brokers) == 0 {
 		if c.cluster, err = c.client.Cluster(ctx); err != nil {
@@ -37,16 +37,17 @@ func (c *call) toController(ctx context.Context, failures int) (int32, error) {
 	return c.cluster.Controller, err
 }
 
-// changes are the requests that are not sent again after their answer was lost.
-var changes = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete, kmsg.AlterPartitionAssignments}
+// nonIdempotent are the requests that are not retried after their response was lost.
+var nonIdempotent = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete, kmsg.AlterPartitionAssignments}
 
-// notNow are the codes after which nothing was done and another attempt may succeed.
-var notNow = []mq.Error{mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable}
+// retriableCodes are the error codes that mean that the broker did nothing and that a retry may succeed.
+var retriableCodes = []mq.Error{mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable}
 
 const retryPause = 50 * time.Millisecond
 
-// ask sends a request and gives the answer to read, which returns its refusal. It tries again, for one step's time, while that is safe and may help.
-func ask[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) error) error {
+// request sends a request and passes the response to read, which returns the error in it. It retries for the duration
+// of one step, as long as that is safe and may help.
+func request[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) error) error {
 	ctx := c.step()
 	for failures := 0; ; failures++ {
 		var resp kmsg.Response
@@ -59,19 +60,19 @@ func ask[R kmsg.Response](c *call, to route, req kmsg.Request, read func(R) erro
 		}
 		again := resp == nil && !errors.Is(err, mq.ErrVersion) && !errors.Is(err, mq.ErrProtocol)
 		if code, refused := errors.AsType[mq.Error](err); refused {
-			again = slices.Contains(notNow, code)
+			again = slices.Contains(retriableCodes, code)
 		}
-		if !again || errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(changes, kmsg.Key(req.Key())) || retry.Sleep(ctx, retryPause) != nil {
+		if !again || errors.Is(err, mq.ErrUnknownOutcome) && slices.Contains(nonIdempotent, kmsg.Key(req.Key())) || retry.Sleep(ctx, retryPause) != nil {
 			return err
 		}
 	}
 }
 
-// settleTime is how long a change may take to reach all brokers before a command ends without that.
+// settleTime is how long a command waits for a change to reach all brokers.
 const settleTime = 2 * time.Second
 
-// settle waits until every broker's answer to a request shows a change. Scripts count on it that their next command sees the change: a JVM
-// starts more slowly than news travel, and this program does not.
+// settle waits until every broker's response to req shows a change. Users' scripts rely on their next command seeing
+// the change: a JVM takes longer to start than metadata takes to propagate, but this program does not.
 func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 	ctx, cancel := context.WithTimeout(c.ctx, settleTime)
 	defer cancel()
@@ -88,11 +89,12 @@ func settle[R kmsg.Response](c *call, req kmsg.Request, shows func(R) bool) {
 	}
 }
 
-// letSpread takes the place of settle for passwords, permissions and quotas: no broker shows a new password, nor permissions to a user who has just lost them.
-func (c *call) letSpread() { _ = retry.Sleep(c.ctx, 200*time.Millisecond) }
+// awaitPropagation replaces settle for passwords, ACLs and quotas, which cannot be polled: no broker shows a new
+// password, or shows ACLs to a user who has just lost access.
+func (c *call) awaitPropagation() { _ = retry.Sleep(c.ctx, 200*time.Millisecond) }
 
-// refusal returns the error of a code and the broker's words about it; nil for 0.
-func refusal(subject string, code int16, message *string) error {
+// responseError returns the error for a response's code and message, or nil if the code is 0.
+func responseError(subject string, code int16, message *string) error {
 	if code == 0 {
 		return nil
 	}

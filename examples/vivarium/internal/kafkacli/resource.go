@@ -23,7 +23,8 @@ type configChange struct {
 	remove []string
 }
 
-// route leads to the broker that the resource is, since brokers do not speak for one another.
+// route returns the route to the broker that r names, because each broker serves only its own configuration. For other
+// resources it returns otherwise.
 func (r resource) route(otherwise route) route {
 	id, err := strconv.ParseInt(r.name, 10, 32)
 	if err == nil && (r.kind == kmsg.ConfigResourceTypeBroker || r.kind == kmsg.ConfigResourceTypeBrokerLogger) {
@@ -49,7 +50,7 @@ func (r resource) isOwn(e configEntry) bool {
 	return true
 }
 
-// own returns the values of such entries. Those that the broker keeps secret are taken from hidden.
+// own returns the values of the entries that were set for r. The values of sensitive entries come from hidden.
 func (r resource) own(entries []configEntry, hidden map[string]string) map[string]string {
 	values := make(map[string]string)
 	for _, e := range entries {
@@ -62,9 +63,9 @@ func (r resource) own(entries []configEntry, hidden map[string]string) map[strin
 
 // describeResource returns all configurations of a resource, in the order of their names.
 func describeResource(c *call, res resource) (entries []configEntry, _ error) {
-	err := ask(c, res.route(c.toAny), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
+	err := request(c, res.route(c.toAny), res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) (err error) {
 		for _, r := range r.Resources {
-			entries, err = r.Configs, refusal(res.name, r.ErrorCode, r.ErrorMessage)
+			entries, err = r.Configs, responseError(res.name, r.ErrorCode, r.ErrorMessage)
 		}
 		return err
 	})
@@ -81,9 +82,9 @@ func alterResource(c *call, res resource, change configChange) error {
 		one.Configs = append(one.Configs, kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: key, Value: new(change.set[key])})
 	}
 	req := &kmsg.IncrementalAlterConfigsRequest{Version: 1, Resources: []kmsg.IncrementalAlterConfigsRequestResource{one}}
-	err := ask(c, res.route(c.toController), req, func(r *kmsg.IncrementalAlterConfigsResponse) (err error) {
+	err := request(c, res.route(c.toController), req, func(r *kmsg.IncrementalAlterConfigsResponse) (err error) {
 		for _, r := range r.Resources {
-			err = cmp.Or(err, refusal(res.name, r.ErrorCode, r.ErrorMessage))
+			err = cmp.Or(err, responseError(res.name, r.ErrorCode, r.ErrorMessage))
 		}
 		return err
 	})
@@ -92,7 +93,7 @@ func alterResource(c *call, res resource, change configChange) error {
 	}
 	settle(c, res.describeRequest(), func(r *kmsg.DescribeConfigsResponse) bool {
 		if len(r.Resources) == 0 || r.Resources[0].ErrorCode != 0 {
-			return true // this broker will not tell
+			return true // polling this broker is of no use
 		}
 		return change.isIn(res.own(r.Resources[0].Configs, change.set))
 	})

@@ -30,14 +30,15 @@ func (f *flags) readText(name string) (string, error) {
 	return text, nil
 }
 
-// settings are properties from a file and from flags. Its readers return a default for a bad value and keep the first complaint in err.
+// settings are properties from a file and from flags. The accessors return a default for a bad value, and keep the
+// first error in err.
 type settings struct {
 	values map[string]string
 	places map[string]string // where each was given: file and line, or flag
 	err    error
 }
 
-// readSettings reads the file that one flag names, and over it the KEY=VALUE pairs of another.
+// readSettings reads the file that fileFlag names, and overrides it with the KEY=VALUE pairs of pairFlag.
 func (f *flags) readSettings(fileFlag, pairFlag string) (*settings, error) {
 	s := &settings{values: make(map[string]string), places: make(map[string]string)}
 	if f.has(fileFlag) {
@@ -64,7 +65,7 @@ func (s *settings) set(key, value, place string) { s.values[key], s.places[key] 
 
 func (s *settings) has(key string) bool { return s.places[key] != "" }
 
-// raw returns a value with its blanks.
+// raw returns a value without trimming it.
 func (s *settings) raw(key, otherwise string) string {
 	if !s.has(key) {
 		return otherwise
@@ -76,14 +77,14 @@ func (s *settings) text(key, otherwise string) string {
 	return strings.TrimSpace(s.raw(key, otherwise))
 }
 
-// refuse notes what is wrong with a value.
+// refuse records an error about the value of key, unless there is an earlier one.
 func (s *settings) refuse(key, why string) {
 	if s.err == nil {
 		s.err = usagef("%s: %s=%q %s", s.places[key], key, s.values[key], why)
 	}
 }
 
-// millisMax is the longest time that a setting comes to: people write the largest number for "never", which would overflow.
+// millisMax caps durations: people write the largest number for "never", which would overflow.
 const millisMax = math.MaxInt32
 
 func milliseconds(n int64) time.Duration {

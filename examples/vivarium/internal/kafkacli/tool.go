@@ -21,7 +21,8 @@ type tool struct {
 	about  string
 	flags  []flag
 	run    func(*call) error
-	// failed prints an error where the script prints it on standard output, and returns the exit status. Nil: standard error, and 1.
+	// failed prints an error on standard output, for the scripts that do so, and returns the exit status. If it is nil,
+	// errors go to standard error and the status is 1.
 	failed func(*call, error) int
 }
 
@@ -53,7 +54,7 @@ type environment struct {
 	network        mq.Network // to the brokers and ZooKeeper; nil means TCP
 }
 
-// interrupted is the exit status of a command whose context has ended, as of a JVM after SIGINT.
+// interrupted is the exit status of a command whose context has ended. A JVM exits with it after SIGINT.
 const interrupted = 130
 
 // release is the major version of Kafka whose output is printed, where releases differ.
@@ -67,10 +68,10 @@ const (
 
 var releaseNames = []string{kafka2: "2.7", kafka3: "3.9", kafka4: "4.4"}
 
-// releaseVariable chooses the release.
+// releaseVariable is the environment variable that chooses the release.
 const releaseVariable = "VIVARIUM_KAFKA_OUTPUT"
 
-// since returns what is printed from a release on, or else what was printed before it.
+// since returns now if the output is that of release r or later, and before otherwise.
 func since[T any](c *call, r release, now, before T) T {
 	if c.release >= r {
 		return now
@@ -78,7 +79,7 @@ func since[T any](c *call, r release, now, before T) T {
 	return before
 }
 
-// call is one run of a command. It belongs to the goroutine that runs it, but for its screen.
+// call is one run of a command. Only the goroutine that runs the command uses it, apart from the screen.
 type call struct {
 	*flags
 	*screen
@@ -89,12 +90,12 @@ type call struct {
 
 	props        *settings // of the client
 	client       *mq.Client
-	cluster      mq.ClusterInfo // empty: to be asked for
+	cluster      mq.ClusterInfo // cached; empty until the first request
 	zookeeper    *zk.Client
-	identified   bool               // to ZooKeeper, by a password or a certificate
-	znodesHidden bool               // the brokers' znodes are not for everybody to read
+	identified   bool               // logged in to ZooKeeper, by a password or a certificate
+	znodesHidden bool               // the brokers' znodes are not world-readable
 	timeout      time.Duration      // of one step
-	endStep      context.CancelFunc // of the last one
+	endStep      context.CancelFunc // cancels the last step
 }
 
 // exec runs the command and returns its exit status.
@@ -120,7 +121,7 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case t.failed != nil:
 		return t.failed(c, err)
 	}
-	c.complain(err)
+	c.printError(err)
 	return 1
 }
 
@@ -143,7 +144,7 @@ func (c *call) start(args []string) (err error) {
 		return nil
 	}
 	for _, word := range c.stray {
-		c.complain(fmt.Errorf("%q belongs to no flag and is ignored", word)) // by the scripts too, silently
+		c.printError(fmt.Errorf("%q belongs to no flag and is ignored", word)) // the scripts ignore it silently
 	}
 	if c.props, err = c.clientSettings(); err != nil {
 		return err
@@ -151,10 +152,10 @@ func (c *call) start(args []string) (err error) {
 	return c.tool.run(c)
 }
 
-// complain prints an error for people.
-func (c *call) complain(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
+// printError prints an error on standard error.
+func (c *call) printError(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
 
-// step returns the context for the next request and its retries, and ends that of the last one.
+// step returns the context for the next request and its retries, and cancels the previous step's.
 func (c *call) step() (ctx context.Context) {
 	c.endStep()
 	ctx, c.endStep = context.WithTimeout(c.ctx, c.timeout)

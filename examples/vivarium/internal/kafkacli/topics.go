@@ -71,7 +71,8 @@ func checkTopicsFlags(f *flags) error {
 	return cmp.Or(err, f.needs("config delete-config", "zookeeper"), f.needs("alter", "partitions"))
 }
 
-// topics reads from ZooKeeper if it is given, which works while brokers are down. Changes are always made by brokers, which check them.
+// topics reads from ZooKeeper if it is given, which works while brokers are down. Changes are always made by brokers,
+// which check them.
 func topics(c *call) error {
 	err := checkTopicsFlags(c.flags)
 	if err == nil && c.has("zookeeper") {
@@ -95,12 +96,12 @@ func topics(c *call) error {
 		listTopics(c, chosen)
 		return nil
 	case len(chosen) == 0 && !c.has("if-exists") && byTopicID(c):
-		return sentencef("TopicId '%s' does not exist as expected", c.text("topic-id"))
+		return scriptErrorf("TopicId '%s' does not exist as expected", c.text("topic-id"))
 	case len(chosen) == 0 && !c.has("if-exists") && c.text("topic") != "":
 		if c.release == kafka3 {
-			return sentencef("Topic 'Optional[%s]' does not exist as expected", c.text("topic"))
+			return scriptErrorf("Topic 'Optional[%s]' does not exist as expected", c.text("topic"))
 		}
-		return sentencef("Topic '%s' does not exist as expected", c.text("topic"))
+		return scriptErrorf("Topic '%s' does not exist as expected", c.text("topic"))
 	case len(chosen) == 0:
 		return nil
 	case c.has("describe"):
@@ -114,9 +115,9 @@ func topics(c *call) error {
 // topic is what is printed of a topic.
 type topic struct {
 	mq.TopicInfo
-	doomed  bool              // marked for deletion in ZooKeeper
-	configs map[string]string // that are not defaults
-	minISR  int
+	markedForDeletion bool              // marked for deletion in ZooKeeper
+	configs           map[string]string // only those that differ from the defaults
+	minISR            int
 }
 
 func uuidText(id [16]byte) string { return base64.RawURLEncoding.EncodeToString(id[:]) }
@@ -156,14 +157,14 @@ func allTopics(c *call) (all []*topic, _ error) {
 	names, err := c.children("/brokers/topics")
 	for _, name := range names {
 		internal := name == "__consumer_offsets" || name == "__transaction_state" || name == "__share_group_state"
-		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, doomed: slices.Contains(doomed, name)})
+		all = append(all, &topic{TopicInfo: mq.TopicInfo{Name: name, Internal: internal}, markedForDeletion: slices.Contains(doomed, name)})
 	}
 	return all, err
 }
 
 func listTopics(c *call, chosen []*topic) {
 	for _, t := range chosen {
-		if t.doomed {
+		if t.markedForDeletion {
 			c.printf("%s - marked for deletion\n", t.Name)
 		} else {
 			c.printf("%s\n", t.Name)

@@ -22,11 +22,11 @@ func parseAssignment(text string) (all [][]int32, _ error) {
 		}
 		for j, id := range ids {
 			if slices.Contains(ids[:j], id) {
-				return nil, sentencef("Partition replica lists may not contain duplicate entries: %d", id)
+				return nil, scriptErrorf("Partition replica lists may not contain duplicate entries: %d", id)
 			}
 		}
 		if all = append(all, ids); len(ids) != len(all[0]) {
-			return nil, sentencef("Partition %d has different replication factor: [%s]", i, strings.ReplaceAll(joinIDs(ids), ",", ", "))
+			return nil, scriptErrorf("Partition %d has different replication factor: [%s]", i, strings.ReplaceAll(joinIDs(ids), ",", ", "))
 		}
 	}
 	return all, nil
@@ -38,8 +38,8 @@ func topicFlags(c *call) (configs map[string]string, assignment [][]int32, err e
 	for _, pair := range c.all("config") {
 		key, value, ok := strings.Cut(pair, "=")
 		if !ok {
-			c.complain(usagef("--config %q has no =", pair))
-			return nil, nil, sentence(`requirement failed: Invalid topic config: all configs to be added must be in the format "key=val".`)
+			c.printError(usagef("--config %q has no =", pair))
+			return nil, nil, scriptError(`requirement failed: Invalid topic config: all configs to be added must be in the format "key=val".`)
 		}
 		configs[strings.TrimSpace(key)] = strings.TrimSpace(value)
 	}
@@ -60,10 +60,10 @@ func createTopic(c *call) error {
 		c.printf("WARNING: Due to limitations in metric names, topics with a period ('.') or underscore ('_') could collide. To avoid issues it is best to use either, but not both.\n")
 	}
 	if n := c.number("replication-factor", 1); n < 1 || n > math.MaxInt16 {
-		return sentence("The replication factor must be between 1 and 32767 inclusive")
+		return scriptError("The replication factor must be between 1 and 32767 inclusive")
 	}
 	if c.number("partitions", 1) < 1 {
-		return sentence("The partitions must be greater than 0")
+		return scriptError("The partitions must be greater than 0")
 	}
 	t := kmsg.CreateTopicsRequestTopic{Topic: name, NumPartitions: int32(c.number("partitions", -1)), ReplicationFactor: int16(c.number("replication-factor", -1))}
 	for i, ids := range assignment {
@@ -74,9 +74,9 @@ func createTopic(c *call) error {
 	}
 	c.doing("creating topic %s", name)
 	req := &kmsg.CreateTopicsRequest{Version: 6, Topics: []kmsg.CreateTopicsRequestTopic{t}, TimeoutMillis: c.brokerMillis()}
-	err = ask(c, c.toController, req, func(r *kmsg.CreateTopicsResponse) (err error) {
+	err = request(c, c.toController, req, func(r *kmsg.CreateTopicsResponse) (err error) {
 		for _, t := range r.Topics {
-			err = cmp.Or(err, refusal(name, t.ErrorCode, t.ErrorMessage))
+			err = cmp.Or(err, responseError(name, t.ErrorCode, t.ErrorMessage))
 		}
 		return err
 	})
@@ -94,7 +94,7 @@ func metadataRequest(name string) *kmsg.MetadataRequest {
 	return &kmsg.MetadataRequest{Version: 9, Topics: []kmsg.MetadataRequestTopic{{Topic: &name}}}
 }
 
-// settleTopic waits until the brokers show the right number of a topic's partitions with leaders.
+// settleTopic waits until right accepts each broker's count of the topic's partitions that have a leader.
 func settleTopic(c *call, name string, right func(led int) bool) {
 	settle(c, metadataRequest(name), func(r *kmsg.MetadataResponse) bool {
 		led := 0
@@ -110,7 +110,7 @@ func alterTopics(c *call, chosen []*topic) error {
 	if err != nil {
 		return err
 	}
-	var failed error // of one topic, which keeps no other from being changed
+	var failed error // the first topic that failed; the others are still changed
 	for i, t := range chosen {
 		c.doing("changing topic %d of %d", i+1, len(chosen))
 		if c.has("config", "delete-config") {
@@ -131,7 +131,7 @@ func alterTopics(c *call, chosen []*topic) error {
 func addPartitions(c *call, t *topic, assignment [][]int32) error {
 	if c.zookeeper != nil {
 		if t.Internal {
-			return sentencef("The number of partitions for the internal topic %s cannot be changed.", t.Name)
+			return scriptErrorf("The number of partitions for the internal topic %s cannot be changed.", t.Name)
 		}
 		c.printf("WARNING: If partitions are increased for a topic that has a key, the partition logic or ordering of the messages will be affected\n")
 	}
@@ -143,9 +143,9 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 		more.Assignment = append(more.Assignment, kmsg.CreatePartitionsRequestTopicAssignment{Replicas: ids})
 	}
 	req := &kmsg.CreatePartitionsRequest{Version: 3, Topics: []kmsg.CreatePartitionsRequestTopic{more}, TimeoutMillis: c.brokerMillis()}
-	err := ask(c, c.toController, req, func(r *kmsg.CreatePartitionsResponse) (err error) {
+	err := request(c, c.toController, req, func(r *kmsg.CreatePartitionsResponse) (err error) {
 		for _, t := range r.Topics {
-			err = cmp.Or(err, refusal(t.Topic, t.ErrorCode, t.ErrorMessage))
+			err = cmp.Or(err, responseError(t.Topic, t.ErrorCode, t.ErrorMessage))
 		}
 		return err
 	})
@@ -162,7 +162,7 @@ func addPartitions(c *call, t *topic, assignment [][]int32) error {
 func deleteTopics(c *call, chosen []*topic) (failed error) {
 	for i, t := range chosen {
 		if t.Internal && c.zookeeper != nil {
-			return sentencef("Topic %s is a kafka internal topic and is not allowed to be marked for deletion.", t.Name)
+			return scriptErrorf("Topic %s is a kafka internal topic and is not allowed to be marked for deletion.", t.Name)
 		}
 		c.doing("deleting topic %d of %d", i+1, len(chosen))
 		if err := c.client.DeleteTopics(c.step(), t.Name); err != nil {

@@ -17,7 +17,7 @@ type reassignment struct{ adding, removing []int32 }
 
 func describeTopics(c *call, chosen []*topic) error {
 	moving, err := reassignments(c)
-	if unlessUntold(err) != nil {
+	if ignoreUnsupported(err) != nil {
 		return err
 	}
 	complete := readTopicConfigs
@@ -85,26 +85,27 @@ func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
 		return nil, nil
 	}
 	moving := make(map[mq.TopicPartition]reassignment)
-	err := ask(c, c.toController, &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: c.brokerMillis()}, func(r *kmsg.ListPartitionReassignmentsResponse) error {
+	err := request(c, c.toController, &kmsg.ListPartitionReassignmentsRequest{TimeoutMillis: c.brokerMillis()}, func(r *kmsg.ListPartitionReassignmentsResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				moving[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = reassignment{p.AddingReplicas, p.RemovingReplicas}
 			}
 		}
-		return refusal("reassignments", r.ErrorCode, r.ErrorMessage)
+		return responseError("reassignments", r.ErrorCode, r.ErrorMessage)
 	})
 	return moving, err
 }
 
-// unlessUntold drops the error of a broker that does not know a request, or does not answer it to this user.
-func unlessUntold(err error) error {
+// ignoreUnsupported drops the error of a broker that does not support a request, or does not authorize this user for
+// it.
+func ignoreUnsupported(err error) error {
 	if errors.Is(err, mq.ErrVersion) || errors.Is(err, mq.ErrUnsupportedVersion) || errors.Is(err, mq.ErrClusterAuthorizationFailed) {
 		return nil
 	}
 	return err
 }
 
-// eligibleLeaders returns for each partition the columns about replicas that may lead though they are not in sync (KIP-966).
+// eligibleLeaders returns each partition's columns Elr and LastKnownElr, the eligible leader replicas of KIP-966.
 func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
 	if c.release == kafka2 {
 		return nil, nil
@@ -118,7 +119,7 @@ func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
 		ResponsePartitionLimit: int32(c.number("partition-size-limit-per-response", 2000)),
 	}
 	for more := !byTopicID(c); more; {
-		err := ask(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
+		err := request(c, c.toAny, req, func(r *kmsg.DescribeTopicPartitionsResponse) error {
 			for _, t := range r.Topics {
 				for _, p := range t.Partitions {
 					columns[p.Partition] = fmt.Sprintf("\tElr: %s\tLastKnownElr: %s", joinIDs(p.EligibleLeaderReplicas), joinIDs(p.LastKnownELR))
@@ -130,7 +131,7 @@ func eligibleLeaders(c *call, t *topic) (map[int32]string, error) {
 			return nil
 		})
 		if err != nil {
-			return columns, unlessUntold(err)
+			return columns, ignoreUnsupported(err)
 		}
 	}
 	return columns, nil
@@ -144,7 +145,7 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 	if t.ID != [16]byte{} && c.release > kafka2 {
 		id = "\tTopicId: " + uuidText(t.ID)
 	}
-	if t.doomed {
+	if t.markedForDeletion {
 		doomed = "\tMarkedForDeletion: true"
 	}
 	if !c.has(troubleFlags...) && (len(t.configs) > 0 || !c.has("topics-with-overrides")) {

@@ -22,7 +22,7 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	}
 	if file := c.javaOption(cmdline.JAASOption); file != "" && c.javaOption("zookeeper.sasl.client") != "false" {
 		if cfg.SASL, err = zk.SASLLoginFromJAAS(file, cmp.Or(c.javaOption("zookeeper.sasl.clientconfig"), "Client")); err != nil {
-			c.complain(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
+			c.printError(fmt.Errorf("not logging in to ZooKeeper: %w", err)) // the file may be for the brokers alone
 		}
 	}
 	c.identified = cfg.SASL != nil || cfg.TLS != nil && (len(cfg.TLS.Certificates) > 0 || cfg.TLS.GetClientCertificate != nil)
@@ -35,7 +35,7 @@ func (c *call) connectZookeeper(servers string) (err error) {
 	}
 	list, _, err := c.zookeeper.ACL(c.step(), "/brokers")
 	c.znodesHidden = err == nil && !slices.ContainsFunc(list, func(a zk.ACL) bool { return a.ID.Scheme == "world" })
-	return nil // what matters about an error shows at the command's own znodes
+	return nil // an error that matters recurs at the command's own znodes
 }
 
 func (c *call) javaOption(name string) string { return cmdline.JavaOption(c.env.getenv, name) }
@@ -104,14 +104,15 @@ func (c *call) registeredAddrs() (addrs []string, _ error) {
 	return addrs, nil
 }
 
-// announcement is the sequential znode that tells Apache's brokers of a change.
-type announcement struct {
+// changeNotification is the sequential znode that notifies brokers of a change.
+type changeNotification struct {
 	prefix string
 	data   []byte
 }
 
-// updateZnode has edit change a znode's value, and announces that in the same write. It begins again if another writer was faster.
-func updateZnode[V any](c *call, path string, news announcement, edit func(*V) (keep bool, _ error)) error {
+// updateZnode changes a znode's value with edit, and creates the notification in the same multi. It starts over after a
+// conflict with another writer.
+func updateZnode[V any](c *call, path string, news changeNotification, edit func(*V) (keep bool, _ error)) error {
 	for {
 		var v V
 		version, err := c.readZnode(path, &v)
@@ -157,8 +158,8 @@ func (c *call) makeParents(path string) error {
 	return nil
 }
 
-// znodeACL is what Kafka's tools give a new znode: with an identity only they may change it, and only they may read passwords. The znodes of
-// closed nodes are all hidden, and so is a new one there.
+// znodeACL returns the ACL that Kafka's tools give a new znode: after a login only that identity may change the znode,
+// or read passwords. If the cluster's znodes are not world-readable, neither is the new one.
 func (c *call) znodeACL(path string) []zk.ACL {
 	switch {
 	case !c.identified:

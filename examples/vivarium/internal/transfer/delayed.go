@@ -16,20 +16,20 @@ import (
 )
 
 const (
-	// followHorizon is how soon a message may be due for Config.Follow to leave it to the source. It then arrives as
-	// a record, in the source's order.
+	// followHorizon is the time within which Config.Follow leaves a due message to the source. The message then arrives
+	// as a record, in the source's order.
 	followHorizon = 10 * time.Second
-	// scanShare is the inverse of the share of its time in which Config.Follow reads delayed messages.
+	// Config.Follow spends 1/scanShare of its time reading delayed messages.
 	scanShare = 10
 	// handoverChunk is how many messages go into one entry of the journal.
 	handoverChunk = 1000
-	// delayedBatchBytes has room for the largest delayed message.
+	// delayedBatchBytes is enough for the largest delayed message.
 	delayedBatchBytes = 1<<20 + 4<<10
 )
 
 // delays is what a run knows of the two clusters' delayed messages.
 type delays struct {
-	// noDelays says that the target has no such thing.
+	// noDelays is set if the target does not support delayed messages.
 	noDelays bool
 	adopted  map[string]bool // the topics whose waiting messages in the target have been looked at
 	scanAt   time.Time       // when Config.Follow next reads those of the source
@@ -64,8 +64,8 @@ func (c *copier) waitingInTarget(ctx context.Context, topics func(string) bool) 
 	return waiting, nil
 }
 
-// adopt brings the ledger into line with what waits in the target, once for each topic: an earlier run may have ended
-// amid a handover, or have had another state.
+// adopt reconciles the ledger with the messages that wait in the target, once for each topic: an earlier run may have
+// ended during a handover, or have used another state directory.
 func (c *copier) adopt(ctx context.Context) error {
 	ledger := &c.journal.ledger
 	fresh := func(topic string) bool { return c.prepared(topic) && !c.adopted[topic] }
@@ -108,7 +108,7 @@ func (c *copier) adopt(ctx context.Context) error {
 	return c.journal.write(nil)
 }
 
-// awaitLateHandovers waits until the last writes of an earlier run have arrived that are going to.
+// awaitLateHandovers waits until no write of an earlier run can still arrive.
 func (c *copier) awaitLateHandovers(ctx context.Context) error {
 	c.begin("waiting for the delayed messages of an earlier run")
 	for complete := false; !complete; {
@@ -259,7 +259,7 @@ func (c *copier) handOver(messages []*mq.DelayedMessage) error {
 	return cmp.Or(err, c.journal.write(nil))
 }
 
-// refusal returns the code by which a cluster has refused something for good; nil if err is none of those.
+// refusal returns the error code in err if it is a permanent rejection, and nil otherwise.
 func refusal(err error) error {
 	for _, code := range []error{
 		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidConfig,
@@ -324,8 +324,8 @@ func (c *copier) verifyDelayed(ctx context.Context) (waiting map[string]*mq.Dela
 // dueSlack is how much later than in the source a message may be due in the target.
 const dueSlack = time.Minute
 
-// verifyHandovers checks that the target has each message that was handed over: it waited before the target's records
-// were read, or is among those. waiting is nil if the target does not tell.
+// verifyHandovers checks that the target has each message that was handed over: either it was waiting before the
+// target's records were read, or it is among them. waiting is nil if the target denies reading delayed messages.
 func (c *copier) verifyHandovers(waiting map[string]*mq.DelayedMessage) (errs []error) {
 	c.journal.ledger.align(waiting)
 	wrong := map[string]int{}

@@ -25,8 +25,8 @@ type queue struct {
 	priorities shareStates
 }
 
-// vitalQueueSettings decide which messages a queue gives up. The target gets them also where the source has them from
-// its brokers.
+// vitalQueueSettings decide which messages a queue dead-letters. The target gets them even if the source has them as
+// broker defaults.
 var vitalQueueSettings = []string{"share.delivery.count.limit"}
 
 // letterKeys are the settings that name a queue's topic of dead letters.
@@ -37,7 +37,7 @@ var priorityTopic = regexp.MustCompile(`^(.+)\.priority\d+$`)
 
 func ownOfGroup(e mq.ConfigEntry) bool { return e.Source == "DYNAMIC_GROUP" }
 
-// off says whether the value of a setting of ours asks for nothing that Apache Kafka lacks.
+// off reports whether value turns one of our own settings off, so that a target without the setting loses nothing.
 func off(value string) bool { return value == "" || value == "0" || sameValue(value, "false") }
 
 // leaveQueue notes a part of a queue as left behind if a cluster has refused it, and returns any other error.
@@ -181,7 +181,7 @@ func (c *copier) stateChanges(ctx context.Context, q *queue) (want, has shareSta
 	return want, has, equal, nil
 }
 
-// leaveDetails counts what a target loses that takes only the start offset.
+// leaveDetails counts what is lost with a target that accepts only the start offset.
 func (c *copier) leaveDetails(q *queue, s mq.ShareState) {
 	const why = "the target takes only the offset of the first unfinished message"
 	if n := finished(s) - s.Start; n > 0 {
@@ -224,7 +224,7 @@ func (c *copier) copyQueue(ctx context.Context, q *queue) error {
 	changes, err := c.settingChanges(ctx, q)
 	if used && len(changes) > 0 {
 		c.left.add(Queues, int64(len(changes)), fmt.Sprintf("%s of queue %q", partSettings, q.name), "it is in use in the target")
-	} else if len(changes) > 0 && c.Target.AlterGroupConfigs(ctx, q.name, changes...) != nil { // together, as some bound others
+	} else if len(changes) > 0 && c.Target.AlterGroupConfigs(ctx, q.name, changes...) != nil { // tried together first, since some settings bound others
 		for _, change := range changes {
 			err = errors.Join(err, c.leaveQueue(q, 1, "setting "+change.Name, "target", c.Target.AlterGroupConfigs(ctx, q.name, change)))
 		}

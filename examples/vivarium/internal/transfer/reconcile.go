@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// noteDeliveries reconciles the partitions for which the target has not been seen to deliver certain handovers.
+// noteDeliveries reconciles the partitions that have a handover that passes test and that the target has not been seen
+// to deliver.
 func (c *copier) noteDeliveries(ctx context.Context, test func(*handover) bool) error {
 	var partitions []*partition
 	seen := map[mq.TopicPartition]bool{}
@@ -60,8 +61,8 @@ func (c *copier) reconcileAll(ctx context.Context, partitions []*partition) (err
 	return c.journal.write(entries)
 }
 
-// reconcile reads the target's partition from p.sure on, where the planned records and the target's deliveries of
-// delayed messages may lie in any mixture, and corrects the map. Planned records that have not arrived leave it.
+// reconcile reads the target's partition from p.sure on, where planned records and the target's deliveries of delayed
+// messages may be interleaved, and corrects the offset map. It removes planned records that never arrived from the map.
 func (c *copier) reconcile(ctx context.Context, p *partition, available, has span) error {
 	ledger := &c.journal.ledger
 	var planned []int64 // offsets of the source
@@ -89,7 +90,7 @@ func (c *copier) reconcile(ctx context.Context, p *partition, available, has spa
 		}
 		comparable := copied != nil && original != nil // else a side has removed the record
 		equal := comparable && difference(original, copied) == ""
-		if equal && len(ledger.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the very timestamp
+		if equal && len(ledger.of(p.TopicPartition).target.awaited[digestOf(copied)]) > 0 { // a delivery may have the same timestamp
 			delivery, err := c.writtenByBroker(ctx, copied)
 			if err != nil {
 				return inTarget(err)

@@ -14,17 +14,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// vital settings decide which records a topic takes and keeps. The target gets them also where the source has them from its brokers.
+// vital settings decide which records a topic accepts and retains. The target's topic gets them even if the source's
+// has them as broker defaults.
 var vital = []string{
 	"cleanup.policy", "delete.retention.ms", "max.message.bytes", "message.timestamp.type", "min.compaction.lag.ms", "retention.bytes", "retention.ms",
 }
 
-// local settings are about the source's own brokers.
+// local settings concern only the source's brokers, and are not copied.
 var local = []string{"follower.replication.throttled.replicas", "leader.replication.throttled.replicas", "message.format.version", "remote.storage.enable"}
 
 var unbounded = strconv.FormatInt(math.MaxInt64, 10)
 
-// lenient settings hold while records are copied, so that the target takes them with the timestamps that they have.
+// lenient settings apply while records are copied, so that the target accepts their original timestamps.
 var lenient = map[string]string{
 	"message.timestamp.type":              "CreateTime",
 	"message.timestamp.difference.max.ms": unbounded,
@@ -37,9 +38,9 @@ const batchBytesMax = 1_000_000
 
 // settings are those of a topic.
 type settings struct {
-	want       map[string]string         // what the target's topic is to say itself
+	want       map[string]string         // the overrides that the target's topic should have
 	has        map[string]mq.ConfigEntry // in the target
-	restore    []mq.ConfigChange         // ends the lenient ones
+	restore    []mq.ConfigChange         // undoes the lenient settings
 	compacted  bool
 	batchBytes int
 }
@@ -89,7 +90,7 @@ func (c *copier) readSettings(ctx context.Context, target mq.TopicInfo) (s setti
 	return s, nil
 }
 
-// leaveSetting notes a setting as left behind, once however often its topic is prepared.
+// leaveSetting records a setting as left behind, only once even if its topic is prepared again.
 func (c *copier) leaveSetting(topic, name, why string) {
 	c.left[Left{Kind: Settings, What: fmt.Sprintf("setting %s of topic %s", name, topic), Why: why}] = 1
 }
@@ -103,7 +104,7 @@ func (c *copier) applySettings(ctx context.Context, t *topic) error {
 		if !wanted && own(there) && there.Value != value {
 			after, wanted = there.Value, true
 		}
-		if wanted && after != value || !wanted && known && (there.Value != value || own(there)) { // its own: left by a run that was killed
+		if wanted && after != value || !wanted && known && (there.Value != value || own(there)) { // an override is left from a run that was killed
 			during[name] = value
 			t.restore = append(t.restore, mq.ConfigChange{Name: name, Value: after, Delete: !wanted})
 		}
@@ -145,7 +146,7 @@ func (c *copier) alter(ctx context.Context, t *topic, change mq.ConfigChange) er
 	return err
 }
 
-// sameValue reports whether two spellings mean the same: Apache Kafka shows a value as it has parsed it.
+// sameValue reports whether two values are equal apart from formatting: Apache Kafka shows a value as it has parsed it.
 func sameValue(a, b string) bool {
 	x, errX := strconv.ParseFloat(a, 64)
 	y, errY := strconv.ParseFloat(b, 64)

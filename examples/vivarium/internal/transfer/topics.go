@@ -16,23 +16,24 @@ import (
 )
 
 const (
-	// settleTime is what brokers get to finish something of which no request tells: the last write of a killed copier, a new setting.
+	// settleTime is how long brokers get for what cannot be polled: the last write of a killed copier, or applying a
+	// new setting.
 	settleTime = time.Second
-	// retryPause lies between two looks at a change that has not reached a broker yet.
+	// retryPause is the time between polls for a change that has not reached a broker yet.
 	retryPause = 20 * time.Millisecond
 )
 
-// startOver ends the errors after which a topic's copy cannot go on.
+// startOver is the advice at the end of errors after which a topic's copy cannot continue.
 const startOver = "to copy the topic anew, delete it in the target"
 
-// topic is a topic that this run has met.
+// topic is a topic that this run has prepared.
 type topic struct {
 	mq.TopicInfo // in the source
 	settings
 	letterSources map[string]bool // of the dead letters that were copied
 }
 
-// span is the offsets from one up to, and without, another.
+// span is the half-open range of offsets [from, to).
 type span struct{ from, to int64 }
 
 // chosen lists the source's topics that are to be copied.
@@ -49,7 +50,8 @@ func (c *copier) chosen(ctx context.Context) ([]mq.TopicInfo, error) {
 	return all, nil
 }
 
-// extents returns the offsets that each partition of a topic holds. It waits for partitions that are new, or lack a leader.
+// extents returns the offsets that each partition of a topic holds. It waits for partitions that are new, or lack a
+// leader.
 func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, error) {
 	for {
 		starts, err := cluster.ListOffsets(ctx, t.Name, mq.OffsetEarliest)
@@ -73,7 +75,7 @@ func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, e
 	}
 }
 
-// onceKnown asks until a topic that was just created has reached the broker that answers.
+// onceKnown retries ask until the broker that responds knows a topic that was just created.
 func onceKnown[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	for {
 		answer, err := ask()
@@ -83,7 +85,7 @@ func onceKnown[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	}
 }
 
-// prepare gives the target a topic like the source's, and finds out where each partition goes on.
+// prepare creates or extends the target's topic, and finds where the copy of each partition resumes.
 func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	known := c.topics[source.Name]
 	if known != nil && known.ID == source.ID && len(known.Partitions) >= len(source.Partitions) {
@@ -98,7 +100,7 @@ func (c *copier) prepare(ctx context.Context, source mq.TopicInfo) error {
 	if t.settings, err = c.readSettings(ctx, target); err != nil {
 		return err
 	}
-	if err := c.resume(ctx, t, target); err != nil { // before a topic is changed that may turn out to be another's
+	if err := c.resume(ctx, t, target); err != nil { // first, so that somebody else's topic is never changed
 		return err
 	}
 	if len(target.Partitions) < len(source.Partitions) {
@@ -131,8 +133,8 @@ func (c *copier) ensureTopic(ctx context.Context, source mq.TopicInfo) (mq.Topic
 	return target, err
 }
 
-// create asks for a topic. The caller looks whether it is there, and asks again: Apache Kafka on ZooKeeper also says that a topic exists
-// while it is being deleted.
+// create requests a topic. The caller checks that it exists, and otherwise calls again: Apache Kafka on ZooKeeper also
+// reports that a topic exists while it is being deleted.
 func (c *copier) create(ctx context.Context, source mq.TopicInfo) error {
 	has := len(source.Partitions[0].Replicas)
 	if c.Replicas == 0 && has > c.brokers {
@@ -153,7 +155,7 @@ func idOf(t mq.TopicInfo) string {
 	return base64.RawURLEncoding.EncodeToString(t.ID[:])
 }
 
-// replaced reports whether a topic is known to be another one than that of an id.
+// replaced reports whether t is known to have an id other than id.
 func replaced(id string, t mq.TopicInfo) bool { return id != "" && idOf(t) != "" && id != idOf(t) }
 
 // resume brings the journal into line with what the target's partitions hold.
@@ -206,7 +208,7 @@ func (c *copier) resume(ctx context.Context, t *topic, target mq.TopicInfo) erro
 	return c.journal.write(entries)
 }
 
-// settled returns what the target's partitions hold once the writes of an earlier run have arrived that are going to.
+// settled returns the offsets of the target's partitions, once no write of an earlier run can still arrive.
 func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, error) {
 	for waited := false; ; waited = true {
 		held, err := onceKnown(ctx, func() ([]span, error) { return extents(ctx, c.Target, target) })
@@ -229,8 +231,8 @@ func (c *copier) settled(ctx context.Context, target mq.TopicInfo) ([]span, erro
 	}
 }
 
-// logEndsAt reports whether the target's leader is known to have nothing from an offset on. It asks as a replica does, since clients are
-// not told of records that wait for a follower.
+// logEndsAt reports whether the log of the target's leader is known to end at offset. It asks as a replica does, since
+// clients see only the high watermark.
 func (c *copier) logEndsAt(ctx context.Context, tp mq.TopicPartition, offset int64) bool {
 	t, err := c.Target.DescribeTopic(ctx, tp.Topic)
 	if err != nil || int(tp.Partition) >= len(t.Partitions) || t.Partitions[tp.Partition].Leader < 0 {

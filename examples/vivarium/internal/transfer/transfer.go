@@ -23,16 +23,17 @@ type Config struct {
 	FS  vfs.FS
 	// Topics and Groups choose by name. Internal topics are never copied.
 	Topics, Groups func(name string) bool
-	// Replicas of the topics that are created. 0: as many as in the source, or as the target has brokers.
+	// Replicas is the replication factor of new topics. 0 means the source's, limited to the target's number of
+	// brokers.
 	Replicas    int
 	Compression mq.Compression
-	// Follow has Copy go on with new records, topics and positions until its context ends.
+	// Follow makes Copy keep copying new records, topics and positions until its context ends.
 	Follow bool
 	// Accept are the kinds of data that Verify allows to be left behind.
 	Accept []Kind
-	// Timeout is how long nothing may advance.
+	// Timeout is how long a copy may go without progress.
 	Timeout time.Duration
-	// Progress is told how many offsets are done, of how many.
+	// Progress is called with the numbers of offsets that are done and in total.
 	Progress func(done, total int64)
 	Logger   *slog.Logger
 }
@@ -41,15 +42,16 @@ type Config struct {
 type Summary struct {
 	Topics, Partitions, Positions int
 	Records                       int64
-	// Of Verify: Removed are the copied records that a side has removed since, Behind the offsets of the source that are left to copy.
+	// Verify sets Removed, the copied records that either cluster has since removed, and Behind, the source's offsets
+	// that are still to be copied.
 	Removed, Behind int64
 	// Delayed counts the messages that were handed over, or that wait in the target; Queues the partitions of queues.
 	Delayed, Queues int
-	// Left is what the target lacks. Of Copy it has the records of this call only.
+	// Left is what the target lacks. After Copy it covers only the records of that call.
 	Left []Left
 }
 
-// followPause lies between two rounds of Config.Follow.
+// followPause is the time between two rounds of Config.Follow.
 const followPause = 500 * time.Millisecond
 
 // copier is one call of Copy or Verify. One goroutine owns it.
@@ -62,7 +64,7 @@ type copier struct {
 	committed map[position]int64   // what this run has committed in the target
 	queued    map[position]int64   // the same for queues: the finished offsets
 	left      leftovers
-	readOnly  bool // it verifies
+	readOnly  bool // set by Verify
 	delays
 	warned  map[string]bool
 	brokers int  // of the target
@@ -70,16 +72,17 @@ type copier struct {
 	// done of total offsets have been read.
 	done, total int64
 
-	// patience ends when nothing has advanced for Timeout, and not with the caller's context: what was begun is completed under it.
+	// patience is a context that ends after Timeout without progress, but not with the caller's context. Work that has
+	// begun is completed under it.
 	patience context.Context
 	watchdog *time.Timer
-	step     atomic.Value // a string: what is waited for
+	step     atomic.Value // a string that names the current step
 }
 
-// Copy copies the records and delayed messages that the source has when it is called, and then the progress that its groups and queues had.
-// It goes on where an earlier call with the same
-// Dir has ended, however that came about. Nothing else may write to the target's topics until the last call has returned.
-// When ctx ends, Copy completes what it has sent and returns without an error.
+// Copy copies the records and delayed messages that the source has when it is called, and then the progress that its
+// groups and queues had. It resumes where an earlier call with the same Dir ended, for whatever reason. Nothing else
+// may write to the target's topics until the last call has returned. When ctx ends, Copy completes what it has sent and
+// returns no error.
 func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	return with(ctx, cfg, false, func(ctx context.Context, c *copier) error {
 		err := c.countSecurity(ctx)
@@ -101,7 +104,7 @@ func Copy(ctx context.Context, cfg Config) (Summary, error) {
 	})
 }
 
-// with runs fn with a copier, and a context that also ends with its patience.
+// with runs fn with a new copier, and with a context that also ends after Timeout without progress.
 func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Context, *copier) error) (Summary, error) {
 	c := &copier{
 		Config: cfg, topics: map[string]*topic{}, producers: map[int]*mq.Producer{}, committed: map[position]int64{}, queued: map[position]int64{},
@@ -128,7 +131,7 @@ func with(ctx context.Context, cfg Config, readOnly bool, fn func(context.Contex
 	return c.sum, err
 }
 
-// begin notes that the copy has advanced to another step.
+// begin names the next step, and resets the timeout.
 func (c *copier) begin(format string, args ...any) {
 	c.step.Store(fmt.Sprintf(format, args...))
 	c.watchdog.Reset(c.Timeout)
@@ -153,7 +156,8 @@ func (c *copier) open(ctx context.Context) error {
 	return nil
 }
 
-// round copies up to the source's present end. Positions are read before the ends, so that their records are copied when they are set.
+// round copies up to the source's present end. Positions are read before the ends, so that their records are copied
+// when they are set.
 func (c *copier) round(ctx context.Context) error {
 	chosen, err := c.chosen(ctx)
 	if err != nil {

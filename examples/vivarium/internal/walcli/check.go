@@ -16,14 +16,14 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// dataCheck is one run of wal check. It descends into directories, has each kind of data checked by its owner, and
-// names every file that nobody has read.
+// dataCheck is one run of wal check. It descends into directories, has the package that wrote each kind of data check
+// it, and lists the files that no check has read.
 type dataCheck struct {
 	ctx     context.Context
 	out     io.Writer
 	read    map[string]bool // paths that were checked, with all below them
 	entered map[string]bool // directories by their real paths, against cycles of symbolic links
-	// logDirs are the directories that may be the dataLogDir of a ZooKeeper server, by the text of their myid.
+	// logDirs has the candidates for a ZooKeeper server's dataLogDir, keyed by the contents of their myid.
 	logDirs map[string][]string
 
 	whole, unread int
@@ -81,7 +81,7 @@ func (c *dataCheck) checkPath(path string) {
 
 var errNoLog = errors.New("it is no log, and holds none")
 
-// hasRead says whether anything at or below a path was checked.
+// hasRead reports whether anything at or below path was checked.
 func (c *dataCheck) hasRead(path string) bool {
 	for name := range c.read {
 		if rel, err := filepath.Rel(path, name); err == nil && filepath.IsLocal(rel) {
@@ -91,7 +91,7 @@ func (c *dataCheck) hasRead(path string) bool {
 	return false
 }
 
-// descend checks a directory and what is below it. owned says that a broker's data directory above it was checked.
+// descend checks a directory and everything below it. owned is set below a broker's data directory that was checked.
 func (c *dataCheck) descend(dir string, owned bool) {
 	real, err := filepath.EvalSymlinks(dir)
 	if c.ctx.Err() != nil || err == nil && c.entered[real] {
@@ -115,12 +115,12 @@ func (c *dataCheck) descend(dir string, owned bool) {
 	case isServerDir(dir):
 		zk.CheckDataDir(dir, c.logDirOf(dir), c.checked)
 	}
-	if !c.read[dir] || log { // else it could not be read, which has been said
+	if !c.read[dir] || log { // otherwise dir was unreadable, which has been reported
 		c.rest(dir, entries, owned, log)
 	}
 }
 
-// rest descends into the subdirectories of dir, and names the files that were not read. A log's report names its own.
+// rest descends into the subdirectories of dir, and lists the files that were not read. A log's report lists its own.
 func (c *dataCheck) rest(dir string, entries []fs.DirEntry, owned, log bool) {
 	var unread []string
 	for _, e := range entries {
@@ -152,14 +152,14 @@ func hasFile(dir string, named func(name string) bool) bool {
 	return slices.ContainsFunc(entries, func(e fs.DirEntry) bool { return !e.IsDir() && named(e.Name()) })
 }
 
-// isLog says whether a directory has files of package wal. Other stores have a LOCK too, so that counts only alone.
+// isLog reports whether dir has files of package wal. Other stores have a LOCK too, so LOCK counts only by itself.
 func isLog(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "MANIFEST" || filepath.Ext(name) == ".seg" }) ||
 		hasFile(dir, func(name string) bool { return name == "LOCK" }) &&
 			!hasFile(dir, func(name string) bool { return name != "LOCK" && name != "MANIFEST.tmp" })
 }
 
-// isServerDir says whether a directory is the dataDir of a ZooKeeper server of ours.
+// isServerDir reports whether dir is the dataDir of one of our ZooKeeper servers.
 func isServerDir(dir string) bool {
 	return hasFile(dir, func(name string) bool { return name == "myid" }) &&
 		hasFile(dir, func(name string) bool { return name == "epochs" || strings.HasPrefix(name, "base.") })
@@ -170,7 +170,7 @@ func serverID(dir string) string {
 	return strings.TrimSpace(string(id))
 }
 
-// findLogDirs notes the directories at and below a path that have a server's id and log, and not its other files.
+// findLogDirs records the directories at and below path that have a server's myid and log, but not its other files.
 func (c *dataCheck) findLogDirs(path string) {
 	_ = filepath.WalkDir(path+string(filepath.Separator), func(name string, e fs.DirEntry, err error) error { // descend reports errors
 		if dir := filepath.Dir(name); err == nil && e.Name() == "myid" && !isServerDir(dir) && isLog(filepath.Join(dir, "log")) {

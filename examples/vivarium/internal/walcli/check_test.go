@@ -47,7 +47,7 @@ func oneMatch(t *testing.T, pattern string) string {
 	return names[0]
 }
 
-// flip flips a bit in the first place where a file has some text, and returns what mends the file.
+// flip flips a bit where the file first has text, and returns a function that repairs the file.
 func flip(t *testing.T, name, text string) (mend func()) {
 	b, err := os.ReadFile(name)
 	require.NoError(t, err)

@@ -15,8 +15,8 @@ import (
 // dumpBytesMax is how much of a payload wal dump shows.
 const dumpBytesMax = 64
 
-// Run looks at data that no process has open: check says whether the logs and data directories below some paths
-// are whole, dump prints the records of one log.
+// Run inspects data that no process has open. "check" verifies the logs and data directories below some paths, and
+// "dump" prints the records of one log.
 func Run(ctx context.Context, args []string, stdout, _ io.Writer) error {
 	if len(args) >= 2 && args[0] == "check" {
 		return checkData(ctx, args[1:], stdout)

@@ -24,8 +24,7 @@ const (
 	errUnknown cmdline.ExitCode = 127 // no such command; zkCli and Unix shells use this code
 )
 
-// Shell is zkCli: it reads commands from its arguments, from a terminal, or from
-// standard input.
+// Shell runs zkCli's commands, from its arguments, a terminal or standard input.
 func Shell(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return runCLI(ctx, args, os.Stdin, stdout, stderr)
 }
@@ -53,7 +52,7 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS,
 	}
 	defer func() {
-		sh.silent.Store(true) // only quit and close tell of the end
+		sh.silent.Store(true) // only quit and close print the Closed event
 		sh.close()
 	}()
 	if file, ok := stdin.(*os.File); ok && len(rest) == 0 && term.IsTerminal(int(file.Fd())) {
@@ -104,13 +103,13 @@ func firstCommand(args []string) int {
 	return min(i, len(args))
 }
 
-// read runs the commands of a stream, a line each, until it ends or says quit. The
-// error is that of the last command before quit.
+// read runs the commands of in, one a line, until the input ends or has quit. It returns the error of the last command
+// before that.
 func (sh *shell) read(in io.Reader) error {
 	texts, ended := make(chan string), make(chan error, 1)
 	done := make(chan struct{})
 	defer close(done)
-	go func() { // it may wait for a line for ever
+	go func() { // may block on the input forever
 		scan := bufio.NewScanner(in)
 		scan.Buffer(nil, 2<<20)
 		for scan.Scan() {
@@ -139,7 +138,7 @@ func (sh *shell) read(in io.Reader) error {
 	}
 }
 
-// greet says what zkCli says before it connects, which is less before a single command.
+// greet prints what zkCli prints before it connects. A single command gets no welcome line.
 func (sh *shell) greet(single bool) {
 	sh.out.println("Connecting to " + sh.server)
 	if !single {
@@ -150,7 +149,7 @@ func (sh *shell) greet(single bool) {
 // onState prints the states of the session as zkCli's watcher does.
 func (sh *shell) onState(s zk.State) {
 	if s == zk.StateClosed && sh.ctx.Err() != nil {
-		return // told to end, as the shell was
+		return // the shell itself was cancelled
 	}
 	text := map[zk.State]string{
 		zk.StateConnecting: "Disconnected", zk.StateConnected: "SyncConnected", zk.StateReadOnly: "ConnectedReadOnly",
@@ -168,15 +167,15 @@ func (sh *shell) event(state, typ, path string, zxid int64) {
 	}
 }
 
-// What a watch is told when it is removed, by its kind.
+// The event types that zkCli prints when a watch is removed.
 const (
 	dataWatchRemoved       = "DataWatchRemoved"
 	childWatchRemoved      = "ChildWatchRemoved"
 	persistentWatchRemoved = "PersistentWatchRemoved"
 )
 
-// watcher prints what a watch was told. A change is printed once, by whichever of
-// several watches: zkCli has one watcher for all.
+// watcher returns a callback that prints watch events. A change that triggers several watches is printed once, because
+// zkCli has one watcher for all. removed is the type to print when the watch is removed.
 func (sh *shell) watcher(removed string) func(zk.Event) {
 	return func(e zk.Event) {
 		typ := map[zk.EventType]string{
@@ -186,9 +185,9 @@ func (sh *shell) watcher(removed string) func(zk.Event) {
 		switch {
 		case e.Type == zk.EventWatchRemoved:
 			sh.event("SyncConnected", removed, e.Path, -1)
-		case typ == "", e == sh.told: // the others are told as states of the session
+		case typ == "", e == sh.lastEvent: // onState prints the session's events
 		default:
-			sh.told = e
+			sh.lastEvent = e
 			sh.event("SyncConnected", typ, e.Path, e.Zxid)
 		}
 	}

@@ -54,8 +54,7 @@ func startThree(t *testing.T) string {
 	return specs[0].Client
 }
 
-// normalizeCLI takes away what is of one run, and what watches print, which comes
-// at a time of its own.
+// normalizeCLI masks times, zxids and addresses, and separates the watch events, whose timing varies, from the output.
 func normalizeCLI(text string) (output, events string) {
 	for _, r := range []struct{ re, to string }{
 		{`(?m)^([cm]time|[cmp]Zxid) = .*$`, "$1 = #"},
@@ -160,7 +159,7 @@ func TestCLIArguments(t *testing.T) {
 	}
 }
 
-// Watches tell what happens while nobody types.
+// Watch events are printed while the shell waits for input.
 func TestCLIWatches(t *testing.T) {
 	addr := startAlone(t)
 	in, typed := io.Pipe()
@@ -184,7 +183,7 @@ func TestCLIWatches(t *testing.T) {
 	require.Empty(t, errs.String())
 }
 
-// typist is a terminal's other side.
+// typist is the user's side of a terminal.
 type typist struct {
 	io.Reader
 	lockedBuffer
@@ -197,7 +196,7 @@ func TestCLITerminal(t *testing.T) {
 	keys := "cre\t/app one\r" + "create /apple two\r" + "get /ap\t\t\r" + "get /appl\t\r" + "\x1b[A\r" + "quit\r"
 	y := &typist{Reader: strings.NewReader(keys)}
 	sh := &shell{ctx: t.Context(), out: &lines{}, err: &lines{}, server: addr, timeout: 10 * time.Second, wait: true}
-	require.NoError(t, sh.converse(term.NewTerminal(y, "")))
+	require.NoError(t, sh.promptLoop(term.NewTerminal(y, "")))
 	text := y.String()
 	require.Contains(t, text, "[zk: "+addr+"(CONNECTED) 0] ")
 	require.Contains(t, text, "Created /app\r\n")
@@ -249,8 +248,8 @@ func (l *lockedBuffer) String() string {
 	return l.b.String()
 }
 
-// freePorts returns ports that were free a moment ago, below those that systems
-// hand out by themselves: nobody else takes one meanwhile by accident.
+// freePorts returns ports that were free a moment ago. They are below the ephemeral range, so that no other socket
+// takes one by accident.
 func freePorts(t *testing.T, n int) (ports []int) {
 	const first, last = 15_000, 32_000
 	for port := first + os.Getpid()*37%(last-first); len(ports) < n; port = max(first, (port+1)%last) {

@@ -21,7 +21,7 @@ func showConfig(c *call) error {
 		return at(zk.ConfigPath, err)
 	}
 	switch {
-	case len(m.Servers) == 0: // a server that is no ensemble
+	case len(m.Servers) == 0: // a standalone server
 		c.out.println("")
 	case c.has("c"):
 		var clients []string
@@ -43,15 +43,15 @@ func reconfig(c *call) error {
 	case !whole && !part:
 		return usageOf("reconfig")
 	case whole && part:
-		return complaint("Can't use -file or -members together with -add or -remove (mixing incremental and non-incremental modes is not allowed)")
+		return cliError("Can't use -file or -members together with -add or -remove (mixing incremental and non-incremental modes is not allowed)")
 	case c.has("file") && c.has("members"):
-		return complaint("Can't use -file and -members together (conflicting non-incremental modes)")
+		return cliError("Can't use -file and -members together (conflicting non-incremental modes)")
 	}
 	change := zk.Reconfiguration{Version: -1}
 	if text, ok := c.opts["v"]; ok {
 		v, err := strconv.ParseInt(text, 16, 64)
 		if err != nil {
-			return complaint("-v must be followed by a long (configuration version)")
+			return cliError("-v must be followed by a long (configuration version)")
 		}
 		change.Version = v
 	}
@@ -71,19 +71,19 @@ func reconfig(c *call) error {
 	return nil
 }
 
-// parseWhole reads a list of members.
+// parseWhole reads the complete membership from -members or -file.
 func (c *call) parseWhole(change *zk.Reconfiguration) error {
 	text, name := strings.ToLower(c.opts["members"]), c.opts["file"]
 	if c.has("file") {
 		data, err := os.ReadFile(name)
 		if err != nil {
-			return complaint("Error processing " + name + err.Error())
+			return cliError("Error processing " + name + err.Error())
 		}
 		text = string(data)
 	}
 	m, err := zk.ParseMembership(text)
 	if err != nil && c.has("file") {
-		return complaint("Error processing " + name + err.Error())
+		return cliError("Error processing " + name + err.Error())
 	}
 	if err != nil {
 		return at("", fmt.Errorf("%w: %w", zk.ErrBadArguments, err))
@@ -92,7 +92,7 @@ func (c *call) parseWhole(change *zk.Reconfiguration) error {
 	return nil
 }
 
-// parseParts reads who joins and who leaves.
+// parseParts reads -add and -remove.
 func (c *call) parseParts(change *zk.Reconfiguration) error {
 	if c.has("add") {
 		for one := range strings.SplitSeq(strings.ToLower(c.opts["add"]), ",") {

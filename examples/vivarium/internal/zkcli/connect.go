@@ -11,27 +11,27 @@ import (
 )
 
 const (
-	patience    = time.Second            // with servers of which none lets the client in
-	patienceAsk = 100 * time.Millisecond // between two looks at that
-	promptWait  = 250 * time.Millisecond // for a connection, so that the first prompt can say that there is one
+	connectGrace      = time.Second            // how long a command waits while no server accepts the client
+	connectPollPeriod = 100 * time.Millisecond // how often that is checked
+	promptWait        = 250 * time.Millisecond // how long the first prompt waits to show CONNECTED
 )
 
-// errInterrupted is why a command ends that Ctrl-C has ended.
+// errInterrupted is the error of a command that Ctrl-C has ended.
 var errInterrupted = errors.New("interrupted; a change that was on its way may be made all the same")
 
-// connection is a session that may still be in the making.
+// connection is a session that may still be connecting.
 type connection struct {
-	ready  chan struct{} // closed when the two below are known
+	ready  chan struct{} // closed once client and err are set
 	client *zk.Client
 	err    error
-	stop   context.CancelFunc // gives up, if it is not ready
+	stop   context.CancelFunc // abandons connecting
 
 	net     *attempts
-	servers int // of its connect string
+	servers int // how many the connect string lists
 }
 
-// attempts is a network that counts connections which came to nothing or ended. As
-// many as there are servers mean that all were tried.
+// attempts is a network that counts failed and closed connections. Once the count has grown by the number of servers,
+// all have been tried.
 type attempts struct {
 	net.Dialer
 	net.ListenConfig
@@ -60,15 +60,14 @@ func (a *attempt) Close() error {
 	return a.Conn.Close()
 }
 
-// connect begins a session, and does not wait for it: see online. What it hears is
-// told as a watcher of the session would.
+// connect starts a session without waiting for it; see online. The session's state changes are printed as events.
 func (sh *shell) connect(server string) error {
 	servers, chroot, err := zk.ParseConnectString(server)
 	if err != nil {
 		return err
 	}
 	sh.close()
-	ctx, cancel := context.WithCancel(sh.ctx) // zkCli goes on trying, too
+	ctx, cancel := context.WithCancel(sh.ctx) // no timeout: zkCli keeps trying too
 	p := &connection{ready: make(chan struct{}), stop: cancel, net: new(attempts), servers: len(servers)}
 	sh.session, sh.pending, sh.server = p, p, server
 	told := make(chan struct{}, 1)
@@ -78,7 +77,7 @@ func (sh *shell) connect(server string) error {
 			sh.onState(s)
 			select {
 			case told <- struct{}{}:
-			default: // long known
+			default: // only the first state is awaited
 			}
 		},
 	}
@@ -88,7 +87,7 @@ func (sh *shell) connect(server string) error {
 		p.client, p.err = zk.Connect(ctx, cfg)
 		if p.err == nil {
 			select {
-			case <-told: // it comes before what commands print
+			case <-told: // the event is printed before any command's output
 			case <-ctx.Done():
 			}
 		}
@@ -96,7 +95,7 @@ func (sh *shell) connect(server string) error {
 	return nil
 }
 
-// online waits until there is a session, at most as long as ctx.
+// online waits until there is a session, or ctx ends.
 func (sh *shell) online(ctx context.Context) error {
 	if sh.pending == nil {
 		return nil
@@ -109,7 +108,8 @@ func (sh *shell) online(ctx context.Context) error {
 	}
 }
 
-// adopt takes a connection that is ready. One that failed stays, and says why.
+// adopt makes the pending connection the shell's client if it is ready. A failed one stays pending, and adopt returns
+// its error.
 func (sh *shell) adopt() error {
 	p := sh.pending
 	if p == nil {
@@ -126,7 +126,7 @@ func (sh *shell) adopt() error {
 	}
 }
 
-// connected says whether a server has let the client in, and still knows it.
+// connected reports whether the session has a connection to a server.
 func (p *connection) connected() bool {
 	select {
 	case <-p.ready:
@@ -136,13 +136,12 @@ func (p *connection) connected() bool {
 	}
 }
 
-// begin returns a context for one command. It ends with ErrConnectionLoss when no
-// server lets the client in, which itself would go on trying, and with
-// errInterrupted on Ctrl-C. One that walks has all the time that it needs, and a server
-// that comes back within -timeout does not end it.
+// begin returns the context of one command. It ends with ErrConnectionLoss when no server accepts the client, which
+// would otherwise retry forever, and with errInterrupted on Ctrl-C. A recursive command has no deadline, and survives a
+// lost connection that comes back within -timeout.
 func (sh *shell) begin(walks bool) (context.Context, context.CancelFunc) {
 	timed, cancel := context.WithTimeout(sh.ctx, sh.timeout)
-	back := patience
+	back := connectGrace
 	if walks {
 		cancel()
 		timed, back = sh.ctx, sh.timeout
@@ -159,7 +158,7 @@ func (sh *shell) begin(walks bool) (context.Context, context.CancelFunc) {
 	}
 }
 
-// onInterrupt says what Ctrl-C does until ignore is called.
+// onInterrupt makes Ctrl-C call f until ignore is called.
 func (sh *shell) onInterrupt(f func()) (ignore func()) {
 	if sh.interruptible == nil {
 		return func() {}
@@ -168,15 +167,14 @@ func (sh *shell) onInterrupt(f func()) (ignore func()) {
 	return func() { sh.interruptible(nil) }
 }
 
-// watch is a goroutine: it calls lost when all servers were tried in vain, since now
-// or, for a new session, since its beginning. Once there was a connection it waits for
-// the next one as long as back.
+// watch calls lost once all servers have been tried in vain, counting from now or, for a new session, from its start.
+// After the session has been connected, watch allows the duration back for reconnecting.
 func (p *connection) watch(ctx context.Context, isNew bool, back time.Duration, lost func()) {
-	before, began, most := p.net.ended.Load(), time.Now(), patience
+	before, began, most := p.net.ended.Load(), time.Now(), connectGrace
 	if isNew {
 		before = 0
 	}
-	look := time.NewTicker(patienceAsk)
+	look := time.NewTicker(connectPollPeriod)
 	defer look.Stop()
 	for {
 		select {
@@ -194,7 +192,7 @@ func (p *connection) watch(ctx context.Context, isNew bool, back time.Duration, 
 	}
 }
 
-// await waits for the first connection, at most for a time.
+// await waits for the first connection, for at most the given time.
 func (sh *shell) await(most time.Duration) error {
 	ctx, cancel := context.WithTimeoutCause(sh.ctx, most, zk.ErrConnectionLoss)
 	defer cancel()
@@ -216,7 +214,7 @@ func (sh *shell) close() {
 	c := sh.client
 	sh.client = nil
 	if s := c.State(); s == zk.StateConnecting {
-		c.Abandon() // nobody is there who could end it
+		c.Abandon() // no server is reachable to close the session
 		return
 	}
 	if err := c.Close(); err != nil {

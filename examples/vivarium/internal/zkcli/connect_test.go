@@ -17,8 +17,7 @@ import (
 // nobody is an address that nothing listens at.
 const nobody = "127.0.0.1:1"
 
-// What zkCli 3.8 prints around commands and how it exits: the end of a session is told
-// after quit, and not behind the output of a single command.
+// The shell greets and exits as zkCli 3.8 does: it prints the Closed event after quit, but not after a single command.
 func TestCLIBeginsAndEndsAsThere(t *testing.T) {
 	addr := startAlone(t)
 	const connected, closed = "\nWATCHER::\n\nWatchedEvent state:SyncConnected type:None path:null zxid: -1\n", "\nWATCHER::\n\nWatchedEvent state:Closed type:None path:null zxid: -1\n"
@@ -54,7 +53,7 @@ func TestCLIWithoutServer(t *testing.T) {
 	}
 }
 
-// A server that went away is missed by the next command, within a second or two.
+// After the server has gone away, the next command fails with ConnectionLoss.
 func TestCLIServerGoesAway(t *testing.T) {
 	start := func(address string) *zk.Server {
 		s, err := zk.StartServer(t.Context(), zk.Config{ID: 1, Servers: []zk.ServerSpec{{ID: 1, Peer: "127.0.0.1:0"}}, Clients: []zk.Endpoint{{Address: address}}, Bootstrap: true})
@@ -73,8 +72,7 @@ func TestCLIServerGoesAway(t *testing.T) {
 	require.Equal(t, "KeeperErrorCode = ConnectionLoss for /\n", errs.String())
 }
 
-// In a terminal nothing waits for a server but the command that needs it, and Ctrl-C
-// ends that command, not the shell.
+// In a terminal only a command that needs a server waits for one, and Ctrl-C ends that command, not the shell.
 func TestCLITerminalInterrupt(t *testing.T) {
 	silent, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -89,7 +87,7 @@ func TestCLITerminalInterrupt(t *testing.T) {
 	go func() {
 		defer close(ended)
 		defer sh.close()
-		ended <- sh.converse(term.NewTerminal(struct {
+		ended <- sh.promptLoop(term.NewTerminal(struct {
 			io.Reader
 			io.Writer
 		}{typed, screen}, ""))

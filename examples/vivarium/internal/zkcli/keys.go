@@ -7,18 +7,17 @@ import (
 	"sync"
 )
 
-// ctrlC is what a raw terminal has in the place of a signal.
+// ctrlC is the byte that a raw terminal delivers instead of SIGINT.
 const ctrlC = 3
 
-// keys reads a terminal all the time, so that Ctrl-C is heard while a command runs
-// and nobody reads lines. What is typed meanwhile waits.
+// keys reads a terminal continuously, so that Ctrl-C is noticed while a command runs. Other input is buffered.
 type keys struct {
 	ctx  context.Context // ends every Read
-	more chan struct{}   // has one when there is something new
+	more chan struct{}   // signals new input
 
 	mu        sync.Mutex
 	typed     []byte
-	err       error  // behind typed
+	err       error  // returned once typed is empty
 	interrupt func() // nil: Ctrl-C is a key like others
 }
 
@@ -28,7 +27,7 @@ func newKeys(ctx context.Context, in io.Reader) *keys {
 	return k
 }
 
-// pump is a goroutine, which ends when the terminal does.
+// pump reads in until it fails or ends.
 func (k *keys) pump(in io.Reader) {
 	b := make([]byte, 4096)
 	for {
@@ -49,12 +48,12 @@ func (k *keys) take(b []byte, err error) {
 	defer k.mu.Unlock()
 	if at := bytes.LastIndexByte(b, ctrlC); at >= 0 && k.interrupt != nil {
 		k.interrupt()
-		k.typed, b = nil, b[at+1:] // what was typed before is not meant any more
+		k.typed, b = nil, b[at+1:] // Ctrl-C discards what was typed before it
 	}
 	k.typed, k.err = append(k.typed, b...), err
 }
 
-// during says what Ctrl-C does from now on.
+// during makes Ctrl-C call interrupt from now on.
 func (k *keys) during(interrupt func()) {
 	k.mu.Lock()
 	defer k.mu.Unlock()

@@ -5,18 +5,17 @@ import (
 	"strings"
 )
 
-// checkPath is nil if a path is one, else it says in zkCli's words what is wrong
-// with it.
+// checkPath returns zkCli's error for an invalid path, or nil.
 func checkPath(path string) error {
 	switch {
 	case path == "":
-		return complaint("Path length must be > 0")
+		return cliError("Path length must be > 0")
 	case path[0] != '/':
-		return complaint("Path must start with / character")
+		return cliError("Path must start with / character")
 	case path == "/":
 		return nil
 	case strings.HasSuffix(path, "/"):
-		return complaint("Path must not end with / character")
+		return cliError("Path must not end with / character")
 	}
 	chars := []rune(path)
 	slashOrEnd := func(i int) bool { return i >= len(chars) || chars[i] == '/' }
@@ -33,13 +32,13 @@ func checkPath(path string) error {
 			reason = "invalid character"
 		}
 		if reason != "" {
-			return complaint(fmt.Sprintf("Invalid path string \"%s\" caused by %s @%d", path, reason, i))
+			return cliError(fmt.Sprintf("Invalid path string \"%s\" caused by %s @%d", path, reason, i))
 		}
 	}
 	return nil
 }
 
-// hexDump is data as get -x prints it, sixteen bytes a line.
+// hexDump formats data as get -x prints it, sixteen bytes a line.
 func hexDump(data []byte) string {
 	if len(data) == 0 {
 		return ""

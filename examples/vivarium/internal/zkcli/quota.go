@@ -17,8 +17,8 @@ const (
 	quotaStats  = "/zookeeper_stats"
 )
 
-// track is what a quota's znodes hold: names and numbers. -1 is no limit.
-type track map[string]int64
+// quotaValues is the contents of a quota's limits or stats znode, as in ZooKeeper's StatsTrack. -1 means no limit.
+type quotaValues map[string]int64
 
 const (
 	countOf     = "count"
@@ -30,8 +30,8 @@ const (
 // quotaOptions are the options of setquota and delquota.
 var quotaOptions = []struct{ option, name string }{{"n", countOf}, {"b", bytesOf}, {"N", countHardOf}, {"B", bytesHardOf}}
 
-func parseTrack(data []byte) (track, error) {
-	t := make(track)
+func parseQuota(data []byte) (quotaValues, error) {
+	t := make(quotaValues)
 	for pair := range strings.FieldsFuncSeq(string(data), func(r rune) bool { return r == ',' || r == ';' }) {
 		name, rest, _ := strings.Cut(pair, "=")
 		number, _, _ := strings.Cut(rest, "=")
@@ -44,15 +44,15 @@ func parseTrack(data []byte) (track, error) {
 	return t, nil
 }
 
-func (t track) of(name string) int64 {
+func (t quotaValues) of(name string) int64 {
 	if n, ok := t[name]; ok {
 		return n
 	}
 	return -1
 }
 
-// String is the data of a quota's znode. Old releases want the second "=".
-func (t track) String() string {
+// String returns the data of a quota's znode. Old releases of ZooKeeper need the extra "=".
+func (t quotaValues) String() string {
 	var b strings.Builder
 	fmt.Fprintf(&b, "%s=%d,%s=%d", countOf, t.of(countOf), bytesOf, t.of(bytesOf))
 	separator := "=;"
@@ -67,13 +67,13 @@ func (t track) String() string {
 
 // setQuota limits a znode and what is below it, or changes its limits.
 func setQuota(c *call) error {
-	limits := track{countOf: -1, bytesOf: -1, countHardOf: -1, bytesHardOf: -1}
+	limits := quotaValues{countOf: -1, bytesOf: -1, countHardOf: -1, bytesHardOf: -1}
 	if len(c.opts) != 1 {
 		return usageOf("setquota")
 	}
 	target := c.args[0]
 	if strings.HasPrefix(target, quotaRoot) {
-		return complaint("cannot set a quota under the path: " + quotaRoot)
+		return cliError("cannot set a quota under the path: " + quotaRoot)
 	}
 	for _, o := range quotaOptions {
 		text, ok := c.opts[o.option]
@@ -87,11 +87,11 @@ func setQuota(c *call) error {
 		n, err := strconv.ParseInt(text, 10, bits)
 		switch {
 		case err != nil:
-			return complaint("NumberFormatException happens when parsing the option value")
+			return cliError("NumberFormatException happens when parsing the option value")
 		case bits == 32 && n <= 0:
-			return complaint("the num quota must be greater than zero")
+			return cliError("the num quota must be greater than zero")
 		case n < 0:
-			return complaint("the bytes quota must be greater than or equal to zero")
+			return cliError("the bytes quota must be greater than or equal to zero")
 		}
 		limits[o.name] = n
 	}
@@ -107,17 +107,17 @@ func (c *call) mayHaveQuota(target string) error {
 		return err
 	}
 	if _, err := c.client.Exists(c.ctx, target); errors.Is(err, zk.ErrNoNode) {
-		return complaint(target + " does not exist.")
+		return cliError(target + " does not exist.")
 	} else if err != nil {
 		return at(target, err)
 	}
-	if err := checkPath(quotaRoot + target); err != nil { // of the root
+	if err := checkPath(quotaRoot + target); err != nil { // fails for the root
 		return err
 	}
 	err := c.walk(quotaRoot+target, func(paths []string) error {
 		for _, p := range paths {
 			if below, ok := strings.CutSuffix(p, quotaLimits); ok && below != quotaRoot+target {
-				return complaint(target + " has a child " + strings.TrimPrefix(below, quotaRoot) + " which has a quota")
+				return cliError(target + " has a child " + strings.TrimPrefix(below, quotaRoot) + " which has a quota")
 			}
 		}
 		return nil
@@ -131,7 +131,7 @@ func (c *call) mayHaveQuota(target string) error {
 		}
 		_, err := c.client.Exists(c.ctx, quotaRoot+target[:i]+quotaLimits)
 		if err == nil {
-			return complaint(target + " has a parent " + target[:i] + " which has a quota")
+			return cliError(target + " has a parent " + target[:i] + " which has a quota")
 		}
 		if !errors.Is(err, zk.ErrNoNode) {
 			return at(quotaRoot+target[:i]+quotaLimits, err)
@@ -141,12 +141,12 @@ func (c *call) mayHaveQuota(target string) error {
 }
 
 // writeQuota creates or changes the znodes of a quota.
-func (c *call) writeQuota(target string, limits track) error {
+func (c *call) writeQuota(target string, limits quotaValues) error {
 	limitsPath, statsPath := quotaRoot+target+quotaLimits, quotaRoot+target+quotaStats
 	if err := c.client.EnsurePath(c.ctx, quotaRoot+target); err != nil {
 		return at(quotaRoot+target, err)
 	}
-	was, err := c.track(limitsPath)
+	was, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
 		if _, err := c.client.Create(c.ctx, limitsPath, []byte(limits.String()), zk.Persistent); err != nil {
 			return at(limitsPath, err)
@@ -171,9 +171,9 @@ func (c *call) writeQuota(target string, limits track) error {
 	return at(limitsPath, err)
 }
 
-// warnOfQuota says which limits are exceeded already.
-func (c *call) warnOfQuota(limits track, statsPath string) error {
-	stats, err := c.track(statsPath)
+// warnOfQuota prints a warning for each limit that is exceeded already.
+func (c *call) warnOfQuota(limits quotaValues, statsPath string) error {
+	stats, err := c.readQuota(statsPath)
 	if err != nil {
 		return err
 	}
@@ -186,12 +186,12 @@ func (c *call) warnOfQuota(limits track, statsPath string) error {
 	return nil
 }
 
-func (c *call) track(path string) (track, error) {
+func (c *call) readQuota(path string) (quotaValues, error) {
 	data, _, err := c.client.Get(c.ctx, path)
 	if err != nil {
 		return nil, at(path, err)
 	}
-	return parseTrack(data)
+	return parseQuota(data)
 }
 
 func listQuota(c *call) error {
@@ -200,14 +200,14 @@ func listQuota(c *call) error {
 	if err := checkPath(quotaRoot + target + quotaLimits); err != nil {
 		return err
 	}
-	limits, err := c.track(quotaRoot + target + quotaLimits)
+	limits, err := c.readQuota(quotaRoot + target + quotaLimits)
 	if errors.Is(err, zk.ErrNoNode) {
-		return complaint("quota for " + target + " does not exist.")
+		return cliError("quota for " + target + " does not exist.")
 	}
 	if err != nil {
 		return err
 	}
-	stats, err := c.track(quotaRoot + target + quotaStats)
+	stats, err := c.readQuota(quotaRoot + target + quotaStats)
 	if err != nil {
 		return err
 	}
@@ -216,14 +216,14 @@ func listQuota(c *call) error {
 	return nil
 }
 
-// delQuota removes one limit, or the quota and what then is empty above it.
+// delQuota removes the named limits, or else the whole quota and the parent znodes that this leaves empty.
 func delQuota(c *call) error {
 	target := c.args[0]
 	limitsPath := quotaRoot + target + quotaLimits
 	if err := checkPath(limitsPath); err != nil {
 		return err
 	}
-	limits, err := c.track(limitsPath)
+	limits, err := c.readQuota(limitsPath)
 	if errors.Is(err, zk.ErrNoNode) {
 		c.out.println("Quota does not exist for " + target)
 		return nil

@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// historyShown is how many commands before itself the command history prints.
+// historyShown is how many earlier commands history prints.
 const historyShown = 10
 
 func addAuth(c *call) error {
@@ -119,7 +119,7 @@ func showHistory(c *call) error {
 	return nil
 }
 
-// redo runs a command of the history again, in whose place it then stands.
+// redo runs a command from the history again, and records that command instead of itself.
 func redo(c *call) error {
 	i, err := strconv.Atoi(c.args[0])
 	if err != nil {
@@ -127,14 +127,14 @@ func redo(c *call) error {
 	}
 	now := len(c.history) - 1
 	if i < 0 || i >= now {
-		return complaint("Command index out of range")
+		return cliError("Command index out of range")
 	}
 	words, err := splitWords(c.history[i])
 	if err != nil {
 		return err
 	}
 	if words[0] == "redo" {
-		return complaint("No redoing redos")
+		return cliError("No redoing redos")
 	}
 	c.history[now] = c.history[i]
 	return c.command(words)

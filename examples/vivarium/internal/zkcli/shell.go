@@ -16,8 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// lines is where commands print to. A watch's event may come at any time, so
-// each line is written whole.
+// lines is the output of the commands. A watch event may be printed at any time, so each line is written atomically.
 type lines struct {
 	mu sync.Mutex
 	w  io.Writer
@@ -26,7 +25,7 @@ type lines struct {
 func (l *lines) println(text string) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
-	_, _ = io.WriteString(l.w, text+"\n") // who closed the pipe does not read it
+	_, _ = io.WriteString(l.w, text+"\n") // fails only if the reader has gone
 }
 
 // shell runs zkCli's commands. One goroutine uses it.
@@ -36,39 +35,39 @@ type shell struct {
 	server   string
 	timeout  time.Duration
 	readOnly bool
-	wait     bool          // for a connection, before the first command
-	login    *zk.SASLLogin // nil: nobody
-	tls      *tls.Config   // nil: plain
+	wait     bool          // wait for a connection before the first command
+	login    *zk.SASLLogin // nil means no SASL
+	tls      *tls.Config   // nil means plaintext
 
-	session *connection // the newest
-	pending *connection // that too, as long as client is nil because of it
+	session *connection // the newest connection
+	pending *connection // the same as session until adopt has set client; then nil
 	client  *zk.Client  // nil: not connected
 
-	interruptible func(interrupt func()) // tells the terminal what Ctrl-C does; may be nil
+	interruptible func(interrupt func()) // sets the terminal's handler of Ctrl-C; may be nil
 
-	silent  atomic.Bool // events are not printed
-	told    zk.Event    // the newest; the client's callbacks have it
-	history []string    // all commands, by their number
-	quit    bool
+	silent    atomic.Bool // events are not printed
+	lastEvent zk.Event    // the last event printed; only the client's callbacks use it
+	history   []string    // all commands, by their number
+	quit      bool
 }
 
-// usageError is a command that was not understood: its usage is printed.
+// usageError is the error of a command with wrong arguments. Its text is the command's usage.
 type usageError struct{ usage string }
 
 func (e usageError) Error() string { return e.usage }
 
-// complaint is an error in zkCli's words, which are sentences.
-type complaint string
+// cliError is an error with zkCli's exact text.
+type cliError string
 
-func (c complaint) Error() string { return string(c) }
+func (c cliError) Error() string { return string(c) }
 
-// pathError is what a server said of a path.
+// pathError is the error of a request for a path.
 type pathError struct {
 	path string
 	err  error
 }
 
-// Error is in zkCli's words.
+// Error returns the text that zkCli prints.
 func (e pathError) Error() string {
 	switch {
 	case errors.Is(e.err, zk.ErrReconfigInProgress):
@@ -107,7 +106,7 @@ func (e pathError) Error() string {
 	return e.err.Error()
 }
 
-// codeText is what zkCli says of other codes.
+// codeText has zkCli's texts for the remaining error codes.
 var codeText = map[zk.Error]string{
 	zk.ErrNoWatcher: "No such watcher", zk.ErrReconfigDisabled: "Reconfig is disabled", zk.ErrUnimplemented: "Unimplemented",
 	zk.ErrConnectionLoss: "ConnectionLoss", zk.ErrSessionExpired: "Session expired", zk.ErrAuthFailed: "AuthFailed",
@@ -115,7 +114,7 @@ var codeText = map[zk.Error]string{
 
 func (e pathError) Unwrap() error { return e.err }
 
-// at says of which path an error is; nil stays nil.
+// at attaches a path to err. It returns nil if err is nil.
 func at(path string, err error) error {
 	if err == nil {
 		return nil
@@ -138,7 +137,7 @@ func (sh *shell) line(text string) error {
 	return sh.run(words)
 }
 
-// run runs one command and prints what went wrong. The error is as line's.
+// run runs one command and prints its error. It returns nil, errCommand or errUnknown.
 func (sh *shell) run(words []string) error {
 	err := sh.command(words)
 	switch u := (usageError{}); {
@@ -155,7 +154,7 @@ func (sh *shell) run(words []string) error {
 	return errCommand
 }
 
-// unknownCommand is its name.
+// unknownCommand is the error for a command name that does not exist.
 type unknownCommand string
 
 func (u unknownCommand) Error() string { return "Command not found: Command not found " + string(u) }
@@ -204,10 +203,8 @@ func (sh *shell) command(words []string) error {
 	return err
 }
 
-// splitWords cuts a line at blanks. A quote of either kind at the beginning of a word
-// keeps all up to the next one together, and that ends the word; elsewhere it is a
-// character like others. Unlike zkCli, which passes it over, one that is not closed is
-// an error.
+// splitWords splits a line at white space. A single or double quote at the start of a word extends the word to the
+// matching quote; elsewhere a quote is an ordinary character. An unclosed quote, which zkCli ignores, is an error.
 func splitWords(line string) (words []string, err error) {
 	const blanks = " \t\n\v\f\r"
 	for {
@@ -231,9 +228,8 @@ func splitWords(line string) (words []string, err error) {
 	}
 }
 
-// parseOptions takes options from anywhere among the words. known has their names,
-// with a colon behind those with a value. Options of one letter may be written
-// together.
+// parseOptions extracts the options from anywhere among words. known lists their names, with a colon after those that
+// take a value. Options of one letter may be combined.
 func parseOptions(words []string, known string) (opts map[string]string, rest []string, ok bool) {
 	opts = make(map[string]string)
 	names := strings.Fields(known)

@@ -34,9 +34,9 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		return err
 	}
 	fmt.Fprintf(stdout, "Client port found: %s. Client address: %s. Client SSL: %t.\n", port, host, cfg.TLS != nil)
-	text, err := word(ctx, *server, cfg.TLS, "srvr")
+	text, err := sendFourLetterWord(ctx, *server, cfg.TLS, "srvr")
 	if ctx.Err() != nil {
-		return ctx.Err() // which says nothing about the server
+		return ctx.Err() // an interrupt says nothing about the server
 	}
 	for line := range strings.Lines(text) {
 		if err == nil && strings.HasPrefix(line, "Mode: ") {
@@ -48,8 +48,8 @@ func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	return cmp.Or(err, errors.New(strings.TrimSpace(text)))
 }
 
-// word sends a four-letter word and returns the answer.
-func word(ctx context.Context, server string, secure *tls.Config, word string) (string, error) {
+// sendFourLetterWord sends a four-letter word and returns the response.
+func sendFourLetterWord(ctx context.Context, server string, secure *tls.Config, word string) (string, error) {
 	ctx, cancel := context.WithTimeout(ctx, wordTimeout)
 	defer cancel()
 	var dialer interface {

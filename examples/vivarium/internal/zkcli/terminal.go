@@ -15,7 +15,7 @@ import (
 	"golang.org/x/term"
 )
 
-// completeTimeout is how long a tab may wait for a server.
+// completeTimeout bounds how long tab completion waits for a server.
 const completeTimeout = 2 * time.Second
 
 // interact reads commands from a terminal, with history and completion.
@@ -32,14 +32,13 @@ func (sh *shell) interact(in *os.File, stdout io.Writer) error {
 		io.Writer
 	}{typed, stdout}, "")
 	if width, height, err := term.GetSize(int(in.Fd())); err == nil && width > 0 {
-		_ = t.SetSize(width, height) // 80 columns else: some terminals say 0
+		_ = t.SetSize(width, height) // some terminals report 0, and keep the default of 80 columns
 	}
-	return sh.converse(t)
+	return sh.promptLoop(t)
 }
 
-// converse is interact once the terminal is raw. What is printed goes through
-// the terminal, which keeps the line that is being edited below it.
-func (sh *shell) converse(t *term.Terminal) error {
+// promptLoop runs the prompt loop on a raw terminal. All output goes through t, which redraws the line being edited.
+func (sh *shell) promptLoop(t *term.Terminal) error {
 	sh.out.w, sh.err.w = t, t
 	t.AutoCompleteCallback = func(line string, pos int, key rune) (string, int, bool) {
 		if key != '\t' {
@@ -52,7 +51,7 @@ func (sh *shell) converse(t *term.Terminal) error {
 		return err
 	}
 	if !sh.wait {
-		_ = sh.await(promptWait) // the first command says what is wrong
+		_ = sh.await(promptWait) // the first command reports any error
 	} else if err := sh.await(sh.timeout); err != nil {
 		sh.err.println(err.Error())
 	}
@@ -78,7 +77,7 @@ func (sh *shell) converse(t *term.Terminal) error {
 
 func (sh *shell) prompt() string {
 	state := "CLOSED"
-	_ = sh.adopt() // commands say what is wrong
+	_ = sh.adopt() // commands report the error
 	if sh.pending != nil {
 		state = "CONNECTING"
 	}
@@ -88,8 +87,7 @@ func (sh *shell) prompt() string {
 	return fmt.Sprintf("[zk: %s(%s) %d] ", sh.server, state, len(sh.history))
 }
 
-// complete finishes the word before the cursor: a command, or a path. What it
-// could be is listed if that is not decided.
+// complete completes the command or path before the cursor, and lists the candidates if it is ambiguous.
 func (sh *shell) complete(line string, pos int) (string, int, bool) {
 	start := strings.LastIndexByte(line[:pos], ' ') + 1
 	word := line[start:pos]
@@ -115,7 +113,7 @@ func (sh *shell) complete(line string, pos int) (string, int, bool) {
 	}
 	if len(found) > 1 && common == word {
 		list := strings.Join(found, " ")
-		go sh.out.println(list) // the terminal is locked while it asks
+		go sh.out.println(list) // the terminal holds its lock during this callback
 	}
 	return line[:start] + common + line[pos:], start + len(common), true
 }

@@ -27,7 +27,7 @@ func (c *call) has(option string) bool {
 	return ok
 }
 
-// version is the value of -v; any version without it.
+// version returns the value of -v, or zk.AnyVersion without it.
 func (c *call) version() (int32, error) {
 	text, ok := c.opts["v"]
 	if !ok {
@@ -40,8 +40,8 @@ func (c *call) version() (int32, error) {
 	return int32(n), nil
 }
 
-// watch is what -w adds to a read, or "watch" behind its path, as it was once
-// written. removed is what such a watch is told when it is removed.
+// watch returns the read option for -w, or for the deprecated argument "watch" after the path. removed is the event
+// type to print when the watch is removed.
 func (c *call) watch(removed string) []zk.ReadOption {
 	if len(c.args) > 1 {
 		c.err.println(fmt.Sprintf("'%s path [watch]' has been deprecated. Please use '%s path' instead.", c.name, c.name+map[string]string{"get": " [-s]"}[c.name]+" [-w]"))
@@ -55,7 +55,7 @@ func (c *call) watch(removed string) []zk.ReadOption {
 type verb struct {
 	usage       string
 	options     string // see parseOptions
-	least, most int    // arguments; most negative: any number, what is too much is not looked at
+	least, most int    // bounds on the arguments; a negative most ignores extra ones
 	kind        verbKind
 	run         func(*call) error
 }
@@ -70,7 +70,7 @@ const (
 
 var verbs map[string]verb
 
-func init() { // they refer to one another: redo runs the others
+func init() { // breaks an initialization cycle: redo runs the other verbs
 	verbs = map[string]verb{
 		"addWatch":             {"[-m mode] path # optional mode is one of [PERSISTENT, PERSISTENT_RECURSIVE] - default is PERSISTENT_RECURSIVE", "m:", 1, 1, onPath, addWatch},
 		"addauth":              {"scheme auth", "", 1, -1, online, addAuth},
@@ -106,13 +106,13 @@ func init() { // they refer to one another: redo runs the others
 	}
 }
 
-// usageMore is what the usage of some commands says below its line.
+// usageMore has the lines that follow the usage of some commands.
 var usageMore = map[string]string{
 	"get": " -b   Output data in base64 format\n -s   Print znode stats additionally\n -w   Watch for changes on the znode\n -x   Output data in hexdump format\n",
 	"set": " -b         Supply data in base64 format\n -s         Print znode stats additionally\n -v <arg>   Set with an expected version\n",
 }
 
-// usageOf is the usage of a command as its mistakes print it.
+// usageOf returns the error that prints a command's usage.
 func usageOf(name string) usageError {
 	text := name + " " + verbs[name].usage
 	if more, ok := usageMore[name]; ok {
@@ -131,12 +131,12 @@ func help() string {
 	return b.String()
 }
 
-const ttlMax = 1<<40 - 1 // milliseconds, as there
+const ttlMax = 1<<40 - 1 // milliseconds; ZooKeeper's limit
 
 func create(c *call) error {
 	checked := c.args[0]
 	if c.has("s") {
-		checked += "1" // a name is appended
+		checked += "1" // the server appends the sequence number
 	}
 	if err := checkPath(checked); err != nil {
 		return err
@@ -145,18 +145,18 @@ func create(c *call) error {
 	ttl, hasTTL := c.opts["t"]
 	switch {
 	case c.has("c") && (c.has("s") || c.has("e")):
-		return complaint("-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.")
+		return cliError("-c cannot be combined with -s or -e. Containers cannot be ephemeral or sequential.")
 	case hasTTL && c.has("e"):
-		return complaint("TTLs cannot be used with Ephemeral znodes")
+		return cliError("TTLs cannot be used with Ephemeral znodes")
 	case hasTTL && c.has("c"):
-		return complaint("TTLs cannot be used with Container znodes")
+		return cliError("TTLs cannot be used with Container znodes")
 	case hasTTL:
 		ms, err := strconv.ParseInt(ttl, 10, 64)
 		if err != nil {
-			return complaint("-t argument must be a long value")
+			return cliError("-t argument must be a long value")
 		}
 		if ms <= 0 || ms > ttlMax {
-			return complaint(fmt.Sprintf("ttl must be positive and cannot be larger than: %d", int64(ttlMax)))
+			return cliError(fmt.Sprintf("ttl must be positive and cannot be larger than: %d", int64(ttlMax)))
 		}
 		mode = zk.PersistentTTL(time.Duration(ms) * time.Millisecond)
 		if c.has("s") {
@@ -271,7 +271,7 @@ func (c *call) printStatIfAsked(st zk.Stat) {
 	}
 }
 
-// statText is a Stat as zkCli prints it.
+// statText formats a Stat as zkCli prints it.
 func statText(s zk.Stat) string {
 	const javaDate = "Mon Jan 02 15:04:05 MST 2006"
 	return fmt.Sprintf("cZxid = 0x%x\nctime = %s\nmZxid = 0x%x\nmtime = %s\npZxid = 0x%x\ncversion = %d\ndataVersion = %d\naclVersion = %d\nephemeralOwner = 0x%x\ndataLength = %d\nnumChildren = %d",
@@ -321,7 +321,7 @@ func parseACL(text string) (acl []zk.ACL, err error) {
 		for _, r := range one[last+1:] {
 			p, ok := map[rune]zk.Perm{'r': zk.PermRead, 'w': zk.PermWrite, 'c': zk.PermCreate, 'd': zk.PermDelete, 'a': zk.PermAdmin}[r]
 			if !ok {
-				return nil, complaint("Unknown perm type: " + string(r))
+				return nil, cliError("Unknown perm type: " + string(r))
 			}
 			perms |= p
 		}

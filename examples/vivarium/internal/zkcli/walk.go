@@ -14,12 +14,12 @@ import (
 )
 
 const (
-	walkChunk  = 1000 // znodes that a walk looks at together
-	walkersMax = 256  // requests of a walk that are on their way
+	walkChunk  = 1000 // znodes that a walk handles as one batch
+	walkersMax = 256  // requests that a walk has in flight
 )
 
-// walks says whether a command goes through a whole tree. However long that takes, its
-// -timeout is for each request, and a connection that is lost may come back as long.
+// walks reports whether a command is recursive. For such a command -timeout applies to each request and to
+// reconnecting, not to the whole.
 func walks(name string, opts map[string]string) bool {
 	_, recursive := opts["R"]
 	return recursive || name == "deleteall"
@@ -28,7 +28,7 @@ func walks(name string, opts map[string]string) bool {
 // removeAll deletes a tree. It goes on as long as there is progress.
 func removeAll(c *call) error {
 	if text, ok := c.opts["b"]; ok && !isNumber(text) {
-		return complaint("-b argument must be an int value")
+		return cliError("-b argument must be an int value")
 	}
 	root := c.args[0]
 	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
@@ -73,8 +73,8 @@ func (c *call) setAllACL(version int32, acl []zk.ACL) error {
 	})
 }
 
-// walk calls f for a znode and all below it: for all children, then for theirs. What it
-// keeps is the children of one znode a level.
+// walk calls f for root and its descendants: for all children of a znode, then for theirs. It holds the children of one
+// znode for each level in memory.
 func (c *call) walk(root string, f func(paths []string) error) error {
 	err := c.each(1, func(ctx context.Context, _ int) error { _, err := c.client.Exists(ctx, root); return err })
 	if err != nil {
@@ -139,8 +139,8 @@ func (c *call) withChildren(paths []string) (below []string, err error) {
 	return below, err
 }
 
-// each calls f for the numbers below n, many at a time, each with the time that a
-// request may take. The error is that of the least number; behind one no more are begun.
+// each calls f concurrently for 0 to n-1, each call with the timeout of one request. After a failure no new call
+// starts. each returns the error with the lowest index.
 func (c *call) each(n int, f func(ctx context.Context, i int) error) error {
 	errs := make([]error, n)
 	var next atomic.Int64

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// breaking is the address of a way to a server that ends after each so many bytes to it.
+// breaking returns the address of a proxy that drops each connection after forwarding that many bytes to server.
 func breaking(t *testing.T, server string, bytes int64) string {
 	l, err := net.Listen("tcp", "127.0.0.1:0")
 	require.NoError(t, err)
@@ -41,8 +41,7 @@ func breaking(t *testing.T, server string, bytes int64) string {
 	return l.Addr().String()
 }
 
-// What goes through a tree has no end of its time, goes on when its connection breaks,
-// and prints in zkCli's order.
+// A recursive command has no deadline, continues after a lost connection, and prints in zkCli's order.
 func TestCLIWalks(t *testing.T) {
 	addr := startAlone(t)
 	c, err := zk.Connect(t.Context(), zk.ClientConfig{Servers: []string{addr}})
