@@ -15,7 +15,7 @@ type batch struct {
 	events []tree.Event
 	frames []byte // replies to this server's clients, one after the other
 	done   []completion
-	told   []*conn // that events were queued at; some more than once
+	told   []*conn // with queued events; may repeat
 	closed []int64 // sessions that ended
 	moved  []int64 // sessions that went to another server
 	zxid   zab.Zxid
@@ -32,7 +32,7 @@ type completion struct {
 	outcome outcome
 }
 
-// batchFramesKeepMax bounds what a batch keeps for the next one.
+// batchFramesKeepMax bounds the buffer that a batch keeps for the next one.
 const batchFramesKeepMax = 1 << 20
 
 func (b *batch) reset() {
@@ -46,8 +46,8 @@ func (b *batch) reset() {
 	b.moved, b.told = b.moved[:0], b.told[:0]
 }
 
-// apply applies committed entries and publishes them in batches (R4): a batch
-// ends behind a write after which a client of this server has a read waiting.
+// apply applies committed entries and publishes them in batches (R4). A batch ends after a write that a client of this
+// server has a read queued behind.
 func (s *loop) apply(entries []zab.Entry) {
 	s.observeCommitted(entries)
 	for i := range entries {
@@ -106,7 +106,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	return false, nil
 }
 
-// followSessions keeps the leader's table, and notes which clients to cut off.
+// followSessions updates the leader's session table, and notes which clients to disconnect.
 func (s *loop) followSessions(env *envelope) {
 	if s.res.Err != jute.CodeOK {
 		if s.lead != nil && s.txn.Kind == tree.KindAttachSession {
@@ -134,7 +134,7 @@ func (s *loop) followSessions(env *envelope) {
 	}
 }
 
-// answer hands an outcome to the request of this server that waits for it.
+// answer delivers an outcome to this server's request that waits for it.
 func (s *loop) answer(env *envelope, z zab.Zxid) (readWaits bool) {
 	r := s.requests[env.Seq]
 	if r == nil {
@@ -155,8 +155,8 @@ func (s *loop) answer(env *envelope, z zab.Zxid) (readWaits bool) {
 	return r.conn.readWaitsBehind(r.op)
 }
 
-// publish lets readers see the batch, tells watchers, then answers writers: an
-// event is in its connection's queue before any reply that shows the change.
+// publish makes the batch visible to readers, notifies watchers, then replies to writers. So a watch event is queued on
+// its connection before any reply that shows the change.
 func (s *loop) publish() {
 	b := &s.batch
 	if b.zxid == 0 && len(b.done) == 0 {
@@ -192,11 +192,11 @@ func (s *loop) publish() {
 	b.reset()
 }
 
-// toldAtATime is how many connections share a goroutine that sends them their
-// events: to wake each one's writer costs a fifth of sending.
-const toldAtATime = 64
+// connsPerSender is the number of connections whose events one goroutine sends. Waking each connection's writer would
+// add a fifth to the cost of sending.
+const connsPerSender = 64
 
-// flush sends clients what the batch has for them.
+// flush sends the batch's output to the clients.
 func (s *Server) flush(b *batch) {
 	few := len(b.done)+len(b.told) <= fewAtATime
 	for i := range b.done {
@@ -206,13 +206,13 @@ func (s *Server) flush(b *batch) {
 	}
 	var slow []*conn
 	for _, c := range b.told {
-		if len(b.told) < toldAtATime || c.cheap() {
+		if len(b.told) < connsPerSender || c.cheap() {
 			c.flush(few)
 		} else {
 			slow = append(slow, c)
 		}
 	}
-	for told := range slices.Chunk(slow, toldAtATime) {
+	for told := range slices.Chunk(slow, connsPerSender) {
 		s.goroutines.Go(func() {
 			for _, c := range told {
 				c.flush(true)
@@ -241,7 +241,7 @@ func (s *loop) notify(e *tree.Event) {
 	}
 }
 
-// afterApplying does what waits for a zxid to be applied.
+// afterApplying continues the work that waits for a zxid to be applied.
 func (s *loop) afterApplying() {
 	s.answerSyncs()
 	s.passFence()
@@ -252,10 +252,9 @@ func (s *loop) afterApplying() {
 	}
 }
 
-// goLive puts a leader's snapshot in the place of this server's tree. What
-// clients here have watched and asked for may lie between the two, so they start
-// over, before any of them can read the new tree: its zxid would tell the client
-// that it has had all events up to there.
+// goLive replaces this server's tree with a leader's snapshot. Watch events and replies may fall between the two trees,
+// so it disconnects the clients before any can read the new one. Otherwise the new zxid would tell a client that it has
+// received all events up to it.
 func (s *loop) goLive(t *tree.Tree) {
 	s.pub.Lock()
 	s.tree.Store(t)
@@ -264,7 +263,7 @@ func (s *loop) goLive(t *tree.Tree) {
 	s.noteDigest(s.applied, t.Digest())
 	s.identity = treeIdentity(t)
 	s.tellCard()
-	s.poll = poll{} // it was about the tree that is no more
+	s.poll = poll{} // it concerned the old tree
 	conns := s.clientList(nil)
 	for _, c := range conns {
 		c.closeOutput()
@@ -292,10 +291,9 @@ func entryTime(e *zab.Entry) (ms int64, ok bool) {
 	return tree.TxnTime(e.Data[envelopeBytes:])
 }
 
-// observe notes the age of entries that have got as far as to says. What a server catches
-// up with, or reads from its log, was not under way all that time: it counts only what was
-// proposed in this epoch, and once it serves. As in Apache ZooKeeper, an entry from the
-// future, of a leader whose clock is ahead, does not count.
+// observe records the age of entries in the summary to. It counts only entries of the current epoch, and only once the
+// role is established: entries from catching up or from the log were not in flight all that time. As in Apache
+// ZooKeeper, it ignores entries from the future, which a leader with a fast clock produces.
 func (s *loop) observe(to *summary, entries []zab.Entry) {
 	if len(entries) == 0 || !s.role.Established {
 		return
@@ -304,7 +302,7 @@ func (s *loop) observe(to *summary, entries []zab.Entry) {
 	for i := 0; i < len(entries); {
 		first := &entries[i]
 		at, ok := entryTime(first)
-		n := 1 // of those that were proposed at the same time: one sum for all of them
+		n := 1 // entries with the same timestamp are recorded together
 		for ; i+n < len(entries); n++ {
 			if next, _ := entryTime(&entries[i+n]); next != at {
 				break

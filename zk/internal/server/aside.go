@@ -12,12 +12,12 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A server's disk may be an older copy, or may have lost synced entries. This file has the copying of entries that the
-// ensemble has gone on without. See "Disks that go back" in DESIGN.md.
+// A server's disk may be an older copy, or may have lost synced entries. This file sets aside the entries that the
+// ensemble has continued without, and rejoins it. See "Disks that go back" in DESIGN.md.
 
-// gapsProperty lists the newest gapsMax places at which the history skips epochs, as elections do that have not heard
-// all voters: for each the last zxid before the gap (8 bytes) and the epoch behind it (4). A server that is sent a
-// snapshot tells by it which of its own entries the snapshot lacks.
+// gapsProperty lists the newest gapsMax places where the history skips epochs, as elections do that have not heard all
+// voters. Each is the last zxid before the gap (8 bytes) and the epoch after it (4 bytes). A server that receives a
+// snapshot uses the list to find which of its own entries the snapshot lacks.
 const (
 	gapsProperty = "epoch-gaps"
 	gapBytes     = 8 + 4
@@ -36,8 +36,8 @@ func gapsOf(snapshot zab.Snapshot) (gaps []txnlog.Gap) {
 	return gaps
 }
 
-// setAside keeps and reports the entries that the leader lacks, before the caller removes them. The caller has the
-// store's write side.
+// setAside saves and reports the entries that the leader lacks, before the caller removes them. The caller must be the
+// store's only writer.
 func (s *Server) setAside(tail txnlog.Tail) error {
 	tail.AppendEntry = appendEntryText
 	a, err := s.store.SetAside(tail, time.Now())
@@ -113,20 +113,20 @@ func appendOpText(dst []byte, op *jute.Op) []byte {
 	return fmt.Appendf(dst, " version=%d", op.Version)
 }
 
-// startWait is how long a server that has started holds up an election for voters that it has not heard yet.
+// startWait is how long a newly started server delays an election for voters that it has not heard from.
 const startWait = 3 * time.Second
 
-// asidePruneInterval is the time between two looks at the age of what was set aside.
+// asidePruneInterval is the time between checks of the age of set-aside entries.
 const asidePruneInterval = time.Hour
 
-// asideState is the loop's.
+// asideState is the loop's state for setting entries aside and starting over.
 type asideState struct {
 	diverged *zab.DivergedError // why the peer has failed, until startOver has replaced it
 	pruneAt  time.Duration      // since started
 	awaited  []zab.ServerID     // voters that elections have been waiting for since the start
 }
 
-// noteGap has a new leader record that its epoch has skipped others.
+// noteGap proposes a record of the gap if a new leader's epoch has skipped others.
 func (s *loop) noteGap() {
 	last := s.lead.history
 	if last == 0 || s.role.Epoch-last.Epoch() < zab.EpochGapMin {
@@ -155,8 +155,8 @@ func (s *loop) noteAwaited() {
 	s.awaited = awaited
 }
 
-// mayStartOver reports whether the peer has failed because a leader of this very ensemble has another history. If so,
-// startOver will replace the peer. A leader that does not show its ensemble gets nothing removed (R16).
+// mayStartOver reports whether the peer failed because a leader of this same ensemble has a different history. If so,
+// startOver will replace the peer. Nothing is removed for a leader that does not identify its ensemble (R16).
 func (s *loop) mayStartOver(err error) bool {
 	d, ok := errors.AsType[*zab.DivergedError](err)
 	if !ok {
@@ -170,8 +170,8 @@ func (s *loop) mayStartOver(err error) bool {
 	return true
 }
 
-// startOver sets aside what the leader lacks, empties the data directory and the tree, and joins the ensemble again
-// with nothing. It waits until nobody else writes to the directory.
+// startOver sets aside the entries that the leader lacks, empties the data directory and the tree, and rejoins the
+// ensemble empty. It does nothing while a write or a snapshot is in progress.
 func (s *loop) startOver() {
 	d := s.diverged
 	if d == nil || s.writing != nil || s.snapshotting {
@@ -185,7 +185,7 @@ func (s *loop) startOver() {
 	}
 	err := s.setAside(txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch})
 	if err == nil {
-		// The vote stays: the leader's history is on the disks of a quorum that does not count on this one.
+		// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
 		err = s.store.Clear(zab.Epochs{Accepted: d.Epoch, Voter: rec.HasEpochs})
 	}
 	if err != nil {

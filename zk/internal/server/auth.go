@@ -33,10 +33,10 @@ type AuthPeer struct {
 	TLS  *tls.ConnectionState
 }
 
-// builtinSchemes have a meaning that no AuthScheme can take.
+// builtinSchemes are reserved: no AuthScheme may use these names.
 var builtinSchemes = []string{"", "world", "auth", "digest", "ip", "x509", SchemeSASL, schemeEnsemble, tree.SchemeSuper}
 
-// schemeEnsemble is that of credentials which name the ensemble that a client looks for.
+// schemeEnsemble is the scheme of credentials that name the ensemble a client expects.
 const schemeEnsemble = "ensemble"
 
 // digestAlgorithms are the names of hash functions as zoo.cfg and Java spell them.
@@ -45,7 +45,7 @@ var digestAlgorithms = map[string]crypto.Hash{
 	"SHA3-256": crypto.SHA3_256, "SHA3-512": crypto.SHA3_512,
 }
 
-// digestID is the id that the digest scheme makes of user:password.
+// digestID returns the digest scheme's id for user:password.
 func digestID(algorithm string, credential []byte) string {
 	h := digestAlgorithms[algorithm].New()
 	_, _ = h.Write(credential) // a hash does not fail
@@ -53,7 +53,7 @@ func digestID(algorithm string, credential []byte) string {
 	return user + ":" + base64.StdEncoding.EncodeToString(h.Sum(nil))
 }
 
-// schemes is what the tree knows of authentication.
+// schemes returns the authentication schemes in the form that the tree needs.
 func (c *Config) schemes() map[string]tree.Scheme {
 	schemes := tree.DefaultSchemes()
 	for name, s := range c.AuthSchemes {
@@ -62,7 +62,7 @@ func (c *Config) schemes() map[string]tree.Scheme {
 	return schemes
 }
 
-// validateAuth reports what is wrong with who may do what.
+// validateAuth reports errors in the settings for authentication and authorization.
 func (c *Config) validateAuth(fail func(format string, args ...any)) {
 	for name := range c.AuthSchemes {
 		if slices.Contains(builtinSchemes, name) {
@@ -70,7 +70,7 @@ func (c *Config) validateAuth(fail func(format string, args ...any)) {
 		}
 	}
 	if user, hash, found := strings.Cut(c.SuperDigest, ":"); c.SuperDigest != "" && (!found || user == "" || hash == "") {
-		fail("SuperDigest is not of the form user:digest") // it is not repeated: it may be a password
+		fail("SuperDigest is not of the form user:digest") // not quoted: it may be a password
 	}
 	if h, known := digestAlgorithms[c.DigestAlgorithm]; !known || !h.Available() {
 		fail("DigestAlgorithm %q is not known", c.DigestAlgorithm)
@@ -110,7 +110,7 @@ func (c *Config) mayWrite(txn *tree.Txn) bool {
 	return !slices.ContainsFunc(txn.Ops, refused)
 }
 
-// saslNameBytesMax bounds names and passwords of SASL, so that a response fits a token.
+// saslNameBytesMax bounds SASL names and passwords, so that a response fits in a token.
 const saslNameBytesMax = 1024
 
 func (c *Config) validateSASL(fail func(format string, args ...any)) {
@@ -126,7 +126,7 @@ func (c *Config) validateSASL(fail func(format string, args ...any)) {
 	}
 }
 
-// CanRequire says whether a client can have an identity of a scheme.
+// CanRequire returns an error if no client can have an identity of the scheme.
 func (c *Config) CanRequire(scheme string) error {
 	_, own := c.AuthSchemes[scheme]
 	switch {
@@ -138,7 +138,7 @@ func (c *Config) CanRequire(scheme string) error {
 	return fmt.Errorf("the scheme %.40q is not known", scheme)
 }
 
-// ValidateSASL says what is wrong with a name or a password, without repeating either.
+// ValidateSASL checks a name and a password. The error repeats neither.
 func ValidateSASL(user, password string) error {
 	switch {
 	case user == "":
@@ -162,17 +162,16 @@ func validateTLS(t *tls.Config) error {
 	return nil
 }
 
-// authenticatesClients says whether nobody gets in without a certificate.
+// authenticatesClients reports whether t requires a client certificate.
 func authenticatesClients(t *tls.Config) bool {
 	return t != nil && t.ClientAuth == tls.RequireAndVerifyClientCert
 }
 
-// SchemeSASL is that of clients that authenticate by SASL.
+// SchemeSASL is the scheme of clients that authenticate by SASL.
 const SchemeSASL = "sasl"
 
-// secretProperty is the key that session passwords are made with. The first
-// leader draws it; it lives in the replicated state, so that every server can
-// check every password.
+// secretProperty holds the key from which session passwords are derived. The first leader generates it. It is
+// replicated, so that every server can check every password.
 const (
 	secretProperty = "session-secret"
 	secretBytes    = 32

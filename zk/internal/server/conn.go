@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Why a server ends a client's connection; for its log.
+// Reasons for closing a client's connection, for the server's log.
 var (
 	errTreeReplaced   = errors.New("zk: this server's tree was replaced by its leader's")
 	errSlowClient     = errors.New("zk: client does not read what it is sent, and OutputBytesMax is reached")
@@ -44,37 +44,36 @@ func (id sessionID) String() string { return fmt.Sprintf("0x%x", uint64(id)) }
 
 // conn is one client's connection.
 //
-// The reader's goroutine decodes requests. It serves a read itself if nothing of
-// this client is before it, or queues it behind the writes that are; the loop
-// serves those when the write before them is published. The writer's goroutine
-// sends whatever output there is.
+// The reader goroutine decodes requests. It serves a read itself if the client has no earlier request pending, and
+// otherwise queues it. The loop serves a queued read when the write before it is published. The writer goroutine sends
+// the output.
 //
 // Lock order: queue, then Server.pub, then output, then Server.budget.
 type conn struct {
-	// What an event needs comes first, and together: it may be for a thousand
-	// connections of which the processor's caches hold nothing.
+	// The fields that a watch event needs come first and together, because one event may go to a thousand connections
+	// that are not in the CPU cache.
 	s       *Server
 	watcher watch.Watcher[*conn]
 	output  struct {
 		sync.Mutex
 		closed  bool
 		finish  bool        // close when buf is sent
-		writing bool        // somebody does
-		full    bool        // it did not take all: the writer goes on
+		writing bool        // a write is in progress
+		full    bool        // a direct write was short: the writer continues
 		cheap   bool        // see nowait.New
-		direct  nowait.Conn // set by the writer; nil: only it writes
+		direct  nowait.Conn // set by the writer; nil: only the writer writes
 		buf     []byte
 		spare   []byte
 
-		paid        int   // of buf's capacity: its share, and what it has of Server.budget
+		paid        int   // capacity of buf covered by its share and Server.budget
 		sent, bytes int64 // replies and events
 		cond        sync.Cond
-		granted     int64 // of Server.budget, for a reply that lacked it
+		granted     int64 // from Server.budget, for a reply that waited for it
 
 		last, least, most int32 // bytes of a reply; 0: none
 	}
 
-	watchRefused bool // the log has said so; guarded by output
+	watchRefused bool // a refusal was logged; guarded by output
 
 	net net.Conn
 	id  uint64
@@ -85,11 +84,11 @@ type conn struct {
 
 	stats connStats
 
-	session  int64 // set before the connection is registered, as the next two
+	session  int64 // this and the next two are set before registration
 	timeout  time.Duration
 	readOnly bool        // see openReadOnly
-	local    atomic.Bool // see locals; the reader's
-	heard    atomic.Bool // since the leader was told last
+	local    atomic.Bool // see locals; written by the reader
+	heard    atomic.Bool // since the last touch at the leader
 	ids      atomic.Pointer[[]jute.ID]
 	hold     outputHold
 
@@ -101,14 +100,14 @@ type conn struct {
 	}
 }
 
-// operation is a request that is not answered yet, in the order of its queue.
+// operation is a request in a connection's queue that has no reply yet.
 type operation struct {
 	next *operation
 	xid  int32
 	op   jute.OpCode
 	read []byte // the body of a read that waits; nil for a write
 
-	large bool // it has a place among the large ones, too
+	large bool // it also holds a slot of Server.large
 	at    time.Duration
 }
 
@@ -122,39 +121,37 @@ func newConn(s *Server, nc net.Conn, id uint64) *conn {
 	c.output.cond.L, c.output.paid = &c.output.Mutex, outputShare
 	ip := remoteIP(nc)
 	if ip == nil {
-		ip = net.IPv4(127, 0, 0, 1) // memory: this machine
+		ip = net.IPv4(127, 0, 0, 1) // an in-memory connection is local
 	}
 	c.ids.Store(&[]jute.ID{{Scheme: "ip", ID: ip.String()}})
 	return c
 }
 
-// identity is who the client is by now; not to be changed.
+// identity returns the client's current identities. The caller must not modify them.
 func (c *conn) identity() []jute.ID { return *c.ids.Load() }
 
-// hear notes that the client lives. The first connection to do so since touchSessions tells the loop.
+// hear notes that the client is alive. The first connection to do so after touchSessions notifies the loop.
 func (c *conn) hear() {
 	if !c.heard.Load() && !c.heard.Swap(true) && !c.s.heard.Swap(true) {
 		c.s.inbox.push(event{kind: eventClientHeard})
 	}
 }
 
-// close ends the connection at once; what is not sent is lost. Idempotent.
+// close ends the connection at once, dropping unsent output. It is idempotent.
 func (c *conn) close(why error) {
 	c.closeOutput()
 	c.hangUp(why)
 }
 
-// closeOutput is the part of close that does not touch the network: from now on
-// nothing is read for the client.
+// closeOutput is the part of close that does not touch the network. After it, no read is served for the client.
 func (c *conn) closeOutput() {
 	c.output.Lock()
 	defer c.output.Unlock()
 	c.closeOutputLocked()
 }
 
-// hangUp ends whatever waits on the connection: its reader, its writer, a sync. The
-// caller may hold locks. So TLS says no goodbye: it would wait up to 5 s for a client
-// that reads nothing.
+// hangUp unblocks the connection's reader, its writer and a waiting sync. The caller may hold locks, so it sends no TLS
+// close_notify, which would wait up to 5 s for a client that does not read.
 func (c *conn) hangUp(why error) {
 	c.end(why)
 	if t, ok := c.net.(*tls.Conn); ok {
@@ -164,25 +161,25 @@ func (c *conn) hangUp(why error) {
 	_ = c.net.Close()
 }
 
-// ended says whether the connection is closed. One whose client has hung up goes
-// on until all is done that was asked for before, see requestReader.serve.
+// ended reports whether the connection is closed. If the client hangs up, the connection stays open until its earlier
+// requests are done; see requestReader.serve.
 func (c *conn) ended() bool { return c.ctx.Err() != nil }
 
-// abandonQueue drops what will never be answered and wakes who waits for it. It
-// runs when ctx ends, since the reader may be the one that waits. Idempotent.
+// abandonQueue drops the queued operations and wakes their waiters. It runs when ctx ends, since the reader itself may
+// be waiting. It is idempotent.
 func (c *conn) abandonQueue() {
 	c.queue.Lock()
 	defer c.queue.Unlock()
 	c.queue.closed = true
 	for op := c.queue.head; op != nil; op = op.next {
-		c.s.giveBack(op)
+		c.s.releaseSlots(op)
 	}
 	c.queue.head, c.queue.tail = nil, nil
 	c.queue.idle.Broadcast()
 }
 
-// enqueue puts an operation behind the others; false if the connection ended.
-// The caller has acquired a place among the outstanding requests.
+// enqueue appends an operation to the queue, or returns false if the connection has ended. The caller has acquired a
+// slot of Server.outstanding.
 func (c *conn) enqueue(op *operation) bool {
 	c.queue.Lock()
 	defer c.queue.Unlock()
@@ -191,7 +188,7 @@ func (c *conn) enqueue(op *operation) bool {
 
 func (c *conn) enqueueLocked(op *operation) bool {
 	if c.queue.closed {
-		c.s.giveBack(op)
+		c.s.releaseSlots(op)
 		return false
 	}
 	if c.queue.tail == nil {
@@ -203,7 +200,7 @@ func (c *conn) enqueueLocked(op *operation) bool {
 	return true
 }
 
-// waitIdle waits until every request before is answered; false if that will not be.
+// waitIdle waits until all earlier requests have their replies. It returns false if the connection ends first.
 func (c *conn) waitIdle() bool {
 	c.queue.Lock()
 	defer c.queue.Unlock()
@@ -213,7 +210,7 @@ func (c *conn) waitIdle() bool {
 	return !c.queue.closed
 }
 
-// readWaitsBehind says whether the next request after op is a read.
+// readWaitsBehind reports whether the next request after op is a read.
 func (c *conn) readWaitsBehind(op *operation) bool {
 	c.queue.Lock()
 	defer c.queue.Unlock()
@@ -229,12 +226,12 @@ func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 		return // the connection has ended
 	}
 	c.appendReply(frame, op.op == jute.OpCloseSession && op.next == nil)
-	c.popLocked() // behind that: who waits for its place (Shutdown) ends the output
+	c.popLocked() // after the reply: Shutdown waits for the slot, then ends the output
 	c.answered(op, now)
 	for c.queue.head != nil && c.queue.head.read != nil {
 		next := c.queue.head
 		r := jute.NewAliasReader(next.read)
-		c.serveRead(next.xid, next.op, &r, false) // nothing once the connection is cut off
+		c.serveRead(next.xid, next.op, &r, false) // does nothing once the connection is closed
 		c.popLocked()
 		c.answered(next, now)
 	}
@@ -244,7 +241,7 @@ func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 }
 
 func (c *conn) popLocked() {
-	c.s.giveBack(c.queue.head)
+	c.s.releaseSlots(c.queue.head)
 	c.queue.head = c.queue.head.next
 	if c.queue.head == nil {
 		c.queue.tail = nil
@@ -252,8 +249,8 @@ func (c *conn) popLocked() {
 	}
 }
 
-// reject ends the connection of a write that the leader did not propose: it
-// cannot be answered in its turn, and the client starts over.
+// reject closes the connection of a write that the leader did not propose. No reply can be sent in order, so the client
+// must reconnect.
 func (c *conn) reject(_ *operation, _ zab.Zxid, code jute.Code) {
 	if code == jute.CodeSessionMoved {
 		c.close(errSessionMoved)
@@ -262,8 +259,8 @@ func (c *conn) reject(_ *operation, _ zab.Zxid, code jute.Code) {
 	c.close(fmt.Errorf("%w: %w", errRejected, code))
 }
 
-// giveBack gives an operation's places back.
-func (s *Server) giveBack(op *operation) {
+// releaseSlots releases an operation's slots.
+func (s *Server) releaseSlots(op *operation) {
 	s.outstanding.release()
 	if op.large {
 		s.large.release()

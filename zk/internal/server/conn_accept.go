@@ -75,7 +75,7 @@ const anonymousLinesMax = 100
 
 // anonymousLevel lowers level once unauthenticated clients have caused too many lines.
 func (s *Server) anonymousLevel(l slog.Level) slog.Level {
-	if l >= slog.LevelWarn && !s.strangers.take(anonymousLinesMax, time.Since(s.started)) {
+	if l >= slog.LevelWarn && !s.unauthenticated.take(anonymousLinesMax, time.Since(s.started)) {
 		return slog.LevelDebug
 	}
 	return l
@@ -88,7 +88,7 @@ func (s *Server) serveConn(c *conn, at Endpoint) error {
 	if err := c.startTLS(at.TLS); err != nil {
 		return err
 	}
-	q := &requestReader{c: c, stranger: len(s.cfg.RequireAuth) > 0}
+	q := &requestReader{c: c, unauthenticated: len(s.cfg.RequireAuth) > 0}
 	hello, err := q.hello()
 	if err != nil || hello == nil {
 		return err
@@ -179,7 +179,7 @@ func (c *conn) waitClosed() {
 	}
 }
 
-// closeReason is why the connection ended.
+// closeReason returns why the connection ended.
 func (c *conn) closeReason() error {
 	if why := context.Cause(c.ctx); !errors.Is(why, context.Canceled) {
 		return why

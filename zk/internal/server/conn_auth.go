@@ -103,7 +103,7 @@ func (c *conn) authenticate(scheme string, credential []byte) ([]jute.ID, error)
 		}
 		return ids, nil
 	case "ip":
-		return nil, nil // it has its own already
+		return nil, nil // the client has that identity already
 	case "x509":
 		if c.tls != nil && len(c.tls.VerifiedChains) > 0 {
 			return nil, nil // likewise
@@ -189,7 +189,7 @@ func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (answer
 	return answer, user, err
 }
 
-// saslKeys are what the server keeps in memory of its users' passwords.
+// saslKeys returns the keys that the server derives from its users' passwords and keeps in memory.
 func (c *Config) saslKeys() map[string]digestmd5.Key {
 	keys := make(map[string]digestmd5.Key, len(c.SASLUsers))
 	for user, password := range c.SASLUsers {
@@ -266,7 +266,7 @@ var errAuthRequired = errors.New("zk: client has shown no credential of a scheme
 // admit reports whether a client may send requests other than authentication. If not, it ends the connection, as Apache
 // ZooKeeper does.
 func (q *requestReader) admit(h *jute.RequestHeader) error {
-	if q.stranger = !q.c.s.cfg.isEnough(q.c.identity()); !q.stranger || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
+	if q.unauthenticated = !q.c.s.cfg.isEnough(q.c.identity()); !q.unauthenticated || h.Op == jute.OpAuth || h.Op == jute.OpSASL {
 		return nil
 	}
 	q.c.replyAt(0, h.Xid, jute.CodeSessionClosedSASL, nil)

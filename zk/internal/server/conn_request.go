@@ -17,32 +17,32 @@ import (
 )
 
 const (
-	clientReadMin     = 2 << 10 // of the buffer at first: the connection may be one of thousands that are idle
+	clientReadMin     = 2 << 10 // initial buffer: there may be thousands of idle connections
 	clientReadBytes   = 16 << 10
 	largeRequestBytes = 64 << 10
 	clientKeepBytes   = 64 << 10 // of a buffer that an idle connection keeps
-	txnMoreBytes      = 64       // of a transaction than of its request, mostly
-	aclKeepMax        = 64       // entries of a list, for the next request's
+	txnMoreBytes      = 64       // by which a transaction usually exceeds its request
+	aclKeepMax        = 64       // ACL entries kept for reuse by the next request
 )
 
 var errClientFrame = errors.New("zk: client sent a frame of a length that is not allowed")
 
-// requestReader is the reader's goroutine once the session is there.
+// requestReader is the state of a connection's reader goroutine.
 type requestReader struct {
 	c       *conn
 	buf     []byte // bytes read and not yet taken: buf[from:]
 	from    int
-	filled  bool // by the last read
+	filled  bool // the last read filled the buffer
 	txn     tree.Txn
 	pending []event // writes that the loop has not been told of
 	writes  slab[clientWrite]
 	txns    byteSlab
 	tally   tally
-	taken   int  // requests of what was read last
-	synced  bool // the leader has answered a sync that was asked after the last read
+	taken   int  // requests taken since the last read
+	synced  bool // the leader has confirmed a sync sent after the last read
 
-	stranger bool // see admit
-	attempt  saslAttempt
+	unauthenticated bool // not authenticated; see admit
+	attempt         saslAttempt
 }
 
 // serve reads and handles requests until the connection ends, as many at a time
@@ -102,7 +102,7 @@ func (q *requestReader) fill() error {
 	if q.from > 0 {
 		rest := q.buf[q.from:]
 		if cap(q.buf) > clientKeepBytes && len(rest) < clientReadBytes {
-			q.buf, q.txn = make([]byte, 0, clientReadBytes), tree.Txn{} // a large frame is no reason to keep its room
+			q.buf, q.txn = make([]byte, 0, clientReadBytes), tree.Txn{} // do not keep the memory of a large frame
 		}
 		q.buf = append(q.buf[:0], rest...)
 		q.from = 0
@@ -125,7 +125,7 @@ func (q *requestReader) fill() error {
 	return err
 }
 
-// flush hands the writes decoded so far to the loop, and the client its answers.
+// flush passes the decoded writes to the loop, and sends the pending replies.
 func (q *requestReader) flush() {
 	if len(q.pending) > 0 {
 		q.c.s.inbox.push(q.pending...)
@@ -135,8 +135,7 @@ func (q *requestReader) flush() {
 	q.c.flush(q.taken <= fewAtATime)
 }
 
-// acquire takes a place for op among the server's outstanding requests, and one
-// among the large ones if it has that many bytes, waiting if there is none.
+// acquire takes a slot for op in Server.outstanding, and in Server.large if op is large. It waits for free slots.
 func (q *requestReader) acquire(op *operation, bytes int) bool {
 	if !q.acquireOf(q.c.s.outstanding) {
 		return false
@@ -165,7 +164,7 @@ func (q *requestReader) handle(frame []byte) error {
 		return body.Err()
 	}
 	q.tally.note(&h, frame)
-	if q.stranger {
+	if q.unauthenticated {
 		if err := q.admit(&h); err != nil {
 			return err
 		}
@@ -175,7 +174,7 @@ func (q *requestReader) handle(frame []byte) error {
 	}
 	switch h.Op {
 	case jute.OpPing:
-		if full, _ := q.c.serveRead(jute.XidPing, h.Op, &body, false); full { // whatever the client called it, as there
+		if full, _ := q.c.serveRead(jute.XidPing, h.Op, &body, false); full { // ignore the client's xid, as Apache does
 			q.flush()
 			q.c.waitForRoom()
 		}
@@ -197,7 +196,7 @@ func (q *requestReader) handle(frame []byte) error {
 	return q.write(&h, &body)
 }
 
-// answer sends a reply without a body, in its turn.
+// answer sends a reply without a body, in request order.
 func (q *requestReader) answer(h *jute.RequestHeader, code jute.Code) error {
 	q.flush()
 	if !q.c.waitIdle() {
@@ -214,8 +213,8 @@ func (c *conn) reply(xid int32, code jute.Code, body jute.Record) {
 	c.replyAt(c.s.tree.Load().Published(), xid, code, body)
 }
 
-// replyAt appends a frame whose zxid says nothing of what was read, or whose
-// caller holds pub.
+// replyAt appends a reply with the given zxid. The caller holds pub, unless the zxid does not describe data that was
+// read.
 func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) {
 	header := jute.ReplyHeader{Xid: xid, Zxid: zxid, Err: code}
 	frame := header.Append(jute.BeginFrame(nil))
@@ -225,13 +224,13 @@ func (c *conn) replyAt(zxid int64, xid int32, code jute.Code, body jute.Record) 
 	c.append(jute.EndFrame(frame, 0))
 }
 
-// read serves a read at once, or behind the writes that are before it. A client
-// that has much to read waits before its next request is looked at.
+// read serves a read at once, or queues it behind earlier writes. If the client has much unread output, read waits
+// before the next request is handled.
 func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 	slow := h.Op == jute.OpGetAllChildrenNumber || h.Op == jute.OpMultiRead || len(body.Rest()) > largeRequestBytes
 	if slow {
 		q.flush()
-		if !q.c.waitIdle() { // not in the loop's turn
+		if !q.c.waitIdle() { // the loop must not serve it
 			return io.EOF
 		}
 	}
@@ -243,7 +242,7 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 			if q.c.ended() {
 				return io.EOF
 			}
-			return nil // the client has hung up: what is behind this is done all the same
+			return nil // the client has hung up; its later requests are still executed
 		}
 		*body = again
 		full, lacks, err = q.serveInTurn(slow, h, body)
@@ -256,8 +255,7 @@ func (q *requestReader) read(h *jute.RequestHeader, body *jute.Reader) error {
 	return err
 }
 
-// serveInTurn serves one at a time of the reads that may take long: nothing is
-// published meanwhile.
+// serveInTurn serves slow reads one at a time, because nothing is published while one runs.
 func (q *requestReader) serveInTurn(slow bool, h *jute.RequestHeader, body *jute.Reader) (full bool, lacks int64, err error) {
 	if slow {
 		if !q.acquireOf(q.c.s.slowReads) {
@@ -276,7 +274,7 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 		return q.serveLocked(h, body)
 	}
 	c.queue.Unlock()
-	if c.s.budget.tight.Load() { // in the loop's turn it could not wait for room
+	if c.s.budget.tight.Load() { // the loop could not wait for output budget
 		q.flush()
 		if !c.waitIdle() {
 			return false, 0, io.EOF
@@ -289,11 +287,11 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 	if !q.acquire(op, len(body.Rest())) {
 		return false, 0, io.EOF
 	}
-	op.read = append([]byte{}, body.Rest()...) // not nil: it is what makes it a read
+	op.read = append([]byte{}, body.Rest()...) // non-nil marks a read
 	c.queue.Lock()
 	defer c.queue.Unlock()
 	if c.queue.head == nil { // answered meanwhile
-		c.s.giveBack(op)
+		c.s.releaseSlots(op)
 		return q.serveLocked(h, body)
 	}
 	if !c.enqueueLocked(op) {
@@ -302,8 +300,7 @@ func (q *requestReader) serveOrQueue(h *jute.RequestHeader, body *jute.Reader) (
 	return false, 0, nil
 }
 
-// serveLocked serves a read that nothing of its client is before. The caller
-// holds the queue.
+// serveLocked serves a read that has no earlier request pending. The caller holds the queue's lock.
 func (q *requestReader) serveLocked(h *jute.RequestHeader, body *jute.Reader) (full bool, lacks int64, err error) {
 	full, lacks = q.c.serveRead(h.Xid, h.Op, body, true)
 	if lacks == 0 {
@@ -343,7 +340,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	if c.local.Load() && !q.localWrite() {
 		return io.EOF
 	}
-	more := (len(q.buf) - q.from) / (4 + size) // of the same size, that came with it
+	more := (len(q.buf) - q.from) / (4 + size) // writes of this size that may be buffered
 	w := q.writes.take(more)
 	w.op = operation{xid: h.Xid, op: h.Op, at: q.tally.at}
 	if !q.acquire(&w.op, size) {
@@ -361,7 +358,7 @@ func (q *requestReader) write(h *jute.RequestHeader, body *jute.Reader) error {
 	return nil
 }
 
-// clientWrite is a client's write as its queue and the loop know it.
+// clientWrite is a client's write: its queued operation and its submission to the loop.
 type clientWrite struct {
 	op         operation
 	submission submission
@@ -380,9 +377,9 @@ func (q *requestReader) unknown(h *jute.RequestHeader) error {
 
 var errUnknownOp = errors.New("zk: client sent an unknown operation")
 
-// sync waits until this server has seen all that was committed when the leader
-// was asked. Nothing of this client goes on meanwhile. Syncs that one read brought
-// share the answer: the client had sent them all before the leader was asked.
+// sync waits until this server has applied everything that was committed when the leader was asked. The client's later
+// requests wait too. Syncs that arrived in one read share the result, since the client sent them all before the leader
+// was asked.
 func (q *requestReader) sync(h *jute.RequestHeader, body *jute.Reader) error {
 	path := strings.Clone(body.String())
 	if body.Err() != nil {
@@ -423,8 +420,7 @@ func appendWriteReply(dst []byte, op *operation, z zab.Zxid, res *tree.Result) [
 	return jute.EndFrame(dst, start)
 }
 
-// ask has the loop do something that only the leader can decide, and waits for
-// it.
+// ask submits a request that only the leader can decide, and waits for the outcome.
 func (s *Server) ask(ctx context.Context, r *submission) (outcome, bool) {
 	answered := make(chan outcome, 1)
 	r.done = func(o outcome) {
@@ -442,7 +438,7 @@ func (s *Server) ask(ctx context.Context, r *submission) (outcome, bool) {
 	}
 }
 
-// reconfig hands a client's wish for another configuration to the leader.
+// reconfig submits a client's reconfiguration request to the leader.
 func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error {
 	c := q.c
 	raw := slices.Clone(body.Rest())
@@ -471,7 +467,7 @@ func (q *requestReader) reconfig(h *jute.RequestHeader, body *jute.Reader) error
 	return nil
 }
 
-// tally is what a reader has counted since it last told.
+// tally is what a reader has counted since it last published its counts.
 type tally struct {
 	at              time.Duration // when the bytes came, since Server.started
 	frames, bytes   int64

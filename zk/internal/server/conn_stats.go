@@ -9,9 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// connStats are one connection's counters. The reader writes them, once for as
-// many requests as a read brought; what is said of replies is in conn.output,
-// under its lock.
+// connStats are one connection's counters. The reader updates them once per batch of requests. The counters of replies
+// are in conn.output, under its lock.
 type connStats struct {
 	remote                  string
 	tls                     bool // at an endpoint that has TLS
@@ -20,10 +19,10 @@ type connStats struct {
 	session                 atomic.Int64 // once it is registered
 	lastXid, lastOp         atomic.Int32 // lastOp 0: none
 	at                      atomic.Int64 // of the last request, since Server.started
-	reads, writes           latencies    // the reader's, and the loop's
+	reads, writes           latencies    // written by the reader, and by the loop
 }
 
-// latencies have one writer. In microseconds.
+// latencies are in microseconds, and have one writer.
 type latencies struct{ count, sum, most, least, last atomic.Int64 } // least plus one
 
 func (l *latencies) observe(v, n int64) {
@@ -45,7 +44,7 @@ func (l *latencies) reset() {
 	}
 }
 
-// answered notes how long something of the queue took. The loop calls it.
+// answered records the latency of a queued operation. The loop calls it.
 func (c *conn) answered(op *operation, now time.Duration) {
 	took := (now - op.at).Microseconds()
 	c.stats.writes.observe(took, 1)
@@ -153,7 +152,7 @@ func (st *serverStats) leave(c *conn) {
 	st.gone.add(c)
 }
 
-// connections returns every connection, in the order in which they came.
+// connections returns all connections in order of arrival.
 func (st *serverStats) connections() []*conn {
 	st.mu.Lock()
 	defer st.mu.Unlock()

@@ -14,10 +14,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-const readShards = 8 // of the readers' summaries, so that they do not meet
+const readShards = 8 // of the readers' summaries, to avoid contention
 
-// serverStats are the counters behind Stats. Each is written by who the comment
-// names, so that no two processors want one cache line all the time.
+// serverStats are the counters behind Stats. They are grouped by the goroutine that writes them, which the comments
+// name, so that processors do not contend for cache lines.
 type serverStats struct {
 	reads  [readShards]readStats
 	writes summary // the loop's: writes, and reads behind them
@@ -43,7 +43,7 @@ type serverStats struct {
 	lastSnapAt                 atomic.Int64 // Unix seconds
 	rejected, dropped, hellos  atomic.Int64 // the acceptors' and readers', once a connection
 	revalidated, auth, tooLong atomic.Int64
-	handshakes                 atomic.Int64                   // of TLS that failed
+	handshakes                 atomic.Int64                   // failed TLS handshakes
 	learners                   atomic.Pointer[[]zab.ServerID] // synchronized ones; the loop's
 
 	overQuota quotaRefusals // the loop's
@@ -74,7 +74,7 @@ func (st *serverStats) proposed(n int) {
 	}
 }
 
-// onRole follows elections. The loop calls it.
+// onRole updates the election counters. The loop calls it.
 func (st *serverStats) onRole(was, is *zab.Role, now time.Duration, lookingSince *time.Duration) {
 	if is.State == zab.Looking && was.State != zab.Looking {
 		st.lookings.Add(1)
@@ -100,8 +100,7 @@ func (st *serverStats) onRole(was, is *zab.Role, now time.Duration, lookingSince
 	}
 }
 
-// leads notes whom the leader p has synchronized, and how many syncs wait for a quorum. The
-// loop calls it.
+// leads records the learners that leader p has synchronized, and how many syncs wait for a quorum. The loop calls it.
 func (st *serverStats) leads(p *zab.Peer, syncs int) {
 	st.pendingSyncs.Store(int64(syncs))
 	var buf [16]zab.ServerID
@@ -151,19 +150,18 @@ func (st *serverStats) saved(z zab.Zxid, took time.Duration, err error) {
 	st.lastSnapAt.Store(time.Now().Unix())
 }
 
-// progress is how old entries are when they have come some way. Each bears the time at
-// which its leader proposed it, in ms, so that on other servers their clocks count too. The
-// loop writes it.
+// progress holds the age of entries at each stage of replication. An entry carries the time at which the leader
+// proposed it, in ms, so clock skew affects the values on other servers. The loop writes it.
 type progress struct {
 	proposed  summary // has reached a learner
 	synced    summary // is durable on this server, whose ack may leave
 	acked     summary // is durable on a quorum, as the leader finds out
-	committed summary // a learner knows that
+	committed summary // a learner knows that it is committed
 	applied   summary // can be read here
 }
 
-// Distribution is what was measured of something that happens often. The zero
-// value: it has not happened. Values are in the unit that the field says.
+// Distribution summarizes measured values. The zero value means that there were none. The field that holds it gives the
+// unit.
 type Distribution struct {
 	Count, Sum               int64
 	Min, Max                 int64
@@ -214,7 +212,7 @@ func (s *summary) observeN(v, n int64) {
 	}
 }
 
-// reset forgets everything; what is observed meanwhile may be half forgotten.
+// reset clears the summary. Concurrent observations may be partly lost.
 func (s *summary) reset() {
 	s.count.Store(0)
 	s.sum.Store(0)

@@ -13,7 +13,7 @@ import (
 
 var errKilled = errors.New("zk: the server was killed")
 
-// diskWrite is one durable write and what may leave once it is one.
+// diskWrite is a durable write, and the messages to send once it is durable.
 type diskWrite struct {
 	write     *zab.Write
 	afterSync []zab.Message
@@ -29,18 +29,18 @@ func (s *Server) writeDisk() {
 	}
 }
 
-// makeDurable does one write and queues what may leave once it is durable.
+// makeDurable performs one write, and then queues the messages that waited for it.
 func (s *Server) makeDurable(w diskWrite) event {
 	began := time.Now()
 	err := s.persist(w.write)
 	s.stats.synced(w.write, time.Since(began))
 	if err == nil && s.cfg.killed != nil && s.cfg.killed.Load() {
-		err = errKilled // it may have come after the disk was cloned
+		err = errKilled // the write may have followed the cloning of the disk
 	}
 	if err != nil {
 		err = fmt.Errorf("zk: write %v: %w", w.write.Kind, err)
 	} else {
-		for i := range w.afterSync { // acknowledgements and the like: what a learner is brought up to date with leaves at once
+		for i := range w.afterSync { // acks and the like; a learner's catch-up data does not wait
 			if l := s.link(w.afterSync[i].To); l != nil {
 				l.sendZab(&w.afterSync[i])
 			}
@@ -70,8 +70,8 @@ func (s *Server) persist(w *zab.Write) error {
 	return fmt.Errorf("unknown kind %d", w.Kind)
 }
 
-// snapshotIfDue starts a snapshot when enough was applied since the last one,
-// unless the tree may be wrong: on disk it would be wrong for good.
+// snapshotIfDue starts a snapshot when enough has been applied since the last one. It does not while the tree's digest
+// is disputed, because a snapshot would make a wrong tree permanent.
 func (s *loop) snapshotIfDue() {
 	if s.snapshotting || s.poll.disputed || s.appliedSince < s.cfg.SnapCount && s.appliedBytes < s.cfg.SnapBytes {
 		return
@@ -83,7 +83,7 @@ func (s *loop) snapshotIfDue() {
 
 // saveSnapshot is the goroutine that writes one snapshot beside the log.
 func (s *Server) saveSnapshot(snap *snapshotHandle) {
-	defer snap.release() // if it was not even begun
+	defer snap.release() // in case writing never began
 	z := snap.Zxid()
 	began := time.Now()
 	err := s.store.SaveSnapshot(z, func(w io.Writer) error { return snap.writeTo(w) })
@@ -94,13 +94,12 @@ func (s *Server) saveSnapshot(snap *snapshotHandle) {
 	s.inbox.push(event{kind: eventSnapshotted, zxid: z, err: err})
 }
 
-// purgeIfDue starts a goroutine that removes old snapshots, at its time if there
-// is one for that.
+// purgeIfDue starts a goroutine that removes old snapshots, if a purge interval is set and has passed.
 func (s *loop) purgeIfDue(now time.Duration) {
 	if s.snapshotting || s.cfg.PurgeInterval <= 0 || now-s.purgedAt < s.cfg.PurgeInterval {
 		return
 	}
-	s.snapshotting, s.purgedAt = true, now // not both at a time
+	s.snapshotting, s.purgedAt = true, now // excludes a snapshot meanwhile
 	s.goroutines.Go(func() {
 		if err := s.store.Purge(s.cfg.SnapRetainCount); err != nil {
 			s.log.Error("old snapshots not removed", "err", err)
@@ -109,8 +108,8 @@ func (s *loop) purgeIfDue(now time.Duration) {
 	})
 }
 
-// onSnapshotted hears of it. A snapshot that failed is no loss but of space: the
-// log stays whole, and the next one is tried when it is due.
+// onSnapshotted handles the end of a snapshot. A failed snapshot costs only disk space: the log stays complete, and the
+// next snapshot is tried when it is due.
 func (s *loop) onSnapshotted(e *event) {
 	s.snapshotting = false
 	if e.err != nil {
@@ -120,13 +119,12 @@ func (s *loop) onSnapshotted(e *event) {
 	s.peer.Compact(e.zxid)
 }
 
-// readHistory starts a goroutine that reads the log for a learner which was away
-// for longer than the history in memory goes back. More than a peer's queue takes,
-// and than half of what the tree has, is better sent as a snapshot. Less may be what
-// was written while one was sent: another one would take as long.
+// readHistory starts a goroutine that reads the log for a learner that is further behind than the history in memory. A
+// snapshot is better if the entries exceed both a peer's queue and half the tree's size. Fewer entries may be those
+// written while a snapshot was sent, and another snapshot would take as long.
 //
-// It may take longer than the learner waits. What is being read is then for the session
-// that it has begun meanwhile, or it would be read again and again.
+// The read may outlast the learner's wait. Its result then serves the learner's new session, or the log would be read
+// again and again.
 func (s *loop) readHistory(w zab.HistoryWanted) {
 	if r := s.reading[w.To]; r != nil && r.Base == w.Base && slices.Equal(r.Tails, w.Tails) {
 		r.Session = w.Session

@@ -1,25 +1,26 @@
-// Package server is the machinery behind zk.Server and zk.Ensemble: a server's goroutines, sockets, files and clocks. What is hard to get
-// right is decided elsewhere, in state machines without I/O (packages zab, tree, session and watch).
+// Package server implements zk.Server and zk.Ensemble: a server's goroutines, sockets, files and clocks. The protocol's
+// decisions are made in state machines without I/O (packages zab, tree, session and watch).
 //
-// Its Config, Stats and the like are those of package zk, where their fields are documented; package zk copies them.
+// Config, Stats and similar types mirror those of package zk, which documents their fields and copies them.
 //
-// One goroutine, the loop, owns the protocol's state and the tree's writer side. What may run only there is a method of type loop; others
-// reach it through the mailbox.
+// One goroutine, the loop, owns the protocol's state and the tree's writer side. Code that may run only there is a
+// method of type loop. Other goroutines reach it through the mailbox.
 //
-// # The way of a write
+// # The path of a write
 //
-//  1. conn_accept.go: its client connects, and conn_session.go gives it a session.
-//  2. conn_request.go: it arrives. The connection's reader decodes it whole and hands the loop a transaction.
-//  3. request.go: the loop of the client's server numbers it and sends it to the leader (peer_link.go, peer_receive.go).
-//  4. leader.go: the leader checks and completes it, and proposes it to all.
-//  5. disk.go: every server makes it durable; once a quorum has, it is committed.
-//  6. apply.go: every server applies it to its tree, and publishes what it did: watches fire.
-//  7. conn_output.go: the client's server answers.
+//  1. conn_accept.go accepts the client, and conn_session.go gives it a session.
+//  2. conn_request.go: the connection's reader decodes the whole request and passes a transaction to the loop.
+//  3. request.go: the loop numbers the transaction and sends it to the leader (peer_link.go, peer_receive.go).
+//  4. leader.go: the leader checks, completes and proposes it.
+//  5. disk.go: every server makes it durable. Once a quorum has, it is committed.
+//  6. apply.go: every server applies it to its tree and publishes the result, which fires watches.
+//  7. conn_output.go: the client's server sends the reply.
 //
 // # Layers
 //
 // Each line is a layer. A file uses the functions, fields, constants and variables of its own layer and of those below.
-// It reaches a higher layer only through the mailbox or a function that it was given. A test in internal/tidy checks this.
+// It reaches a higher layer only through the mailbox or a function that it was given. A test in internal/tidy checks
+// this.
 //
 //	ensemble.go                                                   several servers in one process
 //	datadir.go                                                    data directories while no server runs

@@ -46,26 +46,25 @@ type Ensemble struct {
 	closed  bool
 }
 
-// member is one server and what outlives it. Ensemble.mu guards it.
+// member is one server and the state that survives its restarts. Ensemble.mu guards it.
 type member struct {
 	cfg    Config
-	fs     vfs.FS       // what lies below kill
+	fs     vfs.FS       // the disk, without the wrapper that Kill uses
 	killed *atomic.Bool // nothing is written any more
 	server *Server
 }
 
 const (
 	ensembleTickTime  = 50 * time.Millisecond
-	ensembleSyncLimit = 10 // a dead peer is noticed at once; this is for those that vanish
+	ensembleSyncLimit = 10 // for peers that vanish; a crash is noticed at once
 	clientPort        = 2181
 	peerPort          = 2888
 )
 
-// StartEnsemble starts an ensemble and returns when every server serves
-// clients. The context bounds the start only; on an error nothing is left
-// running. If every server's directory is empty the ensemble is taken to be new.
-// Later starts want as many servers, or more if they had no vote before and it had one
-// server; else see Client.Reconfig.
+// StartEnsemble starts an ensemble and returns when every server serves clients. The context bounds only the start.
+// After an error nothing is left running. The ensemble is new if every server's directory is empty. A later start needs
+// the same number of servers, except that an ensemble of one may add servers that never had a vote. For other changes
+// see Client.Reconfig.
 func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Servers == 0 {
 		cfg.Servers = 3
@@ -117,8 +116,7 @@ func (e *Ensemble) Ready(ctx context.Context) error {
 	return nil
 }
 
-// Health is the Health of every server, stopped ones included, in one error; nil if
-// all serve.
+// Health joins the Health errors of all servers, stopped ones included. It is nil if all serve.
 func (e *Ensemble) Health() error {
 	var errs []error
 	for _, id := range e.IDs() {
@@ -134,8 +132,8 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 	specs := make([]ServerSpec, 0, cfg.Servers)
 	networks := make(map[int64]Network)
 	bootstrap := true
-	var blank []int64 // who have lost their disks or never had one
-	whole := true     // what the others hold is all there is
+	var blank []int64 // servers that lost their disk or never had one
+	whole := true     // the other servers hold the whole history
 	for i := range cfg.Servers {
 		id := int64(i + 1)
 		n, peer, err := e.place(ctx, id, peerPort)
@@ -169,7 +167,7 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 	if !bootstrap && 2*len(blank) >= cfg.Servers && !cfg.Server.ReconfigEnabled && !whole {
 		return fmt.Errorf("zk: the directories of the servers %v are empty, and those of the others are no majority of %d: an ensemble grows by Client.Reconfig", blank, cfg.Servers)
 	}
-	for _, id := range e.IDs() { // all marks before any server: a start that is cut short is none
+	for _, id := range e.IDs() { // mark all before starting any, so an interrupted start has no effect
 		m := e.members[id]
 		if err := txnlog.Create(m.fs, m.cfg.DataDir, bootstrap); err != nil {
 			return err
@@ -193,8 +191,8 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 	return nil
 }
 
-// holds says what a member's directory has: nothing, no right to a vote either, or what one
-// server alone has voted on, or nobody.
+// holds reports whether a member's directory is empty, whether it also lacks the right to vote, and whether at most one
+// server has voted on its history.
 func holds(m *member) (fresh, without, all bool, err error) {
 	if fresh, err = txnlog.Fresh(m.fs, m.cfg.DataDir); err != nil {
 		return fresh, false, false, err
@@ -207,8 +205,8 @@ func holds(m *member) (fresh, without, all bool, err error) {
 	return false, false, known && len(voters) <= 1, err
 }
 
-// foreign is an error if there are data of servers that the ensemble is to do without:
-// they may have what the others lack.
+// foreign returns an error if there are directories of servers outside the ensemble. They may hold entries that the
+// others lack.
 func foreign(cfg *EnsembleConfig) error {
 	if cfg.DataDir == "" || cfg.Server.ReconfigEnabled {
 		return nil
@@ -226,8 +224,8 @@ func foreign(cfg *EnsembleConfig) error {
 	return nil
 }
 
-// place finds an address of the ensemble's network for a server: a host of its
-// own in memory, else a free port, held until it is listened on.
+// place finds an address for a server: its own host on a memory network, and otherwise a free port, which is held until
+// the server listens on it.
 func (e *Ensemble) place(ctx context.Context, id int64, port int) (Network, string, error) {
 	if memory, ok := e.network.(*memnet.Network); ok {
 		host := "zk-" + strconv.FormatInt(id, 10)
@@ -242,7 +240,7 @@ func (e *Ensemble) place(ctx context.Context, id int64, port int) (Network, stri
 	return h, l.Addr().String(), nil
 }
 
-// heldNetwork hands out a listener that was there before it was asked for.
+// heldNetwork is a Network whose Listen returns a listener that was opened in advance.
 type heldNetwork struct {
 	Network
 	mu   sync.Mutex
@@ -283,7 +281,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 			return fmt.Errorf("zk: server %d runs already", id)
 		}
 		select {
-		case <-before.Done(): // it has let go of its disk and its addresses
+		case <-before.Done(): // it has released its disk and addresses
 		case <-ctx.Done():
 			return fmt.Errorf("zk: server %d has not stopped yet: %w", id, ctx.Err())
 		}
@@ -314,7 +312,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 	return nil
 }
 
-// adopt makes a started server its member's; false if the ensemble has closed.
+// adopt records a started server in its member. It returns false if the ensemble has closed.
 func (e *Ensemble) adopt(m *member, s *Server, killed *atomic.Bool) bool {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -325,13 +323,12 @@ func (e *Ensemble) adopt(m *member, s *Server, killed *atomic.Bool) bool {
 	m.cfg.Bootstrap = false
 	m.cfg.Clients = slices.Clone(m.cfg.Clients)
 	for i, a := range s.Addrs() {
-		m.cfg.Clients[i].Address = a.String() // a restart is at the same place
+		m.cfg.Clients[i].Address = a.String() // a restart uses the same address
 	}
 	return true
 }
 
-// clients returns where a server hears its clients, which a reconfiguration may have
-// changed since its start.
+// clients returns a server's client endpoints, which a reconfiguration may have changed since its start.
 func (e *Ensemble) clients(id int64) []Endpoint {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -392,8 +389,8 @@ func (e *Ensemble) Addrs() []string {
 	return addrs
 }
 
-// OtherNetwork returns the network of the first place where servers hear clients, if clients cannot dial it over the
-// ensemble's.
+// OtherNetwork returns the network of the servers' first client endpoint, if clients cannot dial it over the ensemble's
+// network.
 func (e *Ensemble) OtherNetwork() (n Network, other bool) {
 	for _, id := range e.IDs() {
 		if cs := e.clients(id); len(cs) > 0 {
@@ -403,8 +400,7 @@ func (e *Ensemble) OtherNetwork() (n Network, other bool) {
 	return nil, false
 }
 
-// sees says whether n is the ensemble's memory network as one of its hosts sees it,
-// which is not from where clients should dial.
+// sees reports whether n is a host's view of the ensemble's memory network. Clients should not dial from such a host.
 func (e *Ensemble) sees(n Network) bool {
 	memory, inMemory := e.network.(*memnet.Network)
 	host, isHost := n.(*memnet.Host)
@@ -421,8 +417,8 @@ func (e *Ensemble) Err() error {
 	return nil
 }
 
-// Kill stops a server without warning: what it had not synced is lost as in a
-// loss of power if its disk is memory, and stays as it is on a real one.
+// Kill stops a server abruptly. On a memory disk its unsynced data is lost as in a power failure; on a real disk it
+// stays.
 func (e *Ensemble) Kill(id int64) error {
 	e.mu.Lock()
 	m := e.members[id]
@@ -436,11 +432,11 @@ func (e *Ensemble) Kill(id int64) error {
 		m.fs = disk.CrashClone(e.rng)
 	}
 	e.mu.Unlock()
-	_ = server.Close() // its disk is gone: that it cannot say goodbye is the point
+	_ = server.Close() // errors are expected: its disk is gone
 	return nil
 }
 
-// Stop shuts a server down in good order.
+// Stop shuts a server down gracefully.
 func (e *Ensemble) Stop(ctx context.Context, id int64) error {
 	s := e.Server(id)
 	if s == nil {
@@ -458,15 +454,15 @@ func (e *Ensemble) Restart(ctx context.Context, id int64) error {
 	return e.Server(id).Ready(ctx)
 }
 
-// Shutdown stops every server in good order, the leader last. It returns when
-// all have stopped; ctx bounds the waiting for requests.
+// Shutdown stops every server gracefully, the leader last. It returns when all have stopped. ctx bounds the wait for
+// requests.
 func (e *Ensemble) Shutdown(ctx context.Context) error {
 	leader := e.Leader()
 	ids := e.IDs()
 	slices.SortStableFunc(ids, func(a, b int64) int {
 		return boolInt(a == leader) - boolInt(b == leader)
 	})
-	var quiet sync.WaitGroup // all of them before any ends: without a quorum nothing is answered
+	var quiet sync.WaitGroup // quiesce all before any stops: replies need a quorum
 	for _, id := range ids {
 		if s := e.Server(id); s != nil && s.Err() == nil {
 			quiet.Go(func() { s.quiesce(ctx) })
@@ -489,8 +485,7 @@ func boolInt(b bool) int {
 	return 0
 }
 
-// Close stops every server at once, and waits for those that stop already.
-// Idempotent.
+// Close stops every server at once, and waits for those that are already stopping. It is idempotent.
 func (e *Ensemble) Close() error {
 	e.mu.Lock()
 	e.closed = true

@@ -18,18 +18,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
 )
 
-// Four letter words: a connection whose first four bytes are letters asks for
-// the server's state in words, as monitoring does. They would be the length of
-// a frame far beyond the limit, so there is no ambiguity.
+// Four-letter words: a connection whose first four bytes are letters requests the server's state as text, as monitoring
+// does. Read as a frame length, those bytes would far exceed the limit, so there is no ambiguity.
 
-// fourLetterCommand is how a four-letter word is answered.
+// fourLetterCommand is the handler of a four-letter word.
 type fourLetterCommand struct {
 	answer func(*Server, *strings.Builder)
-	always bool // also by a server that serves nobody
-	large  bool // it grows with what clients have
+	always bool // works on a server that is not serving
+	large  bool // the response grows with the clients' data
 }
 
-// fourLetterCommands are ZooKeeper's words, but for stmk, which has an argument.
+// fourLetterCommands are ZooKeeper's commands, except stmk, which has an argument.
 var fourLetterCommands = map[string]fourLetterCommand{
 	"ruok": {func(_ *Server, b *strings.Builder) { b.WriteString("imok") }, true, false},
 	"srvr": {(*Server).commandSrvr, false, false},
@@ -52,24 +51,24 @@ var fourLetterCommands = map[string]fourLetterCommand{
 
 const commandSetTraceMask = "stmk"
 
-// FourLetterNames are all words.
+// FourLetterNames lists all four-letter words.
 var FourLetterNames = []string{
 	"conf", "cons", "crst", "dirs", "dump", "envi", "gtmk", "hash", "isro", "mntr", "ruok", "srst", "srvr", "stat", commandSetTraceMask, "wchc", "wchp", "wchs",
 }
 
-// traceMaskDefault is Apache ZooKeeper's: what its log would tell. Here the mask
-// is kept for those who ask, and means nothing.
+// traceMaskDefault is Apache ZooKeeper's default, where the mask selects log output. Here it is stored but has no
+// effect.
 const traceMaskDefault = 306
 
 const notServing = "This ZooKeeper instance is not currently serving requests\n"
 
-// commandAllowed says whether the whitelist has a word.
+// commandAllowed reports whether the whitelist allows a word.
 func (s *Server) commandAllowed(name string) bool {
 	list := s.cfg.FourLetterWords
 	switch {
 	case !slices.Contains(FourLetterNames, name):
 		return false
-	case name == "srvr", name == "isro" && s.cfg.ReadOnlyMode: // what zkServer.sh and clients ask
+	case name == "srvr", name == "isro" && s.cfg.ReadOnlyMode: // zkServer.sh and clients need these
 		return true
 	case list == nil:
 		return name == "ruok"
@@ -77,9 +76,8 @@ func (s *Server) commandAllowed(name string) bool {
 	return slices.Contains(list, "*") || slices.Contains(list, name)
 }
 
-// answerFourLetters answers the word that the connection began with. rest is what
-// arrived behind it.
-func (q *requestReader) answerFourLetters(name string, rest []byte) error {
+// serveFourLetters responds to the word that the connection began with. rest holds the bytes that followed it.
+func (q *requestReader) serveFourLetters(name string, rest []byte) error {
 	s, c := q.c.s, q.c.net
 	q.c.stats.received.Add(1)
 	q.c.stats.bytesReceived.Add(4)
@@ -94,37 +92,36 @@ func (q *requestReader) answerFourLetters(name string, rest []byte) error {
 	case !w.always && !s.Status().Serving:
 		b.WriteString(notServing)
 	case w.large:
-		return q.answerLarge(w)
+		return q.serveLarge(w)
 	default:
-		if w.answer(s, &b); b.Cap() > outputShare { // mntr, of many quotas
+		if w.answer(s, &b); b.Cap() > outputShare { // mntr with many quotas
 			b.Reset()
-			return q.answerLarge(w)
+			return q.serveLarge(w)
 		}
 	}
-	return q.c.writeAnswer(b.String(), 0)
+	return q.c.writeResponse(b.String(), 0)
 }
 
-// answerLarge answers a word that may have much to tell. Answers are made one at a
-// time, and one that is made takes room as unread output does, so that those who
-// ask and do not read are in nobody's way for long.
-func (q *requestReader) answerLarge(w fourLetterCommand) error {
+// serveLarge responds to a word whose response may be large. Such responses are built one at a time and then count
+// against the output budget, so a client that does not read cannot block others for long.
+func (q *requestReader) serveLarge(w fourLetterCommand) error {
 	s, c := q.c.s, q.c
-	if !s.largeAnswers.acquire(c.ctx) {
+	if !s.largeResponses.acquire(c.ctx) {
 		return errClosing
 	}
 	var b strings.Builder
 	w.answer(s, &b)
 	n := int64(max(0, b.Cap()-outputShare))
 	roomy := n == 0 || s.budget.wait(c, n)
-	s.largeAnswers.release()
+	s.largeResponses.release()
 	if !roomy {
 		return errClosing
 	}
-	return c.writeAnswer(b.String(), n)
+	return c.writeResponse(b.String(), n)
 }
 
-// writeAnswer writes an answer that has taken room, and gives that back.
-func (c *conn) writeAnswer(text string, taken int64) error {
+// writeResponse writes a response, and returns the bytes that it has taken to the output budget.
+func (c *conn) writeResponse(text string, taken int64) error {
 	defer c.s.budget.give(c, taken)
 	var deadline writeDeadline
 	for len(text) > 0 {
@@ -144,7 +141,7 @@ func (c *conn) writeAnswer(text string, taken int64) error {
 	return nil
 }
 
-// setTraceMask takes the eight bytes behind the word.
+// setTraceMask reads the eight bytes that follow the word.
 func (s *Server) setTraceMask(b *strings.Builder, rest []byte, r io.Reader) error {
 	var mask [8]byte
 	if _, err := io.ReadFull(r, mask[copy(mask[:], rest):]); err != nil {
@@ -171,7 +168,7 @@ func (s *Server) commandSrvr(b *strings.Builder) {
 	s.appendServerStats(b)
 }
 
-// appendServerStats is what srvr and stat end with.
+// appendServerStats appends the common end of srvr and stat.
 func (s *Server) appendServerStats(b *strings.Builder) {
 	st := s.counters()
 	l := st.latency()
@@ -229,7 +226,7 @@ func (s *Server) commandMntr(b *strings.Builder) {
 	}
 }
 
-// settings are what conf and the AdminServer's configuration tell.
+// settings are the values that conf and the AdminServer's command configuration report.
 type settings struct {
 	clientPort, securePort   int // -1: none
 	dataDir, logDir          string
@@ -291,7 +288,7 @@ func (s *Server) commandConf(b *strings.Builder) {
 	b.WriteString("membership: \n" + c.members)
 }
 
-// environment is what envi tells.
+// environment returns the values that envi reports.
 func environment() [][2]string {
 	host, err := os.Hostname()
 	if err != nil {
@@ -375,7 +372,7 @@ const javaDate = "Mon Jan 02 15:04:05 MST 2006"
 // expiries are sessions by the time at which they end if they stay silent.
 type expiries map[time.Time][]int64
 
-// sessionExpiries asks the leader's table; false if this server does not lead.
+// sessionExpiries reads the leader's session table. It returns false if this server does not lead.
 func (s *Server) sessionExpiries() (expiries, bool) {
 	ctx, cancel := context.WithTimeout(s.ctx, commandTimeout)
 	defer cancel()
@@ -440,8 +437,7 @@ func (s *Server) commandDump(b *strings.Builder) {
 	s.dumpConnections(b)
 }
 
-// dumpConnections tells when each connection would be given up if it stayed
-// silent, in sets of a tick.
+// dumpConnections lists when each connection would time out if it stayed silent, grouped by tick.
 func (s *Server) dumpConnections(b *strings.Builder) {
 	sets := make(map[time.Time][]connInfo)
 	all := s.stats.connections()
@@ -497,11 +493,11 @@ func (s *Server) treeDigests() []treeDigest {
 		return nil
 	}
 	slices.SortFunc(all, func(a, b treeDigest) int { return cmp.Compare(a.Zxid, b.Zxid) })
-	return all[max(0, len(all)-digestsTold):]
+	return all[max(0, len(all)-digestsReported):]
 }
 
-// digestsTold is how many digests hash tells.
-const digestsTold = 128
+// digestsReported is the number of digests that hash reports.
+const digestsReported = 128
 
 func (s *Server) commandHash(b *strings.Builder) {
 	for _, d := range s.treeDigests() {

@@ -10,12 +10,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// entriesAtATime is how many entries share an allocation: they leave the history
-// in memory together, too.
+// entriesAtATime is the number of entries that share an allocation. They also leave the in-memory history together.
 const entriesAtATime = 64
 
-// leadership is what an established leader knows beside the history. It ends
-// with the epoch.
+// leadership is an established leader's state other than the history. It ends with the epoch.
 type leadership struct {
 	sessions *session.Table
 	owners   map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
@@ -23,14 +21,14 @@ type leadership struct {
 	origins  map[zab.ServerID]*origin
 	barriers map[uint64]admitted // by token
 	token    uint64
-	backlog  []admitted // waits for room in the protocol's queue
+	backlog  []admitted // waits for space in the protocol's queue
 	lastTime int64      // ms, of the newest entry
 	timed    bool       // the clock was read for it in this round of the loop
-	secret   bool       // proposed
+	secret   bool       // the session secret was proposed
 	entries  byteSlab
 }
 
-// origin is one server's channel of work, see fence.
+// origin tracks the sequence of work from one server; see fence.
 type origin struct{ nonce, next uint64 }
 
 // admitted is a piece of work that was accepted from a server.
@@ -68,7 +66,7 @@ func (s *loop) becomeLeader() {
 	s.offerSnapshots()
 }
 
-// advanceClock moves it to now, a time since started, but by one TickTime at most.
+// advanceClock moves the session clock to now, a time since started, but by at most one TickTime.
 func (s *loop) advanceClock(now time.Duration) {
 	s.sessionClock.Add(int64(min(now-s.tickedAt, s.cfg.TickTime)))
 	s.tickedAt = now
@@ -93,7 +91,7 @@ func (l *leadership) addSession(id int64, timeout int32, owner zab.ServerID, now
 	}
 }
 
-// moveSession hears of an applied move. Those of this epoch count already.
+// moveSession records an applied session move. Moves of this epoch were recorded when they were proposed.
 func (l *leadership) moveSession(z zab.Zxid, id int64, timeout int32, owner zab.ServerID, now int64) {
 	l.sessions.Add(id, timeout, now)
 	if z <= l.history {
@@ -106,7 +104,7 @@ func (l *leadership) removeSession(id int64) {
 	delete(l.owners, id)
 }
 
-// onWork takes work of another server, if it is next in its channel.
+// onWork accepts work from another server if it is next in that server's sequence.
 func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 	if w.Kind == workFence {
 		l.origins[from] = &origin{nonce: w.Nonce, next: 1}
@@ -115,10 +113,10 @@ func (l *leadership) onWork(s *loop, from zab.ServerID, w *peerWork) {
 	}
 	o := l.origins[from]
 	if o == nil || o.nonce != w.Nonce || o.next != w.Index {
-		return // of the past, or behind a loss that its sender will learn of
+		return // stale, or after a lost message that the sender will learn of
 	}
 	o.next++
-	if w.Kind == workTouch { // who lives does not wait behind writes
+	if w.Kind == workTouch { // touches do not wait behind writes
 		l.touch(w.Sessions, s.now())
 		return
 	}
@@ -131,17 +129,17 @@ func (l *leadership) touch(sessions []int64, now int64) {
 	}
 }
 
-// admit does what a leader is asked to, in the order in which it was asked.
+// admit handles work for the leader in order of arrival.
 func (s *loop) admit(from zab.ServerID, w *peerWork) {
 	if len(s.lead.backlog) > 0 || !s.tryAdmit(from, w) {
 		s.lead.backlog = append(s.lead.backlog, admitted{from, *w})
 		if w.Seq != 0 {
-			s.lead.sessions.Touch(w.Session, s.now()) // who lives does not wait behind writes
+			s.lead.sessions.Touch(w.Session, s.now()) // touches do not wait behind writes
 		}
 	}
 }
 
-// retryBacklog goes on with what had to wait, unless its channel has ended.
+// retryBacklog retries the work that had to wait, unless its origin has sent a new nonce.
 func (s *loop) retryBacklog() {
 	if s.lead == nil || len(s.lead.backlog) == 0 {
 		return
@@ -157,7 +155,7 @@ func (s *loop) retryBacklog() {
 	s.lead.backlog = slices.Delete(s.lead.backlog, 0, done)
 }
 
-// isCurrent says whether the channel that work came by has not ended.
+// isCurrent reports whether work belongs to its origin's current sequence.
 func (l *leadership) isCurrent(from zab.ServerID, w *peerWork) bool {
 	o := l.origins[from]
 	return w.Nonce == 0 || o != nil && o.nonce == w.Nonce
@@ -175,22 +173,21 @@ func (s *loop) tryAdmit(from zab.ServerID, w *peerWork) bool {
 		s.lead.token++
 		s.lead.barriers[s.lead.token] = admitted{from, *w}
 		if err := s.peer.Barrier(s.lead.token); err != nil {
-			delete(s.lead.barriers, s.lead.token) // no leader any more: asked again of the next one
+			delete(s.lead.barriers, s.lead.token) // no longer leading: the sync goes to the next leader
 		}
 	}
 	return true
 }
 
-// admitSession says whether a server may do this for a session now. Only the
-// server that its client is attached to writes for it. A session moves when the
-// entry that says so is proposed, so that nothing of the server that it left comes
-// after it; whoever leads next finds the move in the history. A session that is
-// not known here may be one that this leader has not applied yet: the entry finds out.
+// admitSession decides whether a server may submit this transaction for a session now. Only the server that the client
+// is attached to may write for it. A session moves when the move is proposed, so no write from the old server follows
+// the move, and the next leader finds the move in the history. An unknown session may be one that this leader has not
+// applied yet, so applying the entry decides.
 func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) jute.Code {
 	switch owner, known := l.owners[txn.Session]; {
 	case txn.Kind == tree.KindAttachSession:
 		l.owners[txn.Session] = from
-	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry says where that is
+	case txn.Kind == tree.KindCreateSession, txn.Features&tree.FeatureLocalSession != 0: // no entry records its server
 		return jute.CodeOK
 	case known && owner != from:
 		return jute.CodeSessionMoved
@@ -202,7 +199,7 @@ func (l *leadership) admitSession(from zab.ServerID, txn *tree.Txn, now int64) j
 // admitWrite resolves what the entry must not depend on (R5), and proposes it.
 func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 	if s.applied < s.lead.history {
-		return false // where sessions have moved to is not all known yet
+		return false // not all session moves are known yet
 	}
 	if err := tree.DecodeTxn(w.Data, &s.admitting); err != nil {
 		s.log.Error("undecodable transaction", "from", from, "err", err)
@@ -228,7 +225,7 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 	return !mustWait(err)
 }
 
-// onBarrier answers a sync: this server led when it was asked.
+// onBarrier responds to a sync, once it is confirmed that this server was the leader when the sync arrived.
 func (s *loop) onBarrier(b zab.Barrier) {
 	if s.lead == nil {
 		return
@@ -241,7 +238,7 @@ func (s *loop) onBarrier(b zab.Barrier) {
 	s.reply(a.from, &a.work, peerWork{Kind: workSynced, Zxid: b.Zxid})
 }
 
-// reply sends an answer to the server that asked, which may be this one.
+// reply sends a response to the requesting server, which may be this one.
 func (s *loop) reply(to zab.ServerID, asked *peerWork, answer peerWork) {
 	answer.Seq, answer.Nonce = asked.Seq, asked.Nonce
 	if to == zab.ServerID(s.cfg.ID) {
@@ -259,16 +256,16 @@ func (s *Server) sendWork(to zab.ServerID, w *peerWork) {
 	}
 }
 
-// touchSessions tells the leader which clients of this server were heard of.
+// touchSessions tells the leader which of this server's clients have been heard from.
 func (s *loop) touchSessions() {
 	if s.lead == nil && !s.fence.passed {
-		return // nobody to tell; it is kept until there is
+		return // keep the marks until there is a leader
 	}
 	s.heard.Store(false)
 	s.pub.RLock()
 	s.touched = s.touched[:0]
 	for _, c := range s.clients {
-		if !c.local.Load() && c.heard.Swap(false) { // locals are touchLocals'
+		if !c.local.Load() && c.heard.Swap(false) { // touchLocals handles local sessions
 			s.touched = append(s.touched, c.session)
 		}
 	}
@@ -282,8 +279,7 @@ func (s *loop) touchSessions() {
 	}
 }
 
-// expireSessions proposes the end of sessions that nobody has heard of. They
-// end when that is committed, not before (E4).
+// expireSessions proposes to close the sessions that have timed out. They end when that is committed, not before (E4).
 func (s *loop) expireSessions() {
 	if s.lead == nil {
 		return
@@ -296,7 +292,7 @@ func (s *loop) expireSessions() {
 	}
 }
 
-// onRole hears what the protocol has made of this server.
+// onRole handles a change of this server's role.
 func (s *loop) onRole(r *zab.Role) {
 	was := s.role
 	s.role = *r
@@ -325,8 +321,8 @@ func (s *loop) onRole(r *zab.Role) {
 	s.checkReadOnly(time.Since(s.started))
 }
 
-// features are the switches that this server sets as a leader in every entry
-// that it proposes (R5): what an entry does depends on nobody's configuration.
+// features returns the flags that this server, as leader, sets in every entry (R5), so that an entry's effect does not
+// depend on any server's configuration.
 func (c *Config) features() tree.Features {
 	var f tree.Features
 	if c.ExtendedTypes {
@@ -341,22 +337,19 @@ func (c *Config) features() tree.Features {
 	return f
 }
 
-// leaderFeatures are those that only the leader sets, and takes away where they
-// came with a request.
+// leaderFeatures are the flags that only the leader sets. It clears them in incoming requests.
 const leaderFeatures = tree.FeatureExtendedTypes | tree.FeatureSkipACL | tree.FeatureEnforceQuota
 
-// reaper is what a leader knows of the containers and TTL znodes whose time is
-// over (ZooKeeper's ContainerManager).
+// reaper is the leader's state for deleting expired containers and TTL znodes (ZooKeeper's ContainerManager).
 type reaper struct {
 	looked time.Duration // since started
 	due    []string      // found then, and not proposed yet
 	share  float64       // how many may be proposed now
 }
 
-// reap proposes the end of containers that have lost their last child and of TTL
-// znodes that nobody has set for as long. It looks once every
-// ContainerCheckInterval, and proposes no more than ContainersPerMinute allows. Each
-// is looked at again when its entry is applied: it may have been used since.
+// reap proposes to delete containers that have lost their last child, and TTL znodes that were not modified within
+// their TTL. It scans once per ContainerCheckInterval, and proposes at most ContainersPerMinute. Applying the entry
+// checks the znode again, since it may have been used meanwhile.
 func (s *loop) reap(now time.Duration) {
 	if s.lead == nil {
 		s.reaper = reaper{looked: now, share: 1} // a new leader waits for a whole interval
@@ -379,8 +372,8 @@ func (s *loop) reap(now time.Duration) {
 	}
 }
 
-// leaderTime is the time that the next entry bears, in ms since 1970: the clock of
-// this leader, but never before an earlier entry's of its epoch.
+// leaderTime returns the next entry's timestamp, in ms since 1970: this leader's clock, but never less than that of an
+// earlier entry of the epoch.
 func (s *loop) leaderTime() int64 {
 	if !s.lead.timed {
 		s.lead.lastTime, s.lead.timed = max(s.lead.lastTime, time.Now().UnixMilli()), true
@@ -388,8 +381,7 @@ func (s *loop) leaderTime() int64 {
 	return s.lead.lastTime
 }
 
-// warnOfQuota tells an operator which quota has more than it should, once a
-// minute at most.
+// warnOfQuota logs which quota is exceeded, at most once a minute.
 func (s *loop) warnOfQuota() {
 	if s.res.OverQuota == "" || s.lead == nil {
 		return

@@ -247,7 +247,7 @@ func (e *listeners) replaceClients(i int, l listener) {
 	_ = e.clients[i].Close()
 	e.clients[i] = l
 	if e.clientsClosed {
-		_ = l.Close() // since a moment ago
+		_ = l.Close() // the listeners were closed meanwhile
 	}
 }
 

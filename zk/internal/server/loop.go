@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// eventsKeepMax bounds what a flood leaves behind in the mailbox, and
-// sweepPerTick the old versions that an idle server's tree gives up at a time.
+// eventsKeepMax bounds the mailbox capacity that is kept after a burst. sweepPerTick bounds the old versions that an
+// idle server's tree frees at a time.
 const (
 	eventsKeepMax = 1 << 13
 	sweepPerTick  = 1 << 12
@@ -39,7 +39,7 @@ func (s *loop) run() {
 			events = s.inbox.take(events[:0])
 			s.catchUp()
 			for i := range events {
-				s.stirred = s.stirred || !events[i].signOfLife()
+				s.busy = s.busy || !events[i].signOfLife()
 				s.onEvent(&events[i])
 			}
 			few = len(events) <= fewAtATime
@@ -53,7 +53,7 @@ func (s *loop) run() {
 		}
 		s.drain()
 		s.flushLinks(few, first)
-		s.wakeIfStirred()
+		s.wakeIfBusy()
 	}
 }
 
@@ -84,8 +84,8 @@ func (s *loop) onEvent(e *event) {
 	}
 }
 
-// drain does what the protocol wants done, until it wants nothing, or the
-// server has failed: then nothing more is applied or said.
+// drain carries out the protocol's Ready values until there are none. Once the server has failed, it applies and sends
+// nothing more.
 func (s *loop) drain() {
 	defer func() { s.taken = releaseUnsent(s.taken) }()
 	for s.ctx.Err() == nil {
@@ -110,7 +110,7 @@ func (s *loop) drain() {
 			}
 		}
 		if rd.Memberships != nil {
-			s.onMemberships(rd.Memberships) // before what waited for the last one to be applied is decided
+			s.onMemberships(rd.Memberships) // first: work that waited for the last one to be applied is decided in apply
 		}
 		s.apply(rd.Committed)
 		for _, b := range rd.Barriers {
@@ -146,8 +146,8 @@ func (s *loop) sendZab(m *zab.Message) {
 	}
 }
 
-// onPersisted hears of a durable write. A snapshot's tree goes live first, so
-// that what is committed next is applied to it.
+// onPersisted handles a completed durable write. A snapshot's tree goes live first, so that the next committed entries
+// are applied to it.
 func (s *loop) onPersisted(e *event) {
 	w := s.writing
 	s.writing = nil
@@ -158,7 +158,7 @@ func (s *loop) onPersisted(e *event) {
 		s.noteHistory(w)
 		s.observe(&s.stats.progress.synced, w.Entries)
 	}
-	kind := w.Kind // the peer's, until it hears of it
+	kind := w.Kind // w belongs to the peer again after Persisted
 	s.peer.Persisted(e.write, e.err)
 	if kind == zab.WriteCurrentEpoch && s.card.Load().has(cardPart) {
 		s.tellCard()
@@ -201,12 +201,12 @@ func (s *loop) onTick() {
 	s.pruneAsideIfDue(now)
 }
 
-// restsInSyncLimit is how many rests fit into SyncLimit at least. A resting leader pings once a rest.
+// restsInSyncLimit is the least number of rests that fit into SyncLimit. A resting leader pings once per rest.
 const restsInSyncLimit = 5
 
-// restTicks is the length of a rest; below 2 the server never rests.
+// restTicks returns the length of a rest. If it is below 2, the server never rests.
 func (s *Server) restTicks() int {
-	if s.cfg.LocalSessions { // connections read the clock of sessions themselves
+	if s.cfg.LocalSessions { // connections read the session clock themselves
 		return 0
 	}
 	return int(min(beat.Rest, s.cfg.TickTime*time.Duration(s.cfg.SyncLimit)/restsInSyncLimit) / s.tick)
@@ -214,9 +214,9 @@ func (s *Server) restTicks() int {
 
 // sleep sets the timer after a tick.
 func (s *loop) sleep() {
-	stirred, n := s.stirred, s.restTicks()
-	s.stirred, s.rest = false, rest{}
-	if !stirred && n > 1 {
+	busy, n := s.busy, s.restTicks()
+	s.busy, s.rest = false, rest{}
+	if !busy && n > 1 {
 		now, d := time.Since(s.started), beat.Next(s.tick/2, time.Duration(n)*s.tick)
 		if s.idleUntil(now, now+d) && s.peer.MayRest(n) {
 			s.rest = rest{until: now + d, ticks: int((d - s.tick/2) / s.tick), touches: 1 + int(2*d/s.cfg.TickTime)}
@@ -238,12 +238,12 @@ func (s *loop) idleUntil(now, end time.Duration) bool {
 	if every := s.cfg.ContainerCheckInterval; every >= 0 && (len(s.reaper.due) > 0 || end-s.reaper.looked >= every) {
 		return false
 	}
-	// A late timer moves the clock by another TickTime, before the loop has read of any client.
+	// A late timer can advance the clock by another TickTime before the loop hears from any client.
 	deadline, ok := s.lead.sessions.NextDeadline()
 	return !ok || deadline > s.now()+(end-now+s.cfg.TickTime).Milliseconds()
 }
 
-// catchUp moves the clocks over the part of a rest that has passed.
+// catchUp advances the clocks by the part of a rest that has passed.
 func (s *loop) catchUp() {
 	if s.rest.until == 0 {
 		return
@@ -256,15 +256,15 @@ func (s *loop) catchUp() {
 	s.tickedAt = now
 }
 
-// wakeIfStirred ends a rest that events have disturbed: the next tick comes when it would have without the rest.
-func (s *loop) wakeIfStirred() {
-	if s.rest.until != 0 && (s.stirred || !s.peer.MayRest(s.restTicks())) {
+// wakeIfBusy ends a rest if events have arrived. The next tick comes when it would have without the rest.
+func (s *loop) wakeIfBusy() {
+	if s.rest.until != 0 && (s.busy || !s.peer.MayRest(s.restTicks())) {
 		s.ticker.Reset(s.rest.until - time.Duration(s.rest.ticks)*s.tick - time.Since(s.started))
 		s.rest = rest{}
 	}
 }
 
-// signOfLife reports whether the event says only that a peer or a client is there.
+// signOfLife reports whether the event only shows that a peer or a client is alive.
 func (e *event) signOfLife() bool {
 	switch e.kind {
 	case eventMessage:
@@ -275,10 +275,11 @@ func (e *event) signOfLife() bool {
 	return e.kind == eventClientHeard
 }
 
-// onClientHeard tells the leader at once if the next tick is far away, but no more often than ticks would.
+// onClientHeard touches sessions at the leader at once if the next tick is far away, but no more often than ticks
+// would.
 func (s *loop) onClientHeard() {
 	if s.rest.touches == 0 {
-		s.stirred = true
+		s.busy = true
 		return
 	}
 	s.rest.touches--

@@ -10,35 +10,35 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// loop is a server as its loop knows it. Its methods, and what it has beside the Server, belong to that goroutine: others
-// reach it by Server.onLoop and the mailbox only. Before it runs, it belongs to whoever starts the server.
+// loop is a Server plus the state that only the loop goroutine may use. Other goroutines reach its fields and methods
+// only through Server.onLoop and the mailbox. Before the loop runs, the goroutine that starts the server owns it.
 type loop struct {
 	*Server
 
 	peer     *zab.Peer
 	rand     *rand.Rand
 	role     zab.Role
-	writing  *zab.Write // at the disk
+	writing  *zab.Write // the write in progress
 	applied  zab.Zxid
-	requests map[uint64]*submission // by seq: no outcome yet
+	requests map[uint64]*submission // without an outcome yet, by seq
 	seq      uint64
 	syncs    []pendingSync
 	held     []heldReply
 	fence    fence
 	lead     *leadership // nil unless an established leader
-	pending  *Membership // proposed, and not known to be agreed upon; may be nil
-	told     *Membership // by another server; may be nil, or older than what is known by now
+	pending  *Membership // proposed, not known to be committed; may be nil
+	told     *Membership // reported by another server; may be nil or out of date
 	batch    batch
-	reading  map[zab.ServerID]*zab.HistoryWanted // from the log, for whom; of the present role; may be nil
+	reading  map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
 	digestState
 	identityState
 	asideState
 
 	ticker  beat.Timer
-	ticks   int // that the loop was woken for
+	ticks   int // those for which the loop woke up
 	rest    rest
-	stirred bool // by more than signs of life, since the last tick
-	unswept bool // the tree has more old versions to give up
+	busy    bool // an event other than a sign of life came since the last tick
+	unswept bool // the tree has more old versions to free
 
 	reaper       reaper
 	quotaWarned  time.Duration // since started
@@ -47,7 +47,7 @@ type loop struct {
 	waitingSaid  time.Duration // since started
 	housekept    time.Duration // since started
 	strandedAt   time.Duration
-	appliedSince int // the last snapshot
+	appliedSince int // entries since the last snapshot
 	appliedBytes int
 	purgedAt     time.Duration // since started
 	snapshotting bool
@@ -61,10 +61,10 @@ type loop struct {
 	expired        []int64
 }
 
-// rest is a run of ticks that an idle loop sleeps through. The clocks count them all the same, and a rest begins only
-// if no limit can run out in it. Any event but a sign of life ends it.
+// rest is a run of ticks that an idle loop sleeps through. The clocks still count them, and a rest begins only if no
+// timeout can expire during it. Any event other than a sign of life ends it.
 type rest struct {
-	until   time.Duration // since started: the tick that ends it; 0: the loop does not rest
-	ticks   int           // before that one, which the protocol has not been told of
-	touches int           // how often the leader may still be told of clients in it
+	until   time.Duration // the tick that ends it, since started; 0: not resting
+	ticks   int           // earlier ticks that the protocol has not been told of
+	touches int           // session touches that may still be sent during it
 }

@@ -8,12 +8,11 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// fewAtATime is how many requests do not fill a batch: what they make is sent by
-// who made it, by a system call if it must be. More are better sent by a goroutine
-// that is woken for it, and until it runs there may be more still.
+// fewAtATime is the largest batch whose output the producing goroutine sends itself, even by a system call. For more,
+// waking the writer goroutine is better, and more output may arrive until it runs.
 const fewAtATime = 1
 
-// eventKind says what happened to a server.
+// eventKind is the type of an event. The comments name the fields that each kind sets.
 type eventKind uint8
 
 const (
@@ -29,13 +28,13 @@ const (
 	eventCall                             // call: anything else, on the loop's goroutine
 )
 
-// event is one thing that happened. Only the fields of its kind are set.
+// event is an input to the loop. Only the fields of its kind are set.
 type event struct {
 	kind       eventKind
 	peer       zab.ServerID
 	message    *zab.Message
 	work       *peerWork
-	card       *peerCard // nil: of a version that says nothing
+	card       *peerCard // nil from a peer whose version has no cards
 	submission *submission
 	write      zab.WriteID
 	zxid       zab.Zxid
@@ -43,10 +42,8 @@ type event struct {
 	call       func(*loop)
 }
 
-// submission is something that only the leader can decide: a write or a
-// sync. It stays in the server's table until its
-// outcome is known, through elections too: what is certain not to have been
-// proposed is submitted again (R7).
+// submission is a request that only the leader can decide: a write or a sync. It stays in the server's table until its
+// outcome is known, across elections too. One that was certainly not proposed is submitted again (R7).
 type submission struct {
 	kind    workKind // workWrite or workSync
 	seq     uint64   // set by the loop
@@ -58,16 +55,14 @@ type submission struct {
 	done func(outcome)
 }
 
-// outcome is what became of a request with a done function, which is called
-// once, on the loop's goroutine, and must not wait.
+// outcome is the result of a submission with a done function. The loop calls that function once; it must not block.
 type outcome struct {
 	code jute.Code
 	zxid zab.Zxid
 }
 
-// mailbox is the loop's queue of events. Producers that stand for the outside
-// world are slowed by limits of their own (outstanding requests, what a peer may
-// have in flight), so push never waits.
+// mailbox is the loop's queue of events. push never blocks, because clients and peers have their own limits:
+// outstanding requests, and bytes in flight.
 type mailbox struct {
 	mu     sync.Mutex
 	events []event
@@ -96,8 +91,7 @@ func (m *mailbox) take(empty []event) []event {
 	return es
 }
 
-// onLoop runs f on the loop's goroutine and waits for it; false if that did not
-// happen before ctx ended or the server stopped.
+// onLoop runs f on the loop's goroutine and waits for it. It returns false if ctx ends or the server stops first.
 func (s *Server) onLoop(ctx context.Context, f func(*loop)) bool {
 	done := make(chan struct{})
 	s.inbox.push(event{kind: eventCall, call: func(s *loop) { f(s); close(done) }})

@@ -29,9 +29,9 @@ var errServerID = errors.New("server id")
 //
 //	host:peer:election[|host:peer:election…][:participant|observer][;[address:]client]
 //
-// The role may stand behind each of several addresses. An IPv6 address stands in brackets. A client port without an address means
-// all interfaces, 0.0.0.0. Our servers use the peer port alone; the election
-// port is kept, because tools expect it.
+// The role may stand behind each of several addresses. An IPv6 address stands in brackets. A client port without an
+// address means all interfaces, 0.0.0.0. Our servers use the peer port alone; the election port is kept, because tools
+// expect it.
 func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 	spec := ServerSpec{ID: id}
 	if id < 1 || id > ServerIDMax {

@@ -20,7 +20,7 @@ import (
 // Version is zk.Version.
 const Version = "3.9.3-vivarium"
 
-// version is that in the form that old and new monitoring parses.
+// version is Version in the form that old and new monitoring tools parse.
 const version = Version + ", built on 01/01/2026 00:00 GMT"
 
 // metricValues computes ZooKeeper's gauges and counters from Stats.
@@ -153,7 +153,7 @@ func isDouble(name string) bool {
 	return name == "avg_latency" || name == "connection_drop_probability"
 }
 
-// gauges are the names of gauges that a server in this state has.
+// gauges returns the names of the gauges of a server in this state.
 func (s *Stats) gauges() []string {
 	leads, alone := s.Status.State == "leader", s.Status.State == "standalone"
 	return slices.DeleteFunc(slices.Clone(gaugeNames), func(n string) bool {
@@ -321,7 +321,7 @@ var ownCounterNames = []string{setAsideMetric}
 
 const setAsideMetric = "vivarium_zookeeper_histories_set_aside_total"
 
-// leaderGauges are there on a leader only.
+// leaderGauges exist only on a leader.
 var leaderGauges = []string{
 	"min_proposal_size", "max_proposal_size", "synced_followers", "synced_non_voting_followers", "synced_observers", "last_proposal_size",
 	"pending_syncs", "leader_uptime", "learners",
@@ -392,7 +392,7 @@ func (s *Stats) appendPrometheusQuotas(b []byte) []byte {
 	return b
 }
 
-// processMetric is one that Prometheus' client libraries have of every process.
+// processMetric is one of the standard process metrics of Prometheus' client libraries.
 type processMetric struct {
 	name, kind string
 	value      float64

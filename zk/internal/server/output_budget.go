@@ -22,14 +22,12 @@ var errOutputFull = errors.New("zk: client does not read what it is sent, and Ou
 // room, so a connection with small replies never comes here; the others do when a
 // buffer grows, and once when it is sent.
 //
-// Up to a quarter of max clients are on their own. Above it (tight) one that
-// has taken any is not read from until its output is sent. Above a half, replies of
-// more than outputSmall wait, first come first served, in two queues that take
-// turns, so that who has read large replies before is not behind a crowd that
-// nobody knows; and clients are cut off that stand in the way: those that took
-// nothing for outputGrace, the longest silent first. What cannot wait, events and replies in the loop's turn, goes on; above
-// three quarters it has clients cut off without grace; whoever would go above max
-// is cut off itself.
+// Up to a quarter of max clients are on their own. Above it (tight) one that has taken any is not read from until its
+// output is sent. Above a half, replies of more than outputSmall wait, first come first served, in two queues that take
+// turns, so that who has read large replies before is not behind a crowd that nobody knows; and clients are cut off
+// that stand in the way: those that took nothing for outputGrace, the longest silent first. What cannot wait, events
+// and replies in the loop's turn, goes on; above three quarters it has clients cut off without grace; whoever would go
+// above max is cut off itself.
 type outputBudget struct {
 	max   int64
 	tight atomic.Bool

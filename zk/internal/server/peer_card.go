@@ -18,7 +18,8 @@ var errForeign = errors.New("zk: the data of another ensemble")
 // peerCard is what a server says of itself before anything else, and again when that
 // changes:
 //
-//	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8) voters(1) id(1)… directory
+//	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
+//	voters(1) id(1)… directory
 //
 // What a later version adds stands in flags, or behind: length counts it.
 type peerCard struct {

@@ -26,19 +26,16 @@ import (
 //	→ mac(32)                                                               with a secret only
 //	→ card                                                                  see peerCard
 //	← card
-//	⇄ proofs                                                                if both cards say so: see package admission
+//	⇄ proofs                                                                if both cards ask; see admission
 //
-// where address is the sender's for its peers, so that a server that is not in
-// the configuration can be answered. A mac is HMAC-SHA256 under the secret of who
-// makes it and all that both have said, so none can be used twice or sent back.
-// Nothing but these few bytes is read, and no room made for more, before the
-// other side is known. Frames themselves bear no mac: who fears more than
-// strangers uses TLS.
+// address is the sender's peer address, so that the receiver can respond to a server that is not in the configuration.
+// A mac is an HMAC-SHA256, keyed with the secret, of its sender's role and everything that both sides have sent, so it
+// cannot be replayed or reflected. A server reads and allocates only these few bytes before it has identified the other
+// side. Later frames carry no mac: only TLS protects against an attacker on the path.
 //
-// Version 2 has no cards. A server that knows no other hangs up on version 3, and is
-// then told version 2, with a mark at the end of the nonce (as in TLS 1.3): one that
-// does know version 3 hangs up on that, so that no broken connection makes two servers
-// do without cards.
+// Version 2 has no cards. A server that knows only version 2 hangs up on version 3. The dialer then retries with
+// version 2 and a downgrade mark at the end of the nonce, as in TLS 1.3. A server that knows version 3 hangs up on that
+// mark, so a broken connection cannot make two servers do without cards.
 const (
 	peerMagic      = 0x56565a42 // "VVZB"
 	peerVersion    = 3
@@ -59,7 +56,7 @@ var (
 	errPeerOld     = errors.New("zk: peer hung up on this version's hello")
 )
 
-// peerHello is what the dialing side says first.
+// peerHello is the dialer's first message.
 type peerHello struct {
 	version  byte
 	flags    byte
@@ -78,7 +75,7 @@ func (h *peerHello) append(dst []byte) []byte {
 	return append(append(dst, byte(len(address))), address...)
 }
 
-// readHello reads one, and no byte more.
+// readHello reads exactly one peerHello.
 func readHello(r io.Reader) (h peerHello, err error) {
 	var b [helloBytes + 255]byte
 	if _, err := io.ReadFull(r, b[:helloBytes]); err != nil {
@@ -103,7 +100,7 @@ func readHello(r io.Reader) (h peerHello, err error) {
 	return h, nil
 }
 
-// mac proves the secret to who sent the other nonce.
+// mac returns the proof of the secret for the side that sent the other nonce.
 func (s *Server) mac(who string, h *peerHello, answer []byte) []byte {
 	m := hmac.New(sha256.New, s.cfg.PeerSecret)
 	_, _ = m.Write(h.append([]byte(who))) // never fails
@@ -111,10 +108,9 @@ func (s *Server) mac(who string, h *peerHello, answer []byte) []byte {
 	return m.Sum(nil)
 }
 
-// sayHello begins a connection that this server has dialed, in the given version. The
-// error is an errPeerOld if the other side may know an older one only. The card is what
-// the other side has been told, nil in the old version.
-func (s *Server) sayHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *peerCard, error) {
+// dialHello runs the dialer's side of the handshake in the given version. It returns errPeerOld if the other side may
+// know only an older version. It also returns the card that it sent, which is nil in the old version.
+func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, address string, version byte) (net.Conn, *peerCard, error) {
 	if err := conn.SetDeadline(time.Now().Add(peerDialTimeout)); err != nil {
 		return nil, nil, err
 	}
@@ -181,7 +177,7 @@ func (s *Server) sayHello(ctx context.Context, conn net.Conn, to zab.ServerID, a
 	return conn, mine, conn.SetDeadline(time.Time{})
 }
 
-// asOldPeer says that the other side may be of an older version, unless it was only slow.
+// asOldPeer wraps err to say that the peer may have an older version, unless err is a timeout or a bad frame.
 func asOldPeer(err error) error {
 	if errors.Is(err, os.ErrDeadlineExceeded) || errors.Is(err, errPeerFrame) {
 		return err
@@ -189,9 +185,9 @@ func asOldPeer(err error) error {
 	return fmt.Errorf("%w: %w", errPeerOld, err)
 }
 
-// hearHello finds out who has dialed, and whether it may. With an error the id is
-// only what the other side says, if it has said anything.
-func (s *Server) hearHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, error) {
+// acceptHello runs the acceptor's side of the handshake, which identifies and authorizes the dialer. With an error, the
+// id is only the dialer's unverified claim, if it made one.
+func (s *Server) acceptHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, error) {
 	if err := conn.SetDeadline(time.Now().Add(peerHelloTimeout)); err != nil {
 		return nil, 0, nil, err
 	}
@@ -234,8 +230,8 @@ func (s *Server) hearHello(conn net.Conn) (net.Conn, zab.ServerID, *peerCard, er
 	return conn, h.from, card, conn.SetDeadline(time.Time{})
 }
 
-// exchangeCards is the end of a hello for the side that was dialed. It returns what the
-// other side says of itself, nil if that is of an older version.
+// exchangeCards ends the handshake on the acceptor's side. It returns the dialer's card, or nil if the dialer has an
+// older version.
 func (s *Server) exchangeCards(conn net.Conn, h *peerHello) (*peerCard, error) {
 	if h.version == peerVersionOld {
 		return nil, s.admitPeer(conn, h, nil)
@@ -258,8 +254,8 @@ func (s *Server) acceptCard(conn net.Conn, h *peerHello, peer zab.ServerID, thei
 	return s.checkCard(peer, theirs)
 }
 
-// mayJoin says who the other side claims to be: a server of the configuration
-// or, if that may change, one that wants to get into it.
+// mayJoin returns the server that the dialer claims to be: a member or, if reconfiguration is enabled, one that wants
+// to join.
 func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
 	if h.to != zab.ServerID(s.cfg.ID) || h.from == h.to || h.from < 1 || h.from > ServerIDMax {
 		return ServerSpec{}, fmt.Errorf("%w: hello from server %d to server %d, this is %d", errPeerRefused, h.from, h.to, s.cfg.ID)
@@ -279,7 +275,7 @@ func (s *Server) mayJoin(h *peerHello) (ServerSpec, error) {
 	return m.Servers[0], nil
 }
 
-// checkCertificate demands that it names a host of the server's addresses.
+// checkCertificate requires the peer's certificate to name a host of the server's addresses.
 func checkCertificate(conn *tls.Conn, spec ServerSpec) error {
 	certs := conn.ConnectionState().PeerCertificates
 	if len(certs) == 0 {
@@ -298,7 +294,7 @@ func checkCertificate(conn *tls.Conn, spec ServerSpec) error {
 	return err
 }
 
-// demandSecret proves the secret to the other side and has it do the same.
+// demandSecret proves the secret to the other side, and requires the same of it.
 func (s *Server) demandSecret(conn net.Conn, h *peerHello) error {
 	if has := h.flags&helloHasSecret != 0; has != (len(s.cfg.PeerSecret) > 0) {
 		return fmt.Errorf("%w: server %d has a secret: %t, this one: %t", errPeerRefused, h.from, has, !has)
@@ -332,8 +328,8 @@ func (s *Server) ownPeerAddress() string {
 // link returns the sending side towards a server, nil if that is not known.
 func (s *Server) link(id zab.ServerID) *link { return (*s.links.Load())[id] }
 
-// connect sees to it that there is a link to a server. Without member spec is what
-// the server claims, which counts only if no configuration has it.
+// connect ensures that there is a link to a server. If member is false, spec is the server's own claim, which is used
+// only if no configuration lists the server.
 func (s *Server) connect(spec ServerSpec, member bool) {
 	id := zab.ServerID(spec.ID)
 	if spec.ID == s.cfg.ID {
@@ -342,7 +338,7 @@ func (s *Server) connect(spec ServerSpec, member bool) {
 	s.linksMu.Lock()
 	defer s.linksMu.Unlock()
 	if m, ok := s.member(spec.ID); ok && !member {
-		spec = m // since a moment ago
+		spec = m // it became a member meanwhile
 	}
 	old := s.link(id)
 	if old != nil && old.goesTo(peerAddresses(spec)) {

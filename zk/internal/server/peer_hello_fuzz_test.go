@@ -59,7 +59,7 @@ func FuzzPeerHello(f *testing.F) {
 		var err error
 		boundedBy(t, 0, func() { h, err = readHello(r) })
 		for _, s := range servers {
-			_, _, dialErr := s.sayHello(t.Context(), &scriptConn{says: bytes.NewReader(said)}, 2, "b:1", peerVersion)
+			_, _, dialErr := s.dialHello(t.Context(), &scriptConn{says: bytes.NewReader(said)}, 2, "b:1", peerVersion)
 			if len(s.cfg.PeerSecret) > 0 {
 				require.Error(t, dialErr, "it does not know the secret")
 			}

@@ -80,7 +80,7 @@ func newLink(s *Server, spec ServerSpec) *link {
 	l := &link{
 		peer: zab.ServerID(spec.ID), network: s.cfg.Peers,
 		hello: func(ctx context.Context, conn net.Conn, address string, version byte) (net.Conn, *peerCard, error) {
-			return s.sayHello(ctx, conn, zab.ServerID(spec.ID), address, version)
+			return s.dialHello(ctx, conn, zab.ServerID(spec.ID), address, version)
 		},
 		card: &s.card,
 		said: func() string {

@@ -194,7 +194,7 @@ func (r *refusals) due(who string) bool {
 }
 
 func (s *Server) receiveFrom(raw net.Conn, from *zab.ServerID) error {
-	conn, id, card, err := s.hearHello(raw)
+	conn, id, card, err := s.acceptHello(raw)
 	if err != nil {
 		return &refusedError{id, err}
 	}

@@ -14,17 +14,16 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// anyVersion in a reconfiguration: whatever configuration is in force.
+// anyVersion in a reconfiguration request matches any current configuration.
 const anyVersion = -1
 
-// mustWait says whether a proposal is possible later.
+// mustWait reports whether a refused proposal can be retried later.
 func mustWait(err error) bool {
 	return errors.Is(err, zab.ErrFull) || errors.Is(err, zab.ErrRollover) || errors.Is(err, zab.ErrReconfig)
 }
 
-// admitReconfig decides about a change of the configuration, once all that was
-// proposed is applied here, so that nothing that is on its way can change the
-// answer. It returns false if that is not so yet.
+// admitReconfig decides a reconfiguration once all proposals are applied here, so that no entry in flight can change
+// the result. Until then it returns false.
 func (s *loop) admitReconfig(from zab.ServerID, w *peerWork) bool {
 	if s.applied < s.peer.Status().LastZxid {
 		return false
@@ -72,7 +71,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
 	permitted := s.cfg.SkipACL || s.tree.Load().Allowed(n.ACL(), jute.PermWrite, txn.Auth)
 	m, err := active.changed(&req)
-	if errors.Is(err, errServerID) && !permitted { // an id there
+	if errors.Is(err, errServerID) && !permitted { // Apache ZooKeeper accepts such an id
 		return nil, jute.CodeNoAuth
 	}
 	if err == nil && (m.Participants() < 1 || s.cfg.Standalone && m.Participants() < 2) {
@@ -123,7 +122,7 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 		}
 		key, value, ok := strings.Cut(joining, "=")
 		key = strings.TrimSpace(key)
-		id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64) // "4=" will do, as there
+		id, err := strconv.ParseInt(key[strings.LastIndexByte(key, '.')+1:], 10, 64) // Apache accepts "4=" too
 		if !ok || err != nil {
 			return nil, fmt.Errorf("zk: joining server %.100q is not server.N=host:port:port;port", joining)
 		}
@@ -143,8 +142,8 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 	return next, nil
 }
 
-// proposeMembership proposes a configuration, whose version is the zxid that it
-// gets, or with counts unset one that is only there to be read.
+// proposeMembership proposes a configuration, whose version is the zxid that it gets. If counts is false, the
+// configuration is only published for reading.
 func (s *loop) proposeMembership(m *Membership, e envelope, counts bool) error {
 	z := s.peer.NextZxid()
 	m.Version = 0
@@ -164,9 +163,8 @@ func (s *loop) proposeMembership(m *Membership, e envelope, counts bool) error {
 	return err
 }
 
-// ensureMembership puts the configuration that this ensemble was started with
-// into a history that has none: from then on the history decides. Where
-// configurations do not change at run time it is there to be read.
+// ensureMembership proposes the startup configuration if the history has none. From then on the history decides. If
+// reconfiguration is disabled, the configuration is only published for reading.
 func (s *loop) ensureMembership() {
 	m := *s.active.Load()
 	if s.cfg.ReconfigEnabled && m.Version != 0 || s.standalone() {
@@ -194,8 +192,8 @@ func (s *loop) proveMembership() {
 	}
 }
 
-// heldReply is the answer to a reconfiguration. It waits for the next entry: only
-// then the servers that were left behind may be stopped.
+// heldReply is the reply to a reconfiguration. It waits for the next entry, because only then may the removed servers
+// be stopped.
 type heldReply struct {
 	conn  *conn
 	op    *operation
@@ -209,7 +207,7 @@ func (s *loop) holdReply(r *submission, z zab.Zxid) {
 	s.held = append(s.held, heldReply{conn: r.conn, op: r.op, frame: jute.EndFrame(frame, 0)})
 }
 
-// releaseReplies answers the reconfigurations before an entry that was applied.
+// releaseReplies replies to the reconfigurations that precede an applied entry.
 func (s *loop) releaseReplies() {
 	for i := range s.held {
 		h := &s.held[i]
@@ -221,8 +219,7 @@ func (s *loop) releaseReplies() {
 	s.held = s.held[:0]
 }
 
-// onMemberships hears which configurations count, and sees to connections with
-// all of their members.
+// onMemberships records the active and pending configurations, and connects to all their members.
 func (s *loop) onMemberships(ms *zab.Memberships) {
 	for _, z := range []*zab.Membership{ms.Active, ms.Pending} {
 		if z == nil {
@@ -254,8 +251,8 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 	s.tellCard()
 }
 
-// connectMembers notes where servers are, and sees to links with all of them. The
-// newest configuration says it, be it agreed upon or not.
+// connectMembers records the servers' addresses and opens links to all of them. The newest configuration decides,
+// committed or not.
 func (s *loop) connectMembers() {
 	places := []*Membership{s.active.Load()}
 	for _, m := range []*Membership{s.pending, s.told} {
@@ -273,8 +270,8 @@ func (s *loop) connectMembers() {
 	s.follow()
 }
 
-// tellMembers tells a server that looks for a leader, and was away while others moved,
-// where they are now: the leader may be one of them.
+// tellMembers sends the current addresses to a looking server that was down while others moved. The leader may be one
+// of those.
 func (s *loop) tellMembers(m *zab.Message) {
 	if m.Type != zab.MsgNotification || m.State != zab.Looking {
 		return
@@ -284,8 +281,7 @@ func (s *loop) tellMembers(m *zab.Message) {
 	}
 }
 
-// hearMembers takes a voter's word for where servers are, and for nothing else: who
-// counts is a matter of the history.
+// hearMembers accepts server addresses from a voter, and nothing else: only the history decides membership.
 func (s *loop) hearMembers(from zab.ServerID, w *peerWork) {
 	if !s.cfg.ReconfigEnabled || s.role.Established || !s.peer.Votes(from) {
 		return
@@ -299,8 +295,8 @@ func (s *loop) hearMembers(from zab.ServerID, w *peerWork) {
 	s.connectMembers()
 }
 
-// warnOfStored says that a server which no longer may be reconfigured was, and now
-// goes by its file again. If the others do not, there are two ensembles.
+// warnOfStored warns if the server was reconfigured earlier but now has reconfiguration disabled, and so follows its
+// file again. If the other servers do not, the ensemble splits in two.
 func (s *loop) warnOfStored(rec *zab.Recovered) {
 	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
 	var stored *zab.Membership
@@ -322,8 +318,8 @@ func (s *loop) warnOfStored(rec *zab.Recovered) {
 	}
 }
 
-// initialMembership is what the history begins with. A server that was not there
-// at the beginning has no vote in it: it gets one by a reconfiguration.
+// initialMembership returns the configuration at the start of the history. A server that joined later has no vote in
+// it, and gets one by a reconfiguration.
 func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 	m := Membership{}
 	for _, spec := range s.cfg.Servers {
@@ -335,7 +331,7 @@ func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 	return m
 }
 
-// begin makes m what the history begins with.
+// begin sets the configuration at the start of the history.
 func (s *loop) begin(m *Membership) {
 	s.initial.Store(m)
 	if active := s.active.Load(); active == nil || active.Version == 0 {

@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// A plain setData on /zookeeper/config (by the super user, or anybody where ACLs are skipped) is no reconfiguration: after a
-// restart from a snapshot server 1 is no quorum.
+// A plain setData on /zookeeper/config (by the super user, or anybody where ACLs are skipped) is no reconfiguration:
+// after a restart from a snapshot server 1 is no quorum.
 func TestSetDataIsNoReconfig(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		f := newFlock(t, func(c *server.Config) { c.SnapCount = 20 })
@@ -74,9 +74,9 @@ func TestSetDataOfConfigStopsNobody(t *testing.T) {
 	})
 }
 
-// Server 3 was away, comes back, is sent a snapshot by a leader that needs it for its quorum, and is killed when that is
-// saved and the log not yet emptied. It comes back, follows the new epoch, and leads when server 1 goes. Server 2 has all
-// of the old epoch, and must keep it.
+// Server 3 was away, comes back, is sent a snapshot by a leader that needs it for its quorum, and is killed when that
+// is saved and the log not yet emptied. It comes back, follows the new epoch, and leads when server 1 goes. Server 2
+// has all of the old epoch, and must keep it.
 func TestKilledWhileInstalling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed, saved atomic.Bool

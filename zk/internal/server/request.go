@@ -8,22 +8,21 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// fence is what a server learns from its leader before it submits anything.
+// fence is the exchange that a server completes with its leader before it submits anything.
 //
-// Requests that were sent to an earlier leader, or on an earlier connection,
-// may be on their way still. The server picks a nonce; from its arrival on the
-// leader drops what bears another, and answers with its last proposed zxid.
-// What is not among the entries up to there was never proposed and never will be.
+// Requests sent to an earlier leader, or on an earlier connection, may still be in flight. The server sends a new
+// nonce. From then on the leader drops requests with another nonce, and it responds with its last proposed zxid. A
+// request that is not among the entries up to that zxid was never proposed and never will be.
 type fence struct {
 	nonce  uint64
 	index  uint64 // of the last work sent under nonce
 	zxid   zab.Zxid
 	fenced bool // zxid is known
-	passed bool // and applied: the way to the leader is open
+	passed bool // zxid is applied: requests may go to the leader
 }
 
-// onRequest takes a new submission, unless its connection has ended: its client
-// may have gone on elsewhere in its session, and a write must not overtake that.
+// onRequest accepts a new submission, unless its connection has ended. The client may have continued its session
+// elsewhere, and an old write must not overtake the new ones.
 func (s *loop) onRequest(r *submission) {
 	if r.conn != nil && r.conn.ended() {
 		return
@@ -77,7 +76,7 @@ func (s *loop) sendToLeader(w *peerWork) {
 	l.sendWork(w)
 }
 
-// passFence opens the way once all that the fence knows of is applied.
+// passFence lets requests go to the leader once the fence's zxid is applied.
 func (s *loop) passFence() {
 	if !s.fence.fenced || s.fence.passed || s.applied < s.fence.zxid {
 		return
@@ -87,7 +86,7 @@ func (s *loop) passFence() {
 	s.checkServing()
 }
 
-// onWork takes work of a peer: a leader's answers, or what a leader is asked.
+// onWork handles a peer's work: a response from the leader, or a request to this server as leader.
 func (s *loop) onWork(from zab.ServerID, w *peerWork) {
 	switch w.Kind {
 	case workFence, workWrite, workSync, workTouch, workReconfig:
@@ -105,7 +104,7 @@ func (s *loop) onWork(from zab.ServerID, w *peerWork) {
 	}
 }
 
-// onAnswer takes the leader's answer to work of this server.
+// onAnswer handles the leader's response to this server's work.
 func (s *loop) onAnswer(w *peerWork) {
 	if w.Kind == workFenced {
 		s.fence.fenced, s.fence.zxid = true, w.Zxid

@@ -16,9 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// historyEntriesMax is how many entries a server keeps in memory for peers that
-// are being brought up to date, some tenths of a second of the heaviest load;
-// historyEntriesIdle how many for those that may come back.
+// historyEntriesMax is the number of entries that a server keeps in memory for peers that are catching up: some tenths
+// of a second at the heaviest load. historyEntriesIdle is the number kept for peers that may return.
 const (
 	historyEntriesMax  = 1 << 17
 	historyEntriesIdle = 1 << 13
@@ -27,9 +26,8 @@ const (
 // ErrNoState is zk.ErrNoState.
 var ErrNoState = errors.New("zk: the data directory holds no state, and no other server is known that could have one")
 
-// Start recovers a server from its data directory and starts it. It
-// returns as soon as peers and clients are heard; Ready waits for a leader. The
-// context bounds the start only.
+// Start recovers a server from its data directory and starts it. It returns as soon as the server listens for peers and
+// clients; Ready waits for a leader. The context bounds only the start.
 func Start(ctx context.Context, cfg Config) (*Server, error) {
 	cfg, err := cfg.withDefaults()
 	if err != nil {
@@ -53,9 +51,9 @@ func newServer(cfg Config) *loop {
 		disk:           make(chan diskWrite, 1),
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
 		refusals:       refusals{told: make(map[string]time.Time)},
-		fourLetterWord: (*requestReader).answerFourLetters,
+		fourLetterWord: (*requestReader).serveFourLetters,
 		inbox:          mailbox{wake: make(chan struct{}, 1)},
-		connections:    newConnectionLimits(&cfg), outstanding: newLimiter(cfg.OutstandingMax), largeAnswers: newLimiter(1), slowReads: newLimiter(1),
+		connections:    newConnectionLimits(&cfg), outstanding: newLimiter(cfg.OutstandingMax), largeResponses: newLimiter(1), slowReads: newLimiter(1),
 		large: newLimiter(max(1, cfg.OutstandingBytesMax/cfg.FrameBytesMax)), saslUsers: cfg.saslKeys(),
 		watches: watch.New[*conn](), clients: make(map[uint64]*conn), bySession: make(map[int64]*conn),
 	}}
@@ -64,7 +62,7 @@ func newServer(cfg Config) *loop {
 	s.rand = rand.New(rand.NewPCG(binary.BigEndian.Uint64(s.randomBytes(8)), binary.BigEndian.Uint64(s.randomBytes(8))))
 	s.budget.max = int64(cfg.OutputBytesTotalMax)
 	s.requests = make(map[uint64]*submission)
-	s.seq = s.rand.Uint64() >> 1 // unlike any of an earlier life, whose entries may still be applied
+	s.seq = s.rand.Uint64() >> 1 // unlike any of an earlier run, whose entries may still be applied
 	if len(cfg.Servers) > 1 {
 		s.stats.lookings.Store(1)
 	}
@@ -76,8 +74,8 @@ func newServer(cfg Config) *loop {
 	return s
 }
 
-// recover reads the data directory: the tree is that of the newest snapshot,
-// the entries above it go to the protocol, which knows what of them counts.
+// recover reads the data directory. The tree comes from the newest snapshot. Later entries go to the protocol, which
+// decides which of them are committed.
 func (s *loop) recover() error {
 	if err := txnlog.Create(s.cfg.FS, s.cfg.DataDir, s.cfg.Bootstrap); err != nil {
 		return err
@@ -171,7 +169,7 @@ func (s *loop) start() {
 	for _, spec := range s.cfg.Servers {
 		s.connect(spec, true)
 	}
-	s.hear() // before the loop, which may have it listen elsewhere
+	s.hear() // before the loop, which may move the listeners
 	s.goroutines.Go(s.writeDisk)
 	s.goroutines.Go(func() { defer close(s.disk); s.run() })
 }
@@ -195,9 +193,8 @@ func (s *Server) Ready(ctx context.Context) error {
 // ErrNotServing is zk.ErrNotServing.
 var ErrNotServing = errors.New("zk: not serving")
 
-// Health is nil while the server serves clients in full. Else it says why not:
-// what Err says, or an ErrNotServing without a leader or with reads only. It does not
-// wait, and is what a host program's health check wants.
+// Health returns nil while the server serves clients fully. Otherwise it returns Err's error, or an ErrNotServing if
+// there is no leader or the server is read-only. It does not block, so it suits a host program's health check.
 func (s *Server) Health() error {
 	if err := s.Err(); err != nil {
 		return fmt.Errorf("zk: server %d has stopped: %w", s.cfg.ID, err)
@@ -212,15 +209,14 @@ func (s *Server) Health() error {
 	return nil
 }
 
-// Shutdown stops hearing new clients, waits until the requests under way are
-// answered and the answers sent, or ctx ends, and closes the server. Several calls
-// at a time are one after the other.
+// Shutdown stops accepting clients, waits until the replies to pending requests are sent or ctx ends, and closes the
+// server. Concurrent calls run one after the other.
 func (s *Server) Shutdown(ctx context.Context) error {
 	s.quiesce(ctx)
 	return s.Close()
 }
 
-// quiesce is Shutdown but for the end: the server still serves its peers.
+// quiesce is Shutdown without the final Close: the server still serves its peers.
 func (s *Server) quiesce(ctx context.Context) {
 	s.listeners.closeClients()
 	s.shutdown.Lock()
@@ -228,7 +224,7 @@ func (s *Server) quiesce(ctx context.Context) {
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(s.ctx, cancel)() // closed meanwhile, or failed
-	s.outstanding.fill(ctx)                  // for good
+	s.outstanding.fill(ctx)                  // never released
 	s.pub.RLock()
 	conns := s.clientList(nil)
 	s.pub.RUnlock()
@@ -241,8 +237,7 @@ func (s *Server) quiesce(ctx context.Context) {
 		case <-ctx.Done():
 		}
 	}
-	// What was answered here others are told before the end, too: they may have nobody
-	// left to ask, and serve reads only.
+	// Send peers the commits that were acknowledged here. Afterwards they may have no quorum, and serve only reads.
 	s.onLoop(ctx, func(s *loop) { s.flushLinks(true, 0) })
 }
 

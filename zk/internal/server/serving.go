@@ -8,11 +8,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Read-only mode: a server that has lost its quorum goes on showing what it had,
-// to clients that say they want that (ClientConfig.ReadOnly). What it shows is a
-// prefix of the history, so a client sees no zxid twice; what it is asked to write is
-// -119. Its sessions are nobody's: they end with the connection. When the server
-// has a leader again it closes them, as Apache's does.
+// Read-only mode: a server that has lost its quorum keeps serving reads to clients that allow it
+// (ClientConfig.ReadOnly). Its tree is a prefix of the history, so a client sees no zxid twice. Writes fail with code
+// -119. Its sessions are not replicated and end with their connection. When the server has a leader again it closes
+// them, as Apache ZooKeeper does.
 
 // checkReadOnly opens or closes the gate for clients that only read. It opens
 // when there has been no leader for a tick.
@@ -34,7 +33,7 @@ func (s *loop) checkReadOnly(now time.Duration) {
 	s.publishStatus()
 }
 
-// checkServing opens the gate for clients when this server can do all they ask.
+// checkServing opens the gate for clients when this server can serve all their requests.
 func (s *loop) checkServing() {
 	s.serving.set((s.lead != nil || s.fence.passed) && s.tree.Load().Property(secretProperty) != nil)
 }
@@ -55,14 +54,14 @@ func (s *loop) dropStranded(now time.Duration) {
 	}
 }
 
-// waitingTicks is how many ticks a server looks for a leader before it says what may be
-// wrong, and waitingAgain when it says the same again.
+// waitingTicks is how many ticks a server looks for a leader before it logs what may be wrong. It repeats the same
+// message after waitingAgain.
 const (
 	waitingTicks = 5
 	waitingAgain = time.Minute
 )
 
-// publishStatus tells the world what the loop knows.
+// publishStatus updates the status that other goroutines read.
 func (s *loop) publishStatus() {
 	st := &ServerStatus{ID: s.cfg.ID, State: "looking", Leader: int64(s.role.Leader), Epoch: s.role.Epoch}
 	switch {
@@ -82,7 +81,7 @@ func (s *loop) publishStatus() {
 	s.checkServing()
 }
 
-// explainWaiting says in the log, and to Health, why there is no leader.
+// explainWaiting reports why there is no leader, in the log and to Health.
 func (s *loop) explainWaiting(now time.Duration) {
 	if s.role.Established || now-s.strandedAt < waitingTicks*s.cfg.TickTime {
 		s.waiting.Store(nil)
@@ -96,7 +95,7 @@ func (s *loop) explainWaiting(now time.Duration) {
 	s.waiting.Store(&why)
 }
 
-// whyNoLeader names what is missing and, where only a person can decide, the ways out.
+// whyNoLeader describes what is missing and, where only an operator can decide, the remedies.
 func (s *loop) whyNoLeader() string {
 	var why []string
 	say := func(format string, args ...any) { why = append(why, fmt.Sprintf(format, args...)) }

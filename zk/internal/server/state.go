@@ -55,45 +55,45 @@ type Server struct {
 	disk      chan diskWrite
 	links     atomic.Pointer[map[zab.ServerID]*link] // replaced under linksMu, never changed
 	linksMu   sync.Mutex
-	said      sync.Map // by zab.ServerID: the address in the last hello
-	foreign   sync.Map // by zab.ServerID: why it is refused, if its data are another ensemble's
+	said      sync.Map // by zab.ServerID: the address in its last hello
+	foreign   sync.Map // by zab.ServerID: why a peer of another ensemble is refused
 	card      atomic.Pointer[peerCard]
-	waiting   atomic.Pointer[string]     // why there is no leader; nil: there is, or has been until now
+	waiting   atomic.Pointer[string]     // why there is no leader; nil unless one has long been missing
 	initial   atomic.Pointer[Membership] // what the history begins with
 	active    atomic.Pointer[Membership]
-	places    atomic.Pointer[[]*Membership] // configurations that say where servers are, the newest first
+	places    atomic.Pointer[[]*Membership] // configurations that give server addresses, newest first
 	receivers receivers
 	admission *admission.Gate // nil without Config.PeerJoinSecret
 	refusals  refusals
 	listeners listeners
 	inbox     mailbox
 
-	connections  *connectionLimits
-	outstanding  *limiter
-	large        *limiter // of those, requests above largeRequestBytes
-	saslUsers    map[string]digestmd5.Key
-	budget       outputBudget
-	largeAnswers *limiter // large answers of four-letter words in the making
-	slowReads    *limiter // see serveInTurn
-	nextConn     atomic.Uint64
-	serving      gate
-	readOnly     gate // open while there are reads only
-	locals       *locals
-	newSessions  rate
-	strangers    rate // lines of the log about them
-	status       atomic.Pointer[ServerStatus]
-	stats        serverStats
-	traceMask    atomic.Int64
+	connections     *connectionLimits
+	outstanding     *limiter
+	large           *limiter // outstanding requests above largeRequestBytes
+	saslUsers       map[string]digestmd5.Key
+	budget          outputBudget
+	largeResponses  *limiter // large four-letter word responses being built
+	slowReads       *limiter // see serveInTurn
+	nextConn        atomic.Uint64
+	serving         gate
+	readOnly        gate // open in read-only mode
+	locals          *locals
+	newSessions     rate
+	unauthenticated rate // limits log lines about unauthenticated clients
+	status          atomic.Pointer[ServerStatus]
+	stats           serverStats
+	traceMask       atomic.Int64
 
-	// fourLetterWord serves a connection that starts with a four-letter word. The commands read the loop's state, so they
-	// are a layer above the connections.
+	// fourLetterWord serves a connection that starts with a four-letter word. The commands read the loop's state, so
+	// they are a layer above the connections.
 	fourLetterWord func(q *requestReader, word string, rest []byte) error
 
-	snapshotStreams sync.Mutex // held while the admin's command snapshot sends one
+	snapshotStreams sync.Mutex // held while the admin command "snapshot" streams one
 
-	// pub is the publication lock (R4). Its holder may publish, or knows that
-	// nobody does. It guards the tree's published zxid, clients, bySession and,
-	// together with watchesMu when held for reading only, watches.
+	// pub is the publication lock (R4). The writer holds it to publish, and readers hold it to exclude publishing. It
+	// guards the tree's published zxid, clients, bySession and watches. A holder of the read lock needs watchesMu for
+	// watches too.
 	pub       sync.RWMutex
 	watchesMu sync.Mutex
 	tree      atomic.Pointer[tree.Tree]
@@ -137,7 +137,7 @@ func (s *Server) Err() error {
 	return context.Cause(s.ctx)
 }
 
-// fail stops a server that cannot go on. The loop calls it, so it does not wait.
+// fail stops a server that cannot continue. It does not wait, because the loop calls it.
 func (s *Server) fail(err error) {
 	s.log.Error("server stops", "err", err)
 	s.stop(err)
@@ -146,14 +146,14 @@ func (s *Server) fail(err error) {
 
 func (s *Server) treeConfig() tree.Config { return tree.Config{Schemes: s.cfg.schemes()} }
 
-// randomBytes returns n bytes that nobody can guess.
+// randomBytes returns n cryptographically random bytes.
 func (s *Server) randomBytes(n int) []byte {
 	b := make([]byte, n)
 	_, _ = crand.Read(b) // never fails
 	return b
 }
 
-// gate is something to wait for that may come and go.
+// gate is a condition that goroutines can wait for, and that can become false again.
 type gate struct {
 	mu     sync.Mutex
 	opened chan struct{} // closed while the gate is open
@@ -180,7 +180,7 @@ func (g *gate) isOpen() bool {
 	return g.open
 }
 
-// channel is closed while the gate is open.
+// channel returns a channel that is closed while the gate is open.
 func (g *gate) channel() <-chan struct{} {
 	g.mu.Lock()
 	defer g.mu.Unlock()
@@ -196,11 +196,11 @@ func (g *gate) wait(ctx context.Context) error {
 	}
 }
 
-// now is the clock of sessions, in ms. It moves with the loop's ticks: a server that
-// stood still for a while takes nobody for silent whom it could not hear.
+// now returns the session clock, in ms. It advances with the loop's ticks, so a server that was stalled does not expire
+// clients that it could not hear.
 func (s *Server) now() int64 { return time.Duration(s.sessionClock.Load()).Milliseconds() }
 
-// standalone says whether this server is no ensemble, and cannot become one.
+// standalone reports whether this server is alone and cannot grow into an ensemble.
 func (s *Server) standalone() bool { return s.cfg.standalone() }
 
 func (c *Config) standalone() bool {
@@ -211,8 +211,8 @@ func (c *Config) standalone() bool {
 // the newest reconfiguration known to be committed, or the one it was started with.
 func (s *Server) Membership() Membership { return *s.active.Load() }
 
-// member says where a server is that belongs to the ensemble, or is about to: where the
-// newest configuration has it or, while that is not agreed upon, an older one.
+// member returns the addresses of a current or future member: those in the newest configuration and, while that is
+// uncommitted, those in older ones.
 func (s *Server) member(id int64) (there ServerSpec, ok bool) {
 	for _, m := range *s.places.Load() {
 		spec, is := m.member(id)
@@ -231,11 +231,10 @@ func (s *Server) member(id int64) (there ServerSpec, ok bool) {
 	return there, ok
 }
 
-// internalVersion is what ConfigPath has after a write of the servers themselves.
+// internalVersion is the version of ConfigPath after the servers themselves have written it.
 const internalVersion = -1
 
-// entryMembership is the protocol's view of an entry: nil unless it makes a
-// configuration.
+// entryMembership returns the configuration that an entry establishes, or nil.
 func entryMembership(z zab.Zxid, data []byte) *zab.Membership {
 	if len(data) == 0 || data[0] != entryVersionConfig {
 		return nil
@@ -255,8 +254,7 @@ func entryMembership(z zab.Zxid, data []byte) *zab.Membership {
 	return m
 }
 
-// textMembership returns the configuration that /zookeeper/config holds, nil if
-// that is none that was agreed upon.
+// textMembership parses the content of /zookeeper/config. It returns nil unless that is a configuration with a version.
 func textMembership(data []byte) *zab.Membership {
 	m, err := ParseMembership(string(bytes.Clone(data)))
 	if err != nil || m.Version == 0 {
@@ -265,14 +263,14 @@ func textMembership(data []byte) *zab.Membership {
 	return m.zab()
 }
 
-// treeMembership is that of a tree as its last applied or loaded state has it.
+// treeMembership returns the configuration in a tree's last applied or loaded state.
 func (s *Server) treeMembership(t *tree.Tree) *zab.Membership {
 	if !s.cfg.ReconfigEnabled {
 		return nil
 	}
 	text := t.Property(tree.ConfigProperty)
 	if n, _ := t.Lookup(tree.ConfigPath); text == nil && n.Exists() && n.Stat().Version == internalVersion {
-		text = n.Data() // a snapshot from before there was the property; no client has written it since
+		text = n.Data() // a snapshot older than the property; no client has written the znode since
 	}
 	return textMembership(text)
 }

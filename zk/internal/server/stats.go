@@ -12,9 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// Stats is what a server has done and holds. Counters are since its start, or
-// since ResetStats where that says so. Latencies are in microseconds, from the
-// arrival of the bytes to the reply's place in the output.
+// Stats holds a server's counters and gauges. Counters run from its start, or from ResetStats where noted. Latencies
+// are in microseconds, from the arrival of a request's bytes until its reply is queued.
 type Stats struct {
 	Status ServerStatus
 	Uptime time.Duration
@@ -55,7 +54,7 @@ type Stats struct {
 	ProposalLatency          Distribution // until it reached this learner
 	ProposalAckLatency       Distribution // until it was durable here
 	QuorumAckLatency         Distribution // until it was durable at a quorum, if this server leads
-	CommitPropagationLatency Distribution // until this learner knew that
+	CommitPropagationLatency Distribution // until this learner knew it was committed
 	PropagationLatency       Distribution // until clients could read it here
 
 	Proposals, Commits  int64 // as leader; applied here
@@ -252,8 +251,8 @@ func (s *Server) sizeOf(dir string) (n int64) {
 // ZooKeeper's (QuotaMetricsUtils): -1, which means no limit, is added like any other number.
 type QuotaStats struct {
 	Namespace string // the child's name
-	// Quotas is how many there are. 0: none any more, or they lie beyond the
-	// 100,000 znodes below /zookeeper/quota that are looked at.
+	// Quotas is the number of quotas. It is 0 if they were removed, or lie beyond the first 100,000 znodes below
+	// /zookeeper/quota, which are all that is scanned.
 	Quotas     int
 	CountLimit int64 // of znodes: the hard limits, or the soft ones where there are none
 	BytesLimit int64 // of their data
@@ -322,8 +321,7 @@ func (s *Server) quotaStats() []QuotaStats {
 	return all
 }
 
-// openFiles returns how many files the process has open and may have, -1 where
-// that is not known: it is read from /proc.
+// openFiles returns the process's number of open files and its limit, read from /proc. Each is -1 if unknown.
 func openFiles() (open, most int64) {
 	open, most = -1, -1
 	if names, err := os.ReadDir("/proc/self/fd"); err == nil {
