@@ -11,33 +11,31 @@ import (
 )
 
 const (
-	// writeBufBytes is how much is gathered for one write.
+	// writeBufBytes is how many bytes an append buffers for one write.
 	writeBufBytes = 128 << 10
-	// directBytes is from which length on a payload is written from where it
-	// lies, rather than gathered.
+	// directBytes is the length from which a payload is written from the caller's slice, without a copy.
 	directBytes = 32 << 10
-	// segmentEndMax keeps positions within what a record's mark can say.
+	// segmentEndMax keeps file offsets within the range of a record's synced mark.
 	segmentEndMax = 1 << 34
-	// Zeros are written ahead in steps from preallocMin, doubling, unless an
-	// append is so large that its sync gains nothing.
+	// Zeros are written ahead in steps that double from preallocMin, unless an append is so large that its sync would
+	// gain nothing.
 	preallocMin     = 64 << 10
 	preallocDefault = 4 << 20
 	preallocUpTo    = 256 << 10
-	// The disk takes those zeros and then the records. That costs more than it saves
-	// while syncs carry more than bulkSyncBytes, on average over about syncsAveraged.
+	// The disk writes each preallocated byte twice: as a zero, then as a record. That costs more than it saves while
+	// syncs carry more than bulkSyncBytes, averaged over about syncsAveraged syncs.
 	bulkSyncBytes = 96 << 10
 	syncsAveraged = 8
-	// In a log that nobody syncs, zeros up to the next multiple of a step precede
-	// a write behind the end of the file: the system keeps in one piece what is
-	// written in one piece, and writes into that cost half as much as many small
-	// ones that make a file longer. In larger pieces small writes cost more.
-	aheadMin      = 64 << 10 // none before that
+	// In a log that is never synced, a write past the end of the file is preceded by zeros up to the next multiple of a
+	// step. The kernel caches one large write contiguously, and writes into that range cost half as much as many small
+	// ones that extend the file. With larger steps small writes cost more.
+	aheadMin      = 64 << 10 // no zeros before this file offset
 	aheadStep     = 64 << 10
 	aheadStepLong = 256 << 10
-	aheadLong     = 32 << 10 // writes from here on take the long step
-	// smallBytes is from what length on an append takes a pooled buffer.
+	aheadLong     = 32 << 10 // writes of this length or more take the long step
+	// smallBytes is the length from which an append takes a pooled buffer.
 	smallBytes = 384
-	// marksKeptMax is for how many index entries an idle log keeps room.
+	// marksKeptMax is the largest capacity of writer.marks that an idle log retains.
 	marksKeptMax = 64
 )
 
@@ -49,29 +47,29 @@ var writeBufs = sync.Pool{New: func() any {
 
 var zeros [aheadStepLong]byte
 
-// writer is an append under way.
+// writer is the state of an append in progress.
 type writer struct {
 	seg     *segment   // being written
-	rolled  []*segment // begun by this append, in order
-	left    leftover   // what it put into the segment that was active before them
+	rolled  []*segment // created by this append, in order
+	left    leftover   // what the append wrote to the previously active segment
 	f       vfs.File   // of seg
 	buf     []byte     // not yet written
-	bufOff  int64      // where in the file it goes
+	bufOff  int64      // file offset of buf
 	pos     int64      // bufOff + len(buf)
 	last    uint64
 	marks   []indexEntry // for the index of seg
-	indexed int64        // where the last of them points
+	indexed int64        // file offset of the last index entry
 	mark    int64
 	clock   clock
 	now     int64
 	aheadTo int64   // zeros may precede writes up to here
 	began   bool    // something may have been written to the segment that was active
-	noRoom  error   // why zeros were given up
-	pooled  *[]byte // what buf came in; nil: small
+	noSpace error   // why writing zeros ahead was given up
+	pooled  *[]byte // the pooled buffer behind buf; nil: buf is in small
 	small   [smallBytes]byte
 }
 
-// leftover is the part of a rolling append that went into the segment before.
+// leftover is the part of a rolling append that went into the previously active segment.
 type leftover struct {
 	seg   *segment // nil: there was none
 	end   int64
@@ -79,14 +77,13 @@ type leftover struct {
 	marks []indexEntry
 }
 
-// Append writes records behind the last one, in order. Keys must increase from
-// Next on. When it returns, readers see the records and the payloads are the
-// caller's again; they are durable after Sync. On an error nothing is visible;
-// a failed write poisons the log, and then some of the records may be found
-// after reopening. If the error is vfs.Exhausted and not ErrPoisoned, nothing was
-// appended, and the same may succeed later; until something is appended from that key
-// or a lower one on, greater keys are refused with the same error. Records of one call are not atomic: a crash may keep the
-// first of them only.
+// Append writes records after the last one, in order. Keys must increase, starting at Next or above. When Append
+// returns, readers see the records and the caller may reuse the payloads; the records are durable after Sync. The
+// records of one call are not atomic: a crash may keep only a prefix of them.
+//
+// After an error no record is visible. A failed write poisons the log, and some of the records may then be found after
+// reopening. If the error is vfs.Exhausted and not ErrPoisoned, nothing was appended and a retry may succeed. Until an
+// append that starts at the same key or a lower one succeeds, greater keys are refused with the same error.
 func (l *Log) Append(recs ...Record) error {
 	if len(recs) == 0 {
 		return nil
@@ -97,8 +94,7 @@ func (l *Log) Append(recs ...Record) error {
 	return err
 }
 
-// appendLocked is Append; it lets go of the lock meanwhile. With number it gives
-// the records their keys, from Next on.
+// appendLocked implements Append, releasing the lock during I/O. If number is set it assigns keys, starting at Next.
 func (l *Log) appendLocked(recs []Record, number bool) error {
 	for (l.writing || l.exclusive) && l.err == nil && !l.closed {
 		l.writeCond.Wait()
@@ -129,12 +125,12 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	if w.f != nil {
 		w.seg.file.rest()
 	}
-	if w.noRoom != nil {
-		l.warnOnce("wal: no room for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noRoom)
+	if w.noSpace != nil {
+		l.warnOnce("wal: no room for zeros ahead of the records; syncs take longer", "dir", l.dir, "err", w.noSpace)
 	}
 	again := false
 	if err != nil {
-		err, again = l.takeBack(w, err)
+		err, again = l.rollBack(w, err)
 	}
 
 	l.mu.Lock()
@@ -148,7 +144,7 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	default:
 		l.refused, l.refusedKey = err, recs[0].Key
 		if s := l.activeLocked(); s != nil && s.synced == s.end {
-			l.flusher.files.settle(&s.file) // no flush will
+			l.flusher.files.settle(&s.file) // no flush will release the file
 		}
 	}
 	w.end()
@@ -160,13 +156,13 @@ func (l *Log) appendLocked(recs []Record, number bool) error {
 	return err
 }
 
-// planZerosLocked says which zeros go with an append: the greatest step of those
-// that make syncs cheaper, or up to where those may go that make writes cheaper.
+// planZerosLocked chooses the zeros that accompany an append. prealloc is the largest step of the zeros that make syncs
+// cheaper; aheadTo is the offset limit of those that make writes cheaper.
 func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 	switch {
 	case l.prealloc <= 0:
 	case !l.syncing:
-		if payload/aheadStepLong < records { // a longer record is one piece by itself
+		if payload/aheadStepLong < records { // a longer record is a large write by itself
 			aheadTo = l.segmentBytes
 		}
 	case l.syncBytes > bulkSyncBytes:
@@ -179,7 +175,7 @@ func (l *Log) planZerosLocked(payload, records int) (prealloc, aheadTo int64) {
 	return prealloc, aheadTo
 }
 
-// checkRecords returns the payloads' length together.
+// checkRecords validates keys and sizes, and returns the total length of the payloads.
 func checkRecords(recs []Record, next uint64) (int, error) {
 	total := 0
 	for i := range recs {
@@ -196,10 +192,10 @@ func checkRecords(recs []Record, next uint64) (int, error) {
 	return total, nil
 }
 
-// begin prepares for an append to a segment that takes up to room bytes.
-func (w *writer) begin(active *segment, room int) {
+// begin prepares an append of at most size bytes to the active segment, which may be nil.
+func (w *writer) begin(active *segment, size int) {
 	w.seg, w.f, w.now = active, nil, w.clock.now()
-	if room <= smallBytes-segHeaderBytes {
+	if size <= smallBytes-segHeaderBytes {
 		w.buf = w.small[:0]
 	} else {
 		w.pooled = writeBufs.Get().(*[]byte)
@@ -230,11 +226,11 @@ func (w *writer) end() {
 		w.left = leftover{}
 	}
 	w.rolled, w.marks, w.aheadTo = w.rolled[:0], marks[:0], 0
-	w.began, w.noRoom = false, nil
+	w.began, w.noSpace = false, nil
 }
 
-// clock tells the time of day for half the price: within a second from a look at
-// it, it looks at the monotonic clock only.
+// clock returns wall time at half the cost of time.Now: for a second after reading the wall clock it reads only the
+// monotonic clock.
 type clock struct {
 	base time.Time
 	ms   int64 // base in Unix milliseconds
@@ -250,7 +246,7 @@ func (c *clock) now() int64 {
 	return c.ms
 }
 
-// write does an append's I/O. The writing token is held.
+// write does an append's I/O. The caller has set l.writing.
 func (l *Log) write(w *writer, recs []Record, prealloc int64) (err error) {
 	if w.seg != nil {
 		if w.f, err = l.flusher.files.use(&w.seg.file, 0); err != nil {
@@ -300,7 +296,7 @@ func (l *Log) writeRecord(w *writer, r *Record) error {
 	return nil
 }
 
-// writeDirect writes a record whose payload is written from where it lies.
+// writeDirect writes a record without copying its payload into the buffer.
 func (w *writer) writeDirect(r *Record, size int64) error {
 	if len(w.buf)+recHeaderBytes > writeBufBytes {
 		if err := w.flush(); err != nil {
@@ -326,7 +322,7 @@ func (w *writer) writeDirect(r *Record, size int64) error {
 	return nil
 }
 
-// flush writes what was gathered.
+// flush writes the buffered bytes.
 func (w *writer) flush() error {
 	if len(w.buf) == 0 {
 		return nil
@@ -344,7 +340,7 @@ func (w *writer) flush() error {
 	return nil
 }
 
-// zeroAhead prepares for a write of n bytes.
+// zeroAhead extends the file with zeros before a write of n bytes, where that pays; see aheadStep.
 func (w *writer) zeroAhead(n int) error {
 	end := w.bufOff + int64(n)
 	if end <= w.seg.alloc || end >= w.aheadTo || w.bufOff < aheadMin || w.seg.noAhead {
@@ -357,35 +353,34 @@ func (w *writer) zeroAhead(n int) error {
 	return w.zero(min((end+step-1)/step*step, w.aheadTo), step)
 }
 
-// zero writes zeros from where nothing was written yet up to end, in pieces that
-// end at multiples of step.
+// zero fills the file with zeros from its current end up to end, in writes that end at multiples of step.
 func (w *writer) zero(end, step int64) error {
 	s := w.seg
 	for s.alloc < end {
 		n := min(end-s.alloc, step-s.alloc%step)
 		if _, err := w.f.WriteAt(zeros[:n], s.alloc); err != nil {
-			return w.noRoomAhead(err)
+			return w.giveUpZeros(err)
 		}
 		s.alloc += n
 	}
 	return nil
 }
 
-// wrote moves past n bytes that are in the file now. Whatever writes to it says
-// so here: zeros are written ahead from alloc on, and nowhere else.
+// wrote advances past n bytes that are now in the file. Every write of records must call it, because zeros are written
+// from alloc on and would overwrite them.
 func (w *writer) wrote(n int) {
 	w.bufOff += int64(n)
 	w.seg.alloc = max(w.seg.alloc, w.bufOff)
 }
 
-// roll begins a segment: in a recycled file if there is one. It is not visible
-// before the append is, and not in the manifest before the next flush.
+// roll starts a new segment, in a recycled file if there is one. The segment becomes visible with the append, and
+// enters the manifest at the next flush.
 func (l *Log) roll(w *writer, first uint64) error {
 	if err := w.flush(); err != nil {
 		return err
 	}
 	if w.f != nil {
-		// Whoever waits for a file to be closed must not keep another from it.
+		// Release the old file first: opening the new one may have to wait for some file to be closed.
 		w.seg.file.rest()
 		w.f = nil
 	}
@@ -446,9 +441,9 @@ func (l *Log) roll(w *writer, first uint64) error {
 	return nil
 }
 
-// leaveSegment notes what is to be published of the segment written so far.
-// One that this append has begun nobody else knows yet; the fields of the one
-// before belong to Log.mu, so they wait.
+// leaveSegment records what must be published for the segment written so far. A segment that this append created is
+// still private and is updated at once. The fields of the previously active one are guarded by Log.mu, so their update
+// waits for publishLocked.
 func (w *writer) leaveSegment() {
 	switch {
 	case w.seg == nil:
@@ -462,8 +457,7 @@ func (w *writer) leaveSegment() {
 	}
 }
 
-// preallocate writes zeros behind the records if they have reached the end of
-// the file.
+// preallocate writes zeros after the records if they have reached the end of the file.
 func (l *Log) preallocate(w *writer, stepMax int64) error {
 	s := w.seg
 	if w.pos < s.alloc || w.pos >= l.segmentBytes || s.noAhead {
@@ -472,12 +466,12 @@ func (l *Log) preallocate(w *writer, stepMax int64) error {
 	invariant.Check(s.alloc == w.pos, "wal: records end at %d, zeros would begin at %d", w.pos, s.alloc)
 	end := min(w.pos+min(max(w.pos, preallocMin), stepMax), l.segmentBytes)
 	if r, ok := w.f.(vfs.Reserver); ok {
-		_ = r.Reserve(end - s.alloc) // the writes below find out
+		_ = r.Reserve(end - s.alloc) // the writes below report a full disk
 	}
 	return w.zero(end, aheadStep)
 }
 
-// part is what the append put into the segment that it writes.
+// part returns what the append has written to its current segment.
 func (w *writer) part() leftover {
 	return leftover{seg: w.seg, end: w.pos, last: w.last, marks: w.marks}
 }

@@ -23,9 +23,8 @@ func findings(t *testing.T, img image) (*Report, []string) {
 	return r, lines
 }
 
-// TestCheck: what it says of logs that are sound and of every kind of damage.
-// That it agrees with Open about each flipped bit, length, crash and missing
-// file is tested where those are.
+// TestCheck tests the report for sound logs and for every kind of damage. The tests of flipped bits, lengths, crashes
+// and missing files also verify that Check agrees with Open.
 func TestCheck(t *testing.T) {
 	smallIndexes(t)
 	fsys, want := indexedLog(t)

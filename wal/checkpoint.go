@@ -1,8 +1,8 @@
 package wal
 
-// Checkpoint is Sync, and notes in the manifest how far the log is durable. After a crash
-// Open reads only the records behind that place; damage before it is found by readers and
-// by Check, as in a sealed segment. It costs two more syncs, and appends go on meanwhile.
+// Checkpoint syncs, and records in the manifest how far the log is durable. After a crash Open reads only the records
+// after that point; damage before it is found by readers and by Check, as in a sealed segment. Checkpoint costs two
+// more syncs than Sync, and does not block appends.
 func (l *Log) Checkpoint() error {
 	l.mu.Lock()
 	defer l.mu.Unlock()

@@ -1,80 +1,68 @@
-// Package wal is a durable log: records under increasing keys in a directory of
-// segment files, checksummed, written in groups, and recovered after a crash.
+// Package wal is a durable log: records under increasing keys in a directory of segment files, with checksums, group
+// commit and crash recovery.
 //
 // # Use
 //
-// [Open] starts a log in a directory, or recovers what is there. [Log.Append]
-// writes records, many at once, which readers see when it returns. Keys are the
-// caller's and increase; gaps are fine (offsets, zxids, indexes). [Log.Sync] makes
-// durable what was appended before it, one fsync for everybody who waits;
-// [Log.SyncAsync] does so in the background and calls back. [Log.Commit] is both
-// in one, under the next key, for many goroutines that each wait for their own
-// record. [Log.Close] seals the log.
+// [Open] creates a log in a directory, or recovers the one that is there. [Log.Append] writes a batch of records, which
+// readers see when it returns. The caller chooses the keys (offsets, zxids, indexes): they must increase, and may have
+// gaps. [Log.Sync] makes earlier appends durable, with one fsync for all waiting callers; [Log.SyncAsync] does so in
+// the background and calls back. [Log.Commit] appends under the next key and syncs, for many goroutines that each wait
+// for their own record. [Log.Close] seals the log.
 //
-// [Log.NewReader] iterates from a key, forward with [Reader.Next] and backward
-// with [Reader.Prev], and [Reader.Wait] tails the log; [Log.All] and
-// [Log.Backward] are loops over it. [Log.Floor] finds the record at or below a
-// key. [Log.TruncateAfter], [Log.TruncateBefore] and [Log.Reset] remove records
-// at the end, at the front (whole segments), or all. [Log.NewReplacement]
-// exchanges old segments for compacted ones; [Log.Roll] ends the one appended to,
-// so that it can be removed or exchanged. [Log.Segments] says what retention
-// wants to know of each: size, first and last key, time of the last append.
+// [Log.NewReader] iterates from a key, forward with [Reader.Next] and backward with [Reader.Prev], and [Reader.Wait]
+// tails the log; [Log.All] and [Log.Backward] wrap a Reader as iterators. [Log.Floor] finds the record at or below a
+// key. [Log.TruncateAfter], [Log.TruncateBefore] and [Log.Reset] remove records at the end, at the front (whole
+// segments), or all. [Log.NewReplacement] replaces old segments with compacted ones; [Log.Roll] seals the active
+// segment, so that it can be removed or replaced. [Log.Segments] reports what a retention policy needs for each
+// segment: size, first and last key, time of the last append.
 //
 // The Examples are a key-value store's journal, a queue's log and a state machine
 // with snapshots.
 //
-// # What it promises
+// # Guarantees
 //
-// After Sync returned nil, the records appended before it survive any crash:
-// what Open recovers is every synced record and possibly some later ones, in
-// order, without a gap and without a byte that was not appended. Open returns
-// only records that are durable.
+// Once Sync has returned nil, the records appended before it survive any crash. Open recovers every synced record and
+// possibly some later ones, in order, without a gap and without a byte that was not appended. Open returns only records
+// that are durable.
 //
 // Truncations, Reset and the Commit of a [Replacement] are atomic, and durable on
 // return: after a crash the log is as before or as after.
 //
-// Damage to what was known synced is an error, [ErrCorrupt], from Open or from
-// the read that meets it, never a silent cut. Only a tail above the highest
-// known-synced mark, which a crash may leave torn, is cut. (Each record carries
-// the mark of what was synced before it, so the last group before a crash is
-// covered only by its checksums.) [Check] reads a whole directory and says what
-// it found. One read checks less, and says so: [Reader.AppendHead], which has the
-// kernel send long payloads to a socket.
+// Damage to data known to be synced is reported as [ErrCorrupt], by Open or by the read that meets it, and is never
+// truncated silently. Open truncates only the tail above the highest known synced mark, which a crash may leave torn.
+// (Each record stores how far the log was synced before it, so the last group before a crash is covered only by its
+// checksums.) [Check] reads a whole directory and reports what it finds. One read verifies less, as it documents:
+// [Reader.AppendHead], which lets the kernel send long payloads to a socket.
 //
-// After any failed write or fsync the log is poisoned: every later Append, Sync
-// and truncation fails with [ErrPoisoned] and the first cause, nothing is
-// retried, and only a new Open, which reads the disk again, tells what survived.
-// What there is can still be read meanwhile.
+// A failed write or fsync poisons the log: every later Append, Sync and truncation fails with [ErrPoisoned] and the
+// first cause, and nothing is retried. Only a new Open, which reads the disk again, shows what survived. A poisoned log
+// can still be read.
 //
-// What a busy process or a full disk lacks for a moment is not such a failure. An Append
-// that finds no room, no file descriptor or no memory is taken back and returns an error
-// that is vfs.Exhausted and not ErrPoisoned; it may be tried again. Whatever has to write
-// the manifest (Sync after a new segment was begun, truncations, Close) waits: for a
-// descriptor as long as it takes, for room two seconds, and then the log is poisoned. A
-// sync that failed is never tried again, whatever its reason.
+// A temporary shortage of resources is not such a failure. An Append that finds no free space, no file descriptor or no
+// memory is rolled back and returns an error that is vfs.Exhausted and not ErrPoisoned; the caller may retry. An
+// operation that must write the manifest (Sync after a roll, truncations, Close) waits: for a descriptor indefinitely,
+// and for free space two seconds, after which the log is poisoned. A failed sync is never retried, whatever its cause.
 //
-// # What it can do without
+// # Optional file system features
 //
-// Some steps only help, and some file systems refuse them. The log goes on without, and
-// says so in Config.Logger, once for all logs of a [Flusher]:
+// Some steps are optional, and some file systems refuse them. The log continues without them and warns through
+// Config.Logger, once for all logs of a [Flusher]:
 //
-//   - Directories cannot be synced (shared folders of virtual machines, SMB): a loss of
-//     power is survived if the file system saves a file's name when the file is synced.
-//   - The directory above the log may not be read, so it cannot be synced: a loss of power
-//     soon after the log was created may take the log as a whole.
-//   - The disk has no room for the zeros that are written ahead of the records: syncs take
-//     longer, and the records get that room.
-//   - The system cannot drop what it has cached of a file (all but Linux): after a crash of
-//     the process, nobody can tell whether a sync had failed before it, and Open may
-//     return records that the disk lacks.
+//   - Directories cannot be synced (shared folders of virtual machines, SMB): the log survives a power loss if the file
+//     system persists a file's name when the file is synced.
+//   - The log's parent directory is not readable, so it cannot be synced: a power loss soon after the log was created
+//     may lose the whole log.
+//   - The disk has no space for the zeros that are written ahead of the records: syncs take longer, and the records use
+//     that space.
+//   - The system cannot drop a file's cached pages (all but Linux): after a process crash, Open cannot tell whether an
+//     earlier sync failed, and may return records that are not on disk.
 //   - An index file cannot be written: searches after the next Open read a little more.
 //
 // # Recovery
 //
-// After Close the next Open has nothing to search. After a crash it reads the tail
-// of the last segment, makes it durable, and cuts what is torn; Config.Progress
-// tells how far it has come. With Config.ReadOnly it changes nothing, and neither
-// does the log then.
+// After a clean Close, Open has nothing to scan. After a crash it reads the tail of the last segment, makes it durable,
+// and truncates what is torn; Config.Progress reports its progress. With Config.ReadOnly neither Open nor the log
+// changes any file.
 //
 // # Many small appends
 //
@@ -82,15 +70,13 @@
 //
 // # Who owns the bytes
 //
-// Append, Commit and [Replacement.Append] have written or copied the payloads
-// when they return; they are the caller's again. A payload that a Reader or an
-// iterator returned is valid until its next step, and not to be changed.
+// Append, Commit and [Replacement.Append] have written or copied the payloads when they return, so the caller may reuse
+// them. A payload from a Reader or an iterator is valid until the next step, and must not be modified.
 //
 // # One machine at a time
 //
-// The lock in the log's directory keeps out other processes of the same machine,
-// and need not reach further: a directory on NFS, SMB or another shared volume must
-// never be open on two machines at once.
+// The lock in the log's directory excludes other processes of the same machine, but possibly not other machines: a
+// directory on NFS, SMB or another shared volume must never be open on two machines at once.
 //
 // # Concurrency
 //
@@ -100,10 +86,9 @@
 //
 // # Many logs
 //
-// An idle Log holds no goroutine, no buffer and no file that the system needs
-// elsewhere: thousands of them share one [Flusher], which syncs for all of them
-// with bounded parallelism and bounds their open files. A search after Open reads
-// little, however long a segment is.
+// An idle Log holds no goroutine and no buffer, and its files are closed when descriptors are needed elsewhere.
+// Thousands of logs can share one [Flusher], which syncs for all of them with bounded parallelism and bounds their open
+// files. A search after Open reads little, however long a segment is.
 //
 // DESIGN.md has the format, the failure table and the reasons.
 package wal

@@ -20,20 +20,20 @@ type unsyncedError struct{ cause error }
 func (e *unsyncedError) Error() string { return e.cause.Error() }
 func (e *unsyncedError) Unwrap() error { return e.cause }
 
-// mayPass reports whether err is transient: the same call may succeed later, and no data was lost.
-func mayPass(err error) bool {
+// retriable reports whether err is transient: the same call may succeed later, and no data was lost.
+func retriable(err error) bool {
 	_, lost := errors.AsType[*unsyncedError](err)
 	return vfs.Exhausted(err) && !lost
 }
 
-// takeBack rolls back a failed append. If the cause is transient it removes what was written, durably: the next records
+// rollBack rolls back a failed append. If the cause is transient it removes what was written, durably: the next records
 // go to the same place, and after a crash no record of this append may follow them. It returns false if the log must be
 // poisoned.
-func (l *Log) takeBack(w *writer, cause error) (error, bool) {
+func (l *Log) rollBack(w *writer, cause error) (error, bool) {
 	for _, s := range w.rolled {
 		l.flusher.files.drop(&s.file)
 	}
-	if !mayPass(cause) {
+	if !retriable(cause) {
 		return cause, false
 	}
 	for _, s := range w.rolled {
@@ -52,38 +52,38 @@ func (l *Log) takeBack(w *writer, cause error) (error, bool) {
 	return fmt.Errorf("wal: nothing was appended: %w", cause), true
 }
 
-// noRoomAhead releases the preallocated zeros, which are only an optimization, when there is no space for more. The
+// giveUpZeros releases the preallocated zeros, which are only an optimization, when there is no space for more. The
 // records may still fit.
-func (w *writer) noRoomAhead(cause error) error {
+func (w *writer) giveUpZeros(cause error) error {
 	if !vfs.Exhausted(cause) && !errors.Is(cause, syscall.EFBIG) {
 		return cause
 	}
-	w.noRoom, w.seg.noAhead = cause, true
+	w.noSpace, w.seg.noAhead = cause, true
 	if err := w.f.Truncate(w.bufOff); err == nil {
 		w.seg.alloc = w.bufOff
 	} // on failure the space is only lost until the log is closed
 	return nil
 }
 
-// roomWait is how long persist waits for free space. Tests change it.
-var roomWait = 2 * time.Second
+// spaceWait is how long persist waits for free space. Tests change it.
+var spaceWait = 2 * time.Second
 
 // persist retries an operation that can be repeated from its start: opening a file, or writing one that nothing relies
 // on yet. It waits indefinitely for a file descriptor. For free space it first removes the file that the log keeps to
-// recycle, and then waits for roomWait.
+// recycle, and then waits for spaceWait.
 func (l *Log) persist(do func() error) error {
 	waited := time.Duration(0)
 	for failures := 1; ; failures++ {
 		err := do()
 		pause := retry.Backoff{First: time.Millisecond, Max: time.Second}.Delay(failures)
 		switch {
-		case !mayPass(err): // nil, too
+		case !retriable(err): // nil, too
 			return err
 		case vfs.OutOfFiles(err):
 			l.warnOnce("wal: a log waits for a file descriptor", "dir", l.dir, "err", err)
 		case l.removeFree():
 			continue
-		case waited >= roomWait:
+		case waited >= spaceWait:
 			return err
 		default:
 			waited += pause

@@ -19,9 +19,9 @@ import (
 
 // noWait is for disks that stay full.
 func noWait(t testing.TB) {
-	before := roomWait
-	roomWait = 0
-	t.Cleanup(func() { roomWait = before })
+	before := spaceWait
+	spaceWait = 0
+	t.Cleanup(func() { spaceWait = before })
 }
 
 // TestRoomComesBack fails the n-th operation that takes room on the disk, for every n,

@@ -7,21 +7,20 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/sendfile"
 )
 
-// Extent is the end of a payload that [Reader.AppendHead] has left in its
-// file. It holds no file and needs no closing. The zero value is empty.
+// Extent is the tail of a payload that [Reader.AppendHead] has left in its segment file. It holds no open file and
+// needs no closing. The zero value is empty.
 type Extent struct {
 	l      *Log
 	seg    *segment
 	off, n int64
 }
 
-// Len is its length in bytes.
+// Len returns the extent's length in bytes.
 func (e Extent) Len() int { return int(e.n) }
 
-// WriteTo writes the bytes, to a *net.TCPConn by sendfile(2). It does not check
-// them, so it is to be called soon. It writes nothing and returns ErrGone if their
-// segment was removed, replaced or cut since, ErrClosed if the log was closed. The
-// segment's file is never recycled afterwards.
+// WriteTo writes the extent to w, by sendfile(2) if w is a *net.TCPConn. It verifies no checksum, so call it soon after
+// AppendHead. It writes nothing and returns ErrGone if the segment has since been removed, replaced or truncated, and
+// ErrClosed if the log was closed. The segment's file is never recycled afterwards.
 func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if e.n == 0 {
 		return 0, nil
@@ -34,7 +33,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	if err == nil {
 		defer files.unpin(&e.seg.file)
 	}
-	if gone := e.lend(); gone != nil { // the name may have been another file's when it was opened
+	if gone := e.lend(); gone != nil { // the file may have been recycled before it was opened
 		return 0, gone
 	}
 	if err != nil {
@@ -48,7 +47,7 @@ func (e Extent) WriteTo(w io.Writer) (int64, error) {
 	return sent + n, err
 }
 
-// lend keeps the bytes from being overwritten, if the log still has them.
+// lend protects the extent from being overwritten, or fails if the log no longer has it.
 func (e Extent) lend() error {
 	e.l.mu.Lock()
 	defer e.l.mu.Unlock()
@@ -62,11 +61,11 @@ func (e Extent) lend() error {
 	return nil
 }
 
-// recentMillis is for how long at most AppendHead trusts the page cache with an append.
+// recentMillis is how long after an append, at most, AppendHead trusts the page cache to hold its bytes.
 const recentMillis = 30_000
 
-// recent has two places of a segment from which on this process has appended, and when it
-// began there, the older one first.
+// recent holds two offsets of a segment from which this process has appended, each with the time of that append, the
+// older one first.
 type recent [2]struct{ from, at int64 }
 
 func (r *recent) note(from, now int64) {
@@ -76,7 +75,7 @@ func (r *recent) note(from, now int64) {
 	}
 }
 
-// appendedRecently reports whether the record at a place was, by a log that has not failed.
+// appendedRecently reports whether the record at offset at was appended within recentMillis and the log has not failed.
 func (l *Log) appendedRecently(s *segment, at int64) bool {
 	now := time.Now().UnixMilli()
 	l.mu.Lock()

@@ -14,49 +14,44 @@ import (
 )
 
 const (
-	// openFilesMax is how many files of a Flusher's logs stay open while nobody
-	// uses them, unless SetOpenFilesMax said otherwise.
+	// openFilesMax is the default for Flusher.SetOpenFilesMax.
 	openFilesMax = 512
-	// Where all files that the process may have open are in use, whoever wants
-	// another looks again so often, and fails then.
+	// When every descriptor that logs may use is busy, an open retries fullPauseMax times, fullPause apart, then fails.
 	fullPause    = time.Millisecond
 	fullPauseMax = 2000
 )
 
-// A log holds the file that it appends to from the first byte on that is not synced:
-// a failed write-back may be reported only to those who had the file open. So the
-// file is synced before it may be closed.
+// A log holds the file that it appends to for as long as the file has unsynced bytes, because the kernel may report a
+// failed write-back only to descriptors that were open at the time. A held file is synced before it is closed.
 const (
 	holdNone    = iota
-	holdResting // may be synced, closed, and taken from the log
+	holdResting // the cache may sync and close the file, which ends the hold
 	holdInUse   // an append is writing to it
 )
 
-// segFile is a segment's file, open or not. An open file is in one of its cache's
-// rings: in held if the log holds it, else in idle if nobody has it pinned, else in
-// none. But for those above hold, its fields are guarded by process.
+// segFile is a segment's file, open or not. An open file is in its cache's held ring if the log holds it, else in the
+// idle ring if it is not pinned, else in no ring. The fields after hold are guarded by process.
 type segFile struct {
 	fs       vfs.FS
 	name     string
 	readOnly bool
-	counted  bool // open, it takes a descriptor of the process
+	counted  bool // takes a descriptor of the process while it is open
 	hold     atomic.Int32
 
 	f          vfs.File     // nil: not open
-	pins       int          // the hold is one of them
+	pins       int          // the hold counts as one
 	busy       bool         // being opened or closed
-	doomed     bool         // close at the last unpin, for good
-	err        error        // why its last bytes are not known to be synced
+	doomed     bool         // close for good at the last unpin
+	err        error        // why the last bytes may not be synced
 	syncLater  func() error // of a descriptors.LateSyncer that was closed unsynced
 	prev, next *segFile
 }
 
-// process is what the caches of all Flushers share: the mutex that guards them, and the
-// number of files that take a descriptor.
+// process is shared by the caches of all Flushers: their mutex, and the number of files that take a descriptor.
 var process struct {
 	sync.Mutex
 	open   int
-	caches map[*fileCache]int // by how many of these files each has
+	caches map[*fileCache]int // how many of those files each cache has
 }
 
 func init() {
@@ -68,14 +63,13 @@ func init() {
 	})
 }
 
-// descriptorsMax is how many files the logs of this process may have open together: half
-// of what the system allows it now. The rest is for its sockets, and for the files that
-// logs open for a moment.
+// descriptorsMax returns how many files all logs of this process may keep open: half of the current limit. The rest is
+// for sockets, and for files that logs open briefly.
 func descriptorsMax() int { return descriptors.Limit() / 2 }
 
-// fileCache keeps files open, the least recently used going first.
+// fileCache is an LRU cache of open segment files.
 type fileCache struct {
-	cond       sync.Cond // a file is no longer busy
+	cond       sync.Cond // signalled when a file is no longer busy
 	open       int       // files, those being opened or closed included
 	max        int
 	idle, held segFile // rings: next is the newest
@@ -88,11 +82,11 @@ func (c *fileCache) init() {
 	c.held.prev, c.held.next = &c.held, &c.held
 }
 
-// SetOpenFilesMax sets how many files the Flusher's logs keep open, 512 unless it
-// is called; those in use or not yet synced come on top. To be called before the
-// logs are opened. It must be at least 1. All logs of a process together never have more
-// files open than half of what the system allows it (RLIMIT_NOFILE), whatever is set
-// here: those not yet synced are synced then, and closed.
+// SetOpenFilesMax sets how many files the Flusher's logs keep open; the default is 512. Files that are in use or not
+// yet synced may exceed it. n must be at least 1. Call it before opening the logs.
+//
+// Whatever is set here, all logs of a process together never use more than half of its descriptor limit
+// (RLIMIT_NOFILE): at that point unsynced files are synced and closed.
 func (f *Flusher) SetOpenFilesMax(n int) {
 	invariant.Check(n > 0, "wal: at most %d open files", n)
 	process.Lock()
@@ -100,15 +94,15 @@ func (f *Flusher) SetOpenFilesMax(n int) {
 	f.files.max = n
 }
 
-// FlusherStats is what a Flusher does now.
+// FlusherStats describes a Flusher's current use of resources.
 type FlusherStats struct {
 	// OpenFiles is how many files its logs hold open.
 	OpenFiles int
-	// Workers is how many goroutines it has, and Idle how many of them wait.
+	// Workers is the number of the Flusher's goroutines; Idle of them are waiting for work.
 	Workers, Idle int
 }
 
-// Stats returns what the Flusher does now.
+// Stats returns the Flusher's current use of resources.
 func (f *Flusher) Stats() FlusherStats {
 	process.Lock()
 	open := f.files.open
@@ -136,14 +130,14 @@ func (c *fileCache) pin(h *segFile, flag int) (vfs.File, error) {
 	return c.pinLocked(h, flag)
 }
 
-// waitLocked waits until nobody opens or closes the file.
+// waitLocked waits until the file is not being opened or closed.
 func (c *fileCache) waitLocked(h *segFile) {
 	for h.busy {
 		c.cond.Wait()
 	}
 }
 
-// pinLocked is pin for a file that is not busy; it lets go of the lock to open it.
+// pinLocked is pin for a file that is not busy. It releases the lock while it opens the file.
 func (c *fileCache) pinLocked(h *segFile, flag int) (vfs.File, error) {
 	if h.f != nil {
 		if h.pins == 0 {
@@ -182,7 +176,7 @@ func (c *fileCache) openLocked(h *segFile, flag int) (vfs.File, error) {
 	return f, err
 }
 
-// reserveLocked counts a file that is about to be opened, when others have made room.
+// reserveLocked counts a file that is about to be opened, first evicting others to stay within the limits.
 func (c *fileCache) reserveLocked(h *segFile) error {
 	for c.open >= c.max && c.evictLocked(false) {
 	}
@@ -212,8 +206,8 @@ func (c *fileCache) countLocked(h *segFile, n int) {
 	}
 }
 
-// evictAnywhereLocked closes a file of any log, c's before others', and one that must be
-// synced first only if there is no other. It reports whether there was one.
+// evictAnywhereLocked closes one file of any log, and reports whether it found one. It prefers files that need no sync,
+// and among equals those of c.
 func evictAnywhereLocked(c *fileCache) bool {
 	for _, unsynced := range []bool{false, true} {
 		if c != nil && c.evictLocked(unsynced) {
@@ -228,8 +222,8 @@ func evictAnywhereLocked(c *fileCache) bool {
 	return false
 }
 
-// evictLocked closes the file that nobody has used for longest, or one that a log holds,
-// synced. It reports whether there was one; if so, it let go of the lock meanwhile.
+// evictLocked closes the least recently used idle file or, if unsynced is set, syncs and closes a held one. It reports
+// whether it found a file; if so, it has released the lock meanwhile.
 func (c *fileCache) evictLocked(unsynced bool) bool {
 	if !unsynced {
 		h := c.idle.prev
@@ -251,8 +245,8 @@ func (c *fileCache) evictLocked(unsynced bool) bool {
 	return false
 }
 
-// closeLocked closes a file that is in no ring, letting go of the lock meanwhile. That a
-// sync failed is told to the log when it next writes to the file or syncs it.
+// closeLocked closes a file that is in no ring, releasing the lock meanwhile. The log learns of a failed sync when it
+// next writes to the file or syncs it.
 func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	f := h.f
 	h.f, h.busy = nil, true
@@ -265,7 +259,7 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	if sync && later == nil {
 		err = f.Sync()
 	}
-	_ = f.Close() // synced, or of no more use
+	_ = f.Close() // the file is synced or no longer needed
 	process.Lock()
 	if err != nil {
 		h.err = &unsyncedError{err}
@@ -278,7 +272,7 @@ func (c *fileCache) closeLocked(h *segFile, sync bool) {
 	c.cond.Broadcast()
 }
 
-// unpin gives a pin back.
+// unpin releases a pin.
 func (c *fileCache) unpin(h *segFile) {
 	process.Lock()
 	defer process.Unlock()
@@ -302,15 +296,15 @@ func (c *fileCache) trimLocked() {
 	}
 }
 
-// trim closes what is too much after settle.
+// trim closes the idle files that exceed the limit after settle.
 func (c *fileCache) trim() {
 	process.Lock()
 	defer process.Unlock()
 	c.trimLocked()
 }
 
-// use returns a file to append to, and has the log hold it. Until rest nobody closes
-// it; it costs no lock while the log holds the file already.
+// use returns the file for appending and makes the log hold it. The file stays open until rest. use takes no lock if
+// the log already holds the file.
 func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
 	if h.hold.CompareAndSwap(holdResting, holdInUse) {
 		return h.f, nil
@@ -330,12 +324,11 @@ func (c *fileCache) use(h *segFile, flag int) (vfs.File, error) {
 	return f, nil
 }
 
-// rest ends what use began. The log goes on holding the file.
+// rest ends a use. The log still holds the file.
 func (h *segFile) rest() { h.hold.Store(holdResting) }
 
-// settle ends the log's hold on a file whose every byte is synced, unless an append uses
-// it. It closes nothing, so that it may be called under Log.mu, and reports whether
-// trim is due.
+// settle ends the log's hold on a fully synced file, unless an append is using it. It closes nothing, so it may be
+// called under Log.mu. It reports whether the caller should call trim.
 func (c *fileCache) settle(h *segFile) bool {
 	process.Lock()
 	defer process.Unlock()
@@ -348,8 +341,8 @@ func (c *fileCache) settle(h *segFile) bool {
 	return c.open > c.max
 }
 
-// sync makes durable what was appended to a file. One that is not open was synced
-// before it was closed, or has left a function for it.
+// sync makes a file's appended bytes durable. A file that is not open was synced before it was closed, or has syncLater
+// set.
 func (c *fileCache) sync(h *segFile) error {
 	process.Lock()
 	defer process.Unlock()

@@ -1,18 +1,16 @@
 package wal
 
-// Kept reports whether everything that was appended outlives this process, be it
-// killed: it is with the operating system, in segments that the manifest names. A
-// segment is named by the flush that follows its beginning. Kept says nothing of
-// the machine; see Sync.
+// Kept reports whether everything appended so far would survive a kill of this process: the operating system has the
+// bytes, in segments that the manifest lists. The flush after a roll adds the new segment to the manifest. Kept says
+// nothing about a crash of the machine; see Sync.
 func (l *Log) Kept() bool {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	return l.settled >= l.rolled
 }
 
-// KeepAsync calls done once Kept holds for what was appended before it, or never
-// will. It waits for the flush that names the newest segment and asks for none
-// besides; done is called as SyncAsync calls it.
+// KeepAsync calls done, as SyncAsync does, once Kept holds for all earlier appends or never will. It waits for the
+// flush that lists the newest segment, and requests no other.
 func (l *Log) KeepAsync(done func(synced uint64, err error)) {
 	l.mu.Lock()
 	l.asyncLocked(l.rolled, done)

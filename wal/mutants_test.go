@@ -6,7 +6,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// TestMutants plants known bugs and demands that the proofs find them.
+// TestMutants plants known bugs and requires that the tests find them.
 //
 //	go test ./wal -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {

@@ -232,7 +232,7 @@ func (r *Reader) fill(n, ahead int) (bool, error) {
 	if at := r.off + int64(r.r); at+int64(n) > r.limit {
 		return false, r.corrupt(at, beyondEnd)
 	}
-	r.makeRoom(n, ahead)
+	r.compact(n, ahead)
 	end := min(int64(min(len(r.buf), n+ahead)), r.limit-r.off)
 	got, ok, err := r.readAt(r.buf[r.w:end], r.off+int64(r.w), n-r.w)
 	r.w += got
@@ -276,9 +276,9 @@ func (r *Reader) readAt(p []byte, off int64, need int) (got int, ok bool, err er
 	return 0, false, err
 }
 
-// makeRoom moves what is not yet returned to the front of the buffer, and grows
+// compact moves what is not yet returned to the front of the buffer, and grows
 // it to hold n bytes, or what is there to be read.
-func (r *Reader) makeRoom(n, ahead int) {
+func (r *Reader) compact(n, ahead int) {
 	rest := r.buf[r.r:r.w]
 	avail := r.limit - (r.off + int64(r.r))
 	size := max(n, int(min(avail, int64(ahead))))

@@ -23,8 +23,8 @@ var (
 	soakFrom   = flag.Uint64("soakfrom", 1000, "wal: the first seed of TestSoak")
 )
 
-// crashRun runs drawn operations on a log until a drawn fault, crashes, checks
-// what may be left, and goes on from there with a log that has lived through it.
+// crashRun runs random operations on a log until a random fault, crashes, checks the possible outcomes, and continues
+// with the recovered log.
 type crashRun struct {
 	images int // first images checked; each is written on and crashes five times more
 	faults map[string]int
@@ -40,7 +40,7 @@ var rareEvents = []string{
 	"rolls", "recycled", "replaced", "torn tails", "resets", "truncations at the end", "indexes loaded", "indexes saved",
 }
 
-// fault is what goes wrong in a life, from its left-th change of the disk on.
+// fault is what goes wrong between an Open and the next crash, from the left-th change of the disk on.
 type fault struct {
 	name string
 	left int
@@ -167,8 +167,7 @@ func counts(m map[string]int) string {
 	return strings.Join(parts, ", ")
 }
 
-// TestRandomCrashes is the short form of TestSoak: P1, P3, W1, W4, E5, E6 in
-// orders that nobody thought of.
+// TestRandomCrashes is the short form of TestSoak: P1, P3, W1, W4, E5, E6 in random orders.
 func TestRandomCrashes(t *testing.T) {
 	smallIndexes(t)
 	noWait(t)

@@ -30,7 +30,7 @@ type AuthPeer struct {
 	TLS  *tls.ConnectionState // nil without TLS
 }
 
-func machinerySchemes(all map[string]AuthScheme) map[string]server.AuthScheme {
+func internalSchemes(all map[string]AuthScheme) map[string]server.AuthScheme {
 	if all == nil {
 		return nil
 	}

@@ -14,21 +14,19 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 )
 
-// ClientConfig says how a Client reaches its ensemble. Only Servers is needed.
+// ClientConfig configures a Client. Only Servers is required.
 type ClientConfig struct {
-	// Servers are the ensemble's addresses, "host:port" or "host" (DefaultPort).
-	// They are tried in random order; a name is resolved again at every dial, and
-	// may stand for several servers. A connect string is taken, too, as
-	// ParseConnectString reads it; its chroot is Chroot then.
+	// Servers are the ensemble's addresses, "host:port" or "host" (DefaultPort). They are tried in random order; a name
+	// is resolved again at every dial, and may stand for several servers. A connect string is accepted too, as by
+	// ParseConnectString; its chroot becomes Chroot.
 	Servers []string
 
 	// Network dials the servers. nil: TCP.
 	Network Network
 
-	// TLS encrypts connections; its ServerName, if empty, is each server's host.
-	// With a certificate in it the client is whom that names, under the scheme
-	// x509. If it has GetConfigForClient, that is asked for the certificates and
-	// authorities of each new connection. nil: plain.
+	// TLS encrypts connections; an empty ServerName defaults to each server's host. A certificate in it identifies the
+	// client under the scheme x509. GetConfigForClient, if set, supplies the certificates and authorities of each new
+	// connection. nil: plain text.
 	TLS *tls.Config
 
 	// SessionTimeout is how long the ensemble keeps the session without hearing
@@ -36,28 +34,26 @@ type ClientConfig struct {
 	// Client.SessionTimeout. 0: 10 s.
 	SessionTimeout time.Duration
 
-	// Chroot is put before every path that is sent and taken off every path that
-	// comes back. The znode itself is not created. Empty: none.
+	// Chroot is prepended to every path that is sent and stripped from every path that is received. The znode itself is
+	// not created. Empty: none.
 	Chroot string
 
-	// ReadOnly lets the client connect to a server that has lost its quorum and
-	// serves reads only (StateReadOnly; writes are ErrNotReadOnly) while it looks
-	// for a better one.
+	// ReadOnly lets the client use a server that has lost its quorum and serves only reads, while it looks for one with
+	// a quorum. The state is then StateReadOnly, and writes fail with ErrNotReadOnly.
 	ReadOnly bool
 
-	// Auth are credentials to show on every connection; see Client.AddAuth.
+	// Auth lists credentials to send on every connection; see Client.AddAuth.
 	Auth []Auth
 
-	// SASL is who the client is under the scheme sasl, which it shows on every
-	// connection before anything else. nil: nobody.
+	// SASL is the login for the scheme sasl, performed first on every connection. nil: no SASL.
 	SASL *SASLLogin
 
 	// Session resumes a session of an earlier client (Client.Session) instead of
 	// starting one. If it has expired, Connect fails with ErrSessionExpired.
 	Session *Session
 
-	// OnState is told of every change of state, in order with the callbacks of
-	// watches and on the same goroutine. nil: nobody. See also Client.WatchState.
+	// OnState is called for every change of state, in order with the callbacks of watches and on the same goroutine. It
+	// may be nil. See also Client.WatchState.
 	OnState func(State)
 
 	// RequestBytesMax is the largest request to send; a larger one fails with
@@ -69,45 +65,39 @@ type ClientConfig struct {
 	// ErrTooLarge and is skipped. 0: 64 MiB.
 	ReplyBytesMax int
 
-	// OutstandingMax is how many requests may be queued or on their way; further
-	// calls wait. 0: 4,096.
+	// OutstandingMax is how many requests may be queued or in flight; further calls wait. 0: 4,096.
 	OutstandingMax int
 
-	// Seed of the order of servers and of delays. 0: a random one.
+	// Seed seeds the order of servers and the jitter of retries. 0: random.
 	Seed uint64
 
-	// Logger is told of connections gained and lost. nil: discard.
+	// Logger records connections gained and lost. nil: discard.
 	Logger *slog.Logger
 }
 
-// Session names a session and proves that it is ours.
+// Session holds the id and the password with which a client can resume a session.
 type Session struct {
 	ID       int64
-	Password []byte // a secret: whoever has it is the session
+	Password []byte // a secret: whoever has it can take over the session
 }
 
-// Client is one session with a ZooKeeper ensemble. It keeps one connection, finds
-// another server when that breaks, and keeps the session, its ephemerals and its
-// watches through that. Requests of all goroutines are pipelined on the
-// connection and executed in the order in which they were passed.
+// Client is one session with a ZooKeeper ensemble. It keeps one connection, and moves to another server when that
+// breaks, with its session, ephemerals and watches intact. Requests of all goroutines are pipelined on the connection
+// and executed in the order of their submission.
 //
-// All methods are safe for concurrent use. Every call ends when its context does.
-// Without a connection calls wait for one: a client whose servers are all away
-// does not know whether its session lives, so the context is what bounds the wait.
+// All methods are safe for concurrent use. Every call ends when its context does. Without a connection, calls wait for
+// one: a client that reaches no server cannot know whether its session is alive, so only the context bounds the wait.
 //
-// When a connection breaks, requests that were not sent yet are sent on the next
-// one, and so are reads whose answer was lost, without the caller noticing; a read
-// under which ten connections have broken fails with ErrConnectionLoss. A
-// write whose answer was lost fails with ErrConnectionLoss: its outcome is
-// unknown. If it was passed by Go or GoMulti, the writes that wait behind it fail,
-// too, and are not executed: they may count on it. Those that are passed later are
-// executed, also if that is before its done has run. A context that ends while a write
-// is on its way gives an error that is both the context's and ErrConnectionLoss.
+// When a connection breaks, unsent requests and reads whose response was lost are sent on the next one, transparently.
+// A read during which ten connections have broken fails with ErrConnectionLoss. A write whose response was lost fails
+// with ErrConnectionLoss: its outcome is unknown. If that write came from Go or GoMulti, the writes queued behind it
+// may depend on it, so they fail too and are not executed. Writes submitted later are executed, even if the failed
+// write's done has not run yet. If a context ends while its write is in flight, the error matches both the context's
+// error and ErrConnectionLoss.
 //
-// Slices passed in may be reused when the call returns; slices that come back
-// are the caller's.
+// The caller may reuse the slices that it passed when the call returns, and owns the slices that are returned.
 type Client struct {
-	// What an event needs comes first, as in conn.
+	// The fields that delivering an event touches come first, as in clientConn.
 	del      delivery
 	lastZxid atomic.Int64
 	state    atomic.Int32 // State
@@ -119,23 +109,21 @@ type Client struct {
 	ended  chan struct{}      // closed when the session goroutine has returned
 	done   chan struct{}      // closed when the state is final
 
-	requests sync.Pool // of *request; not global: their channels belong to a bubble
+	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 
-	servers    atomic.Int32 // knowledge
-	unanswered int          // connections that were closed instead of telling it; the session goroutine's
+	servers    atomic.Int32 // the servers' featureLevel
+	unanswered int          // connections closed during detectFeatures; owned by the session goroutine
 
 	timeout   atomic.Int64 // negotiated session timeout, ns
 	sessionID atomic.Int64
 }
 
-// Connect starts a session. It returns when a server has granted it, or when ctx
-// ends or a credential is refused. ctx bounds only Connect, not the session. The
-// caller closes the Client.
+// Connect starts a session. It returns when a server has granted the session, ctx ends, or a credential is refused. ctx
+// bounds only Connect, not the session. The caller must close the Client.
 //
-// The oldest server that it works with is ZooKeeper 3.4. What came later is
-// ErrUnimplemented there, such as containers and persistent watches, and so it is on
-// ClickHouse Keeper as far as that lacks it. A client asks once, on its first connection:
-// after an upgrade from such servers connect again.
+// The oldest supported server is ZooKeeper 3.4. Later features, such as containers and persistent watches, fail there
+// with ErrUnimplemented, as do those that ClickHouse Keeper lacks. A client detects the features once, on its first
+// connection: after upgrading such servers, call Connect again.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	if err := cfg.setDefaults(); err != nil {
 		return nil, err
@@ -150,7 +138,7 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	return c, nil
 }
 
-// setDefaults validates cfg, all violations at once, and fills in defaults.
+// setDefaults fills in defaults and validates cfg, reporting all violations at once.
 func (cfg *ClientConfig) setDefaults() error {
 	var errs []error
 	if cfg.Chroot == "/" {
@@ -206,34 +194,30 @@ func orDefault[T comparable](v *T, def T) {
 	}
 }
 
-// SessionID is the session's id, as in Stat.EphemeralOwner.
+// SessionID returns the session's id, as in Stat.EphemeralOwner.
 func (c *Client) SessionID() int64 { return c.sessionID.Load() }
 
-// Session is what another client needs to resume the session (ClientConfig).
-// Abandon this client before: it would take the session back when it finds its
-// connection closed, and so would the other, without an end.
+// Session returns what another client needs to resume the session (ClientConfig.Session). Abandon this client first, or
+// the two clients will take the session from each other forever.
 func (c *Client) Session() Session {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	return Session{c.sessionID.Load(), slices.Clone(c.mu.password)}
 }
 
-// SessionTimeout is the session timeout that the server granted.
+// SessionTimeout returns the session timeout that the server granted.
 func (c *Client) SessionTimeout() time.Duration { return time.Duration(c.timeout.Load()) }
 
-// LastZxid is the greatest zxid that a reply has brought: no server that is behind
-// it will be accepted.
+// LastZxid returns the greatest zxid seen in a reply. The client will not use a server that is behind it.
 func (c *Client) LastZxid() int64 { return c.lastZxid.Load() }
 
-// State is the state at this moment.
+// State returns the current state.
 func (c *Client) State() State { return State(c.state.Load()) }
 
-// Done is closed when the client has ended: expired, refused or closed. Err says
-// which.
+// Done returns a channel that is closed when the client has ended: expired, refused or closed. Err says which.
 func (c *Client) Done() <-chan struct{} { return c.done }
 
-// Err is nil until Done is closed, and then ErrSessionExpired, ErrAuthFailed or
-// ErrClosed.
+// Err returns nil until Done is closed, and then ErrSessionExpired, ErrAuthFailed or ErrClosed.
 func (c *Client) Err() error {
 	select {
 	case <-c.done:
@@ -254,8 +238,7 @@ func finalError(s State) error {
 	}
 }
 
-// WatchState has fn told of every change of state from now on, as
-// ClientConfig.OnState, until stop is called. A nil fn is told of nothing.
+// WatchState calls fn for every later change of state, like ClientConfig.OnState, until stop is called. fn may be nil.
 func (c *Client) WatchState(fn func(State)) (stop func()) {
 	if fn == nil {
 		return func() {}
@@ -272,10 +255,9 @@ func (c *Client) WatchState(fn func(State)) (stop func()) {
 	})
 }
 
-// WhileConnected gives a context that lasts as long as the client stays in
-// StateConnected. It ends as soon as the connection is known to be lost, whatever
-// callbacks are running: WatchState's have to wait for those before them. If the
-// client is in another state it has ended already.
+// WhileConnected returns a context that lasts as long as the client stays in StateConnected. It ends as soon as the
+// connection is known to be lost, whereas WatchState's callbacks wait for earlier callbacks. In any other state the
+// context has already ended.
 func (c *Client) WhileConnected() context.Context {
 	c.mu.Lock()
 	defer c.mu.Unlock()

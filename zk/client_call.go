@@ -134,14 +134,14 @@ func (c *Client) submit(ctx context.Context, r *request) error {
 	if err := ctx.Err(); err != nil {
 		return err
 	}
-	if _, err := c.fit(r.typ); err != nil {
+	if _, err := c.supportedOp(r.typ); err != nil {
 		return err
 	}
 	c.mu.Lock()
 	full := c.mu.outstanding >= c.cfg.OutstandingMax
-	if (full || r.done == nil) && c.del.busy() { // onIt is slow
+	if (full || r.done == nil) && c.del.busy() { // inCallback is slow
 		c.mu.Unlock()
-		r.inCallback = c.del.onIt()
+		r.inCallback = c.del.inCallback()
 		c.mu.Lock()
 	}
 	for c.mu.refuse == nil && c.mu.outstanding >= c.cfg.OutstandingMax && !r.inCallback {

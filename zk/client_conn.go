@@ -20,7 +20,7 @@ import (
 const (
 	replyHeaderBytes  = 16
 	handshakeBytesMax = 64 << 10
-	readBytesMin      = 2 << 10 // of the buffer: a client may be one of thousands that are idle
+	readBytesMin      = 2 << 10 // initial buffer size: a client may be one of thousands that are idle
 	readBytesMax      = 32 << 10
 	writeBatchBytes   = 64 << 10
 )
@@ -30,20 +30,20 @@ type clientConn struct {
 	c  *Client
 	nc net.Conn
 
-	// Whose turn it is to read: the reader goroutine's, see deliver.
-	turn atomic.Uint64 // number of the reader goroutine << 1 | it runs callbacks
-	in   []byte        // of buf: not yet parsed
+	// Owned by the current reader goroutine; see deliver.
+	turn atomic.Uint64 // number of the reader goroutine << 1 | 1 while it runs callbacks
+	in   []byte        // the part of buf that is not yet parsed
 	skip int           // bytes of an oversize reply still to come
 
-	called nowait.Reader // nil: the reader waits
+	called nowait.Reader // set if the connection calls resume when bytes arrive; nil: reads block
 	resume func(*workers.Worker)
 
-	replied    bool // a reply was among what was read last
+	replied    bool // the last read contained a reply
 	items      []item
-	replyBytes int    // the most of a reply: ClientConfig.ReplyBytesMax
+	replyBytes int    // ClientConfig.ReplyBytesMax
 	chroot     string // ClientConfig.Chroot
 	buf        []byte
-	bufBytes   int // its least size: grows while reads fill it
+	bufBytes   int // minimum size of buf: grows while reads fill it
 
 	server   string
 	readOnly bool
@@ -55,18 +55,17 @@ type clientConn struct {
 	err        error         // why it ended; read after stop is closed
 	stop       chan struct{} // closed when it ends
 
-	lastRead, lastWrite atomic.Int64 // ns since begun; of the begin of a write
-	writing             atomic.Bool  // lastWrite's has not ended
+	lastRead, lastWrite atomic.Int64 // ns since begun; lastWrite is when the write began
+	writing             atomic.Bool  // that write has not returned
 	pingDue             atomic.Bool
 
-	// Whose turn it is to write: the writer goroutine's, or that of a caller who
-	// found it idle, see writeNow.
-	wake   chan struct{} // a token: it is the writer's turn
-	direct nowait.Conn   // nil: it always is
+	// Owned by whoever has the turn to write: the writer goroutine, or a caller that found it idle; see writeNow.
+	wake   chan struct{} // passes the turn to the writer goroutine
+	direct nowait.Conn   // nil: only the writer goroutine writes
 	out    []byte        // to be written
 	xid    int32
 
-	authSent requestList // guarded by Client.mu: auth requests, answered in order, but out of the order of others
+	authSent requestList // guarded by Client.mu; auth responses are ordered only among themselves
 }
 
 func newClientConn(c *Client, nc net.Conn, server string) *clientConn {
@@ -94,7 +93,7 @@ func (cn *clientConn) fail(err error) {
 
 func (cn *clientConn) age() int64 { return int64(time.Since(cn.begun)) }
 
-// handshake starts or resumes the session and shows the credentials.
+// handshake starts or resumes the session, authenticates, and detects the server's features.
 func (cn *clientConn) handshake() error {
 	c := cn.c
 	c.mu.Lock()
@@ -136,7 +135,7 @@ func (cn *clientConn) handshake() error {
 	}
 	cn.readOnly = p.ReadOnly
 	cn.timeout = time.Duration(p.Timeout) * time.Millisecond
-	cn.lastRead.Store(cn.age()) // the server may have taken its time
+	cn.lastRead.Store(cn.age()) // the response may have been slow
 	c.mu.Lock()
 	c.timeout.Store(int64(cn.timeout))
 	c.sessionID.Store(p.SessionID)
@@ -150,10 +149,10 @@ func (cn *clientConn) handshake() error {
 	if err := cn.authenticate(auths); err != nil {
 		return err
 	}
-	return cn.ask()
+	return cn.detectFeatures()
 }
 
-// authenticate shows the credentials. Nothing else can be on the connection yet.
+// authenticate sends the credentials. No other request may be in flight.
 func (cn *clientConn) authenticate(auths []Auth) error {
 	for _, a := range auths {
 		if _, err := cn.nc.Write(appendAuthFrame(nil, a)); err != nil {
@@ -197,13 +196,12 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 	return body, err
 }
 
-// keep watches over the connection until it ends: pings when nothing was written
-// for a third of the session timeout, and gives up when nothing was read, or a
-// write has not ended, for two.
-func (cn *clientConn) keep(ctx context.Context) {
+// keepAlive runs until the connection ends. It pings when nothing was written for a third of the session timeout, and
+// fails the connection when nothing was read, or a write has blocked, for two thirds.
+func (cn *clientConn) keepAlive(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
-	early := min(beat.Rest, ping/2) // a ping may be, to fall on a beat
+	early := min(beat.Rest, ping/2) // how early a ping may be sent, to share a timer beat
 	t := time.NewTimer(ping)
 	defer t.Stop()
 	for {
@@ -235,7 +233,7 @@ func (cn *clientConn) keep(ctx context.Context) {
 	}
 }
 
-// write is the writer goroutine: it writes whatever is queued, in one go.
+// write is the writer goroutine: it sends the queued requests in batches.
 func (cn *clientConn) write() error {
 	for {
 		if !cn.collect() {
@@ -264,14 +262,13 @@ func (cn *clientConn) wrote(n int) {
 	}
 }
 
-// writeNow writes what is queued, on the goroutine of a caller whose turn it is:
-// it found the writer idle and so is spared waking it. What the connection does
-// not take without waiting, and what is queued meanwhile, is the writer's.
+// writeNow writes the queued requests on the goroutine of a caller that found the writer idle and took its turn, which
+// saves a wake-up. It leaves to the writer goroutine the bytes that would block and requests queued meanwhile.
 func (cn *clientConn) writeNow() {
 	if !cn.collect() {
 		return
 	}
-	if n, err := cn.direct.WriteNow(cn.out); err == nil { // else the writer will hear of it
+	if n, err := cn.direct.WriteNow(cn.out); err == nil { // else the writer goroutine will get the error
 		cn.wrote(n)
 	}
 	if len(cn.out) > 0 || cn.collect() {
@@ -279,7 +276,7 @@ func (cn *clientConn) writeNow() {
 	}
 }
 
-// wakeIdle wakes the writer if it is idle; else it will look by itself.
+// wakeIdle wakes the writer if it is idle; a busy writer checks for more work by itself.
 func (cn *clientConn) wakeIdle() {
 	c := cn.c
 	c.mu.Lock()
@@ -295,14 +292,14 @@ func (cn *clientConn) wakeIdle() {
 
 var pingFrame = jute.EndFrame((&jute.RequestHeader{Xid: jute.XidPing, Op: jute.OpPing}).Append(jute.BeginFrame(nil)), 0)
 
-// collect moves requests from the queue to the output. If there is none it says
-// so, and whose turn it was has had it.
+// collect moves requests from the queue to the output. If there is nothing to write it returns false, and the caller's
+// turn to write ends.
 func (cn *clientConn) collect() (more bool) {
 	c := cn.c
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	if c.mu.conn != cn {
-		return false // it has ended
+		return false // the connection has ended
 	}
 	if cn.pingDue.Swap(false) {
 		cn.out = append(cn.out, pingFrame...)
@@ -316,7 +313,7 @@ func (cn *clientConn) collect() (more bool) {
 		if r.typ == jute.OpAuth {
 			cn.authSent.push(r)
 		} else {
-			cn.xid = max(cn.xid+1, 1) // past the greatest int32 it is 1 again
+			cn.xid = max(cn.xid+1, 1) // wraps around to 1
 			r.xid = cn.xid
 			binary.BigEndian.PutUint32(r.buf[4:], uint32(r.xid))
 			c.mu.sent.push(r)

@@ -8,9 +8,9 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
-// holdMax is for how long a callback at least keeps what came behind its event from
-// its callers; it is twice that at most. Callbacks take microseconds; the limit is
-// for one that waits for a lock that a caller holds.
+// holdMax is how long a running callback may delay the replies that arrived after its event; they are released after
+// one to two times holdMax. Callbacks take microseconds: the limit is for one that waits for a lock that a caller
+// holds.
 const holdMax = 100 * time.Millisecond
 
 // item is one thing to deliver: an event to watches, a state to its watchers, or
@@ -25,18 +25,16 @@ type item struct {
 
 func (it *item) isEvent() bool { return it.r == nil }
 
-// delivery runs a client's callbacks, in order, on one goroutine at a time: its
-// own or, while it is idle, the reader of a connection, see clientConn.deliver. Its
-// queue has no bound: it never blocks the connection and never drops anything. What
-// fills it is armed by the program itself, one event for each one-shot watch.
+// delivery runs a client's callbacks in order, on one goroutine at a time: its own or, while that is idle, a
+// connection's reader; see clientConn.deliver. Its queue is unbounded, so it never blocks the connection and never
+// drops an item. The program itself limits the queue: each one-shot watch that it sets yields one event.
 //
-// It is also what puts events before newer data. A reply that came behind an
-// event goes into the queue behind it, and so reaches its caller when the event's
-// callbacks have returned. Two replies do not: one that a callback waits for
-// (request.inCallback), and one that is held for a slow callback (holdMax).
+// delivery also orders events before newer data. A reply that arrived after an event is queued behind it, and reaches
+// its caller when the event's callbacks have returned. There are two exceptions: a reply that a callback waits for
+// (request.inCallback), and one that a slow callback has delayed for holdMax.
 type delivery struct {
 	gid    atomic.Uint64              // id of the goroutine that runs callbacks, or did last
-	reader atomic.Pointer[clientConn] // whose reader did last, if one did
+	reader atomic.Pointer[clientConn] // the connection whose reader last ran callbacks, if any
 
 	mu struct {
 		sync.Mutex
@@ -45,13 +43,13 @@ type delivery struct {
 		events  int // in the queue or running
 		closed  bool
 		ended   bool        // the goroutine has returned
-		taken   bool        // somebody is in drain, or about to be
-		running bool        // an item was taken, and the next not asked for
-		slow    bool        // for long: nothing is held for it
+		taken   bool        // a goroutine is in drain, or about to be
+		running bool        // an item is being delivered
+		slow    bool        // that item is slow: replies are not held for it
 		turn    uint64      // items taken so far
-		watched uint64      // of them, the one that look expects to be over; 0: look is not due
-		held    uint64      // as many had been put into the queue when look was here last
-		timer   *time.Timer // runs look
+		watched uint64      // the turn that checkSlow expects to be over; 0: the timer is not set
+		held    uint64      // items queued so far, as of the last checkSlow
+		timer   *time.Timer // runs checkSlow
 	}
 
 	c       *Client
@@ -64,13 +62,12 @@ func (d *delivery) init(c *Client) {
 	d.c, d.wake, d.done = c, make(chan struct{}, 1), make(chan struct{})
 }
 
-// add passes on what one read of the connection, or one change of state, has
-// brought, in order. It does not block.
+// add delivers, in order, the items from one read of the connection or one change of state. It does not block.
 func (d *delivery) add(items []item) { d.put(items, false) }
 
-// put is add; it takes the slice and returns another one, empty. A caller who
-// would deliver the items itself must call drain if put says so.
-func (d *delivery) put(items []item, would bool) (spare []item, drain bool) {
+// put is add, but takes ownership of items and returns an empty slice for reuse. A caller that offers to deliver the
+// items itself sets canDrain, and must then call drain if put returns true.
+func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 	if len(items) == 0 {
 		return items, false
 	}
@@ -104,7 +101,7 @@ func (d *delivery) put(items []item, would bool) (spare []item, drain bool) {
 	if restart {
 		d.mu.ended = false
 	}
-	drain = queued && would && !d.mu.taken && !restart
+	drain = queued && canDrain && !d.mu.taken && !restart
 	d.mu.taken = d.mu.taken || drain
 	d.mu.Unlock()
 	switch {
@@ -124,10 +121,9 @@ func (d *delivery) wakeUp() {
 	}
 }
 
-// look finds callbacks that are slow. Then requests that are held reach their
-// callers, and others read what the connection brings. It runs on a timer, which
-// costs too much to be set for each callback.
-func (d *delivery) look() {
+// checkSlow detects slow callbacks. It then releases held replies to their callers, and lets another goroutine read the
+// connection. It runs on a timer that is shared by many callbacks, because setting one for each costs too much.
+func (d *delivery) checkSlow() {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	switch {
@@ -147,7 +143,7 @@ func (d *delivery) look() {
 	}
 }
 
-// leaveReader has another goroutine read if the one that runs callbacks did.
+// leaveReader starts a new reader if the current one is running callbacks.
 func (d *delivery) leaveReader() {
 	if cn := d.reader.Load(); cn != nil {
 		cn.leave()
@@ -168,9 +164,8 @@ func (d *delivery) releaseLocked(n int) {
 	d.mu.queue = kept
 }
 
-// next takes the next item. It is false when there is none: then somebody else may
-// drain. told says that the one before was an event, which its callbacks know of by
-// now.
+// next takes the next item. If there is none it returns false, and another goroutine may drain. told means that the
+// previous item was an event whose callbacks have returned.
 func (d *delivery) next(told bool) (it item, found bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -189,7 +184,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 		}
 		return item{}, false
 	}
-	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // it may never be empty
+	if d.mu.head >= 1024 && 2*d.mu.head >= len(d.mu.queue) { // the queue may never become empty
 		n := copy(d.mu.queue, d.mu.queue[d.mu.head:])
 		clear(d.mu.queue[n:])
 		d.mu.queue, d.mu.head = d.mu.queue[:n], 0
@@ -201,7 +196,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 	if d.mu.watched == 0 {
 		d.mu.watched, d.mu.held = d.mu.turn, 0
 		if d.mu.timer == nil {
-			d.mu.timer = time.AfterFunc(holdMax, d.look)
+			d.mu.timer = time.AfterFunc(holdMax, d.checkSlow)
 		} else {
 			d.mu.timer.Reset(holdMax)
 		}
@@ -214,7 +209,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 func (d *delivery) run() {
 	returned := false
 	defer func() {
-		if !returned { // see gone
+		if !returned { // see handOver
 			go d.run()
 			return
 		}
@@ -234,7 +229,7 @@ func (d *delivery) run() {
 	}
 }
 
-// begin says whether the goroutine is to drain the queue, or has ended.
+// begin reports whether the delivery goroutine must drain the queue, and whether it must end.
 func (d *delivery) begin() (drain, ended bool) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
@@ -246,14 +241,14 @@ func (d *delivery) begin() (drain, ended bool) {
 	return d.mu.taken, d.mu.ended
 }
 
-// drain delivers what is queued, on the goroutine id.
+// drain delivers the queued items. id identifies the calling goroutine.
 func (d *delivery) drain(id uint64) {
 	d.gid.Store(id)
 	var it item
 	told, returned := false, false
 	defer func() {
 		if !returned {
-			d.gone(it)
+			d.handOver(it)
 		}
 	}()
 	for {
@@ -277,10 +272,9 @@ func (d *delivery) drain(id uint64) {
 	}
 }
 
-// gone has other goroutines go on when a callback has ended the one it ran on, as
-// the FailNow of a test does. it is what the callback was told of, with those who
-// have not been.
-func (d *delivery) gone(it item) {
+// handOver lets other goroutines continue after a callback has ended its goroutine, as a test's FailNow does. it is the
+// interrupted item, with the watchers that have not been called yet.
+func (d *delivery) handOver(it item) {
 	d.mu.Lock()
 	if it.isEvent() {
 		d.mu.head--
@@ -315,16 +309,16 @@ func (d *delivery) close() {
 	d.wakeUp()
 }
 
-// busy says whether a callback may be running.
+// busy reports whether a callback may be running.
 func (d *delivery) busy() bool {
 	d.mu.Lock()
 	defer d.mu.Unlock()
 	return d.mu.running
 }
 
-// onIt says whether the caller is a callback. If so it is about to wait for an
-// answer, and does not keep the reader from reading it.
-func (d *delivery) onIt() bool {
+// inCallback reports whether the caller is a callback. If so, the caller is about to wait for a response, so inCallback
+// makes sure that another goroutine reads the connection.
+func (d *delivery) inCallback() bool {
 	if !d.busy() || workers.GoroutineID() != d.gid.Load() {
 		return false
 	}

@@ -8,38 +8,36 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// A server hangs up on a request that it does not know: ZooKeeper 3.4 says
-// ErrUnimplemented before, ClickHouse Keeper says nothing. Whatever else is on the
-// connection is lost with it. It is tempting to find that out by the first create, but
-// where nothing is said nobody knows whether it was executed. So a client asks on its first
-// connection, before anything else, a harmless question that came to ZooKeeper with
-// create2, and keeps to what older servers know.
+// A server closes the connection on a request that it does not know: ZooKeeper 3.4 responds with ErrUnimplemented
+// first, ClickHouse Keeper not at all. Every other request in flight is lost too. It is tempting to detect that with
+// the first create, but without a response the client cannot know whether the create was executed. So on its first
+// connection the client sends a harmless probe, checkWatches, which came to ZooKeeper together with create2. If that
+// fails, the client keeps to the requests of older servers.
 
-// knowledge is what the servers of a client know.
-type knowledge = int32
+// featureLevel says which requests a client's servers support.
+type featureLevel = int32
 
 const (
-	unasked      knowledge = iota
-	knowsCreate2           // and the question: ZooKeeper 3.5 and later
-	knows34                // the requests of ZooKeeper 3.4
-	knowsSome              // those, and perhaps others: it hangs up on the question
+	unasked      featureLevel = iota
+	knowsCreate2              // and the probe: ZooKeeper 3.5 and later
+	knows34                   // the requests of ZooKeeper 3.4
+	knowsSome                 // those, and perhaps others: the server hangs up on the probe
 )
 
 const (
-	// unansweredMax is how many connections in a row servers may close instead of an
-	// answer, until that is one.
+	// unansweredMax is how many connections in a row must close during the probe before it counts as unsupported.
 	unansweredMax = 3
 
-	// hangUpsMax is how many connections may break under a read that came after
-	// ZooKeeper 3.4, where servers hang up on what they do not know.
+	// hangUpsMax is how many connections may break under a read newer than ZooKeeper 3.4, at the level knowsSome,
+	// before the read counts as unsupported.
 	hangUpsMax = 2
 )
 
 var errOlder = errors.New("the server knows the requests of ZooKeeper 3.4 only")
 
-// ask finds out what the server knows. If that is less than the question it is about to
-// close the connection: the next one is for use.
-func (cn *clientConn) ask() error {
+// detectFeatures sends the probe, unless the feature level is known. A server that does not support the probe closes
+// the connection, so detectFeatures then fails and the client uses the next connection.
+func (cn *clientConn) detectFeatures() error {
 	c := cn.c
 	if c.servers.Load() != unasked {
 		return nil
@@ -48,9 +46,9 @@ func (cn *clientConn) ask() error {
 	q := (&jute.RequestHeader{Xid: cn.xid, Op: jute.OpCheckWatches}).Append(jute.BeginFrame(nil))
 	q = (&jute.PathTypeRequest{Path: "/", Type: int32(AnyWatches)}).Append(q)
 	_, err := cn.nc.Write(jute.EndFrame(q, 0))
-	var answer []byte
+	var response []byte
 	if err == nil {
-		answer, err = cn.readFrame()
+		response, err = cn.readFrame()
 	}
 	if nowait.HungUp(err) {
 		cn.keepSession()
@@ -61,7 +59,7 @@ func (cn *clientConn) ask() error {
 	if err != nil {
 		return fmt.Errorf("first request: %w", err)
 	}
-	d := jute.NewReader(answer)
+	d := jute.NewReader(response)
 	var h jute.ReplyHeader
 	h.Decode(&d)
 	switch {
@@ -73,22 +71,22 @@ func (cn *clientConn) ask() error {
 		return errOlder
 	}
 	c.servers.Store(knowsCreate2)
-	if h.Err == jute.CodeSessionClosedSASL { // so it ends every connection: the program's first request is to hear of it
+	if h.Err == jute.CodeSessionClosedSASL { // the server closes every connection this way: let the program's first request report it
 		return fmt.Errorf("first request: %w", Error(h.Err))
 	}
 	return nil
 }
 
-// keepSession has the next connection take up the session instead of starting another.
+// keepSession makes the next connection resume the session instead of starting another.
 func (cn *clientConn) keepSession() {
 	cn.c.mu.Lock()
 	defer cn.c.mu.Unlock()
 	cn.c.mu.seenWritable = cn.c.mu.seenWritable || !cn.readOnly
 }
 
-// fit gives the code under which the servers know a request. They would hang up on one
-// that they are known to lack: it is refused.
-func (c *Client) fit(op jute.OpCode) (jute.OpCode, error) {
+// supportedOp returns the opcode under which the servers support op. It returns an error for one that they are known to
+// lack, because they would close the connection.
+func (c *Client) supportedOp(op jute.OpCode) (jute.OpCode, error) {
 	servers := c.servers.Load()
 	lacks := false
 	switch {
@@ -106,7 +104,7 @@ func (c *Client) fit(op jute.OpCode) (jute.OpCode, error) {
 	return op, nil
 }
 
-// laterRead says whether a request is a read that ZooKeeper 3.4 lacks.
+// laterRead reports whether op is a read that ZooKeeper 3.4 lacks.
 func laterRead(op jute.OpCode) bool {
 	switch op {
 	case jute.OpMultiRead, jute.OpAddWatch, jute.OpRemoveWatches, jute.OpCheckWatches, jute.OpGetEphemerals, jute.OpGetAllChildrenNumber, jute.OpWhoAmI:
@@ -115,15 +113,13 @@ func laterRead(op jute.OpCode) bool {
 	return false
 }
 
-// hangsUp says whether servers seem to hang up on a request, under which connections
-// have broken.
+// hangsUp reports whether r seems to be unsupported, judging by the connections that broke under it.
 func (c *Client) hangsUp(r *request) bool {
 	return r.lost >= hangUpsMax && laterRead(r.typ) && c.servers.Load() == knowsSome
 }
 
-// foretold is what can be said of a znode whose create tells no Stat; its reply adds
-// the zxid.
-func (c *Client) foretold(o Op) Stat {
+// predictedStat returns the known part of the Stat for a create whose response has none. The reply adds the zxid.
+func (c *Client) predictedStat(o Op) Stat {
 	s := Stat{DataLength: int32(len(o.data))}
 	if o.mode.Ephemeral() {
 		s.EphemeralOwner = c.SessionID()

@@ -9,8 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// read is the reader: a goroutine that waits for bytes or, in memory, whoever the
-// connection calls when there are some. See deliver for who goes on in its place.
+// read is the reader loop. It runs on a goroutine that blocks for bytes or, in memory, on the worker that the
+// connection calls when bytes arrive. See deliver for how another goroutine takes over.
 func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 	for {
 		buf := cn.buf
@@ -22,7 +22,7 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 		}
 		n, err := cn.receive(buf[len(cn.in):])
 		if n == 0 && err == nil && cn.called != nil {
-			return // somebody else may be reading by now
+			return // another goroutine may be reading by now
 		}
 		if err != nil {
 			err = fmt.Errorf("read: %w", err)
@@ -30,7 +30,7 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 		if n > 0 {
 			cn.in = buf[:len(cn.in)+n]
 			if cn.buf != nil || len(cn.in) == len(buf) {
-				h.MayBlock() // a large reply, or many: others are not to wait for the end of it
+				h.MayBlock() // a large reply, or many: do not delay other connections
 			}
 			if len(cn.in) == len(buf) {
 				cn.bufBytes = min(2*cn.bufBytes, readBytesMax)
@@ -40,9 +40,9 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 				err = perr
 			}
 			if cn.replied || len(cn.in) > 0 || cn.skip > 0 {
-				cn.lastRead.Store(cn.age()) // whole events alone do not show that the server hears us
+				cn.lastRead.Store(cn.age()) // complete events alone do not prove that the server hears the client
 			}
-			cn.makeRoom()
+			cn.compact()
 		}
 		if n > 0 && !cn.deliver(turn, h, err) {
 			return
@@ -55,8 +55,8 @@ func (cn *clientConn) read(turn uint64, h *workers.Worker) {
 	}
 }
 
-// receive reads. It returns nothing if it would have to wait and the connection
-// calls somebody to go on.
+// receive reads into p. On a connection driven by callbacks it returns 0, nil instead of blocking, and the connection
+// calls resume later.
 func (cn *clientConn) receive(p []byte) (int, error) {
 	if cn.called != nil {
 		return cn.called.ReadOr(p, cn.resume)
@@ -64,9 +64,9 @@ func (cn *clientConn) receive(p []byte) (int, error) {
 	return cn.nc.Read(p)
 }
 
-// makeRoom moves what is left to the front of the connection's own buffer, and
-// makes room for the rest of it. Who is called has none while nothing is left.
-func (cn *clientConn) makeRoom() {
+// compact moves the unparsed bytes to the front of the connection's own buffer, and sizes the buffer for the rest of
+// the frame. A connection driven by callbacks keeps no buffer when it is empty.
+func (cn *clientConn) compact() {
 	if cn.called != nil && len(cn.in) == 0 {
 		cn.in, cn.buf = nil, nil
 		return
@@ -74,7 +74,7 @@ func (cn *clientConn) makeRoom() {
 	want := cn.bufBytes
 	if len(cn.in) >= 4 {
 		frame := 4 + int(binary.BigEndian.Uint32(cn.in))
-		want = max(want, min(frame, 2*len(cn.in))) // memory grows with the bytes that have come
+		want = max(want, min(frame, 2*len(cn.in))) // memory grows only with the bytes received
 	}
 	buf := cn.buf
 	if want > len(buf) || want < len(buf)/4 {
@@ -83,10 +83,9 @@ func (cn *clientConn) makeRoom() {
 	cn.in = cn.buf[:copy(cn.buf, cn.in)]
 }
 
-// deliver passes on what was read. The reader runs callbacks itself if nobody
-// else does, which spares waking a goroutine for each. A callback may take long,
-// and may need the connection: then another goroutine goes on reading, and deliver
-// returns false when its own has nothing more to do.
+// deliver passes on the items that were read. The reader runs the callbacks itself if no other goroutine is running
+// any, which saves a wake-up for each. If a callback is slow or needs the connection, another goroutine takes over
+// reading, and deliver returns false to end this one.
 func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
 	d := &cn.c.del
 	var drain bool
@@ -100,7 +99,7 @@ func (cn *clientConn) deliver(turn uint64, h *workers.Worker, err error) bool {
 	return cn.turn.CompareAndSwap(turn|1, turn)
 }
 
-// leave has another goroutine go on reading if the reader runs callbacks.
+// leave starts a new reader goroutine if the current one is running callbacks.
 func (cn *clientConn) leave() {
 	turn := cn.turn.Load()
 	if turn&1 == 1 && cn.turn.CompareAndSwap(turn, turn+1) {
@@ -108,7 +107,7 @@ func (cn *clientConn) leave() {
 	}
 }
 
-// parse takes all whole frames from cn.in; what they bring is in cn.items.
+// parse consumes all complete frames of cn.in, and appends the resulting items to cn.items.
 func (cn *clientConn) parse() error {
 	c := cn.c
 	var err error
@@ -156,7 +155,7 @@ func (cn *clientConn) frameLocked(frame []byte) error {
 	if h.Zxid > c.lastZxid.Load() {
 		c.lastZxid.Store(h.Zxid)
 	}
-	if h.Xid == jute.XidNotification { // there may be more events of its transaction
+	if h.Xid == jute.XidNotification { // more events of the same transaction may follow
 		return cn.eventLocked(h.Zxid, &d)
 	}
 	cn.replied = true
@@ -187,7 +186,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	if h.Err != jute.CodeOK {
 		r.err = Error(h.Err)
 	}
-	if r.abandoned && r.typ != jute.OpRemoveWatches { // its watches are gone, whoever waits
+	if r.abandoned && r.typ != jute.OpRemoveWatches { // a removal of watches takes effect even if nobody waits
 		return nil
 	}
 	r.buf = append(r.buf[:0], d.Rest()...)
@@ -199,7 +198,7 @@ func (cn *clientConn) replyLocked(h jute.ReplyHeader, d *jute.Reader) error {
 	return nil
 }
 
-// answeredLocked takes the request that a reply is to, which must be the oldest.
+// answeredLocked removes and returns the request that a reply answers, which must be the oldest.
 func (cn *clientConn) answeredLocked(h jute.ReplyHeader) (*request, error) {
 	r := cn.c.mu.sent.head
 	if r == nil || r.xid != h.Xid {
@@ -236,7 +235,7 @@ func (cn *clientConn) eventLocked(zxid int64, d *jute.Reader) error {
 	}
 	ws := cn.c.mu.watches.fire(EventType(e.Type), e.Path)
 	if len(ws) == 0 {
-		return nil // all who asked have been told, or have given up
+		return nil // the watches have fired already or were abandoned
 	}
 	cn.items = append(cn.items, item{})
 	it := &cn.items[len(cn.items)-1]
@@ -245,8 +244,7 @@ func (cn *clientConn) eventLocked(zxid int64, d *jute.Reader) error {
 	return nil
 }
 
-// watchesLocked arms or removes what the request asked for, when the reply shows
-// that the server has.
+// watchesLocked arms or removes the request's watch in the client's table, if the reply shows that the server did.
 func (cn *clientConn) watchesLocked(r *request) {
 	t := &cn.c.mu.watches
 	switch {

@@ -228,11 +228,11 @@ func (c *Client) newOpRequest(o Op) (*request, error) {
 	if o.kind == opCheck {
 		return nil, badOp(o.name(), o.path, "a check works in Multi only")
 	}
-	typ, _ := c.fit(o.code(false)) // submit rejects a type that the server lacks
+	typ, _ := c.supportedOp(o.code(false)) // submit rejects a type that the server lacks
 	r := c.newRequest(o.name(), o.path, typ)
 	r.again = o.kind >= opGet
 	if typ == jute.OpCreate {
-		r.res.Stat = c.foretold(o)
+		r.res.Stat = c.predictedStat(o)
 	}
 	r.buf = c.appendOp(r.buf, o)
 	return c.sealed(r)
@@ -324,7 +324,7 @@ func (c *Client) newMultiRequest(ops []Op, read bool) (*request, error) {
 	r.again = read
 	r.ops = slices.Clone(ops)
 	for i := range r.ops {
-		code, err := c.fit(r.ops[i].code(true))
+		code, err := c.supportedOp(r.ops[i].code(true))
 		if err != nil {
 			return nil, &OpError{Op: name + " " + ops[i].name(), Path: ops[i].path, Err: err}
 		}

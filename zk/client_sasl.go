@@ -9,21 +9,19 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// SASLLogin is who a client is under the scheme sasl, and how it proves it: by the
-// mechanism DIGEST-MD5 of RFC 2831, with a server of Apache ZooKeeper that has a JAAS
-// file, or of ours with Config.SASLUsers. The server proves that it knows the
-// password, too. The client ends with ErrAuthFailed if either proof fails and, as
-// Java's does, if a server does not do SASL at all.
+// SASLLogin is a client's user name and password for the scheme sasl. The mechanism is DIGEST-MD5 (RFC 2831), and the
+// server must be Apache ZooKeeper with a JAAS file, or this package's with Config.SASLUsers. The server also proves
+// that it knows the password. The client ends with ErrAuthFailed if either proof fails or, like the Java client, if the
+// server does not offer SASL.
 //
-// MD5 is weak: who listens can try out passwords, billions a second, and who sits in
-// between can take the connection over behind the proof. Use TLS
-// (ClientConfig.TLS), and long passwords.
+// MD5 is weak: an eavesdropper can try billions of passwords a second, and a man in the middle can take over the
+// connection after the login. Use TLS (ClientConfig.TLS) and long passwords.
 type SASLLogin struct {
 	User     string
 	Password string // a secret; neither is logged
 }
 
-// login authenticates by SASL. Nothing else can be on the connection yet.
+// login authenticates by SASL. No other request may be in flight.
 func (cn *clientConn) login(l *SASLLogin) error {
 	challenge, err := cn.saslToken([]byte{})
 	if err != nil {

@@ -14,7 +14,7 @@ import (
 
 var bobsLogin = &SASLLogin{User: "bob", Password: "secret"}
 
-// saslPeer plays a server's part of SASL, right but for what a test changes.
+// saslPeer plays the server's side of SASL, correctly except for what a test changes.
 type saslPeer struct {
 	challenge func() *jute.SASLToken
 	proof     func(right []byte) *jute.SASLToken
@@ -49,8 +49,7 @@ func (p saslPeer) play(s *fakeConn) {
 	s.send(fakeReply(q.Xid, 0, p.code, answer))
 }
 
-// The proof goes first on every connection: before credentials, watches that are
-// armed again, and what waits.
+// The login comes first on every connection: before credentials, re-armed watches and queued requests.
 func TestSASLOnEveryConnection(t *testing.T) {
 	inBubble(t, func(t *testing.T, f *fakeServers) {
 		f.asked = true

@@ -232,7 +232,7 @@ func (c *Client) serve(ctx context.Context, cn *clientConn) error {
 	if cn.readOnly {
 		cn.goroutines.Go(cn.probe)
 	}
-	cn.keep(ctx)
+	cn.keepAlive(ctx)
 	c.goOffline() // the reader may be in a callback
 	cn.goroutines.Wait()
 	c.dismiss(cn)
@@ -285,7 +285,7 @@ func (c *Client) dismiss(cn *clientConn) {
 	c.mu.writerIdle = false
 	var again requestList
 	var items []item
-	hole := false // an earlier write has failed
+	lostWrite := false // an earlier write has failed
 	for _, list := range []*requestList{&cn.authSent, &c.mu.sent} {
 		blamed := false // only the oldest is: a request that servers cannot handle would break every connection
 		for r := list.pop(); r != nil; r = list.pop() {
@@ -300,7 +300,7 @@ func (c *Client) dismiss(cn *clientConn) {
 				again.push(r)
 				continue
 			}
-			hole = hole || !r.again && !r.abandoned && r.done != nil
+			lostWrite = lostWrite || !r.again && !r.abandoned && r.done != nil
 			c.answeredLocked(r)
 			r.err, r.unknown = ErrConnectionLoss, !r.again
 			if hangsUp {
@@ -310,7 +310,7 @@ func (c *Client) dismiss(cn *clientConn) {
 		}
 	}
 	ended := endedBy(cn.err).Final()
-	if hole && !ended {
+	if lostWrite && !ended {
 		behind := c.mu.queue.remove(func(r *request) bool { return !r.again })
 		for r := behind.pop(); r != nil; r = behind.pop() {
 			c.answeredLocked(r)
@@ -377,7 +377,7 @@ func (c *Client) Close() error {
 	c.mu.refuse = ErrClosed
 	r.inCallback = true // exempt from the limit on outstanding requests
 	c.enqueue(r)
-	c.del.onIt() // within a callback, another goroutine must read
+	c.del.inCallback() // within a callback, another goroutine must read
 	var err error
 	t := time.NewTimer(closeWait)
 	defer t.Stop()
@@ -408,7 +408,7 @@ func (c *Client) Abandon() {
 // waitEnded waits for the client's goroutines, but not for the callback that it
 // is called from, nor for one that does not return.
 func (c *Client) waitEnded() error {
-	callback := c.del.onIt()
+	callback := c.del.inCallback()
 	t := time.NewTimer(2 * closeWait)
 	defer t.Stop()
 	select {

@@ -10,43 +10,38 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// Endpoint is an address at which a server hears its clients. A server may have
-// several: in memory for the host program, TCP for the world.
+// Endpoint is an address on which a server listens for clients. A server may have several, for example one in memory
+// for the host program and one on TCP.
 type Endpoint struct {
 	Network Network // nil: TCP
 	Address string  // host:port; port 0 picks a free one
 
-	// TLS encrypts the connections (secureClientPort). Its ClientAuth says whether
-	// clients show certificates; who shows a verified one has its subject as an id of
-	// the scheme x509. Other machines may be let in without Config.AllowInsecure if
-	// ClientAuth is tls.RequireAndVerifyClientCert. Nil: plain.
+	// TLS encrypts the connections (secureClientPort). Its ClientAuth decides whether clients present certificates; the
+	// subject of a verified one becomes the client's id under the scheme x509. With tls.RequireAndVerifyClientCert the
+	// endpoint may be reachable from other machines without Config.AllowInsecure. Nil: plain text.
 	TLS *tls.Config
 }
 
-// Config configures one server of an ensemble. Names are those of zoo.cfg, in
-// Go's spelling; a zero value takes the default that stands beside it. Zero
-// Clients means a server that hears no client.
+// Config configures one server of an ensemble. Names are those of zoo.cfg, in Go's spelling; a zero value takes the
+// default given in the field's comment. A server without Clients accepts no client.
 type Config struct {
 	ID      int64        // which of Servers this is
 	Servers []ServerSpec // the whole ensemble, the same on every server
-	Clients []Endpoint   // where clients are heard
+	Clients []Endpoint   // where the server listens for clients
 	Peers   Network      // how peers reach one another; nil: TCP
-	// PeerListen is where this server hears its peers, host:port, if that is not
-	// its Peer address in Servers (quorumListenOnAllIPs).
+	// PeerListen is the host:port on which this server listens for peers, if that is not its Peer address in Servers
+	// (quorumListenOnAllIPs).
 	PeerListen string
 
-	// ReconfigEnabled permits changes of the ensemble while it runs. Servers then is
-	// only what the ensemble began as, or whom a new server asks to be let in: what
-	// counts is in the history. A server that nobody has heard of may join as a
-	// learner; it gets a vote by a reconfiguration.
+	// ReconfigEnabled permits changes of a running ensemble. Servers is then only the initial membership, or the
+	// servers that a new one contacts: the configuration in the history takes precedence. An unknown server may join as
+	// a learner, and gets a vote by a reconfiguration.
 	ReconfigEnabled bool
-	// OnMembership is told of the configuration in force, as Server.Membership returns
-	// it: first of the one that the server starts with, then whenever it may be
-	// another. It must not wait. Nil: nobody is told.
+	// OnMembership is called with the configuration in force, as Server.Membership returns it: at the start, and
+	// whenever it may have changed. It must not block. It may be nil.
 	OnMembership func(Membership)
-	// Standalone says that a server alone in its configuration is no ensemble
-	// (standaloneEnabled of zoo.cfg): it cannot be reconfigured, and no ensemble can
-	// be made smaller than two participants.
+	// Standalone means that a server alone in its configuration is not an ensemble (standaloneEnabled): it cannot be
+	// reconfigured, and no ensemble can shrink below two participants.
 	Standalone bool
 
 	// PeerTLS encrypts connections between servers. Both sides show a certificate,
@@ -55,49 +50,43 @@ type Config struct {
 	// caller's; ServerName and ClientAuth are set here. A GetConfigForClient is also
 	// asked for the certificates and authorities that the server dials with.
 	PeerTLS *tls.Config
-	// PeerSecret, the same on every server, is what peers prove to each other that
-	// they know, without showing it. It authenticates; it does not encrypt.
+	// PeerSecret, the same on every server, is a secret that peers prove to each other without revealing it. It
+	// authenticates; it does not encrypt.
 	PeerSecret []byte
 	// PeerJoinSecret is what a server that is not in the configuration must prove to join (see ReconfigEnabled). Unlike
-	// PeerSecret it can be introduced one server at a time, because members need not prove it. Once a member has, its id
-	// is accepted without the proof only from a certificate with the same subject and alternative names; without
+	// PeerSecret it can be introduced one server at a time, because members need not prove it. Once a member has, its
+	// id is accepted without the proof only from a certificate with the same subject and alternative names; without
 	// PeerTLS, not at all once every member has. Empty: nobody is asked.
 	PeerJoinSecret []byte
 
-	// DataDir holds what the server must not forget. Empty: memory. On few cores a
-	// program that syncs much does better with a GOMAXPROCS two above their
-	// number, since the runtime leaves a thread that waits for a disk its place
-	// for a while.
+	// DataDir holds the server's durable state. Empty: memory. On few cores a program that syncs often does better with
+	// a GOMAXPROCS two above their number, because a thread that waits for the disk keeps its processor for a while.
 	DataDir string
 	// DataLogDir holds the transaction log, on the same FS. Empty: DataDir does.
 	DataLogDir string
 	// FS is the disk that DataDir is on. Nil: the operating system's, or memory
 	// without a DataDir.
 	FS vfs.FS
-	// Bootstrap says that the ensemble is new, so that an empty data directory
-	// is no lost disk (ZooKeeper's initialize file). A new ensemble whose servers are all
-	// there begins without it; it lets a majority begin before the others are. Set it at
-	// the first start of a server and never again: a majority whose disks were lost
-	// begins anew if those that are away have the data. It does not count as soon as a
-	// server that is there has some.
+	// Bootstrap declares the ensemble new, so that an empty data directory is not taken for a lost disk (ZooKeeper's
+	// initialize file). A new ensemble starts without it once all its servers are up; with it a majority is enough. Set
+	// it only at a server's first start: otherwise a majority that has lost its disks starts afresh while the servers
+	// with the data are away. It is ignored as soon as a reachable server has data.
 	Bootstrap bool
 
 	TickTime          time.Duration // unit of the limits below; 2 s
 	InitLimit         int           // ticks in which a follower must have synchronized; 10
-	SyncLimit         int           // ticks without a word between leader and follower; 5
+	SyncLimit         int           // ticks of silence allowed between leader and follower; 5
 	MinSessionTimeout time.Duration // 2 ticks
 	MaxSessionTimeout time.Duration // 20 ticks, 40 s at least
 
 	FrameBytesMax  int // a client's frame (jute.maxbuffer); 1,048,575
 	OutstandingMax int // requests of all clients that are not answered yet; 1,000
-	// OutstandingBytesMax bounds the bytes of large requests, above 64 KiB, among
-	// those; 64 MiB.
+	// OutstandingBytesMax bounds the bytes of the outstanding requests that are larger than 64 KiB; 64 MiB.
 	OutstandingBytesMax int
-	OutputBytesMax      int // bytes that a client has not read before it is cut off; 64 MiB
-	// OutputBytesTotalMax bounds the memory of what all clients together have not
-	// read, beyond 64 KiB for each. Above half of it large reads wait, for as long as
-	// it takes to cut off clients that read nothing for 2 s; events do not wait, and
-	// the client that would go above it with them is cut off. 256 MiB.
+	OutputBytesMax      int // unread bytes at which a client is disconnected; 64 MiB
+	// OutputBytesTotalMax bounds the unread output of all clients together, beyond 64 KiB for each; 256 MiB. Above half
+	// of it large reads wait while the server disconnects clients that read nothing for 2 s. Events do not wait: a
+	// client whose events would exceed the limit is disconnected.
 	OutputBytesTotalMax int
 	WatchBytesMax       int // memory of one connection's watches, beyond which they are refused; 64 MiB
 	ClientCnxnsMax      int // connections from one address, loopback and memory exempt; 60, negative: no limit
@@ -111,8 +100,7 @@ type Config struct {
 	// log below them. 0: after each snapshot; negative: never.
 	PurgeInterval time.Duration
 
-	// SessionsMax is how many sessions there may be; above it a client that wants a
-	// new one is sent away. 100,000; negative: no limit.
+	// SessionsMax limits the number of sessions; further new ones are refused. 100,000; negative: no limit.
 	SessionsMax int
 	// SessionRateMax is how many new sessions a second this server makes for clients
 	// of other machines. 1,000; negative: no limit.
@@ -120,50 +108,45 @@ type Config struct {
 	// ReadOnlyMode lets a server that has lost its quorum serve reads to clients
 	// that ask for it (readonlymode.enabled; ClientConfig.ReadOnly).
 	ReadOnlyMode bool
-	// LocalSessions makes new sessions known to their server only: quicker, but
-	// without ephemerals, and ended by the server's end (localSessionsEnabled). The
-	// same on every server.
+	// LocalSessions makes new sessions known only to their server (localSessionsEnabled). They are faster to create,
+	// but have no ephemerals and end with the server. The same on every server.
 	LocalSessions bool
-	// LocalSessionsUpgrading makes a local session that creates an ephemeral one of
-	// the ensemble (localSessionsUpgradingEnabled). Else that is ErrEphemeralOnLocal.
+	// LocalSessionsUpgrading turns a local session into a global one when it creates an ephemeral
+	// (localSessionsUpgradingEnabled). Otherwise the create fails with ErrEphemeralOnLocal.
 	LocalSessionsUpgrading bool
 
-	// ExtendedTypes permits znodes with a time to live (extendedTypesEnabled); else
-	// their creation is ErrUnimplemented. The leader's counts.
+	// ExtendedTypes permits znodes with a time to live (extendedTypesEnabled); otherwise creating one fails with
+	// ErrUnimplemented. The leader's setting applies.
 	ExtendedTypes bool
-	// SuperDigest, user:digest as DigestACL writes it, is who passes every ACL
-	// (DigestAuthenticationProvider.superDigest). Empty: nobody does. The same on
-	// every server.
+	// SuperDigest, user:digest as DigestACL writes it, names the user who passes every ACL
+	// (DigestAuthenticationProvider.superDigest). Empty: none. The same on every server.
 	SuperDigest string
 	// DisableDigest refuses credentials of the scheme digest, that of SuperDigest among
 	// them (DigestAuthenticationProvider.enabled=false).
 	DisableDigest bool
-	// EnsembleNames are what clients may call this ensemble in a credential of the
-	// scheme ensemble, which makes them nobody: they ask whether they have come to the
-	// right one (ensembleAuthName; EnsembleAuthenticationProvider). Who names another one
-	// loses its connection, and tries the next server. Nil: the scheme is not known;
-	// empty: any name will do.
+	// EnsembleNames are the names accepted in a credential of the scheme ensemble, which grants no identity: clients
+	// use it to check that they reached the right ensemble (ensembleAuthName; EnsembleAuthenticationProvider). A client
+	// that sends another name loses its connection and tries the next server. Nil: the scheme is unknown; empty: any
+	// name is accepted.
 	EnsembleNames []string
 	// X509SuperUser is the subject of a client's certificate that passes every ACL
 	// (X509AuthenticationProvider.superUser). Empty: none does.
 	X509SuperUser string
-	// SASLUsers are who may authenticate by SASL with the mechanism DIGEST-MD5, each
-	// with its password: the lines user_NAME="PASSWORD" of a JAAS file. A client that
-	// does is sasl:NAME; one called super is every user of that scheme. The mechanism is
-	// weak (see ClientConfig.SASL); have TLS carry it. Empty: who tries gets no answer
-	// to it and stays who it is.
+	// SASLUsers maps the users who may authenticate by SASL DIGEST-MD5 to their passwords, like the lines
+	// user_NAME="PASSWORD" of a JAAS file. An authenticated client is sasl:NAME; the user super matches every user of
+	// that scheme. The mechanism is weak (see SASLLogin), so use TLS. Empty: a client that tries gets a null token and
+	// no new identity.
 	SASLUsers map[string]string
 	// SASLSuperUsers are those of SASLUsers who pass every ACL (superUser,
 	// superUser.N).
 	SASLSuperUsers []string
-	// SASLFailedClients lets clients whose authentication by SASL has failed go on as
-	// nobody (allowSaslFailedClients). Else their connection ends with ErrAuthFailed.
+	// SASLFailedClients lets a client whose SASL login failed continue unauthenticated (allowSaslFailedClients).
+	// Otherwise its connection ends with ErrAuthFailed.
 	SASLFailedClients bool
-	// RequireAuth are schemes of one of which a client must have an identity before it
-	// may do anything else; who asks for something before gets ErrSessionRequiresSASL
-	// and loses its connection (enforce.auth.schemes; "sasl" alone is
-	// sessionRequireClientSASLAuth). digest, which takes any name and password, and
-	// ip keep nobody out. Empty: nobody must.
+	// RequireAuth lists schemes, in one of which a client must have an identity before any other request. An earlier
+	// request fails with ErrSessionRequiresSASL and ends the connection (enforce.auth.schemes; "sasl" alone is
+	// sessionRequireClientSASLAuth). The schemes digest, which accepts any name and password, and ip keep nobody out.
+	// Empty: no requirement.
 	RequireAuth []string
 	// DigestAlgorithm is the hash of the digest scheme, SHA1 if empty, SHA-256,
 	// SHA-512, SHA3-256, … (DigestAuthenticationProvider.digestAlg). The same on
@@ -172,7 +155,7 @@ type Config struct {
 	// AuthSchemes are schemes beside world, auth, digest, ip, x509 and sasl, by name. The
 	// same on every server.
 	AuthSchemes map[string]AuthScheme
-	// SkipACL has nobody's permissions checked (skipACL). The same on every server.
+	// SkipACL turns off all permission checks (skipACL). The same on every server.
 	SkipACL bool
 	// MayWrite is asked, before the ACLs, about each write of this server's clients: perm is PermCreate, PermDelete,
 	// PermWrite or PermAdmin, and path names the znode that is created, deleted, set or given an ACL. False refuses the
@@ -180,8 +163,8 @@ type Config struct {
 	// ACL cannot. It is not asked about super users, or with SkipACL. It runs on many goroutines and must not wait.
 	// Nil: only ACLs count.
 	MayWrite func(who []ID, perm Perm, path string) bool
-	// EnforceQuota refuses what goes beyond a quota's hard limits with
-	// ErrQuotaExceeded (enforceQuota). Else quotas count and warn. The leader's counts.
+	// EnforceQuota refuses writes beyond a quota's hard limits with ErrQuotaExceeded (enforceQuota). Otherwise quotas
+	// only count and warn. The leader's setting applies.
 	EnforceQuota bool
 	// ContainerCheckInterval is how often a leader looks for containers and znodes
 	// with a time to live that are to be deleted (znode.container.checkIntervalMs).
@@ -198,19 +181,18 @@ type Config struct {
 	// (4lw.commands.whitelist). srvr always is. Nil: srvr and ruok.
 	FourLetterWords []string
 
-	// AllowInsecure permits addresses that other machines reach, without TLS. Each
-	// is a warning in the log.
+	// AllowInsecure permits addresses without TLS that other machines can reach. The server logs a warning for each.
 	AllowInsecure bool
 	// Logger receives what an operator should know; nil: nothing is logged.
 	Logger *slog.Logger
 }
 
-// machinery is the configuration as package server takes it, which cannot import this one.
-func (c Config) machinery() server.Config {
+// internal converts the configuration for package server, which cannot import this package.
+func (c Config) internal() server.Config {
 	out := server.Config{
 		ID:                     c.ID,
-		Servers:                machinerySpecs(c.Servers),
-		Clients:                machineryEndpoints(c.Clients),
+		Servers:                internalSpecs(c.Servers),
+		Clients:                internalEndpoints(c.Clients),
 		Peers:                  c.Peers,
 		PeerListen:             c.PeerListen,
 		ReconfigEnabled:        c.ReconfigEnabled,
@@ -255,7 +237,7 @@ func (c Config) machinery() server.Config {
 		SASLFailedClients:      c.SASLFailedClients,
 		RequireAuth:            c.RequireAuth,
 		DigestAlgorithm:        c.DigestAlgorithm,
-		AuthSchemes:            machinerySchemes(c.AuthSchemes),
+		AuthSchemes:            internalSchemes(c.AuthSchemes),
 		SkipACL:                c.SkipACL,
 		EnforceQuota:           c.EnforceQuota,
 		ContainerCheckInterval: c.ContainerCheckInterval,
@@ -337,7 +319,7 @@ func configOf(c *server.Config) Config {
 		Logger:                 c.Logger,
 	}
 	if tell := c.OnMembership; tell != nil {
-		out.OnMembership = func(m Membership) { tell(m.machinery()) }
+		out.OnMembership = func(m Membership) { tell(m.internal()) }
 	}
 	if may := c.MayWrite; may != nil {
 		out.MayWrite = func(who []ID, perm Perm, path string) bool {
@@ -359,7 +341,7 @@ func converted[From, To any](all []From, convert func(From) To) []To {
 	return out
 }
 
-func machineryEndpoints(all []Endpoint) []server.Endpoint {
+func internalEndpoints(all []Endpoint) []server.Endpoint {
 	return converted(all, func(e Endpoint) server.Endpoint {
 		return server.Endpoint{Network: e.Network, Address: e.Address, TLS: e.TLS}
 	})

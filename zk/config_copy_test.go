@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zoocfg"
 )
 
-// fill gives every exported field of a struct a value of its own, and so on inside. What is set already stays, and so do functions.
+// fill gives every exported field of a struct a value of its own, and so on inside. What is set already stays, and so
+// do functions.
 func fill(v reflect.Value, next *int64) {
 	*next++
 	switch v.Kind() {
@@ -98,7 +99,8 @@ func passedOn(t *testing.T, given, taken any) {
 	same(t, reflect.TypeOf(given).String(), reflect.ValueOf(given), reflect.ValueOf(taken))
 }
 
-// The packages behind this one are given every field of the configurations, under its name, and what they say comes back whole.
+// The packages behind this one are given every field of the configurations, under its name, and what they say comes
+// back whole.
 func TestEveryFieldIsPassedOn(t *testing.T) {
 	network := &tcpNetwork{}
 	scheme := AuthScheme{
@@ -113,15 +115,15 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 		AuthSchemes: map[string]AuthScheme{"own": scheme}, OnMembership: func(m Membership) { told = append(told, m) },
 		MayWrite: func([]ID, Perm, string) bool { return true },
 	})
-	inner := cfg.machinery()
+	inner := cfg.internal()
 	passedOn(t, cfg, inner)
 	back := configOf(&inner)
 	passedOn(t, inner, back)
 
 	members := filled(Membership{})
-	passedOn(t, members, members.machinery())
-	require.Equal(t, members, membershipOf(members.machinery()))
-	inner.OnMembership(members.machinery())
+	passedOn(t, members, members.internal())
+	require.Equal(t, members, membershipOf(members.internal()))
+	inner.OnMembership(members.internal())
 	back.OnMembership(members)
 	require.Equal(t, []Membership{members, members}, told)
 	at := &net.TCPAddr{Port: 7}
@@ -140,21 +142,21 @@ func TestEveryFieldIsPassedOn(t *testing.T) {
 		Network: network, FS: vfs.OS, Logger: slog.Default(), Server: cfg, DiskHook: func(int64, vfs.Op) error { return nil },
 		Clients: func(int64) []Endpoint { return cfg.Clients },
 	})
-	passedOn(t, ensemble, ensemble.machinery())
-	passedOn(t, cfg.Clients, ensemble.machinery().Clients(1))
+	passedOn(t, ensemble, ensemble.internal())
+	passedOn(t, cfg.Clients, ensemble.internal().Clients(1))
 
 	file, err := fileConfigOf(new(filled(zoocfg.FileConfig{Server: inner})), nil)
 	require.NoError(t, err)
-	passedOn(t, *file, *file.machinery())
+	passedOn(t, *file, *file.internal())
 	stats := filled(server.Stats{LastSnapshotAt: time.Unix(7, 0)})
 	passedOn(t, stats, statsOf(&stats))
 }
 
 // Fields that are not set stay so: nil and empty are not the same to a server.
 func TestZeroConfigIsPassedOn(t *testing.T) {
-	require.Equal(t, server.Config{}, Config{}.machinery())
+	require.Equal(t, server.Config{}, Config{}.internal())
 	require.Equal(t, Config{}, configOf(&server.Config{}))
-	require.Equal(t, server.EnsembleConfig{}, EnsembleConfig{}.machinery())
-	require.NotNil(t, Config{Clients: []Endpoint{}}.machinery().Clients)
+	require.Equal(t, server.EnsembleConfig{}, EnsembleConfig{}.internal())
+	require.NotNil(t, Config{Clients: []Endpoint{}}.internal().Clients)
 	require.Equal(t, []ServerSpec{}, specsOf([]server.ServerSpec{}))
 }

@@ -15,7 +15,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// What only a start shows to be wrong is told with file, line and key, too.
+// Errors that only StartServer finds also name file, line and key.
 func TestConfigExplains(t *testing.T) {
 	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
@@ -50,7 +50,7 @@ func TestConfigExplains(t *testing.T) {
 	}
 }
 
-// A myid of 0 is 0 in what is said about it.
+// Messages call a myid of 0 by that number.
 func TestConfigWithoutServerZero(t *testing.T) {
 	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()

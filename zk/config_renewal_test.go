@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Each port shows the renewed certificate unless its key says false.
+// Each port presents the renewed certificate unless its key turns reloading off.
 func TestFileSaysWhetherCertificatesAreReloaded(t *testing.T) {
 	platform.SkipOnWindows(t, platform.PathsInProperties)
 	for setting, want := range map[string]struct{ client, quorum string }{

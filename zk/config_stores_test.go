@@ -25,7 +25,7 @@ const (
 	storePassword = "changeit"
 )
 
-// Stores of Java are read as Apache ZooKeeper reads them.
+// Java key stores are read as Apache ZooKeeper reads them.
 func TestConfigStores(t *testing.T) {
 	dir := t.TempDir()
 	file := func(name, text string) string {
@@ -78,8 +78,7 @@ func TestConfigStores(t *testing.T) {
 	}
 }
 
-// A server with stores of Java serves clients that have such stores, too, and tells
-// nobody their passwords.
+// A server with Java key stores serves clients that use such stores too, and never reveals their passwords.
 func TestServerWithJavaStores(t *testing.T) {
 	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()

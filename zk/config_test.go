@@ -371,8 +371,8 @@ func TestConfigTLS(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// A server of a file with secureClientPort and sslQuorum=true speaks TLS to
-// clients and to its peers, and refuses who shows no certificate.
+// A server configured with secureClientPort and sslQuorum=true uses TLS with clients and peers, and refuses a
+// connection without a certificate.
 func TestConfigSecureEnsemble(t *testing.T) {
 	platform.SkipOnWindows(t, platform.PathsInProperties)
 	dir := t.TempDir()
@@ -420,8 +420,7 @@ func TestConfigSecureEnsemble(t *testing.T) {
 	require.Error(t, err)
 }
 
-// freePort returns a port that was free a moment ago, below those that systems
-// hand out by themselves: nobody else takes it meanwhile by accident.
+// freePort returns a port that was free a moment ago, below the ephemeral range, so that nothing takes it by accident.
 func freePort(t *testing.T, salt int) int {
 	const first, last = 15_000, 32_000
 	for port := first + (os.Getpid()*37+salt)%(last-first); ; port = max(first, (port+1)%last) {

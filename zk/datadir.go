@@ -29,7 +29,7 @@ type Imported struct {
 // znodes go when their sessions expire, which no client can take over. What root makes so
 // belongs to the owner of the directory that it is in; likewise with Restore and Recover.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
-	got, err := server.Import(cfg.machinery(), dataDir, dataLogDir)
+	got, err := server.Import(cfg.internal(), dataDir, dataLogDir)
 	return Imported(got), err
 }
 
@@ -43,7 +43,7 @@ func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 // What comes out is another ensemble than the one that the snapshot is of: servers of the
 // two do not take each other's data.
 func Restore(cfg Config, r io.Reader) (Imported, error) {
-	got, err := server.Restore(cfg.machinery(), r)
+	got, err := server.Restore(cfg.internal(), r)
 	return Imported(got), err
 }
 
@@ -53,7 +53,7 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 // take over what it has. What they might still hold is from now on another ensemble's; so
 // Recover is also for a copy of a data directory that is to serve another purpose.
 func Recover(cfg Config) (Imported, error) {
-	got, err := server.Recover(cfg.machinery())
+	got, err := server.Recover(cfg.internal())
 	return Imported(got), err
 }
 
@@ -85,7 +85,7 @@ type Exported struct {
 // times to live and quotas are kept. The data of /zookeeper/config is not, since it names the
 // old servers. Ephemeral znodes go when their sessions expire, which no client can take over.
 func Export(cfg Config, dir string) (Exported, error) {
-	done, err := server.Export(cfg.machinery(), dir)
+	done, err := server.Export(cfg.internal(), dir)
 	return Exported(done), err
 }
 

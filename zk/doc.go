@@ -1,9 +1,7 @@
-// Package zk is a replicated coordination service that lives in a Go program:
-// znodes in a tree, with versions, watches, sessions and ephemerals, kept by an
-// ensemble of servers that elect a leader. Servers and client speak the protocol
-// of Apache ZooKeeper, so that any ZooKeeper client works on these servers, and
-// this client works on Apache ZooKeeper from 3.4 on. What a server lacks is
-// [ErrUnimplemented].
+// Package zk is a replicated coordination service that is embedded in a Go program: a tree of znodes with versions,
+// watches, sessions and ephemerals, kept by an ensemble of servers that elect a leader. Servers and client speak the
+// protocol of Apache ZooKeeper, so any ZooKeeper client works with these servers, and this client works with Apache
+// ZooKeeper 3.4 and later. A request that the server does not support fails with [ErrUnimplemented].
 //
 //	package main
 //
@@ -43,60 +41,50 @@
 //
 // # An ensemble in this process
 //
-// [StartEnsemble] starts one, in memory unless told otherwise, over a network
-// inside the process. [Ensemble.Connect] opens a client; [Connect] opens one of
-// an ensemble anywhere. Package zktest does both in a line, for tests.
+// [StartEnsemble] starts an ensemble, by default in memory and on an in-process network. [Ensemble.Connect] opens a
+// client of it; [Connect] opens a client of any ensemble. Package zktest does both for tests.
 //
-// # Servers of one's own
+// # Individual servers
 //
-// [StartServer] starts one server from a [Config]: its id, the ensemble, where
-// clients are heard, a data directory. Networks and disks are what the Config
-// says: TCP or memory, a directory or none; a [Network] may be the host program's
-// own, and another one for peers and for each place where clients are heard.
-// [Server.Ready] waits for a leader; [Server.Health] says at any time whether
-// clients are served, and if not, why. A data directory is for one machine at a
-// time: its lock need not reach other machines that mount the same volume.
+// [StartServer] starts one server from a [Config]: its id, the ensemble's members, its client endpoints and a data
+// directory. The Config chooses TCP or memory for the network, and a directory or memory for the data. The host program
+// may supply its own [Network], and different ones for peers and for each client endpoint. [Server.Ready] waits for a
+// leader; [Server.Health] reports at any time whether clients are served, and if not, why. Use a data directory on one
+// machine at a time: its lock may not exclude other machines that mount the same volume.
 //
-// Clients are who the network says (ip), their certificate ([Endpoint].TLS, scheme
-// x509), a password (digest), SASL with a JAAS file (sasl, [Config].SASLUsers) or a
-// scheme of one's own ([AuthScheme]). There is no super user unless
+// Clients are identified by their address (scheme ip), their certificate ([Endpoint].TLS, x509), a password (digest),
+// SASL with a JAAS file (sasl, [Config].SASLUsers) or a custom scheme ([AuthScheme]). There is no super user unless
 // Config.SuperDigest, X509SuperUser or SASLSuperUsers names one.
 //
-// Servers that hold the data of two ensembles refuse each other, so that none cuts what
-// the other's clients wrote. [Import] and [Restore] begin an ensemble with data from
-// elsewhere, and [Recover] with those of a survivor: on one server is enough, those
-// that start with nothing take them over. So does one server become three, by
-// starting all with three in Config.Servers.
-// [Export] is the way back: Apache ZooKeeper starts from what it writes.
+// Servers that hold the data of different ensembles refuse each other, so that neither truncates what the other's
+// clients wrote. [Import] and [Restore] seed an ensemble with data from elsewhere, and [Recover] with the data of a
+// surviving server. Seeding one server is enough: those that start empty copy its data. In the same way one server
+// grows to three, when all are started with three members in Config.Servers. [Export] writes data from which Apache
+// ZooKeeper can start.
 //
-// [LoadConfig] reads a zoo.cfg as Apache ZooKeeper has it; [FileConfig.ServerConfig]
-// makes the Config of it.
+// [LoadConfig] reads an Apache ZooKeeper zoo.cfg; [FileConfig.ServerConfig] turns it into a Config.
 //
-// # Looking after a server
+// # Monitoring
 //
-// [Server.Stats] are its counters. Four-letter words are answered where clients
-// are heard, as far as Config.FourLetterWords says. [Server.AdminHandler] and
-// [Server.MetricsHandler] serve the AdminServer's commands and metrics for
-// Prometheus, where the host mounts them.
+// [Server.Stats] returns a server's counters. The client endpoints answer the four-letter words that
+// Config.FourLetterWords allows. [Server.AdminHandler] and [Server.MetricsHandler] serve the AdminServer's commands and
+// Prometheus metrics, wherever the host program mounts them.
 //
-// # What is promised
+// # Guarantees
 //
 //   - A write that was acknowledged is in the synced log of a majority, and is
 //     never lost while a majority's disks survive.
-//   - That holds, too, if a minority returns from an outage with an older copy of
-//     its data directory or a shortened log: a server that has just started holds
-//     up an election until it has heard all voters, for 3 seconds at most. A server
-//     that comes later and has writes that the others lack saves them in the folder
-//     set-aside of its data directory for 7 days, logs an error, counts it in
-//     [Stats].HistoriesSetAside and joins the others.
-//   - Writes are linearizable. The requests of one session take effect in their
-//     order, and the zxids that it sees never decrease, on whatever server.
-//   - A read shows the state at the zxid that its reply carries. A read after
-//     [Client.Sync] shows at least what was committed when the sync was asked for.
-//   - An ephemeral ends with its session, everywhere, once.
-//   - A watch fires before its session reads what it announces.
-//   - A write whose answer was lost with a connection has an unknown outcome, and
-//     its error says so: [ErrConnectionLoss].
+//   - That also holds if a minority returns from an outage with an older copy of its data directory or a shortened log:
+//     a server that has just started delays an election until it has heard from all voters, for at most 3 seconds. A
+//     server that arrives later with writes that the others lack saves them for 7 days in the folder set-aside of its
+//     data directory, logs an error, counts the event in [Stats].HistoriesSetAside and joins the others.
+//   - Writes are linearizable. The requests of one session take effect in order, and the zxids that the session sees
+//     never decrease, on any server.
+//   - A read shows the state at the zxid that its reply carries. A read after [Client.Sync] shows at least what was
+//     committed when Sync was called.
+//   - An ephemeral is deleted with its session, on every server, exactly once.
+//   - A watch fires before its session can read the change that triggered it.
+//   - A write whose response was lost with a connection has an unknown outcome, and fails with [ErrConnectionLoss].
 //
 // # Limits
 //
@@ -107,25 +95,22 @@
 //
 // # Errors
 //
-// Those of the protocol are constants of type [Error], to be tested with
-// errors.Is; a call's error is an [*OpError] that names operation and path.
+// The protocol's errors are constants of type [Error]; test for them with errors.Is. A call returns an [*OpError] that
+// names the operation and the path.
 //
 // # Coming from go-zookeeper or Curator
 //
-// Every call takes a context, and none returns a channel. GetW, ExistsW and
-// ChildrenW are [Client.Get], [Client.Exists] and [Client.Children] with the option
-// [Watch]; AddWatch is [Client.AddWatch]. Exists of what is not there is ErrNoNode,
-// not false. The session's events are ClientConfig.OnState and [Client.WatchState]:
-// [StateConnecting] is Curator's SUSPENDED, [StateExpired] its LOST. A client is
-// one session and ends with it ([Client.Done]); recipes.RunSessions starts over.
-// Curator's inBackground is [Client.Go], its transactions are [Client.Multi], its
-// recipes are in package recipes, on the same znodes where it has them. There is
-// no retry policy: what was not sent is sent, what may have been executed says so.
+// Every call takes a context, and none returns a channel. GetW, ExistsW and ChildrenW are [Client.Get], [Client.Exists]
+// and [Client.Children] with the option [Watch]; AddWatch is [Client.AddWatch]. For a missing znode Exists returns
+// ErrNoNode, not false. Session events go to ClientConfig.OnState and [Client.WatchState]: [StateConnecting] is
+// Curator's SUSPENDED, [StateExpired] its LOST. A client is one session and ends with it ([Client.Done]);
+// recipes.RunSessions starts a new one. Curator's inBackground is [Client.Go], its transactions are [Client.Multi], and
+// its recipes are in package recipes, with the same znodes where Curator has the recipe. There is no retry policy:
+// unsent requests are sent on the next connection, and a write that may have been executed says so in its error.
 //
-// go-zookeeper itself reaches an ensemble in memory with two options: WithDialer, to
-// dial by the Network of [Ensemble.ClientConfig], and WithHostProvider, with one that
-// gives the Servers there as they are, because its own looks names up in DNS. A tested
-// Example is in internal/interop/zkclients: Example_goZookeeper.
+// go-zookeeper itself can reach an in-memory ensemble with two options: WithDialer, to dial through the Network of
+// [Ensemble.ClientConfig], and WithHostProvider, with a provider that returns that config's Servers unchanged, because
+// the default one resolves names in DNS. A tested Example is in internal/interop/zkclients: Example_goZookeeper.
 //
-// DESIGN.md in this directory is for those who change this package.
+// DESIGN.md in this directory is for maintainers.
 package zk

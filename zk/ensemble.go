@@ -14,59 +14,56 @@ import (
 // three servers in memory.
 type EnsembleConfig struct {
 	Servers int // how many, with the ids 1, 2, …; 0: 3
-	// Network carries everything. Nil: a new MemoryNetwork. On a MemoryNetwork
-	// server N is the host zk-N, with clients on port 2181 and peers on 2888; on
-	// any other network servers take free ports of 127.0.0.1.
+	// Network carries client and peer traffic. Nil: a new MemoryNetwork. On a MemoryNetwork server N is the host zk-N,
+	// with clients on port 2181 and peers on 2888; on any other network servers take free ports of 127.0.0.1.
 	Network Network
-	// DataDir holds a directory zk-N for each server, made if it is not there.
-	// Empty: memory. It belongs to that number of Servers.
+	// DataDir holds a directory zk-N for each server, created if it is missing. Empty: memory. A DataDir is tied to its
+	// number of Servers; see StartEnsemble.
 	DataDir string
 	FS      vfs.FS // the disk that DataDir is on; nil: the operating system's
-	// DiskHook is called before each operation on the disk of a server, memory or
-	// not, by several goroutines at once. It may take its time; an error is the
-	// operation's. It is for tests. Nil: disks are what they are.
+	// DiskHook, for tests, is called before each operation on a server's disk, in memory or not, by several goroutines
+	// at once. It may block, and an error that it returns fails the operation. Nil: no hook.
 	DiskHook func(id int64, op vfs.Op) error
-	// Clients says where a server hears its clients. Nil: see Network.
+	// Clients returns the endpoints on which a server listens for clients. Nil: see Network.
 	Clients func(id int64) []Endpoint
-	// Server is what every server's configuration begins as: limits and times.
-	// Its TickTime is 50 ms if zero, its SyncLimit 10.
+	// Server is the template of every server's configuration: limits and timeouts. Its TickTime defaults to 50 ms, its
+	// SyncLimit to 10.
 	Server Config
-	Seed   uint64       // what a killed server's memory disk had written; 0: random
+	Seed   uint64       // decides which unsynced writes survive a Kill in memory; 0: random
 	Logger *slog.Logger // nil: nothing is logged
 }
 
-// machinery is the configuration as package server takes it.
-func (c EnsembleConfig) machinery() server.EnsembleConfig {
+// internal converts the configuration for package server.
+func (c EnsembleConfig) internal() server.EnsembleConfig {
 	out := server.EnsembleConfig{
 		Servers: c.Servers, Network: c.Network, DataDir: c.DataDir, FS: c.FS, DiskHook: c.DiskHook,
-		Server: c.Server.machinery(), Seed: c.Seed, Logger: c.Logger,
+		Server: c.Server.internal(), Seed: c.Seed, Logger: c.Logger,
 	}
 	if memory, ok := c.Network.(*MemoryNetwork); ok {
 		out.Network = memory.net
 	}
 	if clients := c.Clients; clients != nil {
-		out.Clients = func(id int64) []server.Endpoint { return machineryEndpoints(clients(id)) }
+		out.Clients = func(id int64) []server.Endpoint { return internalEndpoints(clients(id)) }
 	}
 	return out
 }
 
-// Ensemble is a running ensemble of this process. Its methods are safe for
-// concurrent use, but for several of Kill, Stop and Restart on one server.
+// Ensemble is a running ensemble in this process. Its methods are safe for concurrent use, except that Kill, Stop and
+// Restart must not overlap for one server.
 type Ensemble struct {
 	ensemble *server.Ensemble
 	network  Network
 	log      *slog.Logger
 
 	mu sync.Mutex
-	// servers are those that Server has returned, by id: the same one each time, until it is started anew.
+	// servers caches the results of Server by id, so that it returns the same pointer until a server is restarted.
 	servers map[int64]*Server
 }
 
-// StartEnsemble starts an ensemble and returns when every server serves
-// clients. The context bounds the start only; on an error nothing is left
-// running. If every server's directory is empty the ensemble is taken to be new.
-// Later starts want as many servers, or more if they had no vote before and it had one
-// server; else see Client.Reconfig.
+// StartEnsemble starts an ensemble and returns when every server serves clients. The context bounds only the start;
+// after an error nothing is left running. If every server's directory is empty, the ensemble is new. A later start
+// needs the same number of servers, except that an ensemble of one may grow by servers that never had a vote. For other
+// changes see Client.Reconfig.
 func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Network == nil {
 		cfg.Network = NewMemoryNetwork()
@@ -74,7 +71,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
-	e, err := server.StartEnsemble(ctx, cfg.machinery())
+	e, err := server.StartEnsemble(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}
@@ -85,14 +82,13 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 // Ready waits until every server that has not been stopped serves clients.
 func (e *Ensemble) Ready(ctx context.Context) error { return e.ensemble.Ready(ctx) }
 
-// Health is the Health of every server, stopped ones included, in one error; nil if
-// all serve.
+// Health joins the Health errors of all servers, stopped ones included. It returns nil if all serve clients.
 func (e *Ensemble) Health() error { return e.ensemble.Health() }
 
 // IDs returns the servers' ids in order, running or not.
 func (e *Ensemble) IDs() []int64 { return e.ensemble.IDs() }
 
-// Server returns a server as it was started last, nil for an unknown id.
+// Server returns the most recently started instance of a server, or nil for an unknown id.
 func (e *Ensemble) Server(id int64) *Server {
 	e.mu.Lock()
 	defer e.mu.Unlock()
@@ -112,11 +108,11 @@ func (e *Ensemble) Leader() int64 { return e.ensemble.Leader() }
 // Network returns the network that the ensemble is on.
 func (e *Ensemble) Network() Network { return e.network }
 
-// Addrs returns the address of each server for clients, in the order of IDs.
+// Addrs returns each server's client address, in the order of IDs.
 func (e *Ensemble) Addrs() []string { return e.ensemble.Addrs() }
 
-// ClientConfig returns what a client of the ensemble needs: where it is, on the
-// network of the first place where servers hear clients. TLS is the caller's.
+// ClientConfig returns a configuration for a client of the ensemble: the addresses and the network of the servers'
+// first client endpoints. The caller adds TLS.
 func (e *Ensemble) ClientConfig() ClientConfig {
 	cfg := ClientConfig{Servers: e.Addrs(), Network: e.network, Logger: e.log}
 	if n, other := e.ensemble.OtherNetwork(); other {
@@ -133,21 +129,19 @@ func (e *Ensemble) Connect(ctx context.Context) (*Client, error) {
 	return Connect(ctx, e.ClientConfig())
 }
 
-// Kill stops a server without warning: what it had not synced is lost as in a
-// loss of power if its disk is memory, and stays as it is on a real one.
+// Kill stops a server abruptly. On a memory disk unsynced writes are lost, as in a power loss; a real disk is left as
+// it is.
 func (e *Ensemble) Kill(id int64) error { return e.ensemble.Kill(id) }
 
-// Stop shuts a server down in good order.
+// Stop shuts a server down gracefully.
 func (e *Ensemble) Stop(ctx context.Context, id int64) error { return e.ensemble.Stop(ctx, id) }
 
-// Restart starts a server that was killed or stopped, on the disk it had, and
-// waits until it serves clients.
+// Restart starts a killed or stopped server on its old disk, and waits until it serves clients.
 func (e *Ensemble) Restart(ctx context.Context, id int64) error { return e.ensemble.Restart(ctx, id) }
 
-// Shutdown stops every server in good order, the leader last. It returns when
-// all have stopped; ctx bounds the waiting for requests.
+// Shutdown stops every server gracefully, the leader last, and returns when all have stopped. ctx bounds the wait for
+// requests in flight.
 func (e *Ensemble) Shutdown(ctx context.Context) error { return e.ensemble.Shutdown(ctx) }
 
-// Close stops every server at once, and waits for those that stop already.
-// Idempotent.
+// Close stops every server at once, and also waits for those that are already stopping. It is idempotent.
 func (e *Ensemble) Close() error { return e.ensemble.Close() }

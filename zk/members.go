@@ -31,9 +31,9 @@ type PeerAddress struct {
 //
 //	host:peer:election[|host:peer:election…][:participant|observer][;[address:]client]
 //
-// The role may stand behind each of several addresses. An IPv6 address stands in brackets. A client port without an address means
-// all interfaces, 0.0.0.0. Our servers use the peer port alone; the election
-// port is kept, because tools expect it.
+// The role may stand behind each of several addresses. An IPv6 address stands in brackets. A client port without an
+// address means all interfaces, 0.0.0.0. Our servers use the peer port alone; the election port is kept, because tools
+// expect it.
 func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 	s, err := server.ParseServerSpec(id, value)
 	return specOf(s), err
@@ -41,13 +41,13 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 
 // String returns the server as the dynamic configuration has it, without the
 // "server.N=" before it. ParseServerSpec reads it.
-func (s ServerSpec) String() string { return machinerySpec(s).String() }
+func (s ServerSpec) String() string { return internalSpec(s).String() }
 
 // FormatMembers returns an ensemble's members and the version of its
 // configuration as /zookeeper/config and a dynamic configuration file have
 // them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
-	return server.FormatMembers(machinerySpecs(servers), version)
+	return server.FormatMembers(internalSpecs(servers), version)
 }
 
 // Membership is a configuration of an ensemble: who belongs to it, and whose
@@ -59,7 +59,7 @@ type Membership struct {
 
 // String returns the configuration as /zookeeper/config and a dynamic
 // configuration file have it. ParseMembership reads it.
-func (m Membership) String() string { return m.machinery().String() }
+func (m Membership) String() string { return m.internal().String() }
 
 // ParseMembership reads the lines server.N=, group.N=, weight.N= and version= of
 // a dynamic configuration, separated by line feeds or, as in the argument of a
@@ -69,18 +69,18 @@ func ParseMembership(text string) (Membership, error) {
 	return membershipOf(m), err
 }
 
-func (m Membership) machinery() server.Membership {
-	return server.Membership{Servers: machinerySpecs(m.Servers), Version: m.Version}
+func (m Membership) internal() server.Membership {
+	return server.Membership{Servers: internalSpecs(m.Servers), Version: m.Version}
 }
 
 func membershipOf(m server.Membership) Membership {
 	return Membership{Servers: specsOf(m.Servers), Version: m.Version}
 }
 
-func machinerySpecs(all []ServerSpec) []server.ServerSpec { return converted(all, machinerySpec) }
-func specsOf(all []server.ServerSpec) []ServerSpec        { return converted(all, specOf) }
+func internalSpecs(all []ServerSpec) []server.ServerSpec { return converted(all, internalSpec) }
+func specsOf(all []server.ServerSpec) []ServerSpec       { return converted(all, specOf) }
 
-func machinerySpec(s ServerSpec) server.ServerSpec {
+func internalSpec(s ServerSpec) server.ServerSpec {
 	return server.ServerSpec{
 		ID:       s.ID,
 		Peer:     s.Peer,

@@ -10,28 +10,24 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// Version is what a server says it is when ZooKeeper's tools ask: they take from it which
-// release's behaviour they may expect.
+// Version is the version that a server reports to ZooKeeper's tools, which infer from it what behaviour to expect.
 const Version = server.Version
 
-// ErrServerClosed is why a server that was closed or shut down does nothing. It is an
-// ErrClosed.
+// ErrServerClosed is the error of a server after Close or Shutdown. It matches ErrClosed.
 var ErrServerClosed = server.ErrServerClosed
 
-// ErrNoState is why a server does not start without Config.Bootstrap on an empty
-// data directory when no other server of its configuration has a vote. Nobody could
-// give it a state, and if it has lost its disk the ensemble may have grown meanwhile.
+// ErrNoState is returned by StartServer for an empty data directory when Config.Bootstrap is not set and no other
+// configured server has a vote. No peer could supply the state, and if the server has lost its disk, the ensemble may
+// have grown meanwhile.
 var ErrNoState = server.ErrNoState
 
-// ErrNotServing is what Health's error wraps while a server runs and cannot do all
-// that clients may ask.
+// ErrNotServing is wrapped by Health's error while a server runs but cannot serve all requests.
 var ErrNotServing = server.ErrNotServing
 
-// Server is one member of an ensemble. Make it with StartServer; its methods
-// are safe for concurrent use.
+// Server is one member of an ensemble, created by StartServer. Its methods are safe for concurrent use.
 type Server struct{ server *server.Server }
 
-// ServerStatus is what a server says of itself.
+// ServerStatus is a server's own view of its role and progress.
 type ServerStatus struct {
 	ID      int64
 	State   string // looking, follower, observer, leader or standalone
@@ -41,11 +37,10 @@ type ServerStatus struct {
 	Serving bool  // clients are served
 }
 
-// StartServer recovers a server from its data directory and starts it. It
-// returns as soon as peers and clients are heard; Ready waits for a leader. The
-// context bounds the start only.
+// StartServer recovers a server from its data directory and starts it. It returns as soon as the server listens for
+// peers and clients; Ready waits for a leader. The context bounds only the start.
 func StartServer(ctx context.Context, cfg Config) (*Server, error) {
-	s, err := server.Start(ctx, cfg.machinery())
+	s, err := server.Start(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}
@@ -56,68 +51,63 @@ func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 // ID returns the server's id.
 func (s *Server) ID() int64 { return s.server.ID() }
 
-// Addrs returns where clients are heard, in the order of Config.Clients. A
-// reconfiguration may change it.
+// Addrs returns the addresses on which the server listens for clients, in the order of Config.Clients. A
+// reconfiguration may change them.
 func (s *Server) Addrs() []net.Addr { return s.server.Addrs() }
 
-// Ready waits until the server serves clients, which takes a leader.
+// Ready waits until the server serves clients, which requires a leader.
 func (s *Server) Ready(ctx context.Context) error { return s.server.Ready(ctx) }
 
-// Health is nil while the server serves clients in full. Else it says why not:
-// what Err says, or an ErrNotServing without a leader or with reads only. It does not
-// wait, and is what a host program's health check wants.
+// Health returns nil while the server serves all requests. Otherwise it returns the error of Err, or one that wraps
+// ErrNotServing if the server has no leader or is read-only. It does not block, so it suits a health check.
 func (s *Server) Health() error { return s.server.Health() }
 
 // Status returns the server's state as of its last change.
 func (s *Server) Status() ServerStatus { return ServerStatus(s.server.Status()) }
 
-// Membership returns the configuration that is in force at this server: that of
-// the newest reconfiguration known to be committed, or the one it was started with.
+// Membership returns the configuration in force at this server: the newest one known to be committed, or the one that
+// the server was started with.
 func (s *Server) Membership() Membership { return membershipOf(s.server.Membership()) }
 
-// Stats returns the server's counters. It takes time in proportion to the
-// number of connections, watches and quotas; the numbers are not of one instant.
+// Stats returns the server's counters. It takes time in proportion to the number of connections, watches and quotas,
+// and the result is not an atomic snapshot.
 func (s *Server) Stats() Stats {
 	st := s.server.Stats()
 	return statsOf(&st)
 }
 
-// ResetStats sets latencies and the counts of packets to zero, as the
-// four-letter word srst does.
+// ResetStats zeroes the latencies and packet counts, as the four-letter word srst does.
 func (s *Server) ResetStats() { s.server.ResetStats() }
 
-// AdminHandler serves the commands of ZooKeeper's AdminServer, in JSON, and a
-// list of them: mount it at /commands, with a slash behind it too. It asks for no
-// password, but for snapshot, and tells much: where it listens, and who may reach
-// it, is the caller's. The command snapshot streams what Restore takes, to who
-// shows in an Authorization header that it is the super user, or named in the ACL
-// of / with all permissions. There is no command restore: see Restore.
+// AdminHandler serves the commands of ZooKeeper's AdminServer, in JSON, and a list of them. Mount it at both /commands
+// and /commands/. It reveals much and authenticates only the command snapshot, so the caller must control who can reach
+// it.
+//
+// The command snapshot streams the input of Restore. Its Authorization header must identify the super user, or a user
+// to whom the ACL of / grants all permissions. There is no command restore: see Restore.
 func (s *Server) AdminHandler() http.Handler { return s.server.AdminHandler() }
 
-// MetricsHandler serves the server's metrics in Prometheus' text format, under
-// the names that ZooKeeper's own provider gives them. Mount it where they are to
-// be scraped: /metrics there.
+// MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider
+// uses. ZooKeeper mounts them at /metrics.
 func (s *Server) MetricsHandler() http.Handler { return s.server.MetricsHandler() }
 
-// WriteSnapshot writes the server's state to w and returns the zxid that it is
-// as of, while the server goes on. What it writes is for Restore. An error of w
-// ends it; so does ctx, between two writes.
+// WriteSnapshot writes the server's state to w, as input for Restore, and returns the zxid of that state. The server
+// keeps running. WriteSnapshot stops at an error from w, or between two writes if ctx has ended.
 func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, err error) {
 	return s.server.WriteSnapshot(ctx, w)
 }
 
-// Done is closed when the server has stopped and released all it held.
+// Done returns a channel that is closed when the server has stopped and released its resources.
 func (s *Server) Done() <-chan struct{} { return s.server.Done() }
 
 // Err returns why the server stopped: ErrServerClosed, or what made it fail. It
 // is nil while the server runs.
 func (s *Server) Err() error { return s.server.Err() }
 
-// Shutdown stops hearing new clients, waits until the requests under way are
-// answered and the answers sent, or ctx ends, and closes the server. Several calls
-// at a time are one after the other.
+// Shutdown stops accepting clients, waits until the responses to requests in flight are sent or ctx ends, and closes
+// the server. Concurrent calls run one after another.
 func (s *Server) Shutdown(ctx context.Context) error { return s.server.Shutdown(ctx) }
 
-// Close stops the server at once and waits until it has. What was acknowledged
-// is durable already. Idempotent.
+// Close stops the server at once and waits until it has stopped. Acknowledged writes are already durable. Close is
+// idempotent.
 func (s *Server) Close() error { return s.server.Close() }

@@ -40,7 +40,7 @@ func tryConnect(t testing.TB, e *zktest.Ensemble, login *zk.SASLLogin) error {
 	return err
 }
 
-// token sends one of SASL and returns the answer to it.
+// token sends a SASL token and returns the response.
 func (w *wire) token(xid int32, token []byte) (jute.Code, []byte) {
 	w.t.Helper()
 	w.raw(request(xid, jute.OpSASL, &jute.SASLToken{Token: token}))
@@ -74,8 +74,8 @@ func (w *wire) login(user string) {
 	require.True(w.t, strings.HasPrefix(string(proof), "rspauth="))
 }
 
-// Who has proved to be a user is sasl:USER, on whatever server it comes back to;
-// a super user passes every ACL, and one called super every entry of the scheme.
+// An authenticated client is sasl:USER on every server that it reconnects to. A super user passes every ACL, and the
+// user named super passes every entry of the scheme.
 func TestSASL(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := withSASL(t, 3, zk.Config{})
@@ -115,7 +115,7 @@ func TestSASL(t *testing.T) {
 	})
 }
 
-// What is said in each case, as by Apache ZooKeeper 3.9.5; internal/interop asks it.
+// The response in each case is that of Apache ZooKeeper 3.9.5, as internal/interop verifies.
 func TestSASLRefused(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := withSASL(t, 1, zk.Config{})
@@ -162,7 +162,7 @@ func TestSASLRefused(t *testing.T) {
 	})
 }
 
-// With allowSaslFailedClients who has failed goes on as nobody, and cannot try again.
+// With allowSaslFailedClients a client whose login failed continues unauthenticated, and cannot try again.
 func TestSASLFailedClients(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := withSASL(t, 1, zk.Config{SASLFailedClients: true})
@@ -180,7 +180,7 @@ func TestSASLFailedClients(t *testing.T) {
 	})
 }
 
-// A client that must authenticate gets nothing else before, nor if it fails.
+// A client that must authenticate is served nothing before its login, or after a failed one.
 func TestSASLRequired(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := withSASL(t, 1, zk.Config{RequireAuth: []string{"sasl"}})
@@ -244,8 +244,7 @@ func TestRequiredSchemes(t *testing.T) {
 	})
 }
 
-// What was asked before the last token is answered before it, as of nobody; what was
-// asked behind it, as of the user.
+// Requests sent before the last token are answered before it, unauthenticated; later requests run as the user.
 func TestSASLInAPipe(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := withSASL(t, 3, zk.Config{})
@@ -292,7 +291,7 @@ func TestNoSASL(t *testing.T) {
 	})
 }
 
-// What cannot be is said at the start, without secrets.
+// Invalid settings fail the start, and the error reveals no secret.
 func TestSASLConfigErrors(t *testing.T) {
 	for want, cfg := range map[string]zk.Config{
 		"without a name":        {SASLUsers: map[string]string{"": "hunter2"}},

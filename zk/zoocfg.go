@@ -92,13 +92,13 @@ func fileConfigOf(m *zoocfg.FileConfig, err error) (*FileConfig, error) {
 	}, nil
 }
 
-// machinery is what the file says, with the fields as the caller has left them.
-func (f *FileConfig) machinery() *zoocfg.FileConfig {
+// internal converts f for package zoocfg, with the caller's changes to its fields.
+func (f *FileConfig) internal() *zoocfg.FileConfig {
 	m := f.read
 	m.File = f.File
-	m.Server = f.Server.machinery()
+	m.Server = f.Server.internal()
 	m.MyID = f.MyID
-	m.Members = machinerySpecs(f.Members)
+	m.Members = internalSpecs(f.Members)
 	m.Version = f.Version
 	m.DataDir = f.DataDir
 	m.DataLogDir = f.DataLogDir
@@ -119,7 +119,7 @@ func (f *FileConfig) machinery() *zoocfg.FileConfig {
 
 // MembersFile is where the lines server.N are or would be: the dynamic configuration
 // file, or File if that names none.
-func (f *FileConfig) MembersFile() string { return f.machinery().MembersFile() }
+func (f *FileConfig) MembersFile() string { return f.internal().MembersFile() }
 
 // ServerConfig returns the configuration of the server that the file is about:
 // the one of Members with the id MyID, or one alone. Defaults that differ between
@@ -127,7 +127,7 @@ func (f *FileConfig) MembersFile() string { return f.machinery().MembersFile() }
 // ticks). Addresses are open to other machines where the file says so, which a
 // Warning repeats. FS, Bootstrap and Logger are left to the caller.
 func (f *FileConfig) ServerConfig() (Config, error) {
-	m := f.machinery()
+	m := f.internal()
 	c, err := m.ServerConfig()
 	f.Warnings = m.Warnings
 	return configOf(&c), configErrorOf(err)
@@ -138,7 +138,7 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 // stores in JKS, PKCS12 or PEM, whatever they are called. New connections use
 // renewed files within a second, unless the file says client.certReload=false.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
-	c, err := f.machinery().ClientTLS()
+	c, err := f.internal().ClientTLS()
 	return c, configErrorOf(err)
 }
 
@@ -147,7 +147,7 @@ func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 // New connections use renewed files within a second, unless the file says
 // sslQuorumReloadCertFiles=false.
 func (f *FileConfig) PeerTLS() (*tls.Config, error) {
-	c, err := f.machinery().PeerTLS()
+	c, err := f.internal().PeerTLS()
 	return c, configErrorOf(err)
 }
 
@@ -155,7 +155,7 @@ func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 // JAASFile, for Config.SASLUsers; nil without a JAASFile. The error is a *ConfigError
 // with the file, the line and the section. ServerConfig calls it.
 func (f *FileConfig) SASLUsers() (map[string]string, error) {
-	m := f.machinery()
+	m := f.internal()
 	users, err := m.SASLUsers()
 	f.Warnings = m.Warnings
 	return users, configErrorOf(err)
@@ -163,7 +163,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 
 // Explain returns an error of StartServer with the file, line and key that it comes
 // from, or as it is if that is none.
-func (f *FileConfig) Explain(err error) error { return configErrorOf(f.machinery().Explain(err)) }
+func (f *FileConfig) Explain(err error) error { return configErrorOf(f.internal().Explain(err)) }
 
 // ClientTLSFromProperties reads the file that zkCli takes by -client-configuration
 // and returns what ClientConfig.TLS wants: nil unless zookeeper.client.secure is

@@ -101,8 +101,8 @@ func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (stopped bool
 	return stopped
 }
 
-// A history larger than the limit of a peer's queue is sent to a server that
-// lacks it, though all else is lost: not cut off for ever for being too long.
+// A history larger than the limit of a peer's queue still reaches a server that lacks it: the server is not cut off
+// forever because the history is too long.
 func TestLongHistoryOfLargeWrites(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		e := zktest.Start(t, zk.EnsembleConfig{Server: zk.Config{PeerQueueBytesMax: 8 << 20}})
@@ -226,8 +226,7 @@ func (f *follower) heard() []int64 {
 	return f.zxids
 }
 
-// read reads until every znode has its last version. What a read shows has been
-// heard of before.
+// read reads until every znode has its last version. The event for each change must precede a read that shows it.
 func (f *follower) read(ctx context.Context, nodes, writes int) {
 	last := make([]int64, nodes)
 	for done := 0; done < nodes; {

@@ -35,8 +35,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// patience is the timeout of each step of a test; inside a synctest bubble it is virtual time.
-const patience = 30 * time.Second
+// stepTimeout is the timeout of each step of a test; inside a synctest bubble it is virtual time.
+const stepTimeout = 30 * time.Second
 
 // Ensemble is a test's ensemble. Only the test's goroutine may call its methods; those of Memory are safe anywhere.
 type Ensemble struct {
@@ -105,7 +105,7 @@ func Start(t testing.TB, cfg ...zk.EnsembleConfig) *Ensemble {
 func CheckClosed(t testing.TB) { testwatch.Watch(t, true) }
 
 func (e *Ensemble) context() (context.Context, context.CancelFunc) {
-	return context.WithTimeout(context.WithoutCancel(e.t.Context()), patience)
+	return context.WithTimeout(context.WithoutCancel(e.t.Context()), stepTimeout)
 }
 
 // Connect opens a client that is closed with the test.
@@ -320,7 +320,7 @@ func (e *Ensemble) WaitLeader(but ...int64) int64 {
 			return id
 		}
 		if retry.Sleep(ctx, 5*time.Millisecond) != nil {
-			e.t.Fatalf("zktest: no leader but %v within %v", but, patience)
+			e.t.Fatalf("zktest: no leader but %v within %v", but, stepTimeout)
 		}
 	}
 }

@@ -7,9 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Apply applies a transaction and stores its outcome in res, whose slices it reuses. Whatever the transaction is, Apply returns; a failed
-// one changes nothing but Applied. zxid must exceed Applied, which is the caller's duty: zxids are the keys of the log. Apply keeps
-// no reference into txn, except that an unsuccessful res.Path is empty and a successful one is the tree's own string. It belongs to the writer.
+// Apply applies a transaction and stores its outcome in res, whose slices it reuses. It accepts any transaction; a
+// failed one changes nothing but Applied. The caller must pass a zxid above Applied: zxids are the keys of the log.
+// Apply keeps no reference into txn: res.Path is empty after a failure, and the tree's own string after a success. Only
+// the writer may call Apply.
 func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	if zxid <= t.applied {
 		invariant.Check(false, "applying zxid %#x after %#x", zxid, t.applied)
@@ -43,7 +44,7 @@ func (t *Tree) Apply(zxid int64, txn *Txn, res *Result) {
 	t.applied = zxid
 }
 
-// applyOp applies one operation; what it has to say beside the code goes to res.Path, res.Stat and, appended, res.Events.
+// applyOp applies one operation. Besides returning its code it sets res.Path and res.Stat, and appends to res.Events.
 func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	switch op.Type {
 	case jute.OpCreate, jute.OpCreate2, jute.OpCreateContainer, jute.OpCreateTTL:
@@ -62,11 +63,12 @@ func (t *Tree) applyOp(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	return jute.CodeUnimplemented
 }
 
-// applyMulti applies all operations or none. Each sees the ones before it. If one fails, the results before it say code 0, its
-// own says why, and those after it say CodeRuntimeInconsistency; all have the type error.
+// applyMulti applies all operations or none. Each sees the effects of the earlier ones. If one fails, every result has
+// the type error: the earlier ones with code 0, the failed one with its cause, and the later ones with
+// CodeRuntimeInconsistency.
 func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	frozen, digest, stats := t.frozen, t.digest, t.stats
-	t.inMulti, t.frozen = true, max(t.frozen, t.zxid-1) // each entry gets a version of its own, to go back from
+	t.inMulti, t.frozen = true, max(t.frozen, t.zxid-1) // each entry gets a new version, which rollBack can remove
 	failed := -1
 	for i := range txn.Ops {
 		op := &txn.Ops[i]
@@ -96,7 +98,7 @@ func (t *Tree) applyMulti(txn *Txn, res *Result) {
 	t.touched = t.touched[:0]
 }
 
-// rollBack takes the versions of the current multi away.
+// rollBack removes the versions that the current multi created.
 func (t *Tree) rollBack() {
 	for _, e := range slices.Backward(t.touched) {
 		old := e.head.Load().prev.Load()
@@ -127,7 +129,8 @@ func (t *Tree) checkACL(txn *Txn, a *ACL, perm int32) jute.Code {
 	return jute.CodeNoAuth
 }
 
-// nextVersion compares a version with the one a request wants, -1 for any, and returns the one after it, which is never -1.
+// nextVersion checks current against the version that a request wants (-1: any), and returns its successor, which is
+// never -1.
 func nextVersion(current, want int32) (int32, jute.Code) {
 	if want != -1 && want != current {
 		return 0, jute.CodeBadVersion

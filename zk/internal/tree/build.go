@@ -47,7 +47,7 @@ func (b *Builder) Session(id int64, timeout int32) error {
 	if id == 0 || timeout < 0 || t.table.find(e.path) != nil {
 		return fmt.Errorf("session 0x%x: impossible, or there already", uint64(id))
 	}
-	t.plant(e, &version{znode: znode{kind: kindSession, owner: int64(timeout), czxid: t.zxid}})
+	t.insert(e, &version{znode: znode{kind: kindSession, owner: int64(timeout), czxid: t.zxid}})
 	return nil
 }
 
@@ -82,7 +82,7 @@ func (b *Builder) Znode(n *Znode) error {
 	if reason != "" {
 		return fmt.Errorf("znode %.200q: %s", n.Path, reason)
 	}
-	t.plant(t.newEntry(n.Path), v)
+	t.insert(t.newEntry(n.Path), v)
 	return nil
 }
 
@@ -93,7 +93,7 @@ func (b *Builder) Finish() (*Tree, error) {
 	if t.root == nil {
 		return nil, fmt.Errorf("no znode %s", rootPath)
 	}
-	t.plantSpecial()
+	t.insertSpecial()
 	for _, q := range t.quotas {
 		t.startQuota(q.stats) // counts are in no transaction of the log that they come from
 	}

@@ -64,8 +64,8 @@ func FuzzApply(f *testing.F) {
 	})
 }
 
-// FuzzLoad loads damaged snapshots: no panic, no more memory than the input is worth, and whatever loads is a proper tree. The checksums
-// are made right, so that the records behind them are reached.
+// FuzzLoad loads damaged snapshots: no panic, no more memory than the input is worth, and whatever loads is a proper
+// tree. The checksums are made right, so that the records behind them are reached.
 func FuzzLoad(f *testing.F) {
 	for seed := range uint64(10) {
 		g := &generator{rng: rand.New(rand.NewPCG(seed, 1))}
@@ -116,7 +116,8 @@ func loadAnything(t *testing.T, b []byte, split int) {
 	}
 }
 
-// mend makes the checksums of a snapshot right, as far as its lengths are, and its digest what a failed load says it is.
+// mend makes the checksums of a snapshot right, as far as its lengths are, and its digest what a failed load says it
+// is.
 func mend(b []byte) {
 	if len(b) < headerSize {
 		return
@@ -128,7 +129,7 @@ func mend(b []byte) {
 			n = len(rest) - chunkHeader
 			binary.BigEndian.PutUint32(rest, uint32(n))
 		}
-		binary.BigEndian.PutUint32(rest[4:], chunkSum(i, rest[chunkHeader:chunkHeader+n]))
+		binary.BigEndian.PutUint32(rest[4:], chunkChecksum(i, rest[chunkHeader:chunkHeader+n]))
 		rest = rest[chunkHeader+n:]
 	}
 	seal := func() {

@@ -13,8 +13,8 @@ import (
 // ErrCorrupt is what every error about a snapshot's bytes wraps.
 var ErrCorrupt = errors.New("corrupt snapshot")
 
-// Loader makes a Tree of a snapshot's bytes as they come. It allocates in proportion to the bytes received, never to what they announce.
-// One goroutine at a time uses it.
+// Loader makes a Tree of a snapshot's bytes as they come. It allocates in proportion to the bytes received, never to
+// what they announce. One goroutine at a time uses it.
 type Loader struct {
 	t       *Tree
 	buf     []byte // received and not yet understood
@@ -38,8 +38,8 @@ func NewLoader(cfg Config) *Loader {
 	return &Loader{t: t}
 }
 
-// Write takes more of the snapshot, in pieces of any size. Its error, which every later call returns again, wraps ErrCorrupt. p is
-// not kept.
+// Write takes more of the snapshot, in pieces of any size. Its error, which every later call returns again, wraps
+// ErrCorrupt. p is not kept.
 func (l *Loader) Write(p []byte) (int, error) {
 	if l.err != nil {
 		return 0, l.err
@@ -86,8 +86,8 @@ func (l *Loader) Finish() (*Tree, error) {
 	return t, nil
 }
 
-// ForgetConfig empties the znode of the configuration, for a tree that goes to other servers than it names. Nothing else
-// was done to the tree since it was loaded.
+// ForgetConfig empties the znode of the configuration, for a tree that goes to other servers than it names. Nothing
+// else was done to the tree since it was loaded.
 func (t *Tree) ForgetConfig() {
 	e, _ := t.lookup(configPath)
 	v := t.writable(e)
@@ -98,8 +98,8 @@ func (t *Tree) ForgetConfig() {
 	t.setProperty(&Txn{Name: ConfigProperty})
 }
 
-// GiveProperty sets a property of a tree that no server has served yet. Nothing but ForgetConfig was done to it since it was
-// loaded or built.
+// GiveProperty sets a property of a tree that no server has served yet. Nothing but ForgetConfig was done to it since
+// it was loaded or built.
 func (t *Tree) GiveProperty(name string, value []byte) { t.setProperty(&Txn{Name: name, Value: value}) }
 
 func (l *Loader) fail(reason string) {
@@ -129,7 +129,7 @@ func (l *Loader) step(b []byte) int {
 		return 0
 	}
 	payload := b[chunkHeader : chunkHeader+size]
-	if binary.BigEndian.Uint32(b[4:]) != chunkSum(l.chunks, payload) {
+	if binary.BigEndian.Uint32(b[4:]) != chunkChecksum(l.chunks, payload) {
 		l.fail("checksum of a chunk")
 		return 0
 	}
@@ -211,7 +211,7 @@ func (l *Loader) plant(d *decoder, e *entry, v *version) {
 	case l.t.table.find(e.path) != nil:
 		d.fail("entry twice")
 	default:
-		l.t.plant(e, v)
+		l.t.insert(e, v)
 	}
 }
 

@@ -104,7 +104,7 @@ func (t *Tree) create(txn *Txn, op *jute.Op, res *Result) jute.Code {
 // born puts a new znode into the tree and tells of it.
 func (t *Tree) born(e *entry, v *version, res *Result) {
 	size := int64(len(v.data)) // startQuota may change it
-	t.plant(e, v)
+	t.insert(e, v)
 	pv := t.writable(e.parent)
 	pv.creates++
 	pv.pzxid = t.zxid
@@ -190,7 +190,7 @@ func (t *Tree) delete(txn *Txn, op *jute.Op, res *Result) jute.Code {
 // deleteNode deletes a znode without children.
 func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
 	acl, bytes := v.acl, int64(len(v.data))
-	t.uproot(e)
+	t.remove(e)
 	t.account(e.path, -bytes, -1, res)
 	pv := t.writable(e.parent)
 	pv.pzxid = t.zxid
@@ -200,9 +200,9 @@ func (t *Tree) deleteNode(e *entry, v *version, res *Result) {
 		Event{jute.EventChildrenChanged, t.zxid, e.parent.path, pv.acl})
 }
 
-// deleteContainer deletes a container without children, or a TTL znode whose time is over. Only the server itself asks for it.
-// A container that never had a child stays, unless op.TTL is not 0 and it is older than that: it may have been made since the
-// server looked.
+// deleteContainer deletes a container without children, or a TTL znode whose time is over. Only the server itself asks
+// for it. A container that never had a child stays, unless op.TTL is not 0 and it is older than that: it may have been
+// made since the server looked.
 func (t *Tree) deleteContainer(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	if txn.Features&FeatureInternal == 0 {
 		return jute.CodeUnimplemented
@@ -278,7 +278,8 @@ func (t *Tree) setData(txn *Txn, op *jute.Op, res *Result) jute.Code {
 	return jute.CodeOK
 }
 
-// validTarget checks the path of an operation on a znode. The znode's presence, v not nil, makes looking at each byte needless.
+// validTarget checks the path of an operation on a znode. The znode's presence, v not nil, makes looking at each byte
+// needless.
 func (t *Tree) validTarget(path string, v *version) bool {
 	return path != "" && (v != nil || ValidPath(path))
 }

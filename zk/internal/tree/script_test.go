@@ -272,7 +272,7 @@ func (s *story) read(f []string) (string, bool) {
 	return strings.Join(out, ","), true
 }
 
-// TestSnapshotKeepsTheStory: every story ends in a tree that its snapshot brings back, bytes and all.
+// TestSnapshotKeepsTheStory checks that the final tree of every script is restored exactly from its snapshot.
 func TestSnapshotKeepsTheStory(t *testing.T) {
 	s := &story{t: t, tr: New(Config{}), txn: Txn{Features: FeatureExtendedTypes, Time: 5}}
 	for _, l := range []string{

@@ -20,7 +20,7 @@ func (t *Tree) createSession(txn *Txn) jute.Code {
 	if e == nil {
 		e = t.newEntry(string(b[:]))
 	}
-	t.plant(e, &version{znode: znode{kind: kindSession, owner: timeout, aver: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
+	t.insert(e, &version{znode: znode{kind: kindSession, owner: timeout, aver: int32(txn.Owner), czxid: t.zxid, ctime: txn.Time}})
 	return jute.CodeOK
 }
 
@@ -49,7 +49,7 @@ func (t *Tree) closeSession(id int64, res *Result) {
 	}
 	clear(doomed)
 	t.doomed = doomed[:0]
-	t.uproot(e)
+	t.remove(e)
 }
 
 // setProperty sets or, with nil, removes a property.
@@ -62,13 +62,13 @@ func (t *Tree) setProperty(txn *Txn) jute.Code {
 	v := e.live()
 	switch {
 	case txn.Value == nil && v != nil:
-		t.uproot(e)
+		t.remove(e)
 	case txn.Value == nil:
 	case v == nil:
 		if e == nil {
 			e = t.newEntry(key)
 		}
-		t.plant(e, &version{znode: znode{kind: kindProperty, data: bytes.Clone(txn.Value), mzxid: t.zxid}})
+		t.insert(e, &version{znode: znode{kind: kindProperty, data: bytes.Clone(txn.Value), mzxid: t.zxid}})
 	default:
 		v = t.writable(e)
 		v.data = bytes.Clone(txn.Value)

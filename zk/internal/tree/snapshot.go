@@ -10,12 +10,12 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/invariant"
 )
 
-// The bytes of a snapshot. They are a function of the state alone and of the chunk size asked for.
+// The snapshot format. The bytes depend only on the state and on the requested chunk size.
 //
 //	header: "vivtree" | format u8 = 2 | zxid i64 | digest u64 | CRC-32C of all that u32
 //	chunk:  length u32 | CRC-32C of the chunk's number u32 and its payload u32 | payload: whole records
 //
-// Records, their numbers as (u)varints, strings with their length before them, data with its length+1, or 0 for null:
+// In records, numbers are (u)varints, strings have a length prefix, and data has the prefix length+1, or 0 for null:
 //
 //	'S' id i64 | timeout | owner u8 | czxid | ctime                          sessions, by id
 //	'P' name | value | mzxid                                                 properties, by name
@@ -23,8 +23,8 @@ import (
 //	    | kind u8 | czxid | mzxid | pzxid | ctime | mtime | version | creates | aversion | owner
 //	'E' sessions | properties | znodes                                       the end, their numbers
 //
-// acl is 0 for world:anyone with all permissions, 1 for the last list that was written, else the number of entries + 1, then entries.
-// Integers are big endian.
+// acl is 0 for world:anyone with all permissions, 1 for the last list that was written, else the number of entries + 1,
+// then entries. Integers are big endian.
 const (
 	snapshotMagic  = "vivtree\x02"
 	headerSize     = len(snapshotMagic) + 20
@@ -42,8 +42,8 @@ var ErrDamaged = errors.New("tree is damaged in memory")
 
 var castagnoli = crc32.MakeTable(crc32.Castagnoli)
 
-// Snapshot is the state at one zxid, pinned while the tree moves on. One goroutine at a time encodes it, any one. It holds on to the versions
-// that it needs until it is closed.
+// Snapshot is the state at one zxid, pinned while the tree moves on. Any goroutine may encode it, but only one at a
+// time. It retains the versions that it needs until it is closed.
 type Snapshot struct {
 	t      *Tree
 	zxid   int64
@@ -54,7 +54,7 @@ type Snapshot struct {
 	started    bool
 	done       bool
 	chunks     uint32
-	sum        uint64 // of what was encoded, each hash of it made anew
+	sum        uint64 // digest of what was encoded, with every hash recomputed
 	path       string // of the last znode
 	acl        *ACL   // the last one written
 	sessions   uint64
@@ -62,7 +62,7 @@ type Snapshot struct {
 	znodes     uint64
 }
 
-// walkFrame is a child set being walked: a window of entries, refilled behind the last.
+// walkFrame is a child set being walked: a window of entries, refilled from after its last one.
 type walkFrame struct {
 	set    *childSet
 	window []*entry
@@ -71,7 +71,7 @@ type walkFrame struct {
 
 const walkWindow = 64
 
-// Snapshot pins the state at Applied, published or not. It belongs to the writer and costs O(1).
+// Snapshot pins the state at Applied, published or not, in O(1). Only the writer may call it.
 func (t *Tree) Snapshot() *Snapshot {
 	s := &Snapshot{t: t, zxid: t.applied, digest: t.digest}
 	t.dropClosedPins()
@@ -86,9 +86,9 @@ func (s *Snapshot) Zxid() int64 { return s.zxid }
 // Digest returns the digest of the state.
 func (s *Snapshot) Digest() uint64 { return s.digest }
 
-// Err says, once all is encoded, whether that is what was applied: the digest of what was found in memory is the one kept since each
-// change was made. If not, bits have changed by themselves, or another part of the program wrote where it must not, and the bytes are
-// worth nothing: no Loader takes them. The error wraps ErrDamaged.
+// Err reports, once everything is encoded, whether the digest of the encoded state differs from the one that was
+// maintained with each change. If so, memory was corrupted, by hardware or by a stray write, and no Loader accepts the
+// bytes. The error wraps ErrDamaged.
 func (s *Snapshot) Err() error {
 	if s.done && s.sum != s.digest {
 		return fmt.Errorf("%w: digest at %#x is %016x, its contents have %016x", ErrDamaged, s.zxid, s.digest, s.sum)
@@ -96,11 +96,11 @@ func (s *Snapshot) Err() error {
 	return nil
 }
 
-// Close lets go of the snapshot. It is idempotent and safe for concurrent use, but not with Append.
+// Close releases the snapshot. It is idempotent and safe for concurrent use, but not with Append.
 func (s *Snapshot) Close() { s.closed.Store(true) }
 
-// Append appends the next chunk of about chunkBytes, 4 KiB at least, to dst, before the first one the header, and reports whether there
-// are more. A snapshot is encoded once, from beginning to end.
+// Append appends the next chunk to dst, and reports whether more follow. A chunk has about chunkBytes, at least 4 KiB;
+// the header precedes the first one. A snapshot can be encoded only once.
 func (s *Snapshot) Append(dst []byte, chunkBytes int) ([]byte, bool) {
 	invariant.Check(!s.closed.Load(), "encoding a closed snapshot")
 	if s.done {
@@ -118,13 +118,13 @@ func (s *Snapshot) Append(dst []byte, chunkBytes int) ([]byte, bool) {
 	}
 	payload := dst[start+chunkHeader:]
 	binary.BigEndian.PutUint32(dst[start:], uint32(len(payload)))
-	binary.BigEndian.PutUint32(dst[start+4:], chunkSum(s.chunks, payload))
+	binary.BigEndian.PutUint32(dst[start+4:], chunkChecksum(s.chunks, payload))
 	s.chunks++
 	return dst, !s.done
 }
 
-// chunkSum ties a chunk to its place.
-func chunkSum(number uint32, payload []byte) uint32 {
+// chunkChecksum covers the chunk's number too, so that a misplaced chunk is detected.
+func chunkChecksum(number uint32, payload []byte) uint32 {
 	var b [4]byte
 	binary.BigEndian.PutUint32(b[:], number)
 	return crc32.Update(crc32.Checksum(b[:], castagnoli), castagnoli, payload)
@@ -138,7 +138,7 @@ func (s *Snapshot) appendHeader(dst []byte) []byte {
 	return binary.BigEndian.AppendUint32(dst, crc32.Checksum(dst[start:], castagnoli))
 }
 
-// push prepares to walk the sets of entries, the first of them first.
+// push schedules the child sets of entries for the walk, in the order given.
 func (s *Snapshot) push(entries ...*entry) {
 	for i := len(entries) - 1; i >= 0; i-- {
 		if kids := s.at(entries[i]).kids; kids.len() > 0 {

@@ -25,7 +25,7 @@ type Tree struct {
 	published atomic.Int64
 	shown     shownStats
 
-	// The writer's.
+	// Owned by the writer.
 	applied int64 // last transaction applied
 	zxid    int64 // the one being applied, or applied
 	frozen  int64 // versions up to here may be visible: the newest of published and snapshots
@@ -35,7 +35,7 @@ type Tree struct {
 	aclBuf  []jute.ACL
 	keyBuf  []byte
 	pathBuf []byte
-	doomed  []*entry // by a closeSession
+	doomed  []*entry // the ephemerals that closeSession is deleting
 
 	lastSession int64 // the last one found open, or 0: a session's writes come in runs
 
@@ -66,14 +66,14 @@ type shownStats struct{ znodes, ephemerals, sessions, dataBytes atomic.Int64 }
 func New(cfg Config) *Tree {
 	t := newEmpty(cfg)
 	t.frozen = -1
-	t.plantSpecial()
+	t.insertSpecial()
 	t.frozen = 0
 	t.show()
 	return t
 }
 
-// plantSpecial plants those of the special znodes that are not there.
-func (t *Tree) plantSpecial() {
+// insertSpecial inserts the special znodes that are missing.
+func (t *Tree) insertSpecial() {
 	for _, p := range []string{rootPath, zkPath, configPath, quotaPath} {
 		if t.table.find(p) != nil {
 			continue
@@ -83,7 +83,7 @@ func (t *Tree) plantSpecial() {
 			v.acl = t.intern([]jute.ACL{{Perms: jute.PermRead, ID: jute.ID{Scheme: "world", ID: "anyone"}}})
 			v.aver = -1
 		}
-		t.plant(t.newEntry(p), v)
+		t.insert(t.newEntry(p), v)
 	}
 }
 
@@ -107,13 +107,13 @@ func newEmpty(cfg Config) *Tree {
 
 func (t *Tree) newEntry(path string) *entry { return &entry{path: path, pathSum: hashBytes(path)} }
 
-// plant puts a new entry with its first version, which is complete but for its sums, into the tree and into the sets it belongs to. Its
-// parent must be there, except the root's.
-func (t *Tree) plant(e *entry, v *version) {
+// insert adds a new entry to the tree and to the sets that it belongs to. v is its first version, complete except for
+// the checksums. The parent must exist, unless e is the root.
+func (t *Tree) insert(e *entry, v *version) {
 	v.zxid = t.zxid
 	v.dataSum = hashData(v.data)
 	switch old := e.head.Load(); {
-	case old != nil && old.zxid > t.frozen: // a tombstone that nobody has seen
+	case old != nil && old.zxid > t.frozen: // a tombstone that no reader has seen
 		v.prev.Store(old.prev.Load())
 		e.head.Store(v)
 	case old != nil:
@@ -156,8 +156,8 @@ func (t *Tree) plant(e *entry, v *version) {
 	}
 }
 
-// uproot turns the newest version of e into a tombstone and takes e out of the sets it belongs to.
-func (t *Tree) uproot(e *entry) {
+// remove turns the newest version of e into a tombstone, and takes e out of the sets that it belongs to.
+func (t *Tree) remove(e *entry) {
 	v := t.writable(e)
 	t.digest -= v.sum
 	switch v.kind {
@@ -180,7 +180,7 @@ func (t *Tree) uproot(e *entry) {
 	t.enqueue(e)
 }
 
-// ownerSet returns the hidden entry in whose set a znode like v is listed beside its parent's, or nil.
+// ownerSet returns the hidden entry that lists a znode like v in addition to its parent, or nil.
 func (t *Tree) ownerSet(v *version) *entry {
 	switch v.kind {
 	case kindEphemeral:
@@ -192,7 +192,7 @@ func (t *Tree) ownerSet(v *version) *entry {
 	return nil
 }
 
-// lookup returns the entry and newest version of a znode, or nils. It is for the writer.
+// lookup returns the entry and newest version of a znode, or nils. Only the writer may call it.
 func (t *Tree) lookup(path string) (*entry, *version) {
 	if path == "" {
 		return t.root, t.root.live()
@@ -213,17 +213,17 @@ func (t *Tree) session(id int64) *entry {
 	return nil
 }
 
-// Applied returns the zxid of the last transaction applied. It belongs to the writer.
+// Applied returns the zxid of the last transaction applied. Only the writer may call it.
 func (t *Tree) Applied() int64 { return t.applied }
 
-// Digest returns the digest of the state at Applied. It belongs to the writer.
+// Digest returns the digest of the state at Applied. Only the writer may call it.
 func (t *Tree) Digest() uint64 { return t.digest }
 
 // Published returns the zxid at which reads happen. It is safe for concurrent use.
 func (t *Tree) Published() int64 { return t.published.Load() }
 
-// Publish lets readers see everything applied. zxid must be Applied's, which tells that the caller and the tree agree about it. It
-// belongs to the writer and costs a few stores.
+// Publish lets readers see everything applied, at the cost of a few stores. zxid must equal Applied, as a check that
+// the caller and the tree agree. Only the writer may call Publish.
 func (t *Tree) Publish(zxid int64) {
 	if zxid != t.applied {
 		invariant.Check(false, "publishing zxid %#x where %#x is the last applied", zxid, t.applied)

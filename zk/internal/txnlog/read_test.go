@@ -60,7 +60,7 @@ func TestReadFindsWhatOpenDoes(t *testing.T) {
 	require.NotZero(t, found)
 }
 
-// Read refuses what is another server's, what is in use, and a history with a hole.
+// Read refuses another server's directory, a directory in use, and a history with a gap.
 func TestReadRefuses(t *testing.T) {
 	disk := vfs.NewMem()
 	o, err := open(disk, 1)

@@ -90,8 +90,8 @@ func TestRecovers(t *testing.T) {
 	require.ErrorContains(t, err, "belongs to server 7, not 8")
 }
 
-// A snapshot that cannot be read gives way to an older one if the log goes on
-// from there, else the store refuses to open: history has no hole (Z22).
+// An unreadable snapshot falls back to an older one if the log continues from there. Otherwise the store refuses to
+// open, because the history must have no gap (Z22).
 func TestDamagedSnapshot(t *testing.T) {
 	for _, purged := range []bool{false, true} {
 		fs := vfs.NewMem()
@@ -118,8 +118,8 @@ func TestDamagedSnapshot(t *testing.T) {
 	}
 }
 
-// The newest snapshot is gone, file and all, and the log goes on from it: the store
-// refuses to open, be there an older one or none. History has no hole (Z22).
+// The newest snapshot's file is gone, and the log continues from it: the store refuses to open, with or without an
+// older snapshot. The history must have no gap (Z22).
 func TestSnapshotIsGone(t *testing.T) {
 	for _, c := range []struct {
 		name  string

@@ -51,8 +51,9 @@ func values(ws []*Watcher[int]) (vs []int) {
 	return vs
 }
 
-// TestScripts runs the stories of testdata: each line below "do" is add KIND PATH ID, create|delete|set PATH, which trigger what the
-// tree's events would, remove|contains TYPE PATH ID, gone ID, stats, paths, or missed KIND EXISTS MZXID PZXID REL.
+// TestScripts runs the stories of testdata: each line below "do" is add KIND PATH ID, create|delete|set PATH, which
+// trigger what the tree's events would, remove|contains TYPE PATH ID, gone ID, stats, paths, or missed KIND EXISTS
+// MZXID PZXID REL.
 func TestScripts(t *testing.T) {
 	script.Walk(t, "testdata", func(t *testing.T, file string) {
 		tb := newTable()
@@ -115,7 +116,7 @@ func runLine(t *testing.T, tb table, f []string) string {
 	return ""
 }
 
-// plain is the table as simply as it can be said.
+// plain is the simplest possible model of the table.
 type plain map[watching]bool
 
 type watching struct {

@@ -20,7 +20,7 @@ type contact struct {
 	id          ServerID
 	unreachable bool // its connection broke or was refused, and nothing was heard since
 	ballot      ballot
-	held        Message // a notification that arrived before the election began here; Type 0 if none
+	held        Message // a notification that arrived before the local election began; Type 0 if none
 	info        Message // a FOLLOWERINFO that arrived before this peer led; Type 0 if none
 	offer       Message // its last notification, if it leads and this peer has not joined it yet; Type 0 if none
 	report      report
@@ -30,26 +30,26 @@ type contact struct {
 // methods must be called from one goroutine at a time.
 type Peer struct {
 	cfg    Config
-	others []contact // every other server ever heard of; none is removed or moves
+	others []contact // every other server ever seen; entries are never removed or reordered
 
-	configs      []configAt    // those of the history that may count
+	configs      []configAt    // the history's configurations that may still matter
 	rules        []*electorate // the active one and, if any, the pending one
 	pending      uint64        // position of the pending one, 0 if none
-	proven       Zxid          // version of a configuration that somebody knows to be committed
+	proven       Zxid          // version of a configuration that some server knows to be committed
 	alone        bool          // this server is a quorum
 	leaver       bool          // this server has no vote
-	reconfigured bool          // Ready has not said so yet
-	reportedTo   Memberships   // what Ready said last
+	reconfigured bool          // Ready has not reported the change yet
+	reportedTo   Memberships   // what Ready reported last
 	members      Memberships   // storage for Ready.Memberships
 
 	now      uint64 // ticks since New
 	restedTo uint64 // the last tick that the shell slept through
 	epochs   Epochs // durable
-	// newcomer says that the server votes although epochs.Voter is not set, see Recovered.
+	// newcomer is set if the server votes although epochs.Voter is not set; see Recovered.
 	newcomer bool
 	least    Vote // see Recovered
-	// acceptedFrom is the leader from which epochs.Accepted was accepted in this incarnation, 0 if another one
-	// did.
+	// acceptedFrom is the leader from which this incarnation accepted epochs.Accepted, or 0 if an earlier incarnation
+	// accepted it.
 	acceptedFrom ServerID
 
 	win window
@@ -85,8 +85,8 @@ type Peer struct {
 	history, historySpare   []HistoryWanted
 }
 
-// New returns a looking peer with what its disk holds. Its first Ready asks the others for their votes, or,
-// alone in its ensemble, makes it lead. Errors wrap ErrConfig or ErrRecovered.
+// New returns a looking peer with the state recovered from its disk. Its first Ready asks the others for their votes
+// or, in an ensemble of one, makes it lead. Errors wrap ErrConfig or ErrRecovered.
 func New(cfg Config, rec Recovered) (*Peer, error) {
 	cfg = cfg.withDefaults()
 	if err := cfg.validate(); err != nil {
@@ -107,11 +107,11 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	}
 	p.start.active = rec.HasEpochs && cfg.StartWaitTicks > 0
 	if last := p.win.last(); last < rec.EpochStart {
-		// The log has lost a part of the history that the current epoch stands for. It must not win by that epoch.
+		// The log has lost part of the current epoch's history, so that epoch must not win the peer an election.
 		p.epochs.Current = min(p.epochs.Current, last.Epoch())
 	}
 	for _, m := range cfg.Initial.Members {
-		p.contact(m.ID) // members or not, they may know who is
+		p.contact(m.ID) // even a former member may know the current ones
 	}
 	p.issued, p.durable = p.win.end(), p.win.end()
 	p.committed, p.delivered = p.win.pos(rec.Committed), p.win.start
@@ -135,8 +135,8 @@ func (p *Peer) Tick() {
 	}
 }
 
-// Step hands the peer a message that arrived. The peer keeps the message's slices and their data. Messages that
-// make no sense, or no sense any more, are ignored.
+// Step hands the peer a received message. The peer keeps the message's slices and their data. It ignores invalid and
+// stale messages.
 func (p *Peer) Step(m Message) {
 	if p.state == Failed || m.To != p.cfg.ID {
 		return
@@ -159,9 +159,8 @@ func (p *Peer) Step(m Message) {
 	}
 }
 
-// Unreachable says that the connection with id broke or was refused. A follower leaves a leader that is
-// unreachable at once; an election does not wait for the vote of a server that is. The mark ends with the next
-// message from id.
+// Unreachable tells the peer that the connection with id broke or was refused. A follower leaves an unreachable leader
+// at once, and an election does not wait for an unreachable server's vote. The next message from id clears the mark.
 func (p *Peer) Unreachable(id ServerID) {
 	i := p.index(id)
 	if p.state == Failed || i < 0 {
@@ -181,8 +180,8 @@ func (p *Peer) Unreachable(id ServerID) {
 	}
 }
 
-// Heard says that bytes of a long message (a snapshot) are still moving from or to id, which therefore lives and
-// makes progress.
+// Heard tells the peer that a long message (a snapshot) from or to id is still in transfer, so id is alive and making
+// progress.
 func (p *Peer) Heard(id ServerID) {
 	i := p.index(id)
 	if i < 0 {
@@ -199,8 +198,8 @@ func (p *Peer) Heard(id ServerID) {
 	}
 }
 
-// Compact says that the shell has a durable local snapshot that covers all up to upTo: delivered entries up to
-// there leave the memory, and a learner that lacks one of them will get SNAP.
+// Compact tells the peer that the shell has a durable snapshot up to upTo. The peer drops delivered entries up to there
+// from memory, and a learner that lacks one of them will get SNAP.
 func (p *Peer) Compact(upTo Zxid) {
 	p.win.trim(min(p.win.pos(upTo), p.delivered))
 	if len(p.configs) > 1 {
@@ -224,8 +223,8 @@ func (p *Peer) Status() Status {
 	return s
 }
 
-// Recovered returns what New needs for a peer that takes this one's place, as if the server had started again. It is
-// false while a write is outstanding: the disk may hold more or less.
+// Recovered returns what New needs to create a replacement for this peer, as if the server had restarted. ok is false
+// while a write is outstanding, because the disk's state is then unknown.
 func (p *Peer) Recovered() (rec Recovered, ok bool) {
 	rec = Recovered{
 		HasEpochs: p.epochs.Voter, AcceptedEpoch: p.epochs.Accepted, CurrentEpoch: p.epochs.Current,
@@ -240,10 +239,10 @@ func (p *Peer) Recovered() (rec Recovered, ok bool) {
 	return rec, !p.busy
 }
 
-// WindowBytes is how many bytes of history are in memory: as many may be sent at once to a learner.
+// WindowBytes returns how many bytes of history are in memory. A learner may be sent that many at once.
 func (p *Peer) WindowBytes() int { return p.win.bytes }
 
-// AppendSynced appends the learners that this leader has synchronized to dst, none if it leads nobody.
+// AppendSynced appends to dst the learners that this leader has synchronized.
 func (p *Peer) AppendSynced(dst []ServerID) []ServerID {
 	for i := range p.ld.learners {
 		if p.ld.learners[i].phase == learnerSynced {
@@ -261,8 +260,7 @@ func (p *Peer) look() {
 	p.whenDrained(drainedElect)
 }
 
-// leave drops what belongs to the present session or leadership only: entries that no write has taken on,
-// barriers.
+// leave drops the state of the current session or leadership: entries not yet handed to a write, and barriers.
 func (p *Peer) leave() {
 	p.cut(p.issued)
 	p.committed = min(p.committed, p.issued)
@@ -287,7 +285,7 @@ func (p *Peer) runDrained() {
 	}
 }
 
-// fail ends the peer's life.
+// fail moves the peer to the final state Failed.
 func (p *Peer) fail(err error) {
 	p.leave()
 	p.state, p.leader, p.established, p.err = Failed, 0, false, err
@@ -305,10 +303,10 @@ func (p *Peer) roleEpoch() uint32 {
 	return 0
 }
 
-// voter reports whether this server's word may count (R3).
+// voter reports whether this server's votes and acks may count (R3).
 func (p *Peer) voter() bool { return p.epochs.Voter || p.newcomer }
 
-// index returns the place of id in p.others, -1 if it is unknown.
+// index returns the index of id in p.others, or -1.
 func (p *Peer) index(id ServerID) int {
 	for i := range p.others {
 		if p.others[i].id == id {
@@ -324,7 +322,7 @@ func (p *Peer) send(m Message) {
 	p.msgs = append(p.msgs, m)
 }
 
-// check states what holds between any two calls.
+// check asserts the invariants that hold between any two calls.
 func (p *Peer) check() {
 	ok := p.win.start <= p.delivered && p.delivered <= p.durable && p.durable <= p.issued && p.issued <= p.win.end() &&
 		p.committed <= p.win.end() && p.epochs.Current <= p.epochs.Accepted

@@ -148,7 +148,7 @@ func (c *simCluster) load() {
 	c.e.After(sim.Exp(r, 300*time.Millisecond), c.load)
 }
 
-// settle heals a majority, which must get on, then everybody, who must become equal.
+// settle heals a majority, which must make progress, then all servers, which must converge.
 func (c *simCluster) settle(r *rand.Rand, check func() error) error {
 	c.net.Calm()
 	c.fsync, c.slowDisk = time.Millisecond, 0

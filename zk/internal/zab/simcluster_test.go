@@ -174,7 +174,7 @@ func (c *simCluster) wipe(nd *simNode) {
 	c.checkDurability()
 }
 
-// spark burns the fuse by one effect and reports whether the process is dead.
+// spark counts one effect towards a scheduled crash, and reports whether the process is dead.
 func (c *simCluster) spark(nd *simNode) bool {
 	if nd.fuse > 0 {
 		nd.fuse--

@@ -17,7 +17,7 @@ func (nd *simNode) backUp() {
 	}
 }
 
-// damaged counts the servers whose disks have gone back, and that have not been synchronized since.
+// damaged counts the servers whose disks were rolled back and that have not been synchronized since.
 func (c *simCluster) damaged() (n int) {
 	for _, nd := range c.nodes {
 		if nd.disk.damaged {
@@ -27,8 +27,8 @@ func (c *simCluster) damaged() (n int) {
 	return n
 }
 
-// damageOne kills a server, or all of them, and lets the disk of one go back, unless a quorum's disks would then be
-// lost. It prefers the server with the highest current epoch, which elections prefer too.
+// damageOne kills one server or all, and rolls back the disk of one, unless a quorum's disks would then be lost. It
+// prefers the server with the highest current epoch, as elections do.
 func (c *simCluster) damageOne(r *rand.Rand, damage func(*rand.Rand, *simNode)) bool {
 	nd := c.nodes[r.IntN(len(c.nodes))]
 	for _, o := range c.nodes {
@@ -166,8 +166,8 @@ func (c *simCluster) abandon(nodes []*simNode) []Entry {
 	return lost
 }
 
-// setAsideForSnapshot does what a shell does when its leader sends SNAP: it finds out from the snapshot which of its own
-// entries the history lacks.
+// setAsideForSnapshot does what a shell does when its leader sends SNAP: it finds out from the snapshot which of its
+// own entries the history lacks.
 func (c *simCluster) setAsideForSnapshot(nd *simNode) {
 	if nd.disk.abandoned {
 		c.e.Mark("late.snapshot")

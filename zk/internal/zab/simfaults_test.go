@@ -8,7 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// faults are all that may strike; a seed's swarm has some of them.
+// faults lists all possible faults; each seed enables a subset.
 func (c *simCluster) faults() []sim.Fault {
 	fs := []sim.Fault{
 		{Name: "crash", Mean: 4 * time.Second, Do: func(r *rand.Rand) bool { return c.kill(r, c.pick(r)) }},

@@ -7,7 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// historyWanted reads the log on disk for a learner, in its own time.
+// historyWanted reads the log on disk for a learner, asynchronously.
 func (c *simCluster) historyWanted(nd *simNode, w HistoryWanted) {
 	c.e.Mark("history.wanted")
 	incarnation := nd.incarnation
@@ -27,7 +27,7 @@ func (c *simCluster) historyWanted(nd *simNode, w HistoryWanted) {
 	})
 }
 
-// behind finds what Peer.HistoryRead wants; nil if the log does not reach so far.
+// behind returns the arguments for Peer.HistoryRead; nil if the log does not reach back that far.
 func (d *simDisk) behind(w *HistoryWanted) (Zxid, []Entry) {
 	all := slices.Concat(d.older, d.log)
 	for _, t := range slices.Backward(w.Tails) {

@@ -75,8 +75,8 @@ func (c *simCluster) reconfigure(nd *simNode) {
 	}
 }
 
-// canServe reports whether a quorum's disks remember. One that has just lost them, which its leader cannot know yet, is
-// the end of an ensemble.
+// canServe reports whether a quorum's disks still hold their data. A quorum that has just lost them, which its leader
+// cannot know yet, would end the ensemble.
 func (c *simCluster) canServe(m *Membership) bool {
 	return newElectorate(m, func(id ServerID) int { return int(id) - 1 }).quorum(func(at int) bool { return c.nodes[at].disk.voter() })
 }
@@ -173,7 +173,7 @@ func (c *simCluster) inPlay() []*electorate {
 	return es
 }
 
-// enough reports whether nodes are a quorum whoever of them is asked.
+// enough reports whether nodes are a quorum in the view of each of them.
 func (c *simCluster) enough(nodes []*simNode) bool {
 	for _, e := range c.inPlay() {
 		if !e.quorum(func(at int) bool { return c.nodes[at].disk.voter() && slices.Contains(nodes, c.nodes[at]) }) {

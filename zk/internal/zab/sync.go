@@ -2,11 +2,10 @@ package zab
 
 import "github.com/vivarium-go/vivarium/internal/base/invariant"
 
-// tailsMax bounds the epochs that ACKEPOCH speaks of; a log with more of them may need SNAP where DIFF would do.
+// tailsMax bounds the epochs that ACKEPOCH lists; a log with more of them may need SNAP where DIFF would do.
 const tailsMax = 128
 
-// heldMax bounds the messages kept while an acceptedEpoch's completion is on its way; what exceeds it is lost,
-// which is harmless.
+// heldMax bounds the messages kept while a write of acceptedEpoch is outstanding. Dropping the excess is harmless.
 const heldMax = 1024
 
 // synchronize brings a learner in learnerAcked to this server's history: by DIFF or TRUNC if the end of their
@@ -35,7 +34,7 @@ func (p *Peer) wantSnapshot(i int) {
 	p.wanted = append(p.wanted, SnapshotWanted{To: p.others[i].id, Session: l.session})
 }
 
-// sendDiff tells a learner which of its log remains: all up to z.
+// sendDiff tells a learner to keep its log up to z: by DIFF if the log ends there, else by TRUNC.
 func (p *Peer) sendDiff(i int, z Zxid) {
 	l := &p.ld.learners[i]
 	m := Message{Type: MsgDiff, To: p.others[i].id, Session: l.session, Epoch: p.ld.epoch, Zxid: z}
@@ -49,9 +48,9 @@ func (p *Peer) sendDiff(i int, z Zxid) {
 	p.send(m)
 }
 
-// HistoryRead answers Ready.HistoryWanted with the entries behind from, up to the wanted zxid at least; the peer keeps
-// the slice. Without entries, or if they do not reach the window any more, the learner gets SNAP. What lies below the
-// window is committed, so it does not matter when it was read.
+// HistoryRead answers Ready.HistoryWanted with the entries after from, at least up to the wanted zxid; the peer keeps
+// the slice. If there are none, or they no longer reach the window, the learner gets SNAP. Entries below the window are
+// committed, so it does not matter when they were read.
 func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Entry) {
 	i := p.index(to)
 	if p.state != Leading || i < 0 {
@@ -83,10 +82,10 @@ func (p *Peer) HistoryRead(to ServerID, session uint64, from Zxid, entries []Ent
 	p.sendHistory(i, p.win.start)
 }
 
-// SnapshotTaken answers Ready.SnapshotsWanted with a snapshot of what was handed out as committed so far, or
-// less; a nil snapshot says that none can be had and ends the learner's session. An answer for a session that is
-// no more is ignored. The leader's shell may release the snapshot when it has sent the MsgSnap that bears it or,
-// if none comes out of the next Ready, at once.
+// SnapshotTaken answers Ready.SnapshotsWanted with a snapshot of at most what was delivered as committed so far. A nil
+// snapshot means that none is available, and ends the learner's session. A call for a session that has ended is
+// ignored. The shell may release the snapshot once it has sent the MsgSnap that carries it, or at once if the next
+// Ready has no such message.
 func (p *Peer) SnapshotTaken(to ServerID, session uint64, snap Snapshot) {
 	i := p.index(to)
 	if p.state != Leading || i < 0 {

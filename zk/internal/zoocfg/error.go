@@ -14,5 +14,5 @@ func (e *Error) Error() string {
 	return "zk: " + properties.Place(e.File, e.Line, e.Key) + e.Err.Error()
 }
 
-// Unwrap returns what is wrong.
+// Unwrap returns the cause.
 func (e *Error) Unwrap() error { return e.Err }

@@ -147,13 +147,13 @@ func newFileConfig(file string) *FileConfig {
 	}
 }
 
-// wrong returns an error about key, which is empty if no single key is at fault.
-func (f *FileConfig) wrong(key, format string, args ...any) error {
+// keyError returns an error about key, which is empty if no single key is at fault.
+func (f *FileConfig) keyError(key, format string, args ...any) error {
 	return &Error{File: cmp.Or(f.files[key], f.File), Line: f.lines[key], Key: key, Err: fmt.Errorf(format, args...)}
 }
 
 func (f *FileConfig) fail(key, format string, args ...any) {
-	f.errs = append(f.errs, f.wrong(key, format, args...))
+	f.errs = append(f.errs, f.keyError(key, format, args...))
 }
 
 // read reads every key of a file. It collects the errors of values in errs.
@@ -174,7 +174,7 @@ func (f *FileConfig) read(file string, r io.Reader, dynamic bool) error {
 			f.files[p.Key] = file
 		}
 		said := len(f.Warnings)
-		err := f.doubt(p)
+		err := f.checkMisread(p)
 		if err == nil {
 			err = f.take(p.Key, strings.TrimSpace(p.Value), dynamic)
 		}
@@ -375,7 +375,7 @@ func (f *FileConfig) readDynamic() error {
 	}
 	file, err := os.Open(path)
 	if err != nil {
-		return f.wrong("dynamicConfigFile", "%w", err)
+		return f.keyError("dynamicConfigFile", "%w", err)
 	}
 	defer file.Close()
 	return f.read(path, file, true)

@@ -20,7 +20,7 @@ const (
 	jaasServer        = "Server"
 )
 
-// jaasFile is a login configuration of Java, and where it is from.
+// jaasFile is a parsed Java login configuration with its path.
 type jaasFile struct {
 	path     string
 	sections jaas.File
@@ -55,7 +55,7 @@ func Login(path, section string) (user, password string, err error) {
 	return user, password, nil
 }
 
-// users returns who may log in at the server of a section.
+// users returns the passwords of a server section, by user name.
 func (j *jaasFile) users(section string) (map[string]string, error) {
 	if err := j.check(section); err != nil {
 		return nil, err
@@ -76,7 +76,7 @@ func (j *jaasFile) users(section string) (map[string]string, error) {
 	return users, nil
 }
 
-// check refuses modules and values of a section that mean nothing here.
+// check refuses a section's unsupported modules and values.
 func (j *jaasFile) check(section string) error {
 	for _, m := range j.sections[section] {
 		if m.Class != digestLoginModule {

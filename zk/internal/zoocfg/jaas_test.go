@@ -60,8 +60,7 @@ func TestJAAS(t *testing.T) {
 	require.ErrorIs(t, err, os.ErrNotExist)
 }
 
-// What is wrong in a JAAS file is said with its line, and without what may be a
-// password.
+// An error in a JAAS file names its line, and omits anything that may be a password.
 func TestJAASErrors(t *testing.T) {
 	_, err := loadJAAS(writeFile(t, "jaas.conf", "Server {\n a.B required x=\"hunter2\n;"))
 	require.ErrorContains(t, err, "jaas.conf:2: a quote without end")

@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// readErrorOf says in which file a text is wrong.
+// readErrorOf adds the file name to an error from reading or parsing it.
 func readErrorOf(file string, err error) error {
 	if at, ok := errors.AsType[*properties.Error](err); ok {
 		return &Error{File: file, Line: at.Line, Key: at.Key, Err: at.Err}
@@ -23,10 +23,10 @@ func readErrorOf(file string, err error) error {
 	return fmt.Errorf("zk: %s: %w", file, err)
 }
 
-// doubt refuses a value that its author meant otherwise than Java reads it: Apache
-// ZooKeeper would take it as it stands, and has perhaps kept its data in such a place.
-// A password may be anything, which is a warning.
-func (f *FileConfig) doubt(p *properties.Property) error {
+// checkMisread refuses a value that Java reads differently from what its author probably meant. Apache ZooKeeper would
+// take the value literally, and may have stored its data under such a path. A password may contain anything, so it
+// causes only a warning.
+func (f *FileConfig) checkMisread(p *properties.Property) error {
 	kind, number, _ := strings.Cut(p.Key, ".")
 	if kind == "server" && isMember(number, p.Value) {
 		return nil // a blank before the semicolon, for example
@@ -47,12 +47,11 @@ func (f *FileConfig) doubt(p *properties.Property) error {
 	return nil
 }
 
-// placeKeys say where data and members are: with another name the server would
-// begin with nothing.
+// placeKeys locate the data and the members: with a wrong value the server would start empty.
 var placeKeys = map[string]bool{"dataDir": true, "dataLogDir": true, "dynamicConfigFile": true}
 
-// javaKeys are keys that Apache ZooKeeper knows and that have no meaning here, without
-// their prefix; those that end in a dot, a dash or an underscore begin others.
+// javaKeys are the keys, without their prefix, that Apache ZooKeeper knows and that have no effect here. An entry that
+// ends in a dot or an underscore is a prefix of keys.
 var javaKeys = []string{
 	"authProvider.", "audit.", "commitProcessor.", "connection_throttle_", "fastleader.", "jvm.pause.", "kerberos.", "learner.", "leader.", "messageTracker.",
 	"metricsProvider.", "multiAddress.", "netty.", "nio.", "observer.", "pathStats.", "quorum.", "request_", "request_throttler.", "sasl.", "client.", "java.", "jute.",
@@ -66,14 +65,14 @@ var javaKeys = []string{
 	"watcherCleanIntervalInSeconds", "watcherCleanThreadsNum", "watcherCleanThreshold",
 }
 
-// tlsNames are the keys behind ssl. and ssl.quorum.
+// tlsNames are the keys that may follow ssl. and ssl.quorum.
 var tlsNames = []string{
 	"keyStore.location", "keyStore.password", "keyStore.passwordPath", "keyStore.type", "trustStore.location", "trustStore.password", "trustStore.passwordPath",
 	"trustStore.type", "protocol", "enabledProtocols", "ciphersuites", "clientAuth", "hostnameVerification", "clientHostnameVerification", "crl", "ocsp",
 	"context.supplier.class", "fips-mode", "handshakeDetectionTimeoutMillis", "authProvider", "allowReverseDnsLookup", "sslProvider", "tcnative.ocsp",
 }
 
-// isConfigKey says whether a key means something in a zoo.cfg, here or to Apache ZooKeeper.
+// isConfigKey reports whether this package or Apache ZooKeeper knows a key of zoo.cfg.
 func isConfigKey(key string) bool {
 	name := strings.TrimPrefix(key, "zookeeper.")
 	if tls, ok := strings.CutPrefix(name, "ssl."); ok {
@@ -96,9 +95,8 @@ func isMember(number, value string) bool {
 	return err == nil
 }
 
-// unknown is about a key that nobody knows, which Apache ZooKeeper passes over
-// without a word. That is an error where the server would have other members or
-// other data than its operator believes.
+// unknown handles an unknown key, which Apache ZooKeeper ignores silently. It warns, or returns an error if the server
+// would have other members or other data than its operator believes.
 func (f *FileConfig) unknown(key, value string) error {
 	if isMember("1", value) {
 		return errors.New("is no key, and its value is that of a member of the ensemble: the key is server.N, N being its myid")
@@ -114,8 +112,7 @@ func (f *FileConfig) unknown(key, value string) error {
 	return nil
 }
 
-// nearestKey is the key that was perhaps meant: another letter case, or a slip or
-// two; empty if there is none.
+// nearestKey returns the known key that differs from key only in case or by a typo or two, or "".
 func nearestKey(key string) string {
 	name := strings.TrimPrefix(key, "zookeeper.")
 	all := slices.Sorted(maps.Keys(configKeys))

@@ -82,7 +82,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	section := f.sasl.section
 	if f.JAASFile == "" {
 		if section != "" {
-			return nil, f.wrong(f.given(jaasSectionKey), "is set, but %s is not", jaasKey)
+			return nil, f.keyError(f.given(jaasSectionKey), "is set, but %s is not", jaasKey)
 		}
 		return nil, nil
 	}
@@ -94,7 +94,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		return nil, err
 	}
 	if err != nil {
-		return nil, f.wrong(f.given(jaasKey), "%w", err)
+		return nil, f.keyError(f.given(jaasKey), "%w", err)
 	}
 	for _, name := range slices.Sorted(maps.Keys(j.sections)) {
 		if modules := j.sections[name]; len(modules) > 0 && (name == "QuorumServer" || name == "QuorumLearner") {
@@ -103,7 +103,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	}
 	if _, there := j.sections[section]; !there {
 		if f.sasl.section != "" {
-			return nil, f.wrong(f.given(jaasSectionKey), "%s has no section %.60q", f.JAASFile, section)
+			return nil, f.keyError(f.given(jaasSectionKey), "%s has no section %.60q", f.JAASFile, section)
 		}
 		f.warn("%s has no section %s: clients cannot authenticate by SASL", f.JAASFile, section)
 		return nil, nil
@@ -138,7 +138,7 @@ func (f *FileConfig) setAuth(c *server.Config) error {
 	}
 	for _, scheme := range c.RequireAuth {
 		if err := c.CanRequire(scheme); err != nil {
-			return f.wrong(f.given(key), "%w", err)
+			return f.keyError(f.given(key), "%w", err)
 		}
 	}
 	return nil

@@ -30,7 +30,7 @@ const fileTickTime = 3 * time.Second
 func (f *FileConfig) ServerConfig() (server.Config, error) {
 	c := f.Server
 	var errs []error
-	fail := func(key, format string, args ...any) { errs = append(errs, f.wrong(key, format, args...)) }
+	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
 	if f.DataDir == "" {
 		fail("dataDir", "is not set")
 	}
@@ -60,7 +60,7 @@ func (f *FileConfig) ServerConfig() (server.Config, error) {
 func (f *FileConfig) identity(c *server.Config) error {
 	if len(f.Members) == 0 {
 		if !c.Standalone { // others could join it, at an address that nobody has said
-			return f.wrong("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
+			return f.keyError("standaloneEnabled", "is false, which needs a line server.N for this server, as there")
 		}
 		c.ID = max(f.MyID, 1)
 		c.Servers = []server.ServerSpec{{ID: c.ID, Peer: "127.0.0.1:0"}}
@@ -74,7 +74,7 @@ func (f *FileConfig) identity(c *server.Config) error {
 	if len(f.Members) > 1 {
 		for _, key := range []string{"initLimit", "syncLimit"} {
 			if f.lines[key] == 0 {
-				errs = append(errs, f.wrong(key, "is not set"))
+				errs = append(errs, f.keyError(key, "is not set"))
 			}
 		}
 	}
@@ -108,12 +108,12 @@ func (f *FileConfig) noSuchMember() error {
 // from, or as it is if that is none.
 func (f *FileConfig) Explain(err error) error {
 	if at, ok := errors.AsType[*server.AddressError](err); ok {
-		return f.wrong(f.keyOfAddress(at), "%w", err)
+		return f.keyError(f.keyOfAddress(at), "%w", err)
 	}
 	if at, ok := errors.AsType[*fs.PathError](err); ok {
 		for _, key := range []struct{ name, dir string }{{"dataLogDir", f.DataLogDir}, {"dataDir", f.DataDir}} {
 			if dir := filepath.Join(key.dir, vivariumDir); key.dir != "" && (within(dir, at.Path) || within(at.Path, dir)) {
-				return f.wrong(key.name, "%w", err)
+				return f.keyError(key.name, "%w", err)
 			}
 		}
 	}
@@ -153,7 +153,7 @@ func (f *FileConfig) keyOfAddress(at *server.AddressError) string {
 // clients fills in where clients are heard.
 func (f *FileConfig) clients(c *server.Config) error {
 	var errs []error
-	fail := func(key, format string, args ...any) { errs = append(errs, f.wrong(key, format, args...)) }
+	fail := func(key, format string, args ...any) { errs = append(errs, f.keyError(key, format, args...)) }
 	plain := ""
 	if f.ClientPort != 0 || f.lines["clientPort"] != 0 {
 		plain = address(f.ClientAddress, f.ClientPort)

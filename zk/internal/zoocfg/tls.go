@@ -8,8 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/security/tlskeys"
 )
 
-// takeTLS takes a key of ssl.* or ssl.quorum.*. The files that they name are
-// opened by tls.
+// takeTLS applies a key of ssl.* or ssl.quorum.*. It opens no file.
 func (f *FileConfig) takeTLS(key, value string) error {
 	side := &f.tls
 	if quorum, ok := strings.CutPrefix(key, "quorum."); ok {
@@ -39,15 +38,14 @@ func (f *FileConfig) takeTLS(key, value string) error {
 	return tlskeys.Check(key, value)
 }
 
-// ClientTLS returns what the keys ssl.* say of clients' connections to
-// secureClientPort, nil if there are none. It reads the files that they name:
-// stores in JKS, PKCS12 or PEM, whatever they are called.
+// ClientTLS returns the TLS configuration of secureClientPort from the keys ssl.*, or nil if there are none. It reads
+// the stores that they name: JKS, PKCS12 or PEM, whatever the file extension.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 	return f.buildTLS(f.tls, "ssl.", f.reloadClientTLS)
 }
 
-// PeerTLS returns what the keys ssl.quorum.* say of connections between servers,
-// nil without sslQuorum=true. Where they say nothing the keys ssl.* do not count.
+// PeerTLS returns the TLS configuration between servers from the keys ssl.quorum.*, or nil without sslQuorum=true.
+// The keys ssl.* do not serve as defaults.
 func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 	if !f.sslQuorum {
 		return nil, nil
@@ -63,10 +61,10 @@ func (f *FileConfig) buildTLS(keys tlskeys.Keys, prefix string, reload bool) (*t
 	return c, f.wrongTLS(prefix, err)
 }
 
-// wrongTLS says which key of those with a prefix is to blame.
+// wrongTLS locates a tlskeys.Error at its key, which has the given prefix.
 func (f *FileConfig) wrongTLS(prefix string, err error) error {
 	if e, ok := errors.AsType[*tlskeys.Error](err); ok {
-		return f.wrong(f.given(prefix+e.Key), "%w", e.Err)
+		return f.keyError(f.given(prefix+e.Key), "%w", e.Err)
 	}
 	return err
 }
