@@ -23,7 +23,7 @@ const (
 )
 
 // folderCeilings lists the folders that hold more than folderFilesMax source files. A ceiling may only fall.
-var folderCeilings = map[string]int{"mq": 87, "mq/internal/broker": 84, "examples/vivarium/internal/tools": 47}
+var folderCeilings = map[string]int{"mq": 87, "mq/internal/broker": 84}
 
 // public packages are those that users import; each teaches by Examples.
 var public = []string{"wal", "zk", "mq"}

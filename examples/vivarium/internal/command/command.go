@@ -1,6 +1,7 @@
 package command
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"flag"
@@ -10,6 +11,7 @@ import (
 	"os/signal"
 	"path/filepath"
 	"runtime"
+	"runtime/debug"
 	"strings"
 	"syscall"
 
@@ -18,6 +20,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/zkcli"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // commands are the subcommands, apart from those that kafkacli.Find knows.
@@ -82,4 +85,30 @@ func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
 	}
 	fmt.Fprintln(stderr, "vivarium:", err)
 	return 1
+}
+
+// version prints what this program was built from, and the ZooKeeper version that its servers report.
+func version(_ context.Context, args []string, stdout, stderr io.Writer) error {
+	if err := cmdline.Parse(cmdline.NewFlags("version"), args, stderr); err != nil {
+		return err
+	}
+	info, ok := debug.ReadBuildInfo()
+	if !ok {
+		info = new(debug.BuildInfo)
+	}
+	_, err := io.WriteString(stdout, versionText(info))
+	return err
+}
+
+func versionText(info *debug.BuildInfo) string {
+	vcs := make(map[string]string)
+	for _, s := range info.Settings {
+		vcs[s.Key] = s.Value
+	}
+	revision := cmp.Or(vcs["vcs.revision"], "unknown")
+	if vcs["vcs.modified"] == "true" {
+		revision += ", modified"
+	}
+	return fmt.Sprintf("vivarium %s\nrevision %s\nbuilt with %s\nZooKeeper %s\n",
+		cmp.Or(info.Main.Version, "(devel)"), revision, cmp.Or(info.GoVersion, "an unknown Go"), zk.Version)
 }

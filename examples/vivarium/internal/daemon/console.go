@@ -2,13 +2,18 @@ package daemon
 
 import (
 	"context"
+	"errors"
+	"flag"
 	"fmt"
 	"io"
+	"log/slog"
 	"math"
 	"net"
+	"strconv"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/console"
 )
 
@@ -54,3 +59,69 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	<-ctx.Done()
 	return nil
 }
+
+// upConsole is the console of up. Without -console-port it does nothing.
+type upConsole struct {
+	address  string
+	cfg      console.Config
+	listener net.Listener
+	stop     func() // idempotent; set by listen
+}
+
+func (c *upConsole) addFlags(set *flag.FlagSet) {
+	set.Func("console-port", "serve the console, a web page without a login, at this `port` of 127.0.0.1; 0: a free one", func(text string) error {
+		port, err := strconv.ParseUint(text, 10, 16)
+		if err != nil {
+			return errors.New("not a port")
+		}
+		c.address = address(int(port), 1)
+		return nil
+	})
+	set.BoolVar(&c.cfg.AllowWrites, "console-writes", false, "let the console produce records and redrive dead letters")
+	set.BoolVar(&c.cfg.AllowFaults, "console-faults", false, "let the console kill, restart, cut off and slow down brokers and servers")
+}
+
+// listen takes the port before anything is started.
+func (c *upConsole) listen() (err error) {
+	if c.stop = func() {}; c.address == "" {
+		if c.cfg.AllowWrites || c.cfg.AllowFaults {
+			return fmt.Errorf("%w: -console-writes and -console-faults need -console-port", cmdline.ErrUsage)
+		}
+		return nil
+	}
+	if c.listener, err = net.Listen("tcp", c.address); err != nil {
+		return fmt.Errorf("-console-port: %w", err)
+	}
+	c.stop = func() { _ = c.listener.Close() }
+	return nil
+}
+
+// network returns the TCP network of the brokers, with fault injection if -console-faults is set.
+func (c *upConsole) network() mq.Network {
+	if c.cfg.AllowFaults {
+		return console.NewFaultNetwork()
+	}
+	return &struct {
+		net.Dialer
+		net.ListenConfig
+	}{}
+}
+
+// serve starts the console, and returns its part of the ready line.
+func (c *upConsole) serve(cluster *mq.Cluster, log *slog.Logger) string {
+	if c.listener == nil {
+		return ""
+	}
+	c.cfg.Cluster = cluster
+	page, _ := console.New(c.cfg) // cannot fail with a cluster
+	server := serveHTTP(c.listener, "console", page, log)
+	c.stop = func() {
+		_, _ = server.Close(), page.Close()
+		if c.cfg.AllowFaults && cluster.Ensemble().Leader() == 0 {
+			_ = cluster.Close() // injected faults have left no quorum, which a controlled shutdown needs
+		}
+	}
+	return fmt.Sprintf(" console=http://%s/", c.listener.Addr())
+}
+
+func (c *upConsole) close() { c.stop() }
