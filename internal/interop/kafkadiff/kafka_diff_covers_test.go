@@ -181,6 +181,7 @@ func electsEverywhere(d *kafkaDifference) bool {
 // configChange is a configuration that a request names in order to change it.
 type configChange struct {
 	resource kmsg.ConfigResourceType
+	of       string // the resource's name
 	name     string
 	value    *string
 }
@@ -189,27 +190,32 @@ func configChanges(req kmsg.Request) (changes []configChange) {
 	switch r := req.(type) {
 	case *kmsg.CreateTopicsRequest:
 		for _, c := range r.Topics[0].Configs {
-			changes = append(changes, configChange{kmsg.ConfigResourceTypeTopic, c.Name, c.Value})
+			changes = append(changes, configChange{kmsg.ConfigResourceTypeTopic, r.Topics[0].Topic, c.Name, c.Value})
 		}
 	case *kmsg.AlterConfigsRequest:
 		for _, c := range r.Resources[0].Configs {
-			changes = append(changes, configChange{r.Resources[0].ResourceType, c.Name, c.Value})
+			changes = append(changes, configChange{r.Resources[0].ResourceType, r.Resources[0].ResourceName, c.Name, c.Value})
 		}
 	case *kmsg.IncrementalAlterConfigsRequest:
 		for _, c := range r.Resources[0].Configs {
-			changes = append(changes, configChange{r.Resources[0].ResourceType, c.Name, c.Value})
+			changes = append(changes, configChange{r.Resources[0].ResourceType, r.Resources[0].ResourceName, c.Name, c.Value})
 		}
 	}
 	return changes
 }
 
-// sets reports whether this request or an earlier one asks for that value of the configuration that differs.
+// sets reports whether this request or an earlier one asks for that value of the configuration that differs, for its
+// topic or for brokers. A topic that is being created has nothing from earlier topics of its name.
 func (d *kafkaDifference) sets(value string) bool {
-	return slices.ContainsFunc(d.steps, func(st kafkaStep) bool {
-		return slices.ContainsFunc(configChanges(st.req), func(c configChange) bool {
-			return c.name == d.element("Configs") && c.value != nil && *c.value == value
-		})
-	})
+	for i, st := range d.steps {
+		for _, c := range configChanges(st.req) {
+			applies := c.resource == kmsg.ConfigResourceTypeBroker || c.of == d.element("Resources") || i == d.step
+			if applies && c.name == d.element("Configs") && c.value != nil && *c.value == value {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func isConfig(name string) condition {

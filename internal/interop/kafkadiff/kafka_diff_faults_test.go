@@ -161,6 +161,7 @@ func configPlants() map[string]rulePlants {
 		own := differ(in(config)+".Value", ours, theirs).to(version, describe)
 		return rulePlants{own, faults{
 			"a value that was set is ignored": own.to(version, kafkaAlterConfigs(topic, "§a", false, config, theirs), describe),
+			"a new topic's value is ignored":  own.at("Topics[§a].Configs["+config+"].Value").to(5, kafkaCreate("§a", 1, 1, config, theirs)),
 			"another configuration":           own.at(in("retention.ms") + ".Value"),
 		}}
 	}
