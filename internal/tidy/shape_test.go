@@ -3,6 +3,7 @@ package tidy_test
 import (
 	"fmt"
 	"go/ast"
+	"go/token"
 	"io/fs"
 	"os"
 	"path/filepath"
@@ -10,6 +11,7 @@ import (
 	"slices"
 	"strings"
 	"testing"
+	"unicode/utf8"
 
 	"github.com/stretchr/testify/require"
 )
@@ -19,11 +21,12 @@ const (
 	testLinesMax = 900
 	funcLinesMax = 70
 	// folderFilesMax is how many source files, not counting tests, a folder may hold.
-	folderFilesMax = 45
+	folderFilesMax    = 45
+	commentColumnsMax = 120
 )
 
 // folderCeilings lists the folders that hold more than folderFilesMax source files. A ceiling may only fall.
-var folderCeilings = map[string]int{"mq": 87, "mq/internal/broker": 84}
+var folderCeilings = map[string]int{"mq": 50}
 
 // public packages are those that users import; each teaches by Examples.
 var public = []string{"wal", "zk", "mq"}
@@ -80,9 +83,11 @@ func TestFolderSizesFindsPlantedFaults(t *testing.T) {
 	require.Equal(t, []string{
 		"grown has 51 source files, more than 50",
 		"new has 46 source files, more than 45",
+		"shrunk has 48 source files: lower its ceiling, or remove it at 45 or fewer",
+		"small has 45 source files: lower its ceiling, or remove it at 45 or fewer",
 	}, folderFaults(
-		map[string]int{"full": 45, "new": 46, "kept": 50, "grown": 51},
-		map[string]int{"kept": 50, "grown": 50},
+		map[string]int{"full": 45, "new": 46, "kept": 50, "grown": 51, "shrunk": 48, "small": 45},
+		map[string]int{"kept": 50, "grown": 50, "shrunk": 50, "small": 45},
 	))
 }
 
@@ -93,7 +98,46 @@ func folderFaults(counts, ceilings map[string]int) (faults []string) {
 			faults = append(faults, fmt.Sprintf("%s has %d source files, more than %d", dir, n, limit))
 		}
 	}
+	for dir, ceiling := range ceilings {
+		if n := counts[dir]; n < ceiling || n <= folderFilesMax {
+			faults = append(faults, fmt.Sprintf("%s has %d source files: lower its ceiling, or remove it at %d or fewer", dir, n, folderFilesMax))
+		}
+	}
 	slices.Sort(faults)
+	return faults
+}
+
+func TestCommentsWrap(t *testing.T) {
+	for _, s := range sources(t) {
+		if !s.nested {
+			report(t, wideComments(s))
+		}
+	}
+}
+
+func TestCommentsWrapFindsPlantedFaults(t *testing.T) {
+	fits := "// " + strings.Repeat("é", commentColumnsMax-3)
+	text := strings.Join([]string{"package p", fits, fits + "x", "\t" + fits, "var v int " + fits}, "\n")
+	require.Equal(t, []string{"p.go:3: a comment is wider than 120 columns", "p.go:4: a comment is wider than 120 columns"},
+		wideComments(parse(t, token.NewFileSet(), "p.go", text)))
+}
+
+// wideComments returns the comment lines that are too wide, counting a tab as four columns. It leaves out comments that
+// follow code on their line and the expected output of examples, since neither can be wrapped.
+func wideComments(s *source) (faults []string) {
+	lines := strings.Split(s.text, "\n")
+	for _, group := range s.ast.Comments {
+		for _, c := range group.List {
+			if strings.HasPrefix(c.Text, "// Output:") || strings.HasPrefix(c.Text, "// Unordered output:") {
+				break
+			}
+			line := lines[s.fset.Position(c.Pos()).Line-1]
+			width := utf8.RuneCountInString(line) + 3*strings.Count(line, "\t")
+			if width > commentColumnsMax && strings.TrimLeft(line, "\t") == c.Text {
+				faults = append(faults, fmt.Sprintf("%s: a comment is wider than %d columns", s.at(c), commentColumnsMax))
+			}
+		}
+	}
 	return faults
 }
 
