@@ -37,8 +37,8 @@ func (a closingAssignor) Assign(members []GroupMember, partitions map[string]int
 	return a.Assignor.Assign(members, partitions)
 }
 
-// TestCloseWithinCallback closes a consumer, or its client, within each of the functions that it calls. Another Close waits until nothing of it is left: the
-// member has gone by then.
+// TestCloseWithinCallback closes a consumer, or its client, within each of the functions that it calls. Another Close
+// waits until nothing of it is left: the member has gone by then.
 func TestCloseWithinCallback(t *testing.T) {
 	callbacks := map[string]func(cfg *ConsumerConfig, c *closing) (rebalance Error){
 		"OnAssigned": func(cfg *ConsumerConfig, c *closing) Error { cfg.OnAssigned = c.rebalance; return 0 },
@@ -88,8 +88,8 @@ func TestCloseWithinCallback(t *testing.T) {
 	}
 }
 
-// TestProducerClosedWithinCallback closes a producer, or its client, when the first record was written: the callbacks of the others run all the same, and
-// another Close waits for them.
+// TestProducerClosedWithinCallback closes a producer, or its client, when the first record was written: the callbacks
+// of the others run all the same, and another Close waits for them.
 func TestProducerClosedWithinCallback(t *testing.T) {
 	for _, whole := range []bool{false, true} {
 		bubble(t, func(t *testing.T) {
@@ -157,7 +157,8 @@ func TestCallbacksCloseOneAnother(t *testing.T) {
 	})
 }
 
-// TestCloseWaitsForOtherCallbacks closes a producer within a callback of a consumer: its callbacks have run when Close returns, as everywhere else.
+// TestCloseWaitsForOtherCallbacks closes a producer within a callback of a consumer: its callbacks have run when Close
+// returns, as everywhere else.
 func TestCloseWaitsForOtherCallbacks(t *testing.T) {
 	bubble(t, func(t *testing.T) {
 		f := newFakeCluster(t, 1)

@@ -26,7 +26,8 @@ func benchCluster(b *testing.B, partitions int) *Client {
 	return c
 }
 
-// BenchmarkProduce sends records of 100 bytes without waiting, in one process, through the protocol, into a broker's log in memory.
+// BenchmarkProduce sends records of 100 bytes without waiting, in one process, through the protocol, into a broker's
+// log in memory.
 func BenchmarkProduce(b *testing.B) {
 	c := benchCluster(b, 6)
 	p, err := c.NewProducer(ProducerConfig{})
@@ -73,7 +74,8 @@ func BenchmarkProduceSync(b *testing.B) {
 	}
 }
 
-// BenchmarkTransact writes records of 100 bytes, without a transaction and in one: together, or each after the one before is acknowledged.
+// BenchmarkTransact writes records of 100 bytes, without a transaction and in one: together, or each after the one
+// before is acknowledged.
 func BenchmarkTransact(b *testing.B) {
 	ctx, value := context.Background(), make([]byte, 100)
 	for _, size := range []struct{ records, together int }{{100, 1}, {100, 100}, {10_000, 10_000}} {

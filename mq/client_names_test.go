@@ -47,7 +47,8 @@ func firstSend(ctx context.Context, client *Client, transactionalID, topic strin
 	return p.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: topic}) })
 }
 
-// A name that is too long for the broker, or for the protocol, is refused before the caller's deadline, and harms no other call.
+// A name that is too long for the broker, or for the protocol, is refused before the caller's deadline, and harms no
+// other call.
 func TestLongNamesAreRefused(t *testing.T) {
 	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, c *Cluster, client *Client) {
 		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
@@ -116,7 +117,8 @@ func TestLongNamesAreRefused(t *testing.T) {
 	})
 }
 
-// A coordinator takes no new group, queue or transactional id beyond its limit. Those that exist go on, and a deletion makes room.
+// A coordinator takes no new group, queue or transactional id beyond its limit. Those that exist go on, and a deletion
+// makes room.
 func TestCoordinatorsHaveLimits(t *testing.T) {
 	cfg := Config{GroupsMax: 1, TransactionalIDsMax: 1, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}
 	withClient(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {

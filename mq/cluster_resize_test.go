@@ -12,8 +12,8 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// pipelineLoad writes numbers to the topic in, and copies them to out in transactions. The function that it returns ends it, and checks that no call
-// failed and that out has each number once.
+// pipelineLoad writes numbers to the topic in, and copies them to out in transactions. The function that it returns
+// ends it, and checks that no call failed and that out has each number once.
 func pipelineLoad(ctx context.Context, t *testing.T, client *Client) (check func()) {
 	require.NoError(t, client.CreateTopics(ctx, TopicSpec{Name: "in", Partitions: 3, Replicas: 3}, TopicSpec{Name: "out", Partitions: 1, Replicas: 3}))
 	plain, err := client.NewProducer(ProducerConfig{})

@@ -10,9 +10,9 @@ import (
 	"golang.org/x/sync/errgroup"
 )
 
-// BenchmarkCoordinatorAfterKill commits 10 million offsets, 100 at a time, of 1,000 groups on three brokers on disk. An operation lasts from the
-// kill of a coordinator until groups of every partition of __consumer_offsets have told their last offsets. Of that, ms-load come after the
-// election. The broker stays dead, and registered, until they have.
+// BenchmarkCoordinatorAfterKill commits 10 million offsets, 100 at a time, of 1,000 groups on three brokers on disk. An
+// operation lasts from the kill of a coordinator until groups of every partition of __consumer_offsets have told their
+// last offsets. Of that, ms-load come after the election. The broker stays dead, and registered, until they have.
 //
 //	go test ./mq -run '^$' -bench CoordinatorAfterKill -benchtime 3x
 func BenchmarkCoordinatorAfterKill(b *testing.B) {

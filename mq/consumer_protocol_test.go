@@ -160,7 +160,8 @@ func (g *groupTrial) firstError(c *Consumer) error {
 	return nil
 }
 
-// The members commit only when they give partitions back, so a single refused commit would show as records that come twice.
+// The members commit only when they give partitions back, so a single refused commit would show as records that come
+// twice.
 func TestGroupMovesBetweenProtocols(t *testing.T) {
 	withGroupTrial(t, ClusterConfig{Brokers: 3}, func(t *testing.T, g *groupTrial) {
 		finish := g.feed()
@@ -249,7 +250,8 @@ func TestOnlyMovingPartitionsStop(t *testing.T) {
 	})
 }
 
-// A member that is cut off has dropped its partitions when another gets them, after its own session timeout or the group's. Time is the bubble's.
+// A member that is cut off has dropped its partitions when another gets them, after its own session timeout or the
+// group's. Time is the bubble's.
 func TestSessionUnderTheConsumerProtocol(t *testing.T) {
 	withGroupTrial(t, ClusterConfig{}, func(t *testing.T, g *groupTrial) {
 		network := g.cluster.Network().(*zk.MemoryNetwork)
@@ -305,7 +307,8 @@ func TestConsumerProtocolFollowsTopics(t *testing.T) {
 	})
 }
 
-// A transaction is aborted while some of its partitions are being given back. The next one, on the others, must not commit how far it had got there.
+// A transaction is aborted while some of its partitions are being given back. The next one, on the others, must not
+// commit how far it had got there.
 func TestAbortWhilePartitionsMove(t *testing.T) {
 	withGroupTrial(t, ClusterConfig{}, func(t *testing.T, g *groupTrial) {
 		finish := g.feed()

@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Each machine makes the same call with its own id. Here the three are in one process, in memory; real ones have a DataDir, and TLS in the place of Network.
+// Each machine makes the same call with its own id. Here the three are in one process, in memory; real ones have a
+// DataDir, and TLS in the place of Network.
 func ExampleStartNode() {
 	ctx, network := context.Background(), zk.NewMemoryNetwork()
 	started := make(chan *mq.Node)
@@ -39,7 +40,8 @@ func ExampleStartNode() {
 	// Output: [orders]
 }
 
-// A closed node, as in docs/security.md: an application has a Kafka password and its own znodes, and nothing of the brokers'.
+// A closed node, as in docs/security.md: an application has a Kafka password and its own znodes, and nothing of the
+// brokers'.
 func ExampleStartNode_closed() {
 	ctx, network := context.Background(), zk.NewMemoryNetwork()
 	dir, err := os.MkdirTemp("", "certificates")

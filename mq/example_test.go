@@ -111,7 +111,8 @@ func ExampleConsumer_Commit() {
 	// committed: <nil>
 }
 
-// A program that consumes, processes and produces. However often it is killed and started, whoever reads committed records sees one invoice for each order.
+// A program that consumes, processes and produces. However often it is killed and started, whoever reads committed
+// records sees one invoice for each order.
 func ExampleProducer_Process() {
 	ctx, cancel := context.WithCancel(context.Background())
 	defer cancel()

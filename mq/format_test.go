@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Data directories of format 1 open whole, whether the cluster was closed or killed: records with their keys, headers and times,
-// configurations, and what a group has committed. The first release wrote these.
+// Data directories of format 1 open whole, whether the cluster was closed or killed: records with their keys, headers
+// and times, configurations, and what a group has committed. The first release wrote these.
 func TestFormat1(t *testing.T) {
 	for _, end := range []string{"closed", "killed"} {
 		t.Run(end, func(t *testing.T) {

@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// NodeConfig configures one machine of a cluster. It needs ID, Hosts and DataDir, and beyond loopback TLS or AllowInsecure.
+// NodeConfig configures one machine of a cluster. It needs ID, Hosts and DataDir, and beyond loopback TLS or
+// AllowInsecure.
 type NodeConfig struct {
 	// ID is this node's place in Hosts, from 1, and the id of its server and of its broker.
 	ID int32
@@ -30,29 +31,31 @@ type NodeConfig struct {
 	Network Network
 	// ListenHost is the address to listen at, such as 0.0.0.0 in a container. Empty: this node's in Hosts.
 	ListenHost string
-	// TLS secures all three ports, and is what the node dials the others with. It must require and verify client certificates, and its
-	// certificate must name the node's host. TLSStores makes one of files.
+	// TLS secures all three ports, and is what the node dials the others with. It must require and verify client
+	// certificates, and its certificate must name the node's host. TLSStores makes one of files.
 	TLS *tls.Config
-	// AllowInsecure permits addresses that other machines reach without TLS. Whoever reaches them can read and change everything.
+	// AllowInsecure permits addresses that other machines reach without TLS. Whoever reaches them can read and change
+	// everything.
 	AllowInsecure bool
 
-	// Broker has the broker's other settings. The node sets its id, directory, network, ensemble and logger, and the addresses of its first listener,
-	// which gets TLS unless it has its own. ZookeeperSessionTimeout is 6 s if zero. A further listener whose Address is only a port, such as
-	// ":9094", is at the node's host; it has no TLS but its own.
+	// Broker has the broker's other settings. The node sets its id, directory, network, ensemble and logger, and the
+	// addresses of its first listener, which gets TLS unless it has its own. ZookeeperSessionTimeout is 6 s if zero. A
+	// further listener whose Address is only a port, such as ":9094", is at the node's host; it has no TLS but its own.
 	//
 	// ZookeeperSetACL closes the ensemble (docs/security.md). It needs a login in Zookeeper.SASL or Zookeeper.Auth, the
 	// same on all nodes, which the node's server learns by itself. Other clients can then neither read nor change the
 	// brokers' znodes, and a server that is not a member must prove the login to join.
 	Broker Config
-	// Server has the ZooKeeper server's other settings. The node sets its id, members, directory, network and logger; Clients are further addresses.
-	// TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300. SuperDigest, DisableDigest and DigestAlgorithm must not be set.
+	// Server has the ZooKeeper server's other settings. The node sets its id, members, directory, network and logger;
+	// Clients are further addresses. TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300.
+	// SuperDigest, DisableDigest and DigestAlgorithm must not be set.
 	Server zk.Config
 	// Logger receives what an operator should know. Nil: nothing is logged.
 	Logger *slog.Logger
 }
 
-// Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the node does.
-// All methods are safe for concurrent use.
+// Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the node
+// does. All methods are safe for concurrent use.
 type Node struct {
 	node   *broker.Node
 	broker Broker
@@ -64,10 +67,13 @@ type Node struct {
 // StartNode starts a node and returns when it serves clients. The call is the same in every case:
 //
 //   - A new cluster begins when all its hosts have started. Later starts wait for a majority.
-//   - A node with an empty directory, under an id that the cluster has, copies everything from the others. Its address may be a new one.
-//   - A node under a new id joins the running cluster. Topics that were on every node get more replicas, up to three; see Ready.
+//   - A node with an empty directory, under an id that the cluster has, copies everything from the others. Its address
+//     may be a new one.
+//   - A node under a new id joins the running cluster. Topics that were on every node get more replicas, up to three;
+//     see Ready.
 //
-// ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left running. docs/node.md has more.
+// ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
+// running. docs/node.md has more.
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	n, err := broker.StartNode(ctx, broker.NodeConfig{
 		ID: cfg.ID, Hosts: cfg.Hosts, DataDir: cfg.DataDir, FS: cfg.FS, Network: cfg.Network, ListenHost: cfg.ListenHost,
@@ -88,23 +94,26 @@ func (n *Node) Broker() *Broker { return &n.broker }
 // Server returns the node's ZooKeeper server.
 func (n *Node) Server() *zk.Server { return n.node.Server }
 
-// Connect returns a client of the whole cluster, with the broker's own certificate and login. Shutdown and Close close it if it is still open.
+// Connect returns a client of the whole cluster, with the broker's own certificate and login. Shutdown and Close close
+// it if it is still open.
 func (n *Node) Connect(ctx context.Context) (*Client, error) {
 	network, secure, login := n.node.Access()
 	return connectWithin(ctx, n.ctx, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
 }
 
-// ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the brokers' login. Close that client before the node.
+// ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the
+// brokers' login. Close that client before the node.
 func (n *Node) ZookeeperConfig() zk.ClientConfig { return n.node.Zookeeper() }
 
-// Health is nil while server and broker serve in full. Else it is what Err says, or an ErrNotServing with the reason. It does not wait.
+// Health is nil while server and broker serve in full. Else it is what Err says, or an ErrNotServing with the reason.
+// It does not wait.
 func (n *Node) Health() error { return n.node.Health() }
 
 // HealthDetails are those of the node's broker.
 func (n *Node) HealthDetails() []string { return n.broker.HealthDetails() }
 
-// Ready waits until the broker is Ready and the cluster has finished growing: all Hosts have joined, and have their votes and replicas. When three
-// nodes are ready, any one of them may fail. Errors are as those of Broker.Ready.
+// Ready waits until the broker is Ready and the cluster has finished growing: all Hosts have joined, and have their
+// votes and replicas. When three nodes are ready, any one of them may fail. Errors are as those of Broker.Ready.
 func (n *Node) Ready(ctx context.Context) error { return n.node.Ready(ctx) }
 
 // Done is closed when the node has ended, whatever the reason; see Err.
@@ -113,7 +122,8 @@ func (n *Node) Done() <-chan struct{} { return n.node.Done() }
 // Err is nil while the node runs, ErrClosed after Shutdown or Close, and else what ended its server or its broker.
 func (n *Node) Err() error { return n.node.Err() }
 
-// Shutdown hands the broker's leadership over and ends the node gracefully. It stays a member. If ctx ends first, Shutdown continues as Close.
+// Shutdown hands the broker's leadership over and ends the node gracefully. It stays a member. If ctx ends first,
+// Shutdown continues as Close.
 func (n *Node) Shutdown(ctx context.Context) error {
 	defer n.cancel()
 	return n.node.Shutdown(ctx)

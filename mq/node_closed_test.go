@@ -57,7 +57,8 @@ func (l *nodeLoad) administer(name string) {
 	require.NoError(m, l.CreateTopic(m.ctx, TopicSpec{Name: name, Partitions: 2}))
 }
 
-// requireClosed tries every znode but ZooKeeper's and those with "shop" in their paths, and the names that brokers may need.
+// requireClosed tries every znode but ZooKeeper's and those with "shop" in their paths, and the names that brokers may
+// need.
 func (m *machines) requireClosed(app *zk.Client) {
 	brokers, seen := m.session("a", m.cfg.TLS, brokersLogin.SASL), 0
 	refused := func(path string) {

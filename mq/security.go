@@ -11,30 +11,35 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
 )
 
-// TLSStores names the files with a party's certificate and with the authorities that it trusts, as Kafka's keys ssl.* do. A store is PEM, JKS or
-// PKCS12; its content says which.
+// TLSStores names the files with a party's certificate and with the authorities that it trusts, as Kafka's keys ssl.*
+// do. A store is PEM, JKS or PKCS12; its content says which.
 type TLSStores struct {
-	// KeyStore (ssl.keystore.location) holds a private key and its certificate chain. Empty: no certificate, which only a client can do without.
+	// KeyStore (ssl.keystore.location) holds a private key and its certificate chain. Empty: no certificate, which only
+	// a client can do without.
 	KeyStore string
 	// KeyFile holds the private key as PEM, if KeyStore is PEM and has only certificates.
 	KeyFile string
-	// KeyStorePassword (ssl.keystore.password) opens the store, KeyPassword (ssl.key.password) the key in it. An empty KeyPassword is the store's.
+	// KeyStorePassword (ssl.keystore.password) opens the store, KeyPassword (ssl.key.password) the key in it. An empty
+	// KeyPassword is the store's.
 	KeyStorePassword, KeyPassword string
 	// TrustStore (ssl.truststore.location) holds the authorities. Empty: a client trusts those of the operating system.
 	TrustStore string
 	// TrustStorePassword (ssl.truststore.password).
 	TrustStorePassword string
-	// KeyStorePEM (ssl.keystore.key and ssl.keystore.certificate.chain, one after the other) and TrustStorePEM (ssl.truststore.certificates) are text in
-	// the place of files. Line ends may be missing, as in a properties file.
+	// KeyStorePEM (ssl.keystore.key and ssl.keystore.certificate.chain, one after the other) and TrustStorePEM
+	// (ssl.truststore.certificates) are text in the place of files. Line ends may be missing, as in a properties file.
 	KeyStorePEM, TrustStorePEM string
-	// ClientAuth (ssl.client.auth) is what a broker asks of clients: tls.RequireAndVerifyClientCert (required) or tls.VerifyClientCertIfGiven
-	// (requested). Both need a trust store. 0: no certificate.
+	// ClientAuth (ssl.client.auth) is what a broker asks of clients: tls.RequireAndVerifyClientCert (required) or
+	// tls.VerifyClientCertIfGiven (requested). Both need a trust store. 0: no certificate.
 	ClientAuth tls.ClientAuthType
-	// SkipHostnameVerification (an empty ssl.endpoint.identification.algorithm) accepts a broker's trusted certificate whatever host it names.
+	// SkipHostnameVerification (an empty ssl.endpoint.identification.algorithm) accepts a broker's trusted certificate
+	// whatever host it names.
 	SkipHostnameVerification bool
-	// Protocols (ssl.enabled.protocols) and CipherSuites (ssl.cipher.suites) are lists with commas, by Java's names. Empty: TLSv1.2 and TLSv1.3, with Go's suites.
+	// Protocols (ssl.enabled.protocols) and CipherSuites (ssl.cipher.suites) are lists with commas, by Java's names.
+	// Empty: TLSv1.2 and TLSv1.3, with Go's suites.
 	Protocols, CipherSuites string
-	// Logger is told when the files were read again, or could not be. Nil: the log of a broker, server or client that uses them.
+	// Logger is told when the files were read again, or could not be. Nil: the log of a broker, server or client that
+	// uses them.
 	Logger *slog.Logger
 }
 
@@ -53,31 +58,36 @@ func (s TLSStores) Load() (*tls.Config, error) {
 	return c, nil
 }
 
-// SASLLogin is how a client, or a broker at other brokers, logs in. It logs in again on the same connection before its session ends (KIP-368).
+// SASLLogin is how a client, or a broker at other brokers, logs in. It logs in again on the same connection before its
+// session ends (KIP-368).
 type SASLLogin struct {
-	// Mechanism (sasl.mechanism) is PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or the name of Custom. Empty: OAUTHBEARER with Token or TokenURL,
-	// else SCRAM-SHA-512.
+	// Mechanism (sasl.mechanism) is PLAIN, SCRAM-SHA-256, SCRAM-SHA-512, OAUTHBEARER, or the name of Custom. Empty:
+	// OAUTHBEARER with Token or TokenURL, else SCRAM-SHA-512.
 	Mechanism string
-	// User and Password are for PLAIN and SCRAM; with TokenURL they are the client's id and secret. OAUTHBEARER with nothing but User sends an unsigned
-	// token, as Kafka's default login does.
+	// User and Password are for PLAIN and SCRAM; with TokenURL they are the client's id and secret. OAUTHBEARER with
+	// nothing but User sends an unsigned token, as Kafka's default login does.
 	User, Password string
 	// Token returns a bearer token. It is called for each login, concurrently.
 	Token func(ctx context.Context) (string, error)
-	// TokenURL (sasl.oauthbearer.token.endpoint.url) issues tokens for client credentials (RFC 6749 4.4), of Scope if that is set. A file: URL holds the token itself.
+	// TokenURL (sasl.oauthbearer.token.endpoint.url) issues tokens for client credentials (RFC 6749 4.4), of Scope if
+	// that is set. A file: URL holds the token itself.
 	TokenURL, Scope string
-	// TokenTLS (the options ssl.* of sasl.jaas.config) is for an https TokenURL with a private authority, or one that asks
-	// for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	// TokenTLS (the options ssl.* of sasl.jaas.config) is for an https TokenURL with a private authority, or one that
+	// asks for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
 	TokenTLS *tls.Config
 	// Extensions are sent with the token (KIP-342).
 	Extensions map[string]string
-	// Custom logs in by a mechanism of the program's own: exchange sends a message and returns the broker's answer. It is called concurrently.
+	// Custom logs in by a mechanism of the program's own: exchange sends a message and returns the broker's answer. It
+	// is called concurrently.
 	Custom func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
 }
 
-// SASLConfig is how the clients of a listener log in. The zero value takes the users that the cluster keeps (Client.SetSCRAMPassword), by SCRAM.
-// The functions are called concurrently, and must return when their context ends. Their errors go to the log, not to the client.
+// SASLConfig is how the clients of a listener log in. The zero value takes the users that the cluster keeps
+// (Client.SetSCRAMPassword), by SCRAM. The functions are called concurrently, and must return when their context ends.
+// Their errors go to the log, not to the client.
 type SASLConfig struct {
-	// Mechanisms (sasl.enabled.mechanisms) are those that clients may use. Empty: SCRAM-SHA-256, SCRAM-SHA-512, and each one that a field below sets up.
+	// Mechanisms (sasl.enabled.mechanisms) are those that clients may use. Empty: SCRAM-SHA-256, SCRAM-SHA-512, and
+	// each one that a field below sets up.
 	Mechanisms []string
 	// PlainUsers (user_NAME in sasl.jaas.config) are the passwords for PLAIN, by user.
 	PlainUsers map[string]string
@@ -87,47 +97,53 @@ type SASLConfig struct {
 	SCRAMUsers map[string]string
 	// OAuth sets up OAUTHBEARER.
 	OAuth *OAuthConfig
-	// Custom are mechanisms of the program's own, by name; they go before the built-in ones. The function is called for each login, and its result
-	// for each message of the client, until that returns a user or an error.
+	// Custom are mechanisms of the program's own, by name; they go before the built-in ones. The function is called for
+	// each login, and its result for each message of the client, until that returns a user or an error.
 	Custom map[string]func() SASLStep
-	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a token's ends with the token, if that is sooner. A connection that goes on without
-	// logging in again is closed. 0: as long as the connection, or the token.
+	// SessionMax (connections.max.reauth.ms) is how long a login lasts; a token's ends with the token, if that is
+	// sooner. A connection that goes on without logging in again is closed. 0: as long as the connection, or the token.
 	SessionMax time.Duration
 }
 
-// SASLStep answers one message of a client that logs in. With the last answer it returns the user. The message is valid during the call only.
+// SASLStep answers one message of a client that logs in. With the last answer it returns the user. The message is valid
+// during the call only.
 type SASLStep = func(ctx context.Context, message []byte) (answer []byte, user string, err error)
 
 // OAuthConfig says which bearer tokens a broker accepts. One of JWKSURL, CheckToken and Unsigned must be set.
 type OAuthConfig struct {
 	// JWKSURL (sasl.oauthbearer.jwks.endpoint.url; https:, http: or file:) has the public keys that sign tokens.
 	JWKSURL string
-	// JWKSTLS (the options ssl.* of sasl.jaas.config) is for an https JWKSURL with a private authority, or one that asks
-	// for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
+	// JWKSTLS (the options ssl.* of sasl.jaas.config) is for an https JWKSURL with a private authority, or one that
+	// asks for a certificate; TLSStores makes one of files. Nil: the authorities of the operating system.
 	JWKSTLS *tls.Config
-	// JWKSRefresh (sasl.oauthbearer.jwks.endpoint.refresh.ms) is how long keys are used before they are read again. 0: an hour.
+	// JWKSRefresh (sasl.oauthbearer.jwks.endpoint.refresh.ms) is how long keys are used before they are read again. 0:
+	// an hour.
 	JWKSRefresh time.Duration
 	// Issuer (sasl.oauthbearer.expected.issuer) must be the token's. Empty: any.
 	Issuer string
-	// Audiences (sasl.oauthbearer.expected.audience): a token must be for one of them. Empty: a signed token must name none, as in Kafka.
+	// Audiences (sasl.oauthbearer.expected.audience): a token must be for one of them. Empty: a signed token must name
+	// none, as in Kafka.
 	Audiences []string
 	// SubjectClaim (sasl.oauthbearer.sub.claim.name) names the user. Empty: sub.
 	SubjectClaim string
-	// ClockSkew (sasl.oauthbearer.clock.skew.seconds) is how far the issuer's clock may be off. 0: 30 s; negative: not at all.
+	// ClockSkew (sasl.oauthbearer.clock.skew.seconds) is how far the issuer's clock may be off. 0: 30 s; negative: not
+	// at all.
 	ClockSkew time.Duration
 	// CheckToken decides in the place of all the above. A zero expiry means never.
 	CheckToken func(ctx context.Context, token string, extensions map[string]string) (user string, expiry time.Time, err error)
-	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is for tests; beyond
-	// loopback the broker warns of it at its start.
+	// Unsigned accepts tokens without a signature, as Kafka's default validator does: any client can be any user. It is
+	// for tests; beyond loopback the broker warns of it at its start.
 	Unsigned bool
 }
 
-// AuthorizerConfig (authorizer.class.name) has a broker check every request against the cluster's ACLs. A principal is "User:" and the name of a SASL login, or
-// else of a client certificate, or else ANONYMOUS.
+// AuthorizerConfig (authorizer.class.name) has a broker check every request against the cluster's ACLs. A principal is
+// "User:" and the name of a SASL login, or else of a client certificate, or else ANONYMOUS.
 type AuthorizerConfig struct {
-	// SuperUsers (super.users) are principals that may do everything. The brokers' own belong here, unless an ACL allows them ACLClusterAction.
+	// SuperUsers (super.users) are principals that may do everything. The brokers' own belong here, unless an ACL
+	// allows them ACLClusterAction.
 	SuperUsers []string
-	// AllowEveryoneIfNoACLFound (allow.everyone.if.no.acl.found) opens the resources that no ACL is about. False: they are for super users only.
+	// AllowEveryoneIfNoACLFound (allow.everyone.if.no.acl.found) opens the resources that no ACL is about. False: they
+	// are for super users only.
 	AllowEveryoneIfNoACLFound bool
 }
 

@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Mutual TLS between three machines: each runs machine with its own id and host. Only holders of a certificate of ca.pem get in, brokers and clients alike.
+// Mutual TLS between three machines: each runs machine with its own id and host. Only holders of a certificate of
+// ca.pem get in, brokers and clients alike.
 func Example_mutualTLS() {
 	ctx := context.Background()
 	dir := certificates("127.0.0.1") // ca.pem, and HOST.pem with a key and a certificate

@@ -9,7 +9,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// BenchmarkReplicatedRecord counts what the client and three brokers in memory allocate for one record that is waited for.
+// BenchmarkReplicatedRecord counts what the client and three brokers in memory allocate for one record that is waited
+// for.
 func BenchmarkReplicatedRecord(b *testing.B) {
 	for _, tcp := range []bool{false, true} {
 		for _, size := range []int{100, 500_000} {

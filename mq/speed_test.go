@@ -12,7 +12,8 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// TestBacklogBesideSilence reads a backlog from a broker whose other partition is empty: no fetch waits for that one meanwhile.
+// TestBacklogBesideSilence reads a backlog from a broker whose other partition is empty: no fetch waits for that one
+// meanwhile.
 func TestBacklogBesideSilence(t *testing.T) {
 	withClient(t, ClusterConfig{Brokers: 1, Servers: 1}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
 		const n = 50

@@ -169,7 +169,8 @@ func TestTransactionEndsWithItsFunction(t *testing.T) {
 	})
 }
 
-// A partition may be on a broker's list when its first record comes while others are being announced. It waits for its own announcement.
+// A partition may be on a broker's list when its first record comes while others are being announced. It waits for its
+// own announcement.
 func TestTransactionPartitionsJoinBeforeTheirRecords(t *testing.T) {
 	f := newFakeCluster(t, 1)
 	f.transactions(false)
@@ -240,7 +241,8 @@ func TestCloseWithinATransaction(t *testing.T) {
 	})
 }
 
-// After a commit whose outcome the caller was not told, the consumer goes on where the group is: nothing is left out and nothing comes twice.
+// After a commit whose outcome the caller was not told, the consumer goes on where the group is: nothing is left out
+// and nothing comes twice.
 func TestProcessAfterAnUnknownOutcome(t *testing.T) {
 	for name, act := range map[string]fakeAction{"committed": {lose: true}, "aborted": {drop: true}} {
 		t.Run(name, func(t *testing.T) {
@@ -293,8 +295,9 @@ func TestProcessAfterAnUnknownOutcome(t *testing.T) {
 	}
 }
 
-// A member gives its partitions up while its offsets are on their way, joins again and reads where the group is. A coordinator that never dropped it
-// takes the offsets after that. The member consumes those records again, so their transaction must not commit.
+// A member gives its partitions up while its offsets are on their way, joins again and reads where the group is. A
+// coordinator that never dropped it takes the offsets after that. The member consumes those records again, so their
+// transaction must not commit.
 func TestPartitionsLostDuringTheCommit(t *testing.T) {
 	bothProtocols(t, func(t *testing.T, f *fakeCluster) {
 		f.topic("in", 1)

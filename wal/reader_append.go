@@ -12,7 +12,8 @@ const (
 	longBytes = 16 << 10
 	// pieceBytes are read at a time, so that the processor's cache still has them for the checksum.
 	pieceBytes = 256 << 10
-	// AppendHead appends headBytes of a payload that has extentMin at least. Shorter ones are copied faster than they are sent one by one.
+	// AppendHead appends headBytes of a payload that has extentMin at least. Shorter ones are copied faster than they
+	// are sent one by one.
 	headBytes = 512
 	extentMin = 128 << 10
 )

@@ -49,7 +49,8 @@ func TestAppendNextIsNext(t *testing.T) {
 	}
 }
 
-// TestAppendNextChecks damages a long record in its header, in the part that is buffered, and in each piece that is read directly.
+// TestAppendNextChecks damages a long record in its header, in the part that is buffered, and in each piece that is
+// read directly.
 func TestAppendNextChecks(t *testing.T) {
 	fs := vfs.NewMem()
 	l := openT(t, fs, Config{})

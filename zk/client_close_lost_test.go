@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The server closes the session, and its answer is lost. The client then finds the session gone, which is what it has asked for.
+// The server closes the session, and its answer is lost. The client then finds the session gone, which is what it has
+// asked for.
 func TestLostAnswerToCloseIsNoExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		network := zk.NewMemoryNetwork()

@@ -12,8 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// shop gives the console something to show. Orders come in waves. Billing keeps up with them, shipping falls behind and catches up, the audit has
-// stopped, and a queue sends receipts, some of which fail.
+// shop gives the console something to show. Orders come in waves. Billing keeps up with them, shipping falls behind and
+// catches up, the audit has stopped, and a queue sends receipts, some of which fail.
 type shop struct {
 	client   *mq.Client
 	producer *mq.Producer

@@ -117,13 +117,13 @@ func TestCommentsWrap(t *testing.T) {
 
 func TestCommentsWrapFindsPlantedFaults(t *testing.T) {
 	fits := "// " + strings.Repeat("é", commentColumnsMax-3)
-	text := strings.Join([]string{"package p", fits, fits + "x", "\t" + fits, "var v int " + fits}, "\n")
+	text := strings.Join([]string{"package p", fits, fits + "x", "\t" + fits, "var v int " + fits, "//\t" + fits}, "\n")
 	require.Equal(t, []string{"p.go:3: a comment is wider than 120 columns", "p.go:4: a comment is wider than 120 columns"},
 		wideComments(parse(t, token.NewFileSet(), "p.go", text)))
 }
 
-// wideComments returns the comment lines that are too wide, counting a tab as four columns. It leaves out comments that
-// follow code on their line and the expected output of examples, since neither can be wrapped.
+// wideComments returns the comment lines that are too wide, counting a tab as four columns. It leaves out what cannot
+// be wrapped: preformatted lines, comments that follow code on their line, and the expected output of examples.
 func wideComments(s *source) (faults []string) {
 	lines := strings.Split(s.text, "\n")
 	for _, group := range s.ast.Comments {
@@ -133,7 +133,7 @@ func wideComments(s *source) (faults []string) {
 			}
 			line := lines[s.fset.Position(c.Pos()).Line-1]
 			width := utf8.RuneCountInString(line) + 3*strings.Count(line, "\t")
-			if width > commentColumnsMax && strings.TrimLeft(line, "\t") == c.Text {
+			if width > commentColumnsMax && strings.TrimLeft(line, "\t") == c.Text && !strings.HasPrefix(c.Text, "//\t") {
 				faults = append(faults, fmt.Sprintf("%s: a comment is wider than %d columns", s.at(c), commentColumnsMax))
 			}
 		}

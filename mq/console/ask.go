@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// ask asks one broker once. The client's own methods wait until every broker has answered, and a console is needed most when one does not.
+// ask asks one broker once. The client's own methods wait until every broker has answered, and a console is needed most
+// when one does not.
 func ask[R kmsg.Response](ctx context.Context, client *mq.Client, broker int32, req kmsg.Request) (R, error) {
 	resp, err := client.RoundTrip(ctx, broker, req)
 	typed, _ := resp.(R)
@@ -37,8 +38,8 @@ func sideBySide[T any](ctx context.Context, items []T, do func(ctx context.Conte
 	_ = running.Wait()
 }
 
-// listOffsets asks a leader for the offsets at a time, mq.OffsetEarliest or mq.OffsetLatest. The partitions of one topic follow one another.
-// Those that the leader refuses are left out.
+// listOffsets asks a leader for the offsets at a time, mq.OffsetEarliest or mq.OffsetLatest. The partitions of one
+// topic follow one another. Those that the leader refuses are left out.
 func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*partition, at int64) (iter.Seq2[*partition, exact], error) {
 	req := &kmsg.ListOffsetsRequest{Version: 2, ReplicaID: -1}
 	asked := make(map[mq.TopicPartition]*partition, len(parts))
@@ -66,7 +67,8 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 	}, nil
 }
 
-// measure sets End and Start of the partitions whose leaders answer. Start is the first offset from a time on, or mq.OffsetEarliest.
+// measure sets End and Start of the partitions whose leaders answer. Start is the first offset from a time on, or
+// mq.OffsetEarliest.
 func measure(ctx context.Context, client *mq.Client, parts []*partition, since int64) {
 	var leaders []int32
 	led := map[int32][]*partition{}

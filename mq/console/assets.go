@@ -19,7 +19,8 @@ var contentTypes = map[string]string{
 	".html": "text/html; charset=utf-8", ".css": "text/css; charset=utf-8", ".js": "text/javascript; charset=utf-8", ".svg": "image/svg+xml",
 }
 
-// servePage first adds the slash that the page's relative links need, if http.StripPrefix has hidden that it is missing.
+// servePage first adds the slash that the page's relative links need, if http.StripPrefix has hidden that it is
+// missing.
 func servePage(w http.ResponseWriter, r *http.Request) error {
 	if asked, _, _ := strings.Cut(r.RequestURI, "?"); strings.HasPrefix(asked, "/") && !strings.HasSuffix(asked, "/") {
 		w.Header().Set("Location", "./"+path.Base(asked)+"/")

@@ -18,19 +18,23 @@ import (
 type Config struct {
 	// Cluster is a cluster in this process. The console shows its ensemble too, if that is in this process.
 	Cluster *mq.Cluster
-	// Kafka is how the console connects to brokers, ours or Apache's. No Seeds: by Cluster.Connect, with the brokers' own login.
+	// Kafka is how the console connects to brokers, ours or Apache's. No Seeds: by Cluster.Connect, with the brokers'
+	// own login.
 	Kafka mq.ClientConfig
-	// Zookeeper is how the console connects to the ensemble. No Servers: to that of Cluster, with SASL and Auth from here.
+	// Zookeeper is how the console connects to the ensemble. No Servers: to that of Cluster, with SASL and Auth from
+	// here.
 	Zookeeper zk.ClientConfig
 	// AllowWrites lets viewers produce records and redrive dead letters.
 	AllowWrites bool
-	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two need a network in memory or,
-	// for brokers, that of NewFaultNetwork.
+	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two
+	// need a network in memory or, for brokers, that of NewFaultNetwork.
 	AllowFaults bool
-	// Hosts are names or IP addresses, without ports, under which the console answers any machine or proxy that reaches it. Put a login in front of
-	// it then. Nil: it answers only requests from loopback for localhost or a loopback address.
+	// Hosts are names or IP addresses, without ports, under which the console answers any machine or proxy that reaches
+	// it. Put a login in front of it then. Nil: it answers only requests from loopback for localhost or a loopback
+	// address.
 	Hosts []string
-	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0: 64.
+	// RequestsMax bounds the requests that are served at once. An open page takes one, and its live tail another. 0:
+	// 64.
 	RequestsMax int
 }
 
@@ -98,8 +102,9 @@ func New(cfg Config) (*Handler, error) {
 	return h, nil
 }
 
-// Close ends the viewers' streams and the console's connections, and heals what viewers have cut off or slowed down. Call it before
-// http.Server.Shutdown, which would wait for the streams, and before closing the cluster. It is idempotent.
+// Close ends the viewers' streams and the console's connections, and heals what viewers have cut off or slowed down.
+// Call it before http.Server.Shutdown, which would wait for the streams, and before closing the cluster. It is
+// idempotent.
 func (h *Handler) Close() error {
 	h.mu.Lock()
 	h.cancel()

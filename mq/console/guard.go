@@ -20,8 +20,8 @@ func protect(h http.Header) {
 	h.Set("Cache-Control", "no-store")
 }
 
-// admit refuses requests from elsewhere. The Host header counts too, since any site can point its own name at 127.0.0.1; and a proxy on this machine
-// speaks for others.
+// admit refuses requests from elsewhere. The Host header counts too, since any site can point its own name at
+// 127.0.0.1; and a proxy on this machine speaks for others.
 func admit(r *http.Request, hosts []string) error {
 	host := hostOf(r.Host)
 	if slices.ContainsFunc(hosts, func(h string) bool { return strings.EqualFold(h, host) }) {
@@ -54,7 +54,8 @@ func isLoopback(host string) bool {
 	return err == nil && addr.IsLoopback()
 }
 
-// needOwnPage refuses what another site makes a browser ask. That includes reads: they cost work, and their duration tells what a search has found.
+// needOwnPage refuses what another site makes a browser ask. That includes reads: they cost work, and their duration
+// tells what a search has found.
 func needOwnPage(r *http.Request) error {
 	asChange := *r
 	asChange.Method = http.MethodPost // Check lets every GET pass

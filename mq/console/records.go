@@ -12,7 +12,8 @@ import (
 const (
 	// pageRecords is the most records in a page of a search, and in an event of a tail.
 	pageRecords = 100
-	// previewBytes is how much a list has of a record's key, of its value and of its headers; wholeBytes is the same for a record by itself.
+	// previewBytes is how much a list has of a record's key, of its value and of its headers; wholeBytes is the same
+	// for a record by itself.
 	previewBytes = 2 << 10
 	wholeBytes   = 1 << 20
 	// readMax bounds the reading for one page or event.
@@ -58,7 +59,8 @@ func merge(a, b []*record) []*record {
 	return append(append(out, a...), b...)
 }
 
-// scan finds the partitions of a query, waits for its turn, and has them read within a budget of bytes and within readMax.
+// scan finds the partitions of a query, waits for its turn, and has them read within a budget of bytes and within
+// readMax.
 func (v *visit) scan(ctx context.Context, q *query, budget int, read func(context.Context, *scanner, *topic)) error {
 	client, err := v.kafka.get(ctx)
 	if err != nil {

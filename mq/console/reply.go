@@ -69,7 +69,8 @@ func readBody(w http.ResponseWriter, r *http.Request, into any) error {
 	return nil
 }
 
-// write sends bytes at once, and says whether the browser is still there. Its deadline replaces the server's, which would end a stream.
+// write sends bytes at once, and says whether the browser is still there. Its deadline replaces the server's, which
+// would end a stream.
 func write(w http.ResponseWriter, contentType string, b []byte) bool {
 	w.Header().Set("Content-Type", contentType)
 	control := http.NewResponseController(w)
@@ -81,7 +82,8 @@ func write(w http.ResponseWriter, contentType string, b []byte) bool {
 
 func reply(w http.ResponseWriter, answer any) { write(w, "application/json", encode(answer)) }
 
-// push sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event arrives, and the page asks again.
+// push sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event arrives,
+// and the page asks again.
 func push(w http.ResponseWriter, event any) bool {
 	w.Header().Set("X-Accel-Buffering", "no")
 	return write(w, "text/event-stream", fmt.Appendf(nil, "data: %s\n\n", encode(event)))

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// sample is the cluster at one moment. It does not change once it is published. What a broker fails to tell is taken from the sample before.
+// sample is the cluster at one moment. It does not change once it is published. What a broker fails to tell is taken
+// from the sample before.
 type sample struct {
 	at     time.Time
 	status status
@@ -90,7 +91,8 @@ func (p *partition) measured() bool { return p.answers == 2 }
 
 func (p *partition) underReplicated() bool { return len(p.ISR) < len(p.Replicas) }
 
-// trend is the values of the last samples, for a chart. It is one value while all are the same, so that quiet rows are small and not sent again.
+// trend is the values of the last samples, for a chart. It is one value while all are the same, so that quiet rows are
+// small and not sent again.
 type trend []float64
 
 const trendLength = 40

@@ -29,7 +29,8 @@ type found struct {
 	transaction string
 }
 
-// scanner reads ranges of partitions within a budget. Unlike a Consumer it reads nothing ahead, waits for nothing, and shows aborted records as such.
+// scanner reads ranges of partitions within a budget. Unlike a Consumer it reads nothing ahead, waits for nothing, and
+// shows aborted records as such.
 type scanner struct {
 	client     *mq.Client
 	fetchBytes int32
@@ -39,7 +40,8 @@ type scanner struct {
 
 func (s *scanner) spent(ctx context.Context) bool { return s.budget <= 0 || ctx.Err() != nil }
 
-// read calls take for the records from an offset to p.End, until take refuses one or the scanner is spent. It returns the offset to go on from.
+// read calls take for the records from an offset to p.End, until take refuses one or the scanner is spent. It returns
+// the offset to go on from.
 func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(*found) bool) (int64, error) {
 	for more := true; more && from < int64(p.End) && !s.spent(ctx); {
 		got, err := s.fetch(ctx, p, from, true)

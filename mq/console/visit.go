@@ -23,8 +23,8 @@ const (
 // visit is all that the console has while somebody looks: clients, and two feeds that all viewers share.
 type visit struct {
 	*Handler
-	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes, and another for the offsets
-	// of share groups, which a broker holds back while their store is offline.
+	// A broker answers a connection's requests in order. So samples have a client apart from viewers' reads and writes,
+	// and another for the offsets of share groups, which a broker holds back while their store is offline.
 	kafka, sampler, shares *onDemand[*mq.Client]
 
 	zookeeper *onDemand[*zk.Client]

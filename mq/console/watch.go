@@ -10,7 +10,8 @@ import (
 	"time"
 )
 
-// rows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and null for those that are gone.
+// rows are what a page shows, by keys such as "status" and "topic/orders". An event has the rows that changed, and null
+// for those that are gone.
 type rows map[string]json.RawMessage
 
 // note adds the difference between two states.

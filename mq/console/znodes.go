@@ -85,7 +85,8 @@ func statFields(s zk.Stat) [][2]string {
 var secretSigns = regexp.MustCompile(`/config/users/|passw|passphrase|\bpass\b|pwd|secret|token|credential|jaas|scram-|stored_key|` +
 	`(private|api|access|keystore).?key|://[^\s/@]*:[^\s@]+@|:\S+@tcp\(`)
 
-// isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of UTF-16.
+// isSecret errs on the side of hiding. It looks a little further than the page shows, and passes over the zeros of
+// UTF-16.
 func isSecret(path string, data []byte) bool {
 	text := bytes.ReplaceAll(firstOf(data, 2*znodeBytesMax), []byte{0}, nil)
 	return len(data) > 0 && (secretSigns.MatchString(strings.ToLower(path)) || secretSigns.Match(bytes.ToLower(text)))

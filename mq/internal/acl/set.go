@@ -14,7 +14,8 @@ type Client struct {
 	Host      string // see CanonicalHost
 }
 
-// CanonicalHost returns an IP address in the one form that Go writes; Java writes IPv6 in another. Other hosts stay as they are.
+// CanonicalHost returns an IP address in the one form that Go writes; Java writes IPv6 in another. Other hosts stay as
+// they are.
 func CanonicalHost(host string) string {
 	if ip, err := netip.ParseAddr(host); err == nil {
 		return ip.Unmap().WithZone("").String()

@@ -4,8 +4,8 @@
 //
 //	FIRSTOFFSET.TOPICID.PARTITION.UNIXMILLIS.log
 //
-// It holds record batches one after the other, as a segment of Apache Kafka does, so that dump-log reads it. The name is
-// all that the package knows about a file, so a file's age survives a restart. Other files are left alone.
+// It holds record batches one after the other, as a segment of Apache Kafka does, so that dump-log reads it. The name
+// is all that the package knows about a file, so a file's age survives a restart. Other files are left alone.
 package aside
 
 import (

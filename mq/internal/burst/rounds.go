@@ -13,7 +13,8 @@ const (
 	// A round begins when no caller has come for gatherStep, and after gatherSteps of them at the latest.
 	gatherStep  = time.Millisecond
 	gatherSteps = 20
-	// A round that takes longer than slowEach for each of its callers has mostly written other files. There is no other for as long as it took.
+	// A round that takes longer than slowEach for each of its callers has mostly written other files. There is no other
+	// for as long as it took.
 	slowEach = 5 * time.Millisecond
 )
 
@@ -76,8 +77,8 @@ func (r *rounds) join() bool {
 	return next.synced
 }
 
-// lead carries a round out. A failure names no file and is told once only, so that later rounds would prove nothing: from then on every caller
-// syncs its own file, and learns of that file's failure.
+// lead carries a round out. A failure names no file and is told once only, so that later rounds would prove nothing:
+// from then on every caller syncs its own file, and learns of that file's failure.
 func (r *rounds) lead(next *round) {
 	defer close(next.done)
 	r.turn <- struct{}{}

@@ -8,7 +8,8 @@ import (
 	"syscall"
 )
 
-// What statfs calls the file systems on which syncfs is known to do what an fsync of every file does. FUSE, for one, may ignore it.
+// What statfs calls the file systems on which syncfs is known to do what an fsync of every file does. FUSE, for one,
+// may ignore it.
 const (
 	magicExt4 = 0xEF53
 	magicXFS  = 0x58465342

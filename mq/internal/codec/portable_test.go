@@ -178,7 +178,8 @@ func TestOwnOutputIsPortable(t *testing.T) {
 	}
 }
 
-// What is accepted is also read once it is stored, and a snappy block is accepted exactly if a decoder without S2 reads it.
+// What is accepted is also read once it is stored, and a snappy block is accepted exactly if a decoder without S2 reads
+// it.
 func FuzzPortable(f *testing.F) {
 	for _, form := range forms(f, text(300)) {
 		f.Add(form.section[:min(len(form.section), 1000)], byte(form.codec))

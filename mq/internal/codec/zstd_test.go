@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 )
 
-// TestZstdStreamed decompresses frames that do not say their size, as librdkafka writes them, also where the result is many times
-// larger than the first guess.
+// TestZstdStreamed decompresses frames that do not say their size, as librdkafka writes them, also where the result is
+// many times larger than the first guess.
 func TestZstdStreamed(t *testing.T) {
 	for _, lines := range []int{1, 400, 4_000, 100_000} {
 		var text, frame bytes.Buffer

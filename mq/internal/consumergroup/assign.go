@@ -38,8 +38,8 @@ func (g *Group) assignor() string {
 	return best
 }
 
-// assign computes the targets of the group's epoch. For N members that takes about N microseconds, and is done every N milliseconds at most: of a
-// thousand members that join at once, most find the target computed for all of them.
+// assign computes the targets of the group's epoch. For N members that takes about N microseconds, and is done every N
+// milliseconds at most: of a thousand members that join at once, most find the target computed for all of them.
 func (g *Group) assign() {
 	if g.target >= g.epoch || g.topics == nil {
 		return
@@ -61,8 +61,9 @@ func (g *Group) assign() {
 	g.changed(keyTargetEpoch, "")
 }
 
-// tornTarget says that the targets in the log are not those of the group's epoch, though it says so: a write failed, a later one did not, and the
-// coordinator ended before it could repeat the first. Assignors change nothing of a target that they have computed.
+// tornTarget says that the targets in the log are not those of the group's epoch, though it says so: a write failed, a
+// later one did not, and the coordinator ended before it could repeat the first. Assignors change nothing of a target
+// that they have computed.
 func (g *Group) tornTarget() bool {
 	if g.target < g.epoch {
 		return false
@@ -103,7 +104,8 @@ type subscribedTopic struct {
 	taken []bool
 }
 
-// problem collects the topics in pools. Members with the same subscription are a class: what they subscribe to is looked at once.
+// problem collects the topics in pools. Members with the same subscription are a class: what they subscribe to is
+// looked at once.
 func (g *Group) problem() *problem {
 	p := &problem{members: g.ordered, topics: map[layout.ID]*subscribedTopic{}}
 	classes, classOf := map[string]int{}, [][]int(nil)
@@ -159,7 +161,8 @@ func (p *problem) subscribe(topics Topics, name string, class int) {
 	}
 }
 
-// assignRange gives each member a range of every topic that it subscribes to: topics with as many partitions, and the same subscribers, are divided alike.
+// assignRange gives each member a range of every topic that it subscribes to: topics with as many partitions, and the
+// same subscribers, are divided alike.
 func assignRange(p *problem) [][]Partition {
 	out := make([][]Partition, len(p.members))
 	for _, pool := range p.pools {

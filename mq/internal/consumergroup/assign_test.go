@@ -48,8 +48,8 @@ func TestUniformIsEvenAndMovesLittle(t *testing.T) {
 	}
 }
 
-// Whoever subscribes to what: no partition is given twice, or to somebody who does not want it, or to nobody if somebody does, and no single move would
-// make the members more even.
+// Whoever subscribes to what: no partition is given twice, or to somebody who does not want it, or to nobody if
+// somebody does, and no single move would make the members more even.
 func TestUniformOnRandomSubscriptions(t *testing.T) {
 	for seed := range uint64(300) {
 		rng := rand.New(rand.NewPCG(seed, 0))

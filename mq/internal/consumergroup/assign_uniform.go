@@ -5,8 +5,8 @@ import (
 	"slices"
 )
 
-// roundsMax bounds how often all pools are looked at for partitions to move. One is enough where members subscribe to the same; where subscriptions
-// overlap in a chain, partitions move along it by a pool a round.
+// roundsMax bounds how often all pools are looked at for partitions to move. One is enough where members subscribe to
+// the same; where subscriptions overlap in a chain, partitions move along it by a pool a round.
 const roundsMax = 16
 
 // uniformly gives members as many partitions as others, as far as their subscriptions allow, and moves few.
@@ -17,8 +17,8 @@ type uniformly struct {
 	load  []int
 }
 
-// assignUniform leaves members what they have, gives what is free to those that have least, and then moves partitions from those that have most to those that
-// have least, until a move would change nothing.
+// assignUniform leaves members what they have, gives what is free to those that have least, and then moves partitions
+// from those that have most to those that have least, until a move would change nothing.
 func assignUniform(p *problem) [][]Partition {
 	u := uniformly{problem: p, given: map[*pool]map[int][]Partition{}, load: make([]int, len(p.members))}
 	for _, pool := range p.pools {
@@ -81,8 +81,8 @@ func (u *uniformly) deal(pool *pool) {
 	}
 }
 
-// level moves partitions of a pool from members that have most to those that have least. Places in the heaps may be old ones, so that another round is
-// needed at times, but what is at the top is looked at anew.
+// level moves partitions of a pool from members that have most to those that have least. Places in the heaps may be old
+// ones, so that another round is needed at times, but what is at the top is looked at anew.
 func (u *uniformly) level(pool *pool) (moved bool) {
 	least := byLoad{load: u.load, members: append([]int(nil), pool.members...), sign: 1}
 	most := byLoad{load: u.load, sign: -1, soonest: u.members}
@@ -118,7 +118,8 @@ type byLoad struct {
 	load    []int
 	members []int
 	sign    int
-	// soonest, if set, has all members: among equals the one whose heartbeat comes next is first, since it can give a partition back first.
+	// soonest, if set, has all members: among equals the one whose heartbeat comes next is first, since it can give a
+	// partition back first.
 	soonest []*member
 }
 

@@ -8,8 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// The values of these records are flexible (KIP-482): lengths are varints, one more than the length where null is possible, and structures end with
-// tagged fields. Their keys are not.
+// The values of these records are flexible (KIP-482): lengths are varints, one more than the length where null is
+// possible, and structures end with tagged fields. Their keys are not.
 
 func appendLen(b []byte, n int) []byte { return binary.AppendUvarint(b, uint64(n)+1) }
 
@@ -40,7 +40,8 @@ func appendTag(b []byte, tag uint64, value []byte) []byte {
 	return append(binary.AppendUvarint(b, uint64(len(value))), value...)
 }
 
-// appendHeld writes partitions by topic. With epochs each topic has a tagged field that says since when a partition is assigned.
+// appendHeld writes partitions by topic. With epochs each topic has a tagged field that says since when a partition is
+// assigned.
 func appendHeld(b []byte, list []held, epochs bool) []byte {
 	topics := 0
 	for i := range list {

@@ -9,7 +9,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
-// The subscriptions and assignments that classic consumers embed in their requests. A classic group passes them on unread.
+// The subscriptions and assignments that classic consumers embed in their requests. A classic group passes them on
+// unread.
 
 // protocolType is that of classic members that are consumers.
 const protocolType = "consumer"
@@ -20,7 +21,8 @@ const roundRobin = "roundrobin"
 // commonAssignors are those of Kafka's clients. Whatever user data they put into an assignment, they work without it.
 var commonAssignors = []string{rangeAssignor, roundRobin, "sticky", "cooperative-sticky"}
 
-// classicProfile returns the profile of a classic member, and what it had when it last joined, which is not nil; false if it is no consumer's, or too large.
+// classicProfile returns the profile of a classic member, and what it had when it last joined, which is not nil; false
+// if it is no consumer's, or too large.
 func classicProfile(topics Topics, m *group.HandedMember) (p profile, owned []Partition, ok bool) {
 	if 2*group.ProtocolBytes(m.Protocols) > profileBytesMax { // the record has the topics once more
 		return p, nil, false
@@ -54,7 +56,8 @@ func appendPartitions(list []Partition, topics Topics, name string, indexes []in
 	return list
 }
 
-// decodeAssignment returns what a leader has assigned to a member; false if that cannot be read, or has user data that a custom assignor would miss.
+// decodeAssignment returns what a leader has assigned to a member; false if that cannot be read, or has user data that
+// a custom assignor would miss.
 func decodeAssignment(topics Topics, m *group.HandedMember) (list []Partition, ok bool) {
 	if len(m.Assignment) == 0 {
 		return nil, true
@@ -69,7 +72,8 @@ func decodeAssignment(topics Topics, m *group.HandedMember) (list []Partition, o
 	return list, true
 }
 
-// encodeAssignment returns partitions as a leader would have assigned them, as far as the member subscribes to their topics.
+// encodeAssignment returns partitions as a leader would have assigned them, as far as the member subscribes to their
+// topics.
 func (g *Group) encodeAssignment(m *member, list []held) []byte {
 	var names []string
 	g.subscribed(&m.profile, func(name string) { names = append(names, name) })
@@ -98,7 +102,8 @@ func (g *Group) snapshot(m *member) group.MemberSnapshot {
 	}
 }
 
-// dissents says that this is a classic member which would not vote for range in a classic group with members of wire.ClassicRange.
+// dissents says that this is a classic member which would not vote for range in a classic group with members of
+// wire.ClassicRange.
 func (p *profile) dissents() bool {
 	for _, q := range p.protocols {
 		if q.Name == rangeAssignor || q.Name == roundRobin {

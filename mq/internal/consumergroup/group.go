@@ -17,7 +17,8 @@ type Group struct {
 	name   string
 	now    int64
 	topics Topics
-	// epoch grows whenever members, subscriptions or topics change; target is the epoch that the members' targets are for.
+	// epoch grows whenever members, subscriptions or topics change; target is the epoch that the members' targets are
+	// for.
 	epoch, target int32
 	// hash stands for the topics that members subscribe to, as of epoch.
 	hash int64
@@ -32,7 +33,8 @@ type Group struct {
 	// names counts the members that subscribe to a topic by its name; patterns are the regular expressions in use.
 	names    map[string]int
 	patterns map[string]*pattern
-	// classic counts the members of the classic protocol, dissenting those of them that prefer another assignor than range.
+	// classic counts the members of the classic protocol, dissenting those of them that prefer another assignor than
+	// range.
 	classic, dissenting int
 	// unchosen says that a member with wire.ClassicRange has joined since the group was last joined empty.
 	unchosen bool
@@ -132,7 +134,8 @@ func (g *Group) bump() {
 	g.due(g.assignAt)
 }
 
-// Tick moves time to now, in milliseconds: it removes members whose time is over, and computes targets that were put off.
+// Tick moves time to now, in milliseconds: it removes members whose time is over, and computes targets that were put
+// off.
 func (g *Group) Tick(now int64) {
 	g.now = max(g.now, now)
 	if g.now < g.next {
@@ -189,9 +192,10 @@ func (g *Group) awaited(m *member) *member {
 // handoverTime is how long a member takes to give a partition back if it is quick, in milliseconds.
 const handoverTime = 10
 
-// interval is when a member is to send its next heartbeat, in milliseconds. The members of a group send 200 a second together, but each of them one a
-// second at most and one every Config.HeartbeatInterval at least: small groups hear of changes sooner. A group that sets an interval gets exactly that.
-// A member that waits for something comes ten times as often, and right after the member that it waits for.
+// interval is when a member is to send its next heartbeat, in milliseconds. The members of a group send 200 a second
+// together, but each of them one a second at most and one every Config.HeartbeatInterval at least: small groups hear of
+// changes sooner. A group that sets an interval gets exactly that. A member that waits for something comes ten times as
+// often, and right after the member that it waits for.
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
 	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)))))

@@ -11,15 +11,16 @@ import (
 // migrant is a member of a classic group that is being upgraded.
 type migrant struct {
 	*member
-	// given is what the leader has assigned to it, owned what it had when it joined: a cooperative member may still have that.
+	// given is what the leader has assigned to it, owned what it had when it joined: a cooperative member may still
+	// have that.
 	given, owned []Partition
 }
 
 // dissent refuses a member with wire.ClassicRange, which goes on by the classic protocol.
 var dissent = refused(kerr.InconsistentGroupProtocol, "A classic member of the group prefers another assignor than range.")
 
-// open makes a group for the first member that joins by this protocol. If a classic group has the name, its members stay, with what they have.
-// It returns nil and the reply to the heartbeat if they cannot.
+// open makes a group for the first member that joins by this protocol. If a classic group has the name, its members
+// stay, with what they have. It returns nil and the reply to the heartbeat if they cannot.
 func (g *Groups) open(name string, hb *Heartbeat) (*entry, HeartbeatReply) {
 	h := g.Handover(name)
 	migrants, refusal := g.migrants(name, &h, hb)
@@ -100,8 +101,8 @@ func (g *Group) takeOver(generation int32, migrants []migrant) {
 	g.target, g.hash = g.epoch, g.hashTopics()
 }
 
-// downgrade makes a classic group of one that has only classic members left, once its records say so: they stand for the classic group until that has
-// a record of its own.
+// downgrade makes a classic group of one that has only classic members left, once its records say so: they stand for
+// the classic group until that has a record of its own.
 func (g *Groups) downgrade(e *entry) {
 	if e.classic == 0 || e.classic < len(e.ordered) || !e.saved() || e.topics == nil {
 		return
@@ -115,8 +116,9 @@ func (g *Groups) downgrade(e *entry) {
 	g.Adopt(g.now, e.name, h, func() { e.departing = false })
 }
 
-// DescribeAsClassic describes a group for a client that may know of no other kind. A group of this protocol is shown to it only if it was joined with
-// wire.ClassicRange: no person chose the protocol then, and the tools that watch the group must go on working.
+// DescribeAsClassic describes a group for a client that may know of no other kind. A group of this protocol is shown to
+// it only if it was joined with wire.ClassicRange: no person chose the protocol then, and the tools that watch the
+// group must go on working.
 func (g *Groups) DescribeAsClassic(name string) group.Snapshot {
 	e := g.consumer(name)
 	if e == nil || e.topics == nil || !e.unchosen {

@@ -5,8 +5,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// ValidateCommit implements group.Keeper. A member may commit in its epoch. In an older one, which it may not know to be over, it may commit for
-// partitions that it has had since then (KIP-1251).
+// ValidateCommit implements group.Keeper. A member may commit in its epoch. In an older one, which it may not know to
+// be over, it may commit for partitions that it has had since then (KIP-1251).
 func (g *Group) ValidateCommit(c *group.Commit, inTxn bool) kerr.Code {
 	stale := kerr.StaleMemberEpoch
 	switch m := g.members[c.Member]; {

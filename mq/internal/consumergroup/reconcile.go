@@ -2,8 +2,9 @@ package consumergroup
 
 import "slices"
 
-// reconcile brings a member a step closer to its target. owned is what the member says that it has, nil if it does not say. A member that has something
-// to give back stays in its epoch until it has. Then it enters the target's, and gets what is free; the rest follows as others give it back.
+// reconcile brings a member a step closer to its target. owned is what the member says that it has, nil if it does not
+// say. A member that has something to give back stays in its epoch until it has. Then it enters the target's, and gets
+// what is free; the rest follows as others give it back.
 func (g *Group) reconcile(m *member, owned []Partition) {
 	if m.state == settled && m.epoch == g.target && !m.trimmed || g.topics == nil {
 		return

@@ -34,7 +34,8 @@ func compile(expr string) (*regexp.Regexp, error) {
 	return regexp.Compile(`\A(?:` + expr + `)\z`)
 }
 
-// patternSizeMax bounds expandedSize, and so the memory and time that a regular expression takes: a few kilobytes could compile to a hundred megabytes.
+// patternSizeMax bounds expandedSize, and so the memory and time that a regular expression takes: a few kilobytes could
+// compile to a hundred megabytes.
 const patternSizeMax = 50_000
 
 // expandedSize is about how many instructions a regular expression compiles to.
@@ -102,7 +103,8 @@ func (g *Group) resolve(expr string, e *pattern, names []string) {
 	}
 }
 
-// hashTopics returns a number that is another one, in all likelihood, if one of the topics has changed that members subscribe to.
+// hashTopics returns a number that is another one, in all likelihood, if one of the topics has changed that members
+// subscribe to.
 func (g *Group) hashTopics() int64 {
 	if g.topics == nil {
 		return g.hash

@@ -8,12 +8,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// A killed process keeps its registration until its session ends, but its address refuses connections at once. So every broker keeps a connection to
-// every other. A broker that refuses the controller twice in a row is suspected, and loses what other in-sync replicas can take over. A controller that
-// refuses another broker is suspected too, and replaced by that broker.
+// A killed process keeps its registration until its session ends, but its address refuses connections at once. So every
+// broker keeps a connection to every other. A broker that refuses the controller twice in a row is suspected, and loses
+// what other in-sync replicas can take over. A controller that refuses another broker is suspected too, and replaced by
+// that broker.
 //
-// A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and controller epoch. Against flapping
-// and duels, a broker's refusals stop counting until it accepts a connection again, as soon as
+// A suspicion may be wrong. Safety does not depend on it: the elections are clean ones, fenced by leader epoch and
+// controller epoch. Against flapping and duels, a broker's refusals stop counting until it accepts a connection again,
+// as soon as
 //
 //   - it has been suspected, by any broker;
 //   - it has won an election for controller in spite of them;
@@ -103,7 +105,8 @@ func (c *Controller) Dialed(p Peer, outcome Dial) {
 	}
 }
 
-// Suspected reports whether this broker is taken for dead. The shell then gives the controller a moment to move partitions, and calls Refute.
+// Suspected reports whether this broker is taken for dead. The shell then gives the controller a moment to move
+// partitions, and calls Refute.
 func (c *Controller) Suspected() bool { return c.suspected(c.cfg.Broker) }
 
 // Refute ends the suspicion of this broker, which may have no partition to fetch.
@@ -122,7 +125,8 @@ func (c *Controller) suspected(broker int32) bool {
 	return s != nil && !s.refuted && c.isLive(broker) && s.incarnation == c.brokers[broker]
 }
 
-// refuses reports whether a broker refuses this one's connections. Even if it is known to live, it is the last choice for a leader.
+// refuses reports whether a broker refuses this one's connections. Even if it is known to live, it is the last choice
+// for a leader.
 func (c *Controller) refuses(broker int32) bool {
 	k := c.contacts[broker]
 	return k != nil && k.refused >= refusedDials
@@ -155,8 +159,8 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.enqueueBroker(broker)
 }
 
-// noteReturns looks for suspected brokers that a leader has let back into an ISR. The last fetch of a dead broker can do that once. A second return to
-// the same ISR shows that the broker fetches again.
+// noteReturns looks for suspected brokers that a leader has let back into an ISR. The last fetch of a dead broker can
+// do that once. A second return to the same ISR shows that the broker fetches again.
 func (c *Controller) noteReturns(tp TopicPartition, before, now []int32) {
 	for _, b := range now {
 		if !c.role.Active || !c.suspected(b) || slices.Contains(before, b) {
@@ -196,7 +200,8 @@ func (c *Controller) controls(b int32) bool {
 	return c.hasEntry && c.entry.Epoch >= 0 && c.entryOwner == c.contacts[b].session
 }
 
-// watch updates Watched. It is empty while a live broker lacks the ability: that broker would not refute a suspicion, or honor one as the controller.
+// watch updates Watched. It is empty while a live broker lacks the ability: that broker would not refute a suspicion,
+// or honor one as the controller.
 func (c *Controller) watch() {
 	var peers []Peer
 	for _, b := range slices.Sorted(maps.Keys(c.brokers)) {
@@ -246,8 +251,8 @@ func (c *Controller) accusation(p Peer) layout.Op {
 	return layout.Create(path, data)
 }
 
-// depose replaces a controller that refuses connections. The multi raises the epoch from that controller's own, so it fences the controller,
-// and only one of the brokers that try succeeds.
+// depose replaces a controller that refuses connections. The multi raises the epoch from that controller's own, so it
+// fences the controller, and only one of the brokers that try succeeds.
 func (c *Controller) depose() {
 	old := c.entry
 	p := Peer{old.Broker, c.brokers[old.Broker]}
@@ -261,7 +266,8 @@ func (c *Controller) depose() {
 	}})
 }
 
-// failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read again even after a success.
+// failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read
+// again even after a success.
 func (c *Controller) failoverDone(write *pending, outcome layout.Outcome) {
 	c.writing, c.stirred = false, true
 	for _, op := range write.ops {

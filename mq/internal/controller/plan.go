@@ -85,7 +85,8 @@ func (c *Controller) planTopic(t *topic) {
 	c.planMoves(t)
 }
 
-// firstState is the state of a partition that never had one: leader and ISR are the live replicas, suspected ones only if there is no other.
+// firstState is the state of a partition that never had one: leader and ISR are the live replicas, suspected ones only
+// if there is no other.
 func (c *Controller) firstState(replicas []int32) (layout.PartitionState, bool) {
 	s := layout.PartitionState{ControllerEpoch: c.role.Epoch}
 	for _, b := range replicas {
@@ -207,7 +208,8 @@ func (c *Controller) withoutDead(s layout.PartitionState) (layout.PartitionState
 	return next, "dead members leave the ISR"
 }
 
-// eligible returns the first assigned replica that may be elected without losing anything, one that refuses connections only if there is no other.
+// eligible returns the first assigned replica that may be elected without losing anything, one that refuses connections
+// only if there is no other.
 func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32, bool) {
 	for _, refuses := range [...]bool{false, true} {
 		for _, b := range replicas {
@@ -220,8 +222,8 @@ func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32,
 }
 
 // electUncleanly elects a live replica, whatever it holds. That replica finds the best log among the live ones and
-// hands the partition over to it, so one of a release that compares logs comes first. Of the others, a suspect one comes
-// last. Nobody but the leader stays in the ISR: what the others hold may differ below the high watermark.
+// hands the partition over to it, so one of a release that compares logs comes first. Of the others, a suspect one
+// comes last. Nobody but the leader stays in the ISR: what the others hold may differ below the high watermark.
 func (c *Controller) electUncleanly(s layout.PartitionState, replicas []int32) (layout.PartitionState, bool) {
 	live := slices.DeleteFunc(slices.Clone(replicas), func(b int32) bool { return !c.serves(s, b) })
 	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected broker may be alive: no records are given up
@@ -271,7 +273,8 @@ func (c *Controller) electOnRequest(s layout.PartitionState, replicas []int32, l
 	return s, ""
 }
 
-// planDeletion replaces a topic by its tombstone, in as many multis as its size takes; the last one takes the topic itself.
+// planDeletion replaces a topic by its tombstone, in as many multis as its size takes; the last one takes the topic
+// itself.
 func (c *Controller) planDeletion(t *topic) {
 	if t.writes > 0 {
 		return

@@ -9,11 +9,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// A reassignment (KIP-455) is two writes. The first adds the new replicas to the assignment; the second, once all that stay are in sync, removes the
-// old ones. The topic's znode says in between which are which, so that any controller finishes what another has begun.
+// A reassignment (KIP-455) is two writes. The first adds the new replicas to the assignment; the second, once all that
+// stay are in sync, removes the old ones. The topic's znode says in between which are which, so that any controller
+// finishes what another has begun.
 //
-// Each write also begins a leader epoch, with an ISR of replicas that are assigned both before and after it. So a broker that was removed, and may
-// have deleted its data, gets into the ISR only by a fetch that it makes after it was added again.
+// Each write also begins a leader epoch, with an ISR of replicas that are assigned both before and after it. So a
+// broker that was removed, and may have deleted its data, gets into the ISR only by a fetch that it makes after it was
+// added again.
 
 // Move is a client's wish for one partition.
 type Move struct {
@@ -53,7 +55,8 @@ func without(all, some []int32) []int32 {
 
 func among(all, some []int32) []int32 { return without(all, without(all, some)) }
 
-// Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode says so, not when the replicas have moved.
+// Reassign begins, changes or cancels a reassignment. The reply comes when the topic's znode says so, not when the
+// replicas have moved.
 func (c *Controller) Reassign(token uint64, m Move) {
 	t := c.topics[m.Topic]
 	switch {
@@ -185,7 +188,8 @@ func (c *Controller) checkMove(m Move, now assignment) (kerr.Code, string) {
 	return kerr.None, ""
 }
 
-// restate begins a leader epoch with only these replicas in the ISR; false if none of them can stand in for those that go.
+// restate begins a leader epoch with only these replicas in the ISR; false if none of them can stand in for those that
+// go.
 func (c *Controller) restate(s layout.PartitionState, keep []int32) (layout.PartitionState, bool) {
 	next := s.Clone()
 	next.ISR, next.Suspect, next.ControllerEpoch = among(s.ISR, keep), among(s.Suspect, keep), c.role.Epoch

@@ -11,7 +11,8 @@ import (
 // Topic is where delayed messages wait. Its brokers stamp each record with the time of its append.
 const Topic = "__delayed_messages"
 
-// MessageBytesMax bounds a delayed message. Topic takes batches of twice as much, so that the message can be appended again.
+// MessageBytesMax bounds a delayed message. Topic takes batches of twice as much, so that the message can be appended
+// again.
 const MessageBytesMax = 1 << 20
 
 // The headers that a record of Topic has besides the message's own, as text.

@@ -14,7 +14,8 @@ type Limits struct {
 	Slack int64
 }
 
-// clockSlack is how long a clock that is behind the last cut is waited for, in milliseconds. Further behind, the cut is made void by moving all messages.
+// clockSlack is how long a clock that is behind the last cut is waited for, in milliseconds. Further behind, the cut is
+// made void by moving all messages.
 const clockSlack = 10_000
 
 // span has the messages that wait from offset first to before end.
@@ -43,7 +44,8 @@ type Schedule struct {
 	rest   span
 }
 
-// New continues from the last Progress of a log. The caller indexes the log up to that record, or further, before the first round.
+// New continues from the last Progress of a log. The caller indexes the log up to that record, or further, before the
+// first round.
 func New(limits Limits, p Progress) *Schedule {
 	return &Schedule{Progress: p, limits: limits, indexed: p.Floor, wakeAt: share.Never}
 }
@@ -65,7 +67,8 @@ func (s *Schedule) Index(page *share.Page) {
 	s.indexed = page.To
 }
 
-// coarsen joins neighbours until half of the spans are left, keeping them about equally wide: a span is read whole for one message.
+// coarsen joins neighbours until half of the spans are left, keeping them about equally wide: a span is read whole for
+// one message.
 func (s *Schedule) coarsen() {
 	for width := int64(2); len(s.spans) > s.limits.Spans/2; width *= 2 {
 		out := s.spans[:1]
@@ -127,7 +130,8 @@ func (s *Schedule) Wants() (int64, bool) {
 	return 0, false
 }
 
-// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if it is Ripe, else into this log again.
+// Leaving is a message that counts as having left, for the Outbox. It goes to its topic if it is Ripe, else into this
+// log again.
 type Leaving struct {
 	*share.Record
 	Address

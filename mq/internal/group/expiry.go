@@ -11,16 +11,16 @@ import (
 // consumerProtocol is the protocol type of groups whose members say which topics they subscribe to.
 const consumerProtocol = "consumer"
 
-// ExpiredOffsets returns the partitions whose offsets are to be forgotten at now, by topic and number; times are in milliseconds.
-// Offsets live for the retention, as in Kafka since 2.1 (KIP-211):
+// ExpiredOffsets returns the partitions whose offsets are to be forgotten at now, by topic and number; times are in
+// milliseconds. Offsets live for the retention, as in Kafka since 2.1 (KIP-211):
 //
 //   - from their commit, if the group never had members: its consumers only keep their offsets here;
 //   - from when the last member went, if the group is empty, or from their commit if that came later;
 //   - from their commit, if the group has members and none of them subscribes to the topic;
 //   - and for as long as a member subscribes to the topic, however quiet that is.
 //
-// An offset with an ExpireTime goes by that instead of the retention. A group that is in a rebalance, or whose members do not say what they subscribe to,
-// forgets nothing.
+// An offset with an ExpireTime goes by that instead of the retention. A group that is in a rebalance, or whose members
+// do not say what they subscribe to, forgets nothing.
 func (g *Group) ExpiredOffsets(o *Offsets, now, retention int64) []TopicPartition {
 	since := int64(0)
 	switch {

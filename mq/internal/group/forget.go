@@ -5,16 +5,16 @@ import (
 	"slices"
 )
 
-// ForgetTopic has all offsets of a topic forgotten that was deleted at a time: in another one of this name they would make consumers
-// skip records.
+// ForgetTopic has all offsets of a topic forgotten that was deleted at a time: in another one of this name they would
+// make consumers skip records.
 func (g *Groups) ForgetTopic(now int64, topic string, deleted int64) {
 	g.now = now
 	g.deleted[topic] = max(g.deleted[topic], deleted)
 	g.forgetTopics()
 }
 
-// forgetTopics forgets offsets of deleted topics. A tombstone would take newer offsets with it that are on their way or pending, and without one the old
-// offset is there again if these come to nothing: it is left until that is known.
+// forgetTopics forgets offsets of deleted topics. A tombstone would take newer offsets with it that are on their way or
+// pending, and without one the old offset is there again if these come to nothing: it is left until that is known.
 func (g *Groups) forgetTopics() {
 	g.forgetAt = g.now + forgetPeriod
 	newer, left := g.committing(), map[string]bool{}
@@ -33,7 +33,8 @@ func (g *Groups) forgetTopics() {
 	maps.DeleteFunc(g.deleted, func(topic string, _ int64) bool { return !left[topic] })
 }
 
-// outdated returns the partitions with an offset from before their topic was deleted, pending or not, by topic and number.
+// outdated returns the partitions with an offset from before their topic was deleted, pending or not, by topic and
+// number.
 func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	var out []TopicPartition
 	for tp, c := range e.offsets.m {
@@ -54,8 +55,8 @@ func (e *entry) outdated(deleted map[string]int64) []TopicPartition {
 	return slices.Compact(out)
 }
 
-// Expire has the offsets forgotten that have expired at now, and at once every empty group that has none: anybody can make one up. Offsets
-// that newer ones are about to replace stay, and so do groups with an open transaction.
+// Expire has the offsets forgotten that have expired at now, and at once every empty group that has none: anybody can
+// make one up. Offsets that newer ones are about to replace stay, and so do groups with an open transaction.
 func (g *Groups) Expire(now int64) {
 	g.now = now
 	newer := g.committing()

@@ -32,8 +32,8 @@ func (g *Groups) Handover(name string) Handover {
 	return h
 }
 
-// Yield makes a name free for a Keeper, which has the members from now on, and deletes the group's record. Members that wait for an answer are told to
-// join again. The offsets stay.
+// Yield makes a name free for a Keeper, which has the members from now on, and deletes the group's record. Members that
+// wait for an answer are told to join again. The offsets stay.
 func (g *Groups) Yield(now int64, name string) {
 	e := g.find(now, name, false)
 	if e == nil {
@@ -47,8 +47,9 @@ func (g *Groups) Yield(now int64, name string) {
 	}
 }
 
-// Adopt takes members back from a Keeper and begins a rebalance, in which they elect a leader. Until it is complete each may commit in the generation
-// that it knows. Nothing is written before that either: recorded is called when the group first has a replicated record.
+// Adopt takes members back from a Keeper and begins a rebalance, in which they elect a leader. Until it is complete
+// each may commit in the generation that it knows. Nothing is written before that either: recorded is called when the
+// group first has a replicated record.
 func (g *Groups) Adopt(now int64, name string, h Handover, recorded func()) {
 	s := Snapshot{Group: name, ProtocolType: h.ProtocolType, Generation: h.Generation, Leader: h.Members[0].MemberID}
 	for i := range h.Members {

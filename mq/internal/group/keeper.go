@@ -4,7 +4,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// Keeper is a group of another protocol. Its offsets are with those of classic groups, and there is no classic group of its name that has members.
+// Keeper is a group of another protocol. Its offsets are with those of classic groups, and there is no classic group of
+// its name that has members.
 type Keeper interface {
 	// ValidateCommit says why offsets may not be committed, None if they may.
 	ValidateCommit(c *Commit, inTxn bool) kerr.Code
@@ -34,7 +35,8 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 	return e.group.subscribed()
 }
 
-// expired returns the partitions whose offsets are to be forgotten. A Keeper's expire by the same rules as others; see Group.ExpiredOffsets.
+// expired returns the partitions whose offsets are to be forgotten. A Keeper's expire by the same rules as others; see
+// Group.ExpiredOffsets.
 func (g *Groups) expired(e *entry) []TopicPartition {
 	k := g.keeper(e.name)
 	if k == nil {

@@ -26,12 +26,14 @@ type Offset struct {
 	Metadata string
 	// CommitTime in milliseconds.
 	CommitTime int64
-	// ExpireTime in milliseconds is when the client wants the offset forgotten, as clients before Kafka 2.1 can say. 0: the retention decides.
+	// ExpireTime in milliseconds is when the client wants the offset forgotten, as clients before Kafka 2.1 can say. 0:
+	// the retention decides.
 	ExpireTime int64
 }
 
-// Offsets holds the committed offsets of one group. The zero value is empty. A commit becomes visible when its record is
-// replicated, in the order of the log: Set is called with the record's own offset, and an older record never replaces a newer.
+// Offsets holds the committed offsets of one group. The zero value is empty. A commit becomes visible when its record
+// is replicated, in the order of the log: Set is called with the record's own offset, and an older record never
+// replaces a newer.
 type Offsets struct {
 	m map[TopicPartition]committed
 }

@@ -15,7 +15,8 @@ const (
 	offsetKeyVersion   = 1
 	groupKeyVersion    = 2
 	offsetValueVersion = 3
-	// offsetValueExpiring is the only version that says when the offset expires; it has no leader epoch, and neither have the requests that say so.
+	// offsetValueExpiring is the only version that says when the offset expires; it has no leader epoch, and neither
+	// have the requests that say so.
 	offsetValueExpiring = 1
 	groupValueVersion   = 3
 )
@@ -142,8 +143,8 @@ func ParseGroupValue(group string, b []byte) (Snapshot, error) {
 	return s, nil
 }
 
-// PartitionFor is the partition of __consumer_offsets that holds a group: the absolute value of Java's String.hashCode modulo
-// the number of partitions, as every Kafka client and tool expects.
+// PartitionFor is the partition of __consumer_offsets that holds a group: the absolute value of Java's String.hashCode
+// modulo the number of partitions, as every Kafka client and tool expects.
 func PartitionFor(group string, partitions int32) int32 {
 	if partitions <= 0 {
 		return 0

@@ -20,5 +20,6 @@ func (c Code) String() string {
 	return "UNKNOWN_ERROR_CODE_" + strconv.Itoa(int(c))
 }
 
-// Retriable reports whether the protocol calls the error retriable: the same request may succeed later without a change.
+// Retriable reports whether the protocol calls the error retriable: the same request may succeed later without a
+// change.
 func (c Code) Retriable() bool { return retriable[c] }

@@ -2,8 +2,9 @@ package layout
 
 import "bytes"
 
-// plainState reads a state as EncodeState writes that of a healthy partition, ten times as fast as package json does. Every broker reads every
-// state at its start and after each election. false: the state is another, and v means nothing.
+// plainState reads a state as EncodeState writes that of a healthy partition, ten times as fast as package json does.
+// Every broker reads every state at its start and after each election. false: the state is another, and v means
+// nothing.
 func plainState(data []byte) (v stateJSON, ok bool) {
 	t := plainText{rest: data}
 	v.Version = int(t.number(`{"version":`))

@@ -6,7 +6,8 @@ const SuspicionsPath = "/brokers/suspicions"
 // SuspicionPath says that a broker is taken for dead before its session has ended.
 func SuspicionPath(broker int32) string { return SuspicionsPath + "/" + itoa(broker) }
 
-// Suspicion is the value of /brokers/suspicions/N. It concerns a broker's process; PartitionState.Suspect concerns a replica's data.
+// Suspicion is the value of /brokers/suspicions/N. It concerns a broker's process; PartitionState.Suspect concerns a
+// replica's data.
 type Suspicion struct {
 	// Incarnation is the registration whose address refused connections. The suspicion says nothing about any other.
 	Incarnation int64 `json:"incarnation"`

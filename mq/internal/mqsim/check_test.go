@@ -345,8 +345,8 @@ func (k *checker) led(b *broker, p *partition, r rec) {
 	t.written[at] = e
 }
 
-// copied checks records that a follower is about to append: each is what the leader of its epoch wrote there, behind what it wrote
-// it behind. So logs that agree at one record agree below it (KIP-320 rules 1 and 2).
+// copied checks records that a follower is about to append: each is what the leader of its epoch wrote there, behind
+// what it wrote it behind. So logs that agree at one record agree below it (KIP-320 rules 1 and 2).
 func (k *checker) copied(b *broker, p *partition, recs []rec) {
 	t := k.truth[p.n]
 	o, before := p.log.end(), int32(-1)

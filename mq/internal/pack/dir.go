@@ -16,7 +16,8 @@ type Dir struct {
 	gone  atomic.Bool   // unpacked or removed
 
 	turn turn
-	// remains says that the disk may hold a copy, from an Unpack that failed. It goes before the next change, which it would undo after a crash.
+	// remains says that the disk may hold a copy, from an Unpack that failed. It goes before the next change, which it
+	// would undo after a crash.
 	remains bool
 
 	// Changed with both turn and FS.mu.
@@ -34,8 +35,8 @@ func (f *FS) Find(name string) *Dir {
 	return f.locate(name).dir
 }
 
-// Add creates a packed directory to which size bytes are about to be written. It returns nil, and leaves the directory to the caller, if that is
-// on the disk already or should be. One caller at a time for each name; f may be nil.
+// Add creates a packed directory to which size bytes are about to be written. It returns nil, and leaves the directory
+// to the caller, if that is on the disk already or should be. One caller at a time for each name; f may be nil.
 func (f *FS) Add(name string, size int) (*Dir, error) {
 	if f == nil || f.err != nil {
 		return nil, nil

@@ -82,7 +82,8 @@ func (h *file) change(c change) (vfs.File, error) {
 	case h.access == os.O_RDONLY:
 		return nil, pathError("write", d.path(n.name), fs.ErrPermission)
 	case n.name != "":
-		// A log cuts its zeros off when it takes an append back, which must work on a full disk. A crash may bring them back.
+		// A log cuts its zeros off when it takes an append back, which must work on a full disk. A crash may bring them
+		// back.
 		if err := d.change(c); !vfs.Exhausted(err) || c.kind != truncate || c.offset < int64(len(n.data)) || c.offset > n.size {
 			return nil, err
 		}

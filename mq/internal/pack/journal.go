@@ -26,7 +26,8 @@ type journal struct {
 
 	turn turn
 	buf  []byte
-	// owed are unpacked directories that the journal has yet to drop. That precedes its next record, which may create one of them anew.
+	// owed are unpacked directories that the journal has yet to drop. That precedes its next record, which may create
+	// one of them anew.
 	owed []string
 }
 
@@ -97,8 +98,8 @@ func raise(v *atomic.Uint64, to uint64) {
 	}
 }
 
-// trim keeps the journal in proportion to its directories. The caller has no turn. On a full disk it frees the segments that it can, the oldest
-// directories being first, and tries again a segment later.
+// trim keeps the journal in proportion to its directories. The caller has no turn. On a full disk it frees the segments
+// that it can, the oldest directories being first, and tries again a segment later.
 func (f *FS) trim() {
 	j := &f.journal
 	if j.size.Load() < max(2*(f.bytes.Load()+f.cfg.SegmentBytes), f.trimAgain.Load()) || f.trimming.Swap(true) {

@@ -9,7 +9,8 @@ import (
 type parent struct {
 	packed map[string]struct{} // guarded by FS.mu
 	last   atomic.Uint64       // the key of the record that changed packed last
-	// changes counts those of its names on the disk, and synced the durable ones: every new directory syncs all above it.
+	// changes counts those of its names on the disk, and synced the durable ones: every new directory syncs all above
+	// it.
 	changes, synced atomic.Uint64
 }
 

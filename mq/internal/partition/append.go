@@ -15,12 +15,11 @@ type stagedProducer struct {
 	p  producer
 }
 
-// AppendAsLeader appends what Inspect let pass, giving the batches offsets, the
-// leader epoch and, if the topic says so, the time now (milliseconds). The records
-// are changed in place, and may be reused when the call returns. Nothing is
-// appended unless all of it can be: errors are ErrFencedEpoch,
-// ErrOutOfOrderSequence, ErrInvalidProducerEpoch, ErrTxnState, ErrClosed and, when the log has failed, its cause. An error that is
-// vfs.Exhausted while Err is nil may pass: the partition is as it was.
+// AppendAsLeader appends what Inspect let pass, giving the batches offsets, the leader epoch and, if the topic says so,
+// the time now (milliseconds). The records are changed in place, and may be reused when the call returns. Nothing is
+// appended unless all of it can be: errors are ErrFencedEpoch, ErrOutOfOrderSequence, ErrInvalidProducerEpoch,
+// ErrTxnState, ErrClosed and, when the log has failed, its cause. An error that is vfs.Exhausted while Err is nil may
+// pass: the partition is as it was.
 //
 // A batch of an idempotent producer that is among the last five it appended is
 // not appended again; the offset it has is returned (KIP-98). The append counts
@@ -198,8 +197,8 @@ func (p *Partition) write(s *Settings, now bool) error {
 	return nil
 }
 
-// countCached advances SyncedEnd to end where the page cache counts. While a segment is new, what is in it would be lost with the process;
-// whoever began it has asked to be told.
+// countCached advances SyncedEnd to end where the page cache counts. While a segment is new, what is in it would be
+// lost with the process; whoever began it has asked to be told.
 func (p *Partition) countCached(s *Settings, end int64) {
 	if l := p.log.Load(); s.durable() || l != nil && !l.Kept() {
 		return

@@ -207,8 +207,8 @@ func TestLeaderAmidACopy(t *testing.T) {
 	}
 }
 
-// compactedHistory plays random operations on a leader's partition that is compacted, and on a follower's that copies it, and keeps beside
-// them every record that was ever appended and not cut.
+// compactedHistory plays random operations on a leader's partition that is compacted, and on a follower's that copies
+// it, and keeps beside them every record that was ever appended and not cut.
 type compactedHistory struct {
 	*bench
 	t        *testing.T
@@ -227,8 +227,9 @@ type compactedHistory struct {
 	marks    map[string]int
 }
 
-// TestCompactionHistories: whatever happens to a log that is compacted, the last value of every key is there, nothing else has taken its
-// place, tombstones stay as long as they must, and epochs and producers are those of the log as it was, for a replica that copies it too.
+// TestCompactionHistories: whatever happens to a log that is compacted, the last value of every key is there, nothing
+// else has taken its place, tombstones stay as long as they must, and epochs and producers are those of the log as it
+// was, for a replica that copies it too.
 //
 // One history again: go test ./mq/internal/partition -run TestCompactionHistories -seed N -histories 1
 func TestCompactionHistories(t *testing.T) {

@@ -68,7 +68,8 @@ func (b *bench) markers() (n int) {
 	return n
 }
 
-// An aborted record takes no other's place, and goes. Its marker stays for as long as a tombstone, and the last one of a producer for good.
+// An aborted record takes no other's place, and goes. Its marker stays for as long as a tombstone, and the last one of
+// a producer for good.
 func TestCompactionOfTransactions(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), compacting).lead(1)
 	b.own(1, 0, "a", "1")
@@ -119,7 +120,8 @@ type txnHistory struct {
 	marks    map[string]int
 }
 
-// Whatever is compacted, and when: who reads committed records finds the last committed value of each key, on a replica too, and no transaction is left open.
+// Whatever is compacted, and when: who reads committed records finds the last committed value of each key, on a replica
+// too, and no transaction is left open.
 func TestCompactionsWithTransactions(t *testing.T) {
 	marks := map[string]int{}
 	for seed := range uint64(60) {

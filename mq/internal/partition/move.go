@@ -14,15 +14,16 @@ import (
 )
 
 const (
-	// movePiece is how much is copied at a time, and moveSyncBytes after how much it is synced: other logs' syncs wait behind it.
+	// movePiece is how much is copied at a time, and moveSyncBytes after how much it is synced: other logs' syncs wait
+	// behind it.
 	movePiece     = 256 << 10
 	moveSyncBytes = 16 << 20
 	// Appends wait while the last movePiece is copied, or up to moveRestMax if the copy no longer gains on them.
 	moveRestMax = 32 << 20
 )
 
-// ErrInDoubt is what a Mover's Commit wraps if it does not know which directory the next start will use. The partition fails then, which
-// keeps the two equal.
+// ErrInDoubt is what a Mover's Commit wraps if it does not know which directory the next start will use. The partition
+// fails then, which keeps the two equal.
 var ErrInDoubt = errors.New("partition: the move may have taken effect")
 
 // Mover is the caller's part in a Move. An error ends the move.
@@ -33,11 +34,12 @@ type Mover interface {
 	Commit() error
 }
 
-// Move copies the partition to the empty place that Dir, FS, Pack and Flusher of to name, and goes on there. It stays in use all the while.
-// The caller removes the directory that is left over: the old one, or after an error the new one. One Move at a time.
+// Move copies the partition to the empty place that Dir, FS, Pack and Flusher of to name, and goes on there. It stays
+// in use all the while. The caller removes the directory that is left over: the old one, or after an error the new one.
+// One Move at a time.
 //
-// The bytes of a segment of some id never change. So whatever truncation, retention and compaction do meanwhile, the list of segments says what
-// the copy lacks.
+// The bytes of a segment of some id never change. So whatever truncation, retention and compaction do meanwhile, the
+// list of segments says what the copy lacks.
 func (p *Partition) Move(to Config, mover Mover) error {
 	if p.LEO() == p.LogStart() {
 		p.Warm(0) // it may have no files yet
@@ -162,7 +164,8 @@ func (m *move) copySegment(s wal.SegmentInfo) (err error) {
 	return err
 }
 
-// copyOthers copies the small files of a directory. Index files are left behind: they are caches, and as many as the segments.
+// copyOthers copies the small files of a directory. Index files are left behind: they are caches, and as many as the
+// segments.
 func (m *move) copyOthers(dir string) error {
 	names, err := m.p.cfg.FS.ReadDir(m.p.path(dir))
 	if err != nil && (dir != logDir || len(m.copies) > 0 || !errors.Is(err, fs.ErrNotExist)) { // a log has no directory before its first record
@@ -234,7 +237,8 @@ func (m *move) commit() (*wal.Log, error) {
 	return l, nil
 }
 
-// interrupted reports whether a use of the log is to begin anew, since that was truncated or has moved. It waits for the move to end.
+// interrupted reports whether a use of the log is to begin anew, since that was truncated or has moved. It waits for
+// the move to end.
 func (p *Partition) interrupted(err error) bool {
 	if !errors.Is(err, wal.ErrClosed) {
 		return errors.Is(err, wal.ErrGone)

@@ -23,7 +23,8 @@ func (m testMover) Copied(int, int64, int64) error { m.meanwhile(); return nil }
 
 func (m testMover) Commit() error { return m.refusal }
 
-// Between any two pieces the log grows, is cut at either end, compacted or begun anew. The copy is the log, also if power is lost right after.
+// Between any two pieces the log grows, is cut at either end, compacted or begun anew. The copy is the log, also if
+// power is lost right after.
 func TestMoveWhileTheLogChanges(t *testing.T) {
 	for seed := range uint64(20) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

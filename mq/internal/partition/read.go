@@ -32,8 +32,9 @@ func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]by
 	return p.ReadWithHoles(dst, from, maxBytes, upTo, nil)
 }
 
-// ReadWithHoles is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their headers, and other bytes in
-// the place of the rest; hole, unless it is nil, is told where. After an error what it was told is void.
+// ReadWithHoles is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their
+// headers, and other bytes in the place of the rest; hole, unless it is nil, is told where. After an error what it was
+// told is void.
 func (p *Partition) ReadWithHoles(dst []byte, from int64, maxBytes int, upTo int64, hole func(at int, rest wal.Extent)) ([]byte, error) {
 	for range readTries {
 		out, err := p.read(dst, from, maxBytes, upTo, hole)

@@ -168,7 +168,8 @@ func TestRetention(t *testing.T) {
 	require.Equal(t, start, b.LogStart())
 }
 
-// TestRetentionOfOneSegment: records of a quiet topic go when they are old, as soon as all of them are and every replica has them.
+// TestRetentionOfOneSegment: records of a quiet topic go when they are old, as soon as all of them are and every
+// replica has them.
 func TestRetentionOfOneSegment(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), nil).lead(0)
 	b.add(0, plain(2, 20, 1000))

@@ -36,7 +36,8 @@ func KindOf(e Entity, key string) (Kind, error) {
 	return Kind(slices.Index(Keys[:], key)), nil
 }
 
-// Format returns a limit as configurations have it, or what is wrong with it. An address may have no connections at all; other limits are above 0.
+// Format returns a limit as configurations have it, or what is wrong with it. An address may have no connections at
+// all; other limits are above 0.
 func (k Kind) Format(limit float64) (string, error) {
 	switch {
 	case !(limit > 0 || limit == 0 && k == Connections) || math.IsInf(limit, 0):
@@ -86,7 +87,8 @@ func NewTable(configs map[Entity]map[string]string) *Table {
 	return t
 }
 
-// Find returns the limit that holds for a client, by Kafka's order from the most specific entity on. All clients with the same sharers have it together.
+// Find returns the limit that holds for a client, by Kafka's order from the most specific entity on. All clients with
+// the same sharers have it together.
 func (t *Table) Find(k Kind, user, client string) (limit float64, sharers Entity, ok bool) {
 	if len(t[k]) == 0 {
 		return 0, sharers, false
@@ -116,10 +118,12 @@ func (t *Table) ConnectionRate(host string) (limit float64, ok bool) {
 	return limit, ok
 }
 
-// Bucket measures use against a rate: what is used fills it, and it drains at the rate. Times are seconds on any clock. The zero value is empty.
+// Bucket measures use against a rate: what is used fills it, and it drains at the rate. Times are seconds on any clock.
+// The zero value is empty.
 type Bucket struct{ level, rate, at float64 }
 
-// Use adds an amount and returns how long the user must pause, until the bucket holds no more than drains in window. A negative amount takes a use back.
+// Use adds an amount and returns how long the user must pause, until the bucket holds no more than drains in window. A
+// negative amount takes a use back.
 func (b *Bucket) Use(now, amount, rate, window float64) (pause float64) {
 	b.level, b.rate, b.at = max(b.left(now)+amount, 0), rate, max(now, b.at)
 	return max(b.level/rate-window, 0)

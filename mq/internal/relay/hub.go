@@ -16,8 +16,8 @@ const (
 
 // Limits bound what waits for a member.
 type Limits struct {
-	// BytesMax may wait for each member. What is beyond BytesFree also needs Reserve to agree, which stands for a budget of all members: those that keep
-	// up so get their messages while others have used the budget up.
+	// BytesMax may wait for each member. What is beyond BytesFree also needs Reserve to agree, which stands for a
+	// budget of all members: those that keep up so get their messages while others have used the budget up.
 	BytesFree, BytesMax int
 	Reserve             func(bytes int64) bool
 }
@@ -77,7 +77,8 @@ func NewHub(limits Limits) *Hub {
 	return &Hub{limits: limits, members: map[uint64]*Member{}, groups: map[string]*group{}}
 }
 
-// Join adds a member. The caller draws the address at random, so that a late answer to a member of an earlier hub reaches no other.
+// Join adds a member. The caller draws the address at random, so that a late answer to a member of an earlier hub
+// reaches no other.
 func (h *Hub) Join(address uint64) *Member {
 	m := &Member{Address: address, subs: map[uint64]*subscription{}}
 	h.members[address] = m
@@ -112,7 +113,8 @@ func (h *Hub) Review(m *Member, rights *Rights) {
 	h.sweep()
 }
 
-// Apply carries out the operations of a request. It returns the members that had no mail before and have got messages, in a slice that the next call reuses.
+// Apply carries out the operations of a request. It returns the members that had no mail before and have got messages,
+// in a slice that the next call reuses.
 func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 	clear(h.woken)
 	h.woken = h.woken[:0]
@@ -252,7 +254,8 @@ func (m *Member) done(id uint64, code kerr.Code) {
 // HasMail says that Take has something to return.
 func (m *Member) HasMail() bool { return len(m.mail) > 0 }
 
-// Take returns the operations that wait for a member, valid until the next call of the hub, and the bytes that were reserved for them.
+// Take returns the operations that wait for a member, valid until the next call of the hub, and the bytes that were
+// reserved for them.
 func (h *Hub) Take(m *Member) (mail Ops, reserved int64) {
 	mail, reserved = m.mail, m.reserved
 	if m.mail, m.reserved, m.lost = mail[:0], 0, false; cap(mail) > h.limits.BytesFree {

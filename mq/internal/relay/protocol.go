@@ -19,7 +19,8 @@ const (
 	PollMillis = 1000
 	// MessageBytesMax bounds the body of a message.
 	MessageBytesMax = 1 << 20
-	// RepliesSuffix makes the name of the topic on which a client needs Write to answer a topic's questions. Stored answers are in that topic.
+	// RepliesSuffix makes the name of the topic on which a client needs Write to answer a topic's questions. Stored
+	// answers are in that topic.
 	RepliesSuffix = ".replies"
 )
 
@@ -35,7 +36,8 @@ const (
 	Publish
 	// Flush asks for Done.
 	Flush
-	// Answer has the message Body for the question ID of the member Peer. It travels both ways; the kinds below come from the broker.
+	// Answer has the message Body for the question ID of the member Peer. It travels both ways; the kinds below come
+	// from the broker.
 	Answer
 	// Deliver is a Publish of the member Peer, for the subscriptions whose ids are in Meta as unsigned varints.
 	Deliver
@@ -163,7 +165,8 @@ func (r *Request) ReadFrom(b []byte) error {
 	return r.Ops.check(Subscribe, Answer)
 }
 
-// Refusals say why a client may not publish, and why it may not answer. Neither operation is confirmed, so the client is told beforehand.
+// Refusals say why a client may not publish, and why it may not answer. Neither operation is confirmed, so the client
+// is told beforehand.
 type Refusals struct{ Publish, Answer kerr.Code }
 
 // Response is a kmsg.Response. With a Code, none of the request's operations was carried out.

@@ -78,7 +78,8 @@ func TestOverrulingNeedsNoController(t *testing.T) {
 	require.Equal(t, Role{Kind: Leader, Leader: 1, Epoch: 2, EpochStart: 10}, r.Role())
 }
 
-// The controller of an earlier release does not say that an election is unclean, and prefers a replica that is not suspect.
+// The controller of an earlier release does not say that an election is unclean, and prefers a replica that is not
+// suspect.
 func TestUncleanElectionByAnEarlierRelease(t *testing.T) {
 	short, best := restarted(1, 0, 5, 10), restarted(2, 0, 7, 10)
 	abandoned := state(layout.NoLeader, 2, 2)
@@ -99,7 +100,8 @@ func TestUncleanElectionByAnEarlierRelease(t *testing.T) {
 	require.Equal(t, Leader, best.Role().Kind)
 }
 
-// Broker 3 has deleted the offsets below 50. Those may hold other records in the best log, if the histories have parted.
+// Broker 3 has deleted the offsets below 50. Those may hold other records in the best log, if the histories have
+// parted.
 func TestLogStartOfAnotherHistoryDeletesNothing(t *testing.T) {
 	for name, c := range map[string]struct {
 		log       Position

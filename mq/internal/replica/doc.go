@@ -1,18 +1,18 @@
-// Package replica is one partition's replica on one broker: its role, its log end, its high watermark and, while it leads,
-// the in-sync replicas. It is a state machine without I/O: a shell calls it under the partition's lock, carries out what
-// [Replica.Ready] says, and reports back.
+// Package replica is one partition's replica on one broker: its role, its log end, its high watermark and, while it
+// leads, the in-sync replicas. It is a state machine without I/O: a shell calls it under the partition's lock, carries
+// out what [Replica.Ready] says, and reports back.
 //
 // # Roles
 //
 // [Replica.SetState] hands over the partition's state znode with its version, whenever a watch, a scan or a read shows
-// one; older versions are ignored. The replica leads if the state names this broker in this incarnation; else it follows
-// the leader named, or waits if there is none. [Ready.Role] tells the shell what changed.
+// one; older versions are ignored. The replica leads if the state names this broker in this incarnation; else it
+// follows the leader named, or waits if there is none. [Ready.Role] tells the shell what changed.
 //
 // # Trust in the log
 //
-// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). Until it has caught up with
-// a leader, an election makes its replica Comparing: the fetches of the others say where their logs end, and the replica
-// with the best log leads. So does an unclean election. compare.go has the rules, trust.go the evidence.
+// A log that an earlier process wrote may have been cut, or replaced by an older copy (R17). Until it has caught up
+// with a leader, an election makes its replica Comparing: the fetches of the others say where their logs end, and the
+// replica with the best log leads. So does an unclean election. compare.go has the rules, trust.go the evidence.
 //
 // # Changing the log
 //
@@ -23,9 +23,9 @@
 //	… the shell writes to the log, with or without the partition's lock …
 //	r.EndAppend(end)                                  // or EndTruncate, EndReset, Fail
 //
-// Between begin and end no other change of the log may begin (BeginAppend answers Busy), and a newer state is kept until
-// the end. After an append the shell starts a sync of its log and reports [Replica.Synced]. On a topic that relaxes flush
-// (Config.Durable false) nothing waits for it.
+// Between begin and end no other change of the log may begin (BeginAppend answers Busy), and a newer state is kept
+// until the end. After an append the shell starts a sync of its log and reports [Replica.Synced]. On a topic that
+// relaxes flush (Config.Durable false) nothing waits for it.
 //
 // # High watermark
 //
@@ -36,10 +36,10 @@
 //
 // # The ISR
 //
-// The leader changes it by [Ready.Write]: a conditional write, carried out by the shell as one multi ([StateOps]). A lost
-// answer or a refusal is followed by [Ready.Read]: the shell syncs with ZooKeeper, reads the znode and calls SetState,
-// then ReadDone. Until a version above the one written at is seen, a proposed ISR keeps counting, since the write may
-// take effect later than the read; the replica then writes the state as it is, to settle the matter.
+// The leader changes it by [Ready.Write]: a conditional write, carried out by the shell as one multi ([StateOps]). A
+// lost answer or a refusal is followed by [Ready.Read]: the shell syncs with ZooKeeper, reads the znode and calls
+// SetState, then ReadDone. Until a version above the one written at is seen, a proposed ISR keeps counting, since the
+// write may take effect later than the read; the replica then writes the state as it is, to settle the matter.
 //
 // A Replica is not safe for concurrent use. It allocates nothing for appends, fetches and acknowledgements.
 package replica

@@ -14,9 +14,9 @@ type EpochList struct {
 	End    int64        // log end offset
 }
 
-// Assign notes that epoch begins at start; a no-op if it is the newest. Epochs before it that held nothing (K7: elections
-// with no data between) go, later ones too: a replica may have led in one, appended nothing, and now follow a leader
-// whose records of an earlier epoch go on here.
+// Assign notes that epoch begins at start; a no-op if it is the newest. Epochs before it that held nothing (K7:
+// elections with no data between) go, later ones too: a replica may have led in one, appended nothing, and now follow a
+// leader whose records of an earlier epoch go on here.
 func (l *EpochList) Assign(epoch int32, start int64) {
 	l.Starts = slices.DeleteFunc(l.Starts, func(e EpochStart) bool { return e.Start >= start })
 	if l.LatestEpoch() != epoch {

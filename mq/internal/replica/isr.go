@@ -86,7 +86,8 @@ func (r *Replica) expand(m *member) {
 	r.propose(s, Expand, Join{m.broker, m.incarnation})
 }
 
-// resign leaves the ISR on behalf of a log that has failed or lost records, if others are in it; alone, nobody could take over.
+// resign leaves the ISR on behalf of a log that has failed or lost records, if others are in it; alone, nobody could
+// take over.
 func (r *Replica) resign() {
 	if r.version < 0 || len(r.state.ISR) < 2 || !r.isr.free() {
 		return
@@ -112,8 +113,8 @@ func (r *Replica) WriteDone(id uint64, outcome layout.Outcome) {
 	}
 }
 
-// ReadDone reports that a Ready.Read was answered (SetState or StateGone came before) or, if not ok, that it failed: then
-// another one follows, and the shell paces them.
+// ReadDone reports that a Ready.Read was answered (SetState or StateGone came before) or, if not ok, that it failed:
+// then another one follows, and the shell paces them.
 func (r *Replica) ReadDone(ok bool) {
 	w := &r.isr
 	w.reading = false

@@ -6,8 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// Offline is Leave for a broker whose data directory has failed. Alone in the ISR it becomes suspect only if the caller says so: the
-// directory may come back with all its records.
+// Offline is Leave for a broker whose data directory has failed. Alone in the ISR it becomes suspect only if the caller
+// says so: the directory may come back with all its records.
 func Offline(s layout.PartitionState, broker int32, suspect bool) (layout.PartitionState, bool) {
 	n, _ := Leave(s.Clone(), broker)
 	if !suspect && len(s.ISR) < 2 {

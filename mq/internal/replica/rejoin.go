@@ -11,9 +11,11 @@ import (
 //  1. FenceOps bumps the incarnation: from here on no leader lets the former one into an ISR.
 //  2. Leave, for every partition with a replica here whose data is not to be trusted (the directory's id is not among
 //     those of the former incarnation, or the machine went down and the topic relaxes flush): a conditional write each.
-//  3. RegisterOps registers, bumps the incarnation again and writes the directories of now. Its new version is the incarnation.
+//  3. RegisterOps registers, bumps the incarnation again and writes the directories of now. Its new version is the
+//     incarnation.
 //
-// A crash in between starts over, since only step 3 replaces the directories. A start after the machine went down must stay one until step 2 is done.
+// A crash in between starts over, since only step 3 replaces the directories. A start after the machine went down must
+// stay one until step 2 is done.
 
 // FenceOps returns the multi of step 1. version is the data version of the incarnation znode, -1 if it does not exist.
 func FenceOps(broker int32, former layout.Incarnation, version int32) []layout.Op {
@@ -24,8 +26,8 @@ func FenceOps(broker int32, former layout.Incarnation, version int32) []layout.O
 	return []layout.Op{layout.Set(path, data, version)}
 }
 
-// RegisterOps returns the multi of step 3: version is the data version that step 1 left (0 after a create). It sets reg.Incarnation to the
-// broker's incarnation from then on, version+1.
+// RegisterOps returns the multi of step 3: version is the data version that step 1 left (0 after a create). It sets
+// reg.Incarnation to the broker's incarnation from then on, version+1.
 func RegisterOps(broker int32, reg *layout.Broker, now layout.Incarnation, version int32) []layout.Op {
 	reg.Incarnation = int64(version) + 1
 	return []layout.Op{
@@ -56,8 +58,8 @@ func Leave(s layout.PartitionState, broker int32) (layout.PartitionState, bool) 
 	return n, !n.Equal(s)
 }
 
-// StateOps returns the multi that writes a partition's state at a version, if the topic of this name is still the one with
-// this id. joins are the members that the write lets into the ISR: they must be registered, in this incarnation.
+// StateOps returns the multi that writes a partition's state at a version, if the topic of this name is still the one
+// with this id. joins are the members that the write lets into the ISR: they must be registered, in this incarnation.
 func StateOps(topic string, id layout.ID, partition int32, s layout.PartitionState, version int32, joins []Join) []layout.Op {
 	ops := make([]layout.Op, 0, 2+2*len(joins))
 	ops = append(ops, layout.Check(layout.TopicMarkPath(topic, id), layout.AnyVersion))
@@ -69,7 +71,8 @@ func StateOps(topic string, id layout.ID, partition int32, s layout.PartitionSta
 }
 
 // AssignmentCheck returns the operation that a write adds if its reason ChoosesISR. replicas is the partition's
-// assignment at this version of the topic's znode. False: a member of isr is not assigned, and may have deleted its log.
+// assignment at this version of the topic's znode. False: a member of isr is not assigned, and may have deleted its
+// log.
 func AssignmentCheck(topic string, replicas []int32, version int32, isr []int32) (layout.Op, bool) {
 	assigned := !slices.ContainsFunc(isr, func(b int32) bool { return !slices.Contains(replicas, b) })
 	return layout.Check(layout.TopicPath(topic), version), assigned

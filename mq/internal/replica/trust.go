@@ -53,9 +53,9 @@ func (t *trust) begin(r *Replica, compared bool) {
 // mayCommit reports whether the leader's high watermark may move to hw, which the whole ISR has reached.
 //
 // Comparisons rank logs by their last epoch first. A leader that commits records of an old epoch, and none of its own,
-// would let a replica outside the ISR outrank them with uncommitted records of an epoch in between (figure 8 of the Raft
-// paper). Raft appends an empty entry against that, which here would take an offset. The leader records the tail in the
-// partition's state instead, once the whole ISR has it.
+// would let a replica outside the ISR outrank them with uncommitted records of an epoch in between (figure 8 of the
+// Raft paper). Raft appends an empty entry against that, which here would take an offset. The leader records the tail
+// in the partition's state instead, once the whole ISR has it.
 func (r *Replica) mayCommit(hw int64) bool {
 	tail := r.trust.inherited
 	if hw > tail.End || r.state.Inherited == tail {

@@ -46,7 +46,8 @@ func (a *Ack) verdict(offset int64) int8 {
 	return a.Verdicts[offset-a.First]
 }
 
-// CheckAcks says what is wrong with the form of one partition's acknowledgements. renews says that the request announces renewals.
+// CheckAcks says what is wrong with the form of one partition's acknowledgements. renews says that the request
+// announces renewals.
 func CheckAcks(acks []Ack, renews bool) error {
 	last := int64(-1)
 	for _, a := range acks {
@@ -66,7 +67,8 @@ func CheckAcks(acks []Ack, renews bool) error {
 	return nil
 }
 
-// Acknowledge takes all of some acknowledgements that CheckAcks has passed, or none. The member is answered once the Partition Has the change.
+// Acknowledge takes all of some acknowledgements that CheckAcks has passed, or none. The member is answered once the
+// Partition Has the change.
 func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, code kerr.Code, why string) {
 	p.Tick(now)
 	for i := range acks {
@@ -92,7 +94,8 @@ func (p *Partition) Acknowledge(now int64, h Holder, acks []Ack) (change int64, 
 
 func (e *entry) heldBy(h Holder) bool { return e.phase == locked && e.holder == h }
 
-// refusal says why a member may not give these verdicts. It may call anything a gap: that counts for its own records only.
+// refusal says why a member may not give these verdicts. It may call anything a gap: that counts for its own records
+// only.
 func (p *Partition) refusal(h Holder, a *Ack) string {
 	if len(a.Verdicts) == 1 && a.Verdicts[0] == Gap {
 		return ""
@@ -151,7 +154,8 @@ func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.decide(e, fate, due)
 }
 
-// Leave releases the records of a session that has ended. If its member has not closed it, that may still be at work on them, and durable locks are left to run out.
+// Leave releases the records of a session that has ended. If its member has not closed it, that may still be at work on
+// them, and durable locks are left to run out.
 func (p *Partition) Leave(h Holder, closed bool) {
 	if p.set.DurableLocks && !closed {
 		return

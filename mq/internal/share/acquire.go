@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 )
 
-// Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or was aborted, compacted or deleted.
+// Page is the log from offset From to before To. An offset without a record has none to deliver: it is a marker's, or
+// was aborted, compacted or deleted.
 type Page struct {
 	From, To int64
 	Records  []Record
@@ -37,7 +38,8 @@ func (g *Page) At(offset int64) *Record {
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
 	Holder Holder
-	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun (KIP-1206).
+	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun
+	// (KIP-1206).
 	Records, Bytes int
 	Strict         bool
 	// Got is what the last call of Acquire has locked.
@@ -169,8 +171,8 @@ func (p *Partition) fits(f *Fetch, r *Record) bool {
 	return p.room(f) && (f.taken == 0 || len(r.Raw) <= f.Bytes) || !f.Strict && len(f.Got) > 0 && f.Got[len(f.Got)-1].Batch == r.Batch
 }
 
-// throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their deliveries records come in ever
-// smaller company, and the last time alone. It says whether the fetch takes this one.
+// throttle keeps a record that kills its consumers from taking its neighbours along: in the second half of their
+// deliveries records come in ever smaller company, and the last time alone. It says whether the fetch takes this one.
 func (p *Partition) throttle(f *Fetch, e *entry) bool {
 	most := p.set.DeliveriesMax
 	if most > 2 && e.count == most-1 {

@@ -7,8 +7,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
-// PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a batch. At the bound the group
-// reads no further until some are finished.
+// PendingMax bounds the unfinished records that a group keeps track of in one partition, so that its State fits into a
+// batch. At the bound the group reads no further until some are finished.
 const PendingMax = 20_000
 
 // Part names a partition of a topic.
@@ -43,8 +43,8 @@ type Run struct {
 	Key         uint64 // hash of the key in a group that keeps order, else 0
 }
 
-// State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a State too, whose Runs name the
-// records that differ.
+// State is a group's progress in a partition: every record below Next is finished, except those in Runs. A change is a
+// State too, whose Runs name the records that differ.
 type State struct {
 	Next int64
 	// Recall is the offset from which on ids still count for duplicates; Next at most.

@@ -2,11 +2,12 @@ package share
 
 import "github.com/vivarium-go/vivarium/mq/internal/batch"
 
-// Ticket names a batch that a broker writes, so that its partition takes it once however many leaders send it. The sender saves the ticket with the list of
-// the batch's records before the first attempt, and counts tickets up from a random one. The zero value is none.
+// Ticket names a batch that a broker writes, so that its partition takes it once however many leaders send it. The
+// sender saves the ticket with the list of the batch's records before the first attempt, and counts tickets up from a
+// random one. The zero value is none.
 //
-// The batch travels as the first one of an epoch of an idempotent producer. Any release therefore recognizes a copy, refuses it once a later ticket of the
-// same sender has come, and accepts a gap between tickets.
+// The batch travels as the first one of an epoch of an idempotent producer. Any release therefore recognizes a copy,
+// refuses it once a later ticket of the same sender has come, and accepts a gap between tickets.
 type Ticket int64
 
 // epochBits of a ticket are the epoch; the others choose the producer id.

@@ -7,11 +7,13 @@ const (
 	turnsMax = 8
 )
 
-// Turns decides which priority a receiver serves next. It counts the turns that each level has taken since a lower one had one.
+// Turns decides which priority a receiver serves next. It counts the turns that each level has taken since a lower one
+// had one.
 type Turns [PrioritiesMax]int
 
-// Next takes a turn and returns its level. ready has a bit for each level with a fetched message, expected for each whose messages may be about to arrive.
-// It returns false if there is no message, or a more urgent one is worth waiting for.
+// Next takes a turn and returns its level. ready has a bit for each level with a fetched message, expected for each
+// whose messages may be about to arrive. It returns false if there is no message, or a more urgent one is worth waiting
+// for.
 func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 	for level := len(t) - 1; level >= 0; level-- {
 		bit := uint(1) << level
@@ -19,7 +21,8 @@ func (t *Turns) Next(ready, expected uint) (level int, ok bool) {
 		case below && t[level] >= turnsMax:
 		case ready&bit != 0:
 			t[level]++
-			// Only now have the levels above left their turn: one that is lost to a wait would be owed again only after eight more.
+			// Only now have the levels above left their turn: one that is lost to a wait would be owed again only after
+			// eight more.
 			for above := level + 1; above < len(t); above++ {
 				if t[above] >= turnsMax {
 					t[above] = 0

@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// A producer that asks for a new epoch while its transaction is open goes on in that epoch (KIP-360), unless another has taken over.
+// A producer that asks for a new epoch while its transaction is open goes on in that epoch (KIP-360), unless another
+// has taken over.
 func TestProducerGoesOnAfterAnError(t *testing.T) {
 	for _, bumps := range []bool{false, true} {
 		d := newDesk(t, nil)

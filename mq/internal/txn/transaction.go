@@ -52,7 +52,8 @@ func (a Partition) compare(b Partition) int {
 const (
 	// None is the producer id, or epoch, of no producer.
 	None = -1
-	// LastEpoch is the last epoch that a producer gets; then it goes on with another id. The one above is there to fence it.
+	// LastEpoch is the last epoch that a producer gets; then it goes on with another id. The one above is there to
+	// fence it.
 	LastEpoch = math.MaxInt16 - 1
 )
 
@@ -61,8 +62,8 @@ type Transaction struct {
 	ID       string
 	Producer int64
 	Epoch    int16
-	// Previous is the producer id before this one, None if there was none; Next is what follows when the transaction ends, None if the
-	// producer keeps its id.
+	// Previous is the producer id before this one, None if there was none; Next is what follows when the transaction
+	// ends, None if the producer keeps its id.
 	Previous, Next int64
 	// Before is the epoch that the producer had before Epoch, while it may not have learnt of that one; else None.
 	Before int16
@@ -98,8 +99,8 @@ const (
 // bumpingVersion is the transaction.version of Kafka with an epoch for each transaction.
 const bumpingVersion = 2
 
-// beforeTag is the tagged field for Transaction.Before, far above Kafka's own. Without it the next coordinator would fence a producer that
-// repeats its InitProducerId.
+// beforeTag is the tagged field for Transaction.Before, far above Kafka's own. Without it the next coordinator would
+// fence a producer that repeats its InitProducerId.
 const beforeTag = 10000
 
 // appendKey appends a record's key.

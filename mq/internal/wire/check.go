@@ -13,8 +13,8 @@ import (
 // Message is a message of kmsg: a request or a response, with its version set, or one of its other encoded types.
 type Message interface{ ReadFrom([]byte) error }
 
-// What a message may decode to: ExpansionMax times its own size, and ExpansionFree on top, which is for small messages that are made
-// of small things. Dense ones of real clients (thousands of topics with short names) come to 10 times.
+// What a message may decode to: ExpansionMax times its own size, and ExpansionFree on top, which is for small messages
+// that are made of small things. Dense ones of real clients (thousands of topics with short names) come to 10 times.
 const (
 	ExpansionMax  = 16
 	ExpansionFree = 64 << 10
@@ -23,7 +23,8 @@ const (
 // unknownTagCost is what the first unknown tagged field of a structure makes kmsg allocate: a map.
 const unknownTagCost = 384
 
-// Decode checks b, then has m read it. Byte slices in m alias b. Bytes behind the message are ignored. It may be called concurrently.
+// Decode checks b, then has m read it. Byte slices in m alias b. Bytes behind the message are ignored. It may be called
+// concurrently.
 func Decode(m Message, b []byte) error {
 	if _, err := check(m, b); err != nil {
 		return err

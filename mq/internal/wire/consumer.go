@@ -7,12 +7,14 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 )
 
-// What our consumer and our brokers add to ConsumerGroupHeartbeat, so that a consumer which was written for classic groups behaves as it does there.
+// What our consumer and our brokers add to ConsumerGroupHeartbeat, so that a consumer which was written for classic
+// groups behaves as it does there.
 const (
-	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and roundrobin. It divides as range does.
+	// ClassicRange is the assignor of a member that could as well be a classic one with the assignors range and
+	// roundrobin. It divides as range does.
 	ClassicRange = "classic-range"
-	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the answer to it.
-	// Brokers that know it also echo it in ConsumerGroupDescribe.
+	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the
+	// answer to it. Brokers that know it also echo it in ConsumerGroupDescribe.
 	sessionTag = 10_000
 )
 
@@ -34,8 +36,8 @@ func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
 // subscriptionVersionMax is the newest version of a member's metadata.
 const subscriptionVersionMax = 3
 
-// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, name a version and end before what that version adds: the newest version
-// that can be read counts.
+// DecodeSubscription decodes a member's metadata. Some clients, kafka-go among them, name a version and end before what
+// that version adds: the newest version that can be read counts.
 func DecodeSubscription(b []byte) (kmsg.ConsumerMemberMetadata, error) {
 	meta := kmsg.NewConsumerMemberMetadata()
 	err := Decode(&meta, b)

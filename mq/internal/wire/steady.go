@@ -13,12 +13,13 @@ const (
 	steadyElementsMax = 32
 )
 
-// Steady decodes the messages that a connection repeats all day: Produce, Fetch, ShareFetch and ShareAcknowledge. It needs one pass and reuses its memory,
-// where Decode needs two and allocates every array.
+// Steady decodes the messages that a connection repeats all day: Produce, Fetch, ShareFetch and ShareAcknowledge. It
+// needs one pass and reuses its memory, where Decode needs two and allocates every array.
 //
-// It takes small messages of flexible versions that have nothing rare in them, such as an error's text. For any other bytes, also malformed ones, it returns
-// nil, and the caller turns to Decode. A message may be changed, and is valid until the next call. Its strings may be kept, but not pointers to them.
-// Its records alias the input. The zero value is ready. It is not safe for concurrent use.
+// It takes small messages of flexible versions that have nothing rare in them, such as an error's text. For any other
+// bytes, also malformed ones, it returns nil, and the caller turns to Decode. A message may be changed, and is valid
+// until the next call. Its strings may be kept, but not pointers to them. Its records alias the input. The zero value
+// is ready. It is not safe for concurrent use.
 type Steady struct {
 	produce      *produceRequest
 	fetch        *fetchRequest
@@ -184,7 +185,8 @@ func (r *scanner) topic(last *string) (name string, id [16]byte) {
 	return *r.text(last), id
 }
 
-// elements reads the length of an array and takes that many elements from the end of store. They hold what an earlier message left there.
+// elements reads the length of an array and takes that many elements from the end of store. They hold what an earlier
+// message left there.
 func elements[T any](r *scanner, store *[]T) []T {
 	n, at := r.length(), len(*store)
 	switch {
@@ -200,8 +202,8 @@ func elements[T any](r *scanner, store *[]T) []T {
 	return (*store)[at : at+n : at+n]
 }
 
-// Extend makes a list of a message that is built again and again one longer, and returns the last element as an earlier message left it, with the memory of
-// its own lists.
+// Extend makes a list of a message that is built again and again one longer, and returns the last element as an earlier
+// message left it, with the memory of its own lists.
 func Extend[T any](list *[]T) *T {
 	n := len(*list)
 	*list = slices.Grow(*list, 1)[:n+1]

@@ -148,8 +148,8 @@ var requests = [...]*layout{
 	kmsg.DeleteShareGroupOffsets:   parse(0, `GroupID string, Topics [Topic string]`),
 }
 
-// responses are the layouts of their responses. Bytes may be null everywhere: there are brokers (Azure Event Hubs) that send null for
-// nothing.
+// responses are the layouts of their responses. Bytes may be null everywhere: there are brokers (Azure Event Hubs) that
+// send null for nothing.
 var responses = [...]*layout{
 	kmsg.Produce: parse(9, `
 		Topics [Topic string 0-12, TopicID uuid 13+, Partitions [Partition int32, ErrorCode int16, BaseOffset int64,

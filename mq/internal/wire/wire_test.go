@@ -113,7 +113,8 @@ func (s *sample) random(rng *rand.Rand) []byte {
 	return m.AppendTo(nil)
 }
 
-// Whatever kmsg encodes is walked to its last byte, whatever follows; without the last byte, or any more, it is refused.
+// Whatever kmsg encodes is walked to its last byte, whatever follows; without the last byte, or any more, it is
+// refused.
 func TestEverythingEncodedPasses(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 2))
 	for _, s := range samples() {

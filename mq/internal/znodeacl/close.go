@@ -102,7 +102,8 @@ type walk struct {
 	foreign []string // znodes whose ACLs keep the brokers out
 }
 
-// run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk misses.
+// run sets each parent's ACL before it lists the children, so that no other client can add a child that the walk
+// misses.
 func (w *walk) run(ctx context.Context) error {
 	single := append([]string{layout.BrokerIDsPath}, sharedParents...)
 	if w.policy.chroot != "" {

@@ -5,8 +5,8 @@ import "strconv"
 // OpCode is the type of a request (ZooDefs.OpCode).
 type OpCode int32
 
-// The operations of the protocol. OpMulti and OpMultiRead carry others; OpDeleteContainer, OpCreateSession, OpCloseSession and
-// OpError appear in logs and multi results; a client sends OpCloseSession, too.
+// The operations of the protocol. OpMulti and OpMultiRead carry others; OpDeleteContainer, OpCreateSession,
+// OpCloseSession and OpError appear in logs and multi results; a client sends OpCloseSession, too.
 const (
 	OpNotification         OpCode = 0
 	OpCreate               OpCode = 1
@@ -62,8 +62,8 @@ func (o OpCode) String() string {
 	return "op" + strconv.Itoa(int(o))
 }
 
-// Code is an error code of a reply (KeeperException.Code); 0 is success. It is an error, except for CodeOK, which callers
-// turn into nil.
+// Code is an error code of a reply (KeeperException.Code); 0 is success. It is an error, except for CodeOK, which
+// callers turn into nil.
 type Code int32
 
 // The error codes that a server or client may report.

@@ -25,7 +25,8 @@ func unhex(t testing.TB, s string) []byte {
 	return b
 }
 
-// TestGolden pins the bytes of records; those of the handshake, of multi and of notifications were seen on the wire of 3.9 servers.
+// TestGolden pins the bytes of records; those of the handshake, of multi and of notifications were seen on the wire of
+// 3.9 servers.
 func TestGolden(t *testing.T) {
 	stat := Stat{1, 2, 3, 4, 5, 6, 7, 8, 9, 10, 11}
 	const statHex = "0000000000000001 0000000000000002 0000000000000003 0000000000000004 00000005 00000006 00000007 " +
@@ -268,7 +269,8 @@ func TestAllocations(t *testing.T) {
 	}))
 }
 
-// FuzzRequest decodes requests of every operation: no panic, bounded allocation, and what decodes encodes to what decodes the same.
+// FuzzRequest decodes requests of every operation: no panic, bounded allocation, and what decodes encodes to what
+// decodes the same.
 func FuzzRequest(f *testing.F) {
 	for _, op := range clientOps {
 		rec := NewRequest(op)

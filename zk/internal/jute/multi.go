@@ -44,8 +44,8 @@ func (o *Op) AppendBody(dst []byte) []byte {
 	return dst
 }
 
-// DecodeBody takes the request body of an operation of type typ and reports whether that type can be an Op at all. It reuses
-// the capacity of o.ACL.
+// DecodeBody takes the request body of an operation of type typ and reports whether that type can be an Op at all. It
+// reuses the capacity of o.ACL.
 func (o *Op) DecodeBody(r *Reader, typ OpCode) bool {
 	*o = Op{Type: typ, ACL: o.ACL[:0]}
 	switch typ {
@@ -115,9 +115,9 @@ func (m *MultiRequest) Decode(r *Reader) {
 	}
 }
 
-// fitFlags makes a create what a multi takes it for, as org.apache.zookeeper.Op does, which looks at the flags as it decodes: create and
-// createTTL with a container's are createContainer, createTTL without a TTL's is create. It reports whether the flags are possible; a
-// createTTL's may be anything, which is found out later.
+// fitFlags makes a create what a multi takes it for, as org.apache.zookeeper.Op does, which looks at the flags as it
+// decodes: create and createTTL with a container's are createContainer, createTTL without a TTL's is create. It reports
+// whether the flags are possible; a createTTL's may be anything, which is found out later.
 func (o *Op) fitFlags() bool {
 	ttl := o.Flags == FlagTTL || o.Flags == FlagPersistentSequentialTTL
 	switch o.Type {
@@ -206,7 +206,8 @@ func (o *OpResult) Append(dst []byte) []byte {
 	}
 }
 
-// Decode implements Record. A client learns from the first OpError that is neither 0 nor CodeRuntimeInconsistency why a multi failed.
+// Decode implements Record. A client learns from the first OpError that is neither 0 nor CodeRuntimeInconsistency why a
+// multi failed.
 func (m *MultiResponse) Decode(r *Reader) {
 	m.Results = nil
 	for {

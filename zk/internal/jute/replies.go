@@ -148,7 +148,8 @@ func NewRequest(op OpCode) Record {
 	return nil
 }
 
-// NewReply returns an empty body for the reply to a successful request of type op, or nil if no client may send that type.
+// NewReply returns an empty body for the reply to a successful request of type op, or nil if no client may send that
+// type.
 func NewReply(op OpCode) Record {
 	switch op {
 	case OpCreate, OpSync:

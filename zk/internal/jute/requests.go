@@ -1,7 +1,7 @@
 package jute
 
-// PathRequest is the body of sync, getACL, deleteContainer, getAllChildrenNumber and, with a prefix for a path, getEphemerals;
-// also the reply of sync.
+// PathRequest is the body of sync, getACL, deleteContainer, getAllChildrenNumber and, with a prefix for a path,
+// getEphemerals; also the reply of sync.
 type PathRequest struct{ Path string }
 
 // Append implements Record.
@@ -107,8 +107,8 @@ func (q *SetACLRequest) Decode(r *Reader) {
 	*q = SetACLRequest{Path: r.String(), ACL: r.ACLs(), Version: r.Int32()}
 }
 
-// PathTypeRequest is the body of checkWatches and removeWatches, where Type is WatcherChildren and so on, and of addWatch,
-// where it is the mode.
+// PathTypeRequest is the body of checkWatches and removeWatches, where Type is WatcherChildren and so on, and of
+// addWatch, where it is the mode.
 type PathTypeRequest struct {
 	Path string
 	Type int32
@@ -122,8 +122,8 @@ func (q *PathTypeRequest) Append(dst []byte) []byte {
 // Decode implements Record.
 func (q *PathTypeRequest) Decode(r *Reader) { *q = PathTypeRequest{r.String(), r.Int32()} }
 
-// SetWatchesRequest is the body of setWatches, and of setWatches2 if Two is set: Two decides which fields there are, for
-// Decode, too.
+// SetWatchesRequest is the body of setWatches, and of setWatches2 if Two is set: Two decides which fields there are,
+// for Decode, too.
 type SetWatchesRequest struct {
 	Two                 bool
 	RelativeZxid        int64

@@ -1,7 +1,8 @@
 package jute
 
-// Record is what every request and reply body is. Append appends the record's bytes; Decode takes them from r, whose Err
-// tells whether the record is valid. Decode overwrites all fields and keeps no slice of the record's earlier contents.
+// Record is what every request and reply body is. Append appends the record's bytes; Decode takes them from r, whose
+// Err tells whether the record is valid. Decode overwrites all fields and keeps no slice of the record's earlier
+// contents.
 type Record interface {
 	Append(dst []byte) []byte
 	Decode(r *Reader)
@@ -158,7 +159,8 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	}
 }
 
-// ConnectResponse answers a ConnectRequest. A refused session has Timeout and SessionID 0 and a password of 16 zero bytes.
+// ConnectResponse answers a ConnectRequest. A refused session has Timeout and SessionID 0 and a password of 16 zero
+// bytes.
 type ConnectResponse struct {
 	ProtocolVersion int32
 	Timeout         int32 // ms, as negotiated
@@ -188,7 +190,8 @@ func (c *ConnectResponse) Decode(r *Reader) {
 	}
 }
 
-// WatcherEvent is the body of a notification, whose header has Xid XidNotification and, since 3.9, the zxid of the change.
+// WatcherEvent is the body of a notification, whose header has Xid XidNotification and, since 3.9, the zxid of the
+// change.
 type WatcherEvent struct {
 	Type  EventType
 	State int32 // StateSyncConnected

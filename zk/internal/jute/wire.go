@@ -7,7 +7,8 @@ import (
 	"unsafe"
 )
 
-// ErrMalformed is what every decoding error wraps. A server answers it with [CodeMarshallingError] and keeps the connection.
+// ErrMalformed is what every decoding error wraps. A server answers it with [CodeMarshallingError] and keeps the
+// connection.
 var ErrMalformed = errors.New("malformed record")
 
 // AppendInt32 appends v.
@@ -46,7 +47,8 @@ func AppendStrings(dst []byte, v []string) []byte {
 	return dst
 }
 
-// BeginFrame appends room for a frame's length. The frame begins at len(dst) before the call, which is what [EndFrame] wants.
+// BeginFrame appends room for a frame's length. The frame begins at len(dst) before the call, which is what [EndFrame]
+// wants.
 func BeginFrame(dst []byte) []byte { return append(dst, 0, 0, 0, 0) }
 
 // EndFrame writes the length of the frame that began at start: everything appended since BeginFrame.
@@ -55,8 +57,8 @@ func EndFrame(dst []byte, start int) []byte {
 	return dst
 }
 
-// Reader takes values from the front of a buffer. The zero value is an empty one. After the first error every call returns
-// zero values. It is not safe for concurrent use.
+// Reader takes values from the front of a buffer. The zero value is an empty one. After the first error every call
+// returns zero values. It is not safe for concurrent use.
 type Reader struct {
 	buf   []byte
 	size  int // of the whole input, for positions in errors
@@ -155,8 +157,8 @@ func (r *Reader) NullString() *string {
 	return new(string(b))
 }
 
-// Count takes the count of a vector whose elements have at least size bytes each; null reads as 0. A count that the remaining
-// bytes cannot hold fails before anything is allocated for it.
+// Count takes the count of a vector whose elements have at least size bytes each; null reads as 0. A count that the
+// remaining bytes cannot hold fails before anything is allocated for it.
 func (r *Reader) Count(size int) int {
 	n := r.Int32()
 	if n == -1 || r.err != nil {

@@ -56,8 +56,8 @@ func (t *Table) Len() int { return len(t.sessions) }
 // Has reports whether a session is in the table.
 func (t *Table) Has(id int64) bool { return t.sessions[id] != nil }
 
-// Add puts a session with a timeout in ms into the table, or changes its timeout, and starts its timer. It takes the timeout as it is;
-// less than 1 counts as 1.
+// Add puts a session with a timeout in ms into the table, or changes its timeout, and starts its timer. It takes the
+// timeout as it is; less than 1 counts as 1.
 func (t *Table) Add(id int64, timeout int32, now int64) {
 	s := t.sessions[id]
 	if s == nil {
@@ -68,8 +68,8 @@ func (t *Table) Add(id int64, timeout int32, now int64) {
 	t.restart(id, s, t.clock(now))
 }
 
-// Touch restarts a session's timer and reports whether the session is there and has not expired. One that Expired has reported stays
-// expired: its end may be on its way through the log.
+// Touch restarts a session's timer and reports whether the session is there and has not expired. One that Expired has
+// reported stays expired: its end may be on its way through the log.
 func (t *Table) Touch(id int64, now int64) bool {
 	s := t.sessions[id]
 	if s == nil || s.expired {
@@ -90,7 +90,8 @@ func (t *Table) Remove(id int64) bool {
 	return true
 }
 
-// Restart starts every timer anew, those of expired sessions, too: a new leader does it, and one whose proposals to close sessions were lost.
+// Restart starts every timer anew, those of expired sessions, too: a new leader does it, and one whose proposals to
+// close sessions were lost.
 func (t *Table) Restart(now int64) {
 	at := t.clock(now)
 	for id, s := range t.sessions { // in any order: each lands where its own timeout says
@@ -105,8 +106,8 @@ func (t *Table) Reset() {
 	t.order = nil
 }
 
-// Expired appends the sessions whose deadlines have passed at now, in the order of their deadlines, then of their ids. Each is reported once,
-// unless Add or Restart starts its timer again.
+// Expired appends the sessions whose deadlines have passed at now, in the order of their deadlines, then of their ids.
+// Each is reported once, unless Add or Restart starts its timer again.
 func (t *Table) Expired(now int64, dst []int64) []int64 {
 	at := t.clock(now)
 	for len(t.order) > 0 && t.order[0] <= at {

@@ -157,8 +157,8 @@ func matchIP(caller, id string) bool {
 	return ok && p.Contains(a)
 }
 
-// Allowed reports whether a caller with these ids has one of the permissions perm under a. A nil list allows everything. It is
-// safe for concurrent use.
+// Allowed reports whether a caller with these ids has one of the permissions perm under a. A nil list allows
+// everything. It is safe for concurrent use.
 func (t *Tree) Allowed(a *ACL, perm int32, ids []jute.ID) bool {
 	if a == nil || a.world&perm != 0 {
 		return true

@@ -7,8 +7,8 @@ import (
 	"github.com/google/btree"
 )
 
-// childSet is an ordered set of entries, by path: children of one parent, whose paths begin alike, or the ephemerals of a
-// session. Few are a sorted slice, many a B-tree, whose clone costs O(1). The zero value is empty.
+// childSet is an ordered set of entries, by path: children of one parent, whose paths begin alike, or the ephemerals of
+// a session. Few are a sorted slice, many a B-tree, whose clone costs O(1). The zero value is empty.
 //
 // A set that a visible version holds is never changed; the writer changes a clone.
 type childSet struct {

@@ -12,11 +12,12 @@ import (
 // ErrMalformed is what every error about a transaction's bytes wraps.
 var ErrMalformed = errors.New("malformed transaction")
 
-// ErrUnknownVersion is what DecodeTxn's error wraps if the transaction needs a newer Apply than this one. A server that meets it
-// must not go on without the transaction.
+// ErrUnknownVersion is what DecodeTxn's error wraps if the transaction needs a newer Apply than this one. A server that
+// meets it must not go on without the transaction.
 var ErrUnknownVersion = errors.New("transaction of an unknown apply version")
 
-// A transaction in the log, its numbers as (u)varints unless it says otherwise, strings and lists with their length before them:
+// A transaction in the log, its numbers as (u)varints unless it says otherwise, strings and lists with their length
+// before them:
 //
 //	version u8 | kind u8 | features u8, below 128 | session i64 | time i64 | path max | auth list of (scheme, id) | body
 //
@@ -114,8 +115,8 @@ func appendOp(dst []byte, o *jute.Op) []byte {
 	return dst
 }
 
-// DecodeTxn overwrites t with the transaction that b holds, whole. t's strings and slices alias b, and the capacity of its lists is
-// reused. The error wraps ErrMalformed or ErrUnknownVersion; t is then undefined.
+// DecodeTxn overwrites t with the transaction that b holds, whole. t's strings and slices alias b, and the capacity of
+// its lists is reused. The error wraps ErrMalformed or ErrUnknownVersion; t is then undefined.
 func DecodeTxn(b []byte, t *Txn) error {
 	d := decoder{buf: b}
 	auth, ops, acl := t.Auth[:0], t.Ops[:0], t.Op.ACL[:0]

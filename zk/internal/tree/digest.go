@@ -5,9 +5,10 @@ import (
 	"math/bits"
 )
 
-// The digest is a sum modulo 2^64 of one hash per znode, session and property, as AdHash makes of a set: order does not matter
-// and a change costs one subtraction and one addition. It finds servers that differ by mistake; it is no defence against
-// somebody who searches for collisions. Its definition is part of the snapshot format and of what servers compare.
+// The digest is a sum modulo 2^64 of one hash per znode, session and property, as AdHash makes of a set: order does not
+// matter and a change costs one subtraction and one addition. It finds servers that differ by mistake; it is no defence
+// against somebody who searches for collisions. Its definition is part of the snapshot format and of what servers
+// compare.
 
 const (
 	mixA = 0xa0761d6478bd642f
@@ -41,8 +42,8 @@ func hashData(b []byte) uint64 {
 	return hashBytes(b)
 }
 
-// nodeSum hashes everything about v that two servers must agree on, given the hashes of its path and its data. Children count through
-// their own sums.
+// nodeSum hashes everything about v that two servers must agree on, given the hashes of its path and its data. Children
+// count through their own sums.
 func nodeSum(pathSum, dataSum uint64, v *version) uint64 {
 	h := mix(pathSum^mixA, dataSum^mixB)
 	h = mix(h^uint64(v.czxid), uint64(v.mzxid)^mixA)

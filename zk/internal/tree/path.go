@@ -28,8 +28,8 @@ func specialPath(p string) bool {
 	return p == rootPath || p == zkPath || p == quotaPath || p == configPath
 }
 
-// ValidPath reports whether a znode may have this path (PathUtils.validatePath). Java counts in UTF-16, so characters beyond U+FFFF and
-// whatever is not UTF-8 are invalid.
+// ValidPath reports whether a znode may have this path (PathUtils.validatePath). Java counts in UTF-16, so characters
+// beyond U+FFFF and whatever is not UTF-8 are invalid.
 func ValidPath(p string) bool {
 	if p == "" || p[0] != '/' {
 		return false

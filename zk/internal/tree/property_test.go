@@ -102,8 +102,9 @@ type pinned struct {
 	at   int // transactions applied before it
 }
 
-// TestModel compares the tree with the model on random histories: every outcome, every read at every publication, snapshots taken at
-// any time, published or not, and encoded later. Recovery is Z17 and Z18: a snapshot and the transactions above it make the live tree.
+// TestModel compares the tree with the model on random histories: every outcome, every read at every publication,
+// snapshots taken at any time, published or not, and encoded later. Recovery is Z17 and Z18: a snapshot and the
+// transactions above it make the live tree.
 func TestModel(t *testing.T) {
 	for seed := range uint64(*seeds) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { runModel(t, seed) })
@@ -215,7 +216,8 @@ func checkSwept(t *testing.T, tr *Tree) {
 	require.Equal(t, tr.table.live, entries)
 }
 
-// TestSnapshotPinsOnlyItsVersions: however long a snapshot stays open, a znode that is written all the time has three versions at most.
+// TestSnapshotPinsOnlyItsVersions: however long a snapshot stays open, a znode that is written all the time has three
+// versions at most.
 func TestSnapshotPinsOnlyItsVersions(t *testing.T) {
 	tr, paths := grown(t, 1)
 	set := Txn{Kind: KindOp, Op: jute.Op{Type: jute.OpSetData, Path: paths[0], Version: -1}}

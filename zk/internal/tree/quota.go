@@ -13,9 +13,9 @@ import (
 //	/zookeeper/quota/a/b/zookeeper_limits  what clients allow:  count=10,bytes=1000=;byteHardLimit=2000;countHardLimit=20
 //	/zookeeper/quota/a/b/zookeeper_stats   what the tree counts: count=7,bytes=512
 //
-// count is the number of znodes, /a/b itself included, bytes that of their data; -1 or nothing is no limit. The nearest quota above a
-// znode counts it, no other; one on the root counts nothing. The counts are made when the second znode is created and kept from
-// then on, without events, versions or zxids: a client sees them as data only.
+// count is the number of znodes, /a/b itself included, bytes that of their data; -1 or nothing is no limit. The nearest
+// quota above a znode counts it, no other; one on the root counts nothing. The counts are made when the second znode is
+// created and kept from then on, without events, versions or zxids: a client sees them as data only.
 const (
 	quotaLimitsName = "/zookeeper_limits"
 	quotaStatsName  = "/zookeeper_stats"
@@ -27,7 +27,8 @@ type quota struct{ limits, stats string }
 // on returns the path that the quota is on.
 func (q quota) on() string { return q.limits[len(quotaPath) : len(q.limits)-len(quotaLimitsName)] }
 
-// quotaOn returns the path that a znode below /zookeeper/quota with this last name is about; ok is false for all other znodes.
+// quotaOn returns the path that a znode below /zookeeper/quota with this last name is about; ok is false for all other
+// znodes.
 func quotaOn(path, last string) (on string, ok bool) {
 	if len(path) <= len(quotaPath) || path[:len(quotaPath)] != quotaPath {
 		return "", false
@@ -85,7 +86,8 @@ func (t *Tree) quotaAbove(path string) (quota, bool) {
 	return quota{}, false
 }
 
-// checkQuota reports whether a create or, with count 0, a set may go beyond the hard limits, and notes in res which quota forbids it.
+// checkQuota reports whether a create or, with count 0, a set may go beyond the hard limits, and notes in res which
+// quota forbids it.
 func (t *Tree) checkQuota(txn *Txn, path string, bytes, count int64, res *Result) jute.Code {
 	if len(t.quotas) == 0 || txn.Features&FeatureEnforceQuota == 0 || txn.Features&FeatureInternal != 0 {
 		return jute.CodeOK
@@ -191,7 +193,8 @@ func (v *version) quotaTrack() quotaTrack {
 	return track
 }
 
-// parseQuotaTrack takes name=value pairs between commas and semicolons. A second "=" after a value is what older versions want there.
+// parseQuotaTrack takes name=value pairs between commas and semicolons. A second "=" after a value is what older
+// versions want there.
 func parseQuotaTrack(s string) (track quotaTrack, ok bool) {
 	for pair := range strings.FieldsFuncSeq(s, func(c rune) bool { return c == ',' || c == ';' }) {
 		name, rest, _ := strings.Cut(pair, "=")

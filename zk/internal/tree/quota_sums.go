@@ -11,10 +11,12 @@ type QuotaSum struct {
 	CountUsage, BytesUsage int64
 }
 
-// QuotaSums returns the sums of the first namespaces that have a quota, in order of name and no more than most. It looks at no more than
-// znodes below /zookeeper/quota, which clients fill as they like; a namespace whose znodes are beyond them is not told, nor are those after it.
+// QuotaSums returns the sums of the first namespaces that have a quota, in order of name and no more than most. It
+// looks at no more than znodes below /zookeeper/quota, which clients fill as they like; a namespace whose znodes are
+// beyond them is not told, nor are those after it.
 //
-// It is safe for concurrent use and holds nobody up. Each znode is as it was published during the call, not all at one zxid.
+// It is safe for concurrent use and holds nobody up. Each znode is as it was published during the call, not all at one
+// zxid.
 func (t *Tree) QuotaSums(most, znodes int) []QuotaSum {
 	var sums []QuotaSum
 	var paths []string // that are yet to be looked at
@@ -59,7 +61,8 @@ func (s *QuotaSum) add(limits quotaTrack, counts *version) {
 	}
 }
 
-// addNumber adds what a quota's znode says, which is any number, to a sum: less than -1 is -1, and the sum stays at the largest number.
+// addNumber adds what a quota's znode says, which is any number, to a sum: less than -1 is -1, and the sum stays at the
+// largest number.
 func addNumber(sum, n int64) int64 {
 	if n = max(n, -1); n > 0 && sum > math.MaxInt64-n {
 		return math.MaxInt64

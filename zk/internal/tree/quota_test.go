@@ -36,8 +36,8 @@ func counted(tr *Tree, on string, except ...string) string {
 	return fmt.Sprintf("count=%d,bytes=%d", n, bytes)
 }
 
-// TestQuotaCounts: after whatever creates, sets, deletes, multis that fail and sessions that end, each quota has counted what is there;
-// hard limits hold; and the tree that a snapshot brings back goes on counting.
+// TestQuotaCounts: after whatever creates, sets, deletes, multis that fail and sessions that end, each quota has
+// counted what is there; hard limits hold; and the tree that a snapshot brings back goes on counting.
 func TestQuotaCounts(t *testing.T) {
 	refused := 0
 	for seed := range uint64(30) {

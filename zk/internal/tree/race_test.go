@@ -31,8 +31,8 @@ func (h *history) get(z int64) *model {
 	return h.at[z]
 }
 
-// TestReadersDuringApplies reads without any lock while the tree moves on: what a read finds is the model's at the zxid that it
-// names (P6), zxids never go back, and snapshots encoded meanwhile are exact.
+// TestReadersDuringApplies reads without any lock while the tree moves on: what a read finds is the model's at the zxid
+// that it names (P6), zxids never go back, and snapshots encoded meanwhile are exact.
 func TestReadersDuringApplies(t *testing.T) {
 	for seed := range uint64(4) {
 		t.Run(fmt.Sprint("seed=", seed), func(t *testing.T) { raceReaders(t, seed) })
@@ -140,7 +140,8 @@ func oneRead(g *generator, tr *Tree, h *history) (int64, error) {
 	return z, nil
 }
 
-// TestHotZnode: a reader that is overtaken by publications, and by the sweeping of what it was about to read, reads again.
+// TestHotZnode: a reader that is overtaken by publications, and by the sweeping of what it was about to read, reads
+// again.
 func TestHotZnode(t *testing.T) {
 	tr, paths := grown(t, 1)
 	var done atomic.Bool
@@ -166,7 +167,8 @@ func TestHotZnode(t *testing.T) {
 	wg.Wait()
 }
 
-// TestSweptVersionIsNotSure: past a version that is gone, one that a snapshot pins can be found; a reader must not believe it.
+// TestSweptVersionIsNotSure: past a version that is gone, one that a snapshot pins can be found; a reader must not
+// believe it.
 func TestSweptVersionIsNotSure(t *testing.T) {
 	tr, paths := grown(t, 1)
 	set := Txn{Kind: KindOp, Op: jute.Op{Type: jute.OpSetData, Path: paths[0], Version: -1}}

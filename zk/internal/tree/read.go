@@ -6,8 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Node is a znode as it was at some zxid. It never changes. The zero value is a znode that does not exist, of which only Exists may be
-// asked.
+// Node is a znode as it was at some zxid. It never changes. The zero value is a znode that does not exist, of which
+// only Exists may be asked.
 type Node struct {
 	e *entry
 	v *version
@@ -89,8 +89,8 @@ func (t *Tree) readAt(path string) (*entry, *version, int64) {
 	}
 }
 
-// Lookup reads a znode at the published zxid, which it returns. The path "" is the root's, other invalid paths have no znode. It does
-// not allocate.
+// Lookup reads a znode at the published zxid, which it returns. The path "" is the root's, other invalid paths have no
+// znode. It does not allocate.
 func (t *Tree) Lookup(path string) (Node, int64) {
 	if path == "" {
 		path = rootPath
@@ -105,8 +105,8 @@ func (t *Tree) Lookup(path string) (Node, int64) {
 	return Node{e, v}, z
 }
 
-// CountDescendants counts what lies below a znode at the published zxid, the znode itself not included; for "", which ZooKeeper
-// counts so, the root is. ok is false if the znode does not exist.
+// CountDescendants counts what lies below a znode at the published zxid, the znode itself not included; for "", which
+// ZooKeeper counts so, the root is. ok is false if the znode does not exist.
 func (t *Tree) CountDescendants(path string) (n int, zxid int64, ok bool) {
 	if path != "" && path[0] != '/' {
 		return 0, t.published.Load(), false
@@ -221,9 +221,9 @@ func (t *Tree) Property(name string) []byte {
 	return nil
 }
 
-// Reapable appends the paths of the containers and TTL znodes that a deleteContainer may delete at now, in ms since 1970: TTL
-// znodes without children unchanged for longer than their TTL, containers that have lost their last child, and, if neverUsed is
-// not 0, those that never had one and are older than neverUsed ms.
+// Reapable appends the paths of the containers and TTL znodes that a deleteContainer may delete at now, in ms since
+// 1970: TTL znodes without children unchanged for longer than their TTL, containers that have lost their last child,
+// and, if neverUsed is not 0, those that never had one and are older than neverUsed ms.
 func (t *Tree) Reapable(dst []string, now, neverUsed int64) []string {
 	n := len(dst)
 	t.eachOf(reapRoot, func() { dst = dst[:n] }, func(e *entry, v *version) {

@@ -17,7 +17,8 @@ const (
 	KindAttachSession Kind = 7 // Session, which must exist, gets Owner and Timeout
 )
 
-// Features are the switches that decide outcomes. The leader's configuration sets them in each transaction. There is room for seven.
+// Features are the switches that decide outcomes. The leader's configuration sets them in each transaction. There is
+// room for seven.
 type Features uint8
 
 // The feature switches.
@@ -50,8 +51,8 @@ type Txn struct {
 	Value    []byte    // KindSetProperty
 }
 
-// ApplyVersion is the newest set of rules that Apply knows, and the newest format of a transaction. So far there is one. With a second,
-// servers have to exchange theirs, and the leader to propose the least of its quorum's (R5).
+// ApplyVersion is the newest set of rules that Apply knows, and the newest format of a transaction. So far there is
+// one. With a second, servers have to exchange theirs, and the leader to propose the least of its quorum's (R5).
 const ApplyVersion = 1
 
 // DefaultPathMax is the limit on the length of created paths, in bytes, if a transaction names none.

@@ -46,16 +46,17 @@ type znode struct {
 	ownKids bool // kids was made for this version, so the writer may change it with the version
 }
 
-// version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are immutable but
-// for prev, which sweeping shortens.
+// version is a znode between two zxids: its own and the next newer version's. Versions up to the frozen zxid are
+// immutable but for prev, which sweeping shortens.
 type version struct {
 	zxid int64 // of the first transaction of its batch that made it
 	prev atomic.Pointer[version]
 	znode
 }
 
-// at returns the version of e at zxid z, nil if there was none. Unless it is sure, the answer stands only if z is pinned by a snapshot,
-// or published, still, after the call: else the version may have been swept away, with an older one that a snapshot pins left.
+// at returns the version of e at zxid z, nil if there was none. Unless it is sure, the answer stands only if z is
+// pinned by a snapshot, or published, still, after the call: else the version may have been swept away, with an older
+// one that a snapshot pins left.
 func (e *entry) at(z int64) (v *version, sure bool) {
 	v = e.head.Load()
 	if v != nil && v.zxid <= z {
@@ -113,8 +114,9 @@ func (w *version) writableKids() *childSet {
 	return w.kids
 }
 
-// The sweep lists. An entry that got a second version, or a tombstone, waits in pending until the next publication, then in
-// ready until an Apply gets to it. One whose old versions a snapshot pins is also remembered in held until a snapshot closes.
+// The sweep lists. An entry that got a second version, or a tombstone, waits in pending until the next publication,
+// then in ready until an Apply gets to it. One whose old versions a snapshot pins is also remembered in held until a
+// snapshot closes.
 
 func (t *Tree) enqueue(e *entry) {
 	if e.queued {
@@ -130,8 +132,8 @@ func (t *Tree) enqueue(e *entry) {
 // sweepPerApply is how many entries an Apply sweeps; it exceeds what most transactions add, so the lists drain.
 const sweepPerApply = 8
 
-// Sweep unlinks versions that nobody can reach, of up to n entries, and reports whether some are left. Apply does as much as it
-// adds; an idle server may call Sweep to free the rest. It belongs to the writer.
+// Sweep unlinks versions that nobody can reach, of up to n entries, and reports whether some are left. Apply does as
+// much as it adds; an idle server may call Sweep to free the rest. It belongs to the writer.
 func (t *Tree) Sweep(n int) bool {
 	t.dropClosedPins()
 	if len(t.pending) > 0 && t.pendingAt <= t.published.Load() {

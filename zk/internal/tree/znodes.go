@@ -2,8 +2,9 @@ package tree
 
 import "iter"
 
-// Znodes iterates over the snapshot's znodes, parents first, as a Builder takes them. Each is valid until the next, and what it points to is
-// not to be changed. It may be called again and again, by one goroutine at a time, and changes nothing about what Append encodes.
+// Znodes iterates over the snapshot's znodes, parents first, as a Builder takes them. Each is valid until the next, and
+// what it points to is not to be changed. It may be called again and again, by one goroutine at a time, and changes
+// nothing about what Append encodes.
 func (s *Snapshot) Znodes() iter.Seq[*Znode] {
 	return func(yield func(*Znode) bool) {
 		walk := &Snapshot{t: s.t, zxid: s.zxid}

@@ -14,8 +14,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// killedInInstall returns the disk of a server that had (1,1) to (1,5), was sent the leader's snapshot at (2,9), the end of
-// epoch 2, and was killed when that was saved and the log not yet emptied. Then it came back and followed epoch 3.
+// killedInInstall returns the disk of a server that had (1,1) to (1,5), was sent the leader's snapshot at (2,9), the
+// end of epoch 2, and was killed when that was saved and the log not yet emptied. Then it came back and followed epoch
+// 3.
 func killedInInstall(t *testing.T) *vfs.Mem {
 	z := zab.MakeZxid
 	fs := vfs.NewMem()
@@ -54,7 +55,8 @@ func TestNoHoleForLearner(t *testing.T) {
 	require.Empty(t, es, "(2,1) to (2,9) are not among them")
 }
 
-// The snapshot cannot be read any more: the server refuses to start; it does not begin with a history that lacks epoch 2.
+// The snapshot cannot be read any more: the server refuses to start; it does not begin with a history that lacks epoch
+// 2.
 func TestNoHoleAtStart(t *testing.T) {
 	fs := killedInInstall(t)
 	f, err := fs.OpenFile("d/snapshot.0000000200000009", os.O_RDWR, 0)

@@ -56,8 +56,8 @@ type Table[V any] struct {
 	turn      uint64 // of Trigger
 }
 
-// Watcher is one who watches: what its owner gives as Value, such as a connection, in the order of ID, which no two have. The rest is its
-// table's.
+// Watcher is one who watches: what its owner gives as Value, such as a connection, in the order of ID, which no two
+// have. The rest is its table's.
 type Watcher[V any] struct {
 	ID    uint64
 	Value V
@@ -93,7 +93,8 @@ func (p *place[V]) find(id uint64) (int, bool) {
 // New returns an empty table.
 func New[V any]() *Table[V] { return &Table[V]{paths: map[string]*place[V]{}} }
 
-// Add arms a watch and reports whether it was not armed already. An unknown kind arms nothing. path is kept, unlike those of other methods.
+// Add arms a watch and reports whether it was not armed already. An unknown kind arms nothing. path is kept, unlike
+// those of other methods.
 func (t *Table[V]) Add(path string, kind Kind, w *Watcher[V]) bool {
 	m := kind.modes()
 	if m == 0 {
@@ -161,8 +162,8 @@ func (t *Table[V]) unlink(a *armed[V]) {
 	t.bytes -= Cost(a.at.path)
 }
 
-// Trigger appends to dst the watchers that hear of an event, in the order of their ids, each once, and disarms the one-shot watches that it
-// spends.
+// Trigger appends to dst the watchers that hear of an event, in the order of their ids, each once, and disarms the
+// one-shot watches that it spends.
 func (t *Table[V]) Trigger(dst []*Watcher[V], typ jute.EventType, path string) []*Watcher[V] {
 	if len(t.paths) == 0 {
 		return dst
@@ -338,7 +339,8 @@ func Cost(path string) int { return len(path) + pathOverhead }
 // Bytes returns about how much memory the watcher's watches take.
 func (w *Watcher[V]) Bytes() int { return w.bytes }
 
-// ByPath calls f for each path that is watched, in order, with its watchers in order. f must not change the table or keep the slice.
+// ByPath calls f for each path that is watched, in order, with its watchers in order. f must not change the table or
+// keep the slice.
 func (t *Table[V]) ByPath(f func(path string, watchers []*Watcher[V])) {
 	var ws []*Watcher[V]
 	for _, path := range slices.Sorted(maps.Keys(t.paths)) {
@@ -350,9 +352,10 @@ func (t *Table[V]) ByPath(f func(path string, watchers []*Watcher[V])) {
 	}
 }
 
-// Missed tells what a client that reconnects with setWatches has missed of a watch that it had when it had seen everything up to zxid
-// rel: the event to send at once, in which case the watch is spent, or none, in which case it is to be armed. Of a znode that does not
-// exist mzxid and pzxid do not matter. Persistent watches miss nothing that is told here: they are always armed.
+// Missed tells what a client that reconnects with setWatches has missed of a watch that it had when it had seen
+// everything up to zxid rel: the event to send at once, in which case the watch is spent, or none, in which case it is
+// to be armed. Of a znode that does not exist mzxid and pzxid do not matter. Persistent watches miss nothing that is
+// told here: they are always armed.
 func Missed(kind Kind, exists bool, mzxid, pzxid, rel int64) (typ jute.EventType, missed bool) {
 	switch {
 	case kind == Exist && exists:

@@ -7,8 +7,9 @@ import (
 	"github.com/stretchr/testify/require"
 )
 
-// BenchmarkCommit proposes at a leader and delivers at all of three peers in one goroutine, without encoding, sockets and disks: what the
-// protocol itself costs. An op is one entry, through all three peers; "batch" is how many are proposed before the peers are drained.
+// BenchmarkCommit proposes at a leader and delivers at all of three peers in one goroutine, without encoding, sockets
+// and disks: what the protocol itself costs. An op is one entry, through all three peers; "batch" is how many are
+// proposed before the peers are drained.
 func BenchmarkCommit(b *testing.B) {
 	for _, batch := range []int{1, 8, 64, 512} {
 		b.Run(fmt.Sprintf("batch=%d", batch), func(b *testing.B) {

@@ -14,9 +14,9 @@ import (
 //	  0x80 entries: count uvarint, then for each zxid 8, length uvarint, data
 //	       tails (ACKEPOCH has these instead): count uvarint, then for each zxid 8
 //
-// Fixed-width integers are big endian. A field is there if and only if it is not zero, and uvarints are minimal, so a message has exactly
-// one encoding. What a later version adds goes into new types or behind new flags; which
-// version a peer speaks is agreed upon when the connection is set up, by the shell.
+// Fixed-width integers are big endian. A field is there if and only if it is not zero, and uvarints are minimal, so a
+// message has exactly one encoding. What a later version adds goes into new types or behind new flags; which version a
+// peer speaks is agreed upon when the connection is set up, by the shell.
 
 // Bits of the fields byte.
 const (
@@ -103,8 +103,9 @@ func (m *Message) zxids() [3]Zxid { return [3]Zxid{m.Zxid, m.Prev, m.Commit} }
 
 func appendZxid(dst []byte, z Zxid) []byte { return binary.BigEndian.AppendUint64(dst, uint64(z)) }
 
-// DecodeMessage decodes b, which must be one whole message and nothing else. The message's data alias b, which therefore
-// belongs to the message from now on. It allocates at most 8 bytes for each byte of b. It is safe for concurrent use. Errors wrap ErrMessage.
+// DecodeMessage decodes b, which must be one whole message and nothing else. The message's data alias b, which
+// therefore belongs to the message from now on. It allocates at most 8 bytes for each byte of b. It is safe for
+// concurrent use. Errors wrap ErrMessage.
 func DecodeMessage(b []byte) (Message, error) {
 	r := reader{b: b}
 	m := Message{Type: MessageType(r.byte()), Flags: Flags(r.byte()), State: State(r.byte())}

@@ -63,7 +63,8 @@ type Config struct {
 	// 0: DefaultBatchBytesMax, DefaultBatchEntriesMax.
 	BatchBytesMax, BatchEntriesMax int
 	// WindowEntriesMax and WindowBytesMax bound the delivered history kept in memory, from which learners are
-	// synchronized by DIFF and TRUNC; who is further behind gets SNAP. 0: DefaultWindowEntriesMax, DefaultWindowBytesMax.
+	// synchronized by DIFF and TRUNC; who is further behind gets SNAP. 0: DefaultWindowEntriesMax,
+	// DefaultWindowBytesMax.
 	WindowEntriesMax, WindowBytesMax int
 	// WindowEntriesIdle is how many of them are kept while no learner waits for more. 0: WindowEntriesMax.
 	WindowEntriesIdle int

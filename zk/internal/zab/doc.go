@@ -44,11 +44,11 @@
 //	           → draining (counters used up)
 //	FAILED     for good
 //
-// Any state but FAILED goes to LOOKING: a follower when its leader is unreachable, silent for SyncLimitTicks,
-// looking itself, or proposes an epoch below the accepted one; a leader without a quorum for SyncLimitTicks
-// (InitLimitTicks before it is established) or, if their connections have ended, for two pings, or meeting a learner
-// that is ahead of it (before it is established) or has accepted a later epoch (but see "After a start"), or whose own disk is so far behind the
-// quorum's that it would run out of memory.
+// Any state but FAILED goes to LOOKING: a follower when its leader is unreachable, silent for SyncLimitTicks, looking
+// itself, or proposes an epoch below the accepted one; a leader without a quorum for SyncLimitTicks (InitLimitTicks
+// before it is established) or, if their connections have ended, for two pings, or meeting a learner that is ahead of
+// it (before it is established) or has accepted a later epoch (but see "After a start"), or whose own disk is so far
+// behind the quorum's that it would run out of memory.
 //
 // # Events and effects
 //
@@ -77,11 +77,11 @@
 //     learner ahead of a leader not yet established makes it step down. So every quorum that acknowledges
 //     NEWLEADER consists of servers none of which holds a committed entry that the leader lacks.
 //   - An ACK is sent only by a learner whose currentEpoch is the leader's epoch, durably.
-//   - What a leader commits is what the disks of a quorum hold that acknowledged its NEWLEADER. When an ACK arrives adds
-//     nothing to that. So a follower that knows the leader's disk to hold an entry (FlagDurable), and makes a quorum with
-//     it, may hand the entry out as soon as its own disk holds it, before the leader does. It tells with its ACK, and is
-//     sent no COMMIT. Since it may be ahead of its leader, a barrier speaks of all that the leader's disk holds.
-//     It does not do so while a configuration is pending.
+//   - What a leader commits is what the disks of a quorum hold that acknowledged its NEWLEADER. When an ACK arrives
+//     adds nothing to that. So a follower that knows the leader's disk to hold an entry (FlagDurable), and makes a
+//     quorum with it, may hand the entry out as soon as its own disk holds it, before the leader does. It tells with
+//     its ACK, and is sent no COMMIT. Since it may be ahead of its leader, a barrier speaks of all that the leader's
+//     disk holds. It does not do so while a configuration is pending.
 //
 // # Finding the common prefix
 //
@@ -110,8 +110,8 @@
 //
 // Recovered.Newcomer excuses a server that has nothing and was never counted on, where whoever holds any of the history
 // holds all of it: one server becomes three, or a survivor gets new companions. (Where several servers had votes, one
-// that has missed something could lead with the votes of newcomers.) It votes, but for nobody that has nothing either: were it
-// to lead, or another newcomer, what the holder of the history has would be lost (testdata/newcomers.txt,
+// that has missed something could lead with the votes of newcomers.) It votes, but for nobody that has nothing either:
+// were it to lead, or another newcomer, what the holder of the history has would be lost (testdata/newcomers.txt,
 // testdata/mutants/newcomer.mutant). It becomes a voter for good when it is synchronized. The excuse ends, for a
 // newcomer that starts again, with the first leader that is established: others may count on it since.
 //
@@ -130,8 +130,8 @@
 //   - It has heard every voter, and none is ahead of the leader. The leader's epoch must be above all that any of them
 //     has accepted, since this server may have forgotten a promise.
 //   - It has held up an election for Config.StartWaitTicks. It then claims in FOLLOWERINFO to have accepted an epoch
-//     that is EpochGapMin and a random number further on. A missing voter may hold entries of the epochs in between, and
-//     a zxid must never stand for two entries.
+//     that is EpochGapMin and a random number further on. A missing voter may hold entries of the epochs in between,
+//     and a zxid must never stand for two entries.
 //
 // A log that ends before Recovered.EpochStart has lost a part of what its current epoch stands for. The server then
 // votes with the epoch of its last entry.
@@ -168,9 +168,9 @@
 // that have lost their votes, and are ahead of all that have one (found by the simulator). Truncation gives up proofs,
 // which is safe: to ask for two quorums instead of one always is.
 //
-// Why no entry is lost: until a configuration is committed, a quorum of the one before it holds no proof, so each leader
-// needs a quorum of that one; once it is committed, one of those holds it, and whoever is not ahead of them leads with it
-// in its history, hence asks for a quorum of the new one, too.
+// Why no entry is lost: until a configuration is committed, a quorum of the one before it holds no proof, so each
+// leader needs a quorum of that one; once it is committed, one of those holds it, and whoever is not ahead of them
+// leads with it in its history, hence asks for a quorum of the new one, too.
 //
 // Observers, and servers that are no members, are learners whose word does not count; they never propose themselves.
 // But a server does not know what it has not heard of, such as its own vote in a configuration that others hold. So
@@ -196,12 +196,12 @@
 //
 // # Tests
 //
-// Scripts in testdata tell the stories that broke other systems, by their ids. TestSim runs ensembles that begin with 1, 3
-// or 5 voters, and servers that may join them, under message, crash, disk, wipe, older-copy, lost-tail and partition faults and random
-// reconfigurations with all invariants after every step
-// (siminvariants_test.go), then demands that a healed majority and then everybody converge, and that servers which
-// return too late set aside what the others lack (simdamage_test.go). TestMutants puts
-// known bugs back (testdata/mutants) and demands that the simulator sees their outcome.
+// Scripts in testdata tell the stories that broke other systems, by their ids. TestSim runs ensembles that begin with
+// 1, 3 or 5 voters, and servers that may join them, under message, crash, disk, wipe, older-copy, lost-tail and
+// partition faults and random reconfigurations with all invariants after every step (siminvariants_test.go), then
+// demands that a healed majority and then everybody converge, and that servers which return too late set aside what the
+// others lack (simdamage_test.go). TestMutants puts known bugs back (testdata/mutants) and demands that the simulator
+// sees their outcome.
 //
 //	go test ./zk/internal/zab -run TestSim -v -seeds 1-10000
 //	go test ./zk/internal/zab -run TestMutants -v -mutants all

@@ -7,8 +7,8 @@ import (
 
 // Errors of ProposeMembership.
 var (
-	// ErrReconfig is returned by Propose and ProposeMembership while a configuration is proposed and not yet known to be
-	// committed. Retry after the next commit.
+	// ErrReconfig is returned by Propose and ProposeMembership while a configuration is proposed and not yet known to
+	// be committed. Retry after the next commit.
 	ErrReconfig = errors.New("zab: a configuration is on its way")
 	// ErrNoQuorum is returned by CheckMembership and ProposeMembership if no quorum of the new configuration is
 	// synchronized with this leader.
@@ -214,8 +214,8 @@ func (p *Peer) CheckMembership(m *Membership) error {
 	return nil
 }
 
-// ProposeMembership proposes an entry that Config.Membership takes for a configuration. It counts from now on, beside the
-// present one: both of their quorums commit it. Nothing else is proposed until then, and the present one counts no
+// ProposeMembership proposes an entry that Config.Membership takes for a configuration. It counts from now on, beside
+// the present one: both of their quorums commit it. Nothing else is proposed until then, and the present one counts no
 // more. A leader that has no vote in it takes one more proposal, hands it out, and stands down; see Unproven. Errors
 // are those of CheckMembership and Propose.
 func (p *Peer) ProposeMembership(data []byte) (Zxid, error) {

@@ -8,8 +8,8 @@ type MessageType uint8
 // The messages between peers. In brackets the fields used besides Type, From and To.
 const (
 	// MsgNotification: what the sender thinks in the election [State, Round, Vote, Epoch (of its leader), Commit (the
-	// version of the newest configuration that it knows to be committed), Prev (its own current and accepted epoch,
-	// as epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished]. Older releases leave
+	// version of the newest configuration that it knows to be committed), Prev (its own current and accepted epoch, as
+	// epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished]. Older releases leave
 	// Prev and Zxid zero, and ignore them.
 	MsgNotification MessageType = iota + 1
 	// MsgFollowerInfo, learner → leader: opens a session [Session, Epoch (accepted), Round, Flags: FlagVoter].
@@ -31,8 +31,8 @@ const (
 	MsgNewLeader
 	// MsgUpToDate, leader → learner: a quorum has acknowledged MsgNewLeader; serve [Session, Epoch, Commit].
 	MsgUpToDate
-	// MsgProposal, leader → learner: entries that follow Prev [Session, Epoch, Prev, Entries, Commit, Flags: FlagDurable
-	// if the leader's own disk holds them].
+	// MsgProposal, leader → learner: entries that follow Prev [Session, Epoch, Prev, Entries, Commit, Flags:
+	// FlagDurable if the leader's own disk holds them].
 	MsgProposal
 	// MsgAck, learner → leader: all up to Zxid is durable here; the first of a session acknowledges MsgNewLeader
 	// [Session, Epoch, Zxid, Commit (up to where the learner knows by itself that they are committed)].
@@ -81,8 +81,8 @@ const (
 	flagsAll = FlagAsk | FlagVoter | FlagEstablished | FlagPromise | FlagSynced | FlagNewLeader | FlagDurable
 )
 
-// Message is what peers send one another. It may be lost; between two peers messages of one connection keep their order.
-// Session, chosen by the learner, fences everything between a leader and a learner against earlier connections.
+// Message is what peers send one another. It may be lost; between two peers messages of one connection keep their
+// order. Session, chosen by the learner, fences everything between a leader and a learner against earlier connections.
 // The slices belong to whoever made the message and are never written to again: the sender aliases its history.
 type Message struct {
 	Type     MessageType

@@ -346,8 +346,8 @@ func TestSlowLearner(t *testing.T) {
 	require.Equal(t, 200, c.applied[1])
 }
 
-// TestSlowDiskWhileSynchronizing: a follower whose disk takes longer than InitLimitTicks for all that it lacked, but goes
-// on, is making progress, and does not begin again.
+// TestSlowDiskWhileSynchronizing: a follower whose disk takes longer than InitLimitTicks for all that it lacked, but
+// goes on, is making progress, and does not begin again.
 func TestSlowDiskWhileSynchronizing(t *testing.T) {
 	c := newTrio(t, 3, func(cfg *Config) { cfg.BatchEntriesMax, cfg.InitLimitTicks = 1, 10 })
 	l, p := c.leader(), c.peers[0]

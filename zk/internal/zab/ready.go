@@ -102,8 +102,8 @@ type Role struct {
 // Ready is what the shell has to do, in this order but for Persist, which may run beside the rest: perform
 // Persist and, when it is durable, send AfterSync; send Messages; apply Committed; then look at the rest.
 //
-// Messages, Committed, Barriers, SnapshotsWanted and HistoryWanted are valid until the next call of Peer.Ready; Persist and
-// AfterSync until Peer.Persisted of that write. What their elements point to (entries, data) is never written to
+// Messages, Committed, Barriers, SnapshotsWanted and HistoryWanted are valid until the next call of Peer.Ready; Persist
+// and AfterSync until Peer.Persisted of that write. What their elements point to (entries, data) is never written to
 // again and may be kept.
 type Ready struct {
 	// Messages may leave at once; in order per destination.

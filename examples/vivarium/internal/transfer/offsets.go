@@ -46,7 +46,8 @@ func (m *offsetMap) sourceEnd() int64 {
 	return last.source + last.count
 }
 
-// toTarget returns where the first record at or after an offset of the source is, or will be, and whether it has that very offset.
+// toTarget returns where the first record at or after an offset of the source is, or will be, and whether it has that
+// very offset.
 func (m *offsetMap) toTarget(source int64) (target int64, exact bool) {
 	i := sort.Search(len(m.runs), func(i int) bool { return source < m.runs[i].source+m.runs[i].count })
 	if i == len(m.runs) {
@@ -86,8 +87,8 @@ func (m *offsetMap) cut(target int64) {
 	m.runs, m.end = m.runs[:i], target
 }
 
-// encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run, and its count.
-// The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
+// encode returns the runs from an offset of the target on, as pairs of uvarints: the gap in the source before the run,
+// and its count. The first gap is from offset 0. A pair with a count of 0 is a gap in the target.
 func (m *offsetMap) encode(target int64) (b []byte) {
 	after := int64(0)
 	gapUpTo := func(end int64) {

@@ -99,7 +99,8 @@ func readUpTo(p *partition, page *page, source int64) (next int64, unread []int6
 	return next, unread
 }
 
-// placeOf returns where a reader goes on in the target that has read the source up to an offset, so that it misses nothing.
+// placeOf returns where a reader goes on in the target that has read the source up to an offset, so that it misses
+// nothing.
 func (c *copier) placeOf(p *partition, source int64) int64 {
 	next, unread := readUpTo(p, c.journal.ledger.of(p.TopicPartition), source)
 	if len(unread) > 0 {

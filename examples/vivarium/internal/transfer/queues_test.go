@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// receive runs a handler, or accepts everything, for three seconds, and returns the deliveries as "value/count", sorted.
+// receive runs a handler, or accepts everything, for three seconds, and returns the deliveries as "value/count",
+// sorted.
 func (p *pair) receive(q *mq.Queue, handle func(*mq.Message) error) (got []string) {
 	ctx, cancel := context.WithTimeout(p.t.Context(), 3*time.Second)
 	defer cancel()

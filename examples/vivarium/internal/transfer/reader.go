@@ -8,7 +8,8 @@ import (
 )
 
 const (
-	// A chunk of records ends at this size, or after this time. A record counts recordOverhead bytes more than it holds.
+	// A chunk of records ends at this size, or after this time. A record counts recordOverhead bytes more than it
+	// holds.
 	chunkBytes     = 8 << 20
 	chunkTime      = 100 * time.Millisecond
 	recordOverhead = 128
@@ -37,7 +38,8 @@ func partitionOf(r *mq.Record) mq.TopicPartition {
 	return mq.TopicPartition{Topic: r.Topic, Partition: r.Partition}
 }
 
-// read returns the next records, valid until the next call, and how many offsets of the spans it has passed. Both may be none.
+// read returns the next records, valid until the next call, and how many offsets of the spans it has passed. Both may
+// be none.
 func (r *reader) read(ctx context.Context) (records []*mq.Record, passed int64, err error) {
 	soon, cancel := context.WithTimeout(ctx, chunkTime)
 	defer cancel()

@@ -115,7 +115,8 @@ func (p *pair) commit(c *mq.Client, group string, offset int64) {
 	require.NoError(p.t, c.CommitOffsets(p.t.Context(), group, offsets{{Topic: "t"}: {Offset: offset, LeaderEpoch: -1, Metadata: "m"}}))
 }
 
-// Whatever offset a group has committed, amid deleted records, markers and aborted records, it goes on with the same record.
+// Whatever offset a group has committed, amid deleted records, markers and aborted records, it goes on with the same
+// record.
 func TestGapsAndPositions(t *testing.T) {
 	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
 		p.create(p.Source, 1, nil)

@@ -11,9 +11,9 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings, positions,
-// delayed messages and queues as they are now. The error joins the differences, of records the first in each partition, and what is left
-// behind but for the kinds of Config.Accept.
+// Verify reads both clusters, and changes nothing. It compares each record that was copied, and the settings,
+// positions, delayed messages and queues as they are now. The error joins the differences, of records the first in each
+// partition, and what is left behind but for the kinds of Config.Accept.
 func Verify(ctx context.Context, cfg Config) (Summary, error) {
 	return with(ctx, cfg, true, func(ctx context.Context, c *copier) error {
 		chosen, err := c.chosen(ctx)

@@ -1,3 +1,4 @@
-// Package queuesim has tests only. They run the state machines of packages share and delay under faults, on one goroutine and by a seed: leaders and stores
-// are replaced, calls are lost, repeated and late, writes fail, logs are compacted, clocks jump, and members accept, release, reject, renew, hang and leave.
+// Package queuesim has tests only. They run the state machines of packages share and delay under faults, on one
+// goroutine and by a seed: leaders and stores are replaced, calls are lost, repeated and late, writes fail, logs are
+// compacted, clocks jump, and members accept, release, reject, renew, hang and leave.
 package queuesim

@@ -6,7 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
-// priorities is one receiver of three levels, each a queue with its own faults and checks. It is slower than the senders, so that backlogs form.
+// priorities is one receiver of three levels, each a queue with its own faults and checks. It is slower than the
+// senders, so that backlogs form.
 type priorities struct {
 	*world
 	turns  share.Turns
@@ -16,7 +17,8 @@ type priorities struct {
 type level struct {
 	q     *queue
 	ready []func()
-	// passed counts the turns of higher levels while this one had a message, and credit its own since it was last overtaken.
+	// passed counts the turns of higher levels while this one had a message, and credit its own since it was last
+	// overtaken.
 	passed, credit int
 }
 

@@ -115,8 +115,8 @@ func (r *reader) read(log *partition.Partition, hw int64, bytesMax int) {
 	}
 }
 
-// final checks a world in which everything has ended: no transaction is open or torn, and both replicas tell the same as the readers were told,
-// whatever has been compacted.
+// final checks a world in which everything has ended: no transaction is open or torn, and both replicas tell the same
+// as the readers were told, whatever has been compacted.
 func (w *world) final() {
 	for _, p := range w.parts {
 		if p.hw != p.leader().LEO() || p.leader().LastStable(p.hw) != p.hw {
@@ -151,8 +151,8 @@ func (w *world) final() {
 	}
 }
 
-// sameProducers checks replicas whose logs end at the same offset: whatever was truncated, compacted or replayed on one of them, both know
-// the same of every producer (K22).
+// sameProducers checks replicas whose logs end at the same offset: whatever was truncated, compacted or replayed on one
+// of them, both know the same of every producer (K22).
 func (p *part) sameProducers() {
 	var known [2][]partition.Producer
 	for i, l := range p.logs {
