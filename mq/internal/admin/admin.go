@@ -22,10 +22,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// imageLag is how long a change of the cluster may take to show in this broker's own image before it is answered anyway.
+// imageLag is how long a response waits for its change to show in this broker's own image.
 const imageLag = 2 * time.Second
 
-// Admin is the broker as package api sees it where the cluster is concerned: backend.Metadata and backend.Admin.
+// Admin implements the interfaces of package backend that read and change the cluster as a whole. It is safe for
+// concurrent use.
 type Admin struct {
 	ctx         context.Context // the broker's
 	cfg         *brokercfg.Config
@@ -35,9 +36,9 @@ type Admin struct {
 	producerIDs producerIDs
 
 	mu sync.Mutex
-	// creating are the topics that this broker is creating by itself.
+	// creating are the topics that this broker is creating automatically.
 	creating map[string]bool
-	// missed is when the log last said that an internal topic cannot be created, by topic.
+	// missed is when it was last logged that an internal topic cannot be created, by topic.
 	missed map[string]time.Time
 }
 
@@ -63,8 +64,8 @@ func (a *Admin) Controls() bool {
 	return session != nil && session.Controller.Active()
 }
 
-// Forward implements backend.Admin: it asks the broker that is the controller by then, and waits until this broker's image shows what
-// was changed.
+// Forward implements backend.Admin. It sends the request to the current controller, and waits until this broker's image
+// shows the change.
 func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, error) {
 	for {
 		if a.Controls() {
@@ -82,7 +83,7 @@ func (a *Admin) Forward(ctx context.Context, req kmsg.Request) (kmsg.Response, e
 	}
 }
 
-// noControllerError says that there is no controller to ask, for the moment.
+// noControllerError says that there is no controller at the moment.
 type noControllerError struct{ controller int32 }
 
 func (e *noControllerError) Error() string {
@@ -143,7 +144,8 @@ func (a *Admin) awaitChange(ctx context.Context, resp kmsg.Response) {
 	}
 }
 
-// awaitTopic waits until the image has a topic with all its leaders, or has it no more.
+// awaitTopic waits until the image has a topic with the states of all its partitions or, unless there is set, no longer
+// has it.
 func (a *Admin) awaitTopic(ctx context.Context, name string, there bool) {
 	a.awaitImage(ctx, func(img *meta.Image) bool {
 		t := img.Topics[name]
@@ -159,7 +161,7 @@ func (a *Admin) awaitTopic(ctx context.Context, name string, there bool) {
 	})
 }
 
-// replicationFactor is the configured one, or else the default for the brokers that are alive.
+// replicationFactor returns the configured factor, or else the default for the number of live brokers.
 func (a *Admin) replicationFactor(configured int16) int16 {
 	if configured > 0 {
 		return configured
@@ -176,7 +178,7 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 	if t.Partitions == -1 {
 		spec.Partitions = int(a.cfg.NumPartitions)
 	}
-	a.meetBrokers(ctx)
+	a.awaitBrokers(ctx)
 	if t.Replicas == -1 {
 		spec.Replicas = int(a.replicationFactor(a.cfg.DefaultReplicationFactor))
 	}
@@ -189,7 +191,7 @@ func (a *Admin) CreateTopic(ctx context.Context, t backend.NewTopic) backend.Out
 
 // CreatePartitions implements backend.Topics.
 func (a *Admin) CreatePartitions(ctx context.Context, topic string, total int, assignment [][]int32, validateOnly bool) backend.Outcome {
-	a.meetBrokers(ctx)
+	a.awaitBrokers(ctx)
 	return outcome(a.ask(ctx, func(c *controller.Controller, token uint64) {
 		c.CreatePartitions(token, topic, total, assignment, validateOnly)
 	}))
@@ -232,7 +234,7 @@ func (a *Admin) ControlledShutdown(ctx context.Context, broker int32, incarnatio
 	return len(r.Remaining), r.Code
 }
 
-// outcome turns a reply into the API's terms.
+// outcome converts a reply of the controller core.
 func outcome(r controller.Reply) backend.Outcome {
 	return backend.Outcome{Code: r.Code, Text: r.Text, ID: r.Topic.ID, Replicas: r.Topic.Replicas}
 }
@@ -270,9 +272,10 @@ func (a *Admin) awaitImage(ctx context.Context, shows func(*meta.Image) bool) {
 	_ = a.view.Await(ctx, shows)
 }
 
-// meetBrokers waits until the image, and with it the controller, has every broker that registered before the call. A program that has seen its
-// third broker start expects three replicas, and the news of that start may be slower than the program's request.
-func (a *Admin) meetBrokers(ctx context.Context) {
+// awaitBrokers waits until the image, and with it the controller, has every broker that registered before the call. A
+// program that has seen its third broker start expects three replicas, and its request may arrive before the watch
+// event of that start.
+func (a *Admin) awaitBrokers(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, imageLag)
 	defer cancel()
 	session := a.view.Session()
@@ -296,7 +299,7 @@ func (a *Admin) Reassign(ctx context.Context, topic string, partition int32, rep
 		return backend.Outcome{Code: kerr.NotController}
 	}
 	if slices.ContainsFunc(replicas, func(id int32) bool { return a.Image().Brokers[id] == nil }) {
-		a.meetBrokers(ctx)
+		a.awaitBrokers(ctx)
 	}
 	img := a.Image()
 	for _, id := range slices.Concat(img.BrokerIDs(), replicas) {

@@ -16,16 +16,16 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// createsByItself says whether a topic is created because a client asks about it.
-func (a *Admin) createsByItself(topic string) bool {
+// autoCreates reports whether a topic is created when a client asks about it.
+func (a *Admin) autoCreates(topic string) bool {
 	if topic == delay.Topic {
 		return a.Image().Queues()
 	}
 	return a.cfg.AutoCreateTopicsEnable && !backend.InternalTopic(topic)
 }
 
-// EnsureDefaultTopic creates a topic of which only the name is given. The two internal topics of queues are laid out as __consumer_offsets is, unless
-// the broker's properties say otherwise.
+// EnsureDefaultTopic creates a topic with default settings. The two internal topics of queues get the partitions and
+// replicas of __consumer_offsets, unless the broker's properties say otherwise.
 func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code {
 	if !backend.InternalTopic(topic) {
 		return a.EnsureTopic(ctx, topic, -1, -1, nil)
@@ -43,7 +43,7 @@ func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code 
 
 // AutoCreate implements backend.Topics.
 func (a *Admin) AutoCreate(topic string) bool {
-	if !a.createsByItself(topic) {
+	if !a.autoCreates(topic) {
 		return false
 	}
 	a.mu.Lock()
@@ -71,11 +71,12 @@ func (a *Admin) AutoCreate(topic string) bool {
 // autoCreateMax bounds the topics that are being created because clients asked about them.
 const autoCreateMax = 100
 
-// EnsureTopic creates a topic through the controller, unless it exists. With 0 replicas it gets as many as suit the brokers that are alive.
+// EnsureTopic creates a topic through the controller, unless it exists. With 0 replicas, the number of live brokers
+// decides.
 func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, replicas int16, config map[string]string) kerr.Code {
 	for a.Image().Topics[name] == nil {
 		if replicas == 0 {
-			a.meetBrokers(ctx)
+			a.awaitBrokers(ctx)
 			replicas = a.replicationFactor(0)
 		}
 		if a.Controls() {
@@ -121,7 +122,7 @@ func (a *Admin) EnsureTopic(ctx context.Context, name string, partitions int32, 
 	return kerr.None
 }
 
-// apiCreateTopicsVersion is the version of CreateTopics that brokers speak among themselves.
+// apiCreateTopicsVersion is the version of CreateTopics between brokers.
 const apiCreateTopicsVersion = 5
 
 // EnsureStateTopic creates the compacted topic of a coordinator, unless it exists.
@@ -137,8 +138,8 @@ func (a *Admin) EnsureStateTopic(ctx context.Context, topic string, partitions i
 	return code
 }
 
-// reportTooFewBrokers logs, once a minute, why an internal topic is not created. Clients hear only that no coordinator is available, as from
-// Kafka, and keep asking: a Java consumer does so for 30 s even while it closes.
+// reportTooFewBrokers logs, once a minute, why an internal topic is not created. Clients hear only that no coordinator
+// is available, as from Kafka, and keep asking: a Java consumer does so for 30 s even while it closes.
 func (a *Admin) reportTooFewBrokers(topic string, replicas int16) {
 	a.mu.Lock()
 	due := time.Since(a.missed[topic]) >= time.Minute

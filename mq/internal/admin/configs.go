@@ -50,7 +50,8 @@ func (a *Admin) CheckConfig(kind kmsg.ConfigResourceType, config map[string]stri
 	return cmp.Or(brokercfg.CheckTopic(config), a.checkBatchLimit(config, "max.message.bytes"))
 }
 
-// checkBatchLimit refuses a limit for batches that no request could carry. The greatest number passes: programs say "no limit of its own" by it.
+// checkBatchLimit refuses a batch limit that no request could carry. It accepts math.MaxInt32, by which programs mean
+// "no limit".
 func (a *Admin) checkBatchLimit(config map[string]string, key string) error {
 	n, _ := strconv.Atoi(strings.TrimSpace(config[key]))
 	if frame := int(a.cfg.SocketRequestBytesMax); n > frame && n != math.MaxInt32 {
@@ -78,7 +79,7 @@ func configNodeOf(r backend.Resource) configNode {
 	return configNode{path: layout.BrokerConfigPath(entity), broker: entity}
 }
 
-// in returns the configuration as an image has it; nil: none.
+// in returns the configuration as an image has it, or nil.
 func (n *configNode) in(img *meta.Image) map[string]string {
 	if n.group != "" {
 		return img.GroupConfig(n.group)
@@ -92,14 +93,15 @@ func (n *configNode) in(img *meta.Image) map[string]string {
 	return nil
 }
 
-// notThere is the version of a znode that has to be created.
-const notThere int32 = -1
+// noZnode is the version of a znode that has to be created.
+const noZnode int32 = -1
 
-// read returns the configuration and its version. That of a broker or a group is empty until somebody changes it.
+// read returns the configuration and its version. A broker's or a group's configuration is empty until it is first
+// changed.
 func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string, int32, error) {
 	data, st, err := c.Get(ctx, n.path)
 	if n.topic == "" && errors.Is(err, zk.ErrNoNode) {
-		return map[string]string{}, notThere, nil
+		return map[string]string{}, noZnode, nil
 	}
 	if err != nil {
 		return nil, 0, err
@@ -108,8 +110,9 @@ func (n *configNode) read(ctx context.Context, c *zk.Client) (map[string]string,
 	return config, st.Version, err
 }
 
-// write replaces the configuration of this version. That of brokers is announced as Apache Kafka's tools and brokers announce it, for programs that
-// watch it there. Brokers here watch the configuration itself, so a change that any tool writes counts, announced or not.
+// write replaces the given version of the configuration. For brokers it also writes Apache Kafka's change notification,
+// for programs that watch those. Our brokers watch the configuration itself, so any tool's change counts, with or
+// without a notification.
 func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, config map[string]string, version int32) error {
 	value := layout.EncodeConfig(config)
 	if n.topic != "" {
@@ -117,7 +120,7 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Con
 		return err
 	}
 	op := zk.SetOp(n.path, value, version)
-	if version == notThere {
+	if version == noZnode {
 		op = zksession.CreateOp(cfg, n.path, value, zk.Persistent)
 	}
 	if n.group != "" {
@@ -127,8 +130,8 @@ func (n *configNode) write(ctx context.Context, c *zk.Client, cfg *brokercfg.Con
 		_, err := c.Multi(ctx, op)
 		return err
 	}
-	news := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: "brokers/" + n.broker})
-	_, err := c.Multi(ctx, op, zksession.CreateOp(cfg, layout.ConfigChangePrefix, news, zk.PersistentSequential))
+	notification := layout.EncodeConfigChange(layout.ConfigChange{EntityPath: "brokers/" + n.broker})
+	_, err := c.Multi(ctx, op, zksession.CreateOp(cfg, layout.ConfigChangePrefix, notification, zk.PersistentSequential))
 	return err
 }
 
@@ -141,7 +144,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		return backend.Outcome{Code: kerr.NotController}
 	}
 	node := configNodeOf(of)
-	if node.in(a.Image()) == nil { // perhaps only not yet: another broker may have just created it
+	if node.in(a.Image()) == nil { // another broker may have just created it
 		if err := session.ZK.Sync(ctx, node.path); err != nil {
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
@@ -168,7 +171,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			if err := a.cfg.GroupWith(next).Check(); err != nil {
 				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
-			if version == notThere && len(next) > 0 {
+			if version == noZnode && len(next) > 0 {
 				if err := a.cfg.AdmitGroup(a.Image()); err != nil {
 					return backend.Outcome{Code: kerr.PolicyViolation, Text: err.Error()}
 				}
@@ -182,19 +185,19 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		case err == nil:
 			a.awaitConfig(ctx, &node, next)
 			if node.broker != "" {
-				forgetNews(ctx, session.ZK, layout.ConfigChangesPath)
+				expireNotifications(ctx, session.ZK, layout.ConfigChangesPath)
 			}
 			return backend.Outcome{}
 		case zksession.OutcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
-			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != notThere:
-			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: it may have taken effect, or somebody else's has
+			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != noZnode:
+			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
 		default:
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}
 	}
 }
 
-// altered is a configuration after changes, of which those without a value remove one.
+// altered returns a configuration with the changes applied. A change without a value removes its key.
 func altered(config map[string]string, changes map[string]*string, replace bool) map[string]string {
 	next := map[string]string{}
 	if !replace {
@@ -224,11 +227,12 @@ func (a *Admin) awaitConfig(ctx context.Context, node *configNode, want map[stri
 	})
 }
 
-// newsAge is for how long the announcement of a changed configuration is kept, here as in Apache Kafka.
-const newsAge = 15 * time.Minute
+// notificationAge is how long a change notification is kept, as in Apache Kafka.
+const notificationAge = 15 * time.Minute
 
-// forgetNews removes old announcements, the oldest first, and at most as many as are read at once. What fails is left to the next change.
-func forgetNews(ctx context.Context, c *zk.Client, parent string) {
+// expireNotifications removes old change notifications, the oldest first and ReadChunk at most. What fails is left to
+// the next change.
+func expireNotifications(ctx context.Context, c *zk.Client, parent string) {
 	names, _, err := c.Children(ctx, parent)
 	if err != nil || len(names) == 0 {
 		return
@@ -242,7 +246,7 @@ func forgetNews(ctx context.Context, c *zk.Client, parent string) {
 		return
 	}
 	for i := range found {
-		if r := &found[i]; r.Err == nil && time.Now().UnixMilli()-r.Stat.Ctime > newsAge.Milliseconds() {
+		if r := &found[i]; r.Err == nil && time.Now().UnixMilli()-r.Stat.Ctime > notificationAge.Milliseconds() {
 			_ = c.Delete(ctx, r.Path, zk.AnyVersion)
 		}
 	}

@@ -10,7 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// producerIDs hands out producer ids from a block of the cluster's.
+// producerIDs hands out producer ids from a block that this broker has reserved.
 type producerIDs struct {
 	lock      chan struct{} // held while an id is taken, and while the next block is fetched when one is used up
 	next, end int64         // [next, end)
@@ -39,8 +39,8 @@ func (a *Admin) ProducerID(ctx context.Context) (int64, error) {
 	return p.next - 1, nil
 }
 
-// takeProducerIDs takes the next block for this broker by a conditional write. A block whose write has an unknown outcome is
-// left alone.
+// takeProducerIDs reserves the next block by a conditional write. A block whose write has an unknown outcome is not
+// used.
 func (a *Admin) takeProducerIDs(ctx context.Context) (int64, error) {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()

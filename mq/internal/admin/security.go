@@ -25,7 +25,7 @@ import (
 const (
 	// securityBytesMax bounds a znode with ACLs, some 6,000 of them, well within what ZooKeeper takes.
 	securityBytesMax = 512 << 10
-	// securityPathMax bounds the path that a client's names make.
+	// securityPathMax bounds a path that is built from names that a client gave.
 	securityPathMax = 4 << 10
 )
 
@@ -35,7 +35,7 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]ac
 	u := znodeUpdate{
 		path: r.Path(),
 		change: func(data []byte) ([]byte, backend.Outcome) {
-			entries, _ := acl.Decode(data) // what cannot be read is a denial, which can be deleted
+			entries, _ := acl.Decode(data) // an unreadable value decodes as a denial, which can be deleted
 			if next = change(slices.Clone(entries)); slices.Equal(next, entries) {
 				return data, backend.Outcome{}
 			}
@@ -43,7 +43,7 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]ac
 		},
 		shown: func(img *meta.Image) bool { return slices.Equal(img.ACLs.Entries(r), next) },
 	}
-	u.newsPrefix, u.news = r.Announcement()
+	u.notificationPrefix, u.notification = r.Announcement()
 	return a.update(ctx, &u)
 }
 
@@ -51,9 +51,9 @@ func (a *Admin) UpdateACLs(ctx context.Context, r acl.Resource, change func([]ac
 func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change func(map[string]string) backend.Outcome) backend.Outcome {
 	var next map[string]string
 	return a.update(ctx, &znodeUpdate{
-		path:       e.Path(),
-		newsPrefix: layout.ConfigChangePrefix,
-		news:       layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(e.Path(), "/config/")}),
+		path:               e.Path(),
+		notificationPrefix: layout.ConfigChangePrefix,
+		notification:       layout.EncodeConfigChange(layout.ConfigChange{EntityPath: strings.TrimPrefix(e.Path(), "/config/")}),
 		change: func(data []byte) (_ []byte, out backend.Outcome) {
 			var err error
 			if next, err = layout.DecodeSecretConfig(data); err != nil {
@@ -68,16 +68,17 @@ func (a *Admin) UpdateClientConfig(ctx context.Context, e quota.Entity, change f
 	})
 }
 
-// znodeUpdate is a conditional write of one znode, announced as Apache Kafka announces it. A znode without a value is deleted.
+// znodeUpdate is a conditional write of one znode, with Apache Kafka's change notification. A nil value deletes the
+// znode.
 type znodeUpdate struct {
-	path       string
-	newsPrefix string
-	news       []byte
-	change     func(data []byte) ([]byte, backend.Outcome)
-	shown      func(*meta.Image) bool
+	path               string
+	notificationPrefix string
+	notification       []byte
+	change             func(data []byte) ([]byte, backend.Outcome)
+	shown              func(*meta.Image) bool
 }
 
-// update makes an update, by whichever broker is asked, and waits for its image.
+// update writes an update, which any broker may do, and waits until the image shows it.
 func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 	if zk.ValidatePath(u.path) != nil || len(u.path) > securityPathMax {
 		return backend.Outcome{Code: kerr.InvalidRequest, Text: fmt.Sprintf("the name cannot be kept in ZooKeeper: %.200q is no path, or too long", u.path)}
@@ -102,12 +103,12 @@ func (a *Admin) update(ctx context.Context, u *znodeUpdate) backend.Outcome {
 		case !raced && zksession.OutcomeOf(err) == layout.Refused:
 			return backend.Outcome{Code: kerr.UnknownServerError, Text: err.Error()}
 		}
-		_ = retry.Sleep(ctx, zksession.RetryPause) // read again: it may have taken effect, or another one has
+		_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
 	}
 }
 
 func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Config) (out backend.Outcome, err error) {
-	if err := c.Sync(ctx, "/"); err != nil { // else an old value could make a revocation seem needless
+	if err := c.Sync(ctx, "/"); err != nil { // or a stale value could make a revocation seem needless
 		return out, err
 	}
 	data, stat, err := c.Get(ctx, u.path)
@@ -129,15 +130,15 @@ func (u *znodeUpdate) try(ctx context.Context, c *zk.Client, cfg *brokercfg.Conf
 	default:
 		op = zk.SetOp(u.path, next, stat.Version)
 	}
-	write := []zk.Op{op, zksession.CreateOp(cfg, u.newsPrefix, u.news, zk.PersistentSequential)}
+	write := []zk.Op{op, zksession.CreateOp(cfg, u.notificationPrefix, u.notification, zk.PersistentSequential)}
 	results, err := c.Multi(ctx, write...)
 	if errors.Is(err, zk.ErrNoNode) {
-		if err = zksession.EnsurePaths(ctx, cfg, c, path.Dir(u.path), path.Dir(u.newsPrefix)); err == nil {
+		if err = zksession.EnsurePaths(ctx, cfg, c, path.Dir(u.path), path.Dir(u.notificationPrefix)); err == nil {
 			results, err = c.Multi(ctx, write...)
 		}
 	}
-	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // seldom: it lists them all
-		forgetNews(ctx, c, path.Dir(u.newsPrefix))
+	if err == nil && (strings.HasSuffix(results[1].Path, "00") || strings.HasSuffix(results[1].Path, "50")) { // every 50th time, since it lists all notifications
+		expireNotifications(ctx, c, path.Dir(u.notificationPrefix))
 	}
 	return out, err
 }

@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// consumersPath is where consumers before Kafka 0.9 keep their groups. As in Kafka, znodes below it are open to every client of the
-// ensemble, except on nodes: those consumers write there themselves.
+// consumersPath is where consumers before Kafka 0.9 keep their groups. As in Kafka, znodes below it are open to every
+// client of the ensemble, except on nodes: those consumers write there themselves.
 const consumersPath = "/consumers"
 
 // offsetPath names the znode that holds an offset, as a decimal number.
@@ -25,7 +25,7 @@ func offsetPath(name string, tp group.TopicPartition) string {
 	return fmt.Sprintf("%s/%s/offsets/%s/%d", consumersPath, name, tp.Topic, tp.Partition)
 }
 
-// withOffsetZnodes has do work on the znodes of a group, and returns what the client is told.
+// withOffsetZnodes calls do for the znodes of a group, and returns the error code for the client.
 func (a *Admin) withOffsetZnodes(ctx context.Context, name string, do func(context.Context, *zk.Client) error) kerr.Code {
 	if strings.Contains(name, "/") || zk.ValidatePath(consumersPath+"/"+name) != nil {
 		return kerr.InvalidGroupID
@@ -59,7 +59,7 @@ func (a *Admin) CommitToZnodes(ctx context.Context, name string, offsets []group
 	})
 }
 
-// putZnode sets a znode, or creates it with its parents. It is never there without its data.
+// putZnode sets a znode, or creates it with its parents. The znode never exists without its data.
 func putZnode(ctx context.Context, c *brokercfg.Config, client *zk.Client, at string, data []byte) error {
 	for {
 		if _, err := client.Set(ctx, at, data, zk.AnyVersion); !errors.Is(err, zk.ErrNoNode) {

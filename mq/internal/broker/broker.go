@@ -22,14 +22,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes part in
-// the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts them together.
-// All methods are safe for concurrent use.
+// Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
+// part in the election of the cluster's controller. It is one of several that share an ensemble; StartCluster starts
+// them together. All methods are safe for concurrent use.
 type Broker struct {
 	parts
 	cancel context.CancelFunc
 	wg     sync.WaitGroup // the session loop
-	disks  *logdir.Set
+	dirs   *logdir.Set
 	groups *groupCoordinator
 	txns   *txnCoordinator
 	queues *queueHost
@@ -48,17 +48,17 @@ type Broker struct {
 	err     error // set before ended is closed
 }
 
-// Start starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds the
-// start only. A broker that comes back before its former session ended waits for the old registration to go, one session
-// timeout at most.
+// Start starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds
+// the start only. A broker that comes back before its former session ended waits for the old registration to go, one
+// session timeout at most.
 //
-// Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the data
-// directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
+// Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
+// data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.
 func Start(ctx context.Context, cfg brokercfg.Config) (*Broker, error) {
 	return startWith(ctx, cfg, func() {})
 }
 
-// startWith is Start with a Broker.registered.
+// startWith is Start with a callback for Broker.registered.
 func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*Broker, error) {
 	if err := cfg.Validate(); err != nil {
 		return nil, err
@@ -80,20 +80,20 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	return b, nil
 }
 
-// start does what Start says. What has been started when it fails is ended by the caller.
+// start starts the parts. If it fails, the caller ends those that have started.
 func (b *Broker) start(ctx context.Context) error {
-	disks, err := logdir.Open(&b.cfg, b.random.rng)
+	dirs, err := logdir.Open(&b.cfg, b.random.rng)
 	if err != nil {
 		return err
 	}
-	b.disks, b.dialer = disks, peer.NewDialer(&b.cfg)
+	b.dirs, b.dialer = dirs, peer.NewDialer(&b.cfg)
 	b.view = zksession.NewView(b.ctx, zksession.Config{
-		Broker: &b.cfg, Dialer: b.dialer, Random: b.random.source, JoinCluster: disks.JoinCluster, Changed: b.imageChanged,
+		Broker: &b.cfg, Dialer: b.dialer, Random: b.random.source, JoinCluster: dirs.JoinCluster, Changed: b.imageChanged,
 	})
 	if err := b.listen(ctx); err != nil {
 		return err
 	}
-	b.host = replicas.New(b.ctx, &b.cfg, b.disks, b.dialer, b.view)
+	b.host = replicas.New(b.ctx, &b.cfg, b.dirs, b.dialer, b.view)
 	b.admin = admin.New(b.ctx, &b.cfg, b.view, b.dialer)
 	b.txns, b.queues = newTxnCoordinator(&b.parts), startQueues(&b.parts)
 	b.groups = newGroupCoordinator(&b.parts, b.queues)
@@ -115,7 +115,7 @@ func (b *Broker) start(ctx context.Context) error {
 	}
 	b.wg.Go(func() { b.keepAlive(session) })
 	return b.view.Await(ctx, func(img *meta.Image) bool {
-		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // by now perhaps another session than the first
+		self, now := img.Brokers[b.cfg.BrokerID], b.view.Session() // perhaps no longer the first session
 		return self != nil && now != nil && self.Owner == now.ZK.SessionID()
 	})
 }
@@ -125,7 +125,7 @@ func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
 		b.host.Changed(changed)
 	} else {
-		b.host.ChangedAll() // what holds where topics do not say
+		b.host.ChangedAll() // the defaults of all topics have changed
 	}
 	b.events.count(b.cfg.BrokerID, before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
@@ -162,8 +162,8 @@ func (b *Broker) Err() error {
 	}
 }
 
-// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and leaves the
-// ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
+// Shutdown ends the broker gracefully: it hands leadership over, lets requests finish, closes its logs cleanly and
+// leaves the ensemble. If ctx ends first, Shutdown continues as Close and returns ctx's error.
 func (b *Broker) Shutdown(ctx context.Context) error {
 	if b.ctx.Err() != nil {
 		<-b.ended
@@ -174,18 +174,18 @@ func (b *Broker) Shutdown(ctx context.Context) error {
 		b.handOver(ctx)
 		b.linger(ctx)
 	}
-	b.groups.shards.Retire() // members wait for one another as long as they like, and their answers would be waited for
+	b.groups.shards.Retire() // or Drain would wait for joins, which last as long as members like
 	b.txns.shards.Retire()
 	err := b.server.Drain(ctx)
 	return errors.Join(err, b.end(kerr.ErrClosed, err == nil))
 }
 
-// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it when its
-// port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
+// Close ends the broker abruptly, as a kill would: connections break, nothing is handed over, the cluster learns of it
+// when its port refuses or its session times out. It returns when no goroutine and no file of the broker is left.
 func (b *Broker) Close() error { return b.end(kerr.ErrClosed, false) }
 
-// drop breaks every connection at once without ending the broker: from here on nothing it does reaches anybody. What follows is
-// Close.
+// drop breaks every connection at once without ending the broker, so that nothing it does reaches anybody. Close must
+// follow.
 func (b *Broker) drop() {
 	if b.server != nil {
 		b.server.Drop()
@@ -196,7 +196,7 @@ func (b *Broker) drop() {
 	}
 }
 
-// end ends everything in order: connections first, so that nothing is acknowledged that the disk will not have.
+// end stops the parts in order. Connections go first, so that nothing is acknowledged that the disk will not have.
 func (b *Broker) end(why error, clean bool) error {
 	var err error
 	b.endOnce.Do(func() {
@@ -220,14 +220,14 @@ func (b *Broker) end(why error, clean bool) error {
 		}
 		if b.host != nil {
 			err = b.host.Close(clean)
-			b.txns.wait() // for markers that the replicas have given up now
+			b.txns.wait() // closing the replicas has failed the markers that were being written
 		}
 		if b.server != nil {
 			b.server.Close()
 			b.admin.Wait()
 		}
-		if b.disks != nil {
-			err = errors.Join(err, b.disks.Close(clean && err == nil))
+		if b.dirs != nil {
+			err = errors.Join(err, b.dirs.Close(clean && err == nil))
 		}
 		b.err = why
 		close(b.ended)
@@ -236,7 +236,8 @@ func (b *Broker) end(why error, clean bool) error {
 	return err
 }
 
-// handOver asks the controller to take leadership and in-sync memberships from this broker. What no other broker can lead stays.
+// handOver asks the controller to move this broker's leaderships and take it out of the ISRs. Partitions that no other
+// broker can lead stay.
 func (b *Broker) handOver(ctx context.Context) {
 	ctx, cancel := context.WithTimeout(ctx, handOverMax)
 	defer cancel()
@@ -255,15 +256,16 @@ func (b *Broker) handOver(ctx context.Context) {
 }
 
 const (
-	// handOverMax bounds how long leadership is handed over when a broker shuts down, handOverTries how often it is tried.
+	// handOverMax bounds how long leadership is handed over when a broker shuts down, handOverTries how often it is
+	// tried.
 	handOverMax   = 5 * time.Second
 	handOverTries = 3
 )
 
 const lingerKey = "controlled.shutdown.linger.ms"
 
-// linger goes on answering after the handover, so that busy clients are told of their new leaders and coordinators. Those that find the broker gone
-// instead back off for seconds.
+// linger keeps serving after the handover, so that busy clients learn their new leaders and coordinators. A client that
+// finds the broker gone backs off for seconds.
 func (b *Broker) linger(ctx context.Context) {
 	most := b.cfg.ControlledShutdownLinger
 	if deadline, ok := ctx.Deadline(); ok {

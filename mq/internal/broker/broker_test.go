@@ -187,7 +187,7 @@ func TestDamagedTopicsAreDeleted(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		b := c.Broker(1)
-		dir := b.disks.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
+		dir := b.dirs.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		disk := c.mu.brokers[1].disk

@@ -123,7 +123,7 @@ func (s *topicChaos) checkDisks() {
 	eventually(s.t, s.ctx, "tombstones go", func() bool { return len(s.c.Broker(1).view.Image().Tombstones) == 0 })
 	for _, id := range s.c.IDs() {
 		b := s.c.Broker(id)
-		left, err := b.disks.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
+		left, err := b.dirs.All()[0].LogConfig(logdir.Key{}).FS.ReadDir(dataFile(b, topicsDir))
 		require.NoError(s.t, err)
 		left = slices.DeleteFunc(left, func(name string) bool {
 			id, err := layout.ParseID(name)

@@ -38,12 +38,12 @@ type ClusterConfig struct {
 	Logger    *slog.Logger
 }
 
-// Cluster is what mq.Cluster does, but for clients.
+// Cluster implements mq.Cluster, except for its clients.
 type Cluster struct {
 	cfg      ClusterConfig
 	network  brokercfg.Network
-	memory   *zk.MemoryNetwork // network, if it is one in memory
-	ensemble *zk.Ensemble      // nil: elsewhere
+	memory   *zk.MemoryNetwork // the same as network, if that is in memory
+	ensemble *zk.Ensemble      // nil if the ensemble runs in another process
 	owned    bool              // the ensemble is closed with the cluster
 
 	mu struct {
@@ -65,8 +65,8 @@ type clusterBroker struct {
 	b      *Broker // nil: not running; guarded by the cluster's mutex
 }
 
-// StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx bounds
-// the start only. On an error nothing is left running.
+// StartCluster starts a cluster and returns when every broker is registered, knows the others and serves clients. ctx
+// bounds the start only. On an error nothing is left running.
 func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	if cfg.Brokers < 0 || cfg.Servers < 0 {
 		return nil, fmt.Errorf("mq: a cluster of %d brokers on %d servers", cfg.Brokers, cfg.Servers)
@@ -85,7 +85,6 @@ func StartCluster(ctx context.Context, cfg ClusterConfig) (*Cluster, error) {
 	return c, nil
 }
 
-// start does what StartCluster says.
 func (c *Cluster) start(ctx context.Context) error {
 	if err := c.join(ctx); err != nil {
 		return err
@@ -94,7 +93,8 @@ func (c *Cluster) start(ctx context.Context) error {
 		c.enrol()
 	}
 	errs := make(chan error, c.cfg.Brokers)
-	// There is no controller before all have registered: it would give the first broker every partition, and take the others out of sync.
+	// No broker stands for controller until all have registered. An early controller would give the first broker every
+	// partition, and take the others out of sync.
 	var missing sync.WaitGroup
 	missing.Add(c.cfg.Brokers)
 	for _, id := range c.IDs() {
@@ -142,7 +142,7 @@ func (c *Cluster) join(ctx context.Context) error {
 	return nil
 }
 
-// listeners are where a broker listens.
+// listeners returns a broker's listeners.
 func (c *Cluster) listeners(id int32) []brokercfg.Listener {
 	switch {
 	case c.cfg.Listen != nil:
@@ -166,7 +166,7 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	cfg.Zookeeper = c.cfg.Zookeeper
 	if c.ensemble != nil {
 		cfg.Zookeeper = c.ensemble.ClientConfig()
-		if cfg.Zookeeper.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the own ensemble has no users of SASL
+		if cfg.Zookeeper.Auth = c.cfg.Zookeeper.Auth; !c.owned { // the cluster's own ensemble has no SASL users
 			cfg.Zookeeper.SASL = c.cfg.Zookeeper.SASL
 		}
 	}
@@ -190,14 +190,15 @@ func (c *Cluster) config(m *clusterBroker) brokercfg.Config {
 	}
 	cfg.ExtraDataDirs = slices.Clone(cfg.ExtraDataDirs)
 	for i, dir := range cfg.ExtraDataDirs {
-		if dir != "" { // which Validate refuses
+		if dir != "" { // an empty name stays empty, for Validate to refuse
 			cfg.ExtraDataDirs[i] = filepath.Join(dir, hostName(m.id))
 		}
 	}
 	return cfg
 }
 
-// Addrs are the addresses of the running brokers' first listeners, by id: the seeds of a client. They are dialed over Network.
+// Addrs are the addresses of the running brokers' first listeners, by id: the seeds of a client. They are dialed over
+// Network.
 func (c *Cluster) Addrs() []string {
 	var out []string
 	for _, id := range c.IDs() {
@@ -208,7 +209,8 @@ func (c *Cluster) Addrs() []string {
 	return out
 }
 
-// Credentials are those of a running broker for its first listener, as far as it has any.
+// Credentials returns the TLS configuration and the login, if any, with which a running broker reaches its first
+// listener.
 func (c *Cluster) Credentials() (*tls.Config, *sasl.Login) {
 	for _, id := range c.IDs() {
 		if b := c.Broker(id); b != nil {
@@ -267,8 +269,8 @@ func (c *Cluster) Settle(ctx context.Context) error {
 	return nil
 }
 
-// newest returns what the running brokers' metadata says of a partition: the newest that any of them has, with its image. One may not
-// have heard yet that the topic is another one than before, whose versions begin again.
+// newest returns the newest state of a partition in the metadata of the running brokers, with its image. A broker may
+// not know yet that the topic was created anew, which restarts its versions.
 func (c *Cluster) newest(topic string, partition int32) (*meta.Partition, *meta.Image) {
 	var best *meta.Partition
 	var img *meta.Image
@@ -297,8 +299,8 @@ func (c *Cluster) Leader(topic string, partition int32) int32 {
 	return img.Leader(p)
 }
 
-// InSync is a partition's in-sync replicas, ascending, as the newest metadata of a running broker has them; nil if there is no
-// such partition.
+// InSync is a partition's in-sync replicas, ascending, as the newest metadata of a running broker has them; nil if
+// there is no such partition.
 func (c *Cluster) InSync(topic string, partition int32) []int32 {
 	p, _ := c.newest(topic, partition)
 	if p == nil {
@@ -307,8 +309,8 @@ func (c *Cluster) InSync(topic string, partition int32) []int32 {
 	return slices.Sorted(slices.Values(p.State.ISR))
 }
 
-// Controller is the broker that is the cluster's controller, as a running broker that has a connection to the ensemble has it;
-// -1 if none is.
+// Controller is the broker that is the cluster's controller, as a running broker that has a connection to the ensemble
+// has it; -1 if none is.
 func (c *Cluster) Controller() int32 {
 	for _, id := range c.IDs() {
 		b := c.Broker(id)
@@ -322,7 +324,7 @@ func (c *Cluster) Controller() int32 {
 	return -1
 }
 
-// take makes the caller the only one that starts or stops a broker.
+// take locks a broker against other starts and stops.
 func (c *Cluster) take(id int32) (*clusterBroker, error) {
 	c.mu.Lock()
 	m := c.mu.brokers[id]
@@ -343,8 +345,8 @@ func (c *Cluster) detach(m *clusterBroker) *Broker {
 	return b
 }
 
-// Kill ends a broker without warning: connections break and its session is left to expire. On disk it leaves what kill -9 leaves, in
-// memory what a power failure does. Killing a broker that does not run does nothing.
+// Kill ends a broker without warning: connections break and its session is left to expire. On disk it leaves what kill
+// -9 leaves, in memory what a power failure does. Killing a broker that does not run does nothing.
 func (c *Cluster) Kill(id int32) error {
 	m, err := c.take(id)
 	if err != nil {
@@ -377,8 +379,8 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 	return nil
 }
 
-// Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is registered
-// again, which may take as long as its former session has left. Restarting a running broker does nothing.
+// Restart starts a broker that was killed or stopped, on its old disk and address. It returns when the broker is
+// registered again, which may take as long as its former session has left. Restarting a running broker does nothing.
 func (c *Cluster) Restart(ctx context.Context, id int32) error { return c.restart(ctx, id, func() {}) }
 
 func (c *Cluster) restart(ctx context.Context, id int32, registered func()) error {
@@ -406,7 +408,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	return nil
 }
 
-// enrol gives the cluster another broker, which does not run yet.
+// enrol adds a broker that does not run yet.
 func (c *Cluster) enrol() int32 {
 	m := &clusterBroker{id: c.lastID.Add(1), op: make(chan struct{}, 1)}
 	if c.cfg.DataDir == "" {
@@ -441,7 +443,7 @@ func (c *Cluster) Add(ctx context.Context) (int32, error) {
 	if !c.ending.Load() {
 		err = c.Restart(ctx, id)
 	}
-	if c.ending.Load() { // Close may have passed it by
+	if c.ending.Load() { // Close may have missed it
 		err = kerr.ErrClosed
 	}
 	if err != nil {
@@ -450,7 +452,7 @@ func (c *Cluster) Add(ctx context.Context) (int32, error) {
 	return id, c.Settle(ctx)
 }
 
-// Remove has a broker drained, stops it and forgets it. It begins anew if a new topic has got a replica there in between.
+// Remove drains a broker, stops it and forgets it. It starts over if a new topic has got a replica there meanwhile.
 func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) error {
 	if !slices.Contains(c.IDs(), id) {
 		return fmt.Errorf("mq: the cluster has no broker %d", id)
@@ -474,7 +476,7 @@ func (c *Cluster) Remove(ctx context.Context, id int32, drain func() error) erro
 	}
 }
 
-// assigned reports whether a broker that has been stopped may have replicas, by metadata that is from after its end.
+// assigned reports whether a stopped broker may still have replicas, going by metadata from after its end.
 func (c *Cluster) assigned(ctx context.Context, id int32) bool {
 	for _, other := range c.IDs() {
 		b := c.Broker(other)

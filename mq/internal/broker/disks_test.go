@@ -244,7 +244,7 @@ func TestUnreadableTopicDirectory(t *testing.T) {
 		s.fail("a/topics/" + id.String())
 		s.restart("a", "b")
 		require.Equal(t, []int32{1}, s.led())
-		require.Len(t, s.c.Broker(1).disks.Online(), 2)
+		require.Len(t, s.c.Broker(1).dirs.Online(), 2)
 		s.fail("none")
 		s.restart("a", "b")
 		require.Len(t, s.led(), 4)
@@ -257,7 +257,7 @@ func TestPartitionInTwoDirectories(t *testing.T) {
 		s.restart("b")
 		s.restart("a", "b")
 		b := s.c.Broker(1)
-		_, err := b.disks.Home(logdir.Key{Topic: b.view.Image().Topics["t"].ID, Index: 0})
+		_, err := b.dirs.Home(logdir.Key{Topic: b.view.Image().Topics["t"].ID, Index: 0})
 		require.Regexp(t, "both in a/topics/.*/0 and in b/topics/.*/0", err)
 		require.Equal(t, []int32{2}, s.state(0).ISR)
 		require.Len(t, s.state(1).ISR, 2)
@@ -353,7 +353,7 @@ func (s *shelf) interruptMove(fault string, step int64) (reached bool) {
 	s.restart("a", "b")
 	require.Len(t, s.led(), 1, step)
 	copies := 0
-	for _, d := range s.c.Broker(1).disks.All() {
+	for _, d := range s.c.Broker(1).dirs.All() {
 		keys, err := d.PartitionsOf(s.c.Broker(1).view.Image().Topics["t"].ID)
 		require.NoError(t, err)
 		require.Empty(t, d.Staged(), step)

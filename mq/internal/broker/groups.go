@@ -23,8 +23,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// groupCoordinator coordinates the groups of those partitions of __consumer_offsets that this broker leads (R13). It implements backend.Members,
-// backend.Offsets, backend.Groups and, in consumer_groups.go, backend.Consumers.
+// groupCoordinator coordinates the groups in those partitions of __consumer_offsets that this broker leads (R13). It
+// implements the Members, Offsets, Groups, Consumers and ShareMembers of package backend.
 type groupCoordinator struct {
 	*parts
 	queues *queueHost // holds the progress of share groups
@@ -34,9 +34,9 @@ type groupCoordinator struct {
 		sync.RWMutex
 		// deleted says when topics were deleted, in milliseconds, for partitions that are loaded later.
 		deleted map[string]int64
-		swept   int // how many were left when the old ones last went
+		swept   int // the size of deleted after old entries were last removed
 	}
-	// metadata is what members have told of themselves, in bytes: as of the last tick, and what came since.
+	// metadata is the size in bytes of all members' metadata: the count of the last tick, plus what has arrived since.
 	metadata atomic.Int64
 	// forgetting are the goroutines that remove the offsets of deleted topics.
 	forgetting sync.WaitGroup
@@ -66,7 +66,7 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 	return g
 }
 
-// countMetadata finds out how much members have told of themselves. On the way it tells the groups of the newest topics.
+// countMetadata recounts the members' metadata, and gives the groups the newest topics.
 func (g *groupCoordinator) countMetadata() {
 	metadata := int64(0)
 	for _, s := range g.shards.Shards() {
@@ -78,7 +78,7 @@ func (g *groupCoordinator) countMetadata() {
 	g.metadata.Store(metadata)
 }
 
-// roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
+// roleChanged is called with each role of a replica, in order. It never blocks.
 func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch {
 	case p.Topic() != backend.OffsetsTopic:
@@ -89,7 +89,7 @@ func (g *groupCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	}
 }
 
-// topicsChanged takes note of the topics that another image has changed, and forgets the offsets of those that were deleted.
+// topicsChanged removes the offsets of topics that a new image has deleted.
 func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []string) {
 	for _, name := range changed {
 		old, now := before.Topics[name], after.Topics[name]
@@ -97,7 +97,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 			at := time.Now().UnixMilli()
 			oldest := at - deletedKept.Milliseconds()
 			if now != nil {
-				at = min(at, now.Created-1) // this broker may hear late: what was committed since belongs to the new topic
+				at = min(at, now.Created-1) // this broker may learn late, and later commits belong to the new topic
 			}
 			g.mu.Lock()
 			if len(g.mu.deleted) > 2*g.mu.swept {
@@ -115,7 +115,7 @@ func (g *groupCoordinator) topicsChanged(before, after *meta.Image, changed []st
 	}
 }
 
-// deletedKept is for how long deleted topics are remembered: longer than any group is without a coordinator that takes note.
+// deletedKept is how long deleted topics are remembered. It is longer than any group stays without a coordinator.
 const deletedKept = time.Hour
 
 // deletedTopics returns when topics were deleted.
@@ -128,7 +128,7 @@ func (g *groupCoordinator) deletedTopics() map[string]int64 {
 // groupShard has the groups of one partition.
 type groupShard = coordinator.Shard[*consumergroup.Groups]
 
-// shard returns the shard of a group, or why it is not here.
+// shard returns the shard of a group, or the code that says why it is not here.
 func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
 	if len(name) > backend.GroupNameMax {
 		return nil, kerr.InvalidGroupID
@@ -144,7 +144,7 @@ func (g *groupCoordinator) shard(name string) (*groupShard, kerr.Code) {
 	return s, s.Available()
 }
 
-// do calls fn with the groups among which one is, or says why they are not here.
+// do calls fn with the state of a group's shard, or returns why the shard is not here.
 func (g *groupCoordinator) do(name string, fn func(groups *consumergroup.Groups, now int64)) kerr.Code {
 	s, code := g.shard(name)
 	if code != kerr.None {
@@ -162,7 +162,7 @@ func askGroups[R any](g *groupCoordinator, name string, request func(groups *con
 	return coordinator.Ask(s, request, done)
 }
 
-// Coordinator implements backend.Groups: the leader of the group's partition. The first question creates the topic.
+// Coordinator implements backend.Groups: the leader of the group's partition. The first request creates the topic.
 func (g *groupCoordinator) Coordinator(ctx context.Context, name string) (int32, kerr.Code) {
 	if len(name) > backend.GroupNameMax {
 		return -1, kerr.InvalidGroupID
@@ -241,7 +241,8 @@ func (g *groupCoordinator) Commit(c group.Commit, done func(kerr.Code)) {
 	}
 }
 
-// CommitTxn implements backend.Offsets. The partition that the group is in joins the transaction first, or says that it has joined.
+// CommitTxn implements backend.Offsets. It first has the group's partition join the transaction, or verifies that it
+// has.
 func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(kerr.Code)) {
 	s, code := g.shard(c.Group)
 	var p backend.Partition
@@ -258,7 +259,7 @@ func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(ke
 			code = coordinator.Ask(s, func(groups *consumergroup.Groups, now int64, token fsm.Token) {
 				groups.CommitTxn(now, token, t.Producer, t.ProducerEpoch, j.Guard, c)
 			}, func(code kerr.Code) {
-				if code == kerr.InvalidTxnState && t.Abortable { // it has ended meanwhile
+				if code == kerr.InvalidTxnState && t.Abortable { // the transaction has ended meanwhile
 					code = kerr.TransactionAbortable
 				}
 				done(code)
@@ -270,22 +271,22 @@ func (g *groupCoordinator) CommitTxn(t backend.Txn, c group.Commit, done func(ke
 	})
 }
 
-// joinCode is what a client is told that commits offsets within a transaction, when the partition they are in has not joined that: it knows nothing of
-// the partition.
+// joinCode translates the error of a group's partition that could not join a transaction. The client that commits
+// offsets knows only the coordinator, not the partition.
 func joinCode(code kerr.Code) kerr.Code {
 	switch code {
 	case kerr.NotLeaderOrFollower, kerr.UnknownTopicOrPartition:
 		return kerr.NotCoordinator
-	case kerr.NotEnoughReplicas: // the transaction's coordinator did not answer: this one is right, and is to be asked again
+	case kerr.NotEnoughReplicas: // the transaction's coordinator did not respond; the client should retry here
 		return kerr.CoordinatorLoadInProgress
 	}
 	return code
 }
 
-// txnEnded tells the groups of a partition that a marker which ends a producer's transaction is replicated there. When it returns the marker counts as
-// written: whoever asks for an offset from then on sees it, or is told to come again. It does not wait.
+// txnEnded tells the groups of a partition that the marker of a producer's transaction is replicated there. Once it
+// returns, an OffsetFetch either sees the outcome or is told to retry. It does not wait.
 func (g *groupCoordinator) txnEnded(partition int32, producer, markerOffset int64, commit bool) {
-	if s := g.shards.Shard(partition); s != nil { // else the next one reads the marker
+	if s := g.shards.Shard(partition); s != nil { // otherwise the next coordinator reads the marker from the log
 		s.Report(func(groups *consumergroup.Groups, now int64) { groups.EndTxn(now, producer, markerOffset, commit) })
 	}
 }
@@ -314,7 +315,7 @@ func (g *groupCoordinator) DeleteGroup(ctx context.Context, name string) kerr.Co
 	return g.await(ctx, name, func(groups *consumergroup.Groups, now int64, token fsm.Token) { groups.Delete(now, token, name) })
 }
 
-// await asks, and waits for the reply.
+// await is askGroups that waits for the reply.
 func (g *groupCoordinator) await(ctx context.Context, name string, request func(groups *consumergroup.Groups, now int64, token fsm.Token)) kerr.Code {
 	reply := make(chan kerr.Code, 1)
 	if code := askGroups(g, name, request, func(code kerr.Code) { reply <- code }); code != kerr.None {
@@ -370,7 +371,7 @@ func (g *groupCoordinator) ConsumerHeartbeat(name string, hb consumergroup.Heart
 	g.heartbeat(name, hb, done, (*consumergroup.Groups).ConsumerHeartbeat)
 }
 
-// heartbeat has a heartbeat taken, if there is room for what it tells.
+// heartbeat passes a heartbeat to take, if the budget for members' metadata allows it.
 func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply), take func(*consumergroup.Groups, int64, string, consumergroup.Heartbeat)) {
 	_, code := g.shard(name)
 	if size := hb.Bytes(); code == kerr.None && size > 0 && g.metadata.Add(size) > g.cfg.QueuedRequestBytesMax {
@@ -436,7 +437,8 @@ func (g *groupCoordinator) VacantShare(ctx context.Context, name string, create 
 	})
 }
 
-// deleteShare deletes a share group's progress, and then the group: after a failure in between, it is there to be deleted again.
+// deleteShare deletes a share group's progress, and then the group. After a failure in between, the group still exists
+// and can be deleted again.
 func (g *groupCoordinator) deleteShare(ctx context.Context, name string) kerr.Code {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()

@@ -56,7 +56,7 @@ func awaitServing(ctx context.Context, check func() error) error {
 	}
 }
 
-// check says what is wrong with the broker. With inSync a replica that is behind counts too.
+// check returns what is wrong with the broker. With inSync, a replica that lags counts too.
 func (b *Broker) check(inSync bool) error {
 	if b.ctx.Err() != nil {
 		return kerr.ErrClosed
@@ -70,8 +70,8 @@ func (b *Broker) check(inSync bool) error {
 		why = "it has no connection to the ensemble"
 	case self == nil || self.Owner != session.ZK.SessionID():
 		why = "it is not registered"
-	case b.disks.Fault() != "":
-		why = b.disks.Fault()
+	case b.dirs.Fault() != "":
+		why = b.dirs.Fault()
 	case inSync && img.Brokers[img.Controller] == nil:
 		why = "the cluster has no controller"
 	default:

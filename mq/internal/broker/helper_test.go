@@ -271,7 +271,7 @@ const (
 
 // dataFile is the path of a file in a broker's first data directory.
 func dataFile(b *Broker, elem ...string) string {
-	return path.Join(b.disks.All()[0].Path(), path.Join(elem...))
+	return path.Join(b.dirs.All()[0].Path(), path.Join(elem...))
 }
 
 // dial connects to a broker of the cluster, without a login.

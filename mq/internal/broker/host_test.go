@@ -21,7 +21,7 @@ func TestDamagedReplicasDoNotLead(t *testing.T) {
 		sameLogs(t, ctx, c, "t", 0)
 		const first = 1 // the first one back is elected
 		b := c.Broker(first)
-		dir := b.disks.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
+		dir := b.dirs.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
 		for _, id := range c.IDs() {
 			require.NoError(t, c.Kill(id))
 		}
@@ -41,7 +41,7 @@ func TestDamagedPartitionsAreAnsweredAtOnce(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.mustProduce("t", 0, -1, records(nil, "a"))
 		b := c.Broker(1)
-		dir := b.disks.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
+		dir := b.dirs.All()[0].PartitionDir(b.host.OfTopic("t")[0].Key())
 		require.NoError(t, c.Stop(ctx, 1))
 		r.close()
 		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(dir, "meta")))

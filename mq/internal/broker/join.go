@@ -16,15 +16,15 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// firstSession connects to the ensemble and registers. A session or a connection that is lost meanwhile, as on a machine that is
-// busy starting many things, begins another attempt until ctx ends.
+// firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
+// on a machine that is busy starting, it tries again until ctx ends.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 	for {
 		session, err := b.view.Begin(ctx)
 		if err == nil {
 			if b.server == nil {
 				if err = b.shareSaltSecret(ctx, session.ZK); err == nil {
-					b.serve() // not before there is metadata to tell
+					b.serve() // only now is there metadata to serve
 				}
 			}
 			if err == nil {
@@ -66,7 +66,7 @@ func (b *Broker) keepAlive(session *zksession.Session) {
 	}
 }
 
-// rejoin begins a new session and registers, however often it takes; nil if the broker ends meanwhile.
+// rejoin begins a new session and registers, retrying until that works. It returns nil if the broker ends first.
 func (b *Broker) rejoin() *zksession.Session {
 	for b.ctx.Err() == nil {
 		ctx, cancel := context.WithTimeout(b.ctx, zksession.CallTimeout)
@@ -87,8 +87,8 @@ func (b *Broker) rejoin() *zksession.Session {
 	return nil
 }
 
-// join registers the broker in a session. The first time, the replicas leave the ISRs in which they cannot be trusted
-// before that.
+// join registers the broker in a session. Before the first registration, replicas that cannot be trusted leave their
+// ISRs.
 func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) error {
 	if err := b.register(ctx, s, first); err != nil {
 		return fmt.Errorf("registering: %w", err)
@@ -104,7 +104,7 @@ func (b *Broker) join(ctx context.Context, s *zksession.Session, first bool) err
 
 func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool) error {
 	if first {
-		if err := s.CheckPlace(ctx, b.disks.Among); err != nil {
+		if err := s.CheckCluster(ctx, b.dirs.Among); err != nil {
 			return err
 		}
 	}
@@ -119,8 +119,8 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 	// deleted.
 	b.host.Register(layout.NoIncarnation)
 	return s.Register(ctx, zksession.Registration{
-		Endpoints: b.endpoints(), Version: version, FormerDead: b.disks.SurvivedAmong(former.Directories),
-		Incarnation: layout.Incarnation{Directories: b.disks.Registration(), Features: layout.Features{
+		Endpoints: b.endpoints(), Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
+		Incarnation: layout.Incarnation{Directories: b.dirs.Registration(), Features: layout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
 			FollowerReads: true, Queues: true, Comparisons: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
@@ -134,7 +134,8 @@ func IsDataDir(dir string) bool {
 	return used
 }
 
-// findID returns the id of a broker that was given none: the one in its directories, or a new one above reserved.broker.max.id.
+// findID returns the id of a broker that was given none: the one in its directories, or a new one above
+// reserved.broker.max.id.
 func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	switch id, found, err := logdir.BrokerID(&cfg); {
 	case found || err != nil:
@@ -161,7 +162,8 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	return int32(id), nil
 }
 
-// offersConsumerGroups says whether the broker's operator wants the consumer protocol. The cluster offers it while every live broker does.
+// offersConsumerGroups reports whether the consumer protocol is enabled here. The cluster offers it while every live
+// broker does.
 func (b *Broker) offersConsumerGroups() bool {
 	return strings.Contains(strings.ToLower(b.cfg.GroupRebalanceProtocols), "consumer")
 }

@@ -23,7 +23,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// boundListener is a listener with the address clients are told.
+// boundListener is a listener with its advertised address.
 type boundListener struct {
 	cfg  brokercfg.Listener
 	how  api.Listener
@@ -77,7 +77,8 @@ func (b *Broker) listen(ctx context.Context) error {
 	return nil
 }
 
-// secure sets up a listener's TLS and SASL. The one between brokers is exempt from the rate of connections if clients have another, as in Kafka.
+// secure sets up a listener's TLS and SASL. As in Kafka, the inter-broker listener is exempt from the connection rate
+// if clients have another one.
 func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Listener, err error) {
 	how = api.Listener{Name: l.Name, TLS: l.TLS, Unmetered: l.Name == b.cfg.InterBrokerListenerName && len(b.cfg.Listeners) > 1}
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
@@ -88,7 +89,7 @@ func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Lis
 	return how, err
 }
 
-// serve starts answering on every listener.
+// serve starts serving on every listener.
 func (b *Broker) serve() {
 	parts := backend.Backend{
 		Metadata: b.admin, Admin: b.admin, Placement: b.admin, Security: b.admin, ZnodeOffsets: b.admin,
@@ -120,7 +121,7 @@ func (b *Broker) connectionRate() int {
 	return now.ConnectionRate()
 }
 
-// stallMax is how long a frame may take to arrive, or to double what has arrived, and a response to be taken.
+// stallMax is how long a client may take to finish a frame, to double what it has sent of one, or to read a response.
 const stallMax = 30 * time.Second
 
 // endpoints are the addresses to register.
@@ -132,14 +133,14 @@ func (b *Broker) endpoints() []layout.Endpoint {
 	return out
 }
 
-// Certificate is one that a broker shows.
+// Certificate describes a certificate that a broker presents.
 type Certificate struct {
 	Use      string // listener, inter-broker or zookeeper
-	Listener string // the name of the listener, for that use
+	Listener string // the listener's name, if Use is listener
 	Expiry   time.Time
 }
 
-// Certificates returns those that the broker shows on new connections.
+// Certificates returns the certificates that the broker presents on new connections.
 func (b *Broker) Certificates() (all []Certificate) {
 	add := func(use, listener string, c *tls.Config) {
 		if end, ok := tlsrenew.Expiry(c); ok {
@@ -154,7 +155,7 @@ func (b *Broker) Certificates() (all []Certificate) {
 	return all
 }
 
-// logListening says where clients find the broker.
+// logListening logs the broker's addresses.
 func (b *Broker) logListening() {
 	for _, l := range b.bound {
 		b.cfg.Logger.Info("listening", "listener", l.cfg.Name, "address", l.nl.Addr().String(), "advertised", peer.HostPort(l.host, l.port),

@@ -341,7 +341,7 @@ func TestUncleanElectionTakesTheBestLog(t *testing.T) {
 func TestUncleanElectionPassesOverABrokenReplica(t *testing.T) {
 	withLossStage(t, nil, func(t *testing.T, s lossStage) {
 		bad := s.order[0]
-		dir := s.c.Broker(bad).disks.All()[0].PartitionDir(s.c.Broker(bad).host.All()[0].Key())
+		dir := s.c.Broker(bad).dirs.All()[0].PartitionDir(s.c.Broker(bad).host.All()[0].Key())
 		s.stop(s.order[2], s.order[1], bad)
 		require.NoError(t, vfs.WriteFile(s.c.mu.brokers[bad].disk, dir+"/meta", []byte("damaged")))
 		s.start(s.order...)

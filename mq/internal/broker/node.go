@@ -22,9 +22,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Node is what mq.Node does, but for clients: a server of an ensemble, and a broker on it.
+// Node implements mq.Node, except for its clients: a server of an ensemble, and a broker on it.
 //
-// Goroutines: keep, until the node begins to end; watch, which ends the node if one of its parts fails.
+// It runs two goroutines: keep, until the node begins to end, and watch, which ends the node if one of its parts fails.
 type Node struct {
 	Server *zk.Server
 	Broker *Broker
@@ -32,7 +32,8 @@ type Node struct {
 	cfg   NodeConfig
 	hosts []nodeHost
 	log   *slog.Logger
-	// super is a session that may reconfigure the ensemble. It belongs to the start, then to keep. Its password never leaves the process.
+	// super is a session that may reconfigure the ensemble. It belongs to the start, then to keep. Its password never
+	// leaves the process.
 	super    *zk.Client
 	password string
 	// grown is the value of nodesPath as keep last saw it.
@@ -40,7 +41,7 @@ type Node struct {
 	// joined is when keep, which owns it, first saw a second broker.
 	joined time.Time
 
-	ctx    context.Context // ends when the node begins to
+	ctx    context.Context // ends when the node begins to end
 	cancel context.CancelCauseFunc
 	wg     sync.WaitGroup
 	once   sync.Once
@@ -71,7 +72,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	return n, nil
 }
 
-// start leaves it to the caller to end what it has started if it fails.
+// start starts the parts. If it fails, the caller ends those that have started.
 func (n *Node) start(ctx context.Context) error {
 	fresh, err := n.cfg.fresh()
 	if err != nil {
@@ -94,7 +95,7 @@ func (n *Node) start(ctx context.Context) error {
 		return err
 	}
 	n.wg.Go(n.keep)
-	// Topics get replicas on the brokers that are there, and the caller is about to create some.
+	// Wait for the other brokers: the caller is about to create topics, which get replicas only on registered brokers.
 	if fresh && !n.cfg.Server.Bootstrap {
 		n.awaitBrokers(ctx, zksession.CallTimeout, func(img *meta.Image, id int32) bool { return img.Features[id].Reassignments }) // it has registered once
 	}
@@ -132,18 +133,18 @@ func (n *Node) Seeds() (seeds []string) {
 	return seeds
 }
 
-// Access is how the node reaches the first listeners of brokers.
+// Access returns what the node uses to reach the first listeners of brokers.
 func (n *Node) Access() (brokercfg.Network, *tls.Config, *sasl.Login) {
 	secure, login := n.Broker.cfg.Credentials(n.Broker.cfg.Listeners[0].Name)
 	return n.cfg.Network, secure, login
 }
 
-// Zookeeper is how a client in this process reaches the node's server.
+// Zookeeper returns the configuration by which a client in this process reaches the node's server.
 func (n *Node) Zookeeper() zk.ClientConfig {
 	return zk.ClientConfig{Servers: []string{ownServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
 }
 
-// Health is that of both parts.
+// Health reports the health of the server and the broker.
 func (n *Node) Health() error {
 	if err := n.Err(); err != nil {
 		return err

@@ -39,15 +39,16 @@ type NodeConfig struct {
 }
 
 const (
-	nodesMax = 254 // the ids of an ensemble
+	nodesMax = 254 // the highest id of a ZooKeeper server
 
 	kafkaPort, zookeeperPort, quorumPort = 9092, 2181, 2888
 
-	// Times for machines in one region: a server is given up after 2 s, a broker after 6 s, and a copy of the znodes may take a minute.
+	// Times for machines in one region: a server is given up after 2 s, a broker after 6 s, and a copy of the znodes
+	// may take a minute.
 	nodeTick, nodeSyncLimit, nodeInitLimit = 200 * time.Millisecond, 10, 300
 	nodeSession                            = 6 * time.Second
 
-	// ownServer is where a node's broker finds its server, on a network in memory that only the two are on.
+	// ownServer is the address of a node's server for its broker, on a network in memory that only the two share.
 	ownServer = "in-memory:1"
 )
 
@@ -93,7 +94,7 @@ func (h nodeHost) spec(id int32) zk.ServerSpec {
 	return zk.ServerSpec{ID: int64(id), Peer: peer.HostPort(h.name, h.quorum), Client: peer.HostPort(h.name, h.zookeeper)}
 }
 
-// hosts returns what Hosts says, or every violation.
+// hosts parses Hosts. The error lists every violation.
 func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
 	var errs []error
 	if len(c.Hosts) == 0 || len(c.Hosts) > nodesMax {
@@ -130,7 +131,7 @@ func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
 	return hosts, errors.Join(errs...)
 }
 
-// fillIn completes Server and Broker. The node's server lets the super user in who has this password.
+// fillIn completes Server and Broker. The node's server accepts a super user with this password.
 func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	own, private := hosts[c.ID-1], zk.NewMemoryNetwork()
 	listen := cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
@@ -172,8 +173,8 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	}
 }
 
-// placeListener completes a further listener of a node that gives only a port, or listens everywhere without saying what to
-// advertise. The node listens at one host and is known by another.
+// placeListener completes an extra listener of a node that gives only a port, or that listens on all addresses without
+// an advertised one. A node may listen on one host name and be known by another.
 func placeListener(l *brokercfg.Listener, listen, name string) {
 	host, port, err := net.SplitHostPort(l.Address)
 	if err != nil || l.Network != nil {
@@ -189,7 +190,8 @@ func placeListener(l *brokercfg.Listener, listen, name string) {
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
 var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json|meta\.properties)$`)
 
-// fresh reports whether the node's broker has never run on its directory. The data of others there is an error: the node would begin empty beside it.
+// fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
+// node would start empty beside it.
 func (c *NodeConfig) fresh() (bool, error) {
 	names, err := c.FS.ReadDir(c.DataDir)
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {

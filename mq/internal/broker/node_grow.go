@@ -24,16 +24,16 @@ import (
 )
 
 const (
-	// keepPeriod is how often a node looks at a cluster that does not grow.
+	// keepPeriod is how often a node checks a cluster that is not growing.
 	keepPeriod = time.Second
-	// votersMin is the fewest voters, above one, that are worth having: two would both have to run.
+	// votersMin is the smallest useful number of voters above one: two would both have to run.
 	votersMin = 3
 	// wideningMax is how many partitions are copied to new nodes at a time.
 	wideningMax = 128
 )
 
-// keep follows the cluster's growth, and drives it while this node's broker is the controller. Each round begins from what the ensemble holds, so the next
-// controller goes on where one has died.
+// keep follows the cluster's growth, and drives it while this node's broker is the controller. Each round starts from
+// what the ensemble holds, so the next controller continues where one has died.
 func (n *Node) keep() {
 	listed, told := len(n.hosts), ""
 	for n.ctx.Err() == nil {
@@ -60,7 +60,7 @@ func (n *Node) keep() {
 	}
 }
 
-// readdress gives a member that does not run the address at which its successor waits.
+// readdress gives a member that is down the address at which its replacement waits.
 func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 	names, _, err := n.super.Children(ctx, nodesPath)
 	for _, name := range names {
@@ -83,7 +83,7 @@ func liveNodes(members zk.Membership, img *meta.Image) []int32 {
 	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool { _, member := memberOf(members, int64(id)); return !member || img.Suspected(id) })
 }
 
-// grow takes the next step: votes for new nodes, replicas on them, and then the note that both are done.
+// grow takes the next step: votes for new nodes, then replicas on them, then the record that both are done.
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
 	img := n.Broker.view.Image()
 	live, voters := liveNodes(members, img), 0
@@ -113,7 +113,7 @@ func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) e
 	if grown == 1 && time.Since(n.joined) < 2*wire.LookoutMillis*time.Millisecond {
 		return nil // the first node must not fail before its clients know another
 	}
-	// A topic may have been laid out for fewer brokers a moment ago, and not be in the image yet.
+	// A topic may just have been placed on fewer brokers, and not be in the image yet.
 	_ = retry.Sleep(ctx, nodeTick)
 	if _, lacking = widen(&n.Broker.cfg, n.Broker.view.Image(), grown, live); lacking > 0 {
 		return nil
@@ -158,8 +158,9 @@ func usualFactor(c *brokercfg.Config, topic string) int {
 	return int(cmp.Or(factor, brokercfg.DefaultReplicas))
 }
 
-// widen plans more replicas for the partitions that have fewer than usual only because there were no more nodes: those with a replica on each of
-// the nodes that the cluster had, and those of internal topics. lacking counts them, also those that are being copied or wait their turn.
+// widen plans more replicas for partitions that have fewer than usual only because the cluster was too small: those
+// with a replica on every node that the cluster had, and those of internal topics. lacking counts all such partitions,
+// including those that are being copied or wait their turn.
 func widen(c *brokercfg.Config, img *meta.Image, had int, nodes []int32) (moves []controller.Move, lacking int) {
 	factors := map[string]int{}
 	for name := range img.Topics {

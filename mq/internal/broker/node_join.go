@@ -17,16 +17,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named by an id, holds the line
-// that a node at a new address wants in the ensemble's configuration.
+// nodesPath holds, in decimal, the number of nodes to which the cluster has finished growing. An ephemeral child, named
+// by an id, holds the line that a node at a new address wants in the ensemble's configuration.
 const nodesPath = layout.NodesPath
 
-// nodePatience is how long a start waits for other nodes that may not be there. It is longer than a server's pause between two dials.
+// nodePatience is how long a start waits for other nodes that may be down. It is longer than a server's pause between
+// two dials.
 const nodePatience = 1500 * time.Millisecond
 
 func (n *Node) spec() zk.ServerSpec { return n.hosts[n.cfg.ID-1].spec(n.cfg.ID) }
 
-// memberOf returns a server's line.
+// memberOf returns a server's entry in the ensemble's configuration.
 func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
 	if i := slices.IndexFunc(m.Servers, func(s zk.ServerSpec) bool { return s.ID == id }); i >= 0 {
 		return m.Servers[i], true
@@ -52,8 +53,8 @@ func (n *Node) checkStart(ctx context.Context, fresh bool) error {
 	return n.checkAlone(ctx, network)
 }
 
-// checkAlone listens for other servers. The first node of a cluster that has grown may have lost its disk, and still list only itself: it would begin a
-// second cluster at an address that clients know.
+// checkAlone listens for other servers. The first node of a cluster that has grown may have lost its disk while its
+// configuration still lists only itself. It would then begin a second cluster at an address that clients know.
 func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error {
 	l, err := network.Listen(ctx, "tcp", n.cfg.Server.PeerListen)
 	if err != nil {
@@ -69,7 +70,7 @@ func (n *Node) checkAlone(ctx context.Context, network brokercfg.Network) error 
 			return ctx.Err()
 		}
 		_ = c.SetReadDeadline(time.Now().Add(nodeTick))
-		spoke, _ := c.Read(make([]byte, 1)) // a probe of the port says nothing
+		spoke, _ := c.Read(make([]byte, 1)) // a port probe sends nothing
 		if _ = c.Close(); spoke > 0 {
 			return fmt.Errorf("it has no data and lists only itself, but another node (%s) looks for it: list all hosts", c.RemoteAddr())
 		}
@@ -99,8 +100,9 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 	}
 }
 
-// claimPlace asks the other nodes, if they serve, to look for this one at its present address. Servers answer a member at the address that the
-// configuration has, so the node has to ask as a client. It is an error if another node runs under the id, or if a fresh node lacks the brokers' login.
+// claimPlace asks the other nodes, if they serve, to look for this node at its current address. Servers reach a member
+// only at its configured address, so the node has to ask as a client. It fails if another node runs under the same id,
+// or if a fresh node lacks the brokers' login.
 func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
 	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
@@ -147,7 +149,7 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 	}
 }
 
-// asSuper calls fn with the node's session, which it begins if there is none, and the ensemble's configuration.
+// asSuper calls fn with the node's super user session, which it begins if needed, and the ensemble's configuration.
 func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membership) error) error {
 	ctx, cancel := context.WithTimeout(ctx, zksession.CallTimeout)
 	defer cancel()
@@ -174,12 +176,13 @@ func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membersh
 	return fn(ctx, members)
 }
 
-// passing reports whether an error of the ensemble may be gone at the next attempt.
+// passing reports whether an error of the ensemble is worth a retry.
 func passing(err error) bool {
 	return zksession.OutcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
 }
 
-// enter makes the node a member at its present address. A new one is an observer, on which no quorum depends, until keep gives it a vote.
+// enter makes the node a member at its current address. A new member is an observer, on which no quorum depends, until
+// keep gives it a vote.
 func (n *Node) enter(ctx context.Context) error {
 	for ; ; _ = retry.Sleep(ctx, zksession.RetryPause) {
 		err := n.asSuper(ctx, func(ctx context.Context, members zk.Membership) error {
@@ -207,12 +210,12 @@ func (n *Node) enter(ctx context.Context) error {
 	}
 }
 
-// readGrown reads nodesPath. The first node to come creates it, before any can have joined those that the cluster began with.
+// readGrown reads nodesPath. The first node creates that znode, before any node can have joined the initial ones.
 func (n *Node) readGrown(ctx context.Context, members zk.Membership) (zk.Stat, error) {
 	for {
 		data, st, err := n.super.Get(ctx, nodesPath)
 		if err == nil {
-			grown, _ := strconv.Atoi(string(data)) // what cannot be read has the cluster grow again
+			grown, _ := strconv.Atoi(string(data)) // an unreadable value makes the cluster grow again
 			n.grown.Store(int64(grown))
 		}
 		if !errors.Is(err, zk.ErrNoNode) {

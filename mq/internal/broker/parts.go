@@ -16,10 +16,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// coordinatorWait is how long a client that looks for its coordinator is kept waiting for one to be elected.
+// coordinatorWait is how long a FindCoordinator request waits for a coordinator to be elected.
 const coordinatorWait = 3 * time.Second
 
-// statePartition is the partition of an internal topic that holds the state of a group or of a transactional id; false: there is no topic yet.
+// statePartition returns the partition of an internal topic that holds the state of a group or a transactional id. It
+// returns false if the topic does not exist yet.
 func statePartition(img *meta.Image, topic, name string) (int32, bool) {
 	t := img.Topics[topic]
 	if t == nil || len(t.Partitions) == 0 {
@@ -28,7 +29,7 @@ func statePartition(img *meta.Image, topic, name string) (int32, bool) {
 	return group.PartitionFor(name, int32(len(t.Partitions))), true
 }
 
-// coordinatorOf returns the leader of that partition. The first question creates the topic.
+// coordinatorOf returns the leader of that partition. The first request creates the topic.
 func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partitions int32, replicas int16) (int32, kerr.Code) {
 	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
 	defer cancel()
@@ -50,7 +51,7 @@ func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partition
 	return leader, kerr.None
 }
 
-// parts are what the coordinators of groups, transactions and queues stand on.
+// parts are the parts of a broker that the coordinators of groups, transactions and queues use.
 type parts struct {
 	ctx    context.Context // ends with the broker
 	cfg    brokercfg.Config
@@ -61,13 +62,13 @@ type parts struct {
 	admin  *admin.Admin
 }
 
-// random is where the broker's random choices come from: ids and backoff, no secrets.
+// random is the source of the broker's random choices, such as ids. It is not for secrets.
 type random struct {
 	mu  sync.Mutex
 	rng *rand.Rand
 }
 
-// newRandom takes a seed, or 0 for one of its own.
+// newRandom takes a seed, or 0 for a random one.
 func newRandom(seed uint64, broker int32) *random {
 	if seed == 0 {
 		seed = rand.Uint64() //nolint:gosec // no secrets
@@ -75,7 +76,7 @@ func newRandom(seed uint64, broker int32) *random {
 	return &random{rng: rand.New(rand.NewPCG(seed, uint64(broker)))} //nolint:gosec // likewise
 }
 
-// source returns a source of its own for one goroutine or mutex.
+// source returns a new source, for use by one goroutine or under one mutex.
 func (r *random) source() *rand.Rand {
 	r.mu.Lock()
 	defer r.mu.Unlock()

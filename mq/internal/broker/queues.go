@@ -17,11 +17,12 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// queueHost is the broker as package queues sees it.
+// queueHost runs the service of package queues, and implements its Cluster.
 type queueHost struct {
 	*queues.Service
 	*parts
-	// Calls to stores have connections of their own: acknowledgements wait for them, and must not wait for a topic of dead letters.
+	// Calls to share-state stores have their own connections. Acknowledgements wait for those calls, and must not wait
+	// behind a write of dead letters.
 	calls, others *peer.Sender[*peer.Call]
 }
 
@@ -43,7 +44,7 @@ func (q *queueHost) close() {
 	q.others.Close()
 }
 
-// roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
+// roleChanged is called with each role of a replica, in order. It never blocks.
 func (q *queueHost) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch leads := role.Kind == replica.Leader; {
 	case p.Topic() == delay.Topic && leads:

@@ -35,7 +35,7 @@ func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 				return nil
 			})
 			key := b.host.OfTopic("t")[0].Key()
-			log, err := partition.Open(partition.Config{FS: disk, Dir: b.disks.All()[0].PartitionDir(key), TopicID: key.Topic})
+			log, err := partition.Open(partition.Config{FS: disk, Dir: b.dirs.All()[0].PartitionDir(key), TopicID: key.Topic})
 			require.NoError(t, err)
 			defer log.Abort()
 			require.EqualValues(t, batches, log.LEO())

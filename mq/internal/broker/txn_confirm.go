@@ -20,9 +20,9 @@ type confirmRequest struct {
 
 func (p *confirmRequest) Fail(error) { p.done(kerr.NotEnoughReplicas) }
 
-// confirm asks the coordinator of a transactional id whether the producer's transaction is under way and has the partition, or with add has it
-// join. done is called once, on any goroutine: None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH, INVALID_PRODUCER_ID_MAPPING, with add
-// CONCURRENT_TRANSACTIONS, or what has producers try again: NOT_ENOUGH_REPLICAS; and the coordinator's epoch, as far as this broker knows.
+// confirm implements replicas.Hooks.ConfirmTxn. The code is None, INVALID_TXN_STATE, INVALID_PRODUCER_EPOCH,
+// INVALID_PRODUCER_ID_MAPPING, CONCURRENT_TRANSACTIONS (only with add), or NOT_ENOUGH_REPLICAS, which makes producers
+// retry. The coordinator's epoch is the one in this broker's image.
 func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32)) {
 	coordinator := int32(-1)
 	p := &confirmRequest{
@@ -49,7 +49,7 @@ func (t *txnCoordinator) confirm(txnID string, producer int64, epoch int16, topi
 	}
 }
 
-// confirmed is what a partition makes of a coordinator's answer.
+// confirmed maps a coordinator's error code to the one that the partition uses.
 func confirmed(code kerr.Code, add bool) kerr.Code {
 	switch code {
 	case kerr.None, kerr.InvalidProducerIDMapping, kerr.InvalidProducerEpoch, kerr.InvalidTxnState:
@@ -66,10 +66,10 @@ func confirmed(code kerr.Code, add bool) kerr.Code {
 	return kerr.NotEnoughReplicas
 }
 
-// confirmVersion is the version of AddPartitionsToTxn that brokers speak among themselves.
+// confirmVersion is the version of AddPartitionsToTxn between brokers.
 const confirmVersion = 5
 
-// sendConfirms asks about some partitions.
+// sendConfirms sends confirmRequests to another broker in one request.
 func sendConfirms(c *peer.Conn, requests []*confirmRequest) error {
 	req := kmsg.NewPtrAddPartitionsToTxnRequest()
 	req.SetVersion(confirmVersion)

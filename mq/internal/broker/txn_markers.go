@@ -19,13 +19,13 @@ import (
 )
 
 const (
-	// markerPause is the pause before markers are tried again that could not be written. It doubles up to markerPauseMax.
+	// The pause before failed markers are retried doubles from markerPause to markerPauseMax.
 	markerPause, markerPauseMax = 10 * time.Millisecond, time.Second
-	// markerPatience is how long that goes on before an operator should know.
+	// markerPatience is how long markers may keep failing before that is logged.
 	markerPatience = 30 * time.Second
 )
 
-// markerRequest has a transaction's marker written to partitions that another broker leads.
+// markerRequest asks another broker to write a transaction's marker to partitions that it leads.
 type markerRequest struct {
 	markers    txn.Markers
 	epoch      int32 // the coordinator's
@@ -39,7 +39,7 @@ func (p *markerRequest) Fail(error) {
 	}
 }
 
-// end has every partition of a transaction marked, and then says so to the shard.
+// end writes a transaction's markers in the background, and then reports that to the shard.
 func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 	t.ending.Go(func() {
 		began, told := time.Now(), false
@@ -47,7 +47,7 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 		for failures := 1; ; failures++ {
 			var fenced bool
 			if left, fenced = t.mark(s.Epoch(), &m, left); fenced || s.Available() != kerr.None {
-				return // the next coordinator does it
+				return // the next coordinator writes them
 			}
 			if len(left) == 0 {
 				s.Do(func(all *txn.Transactions, now int64) { all.Marked(now, m.ID, m.Producer, m.Epoch) })
@@ -63,14 +63,15 @@ func (t *txnCoordinator) end(s *txnShard, m txn.Markers) {
 	})
 }
 
-// mark writes a transaction's marker to partitions, and returns those where it could not. fenced: another coordinator is at it.
+// mark writes a transaction's marker to partitions, and returns those where it failed. fenced says that another
+// coordinator has taken over.
 func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (left []txn.Partition, fenced bool) {
-	type answer struct {
+	type result struct {
 		part txn.Partition
 		code kerr.Code
 	}
-	answers := make(chan answer, len(to))
-	done := func(part txn.Partition, code kerr.Code) { answers <- answer{part, code} }
+	results := make(chan result, len(to))
+	done := func(part txn.Partition, code kerr.Code) { results <- result{part, code} }
 	img := t.view.Image()
 	remote := map[int32][]txn.Partition{}
 	for _, part := range to {
@@ -93,8 +94,8 @@ func (t *txnCoordinator) mark(epoch int32, m *txn.Markers, to []txn.Partition) (
 		t.markers.Send(leader, &markerRequest{markers: *m, epoch: epoch, partitions: parts, done: done})
 	}
 	for range to {
-		switch a := <-answers; a.code {
-		case kerr.None, kerr.InvalidProducerEpoch: // that one says that the marker has been there for long
+		switch a := <-results; a.code {
+		case kerr.None, kerr.InvalidProducerEpoch: // a newer producer epoch means that the marker was written long ago
 		case kerr.TransactionCoordinatorFenced:
 			fenced = true
 		case kerr.UnknownTopicOrPartition:
@@ -122,7 +123,8 @@ func (t *txnCoordinator) markHere(epoch int32, m *txn.Markers, part txn.Partitio
 	p.AppendMarker(m.Producer, m.Epoch, marker, m.Bumps, func(code kerr.Code) { done(part, code) })
 }
 
-// gone says whether a partition's topic has been deleted, and perhaps created anew without it: this broker's image alone may be old.
+// gone reports whether a partition's topic was deleted, and perhaps created anew without that partition. It asks
+// ZooKeeper, since this broker's image may be stale.
 func (t *txnCoordinator) gone(part txn.Partition) bool {
 	session := t.view.Session()
 	if session == nil {
@@ -143,13 +145,13 @@ func (t *txnCoordinator) gone(part txn.Partition) bool {
 }
 
 const (
-	// markersVersion is the version of WriteTxnMarkers that brokers speak among themselves.
+	// markersVersion is the version of WriteTxnMarkers between brokers.
 	markersVersion = 2
 	// bumpingTxnVersion is the transaction.version of Kafka in which each transaction has an epoch of its own.
 	bumpingTxnVersion = 2
 )
 
-// sendMarkers has another broker write some markers.
+// sendMarkers sends markerRequests to another broker in one request.
 func sendMarkers(c *peer.Conn, requests []*markerRequest) error {
 	req := kmsg.NewPtrWriteTxnMarkersRequest()
 	req.SetVersion(markersVersion)

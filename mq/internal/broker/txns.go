@@ -17,12 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// txnCoordinator coordinates the transactions of those partitions of __transaction_state that this broker leads. It implements
-// backend.Transactions.
-//
-//	txns.go          requests of producers and administrators
-//	txn_markers.go   markers to the partitions of a transaction that has ended
-//	txn_confirm.go   questions of this broker's partitions to the coordinator of a transaction
+// txnCoordinator coordinates the transactions in those partitions of __transaction_state that this broker leads. It
+// implements backend.Transactions.
 type txnCoordinator struct {
 	*parts
 	shards   *coordinator.Coordinator[*txn.Transactions]
@@ -48,14 +44,14 @@ func newTxnCoordinator(b *parts) *txnCoordinator {
 	return t
 }
 
-// wait returns when no goroutine is left. The broker's context has ended, and so have the shards and the replicas.
+// wait returns when no goroutine is left. The broker's context, the shards and the replicas have ended.
 func (t *txnCoordinator) wait() {
 	t.ending.Wait()
 	t.markers.Close()
 	t.confirms.Close()
 }
 
-// roleChanged takes note of a partition's new role. It is told them in order, and never blocks.
+// roleChanged is called with each role of a replica, in order. It never blocks.
 func (t *txnCoordinator) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch {
 	case p.Topic() != backend.TxnTopic:
@@ -74,7 +70,7 @@ func (t *txnCoordinator) TxnCoordinator(ctx context.Context, id string) (int32, 
 	return t.coordinatorOf(ctx, id, backend.TxnTopic, t.cfg.TxnTopicNumPartitions, t.cfg.TxnTopicReplicationFactor)
 }
 
-// shard returns the shard of a transactional id, or why it is not here.
+// shard returns the shard of a transactional id, or the code that says why it is not here.
 func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
 	index, ok := statePartition(t.view.Image(), backend.TxnTopic, id)
 	if !ok {
@@ -87,7 +83,7 @@ func (t *txnCoordinator) shard(id string) (*txnShard, kerr.Code) {
 	return s, s.Available()
 }
 
-// askTxns asks the transactions among which one is. failed makes a reply of a code.
+// askTxns passes a request to the shard of a transactional id. failed turns an error code into a reply.
 func askTxns[R kerr.Code | txn.Granted](t *txnCoordinator, id string, request func(m *txn.Transactions, now int64, token fsm.Token), done func(R), failed func(kerr.Code) R) {
 	s, code := t.shard(id)
 	if code == kerr.None {
@@ -104,7 +100,7 @@ func askTxns[R kerr.Code | txn.Granted](t *txnCoordinator, id string, request fu
 	}
 }
 
-// fatalRefusal reports whether a reply costs the producer its transaction, or its life.
+// fatalRefusal reports whether a reply aborts the producer's transaction or fences the producer.
 func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 	code, bare := any(reply).(kerr.Code)
 	if !bare {
@@ -117,8 +113,9 @@ func fatalRefusal[R kerr.Code | txn.Granted](reply R) bool {
 	return false
 }
 
-// ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, else failed. A refusal writes nothing, so that no follower
-// would tell a replaced coordinator that the transaction has gone on elsewhere.
+// ifCurrent calls refuse once the ensemble has confirmed that the shard has no successor, and otherwise failed. A
+// refusal writes nothing, so no follower would reveal to a replaced coordinator that the transaction has gone on
+// elsewhere.
 func (t *txnCoordinator) ifCurrent(s *txnShard, refuse func(), failed func(kerr.Code)) {
 	session, p := t.view.Session(), t.view.Image().Partition(backend.TxnTopic, s.Partition())
 	if session == nil || p == nil || p.State.LeaderEpoch != s.Epoch() {

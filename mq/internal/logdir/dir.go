@@ -33,24 +33,24 @@ import (
 const (
 	lockFile     = "lock"
 	identityFile = "broker.json"
-	cleanFile    = "clean"   // there while nothing runs, after a graceful end
-	bootFile     = "boot"    // the machine's run in which partitions are written; see Dir.survived
+	cleanFile    = "clean"   // exists only between a graceful end and the next start
+	bootFile     = "boot"    // the boot of the machine during which partitions are written; see Survived
 	mountFile    = "mount"   // likewise, the mount of the file system
 	relaxedFile  = "relaxed" // see relaxedTopics
 	offsetsFile  = "offsets" // high watermarks
 	probeFile    = "probe"   // written to find out whether the directory works
 	topicsDir    = "topics"  // topics/<topic id>/<partition>
 
-	privateDir = "vivarium-broker" // holds all the others where everybody may write to the directory
+	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
 )
 
 const (
-	// identityBytesMax bounds the identity file when it is read, bootBytesMax the name of a boot.
+	// identityBytesMax bounds the identity file when it is read, and bootBytesMax the files boot and mount.
 	identityBytesMax = 64 << 10
 	bootBytesMax     = 1 << 10
 )
 
-// identity is whose data directory this is. It is written once; the cluster's id follows when it is known.
+// identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
 type identity struct {
 	Version   float64   `json:"version"`
 	Broker    int32     `json:"broker"`
@@ -62,33 +62,31 @@ type identity struct {
 type Dir struct {
 	fs    vfs.FS
 	dir   string
-	label string    // what clients know it by
+	label string
 	lock  io.Closer // nil if it could not be opened
 	id    identity
 	// clean says that the broker ended gracefully last time.
-	clean bool
-	// survived says that the machine has not gone down since the broker ran last, nor has the disk failed or been
-	// mounted anew: what the broker wrote is all there, synced or not, however the process ended.
+	clean    bool
 	survived bool
 	mount    string // see mount.ID
-	noted    bool   // the directory names this boot and this mount
+	noted    bool   // the files boot and mount are up to date
 	aside    *aside.Store
 	flusher  *wal.Flusher
-	shared   *burst.FS   // below fs, on the system's disk
-	pack     *pack.FS    // fs, unless that is memory
+	shared   *burst.FS   // the layer below fs, on the operating system's disk
+	pack     *pack.FS    // the same as fs; nil if partitions are never packed
 	packs    atomic.Bool // the identity file has packedVersion
-	crowded  func() bool // says whether new partitions are to be packed
+	crowded  func() bool // reports whether new partitions are to be packed
 	relaxed  relaxedTopics
 	stages   stages
 	reserve  *reserve // nil in memory
-	// watermarks are the high watermarks that were there at the start, and found the replicas that had files then.
+	// As of the start: the saved high watermarks, and the replicas that had files.
 	watermarks map[Key]int64
 	found      map[Key]bool
 	unlisted   map[layout.ID]error // topics whose directories could not be read then
-	saving     chan struct{}       // held while high watermarks are saved, or the version
-	// failed says that a write or sync has: the boot is not noted any more.
+	saving     chan struct{}       // held while high watermarks or the version are saved
+	// failed says that a write or sync has failed, and the file boot has been removed.
 	failed atomic.Bool
-	// offline says why the directory is not used any more.
+	// offline is why the directory is no longer used.
 	offline     atomic.Pointer[error]
 	probeWanted chan struct{}
 }
@@ -99,7 +97,7 @@ type Key struct {
 	Index int32
 }
 
-// errForeign says whose a directory is.
+// errForeign marks a directory of another broker.
 var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
@@ -111,7 +109,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	return d
 }
 
-// open locks the directory and finds out whose it is and what it holds; an empty one becomes this broker's.
+// open locks the directory and reads its identity and contents. An empty directory becomes this broker's.
 func (d *Dir) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	defer func() {
 		if err != nil {
@@ -159,7 +157,7 @@ func (d *Dir) listReplicas() error {
 	return d.loadStages()
 }
 
-// hides says why a replica may be here although it was not found; nil if it cannot.
+// hides returns the error that may have kept a replica from being found here, or nil.
 func (d *Dir) hides(key Key) error {
 	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
 }
@@ -178,7 +176,7 @@ func (d *Dir) PartitionsOf(topic layout.ID) (keys []Key, err error) {
 	return keys, nil
 }
 
-// RemoveTopic deletes a topic's files, without a look at them: they may be damaged.
+// RemoveTopic deletes a topic's files without opening them, since they may be damaged.
 func (d *Dir) RemoveTopic(topic layout.ID) error {
 	if err := d.aside.DeleteTopic(topic); err != nil {
 		return err
@@ -195,7 +193,7 @@ func (d *Dir) RemoveTopic(topic layout.ID) error {
 	} else if err != nil {
 		return err
 	}
-	return vfs.SyncDir(d.fs, d.name(topicsDir)) // before it is confirmed, which is asked once only
+	return vfs.SyncDir(d.fs, d.name(topicsDir)) // before the deletion is confirmed, which is asked for only once
 }
 
 // prepare reads the locked directory, and makes what all partitions share.
@@ -207,7 +205,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	if plain == vfs.OS {
 		d.mount = mount.ID(d.dir)
 	}
-	d.aside = aside.New(plain, d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // never from the reserve
+	d.aside = aside.New(plain, d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(plain)
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err
@@ -225,8 +223,8 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	return nil
 }
 
-// makeDir creates the directory. Of one that everybody may write to, as volumes of containers are, the broker takes a subdirectory of its own,
-// and stays there whatever becomes of the mode. Data that others could have replaced is refused.
+// makeDir creates the directory. In a world-writable one, as the volumes of containers are, the broker uses a
+// subdirectory of its own, and keeps it even if the mode changes. Data that others could have replaced is refused.
 func (d *Dir) makeDir(log *slog.Logger) error {
 	refused := vfs.MakeDir(d.fs, d.dir)
 	names, err := d.fs.ReadDir(d.dir)
@@ -251,7 +249,7 @@ func (d *Dir) name(elem ...string) string {
 	return path.Join(append([]string{d.dir}, elem...)...)
 }
 
-// load reads the directory's own files. The clean mark goes at once: every end of the broker but a graceful one leaves none.
+// load reads the directory's own files. It removes the clean mark at once, so that only a graceful end leaves one.
 func (d *Dir) load(broker int32, rng *rand.Rand) error {
 	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
 	switch {
@@ -260,7 +258,7 @@ func (d *Dir) load(broker int32, rng *rand.Rand) error {
 		if err := d.saveIdentity(); err != nil {
 			return err
 		}
-		d.clean = true // there is nothing to have lost
+		d.clean = true // a new directory has lost nothing
 	case err != nil:
 		return err
 	default:
@@ -279,10 +277,10 @@ func (d *Dir) load(broker int32, rng *rand.Rand) error {
 	} else if !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
-	// A note that is missing or cannot be read is that of another boot.
+	// A missing or unreadable file counts as another boot.
 	boot, _ := vfs.ReadFile(d.fs, d.name(bootFile), bootBytesMax)
 	mounted, err := vfs.ReadFile(d.fs, d.name(mountFile), bootBytesMax)
-	unnamed := errors.Is(err, fs.ErrNotExist) // by an earlier release, or where the system does not tell
+	unnamed := errors.Is(err, fs.ErrNotExist) // an earlier release ran here, or the system does not name its mounts
 	d.survived = len(boot) > 0 && string(boot) == vfs.Boot(d.fs) && (unnamed || err == nil && string(mounted) == d.mount)
 	d.noted = d.survived && string(mounted) == d.mount
 	d.relaxed.fs, d.relaxed.name = d.fs, d.name(relaxedFile)
@@ -290,7 +288,7 @@ func (d *Dir) load(broker int32, rng *rand.Rand) error {
 		return err
 	}
 	offsets, err := partition.LoadOffsets(d.fs, d.name(offsetsFile))
-	if err != nil && !errors.Is(err, partition.ErrCorrupt) { // replicas find them out anew where none is known
+	if err != nil && !errors.Is(err, partition.ErrCorrupt) { // replicas learn their high watermarks again if the file is corrupt
 		return fmt.Errorf("%s: %w", offsetsFile, err)
 	}
 	for _, o := range offsets {
@@ -308,8 +306,9 @@ func (d *Dir) saveIdentity() error {
 	return vfs.WriteFile(d.fs, d.name(identityFile), data)
 }
 
-// NoteBoot notes durably in which run of the machine partitions are written from here on. It comes before the first of their records, and after
-// the broker has left the in-sync sets that the last run's end makes it leave: until then a start must find the old note.
+// NoteBoot records durably the boot during which partitions are written from now on. It must come before their first
+// record, and after the broker has left the ISRs that it has to leave because of the last boot: until then, a new start
+// must find the old boot.
 func (d *Dir) NoteBoot() error {
 	boot := vfs.Boot(d.fs)
 	switch {
@@ -340,8 +339,8 @@ func (d *Dir) noteMount() error {
 	return nil
 }
 
-// Distrust is told that a write or sync has failed. The system may show what it could not write, and let go of it later, also while the machine
-// runs: the next start is to be like one after it went down.
+// Distrust records that a write or sync has failed. The system may still show the data that it could not write, and
+// drop it later, even while the machine runs. So the next start behaves as if the machine had gone down.
 func (d *Dir) Distrust() error {
 	d.ProbeSoon()
 	if d.failed.Swap(true) {
@@ -350,7 +349,7 @@ func (d *Dir) Distrust() error {
 	return d.forgetBoot()
 }
 
-// forgetBoot removes the note. That it is gone need not be durable: if the machine goes down there is another boot.
+// forgetBoot removes the file boot. The removal need not be durable: after a power failure the boot differs anyway.
 func (d *Dir) forgetBoot() error {
 	if err := d.fs.Remove(d.name(bootFile)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -370,17 +369,17 @@ func (d *Dir) joinCluster(id string) error {
 	return fmt.Errorf("data directory %s belongs to cluster %s, but the ensemble's is %s: is this the right ensemble and chroot?", d.dir, d.id.Cluster, id)
 }
 
-// PartitionDir is where a partition lives.
+// PartitionDir returns the path of a partition's directory.
 func (d *Dir) PartitionDir(k Key) string {
 	return d.name(topicsDir, k.Topic.String(), strconv.Itoa(int(k.Index)))
 }
 
-// LogConfig says where a partition's log is.
+// LogConfig returns the part of a log's configuration that says where it is stored.
 func (d *Dir) LogConfig(key Key) partition.Config {
 	return partition.Config{Dir: d.PartitionDir(key), FS: d.logs(), Pack: d.pack, Flusher: d.flusher, TopicID: key.Topic}
 }
 
-// close gives the directory back; clean says that every log is closed and the end graceful.
+// close unlocks the directory. clean says that every log is closed and the end is graceful.
 func (d *Dir) close(clean bool) error {
 	d.flusher.Close()
 	var err error
@@ -403,14 +402,15 @@ func (d *Dir) release() (err error) {
 	return errors.Join(err, d.lock.Close())
 }
 
-// Refuses reports whether there is no room for records of a topic.
+// Refuses reports whether records of a topic are rejected because the disk is full. Those of internal topics are not.
 func (d *Dir) Refuses(topic string) bool {
 	return d.Full() && !backend.InternalTopic(topic)
 }
 
+// Full reports whether the disk has run out of space and has not yet got enough back.
 func (d *Dir) Full() bool { return d.reserve != nil && d.reserve.full.Load() }
 
-// is reports whether this is a registered directory, and among whether it is one of several.
+// is reports whether this is the given registered directory, and among whether it is one of several.
 func (d *Dir) is(other layout.Directory) bool { return other.ID == d.id.Directory }
 
 func (d *Dir) among(all []layout.Directory) bool { return slices.ContainsFunc(all, d.is) }

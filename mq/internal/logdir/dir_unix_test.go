@@ -13,17 +13,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
-// A volume that everybody may write to, as an emptyDir of Kubernetes, will do as DataDir. Whatever becomes of its mode, the broker never begins
-// anew beside its data.
+// A world-writable volume, such as an emptyDir of Kubernetes, works as DataDir. Whatever happens to its mode, the
+// broker never starts empty beside its data.
 func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
 	open := func(dir string, mode os.FileMode) (identity, error) {
 		require.NoError(t, os.Chmod(dir, mode))
-		ds, err := Open(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
+		set, err := Open(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
 		if err != nil {
 			return identity{}, err
 		}
-		return ds.all[0].id, ds.Close(false)
+		return set.all[0].id, set.Close(false)
 	}
 	volume := t.TempDir()
 	first, err := open(volume, 0o777)

@@ -6,4 +6,11 @@
 // beside the topics (identity, clean mark, boot, relaxed topics, moves, high watermarks, reserve).
 //
 // The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace].
+//
+// Each directory has its own id, and the broker registers all ids; a znode for each replica's place would cost a write
+// for each. A start trusts a replica's files if their directory is registered, and no directory that was in use later
+// is absent. The files boot and mount tell whether the page cache has survived. Where the system names no boot, every
+// start after an abrupt end counts as one after a power failure.
+//
+// A full disk is met with a reserve of 8 MiB. A threshold of free space would not hold against other programs.
 package logdir

@@ -9,11 +9,11 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// packedVersion is that of a data directory with packed partitions. Releases that do not know them would take them for empty. They ignore
-// the version's value, but refuse one that is no integer.
+// packedVersion is the version of a data directory with packed partitions, which earlier releases would take for empty
+// ones. Those releases ignore the version's value, but refuse a version that is not an integer.
 const packedVersion = 1.1
 
-// openPack puts the packed partitions in their places on the disk.
+// openPack layers the packed partitions over the disk.
 func (d *Dir) openPack(cfg *brokercfg.Config) {
 	size := cfg.LogPackPartitionBytes
 	d.packs.Store(d.id.Version == packedVersion)
@@ -30,7 +30,7 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	}
 }
 
-// markPacked reports whether the directory's version says, durably, that it has packed partitions.
+// markPacked durably sets the directory's version to packedVersion, and reports whether that worked.
 func (d *Dir) markPacked() bool {
 	if d.packs.Load() {
 		return true
@@ -44,7 +44,7 @@ func (d *Dir) markPacked() bool {
 	return d.packs.Load()
 }
 
-// logs is the disk as partitions see it.
+// logs returns the file system that partitions use.
 func (d *Dir) logs() vfs.FS {
 	if d.shared == nil {
 		return d.fs
@@ -66,8 +66,8 @@ func (b belowTopics) SyncDir(name string) error {
 }
 
 // PackWhen sets the condition under which new partitions are packed. It must be called before a log is opened.
-func (ds *Set) PackWhen(crowded func() bool) {
-	for _, d := range ds.all {
+func (set *Set) PackWhen(crowded func() bool) {
+	for _, d := range set.all {
 		d.crowded = crowded
 	}
 }

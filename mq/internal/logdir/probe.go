@@ -14,10 +14,11 @@ import (
 // ProbePeriod is how often a broker with several data directories checks that each is still there.
 const ProbePeriod = 2 * time.Second
 
-// ErrVanished says that a path no longer leads to the directory that was opened. Records may have been written to what is there now.
+// ErrVanished says that a path no longer leads to the directory that was opened. Records may have been written to what
+// is there now.
 var ErrVanished = errors.New("it was emptied, unmounted or replaced while in use")
 
-// Failure says why the directory is offline; nil if it is not.
+// Failure returns why the directory is offline, or nil.
 func (d *Dir) Failure() error {
 	if err := d.offline.Load(); err != nil {
 		return *err
@@ -25,10 +26,11 @@ func (d *Dir) Failure() error {
 	return nil
 }
 
-// ProbeSoon has watch find out whether an operation failed because of one file, or of the whole directory.
+// ProbeSoon makes Watch find out whether an operation failed because of one file or of the whole directory.
 func (d *Dir) ProbeSoon() { wake.Up(d.probeWanted) }
 
-// Watch returns why the directory has failed, or nil when ctx ends. Lack of room or of descriptors passes, and is no failure.
+// Watch takes the directory offline when it fails, and returns the reason; nil when ctx ends. A lack of space or of
+// descriptors passes, and is no failure.
 func (d *Dir) Watch(ctx context.Context) error {
 	for tick := time.Tick(ProbePeriod); ; {
 		var err error
@@ -57,7 +59,8 @@ func (d *Dir) probe() error {
 	return nil
 }
 
-// CheckIdentity notices what writes to open files do not: that those have lost their names.
+// CheckIdentity returns ErrVanished if the path no longer leads to this directory. Writes to open files would not
+// notice that.
 func (d *Dir) CheckIdentity() error {
 	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
 	var now identity

@@ -16,18 +16,18 @@ import (
 // relaxedBytesMax bounds the list of relaxed topics when it is read.
 const relaxedBytesMax = 64 << 20
 
-// relaxedTopics are the topics of which acknowledged records may be in the page cache alone, as the file relaxed has them: one id a line. A topic is
-// noted before its first record is acknowledged so, and forgotten when all are synced and further ones are synced first. When the machine has gone
-// down this counts, not what the topic's configuration has become since.
+// relaxedTopics is the file relaxed, with one id a line: the topics whose acknowledged records may be only in the page
+// cache. A topic is added before its first unsynced record is acknowledged, and removed once all its records are synced
+// and new ones are synced first. After a power failure this list decides, not the topic's current configuration.
 //
-// The goroutine that starts the broker writes it, and then the one that follows images; others may read.
+// The goroutine that starts the broker writes it, and later the one that applies images. Others may read it.
 type relaxedTopics struct {
 	fs   vfs.FS
 	name string
 	ids  atomic.Pointer[map[layout.ID]bool] // replaced with each change
 }
 
-// load reads the file. Versions that know nothing of it leave none. After a clean end nothing is relaxed: every log was synced.
+// load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
 func (r *relaxedTopics) load(clean bool) error {
 	ids := map[layout.ID]bool{}
 	r.ids.Store(&ids)
@@ -51,7 +51,8 @@ func (r *relaxedTopics) load(clean bool) error {
 	return nil
 }
 
-// remove removes the file. That it is gone need not be durable: a topic too many is sent to the others for what it has itself.
+// remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
+// leave their ISRs and catch up.
 func (r *relaxedTopics) remove() error {
 	if err := r.fs.Remove(r.name); err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return err
@@ -94,34 +95,34 @@ func (r *relaxedTopics) write(next map[layout.ID]bool) error {
 // Relaxes reports whether the directory has noted that the topic relaxes flush.
 func (d *Dir) Relaxes(topic layout.ID) bool { return (*d.relaxed.ids.Load())[topic] }
 
-// Relaxes reports whether every directory has noted that a topic relaxes flush.
-func (ds *Set) Relaxes(topic layout.ID) bool {
-	return !slices.ContainsFunc(ds.all, func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
+// Relaxes reports whether every online directory has noted that a topic relaxes flush.
+func (set *Set) Relaxes(topic layout.ID) bool {
+	return !slices.ContainsFunc(set.all, func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
 }
 
 // RelaxedTopics returns the topics that any online directory has noted as relaxed.
-func (ds *Set) RelaxedTopics() map[layout.ID]bool {
+func (set *Set) RelaxedTopics() map[layout.ID]bool {
 	noted := map[layout.ID]bool{}
-	for _, d := range ds.Online() {
+	for _, d := range set.Online() {
 		maps.Copy(noted, *d.relaxed.ids.Load())
 	}
 	return noted
 }
 
 // NoteRelaxed notes durably, in every online directory, that the topics relax flush.
-func (ds *Set) NoteRelaxed(topics []layout.ID) error {
-	return ds.Each(func(d *Dir) error { return d.relaxed.add(topics) })
+func (set *Set) NoteRelaxed(topics []layout.ID) error {
+	return set.Each(func(d *Dir) error { return d.relaxed.add(topics) })
 }
 
 // ForgetRelaxed undoes NoteRelaxed. The caller has synced the topics' logs.
-func (ds *Set) ForgetRelaxed(topics []layout.ID) error {
-	return ds.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
+func (set *Set) ForgetRelaxed(topics []layout.ID) error {
+	return set.Each(func(d *Dir) error { return d.relaxed.forget(topics) })
 }
 
 // ForgetLostRelaxed clears the notes of the directories that have not survived. The caller has taken the replicas of
 // those topics out of their ISRs.
-func (ds *Set) ForgetLostRelaxed() error {
-	return ds.Each(func(d *Dir) error {
+func (set *Set) ForgetLostRelaxed() error {
+	return set.Each(func(d *Dir) error {
 		if d.survived {
 			return nil
 		}

@@ -23,17 +23,18 @@ const (
 	reserveFile  = "reserve"
 	reserveBytes = 8 << 20
 	reserveStep  = 64 << 10
-	// roomBytes must be free besides for a disk not to be full any more. The broker looks every roomPeriod.
-	roomBytes  = 1 << 20
-	roomPeriod = 500 * time.Millisecond
+	// A disk stops being full when the reserve is whole and spareBytes more are free. That is checked every
+	// spacePeriod.
+	spareBytes  = 1 << 20
+	spacePeriod = 500 * time.Millisecond
 )
 
-// ErrFull refuses records. Clients see KAFKA_STORAGE_ERROR, and try again.
+// ErrFull rejects records on a full disk. Clients get KAFKA_STORAGE_ERROR, and retry.
 var ErrFull = errors.New("the disk is full")
 
-// reserve keeps some room of a disk back. A log needs room even to become smaller, for its manifest, and is poisoned
-// without it. So an operation that finds the disk full gets a piece of the reserve and is tried again. From then on the broker refuses
-// clients' records, which would use the reserve up, until it is whole again.
+// reserve holds back some disk space. A log needs free space even to shrink, for its manifest, and is poisoned without
+// it. So an operation that finds the disk full gets a piece of the reserve and is retried. From then on the broker
+// rejects clients' records, which would use up the reserve, until the reserve is whole again.
 type reserve struct {
 	log  *slog.Logger
 	full atomic.Bool
@@ -43,9 +44,9 @@ type reserve struct {
 	size int64
 }
 
-func noRoom(err error) bool { return vfs.Exhausted(err) && !vfs.OutOfFiles(err) }
+func noSpace(err error) bool { return vfs.Exhausted(err) && !vfs.OutOfFiles(err) }
 
-// openReserve puts a reserve into the file of a name, as far as there is room for it. A disk in memory gets none: nil.
+// openReserve creates or refills the reserve's file, as far as there is space. For a disk in memory it returns nil.
 func openReserve(disk vfs.FS, name string, log *slog.Logger) (*reserve, error) {
 	if vfs.InMemory(disk) {
 		return nil, nil
@@ -58,13 +59,14 @@ func openReserve(disk vfs.FS, name string, log *slog.Logger) (*reserve, error) {
 	if r.size, err = file.Size(); err != nil {
 		return nil, errors.Join(err, file.Close())
 	}
-	if err := r.grow(reserveBytes); noRoom(err) {
+	if err := r.grow(reserveBytes); noSpace(err) {
 		r.filled(err)
 	}
 	return r, nil
 }
 
-// grow writes random bytes, since a file system may compress zeros. They need no sync: the system sets their room aside at once.
+// grow writes random bytes, since a file system may compress zeros. It needs no sync: the system reserves the space at
+// once.
 func (r *reserve) grow(size int64) error {
 	piece := make([]byte, reserveStep)
 	for r.size < size {
@@ -77,7 +79,7 @@ func (r *reserve) grow(size int64) error {
 	return nil
 }
 
-// shrink reports whether it has made the reserve smaller, down to size.
+// shrink truncates the reserve to size, and reports whether it became smaller.
 func (r *reserve) shrink(size int64) bool {
 	if size >= r.size || r.file.Truncate(size) != nil {
 		return false
@@ -92,29 +94,29 @@ func (r *reserve) filled(err error) {
 	}
 }
 
-// try does an operation, if need be with what the reserve has beyond keep bytes.
+// try runs an operation. While the disk is full, it gives up the reserve step by step, down to keep bytes, and retries.
 func (r *reserve) try(keep int64, do func() error) error {
 	err := do()
-	if err == nil || !noRoom(err) {
+	if err == nil || !noSpace(err) {
 		return err
 	}
 	r.lock <- struct{}{}
 	defer func() { <-r.lock }()
 	r.filled(err)
-	for err = do(); noRoom(err) && r.shrink(max(r.size-reserveStep, keep)); {
+	for err = do(); noSpace(err) && r.shrink(max(r.size-reserveStep, keep)); {
 		err = do()
 	}
 	return err
 }
 
-// WatchSpace notices when a full disk has free space again, and calls makeRoom until it has. It returns when ctx
+// WatchSpace notices when a full disk has free space again, and calls freeSpace until it has. It returns when ctx
 // ends, and at once for a directory in memory.
-func (d *Dir) WatchSpace(ctx context.Context, makeRoom func()) {
+func (d *Dir) WatchSpace(ctx context.Context, freeSpace func()) {
 	r := d.reserve
 	if r == nil {
 		return
 	}
-	for tick := beat.New(roomPeriod); ; {
+	for tick := beat.New(spacePeriod); ; {
 		select {
 		case <-tick.C:
 			tick.Again()
@@ -124,10 +126,10 @@ func (d *Dir) WatchSpace(ctx context.Context, makeRoom func()) {
 		if !r.full.Load() {
 			continue
 		}
-		makeRoom()
+		freeSpace()
 		r.lock <- struct{}{}
-		err := r.grow(reserveBytes + roomBytes)
-		if r.shrink(reserveBytes); !noRoom(err) {
+		err := r.grow(reserveBytes + spareBytes)
+		if r.shrink(reserveBytes); !noSpace(err) {
 			r.full.Store(false)
 			r.log.Info("the disk has room again")
 		}
@@ -176,7 +178,8 @@ type reservedFile struct {
 // SendfileSource implements sendfile.Source.
 func (f *reservedFile) SendfileSource() *os.File { return sendfile.Of(f.File) }
 
-// WriteAt lets small writes to segments have half of the reserve: with commits and markers, groups go on reading from a full disk.
+// WriteAt lets small writes to segments use half of the reserve. Commits and markers are small, so groups can keep
+// reading from a full disk.
 func (f *reservedFile) WriteAt(p []byte, off int64) (n int, err error) {
 	keep := int64(0)
 	switch {
@@ -194,7 +197,7 @@ func (f *reservedFile) WriteAt(p []byte, off int64) (n int, err error) {
 	return n, err
 }
 
-// zeros reports whether p is what a log writes ahead of its records, and can do without. No record begins so.
+// zeros reports whether p is a log's preallocation, which the log can do without. No record begins with so many zeros.
 func zeros(p []byte) bool { return len(p) >= 32 && [32]byte(p) == [32]byte{} }
 
 func (f *reservedFile) DropCache() error {

@@ -11,28 +11,30 @@ import (
 
 // Scan compares what a starting broker finds in its directories with its last registration (R9).
 //
-// A replica has no files before its first record, so one that is found nowhere is either empty or in a directory that is absent. A directory's
-// high watermarks tell the two apart, since they name its empty replicas too. They may be late, which errs towards distrust.
+// A replica has no files before its first record, so one that is found nowhere is either empty or in an absent
+// directory. A directory's high watermarks tell the two apart, since they list its empty replicas too. If they are out
+// of date, the scan errs towards distrust.
 type Scan struct {
-	disks   *Set
+	set     *Set
 	online  []*Dir
 	trusted []*Dir // no absent directory can have a newer copy of what they hold
 	fresh   []*Dir // not registered
 	absent  bool   // a registered directory is not online, or there was no registration
-	waiting bool   // it may be among the offline ones, and come back
+	waiting bool   // the absent one may be among the offline ones, and come back
 }
 
 // lastUsed orders registered directories by when they were last online.
 func lastUsed(d layout.Directory) int64 { return cmp.Or(d.OfflineSince, math.MaxInt64) }
 
-// Scan gives the replicas that were found their homes, and decides what the broker registers in this incarnation.
-func (ds *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
-	s := &Scan{disks: ds, online: ds.Online()}
+// Scan assigns the replicas that were found to their directories, and decides which directories the broker registers in
+// this incarnation.
+func (set *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
+	s := &Scan{set: set, online: set.Online()}
 	absent, now := slices.Clone(former), []layout.Directory{}
 	for _, d := range s.online {
 		absent, now = slices.DeleteFunc(absent, d.is), append(now, layout.Directory{ID: d.id.Directory})
 	}
-	s.absent, s.waiting = len(absent) > 0 || len(former) == 0, len(absent) > 0 && len(s.online) < len(ds.all)
+	s.absent, s.waiting = len(absent) > 0 || len(former) == 0, len(absent) > 0 && len(s.online) < len(set.all)
 	for _, d := range s.online {
 		if i := slices.IndexFunc(former, d.is); i < 0 {
 			s.fresh = append(s.fresh, d)
@@ -47,22 +49,22 @@ func (ds *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
 	} else {
 		s.adoptReady()
 	}
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	ds.mu.registered = now
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	set.mu.registered = now
 	for _, d := range s.online {
 		for key := range d.found {
-			if other := ds.mu.homes[key]; other != nil && other != d {
-				ds.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
+			if other := set.mu.homes[key]; other != nil && other != d {
+				set.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))
 			} else {
-				ds.setHomeLocked(key, d)
+				set.setHomeLocked(key, d)
 			}
 		}
 	}
 	return s
 }
 
-// adoptReady takes the complete copy that an interrupted move has left for the replica, unless the source may still be.
+// adoptReady takes the complete copy of an interrupted move as the replica, unless the source may still be current.
 func (s *Scan) adoptReady() {
 	for _, d := range s.online {
 		for _, key := range d.stages.ready {
@@ -73,18 +75,18 @@ func (s *Scan) adoptReady() {
 	}
 }
 
-// Judge says what a replica of this broker may have lost with a directory; nothing if it has lost nothing, or has to wait for one. found is the
-// directory that has its files, if it is to be believed.
+// Judge describes what a replica of this broker may have lost with a directory. missing is empty if it has lost
+// nothing, or has to wait for an offline directory. found is the directory with its files, if they can be trusted.
 func (s *Scan) Judge(key Key) (found *Dir, missing string) {
-	ds := s.disks
-	ds.mu.Lock()
-	defer ds.mu.Unlock()
-	home := ds.mu.homes[key]
+	set := s.set
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	home := set.mu.homes[key]
 	if home == nil || !home.found[key] {
 		return nil, s.judgeUnfoundLocked(key)
 	}
 	switch {
-	case ds.mu.refused[key] != nil:
+	case set.mu.refused[key] != nil:
 		return nil, "unknown: it is in two data directories"
 	case home.adopted(key) && s.absent:
 		return nil, "unknown: it was being moved, perhaps from a data directory that is gone"
@@ -95,10 +97,10 @@ func (s *Scan) Judge(key Key) (found *Dir, missing string) {
 }
 
 func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
-	ds := s.disks
+	set := s.set
 	for _, d := range s.online {
 		if err := d.hides(key); err != nil {
-			ds.mu.refused[key] = err
+			set.mu.refused[key] = err
 			return ""
 		}
 	}
@@ -111,20 +113,20 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 			empty = append(empty, d)
 		}
 	}
-	homes := s.fresh // the replacement of a disk takes what that had
+	homes := s.fresh // a replacement disk takes the replicas of the old one
 	switch {
 	case len(empty) > 0 && !written:
 		homes = empty
 	case s.waiting:
-		ds.mu.refused[key] = ErrOffline
+		set.mu.refused[key] = ErrOffline
 		return ""
 	case s.absent:
 		missing = "everything: the data directory is not the one that the broker had"
 	case written:
 		missing = "everything: its files are gone from the data directory"
 	}
-	if ds.mu.homes[key] == nil { // else an attempt to start that lost its session has chosen
-		ds.placeLocked(key, homes)
+	if set.mu.homes[key] == nil { // otherwise an earlier attempt to start has chosen one
+		set.placeLocked(key, homes)
 	}
 	return missing
 }

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// stagesFile names the partitions of a data directory whose files are not the replica, because of a move between directories.
+// stagesFile lists the partitions whose files in this directory are not the replica, because of a move between
+// directories.
 const (
 	stagesFile     = "moves"
 	stagesBytesMax = 64 << 20
@@ -28,6 +29,7 @@ const (
 //	obsolete  current   appends go on, and the source is deleted
 type Stage string
 
+// The stages.
 const (
 	StageCurrent  Stage = ""
 	StageFuture   Stage = "future"
@@ -36,9 +38,9 @@ const (
 )
 
 type stages struct {
-	turn chan struct{}                 // held while they change
+	lock chan struct{}                 // held while they change
 	all  atomic.Pointer[map[Key]Stage] // replaced with each change
-	// ready are the copies that were so at the start.
+	// ready are the copies that were in StageReady at the start.
 	ready []Key
 }
 
@@ -48,11 +50,11 @@ type stageJSON struct {
 	Stage     Stage     `json:"stage"`
 }
 
-// loadStages reads the file, and takes what it names out of what was found.
+// loadStages reads the file, and removes the partitions that it lists from those that were found.
 func (d *Dir) loadStages() error {
 	all := map[Key]Stage{}
 	d.stages.all.Store(&all)
-	d.stages.turn = make(chan struct{}, 1)
+	d.stages.lock = make(chan struct{}, 1)
 	data, err := vfs.ReadFile(d.fs, d.name(stagesFile), stagesBytesMax)
 	var entries []stageJSON
 	if err == nil {
@@ -75,17 +77,18 @@ func (d *Dir) loadStages() error {
 	return nil
 }
 
+// Staged returns the partitions that are not in StageCurrent. The caller must not change the map.
 func (d *Dir) Staged() map[Key]Stage { return *d.stages.all.Load() }
 
-// adopted reports whether the start has taken a ready copy for the replica, which is not open yet.
+// adopted reports whether the start has taken a ready copy as the replica, which is not open yet.
 func (d *Dir) adopted(key Key) bool {
 	return d.Staged()[key] == StageReady && d.found[key]
 }
 
-// SetStage changes a stage durably. After an error the file may say either.
+// SetStage changes a stage durably. After an error the file may have the old stage or the new one.
 func (d *Dir) SetStage(key Key, s Stage) error {
-	d.stages.turn <- struct{}{}
-	defer func() { <-d.stages.turn }()
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
 	return d.writeStage(key, s)
 }
 
@@ -114,8 +117,8 @@ func (d *Dir) Unstage(key Key) error {
 	if d.Staged()[key] == StageCurrent {
 		return nil
 	}
-	d.stages.turn <- struct{}{}
-	defer func() { <-d.stages.turn }()
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
 	if d.Staged()[key] != StageCurrent && !d.adopted(key) {
 		if err := d.RemovePartition(key); err != nil {
 			return err

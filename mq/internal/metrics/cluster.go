@@ -51,7 +51,7 @@ func (o offsets) of(topic string, index int32) int64 {
 	return unknown
 }
 
-func (p *page) cluster(s broker.Survey) {
+func (p *page) cluster(s broker.Scrape) {
 	oldest, newest := offsets{}, offsets{}
 	p.family("vivarium_cluster_scrape_complete", "1 if the broker answered all questions of this scrape.")
 	for _, b := range s.Brokers {
@@ -83,7 +83,7 @@ func (p *page) cluster(s broker.Survey) {
 
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
 // group while its coordinator changes.
-func (p *page) groups(s broker.Survey, newest offsets) {
+func (p *page) groups(s broker.Scrape, newest offsets) {
 	members, committed := map[string]int{}, map[string][]kmsg.OffsetFetchResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.Members)
@@ -117,7 +117,7 @@ func (p *page) groups(s broker.Survey, newest offsets) {
 	table(p, sums, progressSumColumns)
 }
 
-func (p *page) shareGroups(s broker.Survey) {
+func (p *page) shareGroups(s broker.Scrape) {
 	members, shared := map[string]int{}, map[string][]kmsg.DescribeShareGroupOffsetsResponseGroupTopic{}
 	for _, b := range s.Brokers {
 		maps.Copy(members, b.ShareMembers)

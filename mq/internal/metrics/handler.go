@@ -73,6 +73,6 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	if scope == "cluster" || scope == "" && (controller >= 0 || h.several) {
 		ctx, cancel := context.WithTimeout(r.Context(), surveyMax)
 		defer cancel()
-		p.cluster(running[max(controller, 0)].Survey(ctx))
+		p.cluster(running[max(controller, 0)].Scrape(ctx))
 	}
 }

@@ -8,17 +8,17 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// effects is what a call of the core wants done after the mutex is released.
+// effects is the work that a call of the core leaves for after the mutex is released.
 type effects struct {
-	acks  []ackWaiter
-	write *replica.StateWrite
-	read  bool
-	role  bool
-	hw    bool
-	stir  bool // it follows, and may have something else to ask its leader
+	acks      []ackWaiter
+	write     *replica.StateWrite
+	read      bool
+	role      bool
+	hw        bool
+	markDirty bool // the replica follows, and its fetch position may have changed
 }
 
-// drainLocked takes what the core wants.
+// drainLocked collects the core's pending effects.
 func (p *Replica) drainLocked() effects {
 	var fx effects
 	for rd, ok := p.mu.core.Ready(); ok; rd, ok = p.mu.core.Ready() {
@@ -45,17 +45,17 @@ func (p *Replica) drainLocked() effects {
 		}
 	}
 	_, version := p.mu.core.State()
-	all := fx.role || version != p.mu.version // also followers that have left the in-sync replicas
+	all := fx.role || version != p.mu.version // also wakes followers that have left the ISR
 	if p.mu.version = version; fx.hw || all {
 		p.wakeLocked(all || p.mu.referred)
 	}
-	fx.stir = p.mu.core.Role().Kind == replica.Follower
+	fx.markDirty = p.mu.core.Role().Kind == replica.Follower
 	if !p.mu.behind && p.mu.core.Behind() {
 		p.mu.behind = true
 		p.host.behind.add(p)
 	}
 	if fx.hw {
-		p.host.moved.Store(true)
+		p.host.watermarksDirty.Store(true)
 	}
 	return fx
 }
@@ -71,13 +71,13 @@ func (p *Replica) wakeLocked(all bool) {
 	}
 }
 
-// carryOut does what the core wants. What it calls needs neither the log's lock nor the mutex, except on goroutines of its own.
+// carryOut performs effects. It needs neither the log's lock nor the mutex, except in goroutines that it starts.
 func (p *Replica) carryOut(fx *effects) {
 	for _, ack := range fx.acks {
 		ack.done(ack.res)
 	}
 	if fx.role {
-		p.host.wg.Go(func() { // the next to lock the log settles it; this makes sure that there is one
+		p.host.wg.Go(func() { // whoever locks the log next applies the role; this makes sure that somebody does
 			p.lockLog()
 			p.unlockLog()
 		})
@@ -85,15 +85,15 @@ func (p *Replica) carryOut(fx *effects) {
 	if fx.write != nil {
 		p.writeState(fx.write)
 	}
-	if fx.stir {
-		p.stir()
+	if fx.markDirty {
+		p.markDirty()
 	}
 	if fx.read {
 		p.readState()
 	}
 }
 
-// refused is the result of an append that did not happen.
+// refused returns the result of an append that was rejected.
 func refused(code kerr.Code) backend.AppendResult {
 	return backend.AppendResult{Code: code, BaseOffset: -1, LogAppendTime: -1, LogStart: -1}
 }

@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// acksOwn is acks=all for what a coordinator on this broker writes: it has to know what becomes of it, however long that takes.
+// acksOwn is acks=all without a timeout, for a coordinator on this broker, which has to learn the outcome of its write.
 const acksOwn = -2
 
 // Cold implements backend.Partition.
@@ -47,10 +47,11 @@ func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, 
 	}
 }
 
-// appendInspected appends in a leader epoch, -1 for whatever it is. The records were read before the log is locked, so that no other append waits for that.
+// appendInspected appends in the given leader epoch, or with -1 in the current one. The caller has inspected the
+// records before the log is locked, so that other appends do not wait for that.
 func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
 	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
-		if p.disk.Load().Refuses(p.topic) {
+		if p.dir.Load().Refuses(p.topic) {
 			return partition.Appended{}, logdir.ErrFull
 		}
 		end := p.log.LEO()
@@ -63,7 +64,7 @@ func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int1
 	}, done)
 }
 
-// appendWith has the log appended to between the core's Begin and its End.
+// appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
 	p.lockLog()
 	p.mu.Lock()
@@ -82,7 +83,7 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 		}
 		p.traffic.produced(code)
 		res := refused(code)
-		if code == kerr.NotEnoughReplicas { // the leader says so, and knows its log
+		if code == kerr.NotEnoughReplicas { // only a leader gives this code, so it knows the log start
 			res.LogStart = p.log.LogStart()
 		}
 		done(res)
@@ -92,7 +93,8 @@ func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (
 	p.finishAppend(epoch, a, err, acks, done)
 }
 
-// failedAppend counts an append that err prevented, and returns its result. As in Kafka, it tells the log's start where the log has decided.
+// failedAppend counts a failed append and returns its result. As in Kafka, the result has the log start offset if it
+// was the log that rejected the batch.
 func (p *Replica) failedAppend(err error) backend.AppendResult {
 	res := refused(appendCode(err))
 	p.traffic.produced(res.Code)
@@ -111,7 +113,7 @@ func (p *Replica) failedAppend(err error) backend.AppendResult {
 	return res
 }
 
-// finishAppend ends the bracket around an append, and answers or queues the producer. The log is locked, and unlocked here.
+// finishAppend ends an append, and completes or queues the producer's request. The log is locked, and is unlocked here.
 func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, acks int16, done func(backend.AppendResult)) {
 	res := backend.AppendResult{BaseOffset: a.BaseOffset, LogAppendTime: a.LogAppendTime, LogStart: a.LogStart}
 	if err != nil {
@@ -154,7 +156,8 @@ func (p *Replica) finishAppend(epoch int32, a partition.Appended, err error, ack
 	p.carryOut(&fx)
 }
 
-// endAppendLocked ends the bracket around an append. The sync may have been faster than this: the core is told again.
+// endAppendLocked tells the core that an append has ended. The sync may have finished first, so it reports the synced
+// end again.
 func (p *Replica) endAppendLocked() {
 	c := p.coreLocked()
 	c.EndAppend(p.log.LEO())
@@ -165,7 +168,7 @@ func (p *Replica) endAppendLocked() {
 	}
 }
 
-// appendCode is the protocol's name for why an append failed.
+// appendCode maps the error of an append to the protocol's error code.
 func appendCode(err error) kerr.Code {
 	if code := txnCode(err); code != kerr.None {
 		return code
@@ -178,7 +181,7 @@ func appendCode(err error) kerr.Code {
 	case errors.Is(err, partition.ErrMessageTooLarge):
 		return kerr.MessageTooLarge
 	case errors.Is(err, codec.ErrBudget):
-		return kerr.RequestTimedOut // every producer sends the batch again
+		return kerr.RequestTimedOut // which makes every producer send the batch again
 	case errors.Is(err, partition.ErrInvalidTimestamp):
 		return kerr.InvalidTimestamp
 	case errors.Is(err, partition.ErrInvalidRecord):

@@ -16,7 +16,7 @@ import (
 
 // Join implements backend.Partition.
 func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
-	p.lockSettled() // a new leader epoch begins without guards
+	p.lockInRole() // a new leader epoch begins without guards
 	closed, role := p.mu.closed, p.mu.core.Role()
 	p.mu.Unlock()
 	if closed || role.Kind != replica.Leader {
@@ -28,7 +28,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 		return
 	}
 	first := t.Sequence
-	if t.Add { // each transaction has an epoch, which begins at 0: a batch before this one may have gone to the last leader
+	if t.Add { // each transaction has its own epoch and starts at sequence 0; earlier batches may have gone to the last leader
 		first = min(first, 0)
 	}
 	joined := backend.Joined{LeaderEpoch: role.Epoch, Guard: p.log.GuardSequence(t.Producer, t.ProducerEpoch, first)}
@@ -44,7 +44,7 @@ func (p *Replica) Join(t *backend.Txn, done func(backend.Joined)) {
 				p.log.DropGuard(t.Producer, joined.Guard)
 			case code == kerr.InvalidTxnState && t.Abortable:
 				code = kerr.TransactionAbortable
-			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // it may not know that another one has aborted this
+			case code == kerr.None && p.log.CoordinatorEpoch(t.Producer) > coordinator: // a newer coordinator may have aborted the transaction
 				code = kerr.NotEnoughReplicas
 			}
 			joined.Code = code
@@ -61,14 +61,15 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 		return
 	}
 	p.appendInspected(j.LeaderEpoch, in.Guarded(j.Guard), acks, func(r backend.AppendResult) {
-		if r.Code == kerr.FencedLeaderEpoch || r.Code == kerr.UnknownLeaderEpoch { // producers know nothing of epochs
+		if r.Code == kerr.FencedLeaderEpoch || r.Code == kerr.UnknownLeaderEpoch { // producers do not know leader epochs
 			r.Code = kerr.NotLeaderOrFollower
 		}
 		done(r)
 	})
 }
 
-// appendOwn appends what this broker itself writes, in a leader epoch. guard is partition.Guard's, for batches of a producer's transaction.
+// appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from partition.Guard if the
+// batch belongs to a producer's transaction.
 func (p *Replica) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
 	in, err := p.log.InspectOwn(records, time.Now().UnixMilli())
 	if err != nil {
@@ -90,7 +91,7 @@ func (p *Replica) AppendMarker(producer int64, producerEpoch int16, m batch.Mark
 	})
 }
 
-// txnCode is the protocol's name for why a transaction's batch or marker was refused; None if err is about something else.
+// txnCode maps the rejection of a transactional batch or a marker to its error code, and any other error to None.
 func txnCode(err error) kerr.Code {
 	switch {
 	case errors.Is(err, partition.ErrTxnState):
@@ -101,7 +102,7 @@ func txnCode(err error) kerr.Code {
 	return kerr.None
 }
 
-// Producers implements backend.Leader. As in Kafka a follower answers too, for a client that wants to compare replicas.
+// Producers implements backend.Leader. As in Kafka, a follower responds too, so that a client can compare replicas.
 func (p *Replica) Producers() ([]kmsg.DescribeProducersResponseTopicPartitionActiveProducer, kerr.Code) {
 	p.mu.Lock()
 	closed := p.mu.closed

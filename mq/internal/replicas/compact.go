@@ -13,7 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
-// CompactPeriod is how often logs are looked at that may want to be compacted.
+// CompactPeriod is how often the logs of compacted topics are checked.
 const CompactPeriod = 5 * time.Second
 
 // CompactionStats is mq.CompactionStats.
@@ -26,7 +26,7 @@ type CompactionStats struct {
 	Time                      time.Duration
 }
 
-// compactionProgress is what the goroutine that compacts tells others.
+// compactionProgress publishes the statistics of the compacting goroutine.
 type compactionProgress struct {
 	mu    sync.Mutex
 	stats CompactionStats
@@ -42,12 +42,7 @@ func (c *compactionProgress) with(fn func(*CompactionStats)) {
 func (h *Host) compact() {
 	tick := time.NewTicker(CompactPeriod)
 	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, tick.C) {
 		all, dirty := h.toCompact(), int64(0)
 		for _, p := range all {
 			dirty += p.log.DirtyBytes()
@@ -59,14 +54,14 @@ func (h *Host) compact() {
 	}
 }
 
-// compactLater has compact look at the replica, if its topic is compacted.
+// compactLater makes Host.compact visit the replica, if its topic is compacted.
 func (p *Replica) compactLater(s *brokercfg.TopicSettings) {
 	if s.Log.Compacts {
 		p.host.compacted.add(p)
 	}
 }
 
-// toCompact returns the open replicas of compacted topics, and forgets those that have ceased to be.
+// toCompact returns the open replicas of compacted topics, and drops all others from the set.
 func (h *Host) toCompact() (all []*Replica) {
 	for p := range h.compacted.take() {
 		p.mu.Lock()
@@ -79,7 +74,7 @@ func (h *Host) toCompact() (all []*Replica) {
 	return all
 }
 
-// compact removes records that others supersede, if the topic's policy is to.
+// compact removes the records that newer ones supersede.
 func (p *Replica) compact(nowMillis int64) {
 	if !p.sparse(p.host.view.Image()) {
 		return
@@ -112,7 +107,8 @@ func (p *Replica) compact(nowMillis int64) {
 	}
 }
 
-// sparse says that every replica, one whose broker is down too, can follow a log with gaps. The release before compaction refuses them.
+// sparse reports whether every replica, even one whose broker is down, can follow a log with gaps in its offsets. The
+// release before compaction refuses such logs.
 func (p *Replica) sparse(img *meta.Image) bool {
 	t := img.Topics[p.topic]
 	if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
@@ -124,7 +120,8 @@ func (p *Replica) sparse(img *meta.Image) bool {
 // paceBytes is how much a compaction reads between two pauses.
 const paceBytes = 1 << 20
 
-// pacer leaves half of the disk, and of a processor, to others: what has taken some time is followed by a pause as long.
+// pacer leaves half of the disk's and a processor's time to others: each piece of work is followed by an equally long
+// pause.
 type pacer struct {
 	ctx   context.Context
 	since time.Time
@@ -135,7 +132,7 @@ func (p *pacer) read(bytes int) error {
 	if p.bytes += bytes; p.bytes < paceBytes {
 		return nil
 	}
-	_ = retry.Sleep(p.ctx, time.Since(p.since))
+	err := retry.Sleep(p.ctx, time.Since(p.since))
 	p.since, p.bytes = time.Now(), 0
-	return p.ctx.Err()
+	return err
 }

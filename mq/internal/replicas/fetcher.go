@@ -14,75 +14,78 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// fetcher copies partitions from one leader: one connection, one request at a time for all partitions (replicate.go).
+// fetcher copies partitions from one leader, over one connection, with one request at a time for all of them. This is
+// the part that other goroutines share; fetchLoop is the rest.
 type fetcher struct {
-	host   *Host
-	leader int32
-	cancel context.CancelFunc
-	wake   chan struct{}
-	looked atomic.Int64 // how many times a partition was looked at
+	host        *Host
+	leader      int32
+	cancel      context.CancelFunc
+	wake        chan struct{}
+	inspections atomic.Int64 // calls of inspect
 
 	mu struct {
 		sync.Mutex
 		parts map[*Replica]struct{}
-		// stirred are those that may have something else to ask than when they were looked at last, and those that have left parts.
-		stirred map[*Replica]struct{}
-		// listening is the connection on which the fetcher waits for an answer to begin; a nudge ends that wait.
+		// dirty are the replicas whose fetch position may have changed since they were inspected, or that have left
+		// parts.
+		dirty map[*Replica]struct{}
+		// listening is the connection on which the fetcher waits for a response to begin. wakeUp ends that wait.
 		listening net.Conn
 	}
 }
 
-// stir has a partition looked at by the fetcher that copies it, if one does.
-func (p *Replica) stir() {
+// markDirty makes the replica's fetcher, if it has one, inspect it.
+func (p *Replica) markDirty() {
 	if f := p.fetcher.Load(); f != nil {
-		f.stir(p)
+		f.markDirty(p)
 	}
 }
 
-func (f *fetcher) stir(p *Replica) {
+func (f *fetcher) markDirty(p *Replica) {
 	f.mu.Lock()
-	_, again := f.mu.stirred[p]
-	f.mu.stirred[p] = struct{}{}
+	_, again := f.mu.dirty[p]
+	f.mu.dirty[p] = struct{}{}
 	f.mu.Unlock()
 	if !again {
-		f.nudge()
+		f.wakeUp()
 	}
 }
 
-// stirredReplica is a partition to look at, and whether the fetcher still copies it.
-type stirredReplica struct {
+// dirtyReplica is a replica to inspect, and whether the fetcher still copies it.
+type dirtyReplica struct {
 	p      *Replica
 	copied bool
 }
 
-// takeStirred appends what was stirred since the last time.
-func (f *fetcher) takeStirred(out []stirredReplica) []stirredReplica {
+// takeDirty appends the dirty replicas to out, and clears the set.
+func (f *fetcher) takeDirty(out []dirtyReplica) []dirtyReplica {
 	f.mu.Lock()
 	defer f.mu.Unlock()
-	for p := range f.mu.stirred {
+	for p := range f.mu.dirty {
 		_, copied := f.mu.parts[p]
-		out = append(out, stirredReplica{p, copied})
+		out = append(out, dirtyReplica{p, copied})
 	}
-	clear(f.mu.stirred)
+	clear(f.mu.dirty)
 	return out
 }
 
-// nudge wakes the fetcher, wherever it waits.
-func (f *fetcher) nudge() {
+// wakeUp wakes the fetcher, wherever it waits.
+func (f *fetcher) wakeUp() {
 	f.mu.Lock()
 	if f.mu.listening != nil {
-		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0)) // under the mutex, or it might hit the reading of the answer
+		_ = f.mu.listening.SetReadDeadline(time.Unix(1, 0)) // under the mutex, or it might interrupt the reading of the response
 		f.mu.listening = nil
 	}
 	f.mu.Unlock()
 	wake.Up(f.wake)
 }
 
-// listen waits until an answer begins to arrive. It returns os.ErrDeadlineExceeded at the deadline, and as soon as a partition is stirred.
-func (f *fetcher) listen(c *peer.Conn, deadline time.Time) error {
+// awaitResponse waits until a response begins to arrive. It returns os.ErrDeadlineExceeded at the deadline, or as soon
+// as a replica is dirty.
+func (f *fetcher) awaitResponse(c *peer.Conn, deadline time.Time) error {
 	_ = c.Net.SetReadDeadline(deadline)
 	f.mu.Lock()
-	if len(f.mu.stirred) > 0 {
+	if len(f.mu.dirty) > 0 {
 		f.mu.Unlock()
 		return os.ErrDeadlineExceeded
 	}
@@ -95,7 +98,8 @@ func (f *fetcher) listen(c *peer.Conn, deadline time.Time) error {
 	return err
 }
 
-// assign has the right fetcher, or none, copy a partition. It is told roles in order, while the log's lock is held.
+// assign gives a replica to its leader's fetcher, or to none. It is called with each role in order, while the log is
+// locked.
 func (h *Host) assign(p *Replica, role replica.Role) {
 	h.fetchers.Lock()
 	defer h.fetchers.Unlock()
@@ -104,9 +108,9 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 		p.fetcher.Store(nil)
 		f.mu.Lock()
 		delete(f.mu.parts, p)
-		f.mu.stirred[p] = struct{}{}
+		f.mu.dirty[p] = struct{}{}
 		f.mu.Unlock()
-		f.nudge()
+		f.wakeUp()
 	}
 	if !follows {
 		return
@@ -115,7 +119,7 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 	if f == nil {
 		ctx, cancel := context.WithCancel(h.ctx)
 		f = &fetcher{host: h, leader: role.Leader, cancel: cancel, wake: make(chan struct{}, 1)}
-		f.mu.parts, f.mu.stirred = map[*Replica]struct{}{}, map[*Replica]struct{}{}
+		f.mu.parts, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
 		h.fetchers.m[role.Leader] = f
 		h.wg.Go(func() { newFetchLoop(f).run(ctx) })
 	}
@@ -123,10 +127,10 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 	f.mu.parts[p] = struct{}{}
 	f.mu.Unlock()
 	p.fetcher.Store(f)
-	f.stir(p)
+	f.markDirty(p)
 }
 
-// closeFetchers ends them.
+// closeFetchers stops all fetchers for good.
 func (h *Host) closeFetchers() {
 	h.fetchers.Lock()
 	defer h.fetchers.Unlock()

@@ -19,9 +19,9 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
-	img := h.settledImage()
+	img := h.imageAfterFailover()
 	mp := img.Partition(topic, index)
-	if mp == nil { // a deleted topic's replica may be there for another moment
+	if mp == nil { // a deleted topic's replica may still be open for a moment
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	if h.aboutToLead(mp) {
@@ -40,7 +40,7 @@ func (h *Host) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.C
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
-	t := h.settledImage().TopicByID(topic)
+	t := h.imageAfterFailover().TopicByID(topic)
 	switch {
 	case t == nil:
 		return nil, kerr.UnknownTopicID
@@ -63,24 +63,25 @@ func (h *Host) Replica(topic layout.ID, index int32) backend.Partition {
 	return nil
 }
 
-// settledImage returns the image after a failover that is under way: another broker may have told the client already
-// that this one leads.
-func (h *Host) settledImage() *meta.Image {
+// imageAfterFailover returns the image after a failover that is under way: another broker may already have told the
+// client that this one leads.
+func (h *Host) imageAfterFailover() *meta.Image {
 	h.view.AwaitFailover(false)
 	return h.view.Image()
 }
 
-// aboutToLead says whether the image has this broker lead a partition, as it is registered: its replica is about to, if it does not.
+// aboutToLead reports whether the image names this incarnation of the broker as a partition's leader. If the replica
+// does not lead yet, it soon will.
 func (h *Host) aboutToLead(mp *meta.Partition) bool {
 	session := h.view.Session()
 	return session != nil && mp.Version >= 0 && mp.State.Leader == h.self && mp.State.Pending == "" && mp.State.LeaderIncarnation == session.Incarnation()
 }
 
-// leadWait is how long a request waits for a replica that is about to lead. Without it the first request after an election or a
-// creation would be sent away, and clients take their time to come back.
+// leadWait is how long a request waits for a replica that is about to lead. Without the wait, the first request after
+// an election or a topic's creation would be rejected, and clients back off before they retry.
 const leadWait = 200 * time.Millisecond
 
-// awaitLeading waits until the replica leads, unless it never will.
+// awaitLeading waits until the replica leads or has failed, for leadWait at most.
 func (h *Host) awaitLeading(key logdir.Key) *Replica {
 	deadline := time.NewTimer(leadWait)
 	defer deadline.Stop()
@@ -89,7 +90,7 @@ func (h *Host) awaitLeading(key logdir.Key) *Replica {
 		next := h.mu.progress
 		h.mu.RUnlock()
 		p := h.ByKey(key)
-		if h.isBroken(key) || p != nil && (p.leads.Load() || p.lost()) {
+		if h.isBroken(key) || p != nil && (p.leads.Load() || p.failed()) {
 			return p
 		}
 		select {

@@ -10,19 +10,19 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// takeFetched takes a leader's answer for this follower: it appends, truncates or starts over as the core says. It returns whether the leader
-// is to be asked again only after a pause. With syncNow the caller waits for the sync.
+// takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
+// decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
-	ans := replica.FetchResponse{
+	resp := replica.FetchResponse{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
 	}
 	if rp.DivergingEpoch.Epoch >= 0 {
-		ans.DivergingEpoch, ans.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
+		resp.DivergingEpoch, resp.DivergingEnd = rp.DivergingEpoch.Epoch, rp.DivergingEpoch.EndOffset
 	}
 	p.lockLog()
 	if erased := rp.SnapshotID.EndOffset; erased > p.log.Erased() {
-		ans.Erased = erased
+		resp.Erased = erased
 	}
 	p.mu.Lock()
 	if p.mu.closed {
@@ -30,26 +30,26 @@ func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTo
 		p.unlockLog()
 		return false
 	}
-	action := p.mu.core.HandleFetch(ans, len(rp.RecordBatches) > 0)
+	action := p.mu.core.HandleFetch(resp, len(rp.RecordBatches) > 0)
 	fx := p.drainLocked()
 	p.mu.Unlock()
-	failed = action.Kind == replica.Stale || ans.Code != kerr.None
+	failed = action.Kind == replica.Stale || resp.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
 		failed = true
-		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // which are logged where they arise
+		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // these two are logged where they arise
 			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 	}
-	if ans.Code == kerr.None && ans.DivergingEpoch < 0 {
-		p.followStart(ans.LogStart)
+	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
+		p.followStart(resp.LogStart)
 	}
 	p.mu.Lock()
 	more := p.drainLocked()
-	if p.mu.savedMax > p.mu.core.Checkpoint() { // it had lost records, and has caught up with a leader that lacks them too
-		p.host.moved.Store(true)
+	if p.mu.savedMax > p.mu.core.Checkpoint() { // the replica had lost records, and has caught up with a leader that lacks them too
+		p.host.watermarksDirty.Store(true)
 	}
 	p.mu.Unlock()
-	p.settle()
+	p.applyRole()
 	p.unlockLog()
 	fx.role, more.role = false, false
 	p.carryOut(&fx)
@@ -57,7 +57,8 @@ func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTo
 	return failed
 }
 
-// followStart deletes what the leader has deleted (KIP-107), or it would be there again when this replica leads. The log is locked.
+// followStart deletes the records that the leader has deleted (KIP-107), which would otherwise come back when this
+// replica leads. The log is locked.
 func (p *Replica) followStart(start int64) {
 	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
 		return
@@ -71,7 +72,7 @@ func (p *Replica) followStart(start int64) {
 	p.mu.core.SetLogStart(start)
 }
 
-// change changes the log as the core decided and tells it. The log is locked.
+// change carries out the core's action on the log, and reports the result to the core. The log is locked.
 func (p *Replica) change(action replica.Action, epoch int32, records []byte, syncNow bool) (err error) {
 	if action.Kind == replica.Truncate || action.Kind == replica.Reset {
 		if err := p.prepareCut(action); err != nil {
@@ -85,7 +86,7 @@ func (p *Replica) change(action replica.Action, epoch int32, records []byte, syn
 	switch action.Kind {
 	case replica.Append:
 		switch {
-		case p.disk.Load().Refuses(p.topic):
+		case p.dir.Load().Refuses(p.topic):
 			err = logdir.ErrFull
 		case syncNow:
 			_, err = p.log.AppendAsFollowerNow(epoch, records)

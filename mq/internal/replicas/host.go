@@ -24,7 +24,7 @@ import (
 
 // Hooks are how a Host reaches the coordinators above it. They do not block.
 type Hooks struct {
-	// RoleChanged is told each role of a replica, in order, once the log is in that role.
+	// RoleChanged is called with each role of a replica, in order, once the log is in that role.
 	RoleChanged func(p *Replica, role replica.Role)
 	// ConfirmTxn asks the coordinator of a transactional id whether the producer's transaction is open and includes the
 	// partition; with add, it adds the partition. It calls done once, on any goroutine, with the coordinator's epoch.
@@ -33,8 +33,8 @@ type Hooks struct {
 	TxnEnded func(partition int32, producer, markerOffset int64, commit bool)
 }
 
-// Host keeps the broker's replicas: it opens, configures and closes partitions as the image says, ticks them, and runs
-// a fetcher for each broker that partitions are copied from.
+// Host owns a broker's replicas. It opens, configures and closes them as the image says, ticks them, and runs one
+// fetcher for each broker that leads some of them.
 type Host struct {
 	// Hooks are set before Start.
 	Hooks
@@ -42,11 +42,11 @@ type Host struct {
 	cfg    *brokercfg.Config
 	self   int32
 	log    *slog.Logger
-	disks  *logdir.Set
+	dirs   *logdir.Set
 	dialer *peer.Dialer
 	view   *zksession.View
 	ctx    context.Context
-	wg     sync.WaitGroup // what close waits for
+	wg     sync.WaitGroup // all goroutines of the host
 
 	mu struct {
 		sync.RWMutex
@@ -54,26 +54,26 @@ type Host struct {
 		byName map[partitionName]*Replica
 		topics map[string]*hostedTopic
 		byID   map[logdir.Key]*Replica
-		broken map[logdir.Key]struct{} // those that cannot be opened
-		// progress is closed and replaced when the image has been followed.
+		broken map[logdir.Key]struct{} // replicas that cannot be opened
+		// progress is closed and replaced whenever an image has been applied.
 		progress chan struct{}
-		released Traffic // of the replicas that are gone
+		released Traffic // the counts of replicas that have been closed
 	}
 	fetchers struct {
 		sync.Mutex
 		closed bool
 		m      map[int32]*fetcher
 	}
-	// pending are topics whose change has not been looked at; all means every one.
+	// pending is the work that waits for run: the changed topics, or with all, every topic.
 	pending struct {
 		sync.Mutex
 		topics map[string]struct{}
 		all    bool
-		synced []layout.ID // by syncHardened
+		synced []layout.ID // topics that syncHardened has synced
 		strays []string    // topics for dropStrays
 	}
 	wake chan struct{}
-	// grown are logs to which a segment's worth was appended.
+	// grown are the replicas that have grown by a segment since retention was last applied.
 	grown struct {
 		sync.Mutex
 		logs []*Replica
@@ -82,43 +82,46 @@ type Host struct {
 	wakeMarks     chan struct{}
 	compaction    compactionProgress
 
-	moves           dirMoves
-	sending, taking *throttle // as a leader, and as a follower
+	moves                            dirMoves
+	leaderThrottle, followerThrottle *throttle
 
 	setAside atomic.Int64 // records
 
-	ticks atomic.Int64 // the time of the replicas' cores
-	moved atomic.Bool  // a high watermark has, since they were saved
-	// behind lead followers that lack records, used were read or written since the last checkpoint, and flushed may have a flush.ms.
+	ticks           atomic.Int64 // the clock of the replicas' cores
+	watermarksDirty atomic.Bool  // a high watermark has changed since they were saved
+	// Periodic work visits only these sets: behind are leaders with a follower that lacks records, used were read or
+	// written since the last checkpoint, and flushed may have a flush.ms.
 	behind, used, flushed replicaSet
-	// stale want their states read again.
+	// stale are the replicas whose partition state has to be read again.
 	stale     replicaSet
 	wakeStale chan struct{}
-	compacted replicaSet // may be of a topic whose policy is to compact
+	compacted replicaSet // replicas that may belong to a compacted topic
 }
 
-func New(ctx context.Context, cfg *brokercfg.Config, disks *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
-	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, disks: disks, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
+// New returns a host without replicas, which works until ctx ends.
+func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
+	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.wakeMarks = make(chan struct{}, 1)
 	h.wakeStale = make(chan struct{}, 1)
-	h.moves.wake, h.moves.turn = make(chan struct{}, 1), make(chan struct{}, 1)
-	h.sending, h.taking = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
+	h.moves.wake, h.moves.lock = make(chan struct{}, 1), make(chan struct{}, 1)
+	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
 	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
-	disks.PackWhen(h.crowded)
+	dirs.PackWhen(h.crowded)
 	h.fetchers.m = map[int32]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
 	return h
 }
 
-// crowded reports whether the broker has so many replicas that it packs new ones, and all brokers are of a release that does.
+// crowded reports whether new partitions are to be packed: the broker has many replicas, and every broker supports
+// packing.
 func (h *Host) crowded() bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return int64(len(h.mu.byID)) >= h.cfg.LogPackMinReplicas && h.view.Image().Packs()
 }
 
-// Start runs the host's loops.
+// Start starts the host's goroutines.
 func (h *Host) Start() {
 	h.wg.Go(h.run)
 	h.wg.Go(h.tick)
@@ -129,9 +132,9 @@ func (h *Host) Start() {
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)
 	h.wg.Go(h.runMoves)
-	for _, d := range h.disks.Online() {
+	for _, d := range h.dirs.Online() {
 		h.wg.Go(func() { d.WatchSpace(h.ctx, h.shrink) })
-		if h.disks.Several() {
+		if h.dirs.Several() {
 			h.wg.Go(func() { h.watchDisk(d) })
 		}
 	}
@@ -140,37 +143,32 @@ func (h *Host) Start() {
 	}
 }
 
-// Changed takes note that an image has these topics changed.
+// Changed tells the host that these topics have changed in the image.
 func (h *Host) Changed(topics []string) {
 	h.pending.Lock()
 	for _, t := range topics {
 		h.pending.topics[t] = struct{}{}
 	}
 	h.pending.Unlock()
-	h.nudge()
+	h.wakeUp()
 }
 
-// ChangedAll takes note that everything must be looked at again.
+// ChangedAll makes the host apply the image to all topics again.
 func (h *Host) ChangedAll() {
 	h.pending.Lock()
 	h.pending.all = true
 	h.pending.Unlock()
-	h.nudge()
+	h.wakeUp()
 }
 
-func (h *Host) nudge() { wake.Up(h.wake) }
+func (h *Host) wakeUp() { wake.Up(h.wake) }
 
-// run follows the image until the host ends.
+// run applies each new image to the replicas, until the host ends.
 func (h *Host) run() {
-	for {
-		select {
-		case <-h.wake:
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, h.wake) {
 		session := h.view.Session()
 		if session == nil || session.Incarnation() < 0 {
-			continue // woken again when the broker is registered
+			continue // Register wakes this loop again
 		}
 		h.pending.Lock()
 		topics, all, synced := h.pending.topics, h.pending.all, h.pending.synced
@@ -196,7 +194,7 @@ func (h *Host) run() {
 	}
 }
 
-// opened takes note of whether a partition could be opened: no request waits for one that could not.
+// opened records whether a partition could be opened. Requests do not wait for one that could not.
 func (h *Host) opened(key logdir.Key, err error) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
@@ -216,13 +214,13 @@ func (h *Host) isBroken(key logdir.Key) bool {
 // lagTicks is replica.lag.time.max in ticks.
 func (h *Host) lagTicks() int { return int(max(h.cfg.ReplicaLagTimeMax/replicaTick, 1)) }
 
-// live reports whether a broker is registered and not taken for dead.
+// live reports whether a broker is registered and not suspected to be dead.
 func (h *Host) live(broker int32) bool {
 	img := h.view.Image()
 	return img.Brokers[broker] != nil && !img.Suspected(broker)
 }
 
-// configure takes a changed configuration or assignment.
+// configure applies changed settings or a changed assignment.
 func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTicks int) {
 	p.mu.Lock()
 	same := p.mu.settings == *s && slices.Equal(p.mu.replicas, replicas)
@@ -232,7 +230,7 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 		return
 	}
 	if !s.Durable {
-		p.relaxed.Store(true) // before a record is acknowledged so, and until none is
+		p.relaxed.Store(true) // set before the first unsynced record is acknowledged, and cleared after the last
 	}
 	p.log.Configure(s.Log)
 	p.relaxed.Store(!s.Durable)
@@ -240,30 +238,29 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
 		p.flushLater()
 		p.compactLater(s)
-		// Durable on every topic: the log itself says what counts (partition.SyncedEnd).
+		// Durable is set for every topic, since the log decides which records count as synced (partition.SyncedEnd).
 		c.Configure(replica.Config{Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: lagTicks})
 	})
 }
 
-// openLog opens a partition's log.
 func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
 	cfg := d.LogConfig(key)
 	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.Log, onSynced, onError, h.log
 	return partition.Open(cfg)
 }
 
-// open opens a partition and puts it where requests find it.
+// open opens a replica and makes it visible to requests.
 func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, replicas []int32, incarnation int64) (*Replica, error) {
 	p := &Replica{host: h, topic: name, key: key, logLock: make(chan struct{}, 1)}
-	h.disks.PlacePreferred(name, key)
-	d, err := h.disks.Home(key)
+	h.dirs.PlacePreferred(name, key)
+	d, err := h.dirs.Home(key)
 	if err == nil {
 		err = d.Unstage(key)
 	}
 	if err != nil {
 		return nil, err
 	}
-	p.disk.Store(d)
+	p.dir.Store(d)
 	log, err := h.openLog(d, key, s, func(int64) { p.synced() }, p.Fail)
 	if err != nil {
 		d.ProbeSoon()
@@ -276,7 +273,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	p.flushLater()
 	p.relaxed.Store(!s.Durable)
 	starting := incarnation < 0 || h.isBroken(key)
-	if starting { // else the replica was reassigned here, and what the start found is out of date
+	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
 		p.mu.savedMax = d.SavedWatermark(key)
 	}
 	p.mu.core = replica.New(replica.Config{
@@ -300,11 +297,11 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	h.topicLocked(name).replicas[p] = struct{}{}
 	h.mu.Unlock()
 	p.compactLater(s)
-	if h.disks.Several() {
-		p.failWithDisk()    // which watchDisk may have missed
-		h.moved.Store(true) // the high watermarks say where an empty replica lives
+	if h.dirs.Several() {
+		p.failWithDisk()              // watchDisk may have missed this replica
+		h.watermarksDirty.Store(true) // the file of high watermarks records where an empty replica lives
 	}
-	// The broker may have registered anew since: register has not seen this replica then.
+	// If the broker has registered again meanwhile, Register has missed this replica.
 	if session := h.view.Session(); session != nil && session.Incarnation() != incarnation {
 		p.register(session.Incarnation())
 	}
@@ -313,10 +310,10 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 
 // register tells the replica that the broker has a new incarnation.
 func (p *Replica) register(incarnation int64) {
-	p.withSettled(func(c *replica.Replica) { c.Register(incarnation) })
+	p.withRoleApplied(func(c *replica.Replica) { c.Register(incarnation) })
 }
 
-// release closes a replica that this broker has no more; its data stays.
+// release closes a replica that is no longer assigned to this broker. Its data stays on disk.
 func (h *Host) release(p *Replica, clean bool) {
 	h.mu.Lock()
 	h.keepTrafficLocked(p)
@@ -325,7 +322,7 @@ func (h *Host) release(p *Replica, clean bool) {
 		delete(h.mu.byName, i)
 	}
 	if t := h.mu.topics[p.topic]; t != nil {
-		t.shown = nil
+		t.applied = nil
 		if delete(t.replicas, p); len(t.replicas) == 0 {
 			delete(h.mu.topics, p.topic)
 		}
@@ -334,24 +331,25 @@ func (h *Host) release(p *Replica, clean bool) {
 	if err := p.close(clean); err != nil {
 		h.log.Warn("closing a partition failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
-	h.assign(p, replica.Role{Kind: replica.Waiting, Leader: layout.NoLeader}) // after the last role that waited has been applied
+	h.assign(p, replica.Role{Kind: replica.Waiting, Leader: layout.NoLeader}) // after close has applied the last pending role
 	h.RoleChanged(p, replica.Role{Kind: replica.Waiting, Leader: layout.NoLeader, Epoch: 1<<31 - 1})
 }
 
-// dropTombstoned deletes what is left of deleted topics, and confirms it (R12).
+// dropTombstoned deletes the data of deleted topics, and confirms each deletion (R12).
 func (h *Host) dropTombstoned(img *meta.Image, session *zksession.Session) {
 	for id, t := range img.Tombstones {
 		if t.Confirmed[h.self] || !slices.Contains(t.Brokers(), h.self) {
 			continue
 		}
 		remove := func() error { return h.deleteTopic(t.Topic, id, len(t.Replicas)) }
-		if err := session.ConfirmDeletion(id, remove, h.nudge); err != nil {
+		if err := session.ConfirmDeletion(id, remove, h.wakeUp); err != nil {
 			h.log.Error("a deleted topic's data cannot be deleted", "topic", t.Topic, "id", id.String(), "err", err)
 		}
 	}
 }
 
-// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files: waiting for it would block the topic's name.
+// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files: waiting for it would
+// block the topic's name.
 func (h *Host) deleteTopic(name string, id layout.ID, partitions int) error {
 	for _, p := range h.OfTopic(name) {
 		if p.key.Topic == id {
@@ -361,17 +359,18 @@ func (h *Host) deleteTopic(name string, id layout.ID, partitions int) error {
 	h.mu.Lock()
 	maps.DeleteFunc(h.mu.broken, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
 	h.mu.Unlock()
-	h.disks.Forget(id, partitions)
-	return h.disks.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })
+	h.dirs.Forget(id, partitions)
+	return h.dirs.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })
 }
 
+// ByKey returns the open replica of a partition, or nil.
 func (h *Host) ByKey(key logdir.Key) *Replica {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	return h.mu.byID[key]
 }
 
-// roleChanged is told of a role that has been applied to a partition's log. The log is locked.
+// roleChanged is called after a role has been applied to a replica's log. The log is locked.
 func (h *Host) roleChanged(p *Replica, role replica.Role) {
 	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
 	h.assign(p, role)
@@ -386,14 +385,15 @@ func (h *Host) Register(incarnation int64) {
 	h.ChangedAll()
 }
 
-// Retire has every replica leave its in-sync set for good when it is taken out of it: the broker is about to stop.
+// Retire keeps every replica from rejoining its ISR once it has been taken out: the broker is about to stop.
 func (h *Host) Retire() {
 	for _, p := range h.All() {
 		p.with(func(c *replica.Replica) { c.Retire() })
 	}
 }
 
-// Close ends the host: loops and fetchers have been told by their context. Partitions are closed cleanly if clean is set.
+// Close closes all replicas, cleanly or as a crash would leave them, and waits for the host's goroutines. The host's
+// context must have ended.
 func (h *Host) Close(clean bool) error {
 	h.mu.Lock()
 	h.mu.closed = true
@@ -413,13 +413,12 @@ func (h *Host) Close(clean bool) error {
 	return errors.Join(errs...)
 }
 
-// replicaSet is a set of replicas that something is to be done about, so that what is done now and then need not look at all others.
+// replicaSet is a set of replicas with work to do. It spares periodic tasks a visit to all others.
 type replicaSet struct {
 	mu sync.Mutex
 	m  map[*Replica]struct{}
 }
 
-// add adds a replica.
 func (s *replicaSet) add(p *Replica) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -429,7 +428,7 @@ func (s *replicaSet) add(p *Replica) {
 	s.m[p] = struct{}{}
 }
 
-// take returns the replicas and leaves none.
+// take empties the set and returns what was in it.
 func (s *replicaSet) take() map[*Replica]struct{} {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -442,9 +441,15 @@ func (s *replicaSet) take() map[*Replica]struct{} {
 func (h *Host) All() []*Replica {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	out := make([]*Replica, 0, len(h.mu.byID))
-	for _, p := range h.mu.byID {
-		out = append(out, p)
+	return slices.AppendSeq(make([]*Replica, 0, len(h.mu.byID)), maps.Values(h.mu.byID))
+}
+
+// woken waits for c, and returns false instead if the host ends.
+func woken[T any](h *Host, c <-chan T) bool {
+	select {
+	case <-c:
+		return true
+	case <-h.ctx.Done():
+		return false
 	}
-	return out
 }

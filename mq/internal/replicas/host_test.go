@@ -40,21 +40,21 @@ func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h stage)
 		cfg.BrokerID, cfg.Zookeeper, cfg.Network = 1, ensemble.ClientConfig(), zk.NewMemoryNetwork()
 		cfg = cfg.WithDefaults()
 		random := func() *rand.Rand { return rand.New(rand.NewPCG(1, 1)) }
-		disks, err := logdir.Open(&cfg, random())
+		dirs, err := logdir.Open(&cfg, random())
 		require.NoError(t, err)
 
 		h, dialer := stage{t: t}, peer.NewDialer(&cfg)
 		view := zksession.NewView(ctx, zksession.Config{
-			Broker: &cfg, Dialer: dialer, Random: random, JoinCluster: disks.JoinCluster,
+			Broker: &cfg, Dialer: dialer, Random: random, JoinCluster: dirs.JoinCluster,
 			Changed: func(_, _ *meta.Image, topics []string) { h.Changed(topics) },
 		})
-		h.Host = New(ctx, &cfg, disks, dialer, view)
+		h.Host = New(ctx, &cfg, dirs, dialer, view)
 		h.RoleChanged = func(*Replica, replica.Role) {}
 		h.Start()
 		defer func() {
 			cancel()
 			view.End(true)
-			require.NoError(t, errors.Join(h.Close(true), disks.Close(true)))
+			require.NoError(t, errors.Join(h.Close(true), dirs.Close(true)))
 		}()
 
 		session, err := view.Begin(ctx)
@@ -64,7 +64,7 @@ func withHost(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, h stage)
 		require.NoError(t, h.Recover(ctx, session, nil, int64(version)+1))
 		require.NoError(t, session.Register(ctx, zksession.Registration{
 			Endpoints:   []layout.Endpoint{{Listener: cfg.InterBrokerListenerName, Host: "broker", Port: 1}},
-			Incarnation: layout.Incarnation{Directories: disks.Registration()}, Version: version,
+			Incarnation: layout.Incarnation{Directories: dirs.Registration()}, Version: version,
 		}))
 		h.Register(session.Incarnation())
 		session.Start()
@@ -151,7 +151,7 @@ func TestElectedBeforeRegistered(t *testing.T) {
 	})
 }
 
-// A follower may fetch from a new leader before the leader's log has begun its epoch. The follower must not be told
+// A follower may fetch from a new leader before the leader's log has begun its epoch. The follower must not be sent
 // that it has nothing in common with the leader: it would empty its log while it is in the ISR.
 func TestFetchWhileALeaderBegins(t *testing.T) {
 	withHost(t, brokercfg.Config{}, func(t *testing.T, h stage) {

@@ -13,7 +13,7 @@ import (
 // setAsideRetry is the pause after records could not be set aside: each attempt may fill the disk.
 const setAsideRetry = 10 * time.Second
 
-// errSetAsideLater says that the pause is not over.
+// errSetAsideLater is returned until setAsideRetry has passed.
 var errSetAsideLater = errors.New("records are set aside later")
 
 // prepareCut does what has to be durable before a follower's log is truncated or reset. The log is locked.
@@ -25,7 +25,7 @@ func (p *Replica) prepareCut(action replica.Action) error {
 		return err
 	}
 	tail := aside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
-	saved, err := p.disk.Load().Aside().Save(p.log, tail, time.Now())
+	saved, err := p.dir.Load().Aside().Save(p.log, tail, time.Now())
 	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
 	if err != nil {
 		p.setAsideAfter = time.Now().Add(setAsideRetry)
@@ -46,7 +46,7 @@ func (p *Replica) prepareCut(action replica.Action) error {
 
 // expireSetAside deletes old files of records that were set aside.
 func (h *Host) expireSetAside() {
-	for _, d := range h.disks.Online() {
+	for _, d := range h.dirs.Online() {
 		deleted, err := d.Aside().Expire(time.Now())
 		for _, name := range deleted {
 			h.log.Info("deleted records that were set aside", "file", name)
@@ -74,12 +74,13 @@ func (p *Replica) logComparison(w *replica.StateWrite) {
 	}
 }
 
-// electAdvice is the command with which a person accepts a loss.
+// electAdvice returns the command with which an operator accepts a loss.
 func electAdvice(topic string, index int32) string {
 	return fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index)
 }
 
-// assignmentCheck returns the operation that holds while all these brokers are assigned; false if one is not.
+// assignmentCheck returns a ZooKeeper check that holds while all these brokers are assigned. It returns false if one of
+// them is not.
 func (p *Replica) assignmentCheck(brokers []int32) (layout.Op, bool) {
 	t := p.host.view.Image().TopicByID(p.key.Topic)
 	if t == nil || int(p.key.Index) >= len(t.Partitions) {

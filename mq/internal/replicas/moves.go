@@ -22,21 +22,20 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
-const (
-	// moveRatePeriod is how soon a move that waits notices another rate.
-	moveRatePeriod = 200 * time.Millisecond
-)
+// moveRatePeriod is how soon a throttled move notices that the rate has changed.
+const moveRatePeriod = 200 * time.Millisecond
 
-// dirMoves are the replicas on their way to another data directory of the broker (KIP-113). One goroutine moves them, one after the other.
+// dirMoves is the queue of replicas that move to another data directory of the broker (KIP-113). One goroutine moves
+// them, one after the other.
 type dirMoves struct {
 	wake chan struct{}
-	turn chan struct{} // held while a move is asked for, committed or cleaned up after
+	lock chan struct{} // held while a move is requested, committed or cleaned up
 
 	mu    sync.Mutex
 	queue []*dirMove
 }
 
-// dirMove is one of them. It implements partition.Mover.
+// dirMove is the move of one replica. It implements partition.Mover.
 type dirMove struct {
 	p         *Replica
 	to        *logdir.Dir
@@ -72,17 +71,18 @@ func (ms *dirMoves) remove(m *dirMove) {
 	ms.queue = slices.DeleteFunc(ms.queue, func(other *dirMove) bool { return other == m })
 }
 
-// release gives the turn back, and has the moving goroutine look at what has changed.
+// release unlocks the moves and wakes runMoves.
 func (ms *dirMoves) release() {
-	<-ms.turn
+	<-ms.lock
 	wake.Up(ms.wake)
 }
 
-// moveTo begins to move a replica, in place of any other move. To where the replica is, it only cancels that.
+// moveTo begins to move a replica, and cancels any other move of it. If the replica is in that directory already, it
+// only cancels.
 func (h *Host) moveTo(p *Replica, to *logdir.Dir) error {
-	h.moves.turn <- struct{}{}
+	h.moves.lock <- struct{}{}
 	defer h.moves.release()
-	if _, err := h.disks.Home(p.key); err != nil {
+	if _, err := h.dirs.Home(p.key); err != nil {
 		return err
 	}
 	if h.ctx.Err() != nil {
@@ -96,7 +96,7 @@ func (h *Host) moveTo(p *Replica, to *logdir.Dir) error {
 		h.moves.remove(m)
 		_ = m.to.SetStage(p.key, logdir.StageObsolete) // at worst the next start takes the move up again
 	}
-	if p.disk.Load() == to {
+	if p.dir.Load() == to {
 		return nil
 	}
 	if h.ByKey(p.key) != p {
@@ -109,14 +109,14 @@ func (h *Host) moveTo(p *Replica, to *logdir.Dir) error {
 	return nil
 }
 
-// ResumeMoves begins anew the moves that the last process did not finish.
+// ResumeMoves restarts the moves that the last process did not finish.
 func (h *Host) ResumeMoves() {
-	h.moves.turn <- struct{}{}
+	h.moves.lock <- struct{}{}
 	defer h.moves.release()
-	for _, d := range h.disks.Online() {
+	for _, d := range h.dirs.Online() {
 		for key, s := range d.Staged() {
 			p := h.ByKey(key)
-			if s == logdir.StageObsolete || p == nil || p.disk.Load() == d || h.moves.of(key) != nil {
+			if s == logdir.StageObsolete || p == nil || p.dir.Load() == d || h.moves.of(key) != nil {
 				continue
 			}
 			if s == logdir.StageFuture || d.SetStage(key, logdir.StageFuture) == nil {
@@ -128,13 +128,8 @@ func (h *Host) ResumeMoves() {
 
 // runMoves carries out moves until the host ends.
 func (h *Host) runMoves() {
-	for {
-		select {
-		case <-h.moves.wake:
-		case <-h.ctx.Done():
-			return
-		}
-		if err := h.disks.Each(h.sweep); err != nil && h.ctx.Err() == nil {
+	for woken(h, h.moves.wake) {
+		if err := h.dirs.Each(h.sweep); err != nil && h.ctx.Err() == nil {
 			h.log.Warn("the copy that a move between data directories has left cannot be deleted", "err", err)
 		}
 		if all := h.moves.all(); len(all) > 0 && h.ctx.Err() == nil {
@@ -144,19 +139,20 @@ func (h *Host) runMoves() {
 	}
 }
 
-// sweep deletes the copies in a directory that no move needs. Of a replica that the broker refuses to open, a copy may be the only one.
+// sweep deletes the copies in a directory that no move needs. It keeps those of replicas that the broker refuses to
+// open: such a copy may be the only one.
 func (h *Host) sweep(d *logdir.Dir) error {
-	h.moves.turn <- struct{}{}
-	defer func() { <-h.moves.turn }()
+	h.moves.lock <- struct{}{}
+	defer func() { <-h.moves.lock }()
 	needed := map[logdir.Key]bool{}
 	for _, m := range h.moves.all() {
 		needed[m.p.key] = m.to == d
 	}
 	for key := range d.Staged() {
-		if needed[key] || h.disks.IsRefused(key) || h.ctx.Err() != nil {
+		if needed[key] || h.dirs.IsRefused(key) || h.ctx.Err() != nil {
 			continue
 		}
-		if err := h.saveWatermarksOf(d); err != nil { // which must not name it when its stage is gone
+		if err := h.saveWatermarksOf(d); err != nil { // the file must not name the replica once its stage is gone
 			return err
 		}
 		if err := d.Unstage(key); err != nil {
@@ -164,16 +160,16 @@ func (h *Host) sweep(d *logdir.Dir) error {
 		}
 		if h.view.Image().TopicByID(key.Topic) == nil {
 			d.RemoveTopicIfEmpty(key.Topic)
-			h.nudge() // the copy may have been in the way of the topic's deletion
+			h.wakeUp() // the copy may have blocked the topic's deletion
 		}
 	}
 	return nil
 }
 
 func (m *dirMove) run() {
-	h, from := m.p.host, m.p.disk.Load()
+	h, from := m.p.host, m.p.dir.Load()
 	defer h.moves.remove(m)
-	err := m.obstacle()
+	err := m.abortReason()
 	if err == nil {
 		err = m.to.RemovePartition(m.p.key)
 	}
@@ -186,30 +182,30 @@ func (m *dirMove) run() {
 		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
 		m.p.failWithDisk()
 		h.markSoon()
-	case !errors.Is(m.obstacle(), context.Canceled):
+	case !errors.Is(m.abortReason(), context.Canceled):
 		log.Error("a replica could not be moved to another data directory", "err", err)
 		from.ProbeSoon()
 		m.to.ProbeSoon()
 	}
 }
 
-// obstacle says why the move cannot go on.
-func (m *dirMove) obstacle() error {
+// abortReason returns why the move cannot go on, or nil.
+func (m *dirMove) abortReason() error {
 	switch h := m.p.host; {
 	case m.cancelled.Load() || h.ByKey(m.p.key) != m.p || h.ctx.Err() != nil:
 		return context.Canceled
 	case m.to.Full():
 		return logdir.ErrFull
 	}
-	return errors.Join(m.p.disk.Load().Failure(), m.to.Failure())
+	return errors.Join(m.p.dir.Load().Failure(), m.to.Failure())
 }
 
-// Copied implements partition.Mover: it keeps to the rate.
+// Copied implements partition.Mover. It sleeps as long as the throttle demands.
 func (m *dirMove) Copied(piece int, size, end int64) error {
 	m.size.Store(size)
 	m.end.Store(end)
 	h := m.p.host
-	for debt := float64(piece); debt > 0 && m.obstacle() == nil; {
+	for debt := float64(piece); debt > 0 && m.abortReason() == nil; {
 		now := h.cfg.Dynamic(h.view.Image())
 		rate := now.Rate(brokercfg.MoveThrottle)
 		if rate == 0 {
@@ -218,50 +214,50 @@ func (m *dirMove) Copied(piece int, size, end int64) error {
 		_ = retry.Sleep(h.ctx, min(moveRatePeriod, time.Duration(debt/rate*float64(time.Second))))
 		debt -= rate * moveRatePeriod.Seconds()
 	}
-	return m.obstacle()
+	return m.abortReason()
 }
 
-// Commit implements partition.Mover, by the steps that stage lists.
+// Commit implements partition.Mover, in the steps that logdir.Stage lists.
 func (m *dirMove) Commit() error {
 	h, key := m.p.host, m.p.key
-	h.moves.turn <- struct{}{}
+	h.moves.lock <- struct{}{}
 	defer h.moves.release()
-	if err := errors.Join(m.obstacle(), m.to.CheckIdentity()); err != nil {
+	if err := errors.Join(m.abortReason(), m.to.CheckIdentity()); err != nil {
 		return err
 	}
 	if err := m.to.SetStage(key, logdir.StageReady); err != nil {
 		return err
 	}
 	defer h.moves.remove(m)
-	err := m.p.disk.Load().SetStage(key, logdir.StageObsolete)
+	err := m.p.dir.Load().SetStage(key, logdir.StageObsolete)
 	if err == nil {
 		err = m.to.SetStage(key, logdir.StageCurrent)
 	}
 	if err != nil {
 		err = fmt.Errorf("%w: %w", partition.ErrInDoubt, err)
-		h.disks.Refuse(key, err)
+		h.dirs.Refuse(key, err)
 		return err
 	}
-	h.disks.Rehome(key, m.to)
-	m.p.disk.Store(m.to)
-	h.moved.Store(true)
+	h.dirs.Rehome(key, m.to)
+	m.p.dir.Store(m.to)
+	h.watermarksDirty.Store(true)
 	return nil
 }
 
 // MoveReplica implements backend.Dirs.
 func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code {
 	img, dir := h.view.Image(), filepath.Clean(dir)
-	i := slices.IndexFunc(h.disks.All(), func(d *logdir.Dir) bool { return d.Label() == dir })
+	i := slices.IndexFunc(h.dirs.All(), func(d *logdir.Dir) bool { return d.Label() == dir })
 	if i < 0 {
 		return kerr.LogDirNotFound
 	}
-	to := h.disks.All()[i]
+	to := h.dirs.All()[i]
 	if to.Failure() != nil {
 		return kerr.KafkaStorageError
 	}
 	if img.Partition(topic, partition) == nil {
 		if backend.CheckTopicName(topic) == "" {
-			h.disks.Prefer(topic, partition, to)
+			h.dirs.Prefer(topic, partition, to)
 		}
 		return kerr.UnknownTopicOrPartition
 	}
@@ -270,11 +266,11 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 	case h.isBroken(key):
 		return kerr.KafkaStorageError
 	case p == nil:
-		h.disks.Prefer(topic, partition, to)
+		h.dirs.Prefer(topic, partition, to)
 		return kerr.ReplicaNotAvailable
 	case session == nil || session.Incarnation() < 0:
 		return kerr.ReplicaNotAvailable
-	case p.lost() || to.Full() && p.disk.Load() != to || h.moveTo(p, to) != nil:
+	case p.failed() || to.Full() && p.dir.Load() != to || h.moveTo(p, to) != nil:
 		return kerr.KafkaStorageError
 	}
 	return kerr.None
@@ -282,8 +278,8 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 
 // LogDirs implements backend.Dirs.
 func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsResponseDir {
-	dirs := make([]kmsg.DescribeLogDirsResponseDir, len(h.disks.All()))
-	for i, d := range h.disks.All() {
+	dirs := make([]kmsg.DescribeLogDirsResponseDir, len(h.dirs.All()))
+	for i, d := range h.dirs.All() {
 		dirs[i].Default()
 		if dirs[i].Dir = d.Label(); d.Failure() != nil {
 			dirs[i].ErrorCode = int16(kerr.KafkaStorageError)
@@ -292,7 +288,7 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 		}
 	}
 	add := func(d *logdir.Dir, p *Replica, entry kmsg.DescribeLogDirsResponseDirTopicPartition) {
-		dir := &dirs[slices.Index(h.disks.All(), d)]
+		dir := &dirs[slices.Index(h.dirs.All(), d)]
 		if dir.ErrorCode != 0 {
 			return
 		}
@@ -304,15 +300,15 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 		t.Partitions = append(t.Partitions, entry)
 	}
 	moves := map[*Replica]*dirMove{}
-	for _, m := range h.moves.all() { // before the directories are looked at, or one that ends meanwhile would seem cancelled
+	for _, m := range h.moves.all() { // read before the directories, or a move that ends meanwhile would seem cancelled
 		moves[m.p] = m
 	}
-	all := slices.DeleteFunc(h.All(), func(p *Replica) bool { return !wanted(p.topic, p.key.Index) || p.disk.Load().Failure() != nil })
+	all := slices.DeleteFunc(h.All(), func(p *Replica) bool { return !wanted(p.topic, p.key.Index) || p.dir.Load().Failure() != nil })
 	slices.SortFunc(all, func(p, q *Replica) int {
 		return cmp.Or(cmp.Compare(p.topic, q.topic), cmp.Compare(p.key.Index, q.key.Index))
 	})
 	for _, p := range all {
-		d := p.disk.Load()
+		d := p.dir.Load()
 		add(d, p, kmsg.DescribeLogDirsResponseDirTopicPartition{Size: p.log.StoredSize(), OffsetLag: p.lag()})
 		if m := moves[p]; m != nil && m.to != d {
 			lag := p.log.LEO() - max(m.end.Load(), p.log.LogStart())

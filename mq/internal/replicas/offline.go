@@ -13,37 +13,33 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// watchDisk takes a directory offline when it fails, and with it its replicas.
+// watchDisk takes a directory and its replicas offline when the directory fails.
 func (h *Host) watchDisk(d *logdir.Dir) {
 	err := d.Watch(h.ctx)
 	if err == nil {
 		return
 	}
-	lost := slices.DeleteFunc(h.All(), func(p *Replica) bool { return p.disk.Load() != d })
+	lost := slices.DeleteFunc(h.All(), func(p *Replica) bool { return p.dir.Load() != d })
 	h.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
 	for _, p := range lost {
 		p.failWithDisk()
 	}
 	h.markSoon()
-	h.nudge()        // a deletion may have failed there
-	_ = d.Distrust() // if that fails too, markOffline has made suspects of the replicas that depend on it
+	h.wakeUp()       // a topic's deletion may have failed in this directory
+	_ = d.Distrust() // if this fails too, markOffline has marked the affected replicas as suspect
 }
 
 // failWithDisk fails the replica if its directory is offline.
 func (p *Replica) failWithDisk() {
-	if p.disk.Load().Failure() != nil {
+	if p.dir.Load().Failure() != nil {
 		p.with(func(c *replica.Replica) { c.Fail() })
 	}
 }
 
-// markOffline keeps the partitions' states saying which of this broker's replicas are offline: the controller elects none of those, and clients are told.
+// markOffline records in the partitions' states which of this broker's replicas are offline. The controller elects none
+// of those, and clients see them in the metadata.
 func (h *Host) markOffline() {
-	for {
-		select {
-		case <-h.wakeMarks:
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, h.wakeMarks) {
 		session, img := h.view.Session(), h.view.Image()
 		var writing burst.Group
 		for _, t := range img.Topics {
@@ -64,7 +60,7 @@ func (h *Host) markOffline() {
 	}
 }
 
-// markDue returns the change that a partition's state needs to be true of this broker's replica; nil if it needs none.
+// markDue returns the change that makes a partition's state true of this broker's replica, or nil if none is needed.
 func (h *Host) markDue(img *meta.Image, t *meta.Topic, index int32) zksession.Amendment {
 	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, h.self) {
@@ -72,21 +68,21 @@ func (h *Host) markDue(img *meta.Image, t *meta.Topic, index int32) zksession.Am
 	}
 	suspect := false
 	switch p := h.ByKey(key); {
-	case p != nil && p.disk.Load().Failure() != nil:
-		d := p.disk.Load()
+	case p != nil && p.dir.Load().Failure() != nil:
+		d := p.dir.Load()
 		suspect = d.Relaxes(t.ID) || errors.Is(d.Failure(), logdir.ErrVanished)
-	case p != nil && p.log.Err() != nil && p.disk.Load().Relaxes(t.ID):
+	case p != nil && p.log.Err() != nil && p.dir.Load().Relaxes(t.ID):
 		suspect = true
 	case p != nil && slices.Contains(mp.State.Offline, h.self):
 		return func(s layout.PartitionState) (layout.PartitionState, bool) { return replica.Online(s, h.self) }
 	case p != nil || !h.isBroken(key):
 		return nil
 	default:
-		if _, err := h.disks.Home(key); err == nil && len(mp.Replicas) == 1 { // else an unclean election may take another
+		if _, err := h.dirs.Home(key); err == nil && len(mp.Replicas) == 1 { // with more replicas, an unclean election may choose another one
 			return nil
 		}
 	}
-	// The controller of an earlier release would drop the mark and elect the replica, again and again.
+	// A controller of an earlier release would drop the mark and elect the replica, again and again.
 	marks := !slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != h.self && !img.Features[id].OfflineReplicas })
 	amend := func(s layout.PartitionState) (layout.PartitionState, bool) {
 		if !marks && !suspect && len(s.ISR) < 2 {

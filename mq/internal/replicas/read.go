@@ -21,13 +21,14 @@ func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult)
 	}
 	dst, res := p.readConsumer(dst, r)
 	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {
-		// The consumer would give up its position, on the word of a replica that may be behind.
+		// A follower may lag, so it must not make the consumer give up its position.
 		res = backend.ReadResult{Code: kerr.NotLeaderOrFollower, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	}
 	return dst, res
 }
 
-// referLocked returns the follower from which a consumer is to read, if one is in its rack and the leader is not (KIP-392).
+// referLocked returns the follower that a consumer should read from, if one is in the consumer's rack and the leader is
+// not (KIP-392).
 func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	img := p.host.view.Image()
 	if self := img.Brokers[p.host.self]; self == nil || self.Rack == r.Rack {
@@ -48,7 +49,7 @@ func (p *Replica) referLocked(r *backend.Read) (follower int32, ok bool) {
 	return follower, ok
 }
 
-// readConsumer answers a consumer's fetch: as the leader, or as an in-sync follower if the consumer names a rack.
+// readConsumer serves a consumer's fetch: as the leader, or as an in-sync follower if the consumer names a rack.
 func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
 	p.mu.Lock()
@@ -95,7 +96,7 @@ func (p *Replica) readConsumer(dst []byte, r *backend.Read) ([]byte, backend.Rea
 		return dst, res
 	}
 	if r.Committed {
-		return p.readLog(dst, r, stable, res) // K20: not a byte more, whatever has moved since
+		return p.readLog(dst, r, stable, res) // K20: only up to the offset reported above, even if it has moved since
 	}
 	return p.readLog(dst, r, hw, res)
 }
@@ -129,7 +130,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
 	case errors.Is(err, wal.ErrCorrupt), errors.Is(err, partition.ErrCorrupt):
-		p.Fail(err) // another replica is to lead, and this one to be repaired
+		p.Fail(err) // so that another replica leads, and this one is repaired
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	default:
@@ -139,30 +140,31 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	}
 	if !r.Whole && len(out)-at > r.MaxBytes {
 		res.Aborted = nil
-		return out[:at], res // the first batch alone is longer than what is left of the answer
+		return out[:at], res // the first batch alone exceeds the space left in the response
 	}
 	res.Regions = regions
 	return out, res
 }
 
-// readFollower answers another broker's fetch: its progress counts for the high watermark, and it reads to the log's end.
+// readFollower serves a follower's fetch. The follower's position counts for the high watermark, and it reads up to the
+// log end.
 func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	res := backend.ReadResult{HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
-	p.lockSettled()
+	p.lockInRole()
 	if p.mu.closed {
 		p.mu.Unlock()
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
 	}
-	var ans replica.FetchResponse
+	var resp replica.FetchResponse
 	if p.withholds(r.Follower) {
-		ans = replica.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
+		resp = replica.FetchResponse{Code: kerr.ReplicaNotAvailable, DivergingEpoch: -1}
 	} else if r.Again {
 		hw, _ := p.mu.core.HighWatermark()
 		end, _ := p.mu.core.LogEnd()
-		ans = replica.FetchResponse{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
+		resp = replica.FetchResponse{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
 	} else {
-		ans = p.coreLocked().Fetch(replica.FetchRequest{
+		resp = p.coreLocked().Fetch(replica.FetchRequest{
 			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.host.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
 			LastEpoch: r.LastEpoch, LogStart: r.LogStart,
 		})
@@ -172,29 +174,29 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	res.Outside, res.Urgent = !slices.Contains(state.ISR, r.Follower), p.mu.referred
 	p.mu.Unlock()
 	p.carryOut(&fx)
-	// Followers learn the log's end in the field of the last stable offset, of which they make no use.
-	res.Code, res.HighWatermark, res.LogStart, res.LastStable = ans.Code, ans.HighWatermark, ans.LogStart, ans.LogEnd
-	res.DivergingEpoch, res.DivergingEnd = ans.DivergingEpoch, ans.DivergingEnd
-	if ans.Code != kerr.None {
-		p.staleEpoch(ans.Code)
+	// Followers get the log end in the field of the last stable offset, which they do not need.
+	res.Code, res.HighWatermark, res.LogStart, res.LastStable = resp.Code, resp.HighWatermark, resp.LogStart, resp.LogEnd
+	res.DivergingEpoch, res.DivergingEnd = resp.DivergingEpoch, resp.DivergingEnd
+	if resp.Code != kerr.None {
+		p.staleEpoch(resp.Code)
 		return dst, res
 	}
-	if ans.DivergingEpoch >= 0 {
+	if resp.DivergingEpoch >= 0 {
 		return dst, res
 	}
-	if res.Outside && r.Offset < ans.LogEnd && p.host.sending.spend(p, 0) {
-		res.Code = kerr.ThrottlingQuotaExceeded // the follower asks again after a pause
+	if res.Outside && r.Offset < resp.LogEnd && p.host.leaderThrottle.spend(p, 0) {
+		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
 	at := len(dst)
-	// Not to the log's own end: what is being appended at this moment is not the core's yet, and a follower that had it would seem
-	// to be ahead of its leader.
-	dst, res = p.readLog(dst, r, ans.LogEnd, res)
+	// Read up to the core's log end, not the log's. A follower that got a batch which is still being appended would
+	// seem to be ahead of its leader.
+	dst, res = p.readLog(dst, r, resp.LogEnd, res)
 	p.traffic.replicationOut.Add(int64(len(dst) - at))
 	if res.Outside {
-		p.host.sending.spend(p, len(dst)-at)
+		p.host.leaderThrottle.spend(p, len(dst)-at)
 	}
-	if erased := p.log.Erased(); erased > r.Offset { // after the records: a compaction may have come before them
+	if erased := p.log.Erased(); erased > r.Offset { // checked after the read, since a compaction may have run just before it
 		res.Erased = erased
 	}
 	return dst, res
@@ -283,7 +285,7 @@ func (p *Replica) searchByTime(at, upTo int64) (partition.Found, bool, error) {
 
 // EpochEnd implements backend.Leader.
 func (p *Replica) EpochEnd(currentEpoch, asked int32) (kerr.Code, int32, int64) {
-	p.lockSettled()
+	p.lockInRole()
 	defer p.mu.Unlock()
 	if p.mu.closed {
 		return kerr.NotLeaderOrFollower, -1, -1
@@ -318,13 +320,13 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 	start := p.log.LogStart()
 	p.with(func(c *replica.Replica) {
 		c.SetLogStart(start)
-		p.wakeLocked(true) // followers of an idle partition would never hear of it
+		p.wakeLocked(true) // or followers of an idle partition would never learn the new log start
 	})
 	return start, kerr.None
 }
 
-// deletedPause is the time between two looks at whether followers have deleted what their leader has: they hear of it when their
-// fetch is answered.
+// deletedPause is the interval at which AwaitDeleted checks the followers, which learn the log start from their next
+// fetch response.
 const deletedPause = 10 * time.Millisecond
 
 // AwaitDeleted implements backend.Leader.
@@ -345,9 +347,9 @@ func (p *Replica) AwaitDeleted(ctx context.Context, logStart int64) kerr.Code {
 	}
 }
 
-// withholds reports whether a follower must not copy the log because its release knows no transactions. Such a broker may have been down when the
-// others began to use them. As a leader it would show aborted records to readers of committed ones, and a controller of its release would elect it,
-// so the leader keeps it out of the ISR.
+// withholds reports whether a follower must not copy the log because its release knows no transactions. Such a broker
+// may have been down when the others began to use them. As a leader it would show aborted records to readers of
+// committed ones, and a controller of its release would elect it, so the leader keeps it out of the ISR.
 func (p *Replica) withholds(follower int32) bool {
 	return !p.host.view.Image().Features[follower].Transactions && (p.topic == backend.TxnTopic || p.log.HasTransactions())
 }

@@ -18,22 +18,22 @@ import (
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layout.Directory, incarnation int64) error {
-	if err := h.leaveUntrusted(ctx, s, h.disks.Scan(former, incarnation)); err != nil {
+	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation)); err != nil {
 		return err
 	}
 	err := h.openReplicas(ctx, s)
 	h.logRecovered()
 	if err == nil {
-		err = h.disks.Each((*logdir.Dir).NoteBoot)
+		err = h.dirs.Each((*logdir.Dir).NoteBoot)
 	}
-	if err == nil && h.disks.Several() { // no directory may go on naming a replica that now lives in another
-		err = h.disks.Each(h.saveWatermarksOf)
+	if err == nil && h.dirs.Several() { // no directory may keep naming a replica that now lives in another
+		err = h.dirs.Each(h.saveWatermarksOf)
 	}
 	return err
 }
 
-// leaveUntrusted takes the broker out of every in-sync set in which its data is not what it was when it joined (R9): the directory is
-// another, or the machine went down and the topic relaxes flush, or did then.
+// leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
+// directory is a different one, or the machine went down while the topic relaxed flush.
 func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, found *logdir.Scan) error {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
@@ -59,12 +59,12 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, found *
 			}
 		}
 	}
-	return h.disks.ForgetLostRelaxed()
+	return h.dirs.ForgetLostRelaxed()
 }
 
-// openReplicas opens the broker's replicas before anybody can elect it, and leaves the in-sync sets of those that cannot be opened:
-// it would be elected, and the others would leave them. Alone in one it stays, since the reason may pass, but for topics that relax flush:
-// what cannot be opened now may have lost records.
+// openReplicas opens the broker's replicas before it can be elected, and leaves the ISRs of those that cannot be
+// opened: otherwise the replica would be elected, and the healthy ones would leave the ISR. A replica that is alone in
+// its ISR stays, since the cause may pass, unless its topic relaxes flush: then it may have lost records.
 func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	img := h.view.Image()
 	h.noteRelaxed(img, img.TopicNames())
@@ -86,7 +86,7 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 			}
 			const missing = "unknown: the log cannot be opened"
 			if len(state.ISR) < 2 && h.cfg.TopicSettings(img, t).Durable {
-				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election takes another replica
+				if alone && len(t.Partitions[i].Replicas) > 1 { // an unclean election can choose another replica
 					h.logOffline(name, int32(i), missing)
 				}
 			} else if err := h.leave(ctx, s, t, int32(i), missing); err != nil {
@@ -103,10 +103,10 @@ func (h *Host) logOffline(topic string, index int32, missing string) {
 		"missing", missing, "to accept it as it is", electAdvice(topic, index))
 }
 
-// unclean says which records a partition's log may have lost that were only in the page cache; empty if it has lost none.
+// unclean describes the unsynced records that a log may have lost with the page cache. It returns "" if it lost none.
 func (h *Host) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings) (missing string) {
 	log, err := (*partition.Partition)(nil), error(nil)
-	if p := h.ByKey(key); p != nil { // opened by an attempt to start that lost its session
+	if p := h.ByKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
 		log = p.log
 	} else if log, err = h.openLog(d, key, s, nil, nil); err != nil {
 		return "unknown: the log cannot be opened"
@@ -119,7 +119,8 @@ func (h *Host) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings
 	return fmt.Sprintf("what was written from offset %d on and not synced when the machine went down, or the disk failed or went away", log.LEO())
 }
 
-// leave takes the broker out of one in-sync set, or marks it suspect if it is alone there. missing says what its data may lack.
+// leave takes the broker out of one ISR, or marks it suspect if it is the only member. missing describes what its data
+// may lack.
 func (h *Host) leave(ctx context.Context, s *zksession.Session, t *meta.Topic, index int32, missing string) error {
 	next, err := s.AmendState(ctx, t, index, func(state layout.PartitionState) (layout.PartitionState, bool) {
 		return replica.Leave(state, h.self)
@@ -134,7 +135,8 @@ func (h *Host) leave(ctx context.Context, s *zksession.Session, t *meta.Topic, i
 	return err
 }
 
-// logRecovered says of each topic what the broker has found in the logs that it had not closed. Call it before the broker registers, when they change.
+// logRecovered logs, by topic, what the broker found in logs that were not closed cleanly. It must run before the
+// broker registers, since the logs change afterwards.
 func (h *Host) logRecovered() {
 	for _, name := range slices.Sorted(slices.Values(h.hostedTopics())) {
 		partitions, offsets, unclean := h.OfTopic(name), int64(0), false

@@ -8,13 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
-// noteRelaxed notes those of the topics that relax flush and have a replica here, before they do.
+// noteRelaxed records on disk which of these topics relax flush and have a replica here. They relax it only afterwards.
 func (h *Host) noteRelaxed(img *meta.Image, topics []string) {
 	var relaxed []layout.ID
 	for _, name := range topics {
 		t := img.Topics[name]
 		here := func(p meta.Partition) bool { return slices.Contains(p.Replicas, h.self) }
-		if t == nil || t.ID.IsZero() || h.disks.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
+		if t == nil || t.ID.IsZero() || h.dirs.Relaxes(t.ID) || !slices.ContainsFunc(t.Partitions, here) {
 			continue
 		}
 		if s := h.cfg.TopicSettings(img, t); !s.Durable {
@@ -24,21 +24,22 @@ func (h *Host) noteRelaxed(img *meta.Image, topics []string) {
 	if len(relaxed) == 0 {
 		return
 	}
-	if err := h.disks.NoteRelaxed(relaxed); err != nil {
+	if err := h.dirs.NoteRelaxed(relaxed); err != nil {
 		h.log.Error("records are synced before they are acknowledged, against the configuration of their topics: these cannot be noted", "topics", len(relaxed), "err", err)
 	}
 }
 
-// settingsOf is Config.settingsOf, but that a topic that is not noted as relaxed is not.
+// settingsOf returns a topic's settings, with flush relaxed only if the data directories have recorded that.
 func (h *Host) settingsOf(img *meta.Image, t *meta.Topic) brokercfg.TopicSettings {
 	s := h.cfg.TopicSettings(img, t)
-	if !s.Durable && !h.disks.Relaxes(t.ID) {
+	if !s.Durable && !h.dirs.Relaxes(t.ID) {
 		s.Harden()
 	}
 	return s
 }
 
-// relaxing returns the topics that may have a record acknowledged before it is synced. Of a replica that cannot be opened nobody knows.
+// relaxing returns the topics that may have records which were acknowledged before they were synced. That includes
+// every topic with a replica that cannot be opened.
 func (h *Host) relaxing() map[layout.ID]bool {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -54,9 +55,10 @@ func (h *Host) relaxing() map[layout.ID]bool {
 	return topics
 }
 
-// syncHardened syncs the replicas of topics that are noted as relaxed and are so no more. The goroutine that follows images forgets them then.
+// syncHardened syncs the replicas of topics that are recorded as relaxed but no longer are. Then run removes those
+// topics from the record.
 func (h *Host) syncHardened() {
-	noted := h.disks.RelaxedTopics()
+	noted := h.dirs.RelaxedTopics()
 	if session := h.view.Session(); len(noted) == 0 || session == nil || session.Incarnation() < 0 {
 		return // without an incarnation the replicas may not be open yet
 	}
@@ -73,7 +75,7 @@ func (h *Host) syncHardened() {
 		if !synced[p.key.Topic] {
 			continue
 		}
-		p.lockLog() // an append that has begun under the former settings ends first
+		p.lockLog() // waits for an append that began under the former settings
 		p.unlockLog()
 		if p.log.Flush() != nil {
 			delete(synced, p.key.Topic)
@@ -87,17 +89,17 @@ func (h *Host) syncHardened() {
 		h.pending.synced = append(h.pending.synced, id)
 	}
 	h.pending.Unlock()
-	h.nudge()
+	h.wakeUp()
 }
 
-// forgetHardened forgets topics that were synced, unless they have been relaxed again.
+// forgetHardened removes synced topics from the record of relaxed ones, unless they have been relaxed again.
 func (h *Host) forgetHardened(synced []layout.ID) {
 	if len(synced) == 0 {
 		return
 	}
 	relaxing := h.relaxing()
 	synced = slices.DeleteFunc(synced, func(id layout.ID) bool { return relaxing[id] })
-	if err := h.disks.ForgetRelaxed(synced); err != nil {
+	if err := h.dirs.ForgetRelaxed(synced); err != nil {
 		h.log.Warn("topics stay noted as relaxed", "topics", len(synced), "err", err) // until the next checkpoint
 	}
 }

@@ -13,46 +13,46 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
-// Replica is this broker's replica of one partition: its log, its replica core, and the requests that wait for either.
+// Replica is this broker's replica of one partition: its log, its core, and the requests that wait for either.
 //
-// The log's lock is held by the goroutine that changes the log, from the core's Begin to its End, also across I/O. The mutex guards the
-// core and is never held across I/O; it may be taken while the log is locked, not the other way round. A change of role found under
-// the mutex is applied to the log by the goroutine that locks it next, before anything else (settle).
+// The goroutine that changes the log holds the log's lock from the core's Begin to its End, also across I/O. The mutex
+// guards the core and is never held across I/O. It may be taken while the log is locked, but not the other way round.
+// When the core changes its role, the next goroutine that locks the log applies the role to it first (applyRole).
 type Replica struct {
 	host    *Host
 	topic   string
 	key     logdir.Key
 	log     *partition.Partition
-	disk    atomic.Pointer[logdir.Dir] // where the log is
+	dir     atomic.Pointer[logdir.Dir] // where the log is
 	logLock chan struct{}
-	leads   atomic.Bool             // the core's role is Leader
-	relaxed atomic.Bool             // the topic leaves acknowledged records to the page cache
-	fetcher atomic.Pointer[fetcher] // that copies it, nil if none does
-	used    atomic.Bool             // among the host's used
-	serving atomic.Int32            // calls of AppendAlone that will tell the followers of all that is appended
+	leads   atomic.Bool             // whether the core's role is Leader
+	relaxed atomic.Bool             // whether records are acknowledged before they are synced
+	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
+	used    atomic.Bool             // whether it is in Host.used
+	serving atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
 	traffic trafficCounters
-	// setAsideAfter ends the pause after records could not be set aside. The log's lock guards it.
+	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
 	setAsideAfter time.Time
 
 	mu struct {
 		sync.Mutex
 		core *replica.Replica
-		// role waits to be applied to the log.
+		// role is the role that has yet to be applied to the log, if any.
 		role *replica.Role
 		// applied is the role that the log is in.
 		applied  replica.Role
-		version  int32                   // of the partition's state, as those that watch know it
-		savedMax int64                   // the high watermark on disk is no higher
-		behind   bool                    // among the host's behind
-		settings brokercfg.TopicSettings // what it was configured with
-		replicas []int32                 // likewise: the assignment
+		version  int32 // of the partition's state when the watchers were last woken
+		savedMax int64 // an upper bound of the saved high watermark
+		behind   bool  // whether it is in Host.behind
+		settings brokercfg.TopicSettings
+		replicas []int32 // the assignment
 		acks     map[uint64]ackWaiter
 		token    uint64
 		watchers []watcher
 		closed   bool
-		referred bool // consumers were sent to followers, which need to hear of the high watermark at once
-		retains  bool // old records are removed
-		// flushMillis is topicSettings.flushMillis; flushed is when the log was last flushed for its sake.
+		referred bool // consumers were referred to followers, so those need each high watermark at once
+		retains  bool // whether retention applies
+		// flushMillis is the topic's flush.ms; flushed is when that last caused a flush.
 		flushMillis, flushed int64
 	}
 }
@@ -63,7 +63,7 @@ type ackWaiter struct {
 	res  backend.AppendResult
 }
 
-// watcher is a fetch that waits for more.
+// watcher is a fetch that waits for more records.
 type watcher struct {
 	w        backend.Watcher
 	follower bool
@@ -76,7 +76,7 @@ func (p *Replica) Topic() string { return p.topic }
 func (p *Replica) Key() logdir.Key { return p.key }
 
 // Dir returns the data directory that holds the replica.
-func (p *Replica) Dir() *logdir.Dir { return p.disk.Load() }
+func (p *Replica) Dir() *logdir.Dir { return p.dir.Load() }
 
 // Log returns the replica's log, for reading. Only this package changes it.
 func (p *Replica) Log() *partition.Partition { return p.log }
@@ -94,17 +94,16 @@ func (p *Replica) Pause() (resume func()) {
 	return p.unlockLog
 }
 
-// lockLog locks the log, and applies a role that waits.
+// lockLog locks the log, and applies a pending role.
 func (p *Replica) lockLog() {
 	p.logLock <- struct{}{}
-	p.settle()
+	p.applyRole()
 }
 
-// unlockLog unlocks the log.
 func (p *Replica) unlockLog() { <-p.logLock }
 
-// settle applies the newest role to the log. The log is locked.
-func (p *Replica) settle() {
+// applyRole applies the newest role to the log. The log is locked.
+func (p *Replica) applyRole() {
 	p.mu.Lock()
 	role := p.mu.role
 	p.mu.role = nil
@@ -120,8 +119,8 @@ func (p *Replica) settle() {
 	case replica.Follower:
 		err = p.log.Follow(role.Epoch)
 	case replica.Waiting, replica.Failed, replica.Comparing:
-		// Nothing changes the log. A waiting replica may turn out to lead this very epoch: it is elected as soon as its broker is
-		// registered, and hears of its new incarnation only then.
+		// The log stays as it is. A waiting replica may yet lead this same epoch: it can be elected as soon as its
+		// broker is registered, before it learns the new incarnation.
 	}
 	if err != nil {
 		p.host.log.Error("a change of role failed", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "err", err)
@@ -149,9 +148,9 @@ func (p *Replica) beginLeading(role *replica.Role) error {
 	return p.lowerWatermark()
 }
 
-// lockSettled locks the mutex when the log is in the core's role. Until a new leader's log has begun its epoch it does not know
-// where the epochs before ended, and a follower that asked would be told to throw away everything it has.
-func (p *Replica) lockSettled() {
+// lockInRole locks the mutex once the log is in the core's role. Until a new leader's log has begun its epoch, it does
+// not know where earlier epochs ended, and would tell a follower to truncate everything.
+func (p *Replica) lockInRole() {
 	p.mu.Lock()
 	for !p.mu.closed && p.mu.applied != p.mu.core.Role() {
 		p.mu.Unlock()
@@ -161,7 +160,7 @@ func (p *Replica) lockSettled() {
 	}
 }
 
-// with calls the core under the mutex and carries out what it wants afterwards.
+// with calls the core under the mutex, and then carries out the effects.
 func (p *Replica) with(fn func(core *replica.Replica)) {
 	fx := p.call(fn)
 	p.carryOut(&fx)
@@ -172,19 +171,19 @@ func (p *Replica) withLogLocked(fn func(core *replica.Replica)) {
 	fx := p.call(fn)
 	if fx.role {
 		fx.role = false
-		p.settle()
+		p.applyRole()
 	}
 	p.carryOut(&fx)
 }
 
-// withSettled is with for a call that may change the role. The log is in the new role when it returns.
-func (p *Replica) withSettled(fn func(core *replica.Replica)) {
+// withRoleApplied is with for a call that may change the role. The log is in the new role when it returns.
+func (p *Replica) withRoleApplied(fn func(core *replica.Replica)) {
 	p.lockLog()
 	p.withLogLocked(fn)
 	p.unlockLog()
 }
 
-// call calls the core under the mutex, unless the partition is closed, and returns what is to be carried out.
+// call calls the core under the mutex, unless the replica is closed, and returns the effects.
 func (p *Replica) call(fn func(core *replica.Replica)) effects {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -195,36 +194,36 @@ func (p *Replica) call(fn func(core *replica.Replica)) effects {
 	return p.drainLocked()
 }
 
-// coreLocked returns the core, which knows what time it is.
+// coreLocked sets the core's clock and returns the core.
 func (p *Replica) coreLocked() *replica.Replica {
 	p.mu.core.At(int(p.host.ticks.Load()))
 	return p.mu.core
 }
 
-// use notes that the log is not as it was at the last checkpoint, or read.
+// use records that the log was read or written since the last checkpoint.
 func (p *Replica) use() {
 	if !p.used.Load() && !p.used.Swap(true) {
 		p.host.used.add(p)
 	}
 }
 
-// synced is told by the log that more of it is on disk.
+// synced is called by the log when more of it is on disk.
 func (p *Replica) synced() {
 	p.with(func(c *replica.Replica) { c.Synced(p.log.SyncedEnd()) })
 }
 
-// Fail is told by the log that it takes no more appends.
+// Fail takes the replica out of service because its log has failed or is corrupt.
 func (p *Replica) Fail(err error) {
 	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	p.with(func(c *replica.Replica) { c.Fail() })
-	if err := p.disk.Load().Distrust(); err != nil {
+	if err := p.dir.Load().Distrust(); err != nil {
 		p.host.log.Warn("the disk cannot be marked as failed", "err", err)
 	}
-	p.host.markSoon() // a note on the disk that has failed may not last
+	p.host.markSoon() // the failed disk may lose the note, so it goes into the partition's state too
 }
 
-// lost reports whether the replica has lost its log, and with it any prospect of leading.
-func (p *Replica) lost() bool { return p.Role().Kind == replica.Failed }
+// failed reports whether the replica's log has failed, so that it cannot lead.
+func (p *Replica) failed() bool { return p.Role().Kind == replica.Failed }
 
 // verified reports whether the log has caught up with a leader, or has won a comparison, since the broker started.
 func (p *Replica) verified() bool {
@@ -233,7 +232,7 @@ func (p *Replica) verified() bool {
 	return p.mu.core.Verified()
 }
 
-// highWatermark is what the replica knows of the high watermark.
+// highWatermark returns the high watermark as far as this replica knows it.
 func (p *Replica) highWatermark() int64 {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -241,7 +240,7 @@ func (p *Replica) highWatermark() int64 {
 	return hw
 }
 
-// close ends the replica on this broker: requests that wait for it are answered, and the log is closed, cleanly or as a crash would leave it.
+// close fails the requests that wait for the replica, and closes the log, cleanly or as a crash would leave it.
 func (p *Replica) close(clean bool) error {
 	p.lockLog()
 	defer p.unlockLog()
@@ -258,7 +257,7 @@ func (p *Replica) close(clean bool) error {
 	for _, a := range acks {
 		a.done(refused(kerr.NotLeaderOrFollower))
 	}
-	if !clean || p.disk.Load().Failure() != nil {
+	if !clean || p.dir.Load().Failure() != nil {
 		p.log.Abort()
 		return nil
 	}

@@ -20,54 +20,57 @@ import (
 )
 
 const (
-	// FetchVersion is the version of Fetch that brokers speak among themselves: topic ids, and the follower's incarnation.
+	// FetchVersion is the version of Fetch between brokers. It has topic ids and the follower's incarnation.
 	FetchVersion = 15
 	// responseSlack is how much larger than what a fetch asks for its response may be.
 	responseSlack = 4 << 20
-	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that they are fetched for together.
+	// syncWaitMax is how long a fetcher waits for its logs to be synced, so that one request covers them all.
 	syncWaitMax = 20 * time.Millisecond
-	// fetchRetryPause is the pause after a fetch that failed, as a whole or for one partition. For a partition that fails again and again it
-	// doubles, up to fetchRetryPauseMax.
+	// fetchRetryPause is the pause after a fetch has failed, as a whole or for one partition. For a partition that
+	// keeps failing it doubles, up to fetchRetryPauseMax.
 	fetchRetryPause    = 20 * time.Millisecond
 	fetchRetryPauseMax = 16 * fetchRetryPause
 )
 
-// fetchLoop is a fetcher as its own goroutine has it.
+// fetchLoop is the state that only a fetcher's own goroutine uses.
 //
-// It asks the leader about each partition once, and again when the answer has ended the question or the question is another one (KIP-227;
-// package api has the leader's side). Leaders of the first releases keep no sessions: they are asked everything each time. A request that
-// waits at the leader is cut short when there is something new to ask, by a second, empty one behind it.
+// A request lists a partition once, and again only after the leader has responded for it or its fetch position has
+// changed (KIP-227; package api has the leader's side). Leaders of the first releases keep no sessions, and get all
+// partitions in every request. When a position changes while a request waits at the leader, the fetcher sends an empty
+// second request, which makes the leader respond at once.
 type fetchLoop struct {
 	*fetcher
 	conn *peer.Conn
-	// unwatch ends the watch that closes conn with the context.
+	// unwatch cancels the closing of conn by the context.
 	unwatch func() bool
-	// session is the leader's name for the session on this connection, epoch the next request's number in it; 0 and 0: none yet, 0 and -1: it keeps none.
+	// session is the id of the fetch session on this connection, and epoch the number of its next request. 0 and 0 mean
+	// that there is no session yet, 0 and -1 that the leader keeps none.
 	session, epoch int32
 
-	told      map[logdir.Key]*question // what the leader has been asked and has not answered
-	untold    map[logdir.Key]*question // what it is to be asked, maybe instead of that
-	forgotten map[logdir.Key]struct{}  // what it is to forget
-	syncing   map[*Replica]struct{}    // would ask, were their logs synced
+	sent      map[logdir.Key]*position // positions that the leader has, and has not responded to
+	unsent    map[logdir.Key]*position // positions for the next request, which may replace sent ones
+	forgotten map[logdir.Key]struct{}  // partitions that the next request removes from the session
+	syncing   map[*Replica]struct{}    // replicas that will fetch once their logs are synced
 	paused    map[*Replica]*fetchPause
 	retry     *time.Timer // runs while retrying
 	retrying  bool
-	retryAt   time.Time // when it ends
+	retryAt   time.Time // when retry fires
 	syncWait  *time.Timer
-	stirred   []stirredReplica // scratch
+	dirty     []dirtyReplica // scratch
 }
 
-// question is what a partition asks.
-type question struct {
+// position is where a replica fetches from.
+type position struct {
 	p   *Replica
 	req replica.FetchRequest
-	// state is the version of the partition's state that the replica knew. A follower that is not in sync any more has to ask again to get in.
+	// state is the version of the partition's state that the replica knew. A follower that has left the ISR must fetch
+	// again to rejoin it.
 	state int32
-	// outside says that it was not in sync then.
+	// outside says that the replica was outside the ISR then.
 	outside bool
 }
 
-// fetchPause keeps a partition from being asked about, in the leader epoch in which it failed.
+// fetchPause holds back a partition's fetches, in the leader epoch in which one failed.
 type fetchPause struct {
 	epoch int32
 	fails int
@@ -76,7 +79,7 @@ type fetchPause struct {
 
 func newFetchLoop(f *fetcher) *fetchLoop {
 	l := &fetchLoop{
-		fetcher: f, told: map[logdir.Key]*question{}, untold: map[logdir.Key]*question{}, forgotten: map[logdir.Key]struct{}{},
+		fetcher: f, sent: map[logdir.Key]*position{}, unsent: map[logdir.Key]*position{}, forgotten: map[logdir.Key]struct{}{},
 		syncing: map[*Replica]struct{}{}, paused: map[*Replica]*fetchPause{}, retry: time.NewTimer(time.Hour), syncWait: time.NewTimer(time.Hour),
 	}
 	l.retry.Stop()
@@ -89,11 +92,11 @@ func (f *fetchLoop) run(ctx context.Context) {
 	defer f.disconnect()
 	defer f.retry.Stop()
 	for ctx.Err() == nil {
-		f.look()
+		f.inspectDirty()
 		if len(f.syncing) > 0 {
 			f.waitSynced(ctx)
 		}
-		if len(f.told)+len(f.untold) == 0 {
+		if len(f.sent)+len(f.unsent) == 0 {
 			f.await(ctx, nil)
 			continue
 		}
@@ -107,7 +110,7 @@ func (f *fetchLoop) run(ctx context.Context) {
 	}
 }
 
-// await waits until a partition may have something new to ask; false: ctx has ended, or the time is over.
+// await waits until a fetch position may have changed. It returns false if ctx has ended or over has fired.
 func (f *fetchLoop) await(ctx context.Context, over <-chan time.Time) bool {
 	select {
 	case <-f.wake:
@@ -126,50 +129,50 @@ func (f *fetchLoop) waitSynced(ctx context.Context) {
 	f.syncWait.Reset(syncWaitMax)
 	defer f.syncWait.Stop()
 	for len(f.syncing) > 0 && f.await(ctx, f.syncWait.C) {
-		f.look()
+		f.inspectDirty()
 	}
 }
 
-// look looks at the partitions that were stirred.
-func (f *fetchLoop) look() {
-	f.stirred = f.takeStirred(f.stirred[:0])
-	for _, s := range f.stirred {
-		f.lookAt(s.p, s.copied)
+// inspectDirty inspects the dirty replicas.
+func (f *fetchLoop) inspectDirty() {
+	f.dirty = f.takeDirty(f.dirty[:0])
+	for _, s := range f.dirty {
+		f.inspect(s.p, s.copied)
 	}
-	clear(f.stirred)
+	clear(f.dirty)
 }
 
-// lookAt finds out what a partition asks now.
-func (f *fetchLoop) lookAt(p *Replica, copied bool) {
-	f.looked.Add(1)
+// inspect updates a replica's fetch position.
+func (f *fetchLoop) inspect(p *Replica, copied bool) {
+	f.inspections.Add(1)
 	p.mu.Lock()
 	req, ok := p.mu.core.NextFetch()
 	end, synced := p.mu.core.LogEnd()
 	known, state := p.mu.core.State()
 	outside := !slices.Contains(known.ISR, f.host.self)
-	settled, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified()
+	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified()
 	p.mu.Unlock()
 	delete(f.syncing, p)
 	if w := f.paused[p]; w != nil && (!copied || ok && w.epoch != req.LeaderEpoch) {
 		delete(f.paused, p)
 	}
-	old := f.untold[p.key]
+	old := f.unsent[p.key]
 	if old == nil {
-		old = f.told[p.key]
+		old = f.sent[p.key]
 	}
 	switch {
-	case !copied || !settled || !ok || req.Leader != f.leader:
-		if copied && settled && !ok && synced < end {
+	case !copied || !inRole || !ok || req.Leader != f.leader:
+		if copied && inRole && !ok && synced < end {
 			f.syncing[p] = struct{}{}
 		}
 		if old != nil && old.p == p {
 			f.drop(p.key)
 		}
 	case f.paused[p] != nil && !f.paused[p].until.IsZero():
-	case old == nil && outside && f.host.taking.spend(p, 0):
+	case old == nil && outside && f.host.followerThrottle.spend(p, 0):
 		f.pauseAt(p, req.LeaderEpoch)
 	case old == nil || old.p != p || old.req != req || old.state != state:
-		f.untold[p.key] = &question{p, req, state, outside}
+		f.unsent[p.key] = &position{p, req, state, outside}
 		delete(f.forgotten, p.key)
 		if !verified && f.session != 0 {
 			// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
@@ -179,16 +182,16 @@ func (f *fetchLoop) lookAt(p *Replica, copied bool) {
 	}
 }
 
-// drop takes a question back.
+// drop removes a partition from the session.
 func (f *fetchLoop) drop(key logdir.Key) {
-	if f.told[key] != nil && f.session != 0 {
+	if f.sent[key] != nil && f.session != 0 {
 		f.forgotten[key] = struct{}{}
 	}
-	delete(f.told, key)
-	delete(f.untold, key)
+	delete(f.sent, key)
+	delete(f.unsent, key)
 }
 
-// pauseAt keeps a partition that failed from being asked about for a moment.
+// pauseAt holds back the fetches of a partition that has failed.
 func (f *fetchLoop) pauseAt(p *Replica, epoch int32) {
 	w := f.paused[p]
 	if w == nil || w.epoch != epoch {
@@ -218,7 +221,7 @@ func (f *fetchLoop) resume() {
 			left = true
 		default:
 			w.until = time.Time{}
-			f.stir(p)
+			f.markDirty(p)
 		}
 	}
 	if left {
@@ -231,7 +234,7 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	if f.conn != nil {
 		return nil
 	}
-	// The first batch comes whole, and a topic may allow as large ones as requests can be.
+	// The first batch always comes whole, and a topic may allow batches as large as a request.
 	bytesMax := int(f.host.cfg.ReplicaFetchResponseBytesMax) + int(f.host.cfg.SocketRequestBytesMax) + responseSlack
 	c, err := f.host.dialer.DialBroker(ctx, f.host.view.Image(), f.leader, "vivarium-replica", bytesMax)
 	if err != nil {
@@ -249,20 +252,20 @@ func (f *fetchLoop) disconnect() {
 	f.conn.Close()
 	f.conn, f.session, f.epoch = nil, 0, 0
 	clear(f.forgotten)
-	f.askAgain()
+	f.resendAll()
 }
 
-// askAgain has the leader asked everything anew.
-func (f *fetchLoop) askAgain() {
-	for key, q := range f.told {
-		if f.untold[key] == nil {
-			f.untold[key] = q
+// resendAll puts every position into the next request.
+func (f *fetchLoop) resendAll() {
+	for key, q := range f.sent {
+		if f.unsent[key] == nil {
+			f.unsent[key] = q
 		}
 	}
-	clear(f.told)
+	clear(f.sent)
 }
 
-// fetch sends one request and takes its answer.
+// fetch sends one request and applies its response.
 func (f *fetchLoop) fetch(ctx context.Context) error {
 	if err := f.connect(ctx); err != nil {
 		return err
@@ -291,14 +294,15 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	return err
 }
 
-// awaitOrCut waits for the answer to begin. If there is something new to ask, it has the leader answer at once, and returns by what.
+// awaitOrCut waits for the response to begin. If a position changes first, it sends a second request, which makes the
+// leader respond at once, and returns that request.
 func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error) {
-	for len(f.untold) == 0 {
+	for len(f.unsent) == 0 {
 		until := deadline
 		if f.retrying && f.retryAt.Before(until) {
 			until = f.retryAt
 		}
-		err := f.listen(f.conn, until)
+		err := f.awaitResponse(f.conn, until)
 		if e, ok := errors.AsType[net.Error](err); !ok || !e.Timeout() || !time.Now().Before(deadline) {
 			return nil, err
 		}
@@ -306,13 +310,13 @@ func (f *fetchLoop) awaitOrCut(deadline time.Time) (cut kmsg.Request, err error)
 			f.retry.Stop()
 			f.resume()
 		}
-		f.look()
+		f.inspectDirty()
 	}
 	cut = kmsg.NewPtrApiVersionsRequest()
 	return cut, f.conn.Send(cut)
 }
 
-// request is the Fetch for what the leader does not know yet, and tells it.
+// request builds the Fetch for the unsent positions, and marks them as sent.
 func (f *fetchLoop) request() *kmsg.FetchRequest {
 	cfg := f.host.cfg
 	req := kmsg.NewPtrFetchRequest()
@@ -320,11 +324,11 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 	req.MaxWaitMillis, req.MinBytes, req.MaxBytes = int32(cfg.ReplicaFetchWaitMax.Milliseconds()), 1, cfg.ReplicaFetchResponseBytesMax
 	req.ReplicaState.ID, req.ReplicaState.Epoch = f.host.self, -1
 	req.SessionID, req.SessionEpoch = f.session, f.epoch
-	for _, q := range f.untold {
-		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // what asks for a former one is about to ask anew
+	for _, q := range f.unsent {
+		req.ReplicaState.Epoch = max(req.ReplicaState.Epoch, q.req.Incarnation) // a position with an older incarnation is about to be replaced
 	}
 	topics := map[layout.ID]int{}
-	for key, q := range f.untold {
+	for key, q := range f.unsent {
 		i, ok := topics[key.Topic]
 		if !ok {
 			i = len(req.Topics)
@@ -337,19 +341,19 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		rp.Partition, rp.CurrentLeaderEpoch, rp.FetchOffset = key.Index, q.req.LeaderEpoch, q.req.Offset
 		rp.LastFetchedEpoch, rp.LogStartOffset, rp.PartitionMaxBytes = q.req.LastEpoch, q.req.LogStart, cfg.ReplicaFetchBytesMax
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
-		f.told[key] = q
+		f.sent[key] = q
 	}
 	for key := range f.forgotten {
 		t := kmsg.NewFetchRequestForgottenTopic()
 		t.TopicID, t.Partitions = key.Topic, []int32{key.Index}
 		req.ForgottenTopics = append(req.ForgottenTopics, t)
 	}
-	clear(f.untold)
+	clear(f.unsent)
 	clear(f.forgotten)
 	return req
 }
 
-// take hands each partition its part of the answer.
+// take passes each partition its part of the response.
 func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	if resp.ErrorCode != 0 {
 		return fmt.Errorf("the leader answers with error %d", resp.ErrorCode)
@@ -361,26 +365,27 @@ func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
 	case f.epoch == 0:
 		f.epoch = -1
 	}
-	// With records of one partition, the fetcher has nothing to do but wait for their sync, and makes it itself; unless a disk that
-	// hangs would then hold up the partitions of another.
+	// If only one partition got records, the fetcher can only wait for their sync, so it syncs them itself. Not with
+	// several data directories: a disk that hangs would hold up the partitions of the others.
 	syncNow := f.warm(resp) == 1 && len(f.host.cfg.ExtraDataDirs) == 0
 	for i := range resp.Topics {
 		t := &resp.Topics[i]
 		for j := range t.Partitions {
 			rp := &t.Partitions[j]
 			key := logdir.Key{Topic: t.TopicID, Index: rp.Partition}
-			if q := f.told[key]; q != nil {
+			if q := f.sent[key]; q != nil {
 				f.takePartition(q, rp, syncNow)
 			}
 		}
 	}
 	if f.session == 0 {
-		f.askAgain()
+		f.resendAll()
 	}
 	return nil
 }
 
-// warm prepares, side by side, the logs that need new files for the records of an answer. It returns how many partitions get records.
+// warm concurrently prepares the logs that need new files for the records of a response. It returns how many partitions
+// get records.
 func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 	var cold burst.Group
 	for i := range resp.Topics {
@@ -388,7 +393,7 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 		for j := range t.Partitions {
 			index, size := t.Partitions[j].Partition, len(t.Partitions[j].RecordBatches)
 			fed += min(size, 1)
-			if q := f.told[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
+			if q := f.sent[logdir.Key{Topic: t.TopicID, Index: index}]; q != nil && size > 0 && q.p.log.Cold(size) {
 				cold.Go(func() { q.p.log.Warm(size) })
 			}
 		}
@@ -397,13 +402,13 @@ func (f *fetchLoop) warm(resp *kmsg.FetchResponse) (fed int) {
 	return fed
 }
 
-func (f *fetchLoop) takePartition(q *question, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
+func (f *fetchLoop) takePartition(q *position, rp *kmsg.FetchResponseTopicPartition, syncNow bool) {
 	if backend.EndsFetch(rp) {
-		delete(f.told, q.p.key) // asked anew when it has been looked at
-		f.stir(q.p)
+		delete(f.sent, q.p.key) // inspect adds the next position
+		f.markDirty(q.p)
 	}
 	if q.outside {
-		f.host.taking.spend(q.p, len(rp.RecordBatches))
+		f.host.followerThrottle.spend(q.p, len(rp.RecordBatches))
 	}
 	if q.p.takeFetched(q.req, rp, syncNow) {
 		f.pauseAt(q.p, q.req.LeaderEpoch)

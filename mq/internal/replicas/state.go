@@ -42,21 +42,17 @@ func (p *Replica) writeState(w *replica.StateWrite) {
 	}, zksession.Ops(p.host.cfg, ops)...)
 }
 
-// readState has the partition's state read behind a sync, and shown to the core.
+// readState has the partition's state read after a ZooKeeper sync, and passed to the core.
 func (p *Replica) readState() {
 	p.host.stale.add(p)
 	wake.Up(p.host.wakeStale)
 }
 
-// readStates serves readState until the host ends. Thousands of replicas ask at once after an election, and share one sync.
+// readStates serves readState until the host ends. After an election thousands of replicas ask at once, and share one
+// sync.
 func (h *Host) readStates() {
-	for {
-		select {
-		case <-h.wakeStale:
-			h.readStatesOf(slices.Collect(maps.Keys(h.stale.take())))
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, h.wakeStale) {
+		h.readStatesOf(slices.Collect(maps.Keys(h.stale.take())))
 	}
 }
 
@@ -85,13 +81,13 @@ func (h *Host) readStatesOf(stale []*Replica) {
 			return
 		}
 		for i, p := range chunk {
-			h.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for long
+			h.wg.Go(func() { p.stateRead(results[i].Data, results[i].Stat.Version, results[i].Err) }) // its log may be locked for a long time
 		}
 		stale = stale[len(chunk):]
 	}
 }
 
-// stateRead shows the core what reading the state gave.
+// stateRead passes the result of reading the state to the core.
 func (p *Replica) stateRead(data []byte, version int32, err error) {
 	var state layout.PartitionState
 	if err == nil {
@@ -99,12 +95,12 @@ func (p *Replica) stateRead(data []byte, version int32, err error) {
 	}
 	switch {
 	case err == nil:
-		p.withSettled(func(c *replica.Replica) {
+		p.withRoleApplied(func(c *replica.Replica) {
 			c.SetState(state, version)
 			c.ReadDone(true)
 		})
 	case errors.Is(err, zk.ErrNoNode):
-		p.withSettled(func(c *replica.Replica) {
+		p.withRoleApplied(func(c *replica.Replica) {
 			c.StateGone()
 			c.ReadDone(true)
 		})
@@ -113,22 +109,22 @@ func (p *Replica) stateRead(data []byte, version int32, err error) {
 	}
 }
 
-// readLater has the core ask again, after a pause.
+// readLater reports a failed read after a pause, which makes the core ask again.
 func (p *Replica) readLater() {
 	if retry.Sleep(p.host.ctx, zksession.RetryPause) == nil {
 		p.with(func(c *replica.Replica) { c.ReadDone(false) })
 	}
 }
 
-// show shows the core the partition's state as the image has it.
+// show passes the partition's state in the image to the core.
 func (p *Replica) show(mp *meta.Partition) {
 	if mp.Version < 0 {
 		return
 	}
-	p.withSettled(func(c *replica.Replica) { c.SetState(mp.State, mp.Version) })
+	p.withRoleApplied(func(c *replica.Replica) { c.SetState(mp.State, mp.Version) })
 }
 
-// staleEpoch has the partition's state read again: somebody knows another leader epoch than this replica (R8).
+// staleEpoch has the partition's state read again if a request named a newer leader epoch than this replica knows (R8).
 func (p *Replica) staleEpoch(code kerr.Code) {
 	if code != kerr.UnknownLeaderEpoch {
 		return
@@ -138,7 +134,7 @@ func (p *Replica) staleEpoch(code kerr.Code) {
 	}
 }
 
-// markSoon has markOffline look at the replicas.
+// markSoon wakes markOffline.
 func (h *Host) markSoon() { wake.Up(h.wakeMarks) }
 
 // progressed wakes the requests that wait for a replica to lead.

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/wal"
 )
 
-// StateLog is a replica that leads, as package coordinator takes it.
+// StateLog adapts a leading replica to coordinator.Log.
 type StateLog struct{ p *Replica }
 
 // Bounds implements coordinator.Log.
@@ -45,7 +45,7 @@ func (l StateLog) Replicated(epoch int32, end int64, done func(ok bool)) {
 // Unreadable implements coordinator.Log.
 func (l StateLog) Unreadable(err error) {
 	if errors.Is(err, wal.ErrCorrupt) || errors.Is(err, partition.ErrCorrupt) {
-		l.p.Fail(err) // another replica is to lead
+		l.p.Fail(err) // so that another replica leads
 	}
 }
 

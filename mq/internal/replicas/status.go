@@ -37,8 +37,8 @@ func (e *ReplicaError) Error() string { return e.Subject + ": " + e.Err.Error() 
 
 func (e *ReplicaError) Unwrap() error { return e.Err }
 
-// Status returns what the broker holds of a topic's partitions, ascending; of all topics if topic is empty. Errors: ErrClosed, a
-// *ReplicaError.
+// Status describes the broker's replicas of a topic, sorted by partition; those of all topics if topic is empty. It
+// fails with kerr.ErrClosed or a *ReplicaError.
 func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
 	if h.ctx.Err() != nil {
 		return nil, kerr.ErrClosed
@@ -63,7 +63,7 @@ func (h *Host) Status(topic string) ([]ReplicaStatus, error) {
 	return out, nil
 }
 
-// status describes the replica and sums up its log.
+// status describes the replica, with a checksum of its log.
 func (p *Replica) status() (ReplicaStatus, error) {
 	p.mu.Lock()
 	role := p.mu.core.Role()
@@ -108,7 +108,8 @@ func eachBatch(buf []byte, from int64) (next int64, err error) {
 	return next, nil
 }
 
-// Faults names the first replica that has one, and counts the others.
+// Faults describes the first replica that is not healthy, and counts the others. With inSync, a replica that lags
+// counts too. It returns "" if all are healthy.
 func (h *Host) Faults(img *meta.Image, inSync bool) (first string) {
 	n := 0
 	for _, name := range img.TopicNames() {
@@ -133,9 +134,9 @@ func (h *Host) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool)
 		return ""
 	}
 	switch p := h.ByKey(key); {
-	case p == nil && h.isBroken(key), p != nil && p.lost():
+	case p == nil && h.isBroken(key), p != nil && p.failed():
 		return "is offline"
-	case p != nil && p.disk.Load().Refuses(p.topic):
+	case p != nil && p.dir.Load().Refuses(p.topic):
 		return "is on a full disk"
 	case !inSync || mp.Version < 0 || slices.Contains(t.Adding[index], h.self):
 	case img.Leader(mp) >= 0 && !slices.Contains(mp.State.ISR, h.self):
@@ -158,6 +159,7 @@ type ReplicaStats struct {
 	Bytes                                       int64
 }
 
+// Stats describes the broker's replica of a partition.
 func (h *Host) Stats(t *meta.Topic, index int32) ReplicaStats {
 	s := ReplicaStats{Topic: t.Name, Partition: index, Replicas: t.Factor(index), InSync: len(t.Partitions[index].State.ISR)}
 	key := logdir.Key{Topic: t.ID, Index: index}
@@ -189,7 +191,7 @@ func (h *Host) FetcherWork() (looks int64) {
 	h.fetchers.Lock()
 	defer h.fetchers.Unlock()
 	for _, f := range h.fetchers.m {
-		looks += f.looked.Load()
+		looks += f.inspections.Load()
 	}
 	return looks
 }

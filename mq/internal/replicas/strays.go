@@ -8,7 +8,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// dropStrays deletes the data of partitions that were reassigned to other brokers. What fails is tried again with the next image.
+// dropStrays deletes the data of partitions that were reassigned to other brokers. It retries failures with the next
+// image.
 func (h *Host) dropStrays(img *meta.Image, session *zksession.Session) {
 	h.pending.Lock()
 	topics := h.pending.strays
@@ -17,7 +18,7 @@ func (h *Host) dropStrays(img *meta.Image, session *zksession.Session) {
 	slices.Sort(topics)
 	for _, name := range slices.Compact(topics) {
 		if t := img.Topics[name]; t != nil {
-			err := h.disks.Each(func(d *logdir.Dir) error { return h.dropStraysOf(d, t, session) })
+			err := h.dirs.Each(func(d *logdir.Dir) error { return h.dropStraysOf(d, t, session) })
 			if err != nil && session.Context().Err() == nil {
 				h.log.Warn("the data of reassigned partitions cannot be deleted", "topic", name, "err", err)
 				h.mayHaveStrays(name)
@@ -26,15 +27,16 @@ func (h *Host) dropStrays(img *meta.Image, session *zksession.Session) {
 	}
 }
 
-// mayHaveStrays has dropStrays look at a topic.
+// mayHaveStrays makes dropStrays check a topic.
 func (h *Host) mayHaveStrays(topic string) {
 	h.pending.Lock()
 	defer h.pending.Unlock()
 	h.pending.strays = append(h.pending.strays, topic)
 }
 
-// dropStraysOf believes no image: a late one may hide that the replica has been added again and is in sync. It asks the ensemble after the replica was
-// closed. An addition after that answer begins a leader epoch in which this broker has fetched nothing.
+// dropStraysOf deletes a topic's strays in one directory. A late image may hide that a replica has been assigned again
+// and is in sync, so it reads the assignment from ZooKeeper after the replica was closed. If the replica is assigned
+// after that read, a new leader epoch begins, in which this broker has fetched nothing.
 func (h *Host) dropStraysOf(d *logdir.Dir, t *meta.Topic, session *zksession.Session) error {
 	strays, err := d.PartitionsOf(t.ID)
 	if strays = slices.DeleteFunc(strays, func(key logdir.Key) bool { return h.ByKey(key) != nil }); len(strays) == 0 {
@@ -52,7 +54,7 @@ func (h *Host) dropStraysOf(d *logdir.Dir, t *meta.Topic, session *zksession.Ses
 			return err
 		}
 		h.opened(key, nil)
-		h.moved.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
+		h.watermarksDirty.Store(true) // if the replica is assigned again, its saved high watermark would be evidence of a loss
 		h.log.Info("deleted a replica that was reassigned", "topic", t.Name, "partition", key.Index, "replicas", now.Replicas[key.Index])
 	}
 	if len(h.OfTopic(t.Name)) == 0 {

@@ -9,16 +9,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 )
 
-// throttleCredit is for how long a throttle saves up what was not used. It exceeds a fetcher's longest pause, or the rate would not be reached.
+// throttleCredit is how long a throttle saves up its unused rate. It exceeds a fetcher's longest pause, or the rate
+// would never be reached.
 const throttleCredit = time.Second
 
-// throttle bounds what a broker sends to replicas that catch up, or takes as one (KIP-73). Replicas in sync are never held back.
+// throttle limits the bytes that a broker sends to replicas that catch up, or fetches as one (KIP-73). Replicas in the
+// ISR are never throttled.
 type throttle struct {
 	limit       brokercfg.Throttle
 	replicasKey string // the topic configuration that lists the throttled replicas
 
 	mu   sync.Mutex
-	debt float64 // bytes beyond the rate, as of at. Not a time, so that another rate counts at once
+	debt float64 // bytes beyond the rate as of at; not a duration, so that a new rate applies at once
 	at   time.Time
 }
 
@@ -26,7 +28,7 @@ func newThrottle(limit brokercfg.Throttle) *throttle {
 	return &throttle{limit: limit, replicasKey: strings.TrimSuffix(string(limit), "rate") + "replicas"}
 }
 
-// rate is the bytes a second that hold for a replica; 0 if it is not throttled.
+// rate returns a replica's limit in bytes a second, or 0 if it is not throttled.
 func (t *throttle) rate(p *Replica) float64 {
 	img := p.host.view.Image()
 	topic := img.TopicByID(p.key.Topic)
@@ -47,7 +49,7 @@ func (t *throttle) rate(p *Replica) float64 {
 	return 0
 }
 
-// spend counts bytes that are copied for a replica, and reports whether the next have to wait.
+// spend counts bytes that are copied for a replica, and reports whether the next ones have to wait.
 func (t *throttle) spend(p *Replica, bytes int) (wait bool) {
 	rate := t.rate(p)
 	if rate == 0 {

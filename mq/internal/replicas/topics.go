@@ -2,6 +2,7 @@ package replicas
 
 import (
 	"errors"
+	"maps"
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -13,14 +14,14 @@ import (
 // hostedTopic is a topic of which the broker has replicas.
 type hostedTopic struct {
 	replicas map[*Replica]struct{}
-	// shown is the topic as the replicas were last made to be, with these settings; nil: not all of them were. Partitions that have not changed
-	// since need not be looked at.
-	shown    *meta.Topic
+	// applied is the topic as it was last applied to all its replicas, with these settings; nil if that failed for
+	// some. Partitions that have not changed since are skipped.
+	applied  *meta.Topic
 	settings brokercfg.TopicSettings
-	released Traffic // of the replicas that are gone
+	released Traffic // the counts of replicas that have been closed
 }
 
-// topicLocked returns a topic, which it adds if it is not there.
+// topicLocked returns a topic, and adds it if it is new.
 func (h *Host) topicLocked(name string) *hostedTopic {
 	t := h.mu.topics[name]
 	if t == nil {
@@ -34,11 +35,7 @@ func (h *Host) topicLocked(name string) *hostedTopic {
 func (h *Host) hostedTopics() []string {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
-	names := make([]string, 0, len(h.mu.topics))
-	for name := range h.mu.topics {
-		names = append(names, name)
-	}
-	return names
+	return slices.Collect(maps.Keys(h.mu.topics))
 }
 
 // OfTopic returns the replicas of a topic's partitions.
@@ -49,33 +46,30 @@ func (h *Host) OfTopic(name string) []*Replica {
 	if t == nil {
 		return nil
 	}
-	out := make([]*Replica, 0, len(t.replicas))
-	for p := range t.replicas {
-		out = append(out, p)
-	}
-	return out
+	return slices.Collect(maps.Keys(t.replicas))
 }
 
-// shownTopic returns how the replicas of a topic were last made to be.
-func (h *Host) shownTopic(name string) (*meta.Topic, brokercfg.TopicSettings) {
+// appliedTopic returns the topic and the settings that were last applied to its replicas.
+func (h *Host) appliedTopic(name string) (*meta.Topic, brokercfg.TopicSettings) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
 	if t := h.mu.topics[name]; t != nil {
-		return t.shown, t.settings
+		return t.applied, t.settings
 	}
 	return nil, brokercfg.TopicSettings{}
 }
 
-// setShown notes how they are now.
-func (h *Host) setShown(name string, shown *meta.Topic, s *brokercfg.TopicSettings) {
+// setApplied records the topic and the settings that all its replicas now have.
+func (h *Host) setApplied(name string, applied *meta.Topic, s *brokercfg.TopicSettings) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
 	if t := h.mu.topics[name]; t != nil {
-		t.shown, t.settings = shown, *s
+		t.applied, t.settings = applied, *s
 	}
 }
 
-// same reports whether two images of a topic say the same of a partition. What has not changed, they share.
+// same reports whether a partition is unchanged between two images of its topic. Images share the slices that have not
+// changed.
 func same(a, b *meta.Topic, i int) bool {
 	if i >= len(a.Partitions) {
 		return false
@@ -84,7 +78,7 @@ func same(a, b *meta.Topic, i int) bool {
 	return p.Version == q.Version && len(p.Replicas) == len(q.Replicas) && (len(p.Replicas) == 0 || &p.Replicas[0] == &q.Replicas[0])
 }
 
-// openAll opens the broker's replicas side by side. Those that fail are left to follow, which tries again and says why.
+// openAll opens the broker's replicas concurrently. For those that fail, follow tries again and logs the reason.
 func (h *Host) openAll(img *meta.Image, incarnation int64) {
 	var opening burst.Group
 	defer opening.Wait()
@@ -102,15 +96,15 @@ func (h *Host) openAll(img *meta.Image, incarnation int64) {
 	}
 }
 
-// follow makes the replicas of one topic what the image says.
+// follow opens, configures and closes the replicas of one topic as the image says.
 func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
 	t := img.Topics[name]
 	if t != nil && img.Tombstones[t.ID] != nil {
-		t = nil // its deletion has begun, and takes several steps if it is large
+		t = nil // its deletion has begun, which takes several steps for a large topic
 	}
-	shown, settings := h.shownTopic(name)
-	if t == nil || shown == nil || shown.ID != t.ID || len(shown.Partitions) > len(t.Partitions) {
-		shown = nil
+	applied, settings := h.appliedTopic(name)
+	if t == nil || applied == nil || applied.ID != t.ID || len(applied.Partitions) > len(t.Partitions) {
+		applied = nil
 		for _, p := range h.OfTopic(name) {
 			if t == nil || t.ID != p.key.Topic || int(p.key.Index) >= len(t.Partitions) {
 				h.release(p, true)
@@ -122,11 +116,11 @@ func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
 	}
 	s := h.settingsOf(img, t)
 	if settings != s {
-		shown = nil
+		applied = nil
 	}
 	done := true
 	for i := range t.Partitions {
-		if shown == nil || !same(shown, t, i) || t.Factor(int32(i)) != t.Factor(0) {
+		if applied == nil || !same(applied, t, i) || t.Factor(int32(i)) != t.Factor(0) {
 			done = h.followPartition(img, t, int32(i), &s, incarnation) && done
 			if h.markDue(img, t, int32(i)) != nil {
 				h.markSoon()
@@ -134,11 +128,11 @@ func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
 		}
 	}
 	if done {
-		h.setShown(name, t, &s)
+		h.setApplied(name, t, &s)
 	}
 }
 
-// followPartition makes the replica of one partition what the image says; false: it cannot be opened.
+// followPartition is follow for one partition. It returns false if the replica cannot be opened.
 func (h *Host) followPartition(img *meta.Image, t *meta.Topic, i int32, s *brokercfg.TopicSettings, incarnation int64) bool {
 	mp, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: i}
 	p := h.ByKey(key)
@@ -160,7 +154,7 @@ func (h *Host) followPartition(img *meta.Image, t *meta.Topic, i int32, s *broke
 		var err error
 		p, err = h.open(t.Name, key, s, mp.Replicas, incarnation)
 		if h.opened(key, err); err != nil {
-			if !errors.Is(err, logdir.ErrOffline) { // which is logged once for all
+			if !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
 			}
 			return false

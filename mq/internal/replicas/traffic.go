@@ -14,7 +14,7 @@ type Traffic struct {
 	Fetches, FailedFetches                  int64
 }
 
-// trafficCounters count for one replica, by the batch. Partitions share no counter, so that they do not contend.
+// trafficCounters count one replica's traffic, once for each batch. Replicas share no counter, so they do not contend.
 type trafficCounters struct {
 	recordsIn, bytesIn, bytesOut  atomic.Int64
 	replicationIn, replicationOut atomic.Int64
@@ -34,7 +34,7 @@ func (t *Traffic) add(c *trafficCounters) {
 	t.FailedFetches += c.failedFetches.Load()
 }
 
-// failure reports whether a code counts as one. A client that is sent to another broker or offset has not failed.
+// failure reports whether a code counts as a failed request. Sending a client to another broker or offset does not.
 func failure(code kerr.Code) bool {
 	switch code {
 	case kerr.None, kerr.NotLeaderOrFollower, kerr.FencedLeaderEpoch, kerr.UnknownLeaderEpoch, kerr.OffsetOutOfRange:
@@ -61,7 +61,7 @@ func (p *Replica) Fetched(bytes int, code kerr.Code) {
 	}
 }
 
-// keepTrafficLocked keeps the counts of a replica that is about to be released, so that no sum goes back.
+// keepTrafficLocked keeps the counts of a replica that is about to be released, so that no total decreases.
 func (h *Host) keepTrafficLocked(p *Replica) {
 	if t := h.mu.topics[p.topic]; t != nil && h.mu.byID[p.key] == p {
 		t.released.add(&p.traffic)
@@ -69,7 +69,7 @@ func (h *Host) keepTrafficLocked(p *Replica) {
 	}
 }
 
-// Traffic sums the counters up, in all and by topic.
+// Traffic returns the totals of the counters, for the broker and by topic.
 func (h *Host) Traffic() (Traffic, map[string]Traffic) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()

@@ -15,29 +15,25 @@ import (
 )
 
 const (
-	// replicaTick is the tick of the replica cores: what replica.lag.time.max is counted in.
+	// replicaTick is the tick of the replica cores, in which replica.lag.time.max is counted.
 	replicaTick = 100 * time.Millisecond
-	// flushPeriod is how exactly flush.ms is kept to.
+	// flushPeriod is the precision of flush.ms.
 	flushPeriod = 100 * time.Millisecond
 	// CheckpointPeriod is how often high watermarks and checkpoints are written.
 	CheckpointPeriod = 5 * time.Second
 )
 
-// tick ticks the replicas that wait for followers. Nothing in it waits for a disk: a log that stalls must not keep others from noticing that a follower lags.
+// tick ticks the replicas that wait for followers. It never waits for a disk: one stalled log must not keep other
+// leaders from noticing that a follower lags.
 func (h *Host) tick() {
 	tick := beat.New(replicaTick)
 	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			tick.Again()
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, tick.C) {
+		tick.Again()
 		h.ticks.Add(1)
 		for p := range h.behind.take() {
 			p.mu.Lock()
-			p.mu.behind = false // until it turns out to be so still
+			p.mu.behind = false // drainLocked sets it again if a follower still lags
 			p.mu.Unlock()
 			p.with(func(*replica.Replica) {})
 		}
@@ -75,29 +71,24 @@ func (h *Host) upkeep() {
 func (h *Host) flush() {
 	tick := beat.New(flushPeriod)
 	defer tick.Stop()
-	for {
-		select {
-		case <-tick.C:
-			tick.Again()
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, tick.C) {
+		tick.Again()
 		for p := range h.flushed.take() {
 			if p.flushDue(time.Now().UnixMilli()) {
-				_ = p.log.Flush() // a failure is told to failed
+				_ = p.log.Flush() // the log reports a failure to Fail
 			}
 		}
 	}
 }
 
-// flushLater has flush look at the replica, if its topic sets flush.ms.
+// flushLater makes flush visit the replica, if its topic sets flush.ms.
 func (p *Replica) flushLater() {
 	if p.mu.flushMillis > 0 {
 		p.host.flushed.add(p)
 	}
 }
 
-// flushDue says whether the log is to be flushed at now, for flush.ms.
+// flushDue reports whether flush.ms has passed since the last flush.
 func (p *Replica) flushDue(now int64) bool {
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -116,45 +107,47 @@ func (h *Host) retain(all []*Replica) {
 	for _, p := range all {
 		p.retain(time.Now().UnixMilli())
 		if p.log.LogStart() == p.log.LEO() {
-			_ = p.log.Shrink() // a failure that lasts is told to failed
+			_ = p.log.Shrink() // the log reports a lasting failure to Fail
 		}
 	}
 }
 
-// checkpoint saves what makes the next start quick, and the high watermarks.
+// checkpoint saves the checkpoints that make the next start quick, and the high watermarks.
 func (h *Host) checkpoint() {
 	for p := range h.used.take() {
 		p.used.Store(false)
 		if err := p.log.Checkpoint(); err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
 			h.log.Warn("a checkpoint failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
-		p.log.LastStable(p.highWatermark()) // by which the log forgets the transactions that have ended
+		p.log.LastStable(p.highWatermark()) // makes the log forget the transactions that have ended
 	}
-	if h.moved.Swap(false) {
+	if h.watermarksDirty.Swap(false) {
 		h.saveWatermarks()
 	}
 }
 
-// shrink has the logs give back the room that they can do without.
+// shrink makes the logs give back the disk space that they can do without.
 func (h *Host) shrink() {
 	for _, p := range h.All() {
-		_ = p.log.Shrink() // a failure that lasts is told to failed
+		_ = p.log.Shrink() // the log reports a lasting failure to Fail
 	}
 }
 
-// Every SettlePeriod the broker settles up to settleMax logs that have taken settleBytes since their last time, at five syncs each.
+// Every SettlePeriod the broker settles up to settleMax logs that have grown by settleBytes since they were last
+// settled. Each costs five syncs.
 const (
 	SettlePeriod = time.Minute
 	settleMax    = 500
 	settleBytes  = 256 << 10
 )
 
-// settleLogs bounds what a start after a kill reads, which would else be the last segment of every log. The logs with the most go first.
+// settleLogs bounds what a start after a kill has to read, which would otherwise be the last segment of every log. The
+// logs with the most unsettled bytes go first.
 func (h *Host) settleLogs() {
 	for retry.Sleep(h.ctx, SettlePeriod) == nil {
 		due := map[*Replica]int64{}
 		for _, p := range h.All() {
-			if n, d := p.log.Unsettled(), p.disk.Load(); n >= settleBytes && !d.Full() && !d.InMemory() {
+			if n, d := p.log.Unsettled(), p.dir.Load(); n >= settleBytes && !d.Full() && !d.InMemory() {
 				due[p] = n
 			}
 		}
@@ -169,7 +162,7 @@ func (h *Host) settleLogs() {
 	}
 }
 
-// retainSoon has retention applied to a log that has grown by a segment. It may be called under the replica's mutex.
+// retainSoon queues retention for a log that has grown by a segment. It may be called under the replica's mutex.
 func (h *Host) retainSoon(p *Replica) {
 	h.grown.Lock()
 	h.grown.logs = append(h.grown.logs, p)
@@ -177,14 +170,9 @@ func (h *Host) retainSoon(p *Replica) {
 	wake.Up(h.wakeRetention)
 }
 
-// retainGrown applies retention as logs grow: while records pour in, those that are too many do not wait for the next check.
+// retainGrown applies retention as logs grow, so that a fast producer does not overrun the limit between two checks.
 func (h *Host) retainGrown() {
-	for {
-		select {
-		case <-h.wakeRetention:
-		case <-h.ctx.Done():
-			return
-		}
+	for woken(h, h.wakeRetention) {
 		h.grown.Lock()
 		logs := h.grown.logs
 		h.grown.logs = nil
@@ -195,7 +183,7 @@ func (h *Host) retainGrown() {
 	}
 }
 
-// retain removes old records, if the topic's policy is to.
+// retain removes old records, if the topic's cleanup policy includes delete.
 func (p *Replica) retain(nowMillis int64) {
 	p.mu.Lock()
 	retains := p.mu.retains && !p.mu.closed

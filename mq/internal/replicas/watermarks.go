@@ -5,17 +5,18 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 )
 
-// A saved high watermark may be late, which costs a follower or a new leader a moment. It must never be early: a start
-// takes one beyond the log's end as evidence that records are lost.
+// A saved high watermark may be too low, which costs a follower or a new leader a moment. It must never be too high: a
+// start takes one beyond the log's end as evidence that records are lost.
 
 // saveWatermarks writes the high watermarks of all data directories.
 func (h *Host) saveWatermarks() {
-	if err := h.disks.Each(h.saveWatermarksOf); err != nil {
+	if err := h.dirs.Each(h.saveWatermarksOf); err != nil {
 		h.log.Warn("saving high watermarks failed", "err", err)
 	}
 }
 
-// watermarksOfBroken returns what the start found of replicas that cannot be opened: a repair may shorten their logs.
+// watermarksOfBroken returns the saved high watermarks of replicas that cannot be opened. They are kept because a
+// repair may shorten those logs.
 func (h *Host) watermarksOfBroken(d *logdir.Dir) (offsets []partition.Offset) {
 	h.mu.RLock()
 	defer h.mu.RUnlock()
@@ -36,7 +37,7 @@ func (p *Replica) lowerWatermark() error {
 	if !early {
 		return nil
 	}
-	return p.host.saveWatermarksOf(p.disk.Load())
+	return p.host.saveWatermarksOf(p.dir.Load())
 }
 
 // saveWatermarksOf writes the high watermarks of one data directory.
@@ -45,7 +46,7 @@ func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
 	return d.SaveWatermarks(func() []partition.Offset {
 		var offsets []partition.Offset
 		for _, p := range h.All() {
-			if p.disk.Load() != d {
+			if p.dir.Load() != d {
 				continue
 			}
 			p.mu.Lock()

@@ -17,8 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Controller carries out what the broker's controller core decides, while it is the controller and when it stands for
-// election. It lasts as long as one ZooKeeper session.
+// Controller carries out what the broker's controller core decides, both as the controller and as a candidate. It lasts
+// as long as one ZooKeeper session.
 //
 // The mutex guards the core. Effects are collected under it and carried out after it is released.
 type Controller struct {
@@ -30,8 +30,8 @@ type Controller struct {
 	wg     *sync.WaitGroup
 	// rewatch wakes watchPeers.
 	rewatch chan struct{}
-	// doubt is the latest one; nil before the first.
-	doubt atomic.Pointer[doubt]
+	// hangUp is the latest closed connection of a watched broker; nil before the first.
+	hangUp atomic.Pointer[hangUp]
 
 	mu struct {
 		sync.Mutex
@@ -53,7 +53,7 @@ func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, from *
 	return r
 }
 
-// put and remove show znodes to the core.
+// put and remove implement znodeSink.
 func (r *Controller) put(n controller.Node) {
 	r.step(func(c *controller.Controller) { c.Put(n) })
 }
@@ -62,7 +62,7 @@ func (r *Controller) remove(path string) {
 	r.step(func(c *controller.Controller) { c.Remove(path, 0) })
 }
 
-// start has the broker stand for election.
+// start makes the broker a candidate.
 func (r *Controller) start(nowMillis int64) {
 	r.step(func(c *controller.Controller) { c.Start(r.zk.SessionID(), nowMillis) })
 	r.wg.Go(r.watchPeers)
@@ -71,19 +71,17 @@ func (r *Controller) start(nowMillis int64) {
 	}
 }
 
-// balance has leaders return to the brokers that are preferred, from time to time: without it the last to restart leads nothing.
+// balance periodically returns leadership to the preferred replicas. Without it, the broker that restarts last would
+// lead nothing.
 func (r *Controller) balance() {
-	for {
-		if retry.Sleep(r.ctx, r.cfg.LeaderImbalanceCheckInterval) != nil {
-			return
-		}
+	for retry.Sleep(r.ctx, r.cfg.LeaderImbalanceCheckInterval) == nil {
 		r.step(func(c *controller.Controller) {
 			c.Rebalance(r.cfg.LeaderImbalancePercentage)
 		})
 	}
 }
 
-// Stop ends the controllership, or the candidature; every request that waits is answered.
+// Stop ends the broker's time as controller or candidate. Requests that wait fail with NOT_CONTROLLER.
 func (r *Controller) Stop() {
 	r.step(func(c *controller.Controller) { c.Stop() })
 	r.mu.Lock()
@@ -103,7 +101,7 @@ func (r *Controller) Active() bool {
 	return r.mu.core.Role().Active
 }
 
-// step calls the core and carries out what it wants.
+// step calls the core and carries out the effects.
 func (r *Controller) step(fn func(*controller.Controller)) {
 	r.mu.Lock()
 	if r.mu.stopped {
@@ -158,7 +156,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 	}
 }
 
-// readAgain reads what the core wants to see again, behind a sync.
+// readAgain reads znodes for the core, after a sync.
 func (r *Controller) readAgain(paths []string) {
 	err := r.zk.Sync(r.ctx, "/")
 	for _, path := range paths {

@@ -13,34 +13,37 @@ import (
 )
 
 const (
-	// redialPause is the first pause before a watched broker is dialed again. It doubles up to RedialPauseMax, until a connection lasts that long.
-	redialPause    = time.Millisecond
-	RedialPauseMax = time.Second
-	// RefuteAfter is how long a suspected broker waits before it says that it is alive. Its port does refuse, so its partitions should move first.
+	// A watched broker is dialed again after a pause that doubles from redialPause to RedialPauseMax. A connection that
+	// lasts RedialPauseMax resets the pause.
+	redialPause, RedialPauseMax = time.Millisecond, time.Second
+	// RefuteAfter is how long a suspected broker waits before it declares that it is alive. Its port does refuse
+	// connections, so its partitions should move first.
 	RefuteAfter = time.Second
-	// doubtMax is how long after a broker has hung up answers wait for its successors.
-	doubtMax = 250 * time.Millisecond
+	// failoverWaitMax is how long responses wait for the successors of a broker that has hung up.
+	failoverWaitMax = 250 * time.Millisecond
 	// dyingMax is how long a killed process may still accept connections: the kernel closes its sockets one by one.
 	dyingMax = 30 * time.Millisecond
 	// noticeLag is how much later than a client a broker may notice that another has hung up.
 	noticeLag = 4 * time.Millisecond
 )
 
-// doubt says that a broker has hung up and may be dead. Its context ends when a new connection has lasted dyingMax, or after doubtMax.
-type doubt struct {
+// hangUp records that a broker has closed its connection and may be dead. Its context ends when a new connection has
+// lasted dyingMax, or after failoverWaitMax.
+type hangUp struct {
 	ctx    context.Context
 	broker int32
 }
 
-// raiseDoubt returns the function that ends the doubt.
-func (r *Controller) raiseDoubt(ctx context.Context, broker int32) context.CancelFunc {
-	ctx, cancel := context.WithTimeout(ctx, doubtMax)
-	r.doubt.Store(&doubt{ctx, broker})
+// noteHangUp records a hang-up, and returns the function that ends it.
+func (r *Controller) noteHangUp(ctx context.Context, broker int32) context.CancelFunc {
+	ctx, cancel := context.WithTimeout(ctx, failoverWaitMax)
+	r.hangUp.Store(&hangUp{ctx, broker})
 	return cancel
 }
 
-// AwaitFailover holds up an answer that would name a broker which has just died. Clients ask the moment their connection breaks, and Java's waits
-// 0.1 to 1 s before it asks again. A working client asks rarely for any other reason, so its question also waits for this broker to notice.
+// AwaitFailover holds up a response that would name a broker which has just died. Clients request metadata the moment
+// their connection breaks, and Java's client then waits 0.1 to 1 s before it asks again. A client that is already
+// working rarely asks for another reason, so with working set it also waits for this broker to notice the death.
 func (v *View) AwaitFailover(working bool) {
 	session := v.Session()
 	if session == nil {
@@ -49,12 +52,13 @@ func (v *View) AwaitFailover(working bool) {
 	if working && len(v.Image().Brokers) > 1 && v.cfg.Broker.FastFailoverEnable {
 		_ = retry.Sleep(v.ctx, noticeLag)
 	}
-	if d := session.Controller.doubt.Load(); d != nil && d.ctx.Err() == nil {
+	if d := session.Controller.hangUp.Load(); d != nil && d.ctx.Err() == nil {
 		_ = v.Await(d.ctx, func(img *meta.Image) bool { return !img.Replaceable(d.broker) })
 	}
 }
 
-// watchPeers runs watchPeer for each broker that the core names, and refutes suspicions of this broker, until the session ends.
+// watchPeers runs watchPeer for each broker that the core names, and refutes suspicions of this broker, until the
+// session ends.
 func (r *Controller) watchPeers() {
 	watching := map[controller.Peer]context.CancelFunc{}
 	var refute <-chan time.Time
@@ -92,7 +96,8 @@ func (r *Controller) watchPeers() {
 	}
 }
 
-// watchPeer keeps a silent connection to a broker, and reports every dial to the core. The other kernel closes the connection when the process dies.
+// watchPeer keeps an idle connection to a broker, and reports every dial to the core. When that broker's process dies,
+// its kernel closes the connection.
 func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	r.mu.Lock()
 	endpoints := r.mu.core.Endpoints(p)
@@ -101,29 +106,28 @@ func (r *Controller) watchPeer(ctx context.Context, p controller.Peer) {
 	if i < 0 {
 		return
 	}
-	endDoubt := func() {}
-	backoff := retry.Backoff{First: redialPause, Max: RedialPauseMax}
+	endWait, redial := func() {}, retry.Backoff{First: redialPause, Max: RedialPauseMax}
 	for failures := 1; ctx.Err() == nil; failures++ {
 		conn, err := r.dialer.Dial(ctx, peer.HostPort(endpoints[i].Host, endpoints[i].Port), "vivarium-watch", peer.ResponseBytesMax)
 		report := func(c *controller.Controller) { c.Dialed(p, dialOutcome(err)) }
 		r.step(report)
 		if err == nil {
-			since, lasted := time.Now(), time.AfterFunc(dyingMax, endDoubt)
+			since, lasted := time.Now(), time.AfterFunc(dyingMax, endWait)
 			conn.AwaitClose(ctx)
 			lasted.Stop()
 			if time.Since(since) >= RedialPauseMax {
 				failures = 1
 			}
-			if backoff.Delay(failures) < dyingMax { // else it hangs up on every connection, or has only just become reachable
-				endDoubt = r.raiseDoubt(ctx, p.Broker)
+			if redial.Delay(failures) < dyingMax { // otherwise the broker closes every connection, or has only just become reachable
+				endWait = r.noteHangUp(ctx, p.Broker)
 			}
 			r.step(report)
 		}
-		_ = retry.Sleep(ctx, backoff.Delay(failures))
+		_ = retry.Sleep(ctx, redial.Delay(failures))
 	}
 }
 
-// dialOutcome classifies the error of dialPeer.
+// dialOutcome classifies the error of a dial.
 func dialOutcome(err error) controller.Dial {
 	switch {
 	case err == nil:

@@ -18,30 +18,30 @@ import (
 const (
 	// ReadChunk is how many znodes are read by one request.
 	ReadChunk = 100
-	// An image copies each topic that has changed. If that took longer than imageCheap, the reader lets changes gather for imageRest times as long:
-	// else an election in a large topic would cost a copy for every few partitions.
+	// Building an image copies each changed topic. If that took longer than imageCheap, the reader lets changes gather
+	// for imageRest times as long. Otherwise an election in a large topic would cost a copy for every few partitions.
 	imageCheap = 300 * time.Microsecond
 	imageRest  = 10
-	// RetryPause is the pause before something that ZooKeeper refused to do is tried again.
+	// RetryPause is the pause before a failed ZooKeeper operation is retried.
 	RetryPause = 20 * time.Millisecond
 )
 
-// scanRoots are where the znodes begin that a broker looks at.
+// scanRoots are the subtrees that a broker reads.
 var scanRoots = []string{
 	layout.ControllerPath, layout.ControllerEpochPath, layout.BrokersPath, layout.TopicConfigsPath, layout.BrokerConfigsPath,
 	layout.DeleteTopicsPath, layout.ClusterIDPath, layout.GroupConfigsPath,
 	layout.LiteralACLsPath, layout.PrefixedACLsPath, layout.UserConfigsPath, layout.ClientConfigsPath, layout.IPConfigsPath,
 }
 
-// znodeSink is told of every znode that the metadata reader sees.
+// znodeSink receives every znode that the metadata reader reads.
 type znodeSink interface {
 	put(controller.Node)
 	remove(path string)
 }
 
-// metadataReader keeps a broker's image of the cluster: one recursive watch marks what changed, one goroutine reads that again
-// and publishes the next image (R8). Events are hints only: a path that was marked is read, whatever is said to have happened,
-// so nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
+// metadataReader keeps a broker's image of the cluster. One recursive watch marks the paths that changed, and one
+// goroutine reads them and publishes the next image (R8). Events are only hints: a marked path is read whatever the
+// event said. So nothing depends on the order of events and reads, and a burst of changes to one znode costs one read.
 type metadataReader struct {
 	zk      *zk.Client
 	log     *slog.Logger
@@ -59,7 +59,7 @@ type metadataReader struct {
 	once    sync.Once
 }
 
-// metadataLoop is a metadataReader as its own goroutine has it.
+// metadataLoop is the state that only the metadataReader's own goroutine uses.
 type metadataLoop struct {
 	*metadataReader
 	builder *meta.Builder
@@ -75,7 +75,7 @@ func newMetadataReader(c *zk.Client, log *slog.Logger, sink znodeSink, publish f
 	return r
 }
 
-// watch arms the watch. Call it before run: what happens after it is not missed.
+// watch sets the watch. It must be called before run, so that no change is missed.
 func (r *metadataReader) watch(ctx context.Context) error {
 	err := r.zk.AddWatch(ctx, "/", zk.WatchRecursive, r.event)
 	if errors.Is(err, zk.ErrUnimplemented) {
@@ -84,14 +84,14 @@ func (r *metadataReader) watch(ctx context.Context) error {
 	return err
 }
 
-// event takes note of a change. It runs on the ZooKeeper client's goroutine.
+// event marks a changed path. It runs on the ZooKeeper client's goroutine.
 func (r *metadataReader) event(ev zk.Event) {
 	switch ev.Type {
 	case zk.EventResync:
 		r.mu.Lock()
 		r.mu.rescan = true
 		r.mu.Unlock()
-		r.nudge()
+		r.wakeUp()
 	case zk.EventCreated, zk.EventDeleted, zk.EventDataChanged:
 		if layout.ParsePath(ev.Path).Kind != layout.KindOther {
 			r.mark(ev.Path)
@@ -99,17 +99,17 @@ func (r *metadataReader) event(ev zk.Event) {
 	}
 }
 
-// mark has a znode read again.
+// mark queues znodes to be read again.
 func (r *metadataReader) mark(paths ...string) {
 	r.mu.Lock()
 	for _, p := range paths {
 		r.mu.marked[p] = struct{}{}
 	}
 	r.mu.Unlock()
-	r.nudge()
+	r.wakeUp()
 }
 
-func (r *metadataReader) nudge() {
+func (r *metadataReader) wakeUp() {
 	wake.Up(r.wake)
 }
 
@@ -164,7 +164,7 @@ func (r *metadataLoop) run(ctx context.Context) {
 	}
 }
 
-// read reads znodes and shows them to the builder and the sink.
+// read reads znodes and passes them to the builder and the sink.
 func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	for len(paths) > 0 {
 		n := min(len(paths), ReadChunk)
@@ -184,7 +184,7 @@ func (r *metadataLoop) read(ctx context.Context, paths []string) error {
 	return nil
 }
 
-// multiRead reads in halves what is too much for one answer, as many large lists of ACLs are.
+// multiRead is MultiRead that halves a request whose response would be too large, as with many long lists of ACLs.
 func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResult, error) {
 	results, err := r.zk.MultiRead(ctx, ops...)
 	if len(ops) < 2 || !errors.Is(err, zk.ErrBadArguments) && !errors.Is(err, zk.ErrTooLarge) {
@@ -197,7 +197,7 @@ func (r *metadataLoop) multiRead(ctx context.Context, ops []zk.Op) ([]zk.OpResul
 	return append(results, rest...), err
 }
 
-// show passes on what reading a znode gave.
+// show passes the result of reading one znode to the builder and the sink.
 func (r *metadataLoop) show(path string, res *zk.OpResult) {
 	if res.Err != nil {
 		if !errors.Is(res.Err, zk.ErrNoNode) {
@@ -217,8 +217,8 @@ func (r *metadataLoop) show(path string, res *zk.OpResult) {
 	r.sink.put(controller.Node{Path: path, Data: res.Data, Version: st.Version, Mzxid: st.Mzxid, Owner: st.EphemeralOwner})
 }
 
-// scan reads everything, and derives from it what was deleted while there was no watch. The image is published by the caller, so
-// until the end the old one is acted on.
+// scan reads everything, and takes what is missing as deleted while there was no watch. The old image holds until the
+// caller publishes the new one.
 func (r *metadataLoop) scan(ctx context.Context) error {
 	found := map[string]bool{}
 	level := scanRoots

@@ -13,8 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Fence bumps the broker's incarnation, so that no leader lets its former registration into an in-sync set, and returns what that
-// said and the version the znode has now.
+// Fence raises the broker's incarnation, so that no leader admits its former registration to an ISR. It returns the
+// former incarnation and the znode's new version.
 func (s *Session) Fence(ctx context.Context) (former layout.Incarnation, version int32, err error) {
 	path := layout.IncarnationPath(s.cfg.BrokerID)
 	for {
@@ -36,7 +36,7 @@ func (s *Session) Fence(ctx context.Context) (former layout.Incarnation, version
 		if ctx.Err() != nil || s.ZK.Err() != nil {
 			return former, 0, err
 		}
-		_ = retry.Sleep(ctx, RetryPause) // somebody else's write, or ours whose answer was lost: look again
+		_ = retry.Sleep(ctx, RetryPause) // another writer won, or our response was lost: read again
 	}
 }
 
@@ -59,7 +59,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 	deadline := s.formerDeadline()
 	told := false
 	for {
-		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.leftovers(ctx, &r), ops...))...)
+		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.formerZnodeOps(ctx, &r), ops...))...)
 		if err == nil {
 			break
 		}
@@ -92,16 +92,17 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 	return nil
 }
 
-// overtaken reports whether another process has raised the broker's incarnation. A version in the multi that registers is also out of date when other
-// brokers have just replaced the former process as the controller.
+// overtaken reports whether another process has raised the broker's incarnation. That is not the only cause of a bad
+// version in Register: other brokers may just have replaced the former process as the controller.
 func (s *Session) overtaken(ctx context.Context, version int32) bool {
 	_, st, err := s.ZK.Get(ctx, layout.IncarnationPath(s.cfg.BrokerID))
 	return err == nil && st.Version != version
 }
 
-// CheckPlace refuses a start that would harm others, before the broker has changed an in-sync set: in a cluster of Apache Kafka, or under
-// the id of a live broker. Either comes of a server.properties that was copied as it is. owns reports whether one of the directories is this broker's.
-func (s *Session) CheckPlace(ctx context.Context, owns func([]layout.Directory) bool) error {
+// CheckCluster refuses a start that would harm others, before the broker has changed any ISR: a start in a cluster of
+// Apache Kafka, or under the id of a live broker. Both happen when a server.properties is copied unchanged. owns
+// reports whether one of the given directories is this broker's.
+func (s *Session) CheckCluster(ctx context.Context, owns func([]layout.Directory) bool) error {
 	img := s.view.Image()
 	used := len(img.Brokers) > 0
 	for _, t := range img.Topics {
@@ -115,11 +116,12 @@ func (s *Session) CheckPlace(ctx context.Context, owns func([]layout.Directory) 
 		return errors.New("the ensemble holds a cluster of Apache Kafka, which these brokers cannot join: " +
 			"give them a chroot of their own in zookeeper.connect, and move the topics with vivarium copy")
 	}
-	return s.awaitNamesake(ctx, owns)
+	return s.awaitDuplicateID(ctx, owns)
 }
 
-// awaitNamesake waits while the broker's id is registered with another data directory. That registration ends if the disk was replaced.
-func (s *Session) awaitNamesake(ctx context.Context, owns func([]layout.Directory) bool) error {
+// awaitDuplicateID waits while the broker's id is registered with another data directory. That registration ends if the
+// disk was replaced.
+func (s *Session) awaitDuplicateID(ctx context.Context, owns func([]layout.Directory) bool) error {
 	id := s.cfg.BrokerID
 	data, _, err := s.ZK.Get(ctx, layout.IncarnationPath(id))
 	if errors.Is(err, zk.ErrNoNode) {
@@ -148,8 +150,8 @@ func (s *Session) awaitNamesake(ctx context.Context, owns func([]layout.Director
 	return ctx.Err()
 }
 
-// formerDeadline is when the registration of a process that has just died is gone. A session ends up to a tick of the ensemble after its
-// timeout, which is two ticks at least, and a new leader of the ensemble gives it its whole time again.
+// formerDeadline returns by when the registration of a process that has just died is gone. A session expires up to one
+// tick after its timeout, which is at least two ticks, and a new leader of the ensemble restarts the timeout.
 func (s *Session) formerDeadline() time.Time {
 	return time.Now().Add(2*max(s.ZK.SessionTimeout(), s.cfg.ZookeeperSessionTimeout) + time.Second)
 }
@@ -158,10 +160,11 @@ func registeredError(id int32, at []layout.Endpoint) error {
 	return fmt.Errorf("broker %d is registered already, at %v", id, at)
 }
 
-// leftovers returns the operations that remove the ephemeral znodes of the broker's former process, so that the cluster need not wait for its session to
-// end. There are none unless that process is known to be dead: it ran since this machine was started, and this one holds its directory's lock and its
-// addresses. They belong into the multi that registers, whose version of the incarnation proves that no third process has registered since.
-func (s *Session) leftovers(ctx context.Context, r *Registration) []layout.Op {
+// formerZnodeOps returns the operations that remove the ephemeral znodes of the broker's former process, so that the
+// cluster need not wait for that session to expire. There are none unless the process is known to be dead and this one
+// listens on the same addresses. They go into the multi that registers, where the incarnation's version proves that no
+// third process has registered since.
+func (s *Session) formerZnodeOps(ctx context.Context, r *Registration) []layout.Op {
 	if !r.FormerDead {
 		return nil
 	}

@@ -51,7 +51,7 @@ func (s *Session) Start() {
 	s.Controller.start(time.Now().UnixMilli())
 }
 
-// keepZnodesClosed carries out ZookeeperSetACL for as long as the session lasts. The broker is registered.
+// keepZnodesClosed enforces ZookeeperSetACL for as long as the session lasts. The broker is registered.
 func (s *Session) keepZnodesClosed() {
 	cfg := s.cfg
 	if cfg.Znodes == nil {
@@ -71,7 +71,7 @@ func (s *Session) keepZnodesClosed() {
 	s.wg.Go(func() { cfg.Znodes.Keep(s.ctx, s.ZK, cfg.BrokerID, brokers, cfg.Logger) })
 }
 
-// end ends the session. Unless closeSession is set it is left to expire, as a killed process leaves it.
+// end ends the session. Unless closeSession is set, the session is left to expire, as that of a killed process is.
 func (s *Session) end(closeSession bool) {
 	if s.Controller != nil {
 		s.Controller.Stop()
@@ -85,7 +85,8 @@ func (s *Session) end(closeSession bool) {
 	s.wg.Wait()
 }
 
-// AmendState changes a partition's state by conditional write. It returns what it wrote; nil if there was no need, or the topic is gone.
+// AmendState changes a partition's state by conditional write. It returns the state that it wrote, or nil if nothing
+// had to change or the topic is gone.
 func (s *Session) AmendState(ctx context.Context, t *meta.Topic, index int32, amend Amendment) (*layout.PartitionState, error) {
 	for {
 		data, st, err := s.ZK.Get(ctx, layout.StatePath(t.Name, index))
@@ -117,10 +118,10 @@ func (s *Session) AmendState(ctx context.Context, t *meta.Topic, index int32, am
 	}
 }
 
-// Amendment returns what a partition's state is to become, and whether that is a change.
+// Amendment returns a partition's next state, and whether it differs from the current one.
 type Amendment func(layout.PartitionState) (layout.PartitionState, bool)
 
-// ReadTopic reads a topic's assignment behind a sync; one without an id if there is none.
+// ReadTopic reads a topic's assignment after a sync. If the topic does not exist, the result has a zero id.
 func (s *Session) ReadTopic(name string) (layout.Topic, error) {
 	ctx, cancel := context.WithTimeout(s.ctx, readTopicWait)
 	defer cancel()
@@ -140,8 +141,9 @@ func (s *Session) ReadTopic(name string) (layout.Topic, error) {
 // readTopicWait bounds ReadTopic, which the replicas' loop waits for.
 const readTopicWait = time.Second
 
-// ConfirmDeletion has remove delete this broker's data of a deleted topic, and then confirms that to the controller
-// in the background (R12). It does nothing while a confirmation is being written, and calls failed if one fails.
+// ConfirmDeletion calls remove to delete this broker's data of a deleted topic, and then confirms the deletion to the
+// controller in the background (R12). It does nothing while a confirmation is being written, and calls failed if one
+// fails.
 func (s *Session) ConfirmDeletion(topic layout.ID, remove func() error, failed func()) error {
 	if _, sent := s.confirming.Load(topic); sent {
 		return nil

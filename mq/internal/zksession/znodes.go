@@ -12,7 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// ExplainNoAuth adds the remedy to the error of a broker that the cluster's znodes keep out.
+// ExplainNoAuth adds the remedy to the error of a broker that lacks the rights to the cluster's znodes.
 func ExplainNoAuth(err error) error {
 	if !errors.Is(err, zk.ErrNoAuth) {
 		return err
@@ -20,7 +20,7 @@ func ExplainNoAuth(err error) error {
 	return fmt.Errorf("the cluster's znodes are closed to this broker: it needs ZookeeperSetACL (zookeeper.set.acl) and the login of the others: %w", err)
 }
 
-// CreateOp creates a znode.
+// CreateOp returns the operation that creates a znode with the configured ACL.
 func CreateOp(c *brokercfg.Config, path string, data []byte, mode zk.CreateMode) zk.Op {
 	return zk.CreateOp(path, data, mode, c.Znodes.ACL(path)...)
 }
@@ -35,7 +35,7 @@ func EnsurePaths(ctx context.Context, c *brokercfg.Config, client *zk.Client, pa
 	return nil
 }
 
-// Ops turns operations of the cores into a multi.
+// Ops converts the operations of a core to those of a multi.
 func Ops(c *brokercfg.Config, ops []layout.Op) []zk.Op {
 	out := make([]zk.Op, len(ops))
 	for i, op := range ops {
@@ -57,7 +57,7 @@ func Ops(c *brokercfg.Config, ops []layout.Op) []zk.Op {
 	return out
 }
 
-// OutcomeOf says what became of a write. Only an answer of the ensemble makes it Refused.
+// OutcomeOf classifies the error of a write. Only a response of the ensemble makes it Refused.
 func OutcomeOf(err error) layout.Outcome {
 	var code zk.Error
 	switch {
@@ -72,7 +72,8 @@ func OutcomeOf(err error) layout.Outcome {
 	return layout.Unknown
 }
 
-// prepareEnsemble creates the znodes that every cluster needs, and returns the cluster's id, which the first broker chooses.
+// prepareEnsemble creates the znodes that every cluster needs, and returns the cluster's id, which the first broker
+// chooses.
 func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, newID func() layout.ID) (string, error) {
 	if err := c.EnsurePath(ctx, "/", cfg.Znodes.ACL("/")...); err != nil {
 		return "", err
@@ -109,7 +110,7 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 	}
 }
 
-// CallTimeout is how long one call of the ensemble may take in the background: calls without a response are given up and tried again.
+// CallTimeout bounds a background call of the ensemble. A call without a response is given up and retried.
 const CallTimeout = 30 * time.Second
 
 // Connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
@@ -117,7 +118,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg := c.Zookeeper
 	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
 	if cfg.Logger == nil {
-		cfg.Logger = c.Logger // which names the broker
+		cfg.Logger = c.Logger // it already names the broker
 	} else {
 		cfg.Logger = cfg.Logger.With("broker", c.BrokerID)
 	}
@@ -136,7 +137,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	switch {
 	case err == nil:
 		return client, nil
-	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped: a start goes on after a lost connection
+	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped, since a start retries after a lost connection
 		return nil, fmt.Errorf("ensemble %v does not answer within zookeeper.connection.timeout.ms, %v: %v", cfg.Servers, timeout, err)
 	}
 	return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)

@@ -16,38 +16,39 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
-// Survey is the whole cluster as one broker finds it.
-type Survey struct {
+// Scrape is the state of the whole cluster as one broker collects it for metrics.
+type Scrape struct {
 	Image *meta.Image
-	// Listener is the name of the broker's first one.
+	// Listener is the name of the scraping broker's first listener.
 	Listener string
-	Brokers  []BrokerSurvey
+	Brokers  []BrokerScrape
 }
 
-// BrokerSurvey is what one broker says of the partitions that it leads and the groups that it coordinates. With an Err parts are missing.
-type BrokerSurvey struct {
+// BrokerScrape is what one broker reports of the partitions that it leads and the groups that it coordinates. If Err is
+// set, parts are missing.
+type BrokerScrape struct {
 	ID             int32
 	Err            error
 	Oldest, Newest map[group.TopicPartition]int64
 	Offsets        []kmsg.OffsetFetchResponseGroup
 	Shares         []kmsg.DescribeShareGroupOffsetsResponseGroup
-	// Members are by group: of consumer groups, and of share groups.
+	// Members and ShareMembers count the members of each consumer group and share group.
 	Members, ShareMembers map[string]int
 }
 
-// How many groups, and how many topics, a survey names in one request.
-const surveyGroupsMax, surveyTopicsMax = 100, 1000
+// The most groups, and the most topics, that a scrape names in one request.
+const scrapeGroupsMax, scrapeTopicsMax = 100, 1000
 
 // Controls reports whether this broker is the controller.
 func (b *Broker) Controls() bool { return b.admin.Controls() }
 
-// Survey asks all live brokers side by side, this one too, as a client would and without a second attempt.
-func (b *Broker) Survey(ctx context.Context) Survey {
-	s := Survey{Image: b.view.Image(), Listener: b.cfg.Listeners[0].Name}
-	s.Brokers = make([]BrokerSurvey, len(s.Image.Brokers))
+// Scrape queries all live brokers concurrently, this one included, as a client would. It does not retry.
+func (b *Broker) Scrape(ctx context.Context) Scrape {
+	s := Scrape{Image: b.view.Image(), Listener: b.cfg.Listeners[0].Name}
+	s.Brokers = make([]BrokerScrape, len(s.Image.Brokers))
 	var wg sync.WaitGroup
 	for i, id := range s.Image.BrokerIDs() {
-		q := &surveyor{BrokerSurvey: &s.Brokers[i]}
+		q := &scraper{BrokerScrape: &s.Brokers[i]}
 		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
 		wg.Go(func() {
 			if q.conn, q.Err = b.dialer.DialBroker(ctx, s.Image, id, b.dialer.ClientID(), peer.ResponseBytesMax); q.Err != nil {
@@ -63,14 +64,14 @@ func (b *Broker) Survey(ctx context.Context) Survey {
 	return s
 }
 
-// surveyor asks one broker.
-type surveyor struct {
-	*BrokerSurvey
+// scraper queries one broker.
+type scraper struct {
+	*BrokerScrape
 	conn *peer.Conn
 }
 
-// surveyAsk returns an empty answer if there is none.
-func surveyAsk[R kmsg.Response](q *surveyor, req kmsg.Request) R {
+// scrapeAsk sends a request. On failure it records the error and returns an empty response.
+func scrapeAsk[R kmsg.Response](q *scraper, req kmsg.Request) R {
 	resp, err := q.conn.Ask(req)
 	if err != nil {
 		q.conn.Close()
@@ -79,15 +80,15 @@ func surveyAsk[R kmsg.Response](q *surveyor, req kmsg.Request) R {
 	return resp.(R)
 }
 
-// ok takes note of a refusal.
-func (q *surveyor) ok(code int16) bool {
+// ok reports whether a code is None, and records the first one that is not.
+func (q *scraper) ok(code int16) bool {
 	if code != 0 && q.Err == nil {
 		q.Err = fmt.Errorf("refused: %v", kerr.Code(code))
 	}
 	return code == 0
 }
 
-func (q *surveyor) offsets(img *meta.Image, at int64) map[group.TopicPartition]int64 {
+func (q *scraper) offsets(img *meta.Image, at int64) map[group.TopicPartition]int64 {
 	var topics []kmsg.ListOffsetsRequestTopic
 	for _, t := range img.Topics {
 		asked := kmsg.ListOffsetsRequestTopic{Topic: t.Name}
@@ -101,8 +102,8 @@ func (q *surveyor) offsets(img *meta.Image, at int64) map[group.TopicPartition]i
 		}
 	}
 	found := map[group.TopicPartition]int64{}
-	for some := range slices.Chunk(topics, surveyTopicsMax) {
-		for _, t := range surveyAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
+	for some := range slices.Chunk(topics, scrapeTopicsMax) {
+		for _, t := range scrapeAsk[*kmsg.ListOffsetsResponse](q, &kmsg.ListOffsetsRequest{Version: 1, ReplicaID: -1, Topics: some}).Topics {
 			for _, p := range t.Partitions {
 				if q.ok(p.ErrorCode) {
 					found[group.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = p.Offset
@@ -113,37 +114,37 @@ func (q *surveyor) offsets(img *meta.Image, at int64) map[group.TopicPartition]i
 	return found
 }
 
-func (q *surveyor) groups() {
-	list, byType := surveyAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5}), map[string][]string{}
+func (q *scraper) groups() {
+	list, byType := scrapeAsk[*kmsg.ListGroupsResponse](q, &kmsg.ListGroupsRequest{Version: 5}), map[string][]string{}
 	q.ok(list.ErrorCode)
 	for _, g := range list.Groups {
 		byType[g.GroupType] = append(byType[g.GroupType], g.Group)
 	}
-	for names := range slices.Chunk(byType["classic"], surveyGroupsMax) {
-		for _, g := range surveyAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
+	for names := range slices.Chunk(byType["classic"], scrapeGroupsMax) {
+		for _, g := range scrapeAsk[*kmsg.DescribeGroupsResponse](q, &kmsg.DescribeGroupsRequest{Version: 5, Groups: names}).Groups {
 			if q.ok(g.ErrorCode) {
 				q.Members[g.Group] = len(g.Members)
 			}
 		}
 		q.committed(names)
 	}
-	for names := range slices.Chunk(byType["consumer"], surveyGroupsMax) {
-		for _, g := range surveyAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
+	for names := range slices.Chunk(byType["consumer"], scrapeGroupsMax) {
+		for _, g := range scrapeAsk[*kmsg.ConsumerGroupDescribeResponse](q, &kmsg.ConsumerGroupDescribeRequest{Groups: names}).Groups {
 			if q.ok(g.ErrorCode) {
 				q.Members[g.Group] = len(g.Members)
 			}
 		}
 		q.committed(names)
 	}
-	for names := range slices.Chunk(byType["share"], surveyGroupsMax) {
+	for names := range slices.Chunk(byType["share"], scrapeGroupsMax) {
 		req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1}
-		for _, g := range surveyAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {
+		for _, g := range scrapeAsk[*kmsg.ShareGroupDescribeResponse](q, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: names}).Groups {
 			if q.ok(g.ErrorCode) {
 				q.ShareMembers[g.GroupID] = len(g.Members)
 				req.Groups = append(req.Groups, kmsg.DescribeShareGroupOffsetsRequestGroup{GroupID: g.GroupID})
 			}
 		}
-		for _, g := range surveyAsk[*kmsg.DescribeShareGroupOffsetsResponse](q, req).Groups {
+		for _, g := range scrapeAsk[*kmsg.DescribeShareGroupOffsetsResponse](q, req).Groups {
 			if q.ok(g.ErrorCode) {
 				q.Shares = append(q.Shares, g)
 			}
@@ -151,12 +152,12 @@ func (q *surveyor) groups() {
 	}
 }
 
-func (q *surveyor) committed(names []string) {
+func (q *scraper) committed(names []string) {
 	req := &kmsg.OffsetFetchRequest{Version: 8}
 	for _, name := range names {
 		req.Groups = append(req.Groups, kmsg.OffsetFetchRequestGroup{Group: name})
 	}
-	for _, g := range surveyAsk[*kmsg.OffsetFetchResponse](q, req).Groups {
+	for _, g := range scrapeAsk[*kmsg.OffsetFetchResponse](q, req).Groups {
 		if q.ok(g.ErrorCode) {
 			q.Offsets = append(q.Offsets, g)
 		}
