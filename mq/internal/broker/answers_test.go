@@ -176,8 +176,8 @@ func TestCreatedTopicsAnswers(t *testing.T) {
 	})
 }
 
-// What is wrong with a change of configurations is told in the order in which Kafka looks: a missing value, the topic's name, the
-// configuration, and only then whether there is such a topic.
+// What is wrong with a change of configurations is told in the order in which Kafka looks: a missing value, the topic's
+// name, the configuration, and only then whether there is such a topic.
 func TestWrongConfigs(t *testing.T) {
 	withAnswers(t, func(_ context.Context, t *testing.T, r *rawClient) {
 		for _, c := range []struct {

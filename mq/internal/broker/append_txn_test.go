@@ -135,8 +135,8 @@ func (x *txnBench) end(committed bool) int64 {
 	return out.Offset
 }
 
-// Who reads committed records only sees nothing at or above the first open transaction (K20), is woken when it ends, and is told which
-// transactions were aborted.
+// Who reads committed records only sees nothing at or above the first open transaction (K20), is woken when it ends,
+// and is told which transactions were aborted.
 func TestReadingCommitted(t *testing.T) {
 	withTransactions(t, func(ctx context.Context, t *testing.T, x *txnBench) {
 		one, two := &producerState{id: 1}, &producerState{id: 2}

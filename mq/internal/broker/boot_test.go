@@ -27,7 +27,8 @@ type relaxed struct {
 	log     bytes.Buffer // of the last start
 }
 
-// inRelaxed runs fn in a bubble with a cluster of n brokers that was closed, not shut down, after a few records were acknowledged.
+// inRelaxed runs fn in a bubble with a cluster of n brokers that was closed, not shut down, after a few records were
+// acknowledged.
 func inRelaxed(t *testing.T, n int, fn func(ctx context.Context, t *testing.T, d *relaxed)) {
 	if vfs.Boot(vfs.OS) == "" {
 		t.Skip("this system does not say when it was started")
@@ -142,7 +143,8 @@ func TestRelaxedReplicaLeavesAfterItsMachine(t *testing.T) {
 	})
 }
 
-// The page cache does not count after the disk has failed, nor where nothing says which boot it is from, as in directories of earlier versions.
+// The page cache does not count after the disk has failed, nor where nothing says which boot it is from, as in
+// directories of earlier versions.
 func TestRelaxedTopicsWaitWhenNothingIsKnown(t *testing.T) {
 	for name, lose := range map[string]func(t *testing.T, ctx context.Context, d *relaxed){
 		"failed disk": func(t *testing.T, ctx context.Context, d *relaxed) {
@@ -165,7 +167,8 @@ func TestRelaxedTopicsWaitWhenNothingIsKnown(t *testing.T) {
 	}
 }
 
-// A broker in memory that is killed leaves what a machine does that lost power; one that is closed leaves what a process does.
+// A broker in memory that is killed leaves what a machine does that lost power; one that is closed leaves what a
+// process does.
 func TestRelaxedTopicsInMemory(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
@@ -186,7 +189,8 @@ func TestRelaxedTopicsInMemory(t *testing.T) {
 	})
 }
 
-// The page cache ends with the mount of its file system. Earlier releases do not note the mount, which is no reason to wait.
+// The page cache ends with the mount of its file system. Earlier releases do not note the mount, which is no reason to
+// wait.
 func TestRelaxedTopicsWaitAfterAnotherMount(t *testing.T) {
 	inRelaxed(t, 1, func(ctx context.Context, t *testing.T, d *relaxed) {
 		name := filepath.Join(d.cfg.DataDir, hostName(1), mountFile)

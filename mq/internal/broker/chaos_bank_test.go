@@ -17,9 +17,10 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 )
 
-// TestBank runs mq's own client while brokers are killed, cut off and slowed down. Tellers move money between accounts in a compacted topic and
-// note each transfer in a journal, in one transaction; a group copies the journal. Whenever a teller starts again, the topic has exactly the
-// balances that Transact's errors promised. In the end the journal and its copy have each committed transfer once, and no other.
+// TestBank runs mq's own client while brokers are killed, cut off and slowed down. Tellers move money between accounts
+// in a compacted topic and note each transfer in a journal, in one transaction; a group copies the journal. Whenever a
+// teller starts again, the topic has exactly the balances that Transact's errors promised. In the end the journal and
+// its copy have each committed transfer once, and no other.
 func TestBank(t *testing.T) { broker.UnderChaos(t, bank) }
 
 func bank(ctx context.Context, t *testing.T, c *broker.Cluster, seed uint64, faults func()) {

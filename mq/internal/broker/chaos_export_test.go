@@ -16,8 +16,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// UnderChaos runs a workload of package mq, which this package cannot import, for each seed. faults kills, stops, cuts off and slows down
-// for a while, and returns when all has healed.
+// UnderChaos runs a workload of package mq, which this package cannot import, for each seed. faults kills, stops, cuts
+// off and slows down for a while, and returns when all has healed.
 func UnderChaos(t *testing.T, workload func(ctx context.Context, t *testing.T, c *Cluster, seed uint64, faults func())) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
 		var slow, slowed atomic.Int32 // the broker whose syncs take long, and how many did

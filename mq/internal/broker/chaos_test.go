@@ -27,8 +27,9 @@ type ledger struct {
 	acked map[int64]string
 }
 
-// TestChaos kills, stops, cuts off and restarts brokers and servers at random while idempotent producers write with acks=all.
-// Afterwards every acknowledged record is at its offset, no record is there twice, and all replicas are equal (P11, P12).
+// TestChaos kills, stops, cuts off and restarts brokers and servers at random while idempotent producers write with
+// acks=all. Afterwards every acknowledged record is at its offset, no record is there twice, and all replicas are equal
+// (P11, P12).
 func TestChaos(t *testing.T) { eachChaosSeed(t, chaos) }
 
 // eachChaosSeed runs fn in a bubble of its own for each seed.
@@ -125,8 +126,8 @@ func chaosFault(ctx context.Context, t *testing.T, c *Cluster, rng *rand.Rand) i
 	return 1
 }
 
-// chaosDelays gives every pair of hosts a delay, so that faults find requests on their way: without one, everything happens at one
-// instant of virtual time.
+// chaosDelays gives every pair of hosts a delay, so that faults find requests on their way: without one, everything
+// happens at one instant of virtual time.
 func chaosDelays(c *Cluster, rng *rand.Rand) {
 	hosts := []string{""} // the clients
 	for i := range 3 {

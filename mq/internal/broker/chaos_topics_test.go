@@ -21,18 +21,18 @@ import (
 )
 
 const (
-	// recoveryMax is how long a partition may take to accept records again when the last fault has ended, or to do so at first: a
-	// session's end, the registration behind it, and the followers' return.
+	// recoveryMax is how long a partition may take to accept records again when the last fault has ended, or to do so
+	// at first: a session's end, the registration behind it, and the followers' return.
 	recoveryMax = 3 * time.Second
 	// lateMax is how long after its answer was lost a change of a topic may still take effect.
 	lateMax = 3 * time.Second
 )
 
-// TestTopicChaos is TestChaos for topics that come and go. Records belong to a topic's id, not to its name: a broker that has not
-// heard yet that a topic was deleted goes on taking records for it, and they go with it. Afterwards whatever anybody was told about
-// topics that are still there holds: records acknowledged or read are at their offsets, none is there twice, each producer's are in
-// order; committed offsets have never gone back; every partition takes records within recoveryMax, and nothing is left of deleted
-// topics.
+// TestTopicChaos is TestChaos for topics that come and go. Records belong to a topic's id, not to its name: a broker
+// that has not heard yet that a topic was deleted goes on taking records for it, and they go with it. Afterwards
+// whatever anybody was told about topics that are still there holds: records acknowledged or read are at their offsets,
+// none is there twice, each producer's are in order; committed offsets have never gone back; every partition takes
+// records within recoveryMax, and nothing is left of deleted topics.
 func TestTopicChaos(t *testing.T) {
 	eachChaosSeed(t, func(ctx context.Context, t *testing.T, seed uint64) {
 		s := &topicChaos{t: t, ctx: ctx, seed: seed, stop: make(chan struct{}), told: map[logdir.Key]map[int64]string{}, last: map[string]layout.ID{}}
@@ -133,7 +133,8 @@ func (s *topicChaos) checkDisks() {
 	}
 }
 
-// topicOf is the topic for which a broker takes records that are sent to a name, zero if for none, and in which leader epoch.
+// topicOf is the topic for which a broker takes records that are sent to a name, zero if for none, and in which leader
+// epoch.
 func (s *topicChaos) topicOf(broker int32, name string, part int32) (logdir.Key, int32) {
 	b := s.c.Broker(broker)
 	if b == nil {
@@ -258,7 +259,8 @@ func (s *topicChaos) recreate(r *rawClient, rng *rand.Rand, name string) {
 	}
 }
 
-// create creates a topic and returns its id, zero if there is one: a controller that is cut off may say so of one that is gone.
+// create creates a topic and returns its id, zero if there is one: a controller that is cut off may say so of one that
+// is gone.
 func (s *topicChaos) create(r *rawClient, rng *rand.Rand, name string) (id layout.ID) {
 	req := kmsg.NewPtrCreateTopicsRequest()
 	req.SetVersion(7)
@@ -277,8 +279,8 @@ func (s *topicChaos) create(r *rawClient, rng *rand.Rand, name string) (id layou
 	return id
 }
 
-// insist has any broker carry out a request until one says that it has, or that there is nothing to do. It returns false if it may have
-// been carried out more than once.
+// insist has any broker carry out a request until one says that it has, or that there is nothing to do. It returns
+// false if it may have been carried out more than once.
 func (s *topicChaos) insist(r *rawClient, rng *rand.Rand, req kmsg.Request, code func(kmsg.Response) kerr.Code, done kerr.Code) bool {
 	for sure := true; ; sure = false {
 		resp, err := r.try(1+rng.Int32N(3), req)
@@ -301,7 +303,8 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 		}
 		began := time.Now()
 		for got := r.committed("g"); got != offset; got = r.committed("g") {
-			// A former coordinator that has not heard of the next one answers with what it knew, until the faults are over at the latest.
+			// A former coordinator that has not heard of the next one answers with what it knew, until the faults are
+			// over at the latest.
 			if got > offset || time.Since(began) > time.Minute {
 				s.t.Errorf("offset %d is committed, not %d", got, offset)
 				return

@@ -39,9 +39,9 @@ const (
 
 func (o txnOutcome) String() string { return [...]string{"aborted", "committed", "unknown"}[o] }
 
-// TestTransactionChaos kills, stops, cuts off and restarts brokers and servers at random while producers write transactions over several
-// partitions, abort some, are replaced within others, and while the logs are compacted. No reader of committed records ever sees a part of a
-// transaction that is not committed in the end, and none is torn.
+// TestTransactionChaos kills, stops, cuts off and restarts brokers and servers at random while producers write
+// transactions over several partitions, abort some, are replaced within others, and while the logs are compacted. No
+// reader of committed records ever sees a part of a transaction that is not committed in the end, and none is torn.
 func TestTransactionChaos(t *testing.T) { eachChaosSeed(t, chaosTransactions) }
 
 func chaosTransactions(ctx context.Context, t *testing.T, seed uint64) {

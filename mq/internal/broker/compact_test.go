@@ -47,7 +47,8 @@ func values(t *testing.T, p *replicas.Replica) map[string]string {
 	return out
 }
 
-// A key that was deleted while a broker was away stays deleted when that broker leads, though nobody has the tombstone any more.
+// A key that was deleted while a broker was away stays deleted when that broker leads, though nobody has the tombstone
+// any more.
 func TestDeletedWhileAway(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 3, Servers: 1})

@@ -20,7 +20,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// tell changes one configuration of a broker, or of all by an empty name; a nil value removes it. It asks the broker with the id.
+// tell changes one configuration of a broker, or of all by an empty name; a nil value removes it. It asks the broker
+// with the id.
 func (r *rawClient) tell(id int32, broker, name string, value *string) (kerr.Code, string) {
 	r.t.Helper()
 	c := kmsg.IncrementalAlterConfigsRequestResourceConfig{Name: name, Value: value}
@@ -55,7 +56,8 @@ func keyless() []byte {
 	return b.Build(batch.NewSpec())
 }
 
-// What all brokers are told counts at once on whichever of them leads, where a topic does not say otherwise, and until it is taken back.
+// What all brokers are told counts at once on whichever of them leads, where a topic does not say otherwise, and until
+// it is taken back.
 func TestBrokerConfigsCountForTopics(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 2})
@@ -212,7 +214,8 @@ func TestBrokerConfigsOfConnections(t *testing.T) {
 	})
 }
 
-// A broker's own configuration counts before that of all, this before what it was started with; topics and brokers name all of them in this order.
+// A broker's own configuration counts before that of all, this before what it was started with; topics and brokers name
+// all of them in this order.
 func TestBrokerConfigsOfOneAndAll(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 2, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Empty(t, r.configs(kmsg.ConfigResourceTypeBroker, ""))

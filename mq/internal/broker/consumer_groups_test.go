@@ -68,7 +68,8 @@ func settle(ctx context.Context, t *testing.T, want int, members ...*rawConsumer
 	})
 }
 
-// A group of the consumer protocol goes on when its coordinator dies: members keep their epochs and partitions, and commits count.
+// A group of the consumer protocol goes on when its coordinator dies: members keep their epochs and partitions, and
+// commits count.
 func TestConsumerGroupSurvivesItsCoordinator(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 3}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		more := kmsg.NewPtrCreatePartitionsRequest()
@@ -127,7 +128,8 @@ func TestConsumerGroupSurvivesItsCoordinator(t *testing.T) {
 	})
 }
 
-// As long as one live broker is of a release that does not know the consumer protocol, nobody joins by it, and clients are not told of it.
+// As long as one live broker is of a release that does not know the consumer protocol, nobody joins by it, and clients
+// are not told of it.
 func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		knows := func() bool {

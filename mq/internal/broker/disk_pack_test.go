@@ -19,7 +19,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// packBySeed has the brokers of every other seed pack their partitions, up to sizes that they reach early, late or never.
+// packBySeed has the brokers of every other seed pack their partitions, up to sizes that they reach early, late or
+// never.
 func packBySeed(cfg *ClusterConfig) {
 	if cfg.Seed == 0 || cfg.Seed%2 == 1 {
 		return
@@ -87,7 +88,8 @@ func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
 	})
 }
 
-// A broker whose journal is damaged does not lead with an empty log, in any of its directories, and copies anew once the journal is removed.
+// A broker whose journal is damaged does not lead with an empty log, in any of its directories, and copies anew once
+// the journal is removed.
 func TestDamagedJournal(t *testing.T) {
 	cfg := ClusterConfig{}
 	cfg.Broker.ExtraDataDirs = []string{"second"}

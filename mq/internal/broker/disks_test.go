@@ -156,7 +156,8 @@ func (s *shelf) fill() {
 	require.True(s.t, s.write(0) && s.write(1))
 }
 
-// Whatever happens to the first directory, the partitions of the other stay, the empty one too. Its own come back with it, or wait for a person.
+// Whatever happens to the first directory, the partitions of the other stay, the empty one too. Its own come back with
+// it, or wait for a person.
 func TestOneDirectoryIsLost(t *testing.T) {
 	for name, c := range map[string]struct {
 		harm  func(s *shelf)
@@ -304,7 +305,8 @@ func TestDirectoriesThatAreRefused(t *testing.T) {
 	})
 }
 
-// At each change that a move makes to a disk, power is lost, or that operation fails, or its whole directory does. The partition comes back whole and once.
+// At each change that a move makes to a disk, power is lost, or that operation fails, or its whole directory does. The
+// partition comes back whole and once.
 func TestMoveIsInterruptedEverywhere(t *testing.T) {
 	for _, fault := range []string{"power", "operation", "directory"} {
 		t.Run(fault, func(t *testing.T) {
@@ -382,8 +384,8 @@ func TestMoveIsResumed(t *testing.T) {
 	})
 }
 
-// Directories fail, are wiped, left out and brought back, while replicas move between them and power is lost. A partition has a leader with every
-// acknowledged record, or none.
+// Directories fail, are wiped, left out and brought back, while replicas move between them and power is lost. A
+// partition has a leader with every acknowledged record, or none.
 func TestDirectoriesInChaos(t *testing.T) {
 	for seed := range *diskSeeds {
 		if testing.Short() && seed != 2 {

@@ -30,8 +30,8 @@
 //     coordinator older than the one that wrote the producer's last marker. Producers of Kafka 4 have an epoch for each
 //     transaction, so a request of one cannot touch the next (K19).
 //   - A producer's next transaction, or a successor, waits at the coordinator for up to 0.5 s for the last markers.
-//     Apache Kafka responds CONCURRENT_TRANSACTIONS at once, and clients then back off for 20 to 100 ms, which is longer
-//     than the markers take.
+//     Apache Kafka responds CONCURRENT_TRANSACTIONS at once, and clients then back off for 20 to 100 ms, which is
+//     longer than the markers take.
 //   - A log derives its open and aborted transactions from its batches. A read_committed consumer gets the records
 //     below the last stable offset: the first record of a transaction that is open or whose marker is not replicated
 //     yet (K20). Aborted records come too, with a list by which clients skip them.

@@ -13,7 +13,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// commitOffset commits, within the transaction, the offset of partition 0 of a topic for a group, and returns what the brokers say in the end.
+// commitOffset commits, within the transaction, the offset of partition 0 of a topic for a group, and returns what the
+// brokers say in the end.
 func (x *txnProducer) commitOffset(name, topic string, offset int64) kerr.Code {
 	x.t.Helper()
 	version := int16(5)
@@ -38,7 +39,8 @@ func (x *txnProducer) commitOffset(name, topic string, offset int64) kerr.Code {
 	return kerr.RequestTimedOut
 }
 
-// stableOffset waits until no transaction may change a group's offset of partition 0 of a topic, and returns it; 0 for none.
+// stableOffset waits until no transaction may change a group's offset of partition 0 of a topic, and returns it; 0 for
+// none.
 func (r *rawClient) stableOffset(name, topic string) (offset int64) {
 	r.t.Helper()
 	req := kmsg.NewPtrOffsetFetchRequest()
@@ -54,8 +56,8 @@ func (r *rawClient) stableOffset(name, topic string) (offset int64) {
 	return offset
 }
 
-// What is consumed, processed and produced in transactions is in the output exactly once and in order: whatever is aborted, whichever worker dies in the midst
-// and has a successor, and whichever coordinator is killed.
+// What is consumed, processed and produced in transactions is in the output exactly once and in order: whatever is
+// aborted, whichever worker dies in the midst and has a successor, and whichever coordinator is killed.
 func TestExactlyOnce(t *testing.T) {
 	for seed := range uint64(6) {
 		t.Run(fmt.Sprint(seed), func(t *testing.T) {

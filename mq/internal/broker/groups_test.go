@@ -301,8 +301,8 @@ func TestLongTextFailsAlone(t *testing.T) {
 	})
 }
 
-// A batch that cannot be decompressed, from before brokers looked at records, does not make the groups of its partition forget
-// their offsets.
+// A batch that cannot be decompressed, from before brokers looked at records, does not make the groups of its partition
+// forget their offsets.
 func TestGroupsOutliveABadBatch(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{OffsetsTopicNumPartitions: 1}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("before", "", -1, 5))
@@ -387,7 +387,8 @@ func TestCommitBehindADeletion(t *testing.T) {
 	})
 }
 
-// An offset that is committed just before its group is deleted is forgotten with the others, by the next coordinator too.
+// An offset that is committed just before its group is deleted is forgotten with the others, by the next coordinator
+// too.
 func TestCommitBeforeADeletion(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, int64(-1), r.committed("g"))
@@ -465,7 +466,8 @@ func TestCommitWithRetention(t *testing.T) {
 	})
 }
 
-// A consumer that gets a partition while its former owner's commit is under way is told to ask again, and not to go on from before that.
+// A consumer that gets a partition while its former owner's commit is under way is told to ask again, and not to go on
+// from before that.
 func TestFetchWhileCommitting(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 5))
@@ -533,7 +535,8 @@ func TestEmptyGroupsAreForgotten(t *testing.T) {
 	})
 }
 
-// The partitions of __consumer_offsets say where each group lives: with more of them groups would be looked for where they are not.
+// The partitions of __consumer_offsets say where each group lives: with more of them groups would be looked for where
+// they are not.
 func TestGroupsAreNotMoved(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		names := []string{"a", "b", "c", "d", "e"}
@@ -583,7 +586,8 @@ func TestGroupJoinedAfterAPause(t *testing.T) {
 	})
 }
 
-// A coordinator may hear late that a topic was deleted: what was committed for a new one of its name since is not the old one's.
+// A coordinator may hear late that a topic was deleted: what was committed for a new one of its name since is not the
+// old one's.
 func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{ZookeeperSessionTimeout: 20 * time.Second}})
@@ -609,7 +613,8 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 	})
 }
 
-// What members tell of themselves is kept while they live: there is room for so much of it, and again when they are gone.
+// What members tell of themselves is kept while they live: there is room for so much of it, and again when they are
+// gone.
 func TestMembersMetadataIsBounded(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		cfg := brokercfg.Config{QueuedRequestBytesMax: 1 << 20, OffsetsTopicNumPartitions: 1}

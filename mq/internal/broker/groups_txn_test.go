@@ -17,7 +17,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// A commit whose client was told that it is not replicated may be so later, since its record stays in the log. The coordinator knows that, as the next one would.
+// A commit whose client was told that it is not replicated may be so later, since its record stays in the log. The
+// coordinator knows that, as the next one would.
 func TestCommitReplicatedLate(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: brokercfg.Config{ReplicaLagTimeMax: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 5))
@@ -85,7 +86,8 @@ func (x *txnBench) endOffsets(how batch.ControlType) {
 	})
 }
 
-// Offsets that a transaction commits are seen by nobody before that, whichever broker coordinates the group by then, and not at all if it is aborted.
+// Offsets that a transaction commits are seen by nobody before that, whichever broker coordinates the group by then,
+// and not at all if it is aborted.
 func TestOffsetsOfTransactions(t *testing.T) {
 	withTransactions(t, func(ctx context.Context, t *testing.T, x *txnBench) {
 		require.Equal(t, kerr.None, x.r.commit("g", "", -1, 5))

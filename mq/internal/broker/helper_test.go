@@ -18,8 +18,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
 
-// rawClient speaks the Kafka protocol to the brokers of a cluster, one request at a time, without any logic of its own: what the
-// broker's tests drive it with.
+// rawClient speaks the Kafka protocol to the brokers of a cluster, one request at a time, without any logic of its own:
+// what the broker's tests drive it with.
 type rawClient struct {
 	t     *testing.T
 	ctx   context.Context

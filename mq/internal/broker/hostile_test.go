@@ -104,8 +104,8 @@ var hostile = map[string]struct {
 	"tag beyond the end":         {sized(requestHeader(kmsg.Metadata, 9), []byte{1, 0, 0x7f}), "tagged field of 127 bytes"},
 }
 
-// What nobody who means well sends closes its connection, with one line in the log and no more memory than it sent and a connection
-// has; another client goes on all the time.
+// What nobody who means well sends closes its connection, with one line in the log and no more memory than it sent and
+// a connection has; another client goes on all the time.
 func TestHostileFrames(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		log := &warnings{}

@@ -27,8 +27,9 @@ func slowFollowers(c *Cluster, r *rawClient) int32 {
 	return leader
 }
 
-// A producer with many requests in flight keeps the leader several fetches ahead of its followers for as long as it sends. They trail by
-// a fraction of replica.lag.time.max all the while, and stay in sync: otherwise the producer would send again what is in the log already.
+// A producer with many requests in flight keeps the leader several fetches ahead of its followers for as long as it
+// sends. They trail by a fraction of replica.lag.time.max all the while, and stay in sync: otherwise the producer would
+// send again what is in the log already.
 func TestFollowersOfAPipeliningProducerStayInSync(t *testing.T) {
 	withTopic(t, oneBatchAFetch, 3, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		const inFlight, batches = 10, 200

@@ -6,8 +6,8 @@ import (
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 )
 
-// TestMutants breaks the rules of compaction and failover that no core decides, and demands that a test notices. Without the flag it only checks
-// that the mutants still apply.
+// TestMutants breaks the rules of compaction and failover that no core decides, and demands that a test notices.
+// Without the flag it only checks that the mutants still apply.
 //
 //	go test ./mq/internal/broker -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {

@@ -11,7 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// A request sees what the requests before it on its connection have done, though the client did not wait for their answers.
+// A request sees what the requests before it on its connection have done, though the client did not wait for their
+// answers.
 func TestRequestsTakeEffectInOrder(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 0))

@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// A broker of a release without transactions is down while the others begin to use them. It can copy only logs that have none, until it is upgraded.
+// A broker of a release without transactions is down while the others begin to use them. It can copy only logs that
+// have none, until it is upgraded.
 func TestReleaseWithoutTransactionsStaysOutOfSync(t *testing.T) {
 	withTopic(t, ClusterConfig{Servers: 1}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.create("plain", 1, 3, nil)

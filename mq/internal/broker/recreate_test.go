@@ -41,8 +41,8 @@ func (r *rawClient) createOn(id int32, name string, replica int32) int16 {
 	return r.do(id, req).(*kmsg.CreateTopicsResponse).Topics[0].ErrorCode
 }
 
-// A broker that has not heard yet that a topic was deleted takes what clients send to a new topic of this name for the old one's,
-// acknowledges it and deletes it: there is no new topic until it has heard.
+// A broker that has not heard yet that a topic was deleted takes what clients send to a new topic of this name for the
+// old one's, acknowledges it and deletes it: there is no new topic until it has heard.
 func TestNewTopicWaitsForTheOldToGo(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{})

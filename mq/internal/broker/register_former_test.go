@@ -11,8 +11,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// Brokers whose processes were killed come back while their former sessions, the controller's among them, are still alive: the test ends before those do.
-// No replica has to leave an in-sync set for that.
+// Brokers whose processes were killed come back while their former sessions, the controller's among them, are still
+// alive: the test ends before those do. No replica has to leave an in-sync set for that.
 func TestDeadProcessesAreNotWaitedFor(t *testing.T) {
 	inBubble(t, 20*time.Second, func(ctx context.Context, t *testing.T) {
 		const partitions = 30

@@ -32,8 +32,8 @@ var hardenings = map[string]hardened{
 	},
 }
 
-// onFirst runs fn for each with a cluster in memory in which broker 1 alone has a partition of t. There a broker that is killed leaves what a
-// machine does that lost power.
+// onFirst runs fn for each with a cluster in memory in which broker 1 alone has a partition of t. There a broker that
+// is killed leaves what a machine does that lost power.
 func onFirst(t *testing.T, fn func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient, partition int32, h hardened)) {
 	for name, h := range hardenings {
 		t.Run(name, func(t *testing.T) {

@@ -45,7 +45,8 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 	})
 }
 
-// A topic whose records have all expired gives their room back without another append, and goes on under another leader.
+// A topic whose records have all expired gives their room back without another append, and goes on under another
+// leader.
 func TestQuietTopicGivesItsRoomBack(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: brokercfg.Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		for range 20 {

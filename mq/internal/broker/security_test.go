@@ -32,8 +32,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// guarded is a cluster with an authorizer and the topic "secret". Clients of its first listener are super users; on the second, where sessions last a
-// minute, clients log in as they like, and brokers as a user that has ClusterAction and nothing else.
+// guarded is a cluster with an authorizer and the topic "secret". Clients of its first listener are super users; on the
+// second, where sessions last a minute, clients log in as they like, and brokers as a user that has ClusterAction and
+// nothing else.
 type guarded struct {
 	*rawClient
 	log *warnings
@@ -337,7 +338,8 @@ func aim(rng *rand.Rand, v reflect.Value, id layout.ID) {
 	}
 }
 
-// Whatever a user without permissions sends, in every version of every API, changes no znode and no log, and shows neither records nor a name that it has not said.
+// Whatever a user without permissions sends, in every version of every API, changes no znode and no log, and shows
+// neither records nor a name that it has not said.
 func TestNoPermissionNoEffect(t *testing.T) {
 	withGuarded(t, ClusterConfig{Brokers: 1, Broker: brokercfg.Config{AutoCreateTopicsEnable: true}}, func(t *testing.T, g *guarded) {
 		b, rng := g.c.Broker(1), rand.New(rand.NewPCG(1, 2))

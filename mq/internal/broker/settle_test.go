@@ -14,7 +14,8 @@ import (
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
-// A start after a kill reads a log's new records, and not those that are a minute old. That holds for recovered ones too.
+// A start after a kill reads a log's new records, and not those that are a minute old. That holds for recovered ones
+// too.
 func TestSettledRecordsAreNotReadAtAStart(t *testing.T) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: packing})

@@ -40,7 +40,8 @@ func (c *tripConn) Write(b []byte) (int, error) {
 	return c.Conn.Write(b)
 }
 
-// The session may expire when the broker is registered but has not seen it: it starts all the same, in its next session.
+// The session may expire when the broker is registered but has not seen it: it starts all the same, in its next
+// session.
 func TestStartOutlivesItsSession(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
@@ -56,7 +57,8 @@ func TestStartOutlivesItsSession(t *testing.T) {
 	})
 }
 
-// A broker that is killed and started again waits for its former session, which the ensemble ends up to a tick after its timeout.
+// A broker that is killed and started again waits for its former session, which the ensemble ends up to a tick after
+// its timeout.
 func TestStartAfterAKill(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		ens, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{Servers: 1, Server: zk.Config{TickTime: 2 * time.Second}})

@@ -15,8 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
 
-// A coordinator finds a decision in its log that the third in-sync replica lacks. If it wrote markers and died, that replica could lead and
-// decide the other way.
+// A coordinator finds a decision in its log that the third in-sync replica lacks. If it wrote markers and died, that
+// replica could lead and decide the other way.
 func TestDecisionThatIsNotReplicated(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Broker: brokercfg.Config{TxnTopicNumPartitions: 1, ReplicaLagTimeMax: time.Minute}})
@@ -75,7 +75,8 @@ func TestOffsetsJoinBeforeTheirTopicExists(t *testing.T) {
 	})
 }
 
-// Version 6 of TxnOffsetCommit names topics by id, and tells a group that does not exist from a generation that is over.
+// Version 6 of TxnOffsetCommit names topics by id, and tells a group that does not exist from a generation that is
+// over.
 func TestTxnOffsetCommitByTopicID(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(_ context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("txn", true, time.Minute)
@@ -112,8 +113,8 @@ func TestProducersExpire(t *testing.T) {
 	})
 }
 
-// A coordinator has been replaced, and has not heard of it. The transaction has begun at its successor, so it must not call the commit invalid,
-// nor the producer's next epoch fenced.
+// A coordinator has been replaced, and has not heard of it. The transaction has begun at its successor, so it must not
+// call the commit invalid, nor the producer's next epoch fenced.
 func TestReplacedCoordinatorRefusesNothing(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		x := r.newTxnProducer("x", true, time.Minute)

@@ -15,7 +15,8 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// txnProducer is a transactional producer that knows nothing but the protocol: of Kafka 4 if it bumps, else of those before.
+// txnProducer is a transactional producer that knows nothing but the protocol: of Kafka 4 if it bumps, else of those
+// before.
 type txnProducer struct {
 	*rawClient
 	id    string
