@@ -24,4 +24,20 @@
 //
 // Config has the limits. An oversized frame, an unknown API or a malformed body closes its connection with one log
 // line, and affects no other connection. An unsupported version of ApiVersions gets the response of KIP-511.
+//
+// # Fetches
+//
+// Waking a goroutine costs more than a small write, so a fetch waits without one. While the broker has just one small
+// Produce, that connection's reader responds to the followers, and the goroutine that moves the high watermark responds
+// to the producer; the writer gets what the socket does not take at once. Up to 16 of a consumer's partitions stay
+// watched between its fetches.
+//
+// A fetch session (KIP-227) lasts as long as its connection. A follower lists only the partitions whose position
+// changed, and its idle ones cost nothing; a consumer's session only saves bytes. A follower that is outside the ISR
+// but has everything has no reason to fetch again, so the leader repeats that fetch itself after 50 ms, by when a
+// follower that is about to stop has withdrawn it.
+//
+// Long batches go to consumers by sendfile. A socket refers to the file's pages until the peer has them, so such a
+// segment is neither recycled nor cut. A response that waits holds no file, or slow consumers could use up the
+// descriptors: if its segment has gone meanwhile, the broker closes the connection.
 package api

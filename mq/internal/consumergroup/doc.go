@@ -29,4 +29,9 @@
 // groups (share.go), and classic groups (package group), which store all offsets. Each part of a group is a record in
 // Kafka's format (records.go). A change is made in memory and then written, and the response waits until the records
 // are replicated. If the write fails, the member is told to retry and the records are written again.
+//
+// A large group moves between the protocols in several writes, so the later of two records decides: the classic
+// group's, or the group epoch. An upgrade writes the members first and the epoch once they are replicated. A downgrade
+// deletes them after the classic record, and each member commits in its own epoch until the rebalance ends, or one that
+// lags would lose its last commit. The next coordinator deletes what an unfinished move has left.
 package consumergroup

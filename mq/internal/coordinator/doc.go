@@ -9,4 +9,7 @@
 //
 // A request reaches its machine through Shard.Do, or Shard.Ask if the reply comes later. Writes are appended only in
 // the shard's leader epoch, so a deposed leader changes nothing.
+//
+// A coordinator ticks every 20 ms while a request waits, otherwise every 100 ms and at its deadlines, and not at all
+// without shards.
 package coordinator

@@ -46,4 +46,16 @@
 //
 // All methods may be called concurrently. Changes go one at a time, through a
 // ioMutex that no reader waits for; no mutex is held across I/O.
+//
+// # Compaction
+//
+// Compaction works on full segments below the high watermark. One pass over the new records finds the last of each key,
+// for a million keys at most. A second writes what stays to new segments, which replace the old ones in one step.
+//
+//   - An emptied batch keeps its header if it is the first of a leader epoch or among a producer's last five. So epochs
+//     and sequences reach a replica that copies the log later, without a file that would have to travel too.
+//   - A tombstone goes delete.retention.ms after the values before it. A follower that missed it would keep the value,
+//     so fetch responses carry [Partition.Erased], and a follower whose log ends below that copies the log anew.
+//   - Aborted records go with the next run and supersede nothing. A marker goes like a tombstone once nothing is left
+//     of its transaction, but a producer's last one stays.
 package partition

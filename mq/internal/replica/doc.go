@@ -42,4 +42,18 @@
 // write may take effect later than the read; the replica then writes the state as it is, to settle the matter.
 //
 // A Replica is not safe for concurrent use. It allocates nothing for appends, fetches and acknowledgements.
+//
+// # Comparisons in the partition's state
+//
+// The elected replica compares logs, not the controller as in KIP-966: followers' fetches name their last epoch and end
+// in every release, so a start with all replicas costs no request and no write. Any other outcome is a write that names
+// the best logs as the ISR. A replica that only overrules absent ones begins the next epoch itself, since a controller
+// of an earlier release would drop these fields when it elects:
+//
+//   - overruled lists the replicas that may have acknowledged records which the leader lacks. A follower's own high
+//     watermark cannot tell, since it lags and is saved late.
+//   - inherited keeps uncommitted records of a later epoch from outranking committed ones (see mayCommit).
+//   - pending hides the leader from clients during an unclean election, and while it lacks records.
+//   - log_start keeps deleted records from returning with a replica that was down when they were deleted. An overruled
+//     replica's start counts only if its log is known to be part of the best one.
 package replica
