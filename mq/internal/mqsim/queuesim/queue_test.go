@@ -34,12 +34,12 @@ type queue struct {
 }
 
 type fact struct {
-	wanted    bool
-	expires   int64
-	before    *fact // the last wanted one of its key
-	finished  bool  // a member has accepted it, or its letter is written
-	delivered int16
-	deadLettered    bool
+	wanted       bool
+	expires      int64
+	before       *fact // the last wanted one of its key
+	finished     bool  // a member has accepted it, or its letter is written
+	delivered    int16
+	deadLettered bool
 	// With durable locks: the last one that a member was told of, by any leader.
 	lock *held
 	// What members have been told is saved:
