@@ -21,7 +21,7 @@ func TestForwardedChangeWithoutAnAnswer(t *testing.T) {
 		r := newRawClient(ctx, t, c)
 		defer r.close()
 		other := 3 - c.Controller()
-		// The controller's registration leads to somebody who hangs up.
+		// The controller's registration leads to a listener that closes each connection.
 		l, err := c.Network().Listen(ctx, "tcp", "silent:9092")
 		require.NoError(t, err)
 		defer l.Close()

@@ -14,7 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// fakeCoordinator confirms what it is told to.
+// fakeCoordinator confirms transactions as the test directs.
 type fakeCoordinator struct {
 	mu          sync.Mutex
 	code        kerr.Code
@@ -135,8 +135,8 @@ func (x *txnBench) end(committed bool) int64 {
 	return out.Offset
 }
 
-// Who reads committed records only sees nothing at or above the first open transaction (K20), is woken when it ends,
-// and is told which transactions were aborted.
+// A read_committed consumer sees nothing at or above the first open transaction (K20), is woken when it ends, and gets
+// the list of aborted transactions.
 func TestReadingCommitted(t *testing.T) {
 	withTransactions(t, func(ctx context.Context, t *testing.T, x *txnBench) {
 		one, two := &producerState{id: 1}, &producerState{id: 2}
@@ -188,7 +188,7 @@ func TestReadingCommitted(t *testing.T) {
 	})
 }
 
-// A transaction begins with its coordinator's word for it, and what a client is told depends on what it knows.
+// A transaction begins only with its coordinator's confirmation. The error code depends on the client's version.
 func TestJoiningTransactions(t *testing.T) {
 	withTransactions(t, func(_ context.Context, t *testing.T, x *txnBench) {
 		p := &producerState{id: 1}
@@ -224,7 +224,7 @@ func TestJoiningTransactions(t *testing.T) {
 			{ProducerID: 1, LastSequence: 1, LastTimestamp: 1_000_000, CoordinatorEpoch: -1, CurrentTxnStartOffset: 1},
 		}, resp.Topics[0].Partitions[0].ActiveProducers)
 
-		// K18: the answer was on its way when the marker came.
+		// K18: the confirmation was in flight when the marker came.
 		require.Equal(t, kerr.None, x.mark(p, batch.Commit))
 		x.coordinator.answer(kerr.None)
 		x.coordinator.mu.Lock()

@@ -46,7 +46,7 @@ func TestProduceFetchOneCopy(t *testing.T) {
 		require.Equal(t, "0 1", all[0])
 		require.Empty(t, r.readAll(1, "t", 1))
 
-		// A long poll is answered when there is something, and when the next request arrives behind it.
+		// A long poll ends when there are records, and when the next request arrives behind it.
 		go func() {
 			pause(ctx, 50*time.Millisecond)
 			w := newRawClient(ctx, t, c)

@@ -98,7 +98,7 @@ func (k *teller) work(ctx, open context.Context) {
 	}
 }
 
-// audit compares the topic with what the teller was told.
+// audit compares the topic with the results that the teller got.
 func (k *teller) audit(ctx context.Context) {
 	values := map[string]string{}
 	scan(ctx, k.t, k.cl, "accounts", func(key, value string) { values[key] = value })

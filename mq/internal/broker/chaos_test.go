@@ -21,7 +21,7 @@ var (
 	chaosSeed  = flag.Uint64("chaos.seed", 1, "the first of them")
 )
 
-// ledger is what a producer was told.
+// ledger records the results that a producer got.
 type ledger struct {
 	mu    sync.Mutex
 	acked map[int64]string

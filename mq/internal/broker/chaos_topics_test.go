@@ -24,7 +24,7 @@ const (
 	// recoveryMax is how long a partition may take to accept records again when the last fault has ended, or to do so
 	// at first: a session's end, the registration behind it, and the followers' return.
 	recoveryMax = 3 * time.Second
-	// lateMax is how long after its answer was lost a change of a topic may still take effect.
+	// lateMax is how long after its response was lost a change of a topic may still take effect.
 	lateMax = 3 * time.Second
 )
 
@@ -148,7 +148,7 @@ func (s *topicChaos) topicOf(broker int32, name string, part int32) (logdir.Key,
 	return logdir.Key{}, -1
 }
 
-// tell notes a record that somebody was told about: from then on it is at this offset.
+// tell notes a record that was acknowledged or read: from then on it must stay at this offset.
 func (s *topicChaos) tell(of logdir.Key, at int64, value string) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
@@ -303,8 +303,8 @@ func (s *topicChaos) commit(r *rawClient, rng *rand.Rand) {
 		}
 		began := time.Now()
 		for got := r.committed("g"); got != offset; got = r.committed("g") {
-			// A former coordinator that has not heard of the next one answers with what it knew, until the faults are
-			// over at the latest.
+			// A former coordinator that does not know its successor responds with stale offsets, at most until the
+			// faults are over.
 			if got > offset || time.Since(began) > time.Minute {
 				s.t.Errorf("offset %d is committed, not %d", got, offset)
 				return

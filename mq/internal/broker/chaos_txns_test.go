@@ -17,7 +17,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// txnLedger is what became of transactions, as far as their producers were told, by name.
+// txnLedger records the outcome of each transaction as its producer learned it, by name.
 type txnLedger struct {
 	mu  sync.Mutex
 	all map[string]chaosTxn
@@ -33,8 +33,8 @@ type txnOutcome uint8
 
 const (
 	abortedTxn   txnOutcome = iota // or never asked to commit
-	committedTxn                   // the producer was told so
-	unknownTxn                     // asked to commit, without a clear answer
+	committedTxn                   // the commit was acknowledged
+	unknownTxn                     // the commit had no clear response
 )
 
 func (o txnOutcome) String() string { return [...]string{"aborted", "committed", "unknown"}[o] }

@@ -56,8 +56,8 @@ func keyless() []byte {
 	return b.Build(batch.NewSpec())
 }
 
-// What all brokers are told counts at once on whichever of them leads, where a topic does not say otherwise, and until
-// it is taken back.
+// A cluster-wide config applies at once on whichever broker leads, unless the topic overrides it, and until it is
+// deleted.
 func TestBrokerConfigsCountForTopics(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 2})
@@ -69,7 +69,7 @@ func TestBrokerConfigsCountForTopics(t *testing.T) {
 		})
 		r.awaitTopic("own")
 		require.NotEqual(t, c.Leader("t", 0), c.Leader("t", 1))
-		// answers of both partitions' leaders: the code, and whether they stamped the record
+		// the responses of both partitions' leaders: the code, and whether they stamped the record
 		answers := func(topic string, records []byte) (out [2]string) {
 			for p := range out {
 				got, err := r.produce(c.Leader(topic, int32(p)), topic, int32(p), 1, append([]byte(nil), records...))
@@ -99,7 +99,7 @@ func TestBrokerConfigsCountForTopics(t *testing.T) {
 	})
 }
 
-// Records are kept as long, and logs become as large, as brokers are told.
+// Retention by time and by size follows the brokers' dynamic configs.
 func TestBrokerConfigsOfRetention(t *testing.T) {
 	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogSegmentBytes: 64 << 10}})
@@ -156,7 +156,7 @@ func TestBrokerConfigsOfFlushing(t *testing.T) {
 	})
 }
 
-// How many replicas must have a record, and who may lead without it, is told to brokers of which some are down.
+// min.insync.replicas and unclean elections can be changed while some brokers are down.
 func TestBrokerConfigsOfReplication(t *testing.T) {
 	inBubble(t, 2*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 2})
@@ -188,7 +188,7 @@ func TestBrokerConfigsOfReplication(t *testing.T) {
 	})
 }
 
-// The limit of connections follows what the broker is told; those that are open stay.
+// The limit of connections follows the dynamic config. Open connections stay.
 func TestBrokerConfigsOfConnections(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		serves := func() bool {

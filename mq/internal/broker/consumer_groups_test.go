@@ -128,8 +128,7 @@ func TestConsumerGroupSurvivesItsCoordinator(t *testing.T) {
 	})
 }
 
-// As long as one live broker is of a release that does not know the consumer protocol, nobody joins by it, and clients
-// are not told of it.
+// While one live broker's release lacks the consumer protocol, no member joins by it, and it is not advertised.
 func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		knows := func() bool {

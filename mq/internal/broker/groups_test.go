@@ -230,7 +230,7 @@ func TestGroupSurvivesItsCoordinator(t *testing.T) {
 	})
 }
 
-// Many commits at once are appended as few batches, and each is answered.
+// Many commits at once are appended as few batches, and each gets its response.
 func TestCommitsAreGrouped(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		r.coordinator("g")
@@ -558,7 +558,7 @@ func TestGroupsAreNotMoved(t *testing.T) {
 func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 	withTopic(t, ClusterConfig{}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		name := "g"
-		for r.coordinator(name) == c.Controller() { // who is to delete the topic
+		for r.coordinator(name) == c.Controller() { // the controller is to delete the topic
 			name += "g"
 		}
 		require.Equal(t, kerr.None, r.commit(name, "", -1, 7))
@@ -568,7 +568,7 @@ func TestOffsetsAreForgottenByTheNextCoordinator(t *testing.T) {
 	})
 }
 
-// Time goes on for a group while it is empty: who joins then is not taken for one that has been silent since.
+// An empty group's clock keeps running, so a member that joins it is not expired at once.
 func TestGroupJoinedAfterAPause(t *testing.T) {
 	inBubble(t, 5*time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
@@ -613,8 +613,7 @@ func TestOffsetsOfTheNewTopicStay(t *testing.T) {
 	})
 }
 
-// What members tell of themselves is kept while they live: there is room for so much of it, and again when they are
-// gone.
+// The members' metadata has a budget, which is freed when they leave.
 func TestMembersMetadataIsBounded(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		cfg := brokercfg.Config{QueuedRequestBytesMax: 1 << 20, OffsetsTopicNumPartitions: 1}
@@ -638,7 +637,7 @@ func TestMembersMetadataIsBounded(t *testing.T) {
 	})
 }
 
-// Who commits to a coordinator just as it resigns is sent to the next one, not told that the commit is wrong.
+// A commit that reaches a coordinator just as it resigns is sent to the next one, not rejected as wrong.
 func TestCommitToAResigningCoordinator(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})

@@ -60,7 +60,7 @@ func txnCommitCode(resp kmsg.Response) int16 {
 	return resp.(*kmsg.TxnOffsetCommitResponse).Topics[0].Partitions[0].ErrorCode
 }
 
-// stable is the committed offset of t-0 for group g, for who wants that to be stable; -1 for none.
+// stable returns the stable committed offset of t-0 for group g, or -1.
 func (x *txnBench) stable() (kerr.Code, int64) {
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.SetVersion(7)

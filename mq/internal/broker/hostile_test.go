@@ -67,7 +67,7 @@ func requestHeader(key kmsg.Key, version int16) []byte {
 	return append(binary.BigEndian.AppendUint32(b, 42), 0xff, 0xff)
 }
 
-// hostile is what nobody who means well sends, and what the broker's log says of it.
+// hostile are malformed frames, and what the broker logs about each.
 var hostile = map[string]struct {
 	bytes []byte
 	log   string
@@ -104,8 +104,8 @@ var hostile = map[string]struct {
 	"tag beyond the end":         {sized(requestHeader(kmsg.Metadata, 9), []byte{1, 0, 0x7f}), "tagged field of 127 bytes"},
 }
 
-// What nobody who means well sends closes its connection, with one line in the log and no more memory than it sent and
-// a connection has; another client goes on all the time.
+// A malformed frame closes its connection, with one log line and no more memory than the frame and a connection take.
+// Another client keeps working.
 func TestHostileFrames(t *testing.T) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		log := &warnings{}
@@ -152,7 +152,7 @@ func TestHostileFrames(t *testing.T) {
 	})
 }
 
-// The answer to a request that only validates is not a hundred times as large as the request.
+// The response to a request that only validates is not a hundred times as large as the request.
 func TestValidatingManyTopics(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
@@ -169,7 +169,7 @@ func TestValidatingManyTopics(t *testing.T) {
 	})
 }
 
-// What is unusual, but allowed, is answered, and the connection goes on.
+// Unusual but legal requests get a response, and the connection stays open.
 func TestUnusualFrames(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		log := &warnings{}
@@ -181,7 +181,7 @@ func TestUnusualFrames(t *testing.T) {
 		log.take()
 		for name, tc := range map[string]struct {
 			bytes []byte
-			want  []byte // the beginning of the answer's body
+			want  []byte // the beginning of the response's body
 		}{
 			"a version of ApiVersions from the future": {
 				sized(requestHeader(kmsg.ApiVersions, 77), []byte{9, 9, 9}), []byte{0, byte(kerr.UnsupportedVersion), 0, 0, 0},
@@ -205,7 +205,7 @@ func TestUnusualFrames(t *testing.T) {
 	})
 }
 
-// A small request that names one thing a million times does not get a million large answers.
+// A small request that names one thing a million times does not get a million large results.
 func TestRepeatedQuestionsAreAnsweredOnce(t *testing.T) {
 	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})

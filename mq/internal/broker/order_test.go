@@ -11,8 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
-// A request sees what the requests before it on its connection have done, though the client did not wait for their
-// answers.
+// A request sees the effects of earlier requests on its connection, though the client did not wait for their responses.
 func TestRequestsTakeEffectInOrder(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
 		require.Equal(t, kerr.None, r.commit("g", "", -1, 0))

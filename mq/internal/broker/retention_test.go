@@ -45,7 +45,7 @@ func TestRetentionFollowsGrowth(t *testing.T) {
 	})
 }
 
-// A topic whose records have all expired gives their room back without another append, and goes on under another
+// A topic whose records have all expired frees their disk space without another append, and goes on under another
 // leader.
 func TestQuietTopicGivesItsRoomBack(t *testing.T) {
 	withTopic(t, ClusterConfig{Broker: brokercfg.Config{LogRetentionCheckInterval: time.Second}}, 3, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {

@@ -207,7 +207,7 @@ func TestStrangersMakeRoom(t *testing.T) {
 	})
 }
 
-// Each stranger finishes the handshake of TLS, announces the largest request that it may, and stalls.
+// Each unauthenticated client finishes the TLS handshake, announces the largest request that it may, and stalls.
 func TestStrangersCostLittle(t *testing.T) {
 	const strangers = 200
 	ca := testcert.New(t.TempDir())

@@ -47,7 +47,7 @@ func TestStartOutlivesItsSession(t *testing.T) {
 		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1})
 		cfg := c.config(&clusterBroker{id: 2, disk: vfs.NewMem(), listen: c.listeners(2)})
 		cfg.Zookeeper.Network = &tripNetwork{Network: cfg.Network, path: layout.BrokerPath(2), trip: sync.OnceFunc(func() {
-			pause(ctx, 100*time.Millisecond) // for the answer to the registration
+			pause(ctx, 100*time.Millisecond) // for the response to the registration
 			c.memory.Partition(hostName(2), "zk-1")
 			time.AfterFunc(5*time.Second, c.memory.Heal)
 		})}

@@ -60,7 +60,7 @@ func TestFetchedPositions(t *testing.T) {
 			require.EqualValues(t, -1, p.LogStartOffset)
 		}
 		epoch := fetch(0, -1).CurrentLeader.LeaderEpoch
-		require.EqualValues(t, -1, epoch) // not told
+		require.EqualValues(t, -1, epoch) // not reported
 		p := fetch(3, 0)
 		require.Zero(t, p.ErrorCode)
 		require.EqualValues(t, 2, p.DivergingEpoch.EndOffset)

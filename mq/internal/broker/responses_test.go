@@ -12,7 +12,8 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// What the tests of this file expect is what Apache Kafka 4.4 answers; TestKafkaDiff in internal/interop asks it.
+// The tests of this file expect the responses of Apache Kafka 4.4, against which TestKafkaDiff in internal/interop
+// checks.
 
 // withAnswers runs fn with one broker that has the topic t, of one partition.
 func withAnswers(t *testing.T, fn func(ctx context.Context, t *testing.T, r *rawClient)) {
@@ -112,7 +113,7 @@ func (r *rawClient) describe(name string) kmsg.DescribeGroupsResponseGroup {
 	return r.do(1, req).(*kmsg.DescribeGroupsResponse).Groups[0]
 }
 
-// What members have told of themselves is shown while it holds.
+// The members' metadata is described while it is valid.
 func TestDescribedMembers(t *testing.T) {
 	withAnswers(t, func(_ context.Context, t *testing.T, r *rawClient) {
 		j := r.join("g", "")
@@ -176,8 +177,8 @@ func TestCreatedTopicsAnswers(t *testing.T) {
 	})
 }
 
-// What is wrong with a change of configurations is told in the order in which Kafka looks: a missing value, the topic's
-// name, the configuration, and only then whether there is such a topic.
+// Errors in a change of configurations are reported in Kafka's order: a missing value, the topic's name, the
+// configuration, and only then whether the topic exists.
 func TestWrongConfigs(t *testing.T) {
 	withAnswers(t, func(_ context.Context, t *testing.T, r *rawClient) {
 		for _, c := range []struct {
