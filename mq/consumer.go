@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
@@ -293,7 +294,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 		pp.revoked.Store(true)
 	}
 	c.mu.Unlock()
-	signal(c.more)
+	wake.Up(c.more)
 
 	err := c.commitLast(ctx)
 	c.cancel()
@@ -324,14 +325,6 @@ func (c *Consumer) Close() error {
 	ctx, cancel := context.WithTimeout(context.Background(), min(closeTimeout, c.c.cfg.RequestTimeout))
 	defer cancel()
 	return c.Shutdown(ctx)
-}
-
-// signal sends on a channel of capacity 1, unless it is full.
-func signal(ch chan struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
 }
 
 // checkNames rejects names that are too long.

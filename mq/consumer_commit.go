@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
@@ -197,7 +198,7 @@ func (c *Consumer) startsCommitted(err error) {
 	}
 	c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: where the group starts could not be committed", slog.Any("err", err))
 	if transport.Temporary(err) {
-		signal(c.found) // no backoff: the attempt already lasted a whole timeout
+		wake.Up(c.found) // no backoff: the attempt already lasted a whole timeout
 	}
 }
 

@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -53,7 +54,7 @@ type fetchItem struct {
 // wakeLocked tells the partition's fetcher that it has work.
 func (c *Consumer) wakeLocked(pp *consumerPartition) {
 	if f := c.mu.fetchers[pp.source()]; f != nil {
-		signal(f.wake)
+		wake.Up(f.wake)
 	}
 }
 
@@ -63,7 +64,7 @@ func (c *Consumer) refetchLocked(pp *consumerPartition) {
 		if f.fetching {
 			f.cancel()
 		}
-		signal(f.wake)
+		wake.Up(f.wake)
 	}
 }
 
@@ -114,7 +115,7 @@ func (c *Consumer) reportLocked(err error) {
 		c.mu.errs = slices.Delete(c.mu.errs, 0, 1)
 	}
 	c.mu.errs = append(c.mu.errs, err)
-	signal(c.more)
+	wake.Up(c.more)
 }
 
 // metadataChanged gives each partition its leader's fetcher.
@@ -134,7 +135,7 @@ func (c *Consumer) metadataChanged() {
 	if leaderless {
 		c.c.cluster.RefreshSoon()
 	}
-	signal(c.topicsNew)
+	wake.Up(c.topicsNew)
 }
 
 // followLocked points the partition to its leader. It returns false if there is none.
@@ -412,8 +413,8 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 	chunk.size = len(chunk.bytes)
 	c.mu.buffered += chunk.size
 	c.mu.chunks = append(c.mu.chunks, chunk)
-	signal(f.wake) // there may be more
-	signal(c.more)
+	wake.Up(f.wake) // there may be more
+	wake.Up(c.more)
 	return false
 }
 

@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
@@ -178,7 +179,7 @@ func (c *Consumer) unassign(ctx context.Context, partitions []TopicPartition, co
 	}
 	c.mu.revoking = false
 	c.mu.Unlock()
-	signal(c.more)
+	wake.Up(c.more)
 }
 
 // withhold stops yielding records of the partitions; unassign must follow. Until then a transaction gets no records of
@@ -299,6 +300,6 @@ func (c *Consumer) beginLocked(pp *consumerPartition, o CommittedOffset) {
 	}
 	if pp.reset {
 		pp.reset, pp.start = false, o
-		signal(c.found)
+		wake.Up(c.found)
 	}
 }

@@ -8,6 +8,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 // consumed reports whether an abort would yield records of the partition again. The consumer's mutex is held.
@@ -163,7 +164,7 @@ func (c *Consumer) settled(outcome txnOutcome) {
 		c.committing <- struct{}{}
 	}
 	c.txn = consumerTxn{}
-	signal(c.idle)
+	wake.Up(c.idle)
 }
 
 // returnLocked rewinds the partition to an offset, and treats everything from there on as not consumed.

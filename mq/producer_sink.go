@@ -12,6 +12,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
@@ -297,7 +298,7 @@ func (s *producerSink) startLocked() {
 			}
 		})
 	}
-	signal(s.mu.more)
+	wake.Up(s.mu.more)
 }
 
 // finished frees an in-flight slot.

@@ -6,6 +6,8 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 // producerBuffer accounts for the bytes that are not yet acknowledged.
@@ -159,7 +161,7 @@ func (f *producerFinisher) push(item finished) {
 		f.start()
 		return
 	}
-	signal(f.more)
+	wake.Up(f.more)
 }
 
 func (f *producerFinisher) start() {

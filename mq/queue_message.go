@@ -10,6 +10,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -260,7 +261,7 @@ func (l *lease) beginLocked() bool {
 		l.ctx.Context = l.s.r.ctx
 		return true
 	}
-	signal(l.s.wake)
+	wake.Up(l.s.wake)
 	return false
 }
 
@@ -294,7 +295,7 @@ func (l *lease) settle(failure error, result chan<- error) {
 	if result != nil {
 		l.s.sendLocked()
 	} else { // the handler moves on to the next message, whose verdict may share the request
-		signal(l.s.wake)
+		wake.Up(l.s.wake)
 	}
 }
 

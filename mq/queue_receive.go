@@ -15,6 +15,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
@@ -388,7 +389,7 @@ func (m *shareMember) routeLocked() {
 	}
 	for broker, s := range m.sessions {
 		s.wanted = wanted[broker]
-		signal(s.wake)
+		wake.Up(s.wake)
 	}
 }
 

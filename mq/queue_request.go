@@ -14,6 +14,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -280,7 +281,7 @@ func (a *requesters) deliver(id uint64, reply *Message, err error) {
 	default:
 		w.replies = append(w.replies, reply)
 	}
-	signal(w.wake)
+	wake.Up(w.wake)
 }
 
 // fail passes an error to all waiting callers.
@@ -289,6 +290,6 @@ func (a *requesters) fail(err error) {
 	defer a.mu.Unlock()
 	for _, w := range a.waiting {
 		w.err = err
-		signal(w.wake)
+		wake.Up(w.wake)
 	}
 }

@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
@@ -153,7 +154,7 @@ func (s *shareSession) serve(addr string) error {
 func (s *shareSession) disconnectLocked(err error) {
 	if s.conn != nil {
 		s.conn, s.err = nil, err
-		signal(s.wake)
+		wake.Up(s.wake)
 	}
 }
 

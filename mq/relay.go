@@ -10,6 +10,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
@@ -395,7 +396,7 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 	if r.mu.subs[s.op.ID] = s; r.mu.link != nil {
 		r.mu.link.addLocked(s.op)
 	} else {
-		signal(r.wake)
+		wake.Up(r.wake)
 	}
 	return nil
 }

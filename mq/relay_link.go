@@ -10,6 +10,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -53,7 +54,7 @@ func (r *Relay) run() {
 	}
 }
 
-func (r *Relay) metadataChanged() { signal(r.wake) }
+func (r *Relay) metadataChanged() { wake.Up(r.wake) }
 
 // leader returns the address of the leader of partition 0, or "" if there is none.
 func (r *Relay) leader() string {
@@ -148,7 +149,7 @@ func (l *relayLink) failLocked(err error) {
 		r.mu.lost = err
 	}
 	r.requesters.fail(err)
-	signal(r.wake)
+	wake.Up(r.wake)
 }
 
 func (l *relayLink) handleResponse(body []byte, err error) {

@@ -391,3 +391,36 @@ func (q *asyncQueue) pop() asyncSync {
 	}
 	return s
 }
+
+// Kept reports whether everything appended so far would survive a kill of this process: the operating system has the
+// bytes, in segments that the manifest lists. The flush after a roll adds the new segment to the manifest. Kept says
+// nothing about a crash of the machine; see Sync.
+func (l *Log) Kept() bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.settled >= l.rolled
+}
+
+// KeepAsync calls done, as SyncAsync does, once Kept holds for all earlier appends or never will. It waits for the
+// flush that lists the newest segment, and requests no other.
+func (l *Log) KeepAsync(done func(synced uint64, err error)) {
+	l.mu.Lock()
+	l.asyncLocked(l.rolled, done)
+}
+
+// Checkpoint syncs, and records in the manifest how far the log is durable. After a crash Open reads only the records
+// after that point; damage before it is found by readers and by Check, as in a sealed segment. Checkpoint costs two
+// more syncs than Sync, and does not block appends.
+func (l *Log) Checkpoint() error {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	for l.exclusive && !l.closed {
+		l.writeCond.Wait()
+	}
+	if err := l.usableLocked(); err != nil || !l.unclean {
+		return err
+	}
+	l.manifestDirty = true
+	l.changes++
+	return l.settleLocked(l.changes)
+}

@@ -1,6 +1,7 @@
 package zk
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -177,21 +178,14 @@ func (cfg *ClientConfig) setDefaults() error {
 	if cfg.Network == nil {
 		cfg.Network = new(tcpNetwork)
 	}
-	orDefault(&cfg.SessionTimeout, 10*time.Second)
-	orDefault(&cfg.RequestBytesMax, 0xfffff)
-	orDefault(&cfg.ReplyBytesMax, 64<<20)
-	orDefault(&cfg.OutstandingMax, 4096)
+	cfg.SessionTimeout = cmp.Or(cfg.SessionTimeout, 10*time.Second)
+	cfg.RequestBytesMax = cmp.Or(cfg.RequestBytesMax, 0xfffff)
+	cfg.ReplyBytesMax = cmp.Or(cfg.ReplyBytesMax, 64<<20)
+	cfg.OutstandingMax = cmp.Or(cfg.OutstandingMax, 4096)
 	if cfg.Logger == nil {
 		cfg.Logger = slog.New(slog.DiscardHandler)
 	}
 	return errors.Join(errs...)
-}
-
-func orDefault[T comparable](v *T, def T) {
-	var zero T
-	if *v == zero {
-		*v = def
-	}
 }
 
 // SessionID returns the session's id, as in Stat.EphemeralOwner.

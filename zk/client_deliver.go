@@ -5,6 +5,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
@@ -115,10 +116,7 @@ func (d *delivery) put(items []item, canDrain bool) (spare []item, drain bool) {
 
 // wakeUp wakes the goroutine.
 func (d *delivery) wakeUp() {
-	select {
-	case d.wake <- struct{}{}:
-	default: // it will look
-	}
+	wake.Up(d.wake)
 }
 
 // checkSlow detects slow callbacks. It then releases held replies to their callers, and lets another goroutine read the

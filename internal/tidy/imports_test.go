@@ -16,13 +16,13 @@ var layers = map[string][]string{
 	"internal/security":           {"internal/base", "internal/security"},
 	"internal/testtools":          {"internal/base", "internal/security", "internal/testtools"},
 	"internal/tidy":               {},
-	"zk":                          {"zk/internal", "wal/vfs", "internal"},
-	"zk/recipes":                  {"zk", "internal/base/retry"},
+	"zk":                          {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
+	"zk/recipes":                  {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement"},
+	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
 	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
-	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire"},
+	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
 	"mq/internal/api":             {"mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
 	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
@@ -35,7 +35,7 @@ var layers = map[string][]string{
 	"mq/internal/kerr":            {},
 	"examples":                    {"mq", "mq/console", "mq/mqtest", "zk", "zk/recipes", "zk/zktest", "wal", "wal/vfs"},
 	"examples/vivarium":           {"examples/vivarium/internal/command"},
-	"zk/internal/server":          {"zk/internal", "wal", "internal"},
+	"zk/internal/server":          {"zk/internal", "wal", "internal", "internal/base/wake"},
 	"zk/internal/zoocfg":          {"zk/internal/server", "internal"},
 	"zk/internal/jute":            {"internal/base/invariant"},
 	"zk/internal/tree":            {"zk/internal/jute", "internal/base/invariant"},
@@ -73,9 +73,9 @@ var layers = map[string][]string{
 	"mq/internal/sasl":    {"mq/internal/kerr", "internal/security/tlskeys", "internal/security/tlsrenew"},
 	"mq/internal/tlsconn": {"internal/security/keystore", "internal/security/tlskeys", "internal/security/tlsrenew"},
 
-	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/nowait", "internal/base/retry"},
+	"mq/internal/transport": {"mq/internal/kerr", "mq/internal/relay", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base/beat", "internal/base/nowait", "internal/base/retry", "internal/base/wake"},
 
-	"mq/internal/coordinator":     {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry"},
+	"mq/internal/coordinator":     {"mq/internal/batch", "mq/internal/codec", "mq/internal/coordinator/fsm", "mq/internal/kerr", "internal/base/beat", "internal/base/retry", "internal/base/wake"},
 	"mq/internal/coordinator/fsm": {"mq/internal/kerr"},
 	"mq/internal/consumergroup":   {"mq/internal/coordinator/fsm", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/wire", "internal/base/invariant"},
 
@@ -90,7 +90,7 @@ var layers = map[string][]string{
 	"examples/vivarium/internal/kafkacli": {"examples/vivarium/internal/cmdline", "examples/vivarium/internal/transfer", "internal/base/placement", "internal/base/properties", "internal/base/retry", "mq", "wal", "zk"},
 	"examples/vivarium/internal/transfer": {"internal/base/retry", "mq", "wal", "wal/vfs"},
 	"examples/vivarium/internal/walcli":   {"examples/vivarium/internal/cmdline", "mq", "wal", "zk"},
-	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk"},
+	"examples/vivarium/internal/zkcli":    {"examples/vivarium/internal/cmdline", "zk", "internal/base/wake"},
 }
 
 // exactly lists the entries above that do not cover their subpackages.

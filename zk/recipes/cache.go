@@ -9,6 +9,7 @@ import (
 	"strings"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -237,10 +238,7 @@ func (b *inbox) add(path string, rescan bool) {
 		b.mu.dirty = append(b.mu.dirty, path)
 	}
 	b.mu.Unlock()
-	select {
-	case b.wake <- struct{}{}:
-	default:
-	}
+	wake.Up(b.wake)
 }
 
 // news is what there is to look at.

@@ -6,6 +6,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -206,10 +207,7 @@ func NewWaiter() *Waiter { return &Waiter{c: make(chan struct{}, 1)} }
 
 // Wake wakes the waiter. It never blocks.
 func (w *Waiter) Wake() {
-	select {
-	case w.c <- struct{}{}:
-	default:
-	}
+	wake.Up(w.c)
 }
 
 // Note implements Watcher.

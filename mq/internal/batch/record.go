@@ -219,3 +219,6 @@ func (d *decoder) skip(n int) {
 }
 
 func (d *decoder) fail() { d.b, d.bad = nil, true }
+
+// Rest returns the bytes of the records that Next has not read yet.
+func (r *Reader) Rest() []byte { return r.d.b }

@@ -6,6 +6,7 @@ import (
 	"slices"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
@@ -78,10 +79,7 @@ func (c *Coordinator[M]) roleChanged(partition int32, r role) {
 	c.roles.Lock()
 	c.roles.m[partition] = r
 	c.roles.Unlock()
-	select {
-	case c.wake <- struct{}{}:
-	default:
-	}
+	wake.Up(c.wake)
 }
 
 // followRoles starts and closes shards, in the order of leader epochs.

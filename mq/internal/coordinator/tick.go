@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 )
 
@@ -21,10 +22,7 @@ type alarm struct {
 
 func (a *alarm) ring() {
 	if a.set.Load() && a.set.Swap(false) {
-		select {
-		case a.rung <- struct{}{}:
-		default:
-		}
+		wake.Up(a.rung)
 	}
 }
 

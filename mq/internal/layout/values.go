@@ -3,9 +3,11 @@ package layout
 import (
 	"bytes"
 	"encoding/json"
+	"errors"
 	"fmt"
 	"slices"
 	"strconv"
+	"strings"
 )
 
 const (
@@ -212,4 +214,74 @@ func DecodeControllerEpoch(data []byte) (int32, error) {
 		return 0, decodeError("controller epoch", data, fmt.Errorf("not a number that fits"))
 	}
 	return int32(n), nil
+}
+
+// The parents of the znodes with ACLs (package acl), and of those with passwords and quotas (package quota).
+const (
+	LiteralACLsPath        = "/kafka-acl"
+	PrefixedACLsPath       = "/kafka-acl-extended/prefixed"
+	LiteralACLChangesPath  = "/kafka-acl-changes"
+	PrefixedACLChangesPath = "/kafka-acl-extended-changes"
+	UserConfigsPath        = "/config/users"
+	ClientConfigsPath      = "/config/clients"
+	IPConfigsPath          = "/config/ips"
+)
+
+// parseSecurity takes a path below one of these apart.
+func parseSecurity(path string) Ref {
+	below := func(parent string) bool {
+		rest, ok := strings.CutPrefix(path, parent)
+		return ok && strings.HasPrefix(rest, "/")
+	}
+	switch {
+	case path == LiteralACLsPath, path == PrefixedACLsPath, below(LiteralACLsPath), below(PrefixedACLsPath):
+		return Ref{Kind: KindACL, Entity: path}
+	case below(UserConfigsPath), below(ClientConfigsPath), below(IPConfigsPath):
+		return Ref{Kind: KindClientConfig, Entity: path}
+	}
+	return Ref{}
+}
+
+// DecodeSecretConfig is DecodeConfig for a znode that may hold passwords: its error does not quote the value.
+func DecodeSecretConfig(data []byte) (map[string]string, error) {
+	config, err := DecodeConfig(data)
+	if err != nil {
+		return nil, errors.New("the znode holds no configuration in JSON")
+	}
+	return config, nil
+}
+
+// SuspicionsPath is the parent of all suspicions.
+const SuspicionsPath = "/brokers/suspicions"
+
+// SuspicionPath says that a broker is taken for dead before its session has ended.
+func SuspicionPath(broker int32) string { return SuspicionsPath + "/" + itoa(broker) }
+
+// Suspicion is the value of /brokers/suspicions/N. It concerns a broker's process; PartitionState.Suspect concerns a
+// replica's data.
+type Suspicion struct {
+	// Incarnation is the registration whose address refused connections. The suspicion says nothing about any other.
+	Incarnation int64 `json:"incarnation"`
+	// By is the broker that was refused.
+	By int32 `json:"by"`
+}
+
+type suspicionJSON struct {
+	Version int `json:"version"`
+	Suspicion
+}
+
+// EncodeSuspicion returns the value of /brokers/suspicions/N.
+func EncodeSuspicion(s Suspicion) []byte { return marshal(suspicionJSON{1, s}) }
+
+// DecodeSuspicion reads the value of /brokers/suspicions/N.
+func DecodeSuspicion(data []byte) (Suspicion, error) {
+	var v suspicionJSON
+	if err := unmarshal("suspicion", data, &v); err != nil {
+		return Suspicion{}, err
+	}
+	if v.Version < 1 {
+		return Suspicion{}, decodeError("suspicion", data, errUnversioned)
+	}
+	return v.Suspicion, nil
 }

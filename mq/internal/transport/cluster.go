@@ -14,6 +14,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
@@ -92,20 +93,13 @@ func (c *Cluster) Subscribe(ctx context.Context, changed func()) {
 }
 
 // RefreshSoon asks for a refresh and does not wait for it.
-func (c *Cluster) RefreshSoon() { signal(c.wake) }
+func (c *Cluster) RefreshSoon() { wake.Up(c.wake) }
 
 // connectionLost makes the pauses short again. A broker may have died, and the client must learn that quickly however
 // long another problem has lasted.
 func (c *Cluster) connectionLost() {
 	c.lost.Store(true)
-	signal(c.urgent)
-}
-
-func signal(ch chan<- struct{}) {
-	select {
-	case ch <- struct{}{}:
-	default:
-	}
+	wake.Up(c.urgent)
 }
 
 // Refresh waits until a refresh that began after the call has succeeded. It returns early if an attempt fails
@@ -120,8 +114,8 @@ func (c *Cluster) Refresh(ctx context.Context) error {
 		}
 		updated := c.mu.updated
 		c.mu.Unlock()
-		signal(c.wake)
-		signal(c.urgent)
+		wake.Up(c.wake)
+		wake.Up(c.urgent)
 		select {
 		case <-updated:
 		case <-ctx.Done():

@@ -8,9 +8,6 @@ type Record interface {
 	Decode(r *Reader)
 }
 
-// StatSize is the number of bytes of a Stat.
-const StatSize = 68
-
 // Stat describes a znode (org.apache.zookeeper.data.Stat).
 type Stat struct {
 	Czxid          int64 // zxid of the create

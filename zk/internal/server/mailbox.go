@@ -4,6 +4,7 @@ import (
 	"context"
 	"sync"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -75,10 +76,7 @@ func (m *mailbox) push(es ...event) {
 	m.events = append(m.events, es...)
 	m.mu.Unlock()
 	if first {
-		select {
-		case m.wake <- struct{}{}:
-		default: // a token is there already
-		}
+		wake.Up(m.wake)
 	}
 }
 

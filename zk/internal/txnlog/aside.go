@@ -129,7 +129,7 @@ func (s *Store) printEntries(w io.Writer, z zab.Zxid, appendEntry func([]byte, z
 // writeFile replaces a file, durably, with what write produces.
 func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 	err := vfs.ReplaceFile(s.cfg.FS, name, func(f vfs.File) error {
-		w := bufio.NewWriterSize(&offsetWriter{f: f}, 256<<10)
+		w := bufio.NewWriterSize(io.NewOffsetWriter(f, 0), 256<<10)
 		if err := write(w); err != nil {
 			return err
 		}

@@ -10,7 +10,6 @@ import (
 	"strconv"
 	"strings"
 
-	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -146,16 +145,4 @@ func (s *Store) remove(name string) error {
 		return nil
 	}
 	return err
-}
-
-// offsetWriter appends to a file that only writes at offsets.
-type offsetWriter struct {
-	f   vfs.File
-	off int64
-}
-
-func (w *offsetWriter) Write(p []byte) (int, error) {
-	n, err := w.f.WriteAt(p, w.off)
-	w.off += int64(n)
-	return n, err
 }

@@ -421,3 +421,18 @@ func (f *FileConfig) readMyID() error {
 
 // address joins a host, empty for all interfaces, and a port.
 func address(host string, port int) string { return net.JoinHostPort(host, strconv.Itoa(port)) }
+
+// Error is zk.ConfigError.
+type Error struct {
+	File string
+	Line int
+	Key  string
+	Err  error
+}
+
+func (e *Error) Error() string {
+	return "zk: " + properties.Place(e.File, e.Line, e.Key) + e.Err.Error()
+}
+
+// Unwrap returns the cause.
+func (e *Error) Unwrap() error { return e.Err }

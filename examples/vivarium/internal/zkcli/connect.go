@@ -7,6 +7,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -75,10 +76,7 @@ func (sh *shell) connect(server string) error {
 		Servers: servers, Chroot: chroot, SessionTimeout: sh.timeout, ReadOnly: sh.readOnly, SASL: sh.login, TLS: sh.tls, Network: p.net,
 		OnState: func(s zk.State) {
 			sh.onState(s)
-			select {
-			case told <- struct{}{}:
-			default: // only the first state is awaited
-			}
+			wake.Up(told) // only the first state is awaited
 		},
 	}
 	go func() {

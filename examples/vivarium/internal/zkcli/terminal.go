@@ -15,6 +15,8 @@ import (
 	"time"
 
 	"golang.org/x/term"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 )
 
 // completeTimeout bounds how long tab completion waits for a server.
@@ -167,10 +169,7 @@ func (k *keys) pump(in io.Reader) {
 	for {
 		n, err := in.Read(b)
 		k.take(b[:n], err)
-		select {
-		case k.more <- struct{}{}:
-		default:
-		}
+		wake.Up(k.more)
 		if err != nil {
 			return
 		}
