@@ -202,3 +202,13 @@ func byKey(layouts []*layout, key int16) *layout {
 	}
 	return layouts[key]
 }
+
+// Tagged returns the value of a tagged field that kmsg does not know, or nil.
+func Tagged(tags *kmsg.Tags, tag uint32) (value []byte) {
+	tags.Each(func(t uint32, v []byte) {
+		if t == tag {
+			value = v
+		}
+	})
+	return value
+}
