@@ -2,6 +2,7 @@ package zk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -408,9 +409,7 @@ func (c *Client) newWhoAmIRequest() *request {
 }
 
 func (c *Client) newEphemeralsRequest(prefix string) (*request, error) {
-	if prefix == "" {
-		prefix = "/"
-	}
+	prefix = cmp.Or(prefix, "/")
 	if prefix[0] != '/' {
 		return nil, badOp("ephemerals", prefix, "the prefix does not begin with a slash")
 	}

@@ -2,6 +2,7 @@ package console
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"crypto/sha256"
 	"embed"
@@ -98,9 +99,7 @@ func New(cfg Config) (*Handler, error) {
 	if err := cfg.validate(); err != nil {
 		return nil, err
 	}
-	if cfg.RequestsMax == 0 {
-		cfg.RequestsMax = 64
-	}
+	cfg.RequestsMax = cmp.Or(cfg.RequestsMax, 64)
 	h := &Handler{cfg: cfg, faults: newFaults(cfg.Cluster), redriving: make(chan struct{}, 1)}
 	h.ctx, h.cancel = context.WithCancel(context.Background())
 	return h, nil

@@ -119,12 +119,7 @@ func (op *fileOp) kinds() []unitKind {
 
 // eachNode calls fn for every node that the directory holds or may hold after a crash, ordered by name, then by time.
 func (d *dirNode) eachNode(fn func(node any)) {
-	names := make([]string, 0, len(d.entries))
-	for name := range d.entries {
-		names = append(names, name)
-	}
-	slices.Sort(names)
-	for _, name := range names {
+	for _, name := range slices.Sorted(maps.Keys(d.entries)) {
 		fn(d.entries[name])
 	}
 	for _, op := range d.ops {

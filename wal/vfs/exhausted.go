@@ -2,6 +2,7 @@ package vfs
 
 import (
 	"errors"
+	"slices"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
@@ -16,12 +17,7 @@ func Exhausted(err error) bool { return OutOfFiles(err) || isOneOf(err, noSpace)
 func OutOfFiles(err error) bool { return isOneOf(err, noDescriptor) }
 
 func isOneOf(err error, targets []error) bool {
-	for _, t := range targets {
-		if errors.Is(err, t) {
-			return true
-		}
-	}
-	return false
+	return slices.ContainsFunc(targets, func(t error) bool { return errors.Is(err, t) })
 }
 
 // withDescriptor calls open, and retries it if it lacked a descriptor and a cached file could be closed.

@@ -1,6 +1,7 @@
 package recipes
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -123,9 +124,7 @@ func (k *Counter) read(ctx context.Context) (v int64, tag string, version int32,
 		return 0, "", 0, err
 	}
 	number, tag, _ := strings.Cut(string(data), " ")
-	if number == "" {
-		number = "0"
-	}
+	number = cmp.Or(number, "0")
 	v, err = strconv.ParseInt(number, 10, 64)
 	return v, tag, stat.Version, err
 }

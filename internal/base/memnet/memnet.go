@@ -1,6 +1,7 @@
 package memnet
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"net"
@@ -112,12 +113,8 @@ func parseAddr(own, network, address string) (Addr, error) {
 	if err != nil {
 		return Addr{}, &net.AddrError{Err: "invalid port", Addr: address}
 	}
-	if host == "" {
-		host = own
-	}
-	if host == "" {
-		host = "localhost"
-	}
+	host = cmp.Or(host, own)
+	host = cmp.Or(host, "localhost")
 	return Addr{Host: host, Port: int(port)}, nil
 }
 
@@ -134,9 +131,7 @@ func (n *Network) listen(ctx context.Context, from, network, address string) (ne
 		return nil, opError("listen", network, nil, err)
 	}
 	owner := from
-	if owner == "" {
-		owner = addr.Host
-	}
+	owner = cmp.Or(owner, addr.Host)
 	n.mu.Lock()
 	defer n.mu.Unlock()
 	if n.mu.down[owner] {

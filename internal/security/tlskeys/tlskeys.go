@@ -3,6 +3,7 @@
 package tlskeys
 
 import (
+	"cmp"
 	"crypto/tls"
 	"crypto/x509"
 	"errors"
@@ -261,9 +262,7 @@ func versions(list string) (least, most uint16, err error) {
 		}
 		most = max(most, n)
 	}
-	if least == 0 {
-		least = tls.VersionTLS12
-	}
+	least = cmp.Or(least, tls.VersionTLS12)
 	return least, most, nil
 }
 

@@ -2,6 +2,7 @@ package codec
 
 import (
 	"bytes"
+	"cmp"
 	"errors"
 	"io"
 	"sync"
@@ -65,9 +66,7 @@ func compressGzip(dst, src []byte, level int) ([]byte, error) {
 	w, _ := gzipWriters[level].Get().(*gzipWriter)
 	if w == nil {
 		l := level
-		if l == 0 {
-			l = gzip.DefaultCompression
-		}
+		l = cmp.Or(l, gzip.DefaultCompression)
 		zw, err := gzip.NewWriterLevel(nil, l)
 		if err != nil {
 			return dst, err

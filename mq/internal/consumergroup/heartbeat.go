@@ -1,6 +1,7 @@
 package consumergroup
 
 import (
+	"cmp"
 	"fmt"
 	"slices"
 
@@ -96,9 +97,7 @@ func (g *Group) delayFirstTarget() {
 // identify returns the member that sends a heartbeat, a new one if it joins.
 func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	id := hb.MemberID
-	if id == "" {
-		id = hb.NewMemberID
-	}
+	id = cmp.Or(id, hb.NewMemberID)
 	m, static := g.members[id], g.static[hb.InstanceID]
 	switch {
 	case hb.InstanceID == "" && m == nil && hb.Epoch != JoinEpoch, m != nil && m.classic() && hb.Epoch != JoinEpoch:

@@ -107,9 +107,6 @@ func (g *Group) ID() string { return g.id }
 // State returns the group's state.
 func (g *Group) State() State { return g.state }
 
-// StateTime is when the state last changed, in milliseconds.
-func (g *Group) StateTime() int64 { return g.stateTime }
-
 // ProtocolType returns the group's protocol type, usually "consumer"; empty before the first member.
 func (g *Group) ProtocolType() string { return g.protocolType }
 

@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 
@@ -172,9 +173,7 @@ const grownMin = 1 << 20
 // that ApplyRetention may find something to free.
 func (p *Partition) RetentionDue() bool {
 	n := p.segmentBytes(p.settings.Load())
-	if n == 0 {
-		n = wal.SegmentBytesDefault
-	}
+	n = cmp.Or(n, wal.SegmentBytesDefault)
 	if p.grown.Load() < max(n, grownMin) {
 		return false
 	}

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"crypto/tls"
 	"errors"
@@ -178,9 +179,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.SessionRateMax, defaultSessionRateMax)
 	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)
 	setDefault(&c.ContainersPerMinute, defaultContainersPerMinute)
-	if c.DigestAlgorithm == "" {
-		c.DigestAlgorithm = "SHA1"
-	}
+	c.DigestAlgorithm = cmp.Or(c.DigestAlgorithm, "SHA1")
 	if c.Peers == nil {
 		c.Peers = tcp{}
 	}

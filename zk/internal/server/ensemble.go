@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -66,9 +67,7 @@ const (
 // the same number of servers, except that an ensemble of one may add servers that never had a vote. For other changes
 // see Client.Reconfig.
 func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
-	if cfg.Servers == 0 {
-		cfg.Servers = 3
-	}
+	cfg.Servers = cmp.Or(cfg.Servers, 3)
 	if cfg.Servers < 0 || cfg.Servers > ServerIDMax {
 		return nil, fmt.Errorf("zk: an ensemble of %d servers", cfg.Servers)
 	}

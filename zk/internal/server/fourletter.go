@@ -154,9 +154,7 @@ func (s *Server) setTraceMask(b *strings.Builder, rest []byte, r io.Reader) erro
 
 func (s *Server) commandGtmk(b *strings.Builder) {
 	mask := s.traceMask.Load()
-	if mask == 0 {
-		mask = traceMaskDefault
-	}
+	mask = cmp.Or(mask, traceMaskDefault)
 	b.WriteString(strconv.FormatInt(mask, 10))
 }
 

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"net"
@@ -148,9 +149,7 @@ func (s ServerSpec) String() string {
 			b.WriteByte('|')
 		}
 		election := a.Election
-		if election == "" {
-			election = a.Peer
-		}
+		election = cmp.Or(election, a.Peer)
 		_, port, _ := net.SplitHostPort(election)
 		b.WriteString(a.Peer + ":" + port)
 	}

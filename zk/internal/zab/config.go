@@ -1,6 +1,7 @@
 package zab
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"math"
@@ -150,9 +151,7 @@ func (c Config) withDefaults() Config {
 	def(&c.WindowEntriesIdle, c.WindowEntriesMax)
 	def(&c.InFlightEntriesMax, DefaultInFlightEntriesMax)
 	def(&c.InFlightBytesMax, DefaultInFlightBytesMax)
-	if c.CounterMax == 0 {
-		c.CounterMax = math.MaxUint32
-	}
+	c.CounterMax = cmp.Or(c.CounterMax, math.MaxUint32)
 	return c
 }
 

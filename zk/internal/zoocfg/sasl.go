@@ -1,6 +1,7 @@
 package zoocfg
 
 import (
+	"cmp"
 	"errors"
 	"maps"
 	"slices"
@@ -86,9 +87,7 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 		}
 		return nil, nil
 	}
-	if section == "" {
-		section = jaasServer
-	}
+	section = cmp.Or(section, jaasServer)
 	j, err := loadJAAS(f.JAASFile)
 	if _, inside := errors.AsType[*Error](err); inside {
 		return nil, err
