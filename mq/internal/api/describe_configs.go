@@ -2,13 +2,11 @@ package api
 
 import (
 	"fmt"
-	"maps"
 	"slices"
 	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -106,36 +104,4 @@ func sourceOf(given []backend.GivenConfig) kmsg.ConfigSource {
 		return kmsg.ConfigSourceDefaultConfig
 	}
 	return given[0].Source
-}
-
-func (a *access) listConfigResources(_ *kmsg.ListConfigResourcesRequest, denied *kmsg.ListConfigResourcesResponse) bool {
-	return permits(&denied.ErrorCode, a.needCluster(acl.DescribeConfigs))
-}
-
-// listConfigResources handles ListConfigResources (KIP-1142), by which tools find configured groups without members.
-// Version 0 asks only for metrics subscriptions. These brokers have none, and no loggers either.
-func (s *Server) listConfigResources(cl *call, req *kmsg.ListConfigResourcesRequest) {
-	resp := response[*kmsg.ListConfigResourcesResponse](cl)
-	img := s.backend.Metadata.Image()
-	var brokers []string
-	for _, id := range img.BrokerIDs() {
-		brokers = append(brokers, strconv.Itoa(int(id)))
-	}
-	all := map[kmsg.ConfigResourceType][]string{
-		kmsg.ConfigResourceTypeTopic: slices.Sorted(maps.Keys(img.Topics)), kmsg.ConfigResourceTypeBroker: brokers, kmsg.ConfigResourceTypeGroupConfig: img.ConfiguredGroups(),
-		kmsg.ConfigResourceTypeBrokerLogger: nil, kmsg.ConfigResourceTypeClientMetrics: nil,
-	}
-	for _, kind := range req.ResourceTypes {
-		if _, known := all[kmsg.ConfigResourceType(kind)]; !known {
-			resp.ErrorCode, all = int16(kerr.UnsupportedVersion), nil
-		}
-	}
-	for _, kind := range slices.Sorted(maps.Keys(all)) {
-		if req.Version > 0 && len(req.ResourceTypes) == 0 || slices.Contains(req.ResourceTypes, int8(kind)) {
-			for _, name := range all[kind] {
-				resp.ConfigResources = append(resp.ConfigResources, kmsg.ListConfigResourcesResponseConfigResource{Name: name, Type: int8(kind)})
-			}
-		}
-	}
-	cl.reply(resp)
 }

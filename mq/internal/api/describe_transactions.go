@@ -1,14 +1,12 @@
 package api
 
 import (
-	"cmp"
 	"regexp"
 	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/txn"
 )
@@ -70,30 +68,6 @@ func (s *Server) listTransactions(cl *call, req *kmsg.ListTransactionsRequest) {
 			out := kmsg.ListTransactionsResponseTransactionState{TransactionalID: t.ID, ProducerID: t.Producer, TransactionState: t.State.String()}
 			resp.TransactionStates = append(resp.TransactionStates, out)
 		}
-	}
-	cl.reply(resp)
-}
-
-// describeProducers handles DescribeProducers: the partitions' active producers, and where their transactions began.
-func (s *Server) describeProducers(cl *call, req *kmsg.DescribeProducersRequest) {
-	resp := response[*kmsg.DescribeProducersResponse](cl)
-	for _, rt := range distinctBy(req.Topics, func(t *kmsg.DescribeProducersRequestTopic) string { return t.Topic }) {
-		out := kmsg.DescribeProducersResponseTopic{Topic: rt.Topic}
-		for _, index := range distinct(rt.Partitions) {
-			po := kmsg.DescribeProducersResponseTopicPartition{Partition: index}
-			p, code := s.backend.Logs.Find(rt.Topic, index)
-			if p != nil {
-				po.ActiveProducers, code = p.Producers()
-			} else if backend.CheckTopicName(rt.Topic) != "" {
-				code = kerr.InvalidTopicException
-			}
-			slices.SortFunc(po.ActiveProducers, func(a, b kmsg.DescribeProducersResponseTopicPartitionActiveProducer) int {
-				return cmp.Compare(a.ProducerID, b.ProducerID)
-			})
-			po.ErrorCode = int16(code)
-			out.Partitions = append(out.Partitions, po)
-		}
-		resp.Topics = append(resp.Topics, out)
 	}
 	cl.reply(resp)
 }

@@ -3,7 +3,6 @@ package api
 import (
 	"net"
 	"slices"
-	"sync"
 	"sync/atomic"
 	"time"
 
@@ -341,67 +340,5 @@ func (op *fetchOp) run() {
 		if op.parking.park(op, left) {
 			return
 		}
-	}
-}
-
-// parking holds a Fetch request that waits, without a goroutine. The goroutine that unparks the request owns it.
-type parking struct {
-	mu    sync.Mutex
-	op    resumable
-	woken bool        // wake was called while op was nil, so the request's owner must read again
-	timer *time.Timer // calls wake
-}
-
-// resumable is a request that can be parked.
-type resumable interface {
-	// resume makes the request read again, on a goroutine of its connection. It never blocks.
-	resume()
-}
-
-// forget drops a wake that was meant for an earlier request. The caller must read afterwards.
-func (p *parking) forget() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	p.woken = false
-}
-
-// park parks a request for at most d. If a wake came meanwhile it returns false, and the caller keeps the request.
-func (p *parking) park(op resumable, d time.Duration) bool {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.woken {
-		p.woken = false
-		return false
-	}
-	if p.op = op; p.timer == nil {
-		p.timer = time.AfterFunc(d, p.wake)
-	} else {
-		p.timer.Reset(d)
-	}
-	return true
-}
-
-// unpark removes and returns the parked request, or nil.
-func (p *parking) unpark() resumable {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	op := p.op
-	p.op, p.woken = nil, op == nil
-	return op
-}
-
-// wake resumes the request. It never blocks.
-func (p *parking) wake() {
-	if op := p.unpark(); op != nil {
-		op.resume()
-	}
-}
-
-// close stops the timer. No request may be parked.
-func (p *parking) close() {
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	if p.timer != nil {
-		p.timer.Stop()
 	}
 }

@@ -1,7 +1,6 @@
 package api
 
 import (
-	"fmt"
 	"slices"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -211,38 +210,4 @@ func (h *leaderHints) leader(topic topicRef, index int32, refusal kerr.Code) (id
 		h.brokers = append(h.brokers, b)
 	}
 	return id, p.State.LeaderEpoch
-}
-
-// The endpoint types of DescribeCluster (KIP-919).
-const (
-	endpointBrokers     = 1
-	endpointControllers = 2
-)
-
-// describeCluster handles DescribeCluster. It lists no fenced brokers, since a registration ends with its session.
-func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
-	resp := response[*kmsg.DescribeClusterResponse](cl)
-	if kind := req.EndpointType; kind != endpointBrokers {
-		resp.ErrorCode = int16(kerr.UnsupportedEndpointType)
-		if kind == endpointControllers {
-			resp.ErrorCode = int16(kerr.MismatchedEndpointType)
-		}
-		resp.ErrorMessage = optional(fmt.Sprintf("endpoint type is %d, want %d: this is a broker", kind, endpointBrokers))
-		cl.reply(resp)
-		return
-	}
-	img := s.backend.Metadata.Image()
-	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
-	for _, id := range img.Advertised() {
-		b, ok := brokerFor(img.Brokers[id], cl.c.listener)
-		if !ok {
-			continue
-		}
-		r := kmsg.DescribeClusterResponseBroker{NodeID: b.NodeID, Host: b.Host, Port: b.Port, Rack: b.Rack}
-		resp.Brokers = append(resp.Brokers, r)
-	}
-	if req.IncludeClusterAuthorizedOperations {
-		resp.ClusterAuthorizedOperations = clusterOperations
-	}
-	cl.reply(resp)
 }

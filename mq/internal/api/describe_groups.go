@@ -1,0 +1,55 @@
+package api
+
+import (
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// describeErrorVersion is the first version in which a group that does not exist is an error.
+const describeErrorVersion = 6
+
+// describeGroups handles DescribeGroups. Like Kafka, it describes a missing or non-classic group as Dead.
+func (s *Server) describeGroups(cl *call, req *kmsg.DescribeGroupsRequest) {
+	resp := response[*kmsg.DescribeGroupsResponse](cl)
+	for _, name := range distinct(req.Groups) {
+		g := kmsg.NewDescribeGroupsResponseGroup()
+		snap, code := s.backend.Groups.Describe(name)
+		if code == kerr.None && snap.State == group.Dead && cl.version < describeErrorVersion {
+			snap, code = s.backend.Consumers.DescribeAsClassic(name)
+		}
+		g.Group, g.ErrorCode = name, int16(code)
+		if code == kerr.None {
+			g.State, g.ProtocolType = snap.State.String(), snap.ProtocolType
+			if snap.State == group.Stable {
+				g.Protocol = snap.Protocol
+			}
+			g.Members = describedMembers(snap)
+		}
+		if code == kerr.None && snap.State == group.Dead && cl.version >= describeErrorVersion {
+			g.ErrorCode, g.ErrorMessage = int16(kerr.GroupIDNotFound), optional(fmt.Sprintf("Group %.1024s not found.", name))
+		}
+		if req.IncludeAuthorizedOperations && g.ErrorCode == 0 {
+			g.AuthorizedOperations = groupOperations
+		}
+		resp.Groups = append(resp.Groups, g)
+	}
+	cl.reply(resp)
+}
+
+func describedMembers(snap group.Snapshot) []kmsg.DescribeGroupsResponseGroupMember {
+	var out []kmsg.DescribeGroupsResponseGroupMember
+	for i := range snap.Members {
+		m := &snap.Members[i]
+		r := kmsg.DescribeGroupsResponseGroupMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ClientID: m.ClientID, ClientHost: m.ClientHost}
+		r.ProtocolMetadata, r.MemberAssignment = []byte{}, append([]byte{}, m.Assignment...)
+		if snap.State == group.Stable { // during a rebalance the members' metadata is about to change
+			r.ProtocolMetadata = append(r.ProtocolMetadata, m.Metadata...)
+		}
+		out = append(out, r)
+	}
+	return out
+}

@@ -1,0 +1,45 @@
+package api
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/txn"
+)
+
+// initProducerID handles InitProducerID. As in Kafka, a producer without a transactional id always gets a new id.
+func (s *Server) initProducerID(cl *call, req *kmsg.InitProducerIDRequest) {
+	r := txn.Init{ID: text(req.TransactionalID), Timeout: int64(req.TransactionTimeoutMillis), Producer: txn.None, Epoch: txn.None}
+	if cl.version >= 3 {
+		r.Producer, r.Epoch = req.ProducerID, req.ProducerEpoch
+	}
+	reply := func(g txn.Granted) {
+		resp := response[*kmsg.InitProducerIDResponse](cl)
+		resp.ErrorCode, resp.ProducerID, resp.ProducerEpoch = int16(fencedBefore(cl, 4, g.Code)), g.Producer, g.Epoch
+		cl.reply(resp)
+	}
+	if req.TransactionalID != nil && r.ID == "" || (r.Producer == txn.None) != (r.Epoch == txn.None) {
+		reply(txn.Granted{Code: kerr.InvalidRequest, Producer: txn.None, Epoch: txn.None})
+		return
+	}
+	cl.background(func() {
+		id, err := s.backend.Admin.ProducerID(s.ctx)
+		switch {
+		case err != nil:
+			reply(txn.Granted{Code: kerr.CoordinatorNotAvailable, Producer: txn.None, Epoch: txn.None})
+		case r.ID == "":
+			reply(txn.Granted{Producer: id})
+		default:
+			r.Fresh = id
+			s.backend.Txns.InitTxns(r, reply)
+		}
+	})
+}
+
+// fencedBefore replaces PRODUCER_FENCED for requests below version, whose clients do not know that code.
+func fencedBefore(cl *call, version int16, code kerr.Code) kerr.Code {
+	if code == kerr.ProducerFenced && cl.version < version {
+		return kerr.InvalidProducerEpoch
+	}
+	return code
+}

@@ -1,0 +1,60 @@
+package api
+
+import (
+	"bytes"
+	"cmp"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// joinGroup responds to JoinGroup when the group's rebalance is complete.
+func (s *Server) joinGroup(cl *call, req *kmsg.JoinGroupRequest) {
+	if req.Group == "" {
+		cl.joinReply(group.JoinReply{Code: kerr.InvalidGroupID, Generation: -1, MemberID: req.MemberID})
+		return
+	}
+	j := group.Join{
+		MemberID: req.MemberID, InstanceID: text(req.InstanceID), RequireKnownMemberID: cl.version >= 4, SkipsAssignment: cl.version >= 9,
+		ClientID: cl.clientID, ClientHost: "/" + cl.c.host,
+		SessionTimeout: int64(req.SessionTimeoutMillis), RebalanceTimeout: int64(req.RebalanceTimeoutMillis),
+		ProtocolType: req.ProtocolType, Protocols: make([]group.Protocol, len(req.Protocols)),
+	}
+	for i := range req.Protocols {
+		j.Protocols[i] = group.Protocol{Name: req.Protocols[i].Name, Metadata: bytes.Clone(req.Protocols[i].Metadata)}
+	}
+	if j.MemberID == "" {
+		j.NewMemberID = s.backend.Members.NewMemberID(cmp.Or(j.InstanceID, cl.clientID))
+	}
+	s.logReason("a member joins its group", req.Group, cmp.Or(j.MemberID, j.NewMemberID), req.Reason)
+	cl.inline = false
+	s.backend.Members.Join(req.Group, j, cl.joinReply)
+}
+
+// reasonBytesMax bounds what is logged of a reason.
+const reasonBytesMax = 255
+
+// logReason logs the reason that a client gives for joining or leaving (KIP-800).
+func (s *Server) logReason(what, name, member string, reason *string) {
+	if why := text(reason); why != "" {
+		s.cfg.Logger.Debug(what, "group", name, "member", member, "reason", why[:min(len(why), reasonBytesMax)])
+	}
+}
+
+func (cl *call) joinReply(r group.JoinReply) {
+	resp := response[*kmsg.JoinGroupResponse](cl)
+	resp.ErrorCode, resp.Generation, resp.LeaderID, resp.MemberID = int16(r.Code), r.Generation, r.Leader, r.MemberID
+	resp.SkipAssignment = r.SkipAssignment
+	resp.ProtocolType = optional(r.ProtocolType)
+	resp.Protocol = optional(r.Protocol)
+	if resp.Protocol == nil && cl.version < 7 {
+		resp.Protocol = new(string)
+	}
+	for _, m := range r.Members {
+		out := kmsg.JoinGroupResponseMember{MemberID: m.MemberID, InstanceID: optional(m.InstanceID), ProtocolMetadata: m.Metadata}
+		resp.Members = append(resp.Members, out)
+	}
+	cl.reply(resp)
+}

@@ -1,0 +1,40 @@
+package api
+
+import (
+	"bytes"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+// syncGroup responds to SyncGroup when the leader's assignment is replicated.
+func (s *Server) syncGroup(cl *call, req *kmsg.SyncGroupRequest) {
+	sy := group.Sync{
+		MemberID: req.MemberID, InstanceID: text(req.InstanceID), Generation: req.Generation,
+		ProtocolType: text(req.ProtocolType), Protocol: text(req.Protocol),
+	}
+	for i := range req.GroupAssignment {
+		a := &req.GroupAssignment[i]
+		sy.Assignments = append(sy.Assignments, group.Assignment{MemberID: a.MemberID, Data: bytes.Clone(a.MemberAssignment)})
+	}
+	reply := func(r group.SyncReply) {
+		if r.Code == kerr.CoordinatorLoadInProgress {
+			r.Code = kerr.RebalanceInProgress // as Kafka does: a rebalance is lost with its coordinator, and the member joins again
+		}
+		resp := response[*kmsg.SyncGroupResponse](cl)
+		resp.ErrorCode, resp.MemberAssignment = int16(r.Code), r.Assignment
+		resp.ProtocolType, resp.Protocol = optional(r.ProtocolType), optional(r.Protocol)
+		if resp.MemberAssignment == nil {
+			resp.MemberAssignment = []byte{}
+		}
+		cl.reply(resp)
+	}
+	if req.Group == "" {
+		reply(group.SyncReply{Code: kerr.InvalidGroupID})
+		return
+	}
+	cl.inline = false
+	s.backend.Members.Sync(req.Group, sy, reply)
+}

@@ -1,0 +1,58 @@
+package api
+
+import (
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+)
+
+const (
+	// txnOffsetsLoadingVersion is the first version whose clients survive COORDINATOR_LOAD_IN_PROGRESS.
+	txnOffsetsLoadingVersion = 2
+	// txnOffsetsAbortableVersion is the first version whose clients know TRANSACTION_ABORTABLE.
+	txnOffsetsAbortableVersion = 4
+	// txnOffsetsJoinVersion is the first version that adds the group's partition without an AddOffsetsToTxn.
+	txnOffsetsJoinVersion = 5
+	// txnOffsetsByIDVersion is the first version with topic ids, GROUP_ID_NOT_FOUND and STALE_MEMBER_EPOCH (KIP-1319).
+	txnOffsetsByIDVersion = 6
+)
+
+// txnOffsetCommit responds when the offsets are replicated. They become visible when the transaction commits.
+func (s *Server) txnOffsetCommit(cl *call, req *kmsg.TxnOffsetCommitRequest) {
+	byID := cl.version >= txnOffsetsByIDVersion
+	c := s.newCommit(byID, group.Commit{Group: req.Group, Member: req.MemberID, Instance: text(req.InstanceID), Generation: req.Generation, Epochs: byID})
+	txn := backend.Txn{
+		ID: req.TransactionalID, Producer: req.ProducerID, ProducerEpoch: req.ProducerEpoch, Sequence: -1,
+		Add: cl.version >= txnOffsetsJoinVersion, Abortable: cl.version >= txnOffsetsAbortableVersion,
+	}
+	for _, t := range req.Topics {
+		for _, p := range t.Partitions {
+			c.add(t.Topic, t.TopicID, p.Partition, group.Offset{Offset: p.Offset, LeaderEpoch: p.LeaderEpoch, Metadata: text(p.Metadata)})
+		}
+	}
+	reply := func(code kerr.Code) {
+		if code == kerr.CoordinatorLoadInProgress && cl.version < txnOffsetsLoadingVersion {
+			code = kerr.CoordinatorNotAvailable
+		}
+		resp := response[*kmsg.TxnOffsetCommitResponse](cl)
+		for _, t := range req.Topics {
+			out := kmsg.TxnOffsetCommitResponseTopic{Topic: t.Topic, TopicID: t.TopicID}
+			for _, p := range t.Partitions {
+				out.Partitions = append(out.Partitions, kmsg.TxnOffsetCommitResponseTopicPartition{Partition: p.Partition, ErrorCode: c.nextCode(code)})
+			}
+			resp.Topics = append(resp.Topics, out)
+		}
+		cl.reply(resp)
+	}
+	switch {
+	case !c.anyExists:
+		reply(kerr.None)
+	case req.Group == "":
+		reply(kerr.InvalidGroupID)
+	default:
+		cl.inline = false
+		s.backend.Offsets.CommitTxn(txn, c.Commit, reply)
+	}
+}
