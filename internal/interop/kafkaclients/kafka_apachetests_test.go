@@ -1,6 +1,7 @@
 package kafkaclients
 
 import (
+	"os"
 	"os/exec"
 	"path/filepath"
 	"strings"
@@ -80,11 +81,17 @@ func TestApacheClientTests(t *testing.T) {
 	require.NoError(t, err)
 	out, err := exec.Command("javac", append([]string{"-nowarn", "-cp", jars, "-d", classes}, sources...)...).CombinedOutput()
 	require.NoError(t, err, "%s", out)
-	u := &harness.JUnit{Classpath: classes + ":" + jars, Without: apacheClientTestsElsewhere}
+	// Only the share consumer's tests get our kafka.utils.TestUtils. The others call methods that only Apache's has.
+	stubs := t.TempDir()
+	require.NoError(t, os.Rename(filepath.Join(classes, "kafka"), filepath.Join(stubs, "kafka")))
 	for _, g := range apacheClientTests {
 		t.Run(harness.Escaped(g.name), func(t *testing.T) {
 			if g.long && testing.Short() {
 				t.Skip("takes minutes")
+			}
+			u := &harness.JUnit{Classpath: classes + ":" + jars, Without: apacheClientTestsElsewhere}
+			if g.name == "share groups" {
+				u.Classpath = stubs + ":" + u.Classpath
 			}
 			var classes []string
 			for c := range strings.FieldsSeq(g.classes) {
