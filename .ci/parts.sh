@@ -188,6 +188,7 @@ long_tests() {
   awk 'NR == FNR { if (NF && !/^#/) rule[$1] = $0; next }
     $1 == "skip" {
       sub(/:$/, "", $3)
+      for (name in rule) if (split(rule[name], part) && part[2] == "always" && index($3, name "/") == 1) next
       n = split(rule[$3], part)
       if (n == 0) print $2, $3
       else if (part[2] == "-") print "left to .ci/full: " $2, $3 >"/dev/stderr"
