@@ -73,7 +73,7 @@ func topicHasNoPartitions(d *kafkaDifference) bool {
 var (
 	addedConfigs = strings.Fields(`compression.gzip.level compression.lz4.level compression.zstd.level
 		local.retention.bytes local.retention.ms max.decompressed.message.bytes
-		message.timestamp.after.max.ms message.timestamp.before.max.ms remote.copy.lag.bytes remote.copy.lag.ms
+		remote.copy.lag.bytes remote.copy.lag.ms
 		remote.log.copy.disable remote.log.delete.on.disable remote.storage.enable`)
 	droppedConfigs = strings.Fields("message.downconversion.enable message.format.version message.timestamp.difference.max.ms")
 )

@@ -9,6 +9,7 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
@@ -114,4 +115,55 @@ func TestTinySegments(t *testing.T) {
 		r.mustProduce("tiny", 0, -1, keyedRecord("other", "d"))
 		require.Equal(t, map[int64]string{1: "b", 2: "c", 3: "d"}, r.readAll(1, "tiny", 0))
 	})
+}
+
+// Each direction has its bound, which is inclusive. The older key for both counts where a direction has none.
+func TestTimestampBounds(t *testing.T) {
+	const before, after, both = "message.timestamp.before.max.ms", "message.timestamp.after.max.ms", "message.timestamp.difference.max.ms"
+	const year = 365 * 24 * 3600_000
+	distances := []int64{-year, -1001, -1000, -1, 0, 1, 1000, 1001, year}
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, _ *Cluster, r *rawClient) {
+		accepted := func(topic string) (all []int64) {
+			for _, d := range distances {
+				got, err := r.produce(1, topic, 0, 1, datedRecord(time.Now().UnixMilli()+d))
+				require.NoError(t, err)
+				if got.ErrorCode == 0 {
+					all = append(all, d)
+				} else {
+					require.Equal(t, kerr.InvalidTimestamp, kerr.Code(got.ErrorCode))
+				}
+			}
+			return all
+		}
+		for topic, c := range map[string]struct {
+			config map[string]string
+			want   []int64
+		}{
+			"default": {nil, distances},
+			"before":  {map[string]string{before: "1000"}, distances[2:]},
+			"after":   {map[string]string{after: "1000"}, distances[:7]},
+			"zero":    {map[string]string{before: "0", after: "0"}, []int64{0}},
+			"mixed":   {map[string]string{both: "1", after: "1000"}, distances[3:7]},
+			"huge":    {map[string]string{before: "9223372036854775806", after: "9223372036854775806"}, distances},
+			"stamped": {map[string]string{after: "0", "message.timestamp.type": "LogAppendTime"}, distances},
+		} {
+			r.create(topic, 1, 1, c.config)
+			r.mustProduce(topic, 0, 1, datedRecord(batch.NoTimestamp))
+			require.Equal(t, c.want, accepted(topic), topic)
+		}
+		r.set("log."+after, "1")
+		pause(ctx, time.Second)
+		require.Equal(t, distances[:6], accepted("default"))
+		require.Equal(t, distances[:7], accepted("after"))
+		require.ErrorContains(t, brokercfg.CheckTopic(map[string]string{after: "-1"}), after)
+	})
+}
+
+// datedRecord is a batch of one record with the given timestamp.
+func datedRecord(millis int64) []byte {
+	var b batch.Builder
+	if err := b.Append(millis, []byte("k"), []byte("v"), nil); err != nil {
+		panic(err)
+	}
+	return b.Build(batch.NewSpec())
 }

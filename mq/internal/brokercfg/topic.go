@@ -68,6 +68,18 @@ func unbounded(ms int64) int64 {
 	return ms
 }
 
+// refusedFrom returns the least distance from the broker's clock at which a timestamp is refused, or 0 if none is. As
+// in Kafka 3.6 to 3.9, the bound for both directions applies where the direction has none of its own.
+func refusedFrom(own, both int64) int64 {
+	if own == math.MaxInt64 {
+		own = both
+	}
+	if own == math.MaxInt64 {
+		return 0
+	}
+	return max(own, 0) + 1
+}
+
 // TopicSettings returns the settings of a topic, given the dynamic broker configs in img. It ignores invalid values.
 func (c *Config) TopicSettings(img *meta.Image, t *meta.Topic) TopicSettings {
 	if len(t.Partitions) == 0 {
@@ -105,11 +117,11 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
-	if d := integer("message.timestamp.difference.max.ms"); d != math.MaxInt64 {
-		s.Log.TimestampDifferenceMax = max(d, 1) // the log takes 0 as no limit
-	}
+	difference := integer("message.timestamp.difference.max.ms")
+	s.Log.TooOld = refusedFrom(integer("message.timestamp.before.max.ms"), difference)
+	s.Log.TooNew = refusedFrom(integer("message.timestamp.after.max.ms"), difference)
 	if backend.InternalTopic(t.Name) { // these limits are for clients; a coordinator writes many groups' commits as one batch
-		s.Log.MaxMessageBytes, s.Log.TimestampDifferenceMax = max(s.Log.MaxMessageBytes, int(defaults.MessageBytesMax)), 0
+		s.Log.MaxMessageBytes, s.Log.TooOld, s.Log.TooNew = max(s.Log.MaxMessageBytes, int(defaults.MessageBytesMax)), 0, 0
 	}
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
 	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.

@@ -197,8 +197,16 @@ var propertyKeys = []Key{
 		Topic: "flush.ms", Doc: "how long records may wait in the page cache to be synced, where flush.messages lets them",
 	},
 	{
+		Name: "log.message.timestamp.after.max.ms", Type: int64s, Default: "9223372036854775807", min: "0", // as in Kafka 3; 4 takes an hour
+		Topic: "message.timestamp.after.max.ms", Doc: "how far a record's time may be after the broker's",
+	},
+	{
+		Name: "log.message.timestamp.before.max.ms", Type: int64s, Default: "9223372036854775807", min: "0",
+		Topic: "message.timestamp.before.max.ms", Doc: "how far a record's time may be before the broker's",
+	},
+	{
 		Name: "log.message.timestamp.difference.max.ms", Type: int64s, Default: "9223372036854775807",
-		Topic: "message.timestamp.difference.max.ms", Doc: "how far a record's time may be from the broker's",
+		Topic: "message.timestamp.difference.max.ms", Doc: "how far a record's time may be from the broker's, in a direction without a bound of its own",
 	},
 	{
 		Name: "log.message.timestamp.type", Type: text, Default: "CreateTime",

@@ -79,9 +79,9 @@ type Settings struct {
 	// and no bound. On a vfs.Mem a segment is of 4 MiB at most.
 	SegmentBytes  int64
 	SegmentMillis int64
-	// TimestampDifferenceMax bounds, in milliseconds, how far a batch's time may
-	// be from the leader's, either way. 0: no bound.
-	TimestampDifferenceMax int64
+	// A record is refused if its timestamp is at least TooOld milliseconds before the leader's time, or at least TooNew
+	// after it (message.timestamp.before.max.ms and .after.max.ms, plus one). 0: no bound.
+	TooOld, TooNew int64
 	// FlushMessages is after how many records a sync is asked for
 	// (flush.messages). 0 and 1: after every append, and SyncedEnd is what is
 	// synced. Above: the page cache counts, SyncedEnd is the log end, but

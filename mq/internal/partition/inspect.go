@@ -151,8 +151,10 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 // untimely says that a record may not have the timestamp ts: it is too far from
 // now, and the leader's time does not take its place.
 func (s *Settings) untimely(ts, now int64) bool {
-	d := s.TimestampDifferenceMax
-	return !s.LogAppendTime && d > 0 && ts != batch.NoTimestamp && (ts < now-d || ts > now+d)
+	if s.LogAppendTime || ts == batch.NoTimestamp {
+		return false
+	}
+	return s.TooOld > 0 && ts <= now-s.TooOld || s.TooNew > 0 && ts > now && ts-now >= s.TooNew
 }
 
 // unpacking bounds how many batches of producers are decompressed at once, and so

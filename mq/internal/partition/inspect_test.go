@@ -132,7 +132,7 @@ func TestInspectAllocations(t *testing.T) {
 // TestTimeLimitIsForRecords: message.timestamp.difference.max.ms looks at records,
 // as Kafka does, and not at what a header leaves out.
 func TestTimeLimitIsForRecords(t *testing.T) {
-	b := newBench(t, vfs.NewMem(), func(c *Config) { c.Settings.TimestampDifferenceMax = 100 }).lead(0)
+	b := newBench(t, vfs.NewMem(), func(c *Config) { c.Settings.TooOld, c.Settings.TooNew = 101, 101 }).lead(0)
 	b.add(0, untimed(5, 5000, batch.None))
 	b.add(0, untimed(1, batch.NoTimestamp, batch.None)) // a record without a time
 	late := untimed(5, 5097, batch.None)

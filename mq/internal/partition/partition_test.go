@@ -182,7 +182,7 @@ func TestStampedByTheProducer(t *testing.T) {
 func TestInvalidBatches(t *testing.T) {
 	b := newBench(t, vfs.NewMem(), func(c *Config) {
 		c.Settings.MaxMessageBytes = 500
-		c.Settings.TimestampDifferenceMax = 1000
+		c.Settings.TooOld, c.Settings.TooNew = 1001, 1001
 	}).lead(0)
 	good := plain(2, 10, 5000)
 	changed := func(change func([]byte)) []byte {
