@@ -412,6 +412,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 		}
 	}
 	s := l.newSegment(num, hdr.id, first)
+	s.firstAppend = w.now
 	flag := 0
 	if !recycled {
 		flag = os.O_CREATE | os.O_EXCL

@@ -239,7 +239,8 @@ func (c *checker) others(names []string, live map[uint32]bool) {
 func (c *checker) segment(e manifestEntry, there, clean bool) error {
 	l, r := c.l, c.r
 	s := l.newSegment(e.file, e.id, e.first)
-	s.last, s.end, s.synced, s.sealed, s.lastAppend = e.last, e.end, e.end, e.sealed, e.lastAppend
+	s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, e.sealed
+	s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
 	s.index.covered = segHeaderBytes
 	l.segs = append(l.segs, s)
 	if !there {

@@ -85,6 +85,9 @@ type SegmentInfo struct {
 	LastAppend int64
 	// Sealed says that nothing will be appended to it.
 	Sealed bool
+	// FirstAppend is when the first record was appended, in Unix milliseconds. It survives a crash and a Replacement.
+	// A segment from a release that did not store it has the last append of that release.
+	FirstAppend int64
 }
 
 // Stats counts what a log did since it was opened.

@@ -14,7 +14,7 @@
 // key. [Log.TruncateAfter], [Log.TruncateBefore] and [Log.Reset] remove records at the end, at the front (whole
 // segments), or all. [Log.NewReplacement] replaces old segments with compacted ones; [Log.Roll] seals the active
 // segment, so that it can be removed or replaced. [Log.Segments] reports what a retention policy needs for each
-// segment: size, first and last key, time of the last append.
+// segment: size, first and last key, times of the first and the last append.
 //
 // The Examples are a key-value store's journal, a queue's log and a state machine
 // with snapshots.

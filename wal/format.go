@@ -173,7 +173,8 @@ type manifestEntry struct {
 	id          uint64
 	first, last uint64
 	end         int64 // of the records; of the last segment unless sealed: at least
-	lastAppend  int64
+	// The file has the difference of the two times. Earlier releases leave zeros there, which makes them equal.
+	firstAppend, lastAppend int64
 }
 
 func (m *manifest) encode() []byte {
@@ -201,7 +202,7 @@ func (m *manifest) encode() []byte {
 		b = binary.LittleEndian.AppendUint64(b, e.last)
 		b = binary.LittleEndian.AppendUint64(b, uint64(e.end))
 		b = binary.LittleEndian.AppendUint64(b, uint64(e.lastAppend))
-		b = append(b, make([]byte, 8)...)
+		b = binary.LittleEndian.AppendUint64(b, uint64(e.lastAppend-e.firstAppend))
 	}
 	return binary.LittleEndian.AppendUint32(b, crc32.Checksum(b, castagnoli))
 }
@@ -242,6 +243,7 @@ func parseManifest(b []byte) (*manifest, error) {
 			end:        int64(binary.LittleEndian.Uint64(e[32:])),
 			lastAppend: int64(binary.LittleEndian.Uint64(e[40:])),
 		}
+		m.entries[i].firstAppend = m.entries[i].lastAppend - int64(binary.LittleEndian.Uint64(e[48:]))
 	}
 	return m, m.check()
 }

@@ -116,20 +116,21 @@ type logState struct {
 // segment is a file of the log with its records. Its fields but id, seed, first
 // and file are guarded by Log.mu; alloc is the writer's.
 type segment struct {
-	file       segFile
-	num        uint32
-	id         uint64
-	seed       uint32
-	first      uint64
-	last       uint64
-	end        int64 // of the visible records
-	synced     int64 // of the records known durable; 0: not in the manifest yet
-	lastAppend int64
-	sealed     bool
-	replaced   bool // dropped, but for others that hold its place
-	pinned     bool // a Replacement holds its file open
-	dropping   bool // by TruncateBefore, at the next manifest
-	dropped    bool // no longer in the log
+	file        segFile
+	num         uint32
+	id          uint64
+	seed        uint32
+	first       uint64
+	last        uint64
+	end         int64 // of the visible records
+	synced      int64 // of the records known durable; 0: not in the manifest yet
+	firstAppend int64
+	lastAppend  int64
+	sealed      bool
+	replaced    bool // dropped, but for others that hold its place
+	pinned      bool // a Replacement holds its file open
+	dropping    bool // by TruncateBefore, at the next manifest
+	dropped     bool // no longer in the log
 	// droppedAtHead: a reader at its end has lost nothing and goes on.
 	droppedAtHead bool
 	users         int  // reads under way; their file is not recycled
@@ -235,7 +236,7 @@ func (l *Log) Segments() []SegmentInfo {
 func (s *segment) info() SegmentInfo {
 	return SegmentInfo{
 		File: segName(s.num), ID: s.id, First: s.first, Last: s.last,
-		Bytes: s.end, LastAppend: s.lastAppend, Sealed: s.sealed,
+		Bytes: s.end, FirstAppend: s.firstAppend, LastAppend: s.lastAppend, Sealed: s.sealed,
 	}
 }
 

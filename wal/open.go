@@ -188,7 +188,8 @@ func (l *Log) load(m *manifest, files map[uint32]bool) error {
 		l.report(done)
 		done.Segments++
 		s := l.newSegment(e.file, e.id, e.first)
-		s.last, s.end, s.synced, s.sealed, s.lastAppend = e.last, e.end, e.end, e.sealed, e.lastAppend
+		s.last, s.end, s.synced, s.sealed = e.last, e.end, e.end, e.sealed
+		s.firstAppend, s.lastAppend = e.firstAppend, e.lastAppend
 		s.index.covered = segHeaderBytes
 		if _, ok := files[e.file]; !ok {
 			return &CorruptError{File: s.file.name, Reason: "segment named in the manifest is missing"}

@@ -23,6 +23,7 @@ type Replacement struct {
 	f     vfs.File // of the last of segs
 	buf   []byte   // not yet written
 	off   int64    // where in the file it goes
+	tail  bool     // old ends with the segment of the log's last record
 	ended bool
 }
 
@@ -37,6 +38,17 @@ type replaced struct {
 // of the log's last record is never among them. There must be one at least, else
 // the error is ErrGone. Commit or Abort it before the log is closed.
 func (l *Log) NewReplacement(first, last uint64) (*Replacement, error) {
+	return l.newReplacement(first, last, false)
+}
+
+// NewTailReplacement is like NewReplacement, but also takes the segment of the log's last record if that is sealed
+// (see Roll). The caller must then append a record with the last key, whose payload may differ; otherwise Commit
+// returns ErrKeyOrder and leaves the log unchanged.
+func (l *Log) NewTailReplacement(first, last uint64) (*Replacement, error) {
+	return l.newReplacement(first, last, true)
+}
+
+func (l *Log) newReplacement(first, last uint64, tail bool) (*Replacement, error) {
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if err := l.usableLocked(); err != nil {
@@ -44,13 +56,14 @@ func (l *Log) NewReplacement(first, last uint64) (*Replacement, error) {
 	}
 	p := &Replacement{l: l, size: l.segmentBytes}
 	for i, s := range l.segs {
-		if s.first < first || s.last > last || i == len(l.segs)-1 {
+		if s.first < first || s.last > last || i == len(l.segs)-1 && !(tail && s.sealed) {
 			continue
 		}
 		if s.synced != s.end || s.dropping {
 			break
 		}
 		p.old = append(p.old, replaced{s, s.info()})
+		p.tail = i == len(l.segs)-1
 	}
 	if len(p.old) == 0 {
 		return nil, fmt.Errorf("%w: no sealed segment lies between the keys %d and %d", ErrGone, first, last)
@@ -237,7 +250,10 @@ func (p *Replacement) commitLocked() error {
 	}
 	i := slices.Index(l.segs, p.old[0].seg)
 	n := len(p.old)
-	same := i >= 0 && i+n < len(l.segs)
+	if last := p.old[n-1].info.Last; p.tail && p.next != last+1 {
+		return fmt.Errorf("%w: the replacement lacks the log's last key, %d", ErrKeyOrder, last)
+	}
+	same := i >= 0 && (i+n < len(l.segs) || p.tail && i+n == len(l.segs))
 	for k := 0; same && k < n; k++ {
 		s := l.segs[i+k]
 		same = s == p.old[k].seg && s.end == p.old[k].info.Bytes && !s.dropping
@@ -247,9 +263,7 @@ func (p *Replacement) commitLocked() error {
 	}
 	for _, s := range p.segs {
 		s.synced, s.alloc = s.end, s.end
-		// As old as the youngest record that it can hold.
-		k := sort.Search(n, func(k int) bool { return p.old[k].info.First > s.last }) - 1
-		s.lastAppend = p.old[k].info.LastAppend
+		s.firstAppend, s.lastAppend = p.origin(s.first).FirstAppend, p.origin(s.last).LastAppend
 	}
 	segs := slices.Concat(l.segs[:i], p.segs, l.segs[i+n:])
 	l.unclean = true
@@ -272,6 +286,11 @@ func (p *Replacement) commitLocked() error {
 	p.end()
 	l.reapLocked()
 	return nil
+}
+
+// origin returns the old segment in whose range a key lies.
+func (p *Replacement) origin(key uint64) *SegmentInfo {
+	return &p.old[sort.Search(len(p.old), func(k int) bool { return p.old[k].info.First > key })-1].info
 }
 
 func (p *Replacement) end() {

@@ -1,8 +1,11 @@
 package wal
 
 import (
+	"math/rand/v2"
 	"os"
 	"testing"
+	"testing/synctest"
+	"time"
 
 	"github.com/stretchr/testify/require"
 
@@ -47,4 +50,75 @@ func TestSetSegmentBytes(t *testing.T) {
 	require.NoError(t, l.Append(recs(0, 500, seq(20, 29)...)...))
 	require.Len(t, l.Segments(), 11)
 	require.Equal(t, recs(0, 500, seq(1, 29)...), contents(t, l))
+}
+
+// A segment's first append keeps its time through a crash, a clean close and a replacement.
+func TestFirstAppend(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		fs, began := vfs.NewMem(), time.Now().UnixMilli()
+		l := openT(t, fs, Config{})
+		for key := range uint64(4) {
+			require.NoError(t, l.Append(recs(0, 50, key)...))
+			require.NoError(t, l.Sync())
+			if <-time.After(time.Minute); key == 1 {
+				require.NoError(t, l.Roll())
+			}
+		}
+		times := func(l *Log) (all [][2]int64) {
+			for _, s := range l.Segments() {
+				all = append(all, [2]int64{(s.FirstAppend - began) / 60_000, (s.LastAppend - began) / 60_000})
+			}
+			return all
+		}
+		crashed := openT(t, fs.CrashClone(rand.New(rand.NewPCG(1, 1))), Config{})
+		require.Equal(t, [][2]int64{{0, 1}, {2, 4}}, times(crashed))
+		require.NoError(t, crashed.Close())
+		require.NoError(t, l.Close())
+		l = openT(t, fs, Config{})
+		require.Equal(t, [][2]int64{{0, 1}, {2, 3}}, times(l))
+		require.NoError(t, l.Roll())
+		p, err := l.NewTailReplacement(0, KeyMax)
+		require.NoError(t, err)
+		require.NoError(t, p.Append(recs(0, 50, 1, 3)...))
+		require.NoError(t, p.Commit())
+		require.NoError(t, l.Close())
+		l = openT(t, fs, Config{})
+		require.Equal(t, [][2]int64{{0, 3}}, times(l))
+		require.NoError(t, l.Close())
+	})
+}
+
+func TestTailReplacement(t *testing.T) {
+	fs := vfs.NewMem()
+	l := openT(t, fs, Config{})
+	require.NoError(t, l.Append(recs(0, 50, 1, 2, 3)...))
+	require.NoError(t, l.Sync())
+	_, err := l.NewTailReplacement(0, KeyMax)
+	require.ErrorIs(t, err, ErrGone, "the segment is not sealed")
+	require.NoError(t, l.Roll())
+	_, err = l.NewReplacement(0, KeyMax)
+	require.ErrorIs(t, err, ErrGone)
+	replace := func(kept []Record, meanwhile ...Record) error {
+		p, err := l.NewTailReplacement(0, KeyMax)
+		require.NoError(t, err)
+		require.NoError(t, p.Append(kept...))
+		require.NoError(t, l.Append(meanwhile...))
+		return p.Commit()
+	}
+	require.ErrorIs(t, replace(nil), ErrKeyOrder)
+	require.ErrorIs(t, replace(recs(0, 50, 2)), ErrKeyOrder)
+	require.Equal(t, recs(0, 50, 1, 2, 3), contents(t, l))
+
+	tailing := l.NewReader(3)
+	defer tailing.Close()
+	_, err = tailing.Next()
+	require.NoError(t, err)
+	require.NoError(t, replace(recs(1, 10, 2, 3)))
+	require.Equal(t, recs(1, 10, 2, 3), contents(t, openT(t, fs.CrashClone(rand.New(rand.NewPCG(1, 1))), Config{})))
+	require.EqualValues(t, 4, l.Next())
+	require.NoError(t, replace(recs(1, 10, 3), recs(1, 10, 4)...))
+	require.Equal(t, recs(1, 10, 3, 4), contents(t, l))
+	next, err := tailing.Next()
+	require.NoError(t, err)
+	require.EqualValues(t, 4, next.Key)
 }

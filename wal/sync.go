@@ -266,7 +266,7 @@ func (l *Log) manifestLocked(segs []*segment) *manifest {
 	for i, s := range segs {
 		m.entries[i] = manifestEntry{
 			file: s.num, sealed: s.sealed, id: s.id,
-			first: s.first, last: s.last, end: s.end, lastAppend: s.lastAppend,
+			first: s.first, last: s.last, end: s.end, firstAppend: s.firstAppend, lastAppend: s.lastAppend,
 		}
 	}
 	return m
