@@ -59,6 +59,9 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 // log.flush.interval.messages, min.insync.replicas and default.replication.factor. The Config permits listeners that
 // other machines can reach without TLS. BrokerConfig reads the key stores and the JAAS file.
 //
+// node.id is another name of broker.id. If the data directory has another id than node.id, that id wins, with a
+// warning.
+//
 // The error joins a *ConfigError for each key that is missing or conflicts with another, and for a directory that holds
 // Apache Kafka's logs.
 func (f *FileConfig) BrokerConfig() (Config, error) {
@@ -67,7 +70,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
 	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
 	c.Properties, c.omitted = read.Fill(&c, true), read.Omitted()
-	read.CheckID()
+	c.BrokerID = read.ID(broker.StoredID(c.internal()))
 	c.setAccess(&read)
 	c.setListeners(&read, kafkacfg.Hostname)
 	c.setZookeeper(&read)

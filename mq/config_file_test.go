@@ -112,6 +112,8 @@ func TestWrongFiles(t *testing.T) {
 		"broker.id=one":                      "not a whole number",
 		"broker.id=1 # this machine":         "not a comment",
 		"broker.id=1001":                     "reserved.broker.max.id",
+		"node.id=2\nbroker.id=1":             "two names of one setting",
+		"node.id=-2":                         "not between -1 and",
 		"num.partitions=0":                   "not between 1 and",
 		"num.io.threads=":                    "not a whole number",
 		"log.segment.bytes=2147483648":       "and 2147483647",
@@ -163,6 +165,27 @@ func TestLogDirs(t *testing.T) {
 	require.Equal(t, []string{b}, mustBrokerOf(t, line+","+a+"/").ExtraDataDirs)
 	require.NoError(t, os.WriteFile(filepath.Join(a, "meta.properties"), nil, 0o600))
 	require.Equal(t, b, mustBrokerOf(t, line).DataDir)
+}
+
+func TestNodeID(t *testing.T) {
+	for lines, want := range map[string]int32{
+		"node.id=7": 7, "node.id=0": 0, "node.id=3000": 3000, "node.id=-1": -1,
+		"node.id=7\nbroker.id=-1": 7, "node.id=-1\nbroker.id=7": 7, "node.id=3000\nbroker.id=3000": 3000,
+	} {
+		require.Equal(t, want, mustBrokerOf(t, lines).BrokerID, lines)
+	}
+
+	dir := filepath.ToSlash(t.TempDir())
+	require.NoError(t, os.WriteFile(filepath.Join(dir, "broker.json"), []byte(`{"broker":5}`), 0o600))
+	const kept = "s.properties:1: node.id: is 7, but the data directory belongs to broker 5, and the broker keeps that id"
+	for lines, warnings := range map[string][]string{"node.id=5": nil, "node.id=7": {kept}, "node.id=7\nbroker.id=5": {kept}} {
+		f, err := fileOf(lines + "\nlog.dirs=" + dir)
+		require.NoError(t, err)
+		c, err := f.BrokerConfig()
+		require.NoError(t, err)
+		require.EqualValues(t, 5, c.BrokerID, lines)
+		require.Equal(t, warnings, f.Warnings, lines)
+	}
 }
 
 // resave rewrites a properties file with random, equivalent spacing, line endings and encoding.

@@ -133,6 +133,15 @@ func TestBrokersWithoutIDs(t *testing.T) {
 			require.NoError(t, b.Close())
 			require.Equal(t, 51+want, b.ID())
 		}
+		for _, c := range []struct {
+			nodeID string
+			want   int32
+		}{{"53", 53}, {"-1", 54}} { // 53 is not generated a second time
+			b, err := stranger(t.Context(), cluster, -1, "", map[string]string{"reserved.broker.max.id": "50", "node.id": c.nodeID})
+			require.NoError(t, err)
+			require.NoError(t, b.Close())
+			require.Equal(t, c.want, b.ID())
+		}
 		_, err := stranger(t.Context(), cluster, -1, "", map[string]string{"broker.id.generation.enable": "false"})
 		require.ErrorContains(t, err, "broker.id is not set")
 	})

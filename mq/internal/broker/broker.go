@@ -71,6 +71,9 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 	}
 	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
 	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
+	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
+		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
+	}
 	b.ctx, b.cancel = context.WithCancel(context.Background())
 	b.began = time.Now()
 	if err := b.start(ctx); err != nil {

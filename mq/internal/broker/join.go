@@ -134,16 +134,32 @@ func IsDataDir(dir string) bool {
 	return used
 }
 
-// findID returns the id of a broker that was given none: the one in its directories, or a new one above
-// reserved.broker.max.id.
+// StoredID returns the id of the broker that has used the configured directories, or brokercfg.AnyID. Start reports a
+// directory that cannot be read.
+func StoredID(cfg brokercfg.Config) int32 {
+	if id, found, _ := logdir.BrokerID(&cfg); found {
+		return id
+	}
+	return brokercfg.AnyID
+}
+
+// findID returns the id of a broker that was given none: the one in its directories, or node.id, or a new one.
 func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	switch id, found, err := logdir.BrokerID(&cfg); {
 	case found || err != nil:
 		return id, err
+	case cfg.NodeID != brokercfg.AnyID:
+		return cfg.NodeID, nil
 	case !cfg.BrokerIDGenerationEnable:
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
-	c, err := zksession.Connect(ctx, &cfg)
+	return generateID(ctx, &cfg)
+}
+
+// generateID returns an id above reserved.broker.max.id that no broker has had. It has to check, because node.id may
+// lie in that range.
+func generateID(ctx context.Context, cfg *brokercfg.Config) (int32, error) {
+	c, err := zksession.Connect(ctx, cfg)
 	if err != nil {
 		return 0, err
 	}
@@ -151,15 +167,22 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	if err := c.EnsurePath(ctx, layout.SeqIDPath, cfg.Znodes.ACL(layout.SeqIDPath)...); err != nil {
 		return 0, err
 	}
-	st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
-	if err != nil {
-		return 0, err
+	for {
+		st, err := c.Set(ctx, layout.SeqIDPath, nil, zk.AnyVersion)
+		if err != nil {
+			return 0, err
+		}
+		id := cfg.ReservedBrokerIDMax + int64(st.Version)
+		if id > math.MaxInt32 {
+			return 0, errors.New("no id is left above reserved.broker.max.id")
+		}
+		switch _, _, err := c.Get(ctx, layout.IncarnationPath(int32(id))); {
+		case errors.Is(err, zk.ErrNoNode):
+			return int32(id), nil
+		case err != nil:
+			return 0, err
+		}
 	}
-	id := cfg.ReservedBrokerIDMax + int64(st.Version)
-	if id > math.MaxInt32 {
-		return 0, errors.New("no id is left above reserved.broker.max.id")
-	}
-	return int32(id), nil
 }
 
 // offersConsumerGroups reports whether the consumer protocol is enabled here. The cluster offers it while every live

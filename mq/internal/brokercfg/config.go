@@ -113,6 +113,7 @@ type Settings struct {
 	LogSetAsideRetention              time.Duration
 	MaxConnectionsPerIP               int
 	MaxConnectionsPerIPOverrides      string
+	NodeID                            int32
 	ProducerIDExpirationCheckInterval time.Duration
 	ProducerIDExpiration              time.Duration
 	ReplicaComparisonTimeout          time.Duration

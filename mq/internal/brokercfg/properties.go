@@ -114,6 +114,8 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return k.Default, true
 	case "inter.broker.listener.name":
 		return c.InterBrokerListenerName, true
+	case "node.id":
+		return strconv.Itoa(int(c.BrokerID)), true
 	case "listeners":
 		return c.listenerList(func(l *Listener) string { return l.Address }), true
 	case "advertised.listeners":

@@ -241,6 +241,7 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 			}
 		}
 	}
+	delete(rest, "node.id") // ID reads it; the brokers of one process share the other keys
 	return rest
 }
 
@@ -283,10 +284,26 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 	return first, others
 }
 
-// CheckID records an error if broker.id lies in the range from which the cluster generates ids.
-func (f *File) CheckID() {
-	id, most := number(f.Value("broker.id")), number(f.Value("reserved.broker.max.id"))
-	if id > most && f.Value("broker.id.generation.enable") == "true" {
+// ID returns the broker's id, which is broker.id or node.id, or -1 if the file sets neither. stored is the id in the
+// data directories, or -1 if they have none.
+//
+// The stored id wins over node.id, with a warning: earlier releases ignored node.id, so a broker may have data under
+// another id. Only broker.id has to stay below the range from which the cluster generates ids.
+func (f *File) ID(stored int32) int32 {
+	id, node := int32(number(f.Value("broker.id"))), int32(number(f.Value("node.id")))
+	most := number(f.Value("reserved.broker.max.id"))
+	if int64(id) > most && id != node && f.Value("broker.id.generation.enable") == "true" {
 		f.Fail("broker.id", "%d is above reserved.broker.max.id, %d: raise that, or set broker.id.generation.enable=false", id, most)
 	}
+	switch {
+	case node < 0 || node == id:
+		return id
+	case id >= 0 && id != stored:
+		f.Fail("node.id", "is %d, but broker.id is %d: they are two names of one setting", node, id)
+		return id
+	case stored >= 0 && stored != node:
+		f.warn("node.id", "is %d, but the data directory belongs to broker %d, and the broker keeps that id", node, stored)
+		return stored
+	}
+	return node
 }

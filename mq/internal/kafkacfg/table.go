@@ -221,6 +221,7 @@ var propertyKeys = []Key{
 		Dynamic: true, dynamicMin: 1, Doc: "the same from one host",
 	},
 	{Name: "max.connections.per.ip.overrides", Type: text, Field: "MaxConnectionsPerIPOverrides"},
+	{Name: "node.id", Type: int32s, Default: "-1", min: "-1", Field: "NodeID"},
 	{Name: "producer.id.expiration.check.interval.ms", Type: int32s, Default: "600000", min: "1", Field: "ProducerIDExpirationCheckInterval"},
 	{Name: "producer.id.expiration.ms", Type: int32s, Default: "604800000", min: "1", Field: "ProducerIDExpiration"}, // as in Kafka 2.8; later releases take a day
 	{Name: "reserved.broker.max.id", Type: int32s, Default: "1000", min: "0", Field: "ReservedBrokerIDMax"},
@@ -374,7 +375,6 @@ var storedKeys = []Key{
 	{Name: "metrics.num.samples", Type: int32s, Default: "2", min: "1"},
 	{Name: "metrics.recording.level", Type: text, Default: "INFO"},
 	{Name: "metrics.sample.window.ms", Type: int64s, Default: "30000", min: "1"},
-	{Name: "node.id", Type: int32s, Default: "-1"},
 	{Name: "num.io.threads", Type: int32s, Default: "8", min: "1", Dynamic: true, dynamicMin: 1},
 	{Name: "num.network.threads", Type: int32s, Default: "3", min: "1", Dynamic: true, dynamicMin: 1},
 	{Name: "num.recovery.threads.per.data.dir", Type: int32s, Default: "1", min: "1", Dynamic: true, dynamicMin: 1},
