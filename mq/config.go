@@ -198,8 +198,8 @@ type Config struct {
 	// Logger receives messages for the operator. Nil: nothing is logged.
 	Logger *slog.Logger
 
-	// omitted lists the keys whose fields have Kafka's defaults because the file did not set them.
-	omitted []string
+	// file describes the server.properties that the configuration was read from, if any.
+	file brokercfg.File
 }
 
 // Listener is one address a broker serves.
@@ -245,7 +245,7 @@ func (c Config) internal() brokercfg.Config {
 		FS:                       c.FS,
 		Zookeeper:                c.Zookeeper,
 		Properties:               maps.Clone(c.Properties),
-		Omitted:                  c.omitted,
+		File:                     c.file,
 		Seed:                     c.Seed,
 		Logger:                   c.Logger,
 	}

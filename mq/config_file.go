@@ -69,7 +69,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	defer func() { f.Warnings = read.Warnings }()
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
 	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
-	c.Properties, c.omitted = read.Fill(&c, true), read.Omitted()
+	c.Properties = read.Fill(&c, true)
 	c.BrokerID = read.ID(broker.StoredID(c.internal()))
 	c.setAccess(&read)
 	c.setListeners(&read, kafkacfg.Hostname)
@@ -77,6 +77,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 	if err := c.validateFile(&read); err != nil {
 		return Config{}, err
 	}
+	c.file = brokercfg.NewFile(read.Written(), c.internal(), true)
 	return c, nil
 }
 
@@ -146,6 +147,7 @@ func (f *FileConfig) shared() (Config, error) {
 	if err := complete.validateFile(&read); err != nil {
 		return Config{}, err
 	}
+	c.file = brokercfg.NewFile(read.Written(), c.internal(), false)
 	return c, nil
 }
 

@@ -224,7 +224,7 @@ func TestFilesAsPeopleSaveThem(t *testing.T) {
 // Every field of Config can be set from a file, except those that only a program can supply.
 func TestEveryFieldHasAKey(t *testing.T) {
 	ofPrograms := []string{"Network", "FS", "Seed", "Logger"}
-	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "omitted", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
+	ofSeveralKeys := []string{"Listeners", "InterBrokerListenerName", "AllowInsecureNonLoopback", "DataDir", "ExtraDataDirs", "Zookeeper", "Properties", "file", "InterBrokerTLS", "InterBrokerSASL", "Authorizer", "QuotaWindow"}
 	for field := range reflect.TypeFor[Config]().Fields() {
 		i := slices.IndexFunc(kafkacfg.Keys, func(k *kafkacfg.Key) bool { return k.Use == kafkacfg.InField && k.Field == field.Name })
 		if i < 0 {

@@ -62,10 +62,10 @@ func TestConfigurationsArePassedOn(t *testing.T) {
 	fill(reflect.ValueOf(&cfg.Broker).Elem())
 	cfg.Broker.Properties = map[string]string{"a": "b"}
 	cfg.Broker.InterBrokerTLS, cfg.Broker.InterBrokerSASL, cfg.Broker.Authorizer = &tls.Config{}, &SASLLogin{}, &AuthorizerConfig{}
-	cfg.Broker.omitted, cfg.Broker.ExtraDataDirs = []string{"a"}, []string{"b"}
+	cfg.Broker.file, cfg.Broker.ExtraDataDirs = mustBrokerOf(t, "").file, []string{"b"}
 	taken := cfg.internal()
 	samePlaces(t, cfg, taken, "Broker", "Listen")
-	samePlaces(t, cfg.Broker, taken.Broker, "Omitted", "Listeners", "InterBrokerSASL", "Authorizer")
+	samePlaces(t, cfg.Broker, taken.Broker, "File", "Listeners", "InterBrokerSASL", "Authorizer")
 	samePlaces(t, cfg.Broker.Listeners[0], taken.Broker.Listeners[0], "SASL")
 	samePlaces(t, listeners(0)[0], taken.Listen(0)[0], "SASL")
 }

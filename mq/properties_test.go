@@ -191,3 +191,24 @@ func ExampleLoadConfig() {
 	fmt.Println(cfg.BrokerID, cfg.Listeners[0].Advertised, cfg.LogRetention)
 	// Output: 1 kafka1.example.com:9092 168h0m0s
 }
+
+func TestLimitOfDecompressedRecords(t *testing.T) {
+	withProperties(t, map[string]string{"max.decompressed.message.bytes": "1000"}, func(t *testing.T, _ *mqtest.Cluster, client *mq.Client) {
+		send := func(compression mq.Compression, sizes ...int) error {
+			p, err := client.NewProducer(mq.ProducerConfig{Compression: compression})
+			require.NoError(t, err)
+			var records []*mq.Record
+			for _, n := range sizes {
+				records = append(records, &mq.Record{Topic: "t", Value: make([]byte, n)})
+			}
+			return p.SendSync(t.Context(), records...)
+		}
+		const framing = 7 // attributes, deltas and lengths
+		require.NoError(t, send(mq.CompressionGzip, 1000-framing, 900, 900), "the limit is for each record")
+		require.ErrorIs(t, send(mq.CompressionGzip, 1001-framing), mq.ErrInvalidRecord)
+		require.NoError(t, send(mq.CompressionNone, 5000))
+		require.NoError(t, client.AlterTopicConfigs(t.Context(), "t", mq.ConfigChange{Name: "max.decompressed.message.bytes", Value: "6000"}))
+		synctest.Wait() // the leader may be another broker than the one that was asked
+		require.NoError(t, send(mq.CompressionZstd, 5000))
+	})
+}

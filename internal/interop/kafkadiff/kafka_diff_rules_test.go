@@ -126,7 +126,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 
 	{
 		reason: "configurations", kinds: showConfigs, covers: listsAllConfigs,
-		fields: "Configs", when: configIsAddedOrDropped, old: true,
+		fields: "Configs", ours: "there", when: configIsDropped, old: true,
 	},
 	{
 		reason: "configurations", part: "our own", kinds: showConfigs, covers: both(listsAllConfigs, isConfig("queue.dead.letter.sources")),
@@ -134,7 +134,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 	},
 	{
 		reason: "configurations", part: "of Kafka 4.4", kinds: showConfigs, before: 1, // only 3.9 serves version 0
-		covers: both(listsAllConfigs, isConfig("errors.deadletterqueue.group.enable")), fields: "Configs", ours: "there",
+		covers: both(listsAllConfigs, configIsAdded), fields: "Configs", ours: "there",
 	},
 	{
 		reason: "defaults of configurations", part: "segment.bytes", kinds: showConfigs, covers: leftAtDefault("segment.bytes"),

@@ -69,19 +69,17 @@ func topicHasNoPartitions(d *kafkaDifference) bool {
 	return true
 }
 
-// The configurations of topics that came after Kafka 2.8, and those that Kafka 4 has dropped.
+// The configurations of topics that came after Kafka 3.9, and those that Kafka 4 has dropped.
 var (
-	addedConfigs = strings.Fields(`compression.gzip.level compression.lz4.level compression.zstd.level
-		local.retention.bytes local.retention.ms max.decompressed.message.bytes
-		remote.copy.lag.bytes remote.copy.lag.ms
-		remote.log.copy.disable remote.log.delete.on.disable remote.storage.enable`)
+	addedConfigs   = strings.Fields("errors.deadletterqueue.group.enable max.decompressed.message.bytes remote.copy.lag.bytes remote.copy.lag.ms")
 	droppedConfigs = strings.Fields("message.downconversion.enable message.format.version message.timestamp.difference.max.ms")
 )
 
-func configIsAddedOrDropped(d *kafkaDifference) bool {
-	if d.ours == "" {
-		return slices.Contains(addedConfigs, d.element("Configs"))
-	}
+func configIsAdded(d *kafkaDifference) bool {
+	return slices.Contains(addedConfigs, d.element("Configs"))
+}
+
+func configIsDropped(d *kafkaDifference) bool {
 	return slices.Contains(droppedConfigs, d.element("Configs"))
 }
 

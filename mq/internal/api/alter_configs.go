@@ -1,6 +1,7 @@
 package api
 
 import (
+	"context"
 	"fmt"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -83,7 +84,13 @@ func (s *Server) alterConfig(of backend.Resource, changes map[string]*string, re
 		}
 		return backend.Outcome{Code: code, Text: err.Error()}
 	}
-	return s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
+	out := s.backend.Admin.AlterConfig(s.ctx, of, changes, replace, validateOnly)
+	if out.Code == kerr.None {
+		ctx, cancel := context.WithTimeout(s.ctx, settingsWait)
+		defer cancel()
+		s.awaitSettings(ctx, of)
+	}
+	return out
 }
 
 // checkResource checks that this broker can change the configuration of a resource.

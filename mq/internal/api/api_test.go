@@ -56,6 +56,8 @@ func (f *fakeBackend) FindByID(layout.ID, int32) (backend.Partition, kerr.Code) 
 
 func (f *fakeBackend) Replica(layout.ID, int32) backend.Partition { return &fakePartition{f: f} }
 
+func (f *fakeBackend) AwaitSettings(context.Context, string) {}
+
 type fakePartition struct {
 	backend.Partition
 	f *fakeBackend

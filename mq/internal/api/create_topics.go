@@ -135,6 +135,8 @@ func (s *Server) createdTopic(t *kmsg.CreateTopicsRequestTopic, out backend.Outc
 		c.Name, c.Value, c.Source = d.Name, &d.Value, int8(sourceOf(d.Given))
 		if v, ok := own[d.Name]; ok {
 			c.Value, c.Source = &v, int8(kmsg.ConfigSourceDynamicTopicConfig)
+		} else if d.Internal {
+			continue
 		}
 		r.Configs = append(r.Configs, c)
 	}

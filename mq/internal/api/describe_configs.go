@@ -1,9 +1,11 @@
 package api
 
 import (
+	"context"
 	"fmt"
 	"slices"
 	"strconv"
+	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -13,7 +15,14 @@ import (
 
 // describeConfigs handles DescribeConfigs for topics, for groups, for this broker and for all brokers.
 func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
-	resp := response[*kmsg.DescribeConfigsResponse](cl)
+	cl.backgroundFor(settingsWait, func(ctx context.Context) {
+		resp := response[*kmsg.DescribeConfigsResponse](cl)
+		s.describeResources(ctx, req, resp)
+		cl.reply(resp)
+	})
+}
+
+func (s *Server) describeResources(ctx context.Context, req *kmsg.DescribeConfigsRequest, resp *kmsg.DescribeConfigsResponse) {
 	req.Resources = distinctBy(req.Resources, func(r *kmsg.DescribeConfigsRequestResource) backend.Resource {
 		return backend.Resource{Type: r.ResourceType, Name: r.ResourceName}
 	})
@@ -51,11 +60,27 @@ func (s *Server) describeConfigs(cl *call, req *kmsg.DescribeConfigsRequest) {
 		default:
 			code, why = kerr.InvalidRequest, "only topics, groups and brokers have configurations here"
 		}
+		if code == kerr.None {
+			s.awaitSettings(ctx, backend.Resource{Type: rr.ResourceType, Name: rr.ResourceName})
+		}
 		out.ErrorCode, out.ErrorMessage = int16(code), optional(why)
 		out.Configs = describedConfigs(req, rr, values, own)
 		resp.Resources = append(resp.Resources, out)
 	}
-	cl.reply(resp)
+}
+
+// settingsWait is how long a response waits for the replicas to take new settings.
+const settingsWait = 2 * time.Second
+
+// awaitSettings waits until this broker's replicas follow the configuration of a resource, so that a client that has
+// changed or seen a setting can rely on it in its next request.
+func (s *Server) awaitSettings(ctx context.Context, of backend.Resource) {
+	switch of.Type {
+	case kmsg.ConfigResourceTypeTopic:
+		s.backend.Logs.AwaitSettings(ctx, of.Name)
+	case kmsg.ConfigResourceTypeBroker:
+		s.backend.Logs.AwaitSettings(ctx, "")
+	}
 }
 
 // checkBrokerName returns an error text unless name means this broker or, being empty, all brokers. Apache Kafka's
@@ -72,11 +97,17 @@ func (s *Server) checkBrokerName(name string) string {
 func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigsRequestResource, values []backend.ConfigValue, own map[string]string) []kmsg.DescribeConfigsResponseResourceConfig {
 	out := []kmsg.DescribeConfigsResponseResourceConfig{}
 	for _, v := range values {
-		if len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name) {
+		if _, set := own[v.Name]; v.Internal && !set || len(rr.ConfigNames) > 0 && !slices.Contains(rr.ConfigNames, v.Name) {
 			continue
 		}
+		shown := func(value string) *string {
+			if v.Sensitive {
+				return nil
+			}
+			return &value
+		}
 		c := kmsg.NewDescribeConfigsResponseResourceConfig()
-		c.Name, c.Value, c.ReadOnly, c.ConfigType = v.Name, &v.Value, v.ReadOnly, v.Type
+		c.Name, c.Value, c.ReadOnly, c.IsSensitive, c.ConfigType = v.Name, shown(v.Value), v.ReadOnly, v.Sensitive, v.Type
 		if req.IncludeDocumentation {
 			c.Documentation = optional(v.Doc)
 		}
@@ -89,7 +120,7 @@ func describedConfigs(req *kmsg.DescribeConfigsRequest, rr *kmsg.DescribeConfigs
 		c.IsDefault = c.Source == kmsg.ConfigSourceDefaultConfig
 		for _, g := range given {
 			if req.IncludeSynonyms {
-				s := kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: g.Name, Value: &g.Value, Source: g.Source}
+				s := kmsg.DescribeConfigsResponseResourceConfigConfigSynonym{Name: g.Name, Value: shown(g.Value), Source: g.Source}
 				c.ConfigSynonyms = append(c.ConfigSynonyms, s)
 			}
 		}

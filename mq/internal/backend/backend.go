@@ -53,6 +53,8 @@ type ConfigValue struct {
 	Default          string // the built-in value
 	Type             kmsg.ConfigType
 	ReadOnly         bool
+	Sensitive        bool // the values are withheld
+	Internal         bool // listed only for a topic that sets it
 	// Given lists the sources of a value in order of precedence (Kafka's synonyms). It is empty for some defaults.
 	Given []GivenConfig
 }

@@ -21,6 +21,9 @@ type Logs interface {
 	FindByID(topic layout.ID, partition int32) (Partition, kerr.Code)
 	// Replica returns the local replica of a partition, leader or follower, or nil. It does not wait.
 	Replica(topic layout.ID, partition int32) Partition
+	// AwaitSettings waits until the local replicas of a topic have the settings of the current image, or until ctx
+	// ends. An empty name means every topic.
+	AwaitSettings(ctx context.Context, topic string)
 }
 
 // Partition is the broker's replica of one partition. Its methods may be called concurrently.

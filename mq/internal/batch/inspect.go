@@ -26,6 +26,16 @@ func Inspect(h *Header, section []byte) (earliest, latest int64, err error) {
 	return h.BaseTimestamp + low, h.BaseTimestamp + high, nil
 }
 
+// LargestRecord returns the size of the largest record, without its length prefix, in a section that Inspect accepts.
+func LargestRecord(section []byte) (size int) {
+	for at := 0; at < len(section); {
+		n, body := longVarint(section, at)
+		at = skipBytes(section, body, n)
+		size = max(size, at-body)
+	}
+	return size
+}
+
 // explain says what is wrong with records that Inspect does not take, in the
 // words of who would read them.
 func (h *Header) explain(section []byte) error {

@@ -52,11 +52,11 @@ func TestIncrementsAreLists(t *testing.T) {
 func TestForeignConfigsStay(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		session := c.Broker(1).view.Session().ZK
-		foreign := map[string]string{"remote.storage.enable": "false"}
+		foreign := map[string]string{"of.a.later.release": "false"}
 		_, err := session.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(foreign), -1)
 		require.NoError(t, err)
 		require.Zero(t, r.alter("retention.ms", "5", kmsg.IncrementalAlterConfigOpSet))
-		require.Equal(t, map[string]string{"remote.storage.enable": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics["t"].Config)
+		require.Equal(t, map[string]string{"of.a.later.release": "false", "retention.ms": "5"}, c.Broker(1).view.Image().Topics["t"].Config)
 	})
 }
 
@@ -88,7 +88,8 @@ func TestDescribedConfigs(t *testing.T) {
 	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetention: time.Hour}}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
 		require.Zero(t, r.alter("max.message.bytes", "2000", kmsg.IncrementalAlterConfigOpSet))
 		topic := r.configs(kmsg.ConfigResourceTypeTopic, "t")
-		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1)))
+		require.Len(t, topic, len(c.Broker(1).admin.TopicDefaults(1))-1)
+		require.NotContains(t, topic, "internal.segment.bytes")
 		require.Equal(t, "3600000 STATIC_BROKER_CONFIG | log.retention.ms=3600000 STATIC_BROKER_CONFIG | log.retention.hours=168 DEFAULT_CONFIG", topic["retention.ms"])
 		require.Equal(t, "604800000 DEFAULT_CONFIG", topic["segment.ms"])
 		require.Equal(t, "2000 DYNAMIC_TOPIC_CONFIG | max.message.bytes=2000 DYNAMIC_TOPIC_CONFIG | message.max.bytes=1048588 DEFAULT_CONFIG", topic["max.message.bytes"])
@@ -133,4 +134,46 @@ func TestRecordsAreSyncedInTime(t *testing.T) {
 		pause(ctx, 2*time.Second)
 		require.Equal(t, before+1, synced.Load())
 	})
+}
+
+// A client that has changed a topic's setting, or has seen the change, can rely on it in its next request.
+func TestSettingsHoldOnceTheyAreShown(t *testing.T) {
+	limit := map[string]string{"flush.messages": "1000", "max.message.bytes": "10"}
+	for name, change := range map[string]func(context.Context, *testing.T, *Cluster, *rawClient){
+		"altered": func(_ context.Context, t *testing.T, _ *Cluster, r *rawClient) {
+			res := kmsg.AlterConfigsRequestResource{ResourceType: kmsg.ConfigResourceTypeTopic, ResourceName: "t"}
+			for key, value := range limit {
+				res.Configs = append(res.Configs, kmsg.AlterConfigsRequestResourceConfig{Name: key, Value: &value})
+			}
+			resp := r.do(1, &kmsg.AlterConfigsRequest{Resources: []kmsg.AlterConfigsRequestResource{res}})
+			require.Zero(t, resp.(*kmsg.AlterConfigsResponse).Resources[0].ErrorCode)
+		},
+		"described": func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+			_, err := c.Broker(1).view.Session().ZK.Set(ctx, layout.TopicConfigPath("t"), layout.EncodeConfig(limit), -1)
+			require.NoError(t, err)
+			eventually(t, ctx, "the setting is shown", func() bool {
+				return strings.HasPrefix(r.configs(kmsg.ConfigResourceTypeTopic, "t")["max.message.bytes"], "10 ")
+			})
+		},
+	} {
+		t.Run(name, func(t *testing.T) {
+			// Before the broker applies a relaxed flush, it notes that in a file. The disk delays this step.
+			var slow atomic.Bool
+			disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
+				if op.Kind == vfs.OpSync && strings.Contains(op.Name, "relaxed") && slow.Swap(false) {
+					pause(context.Background(), 500*time.Millisecond)
+				}
+				return nil
+			})
+			withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, DataDir: "d", FS: disk}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+				r.mustProduce("t", 0, 1, records(nil, "before"))
+				slow.Store(true)
+				change(ctx, t, c, r)
+				got, err := r.produce(1, "t", 0, 1, records(nil, "after"))
+				require.NoError(t, err)
+				require.Equal(t, kerr.MessageTooLarge, kerr.Code(got.ErrorCode))
+				require.False(t, slow.Load(), "the disk has delayed the change")
+			})
+		})
+	}
 }

@@ -135,7 +135,14 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 			versions := r.do(1, kmsg.NewPtrApiVersionsRequest()).(*kmsg.ApiVersionsResponse)
 			return slices.ContainsFunc(versions.ApiKeys, func(k kmsg.ApiVersionsResponseApiKey) bool { return k.ApiKey == 68 })
 		}
+		finalized := func() bool {
+			versions := r.do(1, &kmsg.ApiVersionsRequest{Version: 4, NodeID: -1, ClientSoftwareName: "test", ClientSoftwareVersion: "1"}).(*kmsg.ApiVersionsResponse)
+			return slices.ContainsFunc(versions.FinalizedFeatures, func(f kmsg.ApiVersionsResponseFinalizedFeature) bool {
+				return f.Name == "group.version" && f.MaxVersionLevel == 1
+			})
+		}
 		require.True(t, knows())
+		require.True(t, finalized())
 		cl, err := c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
 		defer func() { require.NoError(t, cl.Close()) }()
@@ -143,6 +150,18 @@ func TestConsumerGroupsWaitForUpgrades(t *testing.T) {
 		require.NoError(t, err)
 		eventually(t, ctx, "the broker has noticed", func() bool { return !knows() })
 		require.Equal(t, kerr.UnsupportedVersion, (&rawConsumer{r: r, id: "m"}).beat(false))
+		require.False(t, finalized())
+	})
+}
+
+func TestBoundsOfConsumerGroups(t *testing.T) {
+	bounds := map[string]string{"group.consumer.max.size": "1", "group.consumer.min.heartbeat.interval.ms": "4000"}
+	withTopic(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{Properties: bounds}}, 1, func(ctx context.Context, t *testing.T, _ *Cluster, r *rawClient) {
+		first := &rawConsumer{r: r, id: "first"}
+		settle(ctx, t, 1, first)
+		require.Zero(t, first.beat(true))
+		require.Equal(t, 4*time.Second, time.Until(first.due), "the interval that the member is told")
+		require.Equal(t, kerr.GroupMaxSizeReached, (&rawConsumer{r: r, id: "second"}).beat(false))
 	})
 }
 

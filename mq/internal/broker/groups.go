@@ -349,11 +349,10 @@ func (g *groupCoordinator) List() ([]consumergroup.Listed, kerr.Code) {
 
 // consumerGroupConfig has the limits of groups of the consumer protocol.
 func (b *parts) consumerGroupConfig() consumergroup.Config {
-	return consumergroup.Config{
-		Share:      func(group string) consumergroup.ShareLimits { return b.cfg.ShareLimits(b.view.Image(), group) },
-		MembersMax: b.cfg.GroupMaxSize, SessionTimeout: b.cfg.GroupConsumerSessionTimeout.Milliseconds(),
-		HeartbeatInterval: b.cfg.GroupConsumerHeartbeatInterval.Milliseconds(), Settings: b.consumerGroupSettings,
-	}
+	cfg := b.cfg.ConsumerLimits()
+	cfg.Settings = b.consumerGroupSettings
+	cfg.Share = func(group string) consumergroup.ShareLimits { return b.cfg.ShareLimits(b.view.Image(), group) }
+	return cfg
 }
 
 // consumerGroupSettings returns what is set for a group of the consumer protocol.

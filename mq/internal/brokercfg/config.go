@@ -87,7 +87,7 @@ type Config struct {
 	TxnIDExpiration                time.Duration
 
 	Properties map[string]string
-	Omitted    []string
+	File       File
 	Settings
 
 	Seed   uint64
@@ -99,6 +99,11 @@ type Config struct {
 type Settings struct {
 	AutoLeaderRebalanceEnable         bool
 	BrokerIDGenerationEnable          bool
+	ConsumerGroupMaxSize              int
+	ConsumerHeartbeatIntervalMax      time.Duration
+	ConsumerHeartbeatIntervalMin      time.Duration
+	ConsumerSessionTimeoutMax         time.Duration
+	ConsumerSessionTimeoutMin         time.Duration
 	ControlledShutdownEnable          bool
 	ControlledShutdownLinger          time.Duration
 	DeleteTopicEnable                 bool

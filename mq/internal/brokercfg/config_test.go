@@ -37,6 +37,14 @@ func TestTopicConfigValues(t *testing.T) {
 		{"leader.replication.throttled.replicas", "all", "PARTITION:BROKER"},
 		{"message.format.version", "0.10.2", ""},
 		{"message.format.version", "new", "a release such as"},
+		{"remote.storage.enable", "False", ""},
+		{"remote.storage.enable", "true", "want false: there is no tiered storage"},
+		{"compression.gzip.level", "-1", ""},
+		{"compression.gzip.level", "0", "-1 or 1 or 2"},
+		{"compression.zstd.level", "23", "from -131072 to 22"},
+		{"local.retention.ms", "-2", ""},
+		{"local.retention.ms", "-3", "-2 or more"},
+		{"max.decompressed.message.bytes", "0", "from 1 to 2147483639"},
 		{"retention.hours", "1", "unknown topic configuration"},
 	} {
 		err := CheckTopic(map[string]string{c.name: c.value})
@@ -48,7 +56,9 @@ func TestTopicConfigValues(t *testing.T) {
 		}
 	}
 	for _, c := range kafkacfg.TopicKeys { // every described default is a valid value
-		require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.static(c, 3)}))
+		if !c.Internal {
+			require.NoError(t, CheckTopic(map[string]string{c.Topic: defaults.static(c, 3)}))
+		}
 	}
 	var cfg Config
 	s := cfg.TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: map[string]string{"retention.ms": " 5 ", "cleanup.policy": "", "min.insync.replicas": "2\r"}})
@@ -57,6 +67,15 @@ func TestTopicConfigValues(t *testing.T) {
 	alone := meta.Topic{Name: "t", Config: map[string]string{"min.insync.replicas": "2"}, Partitions: []meta.Partition{{Replicas: []int32{1}}}}
 	require.Equal(t, 1, cfg.TopicSettings(&meta.Image{}, &alone).MinInsync, "there is no second one to wait for")
 	require.False(t, s.Retains)
+}
+
+// Keys of tiered storage do not shorten the retention, and internal.segment.bytes overrides segment.bytes.
+func TestSettingsOfKafka4(t *testing.T) {
+	with := func(config map[string]string) TopicSettings {
+		return defaults.TopicSettings(&meta.Image{}, &meta.Topic{Name: "t", Config: config})
+	}
+	require.Equal(t, with(nil), with(map[string]string{"local.retention.ms": "1", "local.retention.bytes": "1"}))
+	require.EqualValues(t, 500, with(map[string]string{"segment.bytes": "2000000", "internal.segment.bytes": "500"}).Log.SegmentBytes)
 }
 
 // The records of an internal topic do not expire, even if a tool wrote cleanup.policy=delete to ZooKeeper.

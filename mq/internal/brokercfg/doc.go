@@ -23,6 +23,8 @@
 //
 // A topic's own value applies first, then the znodes /config/brokers/ID and /config/brokers/<default>, then the value
 // that the broker was started with, then the default. Values that Apache Kafka's tools write to ZooKeeper count too.
+// [File] tells DescribeConfigs which of the values at the start came from a server.properties.
+//
 // An unknown key or an invalid value in a znode stays there and is treated as not set. Keys without effect are
 // validated and stored, and their documentation in DescribeConfigs says so.
 package brokercfg

@@ -113,44 +113,35 @@ func (c *Dynamic) Rate(t Throttle) float64 {
 	return max(rate, 1)
 }
 
-// sources lists the places that give a broker config a value, highest precedence first, as Kafka lists a config's
-// synonyms. static is the value that the broker was started with and def is the default.
-func (c *Dynamic) sources(k *kafkacfg.Key, static, def string) (out []backend.GivenConfig) {
-	add := func(name, value string, source kmsg.ConfigSource) {
-		out = append(out, backend.GivenConfig{Name: name, Value: value, Source: source})
-	}
+// sources returns the value to show for a broker config, and the places that give it a value, highest precedence first,
+// as Kafka lists a config's synonyms. static is the value that the broker was started with and def is the default.
+func (c *Dynamic) sources(k *kafkacfg.Key, static, def string) (value string, out []backend.GivenConfig) {
 	addDynamic := func(values map[string]string, source kmsg.ConfigSource) {
 		if v, set := values[k.Name]; set && k.Dynamic {
 			if _, err := k.ParseDynamic(v); err == nil {
-				add(k.Name, v, source)
+				out = append(out, backend.GivenConfig{Name: k.Name, Value: v, Source: source})
 			}
 		}
 	}
 	addDynamic(c.own, kmsg.ConfigSourceDynamicBrokerConfig)
 	addDynamic(c.all, kmsg.ConfigSourceDynamicDefaultBrokerConfig)
-	if static == k.Default && slices.Contains(c.Omitted, k.Name) {
-		def = static
+	value, atStart := c.startSources(k, static, def)
+	if len(out) > 0 {
+		value, _ = c.value(k.Name)
 	}
-	if _, set := c.Properties[k.Name]; set || static != def {
-		add(k.Name, static, kmsg.ConfigSourceStaticBrokerConfig)
+	if out = append(out, atStart...); len(out) == 1 && out[0].Name != k.Name {
+		return value, nil // Kafka names the default in another unit only behind a value that was set
 	}
-	if k.Topic == "" || len(k.Synonyms) == 0 {
-		add(k.Name, def, kmsg.ConfigSourceDefaultConfig)
-	} else if len(out) > 0 { // Kafka has the default under the synonym, in another unit
-		last := kafkacfg.Find(k.Synonyms[len(k.Synonyms)-1])
-		add(last.Name, last.Default, kmsg.ConfigSourceDefaultConfig)
-	}
-	return out
+	return value, out
 }
 
 // describe describes a dynamic or topic config under the given name.
 func (c *Dynamic) describe(k *kafkacfg.Key, name string, replicas int) backend.ConfigValue {
-	v := backend.ConfigValue{Name: name, Value: c.static(k, replicas), Default: defaults.static(k, replicas), Type: k.Type, Doc: k.Doc}
+	v := backend.ConfigValue{
+		Name: name, Value: c.static(k, replicas), Default: defaults.static(k, replicas), Type: k.Type, Doc: k.Doc, Internal: k.Internal,
+	}
 	if k.Dynamic {
-		v.Given = c.sources(k, v.Value, v.Default)
-		if changed, ok := c.value(k.Name); ok {
-			v.Value = changed
-		}
+		v.Value, v.Given = c.sources(k, v.Value, v.Default)
 	}
 	return v
 }
@@ -168,7 +159,7 @@ func (c *Dynamic) TopicDefaults(replicas int) []backend.ConfigValue {
 func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 	out := c.staticConfigs()
 	for i, v := range out {
-		out[i].Given = c.sources(kafkacfg.Find(v.Name), v.Value, v.Default)
+		out[i].Value, out[i].Given = c.sources(kafkacfg.Find(v.Name), v.Value, v.Default)
 	}
 	for _, k := range kafkacfg.DynamicKeys {
 		v := c.describe(k, k.Name, DefaultReplicas)
@@ -177,6 +168,7 @@ func (c *Dynamic) BrokerConfigs() []backend.ConfigValue {
 		}
 		out = append(out, v)
 	}
+	out = append(out, c.File.unlisted(out)...)
 	slices.SortFunc(out, func(a, b backend.ConfigValue) int { return strings.Compare(a.Name, b.Name) })
 	return out
 }

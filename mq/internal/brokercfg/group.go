@@ -3,6 +3,7 @@ package brokercfg
 import (
 	"fmt"
 	"maps"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
@@ -33,28 +34,42 @@ type groupKey struct {
 	kind      kmsg.ConfigType
 	// def returns the value for a group that does not set the key.
 	def func(c *Config) string
-	// want validates a value. It returns "" for a valid one, and otherwise a description of the valid values.
-	want func(c *Config, value string) string
+	// bounds returns the inclusive range of an integer key whose range depends on the broker's configuration.
+	bounds func(c *Config) (least, most int64)
+	// want validates the value of any other key, as wanted does.
+	want func(value string) string
 	// below names a key whose value must be greater than this key's.
 	below string
 }
 
-// groupKeys lists the configs of consumer groups (KIP-848), share groups (KIP-932) and queues, sorted by name.
+// groupKeys lists the group configs of Kafka 4.4 and those of queues, sorted by name.
 var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	{
 		name: consumerHeartbeatInterval, broker: "group." + consumerHeartbeatInterval, kind: kmsg.ConfigTypeInt, below: consumerSessionTimeout,
-		doc:  "how often members of the consumer protocol send heartbeats",
-		def:  func(c *Config) string { return strconv.FormatInt(c.GroupConsumerHeartbeatInterval.Milliseconds(), 10) },
-		want: func(c *Config, v string) string { return wantBetween(v, 10, c.GroupMaxSessionTimeout.Milliseconds()) },
+		doc:    "how often members of the consumer protocol send heartbeats",
+		def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerHeartbeatInterval.Milliseconds(), 10) },
+		bounds: (*Config).consumerHeartbeatBounds,
 	},
 	{
 		name: consumerSessionTimeout, broker: "group." + consumerSessionTimeout, kind: kmsg.ConfigTypeInt,
-		doc: "how long a member of the consumer protocol may be silent before it is removed",
-		def: func(c *Config) string { return strconv.FormatInt(c.GroupConsumerSessionTimeout.Milliseconds(), 10) },
-		want: func(c *Config, v string) string {
-			return wantBetween(v, c.GroupMinSessionTimeout.Milliseconds(), c.GroupMaxSessionTimeout.Milliseconds())
-		},
+		doc:    "how long a member of the consumer protocol may be silent before it is removed",
+		def:    func(c *Config) string { return strconv.FormatInt(c.GroupConsumerSessionTimeout.Milliseconds(), 10) },
+		bounds: (*Config).consumerSessionBounds,
 	},
+	boundedKey("consumer.assignment.interval.ms", "", kafkacfg.NoEffect),
+	boolKey("consumer.assignor.offload.enable", "true", kafkacfg.NoEffect),
+	boolKey("share.assignor.offload.enable", "true", kafkacfg.NoEffect),
+	streamsNumber("streams.acceptable.recovery.lag", kmsg.ConfigTypeLong, "10000", 0),
+	streamsNumber("streams.assignment.interval.ms", kmsg.ConfigTypeInt, "1000", 0),
+	streamsNumber("streams.heartbeat.interval.ms", kmsg.ConfigTypeInt, "5000", 1),
+	streamsNumber("streams.initial.rebalance.delay.ms", kmsg.ConfigTypeInt, "3000", 0),
+	streamsNumber("streams.num.standby.replicas", kmsg.ConfigTypeInt, "0", 0),
+	streamsNumber("streams.num.warmup.replicas", kmsg.ConfigTypeInt, "2", 0),
+	streamsNumber("streams.session.timeout.ms", kmsg.ConfigTypeInt, "45000", 1),
+	streamsNumber("streams.task.offset.interval.ms", kmsg.ConfigTypeInt, "60000", 1),
+	boolKey("streams.assignor.offload.enable", "true", streamsDoc),
+	plainKey("streams.assignor.name", kmsg.ConfigTypeString, "", streamsDoc, streamsTextWanted, isStreamsText),
+	plainKey("streams.rack.aware.assignment.tags", kmsg.ConfigTypeList, "", streamsDoc, streamsTextWanted, isStreamsText),
 	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
 	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
 	boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
@@ -78,7 +93,7 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 		"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 60); return err == nil }),
 	{
 		name: share.KeyFilter, kind: kmsg.ConfigTypeString, doc: "which records the group wants", def: func(*Config) string { return "" },
-		want: func(_ *Config, v string) string {
+		want: func(v string) string {
 			if _, err := share.ParseFilter(v); err != nil {
 				return `JSON such as {"subjects":["orders.*.eu"],"headers":{"size":"large"}}: ` + err.Error()
 			}
@@ -87,18 +102,31 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	},
 }), func(a, b groupKey) int { return strings.Compare(a.name, b.name) })
 
-// boundedKey describes a key share.X whose default and bounds are the broker configs group.share.X, group.share.min.X
-// and group.share.max.X.
+// boundedKey describes a key TYPE.X whose default and bounds are the broker configs group.TYPE.X, group.TYPE.min.X and
+// group.TYPE.max.X.
 func boundedKey(name, below, doc string) groupKey {
-	x := strings.TrimPrefix(name, "share.")
-	def, least, most := kafkacfg.Find("group."+name), kafkacfg.Find("group.share.min."+x), kafkacfg.Find("group.share.max."+x)
+	kind, x, _ := strings.Cut(name, ".")
+	def, least, most := kafkacfg.Find("group."+name), kafkacfg.Find("group."+kind+".min."+x), kafkacfg.Find("group."+kind+".max."+x)
 	return groupKey{
 		name: name, broker: def.Name, kind: kmsg.ConfigTypeInt, below: below, doc: doc,
-		def: func(c *Config) string { return c.property(def) },
-		want: func(c *Config, v string) string {
-			return wantBetween(v, number(c.property(least)), number(c.property(most)))
-		},
+		def:    func(c *Config) string { return c.property(def) },
+		bounds: func(c *Config) (int64, int64) { return number(c.property(least)), number(c.property(most)) },
 	}
+}
+
+// The keys of streams groups (KIP-1071) are accepted, so that tools can copy a group's configuration whole.
+const (
+	streamsDoc        = "checked and stored; there are no streams groups"
+	streamsTextWanted = "1,000 bytes at most"
+)
+
+func isStreamsText(value string) bool { return len(value) <= 1000 }
+
+func streamsNumber(name string, kind kmsg.ConfigType, def string, least int64) groupKey {
+	return plainKey(name, kind, def, streamsDoc, fmt.Sprintf("a whole number of %d or more", least), func(v string) bool {
+		n, err := strconv.ParseInt(v, 10, 64)
+		return err == nil && n >= least && (kind == kmsg.ConfigTypeLong || n <= math.MaxInt32)
+	})
 }
 
 func boolKey(name, def, doc string) groupKey {
@@ -107,7 +135,7 @@ func boolKey(name, def, doc string) groupKey {
 
 // plainKey describes a key whose default and valid values do not depend on the broker's configuration.
 func plainKey(name string, kind kmsg.ConfigType, def, doc, want string, valid func(string) bool) groupKey {
-	return groupKey{name: name, kind: kind, doc: doc, def: func(*Config) string { return def }, want: func(_ *Config, v string) string {
+	return groupKey{name: name, kind: kind, doc: doc, def: func(*Config) string { return def }, want: func(v string) string {
 		if valid(v) {
 			return ""
 		}
@@ -121,8 +149,12 @@ func isDeadLetterTopic(name string) bool {
 	return name == "" || backend.CheckTopicName(name) == "" && !strings.HasPrefix(name, "__")
 }
 
-// wantBetween implements groupKey.want for an integer with inclusive bounds.
-func wantBetween(value string, least, most int64) string {
+// wanted returns "" for a valid value, and otherwise a description of the valid values.
+func (k *groupKey) wanted(c *Config, value string) string {
+	if k.bounds == nil {
+		return k.want(value)
+	}
+	least, most := k.bounds(c)
 	if n, err := strconv.ParseInt(value, 10, 32); err != nil || n < least || n > most {
 		return fmt.Sprintf("a whole number from %d to %d", least, most)
 	}
@@ -145,7 +177,7 @@ func (c *Config) CheckGroup(config map[string]string) error {
 		if k == nil {
 			return fmt.Errorf("unknown group configuration %.60q", name)
 		}
-		if want := k.want(c, strings.TrimSpace(config[name])); want != "" {
+		if want := k.wanted(c, strings.TrimSpace(config[name])); want != "" {
 			return fmt.Errorf("configuration %s is %.40q, want %s", name, config[name], want)
 		}
 	}
@@ -195,11 +227,17 @@ func (g Group) ConsumerSettings() (s consumergroup.Settings) {
 }
 
 // given returns the value that the group itself sets. It ignores an invalid value, which another program may have
-// written to ZooKeeper.
+// written to ZooKeeper. As in Kafka, a number that the broker's bounds no longer include counts as the nearest bound.
 func (g Group) given(key string) (value string, ok bool) {
-	value, ok = g.own[key]
-	value = strings.TrimSpace(value)
-	return value, ok && findGroupKey(key).want(g.broker, value) == ""
+	if value, ok = g.own[key]; !ok {
+		return "", false
+	}
+	k, value := findGroupKey(key), strings.TrimSpace(value)
+	if n, err := strconv.ParseInt(value, 10, 32); err == nil && n > 0 && k.bounds != nil {
+		least, most := k.bounds(g.broker)
+		value = strconv.FormatInt(min(max(n, least), most), 10)
+	}
+	return value, k.wanted(g.broker, value) == ""
 }
 
 // value returns the group's own value, or else the default.
@@ -234,7 +272,8 @@ func (g Group) Describe() []backend.ConfigValue {
 			v.Given = []backend.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
 		}
 		if k.broker != "" {
-			v.Given = append(v.Given, static.sources(kafkacfg.Find(k.broker), k.def(g.broker), v.Default)...)
+			_, ofBroker := static.sources(kafkacfg.Find(k.broker), k.def(g.broker), v.Default)
+			v.Given = append(v.Given, ofBroker...)
 		}
 		out[i] = v
 	}

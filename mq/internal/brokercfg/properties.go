@@ -114,6 +114,12 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 		return k.Default, true
 	case "inter.broker.listener.name":
 		return c.InterBrokerListenerName, true
+	case "group.consumer.max.size":
+		return strconv.Itoa(c.ConsumerLimits().MembersMax), true
+	case "group.consumer.min.session.timeout.ms", "group.consumer.max.session.timeout.ms":
+		return describedBound(k, c.consumerSessionBounds), true
+	case "group.consumer.min.heartbeat.interval.ms", "group.consumer.max.heartbeat.interval.ms":
+		return describedBound(k, c.consumerHeartbeatBounds), true
 	case "node.id":
 		return strconv.Itoa(int(c.BrokerID)), true
 	case "listeners":
@@ -144,6 +150,15 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	}
 	_, given := c.Properties[k.Name]
 	return c.property(k), given || k.Use == kafkacfg.InProperties && k.Default != ""
+}
+
+// describedBound formats the bound that a key group.consumer.min.X or group.consumer.max.X stands for.
+func describedBound(k *kafkacfg.Key, bounds func() (least, most int64)) string {
+	n, most := bounds()
+	if strings.Contains(k.Name, ".max.") {
+		n = most
+	}
+	return strconv.FormatInt(n, 10)
 }
 
 // saslSummary returns the SASL mechanisms of all listeners, and the longest session lifetime that any listener sets.

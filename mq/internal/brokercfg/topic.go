@@ -55,6 +55,8 @@ func CheckCompactionLags(config map[string]string) error {
 const (
 	// segmentBytesMin is the smallest segment size that a log accepts. At that size each batch gets its own segment.
 	segmentBytesMin = 128
+	// decompressedRecordBytesMax is the value of max.decompressed.message.bytes that means "no limit".
+	decompressedRecordBytesMax = math.MaxInt32 - 8
 	// StateSegmentBytes is the default segment size of internal topics. It is small because only full segments are
 	// compacted, and a new coordinator has to replay every record of the active segment.
 	StateSegmentBytes = 4 << 20
@@ -115,6 +117,12 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), unbounded(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
+	}
+	if own := value("internal.segment.bytes"); own != "" {
+		s.Log.SegmentBytes = max(number(own), segmentBytesMin)
+	}
+	if n := integer("max.decompressed.message.bytes"); n < decompressedRecordBytesMax && !backend.InternalTopic(t.Name) {
+		s.Log.DecompressedRecordBytesMax = int(n)
 	}
 	s.Log.LogAppendTime = value("message.timestamp.type") == "LogAppendTime"
 	difference := integer("message.timestamp.difference.max.ms")

@@ -58,6 +58,7 @@ func (c Config) Violations() []error {
 	if d.GroupConsumerHeartbeatInterval >= d.GroupConsumerSessionTimeout {
 		v.addf("GroupConsumerHeartbeatInterval %v is not below GroupConsumerSessionTimeout %v", d.GroupConsumerHeartbeatInterval, d.GroupConsumerSessionTimeout)
 	}
+	d.validateConsumerBounds(&v)
 	d.validateListeners(&v)
 	d.validateDirs(&v)
 	d.validateSecurity(&v)

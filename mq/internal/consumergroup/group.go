@@ -170,7 +170,7 @@ func (g *Group) sessionTimeout(m *member) int64 {
 	if m.classic() { // it cannot be told of another
 		return m.session
 	}
-	return cmp.Or(g.settings().SessionTimeout, m.session, g.cfg.SessionTimeout)
+	return cmp.Or(g.settings().SessionTimeout, g.cfg.bounded(m.session), g.cfg.SessionTimeout)
 }
 
 // touch restarts a member's session.
@@ -198,7 +198,7 @@ const handoverTime = 10
 // often, and right after the member that it waits for.
 func (g *Group) interval(m *member) int64 {
 	longest := g.cfg.HeartbeatInterval
-	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)))))
+	n := cmp.Or(g.settings().HeartbeatInterval, min(longest, max(longest/5, 5*int64(len(g.ordered)), g.cfg.HeartbeatIntervalMin)))
 	if m.session > 0 {
 		n = min(n, g.sessionTimeout(m)/3)
 	}

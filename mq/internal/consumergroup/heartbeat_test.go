@@ -200,3 +200,18 @@ func TestCommits(t *testing.T) {
 	require.Empty(t, s.reload(s.log).List())
 	require.Equal(t, kerr.GroupIDNotFound, remove())
 }
+
+func TestSessionTimeoutsAreBounded(t *testing.T) {
+	cfg := testConfig
+	cfg.SessionTimeoutMin, cfg.SessionTimeoutMax = 500, 60_000
+	for asked, want := range map[int64]int64{0: 45_000, 499: 0, 500: 500, 60_001: 60_000, 100_001: 0} {
+		s := quietSim(t, testTopics{"a": 1})
+		s.m = NewGroups(cfg, group.Config{SessionTimeoutMin: 1000, SessionTimeoutMax: 100_000})
+		s.m.SetTopics(new(s.topics))
+		hb := joining("m", "a")
+		hb.SessionTimeout = asked
+		r := s.beat(hb)
+		require.Equal(t, want, r.SessionTimeout, "asked for %d", asked)
+		require.Equal(t, want == 0, r.Code == kerr.InvalidSessionTimeout, "asked for %d", asked)
+	}
+}

@@ -4,6 +4,7 @@ import (
 	"bytes"
 	"cmp"
 	"fmt"
+	"math"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
@@ -27,8 +28,12 @@ type Config struct {
 	MembersMax int
 	// SessionTimeout is how long a member may go without a heartbeat, in milliseconds.
 	SessionTimeout int64
+	// SessionTimeoutMin and SessionTimeoutMax bound the timeout of a member that chooses its own; 0: no bound.
+	SessionTimeoutMin, SessionTimeoutMax int64
 	// HeartbeatInterval is what members of large groups are told, in milliseconds; see Group.interval.
 	HeartbeatInterval int64
+	// HeartbeatIntervalMin bounds the shorter interval of small groups.
+	HeartbeatIntervalMin int64
 	// Settings returns one group's overrides. Nil: there are none.
 	Settings func(group string) Settings
 
@@ -38,11 +43,25 @@ type Config struct {
 	Share func(group string) ShareLimits
 }
 
+// allowsSession reports whether a member may ask for a session timeout. One that only classic groups allow is not
+// refused but bounded, so that narrower bounds do not lock out consumers that run.
+func (c *Config) allowsSession(timeout int64) bool {
+	return c.classic.AllowsSession(timeout) || timeout >= c.SessionTimeoutMin && timeout <= c.SessionTimeoutMax
+}
+
+// bounded returns the session timeout of a member that has asked for this one, or 0 if it has asked for none.
+func (c *Config) bounded(timeout int64) int64 {
+	if timeout == 0 {
+		return 0
+	}
+	return min(max(timeout, c.SessionTimeoutMin), cmp.Or(c.SessionTimeoutMax, math.MaxInt64))
+}
+
 // full reports whether a group of this size accepts no more members.
 func (c *Config) full(members int) bool { return c.MembersMax > 0 && members >= c.MembersMax }
 
 func (c *Config) fullMessage() string {
-	return fmt.Sprintf("The group has %d members, which is all that group.max.size allows.", c.MembersMax)
+	return fmt.Sprintf("The group has %d members, which is all that group.consumer.max.size or group.max.size allows.", c.MembersMax)
 }
 
 // Settings override Config for one group, where they are not 0.

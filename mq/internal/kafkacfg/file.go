@@ -71,9 +71,9 @@ func Parse(name string, r io.Reader, check func(key, value string) error) *File 
 	return f
 }
 
-// keyOf is like Find, but also accepts the per-listener forms listener.name.NAME.KEY and
+// FindInFile is like Find, but also accepts the per-listener forms listener.name.NAME.KEY and
 // listener.name.NAME.MECHANISM.KEY.
-func keyOf(name string) *Key {
+func FindInFile(name string) *Key {
 	rest, ok := strings.CutPrefix(name, listenerPrefix)
 	if !ok {
 		return Find(name)
@@ -89,8 +89,8 @@ func keyOf(name string) *Key {
 
 // take validates one property and stores its value.
 func (f *File) take(p *properties.Property, check func(key, value string) error) error {
-	k := keyOf(p.Key)
-	suspicious := p.Doubt(func(key string) bool { return keyOf(key) != nil })
+	k := FindInFile(p.Key)
+	suspicious := p.Doubt(func(key string) bool { return FindInFile(key) != nil })
 	switch {
 	case k == nil:
 		f.unknown(p.Key)
@@ -155,6 +155,12 @@ func (f *File) advise() {
 			f.warn(key, "has no effect without authorizer.class.name: every client may do everything")
 		}
 	}
+	if key := "group.consumer.assignors"; f.Value(key) != Find(key).Default {
+		f.warn(key, "has no effect: members choose between uniform, which is the default, and range")
+	}
+	if key := "group.consumer.migration.policy"; !strings.EqualFold(f.Value(key), Find(key).Default) {
+		f.warn(key, "has no effect: groups change between the two protocols in both directions")
+	}
 	if key := "compression.type"; f.Value(key) != "producer" {
 		f.warn(key, "has no effect: batches are kept as their producers compressed them")
 	}
@@ -211,7 +217,7 @@ func (f *File) first(keys ...string) string {
 
 // Value returns the key's value in the file, or else Kafka's default.
 func (f *File) Value(key string) string {
-	if k := keyOf(key); k != nil && !f.has(key) {
+	if k := FindInFile(key); k != nil && !f.has(key) {
 		return k.Default
 	}
 	return f.values[key]
@@ -245,14 +251,22 @@ func (f *File) Fill(config any, defaults bool) map[string]string {
 	return rest
 }
 
-// Omitted returns the keys that the file does not set and whose fields therefore get Kafka's defaults from Fill.
-func (f *File) Omitted() (names []string) {
-	for _, k := range Keys {
-		if k.Use == InField && !k.safer && !f.has(k.Name) {
-			names = append(names, k.Name)
+// keyShape matches the names that can be keys. Other names may be the broken lines of a secret.
+var keyShape = regexp.MustCompile(`^[a-z][a-z0-9_-]*(\.[a-zA-Z0-9_-]+)+$`)
+
+// Written returns the keys of the file with their values. Secrets and unknown keys, which may be secrets too, have
+// empty values.
+func (f *File) Written() map[string]string {
+	all := map[string]string{}
+	for name := range f.lines {
+		switch k := FindInFile(name); {
+		case k != nil && !k.Secret():
+			all[name] = f.values[name]
+		case k != nil, keyShape.MatchString(name):
+			all[name] = ""
 		}
 	}
-	return names
+	return all
 }
 
 // DataDirs returns the directories of log.dirs without duplicates. used reports whether this broker has used a

@@ -37,7 +37,7 @@ const (
 	InProperties
 	refused
 	stored
-	dynamicOnly
+	DynamicOnly
 	topicOnly
 )
 
@@ -63,13 +63,14 @@ type Key struct {
 	refusal  string   // the error for every value but the default
 	builtIn  string   // the Apache classes that are exempt from refusal, because the broker does what they do
 
-	Dynamic bool   // the broker config can be changed at run time; implied by Name together with Topic
-	Topic   string // the name as a topic config
+	Dynamic  bool   // the broker config can be changed at run time; implied by Name together with Topic
+	Topic    string // the name as a topic config
+	Internal bool   // the topic config has no default, and is listed only for topics that set it
 
 	// ParseDynamic and ParseTopic check values against these fields. Kafka has other bounds at run time than in files.
 	dynamicMin, topicMin float64
-	dynamicMax           float64  // the upper bound of a fraction; 0: none
-	choices              []string // the allowed texts, or elements of a list
+	dynamicMax           float64  // the upper bound of a number; 0: none
+	choices              []string // the allowed values, or elements of a list
 	release              bool     // the text is a Kafka version
 
 	fieldIndex sync.Map // caches the index of Field by the reflect.Type of the struct
@@ -88,7 +89,7 @@ var (
 func views() (file, dynamic, topic []*Key) {
 	for use, section := range [][]Key{
 		InField: fieldKeys, InFile: fileKeys, InProperties: propertyKeys, refused: refusedKeys, stored: storedKeys,
-		dynamicOnly: dynamicOnlyKeys, topicOnly: topicOnlyKeys,
+		DynamicOnly: dynamicOnlyKeys, topicOnly: topicOnlyKeys,
 	} {
 		for i := range section {
 			k := &section[i]
@@ -96,7 +97,7 @@ func views() (file, dynamic, topic []*Key) {
 			if k.Use == stored {
 				k.Doc = cmp.Or(k.Doc, NoEffect)
 			}
-			if k.Use != dynamicOnly && k.Use != topicOnly {
+			if k.Use != DynamicOnly && k.Use != topicOnly {
 				file = append(file, k)
 			}
 			if k.Dynamic {
@@ -129,6 +130,11 @@ func FindDynamic(name string) *Key { return byDynamicName[name] }
 
 // FindTopic returns the topic config with that name, or nil.
 func FindTopic(name string) *Key { return byTopicName[name] }
+
+// FileDefault returns Kafka's default for a key with a field, if that applies where a broker's file omits the key.
+func (k *Key) FileDefault() (value string, ok bool) {
+	return k.Default, k.Use == InField && !k.safer && k.Default != ""
+}
 
 // OwnDefault returns the value that applies if a program does not set the key. For a key with a field in mq.Config, it
 // is the value that the field's zero value stands for.
@@ -197,7 +203,14 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 		if k.Type == int32s {
 			bits = 32
 		}
-		if n, err := strconv.ParseInt(value, 10, bits); err != nil || float64(n) < least {
+		switch n, err := strconv.ParseInt(value, 10, bits); {
+		case k.choices != nil:
+			if err != nil || !slices.Contains(k.choices, strconv.FormatInt(n, 10)) {
+				return wrong(strings.Join(k.choices, " or "))
+			}
+		case k.dynamicMax != 0 && (err != nil || float64(n) < least || float64(n) > k.dynamicMax):
+			return wrong(fmt.Sprintf("a whole number from %.0f to %.0f", least, k.dynamicMax))
+		case err != nil || float64(n) < least:
 			return wrong(fmt.Sprintf("a whole number of %.0f or more", least))
 		}
 	case fraction:
@@ -208,6 +221,9 @@ func (k *Key) parseAtRunTime(name, value string, least float64) (string, error) 
 	case boolean:
 		if value = strings.ToLower(value); value != "true" && value != "false" {
 			return wrong("true or false")
+		}
+		if k.refusal != "" && value != k.Default {
+			return wrong(k.Default + ": " + k.refusal)
 		}
 	case list:
 		for v := range strings.SplitSeq(value, ",") {

@@ -7,13 +7,15 @@ import (
 )
 
 // This file is the table of keys, in one section for each Use. It has every broker and topic config of Apache Kafka 2.8
-// with Kafka's type and default, and the keys of later releases and of this broker that have an effect here.
+// with Kafka's type and default, every topic config of Kafka 4.4 with its broker-wide default, and the other keys of
+// later releases and of this broker that have an effect here.
 
 // Reasons to refuse a key.
 const (
 	javaClass     = "names a Java class, which cannot run here"
 	noKRaft       = "is for KRaft, and these brokers keep their metadata in ZooKeeper: set zookeeper.connect and broker.id instead"
 	noRevocation  = "revocation of certificates is not looked up"
+	noTiering     = "there is no tiered storage"
 	noTokens      = "there are no delegation tokens"
 	noStaticQuota = "is not supported: set the quota with vivarium configs --entity-type clients --entity-default"
 )
@@ -217,6 +219,10 @@ var propertyKeys = []Key{
 		Topic: "segment.ms", dynamicMin: 1, topicMin: 1, Doc: "age at which a segment is followed by another",
 	},
 	{
+		Name: "max.decompressed.message.bytes", Type: int32s, Default: "2147483639", min: "1", max: "2147483639",
+		Topic: "max.decompressed.message.bytes", dynamicMin: 1, topicMin: 1, dynamicMax: 2147483639, Doc: "the largest record in a compressed batch, after decompression",
+	},
+	{
 		Name: "max.connections.per.ip", Type: int32s, Default: "2147483647", min: "0", Field: "MaxConnectionsPerIP",
 		Dynamic: true, dynamicMin: 1, Doc: "the same from one host",
 	},
@@ -227,6 +233,16 @@ var propertyKeys = []Key{
 	{Name: "reserved.broker.max.id", Type: int32s, Default: "1000", min: "0", Field: "ReservedBrokerIDMax"},
 	{Name: "transaction.state.log.min.isr", Type: int32s, Default: "2", min: "1"},
 	{Name: "zookeeper.connection.timeout.ms", Type: int32s, min: "1", Field: "ZookeeperConnectionTimeout", Synonyms: []string{"zookeeper.session.timeout.ms"}},
+
+	// Where these bounds are not set, brokercfg takes wider ones than Kafka's defaults.
+	{Name: "group.consumer.min.heartbeat.interval.ms", Type: int32s, min: "1", Field: "ConsumerHeartbeatIntervalMin"},
+	{Name: "group.consumer.max.heartbeat.interval.ms", Type: int32s, min: "1", Field: "ConsumerHeartbeatIntervalMax"},
+	{Name: "group.consumer.min.session.timeout.ms", Type: int32s, min: "1", Field: "ConsumerSessionTimeoutMin"},
+	{Name: "group.consumer.max.session.timeout.ms", Type: int32s, min: "1", Field: "ConsumerSessionTimeoutMax"},
+	{Name: "group.consumer.max.size", Type: int32s, min: "1", Field: "ConsumerGroupMaxSize"},
+	{Name: "group.consumer.assignment.interval.ms", Type: int32s, Default: "1000", min: "0", Doc: NoEffect},
+	{Name: "group.consumer.min.assignment.interval.ms", Type: int32s, Default: "0", min: "0"},
+	{Name: "group.consumer.max.assignment.interval.ms", Type: int32s, Default: "15000", min: "0"},
 
 	{Name: "group.share.assignment.interval.ms", Type: int32s, Default: "1000", min: "0"},
 	{Name: "group.share.min.assignment.interval.ms", Type: int32s, Default: "0", min: "0"},
@@ -279,7 +295,11 @@ var dynamicOnlyKeys = []Key{
 // topicOnlyKeys are the topic configs that have no broker-wide default.
 var topicOnlyKeys = []Key{
 	{Topic: "follower.replication.throttled.replicas", Type: list, Doc: throttledDoc + "follower.replication.throttled.rate holds"},
+	{Topic: "internal.segment.bytes", Type: int32s, topicMin: math.MinInt32, Internal: true, Doc: "overrides segment.bytes; tests for Kafka 4 use it for small segments"},
 	{Topic: "leader.replication.throttled.replicas", Type: list, Doc: throttledDoc + "leader.replication.throttled.rate holds"},
+	{Topic: "remote.log.copy.disable", Type: boolean, Default: "false", Doc: tieringDoc},
+	{Topic: "remote.log.delete.on.disable", Type: boolean, Default: "false", Doc: tieringDoc},
+	{Topic: "remote.storage.enable", Type: boolean, Default: "false", refusal: noTiering, Doc: "stored if it is false; " + noTiering},
 	{Topic: share.KeyTakesLetters, Type: boolean, Default: "false", Doc: "whether share groups may write dead letters here"},
 	{
 		Topic: share.KeyLetterSources, Type: text,
@@ -287,7 +307,12 @@ var topicOnlyKeys = []Key{
 	},
 }
 
-const throttledDoc = "the replicas, as PARTITION:BROKER or *, for which "
+// Documentation that several keys share.
+const (
+	throttledDoc   = "the replicas, as PARTITION:BROKER or *, for which "
+	tieringDoc     = "checked and stored; " + noTiering
+	compressionDoc = "stored; batches are kept as the producer compressed them"
+)
 
 // refusedKeys ask for a feature that the broker lacks and that an operator would rely on. Only the default is accepted.
 var refusedKeys = []Key{
@@ -302,7 +327,7 @@ var refusedKeys = []Key{
 	{Name: "process.roles", Type: list, refusal: noKRaft},
 	{Name: "quota.consumer.default", Type: int64s, Default: "9223372036854775807", min: "1", refusal: noStaticQuota},
 	{Name: "quota.producer.default", Type: int64s, Default: "9223372036854775807", min: "1", refusal: noStaticQuota},
-	{Name: "remote.log.storage.system.enable", Type: boolean, Default: "false", refusal: "there is no tiered storage"},
+	{Name: "remote.log.storage.system.enable", Type: boolean, Default: "false", refusal: noTiering},
 	{Name: "sasl.client.callback.handler.class", Type: class, refusal: javaClass},
 	{Name: "sasl.login.callback.handler.class", Type: class, refusal: javaClass, builtIn: "OAuthBearerLoginCallbackHandler OAuthBearerUnsecuredLoginCallbackHandler"},
 	{Name: "sasl.login.class", Type: class, refusal: javaClass},
@@ -325,7 +350,19 @@ var storedKeys = []Key{
 	{Name: "broker.session.timeout.ms", Type: int32s, Default: "9000"},
 	{
 		Name: "compression.type", Type: text, Default: "producer",
-		Topic: "compression.type", choices: []string{"uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"}, Doc: "stored; batches are kept as the producer compressed them",
+		Topic: "compression.type", choices: []string{"uncompressed", "zstd", "lz4", "snappy", "gzip", "producer"}, Doc: compressionDoc,
+	},
+	{
+		Name: "compression.gzip.level", Type: int32s, Default: "-1",
+		Topic: "compression.gzip.level", choices: []string{"-1", "1", "2", "3", "4", "5", "6", "7", "8", "9"}, Doc: compressionDoc,
+	},
+	{
+		Name: "compression.lz4.level", Type: int32s, Default: "9",
+		Topic: "compression.lz4.level", dynamicMin: 1, topicMin: 1, dynamicMax: 17, Doc: compressionDoc,
+	},
+	{
+		Name: "compression.zstd.level", Type: int32s, Default: "3",
+		Topic: "compression.zstd.level", dynamicMin: -131072, topicMin: -131072, dynamicMax: 22, Doc: compressionDoc,
 	},
 	{Name: "connection.failed.authentication.delay.ms", Type: int32s, Default: "100", min: "0"},
 	{Name: "control.plane.listener.name", Type: text},
@@ -347,6 +384,11 @@ var storedKeys = []Key{
 	{Name: "delegation.token.max.lifetime.ms", Type: int64s, Default: "604800000", min: "1"},
 	{Name: "delete.records.purgatory.purge.interval.requests", Type: int32s, Default: "1"},
 	{Name: "fetch.purgatory.purge.interval.requests", Type: int32s, Default: "1000"},
+	{Name: "group.consumer.assignor.offload.enable", Type: boolean, Default: "true"},
+	{Name: "group.consumer.assignors", Type: list, Default: "uniform,range"},
+	{Name: "group.consumer.migration.policy", Type: list, Default: "bidirectional", elements: []string{"bidirectional", "upgrade", "downgrade", "disabled"}},
+	{Name: "group.consumer.regex.refresh.interval.ms", Type: int32s, Default: "600000", min: "1"},
+	{Name: "group.share.assignor.offload.enable", Type: boolean, Default: "true"},
 	{Name: "initial.broker.registration.timeout.ms", Type: int32s, Default: "60000"},
 	{Name: "inter.broker.protocol.version", Type: text, Default: "2.8-IV1"},
 	{Name: "kafka.metrics.polling.interval.secs", Type: int32s, Default: "10", min: "1"},
@@ -361,12 +403,16 @@ var storedKeys = []Key{
 	{Name: "log.flush.start.offset.checkpoint.interval.ms", Type: int32s, Default: "60000", min: "0"},
 	{Name: "log.index.interval.bytes", Type: int32s, Default: "4096", min: "0", Topic: "index.interval.bytes"},
 	{Name: "log.index.size.max.bytes", Type: int32s, Default: "10485760", min: "4", Topic: "segment.index.bytes", dynamicMin: 4},
+	{Name: "log.local.retention.bytes", Type: int64s, Default: "-2", Topic: "local.retention.bytes", dynamicMin: -2, topicMin: -2, Doc: tieringDoc},
+	{Name: "log.local.retention.ms", Type: int64s, Default: "-2", Topic: "local.retention.ms", dynamicMin: -2, topicMin: -2, Doc: tieringDoc},
 	{Name: "log.message.downconversion.enable", Type: boolean, Default: "true", Topic: "message.downconversion.enable"},
 	{
 		Name: "log.message.format.version", Type: text, Default: "2.8-IV1",
 		Topic: "message.format.version", release: true, Doc: "checked and stored; records are always of format 2",
 	},
 	{Name: "log.preallocate", Type: boolean, Default: "false", Topic: "preallocate"},
+	{Name: "log.remote.copy.lag.bytes", Type: int64s, Default: "-1", Topic: "remote.copy.lag.bytes", dynamicMin: -1, topicMin: -1, Doc: tieringDoc},
+	{Name: "log.remote.copy.lag.ms", Type: int64s, Default: "0", Topic: "remote.copy.lag.ms", dynamicMin: -1, topicMin: -1, Doc: tieringDoc},
 	{Name: "log.roll.jitter.ms", Type: int64s, ours: "0", Synonyms: []string{"log.roll.jitter.hours"}, Topic: "segment.jitter.ms"},
 	{Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", min: "0", Topic: "file.delete.delay.ms"},
 	{Name: "max.incremental.fetch.session.cache.slots", Type: int32s, Default: "1000", min: "0"},

@@ -67,6 +67,9 @@ const MaxMessageBytesDefault = 1048588
 type Settings struct {
 	// MaxMessageBytes bounds a batch sent by a producer. 0: MaxMessageBytesDefault.
 	MaxMessageBytes int
+	// DecompressedRecordBytesMax bounds each record of a compressed batch that a producer sends
+	// (max.decompressed.message.bytes). 0: no bound.
+	DecompressedRecordBytesMax int
 	// LogAppendTime has the leader stamp batches (message.timestamp.type).
 	LogAppendTime bool
 	// Compacts has records without a key refused, and Compact remove those that

@@ -129,6 +129,11 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	if err != nil {
 		return 0, asSent(err)
 	}
+	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
+		if n := batch.LargestRecord(section); n > most {
+			return 0, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
+		}
+	}
 	untimely := s.untimely(earliest, now) || s.untimely(latest, now)
 	if !untimely && !s.Compacts {
 		return latest, nil

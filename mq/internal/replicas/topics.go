@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"context"
 	"errors"
 	"maps"
 	"slices"
@@ -57,6 +58,35 @@ func (h *Host) appliedTopic(name string) (*meta.Topic, brokercfg.TopicSettings) 
 		return t.applied, t.settings
 	}
 	return nil, brokercfg.TopicSettings{}
+}
+
+// AwaitSettings implements backend.Logs.
+func (h *Host) AwaitSettings(ctx context.Context, topic string) {
+	names := []string{topic}
+	if topic == "" {
+		names = h.hostedTopics()
+	}
+	for {
+		h.mu.RLock()
+		next := h.mu.progress
+		h.mu.RUnlock()
+		if names = slices.DeleteFunc(names, h.hasCurrentSettings); len(names) == 0 {
+			return
+		}
+		select {
+		case <-next:
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// hasCurrentSettings reports whether run has no change of a topic's settings left to apply.
+func (h *Host) hasCurrentSettings(name string) bool {
+	img := h.view.Image()
+	applied, settings := h.appliedTopic(name)
+	t := img.Topics[name]
+	return t == nil || applied == nil || settings == h.settingsOf(img, t)
 }
 
 // setApplied records the topic and the settings that all its replicas now have.
