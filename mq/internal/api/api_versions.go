@@ -50,9 +50,11 @@ func (s *Server) checkExpected(req *kmsg.ApiVersionsRequest) kerr.Code {
 
 // addFeatures adds the features that all brokers support. With transaction.version 2 each transaction has its own
 // epoch, and Produce adds partitions to it (KIP-890). share.version 2 means share groups with dead letters (KIP-1191).
+// group.version 1 means the consumer protocol (KIP-848).
 func (s *Server) addFeatures(resp *kmsg.ApiVersionsResponse) {
 	img := s.backend.Metadata.Image()
 	resp.FinalizedFeaturesEpoch = 0
+	addFeature(resp, "group.version", 1, img.ConsumerGroups())
 	addFeature(resp, "transaction.version", bumpingTxnVersion, img.Transactional())
 	addFeature(resp, "share.version", 2, img.Queues())
 }

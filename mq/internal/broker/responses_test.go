@@ -44,7 +44,7 @@ func TestTransactionsWaitForUpgrades(t *testing.T) {
 		versions := kmsg.NewPtrApiVersionsRequest()
 		versions.SetVersion(3)
 		require.Zero(t, r.do(1, find).(*kmsg.FindCoordinatorResponse).ErrorCode)
-		require.Len(t, r.do(1, versions).(*kmsg.ApiVersionsResponse).FinalizedFeatures, 2)
+		require.Len(t, r.do(1, versions).(*kmsg.ApiVersionsResponse).FinalizedFeatures, 3)
 
 		cl, err := r.c.Ensemble().Connect(ctx)
 		require.NoError(t, err)
