@@ -166,13 +166,20 @@ func TestLayoutsAreOfKmsg(t *testing.T) {
 	}
 }
 
-// allocated is what f allocates, in bytes. Other goroutines must be quiet.
-func allocated(f func()) int64 {
-	var before, after runtime.MemStats
-	runtime.ReadMemStats(&before)
-	f()
-	runtime.ReadMemStats(&after)
-	return int64(after.TotalAlloc - before.TotalAlloc)
+// decodeCost decodes b into a new message, and returns the bytes that were allocated. The count includes what the
+// runtime allocates meanwhile, 5 KB for a new thread, so a count above the limit is taken again.
+func decodeCost(fresh func() encoder, b []byte, limit func(error) int64) (bytes int64, err error) {
+	for range 5 {
+		m := fresh()
+		var before, after runtime.MemStats
+		runtime.ReadMemStats(&before)
+		err = Decode(m, b)
+		runtime.ReadMemStats(&after)
+		if bytes = int64(after.TotalAlloc - before.TotalAlloc); bytes <= limit(err) {
+			break
+		}
+	}
+	return bytes, err
 }
 
 // bomb builds messages that are made to decode to as much as possible.
@@ -273,15 +280,19 @@ func TestBombs(t *testing.T) {
 				x.version, x.flexible, x.array = version, version >= s.layout.flexible, name
 				b := x.fields(nil, s.layout.fields, true)
 				copy(b, head)
-				var err error
-				bytes := allocated(func() { err = Decode(m, b) })
-				require.LessOrEqual(t, bytes, budget(len(b)), "%s %+v: %d bytes", s.name, x, len(b))
+				limit := func(err error) int64 {
+					if err != nil {
+						return min(2000, budget(len(b)))
+					}
+					return budget(len(b))
+				}
+				bytes, err := decodeCost(s.make, b, limit)
+				require.LessOrEqual(t, bytes, limit(err), "%s %+v: %d bytes", s.name, x, len(b))
 				if x.n == 50 {
 					require.NoError(t, err, "%s %+v", s.name, x)
 				}
 				if err != nil {
 					refused++
-					require.Less(t, bytes, int64(2000), "%s %+v", s.name, x)
 				}
 			}
 		}
