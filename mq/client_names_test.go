@@ -118,7 +118,7 @@ func TestLongNamesAreRefused(t *testing.T) {
 }
 
 // A coordinator takes no new group, queue or transactional id beyond its limit. Those that exist go on, and a deletion
-// makes room.
+// makes space.
 func TestCoordinatorsHaveLimits(t *testing.T) {
 	cfg := Config{GroupsMax: 1, TransactionalIDsMax: 1, OffsetsTopicNumPartitions: 1, TxnTopicNumPartitions: 1}
 	withClient(t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg}, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {

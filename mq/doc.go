@@ -55,7 +55,7 @@
 // [Producer.Send] adds a record to its
 // partition's batch and calls back when every in-sync replica has it;
 // [Producer.SendSync] waits for that. Batches form by themselves while others are
-// in flight. The producer is idempotent: what it sends again after a lost answer
+// in flight. The producer is idempotent: what it sends again after a lost response
 // or a change of leader is written once, in order.
 //
 // # Consuming
@@ -116,7 +116,7 @@
 // to live, [QueueConfig] filters, order by key and a window for duplicates. [Client.Request] asks a queue's receivers,
 // and [Consumer.Handle] has retries and dead letters for streams. See docs/queues.md.
 //
-// A [Relay] stores nothing: it publishes to the subscribers that are connected, and asks them questions, at most once.
+// A [Relay] stores nothing: it publishes to the subscribers that are connected, and sends them requests, at most once.
 // See docs/relay.md.
 //
 // # What is promised
@@ -139,7 +139,7 @@
 //     [ReadCommitted] only what no open transaction may still take back.
 //   - In a group a partition has one owner at a time; a member that the group has
 //     given up cannot commit.
-//   - A write whose answer was lost has an unknown outcome, and its error says so:
+//   - A write whose response was lost has an unknown outcome, and its error says so:
 //     [ErrUnknownOutcome].
 //
 // # Limits
@@ -149,7 +149,7 @@
 // 100,000 partitions. A Produce request has 100 MiB at most
 // (Config.SocketRequestBytesMax), which also bounds max.message.bytes, and any other
 // 4 MiB. A broker keeps 10,000 connections (Config.MaxConnections); [Connect] fails
-// at once if it has no room. The compressed batches of a Produce request inflate to
+// at once if it has no space. The compressed batches of a Produce request inflate to
 // 64 MiB each, and together to about 128 MiB plus 8 times their size; producers send
 // the rest again. Each partition of the coordinators' topics holds 100,000 groups of
 // a kind (Config.GroupsMax), or transactional ids (Config.TransactionalIDsMax), and a

@@ -160,7 +160,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 		return r.failed("reply in", errNotRequest)
 	}
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
-	stored, err := r.send(ctx, relay.Op{Kind: relay.Answer, ID: from.requestID, Peer: from.peer}, reply, nil)
+	stored, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
 	if stored != nil && request.replyTo != "" {
 		var record *Record
 		if record, err = request.replyRecord(r.topic, reply); err == nil {
@@ -196,8 +196,8 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 		return r.mu.producer, nil
 	case op.Kind == relay.Publish && l.refusals.Publish != kerr.None:
 		return nil, Error(l.refusals.Publish)
-	case op.Kind == relay.Answer && l.refusals.Answer != kerr.None:
-		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Answer))
+	case op.Kind == relay.Reply && l.refusals.Reply != kerr.None:
+		return nil, fmt.Errorf("%s: %w", r.topic+relay.RepliesSuffix, Error(l.refusals.Reply))
 	case w != nil:
 		op.ID = r.requesters.expect(w)
 	}

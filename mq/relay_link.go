@@ -198,7 +198,7 @@ func (r *Relay) receiveLocked(op relay.Op) {
 				r.mu.subs[id].push(arrival{message: m, bytes: len(op.Body)})
 			}
 		}
-	case relay.Answer:
+	case relay.Reply:
 		r.requesters.deliver(op.ID, r.message(relay.Op{Body: op.Body}), nil)
 	case relay.Unheard:
 		r.requesters.deliver(op.ID, nil, ErrNoResponders)

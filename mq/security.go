@@ -77,8 +77,8 @@ type SASLLogin struct {
 	TokenTLS *tls.Config
 	// Extensions are sent with the token (KIP-342).
 	Extensions map[string]string
-	// Custom logs in by a mechanism of the program's own: exchange sends a message and returns the broker's answer. It
-	// is called concurrently.
+	// Custom logs in by a mechanism of the program's own: exchange sends a message and returns the broker's response.
+	// It is called concurrently.
 	Custom func(ctx context.Context, exchange func(message []byte) ([]byte, error)) error
 }
 
@@ -105,8 +105,8 @@ type SASLConfig struct {
 	SessionMax time.Duration
 }
 
-// SASLStep answers one message of a client that logs in. With the last answer it returns the user. The message is valid
-// during the call only.
+// SASLStep answers one message of a client that logs in. With the last response it returns the user. The message is
+// valid during the call only.
 type SASLStep = func(ctx context.Context, message []byte) (answer []byte, user string, err error)
 
 // OAuthConfig says which bearer tokens a broker accepts. One of JWKSURL, CheckToken and Unsigned must be set.

@@ -25,7 +25,7 @@ func noWait(t testing.TB) {
 }
 
 // TestRoomComesBack fails the n-th operation that takes room on the disk, for every n,
-// and then there is room again. No log is poisoned. An append that was refused is done again;
+// and then there is space again. No log is poisoned. An append that was refused is done again;
 // in between, nothing of it may be found, not after a crash either.
 func TestRoomComesBack(t *testing.T) {
 	refused, poisoned := comesBack(t, needsSpace, 1, func(op vfs.Op) error {
@@ -91,7 +91,7 @@ func comesBack(t *testing.T, takes func(vfs.Op) bool, times int, fail func(vfs.O
 	return refused, poisoned
 }
 
-// TestFullDisk: the room that zeros were to take is the records', all of it. Then
+// TestFullDisk: the space that zeros were to take is the records', all of it. Then
 // appends are refused until there is more, and the log goes on.
 func TestFullDisk(t *testing.T) {
 	var said bytes.Buffer

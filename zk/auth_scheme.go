@@ -7,20 +7,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// AuthScheme is an authentication scheme of one's own: how clients prove who they
-// are, and what the ids of the scheme mean in an ACL. It must be the same on
-// every server of an ensemble. Its functions may run on several goroutines at once;
-// Valid and Matches must be pure, because every server applies every write.
+// AuthScheme is an authentication scheme of one's own: how clients prove who they are, and what the ids of the scheme
+// mean in an ACL. It must be the same on every server of an ensemble. Its functions may run on several goroutines at
+// once; Valid and Matches must be pure, because every server applies every write.
 type AuthScheme struct {
-	// Authenticate checks a credential (Client.AddAuth) and returns the ids that the
-	// client has under this scheme from then on; an error refuses it and ends the
-	// connection. It must not keep credential, and holds up the client's connection
-	// while it runs, nobody else's. Nil: no credential is accepted.
+	// Authenticate checks a credential (Client.AddAuth) and returns the ids that the client has under this scheme from
+	// then on; an error refuses it and ends the connection. It must not keep credential, and holds up the client's
+	// connection while it runs, nobody else's. Nil: no credential is accepted.
 	Authenticate func(from AuthPeer, credential []byte) (ids []string, err error)
 	// Valid says whether an id may stand in an ACL. Nil: any but the empty one.
 	Valid func(id string) bool
-	// Matches says whether a client's id is one that an ACL's entry means. Nil:
-	// equality.
+	// Matches says whether a client's id is one that an ACL's entry means. Nil: equality.
 	Matches func(clientID, entryID string) bool
 }
 

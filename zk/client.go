@@ -30,9 +30,8 @@ type ClientConfig struct {
 	// connection. nil: plain text.
 	TLS *tls.Config
 
-	// SessionTimeout is how long the ensemble keeps the session without hearing
-	// from the client; a server may grant less or more, see
-	// Client.SessionTimeout. 0: 10 s.
+	// SessionTimeout is how long the ensemble keeps the session without hearing from the client; a server may grant
+	// less or more, see Client.SessionTimeout. 0: 10 s.
 	SessionTimeout time.Duration
 
 	// Chroot is prepended to every path that is sent and stripped from every path that is received. The znode itself is
@@ -57,13 +56,11 @@ type ClientConfig struct {
 	// may be nil. See also Client.WatchState.
 	OnState func(State)
 
-	// RequestBytesMax is the largest request to send; a larger one fails with
-	// ErrTooLarge. 0: 1,048,575, which is also the most that a server with
-	// default settings takes (it closes the connection on a larger one).
+	// RequestBytesMax is the largest request to send; a larger one fails with ErrTooLarge. 0: 1,048,575, which is also
+	// the most that a server with default settings takes (it closes the connection on a larger one).
 	RequestBytesMax int
 
-	// ReplyBytesMax is the largest reply to accept. A larger one fails with
-	// ErrTooLarge and is skipped. 0: 64 MiB.
+	// ReplyBytesMax is the largest reply to accept. A larger one fails with ErrTooLarge and is skipped. 0: 64 MiB.
 	ReplyBytesMax int
 
 	// OutstandingMax is how many requests may be queued or in flight; further calls wait. 0: 4,096.

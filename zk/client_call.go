@@ -53,7 +53,7 @@ func (c *Client) read(ctx context.Context, op Op, opts []ReadOption) (OpResult, 
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	err = c.do(ctx, r)
-	if r.abandoned { // it is the client's until its answer has come
+	if r.abandoned { // it is the client's until its response has come
 		return OpResult{Path: op.path, Err: err}, err
 	}
 	res := r.result()
@@ -118,8 +118,7 @@ func (c *Client) goRequest(ctx context.Context, r *request, err error) {
 	c.del.add([]item{{r: r}})
 }
 
-// recycle keeps a finished request for another call. One that was abandoned is
-// left to the garbage collector.
+// recycle keeps a finished request for another call. One that was abandoned is left to the garbage collector.
 func (c *Client) recycle(r *request) {
 	if r.abandoned || r.ready == nil || cap(r.buf) > 64<<10 {
 		return
@@ -128,8 +127,7 @@ func (c *Client) recycle(r *request) {
 	c.requests.Put(r)
 }
 
-// submit passes a request to the connection. If it fails the request remains the
-// caller's.
+// submit passes a request to the connection. If it fails the request remains the caller's.
 func (c *Client) submit(ctx context.Context, r *request) error {
 	if err := ctx.Err(); err != nil {
 		return err
@@ -188,19 +186,19 @@ func (c *Client) enqueue(r *request) {
 
 // waitRoomLocked waits, unlocked, until a request may have been answered.
 func (c *Client) waitRoomLocked(ctx context.Context) error {
-	room := make(chan struct{})
-	c.mu.waiters = append(c.mu.waiters, room)
+	space := make(chan struct{})
+	c.mu.waiters = append(c.mu.waiters, space)
 	c.mu.Unlock()
 	var err error
 	select {
-	case <-room:
+	case <-space:
 	case <-ctx.Done():
 		err = ctx.Err()
 	}
 	c.mu.Lock()
 	if err != nil {
 		n := len(c.mu.waiters)
-		c.mu.waiters = slices.DeleteFunc(c.mu.waiters, func(w chan struct{}) bool { return w == room })
+		c.mu.waiters = slices.DeleteFunc(c.mu.waiters, func(w chan struct{}) bool { return w == space })
 		if len(c.mu.waiters) == n { // it was our turn: pass it on
 			c.wakeWaiterLocked()
 		}
@@ -229,8 +227,8 @@ func (c *Client) answeredLocked(r *request) {
 }
 
 // abandon gives up on a request whose context has ended, with err. It is false if
-// the answer is here already. Afterwards the request is the client's, not the
-// caller's: one that was sent keeps its place until its answer has come.
+// the response is here already. Afterwards the request is the client's, not the
+// caller's: one that was sent keeps its place until its response has come.
 func (c *Client) abandon(r *request, err error) (given bool, report error) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
@@ -277,8 +275,7 @@ func (c *Client) watchContextLocked(ctx context.Context, r *request) {
 	r.context = w
 }
 
-// idleLocked keeps a watch that no request has: the next one's context is likely
-// to be the same. One is enough.
+// idleLocked keeps a watch that no request has: the next one's context is likely to be the same. One is enough.
 func (c *Client) idleLocked(w *contextWatch) {
 	if c.mu.contexts[w.ctx.Done()] != w {
 		return // it has fired
@@ -328,8 +325,7 @@ func (c *Client) abandonAll(w *contextWatch) {
 	c.del.add(reports)
 }
 
-// finished adds a finished request to what is to be delivered, unless nobody
-// waits for it.
+// finished adds a finished request to what is to be delivered, unless nobody waits for it.
 func finished(items []item, r *request) []item {
 	if r.abandoned {
 		return items

@@ -9,7 +9,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// The server closes the session, and its answer is lost. The client then finds the session gone, which is what it has
+// The server closes the session, and its response is lost. The client then finds the session gone, which is what it has
 // asked for.
 func TestLostAnswerToCloseIsNoExpiry(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {

@@ -14,9 +14,8 @@ import (
 // holds.
 const holdMax = 100 * time.Millisecond
 
-// item is one thing to deliver: an event to watches, a state to its watchers, or
-// a finished request to its caller. It is an event if it has watches or state
-// watchers.
+// item is one thing to deliver: an event to watches, a state to its watchers, or a finished request to its caller. It
+// is an event if it has watches or state watchers.
 type item struct {
 	ev     Event
 	ws     []*watcher
@@ -202,8 +201,7 @@ func (d *delivery) next(told bool) (it item, found bool) {
 	return it, true
 }
 
-// run is the delivery goroutine. It ends when close has been called and the queue
-// is empty.
+// run is the delivery goroutine. It ends when close has been called and the queue is empty.
 func (d *delivery) run() {
 	returned := false
 	defer func() {

@@ -7,12 +7,10 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// Create makes a znode and returns its path, which is path with the sequence
-// number appended if mode is sequential. Without acl it is WorldACL(PermAll). A
-// nil data is stored as null, which reads as nil.
+// Create makes a znode and returns its path, which is path with the sequence number appended if mode is sequential.
+// Without acl it is WorldACL(PermAll). A nil data is stored as null, which reads as nil.
 //
-// Errors: ErrNodeExists, ErrNoNode (the parent), ErrEphemeralParent,
-// ErrInvalidACL, ErrNoAuth, ErrQuotaExceeded.
+// Errors: ErrNodeExists, ErrNoNode (the parent), ErrEphemeralParent, ErrInvalidACL, ErrNoAuth, ErrQuotaExceeded.
 func (c *Client) Create(ctx context.Context, path string, data []byte, mode CreateMode, acl ...ACL) (string, error) {
 	op := CreateOp(path, data, mode, acl...)
 	op.bare = true
@@ -33,8 +31,7 @@ func (c *Client) Exists(ctx context.Context, path string, opts ...ReadOption) (S
 	return res.Stat, err
 }
 
-// Children lists the names of a znode's children, sorted. Errors: ErrNoNode,
-// ErrNoAuth.
+// Children lists the names of a znode's children, sorted. Errors: ErrNoNode, ErrNoAuth.
 func (c *Client) Children(ctx context.Context, path string, opts ...ReadOption) ([]string, Stat, error) {
 	res, err := c.read(ctx, ChildrenOp(path), opts)
 	return res.Children, res.Stat, err
@@ -47,24 +44,21 @@ func (c *Client) Set(ctx context.Context, path string, data []byte, version int3
 	return res.Stat, err
 }
 
-// Delete deletes a znode if it has the version, or whatever version it has if
-// version is AnyVersion. Errors: ErrNoNode, ErrBadVersion, ErrNotEmpty, ErrNoAuth
-// (at the parent).
+// Delete deletes a znode if it has the version, or whatever version it has if version is AnyVersion. Errors: ErrNoNode,
+// ErrBadVersion, ErrNotEmpty, ErrNoAuth (at the parent).
 func (c *Client) Delete(ctx context.Context, path string, version int32) error {
 	_, err := c.Do(ctx, DeleteOp(path, version))
 	return err
 }
 
-// Sync waits until the client's server has what was committed before the call: a
-// read after it is not stale. path names what the reads are about; it need not
-// exist.
+// Sync waits until the client's server has what was committed before the call: a read after it is not stale. path names
+// what the reads are about; it need not exist.
 func (c *Client) Sync(ctx context.Context, path string) error {
 	_, err := c.Do(ctx, SyncOp(path))
 	return err
 }
 
-// Do executes one operation. Beside what Create, Set, Get and so on return it has
-// the Stat of a created znode.
+// Do executes one operation. Beside what Create, Set, Get and so on return it has the Stat of a created znode.
 func (c *Client) Do(ctx context.Context, op Op) (OpResult, error) {
 	return c.read(ctx, op, nil)
 }
@@ -114,8 +108,7 @@ func (c *Client) MultiRead(ctx context.Context, ops ...Op) ([]OpResult, error) {
 	return c.multi(ctx, ops, true)
 }
 
-// ACL reads a znode's ACL. Without PermAdmin the digests are masked. Errors:
-// ErrNoNode, ErrNoAuth.
+// ACL reads a znode's ACL. Without PermAdmin the digests are masked. Errors: ErrNoNode, ErrNoAuth.
 func (c *Client) ACL(ctx context.Context, path string) ([]ACL, Stat, error) {
 	r, err := c.newPathRequest("acl", jute.OpGetACL, path)
 	if err != nil {
@@ -125,9 +118,8 @@ func (c *Client) ACL(ctx context.Context, path string) ([]ACL, Stat, error) {
 	return r.acl, r.res.Stat, err
 }
 
-// SetACL replaces a znode's ACL if its Stat.Aversion is aversion, or whatever it
-// is if aversion is AnyVersion. Errors: ErrNoNode, ErrBadVersion, ErrNoAuth,
-// ErrInvalidACL.
+// SetACL replaces a znode's ACL if its Stat.Aversion is aversion, or whatever it is if aversion is AnyVersion. Errors:
+// ErrNoNode, ErrBadVersion, ErrNoAuth, ErrInvalidACL.
 func (c *Client) SetACL(ctx context.Context, path string, aversion int32, acl ...ACL) (Stat, error) {
 	r, err := c.newSetACLRequest(path, aversion, acl)
 	if err != nil {
@@ -147,10 +139,9 @@ func (c *Client) AddAuth(ctx context.Context, auth Auth) error {
 	return c.do(ctx, r)
 }
 
-// AddWatch arms a persistent watch: fn is called for every change until the watch
-// is removed or the session ends. The znode need not exist. After a reconnect fn
-// gets an EventResync. See Watch for the order of callbacks and the rules for
-// them. ZooKeeper has it since 3.6.
+// AddWatch arms a persistent watch: fn is called for every change until the watch is removed or the session ends. The
+// znode need not exist. After a reconnect fn gets an EventResync. See Watch for the order of callbacks and the rules
+// for them. ZooKeeper has it since 3.6.
 func (c *Client) AddWatch(ctx context.Context, path string, mode AddWatchMode, fn func(Event)) error {
 	if fn == nil {
 		return badOp("add watch", path, "a nil callback")
@@ -162,10 +153,9 @@ func (c *Client) AddWatch(ctx context.Context, path string, mode AddWatchMode, f
 	return c.do(ctx, r)
 }
 
-// RemoveWatches removes this client's watches of a kind on a path; each gets an
-// EventWatchRemoved. DataWatches are those of Get and Exists, ChildWatches those
-// of Children, PersistentWatches and RecursiveWatches those of AddWatch, AnyWatches
-// all. It is ErrNoWatcher if there are none. ZooKeeper has it since 3.5.
+// RemoveWatches removes this client's watches of a kind on a path; each gets an EventWatchRemoved. DataWatches are
+// those of Get and Exists, ChildWatches those of Children, PersistentWatches and RecursiveWatches those of AddWatch,
+// AnyWatches all. It is ErrNoWatcher if there are none. ZooKeeper has it since 3.5.
 func (c *Client) RemoveWatches(ctx context.Context, path string, kind WatchKind) error {
 	r, err := c.newWatchesRequest("remove watches", jute.OpRemoveWatches, path, kind)
 	if err != nil {
@@ -184,8 +174,7 @@ func (c *Client) CheckWatches(ctx context.Context, path string, kind WatchKind) 
 	return c.do(ctx, r)
 }
 
-// WhoAmI lists the identities under which the server knows this connection.
-// ZooKeeper has it since 3.7.
+// WhoAmI lists the identities under which the server knows this connection. ZooKeeper has it since 3.7.
 func (c *Client) WhoAmI(ctx context.Context) ([]ID, error) {
 	r := c.newWhoAmIRequest()
 	err := c.do(ctx, r)
@@ -213,9 +202,8 @@ func (c *Client) CountDescendants(ctx context.Context, path string) (int, error)
 	return r.count, err
 }
 
-// EnsurePath creates a persistent, empty znode at path and at every parent that is
-// missing, as mkdir -p does. Without acl it is WorldACL(PermAll). It also creates
-// the client's chroot.
+// EnsurePath creates a persistent, empty znode at path and at every parent that is missing, as mkdir -p does. Without
+// acl it is WorldACL(PermAll). It also creates the client's chroot.
 func (c *Client) EnsurePath(ctx context.Context, path string, acl ...ACL) error {
 	if err := c.checkPath("create", path); err != nil {
 		return err

@@ -61,6 +61,6 @@ func (cn *clientConn) isWritable(ctx context.Context, server string) bool {
 	if _, err := io.WriteString(nc, "isro"); err != nil {
 		return false
 	}
-	answer, err := io.ReadAll(io.LimitReader(nc, 16))
-	return err == nil && string(answer) == "rw"
+	response, err := io.ReadAll(io.LimitReader(nc, 16))
+	return err == nil && string(response) == "rw"
 }

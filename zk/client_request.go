@@ -443,8 +443,7 @@ func (c *Client) existsAt(ctx context.Context, full, path string) error {
 	return c.do(ctx, r)
 }
 
-// decode reads the reply's body, which is r.buf, into the result. What the
-// result keeps is copied.
+// decode reads the reply's body, which is r.buf, into the result. What the result keeps is copied.
 func (r *request) decode(chroot string) {
 	if r.err != nil {
 		return

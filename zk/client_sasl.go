@@ -34,11 +34,11 @@ func (cn *clientConn) login(l *SASLLogin) error {
 	if err != nil {
 		return fmt.Errorf("%w: %w", ErrAuthFailed, err)
 	}
-	answer, err := cn.saslToken(response)
+	reply, err := cn.saslToken(response)
 	if err != nil {
 		return err
 	}
-	if err := digestmd5.CheckProof(answer, proof); err != nil {
+	if err := digestmd5.CheckProof(reply, proof); err != nil {
 		return fmt.Errorf("%w: %w", ErrAuthFailed, err)
 	}
 	return nil
@@ -57,10 +57,10 @@ func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 	}
 	d := jute.NewReader(body)
 	var h jute.ReplyHeader
-	var answer jute.SASLToken
+	var response jute.SASLToken
 	h.Decode(&d)
 	if d.Err() == nil && h.Xid == cn.xid && h.Err == jute.CodeOK {
-		answer.Decode(&d)
+		response.Decode(&d)
 	}
 	switch {
 	case d.Err() != nil || h.Xid != cn.xid:
@@ -70,5 +70,5 @@ func (cn *clientConn) saslToken(token []byte) ([]byte, error) {
 	case h.Err != jute.CodeOK:
 		return nil, Error(h.Err)
 	}
-	return answer.Token, nil
+	return response.Token, nil
 }

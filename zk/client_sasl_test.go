@@ -18,7 +18,7 @@ var bobsLogin = &SASLLogin{User: "bob", Password: "secret"}
 type saslPeer struct {
 	challenge func() *jute.SASLToken
 	proof     func(right []byte) *jute.SASLToken
-	code      jute.Code // of the last answer
+	code      jute.Code // of the last response
 }
 
 func (p saslPeer) play(s *fakeConn) {

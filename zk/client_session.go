@@ -43,16 +43,15 @@ const (
 //	delivery  Connect; one; ends after the session goroutine, with its queue empty;
 //	          Go on a closed client starts it again to call done
 //	reader    session; one a connection; ends with the connection. When it runs
-//	          callbacks and they take long, or one waits for an answer, another
+//	          callbacks and they take long, or one waits for a response, another
 //	          is started in its place, and it ends with the queue of delivery empty.
 //	          In memory it ends as soon as there is nothing to read, and goroutines
 //	          of the network go on in its place, see nowait.Reader
 //	writer    session; one a connection; ends with the connection
 //	prober    session; one a read-only connection; ends with the connection
 //
-// A connection ends by clientConn.fail, from whoever notices first; the session
-// goroutine waits for its goroutines before it dials again. Timers (delivery's
-// release, contexts' AfterFunc) run for an instant.
+// A connection ends by clientConn.fail, from whoever notices first; the session goroutine waits for its goroutines
+// before it dials again. Timers (delivery's release, contexts' AfterFunc) run for an instant.
 func newClient(cfg ClientConfig) *Client {
 	c := &Client{
 		cfg:   cfg,
@@ -248,9 +247,8 @@ func (c *Client) goOffline() {
 	}
 }
 
-// adopt makes a connection the client's. What it puts at the front of the
-// connection's output precedes every request, and what it delivers precedes
-// everything that the connection will bring.
+// adopt makes a connection the client's. What it puts at the front of the connection's output precedes every request,
+// and what it delivers precedes everything that the connection will bring.
 func (c *Client) adopt(cn *clientConn) {
 	c.mu.Lock()
 	c.mu.conn = cn
@@ -347,8 +345,8 @@ func (c *Client) end(state State) {
 		items = append(items, item{ev: ev, ws: ws})
 	})
 	c.mu.watches = watchTable{}
-	for _, room := range c.mu.waiters {
-		close(room)
+	for _, space := range c.mu.waiters {
+		close(space)
 	}
 	c.mu.waiters = nil
 	if w := c.mu.idle; w != nil {
@@ -392,9 +390,8 @@ func (c *Client) Close() error {
 	return err
 }
 
-// Abandon ends the client but not the session, as the death of its process would:
-// ephemerals live until the session's timeout, or are taken over through
-// ClientConfig.Session. It waits for running callbacks at most a second.
+// Abandon ends the client but not the session, as the death of its process would: ephemerals live until the session's
+// timeout, or are taken over through ClientConfig.Session. It waits for running callbacks at most a second.
 func (c *Client) Abandon() {
 	c.mu.Lock()
 	if c.mu.refuse == nil {

@@ -44,11 +44,10 @@ type Config struct {
 	// reconfigured, and no ensemble can shrink below two participants.
 	Standalone bool
 
-	// PeerTLS encrypts connections between servers. Both sides show a certificate,
-	// which must be valid for the host of the server's address in the
-	// configuration. RootCAs, ClientCAs and Certificates (or their callbacks) are the
-	// caller's; ServerName and ClientAuth are set here. A GetConfigForClient is also
-	// asked for the certificates and authorities that the server dials with.
+	// PeerTLS encrypts connections between servers. Both sides show a certificate, which must be valid for the host of
+	// the server's address in the configuration. RootCAs, ClientCAs and Certificates (or their callbacks) are the
+	// caller's; ServerName and ClientAuth are set here. A GetConfigForClient is also asked for the certificates and
+	// authorities that the server dials with.
 	PeerTLS *tls.Config
 	// PeerSecret, the same on every server, is a secret that peers prove to each other without revealing it. It
 	// authenticates; it does not encrypt.
@@ -64,8 +63,7 @@ type Config struct {
 	DataDir string
 	// DataLogDir holds the transaction log, on the same FS. Empty: DataDir does.
 	DataLogDir string
-	// FS is the disk that DataDir is on. Nil: the operating system's, or memory
-	// without a DataDir.
+	// FS is the disk that DataDir is on. Nil: the operating system's, or memory without a DataDir.
 	FS vfs.FS
 	// Bootstrap declares the ensemble new, so that an empty data directory is not taken for a lost disk (ZooKeeper's
 	// initialize file). A new ensemble starts without it once all its servers are up; with it a majority is enough. Set
@@ -137,8 +135,7 @@ type Config struct {
 	// that scheme. The mechanism is weak (see SASLLogin), so use TLS. Empty: a client that tries gets a null token and
 	// no new identity.
 	SASLUsers map[string]string
-	// SASLSuperUsers are those of SASLUsers who pass every ACL (superUser,
-	// superUser.N).
+	// SASLSuperUsers are those of SASLUsers who pass every ACL (superUser, superUser.N).
 	SASLSuperUsers []string
 	// SASLFailedClients lets a client whose SASL login failed continue unauthenticated (allowSaslFailedClients).
 	// Otherwise its connection ends with ErrAuthFailed.
@@ -152,8 +149,7 @@ type Config struct {
 	// SHA-512, SHA3-256, … (DigestAuthenticationProvider.digestAlg). The same on
 	// every server and for as long as there are ACLs made with it.
 	DigestAlgorithm string
-	// AuthSchemes are schemes beside world, auth, digest, ip, x509 and sasl, by name. The
-	// same on every server.
+	// AuthSchemes are schemes beside world, auth, digest, ip, x509 and sasl, by name. The same on every server.
 	AuthSchemes map[string]AuthScheme
 	// SkipACL turns off all permission checks (skipACL). The same on every server.
 	SkipACL bool
@@ -166,15 +162,13 @@ type Config struct {
 	// EnforceQuota refuses writes beyond a quota's hard limits with ErrQuotaExceeded (enforceQuota). Otherwise quotas
 	// only count and warn. The leader's setting applies.
 	EnforceQuota bool
-	// ContainerCheckInterval is how often a leader looks for containers and znodes
-	// with a time to live that are to be deleted (znode.container.checkIntervalMs).
-	// 0: a minute; negative: never.
+	// ContainerCheckInterval is how often a leader looks for containers and znodes with a time to live that are to be
+	// deleted (znode.container.checkIntervalMs). 0: a minute; negative: never.
 	ContainerCheckInterval time.Duration
 	// ContainerNeverUsedMax is the age at which a container that never had a child
 	// is deleted (znode.container.maxNeverUsedIntervalMs). 0: never.
 	ContainerNeverUsedMax time.Duration
-	// ContainersPerMinute bounds how many of those a leader deletes
-	// (znode.container.maxPerMinute); 10,000.
+	// ContainersPerMinute bounds how many of those a leader deletes (znode.container.maxPerMinute); 10,000.
 	ContainersPerMinute int
 
 	// FourLetterWords are the four-letter words that are answered, "*" for all

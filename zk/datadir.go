@@ -13,32 +13,27 @@ type Imported struct {
 	Sessions int
 }
 
-// Import makes cfg.DataDir, which must be empty or not be there, the data
-// directory of server cfg.ID with the state that a server of Apache ZooKeeper, of
-// release 3.4 to 3.9, has left in its dataDir and, if that is another, its
-// dataLogDir, in whatever order: its own or their version-2, plain directories of the
-// operating system. That server must not be running, and nothing there is changed. Without
-// dataLogDir there must be logs in dataDir: else they are elsewhere, and what is
-// newer than the last snapshot would be lost. Who has a snapshot and nothing else
-// says dataDir twice. Who has logs alone needs the first one, too.
+// Import makes cfg.DataDir, which must be empty or not be there, the data directory of server cfg.ID with the state
+// that a server of Apache ZooKeeper, of release 3.4 to 3.9, has left in its dataDir and, if that is another, its
+// dataLogDir, in whatever order: its own or their version-2, plain directories of the operating system. That server
+// must not be running, and nothing there is changed. Without dataLogDir there must be logs in dataDir: else they are
+// elsewhere, and what is newer than the last snapshot would be lost. Who has a snapshot and nothing else says dataDir
+// twice. Who has logs alone needs the first one, too.
 //
-// Do so for every server of the new ensemble before any of them starts, from one
-// directory: that of the server with the newest zxid. Or do so for one of them, and start
-// the others with nothing: they take it over. What lies in
-// /zookeeper/config is left behind, since it names the old servers. Ephemeral
-// znodes go when their sessions expire, which no client can take over. What root makes so
-// belongs to the owner of the directory that it is in; likewise with Restore and Recover.
+// Do so for every server of the new ensemble before any of them starts, from one directory: that of the server with the
+// newest zxid. Or do so for one of them, and start the others with nothing: they take it over. What lies in
+// /zookeeper/config is left behind, since it names the old servers. Ephemeral znodes go when their sessions expire,
+// which no client can take over. What root makes so belongs to the owner of the directory that it is in; likewise with
+// Restore and Recover.
 func Import(cfg Config, dataDir, dataLogDir string) (Imported, error) {
 	got, err := server.Import(cfg.internal(), dataDir, dataLogDir)
 	return Imported(got), err
 }
 
-// Restore makes cfg.DataDir, which must be empty or not be there, the data
-// directory of server cfg.ID with the state that Server.WriteSnapshot wrote. Do so
-// for every server of a new ensemble before any of them starts, with the same
-// bytes: each will vote as one that knows all there is. Or do so for one of them, and
-// start the others with nothing: they take it over. Sessions are kept, and expire unless
-// their clients come back.
+// Restore makes cfg.DataDir, which must be empty or not be there, the data directory of server cfg.ID with the state
+// that Server.WriteSnapshot wrote. Do so for every server of a new ensemble before any of them starts, with the same
+// bytes: each will vote as one that knows all there is. Or do so for one of them, and start the others with nothing:
+// they take it over. Sessions are kept, and expire unless their clients come back.
 //
 // What comes out is another ensemble than the one that the snapshot is of: servers of the
 // two do not take each other's data.
@@ -47,11 +42,10 @@ func Restore(cfg Config, r io.Reader) (Imported, error) {
 	return Imported(got), err
 }
 
-// Recover makes what server cfg.ID holds in cfg.DataDir the whole truth: the other servers
-// of its ensemble, or a majority of them, have lost their disks for good. What only they
-// had is lost. The server must not be running. Start it, and the others with nothing: they
-// take over what it has. What they might still hold is from now on another ensemble's; so
-// Recover is also for a copy of a data directory that is to serve another purpose.
+// Recover makes what server cfg.ID holds in cfg.DataDir the whole truth: the other servers of its ensemble, or a
+// majority of them, have lost their disks for good. What only they had is lost. The server must not be running. Start
+// it, and the others with nothing: they take over what it has. What they might still hold is from now on another
+// ensemble's; so Recover is also for a copy of a data directory that is to serve another purpose.
 func Recover(cfg Config) (Imported, error) {
 	got, err := server.Recover(cfg.internal())
 	return Imported(got), err
@@ -63,23 +57,20 @@ type Exported struct {
 	Znodes   int   // the special ones included
 	Sessions int
 
-	// Options are those of the JVM that Apache ZooKeeper needs for these znodes:
-	// -Dzookeeper.extendedTypesEnabled=true where some have a time to live, which it takes for
-	// ephemerals of a lost session else, and removes; -Djute.maxbuffer=N where one has more
-	// data than its servers take by default.
+	// Options are those of the JVM that Apache ZooKeeper needs for these znodes: -Dzookeeper.extendedTypesEnabled=true
+	// where some have a time to live, which it takes for ephemerals of a lost session else, and removes;
+	// -Djute.maxbuffer=N where one has more data than its servers take by default.
 	Options []string
 }
 
-// Export is the way back from Import: it makes dir, which must be empty but for a myid or
-// not be there, the dataDir of a server of Apache ZooKeeper 3.8 or 3.9, with the state that
-// server cfg.ID has left in cfg.DataDir. That server must not be running, and nothing there is
-// changed. Dir is a directory of the operating system, for the caller's eyes only: the user
-// that Apache ZooKeeper runs as must own it.
+// Export is the way back from Import: it makes dir, which must be empty but for a myid or not be there, the dataDir of
+// a server of Apache ZooKeeper 3.8 or 3.9, with the state that server cfg.ID has left in cfg.DataDir. That server must
+// not be running, and nothing there is changed. Dir is a directory of the operating system, for the caller's eyes only:
+// the user that Apache ZooKeeper runs as must own it.
 //
-// Give every server of the new ensemble a copy before any of them starts; all must come from
-// one directory, that of the server with the highest zxid. Its last transactions may be such as
-// no majority had acknowledged when it stopped: they are included, since a client may have been
-// told that they took place, as they are when that server is elected.
+// Give every server of the new ensemble a copy before any of them starts; all must come from one directory, that of the
+// server with the highest zxid. Its last transactions may be such as no majority had acknowledged when it stopped: they
+// are included, since a client may have been told that they took place, as they are when that server is elected.
 //
 // Versions, times and zxids, access control lists, the numbers of sequential znodes, containers,
 // times to live and quotas are kept. The data of /zookeeper/config is not, since it names the

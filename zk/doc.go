@@ -88,9 +88,8 @@
 //
 // # Limits
 //
-// The path of a new znode has 4,096 bytes at most and an ACL 1,024 entries
-// ([ErrBadArguments], [ErrInvalidACL]). A connection may watch some 450,000 paths
-// (Config.WatchBytesMax); a read that asks for one more fails with
+// The path of a new znode has 4,096 bytes at most and an ACL 1,024 entries ([ErrBadArguments], [ErrInvalidACL]). A
+// connection may watch some 450,000 paths (Config.WatchBytesMax); a read that asks for one more fails with
 // [ErrQuotaExceeded]. The other limits are fields of [Config] too.
 //
 // # Errors

@@ -10,8 +10,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
-// EnsembleConfig configures a whole ensemble in this process. The zero value is
-// three servers in memory.
+// EnsembleConfig configures a whole ensemble in this process. The zero value is three servers in memory.
 type EnsembleConfig struct {
 	Servers int // how many, with the ids 1, 2, …; 0: 3
 	// Network carries client and peer traffic. Nil: a new MemoryNetwork. On a MemoryNetwork server N is the host zk-N,

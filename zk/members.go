@@ -12,10 +12,9 @@ type ServerSpec struct {
 	Observer bool          // it serves clients, but has no vote and no part in any quorum
 	Client   string        // host:port at which it hears clients, kept for what reads the configuration
 
-	// Group and Weight make quorums hierarchical, as group.N and weight.N of
-	// zoo.cfg do, if every participant has a Group: a quorum is then more than half
-	// of the weight in more than half of the groups that have any. A server of weight
-	// 0 never leads. Without groups, 0, all participants have one vote each.
+	// Group and Weight make quorums hierarchical, as group.N and weight.N of zoo.cfg do, if every participant has a
+	// Group: a quorum is then more than half of the weight in more than half of the groups that have any. A server of
+	// weight 0 never leads. Without groups, 0, all participants have one vote each.
 	Group, Weight int64
 }
 
@@ -26,8 +25,7 @@ type PeerAddress struct {
 	Election string // host:port that Apache's servers use for elections
 }
 
-// ParseServerSpec reads what stands behind "server.N=" in zoo.cfg and in the
-// dynamic configuration:
+// ParseServerSpec reads what stands behind "server.N=" in zoo.cfg and in the dynamic configuration:
 //
 //	host:peer:election[|host:peer:election…][:participant|observer][;[address:]client]
 //
@@ -43,9 +41,8 @@ func ParseServerSpec(id int64, value string) (ServerSpec, error) {
 // "server.N=" before it. ParseServerSpec reads it.
 func (s ServerSpec) String() string { return internalSpec(s).String() }
 
-// FormatMembers returns an ensemble's members and the version of its
-// configuration as /zookeeper/config and a dynamic configuration file have
-// them, servers in the order of their ids, without a last line feed.
+// FormatMembers returns an ensemble's members and the version of its configuration as /zookeeper/config and a dynamic
+// configuration file have them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
 	return server.FormatMembers(internalSpecs(servers), version)
 }

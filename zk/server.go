@@ -100,8 +100,7 @@ func (s *Server) WriteSnapshot(ctx context.Context, w io.Writer) (zxid int64, er
 // Done returns a channel that is closed when the server has stopped and released its resources.
 func (s *Server) Done() <-chan struct{} { return s.server.Done() }
 
-// Err returns why the server stopped: ErrServerClosed, or what made it fail. It
-// is nil while the server runs.
+// Err returns why the server stopped: ErrServerClosed, or what made it fail. It is nil while the server runs.
 func (s *Server) Err() error { return s.server.Err() }
 
 // Shutdown stops accepting clients, waits until the responses to requests in flight are sent or ctx ends, and closes

@@ -8,15 +8,13 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zoocfg"
 )
 
-// FileConfig is what a zoo.cfg says. ParseConfig and LoadConfig make it;
-// ServerConfig turns it into the Config of one server. Its fields may be changed
-// before that.
+// FileConfig is what a zoo.cfg says. ParseConfig and LoadConfig make it; ServerConfig turns it into the Config of one
+// server. Its fields may be changed before that.
 type FileConfig struct {
 	File string // where it was read, for messages
 
-	// Server has the fields that keys of the file set, and no others: what the file
-	// does not say is zero, for example to be the Server of an EnsembleConfig. Its
-	// identity, addresses and directories are set by ServerConfig.
+	// Server has the fields that keys of the file set, and no others: what the file does not say is zero, for example
+	// to be the Server of an EnsembleConfig. Its identity, addresses and directories are set by ServerConfig.
 	Server Config
 
 	MyID       int64        // of the file myid; 0: there is none
@@ -37,9 +35,8 @@ type FileConfig struct {
 	Admin   AdminConfig   // admin.*
 	Metrics MetricsConfig // metricsProvider.*
 
-	// Properties are the keys that Apache ZooKeeper hands on as Java system
-	// properties, all those that it does not know among them, under their full
-	// names. Most mean nothing here. Passwords are among them.
+	// Properties are the keys that Apache ZooKeeper hands on as Java system properties, all those that it does not know
+	// among them, under their full names. Most mean nothing here. Passwords are among them.
 	Properties map[string]string
 	// Warnings are for the operator: what is legal and perhaps not meant.
 	Warnings []string
@@ -63,20 +60,18 @@ type MetricsConfig struct {
 	Port    int    // metricsProvider.httpPort; 0: 7000
 }
 
-// ParseConfig reads the text of a zoo.cfg. Keys that Apache ZooKeeper takes as
-// system properties may have their "zookeeper." prefix or not; keys that it does
-// not know are kept in Properties, as it does. The text may have a byte-order mark,
-// and be in UTF-16 with one. The syntax is that of Java's properties, in which quotes around
-// a value and a comment behind it are part of it: such values are refused. The error joins a
-// *ConfigError for each wrong value, with file, line and key. ParseConfig opens no file:
-// neither myid nor dynamicConfigFile nor certificates (see LoadConfig).
+// ParseConfig reads the text of a zoo.cfg. Keys that Apache ZooKeeper takes as system properties may have their
+// "zookeeper." prefix or not; keys that it does not know are kept in Properties, as it does. The text may have a
+// byte-order mark, and be in UTF-16 with one. The syntax is that of Java's properties, in which quotes around a value
+// and a comment behind it are part of it: such values are refused. The error joins a *ConfigError for each wrong value,
+// with file, line and key. ParseConfig opens no file: neither myid nor dynamicConfigFile nor certificates (see
+// LoadConfig).
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 	return fileConfigOf(zoocfg.Parse(file, r))
 }
 
-// LoadConfig reads a zoo.cfg, the dynamic configuration file that it names, and
-// the file myid in its data directory. The error is as ParseConfig's, or that of
-// a file that cannot be read.
+// LoadConfig reads a zoo.cfg, the dynamic configuration file that it names, and the file myid in its data directory.
+// The error is as ParseConfig's, or that of a file that cannot be read.
 func LoadConfig(path string) (*FileConfig, error) { return fileConfigOf(zoocfg.Load(path)) }
 
 func fileConfigOf(m *zoocfg.FileConfig, err error) (*FileConfig, error) {
@@ -117,15 +112,13 @@ func (f *FileConfig) internal() *zoocfg.FileConfig {
 	return &m
 }
 
-// MembersFile is where the lines server.N are or would be: the dynamic configuration
-// file, or File if that names none.
+// MembersFile is where the lines server.N are or would be: the dynamic configuration file, or File if that names none.
 func (f *FileConfig) MembersFile() string { return f.internal().MembersFile() }
 
-// ServerConfig returns the configuration of the server that the file is about:
-// the one of Members with the id MyID, or one alone. Defaults that differ between
-// a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout 20
-// ticks). Addresses are open to other machines where the file says so, which a
-// Warning repeats. FS, Bootstrap and Logger are left to the caller.
+// ServerConfig returns the configuration of the server that the file is about: the one of Members with the id MyID, or
+// one alone. Defaults that differ between a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout
+// 20 ticks). Addresses are open to other machines where the file says so, which a Warning repeats. FS, Bootstrap and
+// Logger are left to the caller.
 func (f *FileConfig) ServerConfig() (Config, error) {
 	m := f.internal()
 	c, err := m.ServerConfig()
@@ -133,27 +126,24 @@ func (f *FileConfig) ServerConfig() (Config, error) {
 	return configOf(&c), configErrorOf(err)
 }
 
-// ClientTLS returns what the keys ssl.* say of clients' connections to
-// secureClientPort, nil if there are none. It reads the files that they name:
-// stores in JKS, PKCS12 or PEM, whatever they are called. New connections use
-// renewed files within a second, unless the file says client.certReload=false.
+// ClientTLS returns what the keys ssl.* say of clients' connections to secureClientPort, nil if there are none. It
+// reads the files that they name: stores in JKS, PKCS12 or PEM, whatever they are called. New connections use renewed
+// files within a second, unless the file says client.certReload=false.
 func (f *FileConfig) ClientTLS() (*tls.Config, error) {
 	c, err := f.internal().ClientTLS()
 	return c, configErrorOf(err)
 }
 
-// PeerTLS returns what the keys ssl.quorum.* say of connections between servers,
-// nil without sslQuorum=true. Where they say nothing the keys ssl.* do not count.
-// New connections use renewed files within a second, unless the file says
+// PeerTLS returns what the keys ssl.quorum.* say of connections between servers, nil without sslQuorum=true. Where they
+// say nothing the keys ssl.* do not count. New connections use renewed files within a second, unless the file says
 // sslQuorumReloadCertFiles=false.
 func (f *FileConfig) PeerTLS() (*tls.Config, error) {
 	c, err := f.internal().PeerTLS()
 	return c, configErrorOf(err)
 }
 
-// SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of
-// JAASFile, for Config.SASLUsers; nil without a JAASFile. The error is a *ConfigError
-// with the file, the line and the section. ServerConfig calls it.
+// SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of JAASFile, for Config.SASLUsers; nil
+// without a JAASFile. The error is a *ConfigError with the file, the line and the section. ServerConfig calls it.
 func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	m := f.internal()
 	users, err := m.SASLUsers()
@@ -161,26 +151,22 @@ func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	return users, configErrorOf(err)
 }
 
-// Explain returns an error of StartServer with the file, line and key that it comes
-// from, or as it is if that is none.
+// Explain returns an error of StartServer with the file, line and key that it comes from, or as it is if that is none.
 func (f *FileConfig) Explain(err error) error { return configErrorOf(f.internal().Explain(err)) }
 
-// ClientTLSFromProperties reads the file that zkCli takes by -client-configuration
-// and returns what ClientConfig.TLS wants: nil unless zookeeper.client.secure is
-// true. The keys are zookeeper.ssl.keyStore.location, which a server may demand,
-// zookeeper.ssl.trustStore.location, without which the system's authorities count,
-// zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there,
-// and are read again when they change. The error joins a *ConfigError for each wrong
-// value; keys that mean nothing here are passed over. A file for Kafka's scripts, with
-// zookeeper.ssl.client.enable=true and zookeeper.ssl.keystore.location, works too.
+// ClientTLSFromProperties reads the file that zkCli takes by -client-configuration and returns what ClientConfig.TLS
+// wants: nil unless zookeeper.client.secure is true. The keys are zookeeper.ssl.keyStore.location, which a server may
+// demand, zookeeper.ssl.trustStore.location, without which the system's authorities count,
+// zookeeper.ssl.hostnameVerification and others of a zoo.cfg. Stores are as there, and are read again when they change.
+// The error joins a *ConfigError for each wrong value; keys that mean nothing here are passed over. A file for Kafka's
+// scripts, with zookeeper.ssl.client.enable=true and zookeeper.ssl.keystore.location, works too.
 func ClientTLSFromProperties(path string) (*tls.Config, error) {
 	c, err := zoocfg.ClientTLS(path)
 	return c, configErrorOf(err)
 }
 
-// SASLLoginFromJAAS reads username and password of a section of a JAAS file, usually
-// Client, whose module is org.apache.zookeeper.server.auth.DigestLoginModule. Other
-// modules, such as Kerberos', are errors.
+// SASLLoginFromJAAS reads username and password of a section of a JAAS file, usually Client, whose module is
+// org.apache.zookeeper.server.auth.DigestLoginModule. Other modules, such as Kerberos', are errors.
 func SASLLoginFromJAAS(path, section string) (*SASLLogin, error) {
 	user, password, err := zoocfg.Login(path, section)
 	if err != nil {

@@ -57,9 +57,9 @@ func listOffsets(ctx context.Context, client *mq.Client, leader int32, parts []*
 	}
 	return func(yield func(*partition, exact) bool) {
 		for _, t := range resp.Topics {
-			for _, answer := range t.Partitions {
-				p := asked[mq.TopicPartition{Topic: t.Topic, Partition: answer.Partition}]
-				if p != nil && answer.ErrorCode == 0 && !yield(p, exact(answer.Offset)) {
+			for _, response := range t.Partitions {
+				p := asked[mq.TopicPartition{Topic: t.Topic, Partition: response.Partition}]
+				if p != nil && response.ErrorCode == 0 && !yield(p, exact(response.Offset)) {
 					return
 				}
 			}

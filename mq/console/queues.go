@@ -137,15 +137,15 @@ func (s *sample) countDead(g *group) {
 // readCounts asks the leaders about locks and backoffs. Apache Kafka does not support this.
 func (s *sample) readCounts(ctx context.Context, client *mq.Client, queues []*group) {
 	brokers := s.answering()
-	answers := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
+	responses := make([][]kmsg.DescribeShareGroupOffsetsResponseGroup, len(brokers))
 	sideBySide(ctx, brokers, func(ctx context.Context, i int, b *broker) {
 		req := shareOffsetsRequest(queues...)
 		req.UnknownTags.Set(share.CountsTag, []byte{1})
 		if resp, err := ask[*kmsg.DescribeShareGroupOffsetsResponse](ctx, client, b.ID, req); err == nil {
-			answers[i] = resp.Groups
+			responses[i] = resp.Groups
 		}
 	})
-	for _, groups := range answers {
+	for _, groups := range responses {
 		for _, told := range groups {
 			if g := s.groups[legible(told.GroupID)]; g != nil {
 				g.noteCounts(told.Topics)

@@ -13,9 +13,9 @@ import (
 )
 
 const (
-	// transferMax is how long a browser may take to send a request's body, or to take an answer or an event.
+	// transferMax is how long a browser may take to send a request's body, or to take a response or an event.
 	transferMax = 15 * time.Second
-	// bodyBytesMax has room for a record of 1 MB in hex, with blanks.
+	// bodyBytesMax has space for a record of 1 MB in hex, with blanks.
 	bodyBytesMax = 4 << 20
 )
 
@@ -80,7 +80,7 @@ func write(w http.ResponseWriter, contentType string, b []byte) bool {
 	return err == nil && control.Flush() == nil
 }
 
-func reply(w http.ResponseWriter, answer any) { write(w, "application/json", encode(answer)) }
+func reply(w http.ResponseWriter, response any) { write(w, "application/json", encode(response)) }
 
 // push sends a server-sent event. Behind a middleware that cannot flush it ends the stream, so that the event arrives,
 // and the page asks again.

@@ -219,14 +219,14 @@ func count(yes bool) int {
 }
 
 func (s *sample) readEnds(ctx context.Context, client *mq.Client) {
-	answers := map[int32]bool{}
+	responses := map[int32]bool{}
 	for _, b := range s.answering() {
-		answers[b.ID] = true
+		responses[b.ID] = true
 	}
 	var parts []*partition
 	for _, t := range s.topics {
 		for _, p := range t.parts {
-			if answers[p.Leader] {
+			if responses[p.Leader] {
 				parts = append(parts, p)
 			}
 		}

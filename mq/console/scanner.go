@@ -62,7 +62,7 @@ func (s *scanner) read(ctx context.Context, p *partition, from int64, take func(
 	return from, nil
 }
 
-// fetch asks the leader. Only an answer for readers of committed records lists the aborted transactions.
+// fetch asks the leader. Only a response for readers of committed records lists the aborted transactions.
 func (s *scanner) fetch(ctx context.Context, p *partition, from int64, committed bool) (*kmsg.FetchResponseTopicPartition, error) {
 	asked := kmsg.NewFetchRequestTopicPartition()
 	asked.Partition, asked.FetchOffset, asked.PartitionMaxBytes = p.Partition, from, s.fetchBytes
@@ -125,7 +125,7 @@ func unpack(h *batch.Header, b []byte) ([]byte, error) {
 	return codec.Decompress(nil, batch.Section(b), h.Codec(), batchBytesMax)
 }
 
-// outcome says what has become of a batch. A marker takes its transaction off the answer's list.
+// outcome says what has become of a batch. A marker takes its transaction off the response's list.
 func outcome(got *kmsg.FetchResponseTopicPartition, h *batch.Header) string {
 	covers := func(a kmsg.FetchResponseTopicPartitionAbortedTransaction) bool {
 		return a.ProducerID == h.ProducerID && a.FirstOffset <= h.LastOffset()

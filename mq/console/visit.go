@@ -14,7 +14,7 @@ import (
 const (
 	// linger is how long a visit outlasts its last request, so that a viewer who follows a link finds it running.
 	linger = 15 * time.Second
-	// askMax bounds one round of questions to a broker or a server.
+	// askMax bounds one round of requests to a broker or a server.
 	askMax = 4 * time.Second
 	// readersMax bounds the tails and searches that hold fetched records at one moment.
 	readersMax = 4

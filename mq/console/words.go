@@ -51,25 +51,25 @@ func (h *Handler) say(ctx context.Context, address, word string) (string, error)
 		return "", cmp.Or(ctx.Err(), err)
 	}
 	b, err := io.ReadAll(io.LimitReader(conn, wordBytesMax))
-	switch answer := string(b); {
+	switch response := string(b); {
 	case err != nil && !errors.Is(err, io.ErrUnexpectedEOF):
 		return "", cmp.Or(ctx.Err(), err)
 	case len(b) == wordBytesMax:
 		return "", fmt.Errorf("the answer to %s is longer than %d bytes", word, wordBytesMax)
-	case strings.HasPrefix(answer, word+" is not executed"):
+	case strings.HasPrefix(response, word+" is not executed"):
 		return "", fmt.Errorf("%s is not in its 4lw.commands.whitelist", word)
 	default:
-		return answer, nil
+		return response, nil
 	}
 }
 
 func (h *Handler) remoteServer(ctx context.Context, address string) process {
-	answer, err := h.say(ctx, address, "srvr")
+	response, err := h.say(ctx, address, "srvr")
 	if err != nil {
 		return process{Address: address, Down: true, Problem: explain(err)}
 	}
 	told := map[string]string{}
-	for line := range strings.Lines(answer) {
+	for line := range strings.Lines(response) {
 		name, value, _ := strings.Cut(line, ":")
 		told[name] = strings.TrimSpace(value)
 	}

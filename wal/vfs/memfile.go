@@ -73,13 +73,13 @@ func extend(b []byte, size int) []byte {
 func (n *inode) copyOut(p []byte, off int64) {
 	for len(p) > 0 {
 		i, at := int(off/chunkBytes), int(off%chunkBytes)
-		room := min(len(p), chunkBytes-at)
+		space := min(len(p), chunkBytes-at)
 		copied := 0
 		if i < len(n.chunks) && at < len(n.chunks[i]) {
-			copied = copy(p[:room], n.chunks[i][at:])
+			copied = copy(p[:space], n.chunks[i][at:])
 		}
-		clear(p[copied:room])
-		p, off = p[room:], off+int64(room)
+		clear(p[copied:space])
+		p, off = p[space:], off+int64(space)
 	}
 }
 

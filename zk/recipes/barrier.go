@@ -12,7 +12,7 @@ import (
 // Barrier keeps those who wait until it is lowered. It is one persistent znode:
 // it does not fall with the session of who raised it.
 //
-// Let one program at a time raise and lower it. When an answer is lost it does so
+// Let one program at a time raise and lower it. When a response is lost it does so
 // again, and undoes what another has done since.
 type Barrier struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
@@ -44,8 +44,7 @@ func (b *Barrier) Lower(ctx context.Context) error {
 	}
 }
 
-// Wait waits until the barrier is down. One that was lowered and raised again
-// meanwhile may or may not let it pass.
+// Wait waits until the barrier is down. One that was lowered and raised again meanwhile may or may not let it pass.
 func (b *Barrier) Wait(ctx context.Context) error {
 	for {
 		w := b.gone.on(b.path)
@@ -63,14 +62,11 @@ func (b *Barrier) Wait(ctx context.Context) error {
 	}
 }
 
-// DoubleBarrier lets a number of parties begin together and end together, again
-// and again.
+// DoubleBarrier lets a number of parties begin together and end together, again and again.
 //
-// Its znode's data says whether it is open, and its version which round it is;
-// its children are the parties. It opens in one step that also checks that every
-// party counted is still there, and a party enters in one step that checks that
-// it has not opened: a party of the next round that is early waits until those of
-// this one have left.
+// Its znode's data says whether it is open, and its version which round it is; its children are the parties. It opens
+// in one step that also checks that every party counted is still there, and a party enters in one step that checks that
+// it has not opened: a party of the next round that is early waits until those of this one have left.
 type DoubleBarrier struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL
@@ -243,9 +239,8 @@ func (b *DoubleBarrier) gather(ctx context.Context, g *Grant) (round int32, err 
 	}
 }
 
-// Leave waits until all parties have left, or lost their sessions. Of those who
-// wait the first by name stays until it is alone; the others watch it, and it
-// watches the last.
+// Leave waits until all parties have left, or lost their sessions. Of those who wait the first by name stays until it
+// is alone; the others watch it, and it watches the last.
 func (p *Party) Leave(ctx context.Context) error {
 	err := p.leave(ctx)
 	if p.end(ErrReleased) || err != nil { // it may not be deleted yet

@@ -13,20 +13,17 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Cache is a live copy of a znode and all that is below it, kept by a persistent
-// recursive watch (ZooKeeper 3.6). Reads of it cost nothing, and are as old as
-// what the ensemble's events have brought; of one znode, a read never shows an
+// Cache is a live copy of a znode and all that is below it, kept by a persistent recursive watch (ZooKeeper 3.6). Reads
+// of it cost nothing, and are as old as what the ensemble's events have brought; of one znode, a read never shows an
 // older state than a read before it.
 //
-// The data of a parent and the list of its children come from different events:
-// a znode is in its parent's list exactly when it is itself in the copy. A znode
-// that an ACL hides from the client is not in the copy, nor what is below it. Of
-// a Stat, what a change of children changes (Cversion, NumChildren, Pzxid) is of
-// the time when the znode itself was last read.
+// The data of a parent and the list of its children come from different events: a znode is in its parent's list exactly
+// when it is itself in the copy. A znode that an ACL hides from the client is not in the copy, nor what is below it. Of
+// a Stat, what a change of children changes (Cversion, NumChildren, Pzxid) is of the time when the znode itself was
+// last read.
 type Cache struct {
-	// OnEvent is told of every change of the copy, when it has been made, on the
-	// cache's own goroutine, which waits for it. It may read the Cache and call the
-	// client, but not Close. Set it before Start.
+	// OnEvent is told of every change of the copy, when it has been made, on the cache's own goroutine, which waits for
+	// it. It may read the Cache and call the client, but not Close. Set it before Start.
 	OnEvent func(CacheEvent)
 
 	c      *zk.Client
@@ -56,8 +53,7 @@ type CacheNode struct {
 // CacheEventType says what has changed.
 type CacheEventType int
 
-// The types of events. A znode that was deleted and made again between two looks
-// is both, in that order.
+// The types of events. A znode that was deleted and made again between two looks is both, in that order.
 const (
 	CacheCreated CacheEventType = iota
 	CacheUpdated
@@ -123,9 +119,8 @@ func (k *Cache) Start(ctx context.Context) error {
 	}
 }
 
-// Close ends the keeping; the copy stays as it is. Other watches that this client
-// has on exactly the Cache's path get an EventWatchRemoved; those of recipes are
-// armed again.
+// Close ends the keeping; the copy stays as it is. Other watches that this client has on exactly the Cache's path get
+// an EventWatchRemoved; those of recipes are armed again.
 func (k *Cache) Close() {
 	k.inbox.close()
 	if k.cancel == nil {
@@ -135,21 +130,18 @@ func (k *Cache) Close() {
 	<-k.done
 }
 
-// Done is closed when the copy is kept no more: the session has ended, or Close
-// was called. Err says which.
+// Done is closed when the copy is kept no more: the session has ended, or Close was called. Err says which.
 func (k *Cache) Done() <-chan struct{} { return k.done }
 
-// Err is nil until Done is closed, and then ErrLost with its cause, or
-// ErrReleased after a Close.
+// Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased after a Close.
 func (k *Cache) Err() error {
 	k.mu.RLock()
 	defer k.mu.RUnlock()
 	return k.mu.err
 }
 
-// Stale says that the copy may lack changes for longer than an event takes: it is
-// not complete yet, or the client has no connection, or has one again and the
-// copy is being compared, or it is kept no more.
+// Stale says that the copy may lack changes for longer than an event takes: it is not complete yet, or the client has
+// no connection, or has one again and the copy is being compared, or it is kept no more.
 func (k *Cache) Stale() bool {
 	k.mu.RLock()
 	defer k.mu.RUnlock()

@@ -13,7 +13,7 @@ import (
 
 // Counter is a number that clients of the ensemble share. It is one znode, whose
 // data are the number in decimal, a space and a tag of the last change: by that a
-// change whose answer was lost is recognised, as long as no other came after it.
+// change whose response was lost is recognised, as long as no other came after it.
 //
 // Changes are compare-and-set on the znode's version, tried again until they
 // succeed: with many writers at once most tries are in vain.
@@ -28,8 +28,7 @@ type Counter struct {
 // NewCounter makes a Counter at path, zero at first.
 func NewCounter(c *zk.Client, path string) *Counter { return &Counter{c: c, path: path} }
 
-// Value reads the number. It may be stale; a Sync of the client before it makes
-// it as new as that.
+// Value reads the number. It may be stale; a Sync of the client before it makes it as new as that.
 func (k *Counter) Value(ctx context.Context) (int64, error) {
 	v, _, _, err := k.read(ctx)
 	if errors.Is(err, zk.ErrNoNode) {
@@ -49,8 +48,7 @@ func (k *Counter) Add(ctx context.Context, delta int64) (int64, error) {
 	})
 }
 
-// CompareAndSwap sets the number if it is old, and says whether it did. Errors
-// are as of Add.
+// CompareAndSwap sets the number if it is old, and says whether it did. Errors are as of Add.
 func (k *Counter) CompareAndSwap(ctx context.Context, old, new int64) (bool, error) {
 	swapped := false
 	_, err := k.update(ctx, func(v int64) (int64, bool, error) {

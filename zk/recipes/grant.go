@@ -9,10 +9,9 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// Grant is something held in the ensemble: a lock, a lease, leadership, a
-// membership. It stands for an ephemeral znode of the client's session, and ends
-// by Release, with the session, or when somebody deletes the znode. All methods
-// are safe for concurrent use.
+// Grant is something held in the ensemble: a lock, a lease, leadership, a membership. It stands for an ephemeral znode
+// of the client's session, and ends by Release, with the session, or when somebody deletes the znode. All methods are
+// safe for concurrent use.
 type Grant struct {
 	c     *zk.Client
 	path  string
@@ -79,8 +78,7 @@ func (g *Grant) onEvent(ev zk.Event) {
 	}
 }
 
-// rewatch arms the watch again. It ends when the client answers or ends. What cannot
-// be watched cannot be held.
+// rewatch arms the watch again. It ends when the client answers or ends. What cannot be watched cannot be held.
 func (g *Grant) rewatch() {
 	if g.Err() != nil {
 		return
@@ -153,17 +151,15 @@ func (g *Grant) end(err error) bool {
 // is open does not mean that it is held: see Doubt.
 func (g *Grant) Done() <-chan struct{} { return g.mu.done }
 
-// Err is nil until Done is closed, and then ErrLost with its cause, or
-// ErrReleased.
+// Err is nil until Done is closed, and then ErrLost with its cause, or ErrReleased.
 func (g *Grant) Err() error {
 	g.mu.Lock()
 	defer g.mu.Unlock()
 	return g.mu.err
 }
 
-// Doubt gives a channel that is closed while the grant is in doubt: the client
-// has no connection to a server with a quorum, so the session may have expired
-// without its knowledge. When a connection is back and the session lives, Doubt
+// Doubt gives a channel that is closed while the grant is in doubt: the client has no connection to a server with a
+// quorum, so the session may have expired without its knowledge. When a connection is back and the session lives, Doubt
 // gives another channel. It stays closed once the grant has ended.
 func (g *Grant) Doubt() <-chan struct{} {
 	online := g.c.WhileConnected()
@@ -173,9 +169,8 @@ func (g *Grant) Doubt() <-chan struct{} {
 	return g.mu.doubt
 }
 
-// Confirm asks the ensemble, not this process, whether the grant is held. It is
-// nil if it was at some point during the call. If not, it is ErrLost, and the
-// grant has ended. Without a connection it waits for one, as long as ctx allows.
+// Confirm asks the ensemble, not this process, whether the grant is held. It is nil if it was at some point during the
+// call. If not, it is ErrLost, and the grant has ended. Without a connection it waits for one, as long as ctx allows.
 func (g *Grant) Confirm(ctx context.Context) error {
 	if err := g.Err(); err != nil {
 		return err
@@ -201,13 +196,11 @@ func (g *Grant) Token() int64 { return g.token }
 // Path is the path of the grant's znode.
 func (g *Grant) Path() string { return g.path }
 
-// Check is an operation for a Multi that makes it fail, with ErrNoNode, unless
-// the grant is held when the Multi is executed. Writes to ZooKeeper that carry it
-// need no other fence.
+// Check is an operation for a Multi that makes it fail, with ErrNoNode, unless the grant is held when the Multi is
+// executed. Writes to ZooKeeper that carry it need no other fence.
 //
-// Make it anew for each Multi. One that was made before the grant ended sees only
-// whether there is a znode at Path, and the paths of members, instances, items of
-// queues and persistent ephemerals are used again by who comes next.
+// Make it anew for each Multi. One that was made before the grant ended sees only whether there is a znode at Path, and
+// the paths of members, instances, items of queues and persistent ephemerals are used again by who comes next.
 func (g *Grant) Check() zk.Op {
 	if g.Err() != nil {
 		return zk.CheckOp(zk.JoinPath(g.path, "ended"), zk.AnyVersion) // an ephemeral has no children
@@ -215,9 +208,8 @@ func (g *Grant) Check() zk.Op {
 	return zk.CheckOp(g.path, zk.AnyVersion)
 }
 
-// Context gives a context that ends with parent, when the grant ends (the cause
-// is its Err), or when it comes into doubt (the cause is ErrInDoubt). It does not
-// begin again when the doubt is over. Call cancel when done with it.
+// Context gives a context that ends with parent, when the grant ends (the cause is its Err), or when it comes into
+// doubt (the cause is ErrInDoubt). It does not begin again when the doubt is over. Call cancel when done with it.
 func (g *Grant) Context(parent context.Context) (ctx context.Context, cancel context.CancelFunc) {
 	ctx, cancelCause := context.WithCancelCause(parent)
 	key := &cancelCause
@@ -261,10 +253,9 @@ func (g *Grant) SetData(ctx context.Context, data []byte) error {
 	}
 }
 
-// Release gives back what is held, by deleting the znode. If ctx ends before the
-// deletion is known to be done, or the client's server has no quorum, it goes on in
-// the background, and the error says why. If the grant was lost before, the error
-// says so. Releasing again does nothing.
+// Release gives back what is held, by deleting the znode. If ctx ends before the deletion is known to be done, or the
+// client's server has no quorum, it goes on in the background, and the error says why. If the grant was lost before,
+// the error says so. Releasing again does nothing.
 func (g *Grant) Release(ctx context.Context) error {
 	if !g.end(ErrReleased) {
 		if err := g.Err(); !errors.Is(err, ErrReleased) {

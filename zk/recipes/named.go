@@ -90,7 +90,7 @@ func (n *named) end(t *trials) {
 }
 
 // createNode creates the znode, or finds one that this session has made, of which
-// only the answer was lost. lost says that it may be there although it failed.
+// only the response was lost. lost says that it may be there although it failed.
 func (n *named) createNode(ctx context.Context, own node, data []byte, acl []zk.ACL) (made node, lost bool, err error) {
 	for {
 		res, err := n.c.Do(ctx, zk.CreateOp(own.path, data, zk.Ephemeral, acl...))

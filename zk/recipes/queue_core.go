@@ -19,10 +19,9 @@ import (
 //	claims/<name of an item>                 ephemeral: who holds it
 //	line/_c_<uuid>-lock-<sequence>           ephemeral: who waits for an item
 //
-// where the rank, 16 hexadecimal digits, decides before the sequence does. A
-// claim is made in one step with a check that its item is there, and deleted in
-// one step with it, so an item is held by one session at a time, and only who
-// holds it removes it: that makes every lost answer but a put's clear.
+// where the rank, 16 hexadecimal digits, decides before the sequence does. A claim is made in one step with a check
+// that its item is there, and deleted in one step with it, so an item is held by one session at a time, and only who
+// holds it removes it: that makes every lost response but a put's clear.
 type queue struct {
 	c       *zk.Client
 	path    string
@@ -65,8 +64,7 @@ func parseQueued(name string) (queued, bool) {
 	return queued{name, int64(u ^ 1<<63), e.seq}, ok && err == nil
 }
 
-// order gives the items that nobody has claimed, in the order in which they are
-// to be taken.
+// order gives the items that nobody has claimed, in the order in which they are to be taken.
 func order(items, claims []string) []queued {
 	claimed := make(map[string]bool, len(claims))
 	for _, name := range claims {
@@ -100,8 +98,7 @@ func (q *queue) put(ctx context.Context, data []byte, rank int64, acl []zk.ACL) 
 			if found == nil {
 				return nil
 			}
-			// It was not put, or is taken already. Where there is nothing to put it
-			// into, it was not.
+			// It was not put, or is taken already. Where there is nothing to put it into, it was not.
 			if _, missing := q.c.Exists(ctx, q.items.path); errors.Is(missing, zk.ErrNoNode) {
 				continue
 			}
@@ -169,9 +166,8 @@ func (q *queue) claimInTurn(ctx context.Context, turn *Grant, acl []zk.ACL) (*It
 	}
 }
 
-// claimFree claims the first item that is free, or gives none and how long it is
-// until the next is due, zero if there is none. Watches are armed if they are
-// given.
+// claimFree claims the first item that is free, or gives none and how long it is until the next is due, zero if there
+// is none. Watches are armed if they are given.
 func (q *queue) claimFree(ctx context.Context, acl []zk.ACL, items, claims *wakeup) (*Item, time.Duration, error) {
 	taken, err := q.list(ctx, q.claims, claims)
 	if err != nil {
@@ -254,8 +250,7 @@ func (q *queue) ours(ctx context.Context, claim, tag string) (czxid int64, err e
 	return stat.Czxid, nil
 }
 
-// unclaimLater deletes a claim that we may have made, in the background. Others
-// may have one of the same name.
+// unclaimLater deletes a claim that we may have made, in the background. Others may have one of the same name.
 func (q *queue) unclaimLater(claim, tag string) {
 	cleanUp(q.c, q.c.SessionTimeout(), func(ctx context.Context) error {
 		if err := q.c.Sync(ctx, claim); err != nil {
@@ -313,9 +308,8 @@ type Item struct {
 	path string
 }
 
-// Ack removes the item from the queue. If it is nil nobody else will get it.
-// ErrLost says that it was lost before, and another may have it. If ctx ends
-// first, or the client's server has no quorum, it goes on in the background.
+// Ack removes the item from the queue. If it is nil nobody else will get it. ErrLost says that it was lost before, and
+// another may have it. If ctx ends first, or the client's server has no quorum, it goes on in the background.
 func (it *Item) Ack(ctx context.Context) error {
 	if err := it.Err(); err != nil {
 		return err

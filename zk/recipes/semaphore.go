@@ -13,9 +13,8 @@ import (
 // Semaphore is a number of permits that clients of the ensemble share. Who waits
 // is served in the order of arrival; only the first in line watches the permits.
 //
-// Below its path are locks, where clients stand in line, and leases, one znode
-// for each permit that is held. The first in line takes its lease and leaves the
-// line in one step, so there are never more leases than permits.
+// Below its path are locks, where clients stand in line, and leases, one znode for each permit that is held. The first
+// in line takes its lease and leaves the line in one step, so there are never more leases than permits.
 type Semaphore struct {
 	// ACL is for the znodes made. Empty: zk.WorldACL(zk.PermAll).
 	ACL []zk.ACL

@@ -20,7 +20,7 @@ import (
 //
 //	_c_6ba7b810-9dad-41d1-80b4-00c04fd430c8-lock-0000000017
 //
-// The tag is made for one create only. When the answer to that create is lost,
+// The tag is made for one create only. When the response to that create is lost,
 // it tells whether the child is there (Curator's protected create).
 type waitQueue struct {
 	c    *zk.Client
@@ -164,9 +164,8 @@ func (l *waitQueue) enter(ctx context.Context, kind string, data []byte, mode zk
 	}
 }
 
-// find looks for the entry with our tag, ErrNoNode if there is none. The sync
-// makes sure that the server has what the lost answer was about; the owner, that
-// it is not of an earlier session, about to be deleted (CURATOR-498, -604).
+// find looks for the entry with our tag, ErrNoNode if there is none. The sync makes sure that the server has what the
+// lost response was about; the owner, that it is not of an earlier session, about to be deleted (CURATOR-498, -604).
 func (l *waitQueue) find(ctx context.Context, tag string, ephemeral bool) (node, error) {
 	if err := l.c.Sync(ctx, l.path); err != nil {
 		return node{}, err
@@ -216,9 +215,8 @@ func (l *waitQueue) sweepOnce(ctx context.Context, tag, keep string) error {
 	return nil
 }
 
-// acquire stands in line until nobody before us blocks us, and gives the grant.
-// blocks says whether a kind that stands before ours blocks it. Data and acl are
-// for our entry.
+// acquire stands in line until nobody before us blocks us, and gives the grant. blocks says whether a kind that stands
+// before ours blocks it. Data and acl are for our entry.
 func (l *waitQueue) acquire(ctx context.Context, q contest) (*Grant, error) {
 	for {
 		n, err := l.enter(ctx, q.kind, q.data, zk.EphemeralSequential, q.acl)
@@ -307,9 +305,8 @@ func (l *waitQueue) leave(ctx context.Context, n node) {
 	_ = remove(ctx, l.c, n) // what fails is the end of the session, or goes on in the background
 }
 
-// wait returns when a znode may have been deleted: the caller looks again. It
-// reads the data because a watch on exists would stay on a znode that is gone; if
-// passes is true of them it does not wait, and says so.
+// wait returns when a znode may have been deleted: the caller looks again. It reads the data because a watch on exists
+// would stay on a znode that is gone; if passes is true of them it does not wait, and says so.
 func (l *waitQueue) wait(ctx context.Context, path string, passes func(data []byte) bool) (passed bool, err error) {
 	w := l.gone.on(path)
 	data, _, err := l.c.Get(ctx, path, w.option)

@@ -4,19 +4,16 @@
 //	c := e.Connect()
 //	e.Kill(e.Leader())
 //
-// Everything is in this process and in memory, ends with the test, and works
-// inside and outside of testing/synctest bubbles. A method that fails ends the
-// test.
+// Everything is in this process and in memory, ends with the test, and works inside and outside of testing/synctest
+// bubbles. A method that fails ends the test.
 //
 // # Faults
 //
 //   - Servers: [Ensemble.Kill], [Ensemble.Restart], [Ensemble.Isolate],
 //     [Ensemble.Partition], [Ensemble.SlowDisk], [Ensemble.FailDisk].
-//   - Clients, made by [Ensemble.Connect] or [Ensemble.ConnectConfig], each a host
-//     of its own: [Ensemble.CutOff], [Ensemble.Reset], [Ensemble.LoseReply],
-//     [Ensemble.Expire].
-//   - [Ensemble.Heal] ends all that can be ended; Ensemble.Memory has the
-//     network's own faults.
+//   - Clients, made by [Ensemble.Connect] or [Ensemble.ConnectConfig], each a host of its own: [Ensemble.CutOff],
+//     [Ensemble.Reset], [Ensemble.LoseReply], [Ensemble.Expire].
+//   - [Ensemble.Heal] ends all that can be ended; Ensemble.Memory has the network's own faults.
 package zktest
 
 import (
@@ -58,9 +55,8 @@ type disks struct {
 	next func(id int64, op vfs.Op) error // the test's own; may be nil
 }
 
-// Start starts an ensemble, of three servers unless the configuration says
-// otherwise, and returns when every server serves clients. A Network in it must
-// be a *zk.MemoryNetwork.
+// Start starts an ensemble, of three servers unless the configuration says otherwise, and returns when every server
+// serves clients. A Network in it must be a *zk.MemoryNetwork.
 //
 // Without a Logger the log goes to the output of a test, which go test prints if the test fails or with -v. What
 // CheckClosed would find is named there, too.
@@ -195,8 +191,7 @@ func (e *Ensemble) Restart(id int64) {
 // Host is the name of a server's host on Memory.
 func Host(id int64) string { return "zk-" + strconv.FormatInt(id, 10) }
 
-// Isolate cuts the named servers, as one group, from the other servers. Clients
-// reach both sides.
+// Isolate cuts the named servers, as one group, from the other servers. Clients reach both sides.
 func (e *Ensemble) Isolate(ids ...int64) {
 	e.t.Helper()
 	e.mustKnow(ids...)
@@ -247,8 +242,7 @@ func (e *Ensemble) Heal() {
 	clear(e.disks.fail)
 }
 
-// SlowDisk makes each write, sync and other change on a server's disk take d
-// longer; zero ends that.
+// SlowDisk makes each write, sync and other change on a server's disk take d longer; zero ends that.
 func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 	e.t.Helper()
 	e.mustKnow(id)

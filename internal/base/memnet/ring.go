@@ -260,8 +260,8 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 		if h.cutLeft == 0 {
 			return written, h.cut, syscall.ECONNRESET
 		}
-		room := ringMax - h.n
-		if room == 0 {
+		space := ringMax - h.n
+		if space == 0 {
 			h.lent = p
 			h.cond.Wait()
 			written += len(p) - len(h.lent)
@@ -270,7 +270,7 @@ func (h *half) fill(p []byte) (written int, hit func(), err error) {
 			}
 			continue
 		}
-		c := min(room, len(p))
+		c := min(space, len(p))
 		if h.cutLeft > 0 {
 			c = int(min(int64(c), h.cutLeft))
 			h.cutLeft -= int64(c)

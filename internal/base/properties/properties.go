@@ -139,11 +139,11 @@ func unescape(s string) (string, error) {
 
 const twoBackslashes = `write \\ for a backslash, or / in a path`
 
-// Doubt returns an error if the value's author probably meant something other than what Java reads: enclosing quotes, a
-// trailing comment, a backslash that is not an escape, or a continuation that swallowed the next line. A backslash
+// Suspect returns an error if the value's author probably meant something other than what Java reads: enclosing quotes,
+// a trailing comment, a backslash that is not an escape, or a continuation that swallowed the next line. A backslash
 // before such a character marks it as intended. known reports whether a key is valid in this kind of file. The error
 // names the fix and does not repeat the value.
-func (p *Property) Doubt(known func(key string) bool) error {
+func (p *Property) Suspect(known func(key string) bool) error {
 	for _, line := range p.more {
 		if key, _ := cut(line); known(key) {
 			return fmt.Errorf("the line before %s ends in a backslash, which makes both one: take the backslash away, or double it", key)

@@ -99,7 +99,7 @@ func TestDoubt(t *testing.T) {
 	} {
 		all, err := Parse(text)
 		require.NoError(t, err, text)
-		err = all[0].Doubt(func(key string) bool { return key == "port" })
+		err = all[0].Suspect(func(key string) bool { return key == "port" })
 		if want == "" {
 			require.NoError(t, err, text)
 			continue
@@ -121,7 +121,7 @@ func FuzzParse(f *testing.F) {
 			return
 		}
 		for i := range all {
-			_ = all[i].Doubt(func(key string) bool { return key != "" })
+			_ = all[i].Suspect(func(key string) bool { return key != "" })
 			require.LessOrEqual(t, len(all[i].Key)+len(all[i].Value), len(text))
 		}
 	})

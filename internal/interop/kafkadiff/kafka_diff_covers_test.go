@@ -45,7 +45,8 @@ func (d *kafkaDifference) element(list string) string {
 
 func sinceOutage(d *kafkaDifference) bool { return d.route.sinceOutage }
 
-// topicWasDeleted reports whether the sequence has deleted the topic, which the response gives by name or as "id N of NAME".
+// topicWasDeleted reports whether the sequence has deleted the topic, which the response gives by name or as "id N of
+// NAME".
 func topicWasDeleted(d *kafkaDifference) bool {
 	return earlier(d, func(r *kmsg.DeleteTopicsRequest, _ int) bool {
 		return strings.HasSuffix(" "+d.element("Topics"), " "+r.TopicNames[0])
@@ -115,7 +116,8 @@ func producerWroteBefore(d *kafkaDifference) bool {
 
 func hasUnknownCodec(d *kafkaDifference) bool { return batchOf(d.steps[d.step].req).attributes&7 > 4 }
 
-// afterLateRetry reports whether a transaction's batch has the next sequence, and its producer has sent an earlier one again.
+// afterLateRetry reports whether a transaction's batch has the next sequence, and its producer has sent an earlier one
+// again.
 func afterLateRetry(d *kafkaDifference) bool {
 	b := batchOf(d.steps[d.step].req)
 	return b.transactional() && b.sequence == kafkaLast && earlier(d, func(r *kmsg.ProduceRequest, _ int) bool {
@@ -123,7 +125,8 @@ func afterLateRetry(d *kafkaDifference) bool {
 	})
 }
 
-// writesInTransaction covers transactional writes in the versions that know TRANSACTION_ABORTABLE, or in those that do not.
+// writesInTransaction covers transactional writes in the versions that know TRANSACTION_ABORTABLE, or in those that do
+// not.
 func writesInTransaction(knowsAbortable bool) condition {
 	return func(d *kafkaDifference) bool {
 		if r, ok := d.steps[d.step].req.(*kmsg.ProduceRequest); ok {

@@ -1,3 +1,3 @@
-// Package security checks TLS, SASL, ACLs and limits with third-party clients, and compares what our servers refuse with
-// what Apache's refuse.
+// Package security checks TLS, SASL, ACLs and limits with third-party clients, and compares what our servers refuse
+// with what Apache's refuse.
 package security

@@ -169,7 +169,7 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	l := r.login
 	res, err := l.exchange(ctx, message)
 	if err == nil && res.User == "" {
-		return res.Answer, nil
+		return res.Response, nil
 	}
 	if err == nil && l.succeeded && acl.UserPrefix+res.User != r.client.Principal {
 		err = errors.New("the client logs in again as another user")
@@ -186,5 +186,5 @@ func (r *reader) loginStep(message []byte) ([]byte, error) {
 	if most := r.via.SASL.SessionMax; most > 0 && (l.expiry.IsZero() || most < time.Until(l.expiry)) {
 		l.expiry = time.Now().Add(most)
 	}
-	return res.Answer, nil
+	return res.Response, nil
 }

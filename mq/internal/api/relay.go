@@ -170,7 +170,7 @@ func (l *relayLink) authorizeLocked(a *access) {
 		}
 		return kerr.TopicAuthorizationFailed
 	}
-	l.rights.Refusals = relay.Refusals{Publish: writes(l.topic), Answer: writes(l.topic + relay.RepliesSuffix)}
+	l.rights.Refusals = relay.Refusals{Publish: writes(l.topic), Reply: writes(l.topic + relay.RepliesSuffix)}
 	l.rights.Subscribe = func(group string) kerr.Code {
 		if code := a.need(acl.Read, acl.Topic, l.topic); code != kerr.None || group == "" {
 			return code

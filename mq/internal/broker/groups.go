@@ -213,11 +213,11 @@ func (g *groupCoordinator) Sync(name string, sy group.Sync, done func(group.Sync
 
 // Heartbeat implements backend.Members.
 func (g *groupCoordinator) Heartbeat(name, member, instance string, generation int32) kerr.Code {
-	var answer kerr.Code
+	var response kerr.Code
 	code := g.do(name, func(groups *consumergroup.Groups, now int64) {
-		answer = groups.Heartbeat(now, name, member, instance, generation)
+		response = groups.Heartbeat(now, name, member, instance, generation)
 	})
-	return cmp.Or(code, answer)
+	return cmp.Or(code, response)
 }
 
 // Leave implements backend.Members.
@@ -392,11 +392,11 @@ func (g *groupCoordinator) heartbeat(name string, hb consumergroup.Heartbeat, do
 
 // ValidateFetch implements backend.Consumers.
 func (g *groupCoordinator) ValidateFetch(name, member string, epoch int32) kerr.Code {
-	var answer kerr.Code
-	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { answer = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
+	var response kerr.Code
+	if code := g.do(name, func(groups *consumergroup.Groups, _ int64) { response = groups.ValidateFetch(name, member, epoch) }); code != kerr.None {
 		return code
 	}
-	return answer
+	return response
 }
 
 // DescribeConsumer implements backend.Consumers.

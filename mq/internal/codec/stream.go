@@ -21,7 +21,7 @@ func (a *appender) Write(p []byte) (int, error) {
 	return len(p), nil
 }
 
-// appendAll appends to dst what r yields, at most limit bytes, starting with room
+// appendAll appends to dst what r yields, at most limit bytes, starting with space
 // for hint. Memory grows with what was really produced.
 func appendAll(dst []byte, r io.Reader, hint, limit int) ([]byte, error) {
 	start := len(dst)

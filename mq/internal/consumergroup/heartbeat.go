@@ -122,8 +122,8 @@ func (g *Group) identify(hb *Heartbeat) (*member, kerr.Code, string) {
 	return g.admit(id), kerr.None, ""
 }
 
-// fences says whether the member is taken for another one because of the epoch that it names. One whose last answer was
-// lost names the epoch before.
+// fences says whether the member is taken for another one because of the epoch that it names. One whose last response
+// was lost names the epoch before.
 func (m *member) fences(hb *Heartbeat) kerr.Code {
 	switch {
 	case hb.Epoch == JoinEpoch || hb.Epoch == m.epoch:

@@ -25,8 +25,8 @@ const (
 type member struct {
 	id string
 	profile
-	// epoch is the member's; previous is the one before, in which it goes on if the answer that told it of this one was
-	// lost.
+	// epoch is the member's; previous is the one before, in which it goes on if the response that told it of this one
+	// was lost.
 	epoch, previous int32
 	state           memberState
 	// assigned is what the member may have, giving what it is to give back. Invariant: a partition is in one of these

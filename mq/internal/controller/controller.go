@@ -290,7 +290,7 @@ func (c *Controller) stand() {
 	}})
 }
 
-// work looks at what is queued, as long as there is room for writes.
+// work looks at what is queued, as long as there is space for writes.
 func (c *Controller) work() {
 	if len(c.tombstoneQueue) > 0 {
 		c.workStones()

@@ -3,7 +3,7 @@
 // A Group is created empty with New, or from what __consumer_offsets holds with Restore. Its owner then
 //
 //   - calls Join, Sync, Heartbeat, Leave and ValidateCommit as requests arrive. Heartbeat, Leave and ValidateCommit
-//     answer at once; Join and Sync may have to wait for other members, so their answers come out of Ready, named by
+//     answer at once; Join and Sync may have to wait for other members, so their responses come out of Ready, named by
 //     the Token given.
 //   - calls Tick with the time in milliseconds often enough for its timeouts (every 10-100 ms). Time never moves
 //     otherwise.

@@ -33,7 +33,7 @@ func (g *Groups) Handover(name string) Handover {
 }
 
 // Yield makes a name free for a Keeper, which has the members from now on, and deletes the group's record. Members that
-// wait for an answer are told to join again. The offsets stay.
+// wait for a response are told to join again. The offsets stay.
 func (g *Groups) Yield(now int64, name string) {
 	e := g.find(now, name, false)
 	if e == nil {

@@ -90,7 +90,7 @@ func keyOf(name string) *Key {
 // take validates one property and stores its value.
 func (f *File) take(p *properties.Property, check func(key, value string) error) error {
 	k := keyOf(p.Key)
-	suspicious := p.Doubt(func(key string) bool { return keyOf(key) != nil })
+	suspicious := p.Suspect(func(key string) bool { return keyOf(key) != nil })
 	switch {
 	case k == nil:
 		f.unknown(p.Key)

@@ -66,7 +66,7 @@ const (
 	Committed Outcome = iota
 	// Refused: none did; a version did not match, a znode was missing or there already.
 	Refused
-	// Unknown: the answer was lost, or the write was given up. It may have taken effect, or may yet.
+	// Unknown: the response was lost, or the write was given up. It may have taken effect, or may yet.
 	Unknown
 )
 

@@ -14,8 +14,8 @@ import (
 )
 
 const (
-	// surveyMax is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
-	surveyMax = 3 * time.Second
+	// scrapeMax is how long a scrape waits for other brokers: well within Prometheus' usual 10 s.
+	scrapeMax = 3 * time.Second
 	// scrapesMax is the number of scrapes served concurrently; further ones wait.
 	scrapesMax = 4
 )
@@ -71,7 +71,7 @@ func (h *handler) ServeHTTP(w http.ResponseWriter, r *http.Request) {
 	// of them on one target.
 	controller := slices.IndexFunc(running, (*broker.Broker).Controls)
 	if scope == "cluster" || scope == "" && (controller >= 0 || h.several) {
-		ctx, cancel := context.WithTimeout(r.Context(), surveyMax)
+		ctx, cancel := context.WithTimeout(r.Context(), scrapeMax)
 		defer cancel()
 		p.cluster(running[max(controller, 0)].Scrape(ctx))
 	}

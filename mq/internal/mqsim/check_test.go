@@ -328,7 +328,7 @@ func (k *checker) forgive(t *truth, p *partition) {
 		}
 	}
 	reader := k.c.clients[p.n]
-	reader.id, reader.hw, reader.offset = 0, 0, min(reader.offset, keep) // what it has asked for is no answer any more
+	reader.id, reader.hw, reader.offset = 0, 0, min(reader.offset, keep) // what it has asked for is no response any more
 }
 
 // led notes a record that a leader is about to append.

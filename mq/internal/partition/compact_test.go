@@ -71,7 +71,7 @@ func compacting(c *Config) {
 	c.Settings = Settings{SegmentBytes: 1 << 10, Compacts: true, Compaction: Compaction{DirtyRatio: 0.5, DeleteRetention: 1000}}
 }
 
-// compactingBy is compacting, for odd seeds with room for only a few keys in a run.
+// compactingBy is compacting, for odd seeds with space for only a few keys in a run.
 func compactingBy(seed uint64) func(*Config) {
 	return func(c *Config) {
 		compacting(c)
@@ -162,7 +162,7 @@ func TestCompactionEnds(t *testing.T) {
 	require.Equal(t, before, b.all())
 }
 
-// A compaction for which the disk has no room changes nothing, and the partition goes on.
+// A compaction for which the disk has no space changes nothing, and the partition goes on.
 func TestCompactionWithoutRoom(t *testing.T) {
 	full := false
 	b := newBench(t, vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {

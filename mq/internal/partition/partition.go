@@ -385,7 +385,7 @@ func (p *Partition) pushPending(end int64) {
 	p.mu.Unlock()
 }
 
-// synced is the wal's answer to SyncAsync; answers come in the order of asking.
+// synced is the wal's response to SyncAsync; answers come in the order of asking.
 func (p *Partition) synced(_ uint64, err error) {
 	p.mu.Lock()
 	end := p.mu.pending[p.mu.head]

@@ -29,15 +29,15 @@ type cursor struct {
 // reader may see: high watermark, last stable offset or the log end.
 // ErrOffsetOutOfRange if from is below LogStart or above LEO.
 func (p *Partition) Read(dst []byte, from int64, maxBytes int, upTo int64) ([]byte, error) {
-	return p.ReadWithHoles(dst, from, maxBytes, upTo, nil)
+	return p.ReadWithRegions(dst, from, maxBytes, upTo, nil)
 }
 
-// ReadWithHoles is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their
-// headers, and other bytes in the place of the rest; hole, unless it is nil, is told where. After an error what it was
-// told is void.
-func (p *Partition) ReadWithHoles(dst []byte, from int64, maxBytes int, upTo int64, hole func(at int, rest wal.Extent)) ([]byte, error) {
+// ReadWithRegions is Read, but long batches may stay in their files (wal.Reader.AppendHead). The result then has their
+// headers, and other bytes in the place of the rest; region, unless it is nil, is told where. After an error what it
+// was told is void.
+func (p *Partition) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo int64, region func(at int, rest wal.Extent)) ([]byte, error) {
 	for range readTries {
-		out, err := p.read(dst, from, maxBytes, upTo, hole)
+		out, err := p.read(dst, from, maxBytes, upTo, region)
 		if err == nil {
 			return out, nil
 		}
@@ -65,7 +65,7 @@ func (p *Partition) inRange(from int64) error {
 	return nil
 }
 
-func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, hole func(int, wal.Extent)) ([]byte, error) {
+func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, region func(int, wal.Extent)) ([]byte, error) {
 	if p.isClosed() {
 		return dst, ErrClosed
 	}
@@ -81,11 +81,11 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, hole 
 	}
 	start := len(dst)
 	for c.next < upTo && (len(dst) == start || len(dst)-start < maxBytes) {
-		room := wal.RecordBytesMax
+		space := wal.RecordBytesMax
 		if len(dst) > start {
-			room = maxBytes - (len(dst) - start)
+			space = maxBytes - (len(dst) - start)
 		}
-		out, rest, key, err := c.append(dst, room, hole != nil)
+		out, rest, key, err := c.append(dst, space, region != nil)
 		if errors.Is(err, io.ErrShortBuffer) {
 			break
 		}
@@ -105,7 +105,7 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, hole 
 		}
 		if c.next = h.NextOffset(); c.next > from {
 			if dst = out; rest.Len() > 0 {
-				hole(len(dst)-rest.Len(), rest)
+				region(len(dst)-rest.Len(), rest)
 			}
 		}
 	}
@@ -113,13 +113,13 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, hole 
 	return dst, nil
 }
 
-// append extends dst by the next batch, if that has room bytes at most.
-func (c *cursor) append(dst []byte, room int, holes bool) (out []byte, rest wal.Extent, key uint64, err error) {
-	if !holes {
-		out, key, err = c.r.AppendNext(dst, room)
+// append extends dst by the next batch, if that has space bytes at most.
+func (c *cursor) append(dst []byte, space int, regions bool) (out []byte, rest wal.Extent, key uint64, err error) {
+	if !regions {
+		out, key, err = c.r.AppendNext(dst, space)
 		return out, rest, key, err
 	}
-	out, rest, key, err = c.r.AppendHead(dst, room)
+	out, rest, key, err = c.r.AppendHead(dst, space)
 	if cap(out)-len(out) < rest.Len() {
 		out = slices.Grow(out, max(rest.Len(), len(out)/2))
 	}

@@ -111,7 +111,8 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			return err
 		}
 	}
-	// The requested partition selects the ticket's lane: if the topic has shrunk, two send queues share one partition.
+	// The requested partition selects the ticket's stream: if the topic has shrunk, two send queues share one
+	// partition.
 	switch records := b.Build(s.Ticket.Spec(s.Partition)); {
 	case b.Count() == 0:
 		return nil

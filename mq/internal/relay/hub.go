@@ -37,7 +37,7 @@ type Hub struct {
 
 // Member is one connection.
 type Member struct {
-	// Address is where the answers to its questions go.
+	// Address is where the responses to its requests go.
 	Address  uint64
 	subs     map[uint64]*subscription
 	subBytes int
@@ -66,7 +66,7 @@ type group struct {
 // Rights are those of a request's client.
 type Rights struct {
 	Refusals
-	// Ask says why it may not get answers, and so may not ask questions.
+	// Ask says why it may not get responses, and so may not send requests.
 	Ask kerr.Code
 	// Subscribe says why it may not subscribe in a group, which is empty for none.
 	Subscribe func(group string) kerr.Code
@@ -77,7 +77,7 @@ func NewHub(limits Limits) *Hub {
 	return &Hub{limits: limits, members: map[uint64]*Member{}, groups: map[string]*group{}}
 }
 
-// Join adds a member. The caller draws the address at random, so that a late answer to a member of an earlier hub
+// Join adds a member. The caller draws the address at random, so that a late response to a member of an earlier hub
 // reaches no other.
 func (h *Hub) Join(address uint64) *Member {
 	m := &Member{Address: address, subs: map[uint64]*subscription{}}
@@ -126,8 +126,8 @@ func (h *Hub) Apply(m *Member, ops Ops, rights *Rights) []*Member {
 			h.publish(m, op)
 		case op.Kind == Publish && op.ID != 0:
 			m.done(op.ID, rights.Publish)
-		case op.Kind == Answer && rights.Answer == kerr.None && h.members[op.Peer] != nil:
-			h.post(h.members[op.Peer], Op{Kind: Answer, ID: op.ID, Body: op.Body})
+		case op.Kind == Reply && rights.Reply == kerr.None && h.members[op.Peer] != nil:
+			h.post(h.members[op.Peer], Op{Kind: Reply, ID: op.ID, Body: op.Body})
 		case op.Kind == Subscribe:
 			m.done(op.ID, h.subscribe(m, op, rights))
 		case op.Kind == Unsubscribe && m.subs[op.ID] != nil:
@@ -227,7 +227,7 @@ func (h *Hub) serve(s *subscription) {
 	s.served, m.hits = h.turn, binary.AppendUvarint(m.hits, s.id)
 }
 
-// post adds a message to a member's mail, if there is room.
+// post adds a message to a member's mail, if there is space.
 func (h *Hub) post(m *Member, op Op) {
 	if !m.HasMail() {
 		h.woken = append(h.woken, m)
@@ -246,7 +246,7 @@ func (h *Hub) post(m *Member, op Op) {
 	}
 }
 
-// done needs no room: it answers an operation of the member's own request, whose response takes it along.
+// done needs no space: it answers an operation of the member's own request, whose response takes it along.
 func (m *Member) done(id uint64, code kerr.Code) {
 	m.mail.Add(Op{Kind: Done, ID: id, Peer: uint64(code)})
 }

@@ -19,8 +19,8 @@ const (
 	PollMillis = 1000
 	// MessageBytesMax bounds the body of a message.
 	MessageBytesMax = 1 << 20
-	// RepliesSuffix makes the name of the topic on which a client needs Write to answer a topic's questions. Stored
-	// answers are in that topic.
+	// RepliesSuffix makes the name of the topic on which a client needs Write to reply to a topic's requests. Stored
+	// responses are in that topic.
 	RepliesSuffix = ".replies"
 )
 
@@ -32,18 +32,18 @@ const (
 	Subscribe Kind = iota
 	// Unsubscribe ends the subscription ID.
 	Unsubscribe
-	// Publish has the message Body, which is the question ID unless that is 0.
+	// Publish has the message Body, which is the request ID unless that is 0.
 	Publish
 	// Flush asks for Done.
 	Flush
-	// Answer has the message Body for the question ID of the member Peer. It travels both ways; the kinds below come
+	// Reply has the message Body for the request ID of the member Peer. It travels both ways; the kinds below come
 	// from the broker.
-	Answer
+	Reply
 	// Deliver is a Publish of the member Peer, for the subscriptions whose ids are in Meta as unsigned varints.
 	Deliver
-	// Done has the code Peer for the subscription, question or flush ID. An error ends a subscription, at any time.
+	// Done has the code Peer for the subscription, request or flush ID. An error ends a subscription, at any time.
 	Done
-	// Unheard says that no subscription wants the question ID.
+	// Unheard says that no subscription wants the request ID.
 	Unheard
 	// Lost says that messages for the member were dropped.
 	Lost
@@ -104,7 +104,7 @@ func (o Ops) check(first, last Kind) error {
 			return errShort
 		case op.Kind < first || op.Kind > last:
 			return errKind
-		case op.Kind == Publish || op.Kind == Answer || op.Kind == Deliver:
+		case op.Kind == Publish || op.Kind == Reply || op.Kind == Deliver:
 			if r := batch.NewReader(batch.Header{Count: 1}, op.Body); len(op.Body) > MessageBytesMax || !r.Next() || len(r.Rest()) > 0 {
 				return errMessage
 			}
@@ -162,12 +162,12 @@ func (r *Request) ReadFrom(b []byte) error {
 	}
 	end := 2 + int(binary.BigEndian.Uint16(b))
 	r.Topic, r.Ops = b[2:end], b[end:]
-	return r.Ops.check(Subscribe, Answer)
+	return r.Ops.check(Subscribe, Reply)
 }
 
 // Refusals say why a client may not publish, and why it may not answer. Neither operation is confirmed, so the client
 // is told beforehand.
-type Refusals struct{ Publish, Answer kerr.Code }
+type Refusals struct{ Publish, Reply kerr.Code }
 
 // Response is a kmsg.Response. With a Code, none of the request's operations was carried out.
 type Response struct {
@@ -184,7 +184,7 @@ func (*Response) RequestKind() kmsg.Request { return new(Request) }
 // AppendTo implements kmsg.Response.
 func (r *Response) AppendTo(b []byte) []byte {
 	b = binary.BigEndian.AppendUint32(b, uint32(r.ThrottleMillis))
-	for _, code := range [...]kerr.Code{r.Code, r.Refusals.Publish, r.Refusals.Answer} {
+	for _, code := range [...]kerr.Code{r.Code, r.Refusals.Publish, r.Refusals.Reply} {
 		b = binary.BigEndian.AppendUint16(b, uint16(code))
 	}
 	return append(b, r.Ops...)
@@ -197,5 +197,5 @@ func (r *Response) ReadFrom(b []byte) error {
 	}
 	code := func(at int) kerr.Code { return kerr.Code(binary.BigEndian.Uint16(b[at:])) }
 	r.ThrottleMillis, r.Code, r.Refusals, r.Ops = int32(binary.BigEndian.Uint32(b)), code(4), Refusals{code(6), code(8)}, b[10:]
-	return r.Ops.check(Answer, Lost)
+	return r.Ops.check(Reply, Lost)
 }

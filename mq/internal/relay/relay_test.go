@@ -25,12 +25,12 @@ func tea() []byte { return Encode(new(batch.Builder), nil, []byte("tea"), nil) }
 func sample() []byte {
 	return (&Request{Topic: []byte("news"), Ops: ops(
 		Op{Kind: Subscribe, ID: 1, Meta: []byte("g")}, Op{Kind: Subscribe, ID: 2, Body: []byte(`{"subjects":["a.>"]}`)}, Op{Kind: Publish, ID: 3, Body: tea()},
-		Op{Kind: Answer, ID: 3, Peer: 9, Body: tea()}, Op{Kind: Unsubscribe, ID: 1}, Op{Kind: Flush, ID: 4},
+		Op{Kind: Reply, ID: 3, Peer: 9, Body: tea()}, Op{Kind: Unsubscribe, ID: 1}, Op{Kind: Flush, ID: 4},
 	)}).AppendTo(nil)
 }
 
 func TestGoldenBytes(t *testing.T) {
-	req := Request{Topic: []byte("news"), Ops: ops(Op{Kind: Answer, ID: 3, Peer: 300, Body: tea()})}
+	req := Request{Topic: []byte("news"), Ops: ops(Op{Kind: Reply, ID: 3, Peer: 300, Body: tea()})}
 	require.Equal(t, "\x00\x04news\x04\x03\xac\x02\x00\x0a\x12\x00\x00\x00\x01\x06tea\x00", string(req.AppendTo(nil)))
 	resp := Response{ThrottleMillis: 1, Code: 2, Refusals: Refusals{3, 4}, Ops: ops(Op{Kind: Lost})}
 	require.Equal(t, "\x00\x00\x00\x01\x00\x02\x00\x03\x00\x04\x08\x00\x00\x00\x00", string(resp.AppendTo(nil)))
@@ -74,7 +74,7 @@ func TestRefusedOperationsReachNoMember(t *testing.T) {
 	h.Apply(listener, ops(Op{Kind: Subscribe}), anyone)
 	h.Take(listener)
 	no := kerr.TopicAuthorizationFailed
-	h.Apply(refused, ops(Op{Kind: Publish, Body: tea()}, Op{Kind: Publish, ID: 5, Body: tea()}, Op{Kind: Answer, Peer: 1, Body: tea()}), &Rights{Refusals: Refusals{no, no}})
+	h.Apply(refused, ops(Op{Kind: Publish, Body: tea()}, Op{Kind: Publish, ID: 5, Body: tea()}, Op{Kind: Reply, Peer: 1, Body: tea()}), &Rights{Refusals: Refusals{no, no}})
 	require.False(t, listener.HasMail())
 	require.Equal(t, ops(Op{Kind: Done, ID: 5, Peer: uint64(no)}), refused.mail)
 }

@@ -32,12 +32,12 @@
 // The leader's high watermark is the least synced end of every member of the committed ISR and of any ISR whose write
 // may yet take effect (R10). It needs min.insync.replicas members in the committed ISR, and counts a follower only once
 // that one has fetched in this leader epoch. A follower's high watermark is what its leader said, at most its own log
-// end. [Replica.WaitAll] and [Replica.WaitSynced] queue the answers to producers; [Ready.Acks] releases them.
+// end. [Replica.WaitAll] and [Replica.WaitSynced] queue the responses to producers; [Ready.Acks] releases them.
 //
 // # The ISR
 //
 // The leader changes it by [Ready.Write]: a conditional write, carried out by the shell as one multi ([StateOps]). A
-// lost answer or a refusal is followed by [Ready.Read]: the shell syncs with ZooKeeper, reads the znode and calls
+// lost response or a refusal is followed by [Ready.Read]: the shell syncs with ZooKeeper, reads the znode and calls
 // SetState, then ReadDone. Until a version above the one written at is seen, a proposed ISR keeps counting, since the
 // write may take effect later than the read; the replica then writes the state as it is, to settle the matter.
 //

@@ -115,7 +115,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	case r.Committed && r.Follower < 0:
 		out, res.Aborted, err = p.log.ReadCommitted(dst, nil, r.Offset, max(r.MaxBytes, 1), upTo)
 	case r.Regions:
-		out, err = p.log.ReadWithHoles(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
+		out, err = p.log.ReadWithRegions(dst, r.Offset, max(r.MaxBytes, 1), upTo, func(at int, rest wal.Extent) {
 			regions = append(regions, backend.FileRegion{At: at, Len: rest.Len(), From: rest})
 		})
 	default:

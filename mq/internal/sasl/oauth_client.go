@@ -51,13 +51,13 @@ func (c *Client) bearer(ctx context.Context, exchange func([]byte) ([]byte, erro
 	for _, name := range slices.Sorted(maps.Keys(c.Extensions)) {
 		message = append(message, name+"="+c.Extensions[name]+separator...)
 	}
-	answer, err := exchange(append(message, separator...))
-	if err != nil || len(answer) == 0 {
+	response, err := exchange(append(message, separator...))
+	if err != nil || len(response) == 0 {
 		return err
 	}
 	c.issued.Store(nil)
 	_, _ = exchange([]byte(separator)) // the client must acknowledge the error, and the server then fails the login
-	return failed(fmt.Sprintf("the token is refused: %.200q", answer))
+	return failed(fmt.Sprintf("the token is refused: %.200q", response))
 }
 
 // issuedToken is a cached token and the time until which the client reuses it.

@@ -96,7 +96,7 @@ func (t *tokenChecker) begin() Exchange {
 		default:
 			return r, nil
 		}
-		return Result{Answer: []byte(`{"status":"invalid_token"}`)}, nil
+		return Result{Response: []byte(`{"status":"invalid_token"}`)}, nil
 	}
 }
 

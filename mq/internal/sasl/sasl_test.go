@@ -36,7 +36,7 @@ func logIn(s *Server, c *Client, line func([]byte) []byte) (last Result, err err
 	step := s.Begin(c.Name())
 	err = c.run(context.Background(), func(message []byte) (_ []byte, err error) {
 		last, err = step(context.Background(), line(message))
-		return line(last.Answer), err
+		return line(last.Response), err
 	})
 	return last, err
 }

@@ -214,7 +214,7 @@ func (s *scramServer) first(message string) (Result, error) {
 	s.credential = s.users.find(s.SCRAM, s.user)
 	response := fmt.Sprintf("r=%s,s=%s,i=%d", s.nonce, b64.EncodeToString(s.credential.Salt), s.credential.Iterations)
 	s.authMessage = bare + "," + response
-	return Result{Answer: []byte(response)}, nil
+	return Result{Response: []byte(response)}, nil
 }
 
 func (s *scramServer) final(message string) (Result, error) {
@@ -232,7 +232,7 @@ func (s *scramServer) final(message string) (Result, error) {
 	if !hmac.Equal(s.digest(proof), s.credential.StoredKey) {
 		return Result{}, wrongPassword(s.user)
 	}
-	return Result{Answer: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, authMessage)), User: s.user}, nil
+	return Result{Response: b64.AppendEncode([]byte("v="), s.mac(s.credential.ServerKey, authMessage)), User: s.user}, nil
 }
 
 // saltedPassword is a password hashed with a server's salt and iteration count.

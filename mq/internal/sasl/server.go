@@ -124,7 +124,7 @@ func (s *Server) SetSaltSecret(secret []byte) error {
 
 // Result is a server's response to one message.
 type Result struct {
-	Answer []byte
+	Response []byte
 	// User is set once the login has succeeded. Expiry is set if the credential expires.
 	User   string
 	Expiry time.Time
@@ -141,7 +141,7 @@ func (s *Server) Begin(mechanism string) Exchange {
 	case s.Custom[mechanism] != nil:
 		step := s.Custom[mechanism]()
 		return func(ctx context.Context, message []byte) (r Result, err error) {
-			r.Answer, r.User, err = step(ctx, message)
+			r.Response, r.User, err = step(ctx, message)
 			return r, err
 		}
 	case mechanism == Plain:

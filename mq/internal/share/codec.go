@@ -104,11 +104,11 @@ func (r *reader) part() (p Part) {
 func (r *reader) state() (s State) {
 	s.Next = r.int64()
 	s.Recall = s.Next - r.upTo(s.Next)
-	from, room := int64(0), int64(PendingMax)
-	for n := r.upTo(room); n > 0 && r.err == nil; n-- {
+	from, space := int64(0), int64(PendingMax)
+	for n := r.upTo(space); n > 0 && r.err == nil; n-- {
 		first := from + r.upTo(s.Next-from-1)
-		from = first + r.upTo(min(s.Next-first, room)-1) + 1
-		room -= from - first
+		from = first + r.upTo(min(s.Next-first, space)-1) + 1
+		space -= from - first
 		s.Runs = append(s.Runs, Run{first, from - 1, Fate(r.upTo(int64(Expired))), int16(r.upTo(math.MaxInt16 - 1)), r.int64(), r.bits()})
 	}
 	return s

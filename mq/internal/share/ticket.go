@@ -22,9 +22,9 @@ func FirstTicket(random uint64) Ticket { return Ticket(random>>3) + 1 }
 // Skip returns a later ticket that is of another producer.
 func (t Ticket) Skip() Ticket { return t + 1<<epochBits }
 
-// Spec is that of the ticket's batch. Batches of different lanes, 0 or more, may overtake each other.
-func (t Ticket) Spec(lane int32) batch.Spec {
+// Spec is that of the ticket's batch. Batches of different streams, 0 or more, may overtake each other.
+func (t Ticket) Spec(stream int32) batch.Spec {
 	s := batch.NewSpec()
-	s.ProducerID, s.ProducerEpoch, s.BaseSequence = FirstProducerID|(int64(t)>>epochBits^int64(lane)<<31), int16(t%(1<<epochBits)), 0
+	s.ProducerID, s.ProducerEpoch, s.BaseSequence = FirstProducerID|(int64(t)>>epochBits^int64(stream)<<31), int16(t%(1<<epochBits)), 0
 	return s
 }

@@ -14,11 +14,11 @@ const (
 	// roundrobin. It divides as range does.
 	ClassicRange = "classic-range"
 	// sessionTag is the tagged field with a session timeout: the member's wish in a request, the one that holds in the
-	// answer to it. Brokers that know it also echo it in ConsumerGroupDescribe.
+	// response to it. Brokers that know it also echo it in ConsumerGroupDescribe.
 	sessionTag = 10_000
 )
 
-// SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a request or its answer.
+// SetSessionTimeout adds a session timeout in milliseconds to the tagged fields of a request or its response.
 func SetSessionTimeout(tags *kmsg.Tags, millis int32) {
 	tags.Set(sessionTag, binary.BigEndian.AppendUint32(nil, uint32(millis)))
 }

@@ -221,8 +221,7 @@ func (s *Server) flush(b *batch) {
 	}
 }
 
-// notify queues an event at every connection that watches for it and may read
-// the znode. The caller holds pub.
+// notify queues an event at every connection that watches for it and may read the znode. The caller holds pub.
 func (s *loop) notify(e *tree.Event) {
 	s.watchers = s.watches.Trigger(s.watchers[:0], e.Type, e.Path)
 	s.stats.triggered(e.Type, e.Path, len(s.watchers))

@@ -131,13 +131,13 @@ const (
 
 const (
 	defaultFrameBytesMax    = 0xfffff
-	framesQueuedMin         = 8 // largest requests that a peer's queue has room for
+	framesQueuedMin         = 8 // largest requests that a peer's queue has space for
 	defaultOutstandingMax   = 1000
 	defaultClientCnxnsMax   = 60
 	defaultConnectionsMax   = 10_000
 	defaultBytesQueuedMax   = 64 << 20
 	defaultOutputTotalMax   = 256 << 20
-	outputFramesMin         = 4 // largest replies for which there is room in all
+	outputFramesMin         = 4 // largest replies for which there is space in all
 	defaultSnapCount        = 100_000
 	defaultSnapRetainCount  = 3
 	defaultTickTime         = 2 * time.Second
@@ -282,9 +282,8 @@ func (c *Config) clientAddress() string {
 	return plain[0].Address
 }
 
-// peerListens are the addresses at which the server itself hears its peers when s is
-// its line in the configuration. A host that its own line does not have is another name
-// of one that is not in s any more, or a new one.
+// peerListens are the addresses at which the server itself hears its peers when s is its line in the configuration. A
+// host that its own line does not have is another name of one that is not in s any more, or a new one.
 func (c *Config) peerListens(s ServerSpec) []string {
 	own, is := peerAddresses(c.self()), peerAddresses(s)
 	if c.PeerListen != "" {

@@ -217,8 +217,7 @@ func (c *conn) readWaitsBehind(op *operation) bool {
 	return op.next != nil && op.next.read != nil
 }
 
-// complete sends the reply of the oldest operation, a write, and then serves the
-// reads that waited for it.
+// complete sends the reply of the oldest operation, a write, and then serves the reads that waited for it.
 func (c *conn) complete(op *operation, frame []byte, now time.Duration) {
 	c.queue.Lock()
 	defer c.queue.Unlock()

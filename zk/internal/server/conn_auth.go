@@ -31,9 +31,8 @@ var (
 	errOtherEnsemble  = errors.New("zk: client looks for another ensemble")
 )
 
-// startTLS does the TLS handshake of a connection to an endpoint that has TLS. A
-// verified certificate is an identity of the scheme x509: its subject, as
-// X500Principal.getName writes it.
+// startTLS does the TLS handshake of a connection to an endpoint that has TLS. A verified certificate is an identity of
+// the scheme x509: its subject, as X500Principal.getName writes it.
 func (c *conn) startTLS(cfg *tls.Config) error {
 	if cfg == nil {
 		return nil
@@ -174,7 +173,7 @@ type saslAttempt struct {
 
 // next takes the client's next token, and returns the server's token and, at the end, the user. As in Apache ZooKeeper,
 // the first token is ignored.
-func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (answer []byte, user string, err error) {
+func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (response []byte, user string, err error) {
 	switch {
 	case len(token) > digestmd5.ResponseBytesMax:
 		return nil, "", fmt.Errorf("a token of %d bytes", len(token))
@@ -185,8 +184,8 @@ func (a *saslAttempt) next(token []byte, users map[string]digestmd5.Key) (answer
 		return digestmd5.Challenge(a.nonce), "", nil
 	}
 	a.over = true
-	user, answer, err = digestmd5.Verify(a.nonce, token, users)
-	return answer, user, err
+	user, response, err = digestmd5.Verify(a.nonce, token, users)
+	return response, user, err
 }
 
 // saslKeys returns the keys that the server derives from its users' passwords and keeps in memory.

@@ -4,8 +4,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 )
 
-// notify queues a watch event. Events are never dropped: a client that does not
-// read them is cut off.
+// notify queues a watch event. Events are never dropped: a client that does not read them is cut off.
 func (c *conn) notify(frame []byte) {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -78,11 +77,9 @@ func (c *conn) cheap() bool {
 	return c.output.cheap
 }
 
-// flush sends what there is to send, as far as the connection takes it without
-// waiting; the rest is the writer's, and so is all of it where that is better:
-// system calls for more than a few requests at a time are made beside their work.
-// Whoever adds output flushes it once there is no more at hand, and before it
-// waits for anything.
+// flush sends what there is to send, as far as the connection takes it without waiting; the rest is the writer's, and
+// so is all of it where that is better: system calls for more than a few requests at a time are made beside their work.
+// Whoever adds output flushes it once there is no more at hand, and before it waits for anything.
 func (c *conn) flush(few bool) {
 	c.output.Lock()
 	defer c.output.Unlock()
@@ -191,6 +188,6 @@ func (c *conn) takeOutput() (out []byte, taken int64, ok bool) {
 		return nil, 0, false
 	}
 	out, taken = c.takeLocked()
-	o.cond.Broadcast() // there is room
+	o.cond.Broadcast() // there is space
 	return out, taken, true
 }

@@ -45,8 +45,7 @@ type requestReader struct {
 	attempt         saslAttempt
 }
 
-// serve reads and handles requests until the connection ends, as many at a time
-// as a read brings.
+// serve reads and handles requests until the connection ends, as many at a time as a read brings.
 func (q *requestReader) serve() error {
 	defer q.tell()
 	for {
@@ -77,8 +76,7 @@ func (q *requestReader) serve() error {
 	}
 }
 
-// next takes a whole frame from the buffer; nil if there is none yet. It is
-// valid until fill.
+// next takes a whole frame from the buffer; nil if there is none yet. It is valid until fill.
 func (q *requestReader) next() ([]byte, error) {
 	have := q.buf[q.from:]
 	if len(have) < 4 {
@@ -96,8 +94,7 @@ func (q *requestReader) next() ([]byte, error) {
 	return have[4 : 4+n], nil
 }
 
-// fill reads more. The buffer grows with what has arrived of a frame, not with
-// the length that the frame announces.
+// fill reads more. The buffer grows with what has arrived of a frame, not with the length that the frame announces.
 func (q *requestReader) fill() error {
 	if q.from > 0 {
 		rest := q.buf[q.from:]

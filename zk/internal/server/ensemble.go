@@ -444,8 +444,7 @@ func (e *Ensemble) Stop(ctx context.Context, id int64) error {
 	return s.Shutdown(ctx)
 }
 
-// Restart starts a server that was killed or stopped, on the disk it had, and
-// waits until it serves clients.
+// Restart starts a server that was killed or stopped, on the disk it had, and waits until it serves clients.
 func (e *Ensemble) Restart(ctx context.Context, id int64) error {
 	if err := e.start(ctx, id); err != nil {
 		return err

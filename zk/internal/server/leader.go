@@ -239,14 +239,14 @@ func (s *loop) onBarrier(b zab.Barrier) {
 }
 
 // reply sends a response to the requesting server, which may be this one.
-func (s *loop) reply(to zab.ServerID, asked *peerWork, answer peerWork) {
-	answer.Seq, answer.Nonce = asked.Seq, asked.Nonce
+func (s *loop) reply(to zab.ServerID, asked *peerWork, response peerWork) {
+	response.Seq, response.Nonce = asked.Seq, asked.Nonce
 	if to == zab.ServerID(s.cfg.ID) {
-		s.onAnswer(&answer)
+		s.onAnswer(&response)
 		return
 	}
 	if s.lead.isCurrent(to, asked) {
-		s.sendWork(to, &answer)
+		s.sendWork(to, &response)
 	}
 }
 

@@ -25,8 +25,7 @@ const addressesMax = 16
 
 var errServerID = errors.New("server id")
 
-// ParseServerSpec reads what stands behind "server.N=" in zoo.cfg and in the
-// dynamic configuration:
+// ParseServerSpec reads what stands behind "server.N=" in zoo.cfg and in the dynamic configuration:
 //
 //	host:peer:election[|host:peer:election…][:participant|observer][;[address:]client]
 //
@@ -164,9 +163,8 @@ func (s ServerSpec) String() string {
 	return b.String()
 }
 
-// FormatMembers returns an ensemble's members and the version of its
-// configuration as /zookeeper/config and a dynamic configuration file have
-// them, servers in the order of their ids, without a last line feed.
+// FormatMembers returns an ensemble's members and the version of its configuration as /zookeeper/config and a dynamic
+// configuration file have them, servers in the order of their ids, without a last line feed.
 func FormatMembers(servers []ServerSpec, version int64) string {
 	var b strings.Builder
 	servers = slices.SortedFunc(slices.Values(servers), func(a, c ServerSpec) int { return int(a.ID - c.ID) })
@@ -356,9 +354,8 @@ func (m *Membership) Participants() int {
 	return n
 }
 
-// Moved returns where to listen once an address in the configuration is another one.
-// The port goes with it, if it was the same. The host stays: another one is another
-// machine, or another name of this one.
+// Moved returns where to listen once an address in the configuration is another one. The port goes with it, if it was
+// the same. The host stays: another one is another machine, or another name of this one.
 func Moved(listen, was, is string) string {
 	host, port, _ := net.SplitHostPort(listen)
 	_, before, _ := net.SplitHostPort(was)

@@ -423,8 +423,7 @@ func processStats() []processMetric {
 	)
 }
 
-// systemStats reads /proc/self/stat, as proc(5) has it, and the time of booting from
-// /proc/stat.
+// systemStats reads /proc/self/stat, as proc(5) has it, and the time of booting from /proc/stat.
 func systemStats(stat, system string) (all []processMetric) {
 	fields := strings.Fields(stat[strings.LastIndexByte(stat, ')')+1:]) // after the name, which may contain anything
 	if len(fields) < 22 {

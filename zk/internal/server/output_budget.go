@@ -9,18 +9,17 @@ import (
 )
 
 const (
-	outputShare = outputKeepBytesMax // of each buffer that takes no room: a connection may keep as much anyway
-	outputSmall = 4 << 10            // a reply up to this size does not wait for room
+	outputShare = outputKeepBytesMax // of each buffer that takes no space: a connection may keep as much anyway
+	outputSmall = 4 << 10            // a reply up to this size does not wait for space
 	outputChunk = 256 << 10          // a client that has taken as much is making progress
 	outputGrace = 2 * time.Second    // without progress, after which a client is in the way of those that wait
 )
 
 var errOutputFull = errors.New("zk: client does not read what it is sent, and OutputBytesTotalMax is reached")
 
-// outputBudget bounds the buffers in which replies and events wait for clients
-// that have not read them, in sum. Only what a buffer has above outputShare takes
-// room, so a connection with small replies never comes here; the others do when a
-// buffer grows, and once when it is sent.
+// outputBudget bounds the buffers in which replies and events wait for clients that have not read them, in sum. Only
+// what a buffer has above outputShare takes room, so a connection with small replies never comes here; the others do
+// when a buffer grows, and once when it is sent.
 //
 // Up to a quarter of max clients are on their own. Above it (tight) one that has taken any is not read from until its
 // output is sent. Above a half, replies of more than outputSmall wait, first come first served, in two queues that take
@@ -153,9 +152,8 @@ func (r *outputBudget) grantLocked() {
 	}
 }
 
-// wait takes n bytes for c when it is its turn; false if its connection ends
-// first, or that will never be. The session is not silent meanwhile: it is the
-// server that does not listen.
+// wait takes n bytes for c when it is its turn; false if its connection ends first, or that will never be. The session
+// is not silent meanwhile: it is the server that does not listen.
 func (r *outputBudget) wait(c *conn, n int64) bool {
 	if n > r.max {
 		c.close(errOutputFull)
@@ -238,9 +236,8 @@ func (r *outputBudget) bytes() int64 {
 	return r.used
 }
 
-// payLocked takes room for what the connection's buffer has grown to in out. If
-// there is none yet it returns how much is lacking, or cuts the connection off if
-// that cannot be waited for. The caller holds output.
+// payLocked takes room for what the connection's buffer has grown to in out. If there is none yet it returns how much
+// is lacking, or cuts the connection off if that cannot be waited for. The caller holds output.
 func (c *conn) payLocked(out []byte, canWait bool) (lacks int64) {
 	o, budget := &c.output, &c.s.budget
 	need := int64(cap(out) - o.paid) // above 0
@@ -265,7 +262,7 @@ func (c *conn) payLocked(out []byte, canWait bool) (lacks int64) {
 	return 0
 }
 
-// waitForShare waits until the connection has so much room that the reply which
+// waitForShare waits until the connection has so much space that the reply which
 // lacked it can be tried again; false if the connection ends.
 func (c *conn) waitForShare(lacks int64) bool {
 	if !c.s.budget.wait(c, lacks) {

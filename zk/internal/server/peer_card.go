@@ -15,8 +15,7 @@ import (
 // each other: the one would take what clients wrote from the other.
 var errForeign = errors.New("zk: the data of another ensemble")
 
-// peerCard is what a server says of itself before anything else, and again when that
-// changes:
+// peerCard is what a server says of itself before anything else, and again when that changes:
 //
 //	length(2) flags(1) incarnation(8) serial(4) ensemble(16) electorate(8) accepted(4) current(4) last(8)
 //	voters(1) id(1)… directory
@@ -32,9 +31,8 @@ type peerCard struct {
 	// card, or later ones: of servers that look for a leader, and of those without data.
 	accepted, current uint32
 	last              zab.Zxid
-	// voters are whose votes have counted for its history or, if that is one other server,
-	// who knows: it was given the history by that one. With cardVoters unset that is not
-	// known.
+	// voters are whose votes have counted for its history or, if that is one other server, who knows: it was given the
+	// history by that one. With cardVoters unset that is not known.
 	voters    []zab.ServerID
 	directory string // for people
 }
@@ -174,8 +172,7 @@ func (s *Server) checkCard(from zab.ServerID, theirs *peerCard) error {
 
 const foreignRemedy = "decide whose data stay; stop each server that has the others, move its directory away and start it again: it takes what is there"
 
-// hearCard has the loop know what a peer said of itself; nil: it is of a version that
-// says nothing.
+// hearCard has the loop know what a peer said of itself; nil: it is of a version that says nothing.
 func (s *Server) hearCard(from zab.ServerID, c *peerCard) {
 	s.inbox.push(event{kind: eventCard, peer: from, card: c})
 }

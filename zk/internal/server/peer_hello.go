@@ -101,10 +101,10 @@ func readHello(r io.Reader) (h peerHello, err error) {
 }
 
 // mac returns the proof of the secret for the side that sent the other nonce.
-func (s *Server) mac(who string, h *peerHello, answer []byte) []byte {
+func (s *Server) mac(who string, h *peerHello, response []byte) []byte {
 	m := hmac.New(sha256.New, s.cfg.PeerSecret)
 	_, _ = m.Write(h.append([]byte(who))) // never fails
-	_, _ = m.Write(answer)
+	_, _ = m.Write(response)
 	return m.Sum(nil)
 }
 
@@ -143,12 +143,12 @@ func (s *Server) dialHello(ctx context.Context, conn net.Conn, to zab.ServerID, 
 		return nil, nil, err
 	}
 	if len(s.cfg.PeerSecret) > 0 {
-		var answer [peerNonceBytes + sha256.Size]byte
-		if _, err := io.ReadFull(conn, answer[:]); err != nil {
+		var response [peerNonceBytes + sha256.Size]byte
+		if _, err := io.ReadFull(conn, response[:]); err != nil {
 			return nil, nil, asOldPeer(err)
 		}
-		nonce := answer[:peerNonceBytes]
-		if !hmac.Equal(answer[peerNonceBytes:], s.mac(macAcceptor, &h, nonce)) {
+		nonce := response[:peerNonceBytes]
+		if !hmac.Equal(response[peerNonceBytes:], s.mac(macAcceptor, &h, nonce)) {
 			return nil, nil, fmt.Errorf("%w: server %d at %s does not know the secret", errPeerRefused, to, address)
 		}
 		if _, err := conn.Write(s.mac(macDialer, &h, nonce)); err != nil {

@@ -25,8 +25,7 @@ const (
 	receiversMax     = 1024 // connections to the peer port
 )
 
-// receivers are the incoming connections, at most one from each peer: a newer
-// one takes the place of an older.
+// receivers are the incoming connections, at most one from each peer: a newer one takes the place of an older.
 type receivers struct {
 	mu    sync.Mutex
 	conns map[zab.ServerID]net.Conn
@@ -129,8 +128,7 @@ func (s *Server) acceptPeers(l net.Listener) {
 	}
 }
 
-// receive is the goroutine of one incoming connection: it reads frames and
-// hands them to the loop.
+// receive is the goroutine of one incoming connection: it reads frames and hands them to the loop.
 func (s *Server) receive(conn net.Conn) {
 	var from zab.ServerID
 	err := s.receiveFrom(conn, &from)
@@ -278,8 +276,7 @@ func (r *peerReader) frame() (kind byte, body []byte, err error) {
 	return kind, body, err
 }
 
-// readGrowing reads n bytes into memory that grows as they arrive, so that a
-// length alone allocates little.
+// readGrowing reads n bytes into memory that grows as they arrive, so that a length alone allocates little.
 func readGrowing(r io.Reader, n int) ([]byte, error) {
 	const step = 1 << 20
 	body := make([]byte, min(n, step))

@@ -45,8 +45,7 @@ func (s *loop) submit(r *submission) {
 	s.sendToLeader(&w)
 }
 
-// resubmit sends every request whose outcome is unknown, in their order, but
-// for those whose client is gone.
+// resubmit sends every request whose outcome is unknown, in their order, but for those whose client is gone.
 func (s *loop) resubmit() {
 	s.forgetClosed()
 	for _, r := range slices.SortedFunc(maps.Values(s.requests), func(a, b *submission) int { return cmp.Compare(a.seq, b.seq) }) {

@@ -241,8 +241,7 @@ func (s *Server) quiesce(ctx context.Context) {
 	s.onLoop(ctx, func(s *loop) { s.flushLinks(true, 0) })
 }
 
-// Close stops the server at once and waits until it has. What was acknowledged
-// is durable already. Idempotent.
+// Close stops the server at once and waits until it has. What was acknowledged is durable already. Idempotent.
 func (s *Server) Close() error {
 	s.stop(ErrServerClosed)
 	s.closeOnce.Do(func() {

@@ -13,8 +13,7 @@ import (
 // -119. Its sessions are not replicated and end with their connection. When the server has a leader again it closes
 // them, as Apache ZooKeeper does.
 
-// checkReadOnly opens or closes the gate for clients that only read. It opens
-// when there has been no leader for a tick.
+// checkReadOnly opens or closes the gate for clients that only read. It opens when there has been no leader for a tick.
 func (s *loop) checkReadOnly(now time.Duration) {
 	open := s.cfg.ReadOnlyMode && !s.role.Established && now-s.strandedAt >= s.cfg.TickTime
 	if open == s.readOnly.isOpen() {

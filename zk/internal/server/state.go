@@ -26,13 +26,11 @@ var ErrClosed = errors.New("closed")
 // ErrServerClosed is zk.ErrServerClosed.
 var ErrServerClosed = fmt.Errorf("zk: server %w", ErrClosed)
 
-// Server is one member of an ensemble. Make it with Start; its methods
-// are safe for concurrent use.
+// Server is one member of an ensemble. Make it with Start; its methods are safe for concurrent use.
 //
-// Its goroutines, each ended by Close, are: the loop, which owns the protocol's
-// state and the tree's writer side; the disk, which makes writes durable; a
-// sender and a receiver for each peer; an acceptor for each listener; a reader
-// and a writer for each client; and at times one that saves a snapshot.
+// Its goroutines, each ended by Close, are: the loop, which owns the protocol's state and the tree's writer side; the
+// disk, which makes writes durable; a sender and a receiver for each peer; an acceptor for each listener; a reader and
+// a writer for each client; and at times one that saves a snapshot.
 type Server struct {
 	cfg     Config
 	log     *slog.Logger
@@ -128,8 +126,7 @@ func (s *Server) Status() ServerStatus {
 // Done is closed when the server has stopped and released all it held.
 func (s *Server) Done() <-chan struct{} { return s.done }
 
-// Err returns why the server stopped: ErrServerClosed, or what made it fail. It
-// is nil while the server runs.
+// Err returns why the server stopped: ErrServerClosed, or what made it fail. It is nil while the server runs.
 func (s *Server) Err() error {
 	if s.ctx.Err() == nil {
 		return nil

@@ -98,8 +98,7 @@ func (s *Server) synced() []zab.ServerID {
 	return nil
 }
 
-// ResetStats sets latencies and the counts of packets to zero, as the
-// four-letter word srst does.
+// ResetStats sets latencies and the counts of packets to zero, as the four-letter word srst does.
 func (s *Server) ResetStats() {
 	st := &s.stats
 	for i := range st.reads {
@@ -258,9 +257,8 @@ type QuotaStats struct {
 	BytesLimit int64 // of their data
 	CountUsage int64
 	BytesUsage int64
-	// Refusals counts the writes that were refused with ErrQuotaExceeded while this
-	// server led, a multi as one. No more than 1,000 namespaces are counted: the
-	// first ones that had a refusal since its start.
+	// Refusals counts the writes that were refused with ErrQuotaExceeded while this server led, a multi as one. No more
+	// than 1,000 namespaces are counted: the first ones that had a refusal since its start.
 	Refusals int64
 }
 
@@ -271,8 +269,7 @@ const (
 	quotaZnodesMax     = 100_000
 )
 
-// refusedByQuota counts a write that the quota on a path does not allow. The loop
-// calls it.
+// refusedByQuota counts a write that the quota on a path does not allow. The loop calls it.
 func (st *serverStats) refusedByQuota(path string) {
 	namespace, _, _ := strings.Cut(path[1:], "/")
 	r := &st.overQuota

@@ -42,7 +42,7 @@ func (a *ACL) index() {
 	}
 }
 
-// allows is Allowed's answer for one id under an indexed list.
+// allows is Allowed's response for one id under an indexed list.
 func (a *ACL) allows(s *Scheme, perm int32, id jute.ID) bool {
 	switch {
 	case id.Scheme == schemeIP:

@@ -28,8 +28,7 @@ type Znode struct {
 	TTL       int64
 }
 
-// Builder makes a Tree of sessions and znodes that come from elsewhere. One
-// goroutine at a time uses it.
+// Builder makes a Tree of sessions and znodes that come from elsewhere. One goroutine at a time uses it.
 type Builder struct{ l *Loader }
 
 // NewBuilder returns a Builder of a tree at a zxid.

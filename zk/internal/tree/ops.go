@@ -7,7 +7,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
 
-// ttlMax is the longest TTL in ms, as much as ZooKeeper's ephemeralOwner has room for.
+// ttlMax is the longest TTL in ms, as much as ZooKeeper's ephemeralOwner has space for.
 const ttlMax = 0xffffffffff
 
 // createKind reads the flags of a create operation.

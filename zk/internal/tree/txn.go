@@ -18,7 +18,7 @@ const (
 )
 
 // Features are the switches that decide outcomes. The leader's configuration sets them in each transaction. There is
-// room for seven.
+// space for seven.
 type Features uint8
 
 // The feature switches.

@@ -54,7 +54,7 @@ type version struct {
 	znode
 }
 
-// at returns the version of e at zxid z, nil if there was none. Unless it is sure, the answer stands only if z is
+// at returns the version of e at zxid z, nil if there was none. Unless it is sure, the response stands only if z is
 // pinned by a snapshot, or published, still, after the call: else the version may have been swept away, with an older
 // one that a snapshot pins left.
 func (e *entry) at(z int64) (v *version, sure bool) {

@@ -55,8 +55,7 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	return rec, nil
 }
 
-// openLogToRead is openLog for Read. A directory that was made by Seed, and in which no
-// server ran yet, has no log.
+// openLogToRead is openLog for Read. A directory that was made by Seed, and in which no server ran yet, has no log.
 func (s *Store) openLogToRead(was bool) (err error) {
 	dir := filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir)
 	_, err = s.cfg.FS.ReadDir(dir)

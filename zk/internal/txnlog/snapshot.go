@@ -67,9 +67,8 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 	return s.log.Reset(uint64(z) + 1)
 }
 
-// Purge keeps the newest keep snapshots that can be read, and the log from the
-// oldest of them on; keep is at least one. What cannot be read does not count, and
-// stays if it is newer. It removes nothing while there are not so many.
+// Purge keeps the newest keep snapshots that can be read, and the log from the oldest of them on; keep is at least one.
+// What cannot be read does not count, and stays if it is newer. It removes nothing while there are not so many.
 func (s *Store) Purge(keep int) error {
 	zs, err := s.named(snapshotPrefix)
 	if err != nil || len(zs) <= keep {

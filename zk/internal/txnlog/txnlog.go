@@ -192,9 +192,8 @@ func (s *Store) openLog() error {
 	return s.finishClear()
 }
 
-// rebase notes, before the log gives up what it holds up to z, that history goes on
-// from no older snapshot. That a note is there says that there is a log. The newest
-// counts, so that several may be written at a time.
+// rebase notes, before the log gives up what it holds up to z, that history goes on from no older snapshot. That a note
+// is there says that there is a log. The newest counts, so that several may be written at a time.
 func (s *Store) rebase(z zab.Zxid) error {
 	olds, err := s.named(basePrefix)
 	if err != nil {
@@ -253,9 +252,8 @@ func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 	return 0, s.covers(0, bases, failed)
 }
 
-// covers checks that the log continues where a snapshot ends: it does from its base
-// on, and from wherever it still holds an entry up to there. Newer snapshots may have
-// failed, or be gone.
+// covers checks that the log continues where a snapshot ends: it does from its base on, and from wherever it still
+// holds an entry up to there. Newer snapshots may have failed, or be gone.
 func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed error) error {
 	base, based := zab.Zxid(0), len(bases) > 0
 	if based {
@@ -351,11 +349,10 @@ func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
 	return n, true, nil
 }
 
-// Seed makes cfg.Dir, which must hold nothing, the data directory of a server
-// that has seen all up to z: write produces the snapshot at z. The server votes,
-// so what it is said to have seen must be the whole truth. A directory that Seed
-// did not finish belongs to a server that does not vote. Nobody has voted on that history
-// yet, so servers without data may take it over.
+// Seed makes cfg.Dir, which must hold nothing, the data directory of a server that has seen all up to z: write produces
+// the snapshot at z. The server votes, so what it is said to have seen must be the whole truth. A directory that Seed
+// did not finish belongs to a server that does not vote. Nobody has voted on that history yet, so servers without data
+// may take it over.
 func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); err != nil {
 		return err

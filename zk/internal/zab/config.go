@@ -51,7 +51,7 @@ type Config struct {
 	// voters that have neither voted nor are known to be unreachable. 0: DefaultFinalizeTicks.
 	FinalizeTicks int
 	// ResendTicks is the time between two notifications of a looking server, and between two attempts of a learner to
-	// get an answer. 0: DefaultResendTicks.
+	// get a response. 0: DefaultResendTicks.
 	ResendTicks int
 	// StartWaitTicks is how long a voter that has started, and has not been synchronized since, holds up an election
 	// that needs its vote until it has heard all other voters. 0: it trusts its disk, and does not wait.

@@ -18,13 +18,11 @@
 //     delivers, it delivers in order and unduplicated. Whatever arrives goes to Step; the connection must have
 //     proved that From is true.
 //   - A Write is durable as a whole before AfterSync leaves and Persisted is called. After an error nothing of
-//     AfterSync leaves, and the error goes to Persisted: the peer fails for good, and the server restarts from
-//     disk.
+//     AfterSync leaves, and the error goes to Persisted: the peer fails for good, and the server restarts from disk.
 //   - When a connection to a peer breaks, or a dial is refused, call Unreachable. That makes failover take
 //     milliseconds; without it everything still happens, after SyncLimitTicks.
-//   - MsgSnap carries Message.Snapshot, whose bytes the shell streams. The receiving shell steps the message
-//     when all of them have arrived (not yet installed: that is a WriteSnapshot), and calls Heard meanwhile on
-//     both sides.
+//   - MsgSnap carries Message.Snapshot, whose bytes the shell streams. The receiving shell steps the message when all
+//     of them have arrived (not yet installed: that is a WriteSnapshot), and calls Heard meanwhile on both sides.
 //   - Recovery yields the newest durable snapshot and the log entries above its zxid, nothing else. Both epochs
 //     and the voter mark live in one file, replaced atomically.
 //   - A peer's process that starts again gets a fresh Rand.
@@ -70,8 +68,7 @@
 // # Invariants
 //
 //   - The window (history in memory) minus its unwritten tail equals the durable log above the base.
-//   - delivered <= durable <= last, delivered <= committed <= last. Hence truncation never touches what was
-//     delivered.
+//   - delivered <= durable <= last, delivered <= committed <= last. Hence truncation never touches what was delivered.
 //   - A promise (ACKEPOCH) for epoch e counts for one leader only: the one from which e was accepted.
 //   - NEWLEADER of epoch e is sent only after a quorum has promised e, none of which was ahead of the leader; a
 //     learner ahead of a leader not yet established makes it step down. So every quorum that acknowledges
@@ -96,14 +93,13 @@
 //
 // # R3: servers that forgot
 //
-// A server whose disk was wiped has forgotten what it promised and acknowledged. Without the voter mark it
-// neither votes nor acknowledges; an established leader opens a session with it only after a quorum of *other*
-// voters has confirmed, after the server asked, that they still follow (the round that Barrier uses). Then no
-// leader of a later epoch can have been promised anything by a quorum that the forgotten server was part of:
-// such a quorum shares a server with those that confirmed. The mark is set in the same write as currentEpoch,
-// when all history is durable. That the leader was elected without the server is not enough: it may have been
-// deposed by a quorum that the server was part of before it forgot, and not know it yet
-// (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
+// A server whose disk was wiped has forgotten what it promised and acknowledged. Without the voter mark it neither
+// votes nor acknowledges; an established leader opens a session with it only after a quorum of *other* voters has
+// confirmed, after the server asked, that they still follow (the round that Barrier uses). Then no leader of a later
+// epoch can have been promised anything by a quorum that the forgotten server was part of: such a quorum shares a
+// server with those that confirmed. The mark is set in the same write as currentEpoch, when all history is durable.
+// That the leader was elected without the server is not enough: it may have been deposed by a quorum that the server
+// was part of before it forgot, and not know it yet (testdata/r3-stale-leader.txt, testdata/mutants/r3confirm.mutant).
 //
 // Recovered.Bootstrap excuses a new server of a new ensemble. The mark on disk must stay until the first epochs
 // are written, and must not outlive them.
@@ -146,7 +142,7 @@
 // As in ZooKeeper's fast leader election, with two differences that make it quick. The wait for a better vote
 // (FinalizeTicks) ends as soon as every other voter has voted in this round, has a leader, must not vote, or is
 // unreachable; so when connections break with their process, or everybody is there, no election waits for a
-// tick. And a notification that opens a round asks for an answer, so that nothing depends on resending. A server
+// tick. And a notification that opens a round asks for a response, so that nothing depends on resending. A server
 // whose log was truncated may meet its own vote of the time before, in a round that others are still in: it opens
 // another one instead of voting for what it has no more (testdata/election-stale.txt). A server joins whoever says
 // that it is an established leader of an epoch not below the one it accepted, or a leader still in discovery that it

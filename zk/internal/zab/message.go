@@ -98,7 +98,7 @@ type Message struct {
 	Commit   Zxid
 	Entries  []Entry
 	Tails    []Zxid
-	// Snapshot is set by the leader's shell's answer and, at the learner, by the shell once the bytes are all there.
+	// Snapshot is set by the leader's shell's response and, at the learner, by the shell once the bytes are all there.
 	// It is not encoded.
 	Snapshot Snapshot
 }

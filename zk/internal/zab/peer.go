@@ -334,7 +334,7 @@ func (p *Peer) check() {
 
 // MayRest reports whether the next n ticks would bring nothing but pings: the peer is established, has no work
 // under way, and has heard from its leader, or from a quorum and all its learners, within the last n ticks and one
-// ping. No limit runs out in those ticks. The answer holds until the peer's next event.
+// ping. No limit runs out in those ticks. The response holds until the peer's next event.
 func (p *Peer) MayRest(n int) bool {
 	silence := uint64(n + p.cfg.PingTicks)
 	if !p.established || p.busy || p.pending != 0 || p.delivered != p.win.end() || silence+uint64(n) > uint64(p.cfg.SyncLimitTicks) {

@@ -14,8 +14,7 @@ const (
 	WriteAcceptedEpoch
 	// WriteCurrentEpoch stores Epochs, whose Current, and after a wipe Voter, is new.
 	WriteCurrentEpoch
-	// WriteTruncate removes from the log all entries above Truncate. None of them was ever handed out as
-	// committed.
+	// WriteTruncate removes from the log all entries above Truncate. None of them was ever handed out as committed.
 	WriteTruncate
 	// WriteSnapshot first removes from the log all entries above Truncate, durably, then makes Snapshot the
 	// state machine's durable and live state, then empties the log; the next entry comes after Snapshot.Zxid. A
@@ -67,14 +66,14 @@ type Barrier struct {
 }
 
 // SnapshotWanted asks the shell for a snapshot of the state machine as it is now, to be handed to
-// Peer.SnapshotTaken. Until then nothing is sent to that learner. An answer may be late or never come.
+// Peer.SnapshotTaken. Until then nothing is sent to that learner. A response may be late or never come.
 type SnapshotWanted struct {
 	To      ServerID
 	Session uint64
 }
 
 // HistoryWanted asks the shell whether its log holds what a learner lacks below the window, to be told to
-// Peer.HistoryRead. Until then nothing is sent to that learner. An answer may be late or never come.
+// Peer.HistoryRead. Until then nothing is sent to that learner. A response may be late or never come.
 //
 // Base and Tails describe the learner's log as ACKEPOCH does. The entry to begin behind is the greatest that this log
 // holds, of the epoch of one of the tails, at most that tail; or Base, if this log begins behind it.
@@ -91,9 +90,8 @@ type Role struct {
 	State  State
 	Leader ServerID // Following and Leading; else 0
 	Epoch  uint32   // the leader's epoch once known; else 0
-	// Established: a quorum is synchronized, and so is this peer. All entries of earlier epochs that will ever
-	// be committed were handed out in Ready.Committed, of this Ready or an earlier one. Serve clients from now
-	// on.
+	// Established: a quorum is synchronized, and so is this peer. All entries of earlier epochs that will ever be
+	// committed were handed out in Ready.Committed, of this Ready or an earlier one. Serve clients from now on.
 	Established bool
 	// Err is why a peer is Failed.
 	Err error

@@ -136,8 +136,7 @@ func Load(path string) (*FileConfig, error) {
 	return f, nil
 }
 
-// MembersFile is where the lines server.N are or would be: the dynamic configuration
-// file, or File if that names none.
+// MembersFile is where the lines server.N are or would be: the dynamic configuration file, or File if that names none.
 func (f *FileConfig) MembersFile() string { return cmp.Or(f.DynamicConfigFile, f.File) }
 
 func newFileConfig(file string) *FileConfig {

@@ -34,7 +34,7 @@ func (f *FileConfig) checkMisread(p *properties.Property) error {
 	if there := p.ByJava(); placeKeys[p.Key] && there != p.Value {
 		f.warn("%s: Apache ZooKeeper takes it as %.200q, unless what is not ASCII is written as \\uXXXX", p.Key, strings.TrimSpace(there))
 	}
-	err := p.Doubt(isConfigKey)
+	err := p.Suspect(isConfigKey)
 	switch {
 	case err == nil || !isConfigKey(p.Key):
 	case strings.HasSuffix(strings.ToLower(p.Key), "password"):

@@ -26,8 +26,7 @@ func schemesKey(f *FileConfig, v string) error {
 	return nil
 }
 
-// requireClientSchemeKey is a key that the documentation of others has, and that
-// no release since 3.5 reads.
+// requireClientSchemeKey is a key that the documentation of others has, and that no release since 3.5 reads.
 func requireClientSchemeKey(f *FileConfig, v string) error {
 	f.warn("requireClientAuthScheme=%.40q does nothing, as in Apache ZooKeeper 3.9; sessionRequireClientSASLAuth=true turns away who does not authenticate by SASL", v)
 	return nil
@@ -76,9 +75,8 @@ const (
 	saslSuper        = "super"
 )
 
-// SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of
-// JAASFile, for Config.SASLUsers; nil without a JAASFile. The error is a *Error
-// with the file, the line and the section. ServerConfig calls it.
+// SASLUsers reads the users of the section Server (zookeeper.sasl.serverconfig) of JAASFile, for Config.SASLUsers; nil
+// without a JAASFile. The error is a *Error with the file, the line and the section. ServerConfig calls it.
 func (f *FileConfig) SASLUsers() (map[string]string, error) {
 	section := f.sasl.section
 	if f.JAASFile == "" {

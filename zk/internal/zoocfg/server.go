@@ -22,11 +22,10 @@ const vivariumDir = "vivarium"
 // fileTickTime is the tickTime of a zoo.cfg that does not say it.
 const fileTickTime = 3 * time.Second
 
-// ServerConfig returns the configuration of the server that the file is about:
-// the one of Members with the id MyID, or one alone. Defaults that differ between
-// a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout 20
-// ticks). Addresses are open to other machines where the file says so, which a
-// Warning repeats. FS, Bootstrap and Logger are left to the caller.
+// ServerConfig returns the configuration of the server that the file is about: the one of Members with the id MyID, or
+// one alone. Defaults that differ between a zoo.cfg and a Config are the file's here (tickTime 3 s, maxSessionTimeout
+// 20 ticks). Addresses are open to other machines where the file says so, which a Warning repeats. FS, Bootstrap and
+// Logger are left to the caller.
 func (f *FileConfig) ServerConfig() (server.Config, error) {
 	c := f.Server
 	var errs []error
@@ -104,8 +103,7 @@ func (f *FileConfig) noSuchMember() error {
 	return &Error{File: f.MembersFile(), Err: fmt.Errorf("there is no server.%d, which the file %s says this is", id, filepath.Join(f.DataDir, "myid"))}
 }
 
-// Explain returns an error of StartServer with the file, line and key that it comes
-// from, or as it is if that is none.
+// Explain returns an error of StartServer with the file, line and key that it comes from, or as it is if that is none.
 func (f *FileConfig) Explain(err error) error {
 	if at, ok := errors.AsType[*server.AddressError](err); ok {
 		return f.keyError(f.keyOfAddress(at), "%w", err)

@@ -78,9 +78,9 @@ func extents(ctx context.Context, cluster *mq.Client, t mq.TopicInfo) ([]span, e
 // onceKnown retries ask until the broker that responds knows a topic that was just created.
 func onceKnown[T any](ctx context.Context, ask func() (T, error)) (T, error) {
 	for {
-		answer, err := ask()
+		response, err := ask()
 		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || retry.Sleep(ctx, retryPause) != nil {
-			return answer, err
+			return response, err
 		}
 	}
 }

@@ -133,7 +133,7 @@ func (h *relays) read(c *client) {
 			for _, id := range op.Meta {
 				h.answer(c, id, int(n), op)
 			}
-		case relay.Answer:
+		case relay.Reply:
 			h.want(op.ID <= uint64(len(c.asked)) && c.asked[op.ID-1] == int(n), "the answer to question %d reaches another asker", n)
 			h.questions[n].answers++
 			h.e.Mark("answered")
@@ -157,7 +157,7 @@ func (h *relays) answer(c *client, subscription byte, n int, op relay.Op) {
 	}
 	hub := h.hub
 	h.e.After(sim.Exp(h.r, 5*time.Millisecond), func() {
-		if h.request(c, relay.Op{Kind: relay.Answer, ID: op.ID, Peer: op.Peer, Body: op.Body}); hub != h.hub {
+		if h.request(c, relay.Op{Kind: relay.Reply, ID: op.ID, Peer: op.Peer, Body: op.Body}); hub != h.hub {
 			h.e.Mark("late answer")
 		}
 	})

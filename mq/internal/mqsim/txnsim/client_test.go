@@ -64,7 +64,7 @@ func (c *client) die(why string) {
 	})
 }
 
-// coordinate sends a request to the coordinator, and goes on with the answer, or sends it again.
+// coordinate sends a request to the coordinator, and goes on with the response, or sends it again.
 func coordinate[T any](c *client, request func(m *txn.Transactions, now int64, token fsm.Token), code func(T) kerr.Code, done func(T, kerr.Code)) {
 	var try func()
 	try = func() {

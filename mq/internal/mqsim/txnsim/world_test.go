@@ -71,7 +71,7 @@ func (w *world) deliver(fn func()) {
 // patience is how long a response is waited for.
 const patience = 250 * time.Millisecond
 
-// call sends a request and calls done once: with the answer, or false if it takes too long. The request may still
+// call sends a request and calls done once: with the response, or false if it takes too long. The request may still
 // arrive then, behind others that were sent later, unless it is prompt: as if it had been given up with its connection
 // before anybody read it.
 func call[T any](w *world, prompt bool, ask func(reply func(T)), done func(answer T, ok bool)) {

@@ -1,4 +1,5 @@
-// Command member is a member of a group, written against a release without the consumer protocol; see memberProgram in kafka_members_test.go.
+// Command member is a member of a group, written against a release without the consumer protocol; see memberProgram in
+// kafka_members_test.go.
 package main
 
 import (
