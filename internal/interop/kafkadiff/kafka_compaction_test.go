@@ -17,19 +17,68 @@ import (
 
 // TestCompactionAsApache has Apache Kafka and us compact the same records: the same ones must stay, at the same offsets.
 func TestCompactionAsApache(t *testing.T) {
-	apache := harness.StartKraftKafka(t, "4.4.0")
-	alterBroker(t, apache, "log.cleaner.backoff.ms", "100")
+	apache := harness.StartKraftKafkas(t, "4.4.0", 1)
+	alterBroker(t, apache.Addrs[0], "log.cleaner.backoff.ms", "100")
 	var both [2]map[string][]harness.KeptRecord
-	for i, addr := range []string{apache, harness.StartDiffBrokers(t, 1).Addrs[0]} {
+	var paused [2]map[string][]harness.KeptRecord
+	for i, side := range []*harness.KafkaSide{apache, harness.StartDiffBrokers(t, 1)} {
+		paused[i] = compactAfterPause(t, side)
 		both[i] = map[string][]harness.KeptRecord{}
 		for _, retention := range []string{"3600000", "0"} {
-			both[i][retention] = compactRecords(t, addr, retention)
+			both[i][retention] = compactRecords(t, side.Addrs[0], retention)
 		}
 	}
+	require.Equal(t, paused[0], paused[1])
 	for retention, want := range both[0] {
 		require.Equal(t, want, both[1][retention], "delete.retention.ms=%s", retention)
 		require.Equal(t, retention != "0", slices.ContainsFunc(want, func(r harness.KeptRecord) bool { return r.Tombstone }))
 	}
+}
+
+// compactAfterPause writes 100 values of a key to each of several topics, and after a pause one more record. The broker restarts before that
+// record for some topics and after it for the others. It returns what is left of the 100 values, by topic, once that is one record.
+func compactAfterPause(t *testing.T, side *harness.KafkaSide) map[string][]harness.KeptRecord {
+	const values = 100
+	ctx, addr := harness.Context(t), side.Addrs[0]
+	admin, err := mq.Connect(ctx, mq.ClientConfig{Seeds: side.Addrs})
+	require.NoError(t, err)
+	defer admin.Close()
+	cl, err := kgo.NewClient(kgo.SeedBrokers(addr))
+	require.NoError(t, err)
+	defer cl.Close()
+	limits := []string{"segment.ms", "max.compaction.lag.ms"}
+	kept := map[string][]harness.KeptRecord{}
+	for _, limit := range limits {
+		for _, topic := range []string{"before." + limit, "after." + limit} {
+			require.NoError(t, admin.CreateTopic(ctx, mq.TopicSpec{Name: topic, Partitions: 1, Configs: map[string]string{
+				"cleanup.policy": "compact", "min.cleanable.dirty.ratio": "0.01", limit: "200",
+			}}))
+			var records []*kgo.Record
+			for i := range values {
+				records = append(records, &kgo.Record{Topic: topic, Key: []byte("k"), Value: fmt.Append(nil, i)})
+			}
+			require.NoError(t, cl.ProduceSync(ctx, records...).FirstErr())
+			kept[topic] = nil
+		}
+	}
+	writeLast := func(prefix string) {
+		// Apache Kafka rolls by the distance of the timestamps, which is at least this pause.
+		<-time.After(300 * time.Millisecond)
+		for _, limit := range limits {
+			require.NoError(t, cl.ProduceSync(ctx, &kgo.Record{Topic: prefix + limit, Key: []byte("last"), Value: []byte("value")}).FirstErr())
+		}
+	}
+	writeLast("before.")
+	side.Stop(1)
+	side.Start(1)
+	writeLast("after.")
+	for topic := range kept {
+		require.Eventually(t, func() bool {
+			kept[topic] = harness.ReadKept(t, addr, topic, values, values)
+			return len(kept[topic]) == 1
+		}, time.Minute, 250*time.Millisecond, "%s at %s is not compacted", topic, addr)
+	}
+	return kept
 }
 
 // alterBroker changes a configuration of a broker that is alone.

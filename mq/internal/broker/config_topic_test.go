@@ -61,7 +61,7 @@ func TestTimesOfCompaction(t *testing.T) {
 			r.mustProduce(name, 0, -1, keyedRecord("k", "new"))
 		}
 		pause(ctx, 3*replicas.CompactPeriod)
-		for name := range topics { // as in Kafka, the last segment is spared until a record begins another
+		for name := range topics {
 			r.mustProduce(name, 0, -1, keyedRecord("other", "value"))
 		}
 		compacted := func() (names []string) {

@@ -147,6 +147,9 @@ func (p *Partition) write(s *Settings, now bool) error {
 	if err != nil {
 		return p.refuse(err)
 	}
+	if err := p.clampFuture(); err != nil {
+		return p.refuse(err)
+	}
 	if err := l.Append(p.records...); err != nil {
 		return p.refuse(err)
 	}
@@ -331,26 +334,4 @@ func (p *Partition) Producers() []Producer {
 		out = append(out, d)
 	}
 	return out
-}
-
-// ExpireProducers forgets the producers without an open transaction that have
-// appended nothing between this call and the one rounds calls before. It goes by
-// calls, not by timestamps: those are the producers' own, and may be anything.
-func (p *Partition) ExpireProducers(rounds int) {
-	p.change.lock()
-	defer p.change.unlock()
-	p.mu.Lock()
-	defer p.mu.Unlock()
-	for id, q := range p.state().producers {
-		if q.idle++; q.txnStart < 0 && q.idle > rounds {
-			delete(p.state().producers, id)
-		}
-	}
-	for id, g := range p.mu.guards {
-		if g.idle++; g.idle > rounds {
-			delete(p.mu.guards, id)
-		} else {
-			p.mu.guards[id] = g
-		}
-	}
 }

@@ -31,6 +31,10 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 			checked(name, "", err)
 		}
 	}
+	name = filepath.Join(dir, agesFile)
+	if _, err := readAges(fsys, name); err != nil {
+		checked(name, "", err)
+	}
 	if !m.dirty {
 		replicated = max(replicated, m.end)
 	}

@@ -25,18 +25,20 @@ type compaction struct {
 	gen      uint64 // of the log
 	now      int64
 
-	from, to int64 // the log's first offset, and the first of the segments that stay as they are
-	covered  int64 // latest knows the keys up to here
-	ripe     int64 // tombstones below this offset are removed
-	latest   map[keyHash]int64
-	seeds    [2]maphash.Seed
+	from, to      int64 // the log's first offset, and the first of the segments that stay as they are
+	lastBase, end int64 // the base offset of the log's last batch, and the log end
+	covered       int64 // latest knows the keys up to here
+	ripe          int64 // tombstones below this offset are removed
+	latest        map[keyHash]int64
+	seeds         [2]maphash.Seed
 
 	heads      heads
 	txns       cleaner
-	epoch      int32 // of the batch before
-	erased     int64 // offset after the last removed tombstone
-	tombstones bool  // some tombstones stayed that may be removed later
-	removed    int   // records
+	epoch      int32  // of the batch before
+	erased     int64  // offset after the last removed tombstone
+	tombstones bool   // some tombstones stayed that may be removed later
+	removed    int    // records
+	lastCRC    uint32 // of the batch at lastBase, as it stays
 
 	section, records, packed, out []byte
 }
@@ -45,11 +47,11 @@ type compaction struct {
 type keyHash [2]uint64
 
 // Compact removes superseded records and expired tombstones, if the settings make that due at now (milliseconds), and
-// returns how many. Records without a key stay. It considers only full segments below upTo, the high watermark, and
+// returns how many. Records without a key stay. It considers only sealed segments below upTo, the high watermark, and
 // below the last stable offset. Appends and reads continue; a crash leaves the log unchanged or compacted.
 //
-// An emptied batch keeps its header if that marks the start of a leader epoch or a producer's last sequences, so that
-// state remains a function of the log, on followers too.
+// An emptied batch keeps its header if that marks the start of a leader epoch, a producer's last sequences or the log's
+// end, so that state remains a function of the log, on followers too.
 //
 // pace is called with the bytes read since the last call, and may block; its error ends the compaction.
 func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (removed int, err error) {
@@ -63,7 +65,7 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 	if err := c.scanKeys(); err != nil {
 		return 0, err
 	}
-	r, err := c.log.NewReplacement(uint64(c.from), uint64(c.to-1))
+	r, err := c.log.NewTailReplacement(uint64(c.from), uint64(c.to-1))
 	if errors.Is(err, wal.ErrGone) {
 		return 0, nil // retention was quicker
 	}
@@ -81,8 +83,7 @@ func (p *Partition) Compact(now, upTo int64, pace func(bytes int) error) (remove
 // planCompaction returns nil if there is nothing to do yet.
 func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	s := p.settings.Load()
-	// A log that is unused since the start can wait, unless a setting promises a deadline.
-	if !s.Compacts || p.log.Load() == nil && (s.Compaction.LagMax <= 0 || p.leo.Load() == p.logStart.Load()) {
+	if !s.Compacts || p.log.Load() == nil && p.leo.Load() == p.logStart.Load() {
 		return nil, nil
 	}
 	p.upkeep.lock()
@@ -90,16 +91,28 @@ func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 	if err := p.usable(); err != nil {
 		return nil, err
 	}
+	ripe := p.meta.ripe(now, s.Compaction.DeleteRetention)
+	if ripe == 0 && p.meta.done >= p.leo.Load() {
+		return nil, nil
+	}
 	l, err := p.wal()
 	if err != nil {
 		return nil, err
 	}
-	if err := p.endOldSegment(l, s, now); err != nil {
+	overdue, err := p.overdueByTimestamp(l, s.Compaction.LagMax, now)
+	if err != nil {
+		return nil, err
+	}
+	// The active segment has ripe tombstones if the log was opened after their compaction: a Roll is not durable.
+	if err := p.endOldSegment(l, s, now, max(overdue, ripe)); err != nil {
 		return nil, err
 	}
 	upTo = p.LastStable(upTo)
-	c := &compaction{p: p, log: l, settings: s, was: p.meta.compacted, now: now, epoch: noEpoch - 1}
-	if !c.plan(l.Segments(), upTo) {
+	c := &compaction{p: p, log: l, settings: s, was: p.meta.compacted, now: now, ripe: ripe, epoch: noEpoch - 1}
+	p.mu.Lock()
+	c.lastBase, c.end = p.mu.st.lastBase, p.mu.st.end
+	p.mu.Unlock()
+	if !c.plan(l.Segments(), upTo, overdue > 0) {
 		return nil, nil
 	}
 	p.mu.Lock()
@@ -109,16 +122,21 @@ func (p *Partition) planCompaction(now, upTo int64) (*compaction, error) {
 }
 
 // plan chooses the segments, and reports whether compaction is due.
-func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64) bool {
-	if len(segments) < 2 {
+func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64, overdue bool) bool {
+	if len(segments) == 0 {
 		return false
 	}
 	rules := &c.settings.Compaction
 	synced, _ := c.log.Synced()
 	c.from = int64(segments[0].First)
 	clean, dirty, oldest := int64(0), int64(0), c.now
-	for i, s := range segments[:len(segments)-1] {
-		next := int64(segments[i+1].First)
+	for i, s := range segments {
+		next := c.end
+		if i+1 < len(segments) {
+			next = int64(segments[i+1].First)
+		} else if !s.Sealed || int64(s.Last) != c.lastBase {
+			break
+		}
 		if next > upTo || s.Last > synced || rules.LagMin > 0 && s.LastAppend > c.now-rules.LagMin {
 			break
 		}
@@ -127,13 +145,13 @@ func (c *compaction) plan(segments []wal.SegmentInfo, upTo int64) bool {
 			continue
 		}
 		dirty += s.Bytes
-		oldest = min(oldest, s.LastAppend)
+		oldest = min(oldest, s.FirstAppend)
 	}
-	if c.was.tombstones > 0 && c.now-c.was.since >= rules.DeleteRetention {
-		c.ripe = c.was.tombstones
+	if c.to < c.ripe { // the run would forget the tombstones that it does not reach
+		c.ripe = 0
 	}
 	return c.to > c.from && (c.ripe > 0 || dirty > 0 &&
-		(float64(dirty) > rules.DirtyRatio*float64(clean+dirty) || rules.LagMax > 0 && oldest <= c.now-rules.LagMax))
+		(overdue || float64(dirty) > rules.DirtyRatio*float64(clean+dirty) || rules.LagMax > 0 && oldest <= c.now-rules.LagMax))
 }
 
 // each calls fn with the batches from an offset on that begin below c.to, until it
@@ -219,8 +237,9 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 	segments := r.Segments()
 	if last := int64(segments[len(segments)-1].Last); last < c.to-1 {
 		all := c.log.Segments()
-		i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last })
-		c.to = int64(all[i].First)
+		if i := sort.Search(len(all), func(i int) bool { return int64(all[i].First) > last }); i < len(all) {
+			c.to = min(c.to, int64(all[i].First))
+		}
 		c.covered = min(c.covered, c.to)
 	}
 	c.from = int64(segments[0].First)
@@ -230,13 +249,20 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 		if b == nil {
 			return true, nil
 		}
+		if h.BaseOffset == c.lastBase {
+			kept, err := batch.ParseHeader(b)
+			if err != nil {
+				return false, err
+			}
+			c.lastCRC = kept.CRC
+		}
 		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	})
 }
 
 // reduce returns a batch without the removed records, or nil to remove the whole batch.
 func (c *compaction) reduce(h *batch.Header, b []byte) []byte {
-	tells := h.LeaderEpoch != c.epoch || c.heads.has(h)
+	tells := h.LeaderEpoch != c.epoch || c.heads.has(h) || h.BaseOffset == c.lastBase
 	c.epoch = h.LeaderEpoch
 	if h.IsControl() && !tells && c.dropsMarker(h) {
 		return nil
@@ -281,6 +307,10 @@ func (c *compaction) keeps(rec *batch.Record) bool {
 		return false
 	}
 	if rec.Value != nil || rec.Offset >= c.covered {
+		return true
+	}
+	// Kafka never removes a log's last record, and some clients read until they see it. Only a deadline overrides that.
+	if rec.Offset == c.end-1 && c.settings.Compaction.LagMax <= 0 {
 		return true
 	}
 	if rec.Offset < c.ripe {
@@ -336,6 +366,7 @@ func (c *compaction) commit(r *wal.Replacement) error {
 			return err
 		}
 		closeCursors(p.takeCursors())
+		c.updateState()
 	}
 	if m.done = max(m.done, c.covered); c.ripe > 0 || m.tombstones == 0 {
 		m.tombstones, m.since = 0, 0
@@ -350,27 +381,15 @@ func (c *compaction) commit(r *wal.Replacement) error {
 	return p.checkpoint(1)
 }
 
-// activeSegment is the active segment, as upkeep first saw it.
-type activeSegment struct{ id, since int64 }
-
-// endOldSegment rolls the active segment if it is old enough. Its age counts from when upkeep first saw it.
-func (p *Partition) endOldSegment(l *wal.Log, s *Settings, now int64) error {
-	age := s.SegmentMillis
-	if s.Compacts && s.Compaction.LagMax > 0 && (age <= 0 || s.Compaction.LagMax < age) {
-		age = s.Compaction.LagMax
+// updateState makes the state describe the log's last batch as it has stayed, and a checkpoint due.
+func (c *compaction) updateState() {
+	p := c.p
+	p.change.lock()
+	defer p.change.unlock()
+	p.sinceCkpt = max(p.sinceCkpt, 1)
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if c.lastBase < c.to && p.mu.st.lastBase == c.lastBase {
+		p.mu.st.lastCRC = c.lastCRC
 	}
-	segments := l.Segments()
-	if age <= 0 || len(segments) == 0 || segments[len(segments)-1].Sealed {
-		return nil
-	}
-	if id := int64(segments[len(segments)-1].ID); id != p.active.id {
-		p.active = activeSegment{id, now}
-	}
-	if now-p.active.since < age {
-		return nil
-	}
-	if err := l.Roll(); err != nil {
-		return p.fail(err)
-	}
-	return nil
 }

@@ -20,6 +20,14 @@ func (c *compacted) valid() bool {
 	return c.done >= 0 && c.tombstones >= 0 && c.tombstones <= c.done && c.erased >= 0
 }
 
+// ripe returns the offset below which tombstones have stayed for long enough at now, or 0.
+func (c *compacted) ripe(now, deleteRetention int64) int64 {
+	if now-c.since < deleteRetention {
+		return 0
+	}
+	return c.tombstones
+}
+
 // cut is what holds when the log ends at end, and others' records may follow.
 func (c compacted) cut(end int64) compacted {
 	c.done, c.tombstones, c.erased = min(c.done, end), min(c.tombstones, end), min(c.erased, end)

@@ -36,7 +36,9 @@
 //	meta        topic id, log start offset, whether the log may be ahead of state,
 //	            how far it is compacted
 //	state       checkpoint of the state at some offset; state.old the one before
-//	log/        the wal
+//	ages        times of appends, for producers' expiry; where retention stops
+//	            believing timestamps in the future. Written only when needed
+//	log/        the wal, whose manifest has each segment's first and last append
 //
 // A clean Close leaves a checkpoint at the log end and says so in meta, so that
 // the next Open need not touch the log. meta is marked again before the first
@@ -49,11 +51,13 @@
 //
 // # Compaction
 //
-// Compaction works on full segments below the high watermark. One pass over the new records finds the last of each key,
-// for a million keys at most. A second writes what stays to new segments, which replace the old ones in one step.
+// Compaction works on sealed segments below the high watermark, the last one included. One pass over the new records
+// finds the last of each key, for a million keys at most. A second writes what stays to new segments, which replace the
+// old ones in one step.
 //
-//   - An emptied batch keeps its header if it is the first of a leader epoch or among a producer's last five. So epochs
-//     and sequences reach a replica that copies the log later, without a file that would have to travel too.
+//   - An emptied batch keeps its header if it is the first of a leader epoch, among a producer's last five, or the
+//     log's last. So epochs, sequences and the log end reach a replica that copies the log later, without a file that
+//     would have to travel too.
 //   - A tombstone goes delete.retention.ms after the values before it. A follower that missed it would keep the value,
 //     so fetch responses carry [Partition.Erased], and a follower whose log ends below that copies the log anew.
 //   - Aborted records go with the next run and supersede nothing. A marker goes like a tombstone once nothing is left

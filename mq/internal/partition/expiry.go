@@ -4,6 +4,7 @@ import (
 	"errors"
 	"io"
 	"math"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal"
@@ -12,10 +13,15 @@ import (
 // segmentTime is the largest timestamp of one segment, as far as that has been read.
 type segmentTime struct {
 	id, gen uint64 // of the segment and of the log
+	start   int64  // the log start offset; batches below it do not count
 	next    int64  // the offset up to which it has been read
 	largest int64
-	untimed bool // a batch has no timestamp, or one that cannot be meant
+	untimed bool // a batch counts as appended last: it has no timestamp, or a later one that does not count
+	warned  bool
 }
+
+// warnAhead is by how many milliseconds a stored timestamp must be ahead of its append for a warning.
+const warnAhead = 60_000
 
 // expired says, under upkeep, whether all records of a segment are from before the
 // cutoff; next is the first offset after it.
@@ -28,24 +34,37 @@ func (p *Partition) expired(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64
 	p.mu.Lock()
 	bound, gen := p.mu.st.latest(seg, next), p.mu.gen
 	p.mu.Unlock()
-	if bound < cutoff || next <= p.logStart.Load() {
+	start := p.logStart.Load()
+	if bound < cutoff || next <= start {
 		return true, nil
 	}
 	if seg.LastAppend >= cutoff && (!seg.Sealed || seg.Bytes > indexBytes) {
 		return false, nil
 	}
-	t := &p.oldest
-	if t.id != seg.ID || t.gen != gen {
-		*t = segmentTime{id: seg.ID, gen: gen, next: int64(seg.First), largest: math.MinInt64}
-	}
-	if err := t.read(l, seg, next, cutoff); err != nil {
+	a, err := p.loadAges()
+	if err != nil {
 		return false, err
+	}
+	if seg.LastAppend < cutoff && int64(seg.First) >= a.clampFrom {
+		return true, nil
+	}
+	t := &p.oldest
+	if start = max(start, int64(seg.First)); t.id != seg.ID || t.gen != gen || t.start != start {
+		*t = segmentTime{id: seg.ID, gen: gen, start: start, next: int64(seg.First), largest: math.MinInt64}
+	}
+	if err := t.read(l, seg, next, cutoff, a.clampFrom); err != nil {
+		return false, err
+	}
+	if !t.warned && t.largest >= cutoff && t.largest > seg.LastAppend+warnAhead {
+		t.warned = true
+		p.cfg.Logger.Warn("retention waits for a record that an earlier release stored with a date in the future; DeleteRecords removes it",
+			"dir", p.cfg.Dir, "below offset", t.next, "timestamp", time.UnixMilli(t.largest).UTC())
 	}
 	return t.largest < cutoff && (!t.untimed || seg.LastAppend < cutoff), nil
 }
 
 // read goes on through the batches below next, until one is not from before the cutoff.
-func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64) error {
+func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff, clampFrom int64) error {
 	r := l.NewReader(uint64(t.next))
 	defer r.Close()
 	for t.next < next && t.largest < cutoff {
@@ -60,9 +79,12 @@ func (t *segmentTime) read(l *wal.Log, seg *wal.SegmentInfo, next, cutoff int64)
 		if err != nil {
 			return err
 		}
-		if t.next = h.NextOffset(); h.MaxTimestamp == batch.NoTimestamp || h.MaxTimestamp > seg.LastAppend+aheadMax {
+		switch t.next = h.NextOffset(); {
+		case t.next <= t.start:
+		case h.MaxTimestamp == batch.NoTimestamp, h.MaxTimestamp > seg.LastAppend+aheadMax,
+			h.MaxTimestamp > seg.LastAppend && h.BaseOffset >= clampFrom:
 			t.untimed = true
-		} else {
+		default:
 			t.largest = max(t.largest, h.MaxTimestamp)
 		}
 	}

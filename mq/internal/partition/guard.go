@@ -1,6 +1,7 @@
 package partition
 
 import (
+	"cmp"
 	"fmt"
 	"math"
 
@@ -16,7 +17,8 @@ type txnGuard struct {
 	// lowest is the first of the sequences for which the coordinator was asked. Where
 	// the producer is not known any sequence will do, but a batch that failed comes again.
 	lowest int32
-	idle   int // calls of ExpireProducers since it was last asked for
+	// idleSince is the time of the first ExpireProducers since the guard was last asked for; 0: none came yet.
+	idleSince int64
 }
 
 // Guard begins the check of a transactional producer's first batch here: 0 if its
@@ -45,7 +47,7 @@ func (p *Partition) GuardSequence(producer int64, producerEpoch int16, sequence 
 		}
 		g = txnGuard{number: p.mu.guardNumber, epoch: producerEpoch, lowest: sequence}
 	}
-	if g.idle = 0; later(g.lowest, sequence) {
+	if g.idleSince = 0; later(g.lowest, sequence) {
 		g.lowest = sequence
 	}
 	if p.mu.guards == nil {
@@ -100,6 +102,19 @@ func (p *Partition) DropGuard(producer int64, guard uint64) {
 	defer p.mu.Unlock()
 	if p.mu.guards[producer].number == guard {
 		delete(p.mu.guards, producer)
+	}
+}
+
+// expireGuards makes the guards void that nobody has asked for in idleMax milliseconds.
+func (p *Partition) expireGuards(now, idleMax int64) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	for id, g := range p.mu.guards {
+		if g.idleSince = cmp.Or(g.idleSince, now); now-g.idleSince > idleMax {
+			delete(p.mu.guards, id)
+		} else {
+			p.mu.guards[id] = g
+		}
 	}
 }
 

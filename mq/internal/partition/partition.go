@@ -31,11 +31,14 @@ type Partition struct {
 	log       atomic.Pointer[wal.Log]  // nil until needed
 	packed    atomic.Pointer[pack.Dir] // nil unless the directory was packed in this run
 	unsettled atomic.Int64
-	grown     atomic.Int64 // bytes appended since RetentionDue said yes
+	grown     atomic.Int64         // bytes appended since RetentionDue said yes
+	ages      atomic.Pointer[ages] // nil until needed; replaced under aging
+	inherited atomic.Int64         // the log end at Open or CaughtUp
 
 	compacting ioMutex // a compaction; taken before upkeep
 	upkeep     ioMutex // checkpoints, log start, truncation; taken before change
 	change     ioMutex // appends, truncation, epochs
+	aging      ioMutex // writes of the ages file; taken after upkeep or change
 	opening    ioMutex // of the wal; taken last
 
 	// Guarded by change.
@@ -46,6 +49,7 @@ type Partition struct {
 	records   []wal.Record     // scratch
 	staged    []stagedProducer // scratch
 	sinceCkpt int64            // bytes appended since the last checkpoint
+	present   int64            // no timestamp up to this one is in the future
 	exists    bool             // the directory does
 	fresh     bool             // its log has yet to begin at the log end
 	dirty     atomic.Bool      // meta says that the log may have changed; read without change by Cold
@@ -55,6 +59,8 @@ type Partition struct {
 	checkpoints int64 // end of the newest checkpoint on disk, -1 if none
 	active      activeSegment
 	oldest      segmentTime
+	firstDirty  firstDirty
+	saved       position // the log end at the last SaveLastAppend
 
 	unclean bool // set by Open only
 
@@ -94,6 +100,7 @@ func Open(cfg Config) (*Partition, error) {
 		p.Abort()
 		return nil, fmt.Errorf("partition %s: %w", cfg.Dir, err)
 	}
+	p.inherited.Store(p.leo.Load())
 	return p, nil
 }
 

@@ -27,7 +27,6 @@ type producer struct {
 	txnStart         int64 // first offset of the open transaction, -1 if none
 	coordinatorEpoch int32 // of the last marker, -1 if none
 	marker           int64 // offset of the last marker, -1 if none
-	idle             int   // calls of ExpireProducers since the last batch; not part of the checkpoint
 }
 
 // Producer describes what is known of a producer id.
@@ -45,6 +44,12 @@ func (p *producer) last() (sequenceRange, bool) {
 		return sequenceRange{}, false
 	}
 	return p.window[p.n-1], true
+}
+
+// end is the offset after the producer's last batch or marker.
+func (p *producer) end() int64 {
+	last, _ := p.last()
+	return max(last.End, p.marker+1)
 }
 
 // verdict is what becomes of an idempotent batch.
@@ -95,7 +100,7 @@ func (p *producer) apply(h *batch.Header) {
 	if h.ProducerEpoch != p.epoch {
 		p.epoch, p.n, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
 	}
-	p.lastTimestamp, p.idle = h.MaxTimestamp, 0
+	p.lastTimestamp = h.MaxTimestamp
 	if h.IsTransactional() && p.txnStart < 0 {
 		p.txnStart = h.BaseOffset
 	}
@@ -117,7 +122,7 @@ func (p *producer) applyMarker(h *batch.Header, m batch.Marker) {
 	if h.ProducerEpoch != p.epoch {
 		p.epoch, p.n, p.window = h.ProducerEpoch, 0, [windowLen]sequenceRange{}
 	}
-	p.lastTimestamp, p.idle = h.MaxTimestamp, 0
+	p.lastTimestamp = h.MaxTimestamp
 	p.txnStart = -1
 	p.coordinatorEpoch, p.marker = m.CoordinatorEpoch, h.BaseOffset
 }

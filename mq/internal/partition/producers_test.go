@@ -56,11 +56,10 @@ func TestIdempotence(t *testing.T) {
 		{ID: 7, Epoch: 1, LastSequence: 0, LastTimestamp: 1000, CoordinatorEpoch: -1, TxnStart: -1},
 	}, b.Producers())
 	b.sameAsReplay()
-	b.ExpireProducers(1)
 	ok(1, 1, 1, 11, false)
-	b.ExpireProducers(1)
+	b.expireIn(0)
 	require.Len(t, b.Producers(), 1)
-	b.ExpireProducers(1)
+	b.expireIn(2 * hour)
 	require.Empty(t, b.Producers())
 	ok(1, 5, 1, 12, false) // nothing is known of it: any sequence will do
 	bad(1, 7, 1, ErrOutOfOrderSequence)
@@ -119,7 +118,7 @@ func TestMarkers(t *testing.T) {
 	_, err := b.AppendAsFollower(0, build(s, 3, 10, 0, batch.None))
 	require.NoError(t, err)
 	require.EqualValues(t, 0, b.Producers()[0].TxnStart)
-	b.ExpireProducers(0)
+	b.expireIn(2 * hour)
 	require.Len(t, b.Producers(), 1)
 	s.BaseOffset, s.ProducerEpoch = 3, 2
 	_, err = b.AppendAsFollower(0, batch.AppendMarker(nil, s, batch.Marker{Type: batch.Abort, CoordinatorEpoch: 4, Timestamp: 9}))

@@ -43,6 +43,9 @@ func (p *Partition) recover() error {
 	if err := p.dropCheckpoints(st.end); err != nil {
 		return err
 	}
+	if err := p.cutAges(st.end); err != nil { // the page cache may have counted
+		return err
+	}
 	if p.checkpoints != st.end {
 		p.unsettled.Store(l.Size())
 	}
@@ -59,6 +62,9 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 		}
 	}
 	if err := p.dropCheckpoints(-1); err != nil {
+		return err
+	}
+	if err := p.cutAges(end); err != nil {
 		return err
 	}
 	p.adopt(p.newState(end), end)

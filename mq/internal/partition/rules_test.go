@@ -43,21 +43,6 @@ func TestRetentionOfATrickle(t *testing.T) {
 	}
 }
 
-// A record of next year keeps its segment, but once that has gone it keeps no other.
-func TestRetentionAfterARecordOfTheFuture(t *testing.T) {
-	b := newBench(t, vfs.NewMem(), func(c *Config) { c.Settings.RetentionMillis = hour }).lead(0)
-	now := time.Now().UnixMilli()
-	b.add(0, plain(1, 200, now+365*24*hour))
-	for range 30 {
-		b.add(0, plain(2, 200, now))
-	}
-	require.Zero(t, b.retain(now+2*hour))
-	second := int64(b.log.Load().Segments()[1].First)
-	require.NoError(t, b.DeleteRecordsBefore(second))
-	require.Equal(t, second, b.retain(now))
-	require.Equal(t, b.LEO(), b.retain(now+2*hour))
-}
-
 // fill appends n records, whose keys come again after so many.
 func (b *bench) fill(n, keys int) {
 	for i := range n {

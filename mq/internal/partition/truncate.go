@@ -158,6 +158,9 @@ func (p *Partition) startAt(offset int64) error {
 // end would say, after a crash, that the records that come in between are
 // deleted, and records that were never compacted would count as if they were.
 func (p *Partition) lower(start, end int64) error {
+	if err := p.cutAges(end); err != nil {
+		return err
+	}
 	m := p.meta
 	m.logStart = min(m.logStart, start)
 	m.compacted = m.compacted.cut(end)

@@ -225,8 +225,8 @@ func TestGuards(t *testing.T) {
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
 	// One that is never used is forgotten.
 	guard = b.Guard(5, 1)
-	b.ExpireProducers(1)
-	b.ExpireProducers(1)
+	b.expireIn(0)
+	b.expireIn(2 * hour)
 	refused(guard, inTxn(5, 1, 1, 1), ErrTxnState)
 }
 
@@ -286,7 +286,7 @@ func TestAppendMarker(t *testing.T) {
 	begin(4, 0)
 	_, err = mark(4, 1, true)
 	require.ErrorIs(t, err, ErrInvalidProducerEpoch)
-	b.ExpireProducers(-1)
+	b.expireIn(2 * hour)
 	require.Len(t, b.Producers(), 1, "its transaction is open")
 	require.EqualValues(t, 6, b.LastStable(8))
 	_, err = b.AppendMarker(0, 5, 5, batch.Marker{Type: 7}, true)
@@ -301,7 +301,7 @@ func TestAppendMarker(t *testing.T) {
 	b.reopen()
 	require.Equal(t, before, b.state().encode())
 	b.lead(0)
-	b.ExpireProducers(-1)
+	b.expireIn(2 * hour)
 	require.Empty(t, b.Producers())
 	_, err = mark(1, 0, true)
 	require.NoError(t, err, "nothing is known of it")

@@ -119,7 +119,7 @@ func (p *Partition) ApplyRetention(now, upTo int64) (int64, error) {
 	if err != nil {
 		return p.logStart.Load(), err
 	}
-	if err := p.endOldSegment(l, s, now); err != nil {
+	if err := p.endOldSegment(l, s, now, 0); err != nil {
 		return p.logStart.Load(), err
 	}
 	start, end := p.logStart.Load(), p.leo.Load()

@@ -42,6 +42,9 @@ func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTo
 	}
 	if resp.Code == kerr.None && resp.DivergingEpoch < 0 {
 		p.followStart(resp.LogStart)
+		if req.Offset < resp.HighWatermark && resp.HighWatermark <= p.log.LEO() {
+			p.log.CaughtUp()
+		}
 	}
 	p.mu.Lock()
 	more := p.drainLocked()

@@ -127,6 +127,7 @@ func (h *Host) Start() {
 	h.wg.Go(h.tick)
 	h.wg.Go(h.readStates)
 	h.wg.Go(h.upkeep)
+	h.wg.Go(h.expire)
 	h.wg.Go(h.settleLogs)
 	h.wg.Go(h.retainGrown)
 	h.wg.Go(h.flush)

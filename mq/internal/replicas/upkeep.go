@@ -40,14 +40,11 @@ func (h *Host) tick() {
 	}
 }
 
-// upkeep writes checkpoints, applies retention and forgets idle producers.
+// upkeep writes checkpoints and applies retention.
 func (h *Host) upkeep() {
 	checkpoint, retention := time.NewTicker(CheckpointPeriod), time.NewTicker(h.cfg.LogRetentionCheckInterval)
 	defer checkpoint.Stop()
 	defer retention.Stop()
-	round := h.cfg.ProducerIDExpirationCheckInterval
-	producers, rounds := time.NewTicker(round), int((h.cfg.ProducerIDExpiration+round-1)/round)
-	defer producers.Stop()
 	h.expireSetAside() // a process may not live until the first check
 	for {
 		select {
@@ -57,10 +54,6 @@ func (h *Host) upkeep() {
 		case <-retention.C:
 			h.retain(h.All())
 			h.expireSetAside()
-		case <-producers.C:
-			for _, p := range h.All() {
-				p.log.ExpireProducers(rounds)
-			}
 		case <-h.ctx.Done():
 			return
 		}
@@ -145,6 +138,7 @@ const (
 // logs with the most unsettled bytes go first.
 func (h *Host) settleLogs() {
 	for retry.Sleep(h.ctx, SettlePeriod) == nil {
+		h.saveLastAppends()
 		due := map[*Replica]int64{}
 		for _, p := range h.All() {
 			if n, d := p.log.Unsettled(), p.dir.Load(); n >= settleBytes && !d.Full() && !d.InMemory() {
