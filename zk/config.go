@@ -95,7 +95,7 @@ type Config struct {
 	SnapRetainCount     int // snapshots kept; 3
 
 	// PurgeInterval is the time between two removals of older snapshots and of the
-	// log below them. 0: after each snapshot; negative: never.
+	// log below them; the first is at the start. 0: after each snapshot; negative: never.
 	PurgeInterval time.Duration
 
 	// SessionsMax limits the number of sessions; further new ones are refused. 100,000; negative: no limit.
@@ -163,7 +163,7 @@ type Config struct {
 	// only count and warn. The leader's setting applies.
 	EnforceQuota bool
 	// ContainerCheckInterval is how often a leader looks for containers and znodes with a time to live that are to be
-	// deleted (znode.container.checkIntervalMs). 0: a minute; negative: never.
+	// deleted (znode.container.checkIntervalMs), first within 10 s of its election. 0: a minute; negative: never.
 	ContainerCheckInterval time.Duration
 	// ContainerNeverUsedMax is the age at which a container that never had a child
 	// is deleted (znode.container.maxNeverUsedIntervalMs). 0: never.

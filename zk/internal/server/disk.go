@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"io"
+	"math"
 	"slices"
 	"time"
 
@@ -94,12 +95,13 @@ func (s *Server) saveSnapshot(snap *snapshotHandle) {
 	s.inbox.push(event{kind: eventSnapshotted, zxid: z, err: err})
 }
 
-// purgeIfDue starts a goroutine that removes old snapshots, if a purge interval is set and has passed.
+// purgeIfDue starts a goroutine that removes old snapshots, if a purge interval is set: first right after the
+// start, since the process may not live for a whole interval.
 func (s *loop) purgeIfDue(now time.Duration) {
-	if s.snapshotting || s.cfg.PurgeInterval <= 0 || now-s.purgedAt < s.cfg.PurgeInterval {
+	if s.snapshotting || s.cfg.PurgeInterval <= 0 || now < s.purgeAt {
 		return
 	}
-	s.snapshotting, s.purgedAt = true, now // excludes a snapshot meanwhile
+	s.snapshotting, s.purgeAt = true, now+min(s.cfg.PurgeInterval, math.MaxInt64-now) // excludes a snapshot meanwhile
 	s.goroutines.Go(func() {
 		if err := s.store.Purge(s.cfg.SnapRetainCount); err != nil {
 			s.log.Error("old snapshots not removed", "err", err)

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"math"
 	"slices"
 	"time"
 
@@ -340,10 +341,14 @@ func (c *Config) features() tree.Features {
 // leaderFeatures are the flags that only the leader sets. It clears them in incoming requests.
 const leaderFeatures = tree.FeatureExtendedTypes | tree.FeatureSkipACL | tree.FeatureEnforceQuota
 
+// reapGrace bounds the time from an election to the first scan. A leader may not last a whole ContainerCheckInterval,
+// but clients that refresh their TTL znodes need a moment to reconnect.
+const reapGrace = 10 * time.Second
+
 // reaper is the leader's state for deleting expired containers and TTL znodes (ZooKeeper's ContainerManager).
 type reaper struct {
-	looked time.Duration // since started
-	due    []string      // found then, and not proposed yet
+	scanAt time.Duration // since started
+	due    []string      // found by the last scan, and not proposed yet
 	share  float64       // how many may be proposed now
 }
 
@@ -351,8 +356,8 @@ type reaper struct {
 // their TTL. It scans once per ContainerCheckInterval, and proposes at most ContainersPerMinute. Applying the entry
 // checks the znode again, since it may have been used meanwhile.
 func (s *loop) reap(now time.Duration) {
-	if s.lead == nil {
-		s.reaper = reaper{looked: now, share: 1} // a new leader waits for a whole interval
+	if s.lead == nil || s.reaper.scanAt == 0 {
+		s.reaper = reaper{scanAt: now + min(s.cfg.ContainerCheckInterval, reapGrace), share: 1}
 		return
 	}
 	r := &s.reaper
@@ -360,8 +365,8 @@ func (s *loop) reap(now time.Duration) {
 	if s.cfg.ContainerCheckInterval < 0 {
 		return
 	}
-	if len(r.due) == 0 && now-r.looked >= s.cfg.ContainerCheckInterval {
-		r.looked = now
+	if len(r.due) == 0 && now >= r.scanAt {
+		r.scanAt = now + min(s.cfg.ContainerCheckInterval, math.MaxInt64-now)
 		r.due = s.tree.Load().Reapable(nil, s.leaderTime(), neverUsed)
 	}
 	r.share = min(r.share, 1) + float64(s.cfg.ContainersPerMinute)*float64(s.tick)/float64(time.Minute)

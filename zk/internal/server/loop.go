@@ -235,7 +235,7 @@ func (s *loop) idleUntil(now, end time.Duration) bool {
 	if s.lead == nil {
 		return s.fence.passed
 	}
-	if every := s.cfg.ContainerCheckInterval; every >= 0 && (len(s.reaper.due) > 0 || end-s.reaper.looked >= every) {
+	if s.cfg.ContainerCheckInterval >= 0 && (len(s.reaper.due) > 0 || end >= s.reaper.scanAt) {
 		return false
 	}
 	// A late timer can advance the clock by another TickTime before the loop hears from any client.

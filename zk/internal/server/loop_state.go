@@ -49,7 +49,7 @@ type loop struct {
 	strandedAt   time.Duration
 	appliedSince int // entries since the last snapshot
 	appliedBytes int
-	purgedAt     time.Duration // since started
+	purgeAt      time.Duration // since started
 	snapshotting bool
 
 	// scratch
