@@ -23,6 +23,7 @@ import (
 //	    tags: 0 = diverging epoch (epoch int32, end offset int64)          version 12 and later, which are flexible
 //	          1 = current leader (id int32, epoch int32)                   version 16 and later, with a refusal
 //	          2 = snapshot (end offset int64, epoch int32)                 to followers: where ReadResult.Erased is
+//	          backend.ProducersTag                                         to followers: ReadResult.Producers
 //	tags: 0 = the addresses of those leaders
 type fetchWriter struct {
 	b       []byte
@@ -30,7 +31,13 @@ type fetchWriter struct {
 	read    backend.Read       // a field, so that it is not allocated for each partition
 	res     backend.ReadResult // of the last partition
 	hints   leaderHints        // the zero value gives none
+	// producerBytes is the size of the ReadResult.Producers in the response.
+	producerBytes int
 }
+
+// producerBytesMax is the size from which a response takes no more ReadResult.Producers, so that it stays within what a
+// follower reads.
+const producerBytesMax = 1 << 20
 
 func (w *fetchWriter) flexible() bool { return w.version >= 12 }
 
@@ -81,6 +88,7 @@ func (w *fetchWriter) text(s string) {
 // header begins the response, and returns the position of its topic count.
 func (w *fetchWriter) header(session int32) (countAt int) {
 	w.b = binary.BigEndian.AppendUint32(w.b, 0)
+	w.producerBytes = 0
 	if w.version >= 7 {
 		w.b = append(w.b, 0, 0) // no error
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(session))
@@ -139,6 +147,9 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 		}
 		w.b, res = part.p.Read(w.b, r)
 	}
+	if len(res.Producers) > 0 && w.producerBytes >= producerBytesMax { // the follower retries after a pause
+		w.b, res = w.b[:start], backend.ReadResult{Code: kerr.ThrottlingQuotaExceeded, HighWatermark: -1, LastStable: -1, LogStart: -1, DivergingEpoch: -1}
+	}
 	n, w.res = len(w.b)-start, res
 	w.fixed(w.b[at:start], part.index, &res, n)
 	if part.read.Committed && res.Code == kerr.None && res.DivergingEpoch < 0 && !res.Referred {
@@ -148,14 +159,15 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 	if !w.flexible() {
 		return n, bad
 	}
-	// At most one tag: its number, its size, then the structure with no tags of its own.
+	// At most one of Kafka's tags: its number, its size, then the structure with no tags of its own.
+	tagsAt := len(w.b)
 	switch {
 	case res.DivergingEpoch >= 0:
 		w.b = append(w.b, 1, 0, 4+8+1)
 		w.b = binary.BigEndian.AppendUint32(w.b, uint32(res.DivergingEpoch))
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.DivergingEnd))
 		w.b = append(w.b, 0)
-		return n, true
+		bad = true
 	case res.Erased > 0:
 		w.b = append(w.b, 1, 2, 8+4+1)
 		w.b = binary.BigEndian.AppendUint64(w.b, uint64(res.Erased))
@@ -169,6 +181,11 @@ func (w *fetchWriter) partition(part *fetchPart, free int, first bool) (n int, b
 		w.b = append(w.b, 0)
 	default:
 		w.b = append(w.b, 0)
+	}
+	if size := len(res.Producers); size > 0 {
+		w.b[tagsAt]++
+		w.b = binary.AppendUvarint(binary.AppendUvarint(w.b, backend.ProducersTag), uint64(size))
+		w.b, w.producerBytes = append(w.b, res.Producers...), w.producerBytes+size
 	}
 	return n, bad
 }

@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // growingLog is a partition with a byte for each offset.
@@ -174,4 +175,38 @@ func TestFetchesThatWait(t *testing.T) {
 			})
 		})
 	}
+}
+
+// deletedLog is a partition that refers its followers to a later start, with the producers below that.
+type deletedLog struct {
+	fakePartition
+	producers []byte
+}
+
+func (p *deletedLog) Read(dst []byte, _ *backend.Read) ([]byte, backend.ReadResult) {
+	return dst, backend.ReadResult{DivergingEpoch: 3, DivergingEnd: 9, LogStart: 9, Producers: p.producers}
+}
+
+// Producers travel beside Kafka's own tagged fields. A partition whose producers no longer fit is put off as a whole,
+// or its follower would start without them.
+func TestFetchResponseBoundsProducers(t *testing.T) {
+	log := &deletedLog{producers: make([]byte, producerBytesMax/2)}
+	w := fetchWriter{version: fetchReplicaStateVersion}
+	w.setCount(w.header(0), 1)
+	w.setCount(w.topic(topicRef{}), 3)
+	for range 3 {
+		w.partition(&fetchPart{p: log}, 0, true)
+	}
+	w.tags()
+	w.trailer()
+	resp := kmsg.NewPtrFetchResponse()
+	resp.SetVersion(w.version)
+	require.NoError(t, wire.Decode(resp, w.b))
+	parts := resp.Topics[0].Partitions
+	for _, p := range parts[:2] {
+		require.EqualValues(t, 9, p.DivergingEpoch.EndOffset)
+		require.Equal(t, log.producers, wire.Tagged(&p.UnknownTags, backend.ProducersTag))
+	}
+	require.EqualValues(t, kerr.ThrottlingQuotaExceeded, parts[2].ErrorCode)
+	require.Zero(t, parts[2].UnknownTags.Len())
 }

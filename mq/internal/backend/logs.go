@@ -151,6 +151,8 @@ type ReadResult struct {
 	Regions []FileRegion
 	// Erased tells a follower that tombstones may be missing below this offset. It is 0 if the follower missed none.
 	Erased int64
+	// Producers tells a follower that may have to start its log anew what deleted batches said of their producers.
+	Producers []byte
 	// Outside reports that the fetching follower is not in the ISR.
 	Outside bool
 	// Urgent reports that consumers read from followers, so that a new high watermark alone is worth a response.
@@ -159,6 +161,10 @@ type ReadResult struct {
 	Referred    bool
 	ReadReplica int32
 }
+
+// ProducersTag is the tagged field of a partition in a Fetch response that holds ReadResult.Producers. Earlier releases
+// neither send nor read it.
+const ProducersTag = 10_000
 
 // FileRegion is a part of a consumer's fetch response that the kernel sends from a log file. The response buffer
 // reserves its bytes all the same, so that lengths, budgets and quotas count them.

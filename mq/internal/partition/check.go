@@ -35,6 +35,10 @@ func Check(fsys vfs.FS, dir string, replicated int64, checked func(path, summary
 	if _, err := readAges(fsys, name); err != nil {
 		checked(name, "", err)
 	}
+	name = filepath.Join(dir, inheritedFile)
+	if _, err := readInherited(fsys, name); err != nil {
+		checked(name, "", err)
+	}
 	if !m.dirty {
 		replicated = max(replicated, m.end)
 	}

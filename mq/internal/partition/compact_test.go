@@ -191,7 +191,7 @@ func TestCompactionWithoutRoom(t *testing.T) {
 func TestLeaderAmidACopy(t *testing.T) {
 	for _, written := range []bool{false, true} {
 		b := newBench(t, vfs.NewMem(), compacting).follow(1)
-		require.NoError(t, b.TruncateFullyAndStartAt(1, 0, 100))
+		require.NoError(t, b.TruncateFullyAndStartAt(1, 0, 100, nil))
 		end := int64(0)
 		if written {
 			_, err := b.AppendAsFollower(1, placed(0, 1, 20))
@@ -412,7 +412,7 @@ func (h *compactedHistory) copy() {
 			if f.LEO() > 0 {
 				h.marks["started over"]++
 			}
-			require.NoError(h.t, f.TruncateFullyAndStartAt(h.epoch, h.LogStart(), erased))
+			require.NoError(h.t, f.TruncateFullyAndStartAt(h.epoch, h.LogStart(), erased, nil))
 		}
 		records, err := h.Read(nil, f.LEO(), 300, math.MaxInt64)
 		require.NoError(h.t, err)

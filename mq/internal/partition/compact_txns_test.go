@@ -204,7 +204,7 @@ func (h *txnHistory) copy() {
 	f := h.follower
 	for range 1 + h.rng.IntN(20) {
 		if erased := h.Erased(); erased > f.LEO() && erased > f.Erased() {
-			require.NoError(h.t, f.TruncateFullyAndStartAt(1, h.LogStart(), erased))
+			require.NoError(h.t, f.TruncateFullyAndStartAt(1, h.LogStart(), erased, nil))
 			h.marks["started over"]++
 		}
 		records, err := h.Read(nil, f.LEO(), 300, math.MaxInt64)

@@ -31,11 +31,16 @@
 // start of an epoch in which nothing has been appended; it matters only to the
 // leader of that epoch, who records it anew.
 //
+// Producers outlive their batches. A checkpoint is written before batches are deleted, and a follower that starts over
+// gets [Partition.ProducersBelow] from its leader.
+//
 // # Files
 //
 //	meta        topic id, log start offset, whether the log may be ahead of state,
 //	            how far it is compacted
 //	state       checkpoint of the state at some offset; state.old the one before
+//	producers   what batches below some offset said of their producers, if the log
+//	            was copied or cut after they were deleted
 //	ages        times of appends, for producers' expiry; where retention stops
 //	            believing timestamps in the future. Written only when needed
 //	log/        the wal, whose manifest has each segment's first and last append

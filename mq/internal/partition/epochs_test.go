@@ -190,7 +190,7 @@ func TestTruncateUsesCheckpoints(t *testing.T) {
 	require.EqualValues(t, -1, have(stateFile))
 	require.EqualValues(t, 20, have(oldStateFile))
 	b.sameAsReplay()
-	require.NoError(t, b.TruncateFullyAndStartAt(2, 100, 0))
+	require.NoError(t, b.TruncateFullyAndStartAt(2, 100, 0, nil))
 	require.EqualValues(t, -1, have(oldStateFile))
 	require.EqualValues(t, 100, b.LEO())
 	require.EqualValues(t, 100, b.LogStart())
@@ -215,7 +215,7 @@ func TestTruncateOddities(t *testing.T) {
 	require.EqualValues(t, 1, b.LatestEpoch())
 	_, err = b.TruncateTo(4, -1)
 	require.ErrorIs(t, err, ErrOffsetOutOfRange)
-	require.ErrorIs(t, b.TruncateFullyAndStartAt(4, -1, 0), ErrOffsetOutOfRange)
+	require.ErrorIs(t, b.TruncateFullyAndStartAt(4, -1, 0, nil), ErrOffsetOutOfRange)
 	require.ErrorIs(t, b.DeleteRecordsBefore(6), ErrOffsetOutOfRange)
 	require.NoError(t, b.DeleteRecordsBefore(3))
 	end, err = b.TruncateTo(4, 4) // inside the only batch

@@ -167,7 +167,7 @@ func scenario(p *Partition) (synced int64, err error) {
 		func() error { _, err := p.TruncateTo(2, 10); return err },
 		func() error { _, err := p.AppendAsFollower(2, placed(9, 2, 2)); return err },
 		p.Flush,
-		func() error { return p.TruncateFullyAndStartAt(2, 20, 0) },
+		func() error { return p.TruncateFullyAndStartAt(2, 20, 0, nil) },
 		func() error { _, err := p.AppendAsFollower(2, placed(20, 2, 2)); return err },
 		p.Close,
 	}

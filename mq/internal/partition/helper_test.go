@@ -166,7 +166,10 @@ func (b *bench) sameAsReplay() {
 	require.Equal(b.tb, want.lastCRC, got.lastCRC)
 	first := uint64(0)
 	if l := b.log.Load(); l != nil {
-		first, _ = l.First()
+		var ok bool
+		if first, ok = l.First(); !ok {
+			first = uint64(b.LEO())
+		}
 	}
 	b.sameProducers(want.producers, got.producers, int64(first))
 	b.sameTxns(&want.txns, &got.txns, int64(first))

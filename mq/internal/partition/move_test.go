@@ -40,7 +40,7 @@ func TestMoveWhileTheLogChanges(t *testing.T) {
 				case 2:
 					_, err = b.Compact(5000, b.LEO(), free)
 				case 3:
-					err = b.TruncateFullyAndStartAt(1, b.LEO()+5, 0)
+					err = b.TruncateFullyAndStartAt(1, b.LEO()+5, 0, nil)
 				default:
 					for i := 0; i < 15 && err == nil; i++ {
 						_, err = b.AppendAsFollower(1, placed(b.LEO(), 1, 1))

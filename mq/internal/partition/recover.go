@@ -46,6 +46,9 @@ func (p *Partition) recover() error {
 	if err := p.cutAges(st.end); err != nil { // the page cache may have counted
 		return err
 	}
+	if err := p.dropInheritedAbove(st.end); err != nil {
+		return err
+	}
 	if p.checkpoints != st.end {
 		p.unsettled.Store(l.Size())
 	}
@@ -67,7 +70,14 @@ func (p *Partition) recoverEmpty(l *wal.Log) error {
 	if err := p.cutAges(end); err != nil {
 		return err
 	}
-	p.adopt(p.newState(end), end)
+	if err := p.dropInheritedAbove(end); err != nil {
+		return err
+	}
+	st := p.newState(end)
+	if before := p.loadInherited(); before.below == end {
+		st.inherit(before)
+	}
+	p.adopt(st, end)
 	return nil
 }
 
@@ -83,6 +93,15 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 		}
 		if c != nil && c.end > st.end && c.fits(l, end) {
 			st = c
+		}
+	}
+	// The inherited producers help unless the checkpoint is newer, or batches above them have been deleted since.
+	if before := p.loadInherited(); len(before.producers) > 0 && (before.below >= st.end || st.lastBase < 0 && before.below >= p.meta.logStart) {
+		if err := replay(l, st, min(before.below, end)); err != nil {
+			return st, err
+		}
+		if before.below < end || before.below <= st.end { // else the log has lost its tail
+			st.inherit(before)
 		}
 	}
 	return st, replay(l, st, end)

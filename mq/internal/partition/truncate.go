@@ -29,7 +29,7 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 		return p.leo.Load(), nil
 	}
 	if offset <= p.logStart.Load() {
-		return offset, p.startAt(offset)
+		return offset, p.startAt(offset, p.state().producersBelow(offset))
 	}
 	if err := p.truncate(offset); err != nil {
 		return p.leo.Load(), p.fail(err)
@@ -43,7 +43,9 @@ func (p *Partition) TruncateTo(epoch int32, offset int64) (int64, error) {
 //
 // erased is the leader's: what the log is filled with now lacks the tombstones
 // that the leader has removed. See Erased.
-func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64) error {
+//
+// producers is the result of the leader's ProducersBelow, or nil if it sent none.
+func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64, producers []byte) error {
 	p.upkeep.lock()
 	defer p.upkeep.unlock()
 	p.change.lock()
@@ -54,7 +56,7 @@ func (p *Partition) TruncateFullyAndStartAt(epoch int32, offset, erased int64) e
 	if offset < 0 {
 		return fmt.Errorf("%w: truncation to %d", ErrOffsetOutOfRange, offset)
 	}
-	if err := p.startAt(offset); err != nil || erased == p.meta.erased {
+	if err := p.startAt(offset, p.leadersProducers(offset, producers)); err != nil || erased == p.meta.erased {
 		return err
 	}
 	m := p.meta
@@ -81,10 +83,14 @@ func (p *Partition) truncate(offset int64) error {
 		return err
 	}
 	if keep < 0 {
-		return p.startAt(min(offset, p.logStart.Load()))
+		start := min(offset, p.logStart.Load())
+		return p.startAt(start, p.state().producersBelow(start))
 	}
 	logStart := min(p.logStart.Load(), end)
 	if err := p.lower(logStart, end); err != nil {
+		return err
+	}
+	if err := p.saveInherited(p.state().producersBelow(logStart)); err != nil {
 		return err
 	}
 	if err := p.dropCheckpoints(end); err != nil {
@@ -126,11 +132,14 @@ func lastBatchBelow(l *wal.Log, offset int64) (base, end int64, err error) {
 	return -1, 0, nil
 }
 
-// startAt empties the log and has it begin at offset. Without a directory there
-// is nothing to do on disk: the first append will.
-func (p *Partition) startAt(offset int64) error {
-	if p.exists {
+// startAt empties the log and has it begin at offset, with the producers of earlier batches. Without a directory and
+// such producers there is nothing to do on disk: the first append will.
+func (p *Partition) startAt(offset int64, before inherited) error {
+	if p.exists || len(before.producers) > 0 {
 		l, err := p.touch(0)
+		if err == nil {
+			err = p.saveInherited(before)
+		}
 		if err == nil {
 			err = p.lower(offset, 0)
 		}
@@ -149,7 +158,9 @@ func (p *Partition) startAt(offset int64) error {
 			return p.fail(err)
 		}
 	}
-	p.replaceState(p.newState(offset), offset)
+	st := p.newState(offset)
+	st.inherit(before)
+	p.replaceState(st, offset)
 	return nil
 }
 

@@ -5,9 +5,11 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
@@ -34,7 +36,7 @@ func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTo
 	fx := p.drainLocked()
 	p.mu.Unlock()
 	failed = action.Kind == replica.Stale || resp.Code != kerr.None
-	if err := p.change(action, req.LeaderEpoch, rp.RecordBatches, syncNow); err != nil {
+	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
 		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // these two are logged where they arise
 			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
@@ -76,7 +78,7 @@ func (p *Replica) followStart(start int64) {
 }
 
 // change carries out the core's action on the log, and reports the result to the core. The log is locked.
-func (p *Replica) change(action replica.Action, epoch int32, records []byte, syncNow bool) (err error) {
+func (p *Replica) change(action replica.Action, epoch int32, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (err error) {
 	if action.Kind == replica.Truncate || action.Kind == replica.Reset {
 		if err := p.prepareCut(action); err != nil {
 			p.mu.Lock()
@@ -88,6 +90,7 @@ func (p *Replica) change(action replica.Action, epoch int32, records []byte, syn
 	var end int64
 	switch action.Kind {
 	case replica.Append:
+		records := rp.RecordBatches
 		switch {
 		case p.dir.Load().Refuses(p.topic):
 			err = logdir.ErrFull
@@ -102,7 +105,7 @@ func (p *Replica) change(action replica.Action, epoch int32, records []byte, syn
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replica.Reset:
 		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
-		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased)
+		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, wire.Tagged(&rp.UnknownTags, backend.ProducersTag))
 	case replica.Ignore, replica.Stale:
 		return nil
 	}

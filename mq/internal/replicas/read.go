@@ -17,7 +17,9 @@ import (
 // Read implements backend.Partition.
 func (p *Replica) Read(dst []byte, r *backend.Read) ([]byte, backend.ReadResult) {
 	if r.Follower >= 0 {
-		return p.readFollower(dst, r)
+		dst, res := p.readFollower(dst, r)
+		res.Producers = p.producersFor(r, &res)
+		return dst, res
 	}
 	dst, res := p.readConsumer(dst, r)
 	if (res.Code == kerr.OffsetOutOfRange || res.DivergingEpoch >= 0) && !p.leads.Load() {

@@ -115,7 +115,7 @@ func (p *part) replicate() {
 	l, f := p.leader(), p.follower()
 	if erased := l.Erased(); erased > f.LEO() && erased > f.Erased() {
 		p.w.e.Mark("copied anew")
-		p.w.must(f.TruncateFullyAndStartAt(p.epoch, l.LogStart(), erased))
+		p.w.must(f.TruncateFullyAndStartAt(p.epoch, l.LogStart(), erased, nil))
 	}
 	records, err := l.Read(nil, f.LEO(), 2000, l.LEO())
 	p.w.must(err)

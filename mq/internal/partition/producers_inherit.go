@@ -1,0 +1,191 @@
+package partition
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"io/fs"
+	"maps"
+	"math"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	inheritedFile  = "producers"
+	inheritedMagic = "VVPP"
+	// inheritedBytesMax bounds what a leader sends to a follower: some 60,000 producers of one batch each.
+	inheritedBytesMax = 2 << 20
+)
+
+// inherited is what the batches below an offset say of their producers. A log that lacks those batches cannot replay
+// them, so it keeps this in a file, and a follower gets it from its leader. Earlier releases ignore both.
+type inherited struct {
+	below     int64
+	producers map[int64]*producer
+}
+
+// producersBelow returns copies of the producers as they were at an offset, as far as the state still tells.
+func (s *state) producersBelow(offset int64) inherited {
+	out := inherited{offset, map[int64]*producer{}}
+	for id, p := range s.producers {
+		q := *p
+		for q.n > 0 && q.window[q.n-1].End > offset {
+			q.n--
+			q.window[q.n] = sequenceRange{}
+		}
+		if q.marker >= offset {
+			q.marker, q.coordinatorEpoch = -1, -1
+		}
+		if q.txnStart >= offset {
+			q.txnStart = -1
+		}
+		if q.n > 0 && q.n < p.n {
+			q.lastTimestamp = q.window[q.n-1].Timestamp
+		}
+		// A producer without batches must start at sequence 0. If that would be wrong, it had better be unknown.
+		forgotten := q.n == 0 && p.n > 0 && p.window[0].First != 0
+		if !forgotten && (q.n > 0 || q.marker >= 0 || q.txnStart >= 0) {
+			out.producers[id] = &q
+		}
+	}
+	return out
+}
+
+// inherit adds what the state does not know yet. It must not have applied a batch that begins at in.below or later.
+func (s *state) inherit(in inherited) {
+	for id, old := range in.producers {
+		switch p := s.producers[id]; {
+		case p == nil:
+			s.producers[id] = old
+			if old.txnStart >= 0 {
+				s.txns.open = append(s.txns.open, old.txnStart)
+			}
+		case p.epoch == old.epoch:
+			older := slices.DeleteFunc(old.window[:old.n], func(w sequenceRange) bool { return p.n > 0 && w.End > p.window[0].Base })
+			all := slices.Concat(older, p.window[:p.n])
+			p.n = uint8(copy(p.window[:], all[max(len(all)-windowLen, 0):]))
+		}
+	}
+	slices.Sort(s.txns.open)
+}
+
+// encode writes the most recent producers that fit into about bytesMax.
+func (in inherited) encode(bytesMax int) []byte {
+	ids := slices.SortedFunc(maps.Keys(in.producers), func(a, b int64) int {
+		return cmp.Or(cmp.Compare(in.producers[b].end(), in.producers[a].end()), cmp.Compare(a, b))
+	})
+	return seal(inheritedMagic, formatV1, func(b []byte) []byte {
+		b = binary.AppendVarint(b, in.below)
+		for i := 0; i < len(ids) && len(b) < bytesMax; i++ {
+			p := in.producers[ids[i]]
+			b = binary.AppendVarint(p.encode(binary.AppendVarint(b, ids[i])), p.marker)
+		}
+		return b
+	})
+}
+
+func decodeInherited(b []byte) (inherited, error) {
+	_, b, err := unseal(inheritedMagic, formatV1, b)
+	if err != nil {
+		return inherited{}, err
+	}
+	f := fields{b: b}
+	in := inherited{f.int(), map[int64]*producer{}}
+	for len(f.b) > 0 {
+		id, p := f.int(), f.producer()
+		if p.marker = f.int(); p.end() > in.below || p.txnStart >= in.below {
+			return inherited{}, fmt.Errorf("%w: producer id %d is not below offset %d", ErrCorrupt, id, in.below)
+		}
+		in.producers[id] = p
+	}
+	if f.bad || in.below < 0 {
+		return inherited{}, fmt.Errorf("%w: list of producers", ErrCorrupt)
+	}
+	return in, nil
+}
+
+// ProducersBelow encodes what the batches below an offset said of their producers, for the TruncateFullyAndStartAt of a
+// follower that will not get those batches. It returns nil if there are no such producers.
+func (p *Partition) ProducersBelow(offset int64) []byte {
+	if offset <= 0 {
+		return nil
+	}
+	p.mu.Lock()
+	in := p.mu.st.producersBelow(offset)
+	p.mu.Unlock()
+	if len(in.producers) == 0 {
+		return nil
+	}
+	return in.encode(inheritedBytesMax)
+}
+
+// leadersProducers decodes what a leader has sent for a log that is to start at an offset. Without it the follower
+// learns of producers from the batches that are left. Its own would be outdated, and refuse their next batches.
+func (p *Partition) leadersProducers(offset int64, sent []byte) inherited {
+	if len(sent) == 0 {
+		return inherited{}
+	}
+	in, err := decodeInherited(sent)
+	if err == nil && in.below != offset {
+		err = fmt.Errorf("they are those below offset %d, not %d", in.below, offset)
+	}
+	if err != nil {
+		p.cfg.Logger.Warn("the leader's producers are ignored", "dir", p.cfg.Dir, "err", err)
+		return inherited{}
+	}
+	return in
+}
+
+// saveInherited durably replaces the file, before the log is cut. It removes the file if there are no producers or no
+// space for them: a full disk must not keep a follower from cutting its log.
+func (p *Partition) saveInherited(in inherited) error {
+	name := p.path(inheritedFile)
+	if len(in.producers) > 0 {
+		err := vfs.WriteFile(p.cfg.FS, name, in.encode(math.MaxInt))
+		if err == nil || !vfs.Exhausted(err) {
+			return err
+		}
+		p.cfg.Logger.Warn("the producers of deleted batches cannot be saved", "dir", p.cfg.Dir, "err", err)
+	}
+	err := p.cfg.FS.Remove(name)
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	return vfs.SyncDir(p.cfg.FS, p.cfg.Dir)
+}
+
+// readInherited returns the content of the file. A missing one has no producers.
+func readInherited(fsys vfs.FS, name string) (inherited, error) {
+	b, err := vfs.ReadFile(fsys, name, stateFileMax)
+	if errors.Is(err, fs.ErrNotExist) {
+		return inherited{}, nil
+	}
+	if err != nil {
+		return inherited{}, err
+	}
+	return decodeInherited(b)
+}
+
+// loadInherited is readInherited that ignores a damaged file, as it would a checkpoint.
+func (p *Partition) loadInherited() inherited {
+	in, err := readInherited(p.cfg.FS, p.path(inheritedFile))
+	if err != nil {
+		p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", inheritedFile, "err", err)
+	}
+	return in
+}
+
+// dropInheritedAbove removes the file if it reaches above the end of a recovered log: other batches will get those
+// offsets.
+func (p *Partition) dropInheritedAbove(end int64) error {
+	if p.loadInherited().below <= end {
+		return nil
+	}
+	return p.saveInherited(inherited{})
+}
