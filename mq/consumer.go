@@ -20,7 +20,7 @@ import (
 //
 // With Group and Topics the consumer is a member of a group, whose members share the partitions of the topics. With
 // Topics alone it consumes all their partitions. With Partitions it consumes exactly those; a Group then only holds its
-// commits.
+// commits, which the consumer renews while it runs, so that they do not expire on a quiet topic.
 type ConsumerConfig struct {
 	// Group is the group's name.
 	Group string
@@ -141,6 +141,7 @@ type Consumer struct {
 	more      chan struct{}                     // capacity 1: there is something to yield
 	topicsNew chan struct{}                     // capacity 1: the topics' partitions may have changed
 	found     chan struct{}                     // capacity 1: a reset found a position that is not committed
+	assigned  chan struct{}                     // capacity 1: partitions were added, whose offsets may be about to expire
 
 	mu struct {
 		sync.Mutex
@@ -182,7 +183,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 	k := &Consumer{
 		c: c, cfg: cfg, class: c.pool.NewClass(),
 		idle: make(chan struct{}, 1), more: make(chan struct{}, 1), topicsNew: make(chan struct{}, 1),
-		found: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
+		found: make(chan struct{}, 1), assigned: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
 	}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
 	k.mu.partitions = make(map[TopicPartition]*consumerPartition)

@@ -3,9 +3,11 @@ package mq
 import (
 	"cmp"
 	"context"
+	"encoding/binary"
 	"errors"
 	"fmt"
 	"log/slog"
+	"math"
 	"slices"
 	"time"
 
@@ -13,12 +15,16 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 const (
-	// commitRenewal is how often commits are repeated that would otherwise expire: those of non-members, and before
-	// Kafka 2.1 all. By default, brokers keep offsets for at least a day.
-	commitRenewal = time.Hour
+	// renewalsPerRetention is how often a consumer renews offsets within the time for which the coordinator keeps them,
+	// but at least every renewalMax and at most every renewalMin.
+	renewalsPerRetention   = 4
+	renewalMin, renewalMax = 100 * time.Millisecond, time.Hour
+	// retentionAssumed stands in for a retention that the coordinator does not report. Apache Kafka allows no less.
+	retentionAssumed = time.Minute
 	// commitBytesMax bounds one request's records in __consumer_offsets, which form one batch; brokers limit that to 1
 	// MB.
 	commitBytesMax = 1_000_000
@@ -31,7 +37,6 @@ type commitScope int
 
 const (
 	commitStarts   commitScope = iota // positions that a reset found
-	commitAgain                       // these, and the committed offsets again, so that they do not expire
 	commitConsumed                    // what AutoCommitInterval commits
 	commitAll                         // also a record whose body was left: what Commit commits
 )
@@ -85,6 +90,12 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 	}
 	items := c.commitItemsLocked(scope)
 	c.mu.Unlock()
+	return c.sendCommits(ctx, generation, member, items, (*commitItem).committedLocked)
+}
+
+// sendCommits commits the items in as few requests as it can, and calls committedLocked for each that has succeeded.
+// The caller holds c.committing.
+func (c *Consumer) sendCommits(ctx context.Context, generation int32, member string, items []commitItem, committedLocked func(*commitItem)) error {
 	var unknown error
 	for len(items) > 0 {
 		n := c.commitFit(items)
@@ -101,8 +112,8 @@ func (c *Consumer) commit(ctx context.Context, scope commitScope) error {
 			return &OpError{Op: "commit", Subject: "group " + c.cfg.Group, Err: err}
 		}
 		c.mu.Lock()
-		for _, it := range items[:n] {
-			it.committedLocked()
+		for i := range n {
+			committedLocked(&items[i])
 		}
 		c.mu.Unlock()
 		items = items[n:]
@@ -118,13 +129,9 @@ func (c *Consumer) commitItemsLocked(scope commitScope) []commitItem {
 		if scope >= commitConsumed {
 			o = CommittedOffset{Offset: pp.covered.Load(), LeaderEpoch: pp.epoch.Load()}
 		}
-		if o.Offset < 0 || o.Offset == pp.committed.Offset {
-			if scope != commitAgain || pp.committed.Offset < 0 {
-				continue
-			}
-			o = pp.committed
+		if o.Offset >= 0 && o.Offset != pp.committed.Offset {
+			items = append(items, commitItem{pp, tp, o, pp.start})
 		}
-		items = append(items, commitItem{pp, tp, o, pp.start})
 	}
 	slices.SortFunc(items, func(a, b commitItem) int { return compareTopicPartitions(a.tp, b.tp) })
 	return items
@@ -164,19 +171,24 @@ func (c *Consumer) commitLast(ctx context.Context) error {
 }
 
 // keepCommits commits in the background until the consumer is closed: consumed offsets every AutoCommitInterval, start
-// offsets as soon as a reset has found them, and every commitRenewal the offsets that would expire.
+// offsets as soon as a reset has found them, and the offsets that would expire. It renews those as soon as it has the
+// partitions, since the consumer may not live for a whole interval.
 func (c *Consumer) keepCommits() {
-	auto, renewal := time.Tick(c.cfg.AutoCommitInterval), time.Tick(commitRenewal) // auto is nil without an interval
+	auto := time.Tick(c.cfg.AutoCommitInterval) // nil without an interval
+	var r renewal
 	for {
 		scope := commitStarts
 		select {
 		case <-auto:
 			scope = commitConsumed
 		case <-c.found:
-		case <-renewal:
-			if len(c.cfg.Partitions) > 0 || c.group.coordinator.expiresOffsets.Load() {
-				scope = commitAgain
-			}
+		case <-c.assigned:
+			r.seen = nil
+			c.renew(&r)
+			continue
+		case <-r.due:
+			c.renew(&r)
+			continue
 		case <-c.ctx.Done():
 			return
 		}
@@ -200,6 +212,77 @@ func (c *Consumer) startsCommitted(err error) {
 	if transport.Temporary(err) {
 		wake.Up(c.found) // no backoff: the attempt already lasted a whole timeout
 	}
+}
+
+// renewal is the state of keepCommits for offsets that expire although the consumer runs: those of a consumer that is
+// no member of its group, and before Kafka 2.1 all.
+type renewal struct {
+	due      <-chan time.Time
+	seen     map[TopicPartition]CommittedOffset // what the group had last time; nil: unknown
+	failures int                                // in a row
+}
+
+// renew keeps the offsets of the consumer's partitions from expiring, and sets when to do so again.
+func (c *Consumer) renew(r *renewal) {
+	coordinator := &c.group.coordinator
+	if r.due = nil; len(c.cfg.Partitions) == 0 && !coordinator.expiresOffsets.Load() {
+		return
+	}
+	ctx, cancel := context.WithTimeout(c.ctx, c.c.cfg.RequestTimeout)
+	defer cancel()
+	seen, err := c.recommit(ctx, r.seen)
+	retention := cmp.Or(time.Duration(coordinator.retention.Load()), retentionAssumed)
+	wait := min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
+	if r.seen = seen; err == nil || rebalanced(err) || c.ctx.Err() != nil {
+		r.failures, r.due = 0, time.After(wait)
+		return
+	}
+	if r.failures++; r.failures == 1 {
+		c.c.cfg.Logger.LogAttrs(c.ctx, slog.LevelWarn, "mq consumer: the group's offsets could not be renewed, and may expire", slog.Any("err", err))
+	}
+	if transport.Temporary(err) && !errors.Is(err, ErrUnknownTopicOrPartition) {
+		wait = min(wait, c.c.longBackoff(r.failures))
+	}
+	r.due = time.After(wait)
+}
+
+// recommit commits once more what the group has stored, and returns that. It takes the offsets from the coordinator so
+// as not to undo a commit that the consumer knows nothing of: a successor's, an administrator's, or its own with an
+// unknown outcome. It skips offsets that differ from seen, which are recent, and restores those that have expired.
+func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]CommittedOffset) (map[TopicPartition]CommittedOffset, error) {
+	select {
+	case <-c.committing:
+	case <-ctx.Done():
+		return nil, ctx.Err()
+	}
+	defer func() { c.committing <- struct{}{} }()
+
+	generation, member := c.group.membership() // before the offsets, as in commit
+	partitions := c.Assignment()
+	if len(partitions) == 0 {
+		return nil, nil
+	}
+	stored, err := c.group.coordinator.fetchCommitted(ctx, partitions)
+	if err != nil {
+		return nil, err
+	}
+	var items []commitItem
+	c.mu.Lock()
+	for _, tp := range partitions {
+		pp := c.mu.partitions[tp]
+		switch o, ok := stored[tp]; {
+		case pp == nil:
+		case ok && (seen == nil || o == seen[tp]):
+			items = append(items, commitItem{pp: pp, tp: tp, o: o})
+		case !ok && pp.committed.Offset >= 0:
+			items = append(items, commitItem{pp: pp, tp: tp, o: pp.committed})
+		}
+	}
+	c.mu.Unlock()
+	if err := c.sendCommits(ctx, generation, member, items, func(*commitItem) {}); err != nil {
+		return nil, err
+	}
+	return stored, nil
 }
 
 // offsetFetchKeeps is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka 2.1).
@@ -262,6 +345,7 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 	req := kmsg.NewPtrOffsetFetchRequest()
 	req.Group = k.group
 	req.RequireStable = true
+	req.UnknownTags.Set(wire.RetentionTag, []byte{1})
 	if partitions != nil {
 		req.Topics = []kmsg.OffsetFetchRequestTopic{}
 		for topic, numbers := range byTopic(partitions) {
@@ -274,6 +358,11 @@ func (k *groupClient) fetchCommitted(ctx context.Context, partitions []TopicPart
 		if err := codeError(r.ErrorCode); err != nil {
 			return err
 		}
+		millis := uint64(0)
+		if tag := wire.Tagged(&r.UnknownTags, wire.RetentionTag); len(tag) == 8 {
+			millis = min(binary.BigEndian.Uint64(tag), math.MaxInt64/uint64(time.Millisecond))
+		}
+		k.retention.Store(int64(millis) * int64(time.Millisecond))
 		clear(found)
 		for _, t := range r.Topics {
 			for _, part := range t.Partitions {

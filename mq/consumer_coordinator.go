@@ -22,7 +22,9 @@ type groupClient struct {
 	class        transport.Class
 	// expiresOffsets: the coordinator lets offsets expire even while members subscribe to the topic.
 	expiresOffsets atomic.Bool
-	mu             struct {
+	// retention is the time.Duration for which the coordinator keeps offsets, or 0 if it has not said so.
+	retention atomic.Int64
+	mu        struct {
 		sync.Mutex
 		known  bool
 		broker int32

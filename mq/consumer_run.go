@@ -112,6 +112,7 @@ func (c *Consumer) assign(ctx context.Context, partitions []TopicPartition, offs
 		}
 	}
 	c.mu.Unlock()
+	wake.Up(c.assigned)
 	return nil
 }
 

@@ -74,7 +74,7 @@ func TestStartIsCommitted(t *testing.T) {
 					located(t, t.Context(), c, 1)
 					require.Equal(t, map[TopicPartition]int64{tp: start}, f.commitsOf())
 					require.NoError(t, c.Commit(t.Context()))
-					time.Sleep(3 * commitRenewal)
+					time.Sleep(3 * renewalMax)
 					require.NoError(t, c.Close())
 					require.Equal(t, 1, f.requests("OffsetCommit"), "nothing has changed since")
 
@@ -312,9 +312,23 @@ func TestCommitsAreRenewed(t *testing.T) {
 				c, err := f.connect().NewConsumer(tt.cfg)
 				require.NoError(t, err)
 				take(t, c, 2)
-				time.Sleep(commitRenewal * 5 / 2)
-				require.Equal(t, map[bool]int{true: 2}[tt.renewed], f.requests("OffsetCommit"))
+				const interval = retentionAssumed / renewalsPerRetention
+				time.Sleep(interval * 5 / 2)
+				require.Equal(t, map[bool]int{true: 3}[tt.renewed], f.requests("OffsetCommit"), "at the start, and twice since")
 				require.Equal(t, map[TopicPartition]int64{tp: 7}, f.commitsOf(), "what was consumed is the caller's to commit")
+				if !tt.renewed {
+					return
+				}
+				f.with(func() { delete(f.committed, tp) })
+				time.Sleep(interval)
+				require.Equal(t, map[TopicPartition]int64{tp: 7}, f.commitsOf(), "an offset that has expired is restored")
+
+				f.with(func() { f.committed[tp] = 9 })
+				time.Sleep(interval)
+				require.Equal(t, 4, f.requests("OffsetCommit"), "another's recent commit needs no renewal")
+				time.Sleep(interval)
+				require.Equal(t, 5, f.requests("OffsetCommit"))
+				require.Equal(t, map[TopicPartition]int64{tp: 9}, f.commitsOf(), "and is not undone")
 			})
 		})
 	}

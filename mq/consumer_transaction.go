@@ -205,7 +205,9 @@ func (c *Consumer) reloadOffsetsLocked() {
 			for pp, version := range versions {
 				pp.held = false
 				o, ok := committed[pp.tp]
-				if !ok {
+				if ok {
+					pp.committed = o
+				} else {
 					o = CommittedOffset{Offset: pp.origin, LeaderEpoch: -1}
 				}
 				if pp.version == version { // else a Seek came between

@@ -1,10 +1,13 @@
 package api
 
 import (
+	"encoding/binary"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // offsetFetchGroupsVersion is the first version that asks for many groups.
@@ -14,6 +17,9 @@ const offsetFetchGroupsVersion = 8
 // clients can require offsets that no pending commit is about to replace.
 func (s *Server) offsetFetch(cl *call, req *kmsg.OffsetFetchRequest) {
 	resp := response[*kmsg.OffsetFetchResponse](cl)
+	if wire.Tagged(&req.UnknownTags, wire.RetentionTag) != nil {
+		resp.UnknownTags.Set(wire.RetentionTag, binary.BigEndian.AppendUint64(nil, uint64(s.cfg.OffsetsRetention.Milliseconds())))
+	}
 	if cl.version >= offsetFetchGroupsVersion {
 		for _, g := range distinctBy(req.Groups, func(g *kmsg.OffsetFetchRequestGroup) string { return g.Group }) {
 			resp.Groups = append(resp.Groups, s.offsetFetchGroup(cl, &g, req.RequireStable))

@@ -38,6 +38,8 @@ type Config struct {
 	ConnectionRate func() int
 	// QuotaWindow is for how long an unused quota accumulates. It may be 0.
 	QuotaWindow time.Duration
+	// OffsetsRetention is reported to consumers that renew their commits.
+	OffsetsRetention time.Duration
 	// Authorizer is nil if every client may do everything.
 	Authorizer *acl.Authorizer
 	// AutoCreates reports whether Admin.AutoCreate creates topics.

@@ -50,7 +50,8 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 	cfg := group.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
 		SessionTimeoutMax: b.cfg.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: b.cfg.GroupInitialRebalanceDelay.Milliseconds(),
-		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(), GroupsMax: b.cfg.GroupsMax,
+		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: b.cfg.OffsetsRetentionCheckInterval.Milliseconds(),
+		GroupsMax: b.cfg.GroupsMax,
 	}
 	g.shards = coordinator.New(coordinator.Config[*consumergroup.Groups]{
 		New: func() *consumergroup.Groups { return consumergroup.NewGroups(b.consumerGroupConfig(), cfg) },

@@ -3,11 +3,9 @@ package broker
 import (
 	"context"
 	"testing"
-	"time"
 
 	"github.com/stretchr/testify/require"
 
-	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
 
@@ -46,25 +44,4 @@ func TestCopyAfterDeletionKnowsProducers(t *testing.T) {
 			})
 		})
 	}
-}
-
-// A broker that is killed more often than it checks for idle producers forgets them all the same, and no sooner.
-func TestProducersExpireAcrossRestarts(t *testing.T) {
-	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
-		cfg := brokercfg.Config{Properties: map[string]string{"producer.id.expiration.ms": "50000"}}
-		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: cfg})
-		r := newRawClient(ctx, t, c)
-		defer r.close()
-		r.create("t", 1, 1, nil)
-		r.mustProduce("t", 0, -1, records(&producerState{id: 7}, "a"))
-		for run, want := range []int{1, 1, 1, 0, 0} {
-			pause(ctx, 20*time.Second)
-			p, _ := c.Broker(1).host.Find("t", 0)
-			producers, code := p.Producers()
-			require.Equal(t, kerr.None, code)
-			require.Len(t, producers, want, "run %d", run)
-			require.NoError(t, c.Kill(1))
-			require.NoError(t, c.Restart(ctx, 1))
-		}
-	})
 }

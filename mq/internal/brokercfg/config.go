@@ -119,6 +119,7 @@ type Settings struct {
 	MaxConnectionsPerIP               int
 	MaxConnectionsPerIPOverrides      string
 	NodeID                            int32
+	OffsetsRetentionCheckInterval     time.Duration
 	ProducerIDExpirationCheckInterval time.Duration
 	ProducerIDExpiration              time.Duration
 	ReplicaComparisonTimeout          time.Duration

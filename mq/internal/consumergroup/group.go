@@ -42,7 +42,7 @@ type Group struct {
 	told int64
 	// assignAt is the earliest time of the next target, next when Tick has something to do.
 	assignAt, next int64
-	// emptySince is when the last member went.
+	// emptySince is when the last member went. During loading it is 0 unless the group's record has that time.
 	emptySince int64
 	// unsaved are the records that say something else than the group, or are on their way to say it.
 	unsaved map[recordKey]bool
@@ -112,6 +112,7 @@ func (g *Group) remove(gone ...*member) {
 	g.ordered = slices.DeleteFunc(g.ordered, func(m *member) bool { return g.members[m.id] != m })
 	if len(g.ordered) == 0 {
 		g.emptySince = g.now
+		g.changed(keyGroup, "")
 	}
 }
 

@@ -35,8 +35,9 @@ type Groups struct {
 const (
 	// topicsPeriod is the least time between topic updates, in milliseconds: regular expressions scan all topics.
 	topicsPeriod = 200
-	// expiryPeriod is how often groups without members and offsets are looked for, in milliseconds.
-	expiryPeriod = 10 * 60 * 1000
+	// emptyKept is how long a group without members and offsets stays at least, in milliseconds. A member that was
+	// removed joins again if its group is still there, but may give up if it is not.
+	emptyKept = 60_000
 	// replyMax is how long a reply waits for replication, in milliseconds, before the member may retry.
 	replyMax = 5000
 	// retryPause is the pause before a failed write is retried, in milliseconds.
@@ -110,7 +111,7 @@ func (g *Groups) loaded() {
 		}
 		g.save(e)
 	}
-	g.expireAt = g.now + expiryPeriod
+	g.expireAt = g.now + group.ExpiryGrace
 }
 
 // SetTopics sets the cluster's topics. Heartbeats are refused until the first call.
@@ -161,9 +162,9 @@ func (g *Groups) Tick(now int64) {
 		g.downgrade(e)
 	}
 	if g.now >= g.expireAt {
-		g.expireAt = g.now + expiryPeriod
+		g.expireAt = g.now + g.cfg.classic.ExpiryPeriod()
 		for _, e := range slices.Clone(g.ordered) {
-			if len(e.ordered) == 0 && !g.Has(e.name) {
+			if len(e.ordered) == 0 && !g.Has(e.name) && g.now-e.emptySince >= emptyKept {
 				g.delete(e)
 			}
 		}

@@ -215,3 +215,28 @@ func TestSessionTimeoutsAreBounded(t *testing.T) {
 		require.Equal(t, want == 0, r.Code == kerr.InvalidSessionTimeout, "asked for %d", asked)
 	}
 }
+
+// The time at which a group became empty is read from its record. The first coordinator to find none, in a record of an
+// earlier release, stores its own.
+func TestEmptySinceIsStored(t *testing.T) {
+	s := quietSim(t, testTopics{"a": 2})
+	sinceAfterRestart := func() int64 {
+		s.now += 1000
+		s.load()
+		s.act()
+		s.write(len(s.queue))
+		_, since := s.m.consumer("g").Subscribed()
+		return since
+	}
+	s.beat(joining("m1", "a"))
+	s.now += 500
+	s.beat(going("m1", LeaveEpoch))
+	left := s.now
+	require.Equal(t, left, sinceAfterRestart())
+
+	earlier := appendTag(append(appendInt32([]byte{0, 0}, 2), 1), hashTag, appendInt64(nil, 0))
+	s.log = append(s.log, fsm.Record{Key: appendKey(nil, "g", recordKey{kind: keyGroup}), Value: earlier})
+	upgraded := sinceAfterRestart()
+	require.Equal(t, s.now, upgraded)
+	require.Equal(t, upgraded, sinceAfterRestart())
+}

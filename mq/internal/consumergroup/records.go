@@ -92,10 +92,8 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 	m, v := g.members[k.name], []byte{0, 0} // the value's version
 	switch {
 	case gone:
-	case k.kind == keyGroup && g.unchosen:
-		rec.Value = appendTag(appendTag(append(appendInt32(v, g.epoch), 2), 0, appendInt64(nil, g.hash)), unchosenTag, nil)
 	case k.kind == keyGroup:
-		rec.Value = appendTag(append(appendInt32(v, g.epoch), 1), 0, appendInt64(nil, g.hash))
+		rec.Value = g.appendTags(appendInt32(v, g.epoch))
 	case k.kind == keyTargetEpoch:
 		rec.Value = append(appendInt32(v, g.target), 0)
 	case k.kind == keyRegex:
@@ -120,8 +118,29 @@ func (g *Group) record(k recordKey, gone bool) fsm.Record {
 	return rec
 }
 
-// unchosenTag is an empty tagged field of a keyGroup that stands for Group.unchosen. Kafka does not know it.
-const unchosenTag = 10_000
+// The tagged fields of a keyGroup. Kafka knows only the first.
+const (
+	hashTag = 0
+	// unchosenTag is empty, and stands for Group.unchosen.
+	unchosenTag = 10_000
+	// emptySinceTag holds Group.emptySince while the group has no members: the retention of its offsets counts from then.
+	emptySinceTag = 10_001
+)
+
+// appendTags appends the tagged fields of a keyGroup.
+func (g *Group) appendTags(b []byte) []byte {
+	count := len(b)
+	b = appendTag(append(b, 1), hashTag, appendInt64(nil, g.hash))
+	if g.unchosen {
+		b[count]++
+		b = appendTag(b, unchosenTag, nil)
+	}
+	if len(g.ordered) == 0 {
+		b[count]++
+		b = appendTag(b, emptySinceTag, appendInt64(nil, g.emptySince))
+	}
+	return b
+}
 
 // The tagged fields of a keyMember.
 const (
@@ -172,15 +191,19 @@ func (g *Group) load(k recordKey, value []byte) error {
 	}
 	switch k.kind {
 	case keyGroup:
-		epoch, hash, unchosen := r.int32(), int64(0), false
+		epoch, hash, unchosen, emptySince := r.int32(), int64(0), false, int64(0)
 		r.tags(func(tag uint64, value *reader) {
-			unchosen = unchosen || tag == unchosenTag
-			if tag == 0 {
+			switch tag {
+			case hashTag:
 				hash = value.int64()
+			case unchosenTag:
+				unchosen = true
+			case emptySinceTag:
+				emptySince = value.int64()
 			}
 		})
 		if r.err == nil {
-			g.epoch, g.hash, g.unchosen = epoch, hash, unchosen
+			g.epoch, g.hash, g.unchosen, g.emptySince = epoch, hash, unchosen, emptySince
 		}
 		return r.err
 	case keyTargetEpoch:
@@ -240,7 +263,7 @@ func (g *Group) loadMember(k recordKey, value []byte, r *reader) error {
 // second member with the same instance id, and a second owner of a partition.
 func (g *Group) finishLoading(now int64) {
 	loaded, patterns := g.members, g.patterns
-	g.members, g.patterns, g.now, g.emptySince = map[string]*member{}, map[string]*pattern{}, now, now
+	g.members, g.patterns, g.now = map[string]*member{}, map[string]*pattern{}, now
 	torn := false
 	taken := func(h held) bool { return g.owners[h.Partition] != nil }
 	for _, id := range slices.Sorted(maps.Keys(loaded)) {
@@ -267,6 +290,10 @@ func (g *Group) finishLoading(now int64) {
 		} else {
 			g.changed(keyRegex, expr)
 		}
+	}
+	if len(g.ordered) == 0 && g.emptySince == 0 { // earlier releases did not record the time
+		g.emptySince = now
+		g.changed(keyGroup, "")
 	}
 	if torn {
 		g.bump()

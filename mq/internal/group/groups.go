@@ -15,8 +15,6 @@ const (
 	writeTimeout = 5000
 	// writesMax bounds the writes in flight; commits beyond it are refused.
 	writesMax = 100_000
-	// expiryPeriod is how often offsets are checked for expiry, in milliseconds.
-	expiryPeriod = 10 * 60 * 1000
 	// forgetPeriod is how often removing the offsets of deleted topics is retried, in milliseconds.
 	forgetPeriod = 1000
 )
@@ -137,7 +135,7 @@ func (g *Groups) loaded() {
 		return false
 	})
 	g.restored = nil
-	g.expireAt = g.now + expiryPeriod
+	g.expireAt = g.now + ExpiryGrace
 }
 
 // Tick implements fsm.Machine.
@@ -156,7 +154,7 @@ func (g *Groups) Tick(now int64) {
 	}
 	if now >= g.expireAt {
 		g.Expire(now)
-		g.expireAt = now + expiryPeriod
+		g.expireAt = now + g.cfg.ExpiryPeriod()
 	}
 	if len(g.deleted) > 0 && now >= g.forgetAt {
 		g.forgetTopics()

@@ -1,6 +1,8 @@
 package group
 
 import (
+	"cmp"
+
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 )
@@ -45,7 +47,16 @@ type Config struct {
 	InitialRebalanceDelay int64
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
+	// ExpiryCheckInterval is the time between two checks for expired offsets and groups, in milliseconds. 0: 10 minutes.
+	ExpiryCheckInterval int64
 }
+
+// ExpiryGrace is the time from loading a partition to its first check for expiry, in milliseconds. It is short, since
+// the process may not live for a whole interval, but lets consumers that start with the broker claim their offsets.
+const ExpiryGrace = 10_000
+
+// ExpiryPeriod returns ExpiryCheckInterval or its default.
+func (c *Config) ExpiryPeriod() int64 { return cmp.Or(c.ExpiryCheckInterval, 10*60*1000) }
 
 // Full reports whether a partition with this many groups accepts no more.
 func (c *Config) Full(groups int) bool { return c.GroupsMax > 0 && groups >= c.GroupsMax }

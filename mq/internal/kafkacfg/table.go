@@ -228,6 +228,7 @@ var propertyKeys = []Key{
 	},
 	{Name: "max.connections.per.ip.overrides", Type: text, Field: "MaxConnectionsPerIPOverrides"},
 	{Name: "node.id", Type: int32s, Default: "-1", min: "-1", Field: "NodeID"},
+	{Name: "offsets.retention.check.interval.ms", Type: int64s, Default: "600000", min: "1", Field: "OffsetsRetentionCheckInterval"},
 	{Name: "producer.id.expiration.check.interval.ms", Type: int32s, Default: "600000", min: "1", Field: "ProducerIDExpirationCheckInterval"},
 	{Name: "producer.id.expiration.ms", Type: int32s, Default: "604800000", min: "1", Field: "ProducerIDExpiration"}, // as in Kafka 2.8; later releases take a day
 	{Name: "reserved.broker.max.id", Type: int32s, Default: "1000", min: "0", Field: "ReservedBrokerIDMax"},
@@ -429,7 +430,6 @@ var storedKeys = []Key{
 	{Name: "offsets.commit.required.acks", Type: int16s, Default: "-1"},
 	{Name: "offsets.commit.timeout.ms", Type: int32s, Default: "5000", min: "1"},
 	{Name: "offsets.load.buffer.size", Type: int32s, Default: "5242880", min: "1"},
-	{Name: "offsets.retention.check.interval.ms", Type: int64s, Default: "600000", min: "1"},
 	{Name: "offsets.topic.compression.codec", Type: int32s, Default: "0"},
 	{Name: "offsets.topic.segment.bytes", Type: int32s, Default: "104857600", min: "1"},
 	{Name: "password.encoder.cipher.algorithm", Type: text, Default: "AES/CBC/PKCS5Padding"},

@@ -84,8 +84,6 @@ type Service struct {
 const (
 	// retryPause is the pause before a request to another broker is retried.
 	retryPause = 20 * time.Millisecond
-	// sweepPeriod is how often the service removes the states of deleted topics.
-	sweepPeriod = 5 * time.Minute
 	// requestTimeout bounds one request to another broker.
 	requestTimeout = 3 * time.Second
 )
@@ -97,11 +95,11 @@ func Start(ctx context.Context, cfg Config) *Service {
 	newStore := func() *share.Store {
 		store := share.NewStore()
 		store.GroupsMax = cfg.GroupsMax
+		store.TopicExists = func(id layout.ID) bool { return cfg.Cluster.Image().TopicByID(id) != nil }
 		return store
 	}
 	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
 	s.Stores.Start()
-	s.wg.Go(s.sweep)
 	return s
 }
 
@@ -130,19 +128,6 @@ func (s *Service) catchUp(ctx context.Context, group string) {
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
 	s.cfg.CatchUp(ctx, group)
-}
-
-func (s *Service) sweep() {
-	for retry.Sleep(s.ctx, sweepPeriod) == nil {
-		img := s.cfg.Cluster.Image()
-		// A broker that is cut off from ZooKeeper would mistake a new topic for a deleted one, but it does not stay a
-		// leader for two periods.
-		for _, shard := range s.Stores.Shards() {
-			shard.Do(func(m *share.Store, now int64) {
-				m.Sweep(now, func(id layout.ID) bool { return img.TopicByID(id) != nil })
-			})
-		}
-	}
 }
 
 // storeOf returns the partition of backend.ShareTopic that holds a group's states, or -1 if that topic is missing.

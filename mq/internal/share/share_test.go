@@ -211,9 +211,24 @@ func TestStoreAdministration(t *testing.T) {
 	require.Zero(t, serve(Call{Op: Delete}, 0).Code)
 	require.Empty(t, reloaded(), "the second attempt writes what the first could not")
 
+	// run ticks a store that has just been loaded.
+	run := func(topicExists bool, times ...int64) []Progress {
+		s.TopicExists = func(layout.ID) bool { return topicExists }
+		for _, now := range times {
+			s.Tick(now)
+		}
+		return serve(Call{Op: List}, 0).Progress
+	}
 	serve(Call{Op: Reset}, 0)
-	s.Sweep(0, func(layout.ID) bool { return false })
-	require.Len(t, serve(Call{Op: List}, 0).Progress, 1)
-	s.Sweep(0, func(layout.ID) bool { return false })
+	require.Len(t, run(false, 0, sweepGrace), 1, "the topic may be new")
+	require.Empty(t, run(false, sweepGrace+sweepPeriod))
+	require.Empty(t, reloaded())
+
+	serve(Call{Op: Reset}, 0)
+	reloaded()
+	require.Len(t, run(true, 0, sweepGrace, sweepGrace+sweepPeriod), 1)
+	reloaded()
+	require.Len(t, run(false, 0, sweepGrace-1), 1)
+	require.Empty(t, run(false, sweepGrace), "a process that lives for less than a period sweeps too")
 	require.Empty(t, reloaded())
 }

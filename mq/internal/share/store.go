@@ -63,7 +63,7 @@ type kept struct {
 	key         []byte // of slot 0, once that was written
 	slot, slots int    // the last slot written, and the highest that may have a record
 	gone        bool   // there is no snapshot, or its tombstone is in flight
-	orphan      bool   // the last Sweep did not find the topic
+	orphan      bool   // the next sweep deletes it unless the topic exists
 }
 
 // version is the value of a record.
@@ -82,6 +82,10 @@ const (
 	responseMax = 5000
 	// flyingMax bounds the writes in flight.
 	flyingMax = 100_000
+	// sweepPeriod is how often the states of deleted topics are removed, in milliseconds. The first sweep comes
+	// sweepGrace after loading, since the process may not live for a whole period.
+	sweepPeriod = 5 * 60 * 1000
+	sweepGrace  = 10_000
 )
 
 // Store is the fsm.Machine that holds the group states of one partition of __share_group_state.
@@ -92,7 +96,10 @@ type Store struct {
 	fsm.Outbox
 	// GroupsMax bounds the groups with a state, since a fetch needs no membership. 0: no bound.
 	GroupsMax int
-	groups    map[string]map[Part]*kept
+	// TopicExists reports whether the broker knows a topic. If it is nil, no state is swept.
+	TopicExists func(layout.ID) bool
+	groups      map[string]map[Part]*kept
+	sweepAt     int64 // 0 until loading is complete
 }
 
 // NewStore returns the store of an empty partition.
@@ -130,7 +137,7 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 		return err
 	}
 	k := s.find(group, part)
-	k.slot, k.slots = slot, max(k.slots, slot)
+	k.slot, k.slots, k.orphan = slot, max(k.slots, slot), true // its topic is older than this leadership
 	if slot == 0 {
 		k.version, k.gone = v, false
 	} else if !k.gone {
@@ -140,7 +147,16 @@ func (s *Store) Load(_ int64, key, value []byte) error {
 }
 
 // Tick implements fsm.Machine.
-func (s *Store) Tick(now int64) { s.Expire(now) }
+func (s *Store) Tick(now int64) {
+	s.Expire(now)
+	switch {
+	case s.sweepAt == 0:
+		s.sweepAt = now + sweepGrace
+	case now >= s.sweepAt && s.TopicExists != nil:
+		s.sweepAt = now + sweepPeriod
+		s.sweep(now)
+	}
+}
 
 // Serve handles a call. The reply is a Response.
 func (s *Store) Serve(now int64, token fsm.Token, c *Call) {
@@ -268,13 +284,14 @@ func (s *Store) delete(now int64, token fsm.Token, group string, doomed func(Par
 	}
 }
 
-// Sweep deletes the states of topics that are missing twice in a row: the first time, the topic may just be new.
-func (s *Store) Sweep(now int64, exists func(layout.ID) bool) {
+// sweep deletes the states of missing topics. A state that was created in this leadership must be missing twice in a
+// row: its topic may just be new, and a broker that is cut off from ZooKeeper does not stay a leader for two periods.
+func (s *Store) sweep(now int64) {
 	for _, group := range slices.Sorted(maps.Keys(s.groups)) {
 		s.delete(now, 0, group, func(p Part) bool {
 			k := s.groups[group][p]
 			was := k.orphan
-			k.orphan = !exists(p.Topic)
+			k.orphan = !s.TopicExists(p.Topic)
 			return was && k.orphan
 		})
 	}

@@ -33,6 +33,10 @@ func SessionTimeout(tags *kmsg.Tags) (millis int32, ok bool) {
 	return millis, ok
 }
 
+// RetentionTag is a tagged field of OffsetFetch. In a request it has one byte, and asks how long offsets are kept. In
+// the response it has that time in milliseconds, as a big-endian int64.
+const RetentionTag = 10_000
+
 // subscriptionVersionMax is the newest version of a member's metadata.
 const subscriptionVersionMax = 3
 
