@@ -6,7 +6,9 @@ import (
 	"io"
 	"log/slog"
 	"os"
+	"path/filepath"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -46,13 +48,47 @@ func LoadConfig(path string) (*FileConfig, error) {
 // protects something and that the broker cannot honour, such as a policy written in Java. The error joins a
 // *ConfigError for each invalid line. ParseConfig opens no file.
 func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
-	read := kafkacfg.Parse(file, r, brokercfg.CheckProperty)
+	return fileConfigOf(kafkacfg.Parse(file, r, brokercfg.CheckProperty))
+}
+
+// ConfigSources are the places from which Apache Kafka takes a server's properties. For the same key, Overrides win
+// over Environ, and Environ over File.
+type ConfigSources struct {
+	// File is the path of a server.properties. Empty: none.
+	File string
+	// Environ has NAME=VALUE entries, as from os.Environ. Those that begin with KAFKA_ are read as the Docker image
+	// apache/kafka reads them: KAFKA_NUM_PARTITIONS is num.partitions. docs/deploy.md has the rules. Nil: none.
+	Environ []string
+	// Overrides are KEY=VALUE, as after --override of kafka-server-start.sh. The last one of a key counts.
+	Overrides []string
+}
+
+// Load reads all sources as one file. Its errors are those of LoadConfig. A ConfigError about a variable or an override
+// has the variable's name or "--override" as its File.
+func (s ConfigSources) Load() (*FileConfig, error) {
+	var text io.Reader = strings.NewReader("")
+	if s.File != "" {
+		file, err := os.Open(s.File)
+		if err != nil {
+			return nil, fmt.Errorf("mq: %w", err)
+		}
+		defer file.Close()
+		text = file
+	}
+	settings := append(kafkacfg.FromEnvironment(s.Environ, kafkacfg.SecretsDir), kafkacfg.FromOverrides(s.Overrides)...)
+	return fileConfigOf(kafkacfg.Parse(s.File, text, brokercfg.CheckProperty, settings...))
+}
+
+func fileConfigOf(read *kafkacfg.File) (*FileConfig, error) {
 	read.Fill(new(Config), false)
 	if err := configErrors(read); err != nil {
 		return nil, err
 	}
 	return &FileConfig{Warnings: read.Warnings, read: *read}, nil
 }
+
+// KRaft reports whether the file sets process.roles, as Kafka 4's does. Such a file describes a node: see NodeConfig.
+func (f *FileConfig) KRaft() bool { return f.read.KRaft() }
 
 // BrokerConfig returns the Config of the broker that the file describes, for StartBroker. Keys that the file does not
 // set get Apache Kafka's defaults instead of those of Config, except for three that would risk acknowledged records:
@@ -67,12 +103,16 @@ func ParseConfig(file string, r io.Reader) (*FileConfig, error) {
 func (f *FileConfig) BrokerConfig() (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
+	if read.RefuseKRaft(); read.KRaft() {
+		return Config{}, configErrors(&read)
+	}
 	c := Config{Logger: f.Logger, AllowInsecureNonLoopback: true}
 	c.DataDir, c.ExtraDataDirs = read.DataDirs(broker.IsDataDir)
 	c.Properties = read.Fill(&c, true)
 	c.BrokerID = read.ID(broker.StoredID(c.internal()))
 	c.setAccess(&read)
 	c.setListeners(&read, kafkacfg.Hostname)
+	read.CheckPorts()
 	c.setZookeeper(&read)
 	if err := c.validateFile(&read); err != nil {
 		return Config{}, err
@@ -98,7 +138,15 @@ func (f *FileConfig) SharedConfig() (Config, error) {
 // is like the result of SharedConfig, except that listeners after the first keep their addresses. The first listener is
 // named after its protocol, which NodeConfig.TLS may change. With zookeeper.set.acl, the users of the JAAS section
 // Server may log in to the node's ZooKeeper server.
+//
+// A KRaft file with process.roles=broker,controller describes the whole node, and the caller adds only TLS or
+// AllowInsecure where other machines reach it. ID, Voters, the directories and all addresses are then the file's, and
+// the defaults are those of BrokerConfig. The error names what cannot be translated, and a directory with Apache
+// Kafka's data. docs/node.md has the rules.
 func (f *FileConfig) NodeConfig() (NodeConfig, error) {
+	if f.KRaft() {
+		return f.kraftNode()
+	}
 	c, err := f.shared()
 	if err != nil {
 		return NodeConfig{}, err
@@ -116,17 +164,65 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 		}
 		first.Name = ""
 	}
-	if read := f.begin(); c.ZookeeperSetACL {
-		if c.Zookeeper.SASL == nil {
-			read.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file")
-		}
-		node.Server.SASLUsers = read.ZookeeperUsers()
-		if err := configErrors(&read); err != nil {
-			return NodeConfig{}, err
-		}
-	}
 	node.Broker = c
+	read := f.begin()
+	node.setUsers(&read)
+	if err := configErrors(&read); err != nil {
+		return NodeConfig{}, err
+	}
 	return node, nil
+}
+
+// setUsers gives the server the users of the JAAS file, if zookeeper.set.acl closes the ensemble.
+func (c *NodeConfig) setUsers(f *kafkacfg.File) {
+	if !c.Broker.ZookeeperSetACL {
+		return
+	}
+	if c.Broker.Zookeeper.SASL == nil {
+		f.Fail("zookeeper.set.acl", "needs a login: the section Client of a JAAS file")
+	}
+	c.Server.SASLUsers = f.ZookeeperUsers()
+}
+
+// kraftNode translates the file of a KRaft server.
+func (f *FileConfig) kraftNode() (NodeConfig, error) {
+	read := f.begin()
+	defer func() { f.Warnings = read.Warnings }()
+	quorum := read.Quorum()
+	if err := configErrors(&read); err != nil {
+		return NodeConfig{}, err
+	}
+	node := NodeConfig{ID: quorum.ID, Voters: quorum.Voters, Logger: f.Logger}
+	node.Server.PeerListen, node.Server.PeerTLS = quorum.Listen, quorum.TLS
+	c := &node.Broker
+	c.Properties = read.Fill(c, true)
+	c.BrokerID, c.ZookeeperSessionTimeout = quorum.ID, read.SessionTimeout()
+	node.setDirs(&read)
+	c.setAccess(&read)
+	c.setListeners(&read, kafkacfg.Hostname)
+	read.CheckPorts()
+	if c.ZookeeperSetACL {
+		c.setZookeeperLogin(&read)
+	}
+	node.setUsers(&read)
+	if err := c.validatePart(&read); err != nil {
+		return NodeConfig{}, err
+	}
+	c.file = brokercfg.NewFile(read.Written(), c.internal(), true)
+	return node, nil
+}
+
+// setDirs gives the broker a subdirectory in each of log.dirs, so that their order does not matter.
+func (c *NodeConfig) setDirs(f *kafkacfg.File) {
+	logs, metadata := f.NodeDirs()
+	c.DataDir = metadata
+	own := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
+	if own < 0 {
+		own, c.Broker.DataDir = 0, broker.BrokerDir(logs[0], c.ID)
+	}
+	for _, dir := range slices.Delete(logs, own, own+1) {
+		c.Broker.ExtraDataDirs = append(c.Broker.ExtraDataDirs, broker.BrokerDir(dir, c.ID))
+	}
 }
 
 // shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty.
@@ -141,14 +237,18 @@ func (f *FileConfig) shared() (Config, error) {
 	if c.ZookeeperSetACL {
 		c.setZookeeperLogin(&read)
 	}
-	complete := c
-	complete.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
-	complete.Zookeeper.Servers = []string{"localhost"}
-	if err := complete.validateFile(&read); err != nil {
+	if err := c.validatePart(&read); err != nil {
 		return Config{}, err
 	}
 	c.file = brokercfg.NewFile(read.Written(), c.internal(), false)
 	return c, nil
+}
+
+// validatePart is validateFile for a Config that a cluster or a node will complete.
+func (c Config) validatePart(f *kafkacfg.File) error {
+	c.AllowInsecureNonLoopback = true // checked later, when the listeners get their hosts
+	c.Zookeeper.Servers, c.DataDir, c.ExtraDataDirs = []string{"localhost"}, "", nil
+	return c.validateFile(f)
 }
 
 // begin returns a copy of the parsed file, which collects the errors of one call.

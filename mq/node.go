@@ -11,7 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// NodeConfig configures one machine of a cluster. It needs ID, Hosts and DataDir, and beyond loopback TLS or
+// NodeConfig configures one machine of a cluster. It needs ID, Hosts or Voters, and DataDir, and beyond loopback TLS or
 // AllowInsecure.
 type NodeConfig struct {
 	// ID is this node's place in Hosts, from 1, and the id of its server and of its broker.
@@ -22,6 +22,13 @@ type NodeConfig struct {
 	//	HOST:KAFKA                   the other two ports shifted as far: 9093 has 2182 and 2889
 	//	HOST:KAFKA:ZOOKEEPER:QUORUM
 	Hosts []string
+	// Voters takes the place of Hosts for nodes that are configured as KRaft servers are (controller.quorum.voters).
+	// An entry is ID@HOST:PORT, with the quorum's port, and ID is one of these ids, which may be 0. Such a node has no
+	// port for ZooKeeper's clients unless Server.Clients adds one. All of Broker.Listeners keep their addresses, and
+	// get TLS unless they have their own. Server.PeerListen and Broker.DataDir count if they are set. An unsecured
+	// address without a host that is advertised at loopback listens there only, unless AllowInsecure is set. The
+	// server's id is the node's, wrapped around into the range from 1 to 254.
+	Voters []string
 	// DataDir holds the directories zk-ID and mq-ID. Empty: memory, so that the node comes back empty.
 	DataDir string
 	// FS is the disk. Nil: the operating system's if DataDir is set.
@@ -54,6 +61,17 @@ type NodeConfig struct {
 	Logger *slog.Logger
 }
 
+// Validate reports what StartNode would refuse before it opens a port: violations in the configuration, and the data of
+// another node or of Apache Kafka in DataDir. It changes no file.
+func (c NodeConfig) Validate() error { return c.internal().Validate() }
+
+func (c NodeConfig) internal() broker.NodeConfig {
+	return broker.NodeConfig{
+		ID: c.ID, Hosts: c.Hosts, Voters: c.Voters, DataDir: c.DataDir, FS: c.FS, Network: c.Network, ListenHost: c.ListenHost,
+		TLS: c.TLS, AllowInsecure: c.AllowInsecure, Broker: c.Broker.internal(), Server: c.Server, Logger: c.Logger,
+	}
+}
+
 // Node is a ZooKeeper server and a broker that share a process and a data directory. If one of them ends, the node
 // does. All methods are safe for concurrent use.
 type Node struct {
@@ -75,10 +93,7 @@ type Node struct {
 // ctx bounds the start only; if it ends, the error says what the node was waiting for. On an error nothing is left
 // running. docs/node.md has more.
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
-	n, err := broker.StartNode(ctx, broker.NodeConfig{
-		ID: cfg.ID, Hosts: cfg.Hosts, DataDir: cfg.DataDir, FS: cfg.FS, Network: cfg.Network, ListenHost: cfg.ListenHost,
-		TLS: cfg.TLS, AllowInsecure: cfg.AllowInsecure, Broker: cfg.Broker.internal(), Server: cfg.Server, Logger: cfg.Logger,
-	})
+	n, err := broker.StartNode(ctx, cfg.internal())
 	if err != nil {
 		return nil, err
 	}

@@ -181,6 +181,9 @@ type Config struct {
 	Logger *slog.Logger
 }
 
+// Validate reports every violation in the configuration, joined into one error. It opens no file and no port.
+func (c Config) Validate() error { return c.internal().Validate() }
+
 // internal converts the configuration for package server, which cannot import this package.
 func (c Config) internal() server.Config {
 	out := server.Config{

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
@@ -50,16 +51,9 @@ type Node struct {
 
 // StartNode is mq.StartNode.
 func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
-	hosts, err := cfg.hosts()
-	if err != nil {
-		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", cfg.ID, err)
-	}
-	n := &Node{cfg: cfg, hosts: hosts, password: rand.Text(), ended: make(chan struct{})}
-	n.cfg.fillIn(hosts, n.password)
-	if err := n.cfg.closeEnsemble(); err != nil {
-		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", cfg.ID, err)
-	}
-	if err := n.cfg.Broker.Validate(); err != nil {
+	n := &Node{cfg: cfg, password: rand.Text(), ended: make(chan struct{})}
+	var err error
+	if n.hosts, err = n.cfg.complete(n.password); err != nil {
 		return nil, err
 	}
 	n.log = n.cfg.Logger.With("node", cfg.ID)
@@ -85,6 +79,7 @@ func (n *Node) start(ctx context.Context) error {
 	if n.Server, err = zk.StartServer(ctx, n.cfg.Server); err != nil {
 		return err
 	}
+	n.warnOfMovedVoters()
 	if err := n.awaitEnsemble(ctx, fresh); err != nil {
 		return err
 	}
@@ -108,7 +103,7 @@ func (n *Node) awaitBrokers(ctx context.Context, limit time.Duration, there func
 	ctx, cancel := context.WithTimeout(ctx, limit)
 	defer cancel()
 	_ = n.Broker.view.Await(ctx, func(img *meta.Image) bool {
-		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, int32(s.ID)) }
+		away := func(s zk.ServerSpec) bool { return !s.Observer && !there(img, n.brokerOf(s)) }
 		return img.Brokers[img.Controller] != nil && !slices.ContainsFunc(n.Server.Membership().Servers, away)
 	})
 }
@@ -125,17 +120,38 @@ func (n *Node) watch() {
 	}
 }
 
-// Seeds are the addresses of all hosts' brokers.
+// brokerOf returns the id of the broker that runs beside a server.
+func (n *Node) brokerOf(s zk.ServerSpec) int32 {
+	for _, h := range n.hosts {
+		if kafkacfg.ServerID(h.id) == s.ID {
+			return h.id
+		}
+	}
+	return int32(s.ID) // of a node that has joined since this one started
+}
+
+// ownListener returns the index of the listener that the node's own clients use.
+func (n *Node) ownListener() int {
+	if cfg := &n.Broker.cfg; len(n.cfg.Voters) > 0 {
+		return slices.IndexFunc(cfg.Listeners, func(l brokercfg.Listener) bool { return l.Name == cfg.InterBrokerListenerName })
+	}
+	return 0
+}
+
+// Seeds are the addresses of the brokers that the configuration names.
 func (n *Node) Seeds() (seeds []string) {
+	if len(n.cfg.Voters) > 0 {
+		return []string{n.Broker.Addrs()[n.ownListener()]}
+	}
 	for _, h := range n.hosts {
 		seeds = append(seeds, peer.HostPort(h.name, h.kafka))
 	}
 	return seeds
 }
 
-// Access returns what the node uses to reach the first listeners of brokers.
+// Access returns what the node uses to reach the Seeds.
 func (n *Node) Access() (brokercfg.Network, *tls.Config, *sasl.Login) {
-	secure, login := n.Broker.cfg.Credentials(n.Broker.cfg.Listeners[0].Name)
+	secure, login := n.Broker.cfg.Credentials(n.Broker.cfg.Listeners[n.ownListener()].Name)
 	return n.cfg.Network, secure, login
 }
 
@@ -165,7 +181,7 @@ func (n *Node) Ready(ctx context.Context) error {
 		if want := max(len(members.Servers), len(n.hosts)); int(n.grown.Load()) < want {
 			return fmt.Errorf("%w: the cluster is growing to %d nodes, of which %d have joined", ErrNotServing, want, len(members.Servers))
 		}
-		if _, lacking := widen(&n.Broker.cfg, n.Broker.view.Image(), nodesMax, liveNodes(members, n.Broker.view.Image())); lacking > 0 {
+		if _, lacking := widen(&n.Broker.cfg, n.Broker.view.Image(), nodesMax, n.liveNodes(members, n.Broker.view.Image())); lacking > 0 {
 			return fmt.Errorf("%w: %d partitions of internal topics are being copied", ErrNotServing, lacking)
 		}
 		return n.Broker.check(true)

@@ -17,6 +17,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -27,6 +28,7 @@ import (
 type NodeConfig struct {
 	ID            int32
 	Hosts         []string
+	Voters        []string
 	DataDir       string
 	FS            vfs.FS
 	Network       brokercfg.Network
@@ -52,10 +54,11 @@ const (
 	ownServer = "in-memory:1"
 )
 
-// nodeHost is an entry of NodeConfig.Hosts.
+// nodeHost is an entry of NodeConfig.Hosts, or of Voters, which has no ports for clients.
 type nodeHost struct {
 	name                     string
 	kafka, zookeeper, quorum int32
+	id                       int32 // of the node and its broker
 }
 
 var hostPattern = regexp.MustCompile(`^(?:\[([^\]]+)\]|(\w[\w.-]*))(?::(\d{1,5})(?::(\d{1,5}):(\d{1,5}))?)?$`)
@@ -90,12 +93,62 @@ func parseHost(text string) (nodeHost, error) {
 }
 
 // spec is the host's line in the ensemble's configuration.
-func (h nodeHost) spec(id int32) zk.ServerSpec {
-	return zk.ServerSpec{ID: int64(id), Peer: peer.HostPort(h.name, h.quorum), Client: peer.HostPort(h.name, h.zookeeper)}
+func (h nodeHost) spec() zk.ServerSpec {
+	s := zk.ServerSpec{ID: kafkacfg.ServerID(h.id), Peer: peer.HostPort(h.name, h.quorum)}
+	if h.zookeeper != 0 {
+		s.Client = peer.HostPort(h.name, h.zookeeper)
+	}
+	return s
 }
 
-// hosts parses Hosts. The error lists every violation.
+func (c *NodeConfig) isOwn(h nodeHost) bool { return h.id == c.ID }
+
+// complete validates the configuration, fills in Server and Broker, and returns all nodes. The node's server accepts a
+// super user with this password.
+func (c *NodeConfig) complete(password string) ([]nodeHost, error) {
+	hosts, err := c.hosts()
+	if err == nil {
+		err = c.fillIn(hosts, password)
+	}
+	if err == nil {
+		err = c.closeEnsemble()
+	}
+	if err != nil {
+		return nil, fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
+	}
+	return hosts, c.Broker.Validate()
+}
+
+// Validate is mq.NodeConfig.Validate.
+func (c NodeConfig) Validate() error {
+	if _, err := c.complete("unused"); err != nil {
+		return err
+	}
+	_, err := c.fresh()
+	if err = errors.Join(err, c.Server.Validate()); err != nil {
+		return fmt.Errorf("mq: invalid configuration of node %d: %w", c.ID, err)
+	}
+	return nil
+}
+
+// hosts parses Hosts or Voters. The error lists every violation.
 func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
+	if len(c.Voters) > 0 {
+		hosts, err = c.voters()
+	} else {
+		hosts, err = c.parseHosts()
+	}
+	errs := []error{err}
+	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
+		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes know each other"))
+	}
+	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
+		errs = append(errs, fmt.Errorf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate"))
+	}
+	return hosts, errors.Join(errs...)
+}
+
+func (c *NodeConfig) parseHosts() (hosts []nodeHost, err error) {
 	var errs []error
 	if len(c.Hosts) == 0 || len(c.Hosts) > nodesMax {
 		return nil, fmt.Errorf("there are %d hosts, want 1 to %d", len(c.Hosts), nodesMax)
@@ -106,6 +159,7 @@ func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
 	taken := map[string]int{}
 	for i, text := range c.Hosts {
 		h, err := parseHost(text)
+		h.id = int32(i + 1)
 		if hosts = append(hosts, h); err != nil {
 			errs = append(errs, fmt.Errorf("host %d, %q: %w", i+1, text, err))
 			continue
@@ -122,19 +176,12 @@ func (c *NodeConfig) hosts() (hosts []nodeHost, err error) {
 			errs = append(errs, fmt.Errorf("other machines reach %s: give the node TLS, or set AllowInsecure (-allow-insecure) on a network that you trust", at))
 		}
 	}
-	if c.TLS != nil && c.TLS.ClientAuth != tls.RequireAndVerifyClientCert {
-		errs = append(errs, fmt.Errorf("TLS does not require and verify client certificates, by which nodes know each other"))
-	}
-	if s := &c.Server; s.SuperDigest != "" || s.DisableDigest || s.DigestAlgorithm != "" {
-		errs = append(errs, fmt.Errorf("Server.SuperDigest, DisableDigest and DigestAlgorithm are the node's: name a super user by SASL or by certificate"))
-	}
 	return hosts, errors.Join(errs...)
 }
 
-// fillIn completes Server and Broker. The node's server accepts a super user with this password.
-func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
-	own, private := hosts[c.ID-1], zk.NewMemoryNetwork()
-	listen := cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
+// fillIn completes Server and Broker.
+func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
+	own, private := hosts[slices.IndexFunc(hosts, c.isOwn)], zk.NewMemoryNetwork()
 	c.Logger = cmp.Or(c.Logger, slog.New(slog.DiscardHandler))
 	if memory, ok := c.Network.(*zk.MemoryNetwork); ok {
 		c.Network = memory.Host(own.name)
@@ -145,12 +192,12 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 	c.FS, c.DataDir = cmp.Or(c.FS, vfs.OS), cmp.Or(c.DataDir, "node")
 
 	s := &c.Server
-	s.ID, s.Servers, s.ReconfigEnabled, s.Standalone = int64(c.ID), nil, true, false
-	for i, h := range hosts {
-		s.Servers = append(s.Servers, h.spec(int32(i+1)))
+	s.ID, s.Servers, s.ReconfigEnabled, s.Standalone = own.spec().ID, nil, true, false
+	for _, h := range hosts {
+		s.Servers = append(s.Servers, h.spec())
 	}
-	s.Clients = append([]zk.Endpoint{{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS}, {Network: private, Address: ownServer}}, s.Clients...)
-	s.Peers, s.PeerListen, s.PeerTLS = c.Network, peer.HostPort(listen, own.quorum), cmp.Or(s.PeerTLS, c.TLS)
+	s.Clients = append([]zk.Endpoint{{Network: private, Address: ownServer}}, s.Clients...)
+	s.Peers, s.PeerTLS = c.Network, cmp.Or(s.PeerTLS, c.TLS)
 	s.DataDir, s.FS = filepath.Join(c.DataDir, fmt.Sprint("zk-", c.ID)), c.FS
 	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
 	if s.TickTime == 0 {
@@ -159,13 +206,30 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) {
 
 	b := &c.Broker
 	b.BrokerID, b.Network, b.AllowInsecureNonLoopback, b.Logger = c.ID, c.Network, c.AllowInsecure, c.Logger
-	b.DataDir, b.FS = filepath.Join(c.DataDir, hostName(c.ID)), c.FS
+	if b.FS = c.FS; len(c.Voters) == 0 || b.DataDir == "" {
+		b.DataDir = BrokerDir(c.DataDir, c.ID)
+	}
 	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{ownServer}, private, nil
 	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
 	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {
 		b.Listeners = []brokercfg.Listener{{}}
 	}
+	if len(c.Voters) > 0 {
+		return c.placeVoter(own)
+	}
+	c.placeHost(own)
+	return nil
+}
+
+// BrokerDir returns the directory of a node's broker below dir.
+func BrokerDir(dir string, id int32) string { return filepath.Join(dir, hostName(id)) }
+
+// placeHost gives the server and the broker the addresses of the node's entry in Hosts.
+func (c *NodeConfig) placeHost(own nodeHost) {
+	s, b, listen := &c.Server, &c.Broker, cmp.Or(strings.Trim(c.ListenHost, "[]"), own.name)
+	s.Clients = slices.Insert(s.Clients, 0, zk.Endpoint{Network: c.Network, Address: peer.HostPort(listen, own.zookeeper), TLS: c.TLS})
+	s.PeerListen = peer.HostPort(listen, own.quorum)
 	l := &b.Listeners[0]
 	l.Network, l.Address, l.Advertised, l.TLS = nil, peer.HostPort(listen, own.kafka), peer.HostPort(own.name, own.kafka), cmp.Or(l.TLS, c.TLS)
 	for i := range b.Listeners[1:] {
@@ -188,7 +252,7 @@ func placeListener(l *brokercfg.Listener, listen, name string) {
 }
 
 // dataPattern matches what nodes, clusters and brokers keep in their directories.
-var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json|meta\.properties)$`)
+var dataPattern = regexp.MustCompile(`^((zk|mq)(-\d+)?|broker\.json)$`)
 
 // fresh reports whether the node's broker has never run on its directory. Another node's data there is an error: this
 // node would start empty beside it.
@@ -198,7 +262,10 @@ func (c *NodeConfig) fresh() (bool, error) {
 		return false, err
 	}
 	for _, name := range names {
-		if path := filepath.Join(c.DataDir, name); dataPattern.MatchString(name) && path != c.Server.DataDir && path != c.Broker.DataDir {
+		switch path := filepath.Join(c.DataDir, name); {
+		case kafkacfg.IsApacheData(name):
+			return false, fmt.Errorf("%s is the data of an Apache Kafka (KRaft or ZooKeeper mode), which a node cannot read: name an empty directory, and move the topics with vivarium copy", path)
+		case dataPattern.MatchString(name) && path != c.Server.DataDir && path != c.Broker.DataDir:
 			return false, fmt.Errorf("%s is not the data of node %d: each node needs a directory of its own", path, c.ID)
 		}
 	}

@@ -14,11 +14,11 @@ import (
 )
 
 var hostSamples = map[string]nodeHost{
-	" a.example\r":  {"a.example", 9092, 2181, 2888},
-	"10.0.0.1:9094": {"10.0.0.1", 9094, 2183, 2890},
-	"a:1:2:3":       {"a", 1, 2, 3},
-	"fd00::1":       {"fd00::1", 9092, 2181, 2888},
-	"[::1]:19092":   {"::1", 19092, 12181, 12888},
+	" a.example\r":  {"a.example", 9092, 2181, 2888, 0},
+	"10.0.0.1:9094": {"10.0.0.1", 9094, 2183, 2890, 0},
+	"a:1:2:3":       {"a", 1, 2, 3, 0},
+	"fd00::1":       {"fd00::1", 9092, 2181, 2888, 0},
+	"[::1]:19092":   {"::1", 19092, 12181, 12888, 0},
 }
 
 // checkHost: what is accepted can be written in full, and the ensemble reads it as it is meant.
@@ -30,9 +30,9 @@ func checkHost(t *testing.T, text string) {
 	again, err := parseHost(fmt.Sprintf("%s:%d:%d", peer.HostPort(h.name, h.kafka), h.zookeeper, h.quorum))
 	require.NoError(t, err, text)
 	require.Equal(t, h, again)
-	spec, err := zk.ParseServerSpec(1, h.spec(1).String())
+	spec, err := zk.ParseServerSpec(1, h.spec().String())
 	require.NoError(t, err, text)
-	require.True(t, samePlace(spec, h.spec(1)), text)
+	require.True(t, samePlace(spec, h.spec()), text)
 }
 
 func TestParseHost(t *testing.T) {

@@ -62,6 +62,9 @@ func (n *Node) keep() {
 
 // readdress gives a member that is down the address at which its replacement waits.
 func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
+	if len(n.cfg.Voters) > 0 {
+		return n.followVoters(ctx, members)
+	}
 	names, _, err := n.super.Children(ctx, nodesPath)
 	for _, name := range names {
 		id, _ := strconv.ParseInt(name, 10, 32)
@@ -72,34 +75,34 @@ func (n *Node) readdress(ctx context.Context, members zk.Membership) error {
 			continue
 		}
 		now.Observer = was.Observer
-		_, _, err = n.super.Reconfig(ctx, zk.Reconfiguration{Joining: []zk.ServerSpec{now}, Version: members.Version})
-		return err
+		return n.reconfigure(ctx, members, now)
 	}
 	return err
 }
 
 // liveNodes are the members whose brokers run.
-func liveNodes(members zk.Membership, img *meta.Image) []int32 {
-	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool { _, member := memberOf(members, int64(id)); return !member || img.Suspected(id) })
+func (n *Node) liveNodes(members zk.Membership, img *meta.Image) []int32 {
+	return slices.DeleteFunc(img.BrokerIDs(), func(id int32) bool {
+		return img.Suspected(id) || !slices.ContainsFunc(members.Servers, func(s zk.ServerSpec) bool { return n.brokerOf(s) == id })
+	})
 }
 
 // grow takes the next step: votes for new nodes, then replicas on them, then the record that both are done.
 func (n *Node) grow(ctx context.Context, members zk.Membership, version int32) error {
 	img := n.Broker.view.Image()
-	live, voters := liveNodes(members, img), 0
+	live, voters := n.liveNodes(members, img), 0
 	if len(live) > 1 && n.joined.IsZero() {
 		n.joined = time.Now()
 	}
 	var promoted []zk.ServerSpec
 	for _, s := range members.Servers {
-		if voters += oneIf(!s.Observer); s.Observer && slices.Contains(live, int32(s.ID)) {
+		if voters += oneIf(!s.Observer); s.Observer && slices.Contains(live, n.brokerOf(s)) {
 			s.Observer = false
 			promoted = append(promoted, s)
 		}
 	}
 	if len(promoted) > 0 && voters+len(promoted) >= votersMin {
-		_, _, err := n.super.Reconfig(ctx, zk.Reconfiguration{Joining: promoted, Version: members.Version})
-		return err
+		return n.reconfigure(ctx, members, promoted...)
 	}
 	grown := int(n.grown.Load())
 	moves, lacking := widen(&n.Broker.cfg, img, grown, live)

@@ -25,7 +25,7 @@ const nodesPath = layout.NodesPath
 // two dials.
 const nodePatience = 1500 * time.Millisecond
 
-func (n *Node) spec() zk.ServerSpec { return n.hosts[n.cfg.ID-1].spec(n.cfg.ID) }
+func (n *Node) spec() zk.ServerSpec { return n.hosts[slices.IndexFunc(n.hosts, n.cfg.isOwn)].spec() }
 
 // memberOf returns a server's entry in the ensemble's configuration.
 func memberOf(m zk.Membership, id int64) (zk.ServerSpec, bool) {
@@ -104,6 +104,9 @@ func (n *Node) awaitEnsemble(ctx context.Context, fresh bool) error {
 // only at its configured address, so the node has to ask as a client. It fails if another node runs under the same id,
 // or if a fresh node lacks the brokers' login.
 func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
+	if len(n.cfg.Voters) > 0 {
+		return nil // see followVoters
+	}
 	own, cfg := n.spec(), n.cfg.Broker.Zookeeper
 	cfg.Servers, cfg.Network, cfg.TLS, cfg.Logger, cfg.OnState = nil, n.cfg.Network, n.cfg.TLS, nil, nil
 	for _, s := range n.cfg.Server.Servers {
@@ -176,6 +179,20 @@ func (n *Node) asSuper(ctx context.Context, fn func(context.Context, zk.Membersh
 	return fn(ctx, members)
 }
 
+// reconfigure adds servers to members, or replaces their entries. It fails if members is no longer in force.
+func (n *Node) reconfigure(ctx context.Context, members zk.Membership, servers ...zk.ServerSpec) error {
+	change := zk.Reconfiguration{Joining: servers, Version: members.Version}
+	// ZooKeeper accepts a server without a client address only in a whole list.
+	if slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.Client == "" }) {
+		kept := slices.DeleteFunc(slices.Clone(members.Servers), func(old zk.ServerSpec) bool {
+			return slices.ContainsFunc(servers, func(s zk.ServerSpec) bool { return s.ID == old.ID })
+		})
+		change.Joining, change.Members = nil, append(kept, servers...)
+	}
+	_, _, err := n.super.Reconfig(ctx, change)
+	return err
+}
+
 // passing reports whether an error of the ensemble is worth a retry.
 func passing(err error) bool {
 	return zksession.OutcomeOf(err) == layout.Unknown || errors.Is(err, zk.ErrBadVersion) || errors.Is(err, zk.ErrReconfigInProgress) || errors.Is(err, zk.ErrNewConfigNoQuorum)
@@ -198,8 +215,7 @@ func (n *Node) enter(ctx context.Context) error {
 				return nil
 			}
 			own.Observer = !member || was.Observer
-			_, _, err := n.super.Reconfig(ctx, zk.Reconfiguration{Joining: []zk.ServerSpec{own}, Version: members.Version})
-			return err
+			return n.reconfigure(ctx, members, own)
 		})
 		if err == nil {
 			return nil

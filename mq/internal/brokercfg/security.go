@@ -22,8 +22,8 @@ func (l *Listener) Protocol() string {
 	return sasl.Protocol(l.TLS != nil, l.SASL != nil)
 }
 
-// isSecure reports whether a listener is safe to expose: it encrypts, and an unauthenticated client can do nothing.
-func (c *Config) isSecure(l *Listener) bool {
+// IsSecure reports whether a listener is safe to expose: it encrypts, and an unauthenticated client can do nothing.
+func (c *Config) IsSecure(l *Listener) bool {
 	closed := c.Authorizer != nil && !c.Authorizer.AllowEveryoneIfNoACLFound && !slices.Contains(c.Authorizer.SuperUsers, acl.Anonymous)
 	return l.TLS != nil && (l.SASL != nil || l.TLS.ClientAuth == tls.RequireAndVerifyClientCert || closed)
 }

@@ -84,7 +84,7 @@ func (c Config) validateListeners(v *violations) {
 			}
 		}
 		_, overTCP := l.Network.(*TCPNetwork)
-		if err == nil && overTCP && !IsLoopback(host) && !c.isSecure(&l) && !c.AllowInsecureNonLoopback {
+		if err == nil && overTCP && !IsLoopback(host) && !c.IsSecure(&l) && !c.AllowInsecureNonLoopback {
 			v.addf("Listeners[%d].Address %q is reachable from other machines without TLS or authentication; set AllowInsecureNonLoopback to permit it", i, l.Address)
 		}
 	}

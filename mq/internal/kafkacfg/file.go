@@ -7,7 +7,6 @@ import (
 	"io"
 	"log/slog"
 	"maps"
-	"os"
 	"path/filepath"
 	"regexp"
 	"slices"
@@ -41,13 +40,15 @@ type File struct {
 	Warnings []string
 	Errors   []*Error
 
-	values map[string]string // the known keys whose values are valid by themselves
-	lines  map[string]int
+	values  map[string]string // the known keys whose values are valid by themselves
+	lines   map[string]int
+	sources map[string]string // for the keys that a Setting gives, its source
 }
 
-// Parse reads a server.properties. It calls check for each value that Key.Parse accepts, to apply further checks.
-func Parse(name string, r io.Reader, check func(key, value string) error) *File {
-	f := &File{Name: name, values: map[string]string{}, lines: map[string]int{}}
+// Parse reads a server.properties, and settings that replace its lines. It calls check for each value that Key.Parse
+// accepts, to apply further checks.
+func Parse(name string, r io.Reader, check func(key, value string) error, settings ...Setting) *File {
+	f := &File{Name: name, values: map[string]string{}, lines: map[string]int{}, sources: map[string]string{}}
 	content, err := properties.ReadText(r, fileBytesMax)
 	var all []properties.Property
 	if err == nil {
@@ -58,6 +59,9 @@ func Parse(name string, r io.Reader, check func(key, value string) error) *File 
 	} else if err != nil {
 		f.Fail("", "%w", err)
 	}
+	all = slices.DeleteFunc(all, func(p properties.Property) bool {
+		return slices.ContainsFunc(settings, func(s Setting) bool { return s.property.Key == strings.TrimSpace(p.Key) })
+	})
 	for _, p := range properties.Last(all, func(earlier, p *properties.Property) {
 		f.lines[p.Key] = p.Line
 		f.warn(p.Key, "is in line %d too, with another value: the last one counts", earlier.Line)
@@ -67,6 +71,7 @@ func Parse(name string, r io.Reader, check func(key, value string) error) *File 
 			f.Fail(p.Key, "%w", err)
 		}
 	}
+	f.apply(settings, check)
 	f.advise()
 	return f
 }
@@ -166,13 +171,19 @@ func (f *File) advise() {
 	}
 }
 
+// placeOf returns where a key is set.
+func (f *File) placeOf(key string) Error {
+	return Error{File: cmp.Or(f.sources[key], f.Name), Line: f.lines[key], Key: key}
+}
+
 func (f *File) warn(key, format string, args ...any) {
-	f.Warnings = append(f.Warnings, properties.Place(f.Name, f.lines[key], key)+fmt.Sprintf(format, args...))
+	at := f.placeOf(key)
+	f.Warnings = append(f.Warnings, properties.Place(at.File, at.Line, key)+fmt.Sprintf(format, args...))
 }
 
 // Fail records an error about a key. key is empty if the error concerns the whole file.
 func (f *File) Fail(key, format string, args ...any) {
-	f.failAt(Error{File: f.Name, Line: f.lines[key], Key: key}, fmt.Errorf(format, args...))
+	f.failAt(f.placeOf(key), fmt.Errorf(format, args...))
 }
 
 // failAt records err at the position e. It skips duplicates, which arise when listeners share a key.
@@ -280,14 +291,13 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 	}
 	seen := map[string]bool{}
 	for _, dir := range named {
-		_, err := os.Stat(filepath.Join(dir, "meta.properties"))
-		switch apache := err == nil && !used(dir); {
+		switch apache := hasApacheData(dir) && !used(dir); {
 		case seen[filepath.Clean(dir)]:
 			f.warn(key, "names %s twice", dir)
 		case apache && slices.ContainsFunc(named, used):
 			f.warn(key, "%s is not used: it has the logs of an Apache Kafka", dir)
 		case apache:
-			f.Fail(key, "%s has the logs of an Apache Kafka, which this broker cannot read: name another directory, and move the topics with vivarium copy", dir)
+			f.refuseApacheData(key, dir)
 		case first == "":
 			first = dir
 		default:

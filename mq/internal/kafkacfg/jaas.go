@@ -81,7 +81,7 @@ func (f *File) inline(key string) *login {
 	if err != nil { // not reported, because its text may quote a misplaced password
 		f.Fail(key, `is not of the form CLASS required name="value" …; with a semicolon at its end`)
 	}
-	return &login{modules, Error{File: f.Name, Line: f.lines[key], Key: key}}
+	return &login{modules, f.placeOf(key)}
 }
 
 func (f *File) section(names []string) *login {

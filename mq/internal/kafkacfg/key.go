@@ -164,7 +164,7 @@ func (k *Key) Parse(value string) (string, error) {
 	case list:
 		for element := range strings.SplitSeq(strings.ToLower(value), ",") {
 			if k.elements != nil && !slices.Contains(k.elements, strings.TrimSpace(element)) {
-				return "", fmt.Errorf("%.60q is none of %s", element, strings.Join(k.elements, ", "))
+				return "", fmt.Errorf("%.60q is none of %s", element, strings.TrimSuffix(strings.Join(k.elements, ", "), ", "))
 			}
 		}
 	case boolean:

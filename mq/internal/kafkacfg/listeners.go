@@ -77,14 +77,22 @@ func (f *File) advertised() (key string, all []endpoint) {
 	return f.bound()
 }
 
-// Listeners returns the broker's listeners and the name of the inter-broker listener. It calls hostname for a listener
-// that has no host to advertise.
+// Listeners returns the broker's listeners and the name of the inter-broker listener. Controller listeners are not
+// among them. It calls hostname for a listener that has no host to advertise.
 func (f *File) Listeners(hostname func() string) (all []Listener, interBroker string) {
 	before := len(f.Errors)
 	key, bound := f.bound()
 	advertisedKey, advertised := f.advertised()
 	protocolOf := f.protocolMap()
 	if len(f.Errors) > before {
+		return nil, ""
+	}
+	if !f.KRaft() && len(f.withoutControllers(slices.Clone(bound))) < len(bound) {
+		f.warn(controllerNamesKey, "these listeners are not opened: they serve no client")
+	}
+	bound, advertised = f.withoutControllers(bound), f.withoutControllers(advertised)
+	if len(bound) == 0 {
+		f.Fail(key, "names no listener for clients")
 		return nil, ""
 	}
 	for _, e := range advertised {
@@ -117,6 +125,19 @@ func (f *File) Listeners(hostname func() string) (all []Listener, interBroker st
 		f.Fail(f.first(byName, byProtocol, advertisedKey), "brokers are to reach one another at the listener %.60q, which is not advertised: set %s to one that is", interBroker, byName)
 	}
 	return all, interBroker
+}
+
+// CheckPorts records an error if two listeners would listen at the same address.
+func (f *File) CheckPorts() {
+	key, bound := f.bound()
+	for i, e := range bound {
+		for _, other := range bound[:i] {
+			everywhere := e.host == "" || other.host == "" || e.isWildcard() || other.isWildcard()
+			if number(e.port) != 0 && number(e.port) == number(other.port) && (everywhere || strings.EqualFold(e.host, other.host)) {
+				f.Fail(key, "%s and %s are both at port %s", other.name, e.name, e.port)
+			}
+		}
+	}
 }
 
 // protocolMap returns the security protocol of each listener name.

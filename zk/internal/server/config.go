@@ -207,6 +207,12 @@ func (c Config) withDefaults() (Config, error) {
 	return c, c.validate()
 }
 
+// Validate is zk.Config.Validate.
+func (c Config) Validate() error {
+	_, err := c.withDefaults()
+	return err
+}
+
 func (c *Config) validate() error {
 	var errs []error
 	fail := func(format string, args ...any) { errs = append(errs, fmt.Errorf("zk: config: "+format, args...)) }
