@@ -5,7 +5,7 @@
 //	            [-console-port PORT [-console-writes] [-console-faults]]
 //	vivarium node -id N -hosts HOST,… -data DIR [-tls-cert FILE -tls-ca FILE | -allow-insecure] [-kafka-config FILE]
 //	vivarium zk -config zoo.cfg [-jaas FILE] [-new | -import DIR [-import-logs DIR] | -restore FILE | -export DIR]
-//	vivarium broker -config server.properties
+//	vivarium broker -config server.properties [-allow-insecure]
 //	vivarium console [-kafka HOST:PORT,…] [-zookeeper HOST:PORT,…] [-port 8080] [-command-config FILE] [-writes]
 //	vivarium copy --from HOST:PORT --to HOST:PORT --state DIR [--topics PATTERN] [--follow | --verify [--accept KINDS]]
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
@@ -16,6 +16,10 @@
 //	vivarium topics|console-producer|console-consumer|consumer-groups|configs|acls FLAGS
 //	vivarium get-offsets|delete-records|dump-log|perf-producer|perf-consumer|reassign-partitions|log-dirs FLAGS
 //	vivarium links DIR
+//
+// The server.properties of Kafka 4, with process.roles=broker,controller, runs as a node: see mq/docs/node.md. With
+// -env and --override KEY=VALUE, up, node and broker take properties from KAFKA_* variables and from the command line.
+// With -check, each command that serves validates its configuration and exits.
 //
 // With -metrics [HOST:]PORT, up, node and broker serve metrics and health over HTTP: see mq/docs/monitoring.md.
 //

@@ -16,28 +16,51 @@ import (
 // brokerShutdownTimeout gives a broker time to close many logs, and is less than the service files' stop timeout.
 const brokerShutdownTimeout = 25 * time.Second
 
-// Broker runs one Kafka broker of a server.properties in the foreground.
+// Broker runs one Kafka broker of a server.properties in the foreground. If the file is that of a KRaft server, it runs
+// a node.
 func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("broker")
-	path := set.String("config", "", "the server.properties")
-	monitor := newMonitor(set)
+	f := newNodeFlags(set)
+	set.StringVar(&f.sources.File, "config", "", "the server.properties, which may also be the first argument; with process.roles=broker,controller it runs as a node")
+	if len(args) > 0 && !strings.HasPrefix(args[0], "-") { // as for kafka-server-start.sh
+		args = append([]string{"-config"}, args...)
+	}
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}
-	if *path == "" {
-		return fmt.Errorf("%w: broker needs -config", cmdline.ErrUsage)
+	if !f.sources.given() {
+		return fmt.Errorf("%w: broker needs -config or -env", cmdline.ErrUsage)
 	}
 	log := newLog(stderr)
-	cfg, err := loadProperties(*path, log, (*mq.FileConfig).BrokerConfig)
+	file, err := f.sources.load(log)
+	if err != nil {
+		return err
+	}
+	if file.KRaft() {
+		node, err := convert(file, log, (*mq.FileConfig).NodeConfig)
+		if err != nil {
+			return err
+		}
+		return f.run(ctx, node, stdout, log)
+	}
+	if f.nodeOnly != (nodeOnlyFlags{}) {
+		return fmt.Errorf("%w: -listen, -tls-*, -new and -survivor are for a file with process.roles=broker,controller", cmdline.ErrUsage)
+	}
+	cfg, err := convert(file, log, (*mq.FileConfig).BrokerConfig)
 	if err != nil {
 		return err
 	}
 	if cmdline.JavaOption(os.Getenv, "zookeeper.sasl.client") == "false" {
 		cfg.Zookeeper.SASL = nil
 	}
-	if strings.HasPrefix(cfg.DataDir, "/tmp/") {
-		log.Warn("the system may empty the data directory: set log.dirs to a lasting one", "dir", cfg.DataDir)
+	warnOfTemporaryDir(cfg.DataDir, log)
+	if *f.check {
+		return checked(stdout, cfg.Validate())
 	}
+	return runBroker(ctx, cfg, f.monitor, stdout, log)
+}
+
+func runBroker(ctx context.Context, cfg mq.Config, monitor *monitor, stdout io.Writer, log *slog.Logger) error {
 	stopMonitor, err := monitor.listen(log)
 	if err != nil {
 		return err
@@ -56,21 +79,4 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 		ready: func() (string, error) { return "kafka=" + addrs, nil },
 		state: func() string { return fmt.Sprintf("broker %d, serves clients at %s", b.ID(), addrs) },
 	}, stdout, log)
-}
-
-// loadProperties reads a server.properties, converts it with as, and logs its warnings. An empty path means defaults.
-func loadProperties[C mq.Config | mq.NodeConfig](path string, log *slog.Logger, as func(*mq.FileConfig) (C, error)) (cfg C, err error) {
-	if path == "" {
-		return as(new(mq.FileConfig))
-	}
-	file, err := mq.LoadConfig(path)
-	if err != nil {
-		return cfg, err
-	}
-	file.JAASFile, file.Logger = cmdline.JavaOption(os.Getenv, cmdline.JAASOption), log
-	cfg, err = as(file)
-	for _, w := range file.Warnings {
-		log.Warn(w)
-	}
-	return cfg, err
 }

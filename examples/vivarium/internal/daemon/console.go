@@ -27,6 +27,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
 	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
 	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records and redrive dead letters")
+	check := addCheckFlag(set)
 	err := cmdline.Parse(set, args, stderr)
 	switch {
 	case err != nil:
@@ -50,6 +51,9 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 		return err
 	}
 	defer page.Close()
+	if *check {
+		return checked(stdout, nil)
+	}
 	l, err := net.Listen("tcp", address(int(*port), 1))
 	if err != nil {
 		return fmt.Errorf("-port: %w", err)
@@ -81,12 +85,17 @@ func (c *upConsole) addFlags(set *flag.FlagSet) {
 	set.BoolVar(&c.cfg.AllowFaults, "console-faults", false, "let the console kill, restart, cut off and slow down brokers and servers")
 }
 
+// validate rejects flags that conflict.
+func (c *upConsole) validate() error {
+	if c.address == "" && (c.cfg.AllowWrites || c.cfg.AllowFaults) {
+		return fmt.Errorf("%w: -console-writes and -console-faults need -console-port", cmdline.ErrUsage)
+	}
+	return nil
+}
+
 // listen takes the port before anything is started.
 func (c *upConsole) listen() (err error) {
 	if c.stop = func() {}; c.address == "" {
-		if c.cfg.AllowWrites || c.cfg.AllowFaults {
-			return fmt.Errorf("%w: -console-writes and -console-faults need -console-port", cmdline.ErrUsage)
-		}
 		return nil
 	}
 	if c.listener, err = net.Listen("tcp", c.address); err != nil {

@@ -4,7 +4,7 @@ import (
 	"cmp"
 	"context"
 	"crypto/tls"
-	"errors"
+	"flag"
 	"fmt"
 	"io"
 	"log/slog"
@@ -17,67 +17,112 @@ import (
 	"github.com/vivarium-go/vivarium/zk"
 )
 
-// parseNode reads the command line of node and the files that it names. With -survivor it also runs the recovery.
-func parseNode(args []string, stderr io.Writer, log *slog.Logger) (cfg mq.NodeConfig, m *monitor, err error) {
-	set, stores := cmdline.NewFlags("node"), mq.TLSStores{ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}
-	id := set.Uint("id", 0, "this node's place in -hosts, from 1")
-	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM")
-	set.StringVar(&cfg.DataDir, "data", "", "directory for this node's data")
-	set.StringVar(&cfg.ListenHost, "listen", "", "address to listen at, such as 0.0.0.0; empty: this node's in -hosts")
-	set.StringVar(&stores.KeyStore, "tls-cert", "", "PEM file with this node's certificate")
-	set.StringVar(&stores.KeyFile, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
-	set.StringVar(&stores.TrustStore, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
-	set.BoolVar(&cfg.AllowInsecure, "allow-insecure", false, "serve other machines without TLS")
-	set.BoolVar(&cfg.Server.Bootstrap, "new", false, "at the very first start only: a majority begins while other hosts are missing")
-	survivor := set.Bool("survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
-	kafkaConfig := set.String("kafka-config", "", "a server.properties with the broker's settings; id, directories, zookeeper.connect and the first listener's address do not count")
-	m = newMonitor(set)
-	switch err = cmdline.Parse(set, args, stderr); {
-	case err != nil:
-	case *id == 0 || *id > math.MaxInt32 || *hosts == "" || cfg.DataDir == "":
-		err = fmt.Errorf("%w: node needs -id (from 1), -hosts and -data", cmdline.ErrUsage)
-	case stores.KeyStore != "" && stores.TrustStore != "":
-		cfg.TLS, err = stores.Load()
-	case stores.KeyStore+stores.KeyFile+stores.TrustStore != "":
+// nodeFlags are the flags that node shares with broker, which runs a node if its file is that of a KRaft server.
+type nodeFlags struct {
+	sources       kafkaSources
+	monitor       *monitor
+	check         *bool
+	allowInsecure bool
+	nodeOnly      nodeOnlyFlags
+}
+
+// nodeOnlyFlags mean nothing to a broker with zookeeper.connect.
+type nodeOnlyFlags struct {
+	listen, cert, key, ca string
+	isNew, survivor       bool
+}
+
+func newNodeFlags(set *flag.FlagSet) *nodeFlags {
+	f := &nodeFlags{monitor: newMonitor(set), check: addCheckFlag(set)}
+	f.sources.addFlags(set)
+	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
+	n := &f.nodeOnly
+	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts, or as the file's listeners say")
+	set.StringVar(&n.cert, "tls-cert", "", "PEM file with this node's certificate")
+	set.StringVar(&n.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
+	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
+	set.BoolVar(&n.isNew, "new", false, "at the very first start only: a majority of the nodes begins while others are missing")
+	set.BoolVar(&n.survivor, "survivor", false, "once, with all nodes stopped: a majority has lost its disks for good, and the cluster goes on from what this node has")
+	return f
+}
+
+// apply adds the flags to a node's configuration.
+func (f *nodeFlags) apply(cfg *mq.NodeConfig, log *slog.Logger) (err error) {
+	n := &f.nodeOnly
+	cfg.ListenHost, cfg.AllowInsecure, cfg.Server.Bootstrap, cfg.Logger = n.listen, f.allowInsecure, n.isNew, log
+	switch {
+	case *f.check && n.survivor:
+		err = fmt.Errorf("%w: -check does not go with -survivor", cmdline.ErrUsage)
+	case n.cert != "" && n.ca != "":
+		cfg.TLS, err = mq.TLSStores{KeyStore: n.cert, KeyFile: n.key, TrustStore: n.ca, ClientAuth: tls.RequireAndVerifyClientCert, Logger: log}.Load()
+	case n.cert+n.key+n.ca != "":
 		err = fmt.Errorf("%w: TLS needs both -tls-cert and -tls-ca", cmdline.ErrUsage)
 	}
-	if err != nil {
-		return cfg, nil, err
-	}
-	cfg.ID, cfg.Hosts, cfg.Logger = int32(*id), strings.Split(*hosts, ","), log
-	settings, err := loadProperties(*kafkaConfig, log, (*mq.FileConfig).NodeConfig)
-	if err != nil {
-		return cfg, nil, err
-	}
-	cfg.Broker, cfg.Server.SASLUsers = settings.Broker, settings.Server.SASLUsers
-	if *survivor {
-		err = recoverNode(&cfg)
-	}
-	return cfg, m, err
+	return err
 }
 
-// recoverNode turns a stopped node's znodes into a new ensemble, and returns errRecovered. The node does not start, so
-// nobody can leave the flag in a service's command line.
-func recoverNode(cfg *mq.NodeConfig) error {
-	id := int64(cfg.ID)
-	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", id))})
-	return cmp.Or(err, errRecovered)
-}
-
-var errRecovered = errors.New("recovered: start this node without -survivor, and the others with empty directories")
+var errNodeUsage = fmt.Errorf("%w: node needs -id (from 1), -hosts and -data, or a -config with process.roles=broker,controller", cmdline.ErrUsage)
 
 // Node runs a ZooKeeper server and a broker of a cluster of several machines in the foreground.
 func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
-	log := newLog(stderr)
-	cfg, monitor, err := parseNode(args, stderr, log)
-	if errors.Is(err, errRecovered) {
-		fmt.Fprintln(stdout, err)
-		return nil
+	set := cmdline.NewFlags("node")
+	f := newNodeFlags(set)
+	id := set.Int("id", -1, "this node's place in -hosts, from 1; without -hosts, its node.id")
+	hosts := set.String("hosts", "", "all nodes, with commas: HOST (ports 9092, 2181, 2888), HOST:KAFKA (the others shifted as far) or HOST:KAFKA:ZOOKEEPER:QUORUM")
+	data := set.String("data", "", "directory for this node's data")
+	set.StringVar(&f.sources.File, "kafka-config", "", "a server.properties. With -hosts its id, roles, directories, ensemble and first listener's address do not count; "+
+		"without, it describes the whole node by process.roles=broker,controller")
+	set.StringVar(&f.sources.File, "config", "", "the same as -kafka-config")
+	if err := cmdline.Parse(set, args, stderr); err != nil {
+		return err
 	}
+	sources := &f.sources
+	switch byHosts := *hosts != ""; {
+	case byHosts && (*id < 1 || *id > math.MaxInt32 || *data == ""), !byHosts && !sources.given():
+		return errNodeUsage
+	case byHosts && sources.given():
+		sources.Overrides = append(sources.Overrides, "process.roles=")
+	case !byHosts:
+		if *id != -1 {
+			sources.Overrides = append(sources.Overrides, fmt.Sprint("node.id=", *id))
+		}
+		if *data != "" {
+			sources.Overrides = append(sources.Overrides, "log.dirs="+*data, "metadata.log.dir=")
+		}
+	}
+	log := newLog(stderr)
+	file, err := sources.load(log)
 	if err != nil {
 		return err
 	}
-	stop, err := monitor.listen(log)
+	if *hosts == "" && !file.KRaft() {
+		return errNodeUsage
+	}
+	cfg, err := convert(file, log, (*mq.FileConfig).NodeConfig)
+	if err != nil {
+		return err
+	}
+	if *hosts != "" {
+		cfg.ID, cfg.Hosts, cfg.DataDir = int32(*id), strings.Split(*hosts, ","), *data
+	}
+	return f.run(ctx, cfg, stdout, log)
+}
+
+// run serves as a node, or does what -check or -survivor asks for.
+func (f *nodeFlags) run(ctx context.Context, cfg mq.NodeConfig, stdout io.Writer, log *slog.Logger) error {
+	if err := f.apply(&cfg, log); err != nil {
+		return err
+	}
+	if len(cfg.Voters) > 0 {
+		warnOfTemporaryDir(cmp.Or(cfg.Broker.DataDir, cfg.DataDir), log)
+	}
+	switch {
+	case *f.check:
+		return checked(stdout, cfg.Validate())
+	case f.nodeOnly.survivor:
+		return recoverNode(&cfg, stdout)
+	}
+	stop, err := f.monitor.listen(log)
 	if err != nil {
 		return err
 	}
@@ -88,11 +133,26 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
-	monitor.attach(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
-	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", n.Server().Addrs()[0], strings.Join(n.Broker().Addrs(), ","))
+	f.monitor.attach(n, n.Broker().MetricsHandler()).Handle("/metrics/zookeeper", n.Server().MetricsHandler())
+	addrs := "kafka=" + strings.Join(n.Broker().Addrs(), ",")
+	if len(cfg.Hosts) > 0 {
+		addrs = fmt.Sprintf("zookeeper=%s %s", n.Server().Addrs()[0], addrs)
+	}
 	return serve(ctx, service{
 		stoppable: n, manager: manager, timeout: brokerShutdownTimeout,
 		ready: func() (string, error) { return addrs, nil },
 		state: func() string { return statusLine(n.Health(), "serves "+addrs) },
 	}, stdout, log)
+}
+
+// recoverNode turns a stopped node's znodes into a new ensemble. The node does not start, so nobody can leave the flag
+// in a service's command line.
+func recoverNode(cfg *mq.NodeConfig, stdout io.Writer) error {
+	const serverIDMax = 254
+	id := (int64(cfg.ID)+serverIDMax-1)%serverIDMax + 1 // see mq.NodeConfig.Voters
+	_, err := zk.Recover(zk.Config{ID: id, Servers: []zk.ServerSpec{{ID: id, Peer: "localhost:0"}}, DataDir: filepath.Join(cfg.DataDir, fmt.Sprint("zk-", cfg.ID))})
+	if err == nil {
+		fmt.Fprintln(stdout, "recovered: start this node without -survivor, and the others with empty directories")
+	}
+	return err
 }

@@ -1,6 +1,7 @@
 package daemon
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"fmt"
@@ -28,12 +29,13 @@ const (
 
 // upFlags is the command line of up.
 type upFlags struct {
-	servers, brokers      int
-	zkPort, kafkaPort     int
-	data                  string
-	zkConfig, kafkaConfig string
-	console               upConsole
-	monitor               *monitor
+	servers, brokers  int
+	zkPort, kafkaPort int
+	data, zkConfig    string
+	kafka             kafkaSources
+	check             *bool
+	console           upConsole
+	monitor           *monitor
 }
 
 func parseUp(args []string, stderr io.Writer) (upFlags, error) {
@@ -45,8 +47,9 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.IntVar(&f.kafkaPort, "kafka-port", 9092, "port of the first broker, the others follow; 0: free ones")
 	set.StringVar(&f.data, "data", "", "directory for the data; empty: memory")
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
-	set.StringVar(&f.kafkaConfig, "kafka-config", "", "a server.properties whose settings every broker takes; id, addresses, directories and zookeeper.connect do not count")
-	f.monitor = newMonitor(set)
+	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
+	f.kafka.addFlags(set)
+	f.monitor, f.check = newMonitor(set), addCheckFlag(set)
 	f.console.addFlags(set)
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return f, err
@@ -61,7 +64,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 			return f, fmt.Errorf("%w: %s %d is not a port", cmdline.ErrUsage, name, p)
 		}
 	}
-	return f, nil
+	return f, f.console.validate()
 }
 
 // address returns the loopback address of member n (from 1), whose ports count up from port. Port 0 stays 0.
@@ -79,18 +82,25 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
+	log := newLog(stderr)
+	settings, err := f.settings(log)
+	if err != nil {
+		return err
+	}
+	if *f.check {
+		return checked(stdout, settings.validate())
+	}
 	if err := f.console.listen(); err != nil {
 		return err
 	}
 	defer f.console.close()
-	log := newLog(stderr)
 	stopMonitor, err := f.monitor.listen(log)
 	if err != nil {
 		return err
 	}
 	defer stopMonitor()
 	manager := findManager(log)
-	ensemble, cluster, err := startBoth(ctx, &f, log)
+	ensemble, cluster, err := startBoth(ctx, &f, settings, log)
 	if err != nil {
 		return unlessStopped(ctx, err, log)
 	}
@@ -110,30 +120,52 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
 }
 
-// startBoth starts the ensemble and the cluster on it, or neither.
-func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
-	settings, login, err := serverSettings(f.zkConfig, log)
-	if err != nil {
-		return nil, nil, err
+// upSettings are what all servers and all brokers of up share.
+type upSettings struct {
+	server zk.Config
+	broker mq.Config
+	login  *zk.SASLLogin // of the brokers at the ensemble
+}
+
+// settings reads the files and variables that the flags name.
+func (f *upFlags) settings(log *slog.Logger) (s upSettings, err error) {
+	if s.server, s.login, err = serverSettings(f.zkConfig, log); err != nil {
+		return s, err
 	}
-	shared, err := loadProperties(f.kafkaConfig, log, (*mq.FileConfig).SharedConfig)
+	file, err := f.kafka.load(log)
 	if err != nil {
-		return nil, nil, err
+		return s, err
 	}
-	if own := shared.Zookeeper.SASL; login == nil && own != nil { // the login that zookeeper.set.acl needs
+	if s.broker, err = convert(file, log, (*mq.FileConfig).SharedConfig); err != nil {
+		return s, err
+	}
+	if own := s.broker.Zookeeper.SASL; s.login == nil && own != nil { // the login that zookeeper.set.acl needs
 		users := map[string]string{own.User: own.Password}
-		maps.Copy(users, settings.SASLUsers)
-		login, settings.SASLUsers = own, users
+		maps.Copy(users, s.server.SASLUsers)
+		s.login, s.server.SASLUsers = own, users
 	}
-	if shared.ZookeeperSetACL && login == nil {
-		return nil, nil, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", f.kafkaConfig)
+	if s.broker.ZookeeperSetACL && s.login == nil {
+		return s, fmt.Errorf("%s: zookeeper.set.acl needs a login: the section Client of a JAAS file", cmp.Or(f.kafka.File, "the brokers' properties"))
 	}
-	f.console.cfg.Zookeeper.SASL = login
+	return s, nil
+}
+
+// validate checks the servers' settings as those of one member. SharedConfig has checked the brokers'.
+func (s upSettings) validate() error {
+	const ensembleTickTime = 50 * time.Millisecond // the default of StartEnsemble
+	c := s.server
+	c.ID, c.Servers, c.TickTime = 1, []zk.ServerSpec{{ID: 1, Peer: address(0, 1)}}, cmp.Or(c.TickTime, ensembleTickTime)
+	return c.Validate()
+}
+
+// startBoth starts the ensemble and the cluster on it, or neither.
+func startBoth(ctx context.Context, f *upFlags, s upSettings, log *slog.Logger) (*zk.Ensemble, *mq.Cluster, error) {
+	f.console.cfg.Zookeeper.SASL = s.login
 	startCtx, cancel := context.WithTimeout(ctx, startTimeout)
 	defer cancel()
 	memory := zk.NewMemoryNetwork()
 	ensemble, err := zk.StartEnsemble(startCtx, zk.EnsembleConfig{
-		Servers: f.servers, Network: memory, DataDir: below(f.data, "zk"), Logger: log, Server: settings,
+		Servers: f.servers, Network: memory, DataDir: below(f.data, "zk"), Logger: log, Server: s.server,
 		Clients: func(id int64) []zk.Endpoint {
 			host := "zk-" + strconv.FormatInt(id, 10)
 			return []zk.Endpoint{
@@ -146,11 +178,11 @@ func startBoth(ctx context.Context, f *upFlags, log *slog.Logger) (*zk.Ensemble,
 		return nil, nil, err
 	}
 	cluster, err := mq.StartCluster(startCtx, mq.ClusterConfig{
-		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: login}, Network: f.console.network(),
+		Brokers: f.brokers, Ensemble: ensemble, Zookeeper: zk.ClientConfig{SASL: s.login}, Network: f.console.network(),
 		DataDir: below(f.data, "mq"), Logger: log,
-		Broker: shared,
+		Broker: s.broker,
 		Listen: func(id int32) []mq.Listener {
-			all := slices.Clone(shared.Listeners) // further ones get free ports
+			all := slices.Clone(s.broker.Listeners) // further ones get free ports
 			all[0].Address = address(f.kafkaPort, int(id))
 			return all
 		},
@@ -176,6 +208,7 @@ func serverSettings(path string, log *slog.Logger) (cfg zk.Config, brokers *zk.S
 	if err != nil {
 		return zk.Config{}, nil, err
 	}
+	takeJavaOptions(f)
 	if f.Server.SASLUsers, err = f.SASLUsers(); err != nil {
 		return zk.Config{}, nil, err
 	}

@@ -24,7 +24,8 @@ const initializeFile = "initialize"
 func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("zk")
 	path := set.String("config", "", "the zoo.cfg")
-	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if the zoo.cfg does not name it (java.security.auth.login.config)")
+	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
+	check := addCheckFlag(set)
 	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
 	var from source
 	set.StringVar(&from.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
@@ -45,12 +46,16 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if from.apache != "" && from.snapshot != "" || from.survivor && (from.apache != "" || from.snapshot != "") {
 		return fmt.Errorf("%w: one of -import, -restore and -survivor", cmdline.ErrUsage)
 	}
+	if *check && (to.dir != "" || from != (source{})) {
+		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
+	}
 	log := newLog(stderr)
 	file, err := zk.LoadConfig(*path)
 	if err != nil {
 		return err
 	}
 	file.JAASFile = cmp.Or(*jaas, file.JAASFile)
+	takeJavaOptions(file)
 	cfg, err := file.ServerConfig()
 	if err != nil {
 		return err
@@ -59,6 +64,10 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 		log.Warn(*path, "warning", w)
 	}
 	cfg.Logger = log
+	if *check {
+		_, err := decideBootstrap(file, &cfg, *isNew)
+		return checked(stdout, errors.Join(err, cfg.Validate()))
+	}
 	if to.dir != "" {
 		return to.write(cfg, stdout)
 	}
