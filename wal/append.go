@@ -397,7 +397,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 	if l.hasManifest {
 		hdr.flags |= segAfterManifest
 	}
-	num, recycled := l.free, l.free != 0
+	num, recycled, freeSince := l.free, l.free != 0, l.freeSince
 	l.free = 0
 	if !recycled {
 		l.lastFile++
@@ -419,6 +419,9 @@ func (l *Log) roll(w *writer, first uint64) error {
 	}
 	f, err := l.flusher.files.use(&s.file, flag)
 	if err != nil {
+		if recycled {
+			l.remove(segName(num)) // or Purge would not know of it
+		}
 		return err
 	}
 	w.leaveSegment()
@@ -427,6 +430,7 @@ func (l *Log) roll(w *writer, first uint64) error {
 		if s.alloc, err = f.Size(); err != nil {
 			return err
 		}
+		s.remains = remains{end: s.alloc, since: freeSince}
 	}
 	w.seg, w.f = s, f
 	w.buf = hdr.append(w.buf)

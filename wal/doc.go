@@ -16,6 +16,8 @@
 // segment, so that it can be removed or replaced. [Log.Segments] reports what a retention policy needs for each
 // segment: size, first and last key, times of the first and the last append.
 //
+// Removed records may stay in the log's files until they are overwritten. [Log.Purge] takes them out.
+//
 // The Examples are a key-value store's journal, a queue's log and a state machine
 // with snapshots.
 //

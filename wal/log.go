@@ -78,11 +78,12 @@ type logState struct {
 	segs []*segment // live, in key order
 	next uint64     // least key for Append
 	// free is the number of a file that may be overwritten; 0: none.
-	free     uint32
-	lastFile uint32
-	surplus  []uint32   // files to remove after the manifest was written
-	doomed   []*segment // to close then
-	outside  int        // I/O under way without a token, which Close waits for
+	free      uint32
+	freeSince int64 // when its segment was dropped, in Unix milliseconds; 0: before Open
+	lastFile  uint32
+	surplus   []uint32   // files to remove after the manifest was written
+	doomed    []*segment // to close then
+	outside   int        // I/O under way without a token, which Close waits for
 
 	indexFiles   map[uint32]bool // which segments, by number, have an index file
 	staleIndexes []uint32        // index files to remove
@@ -138,6 +139,7 @@ type segment struct {
 	alloc         int64
 	noAhead       bool // no more zeros: the disk was full. The writer's, as alloc
 	recent        recent
+	remains       remains
 	index         sparseIndex
 	indexTried    bool  // the index file was looked for
 	indexLoaded   bool  // index comes from it

@@ -239,7 +239,7 @@ func (l *Log) loadSegment(s *segment, clean bool, done Progress) error {
 	if hdr.id != s.id || hdr.base != s.first {
 		return corrupt(0, fmt.Sprintf("this is segment %016x from key %d where the manifest names %016x from key %d", hdr.id, hdr.base, s.id, s.first))
 	}
-	s.alloc = size
+	s.alloc, s.remains.end = size, size
 	if s.sealed || clean && size == s.end {
 		return nil
 	}

@@ -82,6 +82,9 @@ func (p *Replacement) Segments() []SegmentInfo {
 	return infos
 }
 
+// SetSegmentBytes lowers the size at which the new segments end from now on. The default is that of the log.
+func (p *Replacement) SetSegmentBytes(n int64) { p.size = min(p.size, n) }
+
 // Append adds records behind those already added. Keys must increase and lie
 // within the run; not all need be there that were, and none need. The payloads
 // are the caller's again on return. ErrKeyOrder and ErrTooLarge add nothing; a

@@ -1,7 +1,10 @@
 package wal
 
 import (
+	"errors"
+	"io/fs"
 	"path/filepath"
+	"time"
 
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
@@ -308,7 +311,7 @@ func (l *Log) disposeLocked(segs []*segment) {
 		s.dropped, s.droppedAtHead = true, s.dropping
 		l.doomed = append(l.doomed, s)
 		if l.free == 0 && s.users == 0 && !s.lent && !l.inMemory {
-			l.free = s.num
+			l.free, l.freeSince = s.num, time.Now().UnixMilli()
 		} else {
 			l.surplus = append(l.surplus, s.num)
 		}
@@ -347,10 +350,17 @@ func (l *Log) reapLocked() {
 	l.mu.Lock()
 }
 
+// remove removes a file, without the lock. A segment's file that stays is tried again with the next manifest, and by
+// Purge.
 func (l *Log) remove(base string) {
 	name := filepath.Join(l.dir, base)
 	if err := l.fs.Remove(name); err != nil {
 		l.log.Warn("wal: a file that is no longer needed stays", "file", name, "err", err)
+		if num, ok := parseSegName(base); ok && !errors.Is(err, fs.ErrNotExist) {
+			l.mu.Lock()
+			l.surplus = append(l.surplus, num)
+			l.mu.Unlock()
+		}
 		return
 	}
 	if l.inMemory {

@@ -1,0 +1,120 @@
+package wal
+
+import (
+	"errors"
+	"io/fs"
+	"path/filepath"
+	"runtime"
+	"slices"
+	"time"
+)
+
+// purgeStepBytes is how much Purge cuts off a file while appends wait.
+const purgeStepBytes = 32 << 20
+
+// remains are bytes behind a segment's records that may hold removed records: those of the file's former life, a
+// truncated tail or a torn one.
+type remains struct {
+	end   int64 // in the file; there are none if the segment's records reach this far
+	since int64 // when the oldest were removed, in Unix milliseconds; 0: before Open
+}
+
+// noteRemainsLocked records that the segment is about to lose records at its end.
+func (s *segment) noteRemainsLocked() {
+	if s.remains.end <= s.end {
+		s.remains = remains{end: s.end, since: time.Now().UnixMilli()}
+	}
+}
+
+// Purge takes the bytes of removed records out of the log's files. Truncations, Reset and replacements may leave them
+// in the file that the log keeps for reuse, and later behind the records of the segment that reuses it.
+//
+// Purge removes what has been there for at least age, and all that Open has found. It reports whether younger bytes are
+// left. A busy log overwrites those by itself, which is cheaper than growing a new file.
+//
+// Purge does not sync: what a power failure brings back goes with the first Purge after Open. A failure does not poison
+// the log, and the next call tries again. Appends wait while a file is cut, for 32 MiB at a time. If a socket still has
+// to send an [Extent] of a truncated tail, it may send zeros instead.
+func (l *Log) Purge(age time.Duration) (left bool, err error) {
+	now := time.Now().UnixMilli()
+	due := func(since int64) bool { // a time ahead of the clock must not keep anything
+		return since == 0 || age <= 0 || now-since >= age.Milliseconds() || since-now >= age.Milliseconds()
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if err := l.usableLocked(); err != nil {
+		return false, err
+	}
+	err = l.purgeFilesLocked(l.free != 0 && due(l.freeSince))
+	for _, s := range slices.Clone(l.segs) {
+		var failed error
+		for failed == nil && !s.dropped && s.remains.end > s.end && due(s.remains.since) {
+			failed = l.cutRemainsLocked(s)
+		}
+		err = errors.Join(err, failed)
+	}
+	hasRemains := func(s *segment) bool { return s.remains.end > s.end }
+	return l.free != 0 || len(l.surplus) > 0 || slices.ContainsFunc(l.segs, hasRemains), err
+}
+
+// purgeFilesLocked removes the surplus files, and with spare the one that is kept for reuse. It releases the lock
+// meanwhile.
+func (l *Log) purgeFilesLocked(spare bool) (err error) {
+	files := l.surplus
+	if l.surplus = nil; spare {
+		files, l.free = append(files, l.free), 0
+	}
+	l.outside++
+	l.mu.Unlock()
+	files = slices.DeleteFunc(files, func(num uint32) bool {
+		failed := l.fs.Remove(filepath.Join(l.dir, segName(num)))
+		if failed == nil || errors.Is(failed, fs.ErrNotExist) {
+			return true
+		}
+		err = errors.Join(err, failed)
+		return false
+	})
+	l.mu.Lock()
+	l.surplus = append(l.surplus, files...)
+	if l.outside--; l.closed {
+		l.closeCond.Broadcast()
+	}
+	return err
+}
+
+// cutRemainsLocked cuts one step off a segment's remains. It releases the lock before and meanwhile.
+func (l *Log) cutRemainsLocked(s *segment) error {
+	l.mu.Unlock()
+	runtime.Gosched() // appends that waited for the last step go first
+	l.mu.Lock()
+	if err := l.enterExclusiveLocked(); err != nil {
+		return err
+	}
+	defer l.leaveExclusiveLocked()
+	if err := l.usableLocked(); err != nil || s.dropped {
+		return err
+	}
+	l.mu.Unlock()
+	size, err := l.shorten(s)
+	l.mu.Lock()
+	if err == nil {
+		s.alloc, s.remains.end = size, min(size, s.remains.end)
+	}
+	return err
+}
+
+// shorten cuts up to purgeStepBytes off a segment's file, behind its records, and returns the new size. The caller has
+// both tokens.
+func (l *Log) shorten(s *segment) (int64, error) {
+	f, err := l.flusher.files.pin(&s.file, 0)
+	if err != nil {
+		return 0, err
+	}
+	defer l.flusher.files.unpin(&s.file)
+	size, err := f.Size()
+	if err != nil || size <= s.end {
+		return size, err
+	}
+	size = max(s.end, size-purgeStepBytes)
+	return size, f.Truncate(size)
+}
