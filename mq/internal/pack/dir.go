@@ -122,6 +122,9 @@ func (d *Dir) apply(key uint64, c change) {
 	f := d.fs
 	f.mu.Lock()
 	defer f.mu.Unlock()
+	if d.tree.discards(c) {
+		f.stale.Store(true)
+	}
 	d.tree.apply(c)
 	d.last.Store(key)
 	size := d.tree.bytes()

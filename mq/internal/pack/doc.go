@@ -26,6 +26,9 @@
 // When the journal is twice as large as its directories, each is appended anew as a whole, and older segments are
 // deleted. So the journal may begin with changes to directories that it has yet to introduce, and Open skips those.
 //
+// The journal keeps data that was removed, cut off, overwritten or unpacked until then. [FS.Erase] does the same
+// rewrite on request, into segments of its own, so that none of it is left.
+//
 // # Locks
 //
 // Dir.turn, then journal.turn; both are held across I/O. FS.mu is a leaf. Closing a file takes no turn: package wal

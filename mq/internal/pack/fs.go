@@ -27,6 +27,7 @@ type FS struct {
 
 	bytes     atomic.Int64 // of all packed directories
 	trimming  atomic.Bool
+	stale     atomic.Bool  // the journal may hold data that no file has any more
 	trimAgain atomic.Int64 // after a failed trim: the journal size at which to retry
 
 	mu struct {

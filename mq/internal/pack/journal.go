@@ -106,20 +106,34 @@ func (f *FS) trim() {
 		return
 	}
 	defer f.trimming.Store(false)
-	keep, again := j.last.Load()+1, int64(0)
+	_ = f.rewrite(j.last.Load()+1, func(int) error { return nil }) // the next record reports a lasting failure
+}
+
+// rewrite appends every directory anew, and deletes the segments that lie below the key keep. If a directory cannot be
+// appended, the segments that it and the later ones need stay. The caller has set trimming.
+func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
+	j, again := &f.journal, int64(0)
 	f.mu.Lock()
 	dirs := slices.SortedFunc(maps.Values(f.mu.dirs), func(a, b *Dir) int { return cmp.Compare(a.first, b.first) })
 	f.mu.Unlock()
 	for _, d := range dirs {
 		d.turn.take()
-		if !d.gone.Load() && (again > 0 || d.restate() != nil) {
+		if !d.gone.Load() && err == nil {
+			err = d.restate()
+		}
+		if !d.gone.Load() && err != nil {
 			keep, again = min(keep, d.first), j.size.Load()+f.cfg.SegmentBytes
 		}
 		d.turn.end()
+		if err == nil {
+			err = pace(int(d.bytes.Load()))
+		}
 	}
-	if j.log.Sync() == nil {
-		_ = j.log.TruncateBefore(keep) // a failure poisons the log, and the next record reports it
+	failed := j.log.Sync()
+	if failed == nil {
+		failed = j.log.TruncateBefore(keep)
 	}
 	j.size.Store(j.log.Size())
 	f.trimAgain.Store(again)
+	return cmp.Or(err, failed)
 }

@@ -111,6 +111,9 @@ func (f *FS) redo(rec wal.Record) error {
 	for _, c := range changes {
 		d := f.mu.dirs[name]
 		if d == nil && c.kind != begin {
+			if len(c.data) > 0 {
+				f.stale.Store(true)
+			}
 			continue
 		}
 		if d == nil {
