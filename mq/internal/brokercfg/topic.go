@@ -134,6 +134,7 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	s.Log.FlushMessages = max(integer("flush.messages"), 1)
 	// A retention of 0 keeps nothing in Kafka but means no limit to the log, so 0 becomes 1.
 	s.Log.RetentionBytes, s.Log.RetentionMillis = max(cmp.Or(integer("retention.bytes"), 1), -1), cmp.Or(integer("retention.ms"), 1)
+	s.Log.DeleteDelay = integer("file.delete.delay.ms")
 	s.Durable = s.Log.FlushMessages <= 1
 	if ms := integer("flush.ms"); !s.Durable && ms != math.MaxInt64 {
 		s.FlushMillis = max(ms, 1)

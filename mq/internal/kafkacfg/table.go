@@ -221,6 +221,10 @@ var propertyKeys = []Key{
 		Topic: "segment.ms", dynamicMin: 1, topicMin: 1, Doc: "age at which a segment is followed by another",
 	},
 	{
+		Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", min: "0",
+		Topic: "file.delete.delay.ms", Doc: "how long deleted records may stay in the files",
+	},
+	{
 		Name: "max.decompressed.message.bytes", Type: int32s, Default: "2147483639", min: "1", max: "2147483639",
 		Topic: "max.decompressed.message.bytes", dynamicMin: 1, topicMin: 1, dynamicMax: 2147483639, Doc: "the largest record in a compressed batch, after decompression",
 	},
@@ -416,7 +420,6 @@ var storedKeys = []Key{
 	{Name: "log.remote.copy.lag.bytes", Type: int64s, Default: "-1", Topic: "remote.copy.lag.bytes", dynamicMin: -1, topicMin: -1, Doc: tieringDoc},
 	{Name: "log.remote.copy.lag.ms", Type: int64s, Default: "0", Topic: "remote.copy.lag.ms", dynamicMin: -1, topicMin: -1, Doc: tieringDoc},
 	{Name: "log.roll.jitter.ms", Type: int64s, ours: "0", Synonyms: []string{"log.roll.jitter.hours"}, Topic: "segment.jitter.ms"},
-	{Name: "log.segment.delete.delay.ms", Type: int64s, Default: "60000", min: "0", Topic: "file.delete.delay.ms"},
 	{Name: "max.incremental.fetch.session.cache.slots", Type: int32s, Default: "1000", min: "0"},
 	{Name: "metadata.log.dir", Type: text, Doc: ofKRaftNode},
 	{Name: "metric.reporters", Type: list},

@@ -30,6 +30,9 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 	}
 }
 
+// Journal returns the journal of packed partitions, or nil if the directory cannot have one.
+func (d *Dir) Journal() *pack.FS { return d.pack }
+
 // markPacked durably sets the directory's version to packedVersion, and reports whether that worked.
 func (d *Dir) markPacked() bool {
 	if d.packs.Load() {

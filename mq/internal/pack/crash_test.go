@@ -274,5 +274,5 @@ func TestShortOfDescriptors(t *testing.T) {
 }
 
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: ".", Tests: "Test(AsADisk|CrashEverywhere|ErrorWalk|ShortOfDescriptors|JournalIsBehind)"}.Test(t)
+	sim.Mutants{Dir: ".", Tests: "Test(AsADisk|CrashEverywhere|Erase.*|ErrorWalk|ShortOfDescriptors|JournalIsBehind)"}.Test(t)
 }

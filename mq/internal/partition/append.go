@@ -315,6 +315,7 @@ func (p *Partition) restartAt(base int64) error {
 	p.mu.Lock()
 	p.mu.st.end = base
 	p.mu.Unlock()
+	p.discarded() // the batch that follows has records below the log start
 	return nil
 }
 

@@ -367,6 +367,7 @@ func (c *compaction) commit(r *wal.Replacement) error {
 		}
 		closeCursors(p.takeCursors())
 		c.updateState()
+		p.discarded()
 	}
 	if m.done = max(m.done, c.covered); c.ripe > 0 || m.tombstones == 0 {
 		m.tombstones, m.since = 0, 0

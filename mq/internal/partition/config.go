@@ -95,6 +95,9 @@ type Settings struct {
 	// ApplyRetention is called. 0 or less: no bound.
 	RetentionBytes  int64
 	RetentionMillis int64
+	// DeleteDelay is how long, in milliseconds, the bytes of a record may stay in the files once the log no longer has
+	// the record (file.delete.delay.ms). See Partition.Erase.
+	DeleteDelay int64
 }
 
 // Compaction is what a topic's configuration says about its compaction; times are
@@ -146,6 +149,8 @@ type Config struct {
 	// OnError is called once, when a write or sync has failed: the partition
 	// takes no more appends until it is opened anew. Same rules. nil: nobody.
 	OnError func(err error)
+	// OnDiscard is called when records have left the log, so that Erase has work to do. Same rules. nil: nobody.
+	OnDiscard func()
 	// Logger gets what recovery found; nil: nobody.
 	Logger *slog.Logger
 }

@@ -54,6 +54,13 @@
 // All methods may be called concurrently. Changes go one at a time, through a
 // ioMutex that no reader waits for; no mutex is held across I/O.
 //
+// # Erasure
+//
+// Records that have left the log may still be in its files. [Partition.Erase] removes the wal's leftovers, and replaces
+// the segments that begin below the log start with copies that lack those records. Below the log start such a copy has
+// only markers and batches without records: the last five of each producer, and the last of all. So a replay gives the
+// epochs and producers that it gave before.
+//
 // # Compaction
 //
 // Compaction works on sealed segments below the high watermark, the last one included. One pass over the new records

@@ -35,7 +35,7 @@ type Partition struct {
 	ages      atomic.Pointer[ages] // nil until needed; replaced under aging
 	inherited atomic.Int64         // the log end at Open or CaughtUp
 
-	compacting ioMutex // a compaction; taken before upkeep
+	compacting ioMutex // a compaction or an erasure; taken before upkeep
 	upkeep     ioMutex // checkpoints, log start, truncation; taken before change
 	change     ioMutex // appends, truncation, epochs
 	aging      ioMutex // writes of the ages file; taken after upkeep or change
@@ -61,6 +61,8 @@ type Partition struct {
 	oldest      segmentTime
 	firstDirty  firstDirty
 	saved       position // the log end at the last SaveLastAppend
+
+	erasure erasure // guarded by compacting
 
 	unclean bool // set by Open only
 
@@ -451,6 +453,14 @@ func (g *ioMutex) lock() {
 	}
 	g.busy = true
 	g.mu.Unlock()
+}
+
+func (g *ioMutex) tryLock() bool {
+	g.mu.Lock()
+	defer g.mu.Unlock()
+	free := !g.busy
+	g.busy = true
+	return free
 }
 
 func (g *ioMutex) unlock() {

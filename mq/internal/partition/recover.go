@@ -91,7 +91,7 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 			p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", name, "err", err)
 			continue
 		}
-		if c != nil && c.end > st.end && c.fits(l, end) {
+		if c != nil && c.end > st.end && c.fits(l, p.meta.logStart, end) {
 			st = c
 		}
 	}
@@ -108,12 +108,14 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 }
 
 // fits reports whether the checkpoint is of a prefix of the log below end.
-func (s *state) fits(l *wal.Log, end int64) bool {
+func (s *state) fits(l *wal.Log, logStart, end int64) bool {
 	if s.lastBase < 0 || s.lastBase >= end {
 		return false
 	}
 	h, err := headerAt(l, s.lastBase)
-	return err == nil && h.CRC == s.lastCRC && h.NextOffset() == s.end
+	// Erase changes the checksum of a batch that begins below the log start.
+	reduced := s.lastBase < logStart && h.BaseOffset == s.lastBase && h.LeaderEpoch == s.lastEpoch
+	return err == nil && (h.CRC == s.lastCRC || reduced) && h.NextOffset() == s.end
 }
 
 // headerAt returns the header of the batch with the given base offset.

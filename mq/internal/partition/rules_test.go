@@ -23,7 +23,7 @@ const hour = 3600_000
 //
 //	go test ./mq/internal/partition -run TestMutants -v -mutants all
 func TestMutants(t *testing.T) {
-	sim.Mutants{Dir: ".", Tests: "Test(Compact|Retention|Refused|MemoryFollows).*"}.Test(t)
+	sim.Mutants{Dir: ".", Tests: "Test(Compact|Erase|Retention|Refused|MemoryFollows).*"}.Test(t)
 }
 
 // retain applies retention and returns the log's start.

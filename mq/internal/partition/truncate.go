@@ -201,4 +201,5 @@ func (p *Partition) replaceState(st *state, logStart int64) {
 	p.leo.Store(st.end)
 	p.mu.Unlock()
 	closeCursors(cursors)
+	p.discarded()
 }

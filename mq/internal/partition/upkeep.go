@@ -49,6 +49,7 @@ func (p *Partition) raiseStart(offset int64) error {
 		p.mu.forgot++
 	}
 	p.mu.Unlock()
+	defer p.discarded()
 	l, err := p.wal()
 	if err != nil {
 		return err

@@ -36,7 +36,8 @@
 //
 // Ticks, flush.ms, checkpoints and compaction each visit only the set of replicas that need them. Timers that run on an
 // idle broker share their wake-ups (package beat). Every replica compacts its own log, one log after the other at half
-// speed, and applies retention at each check and whenever it has grown by a segment.
+// speed, and applies retention at each check and whenever it has grown by a segment. erase.go takes the records
+// that have left a log out of its files and of the journal of packed partitions, at a bounded rate.
 //
 // # Moves between directories
 //

@@ -96,6 +96,10 @@ type Host struct {
 	stale     replicaSet
 	wakeStale chan struct{}
 	compacted replicaSet // replicas that may belong to a compacted topic
+	// discarded are the replicas whose files may hold records that their logs no longer have.
+	discarded replicaSet
+	// journalWait is the least partition.Settings.EraseWait that a replica has had in this run, in nanoseconds.
+	journalWait atomic.Int64
 }
 
 // New returns a host without replicas, which works until ctx ends.
@@ -107,6 +111,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
 	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
+	h.journalWait.Store(int64(journalPauseMax))
 	dirs.PackWhen(h.crowded)
 	h.fetchers.m = map[int32]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
@@ -130,6 +135,7 @@ func (h *Host) Start() {
 	h.wg.Go(h.expire)
 	h.wg.Go(h.settleLogs)
 	h.wg.Go(h.retainGrown)
+	h.wg.Go(h.erase)
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)
 	h.wg.Go(h.runMoves)
@@ -234,6 +240,7 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 		p.relaxed.Store(true) // set before the first unsynced record is acknowledged, and cleared after the last
 	}
 	p.log.Configure(s.Log)
+	p.host.noteEraseWait(s)
 	p.relaxed.Store(!s.Durable)
 	p.with(func(c *replica.Replica) {
 		p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
@@ -244,9 +251,13 @@ func (p *Replica) configure(s *brokercfg.TopicSettings, replicas []int32, lagTic
 	})
 }
 
-func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, onSynced func(int64), onError func(error)) (*partition.Partition, error) {
+// openLog opens a log that reports to p, which may be nil.
+func (h *Host) openLog(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings, p *Replica) (*partition.Partition, error) {
 	cfg := d.LogConfig(key)
-	cfg.Settings, cfg.OnSynced, cfg.OnError, cfg.Logger = s.Log, onSynced, onError, h.log
+	cfg.Settings, cfg.Logger = s.Log, h.log
+	if p != nil {
+		cfg.OnSynced, cfg.OnError, cfg.OnDiscard = func(int64) { p.synced() }, p.Fail, p.eraseLater
+	}
 	return partition.Open(cfg)
 }
 
@@ -262,7 +273,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		return nil, err
 	}
 	p.dir.Store(d)
-	log, err := h.openLog(d, key, s, func(int64) { p.synced() }, p.Fail)
+	log, err := h.openLog(d, key, s, p)
 	if err != nil {
 		d.ProbeSoon()
 		return nil, err
@@ -298,6 +309,8 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	h.topicLocked(name).replicas[p] = struct{}{}
 	h.mu.Unlock()
 	p.compactLater(s)
+	h.noteEraseWait(s)
+	p.eraseLater() // the last process may have left something
 	if h.dirs.Several() {
 		p.failWithDisk()              // watchDisk may have missed this replica
 		h.watermarksDirty.Store(true) // the file of high watermarks records where an empty replica lives

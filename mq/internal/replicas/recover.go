@@ -108,7 +108,7 @@ func (h *Host) unclean(d *logdir.Dir, key logdir.Key, s *brokercfg.TopicSettings
 	log, err := (*partition.Partition)(nil), error(nil)
 	if p := h.ByKey(key); p != nil { // opened by an earlier attempt to start, which lost its session
 		log = p.log
-	} else if log, err = h.openLog(d, key, s, nil, nil); err != nil {
+	} else if log, err = h.openLog(d, key, s, nil); err != nil {
 		return "unknown: the log cannot be opened"
 	} else {
 		defer log.Abort()

@@ -33,6 +33,7 @@ type Replica struct {
 	traffic trafficCounters
 	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
 	setAsideAfter time.Time
+	eraseAfter    time.Time // when to try again after erasure has failed; Host.erase owns it
 
 	mu struct {
 		sync.Mutex
