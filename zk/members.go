@@ -7,7 +7,7 @@ import "github.com/vivarium-go/vivarium/zk/internal/server"
 type ServerSpec struct {
 	ID       int64         // myid, 1 to 254
 	Peer     string        // host:port at which it hears its peers
-	Election string        // host:port of ZooKeeper's election, kept for what reads the configuration: peers here use Peer for all
+	Election string        // host:port for elections, which only Apache's servers use; empty: the ensemble names one
 	More     []PeerAddress // further addresses of the same server, tried in turn
 	Observer bool          // it serves clients, but has no vote and no part in any quorum
 	Client   string        // host:port at which it hears clients, kept for what reads the configuration

@@ -114,6 +114,8 @@ type Config struct {
 
 	counterMax uint32 // see zab.Config; 0: all that a zxid holds
 
+	published []ServerSpec // what /zookeeper/config names instead of Servers, without ReconfigEnabled; may be nil
+
 	inMemory bool // writes to FS take no time to speak of: no goroutine is woken for them
 
 	killed *atomic.Bool // what is written from now on is not on the disk that a restart finds; may be nil

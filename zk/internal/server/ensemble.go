@@ -187,7 +187,36 @@ func (e *Ensemble) arrange(ctx context.Context, cfg *EnsembleConfig) error {
 		}
 		m.cfg.Clients = []Endpoint{{Network: n, Address: address}}
 	}
+	e.publish(specs, cfg.Clients == nil)
 	return nil
+}
+
+// publish decides what /zookeeper/config says. A server that other processes can reach is named by that endpoint, and
+// not by a host that exists in memory only. placed says that place has chosen the endpoints.
+func (e *Ensemble) publish(specs []ServerSpec, placed bool) {
+	_, inMemory := e.network.(*memnet.Network)
+	specs = slices.Clone(specs)
+	for i := range specs {
+		spec := &specs[i]
+		clients := e.members[spec.ID].cfg.Clients
+		at := slices.IndexFunc(clients, func(c Endpoint) bool { return c.Network == nil || placed && !inMemory })
+		if at < 0 {
+			continue
+		}
+		host, port, _ := net.SplitHostPort(clients[at].Address)
+		switch {
+		case IsUnspecified(host):
+			host = "localhost" // the name by which clients know this machine is unknown
+		case port != "0" && clients[at].TLS == nil:
+			spec.Client = clients[at].Address
+		}
+		if inMemory {
+			spec.Peer = net.JoinHostPort(host, strconv.Itoa(peerPort+i))
+		}
+	}
+	for _, m := range e.members {
+		m.cfg.published = specs
+	}
 }
 
 // holds reports whether a member's directory is empty, whether it also lacks the right to vote, and whether at most one

@@ -185,6 +185,7 @@ func (s *loop) onTick() {
 	s.housekept = now
 	s.startOver()
 	s.settleIn()
+	s.mendMembership()
 	s.noteAwaited()
 	s.repeatCard()
 	s.explainWaiting(now)

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"errors"
 	"fmt"
+	"math"
 	"net"
 	"slices"
 	"strconv"
@@ -372,4 +373,56 @@ func peerAddresses(spec ServerSpec) []string {
 		as = append(as, more.Peer)
 	}
 	return as
+}
+
+// electionPortDistance is how far above its peer port a server's election port is by convention: 2888 and 3888.
+const electionPortDistance = 1000
+
+// lacksElectionPort reports whether Apache's parser would refuse the address, which it does if both ports are the same.
+func (a PeerAddress) lacksElectionPort() bool {
+	return a.Election == "" || portOf(a.Election) == portOf(a.Peer)
+}
+
+// lacksElectionPorts reports whether one of the servers' addresses has no election port of its own.
+func (m *Membership) lacksElectionPorts() bool {
+	return slices.ContainsFunc(m.Servers, func(s ServerSpec) bool {
+		return PeerAddress{s.Peer, s.Election}.lacksElectionPort() || slices.ContainsFunc(s.More, PeerAddress.lacksElectionPort)
+	})
+}
+
+// nameElectionPorts gives an election port to each address that lacks one. Nothing listens there: the port is for
+// Apache's parser. It is one that the configuration does not use, and a port that was named earlier yields to a server
+// that now listens on it.
+func (m *Membership) nameElectionPorts() {
+	if !m.lacksElectionPorts() {
+		return
+	}
+	listening, named := make(map[string]bool), make(map[string]bool)
+	for _, s := range m.Servers {
+		listening[s.Client] = true
+		for _, a := range append([]PeerAddress{{s.Peer, s.Election}}, s.More...) {
+			listening[a.Peer], named[a.Election] = true, true
+		}
+	}
+	name := func(a PeerAddress) string {
+		if !a.lacksElectionPort() && !listening[a.Election] {
+			return a.Election
+		}
+		host, _, _ := net.SplitHostPort(a.Peer)
+		for port := portOf(a.Peer) + electionPortDistance; ; port++ {
+			address := net.JoinHostPort(host, strconv.Itoa((port-1)%math.MaxUint16+1))
+			if !listening[address] && !named[address] {
+				named[address] = true
+				return address
+			}
+		}
+	}
+	m.Servers = slices.Clone(m.Servers)
+	for i := range m.Servers {
+		s := &m.Servers[i]
+		s.Election, s.More = name(PeerAddress{s.Peer, s.Election}), slices.Clone(s.More)
+		for j, a := range s.More {
+			s.More[j].Election = name(a)
+		}
+	}
 }

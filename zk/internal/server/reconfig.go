@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"maps"
+	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -78,6 +79,7 @@ func (s *loop) decideReconfig(w *peerWork) (*Membership, jute.Code) {
 		err = fmt.Errorf("zk: a configuration with %d participants", m.Participants())
 	}
 	if err == nil {
+		m.nameElectionPorts()
 		err = errors.Join(m.checkAddresses(), m.zab().Validate())
 	}
 	if err != nil {
@@ -170,12 +172,45 @@ func (s *loop) ensureMembership() {
 	if s.cfg.ReconfigEnabled && m.Version != 0 || s.standalone() {
 		return
 	}
-	n, _ := s.tree.Load().Lookup(tree.ConfigPath)
-	if !s.cfg.ReconfigEnabled && n.Exists() && string(n.Data()) == m.String() {
-		return
+	if !s.cfg.ReconfigEnabled {
+		m = s.published(m)
+		if n, _ := s.tree.Load().Lookup(tree.ConfigPath); n.Exists() && string(n.Data()) == m.String() {
+			return
+		}
 	}
 	if err := s.proposeMembership(&m, envelope{Origin: zab.ServerID(s.cfg.ID)}, s.cfg.ReconfigEnabled); err != nil {
 		s.log.Warn("configuration not proposed", "err", err)
+	}
+}
+
+// published returns a configuration that is only there to be read. Clients such as Curator replace their addresses by
+// those in it, so it has no client address for a server whose own line names no host.
+func (s *loop) published(m Membership) Membership {
+	if s.cfg.published != nil {
+		m.Servers = s.cfg.published
+	}
+	m.Servers = slices.Clone(m.Servers)
+	for i, spec := range m.Servers {
+		peer, _, _ := net.SplitHostPort(spec.Peer)
+		if client, _, _ := net.SplitHostPort(spec.Client); IsUnspecified(peer) && IsUnspecified(client) {
+			m.Servers[i].Client = ""
+		}
+	}
+	m.nameElectionPorts()
+	return m
+}
+
+// mendMembership replaces a stored configuration that Apache's parser refuses by the same one with election ports. The
+// next tick tries again if another reconfiguration is under way.
+func (s *loop) mendMembership() {
+	m := *s.active.Load()
+	if s.lead == nil || m.Version == 0 || !m.lacksElectionPorts() || int64(s.peer.Memberships().Active.Version) != m.Version {
+		return
+	}
+	m.nameElectionPorts()
+	err := s.proposeMembership(&m, envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
+	if err != nil && !mustWait(err) {
+		s.log.Debug("configuration not mended yet", "err", err)
 	}
 }
 
@@ -328,6 +363,7 @@ func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 		}
 		m.Servers = append(m.Servers, spec)
 	}
+	m.nameElectionPorts()
 	return m
 }
 
