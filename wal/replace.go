@@ -24,6 +24,7 @@ type Replacement struct {
 	buf   []byte   // not yet written
 	off   int64    // where in the file it goes
 	tail  bool     // old ends with the segment of the log's last record
+	split bool     // the next record begins a segment
 	ended bool
 }
 
@@ -110,11 +111,14 @@ func (p *Replacement) Append(recs ...Record) error {
 	return nil
 }
 
+// Roll makes the next record begin a new segment, for example to keep records of different ages apart.
+func (p *Replacement) Roll() { p.split = true }
+
 func (p *Replacement) pos() int64 { return p.off + int64(len(p.buf)) }
 
 func (p *Replacement) add(r *Record) error {
 	size := recordBytes(len(r.Payload))
-	if p.f == nil || p.pos()+size > p.size && p.pos() > segHeaderBytes || p.pos()+size > segmentEndMax {
+	if p.f == nil || p.split || p.pos()+size > p.size && p.pos() > segHeaderBytes || p.pos()+size > segmentEndMax {
 		if err := p.roll(r.Key); err != nil {
 			return err
 		}
@@ -160,7 +164,7 @@ func (p *Replacement) roll(first uint64) error {
 	if err != nil {
 		return err
 	}
-	s.pinned, s.sealed = true, true
+	s.pinned, s.sealed, p.split = true, true, false
 	p.segs = append(p.segs, s)
 	p.buf, p.off = hdr.append(p.buf), 0
 	return nil

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"fmt"
 	"testing"
 	"time"
 
@@ -89,5 +90,25 @@ func TestLateFollowerCompacts(t *testing.T) {
 		require.NoError(t, c.Stop(ctx, leader))
 		r.mustProduce("t", 0, -1, keyedRecord("other", "value"))
 		require.Equal(t, map[int64]string{1: "new", 2: "value"}, r.readAll(away, "t", 0))
+	})
+}
+
+// A key that is never written again expires, although compaction keeps rewriting its segment for the sake of another.
+func TestCompactionLetsOldKeysExpire(t *testing.T) {
+	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
+		c := startTestCluster(ctx, t, ClusterConfig{Brokers: 1, Servers: 1, Broker: brokercfg.Config{LogRetentionCheckInterval: 5 * time.Second}})
+		r := newRawClient(ctx, t, c)
+		defer r.close()
+		r.create("t", 1, 1, map[string]string{"cleanup.policy": "compact,delete", "max.compaction.lag.ms": "1000", "retention.ms": "20000"})
+		r.mustProduce("t", 0, -1, keyedRecord("once", "value"))
+		for range 12 {
+			r.mustProduce("t", 0, -1, keyedRecord("often", "value"))
+			r.mustProduce("t", 0, -1, keyedRecord("often", "value"))
+			r.mustProduce("t", 0, -1, keyedRecord(fmt.Sprint(time.Now().Unix()), "value"))
+			pause(ctx, 5*time.Second)
+		}
+		left := values(t, c.Broker(1).host.OfTopic("t")[0])
+		require.Contains(t, left, "often")
+		require.NotContains(t, left, "once")
 	})
 }

@@ -140,5 +140,8 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 		s.FlushMillis = max(ms, 1)
 	}
 	s.Retains = backend.DeletesRecords(t, value("cleanup.policy"))
+	if retention := s.Log.RetentionMillis; s.Retains && s.Log.Compacts && retention > 0 {
+		s.Log.Compaction.MergeSpan = min(retention, cmp.Or(s.Log.SegmentMillis, retention))
+	}
 	return s
 }

@@ -243,7 +243,11 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 		c.covered = min(c.covered, c.to)
 	}
 	c.from = int64(segments[0].First)
+	splits := splitsByAge(segments, c.settings.Compaction.MergeSpan)
 	return c.each(c.from, func(h *batch.Header, b []byte) (bool, error) {
+		for ; len(splits) > 0 && h.BaseOffset >= splits[0]; splits = splits[1:] {
+			r.Roll()
+		}
 		b = c.reduce(h, b)
 		c.txns.passed(h, b != nil)
 		if b == nil {
@@ -258,6 +262,18 @@ func (c *compaction) copyTo(r *wal.Replacement) error {
 		}
 		return true, r.Append(wal.Record{Key: uint64(h.BaseOffset), Payload: b})
 	})
+}
+
+// splitsByAge returns the first offsets of the segments that must not be merged with those before them, because the
+// appends would span more than span milliseconds. With a span of 0 there are none.
+func splitsByAge(segments []wal.SegmentInfo, span int64) (splits []int64) {
+	since := segments[0].FirstAppend
+	for _, s := range segments[1:] {
+		if span > 0 && s.LastAppend-since > span {
+			splits, since = append(splits, int64(s.First)), s.FirstAppend
+		}
+	}
+	return splits
 }
 
 // reduce returns a batch without the removed records, or nil to remove the whole batch.

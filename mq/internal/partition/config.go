@@ -112,6 +112,9 @@ type Compaction struct {
 	// DeleteRetention is how long a tombstone stays once the values before it
 	// are gone, for readers that have seen these (delete.retention.ms).
 	DeleteRetention int64
+	// MergeSpan bounds the time between the first and the last append of segments that are merged into one; 0: no
+	// bound. A segment that kept taking in newer records would never be old enough for retention.
+	MergeSpan int64
 	// keysMax is what tests have in place of compactKeysMax.
 	keysMax int
 }
