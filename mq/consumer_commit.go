@@ -258,7 +258,7 @@ func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]Committ
 	defer func() { c.committing <- struct{}{} }()
 
 	generation, member := c.group.membership() // before the offsets, as in commit
-	partitions := c.Assignment()
+	partitions := c.committedPartitions()
 	if len(partitions) == 0 {
 		return nil, nil
 	}
@@ -283,6 +283,19 @@ func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]Committ
 		return nil, err
 	}
 	return stored, nil
+}
+
+// committedPartitions returns the partitions that began at a committed offset or have committed one, sorted.
+func (c *Consumer) committedPartitions() (partitions []TopicPartition) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for tp, pp := range c.mu.partitions {
+		if pp.committed.Offset >= 0 {
+			partitions = append(partitions, tp)
+		}
+	}
+	slices.SortFunc(partitions, compareTopicPartitions)
+	return partitions
 }
 
 // offsetFetchKeeps is the first OffsetFetch version of brokers that keep subscribed offsets (KIP-211, Kafka 2.1).

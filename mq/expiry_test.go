@@ -49,7 +49,7 @@ func TestAgesOutliveRestarts(t *testing.T) {
 			require.NoError(t, k.Commit(ctx))
 			members = append(members, k)
 		}
-		time.Sleep(70 * time.Second) // retention counts from when the members go, not from their commits
+		<-time.After(70 * time.Second) // retention counts from when the members go, not from their commits
 		for _, k := range members {
 			require.NoError(t, k.Close())
 		}
@@ -78,7 +78,7 @@ func TestAgesOutliveRestarts(t *testing.T) {
 			for range n {
 				require.NoError(t, c.Kill(1))
 				require.NoError(t, c.Restart(ctx, 1))
-				time.Sleep(20 * time.Second)
+				<-time.After(20 * time.Second)
 			}
 		}
 		runs(2)
@@ -122,7 +122,7 @@ func TestRunningConsumersKeepTheirPositions(t *testing.T) {
 		for range 30 {
 			require.NoError(t, running["restarted"].Close())
 			running["restarted"] = start("restarted", 0)
-			time.Sleep(5 * time.Second)
+			<-time.After(5 * time.Second)
 			for group := range running {
 				offsets, err := client.CommittedOffsets(ctx, group)
 				require.NoError(t, err)
@@ -134,9 +134,9 @@ func TestRunningConsumersKeepTheirPositions(t *testing.T) {
 			errs = append(errs, k.Close())
 		}
 		require.NoError(t, errors.Join(errs...))
-		time.Sleep(40 * time.Second)
+		<-time.After(40 * time.Second)
 		require.ElementsMatch(t, slices.Collect(maps.Keys(running)), groupNames(ctx, t, client))
-		time.Sleep(25 * time.Second)
+		<-time.After(25 * time.Second)
 		require.Empty(t, groupNames(ctx, t, client))
 	})
 }

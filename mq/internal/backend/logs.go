@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // Logs finds the partitions that the broker has replicas of.
@@ -165,6 +166,11 @@ type ReadResult struct {
 // ProducersTag is the tagged field of a partition in a Fetch response that holds ReadResult.Producers. Earlier releases
 // neither send nor read it.
 const ProducersTag = 10_000
+
+// FetchedProducers returns the ReadResult.Producers of a leader's response, or nil.
+func FetchedProducers(p *kmsg.FetchResponseTopicPartition) []byte {
+	return wire.Tagged(&p.UnknownTags, ProducersTag)
+}
 
 // FileRegion is a part of a consumer's fetch response that the kernel sends from a log file. The response buffer
 // reserves its bytes all the same, so that lengths, budgets and quotas count them.

@@ -123,7 +123,7 @@ const (
 	hashTag = 0
 	// unchosenTag is empty, and stands for Group.unchosen.
 	unchosenTag = 10_000
-	// emptySinceTag holds Group.emptySince while the group has no members: the retention of its offsets counts from then.
+	// emptySinceTag holds Group.emptySince while the group has no members. Its offsets expire counting from then.
 	emptySinceTag = 10_001
 )
 

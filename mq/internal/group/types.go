@@ -47,7 +47,7 @@ type Config struct {
 	InitialRebalanceDelay int64
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
-	// ExpiryCheckInterval is the time between two checks for expired offsets and groups, in milliseconds. 0: 10 minutes.
+	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
 }
 

@@ -9,7 +9,6 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
-	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
 
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
@@ -105,7 +104,7 @@ func (p *Replica) change(action replica.Action, epoch int32, rp *kmsg.FetchRespo
 		end, err = p.log.TruncateTo(epoch, action.Offset)
 	case replica.Reset:
 		p.host.log.Info("copying the log anew from where the leader's begins", "topic", p.topic, "partition", p.key.Index, "at", action.Offset, "end", p.log.LEO())
-		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, wire.Tagged(&rp.UnknownTags, backend.ProducersTag))
+		err = p.log.TruncateFullyAndStartAt(epoch, action.Offset, action.Erased, backend.FetchedProducers(rp))
 	case replica.Ignore, replica.Stale:
 		return nil
 	}
