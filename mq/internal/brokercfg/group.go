@@ -68,7 +68,7 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	streamsNumber("streams.session.timeout.ms", kmsg.ConfigTypeInt, "45000", 1),
 	streamsNumber("streams.task.offset.interval.ms", kmsg.ConfigTypeInt, "60000", 1),
 	boolKey("streams.assignor.offload.enable", "true", streamsDoc),
-	plainKey("streams.assignor.name", kmsg.ConfigTypeString, "", streamsDoc, streamsTextWanted, isStreamsText),
+	plainKey("streams.assignor.name", kmsg.ConfigTypeString, "sticky", streamsDoc, streamsTextWanted, isStreamsText),
 	plainKey("streams.rack.aware.assignment.tags", kmsg.ConfigTypeList, "", streamsDoc, streamsTextWanted, isStreamsText),
 	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
 	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
