@@ -165,17 +165,17 @@ func configPlants() map[string]rulePlants {
 			"another configuration":           own.at(in("retention.ms") + ".Value"),
 		}}
 	}
-	added := differ(in("remote.storage.enable"), "", "there").to(4, describe)
+	dropped := differ(in("message.format.version"), "there", "").to(4, describe)
 	ours := differ(in("queue.dead.letter.sources"), "there", "").to(4, describe)
 	newer := ours.at(in("errors.deadletterqueue.group.enable")).inVersion(0)
 	source := differ("Topics[§a].Configs[min.insync.replicas].Source", "5", "3").to(5, kafkaCreate("§a", 1, 1))
 	isDefault := differ(in("retention.ms")+".IsDefault", "true", "false").to(0, describe).with(kafkaFields{in("retention.ms") + ".Value": "100"})
 	unknown := differ("Resources[1].ErrorCode", "42", "0").to(1, kafkaAlterConfigs(broker, "1", false, "no.such", "1"))
 	return map[string]rulePlants{
-		"configurations": {added, faults{
-			"retention.ms is missing": added.at(in("retention.ms")),
-			"one too many":            added.at(in("no.such")).says("there", ""),
-			"a list of names":         added.to(4, kafkaDescribeConfigs(topic, "§a", false, "retention.ms")),
+		"configurations": {dropped, faults{
+			"a key of Kafka 4 is missing": dropped.at(in("remote.storage.enable")).says("", "there"),
+			"one too many":                dropped.at(in("no.such")),
+			"a list of names":             dropped.to(4, kafkaDescribeConfigs(topic, "§a", false, "retention.ms")),
 		}},
 		"configurations: our own": {ours, faults{
 			"a list of names": ours.to(4, kafkaDescribeConfigs(topic, "§a", false, "retention.ms")),
@@ -184,6 +184,7 @@ func configPlants() map[string]rulePlants {
 		"defaults of configurations: segment.bytes":          byDefault(4, "segment.bytes", "67108864", "1073741824"),
 		"defaults of configurations: flush.messages":         byDefault(4, "flush.messages", "1", "9223372036854775807"),
 		"defaults of configurations: message.format.version": byDefault(0, "message.format.version", "2.8-IV1", "3.0-IV1"),
+		"defaults of configurations: timestamps":             byDefault(4, "message.timestamp.after.max.ms", "9223372036854775807", "3600000"),
 		"defaults of configurations: log.retention.ms":       byDefault(4, "log.retention.ms", "604800000", "null"),
 		"defaults of configurations: min.insync.replicas":    byDefault(4, "min.insync.replicas", "2", "1"),
 		"defaults of configurations: source": {source, faults{

@@ -149,6 +149,10 @@ var kafkaDiffRules = []kafkaDiffRule{
 		covers: leftAtDefault("message.format.version"), fields: "Value", ours: "2.8-IV1", theirs: "3.0-IV1", old: true,
 	},
 	{
+		reason: "defaults of configurations", part: "timestamps", kinds: showConfigs, covers: leftAtDefault("message.timestamp.after.max.ms"),
+		fields: "Value", ours: "9223372036854775807", theirs: "3600000",
+	},
+	{
 		reason: "defaults of configurations", part: "log.retention.ms", kinds: kinds(kmsg.DescribeConfigs), covers: leftAtDefault("log.retention.ms"),
 		fields: "Value", ours: "604800000", theirs: "null",
 	},
