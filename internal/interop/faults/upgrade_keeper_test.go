@@ -4,6 +4,7 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"net"
 	"testing"
 	"time"
 
@@ -117,7 +118,8 @@ func keepByGoZookeeper(t *testing.T, addrs []string) *keeper {
 		if t.Context().Err() != nil {
 			return false // a client that was closed says ErrConnectionClosed, too
 		}
-		return errors.Is(err, gozk.ErrConnectionClosed) || errors.Is(err, gozk.ErrNoServer)
+		_, unsent := errors.AsType[*net.OpError](err) // go-zookeeper passes on the error of a failed write
+		return unsent || errors.Is(err, gozk.ErrConnectionClosed) || errors.Is(err, gozk.ErrNoServer)
 	}
 	k.set = func(value string, version int32) (int32, error) {
 		stat, err := c.Set(k.path, []byte(value), version)

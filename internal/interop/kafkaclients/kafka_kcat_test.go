@@ -69,6 +69,7 @@ func flowKcatProduce(t *testing.T, tg *harness.KafkaTarget) {
 	for _, acks := range []string{"all", "1", "0"} {
 		topic := tg.Topic(t, cl, 3)
 		runKcat(t, tg, numbered(500), "-P", "-t", topic, "-K:", "-X", "acks="+acks)
+		runKcat(t, tg, "", "-C", "-t", topic, "-o", "beginning", "-c", "500", "-q") // waits for the high watermark
 		out := runKcat(t, tg, "", "-C", "-t", topic, "-o", "beginning", "-e", "-q", "-f", "%k:%s\\n")
 		require.Equal(t, harness.SortedLines(numbered(500)), harness.SortedLines(out), "acks=%s", acks)
 		out = runKcat(t, tg, "", "-C", "-t", topic, "-p", "0", "-o", "-1", "-e", "-q", "-f", "%p %o\\n")
