@@ -214,7 +214,7 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 
 // setDirs gives the broker a subdirectory in each of log.dirs, so that their order does not matter.
 func (c *NodeConfig) setDirs(f *kafkacfg.File) {
-	logs, metadata := f.NodeDirs()
+	logs, metadata := f.NodeDirs(broker.IsDataDir)
 	c.DataDir = metadata
 	own := slices.IndexFunc(logs, func(dir string) bool { return filepath.Clean(dir) == filepath.Clean(metadata) })
 	if own < 0 {

@@ -139,6 +139,15 @@ func TestKRaftDirectories(t *testing.T) {
 	require.NoError(t, os.Mkdir(filepath.Join(b, "zk-1"), 0o700))
 	require.Equal(t, []string{b, "", filepath.Join(a, "mq-1")}, dirs(both), "the order of log.dirs has changed")
 
+	f, err := kraftFile(both + " process.roles= zookeeper.connect=zk")
+	require.NoError(t, err)
+	_, err = f.BrokerConfig()
+	require.NoError(t, err)
+	require.Contains(t, strings.Join(f.Warnings, "\n"), b+" has the data of a node")
+	require.NoError(t, os.WriteFile(filepath.Join(a, "broker.json"), nil, 0o600))
+	_, err = kraftNodeOf(both)
+	require.ErrorContains(t, err, "log.dirs: "+a+" has the data of a broker with zookeeper.connect")
+
 	for _, name := range []string{"meta.properties", "__cluster_metadata-0", "bootstrap.checkpoint"} {
 		kraft := t.TempDir()
 		require.NoError(t, os.WriteFile(filepath.Join(kraft, name), nil, 0o600))

@@ -50,6 +50,21 @@ func TestPropertiesHoldForTopics(t *testing.T) {
 	})
 }
 
+func TestMinISROfTheShareTopic(t *testing.T) {
+	withProperties(t, map[string]string{"share.coordinator.state.topic.min.isr": "2"}, func(t *testing.T, _ *mqtest.Cluster, client *mq.Client) {
+		q, err := client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})
+		require.NoError(t, err)
+		require.NoError(t, q.Send(t.Context(), &mq.Message{}))
+		for _, err := range q.Messages(t.Context()) {
+			require.NoError(t, err)
+			break
+		}
+		configs, err := client.DescribeTopicConfigs(t.Context(), "__share_group_state")
+		require.NoError(t, err)
+		require.Contains(t, configs, mq.ConfigEntry{Name: "min.insync.replicas", Value: "2", Source: "DYNAMIC_TOPIC"})
+	})
+}
+
 func TestTopicsThatMayNotBeDeleted(t *testing.T) {
 	withProperties(t, map[string]string{"delete.topic.enable": "false"}, func(t *testing.T, cluster *mqtest.Cluster, client *mq.Client) {
 		require.ErrorIs(t, client.DeleteTopics(t.Context(), "t"), mq.ErrTopicDeletionDisabled)

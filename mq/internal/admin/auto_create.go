@@ -37,6 +37,9 @@ func (a *Admin) EnsureDefaultTopic(ctx context.Context, topic string) kerr.Code 
 	partitions := cmp.Or(c.ShareTopicNumPartitions, c.OffsetsTopicNumPartitions)
 	replicas := cmp.Or(c.ShareTopicReplicationFactor, c.OffsetsTopicReplicationFactor)
 	config := map[string]string{}
+	if least, given := c.StateTopicMinISR(topic); given {
+		config["min.insync.replicas"] = least
+	}
 	backend.GuardConfig(topic, config)
 	return a.EnsureTopic(ctx, topic, partitions, max(replicas, 0), config)
 }
@@ -128,7 +131,7 @@ const apiCreateTopicsVersion = 5
 // EnsureStateTopic creates the compacted topic of a coordinator, unless it exists.
 func (a *Admin) EnsureStateTopic(ctx context.Context, topic string, partitions int32, replicas int16) kerr.Code {
 	config := map[string]string{"cleanup.policy": "compact", "segment.bytes": strconv.Itoa(brokercfg.StateSegmentBytes)}
-	if least, given := a.cfg.TxnTopicMinISR(); given && topic == backend.TxnTopic {
+	if least, given := a.cfg.StateTopicMinISR(topic); given {
 		config["min.insync.replicas"] = least
 	}
 	code := a.EnsureTopic(ctx, topic, partitions, max(replicas, 0), config)

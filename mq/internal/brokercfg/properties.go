@@ -61,9 +61,15 @@ func (c *Config) property(k *kafkacfg.Key) string {
 	return value
 }
 
-// TxnTopicMinISR returns transaction.state.log.min.isr, if it is set. Otherwise the default of all topics applies.
-func (c *Config) TxnTopicMinISR() (value string, set bool) {
-	value, set = c.Properties["transaction.state.log.min.isr"]
+// StateTopicMinISR returns the min.insync.replicas of a coordinator's topic, if a key of its own sets it. Otherwise the
+// default of all topics applies.
+func (c *Config) StateTopicMinISR(topic string) (value string, set bool) {
+	switch topic {
+	case backend.TxnTopic:
+		value, set = c.Properties["transaction.state.log.min.isr"]
+	case backend.ShareTopic:
+		value, set = c.Properties["share.coordinator.state.topic.min.isr"]
+	}
 	return value, set
 }
 

@@ -303,6 +303,9 @@ func (f *File) DataDirs(used func(dir string) bool) (first string, others []stri
 		default:
 			others = append(others, dir)
 		}
+		if !f.KRaft() && hasServerDir(dir) {
+			f.warn(key, "%s has the data of a node, which a broker with zookeeper.connect does not read", dir)
+		}
 		seen[filepath.Clean(dir)] = true
 	}
 	return first, others

@@ -256,9 +256,9 @@ func (f *File) SessionTimeout() time.Duration {
 }
 
 // NodeDirs returns the directories of log.dirs without duplicates, and the directory for the ensemble's data. That is
-// metadata.log.dir, or else the one of log.dirs that has such data, or else the first. Apache Kafka's data in any of
-// them is an error.
-func (f *File) NodeDirs() (logs []string, metadata string) {
+// metadata.log.dir, or else the one of log.dirs that has such data, or else the first. It is an error if Apache
+// Kafka has used one of them, or a broker without a node, which used reports.
+func (f *File) NodeDirs(used func(dir string) bool) (logs []string, metadata string) {
 	const metadataKey = "metadata.log.dir"
 	if metadata = f.Value(metadataKey); metadata != "" && hasApacheData(metadata) {
 		f.refuseApacheData(metadataKey, metadata)
@@ -266,8 +266,11 @@ func (f *File) NodeDirs() (logs []string, metadata string) {
 	first, others := f.DataDirs(func(string) bool { return false })
 	logs = append([]string{first}, others...)
 	for _, dir := range logs {
-		entries, _ := os.ReadDir(dir)
-		if slices.ContainsFunc(entries, func(e os.DirEntry) bool { return serverDirName.MatchString(e.Name()) }) {
+		if dir != "" && used(dir) {
+			f.Fail(f.first("log.dirs", "log.dir"), "%s has the data of a broker with zookeeper.connect, whose metadata a node would lack: "+
+				"name an empty directory, and move the topics with vivarium copy", dir)
+		}
+		if hasServerDir(dir) {
 			metadata = cmp.Or(metadata, dir)
 		}
 	}
@@ -275,6 +278,12 @@ func (f *File) NodeDirs() (logs []string, metadata string) {
 }
 
 var serverDirName = regexp.MustCompile(`^zk-[0-9]+$`)
+
+// hasServerDir reports whether a node keeps its ensemble's data in dir.
+func hasServerDir(dir string) bool {
+	entries, _ := os.ReadDir(dir)
+	return slices.ContainsFunc(entries, func(e os.DirEntry) bool { return serverDirName.MatchString(e.Name()) })
+}
 
 // kraftFiles are the entries that only KRaft puts into a data directory.
 var kraftFiles = []string{"__cluster_metadata-0", "bootstrap.checkpoint"}
