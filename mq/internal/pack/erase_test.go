@@ -53,6 +53,11 @@ func TestErase(t *testing.T) {
 			_, err := file.WriteAt([]byte("public "), 5)
 			return err
 		},
+		"removed before a trim": func(f *FS, file vfs.File) error { // a replay skips the changes that the trim leaves
+			rolled := f.journal.log.Roll()
+			_, err := file.WriteAt([]byte("private"), 20)
+			return errors.Join(rolled, err, f.Remove(secretFile), f.rewrite(f.journal.last.Load()+1, unlimited.Pace))
+		},
 		"removed after unpacking": func(f *FS, _ vfs.File) error {
 			return errors.Join(f.Find("root/t/0").Unpack(), f.Remove(secretFile))
 		},
