@@ -172,6 +172,7 @@ func TestSettings(t *testing.T) {
 		}
 		require.Equal(t, map[string]string{"message.timestamp.type": "LogAppendTime", "max.message.bytes": "2000", "min.insync.replicas": "1", "retention.ms": "-1"}, said)
 		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t", mq.ConfigChange{Name: "retention.ms", Delete: true}))
+		synctest.Wait() // until the target's other broker has the change too
 		p.fails(Verify, `retention.ms is "-1" in the source and "604800000" in the target`)
 	})
 }
