@@ -7,6 +7,7 @@ import (
 	"slices"
 	"sync"
 	"testing"
+	"testing/synctest"
 	"time"
 
 	"github.com/stretchr/testify/require"
@@ -71,6 +72,7 @@ func TestQueueGoesOnInTheTarget(t *testing.T) {
 		}
 		require.Equal(t, settings(p.Source), settings(p.Target))
 		require.NoError(t, p.Target.AlterGroupConfigs(t.Context(), "mail", mq.ConfigChange{Name: "queue.order.by.key", Delete: true}))
+		synctest.Wait() // until the target's other broker has the change too
 		p.fails(Verify, `setting queue.order.by.key of queue "mail": the target has another value`)
 		p.copy()
 
@@ -157,6 +159,7 @@ func TestDeadLettersStayClosed(t *testing.T) {
 
 		p.Follow = false
 		require.NoError(t, p.Target.AlterTopicConfigs(t.Context(), "t.dead", mq.ConfigChange{Name: keyLetterSources, Value: "other"}))
+		synctest.Wait() // until the target's other broker has the change too
 		p.copy()
 		p.verified()
 	})
