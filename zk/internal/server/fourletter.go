@@ -7,7 +7,6 @@ import (
 	"fmt"
 	"io"
 	"maps"
-	"net"
 	"os"
 	"runtime"
 	"slices"
@@ -264,12 +263,6 @@ func (s *Server) settings() settings {
 	}
 	out.members = FormatMembers(members, version)
 	return out
-}
-
-func portOf(address string) int {
-	_, port, _ := net.SplitHostPort(address)
-	n, _ := strconv.Atoi(port)
-	return n
 }
 
 func (s *Server) commandConf(b *strings.Builder) {

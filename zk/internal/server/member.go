@@ -115,6 +115,12 @@ func peerAddress(host, peer, election string) (PeerAddress, error) {
 	return PeerAddress{Peer: net.JoinHostPort(host, peer), Election: net.JoinHostPort(host, election)}, nil
 }
 
+func portOf(address string) int {
+	_, port, _ := net.SplitHostPort(address)
+	n, _ := strconv.Atoi(port)
+	return n
+}
+
 func checkPort(port string) error {
 	if n, err := strconv.ParseUint(port, 10, 16); err != nil || n == 0 {
 		return fmt.Errorf("port %q is not a number from 1 to 65535", port)
