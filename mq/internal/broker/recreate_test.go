@@ -99,10 +99,12 @@ func TestClusterKnowsTheNewTopic(t *testing.T) {
 		defer r.close()
 		if c.Controller() == 1 {
 			require.NoError(t, c.Stop(ctx, 1))
+			eventually(t, ctx, "another broker is the controller", func() bool { return c.Controller() > 1 }) // or 1 may win again
 			require.NoError(t, c.Restart(ctx, 1))
 		}
 		require.NoError(t, c.Settle(ctx))
 		controller := c.Controller()
+		require.Greater(t, controller, int32(1))
 		require.Zero(t, r.createOn(controller, "t", 2))
 		eventually(t, ctx, "broker 1 knows the topic", func() bool { return c.Broker(1).view.Image().Partition("t", 0) != nil })
 		cutOff(c, 1)
