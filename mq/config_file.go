@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -208,7 +209,9 @@ func (f *FileConfig) kraftNode() (NodeConfig, error) {
 	if err := c.validatePart(&read); err != nil {
 		return NodeConfig{}, err
 	}
-	c.file = brokercfg.NewFile(read.Written(), c.internal(), true)
+	started := c.internal() // with the directory that StartNode derives, so that log.dirs is shown as it was written
+	started.DataDir = cmp.Or(started.DataDir, broker.BrokerDir(node.DataDir, node.ID))
+	c.file = brokercfg.NewFile(read.Written(), started, true)
 	return node, nil
 }
 
@@ -232,6 +235,7 @@ func (f *FileConfig) shared() (Config, error) {
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
 	c.Properties = read.Fill(&c, false)
 	c.BrokerID = 0
+	read.WarnOfUnshared()
 	c.setAccess(&read)
 	c.setListeners(&read, func() string { return "" })
 	if c.ZookeeperSetACL {

@@ -36,7 +36,8 @@ type NodeConfig struct {
 
 	// Network carries all connections. Nil: TCP. On a *zk.MemoryNetwork the node is the host that Hosts names.
 	Network Network
-	// ListenHost is the address to listen at, such as 0.0.0.0 in a container. Empty: this node's in Hosts.
+	// ListenHost is the address to listen at, such as 0.0.0.0 in a container. Empty: this node's in Hosts. With
+	// Voters it applies only to addresses without a host.
 	ListenHost string
 	// TLS secures all three ports, and is what the node dials the others with. It must require and verify client
 	// certificates, and its certificate must name the node's host. TLSStores makes one of files.

@@ -48,7 +48,10 @@ func (c *NodeConfig) placeVoter(own nodeHost) error {
 		if err != nil {
 			return address // validation reports it
 		}
-		host = cmp.Or(host, strings.Trim(c.ListenHost, "[]"))
+		listen := strings.Trim(c.ListenHost, "[]")
+		if host = cmp.Or(host, listen); listen != "" && host != listen {
+			c.Logger.Warn("ListenHost (-listen) has no effect on a listener that names its host", "for", what, "address", address)
+		}
 		switch {
 		case secure || c.AllowInsecure || c.Network != nil || brokercfg.IsLoopback(host):
 		case host == "" && brokercfg.IsLoopback(announced):

@@ -53,7 +53,7 @@ var escaper = strings.NewReplacer(`\`, `\\`, "\n", `\n`, "\r", `\r`)
 func FromOverrides(overrides []string) (all []Setting) {
 	for i, override := range overrides {
 		key, value, ok := strings.Cut(override, "=")
-		if key = strings.TrimSpace(key); !ok || key == "" {
+		if key = strings.TrimSpace(key); !ok || key == "" || strings.ContainsAny(key, " \t\r\n") { // KEY VALUE may hold a secret
 			all = append(all, Setting{source: overrideSource, err: fmt.Errorf("number %d is not KEY=VALUE", i+1)})
 			continue
 		}
@@ -157,6 +157,16 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 		}
 		if s.err != nil {
 			f.Fail(key, "%w", s.err)
+		}
+	}
+}
+
+// WarnOfUnshared warns of variables and overrides that set a broker's id, directories or ensemble, for callers that
+// choose those themselves. Lines of the file cause no warning, since one file may serve several commands.
+func (f *File) WarnOfUnshared() {
+	for _, key := range []string{"broker.id", "node.id", "log.dir", "log.dirs", "metadata.log.dir", "zookeeper.connect", votersKey} {
+		if f.sources[key] != "" {
+			f.warn(key, "has no effect: the command's flags or the program choose ids, directories and the ensemble")
 		}
 	}
 }

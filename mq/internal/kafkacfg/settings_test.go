@@ -60,6 +60,7 @@ func TestWrongSettings(t *testing.T) {
 		"KAFKA_SSL_KEY_PASSWORD: ssl.key.password: has a line break":         FromEnvironment([]string{"KAFKA_SSL_KEY_PASSWORD=a\ns3cret"}, ""),
 		`KAFKA_LOG_DIRS: log.dirs: escape \u`:                                FromEnvironment([]string{`KAFKA_LOG_DIRS=C:\users`}, ""),
 		"--override: number 2 is not KEY=VALUE":                              FromOverrides([]string{"num.partitions=1", "s3cret"}),
+		"--override: number 1 is not KEY=VALUE":                              FromOverrides([]string{"ssl.key.password s3cret=="}),
 		"--override: config.providers: variables such as":                    FromOverrides([]string{"config.providers=file"}),
 	} {
 		f := parseWith("log.dirs=/a", settings...)

@@ -56,6 +56,7 @@ func TestKRaftFileRuns(t *testing.T) {
 		}
 		require.Equal(t, []string{"1 DEFAULT", "5 STATIC_BROKER"}[round], values["num.partitions"], "variables count only with -env")
 		require.Equal(t, []string{"broker,controller STATIC_BROKER", "0 STATIC_BROKER"}, []string{values["process.roles"], values["node.id"]})
+		require.Equal(t, dir+" STATIC_BROKER", values["log.dirs"])
 		require.NoError(t, client.Close())
 		require.Equal(t, round-1, p.end(t, []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM}[round]))
 		for _, port := range ports {
@@ -97,6 +98,9 @@ func TestCheck(t *testing.T) {
 		{"broker -config BROKER -new", 2, "are for a file with process.roles"},
 		{"broker -config KRAFT -listen 0.0.0.0", 1, "-allow-insecure"},
 		{line: "broker -config KRAFT -listen 0.0.0.0 -allow-insecure"},
+		{"broker -config KRAFT -listen ::1 --override listeners=PLAINTEXT://localhost:PORT,CONTROLLER://:1", 0, "(-listen) has no effect"},
+		{"up --override log.dirs=DIR", 0, "--override: log.dirs: has no effect"},
+		{"node -id 1 -hosts localhost -data DIR --override node.id=4", 0, "--override: node.id: has no effect"},
 		{"node -config KRAFT -survivor", 2, "does not go with"},
 		{"node -config BROKER", 2, "node needs -id"},
 		{"node -id 2 -hosts localhost -data DIR", 1, "the id is 2"},

@@ -37,7 +37,7 @@ func newNodeFlags(set *flag.FlagSet) *nodeFlags {
 	f.sources.addFlags(set)
 	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
 	n := &f.nodeOnly
-	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts, or as the file's listeners say")
+	set.StringVar(&n.listen, "listen", "", "address for a node to listen at, such as 0.0.0.0; empty: its own in -hosts. With process.roles it applies to listeners without a host")
 	set.StringVar(&n.cert, "tls-cert", "", "PEM file with this node's certificate")
 	set.StringVar(&n.key, "tls-key", "", "PEM file with its private key, if -tls-cert has none")
 	set.StringVar(&n.ca, "tls-ca", "", "PEM file with the authorities of all nodes and clients")
