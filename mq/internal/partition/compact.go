@@ -367,6 +367,11 @@ func (c *compaction) commit(r *wal.Replacement) error {
 				return err
 			}
 		}
+		if c.erased > 0 {
+			if err := p.endInheritedTxns(); err != nil {
+				return err
+			}
+		}
 		if err := p.forgetAborted(c.txns.spent); err != nil {
 			return err
 		}

@@ -106,8 +106,5 @@ func (p *Partition) forgetAborted(markers []int64) error {
 	p.mu.Unlock()
 	p.sinceCkpt++ // there is something to write
 	p.change.unlock()
-	if err := p.saveInherited(inherited{}); err != nil { // it may have a transaction open whose marker is about to go
-		return err
-	}
 	return p.dropCheckpoints(-1)
 }

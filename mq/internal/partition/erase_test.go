@@ -375,3 +375,21 @@ func TestEraseOfABusyLogCopiesLittle(t *testing.T) {
 		})
 	}
 }
+
+// A truncation falls back on an older checkpoint, in which a transaction is open whose marker has been erased.
+func TestEraseBehindAnOldCheckpoint(t *testing.T) {
+	b := mixedLog(t, vfs.NewMem(), 1<<20)
+	b.add(2, idempotent(9, 0, 0, 1))
+	require.NoError(t, b.Settle())
+	b.end(2, 2, 0, batch.Commit)
+	b.end(2, 4, 0, batch.Commit)
+	for i := range int32(3) {
+		b.add(2, idempotent(9, 0, 1+i, 1))
+	}
+	b.forgetProducers(56)
+	require.NoError(t, b.DeleteRecordsBefore(57))
+	b.eraseAll()
+	_, err := b.follow(3).TruncateTo(3, 58)
+	require.NoError(t, err)
+	require.EqualValues(t, 58, b.LastStable(58))
+}

@@ -181,6 +181,23 @@ func (p *Partition) loadInherited() inherited {
 	return in
 }
 
+// endInheritedTxns takes the transactions that have ended out of the file, before compaction removes their markers. The
+// caller holds upkeep.
+func (p *Partition) endInheritedTxns() error {
+	in, ended := p.loadInherited(), false
+	p.mu.Lock()
+	for id, old := range in.producers {
+		if now := p.mu.st.producers[id]; old.txnStart >= 0 && (now == nil || now.txnStart != old.txnStart) {
+			old.txnStart, ended = -1, true
+		}
+	}
+	p.mu.Unlock()
+	if !ended {
+		return nil
+	}
+	return p.saveInherited(in)
+}
+
 // dropInheritedAbove removes the file if it reaches above the end of a recovered log: other batches will get those
 // offsets.
 func (p *Partition) dropInheritedAbove(end int64) error {

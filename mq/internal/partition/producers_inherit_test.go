@@ -181,3 +181,31 @@ func FuzzInherited(f *testing.F) {
 		newState(in.below, indexBytes).inherit(in)
 	})
 }
+
+// Compaction removes the markers of transactions that were open when the log was copied, and in an old checkpoint. They
+// stay ended, and the other inherited producers stay known.
+func TestCompactionOfInheritedTransactions(t *testing.T) {
+	for _, how := range []batch.ControlType{batch.Commit, batch.Abort} {
+		for _, lost := range [][]string{{stateFile}, {stateFile, oldStateFile}} {
+			disk := vfs.NewMem()
+			b := newBench(t, disk, func(c *Config) { c.Settings = deadline(0, hour) }).follow(3)
+			require.NoError(t, b.TruncateFullyAndStartAt(3, 53, 0, mixedLog(t, vfs.NewMem(), 1<<20).ProducersBelow(53)))
+			b.lead(4).add(4, dated("a", "value", 1))
+			require.NoError(t, b.Settle())
+			b.end(4, 2, 0, how)
+			b.end(4, 4, 0, how)
+			b.add(4, dated("b", "value", 1))
+			delete(b.state().producers, 2)
+			delete(b.state().producers, 4)
+			later := millis() + 2*hour
+			require.Zero(t, b.clean(later))
+			require.Equal(t, 2, b.clean(later+hour))
+			for _, name := range lost {
+				_ = disk.Remove(b.path(name)) // compaction may have removed it
+			}
+			b.crash(disk.Clone())
+			require.EqualValues(t, 57, b.LastStable(57), "%v without %v", how, lost)
+			require.Contains(t, b.state().producers, int64(1), "%v without %v", how, lost)
+		}
+	}
+}

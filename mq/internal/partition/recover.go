@@ -91,6 +91,10 @@ func (p *Partition) rebuild(l *wal.Log, first, end int64) (*state, error) {
 			p.cfg.Logger.Warn("partition checkpoint ignored", "dir", p.cfg.Dir, "file", name, "err", err)
 			continue
 		}
+		// Erasure and compaction may have removed the marker of a transaction that is open in an old checkpoint.
+		if c != nil && len(c.txns.open) > 0 && c.end < max(p.meta.logStart, p.meta.erased) {
+			continue
+		}
 		if c != nil && c.end > st.end && c.fits(l, p.meta.logStart, end) {
 			st = c
 		}
