@@ -84,6 +84,7 @@ func (b *bench) eraseAll() {
 // observed is what clients and other replicas can learn of a log.
 type observed struct {
 	start, end, stable int64
+	checksum           uint32
 	records            []string
 	aborted            []int64 // by producer
 	epochs             epochs
@@ -92,6 +93,10 @@ type observed struct {
 
 func (b *bench) observe() observed {
 	o := observed{start: b.LogStart(), end: b.LEO(), stable: b.LastStable(b.LEO()), epochs: slices.Clone(b.state().epochs)}
+	var err error
+	o.checksum, err = b.Checksum(o.start, o.end)
+	require.NoError(b.tb, err)
+	require.Equal(b.tb, o.start < o.end, o.checksum != 0)
 	for rest := b.all(); len(rest) > 0; {
 		h, one, after, err := batch.Cut(rest)
 		require.NoError(b.tb, err)

@@ -3,6 +3,7 @@ package partition
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"slices"
 
@@ -50,6 +51,30 @@ func (p *Partition) ReadWithRegions(dst []byte, from int64, maxBytes int, upTo i
 		}
 	}
 	return dst, nil
+}
+
+// checksumChunk is how much Checksum reads at a time.
+const checksumChunk = 1 << 20
+
+// Checksum returns the CRC-32C of the batches between two offsets. It leaves out the records of the first batch that
+// lie below start, because each replica erases those at its own time.
+func (p *Partition) Checksum(start, end int64) (sum uint32, err error) {
+	table := crc32.MakeTable(crc32.Castagnoli)
+	var buf []byte
+	for next := start; next < end; {
+		if buf, err = p.Read(buf[:0], next, checksumChunk, end); err != nil || len(buf) == 0 {
+			return sum, err
+		}
+		for rest := buf; len(rest) > 0; {
+			h, b, after, err := batch.Cut(rest)
+			if err != nil {
+				return sum, err
+			}
+			b, _ = withoutDead(&h, b, start)
+			sum, rest, next = crc32.Update(sum, table, b), after, h.NextOffset()
+		}
+	}
+	return sum, nil
 }
 
 // readTries is how often a read begins anew because the log was truncated.

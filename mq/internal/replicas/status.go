@@ -3,10 +3,8 @@ package replicas
 import (
 	"cmp"
 	"fmt"
-	"hash/crc32"
 	"slices"
 
-	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
@@ -23,9 +21,6 @@ type ReplicaStatus struct {
 	LogStart, HighWatermark, LogEnd int64
 	Checksum                        uint32
 }
-
-// checksumChunk is how much of a log is read at a time.
-const checksumChunk = 1 << 20
 
 // ReplicaError names the topic or the partition that could not be read.
 type ReplicaError struct {
@@ -75,37 +70,9 @@ func (p *Replica) status() (ReplicaStatus, error) {
 		Topic: p.topic, Partition: p.key.Index, Leader: role.Leader, LeaderEpoch: role.Epoch, ISR: isr,
 		LogStart: p.log.LogStart(), HighWatermark: hw, LogEnd: p.log.LEO(),
 	}
-	table := crc32.MakeTable(crc32.Castagnoli)
-	var buf []byte
-	for next := s.LogStart; next < s.LogEnd; {
-		var err error
-		if buf, err = p.log.Read(buf[:0], next, checksumChunk, s.LogEnd); err != nil {
-			return s, err
-		}
-		after, err := eachBatch(buf, next)
-		if err != nil {
-			return s, err
-		}
-		if after == next {
-			break
-		}
-		s.Checksum = crc32.Update(s.Checksum, table, buf)
-		next = after
-	}
-	return s, nil
-}
-
-// eachBatch walks over whole batches and returns the offset after them.
-func eachBatch(buf []byte, from int64) (next int64, err error) {
-	next = from
-	for len(buf) > 0 {
-		h, _, rest, err := batch.Cut(buf)
-		if err != nil {
-			return next, err
-		}
-		buf, next = rest, h.NextOffset()
-	}
-	return next, nil
+	var err error
+	s.Checksum, err = p.log.Checksum(s.LogStart, s.LogEnd)
+	return s, err
 }
 
 // Faults describes the first replica that is not healthy, and counts the others. With inSync, a replica that lags
