@@ -135,6 +135,10 @@ type Consumer struct {
 	class  transport.Class // of fetches
 	group  *consumerGroup  // nil without a group
 
+	// running ends when Close begins, before the last commit, which a renewal must not hold up.
+	running context.Context
+	stop    context.CancelFunc
+
 	iterating atomic.Bool
 	active    atomic.Pointer[consumerPartition] // whose records are being yielded
 	idle      chan struct{}                     // capacity 1: active has changed
@@ -186,6 +190,7 @@ func (c *Client) NewConsumer(cfg ConsumerConfig) (*Consumer, error) {
 		found: make(chan struct{}, 1), assigned: make(chan struct{}, 1), committing: make(chan struct{}, 1), end: newEnding(),
 	}
 	k.ctx, k.cancel = context.WithCancel(context.Background())
+	k.running, k.stop = context.WithCancel(k.ctx)
 	k.mu.partitions = make(map[TopicPartition]*consumerPartition)
 	k.mu.former = make(map[TopicPartition]*consumerPartition)
 	k.mu.topics = make(map[string]topicBegin)
@@ -297,6 +302,7 @@ func (c *Consumer) Shutdown(ctx context.Context) error {
 	c.mu.Unlock()
 	wake.Up(c.more)
 
+	c.stop()
 	err := c.commitLast(ctx)
 	c.cancel()
 	c.end.end([]*callback{&c.callback}, func() {

@@ -233,7 +233,7 @@ func (c *Consumer) renew(r *renewal) {
 	seen, err := c.recommit(ctx, r.seen)
 	retention := cmp.Or(time.Duration(coordinator.retention.Load()), retentionAssumed)
 	wait := min(max(retention/renewalsPerRetention, renewalMin), renewalMax)
-	if r.seen = seen; err == nil || rebalanced(err) || c.ctx.Err() != nil {
+	if r.seen = seen; err == nil || rebalanced(err) || c.running.Err() != nil {
 		r.failures, r.due = 0, time.After(wait)
 		return
 	}
@@ -262,7 +262,10 @@ func (c *Consumer) recommit(ctx context.Context, seen map[TopicPartition]Committ
 	if len(partitions) == 0 {
 		return nil, nil
 	}
-	stored, err := c.group.coordinator.fetchCommitted(ctx, partitions)
+	// Close ends the fetch, which waits for open transactions, but not the commit, which could then arrive late.
+	fetching, cancel := context.WithTimeout(c.running, c.c.cfg.RequestTimeout)
+	defer cancel()
+	stored, err := c.group.coordinator.fetchCommitted(fetching, partitions)
 	if err != nil {
 		return nil, err
 	}

@@ -140,3 +140,37 @@ func TestRunningConsumersKeepTheirPositions(t *testing.T) {
 		require.Empty(t, groupNames(ctx, t, client))
 	})
 }
+
+// A renewal waits for the open transaction of another producer, and must not hold up the last commit meanwhile.
+func TestCloseInterruptsRenewal(t *testing.T) {
+	inBubble(t, time.Hour, func(ctx context.Context, t *testing.T) {
+		_, client := expiringCluster(ctx, t, Config{})
+		tp := TopicPartition{"t", 0}
+		require.NoError(t, client.CommitOffsets(ctx, "g", map[TopicPartition]CommittedOffset{tp: {LeaderEpoch: -1}}))
+		k, err := client.NewConsumer(ConsumerConfig{Group: "g", Partitions: map[TopicPartition]int64{tp: OffsetCommitted}, AutoCommitInterval: time.Hour})
+		require.NoError(t, err)
+		reading, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		for range k.Records(reading) {
+		}
+		other, err := client.NewConsumer(ConsumerConfig{Group: "g", Partitions: map[TopicPartition]int64{tp: 0}})
+		require.NoError(t, err)
+		defer other.Close()
+		take(t, other, 1)
+		p, err := client.NewProducer(ProducerConfig{TransactionalID: "id"})
+		require.NoError(t, err)
+		defer p.Close()
+		abort := errors.New("abort")
+		require.ErrorIs(t, p.Transact(ctx, func(tx *Transaction) error {
+			require.NoError(t, other.enlist())
+			require.NoError(t, other.commitIn(ctx, tx))
+			defer other.settled(txnAborted)
+			<-time.After(20 * time.Second) // a renewal begins after 15 s
+			require.NoError(t, k.Close())
+			return abort
+		}), abort)
+		offsets, err := client.CommittedOffsets(ctx, "g")
+		require.NoError(t, err)
+		require.EqualValues(t, 1, offsets[tp].Offset)
+	})
+}
