@@ -56,6 +56,7 @@ func StartApacheKafkaOf(t testing.TB, jars string, n int, zookeeper string, opti
 listeners=PLAINTEXT://%s
 zookeeper.connect=%s
 zookeeper.session.timeout.ms=4000
+zookeeper.connection.timeout.ms=60000
 log.dirs=%s
 num.network.threads=2
 num.io.threads=4
