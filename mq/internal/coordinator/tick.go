@@ -28,17 +28,10 @@ func (a *alarm) ring() {
 
 // tick advances the machines' time.
 func (c *Coordinator[M]) tick() {
-	t := time.NewTimer(0)
+	// No timer is due when it is received from: in a synctest bubble, Go's race detector can crash on two such timers.
+	t := time.NewTimer(beat.Rest)
 	defer t.Stop()
-	for {
-		select {
-		case <-t.C:
-		case <-c.alarm.rung:
-			t.Reset(beat.Next(0, TickPeriod))
-			continue
-		case <-c.ended:
-			return
-		}
+	for more := true; more; more = c.awaitTick(t) {
 		c.alarm.set.Store(true) // before visiting the shards: one with a waiting request fires the alarm when ticked
 		shards, due := c.Shards(), int64(math.MaxInt64)
 		for _, s := range shards {
@@ -54,6 +47,22 @@ func (c *Coordinator[M]) tick() {
 		}
 		if len(shards) > 0 {
 			t.Reset(untilTick(due))
+		} else {
+			t.Stop()
+		}
+	}
+}
+
+// awaitTick waits for the timer, which the alarm brings forward. It returns false if the coordinator has ended.
+func (c *Coordinator[M]) awaitTick(t *time.Timer) bool {
+	for {
+		select {
+		case <-t.C:
+			return true
+		case <-c.alarm.rung:
+			t.Reset(beat.Next(0, TickPeriod))
+		case <-c.ended:
+			return false
 		}
 	}
 }
