@@ -40,6 +40,8 @@ type groupKey struct {
 	want func(value string) string
 	// below names a key whose value must be greater than this key's.
 	below string
+	// internal keys are described only if the group sets them, as in Kafka.
+	internal bool
 }
 
 // groupKeys lists the group configs of Kafka 4.4 and those of queues, sorted by name.
@@ -58,7 +60,7 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	},
 	boundedKey("consumer.assignment.interval.ms", "", kafkacfg.NoEffect),
 	boolKey("consumer.assignor.offload.enable", "true", kafkacfg.NoEffect),
-	boolKey("share.assignor.offload.enable", "true", kafkacfg.NoEffect),
+	internalKey(boolKey("share.assignor.offload.enable", "true", kafkacfg.NoEffect)),
 	streamsNumber("streams.acceptable.recovery.lag", kmsg.ConfigTypeLong, "10000", 0),
 	streamsNumber("streams.assignment.interval.ms", kmsg.ConfigTypeInt, "1000", 0),
 	streamsNumber("streams.heartbeat.interval.ms", kmsg.ConfigTypeInt, "5000", 1),
@@ -127,6 +129,11 @@ func streamsNumber(name string, kind kmsg.ConfigType, def string, least int64) g
 		n, err := strconv.ParseInt(v, 10, 64)
 		return err == nil && n >= least && (kind == kmsg.ConfigTypeLong || n <= math.MaxInt32)
 	})
+}
+
+func internalKey(k groupKey) groupKey {
+	k.internal = true
+	return k
 }
 
 func boolKey(name, def, doc string) groupKey {
@@ -261,21 +268,23 @@ func (g Group) Check() error {
 	return nil
 }
 
-// Describe returns every group config with its value and the sources of that value.
+// Describe returns the group configs, each with its value and the sources of that value.
 func (g Group) Describe() []backend.ConfigValue {
-	out := make([]backend.ConfigValue, len(groupKeys))
+	out := make([]backend.ConfigValue, 0, len(groupKeys))
 	static := Dynamic{Config: g.broker}
 	for i := range groupKeys {
 		k := &groupKeys[i]
 		v := backend.ConfigValue{Name: k.name, Value: g.value(k.name), Default: k.def(&defaults), Type: k.kind, Doc: k.doc}
 		if _, ok := g.given(k.name); ok {
 			v.Given = []backend.GivenConfig{{Name: k.name, Value: v.Value, Source: kmsg.ConfigSourceGroupConfig}}
+		} else if k.internal {
+			continue
 		}
 		if k.broker != "" {
 			_, ofBroker := static.sources(kafkacfg.Find(k.broker), k.def(g.broker), v.Default)
 			v.Given = append(v.Given, ofBroker...)
 		}
-		out[i] = v
+		out = append(out, v)
 	}
 	return out
 }
