@@ -145,6 +145,11 @@ func (c *Cluster) Broker(id int32) *Broker {
 	return c.brokers[id]
 }
 
+// Disk returns a broker's disk, for a test to fill it, make it hang or change its files. It returns nil if the cluster
+// has a DataDir, or no such broker. Kill replaces the disk with a crash clone of the same capacity. Stopping, killing
+// or restarting the broker ends a hang.
+func (c *Cluster) Disk(id int32) *vfs.Mem { return c.cluster.Disk(id) }
+
 // Settle waits until all running brokers know one another, and a controller.
 func (c *Cluster) Settle(ctx context.Context) error { return c.cluster.Settle(ctx) }
 

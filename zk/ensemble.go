@@ -101,6 +101,11 @@ func (e *Ensemble) Server(id int64) *Server {
 	return e.servers[id]
 }
 
+// Disk returns a server's disk, for a test to fill it, make it hang or change its files. It returns nil if the ensemble
+// has a DataDir, or no such server. Kill replaces the disk with a crash clone of the same capacity. Stopping, killing
+// or restarting the server ends a hang.
+func (e *Ensemble) Disk(id int64) *vfs.Mem { return e.ensemble.Disk(id) }
+
 // Leader returns the id of the running server that leads, 0 if there is none.
 func (e *Ensemble) Leader() int64 { return e.ensemble.Leader() }
 

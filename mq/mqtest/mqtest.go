@@ -4,6 +4,7 @@
 //	client := c.Connect()
 //	c.Kill(c.Leader("orders", 0))
 //	c.Network.Partition(mqtest.Host(1), mqtest.Host(2))
+//	c.HangDisk(3)
 //
 // Brokers and their ensemble are in this process and in memory, end with the test, and work inside and outside of
 // testing/synctest bubbles. A third-party client whose dialer can be set reaches them through Network.DialContext. A
@@ -21,6 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/testtools/testwatch"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -143,8 +145,56 @@ func (c *Cluster) Isolate(id int32) {
 	}
 }
 
-// Heal ends every partition and delay.
-func (c *Cluster) Heal() { c.Network.Heal() }
+// Heal ends every partition and delay, and every fault of a broker's disk.
+func (c *Cluster) Heal() {
+	c.Network.Heal()
+	for _, id := range c.IDs() {
+		c.HealDisk(id)
+	}
+}
+
+// HealDisk ends what HangDisk and FillDisk did to a broker's disk.
+func (c *Cluster) HealDisk(id int32) {
+	c.t.Helper()
+	c.mustKnow(id)
+	if disk := c.Disk(id); disk != nil {
+		disk.SetCapacity(-1)
+		disk.Resume()
+	}
+}
+
+// HangDisk makes every write and sync on a broker's disk block without an error, as on a frozen file system. The hang
+// ends with HealDisk or Heal, or when the broker is killed, stopped or restarted. The disk must be in memory.
+func (c *Cluster) HangDisk(id int32) {
+	c.t.Helper()
+	c.memoryDisk(id).Hang()
+}
+
+// FillDisk takes all free space of a broker's disk until HealDisk or Heal, also across restarts. The broker can use
+// what it frees itself. The disk must be in memory.
+func (c *Cluster) FillDisk(id int32) {
+	c.t.Helper()
+	c.memoryDisk(id).Fill()
+}
+
+// memoryDisk returns a broker's disk, and ends the test if that is not in memory.
+func (c *Cluster) memoryDisk(id int32) *vfs.Mem {
+	c.t.Helper()
+	c.mustKnow(id)
+	disk := c.Disk(id)
+	if disk == nil {
+		c.t.Fatalf("mqtest: the disk of broker %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
+	}
+	return disk
+}
+
+// mustKnow ends the test if the cluster has no such broker.
+func (c *Cluster) mustKnow(id int32) {
+	c.t.Helper()
+	if !slices.Contains(c.IDs(), id) {
+		c.t.Fatalf("mqtest: there is no broker %d: they are %v", id, c.IDs())
+	}
+}
 
 // WaitLeader waits until a broker leads a partition, other than those named, and returns it.
 func (c *Cluster) WaitLeader(topic string, partition int32, but ...int32) int32 {

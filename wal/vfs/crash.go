@@ -131,7 +131,7 @@ func (d *dirNode) eachNode(fn func(node any)) {
 // crash builds the file system that results from the outcomes, one for each unit. The caller holds the exclusive lock.
 func (m *Mem) crash(outcomes []uint8) *Mem {
 	c := NewMemNames(m.names)
-	c.crashes = m.crashes + 1
+	c.crashes, c.capacity, c.limited = m.crashes+1, m.capacity, m.limited
 	lost := uint64(math.MaxUint64)
 	if m.names != NamesByDir {
 		lost = m.root.firstLost(outcomes)
@@ -148,6 +148,7 @@ func (m *Mem) crash(outcomes []uint8) *Mem {
 			cloned[node] = d
 			for name, sub := range n.crash(outcomes, lost) {
 				d.entries[name] = clone(sub)
+				c.link(d.entries[name], 1)
 			}
 			return d
 		case *inode:

@@ -15,6 +15,11 @@
 // may be ahead of its data. A write never harms the bytes next to it (powersafe overwrite). [NameSync] models systems
 // that make directory entries durable in other ways.
 //
+// # Sick disks
+//
+// [Mem.Hang] blocks writes and syncs until [Mem.Resume]. [Mem.SetCapacity] and [Mem.Fill] make writes fail as on a full
+// disk. [Space] reports the free space of a Mem or of the operating system's volume.
+//
 // # Wrappers
 //
 // A type that embeds an FS, for example to count or redirect operations, works wherever the FS does. [Lock] reaches the

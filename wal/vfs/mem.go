@@ -25,6 +25,11 @@ type Mem struct {
 	seq   atomic.Uint64  // of the last change
 	// crashes counts the crashes that led to this file system.
 	crashes int
+
+	hung     atomic.Pointer[chan struct{}] // closed by Resume; nil: the disk does not hang
+	used     atomic.Int64                  // the sum of the sizes of the files that have a name
+	capacity int64                         // the limit of used, if limited; both are guarded by mu
+	limited  bool
 }
 
 // NameSync selects the operations that make a Mem's directory changes durable: creations, renames and removals.
@@ -77,6 +82,8 @@ func (m *Mem) setLocked(d *dirNode, name string, node any) {
 			ino.named = op.seq
 		}
 	}
+	m.link(op.node, 1)
+	m.link(op.prev, -1)
 	if node == nil {
 		delete(d.entries, name)
 	} else {
@@ -134,7 +141,10 @@ func (m *Mem) parentLocked(name string) (*dirNode, string, error) {
 // OpenFile implements FS. Permissions are not kept.
 func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 	if flag&flagLocate != 0 {
-		return nil, &located{m.lock, name}
+		return nil, &located{m.lock, m.space, name}
+	}
+	if flag&createFlags != 0 {
+		m.await()
 	}
 	m.mu.Lock()
 	defer m.mu.Unlock()
@@ -150,7 +160,11 @@ func (m *Mem) OpenFile(name string, flag int, _ fs.FileMode) (File, error) {
 			return nil, &fs.PathError{Op: "open", Path: name, Err: fs.ErrExist}
 		}
 		if flag&os.O_TRUNC != 0 {
+			size := ino.size
+			ino.mu.Lock()
 			ino.truncate(0, m.seq.Add(1))
+			ino.mu.Unlock()
+			m.resized(ino, size)
 		}
 	case nil:
 		if flag&os.O_CREATE == 0 {
@@ -171,6 +185,7 @@ func (m *Mem) Rename(oldName, newName string) error {
 }
 
 func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
+	m.await()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	fail := func(err error) error {
@@ -207,6 +222,7 @@ func (m *Mem) rename(oldName, newName string, writeThrough bool) error {
 
 // Remove implements FS.
 func (m *Mem) Remove(name string) error {
+	m.await()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, base, err := m.parentLocked(name)
@@ -238,6 +254,7 @@ func (m *Mem) ReadDir(name string) ([]string, error) {
 
 // MkdirAll implements FS. Permissions are not kept.
 func (m *Mem) MkdirAll(name string, _ fs.FileMode) error {
+	m.await()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d := m.root
@@ -258,6 +275,7 @@ func (m *Mem) MkdirAll(name string, _ fs.FileMode) error {
 
 // SyncDir implements FS.
 func (m *Mem) SyncDir(name string) error {
+	m.await()
 	m.mu.Lock()
 	defer m.mu.Unlock()
 	d, err := m.dirLocked(split(name))

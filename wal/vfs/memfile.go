@@ -5,6 +5,7 @@ import (
 	"io/fs"
 	"sync"
 	"sync/atomic"
+	"syscall"
 )
 
 const (
@@ -20,6 +21,7 @@ const (
 // beyond their end, up to size, are zeros.
 type inode struct {
 	named  uint64 // seq of the last directory change that concerned it; guarded by Mem.mu
+	links  int    // how many names it has; guarded by Mem.mu
 	mu     sync.RWMutex
 	chunks [][]byte
 	size   int64
@@ -227,10 +229,20 @@ func (f *memFile) WriteAt(p []byte, off int64) (int, error) {
 	if len(p) == 0 {
 		return 0, nil
 	}
+	f.m.await()
 	f.lock()
 	defer f.unlock()
-	f.ino.write(p, off, f.m.seq.Add(1))
-	return len(p), nil
+	end := f.m.allocate(f.ino, off+int64(len(p)))
+	n := int(max(end-off, 0))
+	if n > 0 {
+		f.ino.write(p[:n], off, f.m.seq.Add(1))
+	} else {
+		f.m.resized(f.ino, end)
+	}
+	if n < len(p) {
+		return n, &fs.PathError{Op: "write", Path: f.name, Err: syscall.ENOSPC}
+	}
+	return n, nil
 }
 
 // lock takes the content's lock for a change.
@@ -248,6 +260,7 @@ func (f *memFile) Sync() error {
 	if err := f.check("sync", false); err != nil {
 		return err
 	}
+	f.m.await()
 	if f.m.names != NamesByDir {
 		f.m.mu.Lock()
 		f.m.root.settle(f.ino.named)
@@ -266,8 +279,14 @@ func (f *memFile) Truncate(size int64) error {
 	if size < 0 {
 		return &fs.PathError{Op: "truncate", Path: f.name, Err: fs.ErrInvalid}
 	}
+	f.m.await()
 	f.lock()
 	defer f.unlock()
+	granted := f.m.allocate(f.ino, size)
+	defer f.m.resized(f.ino, max(granted, f.ino.size))
+	if granted < size {
+		return &fs.PathError{Op: "truncate", Path: f.name, Err: syscall.ENOSPC}
+	}
 	f.ino.truncate(size, f.m.seq.Add(1))
 	return nil
 }
@@ -279,6 +298,7 @@ func (f *memFile) DropCache() error {
 	}
 	f.lock()
 	defer f.unlock()
+	defer f.m.resized(f.ino, f.ino.size)
 	f.ino.dropCache()
 	return nil
 }

@@ -10,7 +10,9 @@
 // # Faults
 //
 //   - Servers: [Ensemble.Kill], [Ensemble.Restart], [Ensemble.Isolate],
-//     [Ensemble.Partition], [Ensemble.SlowDisk], [Ensemble.FailDisk].
+//     [Ensemble.Partition].
+//   - Their disks: [Ensemble.SlowDisk], [Ensemble.FailDisk], [Ensemble.HangDisk], [Ensemble.FillDisk],
+//     [Ensemble.HealDisk].
 //   - Clients, made by [Ensemble.Connect] or [Ensemble.ConnectConfig], each a host of its own: [Ensemble.CutOff],
 //     [Ensemble.Reset], [Ensemble.LoseReply], [Ensemble.Expire].
 //   - [Ensemble.Heal] ends all that can be ended; Ensemble.Memory has the network's own faults.
@@ -236,10 +238,45 @@ func (e *Ensemble) LoseReply(c *zk.Client) {
 // Heal ends every partition, delay, and fault of a disk.
 func (e *Ensemble) Heal() {
 	e.Memory.Heal()
-	e.disks.Lock()
-	defer e.disks.Unlock()
-	clear(e.disks.slow)
-	clear(e.disks.fail)
+	for _, id := range e.IDs() {
+		e.HealDisk(id)
+	}
+}
+
+// HealDisk ends every fault of a server's disk.
+func (e *Ensemble) HealDisk(id int64) {
+	e.t.Helper()
+	e.SlowDisk(id, 0)
+	e.FailDisk(id, nil)
+	if disk := e.Disk(id); disk != nil {
+		disk.SetCapacity(-1)
+		disk.Resume()
+	}
+}
+
+// HangDisk makes every write and sync on a server's disk block without an error, as on a frozen file system. The hang
+// ends with HealDisk or Heal, or when the server is killed, stopped or restarted. The disk must be in memory.
+func (e *Ensemble) HangDisk(id int64) {
+	e.t.Helper()
+	e.memoryDisk(id).Hang()
+}
+
+// FillDisk takes all free space of a server's disk until HealDisk or Heal, also across restarts. The server can use
+// what it frees itself. The disk must be in memory.
+func (e *Ensemble) FillDisk(id int64) {
+	e.t.Helper()
+	e.memoryDisk(id).Fill()
+}
+
+// memoryDisk returns a server's disk, and ends the test if that is not in memory.
+func (e *Ensemble) memoryDisk(id int64) *vfs.Mem {
+	e.t.Helper()
+	e.mustKnow(id)
+	disk := e.Disk(id)
+	if disk == nil {
+		e.t.Fatalf("zktest: the disk of server %d cannot hang or be filled: it is not in memory, since DataDir is set", id)
+	}
+	return disk
 }
 
 // SlowDisk makes each write, sync and other change on a server's disk take d longer; zero ends that.

@@ -60,7 +60,7 @@ type clusterBroker struct {
 	id int32
 	// op is held while the broker is started or stopped.
 	op     chan struct{}
-	disk   *vfs.Mem // nil: not in memory
+	disk   *vfs.Mem // nil: not in memory; changed under op and the cluster's mutex
 	listen []brokercfg.Listener
 	b      *Broker // nil: not running; guarded by the cluster's mutex
 }
@@ -243,6 +243,23 @@ func (c *Cluster) Broker(id int32) *Broker {
 	return nil
 }
 
+// Disk returns a broker's disk if it is in memory, and otherwise nil.
+func (c *Cluster) Disk(id int32) *vfs.Mem {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if m := c.mu.brokers[id]; m != nil {
+		return m.disk
+	}
+	return nil
+}
+
+// resume ends the hang of a broker's disk in memory, for which starting or ending the broker would wait.
+func (c *Cluster) resume(id int32) {
+	if disk := c.Disk(id); disk != nil {
+		disk.Resume()
+	}
+}
+
 // Settle waits until all running brokers know one another, and a controller.
 func (c *Cluster) Settle(ctx context.Context) error {
 	var running []*Broker
@@ -358,10 +375,12 @@ func (c *Cluster) Kill(id int32) error {
 		return nil
 	}
 	b.drop()
-	if m.disk != nil {
+	if old := m.disk; old != nil {
 		c.mu.Lock()
-		m.disk = m.disk.CrashClone(c.mu.rng)
+		m.disk = old.CrashClone(c.mu.rng)
 		c.mu.Unlock()
+		old.SetCapacity(-1) // nobody reads what the broker writes from now on
+		old.Resume()
 	}
 	return b.Close()
 }
@@ -374,6 +393,7 @@ func (c *Cluster) Stop(ctx context.Context, id int32) error {
 	}
 	defer func() { <-m.op }()
 	if b := c.detach(m); b != nil {
+		c.resume(id)
 		return b.Shutdown(ctx)
 	}
 	return nil
@@ -395,6 +415,7 @@ func (c *Cluster) restart(ctx context.Context, id int32, registered func()) erro
 	if !slices.Contains(c.IDs(), id) { // it was removed meanwhile
 		return kerr.ErrClosed
 	}
+	c.resume(id)
 	b, err := startWith(ctx, c.config(m), registered)
 	if err != nil {
 		return err
@@ -429,6 +450,7 @@ func (c *Cluster) dismiss(id int32) error {
 	}
 	defer func() { <-m.op }()
 	if b := c.detach(m); b != nil {
+		c.resume(id)
 		err = b.Close()
 	}
 	c.mu.Lock()
@@ -509,6 +531,7 @@ func (c *Cluster) Shutdown(ctx context.Context) error {
 // Close ends every broker and the cluster's own ensemble abruptly. It may be called again, and after Shutdown.
 func (c *Cluster) Close() error {
 	for _, id := range c.IDs() { // or the last broker would take over from the others, and lead everything after a restart
+		c.resume(id)
 		if b := c.Broker(id); b != nil {
 			if session := b.view.Session(); session != nil {
 				session.Controller.Stop()

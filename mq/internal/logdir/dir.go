@@ -436,10 +436,8 @@ func (d *Dir) InMemory() bool { return vfs.InMemory(d.fs) }
 
 // Size returns the total and the usable bytes of the directory's file system, each -1 if it is unknown.
 func (d *Dir) Size() (total, usable int64) {
-	if d.shared == nil {
-		return -1, -1
-	}
-	return volumeSize(d.dir)
+	total, usable, _ = vfs.Space(d.fs, d.dir)
+	return total, usable
 }
 
 // Survived reports whether all that the last process wrote is there, synced or not: since then the machine has not

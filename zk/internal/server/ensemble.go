@@ -36,9 +36,10 @@ type EnsembleConfig struct {
 // Ensemble is a running ensemble of this process. Its methods are safe for
 // concurrent use, but for several of Kill, Stop and Restart on one server.
 type Ensemble struct {
-	network  Network
-	log      *slog.Logger
-	diskHook func(id int64, op vfs.Op) error // may be nil
+	network    Network
+	log        *slog.Logger
+	diskHook   func(id int64, op vfs.Op) error // may be nil
+	hasDataDir bool
 
 	mu      sync.Mutex
 	members map[int64]*member
@@ -81,7 +82,7 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 		cfg.Seed = rand.Uint64()
 	}
 	e := &Ensemble{
-		network: cfg.Network, log: cfg.Logger, diskHook: cfg.DiskHook,
+		network: cfg.Network, log: cfg.Logger, diskHook: cfg.DiskHook, hasDataDir: cfg.DataDir != "",
 		members: make(map[int64]*member), rng: rand.New(rand.NewPCG(cfg.Seed, 0)),
 	}
 	if err := e.arrange(ctx, &cfg); err != nil {
@@ -308,6 +309,7 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 		if before.Err() == nil {
 			return fmt.Errorf("zk: server %d runs already", id)
 		}
+		e.resume(id)
 		select {
 		case <-before.Done(): // it has released its disk and addresses
 		case <-ctx.Done():
@@ -392,6 +394,25 @@ func (e *Ensemble) Server(id int64) *Server {
 	return nil
 }
 
+// Disk returns a server's own disk in memory. It returns nil if the ensemble has a DataDir, or no such server.
+func (e *Ensemble) Disk(id int64) *vfs.Mem {
+	e.mu.Lock()
+	defer e.mu.Unlock()
+	if m := e.members[id]; m != nil && !e.hasDataDir {
+		return m.fs.(*vfs.Mem)
+	}
+	return nil
+}
+
+// resume ends the hang of servers' disks in memory, for which starting or ending the servers would wait.
+func (e *Ensemble) resume(ids ...int64) {
+	for _, id := range ids {
+		if disk := e.Disk(id); disk != nil {
+			disk.Resume()
+		}
+	}
+}
+
 // Leader returns the id of the running server that leads, 0 if there is none.
 func (e *Ensemble) Leader() int64 {
 	for _, id := range e.IDs() {
@@ -458,6 +479,7 @@ func (e *Ensemble) Kill(id int64) error {
 	m.killed.Store(true)
 	if disk, ok := m.fs.(*vfs.Mem); ok {
 		m.fs = disk.CrashClone(e.rng)
+		disk.Resume()
 	}
 	e.mu.Unlock()
 	_ = server.Close() // errors are expected: its disk is gone
@@ -470,6 +492,7 @@ func (e *Ensemble) Stop(ctx context.Context, id int64) error {
 	if s == nil {
 		return fmt.Errorf("zk: no server %d to stop", id)
 	}
+	e.resume(id)
 	return s.Shutdown(ctx)
 }
 
@@ -486,6 +509,7 @@ func (e *Ensemble) Restart(ctx context.Context, id int64) error {
 func (e *Ensemble) Shutdown(ctx context.Context) error {
 	leader := e.Leader()
 	ids := e.IDs()
+	e.resume(ids...)
 	slices.SortStableFunc(ids, func(a, b int64) int {
 		return boolInt(a == leader) - boolInt(b == leader)
 	})
@@ -521,6 +545,7 @@ func (e *Ensemble) Close() error {
 	for _, h := range held {
 		h.release()
 	}
+	e.resume(e.IDs()...)
 	var errs []error
 	for _, id := range e.IDs() {
 		s := e.Server(id)

@@ -1,0 +1,17 @@
+//go:build linux || darwin || freebsd
+
+package vfs
+
+import (
+	"io/fs"
+	"syscall"
+)
+
+func volumeSpace(dir string) (total, free int64, err error) {
+	var st syscall.Statfs_t
+	if err := syscall.Statfs(dir, &st); err != nil {
+		return -1, -1, &fs.PathError{Op: "statfs", Path: dir, Err: err}
+	}
+	bytes := func(blocks float64) int64 { return int64(min(max(blocks, 0)*float64(st.Bsize), 1<<62)) } // elastic file systems claim 8 EiB
+	return bytes(float64(st.Blocks)), bytes(float64(st.Bavail)), nil
+}
