@@ -51,9 +51,9 @@ func (s *Server) OnLoop(ctx context.Context, f func(*Loop)) bool { return s.onLo
 // Peer is the protocol's state.
 func (s *loop) Peer() *zab.Peer { return s.peer }
 
-// ProposeAsIs proposes a configuration without naming election ports, as released servers do.
+// ProposeAsIs proposes a configuration without mending it, as released servers do.
 func (s *loop) ProposeAsIs(m Membership) error {
-	return s.proposeMembership(&m, envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
+	return s.proposeAsIs(m, envelope{Origin: zab.ServerID(s.cfg.ID)}, true)
 }
 
 // PeerDown tells the server that a connection with a peer has ended.

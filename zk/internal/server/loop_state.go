@@ -28,6 +28,7 @@ type loop struct {
 	lead     *leadership // nil unless an established leader
 	pending  *Membership // proposed, not known to be committed; may be nil
 	told     *Membership // reported by another server; may be nil or out of date
+	misleads bool        // the active configuration's stored text needs mendMembership
 	batch    batch
 	reading  map[zab.ServerID]*zab.HistoryWanted // log reads for learners, in the current role; may be nil
 	digestState

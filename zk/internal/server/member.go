@@ -338,11 +338,12 @@ func (m *Membership) member(id int64) (ServerSpec, bool) {
 
 // nameWildcards puts the addresses that others know in the place of a server's
 // 0.0.0.0, by which its own zoo.cfg may name it. Nobody else reaches it there.
+// The line also gets back the client address that withoutWildcardClients removed.
 func (m *Membership) nameWildcards(known *Membership) {
 	for i, s := range m.Servers {
 		host, _, _ := net.SplitHostPort(s.Peer)
 		if spec, ok := known.member(s.ID); ok && IsUnspecified(host) {
-			m.Servers[i].Peer, m.Servers[i].More = spec.Peer, spec.More
+			m.Servers[i].Peer, m.Servers[i].More, m.Servers[i].Client = spec.Peer, spec.More, cmp.Or(s.Client, spec.Client)
 		}
 	}
 }

@@ -3,6 +3,7 @@ package server_test
 import (
 	"fmt"
 	"net"
+	"slices"
 	"testing"
 	"testing/synctest"
 	"time"
@@ -95,21 +96,56 @@ func TestNamedElectionPortYieldsToJoiningServer(t *testing.T) {
 
 // Files made for Kubernetes name the server itself 0.0.0.0, where no client can reach it.
 func TestWildcardIsNoClientAddress(t *testing.T) {
-	synctest.Test(t, func(t *testing.T) {
-		f := newFlock(t, func(c *server.Config) {
-			c.Peers, c.AllowInsecure = anyHost{c.Peers, fmt.Sprintf("zk-%d", c.ID), "0.0.0.0"}, true
-			c.ReconfigEnabled = false
+	for _, reconfig := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			f := startWithWildcards(t, reconfig)
+			require.Equal(t, linesWithWildcard(f.leader()), publishedLines(t, f.connect(1, 2, 3)))
+			for id, s := range f.servers {
+				for _, spec := range s.Membership().Servers {
+					require.NotEmpty(t, spec.Client, "server %d keeps the client address of %d for its file", id, spec.ID)
+				}
+			}
 		})
-		for id := range int64(3) {
-			own := specs(1, 2, 3)
-			own[id].Peer, own[id].Client = "0.0.0.0:2888", "0.0.0.0:2181"
-			f.start(id+1, true, own...)
-		}
-		f.ready(1, 2, 3)
-		want := append([]string(nil), linesOfThree...)
-		want[f.leader()-1] = "0.0.0.0:2888:3888:participant"
-		require.Equal(t, want, publishedLines(t, f.connect(1, 2, 3)))
+	}
+}
+
+func TestStoredWildcardLosesItsClientAddress(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		f := startWithWildcards(t, true)
+		c, leader := f.connect(1, 2, 3), f.servers[f.leader()]
+		time.Sleep(time.Second)
+		before := leader.Membership()
+		var err error
+		leader.OnLoop(t.Context(), func(l *server.Loop) { err = l.ProposeAsIs(before) })
+		require.NoError(t, err)
+		time.Sleep(10 * time.Second)
+		require.Equal(t, linesWithWildcard(f.leader()), publishedLines(t, c))
+		mended := leader.Membership().Version
+		require.Greater(t, mended, before.Version+1)
+		time.Sleep(time.Minute)
+		require.Equal(t, mended, leader.Membership().Version, "it is mended once")
 	})
+}
+
+// startWithWildcards starts three servers, each of which has 0.0.0.0 in its own line.
+func startWithWildcards(t *testing.T, reconfig bool) *flock {
+	f := newFlock(t, func(c *server.Config) {
+		c.Peers, c.AllowInsecure = anyHost{c.Peers, fmt.Sprintf("zk-%d", c.ID), "0.0.0.0"}, true
+		c.ReconfigEnabled = reconfig
+	})
+	for id := range int64(3) {
+		own := specs(1, 2, 3)
+		own[id].Peer, own[id].Client = "0.0.0.0:2888", "0.0.0.0:2181"
+		f.start(id+1, true, own...)
+	}
+	f.ready(1, 2, 3)
+	return f
+}
+
+func linesWithWildcard(id int64) []string {
+	lines := slices.Clone(linesOfThree)
+	lines[id-1] = "0.0.0.0:2888:3888:participant"
+	return lines
 }
 
 func TestEnsemblePublishesWhatOtherProcessesReach(t *testing.T) {

@@ -5,7 +5,6 @@ import (
 	"errors"
 	"fmt"
 	"maps"
-	"net"
 	"slices"
 	"strconv"
 	"strings"
@@ -147,6 +146,10 @@ func (m *Membership) changed(req *jute.ReconfigRequest) (*Membership, error) {
 // proposeMembership proposes a configuration, whose version is the zxid that it gets. If counts is false, the
 // configuration is only published for reading.
 func (s *loop) proposeMembership(m *Membership, e envelope, counts bool) error {
+	return s.proposeAsIs(m.withoutWildcardClients(), e, counts)
+}
+
+func (s *loop) proposeAsIs(m Membership, e envelope, counts bool) error {
 	z := s.peer.NextZxid()
 	m.Version = 0
 	if counts {
@@ -183,28 +186,36 @@ func (s *loop) ensureMembership() {
 	}
 }
 
-// published returns a configuration that is only there to be read. Clients such as Curator replace their addresses by
-// those in it, so it has no client address for a server whose own line names no host.
+// published returns a configuration that is only there to be read.
 func (s *loop) published(m Membership) Membership {
 	if s.cfg.published != nil {
 		m.Servers = s.cfg.published
 	}
+	m.nameElectionPorts()
+	return m.withoutWildcardClients()
+}
+
+// withoutWildcardClients returns the configuration without the client addresses of lines that name no host. Clients
+// such as Curator replace their addresses by those in the configuration, and would dial their own machine.
+func (m Membership) withoutWildcardClients() Membership {
 	m.Servers = slices.Clone(m.Servers)
 	for i, spec := range m.Servers {
-		peer, _, _ := net.SplitHostPort(spec.Peer)
-		if client, _, _ := net.SplitHostPort(spec.Client); IsUnspecified(peer) && IsUnspecified(client) {
+		if hasWildcardClient(spec) {
 			m.Servers[i].Client = ""
 		}
 	}
-	m.nameElectionPorts()
 	return m
 }
 
-// mendMembership replaces a stored configuration that Apache's parser refuses by the same one with election ports. The
-// next tick tries again if another reconfiguration is under way.
+func hasWildcardClient(s ServerSpec) bool {
+	return s.Client != "" && IsUnspecified(hostOf(s.Peer)) && IsUnspecified(hostOf(s.Client))
+}
+
+// mendMembership proposes a stored configuration again if Apache's parser refuses it, or if it has a client address
+// that leads nowhere. The next tick tries again if another reconfiguration is under way.
 func (s *loop) mendMembership() {
 	m := *s.active.Load()
-	if s.lead == nil || m.Version == 0 || !m.lacksElectionPorts() || int64(s.peer.Memberships().Active.Version) != m.Version {
+	if s.lead == nil || m.Version == 0 || !s.misleads || int64(s.peer.Memberships().Active.Version) != m.Version {
 		return
 	}
 	m.nameElectionPorts()
@@ -260,13 +271,14 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		if z == nil {
 			continue
 		}
-		m := *s.initial.Load()
+		m, misleads := *s.initial.Load(), false
 		if z.Version != 0 {
 			var err error
 			if m, err = ParseMembership(z.Spec); err != nil {
 				s.log.Error("configuration not understood", "err", err)
 				continue
 			}
+			misleads = m.lacksElectionPorts() || slices.ContainsFunc(m.Servers, hasWildcardClient)
 			m.nameWildcards(s.initial.Load())
 		}
 		if z == ms.Pending {
@@ -274,7 +286,7 @@ func (s *loop) onMemberships(ms *zab.Memberships) {
 		}
 		if z == ms.Active {
 			s.active.Store(&m)
-			s.pending = nil
+			s.pending, s.misleads = nil, misleads
 			s.log.Info("configuration", "version", fmt.Sprintf("%x", m.Version), "servers", len(m.Servers))
 			if s.cfg.OnMembership != nil {
 				s.cfg.OnMembership(Membership{Servers: slices.Clone(m.Servers), Version: m.Version})
