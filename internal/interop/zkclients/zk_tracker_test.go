@@ -10,8 +10,10 @@ import (
 	"testing"
 
 	"github.com/stretchr/testify/require"
+	"golang.org/x/sync/errgroup"
 
 	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -57,6 +59,7 @@ func TestCuratorTracksEveryEnsemble(t *testing.T) {
 		awaitAll(t, func(id int) *harness.Program { return start(vivarium, id) })
 		track(t, address)
 	})
+	t.Run("KRaft file", func(t *testing.T) { track(t, startKRaftNodes(t)) })
 	t.Run("upgraded nodes", func(t *testing.T) {
 		released := harness.BuildCommand(t, harness.CheckOut(t, "e6da48dbeda04da02f966cb287a871881a664dea"))
 		start, address := threeNodes(t)
@@ -89,6 +92,32 @@ func threeNodes(t *testing.T) (start func(program string, id int) *harness.Progr
 		data := filepath.Join(dir, strconv.Itoa(id))
 		return harness.StartProgram(t, data+".log", program, "node", "-id", strconv.Itoa(id), "-hosts", strings.Join(hosts, ","), "-data", data)
 	}, fmt.Sprint("127.0.0.1:", ports[1])
+}
+
+// startKRaftNodes starts three nodes from KRaft files, and returns the first one's ZooKeeper address. Only the host
+// program can give such a node a port for ZooKeeper's clients.
+func startKRaftNodes(t *testing.T) string {
+	ports := harness.FreePorts(t, 9)
+	voters := fmt.Sprintf("1@127.0.0.1:%d,2@127.0.0.1:%d,3@127.0.0.1:%d", ports[0], ports[1], ports[2])
+	var group errgroup.Group
+	for i := range 3 {
+		file, err := mq.ParseConfig("server.properties", strings.NewReader(fmt.Sprintf(
+			"process.roles=broker,controller\nnode.id=%d\ncontroller.quorum.voters=%s\ncontroller.listener.names=CONTROLLER\n"+
+				"listeners=CONTROLLER://127.0.0.1:%d,PLAINTEXT://127.0.0.1:%d\nlog.dirs=%s\n", i+1, voters, ports[i], ports[3+i], t.TempDir())))
+		require.NoError(t, err)
+		cfg, err := file.NodeConfig()
+		require.NoError(t, err)
+		cfg.Server.Clients = []zk.Endpoint{{Address: fmt.Sprint("127.0.0.1:", ports[6+i])}}
+		group.Go(func() error {
+			node, err := mq.StartNode(harness.Context(t), cfg)
+			if err == nil {
+				t.Cleanup(func() { require.NoError(t, node.Close()) })
+			}
+			return err
+		})
+	}
+	require.NoError(t, group.Wait())
+	return fmt.Sprint("127.0.0.1:", ports[6])
 }
 
 // awaitAll starts three programs, and waits until all of them serve.
