@@ -128,7 +128,7 @@ func (f *FileConfig) BrokerConfig() (Config, error) {
 // demand, as in Kafka. With zookeeper.set.acl, Zookeeper.SASL is the login of the JAAS section Client. The errors are
 // those of BrokerConfig.
 func (f *FileConfig) SharedConfig() (Config, error) {
-	c, err := f.shared()
+	c, err := f.shared("any listener")
 	for i := range c.Listeners {
 		c.Listeners[i].Address, c.Listeners[i].Advertised = "", ""
 	}
@@ -148,7 +148,7 @@ func (f *FileConfig) NodeConfig() (NodeConfig, error) {
 	if f.KRaft() {
 		return f.kraftNode()
 	}
-	c, err := f.shared()
+	c, err := f.shared("the first listener")
 	if err != nil {
 		return NodeConfig{}, err
 	}
@@ -228,14 +228,16 @@ func (c *NodeConfig) setDirs(f *kafkacfg.File) {
 	}
 }
 
-// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty.
-func (f *FileConfig) shared() (Config, error) {
+// shared is like SharedConfig but keeps the listeners' addresses, whose hosts may be empty. placed names the
+// listeners whose addresses the caller replaces.
+func (f *FileConfig) shared(placed string) (Config, error) {
 	read := f.begin()
 	defer func() { f.Warnings = read.Warnings }()
 	c := Config{Logger: f.Logger, AutoCreateTopicsEnable: true}
 	c.Properties = read.Fill(&c, false)
 	c.BrokerID = 0
 	read.WarnOfUnshared()
+	read.WarnOfAddresses(placed)
 	c.setAccess(&read)
 	c.setListeners(&read, func() string { return "" })
 	if c.ZookeeperSetACL {

@@ -157,7 +157,7 @@ func (n *Node) Access() (brokercfg.Network, *tls.Config, *sasl.Login) {
 
 // Zookeeper returns the configuration by which a client in this process reaches the node's server.
 func (n *Node) Zookeeper() zk.ClientConfig {
-	return zk.ClientConfig{Servers: []string{ownServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
+	return zk.ClientConfig{Servers: []string{brokercfg.OwnServer}, Network: n.cfg.Broker.Zookeeper.Network, Logger: n.cfg.Logger}
 }
 
 // Health reports the health of the server and the broker.

@@ -49,9 +49,6 @@ const (
 	// may take a minute.
 	nodeTick, nodeSyncLimit, nodeInitLimit = 200 * time.Millisecond, 10, 300
 	nodeSession                            = 6 * time.Second
-
-	// ownServer is the address of a node's server for its broker, on a network in memory that only the two share.
-	ownServer = "in-memory:1"
 )
 
 // nodeHost is an entry of NodeConfig.Hosts, or of Voters, which has no ports for clients.
@@ -107,8 +104,12 @@ func (c *NodeConfig) isOwn(h nodeHost) bool { return h.id == c.ID }
 // super user with this password.
 func (c *NodeConfig) complete(password string) ([]nodeHost, error) {
 	hosts, err := c.hosts()
-	if err == nil {
+	if given := c.Broker; err == nil {
 		err = c.fillIn(hosts, password)
+		c.Broker.NoteDerived(given, "zookeeper.session.timeout.ms")
+		if len(c.Voters) > 0 { // with Hosts, the addresses do not come from the file
+			c.Broker.NoteDerived(given, "listeners", "advertised.listeners")
+		}
 	}
 	if err == nil {
 		err = c.closeEnsemble()
@@ -196,7 +197,7 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 	for _, h := range hosts {
 		s.Servers = append(s.Servers, h.spec())
 	}
-	s.Clients = append([]zk.Endpoint{{Network: private, Address: ownServer}}, s.Clients...)
+	s.Clients = append([]zk.Endpoint{{Network: private, Address: brokercfg.OwnServer}}, s.Clients...)
 	s.Peers, s.PeerTLS = c.Network, cmp.Or(s.PeerTLS, c.TLS)
 	s.DataDir, s.FS = filepath.Join(c.DataDir, fmt.Sprint("zk-", c.ID)), c.FS
 	s.SuperDigest, s.AllowInsecure, s.Logger = zk.DigestACL(zk.PermAll, "node", password).ID.ID, c.AllowInsecure, c.Logger
@@ -209,7 +210,7 @@ func (c *NodeConfig) fillIn(hosts []nodeHost, password string) error {
 	if b.FS = c.FS; len(c.Voters) == 0 || b.DataDir == "" {
 		b.DataDir = BrokerDir(c.DataDir, c.ID)
 	}
-	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{ownServer}, private, nil
+	b.Zookeeper.Servers, b.Zookeeper.Network, b.Zookeeper.TLS = []string{brokercfg.OwnServer}, private, nil
 	b.SkipsACLs = s.SkipACL
 	b.ZookeeperSessionTimeout = cmp.Or(b.ZookeeperSessionTimeout, nodeSession)
 	if b.Listeners = slices.Clone(b.Listeners); len(b.Listeners) == 0 {

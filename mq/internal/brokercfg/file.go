@@ -1,6 +1,9 @@
 package brokercfg
 
 import (
+	"cmp"
+	"maps"
+
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
@@ -27,6 +30,21 @@ func NewFile(written map[string]string, c Config, kafkaDefaults bool) File {
 		}
 	}
 	return f
+}
+
+// NoteDerived records that a node has derived the values of these keys from given, its user's configuration. Such a key
+// keeps the source that it had in given.
+func (c *Config) NoteDerived(given Config, names ...string) {
+	given, now := given.WithDefaults(), c.WithDefaults()
+	loaded := make(map[string]string, len(c.File.loaded))
+	maps.Copy(loaded, c.File.loaded)
+	for _, name := range names {
+		k := kafkacfg.Find(name)
+		if given.startValue(k) == cmp.Or(loaded[name], defaults.startValue(k)) {
+			loaded[name] = now.startValue(k)
+		}
+	}
+	c.File.loaded = loaded
 }
 
 // startValue returns the value of a key of server.properties that the broker starts with.

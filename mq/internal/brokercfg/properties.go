@@ -107,11 +107,17 @@ func (c *Config) staticConfigs() (out []backend.ConfigValue) {
 		}
 		if value, listed := c.described(k); listed {
 			def, _ := defaults.described(k)
+			if k.Name == "node.id" {
+				def = k.Default
+			}
 			out = append(out, backend.ConfigValue{Name: k.Name, Value: value, Default: def, Type: k.Type, Doc: k.Doc, ReadOnly: true})
 		}
 	}
 	return out
 }
+
+// OwnServer is the address of a node's server for its broker, on a network in memory that only the two share.
+const OwnServer = "in-memory:1"
 
 // described returns the value of a static key for DescribeConfigs, and whether DescribeConfigs lists the key.
 func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
@@ -135,6 +141,9 @@ func (c *Config) described(k *kafkacfg.Key) (value string, listed bool) {
 	case "log.dirs":
 		return strings.Join(append([]string{c.DataDir}, c.ExtraDataDirs...), ","), true
 	case "zookeeper.connect":
+		if slices.Contains(c.Zookeeper.Servers, OwnServer) { // no client could use it
+			return "", true
+		}
 		return strings.Join(c.Zookeeper.Servers, ",") + c.Zookeeper.Chroot, true
 	case "authorizer.class.name": // tells tools whether there are ACLs
 		if c.Authorizer != nil {

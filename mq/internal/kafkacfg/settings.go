@@ -161,6 +161,15 @@ func (f *File) apply(settings []Setting, check func(key, value string) error) {
 	}
 }
 
+// WarnOfAddresses is like WarnOfUnshared, for callers that also choose the addresses of these listeners.
+func (f *File) WarnOfAddresses(which string) {
+	for _, key := range []string{"listeners", "advertised.listeners"} {
+		if f.sources[key] != "" {
+			f.warn(key, "has no effect on the address of %s, which the command's flags or the program choose", which)
+		}
+	}
+}
+
 // WarnOfUnshared warns of variables and overrides that set a broker's id, directories or ensemble, for callers that
 // choose those themselves. Lines of the file cause no warning, since one file may serve several commands.
 func (f *File) WarnOfUnshared() {

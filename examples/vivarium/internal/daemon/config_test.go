@@ -57,6 +57,8 @@ func TestKRaftFileRuns(t *testing.T) {
 		require.Equal(t, []string{"1 DEFAULT", "5 STATIC_BROKER"}[round], values["num.partitions"], "variables count only with -env")
 		require.Equal(t, []string{"broker,controller STATIC_BROKER", "0 STATIC_BROKER"}, []string{values["process.roles"], values["node.id"]})
 		require.Equal(t, dir+" STATIC_BROKER", values["log.dirs"])
+		require.Equal(t, []string{" DEFAULT", "6000 DEFAULT"}, []string{values["zookeeper.connect"], values["zookeeper.session.timeout.ms"]})
+		require.Contains(t, text, "\nlisteners="+strings.TrimSuffix(values["listeners"], " STATIC_BROKER")+"\n")
 		require.NoError(t, client.Close())
 		require.Equal(t, round-1, p.end(t, []syscall.Signal{syscall.SIGKILL, syscall.SIGTERM}[round]))
 		for _, port := range ports {
@@ -95,6 +97,7 @@ func TestCheck(t *testing.T) {
 		{line: "console -kafka 127.0.0.1:PORT -port PORT"},
 		{"broker -config BROKER --override num.partitions=0", 1, "--override: num.partitions: 0 is not between"},
 		{"broker -config BROKER --override listeners=PLAINTEXT://:1,SSL://localhost:1", 1, "both at port 1"},
+		{"up -kafka-config KRAFT --override listeners=PLAINTEXT://localhost:PORT,CONTROLLER://:1", 0, "has no effect on the address of any listener"},
 		{"broker -config BROKER -new", 2, "are for a file with process.roles"},
 		{"broker -config KRAFT -listen 0.0.0.0", 1, "-allow-insecure"},
 		{line: "broker -config KRAFT -listen 0.0.0.0 -allow-insecure"},
