@@ -176,9 +176,9 @@ part_interop() {
   lint_nested
   if $full; then
     report=(-slow 20s)
-    gotest ./...
+    gotest -skip '^TestSickNode$' ./...
   else
-    gotest -short ./... | tee "$work/short.log"
+    gotest -short -skip '^TestSickNode$' ./... | tee "$work/short.log"
     run_long_tests
   fi
 }

@@ -27,6 +27,7 @@
 //	tools          the command, copies and exports, monitoring
 //	security       TLS, SASL, ACLs, limits
 //	faults         kills, rolling restarts and upgrades under load
+//	sicknode       one sick node of three: cut links, and full, frozen and damaged disks
 //	console        the page, in a browser
 //
 // Package harness starts servers for all of them, and stories has the client programs in other languages. A test's
@@ -35,5 +36,5 @@
 //	go test -short ./...
 //	go test ./faults -run 'TestKill9$' -kills 1000
 //
-// Everything runs on loopback, in temporary directories, and ends with the test.
+// Everything runs on loopback or in network namespaces of its own, in temporary directories, and ends with the test.
 package interop

@@ -1,0 +1,21 @@
+// Package sicknode runs three processes of "vivarium node" with default settings under faults that only a kernel
+// produces, while clients write records, transactions, queued messages, a compacted topic and a znode register.
+//
+// TestSickNode injects one fault at a time. It fails if
+//
+//   - a checker finds a lost, duplicated, reordered or invented write on any replica;
+//   - any client pauses on any partition for more than 15 s while one node is sick;
+//   - a node ends by itself, or the cluster does not become whole by itself after the fault.
+//
+// As root, the test runs in a mount and a network namespace of its own. Each node gets a further network namespace,
+// whose packets nftables filters, and an ext4 file system on a loop device. All of that vanishes with the test's
+// process. Without root, nft or loop devices, the test skips the faults that need them, and runs the others on loopback
+// and in plain directories.
+//
+//	go test -v ./sicknode                                    two minutes of faults; it prints the seed
+//	go test -v ./sicknode -seed 7 -duration 1h -timeout 0    an hour
+//	go test -v ./sicknode -faults all -timeout 0             every kind once
+//	go test -v ./sicknode -faults 'freeze,drop-*' -victim controller -logs /tmp/logs
+//
+// The seed chooses the faults, their victims and the damaged bytes. It does not replay the kernel's scheduling.
+package sicknode
