@@ -174,7 +174,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 	case old == nil || old.p != p || old.req != req || old.state != state:
 		f.unsent[p.key] = &position{p, req, state, outside}
 		delete(f.forgotten, p.key)
-		if !verified && f.session != 0 {
+		if !verified {
 			// The replica needs a response even if the leader has nothing new. A leader sends one for a partition that
 			// is new to the session, and forgets partitions before it adds any.
 			f.forgotten[p.key] = struct{}{}
@@ -184,7 +184,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 
 // drop removes a partition from the session.
 func (f *fetchLoop) drop(key logdir.Key) {
-	if f.sent[key] != nil && f.session != 0 {
+	if f.sent[key] != nil { // also without a session: the request in flight may open one
 		f.forgotten[key] = struct{}{}
 	}
 	delete(f.sent, key)
@@ -342,6 +342,9 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 		rp.LastFetchedEpoch, rp.LogStartOffset, rp.PartitionMaxBytes = q.req.LastEpoch, q.req.LogStart, cfg.ReplicaFetchBytesMax
 		req.Topics[i].Partitions = append(req.Topics[i].Partitions, rp)
 		f.sent[key] = q
+	}
+	if f.session == 0 {
+		clear(f.forgotten)
 	}
 	for key := range f.forgotten {
 		t := kmsg.NewFetchRequestForgottenTopic()

@@ -1,0 +1,37 @@
+package replicas
+
+import (
+	"testing"
+
+	"github.com/stretchr/testify/require"
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// A restarted follower is ready only after a response in the current epoch, and a leader sends none for a quiet
+// partition that its session knows. So the follower must take the partition out of the session, also if the epoch
+// changes while the request that opens the session is in flight.
+func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
+	h := &Host{cfg: &brokercfg.Config{}, self: 1}
+	p := &Replica{host: h}
+	p.mu.core = replica.New(replica.Config{Broker: 1, Replicas: []int32{2, 1}}, replica.Log{Reopened: true}, &replica.EpochList{})
+	f := newFetchLoop(&fetcher{host: h, leader: 2})
+	elect := func(epoch int32) {
+		p.mu.core.SetState(layout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
+		f.inspect(p, true)
+	}
+
+	elect(1)
+	opening := f.request()
+	require.Len(t, opening.Topics, 1)
+	require.Empty(t, opening.ForgottenTopics, "there is no session yet")
+
+	elect(2)
+	require.NoError(t, f.take(&kmsg.FetchResponse{SessionID: 7}))
+	next := f.request()
+	require.Len(t, next.Topics, 1)
+	require.Len(t, next.ForgottenTopics, 1)
+}
