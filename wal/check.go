@@ -164,6 +164,8 @@ func Check(fsys vfs.FS, dir string) (*Report, error) {
 	return c.r, nil
 }
 
+var errNoLog = errors.New("it is no log: it has other files, and neither a manifest nor segments")
+
 type checker struct {
 	l *Log
 	r *Report
@@ -181,7 +183,7 @@ func (c *checker) run() error {
 	m, err := l.readManifest()
 	if errors.Is(err, fs.ErrNotExist) {
 		if len(names) > 0 && !slices.ContainsFunc(names, isLogFile) {
-			return errors.New("it is no log: it has other files, and neither a manifest nor segments")
+			return errNoLog
 		}
 		m = &manifest{}
 		if err = l.checkOrphans(names); err == nil {

@@ -66,6 +66,11 @@
 // and truncates what is torn; Config.Progress reports its progress. With Config.ReadOnly neither Open nor the log
 // changes any file.
 //
+// # Damage
+//
+// [Salvage] reads the whole records of a log that is corrupt, before and behind the damage, and reports the stretches
+// that are lost. [Repair] rewrites the log with them.
+//
 // # Many small appends
 //
 // Each Append is a system call. Pass many records at once where you can.

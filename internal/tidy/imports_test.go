@@ -11,7 +11,7 @@ import (
 // prefix of a package's path decides.
 var layers = map[string][]string{
 	"wal/vfs":                     {"internal/base/descriptors", "internal/base/invariant", "internal/base/retry"},
-	"wal":                         {"wal/vfs", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry"},
+	"wal":                         {"wal/vfs", "internal/base/crcfix", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry"},
 	"internal/base":               {"internal/base"},
 	"internal/security":           {"internal/base", "internal/security"},
 	"internal/testtools":          {"internal/base", "internal/security", "internal/testtools"},
@@ -45,7 +45,7 @@ var layers = map[string][]string{
 	"zk/internal/migrate":         {"zk/internal/apache", "zk/internal/tree", "zk/internal/zab", "wal/vfs"},
 	"zk/internal/admission":       {"wal/vfs"},
 	"mq/internal/znodeacl":        {"mq/internal/acl", "mq/internal/layout", "zk", "internal/base/retry"},
-	"zk/internal/owner":           {"wal/vfs"},
+	"internal/base/owner":         {"wal/vfs"},
 	"zk/internal/apache":          {"zk/internal/jute", "internal/base/invariant"},
 	"internal/security/digestmd5": {},
 	"internal/security/keystore":  {},

@@ -15,6 +15,9 @@ func (m *Mem) Resume() {
 	}
 }
 
+// Hung reports whether the disk hangs now.
+func (m *Mem) Hung() bool { return m.hung.Load() != nil }
+
 // await blocks while the disk hangs. The caller holds no lock.
 func (m *Mem) await() {
 	if resumed := m.hung.Load(); resumed != nil {

@@ -121,6 +121,7 @@ func TestHang(t *testing.T) {
 		}
 		synctest.Wait()
 		require.Empty(t, done)
+		require.True(t, m.Hung())
 		data, err := vfs.ReadFile(m, "a", 10)
 		require.NoError(t, err)
 		require.Equal(t, "a", string(data))

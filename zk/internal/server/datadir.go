@@ -8,9 +8,9 @@ import (
 	"log/slog"
 	"math/bits"
 
+	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
-	"github.com/vivarium-go/vivarium/zk/internal/owner"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"

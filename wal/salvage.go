@@ -1,0 +1,259 @@
+package wal
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io"
+	"io/fs"
+	"os"
+	"path/filepath"
+	"slices"
+	"syscall"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/crcfix"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// Loss is a stretch of a log in which [Salvage] found no whole record. It lies between the records that were reported
+// before and after it. Its slices are valid until the callback returns.
+type Loss struct {
+	// First is the least key that a record in the stretch may have had. Last is the greatest key that one is known to
+	// have had, and First if none is known.
+	First, Last uint64
+	// Payload is not nil if the stretch is one record with a whole header, whose key is First. It holds the bytes as
+	// they are now, which are wrong.
+	Payload []byte
+	// Likely is Payload with one byte changed so that the checksum fits, if there is such a byte. That is almost always
+	// what was appended, and nothing proves it: use it to tell what was lost, not as data.
+	Likely []byte
+}
+
+// Salvaged is the outcome of [Salvage].
+type Salvaged struct {
+	// Next is above every key that the log is known to have had.
+	Next uint64
+	// Findings lists the damage. Unlike Check, Salvage grades a single wrong byte in the unsynced tail as Corrupt.
+	Findings []Finding
+	// Guessed says that the manifest is lost, and that the segments were chosen by their headers. Records that had been
+	// truncated or replaced may be back, and segments missing at either end went unnoticed.
+	Guessed bool
+}
+
+// Salvage reads a log however damaged it is, and writes nothing. It calls whole for every record whose checksums are
+// right, in key order, and lost, unless that is nil, for every stretch in between that held records or may have. It
+// goes on behind damage, behind unreadable sectors and behind a torn tail. One wrong byte in the manifest or in a
+// record's header is corrected. A payload is valid until the callback returns, and a callback's error ends the call.
+//
+// A record's checksums cover its position and its segment's random id, so no part of a payload is taken for a record.
+// The errors are those of [Check]. fsys nil: vfs.OS.
+func Salvage(fsys vfs.FS, dir string, whole func(Record) error, lost func(Loss) error) (Salvaged, error) {
+	s, err := openSalvage(fsys, dir, vfs.LockShared)
+	if err == nil {
+		defer s.close()
+		s.whole, s.lost = whole, lost
+		for i := 0; i < len(s.parts) && err == nil; i++ {
+			err = s.scan(&s.parts[i])
+		}
+	}
+	if err != nil {
+		return Salvaged{}, fmt.Errorf("wal: salvage %s: %w", dir, err)
+	}
+	return Salvaged{Next: max(s.next, s.least), Findings: s.report.Findings, Guessed: s.guessed}, nil
+}
+
+// salvage is one reading of a damaged log.
+type salvage struct {
+	fs      vfs.FS
+	dir     string
+	lock    io.Closer // nil if there is no lock file
+	names   []string
+	parts   []part
+	guessed bool
+	next    uint64 // of the manifest
+	least   uint64 // the least key that the next record may have
+	report  Report
+	buf     []byte
+	whole   func(Record) error
+	lost    func(Loss) error
+}
+
+// part is a segment to read. If the manifest was guessed, last is not known, and neither is end unless sealed is set.
+type part struct {
+	manifestEntry
+	detached bool // its header names another predecessor than the part before it
+}
+
+func openSalvage(fsys vfs.FS, dir string, lock func(vfs.FS, string) (io.Closer, error)) (_ *salvage, err error) {
+	s := &salvage{fs: cmp.Or(fsys, vfs.OS), dir: dir, buf: make([]byte, scanBufBytes)}
+	if s.names, err = s.fs.ReadDir(dir); err != nil {
+		return nil, err
+	}
+	if len(s.names) > 0 && !slices.ContainsFunc(s.names, isLogFile) {
+		return nil, errNoLog
+	}
+	if slices.Contains(s.names, lockName) {
+		if s.lock, err = lock(s.fs, s.path(lockName)); err != nil && !errors.Is(err, errors.ErrUnsupported) {
+			return nil, err
+		}
+	}
+	if err := s.findParts(); err != nil {
+		s.close()
+		return nil, err
+	}
+	return s, nil
+}
+
+func (s *salvage) close() {
+	if s.lock != nil {
+		_ = s.lock.Close() // nothing depends on it
+	}
+}
+
+func (s *salvage) path(name string) string { return filepath.Join(s.dir, name) }
+
+// findParts takes the segments from the manifest or, if that is lost, from their own headers.
+func (s *salvage) findParts() error {
+	b, err := s.readStart(manifestName, manifestBytesMax)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	missing := err != nil
+	m, err := parseManifest(b)
+	if err != nil && len(b) >= manifestHeaderBytes+4 {
+		body, stored := b[:len(b)-4], binary.LittleEndian.Uint32(b[len(b)-4:])
+		sum := crc32.Checksum(body, castagnoli)
+		if sum == stored && binary.LittleEndian.Uint16(b[4:]) != formatVersion {
+			return err // a later release wrote it
+		}
+		if crcfix.Mend(body, sum, stored) {
+			if m, err = parseManifest(binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))); err == nil {
+				s.report.add(Corrupt, manifestName, 0, "one byte is wrong")
+			}
+		}
+	}
+	if err != nil {
+		return s.guessParts(missing)
+	}
+	s.next = m.next
+	for _, e := range m.entries {
+		s.parts = append(s.parts, part{manifestEntry: e})
+	}
+	return nil
+}
+
+// guessParts orders all segment files by their first keys. Files that were free may overlap the others: scan passes
+// over keys that it has had, so nothing is lost to them.
+func (s *salvage) guessParts(missing bool) error {
+	headers, ends := map[uint32]segHeader{}, map[uint64]int64{}
+	severity, now := Corrupt, time.Now().UnixMilli()
+	if missing {
+		severity = Torn // unless a segment says otherwise, a crash came before the first manifest
+	}
+	for _, name := range s.names {
+		num, ok := parseSegName(name)
+		if !ok || num == 0 {
+			continue
+		}
+		b, err := s.readStart(name, segHeaderBytes+recHeaderBytes)
+		if err != nil {
+			return err
+		}
+		b = append(b, make([]byte, segHeaderBytes+recHeaderBytes-len(b))...)
+		h, whole := mendSegHeader(b)
+		if first, ok := parseRecordHeader(b[segHeaderBytes:], seedOf(h.id), segHeaderBytes); ok {
+			h.base = first.key
+		} else if !whole {
+			s.report.add(severity, name, 0, "the segment's id is lost with its header and the manifest")
+			continue
+		}
+		if end, known := ends[h.prevID]; whole && (!known || h.prevEnd < end) { // a truncation only shortens
+			ends[h.prevID] = h.prevEnd
+		}
+		if whole && h.flags&segAfterManifest != 0 {
+			severity = Corrupt
+		}
+		headers[num] = h
+		s.parts = append(s.parts, part{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
+	}
+	s.parts = slices.DeleteFunc(s.parts, func(p part) bool { // it followed records that were truncated
+		h := headers[p.file]
+		end, known := ends[h.prevID]
+		return known && h.prevID != 0 && h.prevEnd > end
+	})
+	slices.SortFunc(s.parts, func(a, b part) int { return cmp.Or(cmp.Compare(a.first, b.first), cmp.Compare(b.file, a.file)) })
+	for i := range s.parts {
+		p := &s.parts[i]
+		p.end, p.sealed = ends[p.id]
+		p.detached = i > 0 && headers[p.file].prevID != s.parts[i-1].id
+	}
+	if s.guessed = !missing || len(s.parts) > 0; s.guessed {
+		s.report.add(severity, manifestName, 0, "it is lost")
+	}
+	return nil
+}
+
+// mendSegHeader decodes a segment's header, and reports whether it is whole or could be corrected. If not, it returns
+// the id that stands there, which the first record may confirm.
+func mendSegHeader(b []byte) (segHeader, bool) {
+	body := slices.Clone(b[:segHeaderBytes-4])
+	if crcfix.Mend(body, crc32.Checksum(body, castagnoli), binary.LittleEndian.Uint32(b[len(body):])) {
+		if h, err := parseSegHeader(binary.LittleEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))); err == nil {
+			return h, true
+		}
+	}
+	return segHeader{id: binary.LittleEndian.Uint64(b[8:])}, false
+}
+
+// open opens a file for reading, and returns its size.
+func (s *salvage) open(name string) (vfs.File, int64, error) {
+	f, err := s.fs.OpenFile(s.path(name), os.O_RDONLY, 0)
+	if err != nil {
+		return nil, 0, err
+	}
+	size, err := f.Size()
+	if err != nil {
+		return nil, 0, errors.Join(err, f.Close())
+	}
+	return badSectors{f}, size, nil
+}
+
+// readStart returns the first n bytes of a file, or all of a shorter one.
+func (s *salvage) readStart(name string, n int64) ([]byte, error) {
+	f, size, err := s.open(name)
+	if err != nil {
+		return nil, err
+	}
+	defer f.Close()
+	b := make([]byte, min(size, n))
+	if got, err := f.ReadAt(b, 0); got < len(b) {
+		return nil, err
+	}
+	return b, nil
+}
+
+// badSectors is a file whose unreadable pages read as zeros.
+type badSectors struct{ vfs.File }
+
+const pageBytes = 4096
+
+func (f badSectors) ReadAt(p []byte, off int64) (int, error) {
+	n, err := f.File.ReadAt(p, off)
+	if !errors.Is(err, syscall.EIO) {
+		return n, err
+	}
+	for n < len(p) {
+		at := off + int64(n)
+		page := p[n:min(len(p), n+int(pageBytes-at%pageBytes))]
+		if got, err := f.File.ReadAt(page, at); errors.Is(err, syscall.EIO) {
+			clear(page)
+		} else if got < len(page) {
+			return n + got, err
+		}
+		n += len(page)
+	}
+	return n, nil
+}

@@ -1,0 +1,249 @@
+package wal
+
+import (
+	"bufio"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"math"
+	"os"
+	"slices"
+	"sort"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// RepairConfig says what [Repair] does beyond keeping the whole records. The zero value does nothing more.
+type RepairConfig struct {
+	// FS is the file system; nil: vfs.OS.
+	FS vfs.FS
+	// Keep reports whether a whole record stays. Nil: all do.
+	Keep func(key uint64) bool
+	// Put are records to add, in key order. One that has the key of a whole record replaces it.
+	Put []Record
+	// Aside returns the path, in an existing directory of FS, to which a file of the log is copied before it is
+	// replaced. Nil: no copies are kept.
+	Aside func(name string) string
+}
+
+// Repair rewrites a log that nobody has open so that it holds the records that [Salvage] finds whole, under their keys,
+// and opens again. It writes only the segments that change, and removes their indexes and any that are damaged. Repair
+// is atomic, and durable on return: after a crash the log is as before or as after.
+func Repair(dir string, cfg RepairConfig) error {
+	if err := repair(dir, cfg); err != nil {
+		return fmt.Errorf("wal: repair %s: %w", dir, err)
+	}
+	return nil
+}
+
+func repair(dir string, cfg RepairConfig) error {
+	for i, r := range cfg.Put {
+		if r.Key > KeyMax || i > 0 && r.Key <= cfg.Put[i-1].Key {
+			return ErrKeyOrder
+		}
+		if len(r.Payload) > RecordBytesMax {
+			return ErrTooLarge
+		}
+	}
+	s, err := openSalvage(cfg.FS, dir, vfs.Lock)
+	if err != nil {
+		return err
+	}
+	defer s.close()
+	r := &repairer{salvage: s, cfg: cfg}
+	for _, name := range s.names {
+		if num, ok := parseSegName(name); ok {
+			r.lastFile = max(r.lastFile, num)
+		}
+	}
+	for _, p := range s.parts { // a missing file's number stays unused
+		r.lastFile = max(r.lastFile, p.file)
+	}
+	put := cfg.Put
+	for i := range s.parts {
+		n := len(put)
+		if i+1 < len(s.parts) {
+			n = sort.Search(n, func(j int) bool { return put[j].Key >= s.parts[i+1].first })
+		}
+		if put, err = r.segment(s.parts[i], put, n); err != nil {
+			return err
+		}
+	}
+	if now := time.Now().UnixMilli(); len(put) > 0 {
+		if _, err := r.rewrite(part{manifestEntry: manifestEntry{firstAppend: now, lastAppend: now}}, put, len(put)); err != nil {
+			return err
+		}
+	}
+	return r.commit()
+}
+
+// repairer is one call of Repair.
+type repairer struct {
+	*salvage
+	cfg      RepairConfig
+	lastFile uint32
+	entries  []manifestEntry // of the new manifest
+	replaced []uint32        // segments that it does not name
+}
+
+func (r *repairer) keeps(key uint64) bool { return r.cfg.Keep == nil || r.cfg.Keep(key) }
+
+// segment keeps a segment's file if nothing in it changes, and else rewrites it with the first n of put. It returns the
+// rest of put.
+func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
+	least, findings, changed, records := r.least, len(r.report.Findings), n > 0, 0
+	seen := p
+	r.whole = func(rec Record) error {
+		changed = changed || !r.keeps(rec.Key) || records == 0 && rec.Key != p.first || len(put) > 0 && put[0].Key <= rec.Key
+		seen.last, records = rec.Key, records+1
+		return nil
+	}
+	if err := r.scan(&seen); err != nil {
+		return nil, err
+	}
+	if changed || records == 0 || len(r.report.Findings) > findings {
+		r.least, r.replaced = least, append(r.replaced, p.file)
+		return r.rewrite(p, put, n)
+	}
+	seen.sealed = true
+	r.entries = append(r.entries, seen.manifestEntry)
+	if p.sealed && !r.guessed {
+		return put, nil
+	}
+	return put, syncSegment(r.fs, r.path(segName(p.file))) // the manifest is about to call it durable
+}
+
+// rewrite writes a new segment with the records of p that stay, and with the first n of put and any others that lie
+// between those records. A part without a file has no records.
+func (r *repairer) rewrite(p part, put []Record, n int) ([]Record, error) {
+	if r.lastFile >= math.MaxUint32-1 {
+		return nil, errors.New("no file number is left")
+	}
+	r.lastFile++
+	w := segmentWriter{entry: manifestEntry{file: r.lastFile, id: randomID(), sealed: true, firstAppend: p.firstAppend, lastAppend: p.lastAppend}}
+	name, done := r.path(segName(r.lastFile)), 0
+	err := vfs.ReplaceFile(r.fs, name, func(f vfs.File) error {
+		w.out = bufio.NewWriterSize(io.NewOffsetWriter(f, 0), scanBufBytes)
+		r.whole = func(rec Record) error {
+			for ; done < len(put) && put[done].Key <= rec.Key; done++ {
+				w.add(put[done])
+			}
+			if r.keeps(rec.Key) && (done == 0 || put[done-1].Key != rec.Key) {
+				w.add(rec)
+			}
+			return nil
+		}
+		if p.file != 0 {
+			if err := r.scan(&p); err != nil {
+				return err
+			}
+		}
+		for ; done < n; done++ {
+			w.add(put[done])
+		}
+		return w.out.Flush()
+	})
+	switch {
+	case err != nil:
+		_ = r.fs.Remove(name + ".tmp") // it may have filled the disk
+		return nil, err
+	case w.entry.end == 0:
+		return put[done:], r.fs.Remove(name)
+	}
+	r.entries, r.least = append(r.entries, w.entry), max(r.least, w.entry.last+1)
+	return put[done:], nil
+}
+
+// segmentWriter writes a segment from its start. Its out keeps the first error.
+type segmentWriter struct {
+	out   *bufio.Writer
+	entry manifestEntry
+}
+
+func (w *segmentWriter) add(rec Record) {
+	e := &w.entry
+	if e.end == 0 {
+		header := segHeader{id: e.id, base: rec.Key, flags: segAfterManifest}
+		_, _ = w.out.Write(header.append(nil))
+		e.first, e.end = rec.Key, segHeaderBytes
+	}
+	var header [recHeaderBytes]byte
+	putRecordHeader(header[:], seedOf(e.id), e.end, rec.Key, rec.Payload, 0)
+	for _, b := range [][]byte{header[:], rec.Payload, zeroPad[:padded(len(rec.Payload))-len(rec.Payload)]} {
+		_, _ = w.out.Write(b)
+	}
+	e.last, e.end = rec.Key, e.end+recordBytes(len(rec.Payload))
+}
+
+// commit sets the replaced files aside, switches to the new manifest, and removes what that does not name.
+func (r *repairer) commit() error {
+	m := &manifest{clean: true, next: max(r.next, r.least), entries: r.entries}
+	if err := m.check(); err != nil {
+		return err
+	}
+	var obsolete []string
+	for _, name := range r.names {
+		if r.obsolete(name) {
+			obsolete = append(obsolete, name)
+		}
+	}
+	for _, name := range append([]string{manifestName}, obsolete...) {
+		if err := r.setAside(name); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if err := vfs.WriteFile(r.fs, r.path(manifestName), m.encode()); err != nil {
+		return err
+	}
+	for _, name := range obsolete {
+		if err := r.fs.Remove(r.path(name)); err != nil {
+			return err
+		}
+	}
+	return vfs.SyncDir(r.fs, r.dir)
+}
+
+// obsolete reports whether a file is a segment that was replaced or left out, or an index that is of no use.
+func (r *repairer) obsolete(name string) bool {
+	num, segment := parseSegName(name)
+	if !segment {
+		var index bool
+		if num, index = parseIndexName(name); !index {
+			return false
+		}
+	}
+	at := slices.IndexFunc(r.entries, func(e manifestEntry) bool { return e.file == num })
+	if segment || at < 0 {
+		return at < 0 && (!segment || r.guessed || slices.Contains(r.replaced, num))
+	}
+	b, err := r.readStart(name, indexBytesMax)
+	if err == nil {
+		_, err = decodeIndex(b, r.entries[at].id)
+	}
+	return err != nil
+}
+
+func (r *repairer) setAside(name string) error {
+	if r.cfg.Aside == nil {
+		return nil
+	}
+	from, size, err := r.open(name)
+	if err != nil {
+		return err
+	}
+	defer from.Close()
+	return vfs.ReplaceFile(r.fs, r.cfg.Aside(name), func(to vfs.File) error {
+		_, err := io.CopyBuffer(io.NewOffsetWriter(to, 0), io.NewSectionReader(from, 0, size), r.buf)
+		return err
+	})
+}
+
+func syncSegment(fsys vfs.FS, name string) error {
+	f, err := fsys.OpenFile(name, os.O_RDWR, 0)
+	if err != nil {
+		return err
+	}
+	return errors.Join(f.Sync(), f.Close())
+}
