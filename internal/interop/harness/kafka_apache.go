@@ -2,6 +2,7 @@ package harness
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"os"
@@ -15,6 +16,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/testtools/maven"
 	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // KafkaPOM names Apache Kafka 2.7.1, the last line of brokers that keep everything in ZooKeeper, for maven.
@@ -83,11 +85,26 @@ zookeeper.set.acl=%t
 	}
 	tg.Kill = func(_ testing.TB, id int32) { brokers[id].Kill() }
 	tg.Restart = func(t testing.TB, id int32) {
+		awaitUnregistered(t, zookeeper, id)
 		brokers[id].Start(t)
 		brokers[id].Await(t)
 	}
 	tg.AwaitBrokers(t)
 	return tg
+}
+
+// awaitUnregistered waits until a killed broker's session has expired. A broker of Apache Kafka that starts before then
+// opens its port, fails to register, and exits.
+func awaitUnregistered(t testing.TB, zookeeper string, id int32) {
+	t.Helper()
+	ctx := Context(t)
+	cl, err := zk.Connect(ctx, zk.ClientConfig{Servers: []string{zookeeper}})
+	require.NoError(t, err)
+	defer cl.Close()
+	Eventually(t, "the killed broker's registration has gone", func() bool {
+		_, _, err := cl.Get(ctx, fmt.Sprint("/brokers/ids/", id))
+		return errors.Is(err, zk.ErrNoNode)
+	})
 }
 
 // Start starts the broker's JVM; Await waits until it serves.
