@@ -59,17 +59,18 @@ func startLoad(r *run) *load {
 	l.jobs = createTopic(r, "jobs", partitions, checkQueue, nil)
 	l.compacted = createTopic(r, "compacted", partitions, checkCompacted,
 		map[string]string{"cleanup.policy": "compact", "segment.ms": "2000", "min.cleanable.dirty.ratio": "0.01"})
-	l.small = createTopic(r, "small", smallPartitions, checkRecords, nil)
 	r.t.Cleanup(func() {
 		l.writers.Wait()
 		l.readers.Wait()
 	})
-	l.fillSmall(r)
 	l.startRecords(r)
 	l.startTransactions(r)
 	l.startQueue(r)
 	l.startCompacted(r)
 	l.register = startRegister(r, l)
+	r.awaitService(patience) // so these partitions have files of their own before brokers begin to pack
+	l.small = createTopic(r, "small", smallPartitions, checkRecords, nil)
+	l.fillSmall(r)
 	return l
 }
 

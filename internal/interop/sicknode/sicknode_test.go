@@ -128,7 +128,7 @@ func runFaults(t *testing.T, program, dir string, have privilege, families [][]f
 	r.await("the nodes' first start", patience, r.notReady)
 	r.admin = r.connect()
 	load := startLoad(r)
-	r.awaitService(patience)
+	r.awaitWhole(patience)
 
 	duration, left := *flagDuration, len(slices.Concat(families...))
 	if duration == 0 && *flagFaults == "" {
