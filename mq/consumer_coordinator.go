@@ -29,18 +29,44 @@ type groupClient struct {
 		known  bool
 		broker int32
 		addr   string
+		view   *transport.View // at the last call of find
 	}
 }
 
-// find returns the coordinator's address. If that is not cached, it makes one attempt to look it up.
+// coordinatorCheckPeriod is how often a client asks other brokers who the coordinator is, while that holds a request.
+const coordinatorCheckPeriod = 2 * time.Second
+
+var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it held the request")
+
+// find returns the coordinator's address. If that is not cached, or its broker has left the cluster since, it makes one
+// attempt to look it up. After the first attempt it takes turns among the brokers, since one may have old metadata.
 func (k *groupClient) find(ctx context.Context) (string, error) {
+	view, ask := k.c.cluster.View(), k.c.cluster.RequestAny
 	k.mu.Lock()
-	known, addr := k.mu.known, k.mu.addr
+	_, listed := view.Brokers[k.mu.broker]
+	known, addr := k.mu.known && (listed || view == k.mu.view), k.mu.addr
+	if k.mu.view != nil {
+		ask = k.c.cluster.RequestNext
+	}
+	k.mu.view = view
 	k.mu.Unlock()
 	if known {
 		return addr, nil
 	}
-	resp, err := k.c.cluster.RequestAny(ctx, func() kmsg.Request {
+	k.forget()
+	broker, addr, err := k.lookUp(ctx, ask)
+	if err != nil {
+		return "", err
+	}
+	k.mu.Lock()
+	defer k.mu.Unlock()
+	k.mu.known, k.mu.broker, k.mu.addr = true, broker, addr
+	return addr, nil
+}
+
+// lookUp asks one broker for the coordinator.
+func (k *groupClient) lookUp(ctx context.Context, ask func(context.Context, func() kmsg.Request) (kmsg.Response, error)) (broker int32, addr string, err error) {
+	resp, err := ask(ctx, func() kmsg.Request {
 		req := kmsg.NewPtrFindCoordinatorRequest()
 		req.CoordinatorKey = k.group
 		if k.transactions {
@@ -49,16 +75,41 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 		return req
 	})
 	if err != nil {
-		return "", err
+		return 0, "", err
 	}
 	r := resp.(*kmsg.FindCoordinatorResponse)
 	if err := codeError(r.ErrorCode); err != nil {
-		return "", nameCoordinatorLimit(err, k.group, k.transactions)
+		return 0, "", nameCoordinatorLimit(err, k.group, k.transactions)
 	}
-	k.mu.Lock()
-	defer k.mu.Unlock()
-	k.mu.known, k.mu.broker, k.mu.addr = true, r.NodeID, transport.Addr(r.Host, r.Port)
-	return k.mu.addr, nil
+	return r.NodeID, transport.Addr(r.Host, r.Port), nil
+}
+
+// whileCoordinator calls request with a context that ends when other brokers name another coordinator than the one at
+// addr. A coordinator that hangs would otherwise hold a join for the whole rebalance timeout.
+func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request func(context.Context) error) error {
+	ctx, cancel := context.WithCancelCause(ctx)
+	defer cancel(nil)
+	check := time.AfterFunc(coordinatorCheckPeriod, func() {
+		k.c.pool.Go(func() {
+			for len(k.c.cluster.View().Brokers) > 1 {
+				if _, now, err := k.lookUp(ctx, k.c.cluster.RequestNext); err == nil && now != addr {
+					cancel(errCoordinatorMoved)
+				}
+				if k.c.sleep(ctx, coordinatorCheckPeriod/2) != nil {
+					return
+				}
+			}
+		})
+	})
+	defer check.Stop()
+	err := request(ctx)
+	if errors.Is(err, context.Canceled) && errors.Is(context.Cause(ctx), errCoordinatorMoved) {
+		if !transport.WasSent(err) {
+			return transport.NotSent(errCoordinatorMoved)
+		}
+		return errCoordinatorMoved
+	}
+	return err
 }
 
 // forget drops the cached address.
@@ -75,7 +126,11 @@ func (k *groupClient) once(ctx context.Context, wait time.Duration, req kmsg.Req
 	if err != nil {
 		return transport.NotSent(err)
 	}
-	resp, err := k.c.pool.Request(ctx, addr, k.class, req, wait)
+	var resp kmsg.Response
+	err = k.whileCoordinator(ctx, addr, func(ctx context.Context) (err error) {
+		resp, err = k.c.pool.Request(ctx, addr, k.class, req, wait)
+		return err
+	})
 	if err == nil {
 		err = nameCoordinatorLimit(check(resp), k.group, k.transactions)
 	}

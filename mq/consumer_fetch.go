@@ -42,6 +42,7 @@ type consumerFetcher struct {
 	req    kmsg.FetchRequest
 	items  []fetchItem
 	poller transport.Poller
+	conn   *transport.Conn // of the last request
 }
 
 // fetchItem is a partition in a fetch.
@@ -308,6 +309,7 @@ func (f *consumerFetcher) request(req kmsg.Request, wait time.Duration) (kmsg.Re
 	if err != nil {
 		return nil, err
 	}
+	f.conn = conn
 	return f.poller.RoundTrip(f.ctx, conn, req, wait)
 }
 
@@ -408,6 +410,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		chunk.aborted = append(chunk.aborted, abortedTxn{a.ProducerID, a.FirstOffset})
 	}
 	slices.SortFunc(chunk.aborted, func(a, b abortedTxn) int { return cmp.Compare(a.first, b.first) })
+	f.conn.Fed()
 	pp.next = next
 	pp.chunks++
 	chunk.size = len(chunk.bytes)

@@ -160,6 +160,9 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
+	if len(h.leases)+len(h.passed) > 0 {
+		call.conn.Fed()
+	}
 	s.verdicts = append(s.verdicts, h.passed...)
 	for i := range h.leases {
 		l := &h.leases[i]

@@ -13,6 +13,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -23,6 +24,11 @@ const (
 	readBytesMin      = 2 << 10 // initial buffer size: a client may be one of thousands that are idle
 	readBytesMax      = 32 << 10
 	writeBatchBytes   = 64 << 10
+
+	// keepAlive looks at a connection at least every lookPeriod, and probes the network if a response is outstanding and
+	// nothing was read for probeAfter.
+	lookPeriod = 5 * time.Second
+	probeAfter = 3 * time.Second
 )
 
 // clientConn is one connection of a client.
@@ -197,14 +203,17 @@ func (cn *clientConn) readFrame() ([]byte, error) {
 }
 
 // keepAlive runs until the connection ends. It pings when nothing was written for a third of the session timeout, and
-// fails the connection when nothing was read, or a write has blocked, for two thirds.
+// fails the connection when nothing was read, or a write has blocked, for two thirds. It also fails a connection that
+// stays silent although the network has returned from an outage.
 func (cn *clientConn) keepAlive(ctx context.Context) {
 	third := cn.timeout / 3
 	ping := min(third, 10*time.Second)
 	early := min(beat.Rest, ping/2) // how early a ping may be sent, to share a timer beat
-	t := time.NewTimer(ping)
+	t := time.NewTimer(min(ping, lookPeriod))
 	defer t.Stop()
-	for {
+	var probe redial.Probe
+	defer probe.Stop()
+	for pinged, probed := int64(0), int64(0); ; {
 		select {
 		case <-cn.stop:
 			return
@@ -224,13 +233,33 @@ func (cn *clientConn) keepAlive(ctx context.Context) {
 			cn.fail(fmt.Errorf("a write is stuck for %v", idle))
 			return
 		}
+		read := cn.lastRead.Load()
+		if read != probed {
+			probe.Stop()
+		}
+		if unheard >= probeAfter && (pinged > read || cn.awaitsResponse()) {
+			probed = read
+			probe.Start(ctx, cn.c.cfg.Network.DialContext, cn.server, func() {
+				if cn.lastRead.Load() == read {
+					cn.fail(errors.New("nothing heard since the network has returned"))
+				}
+			})
+		}
 		if idle >= ping-early {
+			pinged = now
 			cn.pingDue.Store(true)
 			cn.wakeIdle()
 			idle = 0
 		}
-		t.Reset(min(beat.Within(ping-idle), 2*third-unheard))
+		t.Reset(min(beat.Within(min(ping-idle, lookPeriod)), 2*third-unheard))
 	}
+}
+
+// awaitsResponse reports whether a request has been sent and has no response yet.
+func (cn *clientConn) awaitsResponse() bool {
+	cn.c.mu.Lock()
+	defer cn.c.mu.Unlock()
+	return cn.c.mu.sent.head != nil
 }
 
 // write is the writer goroutine: it sends the queued requests in batches.

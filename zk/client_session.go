@@ -2,6 +2,7 @@ package zk
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	crand "crypto/rand"
 	"crypto/tls"
@@ -14,6 +15,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
@@ -33,6 +35,10 @@ const (
 	// The bounds of the back-off after all servers have been tried without success.
 	pauseMin = 10 * time.Millisecond
 	pauseMax = time.Second
+
+	// handshakeWait is how long a server may take for the handshake at first. After that, bytes that an outage has
+	// swallowed would wait too long for their retransmission. The wait doubles whenever it was too short.
+	handshakeWait = 5 * time.Second
 )
 
 // newClient makes a client that has not been started.
@@ -49,6 +55,7 @@ const (
 //	          of the network go on in its place, see nowait.Reader
 //	writer    session; one a connection; ends with the connection
 //	prober    session; one a read-only connection; ends with the connection
+//	redial    session; while a dial or a response is overdue, see package redial
 //
 // A connection ends by clientConn.fail, from whoever notices first; the session goroutine waits for its goroutines
 // before it dials again. Timers (delivery's release, contexts' AfterFunc) run for an instant.
@@ -120,14 +127,14 @@ func (c *Client) run(ctx context.Context) {
 	servers := slices.Clone(c.cfg.Servers)
 	rng.Shuffle(len(servers), func(i, j int) { servers[i], servers[j] = servers[j], servers[i] })
 
-	backoff := retry.Backoff{First: pauseMin, Max: pauseMax}
+	backoff, wait := retry.Backoff{First: pauseMin, Max: pauseMax}, handshakeWait
 	for next, failed, rounds := 0, 0, 0; ctx.Err() == nil; next++ {
 		if failed == len(servers) {
 			failed, rounds = 0, rounds+1
 			_ = retry.Sleep(ctx, retry.Jitter(backoff.Delay(rounds), rng.Int64N))
 		}
 		server := servers[next%len(servers)]
-		cn, err := c.connect(ctx, server)
+		cn, err := c.connect(ctx, server, &wait)
 		if err != nil {
 			failed++
 			c.noteFailure(server, err)
@@ -177,33 +184,49 @@ func (c *Client) noteFailure(server string, err error) {
 	}
 }
 
-// connect dials a server and creates or resumes the session there.
-func (c *Client) connect(ctx context.Context, server string) (*clientConn, error) {
+// connect dials a server and creates or resumes the session there. wait is the caller's current handshakeWait.
+func (c *Client) connect(ctx context.Context, server string, wait *time.Duration) (*clientConn, error) {
 	timeout := max(c.SessionTimeout()/time.Duration(len(c.cfg.Servers)), 10*time.Millisecond)
-	dialCtx, cancel := context.WithTimeout(ctx, timeout)
+	ctx, cancel := context.WithTimeout(ctx, timeout)
 	defer cancel()
-	nc, err := c.dial(dialCtx, server)
+	plain, err := redial.Dial(ctx, c.cfg.Network.DialContext, server)
 	if err != nil {
 		return nil, err
 	}
-	cn := newClientConn(c, nc, server)
-	stop := context.AfterFunc(dialCtx, func() { nc.Close() })
-	err = cn.handshake()
-	if !stop() && err == nil {
-		err = dialCtx.Err()
+	ctx, cancel = context.WithTimeout(ctx, *wait)
+	defer cancel()
+	stop := context.AfterFunc(ctx, func() { plain.Close() })
+	var cn *clientConn
+	nc, err := c.secure(ctx, plain, server)
+	if err == nil {
+		cn = newClientConn(c, nc, server)
+		err = cn.handshake()
+	}
+	if !stop() {
+		*wait = min(2**wait, max(timeout, handshakeWait))
+		err = cmp.Or(err, ctx.Err())
 	}
 	if err != nil {
-		nc.Close()
+		plain.Close()
 		return nil, err
 	}
+	*wait = handshakeWait
 	return cn, nil
 }
 
 // dial connects to a server, with TLS if that is wanted.
 func (c *Client) dial(ctx context.Context, server string) (net.Conn, error) {
 	nc, err := c.cfg.Network.DialContext(ctx, "tcp", server)
-	if err != nil || c.cfg.TLS == nil {
-		return nc, err
+	if err != nil {
+		return nil, err
+	}
+	return c.secure(ctx, nc, server)
+}
+
+// secure adds TLS to a new connection, if that is wanted. If it fails, it closes the connection.
+func (c *Client) secure(ctx context.Context, nc net.Conn, server string) (net.Conn, error) {
+	if c.cfg.TLS == nil {
+		return nc, nil
 	}
 	cfg, err := tlsrenew.Dialing(c.cfg.TLS, nc, server)
 	if err != nil {

@@ -8,7 +8,8 @@
 // syscall.ECONNREFUSED, syscall.ECONNRESET, syscall.EPIPE.
 //
 // A partition acts as it does on TCP: bytes stop arriving, dials hang, and each end notices only by its own timeout.
-// After Reset both ends notice at once, as when a process dies and its kernel resets the connections.
+// When it ends, all goes on at once, unless BackOff was called. After Reset both ends notice at once, as when a process
+// dies and its kernel resets the connections.
 //
 // # Locks
 //

@@ -7,9 +7,11 @@ import (
 	"net"
 	"strconv"
 	"sync"
+	"sync/atomic"
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/workers"
 )
 
@@ -29,7 +31,8 @@ type Network struct {
 		down      map[string]bool
 		nextPort  int
 	}
-	pool *workers.Pool // runs the callbacks of nowait.Reader
+	pool    *workers.Pool // runs the callbacks of nowait.Reader
+	backOff atomic.Bool   // see BackOff
 }
 
 // direction is one way between two hosts.
@@ -169,7 +172,7 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 	defer stop()
 	n.mu.Lock()
 	defer n.mu.Unlock()
-	for {
+	for began, held := time.Now(), false; ; {
 		if err := ctx.Err(); err != nil {
 			return nil, opError("dial", network, addr, err)
 		}
@@ -183,6 +186,14 @@ func (n *Network) dial(ctx context.Context, from, network, address string) (net.
 		}
 		if n.mu.links[direction{from, to}].blocked || n.mu.links[direction{to, from}].blocked {
 			n.mu.cond.Wait()
+			held = n.backOff.Load()
+			continue
+		}
+		if held {
+			held = false
+			n.mu.Unlock()
+			_ = retry.Sleep(ctx, untilRetransmission(began, synFirst))
+			n.mu.Lock()
 			continue
 		}
 		if l == nil || n.mu.down[to] {
@@ -224,8 +235,8 @@ func (n *Network) connectLocked(from string, l *listener) *conn {
 // shapeLocked applies the partitions and delays between a connection's hosts to its two halves.
 func (n *Network) shapeLocked(c *conn) {
 	there, back := n.mu.links[direction{c.from, c.to}], n.mu.links[direction{c.to, c.from}]
-	c.out.shape(there.blocked, there.latency)
-	c.in.shape(back.blocked, back.latency)
+	c.out.shape(there.blocked, there.latency, n.backOff.Load())
+	c.in.shape(back.blocked, back.latency, n.backOff.Load())
 }
 
 // forget drops a connection of which both ends are closed.

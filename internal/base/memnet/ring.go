@@ -49,6 +49,10 @@ type half struct {
 
 	first [ringFirst]byte
 
+	blocked    bool        // the partition lasts; see Network.BackOff for a stall that outlasts it
+	heldSince  time.Time   // of the first write that the stall holds back; zero: there is none
+	retransmit *time.Timer // ends such a stall; may be nil
+
 	wakeAt time.Time // when the pending wake fires; zero: none is pending
 	cut    func()    // called without mu when cutLeft is used up
 }
@@ -309,6 +313,9 @@ func (h *half) writeErrorLocked() error {
 }
 
 func (h *half) putLocked(p []byte) {
+	if h.stalled && h.heldSince.IsZero() {
+		h.heldSince = time.Now()
+	}
 	if h.n+len(p) > len(h.ring) {
 		h.growLocked(h.n + len(p))
 	}
@@ -349,6 +356,9 @@ func (h *half) abandon() {
 	h.abandoned = true
 	h.ring, h.r, h.n, h.marks = nil, 0, 0, nil
 	h.readDeadline.stopLocked()
+	if h.retransmit != nil {
+		h.retransmit.Stop()
+	}
 	h.changedLocked()
 	if h.inPool {
 		h.pool.Leave()
@@ -364,10 +374,17 @@ func (h *half) reset(err error) {
 	h.changedLocked()
 }
 
-func (h *half) shape(stalled bool, latency time.Duration) {
+func (h *half) shape(blocked bool, latency time.Duration, backOff bool) {
 	h.mu.Lock()
 	defer h.mu.Unlock()
-	h.stalled, h.latency = stalled, latency
+	h.blocked, h.stalled, h.latency = blocked, blocked, latency
+	switch {
+	case blocked:
+	case backOff && !h.heldSince.IsZero() && !h.abandoned:
+		h.awaitRetransmissionLocked()
+	default:
+		h.heldSince = time.Time{}
+	}
 	h.changedLocked()
 }
 

@@ -111,7 +111,9 @@ func (a *Admin) forwardOnce(ctx context.Context, req kmsg.Request) (kmsg.Respons
 	if sealed {
 		sent = backend.Seal(req)
 	}
+	unguard := conn.Guard(ctx, a.Image, c.ID)
 	resp, err := conn.Ask(sent)
+	unguard()
 	stop()
 	conn.Close()
 	if err != nil {

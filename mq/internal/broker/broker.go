@@ -49,8 +49,8 @@ type Broker struct {
 }
 
 // Start starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx bounds
-// the start only. A broker that comes back before its former session ended waits for the old registration to go, one
-// session timeout at most.
+// the start only. A broker that comes back before its former session ended waits for the old registration to go, also
+// while the ensemble has no quorum.
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.

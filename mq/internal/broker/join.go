@@ -5,6 +5,7 @@ import (
 	"errors"
 	"fmt"
 	"math"
+	"slices"
 	"strings"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -17,9 +18,10 @@ import (
 )
 
 // firstSession connects to the ensemble and registers. If the session or the connection is lost meanwhile, as happens
-// on a machine that is busy starting, it tries again until ctx ends.
+// on a machine that is busy starting, it tries again until ctx ends. zookeeper.connection.timeout.ms ends the start
+// only if the ensemble has never responded, which a node's has.
 func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
-	for {
+	for reached := slices.Contains(b.cfg.Zookeeper.Servers, brokercfg.OwnServer); ; reached = true {
 		session, err := b.view.Begin(ctx)
 		if err == nil {
 			if b.server == nil {
@@ -35,13 +37,20 @@ func (b *Broker) firstSession(ctx context.Context) (*zksession.Session, error) {
 			}
 			b.view.End(true)
 		}
-		passes := errors.Is(err, zk.ErrConnectionLoss) || errors.Is(err, zk.ErrSessionExpired) || errors.Is(err, zk.ErrSessionMoved)
+		passes := interrupted(err) || reached && errors.Is(err, zksession.ErrConnectTimeout)
 		if !passes || ctx.Err() != nil {
 			return nil, err
 		}
 		b.cfg.Logger.Info("starting again", "err", err)
 		_ = retry.Sleep(ctx, zksession.RetryPause)
 	}
+}
+
+// interrupted reports whether err says that a call lost its connection, its session or the quorum.
+func interrupted(err error) bool {
+	return slices.ContainsFunc([]error{
+		zk.ErrConnectionLoss, zk.ErrSessionExpired, zk.ErrSessionMoved, zk.ErrOperationTimeout, zk.ErrRequestTimeout,
+	}, func(target error) bool { return errors.Is(err, target) })
 }
 
 // keepAlive begins a new session whenever one expires, until the broker ends.
@@ -153,7 +162,13 @@ func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	case !cfg.BrokerIDGenerationEnable:
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}
-	return generateID(ctx, &cfg)
+	for {
+		id, err := generateID(ctx, &cfg)
+		if !interrupted(err) || retry.Sleep(ctx, zksession.RetryPause) != nil {
+			return id, err
+		}
+		cfg.ZookeeperConnectionTimeout = 0 // the ensemble has responded
+	}
 }
 
 // generateID returns an id above reserved.broker.max.id that no broker has had. It has to check, because node.id may

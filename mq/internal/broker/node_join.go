@@ -124,8 +124,8 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		return nil
 	}
 	defer c.Close()
-	deadline := time.Now().Add(2*n.cfg.Broker.ZookeeperSessionTimeout + nodePatience) // a dead broker's registration has gone by then
-	asking, cancel := context.WithDeadline(ctx, deadline.Add(nodePatience))
+	expiry := zksession.NewExpiry(c, n.cfg.Broker.ZookeeperSessionTimeout)
+	asking, cancel := context.WithTimeout(ctx, expiry.Limit()+2*nodePatience)
 	defer cancel()
 	// The quorum port of closed nodes would refuse this one without saying why.
 	if _, _, err := c.Children(asking, layout.BrokerIDsPath); errors.Is(err, zk.ErrNoAuth) && fresh {
@@ -140,7 +140,8 @@ func (n *Node) claimPlace(ctx context.Context, fresh bool) error {
 		if err != nil || !ok || was.Peer == own.Peer {
 			return nil
 		}
-		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && time.Now().After(deadline) {
+		overdue := expiry.Overdue(asking)
+		if _, _, err := c.Get(asking, layout.BrokerPath(n.cfg.ID)); err == nil && overdue {
 			return fmt.Errorf("another node runs under this id, at %s", was.Peer)
 		}
 		_, err = c.Create(asking, path.Join(nodesPath, fmt.Sprint(own.ID)), []byte(own.String()), zk.Ephemeral, n.cfg.Broker.Znodes.ACL(nodesPath)...)

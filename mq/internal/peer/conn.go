@@ -7,10 +7,12 @@ import (
 	"fmt"
 	"io"
 	"net"
+	"slices"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
 )
@@ -21,13 +23,21 @@ type Conn struct {
 	Net net.Conn
 	// Format writes the header of each request, with the client id.
 	Format *kmsg.RequestFormatter
+	// Patience, unless it is 0, is how long Send and the body of a response may make no progress. A large message on a
+	// slow link may take longer as a whole.
+	Patience time.Duration
 
+	plain    net.Conn // Net without TLS
+	addr     string
+	dial     redial.Func
 	br       *bufio.Reader // of Net
 	corr     int32         // the correlation id of the last request
 	out, in  []byte
 	bytesMax int
 	login    *sasl.Client
 	renewAt  time.Time // when the next request has to log in again first; zero: never
+
+	writeLimited bool // the socket has a write deadline, which each later write has to move
 }
 
 // NewConn wraps a socket. The connection refuses responses of more than bytesMax.
@@ -49,8 +59,10 @@ func (c *Conn) LogIn(ctx context.Context, login *sasl.Client) (err error) {
 // Close closes the connection, which ends any call that waits for it.
 func (c *Conn) Close() { _ = c.Net.Close() }
 
-// AwaitClose waits, on a connection without requests, until the other side closes it or ctx ends. Then it closes it.
+// AwaitClose waits, on a connection without requests, until the other side closes it or falls silent, or ctx ends. Then
+// it closes it.
 func (c *Conn) AwaitClose(ctx context.Context) {
+	keepAlive(c.plain)
 	defer c.Close()
 	defer context.AfterFunc(ctx, c.Close)()
 	_, _ = c.Net.Read(make([]byte, 1))
@@ -75,8 +87,42 @@ func (c *Conn) Send(req kmsg.Request) error {
 	}
 	c.corr++
 	c.out = c.Format.AppendRequest(c.out[:0], req, c.corr)
-	_, err := c.Net.Write(c.out)
-	return err
+	if c.Patience == 0 || len(c.out) <= smallBytes && !c.writeLimited {
+		_, err := c.Net.Write(c.out)
+		return err
+	}
+	c.writeLimited = true
+	for part := range slices.Chunk(c.out, progressBytes) {
+		_ = c.Net.SetWriteDeadline(time.Now().Add(c.Patience)) // on a closed connection the write fails too
+		if _, err := c.Net.Write(part); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+const (
+	// smallBytes fit into any socket's buffer, so writing them needs no deadline.
+	smallBytes = 4 << 10
+	// progressBytes of a large request must be written within Patience.
+	progressBytes = 64 << 10
+)
+
+// readBody fills c.in. With Patience, it extends the read deadline while bytes arrive.
+func (c *Conn) readBody() error {
+	var extended time.Time
+	for rest := c.in; len(rest) > 0; {
+		if c.Patience > 0 && len(rest) > c.br.Buffered() && time.Since(extended) > c.Patience/8 {
+			extended = time.Now()
+			_ = c.Net.SetReadDeadline(extended.Add(c.Patience)) // on a closed connection the read fails too
+		}
+		n, err := io.ReadAtLeast(c.br, rest, 1)
+		if err != nil {
+			return err
+		}
+		rest = rest[n:]
+	}
+	return nil
 }
 
 // LastSent returns the correlation id of the last request. Each request has the next one.
@@ -103,7 +149,7 @@ func (c *Conn) Receive(req kmsg.Request, corr int32) (kmsg.Response, error) {
 		c.in = make([]byte, size+size/4) // the next may be a little longer
 	}
 	c.in = c.in[:size]
-	if _, err := io.ReadFull(c.br, c.in); err != nil {
+	if err := c.readBody(); err != nil {
 		return nil, err
 	}
 	if got := int32(binary.BigEndian.Uint32(c.in)); got != corr {

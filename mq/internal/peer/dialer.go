@@ -11,6 +11,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
@@ -60,7 +61,7 @@ func (d *Dialer) ClientID() string { return fmt.Sprintf("broker-%d", d.cfg.Broke
 func (d *Dialer) Dial(ctx context.Context, addr, clientID string, bytesMax int) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
 	defer cancel()
-	plain, err := d.cfg.Network.DialContext(ctx, "tcp", addr)
+	plain, err := redial.Dial(ctx, d.cfg.Network.DialContext, addr)
 	if err != nil {
 		return nil, err
 	}
@@ -69,6 +70,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, bytesMax int) 
 		nc, err = tlsconn.Client(ctx, plain, addr, d.tls)
 	}
 	c := NewConn(nc, clientID, bytesMax)
+	c.plain, c.addr, c.dial = plain, addr, d.cfg.Network.DialContext
 	if err == nil && d.login != nil {
 		err = c.LogIn(ctx, d.login)
 	}

@@ -121,7 +121,9 @@ func (s *Sender[R]) send(broker int32, conn *Conn, batch []R) *Conn {
 	}
 	if err == nil {
 		stop := context.AfterFunc(ctx, conn.Close)
+		unguard := conn.Guard(ctx, s.image, broker)
 		err = s.exchange(conn, batch)
+		unguard()
 		if !stop() && err == nil {
 			conn = nil // the timeout has closed it after the last response
 		}

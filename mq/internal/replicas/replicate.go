@@ -240,6 +240,7 @@ func (f *fetchLoop) connect(ctx context.Context) error {
 	if err != nil {
 		return err
 	}
+	c.Patience = peer.DialTimeout
 	f.conn, f.unwatch = c, context.AfterFunc(ctx, c.Close)
 	return nil
 }
@@ -272,7 +273,11 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 	}
 	c := f.conn
 	req := f.request()
-	// A dead leader whose connection hangs is noticed by this deadline.
+	if f.host.cfg.ReplicaFetchWaitMax > peer.DialTimeout { // the deadline below would come too late after an outage
+		defer c.Guard(ctx, f.host.view.Image, f.leader)()
+	}
+	// A silent leader is noticed by this deadline for the beginning of the response, and then by the connection's
+	// Patience.
 	deadline := time.Now().Add(2*f.host.cfg.ReplicaFetchWaitMax + peer.DialTimeout)
 	_ = c.Net.SetReadDeadline(deadline)
 	if err := c.Send(req); err != nil {
@@ -289,6 +294,7 @@ func (f *fetchLoop) fetch(ctx context.Context) error {
 		err = f.take(resp.(*kmsg.FetchResponse))
 	}
 	if err == nil && cut != nil {
+		_ = c.Net.SetReadDeadline(time.Now().Add(c.Patience))
 		_, err = c.Receive(cut, c.LastSent())
 	}
 	return err

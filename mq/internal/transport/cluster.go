@@ -21,7 +21,7 @@ import (
 
 const (
 	// refreshPauseMax is the longest pause between refreshes while callers keep asking for them.
-	refreshPauseMax = 5 * time.Second
+	refreshPauseMax = 2 * time.Second
 	// refreshQuietTime without a refresh resets the back-off.
 	refreshQuietTime = time.Second
 )
@@ -34,6 +34,7 @@ type Cluster struct {
 	wake   chan struct{} // capacity 1: a refresh is wanted
 	urgent chan struct{} // capacity 1: the refresh should not wait for a long pause
 	lost   atomic.Bool   // a connection has broken since the last pause began
+	rotate atomic.Bool   // the next refresh goes to the broker whose turn it is
 
 	// lastResponder is the address that last responded to RequestAny. The view may lack it: a broker that has not yet
 	// registered lists neither itself nor, after a restart of the whole cluster, any running broker.
@@ -43,6 +44,9 @@ type Cluster struct {
 		sync.Mutex
 		topics      map[string]bool      // the tracked topics; true: ask brokers to create it
 		suspected   map[string]time.Time // by address
+		listed      map[string]bool      // the addresses that any view has had
+		turns       map[string]uint64    // by address: its last turn, see rotated
+		turn        uint64
 		subscribers map[*func()]struct{}
 		updated     chan struct{} // closed and replaced when finished or rejected changes
 		started     uint64        // the number of the newest attempt
@@ -57,6 +61,7 @@ func newCluster(p *Pool) *Cluster {
 	c.view.Store(&View{Controller: -1})
 	c.mu.topics = make(map[string]bool)
 	c.mu.suspected = make(map[string]time.Time)
+	c.mu.listed, c.mu.turns = make(map[string]bool), make(map[string]uint64)
 	c.mu.subscribers = make(map[*func()]struct{})
 	c.mu.updated = make(chan struct{})
 	return c
@@ -157,7 +162,8 @@ func (c *Cluster) run() {
 		case <-c.wake:
 		default:
 		}
-		if err := c.attempt(ctx); err != nil {
+		// If refreshes have not helped for a while, their responder may have old metadata.
+		if err := c.attempt(ctx, c.rotate.Swap(false) || time.Since(began) > refreshQuietTime); err != nil {
 			if ctx.Err() != nil {
 				return
 			}
@@ -223,8 +229,9 @@ func (c *Cluster) pause(ctx context.Context, streak int, age time.Duration) {
 	}
 }
 
-// attempt makes one attempt to fetch the metadata of the tracked topics, and publishes the new view.
-func (c *Cluster) attempt(ctx context.Context) error {
+// attempt makes one attempt to fetch the metadata of the tracked topics, and publishes the new view. With rotate it
+// asks the broker whose turn it is.
+func (c *Cluster) attempt(ctx context.Context, rotate bool) error {
 	c.mu.Lock()
 	c.mu.started++
 	number := c.mu.started
@@ -248,13 +255,23 @@ func (c *Cluster) attempt(ctx context.Context) error {
 			return c.failed(err)
 		}
 	}
-	resp, err := c.Metadata(ctx, topics, false)
+	candidates := c.candidates
+	if rotate {
+		candidates = c.rotated
+	}
+	resp, from, err := c.requestFirst(ctx, candidates(), func() kmsg.Request { return metadataRequest(topics) })
 	if err != nil {
 		return c.failed(err)
 	}
-	v := c.View().merge(resp)
+	v, stale := c.View().merge(resp.(*kmsg.MetadataResponse))
 
 	c.mu.Lock()
+	if stale {
+		c.mu.suspected[from] = time.Now()
+	}
+	for _, addr := range v.Brokers {
+		c.mu.listed[addr] = true
+	}
 	c.view.Store(v)
 	subscribers := slices.Collect(maps.Keys(c.mu.subscribers))
 	c.mu.Unlock()

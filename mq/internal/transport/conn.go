@@ -8,6 +8,7 @@ import (
 	"net"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -32,6 +33,10 @@ type Conn struct {
 	now    nowait.Conn // writes to conn without blocking; nil if conn cannot do that
 	memory wire.Steady // for Decode, which runs on the reading goroutine
 
+	heard   atomic.Bool  // bytes have arrived since Pool.watch looked
+	silence atomic.Int64 // see age
+	fed     atomic.Bool  // see Fed
+
 	// negotiate sets these before the connection is shared.
 	versions       map[int16]VersionRange
 	transactionsV2 bool
@@ -42,6 +47,7 @@ type Conn struct {
 		correlation int32
 		out         []*Frame // not yet written, in order
 		flushing    bool
+		fetched     bool          // see starved
 		pending     []pendingCall // queued or written, in order
 		head        int           // pending[:head] have had their responses
 		muted       time.Time     // until then the broker throttles the connection and reads nothing
@@ -156,6 +162,9 @@ func (c *Conn) enqueueLocked(s outgoing, now time.Time) {
 		now = c.mu.muted
 	}
 	c.mu.correlation++
+	if key := f.key(); key == kmsg.Fetch || key == kmsg.ShareFetch {
+		c.mu.fetched = true
+	}
 	binary.BigEndian.PutUint32(f.b[correlationOffset:], uint32(c.mu.correlation))
 	c.mu.out = append(c.mu.out, f)
 	if f.timeout = s.timeout; s.done != nil {
@@ -238,7 +247,7 @@ func (c *Conn) writeFrames(frames []*Frame, buf []byte) ([]byte, error) {
 
 // read passes each response to the callback of its request, until the connection fails.
 func (c *Conn) read() {
-	r := bufio.NewReaderSize(c.conn, 64<<10)
+	r := bufio.NewReaderSize(socketReader{c}, 64<<10)
 	var head [frameHeaderBytes]byte
 	trusted, limit := responseChunk, c.pool.cfg.ResponseBytesMax
 	for {

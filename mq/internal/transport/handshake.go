@@ -11,6 +11,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/sasl"
 	"github.com/vivarium-go/vivarium/mq/internal/tlsconn"
@@ -31,7 +32,7 @@ type brokerIdentity struct {
 
 // dial connects, negotiates versions and logs in. version is the version of ApiVersions to try first.
 func (p *Pool) dial(ctx context.Context, key connKey, version int16) (*Conn, error) {
-	nc, err := p.cfg.Dial(ctx, "tcp", key.addr)
+	nc, err := redial.Dial(ctx, p.cfg.Dial, key.addr)
 	if err == nil && p.cfg.TLS != nil {
 		nc, err = tlsconn.Client(ctx, nc, key.addr, p.cfg.TLS)
 	}

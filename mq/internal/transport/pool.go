@@ -77,6 +77,7 @@ type Pool struct {
 		sync.Mutex
 		closed    bool
 		slots     map[connKey]*connSlot
+		probing   map[string]bool // by address, see probe
 		lastClass Class
 	}
 }
@@ -94,6 +95,7 @@ func Open(ctx context.Context, cfg Config) (*Pool, *Cluster) {
 	p := &Pool{cfg: cfg, login: sasl.NewClient(cfg.SASL)}
 	p.ctx, p.cancel = context.WithCancel(ctx)
 	p.mu.slots, p.mu.lastClass = make(map[connKey]*connSlot), QuickClass
+	p.mu.probing = make(map[string]bool)
 	p.cluster = newCluster(p)
 	p.wg.Go(p.watch)
 	p.wg.Go(p.cluster.run)
@@ -150,7 +152,13 @@ func (p *Pool) Get(ctx context.Context, addr string, class Class) (*Conn, error)
 // connect makes one attempt to fill the slot.
 func (p *Pool) connect(key connKey, slot *connSlot, dialing chan struct{}) {
 	ctx, cancel := context.WithTimeout(p.ctx, p.cfg.DialTimeout)
+	slow := time.AfterFunc(slowAfter, func() {
+		if key.class != QuickClass { // RequestAny moves on by itself
+			p.cluster.Suspect(key.addr)
+		}
+	})
 	conn, err := p.dial(ctx, key, apiVersionsDefault)
+	slow.Stop()
 	cancel()
 	p.mu.Lock()
 	defer p.mu.Unlock()
@@ -183,17 +191,29 @@ func (p *Pool) onFail(c *Conn, err error) {
 	}
 }
 
-// watch fails connections whose oldest request has timed out, and reports slow ones to the cluster.
+// watch fails connections whose oldest request has timed out, reports slow and starved ones to the cluster, and has the
+// brokers of silent ones probed.
 func (p *Pool) watch() {
-	tick := beat.New(max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond))
+	period := max(min(p.cfg.RequestTimeout/20, slowAfter/5), 10*time.Millisecond)
+	tick := beat.New(period)
 	defer tick.Stop()
-	for {
+	for checked := time.Now(); ; {
 		select {
 		case <-p.ctx.Done():
 			return
 		case now := <-tick.C:
 			tick.Again()
+			check := now.Sub(checked) >= crossCheckPeriod
+			if check {
+				checked = now
+			}
 			for _, c := range p.conns() {
+				if check && c.starved() {
+					p.cluster.crossCheck()
+				}
+				if c.age(period) >= silentAfter {
+					p.startProbe(c.key.addr)
+				}
 				late, overdue := c.overdue(now)
 				if late {
 					p.cluster.Suspect(c.key.addr)

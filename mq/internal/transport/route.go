@@ -1,6 +1,7 @@
 package transport
 
 import (
+	"cmp"
 	"context"
 	"fmt"
 	"maps"
@@ -17,6 +18,8 @@ const (
 	hedgeAfter = 200 * time.Millisecond
 	// suspectTime is how long a suspected broker is the last one that RequestAny asks.
 	suspectTime = 30 * time.Second
+	// rotationMax is how many brokers RequestNext takes turns with. More would cost connections in a large cluster.
+	rotationMax = 3
 )
 
 // Request is Pool.Request to the broker with the given id.
@@ -31,6 +34,35 @@ func (c *Cluster) Request(ctx context.Context, id int32, class Class, req kmsg.R
 // RequestAny sends a request to any broker, and returns the first response. If a broker fails or is slow, it asks the
 // next one as well, but none twice. It calls build once for each broker, concurrently.
 func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
+	resp, _, err := c.requestFirst(ctx, c.candidates(), build)
+	return resp, err
+}
+
+// RequestNext is RequestAny for a caller that has reason to doubt the last response: it takes turns among the brokers.
+// One that is cut off from its cluster responds promptly, but with old knowledge.
+func (c *Cluster) RequestNext(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
+	resp, _, err := c.requestFirst(ctx, c.rotated(), build)
+	return resp, err
+}
+
+// rotated returns the candidates, beginning with the one of the best whose turn lies furthest back.
+func (c *Cluster) rotated() []string {
+	addrs := c.candidates()
+	best := addrs[:min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)]
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if last := c.lastResponder.Load(); last != nil {
+		c.mu.turn++
+		c.mu.turns[*last] = c.mu.turn
+	}
+	slices.SortStableFunc(best, func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
+	c.mu.turn++
+	c.mu.turns[best[0]] = c.mu.turn
+	return addrs
+}
+
+// requestFirst is RequestAny with the given order of addresses. It also returns the one that has responded.
+func (c *Cluster) requestFirst(ctx context.Context, addrs []string, build func() kmsg.Request) (kmsg.Response, string, error) {
 	ctx, cancel := context.WithTimeout(ctx, c.pool.cfg.RequestTimeout)
 	defer cancel()
 	type result struct {
@@ -38,7 +70,6 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 		resp kmsg.Response
 		err  error
 	}
-	addrs := c.candidates()
 	results := make(chan result, len(addrs))
 	ask := func(addr string) bool {
 		return c.pool.Go(func() {
@@ -52,7 +83,7 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 	for asked, failed := 0, 0; failed < len(addrs); {
 		if asked < len(addrs) {
 			if !ask(addrs[asked]) {
-				return nil, kerr.ErrClosed
+				return nil, "", kerr.ErrClosed
 			}
 			asked++
 		}
@@ -60,7 +91,7 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 		case r := <-results:
 			if r.err == nil {
 				c.lastResponder.Store(&r.addr)
-				return r.resp, nil
+				return r.resp, r.addr, nil
 			}
 			if !AuthenticationFailed(last) { // that error tells the user more than an unreachable broker does
 				last = r.err
@@ -71,10 +102,10 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 			if failed == 0 {
 				last = ctx.Err()
 			}
-			return nil, last
+			return nil, "", last
 		}
 	}
-	return nil, last
+	return nil, "", last
 }
 
 // AnyConn returns a connection of QuickClass to the broker that RequestAny would ask first.
@@ -91,8 +122,24 @@ func (c *Cluster) Suspect(addr string) {
 	c.RefreshSoon()
 }
 
-// candidates returns the addresses to ask: connected ones first and suspected ones last. Among brokers of equal rank
-// the first is random.
+// crossCheck asks for a refresh soon, from the broker whose turn it is. A single broker has nobody to contradict it.
+func (c *Cluster) crossCheck() {
+	if len(c.View().Brokers) > 1 {
+		c.rotate.Store(true)
+		c.RefreshSoon()
+	}
+}
+
+// left reports whether an address that the metadata does not list is that of a former or a suspected broker. Any other
+// may be another name of a live one.
+func (c *Cluster) left(addr string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	return c.mu.listed[addr] || time.Since(c.mu.suspected[addr]) < suspectTime
+}
+
+// candidates returns the addresses to ask: connected ones first, then suspected ones, and last those of brokers that
+// have left, which may be running but cut off. Among brokers of equal rank the first is random.
 func (c *Cluster) candidates() []string {
 	brokers := c.View().Brokers
 	var addrs []string
@@ -105,8 +152,9 @@ func (c *Cluster) candidates() []string {
 		}
 	}
 	c.mu.Unlock()
-	if n := len(addrs); n > 1 {
-		first := c.pool.cfg.IntN(n)
+	listed := len(addrs)
+	if listed > 1 {
+		first := c.pool.cfg.IntN(listed)
 		addrs = slices.Concat(addrs[first:], addrs[:first])
 	}
 	for _, seed := range c.pool.cfg.Seeds {
@@ -117,7 +165,10 @@ func (c *Cluster) candidates() []string {
 	if last := c.lastResponder.Load(); last != nil && !slices.Contains(addrs, *last) {
 		addrs = append(addrs, *last)
 	}
-	for _, addr := range addrs {
+	for i, addr := range addrs {
+		if i >= listed && c.left(addr) {
+			rank[addr] = 4
+		}
 		if !c.pool.connected(addr) {
 			rank[addr] |= 1
 		}

@@ -51,8 +51,10 @@ func (v *View) Leader(topic string, partition int32) (id, epoch int32, ok bool) 
 func Addr(host string, port int32) string { return net.JoinHostPort(host, strconv.Itoa(int(port))) }
 
 // merge returns the view that follows v after a response. Topics that the response does not mention keep their state.
-func (v *View) merge(resp *kmsg.MetadataResponse) *View {
-	next := &View{
+// stale reports that the response has an older leader epoch than v. Then its other news are old too, so v's controller
+// and the leaders that v names stay.
+func (v *View) merge(resp *kmsg.MetadataResponse) (next *View, stale bool) {
+	next = &View{
 		clusterID: v.clusterID, Controller: resp.ControllerID,
 		Brokers: make(map[int32]string, len(resp.Brokers)), Topics: make(map[string]*Topic, len(resp.Topics)),
 	}
@@ -65,10 +67,28 @@ func (v *View) merge(resp *kmsg.MetadataResponse) *View {
 	maps.Copy(next.Topics, v.Topics)
 	for i := range resp.Topics {
 		if t := &resp.Topics[i]; t.Topic != nil {
-			next.Topics[*t.Topic] = mergeTopic(v.Topics[*t.Topic], t)
+			merged := mergeTopic(v.Topics[*t.Topic], t)
+			next.Topics[*t.Topic] = merged
+			for n, rewinds := range merged.rewinds {
+				if leader := merged.Partitions[n].Leader; rewinds > 0 && len(t.Partitions) > 0 {
+					stale = true
+					next.keepBroker(v, leader)
+				}
+			}
 		}
 	}
-	return next
+	if stale && next.keepBroker(v, v.Controller) {
+		next.Controller = v.Controller
+	}
+	return next, stale
+}
+
+// keepBroker adds a broker of an earlier view if v lacks it. It reports whether v has the broker then.
+func (v *View) keepBroker(earlier *View, id int32) bool {
+	if addr, known := earlier.Brokers[id]; known && v.Brokers[id] == "" {
+		v.Brokers[id] = addr
+	}
+	return v.Brokers[id] != ""
 }
 
 // mergeTopic returns a topic's state after a response. No partition goes back to an older leader epoch (KIP-320),

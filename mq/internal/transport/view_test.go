@@ -22,7 +22,8 @@ func TestMetadataEpochs(t *testing.T) {
 			b.NodeID = id
 			resp.Brokers = append(resp.Brokers, b)
 		}
-		return old.merge(resp)
+		next, _ := old.merge(resp)
+		return next
 	}
 	leader := func(v *View) int32 {
 		id, _, ok := v.Leader("t", 0)

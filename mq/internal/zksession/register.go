@@ -56,7 +56,7 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 	reg := layout.Broker{Endpoints: r.Endpoints, Rack: s.cfg.Rack, Timestamp: time.Now().UnixMilli(), Incarnation: layout.NoIncarnation}
 	ops := replica.RegisterOps(s.cfg.BrokerID, &reg, r.Incarnation, version)
 	path := layout.BrokerPath(s.cfg.BrokerID)
-	deadline := s.formerDeadline()
+	expiry := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout)
 	told := false
 	for {
 		_, err := s.ZK.Multi(ctx, Ops(s.cfg, append(s.formerZnodeOps(ctx, &r), ops...))...)
@@ -66,10 +66,11 @@ func (s *Session) Register(ctx context.Context, r Registration) error {
 		if ctx.Err() != nil || s.ZK.Err() != nil {
 			return err
 		}
+		overdue := expiry.Overdue(ctx)
 		data, st, gerr := s.ZK.Get(ctx, path)
 		switch {
 		case gerr == nil && st.EphemeralOwner == s.ZK.SessionID():
-		case gerr == nil && time.Now().After(deadline):
+		case gerr == nil && overdue:
 			other, _ := layout.DecodeBroker(data)
 			return registeredError(s.cfg.BrokerID, other.Endpoints)
 		case gerr == nil || errors.Is(gerr, zk.ErrNoNode):
@@ -133,12 +134,13 @@ func (s *Session) awaitDuplicateID(ctx context.Context, owns func([]layout.Direc
 	if former, err := layout.DecodeIncarnation(data); err != nil || owns(former.Directories) {
 		return err
 	}
-	for deadline, told := s.formerDeadline(), false; ctx.Err() == nil; told = true {
+	for expiry, told := NewExpiry(s.ZK, s.cfg.ZookeeperSessionTimeout), false; ctx.Err() == nil; told = true {
+		overdue := expiry.Overdue(ctx)
 		other := s.view.Image().Brokers[id]
 		switch {
 		case other == nil:
 			return nil
-		case time.Now().After(deadline):
+		case overdue:
 			return registeredError(id, other.Endpoints)
 		case !told:
 			s.cfg.Logger.Warn("a broker with another data directory has this id: waiting for its session to end", "registered at", other.Endpoints)
@@ -148,12 +150,6 @@ func (s *Session) awaitDuplicateID(ctx context.Context, owns func([]layout.Direc
 		}
 	}
 	return ctx.Err()
-}
-
-// formerDeadline returns by when the registration of a process that has just died is gone. A session expires up to one
-// tick after its timeout, which is at least two ticks, and a new leader of the ensemble restarts the timeout.
-func (s *Session) formerDeadline() time.Time {
-	return time.Now().Add(2*max(s.ZK.SessionTimeout(), s.cfg.ZookeeperSessionTimeout) + time.Second)
 }
 
 func registeredError(id int32, at []layout.Endpoint) error {

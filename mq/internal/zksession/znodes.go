@@ -113,6 +113,9 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 // CallTimeout bounds a background call of the ensemble. A call without a response is given up and retried.
 const CallTimeout = 30 * time.Second
 
+// ErrConnectTimeout is wrapped by the error of a Connect that has taken too long.
+var ErrConnectTimeout = errors.New("does not answer within zookeeper.connection.timeout.ms")
+
 // Connect begins a session with the ensemble, within zookeeper.connection.timeout.ms if that is set.
 func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg := c.Zookeeper
@@ -138,7 +141,7 @@ func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	case err == nil:
 		return client, nil
 	case bounded.Err() != nil && ctx.Err() == nil: // not wrapped, since a start retries after a lost connection
-		return nil, fmt.Errorf("ensemble %v does not answer within zookeeper.connection.timeout.ms, %v: %v", cfg.Servers, timeout, err)
+		return nil, fmt.Errorf("ensemble %v %w, %v: %v", cfg.Servers, ErrConnectTimeout, timeout, err)
 	}
 	return nil, fmt.Errorf("ensemble %v: %w", cfg.Servers, err)
 }

@@ -11,10 +11,9 @@ import (
 
 // The peer protocol is ours: ensembles are not mixed with Apache's servers.
 //
-// Each server dials each other one and sends on that connection only, so that
-// a pair has two connections, one for each direction. A connection begins with a
-// hello; after it frames follow: a length (4 bytes, of what comes after it),
-// a kind (1 byte) and a body.
+// Each server dials each other one and sends frames on that connection only, so that a pair has two connections. Only
+// heartbeats come back, see package heartbeat. A connection begins with a hello; after it frames follow: a length (4
+// bytes, of what comes after it), a kind (1 byte) and a body.
 //
 //	hello     see peer_hello.go
 //	frameZab  a zab message

@@ -3,7 +3,6 @@ package server
 import (
 	"context"
 	"errors"
-	"io"
 	"log/slog"
 	"net"
 	"slices"
@@ -12,7 +11,9 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
+	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -41,6 +42,8 @@ type link struct {
 	stop     context.CancelFunc
 	network  Network
 	queueMax int
+	silence  time.Duration // SyncLimit: how long the peer may be silent
+	heard    atomic.Bool   // frames of the peer have arrived since watch looked
 	log      *slog.Logger
 	onDown   func(peer zab.ServerID) // the connection broke or was refused
 	onMoving func(peer zab.ServerID) // bytes of a snapshot were sent
@@ -89,7 +92,7 @@ func newLink(s *Server, spec ServerSpec) *link {
 			return text
 		},
 		queueMax: s.cfg.PeerQueueBytesMax, log: s.log.With("peer", spec.ID),
-		onDown: s.peerDown, onMoving: s.peerMoving,
+		silence: s.cfg.TickTime * time.Duration(s.cfg.SyncLimit), onDown: s.peerDown, onMoving: s.peerMoving,
 	}
 	l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, peerAddresses(spec)
 	return l
@@ -265,7 +268,7 @@ func (l *link) run(ctx context.Context) {
 		if err == nil {
 			since := time.Now()
 			var watcher sync.WaitGroup
-			watcher.Go(func() { l.watch(conn) })
+			watcher.Go(func() { l.watch(ctx, conn) })
 			err = l.drain(conn)
 			_ = conn.Close()
 			watcher.Wait()
@@ -316,10 +319,10 @@ func (l *link) dial(ctx context.Context) (net.Conn, error) {
 
 // greet dials an address, or the peer's previous one, and does the handshake.
 func (l *link) greet(ctx context.Context, address *string, version byte) (net.Conn, *peerCard, error) {
-	raw, err := l.network.DialContext(ctx, "tcp", *address)
+	raw, err := redial.Dial(ctx, l.network.DialContext, *address)
 	if before := Moved(*address, *address, l.said()); err != nil && before != *address {
 		*address = before // the peer cannot learn its new port until it is reached at the old one
-		raw, err = l.network.DialContext(ctx, "tcp", *address)
+		raw, err = redial.Dial(ctx, l.network.DialContext, *address)
 	}
 	if err != nil {
 		return nil, nil, err
@@ -341,10 +344,25 @@ func (l *link) sendCard(c *peerCard) {
 	}
 }
 
-// watch makes drain return when the peer closes the connection. Otherwise an idle link would not redial, and would lose
-// its next message.
-func (l *link) watch(conn net.Conn) {
-	_, _ = io.Copy(io.Discard, conn) // the peer sends nothing after the hello
+// watch makes drain return when the peer closes the connection or falls silent. Otherwise an idle link would lose its
+// next message, and a busy one would wait for TCP's retransmissions.
+//
+// A peer of an earlier release sends no heartbeats. If it has sent no frames either since this link last wrote, a probe
+// tells whether the network is to blame.
+func (l *link) watch(ctx context.Context, conn net.Conn) {
+	var probe redial.Probe
+	defer probe.Stop()
+	var settled time.Time // what was written before needs no probe
+	err := heartbeat.Watcher{Silence: l.silence, Heard: func(int64) {}, Unheard: func() {
+		l.mu.Lock()
+		at, wrote := l.mu.at, l.mu.writing || l.mu.moved.After(settled)
+		l.mu.Unlock()
+		if settled = time.Now(); !l.heard.Swap(false) && wrote {
+			probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() })
+		}
+	}}.Watch(conn)
+	l.log.Debug("connection to peer ended", "err", err)
+	_ = conn.Close() // drain may be blocked in a write
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	l.mu.ended = true

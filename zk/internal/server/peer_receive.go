@@ -3,6 +3,7 @@ package server
 import (
 	"bufio"
 	"bytes"
+	"context"
 	"encoding/binary"
 	"errors"
 	"fmt"
@@ -15,6 +16,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
@@ -201,14 +203,23 @@ func (s *Server) receiveFrom(raw net.Conn, from *zab.ServerID) error {
 		s.peerDown(id) // what the older connection had not delivered is lost
 	}
 	s.hearCard(id, card)
-	if l := s.link(id); l != nil {
-		l.renew()
+	back := s.link(id)
+	if back != nil {
+		back.renew()
+	}
+	if card != nil { // a peer of version 2 may never read
+		ctx, cancel := context.WithCancel(s.ctx)
+		defer cancel()
+		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, func() int64 { return 1 << 62 }) })
 	}
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), s: s, from: id}
 	defer r.tell()
 	for {
 		if r.left() == 0 {
 			r.tell()
+			if back != nil {
+				back.heard.Store(true)
+			}
 		}
 		kind, body, err := r.frame()
 		if err != nil {

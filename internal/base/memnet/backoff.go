@@ -1,0 +1,41 @@
+package memnet
+
+import "time"
+
+// As in Linux, the pause before a retransmission doubles from retransmitFirst, or from synFirst for a dial, up to
+// retransmitMax.
+const (
+	retransmitFirst = 200 * time.Millisecond
+	synFirst        = time.Second
+	retransmitMax   = 2 * time.Minute
+)
+
+// BackOff makes later partitions end as they do on a kernel's TCP. Bytes and dials that a partition has held back go on
+// only at their next retransmission, which may be as far away as the partition was long. New connections, and those
+// that were idle, work at once.
+func (n *Network) BackOff() { n.backOff.Store(true) }
+
+// untilRetransmission returns the time until something that was first sent at since is sent again.
+func untilRetransmission(since time.Time, first time.Duration) time.Duration {
+	left := -time.Since(since)
+	for pause := first; left <= 0; pause = min(2*pause, retransmitMax) {
+		left += pause
+	}
+	return left
+}
+
+// awaitRetransmissionLocked keeps a half stalled after a partition, until the bytes that were held back are sent again.
+func (h *half) awaitRetransmissionLocked() {
+	h.stalled = true
+	if h.retransmit != nil {
+		return
+	}
+	h.retransmit = time.AfterFunc(untilRetransmission(h.heldSince, retransmitFirst), func() {
+		h.mu.Lock()
+		defer h.mu.Unlock()
+		if h.retransmit = nil; !h.blocked {
+			h.stalled, h.heldSince = false, time.Time{}
+			h.changedLocked()
+		}
+	})
+}

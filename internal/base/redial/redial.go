@@ -1,0 +1,110 @@
+// Package redial keeps connections from waiting for TCP's back-off. While packets are lost, the kernel doubles the
+// pause between its retransmissions, up to two minutes, and it does not notice that the network has returned. That
+// holds for a connection that has unacknowledged bytes, and for one that is still being made. A new attempt has no
+// such history.
+package redial
+
+import (
+	"context"
+	"net"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+// Period is how long an attempt to connect may go unanswered before the next one begins.
+const Period = time.Second
+
+// Func is the DialContext of a network.
+type Func func(ctx context.Context, network, address string) (net.Conn, error)
+
+// Dial connects to a TCP address. While the first attempt is unanswered, it makes a new one every Period, so it
+// connects within a Period of the network's return. The first attempt lasts as long as ctx, which serves slow links,
+// and only its error is returned. No goroutine outlives the call.
+func Dial(ctx context.Context, dial Func, address string) (net.Conn, error) {
+	ctx, cancel := context.WithCancel(ctx)
+	defer cancel()
+	later := make(chan net.Conn, 1)
+	timer := time.AfterFunc(Period, func() {
+		conn := repeat(ctx, dial, address)
+		cancel()
+		later <- conn
+	})
+	conn, err := dial(ctx, "tcp", address)
+	if timer.Stop() {
+		return conn, err
+	}
+	cancel()
+	switch other := <-later; {
+	case other == nil:
+	case err != nil:
+		return other, nil
+	default:
+		_ = other.Close()
+	}
+	return conn, err
+}
+
+// repeat makes one attempt in each Period until one succeeds. It returns nil if ctx ends first.
+func repeat(ctx context.Context, dial Func, address string) net.Conn {
+	for ctx.Err() == nil {
+		attempt, cancel := context.WithTimeout(ctx, Period)
+		conn, err := dial(attempt, "tcp", address)
+		if err != nil {
+			<-attempt.Done()
+		}
+		if cancel(); err == nil {
+			return conn
+		}
+	}
+	return nil
+}
+
+// Outage finds out why a connection to address is silent, by connecting there once more. If that works at once, the
+// peer is only slow, and Outage returns false. Otherwise it waits for the network's return, gives the silent connection
+// a Period to resume, and returns true: a connection that is still silent then waits for a retransmission, and the
+// caller should replace it. Outage returns false when ctx ends.
+func Outage(ctx context.Context, dial Func, address string) bool {
+	for away := false; ctx.Err() == nil; away = true {
+		began := time.Now()
+		conn, err := Dial(ctx, dial, address)
+		if err == nil {
+			_ = conn.Close()
+			return (away || time.Since(began) >= Period) && retry.Sleep(ctx, Period) == nil
+		}
+		_ = retry.Sleep(ctx, Period/2)
+	}
+	return false
+}
+
+// Probe runs Outage in the background for one connection. Its methods are for one goroutine, and the zero value is
+// ready to use.
+type Probe struct {
+	cancel context.CancelFunc
+	ended  context.Context
+	wg     sync.WaitGroup
+}
+
+// Start calls returned if Outage returns true. It does nothing while an earlier probe is running.
+func (p *Probe) Start(ctx context.Context, dial Func, address string, returned func()) {
+	if p.ended != nil && p.ended.Err() == nil {
+		return
+	}
+	ctx, cancel := context.WithCancel(ctx)
+	p.ended, p.cancel = ctx, cancel
+	p.wg.Go(func() {
+		defer cancel()
+		if Outage(ctx, dial, address) {
+			returned()
+		}
+	})
+}
+
+// Stop ends a running probe, and waits for it.
+func (p *Probe) Stop() {
+	if p.cancel != nil {
+		p.cancel()
+		p.wg.Wait()
+	}
+}

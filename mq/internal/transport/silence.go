@@ -1,0 +1,119 @@
+package transport
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"os"
+	"slices"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/redial"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+)
+
+const (
+	// silentAfter is how long a connection with a request in flight may receive nothing before the pool probes its
+	// broker, even if the request is a long poll.
+	silentAfter = 2 * time.Second
+	// crossCheckPeriod is how often a client whose fetches bring no records asks another broker for the metadata. A
+	// leader that is cut off from its cluster may respond with empty fetches and old metadata, and no request fails.
+	crossCheckPeriod = 3 * time.Second
+)
+
+// Fed records that a fetch on this connection has brought records, so its broker still leads.
+func (c *Conn) Fed() { c.fed.Store(true) }
+
+// starved reports whether the connection has carried fetches since the last call, and none has brought records.
+func (c *Conn) starved() bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	fetched := c.mu.fetched
+	c.mu.fetched = fetched && c.mu.head < len(c.mu.pending)
+	return !c.fed.Swap(false) && fetched
+}
+
+// socketReader is what a connection reads its responses from.
+type socketReader struct{ c *Conn }
+
+// Read reads from the socket, and counts that as a sign of life.
+func (r socketReader) Read(b []byte) (int, error) {
+	n, err := r.c.conn.Read(b)
+	r.c.heard.Store(true)
+	return n, err
+}
+
+// age adds a tick of Pool.watch to the connection's silence, or ends the silence, and returns its length. A pause of
+// this process counts as one tick.
+func (c *Conn) age(tick time.Duration) time.Duration {
+	if c.heard.Swap(false) || !c.inFlight() {
+		c.silence.Store(0)
+		return 0
+	}
+	return time.Duration(c.silence.Add(int64(tick)))
+}
+
+// silent returns the connections to addr that have been silent for silentAfter.
+func (p *Pool) silent(addr string) []*Conn {
+	return slices.DeleteFunc(p.conns(), func(c *Conn) bool {
+		return c.key.addr != addr || c.heard.Load() || time.Duration(c.silence.Load()) < silentAfter
+	})
+}
+
+// startProbe runs probe for addr, unless it is running.
+func (p *Pool) startProbe(addr string) {
+	p.mu.Lock()
+	defer p.mu.Unlock()
+	if p.mu.closed || p.mu.probing[addr] {
+		return
+	}
+	p.mu.probing[addr] = true
+	p.wg.Go(func() {
+		p.probe(addr)
+		p.mu.Lock()
+		defer p.mu.Unlock()
+		delete(p.mu.probing, addr)
+	})
+}
+
+// probe watches a broker for as long as a connection to it is silent. While the broker responds on another connection,
+// the requests are only taking long. Otherwise the client asks other brokers about it, and gives up the silent
+// connections if it has left the cluster, or if they stay silent after an outage of the network.
+func (p *Pool) probe(addr string) {
+	var network redial.Probe
+	defer network.Stop()
+	for ; len(p.silent(addr)) > 0 && p.ctx.Err() == nil; _ = retry.Sleep(p.ctx, redial.Period) {
+		if p.responds(addr) {
+			continue
+		}
+		p.cluster.Suspect(addr)
+		if brokers := p.cluster.View().Brokers; len(brokers) > 0 && !slices.Contains(slices.Collect(maps.Values(brokers)), addr) {
+			p.failSilent(addr, "is silent, and is not one of the cluster's brokers")
+		}
+		network.Start(p.ctx, p.cfg.Dial, addr, func() { p.failSilent(addr, "is silent although the network has returned") })
+	}
+}
+
+// responds reports whether the broker at addr shows a sign of life within slowAfter.
+func (p *Pool) responds(addr string) bool {
+	ctx, cancel := context.WithTimeout(p.ctx, slowAfter)
+	defer cancel()
+	conn, err := p.Get(ctx, addr, QuickClass)
+	if err != nil {
+		return errors.Is(err, errBrokerFull)
+	}
+	if time.Duration(conn.silence.Load()) >= silentAfter {
+		return false
+	}
+	_, err = conn.RoundTripAsIs(ctx, kmsg.NewPtrApiVersionsRequest(), 0)
+	return err == nil
+}
+
+func (p *Pool) failSilent(addr, why string) {
+	for _, c := range p.silent(addr) {
+		c.Fail(fmt.Errorf("mq: %s %s: %w", addr, why, os.ErrDeadlineExceeded))
+	}
+}

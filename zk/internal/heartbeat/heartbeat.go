@@ -1,0 +1,86 @@
+// Package heartbeat lets a server notice that its connection to a peer has gone silent.
+//
+// A server sends its frames on the connection that it has dialed. In the other direction the peer sends a heartbeat
+// right after the handshake, and then every Period. Heartbeats never queue behind frames, so a snapshot on a slow link
+// does not delay them. Servers of earlier releases send none, and discard those that they get.
+//
+// A heartbeat is a big-endian int64: how many more bytes its sender's disk can take, see package space.
+package heartbeat
+
+import (
+	"context"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"net"
+	"os"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+)
+
+const (
+	// Period is the time between two heartbeats.
+	Period = time.Second
+	// silenceMin is the least time without a heartbeat after which a connection is given up.
+	silenceMin = 3 * Period
+	// Watch counts silence in this many read timeouts, so that a pause of its own process counts as only one.
+	timeouts = 2
+
+	heartbeatBytes = 8
+)
+
+// Send writes heartbeats to conn until that fails or ctx ends.
+func Send(ctx context.Context, conn net.Conn, budget func() int64) {
+	tick := beat.New(Period)
+	defer tick.Stop()
+	var b [heartbeatBytes]byte
+	for {
+		binary.BigEndian.PutUint64(b[:], uint64(budget()))
+		if _, err := conn.Write(b[:]); err != nil {
+			return
+		}
+		select {
+		case <-tick.C:
+			tick.Again()
+		case <-ctx.Done():
+			return
+		}
+	}
+}
+
+// Watcher reads the heartbeats of one connection.
+type Watcher struct {
+	// Silence is how long the peer may send none. Less than three Periods count as that.
+	Silence time.Duration
+	// Heard is called with each heartbeat.
+	Heard func(budget int64)
+	// Unheard is called twice in each Silence while the peer has never sent one.
+	Unheard func()
+}
+
+// Watch returns when the connection ends, or when a peer that sends heartbeats has been silent for too long.
+func (w Watcher) Watch(conn net.Conn) error {
+	silence := max(w.Silence, silenceMin)
+	var b [heartbeatBytes]byte
+	for have, missed, sends := 0, 0, false; missed < timeouts; {
+		if err := conn.SetReadDeadline(time.Now().Add(silence / timeouts)); err != nil {
+			return err
+		}
+		n, err := conn.Read(b[have:])
+		if have += n; have == len(b) {
+			have, missed, sends = 0, 0, true
+			w.Heard(int64(binary.BigEndian.Uint64(b[:])))
+		}
+		switch {
+		case err == nil:
+		case !errors.Is(err, os.ErrDeadlineExceeded):
+			return err
+		case sends:
+			missed++
+		default:
+			w.Unheard()
+		}
+	}
+	return fmt.Errorf("no heartbeat for %v: %w", silence, os.ErrDeadlineExceeded)
+}
