@@ -33,7 +33,8 @@ var probes = map[privilege]string{
 		echo 1 >/proc/sys/net/ipv4/ip_forward
 		nft 'add table ip probe; add chain ip probe c { type filter hook forward priority 0; }
 			add rule ip probe c meta l4proto tcp reject with tcp reset'`,
-	loopDevices: `ip link set lo up; mount -t tmpfs probe "$1"; mkdir "$1/disk"; truncate -s 16M "$1/image"
+	loopDevices: `fsfreeze -V >/dev/null; ip link set lo up
+		mount -t tmpfs probe "$1"; mkdir "$1/disk"; truncate -s 16M "$1/image"
 		mkfs.ext4 -q "$1/image"; mount -o loop "$1/image" "$1/disk"`,
 }
 
@@ -45,7 +46,7 @@ func probe(t *testing.T, p privilege) error {
 	cmd := shellCommand(probes[p], t.TempDir())
 	cmd.SysProcAttr = &syscall.SysProcAttr{Unshareflags: ownNamespaces}
 	if out, err := cmd.CombinedOutput(); err != nil {
-		return fmt.Errorf("%w: %s", err, strings.Join(strings.Fields(string(out)), " "))
+		return errors.New(strings.Join(strings.Fields(fmt.Sprint(string(out), " ", err)), " "))
 	}
 	return nil
 }
@@ -106,7 +107,6 @@ func attachDisks(t *testing.T, nodes []*node) {
 		shell(t, `truncate -s 1G "$1.image"; mkfs.ext4 -q -m 0 "$1.image"; mount -o loop "$1.image" "$1"`, n.volume)
 		volumes = append(volumes, n.volume)
 	}
-	shell(t, `command -v fsfreeze`)
 	thawer := shellCommand(`trap '' HUP INT TERM; cat; for volume; do fsfreeze -u "$volume" || true; done`, volumes...)
 	thawer.SysProcAttr = &syscall.SysProcAttr{Setsid: true}
 	alive, err := thawer.StdinPipe()
