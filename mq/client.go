@@ -15,6 +15,7 @@ import (
 	"syscall"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -70,6 +71,7 @@ type Client struct {
 	end     ending
 	// inboxes has an *inbox for each topic that Request was called with.
 	inboxes sync.Map
+	stopLog func()
 
 	mu struct {
 		sync.Mutex
@@ -98,7 +100,9 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	if cfg.SASL != nil {
 		tlsrenew.LogTo(cfg.SASL.TokenTLS, cfg.Logger)
 	}
-	c := &Client{cfg: cfg, end: newEnding()}
+	var stopLog func()
+	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
+	c := &Client{cfg: cfg, end: newEnding(), stopLog: stopLog}
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.random.seed()
@@ -239,6 +243,7 @@ func (c *Client) Close() error {
 		wg.Wait()
 		c.cancel()
 		c.pool.Close()
+		c.stopLog()
 	})
 	return nil
 }

@@ -101,11 +101,12 @@ type Client struct {
 	state    atomic.Int32 // State
 	mu       clientState
 
-	cfg    ClientConfig
-	log    *slog.Logger
-	cancel context.CancelFunc // ends the session goroutine and what it waits for
-	ended  chan struct{}      // closed when the session goroutine has returned
-	done   chan struct{}      // closed when the state is final
+	cfg     ClientConfig
+	log     *slog.Logger
+	stopLog func()
+	cancel  context.CancelFunc // ends the session goroutine and what it waits for
+	ended   chan struct{}      // closed when the session goroutine has returned
+	done    chan struct{}      // closed when the state is final
 
 	requests sync.Pool // of *request; not global, because their channels belong to a synctest bubble
 

@@ -14,6 +14,7 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/nowait"
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -60,11 +61,13 @@ const (
 // A connection ends by clientConn.fail, from whoever notices first; the session goroutine waits for its goroutines
 // before it dials again. Timers (delivery's release, contexts' AfterFunc) run for an instant.
 func newClient(cfg ClientConfig) *Client {
+	log, stopLog := loglimit.Wrap(cfg.Logger)
 	c := &Client{
-		cfg:   cfg,
-		log:   cfg.Logger,
-		ended: make(chan struct{}),
-		done:  make(chan struct{}),
+		cfg:     cfg,
+		log:     log,
+		stopLog: stopLog,
+		ended:   make(chan struct{}),
+		done:    make(chan struct{}),
 	}
 	c.del.init(c)
 	c.requests.New = func() any { return &request{ready: make(chan struct{}, 1)} }
@@ -348,6 +351,7 @@ func (c *Client) dismiss(cn *clientConn) {
 
 // end fails all waiting requests and delivers the final state. It is the session goroutine's last call.
 func (c *Client) end(state State) {
+	c.stopLog()
 	c.mu.Lock()
 	if state == StateExpired && c.mu.closeLost { // servers also report a closed session as expired
 		state = StateClosed

@@ -19,7 +19,7 @@ var layers = map[string][]string{
 	"zk":                          {"zk/internal", "wal/vfs", "internal", "internal/base/wake"},
 	"zk/recipes":                  {"zk", "internal/base/retry", "internal/base/wake"},
 	"zk/zktest":                   {"internal/testtools/testwatch", "zk", "wal/vfs", "internal/base/retry"},
-	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
+	"mq":                          {"internal/testtools/testwatch", "mq/internal", "internal/security/tlsrenew", "zk", "wal/vfs", "internal/base/loglimit", "internal/base/retry", "internal/base/placement", "internal/base/wake"},
 	"mq/mqtest":                   {"internal/testtools/testwatch", "mq", "zk", "wal/vfs", "internal/base/retry"},
 	"mq/internal/broker":          {"mq/internal", "zk", "wal", "internal"},
 	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},

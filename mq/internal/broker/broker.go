@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
@@ -28,7 +29,7 @@ import (
 type Broker struct {
 	parts
 	cancel context.CancelFunc
-	wg     sync.WaitGroup // the session loop
+	wg     sync.WaitGroup // the session loop, and the log of changes
 	dirs   *logdir.Set
 	groups *groupCoordinator
 	txns   *txnCoordinator
@@ -38,6 +39,8 @@ type Broker struct {
 
 	began    time.Time
 	events   events
+	changes  *changeLog
+	stopLog  func()
 	stopping atomic.Bool // Shutdown has begun
 
 	// registered is called when the broker has registered, before it stands for controller.
@@ -70,7 +73,8 @@ func startWith(ctx context.Context, cfg brokercfg.Config, registered func()) (*B
 		}
 	}
 	b := &Broker{parts: parts{cfg: cfg.WithDefaults(), random: newRandom(cfg.Seed, cfg.BrokerID)}, registered: registered, ended: make(chan struct{})}
-	b.cfg.Logger = b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID)))
+	b.cfg.Logger, b.stopLog = loglimit.Wrap(b.cfg.Logger.With(slog.Int("broker", int(cfg.BrokerID))))
+	b.changes = newChangeLog(cfg.BrokerID, b.cfg.Logger)
 	if id := b.cfg.NodeID; id != brokercfg.AnyID && id != cfg.BrokerID {
 		b.cfg.Logger.Warn("node.id has no effect: the broker has another id, from BrokerID or from its data directory", "node.id", id)
 	}
@@ -108,6 +112,7 @@ func (b *Broker) start(ctx context.Context) error {
 	b.groups.shards.Start()
 	b.txns.shards.Start()
 	b.host.Start()
+	b.wg.Go(func() { b.changes.run(b.ctx) })
 	session, err := b.firstSession(ctx)
 	if err != nil {
 		return err
@@ -123,7 +128,7 @@ func (b *Broker) start(ctx context.Context) error {
 	})
 }
 
-// imageChanged passes a new image on to the replicas, the counters and the groups.
+// imageChanged passes a new image on to the replicas, the counters, the log and the groups.
 func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 	if was, now := b.cfg.Dynamic(before), b.cfg.Dynamic(img); was.Equal(&now) {
 		b.host.Changed(changed)
@@ -131,6 +136,7 @@ func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 		b.host.ChangedAll() // the defaults of all topics have changed
 	}
 	b.events.count(b.cfg.BrokerID, before, img, changed)
+	b.changes.see(before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
 }
 
@@ -232,6 +238,7 @@ func (b *Broker) end(why error, clean bool) error {
 		if b.dirs != nil {
 			err = errors.Join(err, b.dirs.Close(clean && err == nil))
 		}
+		b.stopLog()
 		b.err = why
 		close(b.ended)
 	})

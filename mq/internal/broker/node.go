@@ -13,6 +13,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -42,11 +43,12 @@ type Node struct {
 	// joined is when keep, which owns it, first saw a second broker.
 	joined time.Time
 
-	ctx    context.Context // ends when the node begins to end
-	cancel context.CancelCauseFunc
-	wg     sync.WaitGroup
-	once   sync.Once
-	ended  chan struct{}
+	ctx     context.Context // ends when the node begins to end
+	cancel  context.CancelCauseFunc
+	wg      sync.WaitGroup
+	once    sync.Once
+	ended   chan struct{}
+	stopLog func()
 }
 
 // StartNode is mq.StartNode.
@@ -56,7 +58,7 @@ func StartNode(ctx context.Context, cfg NodeConfig) (*Node, error) {
 	if n.hosts, err = n.cfg.complete(n.password); err != nil {
 		return nil, err
 	}
-	n.log = n.cfg.Logger.With("node", cfg.ID)
+	n.log, n.stopLog = loglimit.Wrap(n.cfg.Logger.With("node", cfg.ID))
 	n.ctx, n.cancel = context.WithCancelCause(context.Background())
 	if err := n.start(ctx); err != nil {
 		_ = n.Close()
@@ -221,6 +223,7 @@ func (n *Node) Close() (err error) {
 		if n.Server != nil {
 			err = errors.Join(err, n.Server.Close())
 		}
+		n.stopLog()
 		close(n.ended)
 	})
 	return err

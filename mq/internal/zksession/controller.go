@@ -122,7 +122,7 @@ func (r *Controller) step(fn func(*controller.Controller)) {
 // carryOut starts writes and reads, and delivers replies. It does not wait for anything.
 func (r *Controller) carryOut(rd *controller.Ready) {
 	if rd.Role != nil {
-		r.log.Info("controller", "active", rd.Role.Active, "epoch", rd.Role.Epoch)
+		r.log.Debug("controller", "active", rd.Role.Active, "epoch", rd.Role.Epoch)
 	}
 	for _, id := range rd.Suspected {
 		r.log.Info("a broker refuses connections: other in-sync replicas take over", "suspected", id)

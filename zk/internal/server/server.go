@@ -10,6 +10,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -35,9 +36,11 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 	}
 	s := newServer(cfg)
 	if err := s.recover(); err != nil {
+		s.stopLog()
 		return nil, err
 	}
 	if err := s.listen(ctx); err != nil {
+		s.stopLog()
 		return nil, errors.Join(err, s.release())
 	}
 	s.start()
@@ -45,8 +48,9 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 }
 
 func newServer(cfg Config) *loop {
+	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
 	s := &loop{Server: &Server{
-		cfg: cfg, log: cfg.Logger.With("server", cfg.ID), started: time.Now(), done: make(chan struct{}),
+		cfg: cfg, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
 		tick:           min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
 		disk:           make(chan diskWrite, 1),
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
@@ -246,6 +250,7 @@ func (s *Server) Close() error {
 	s.stop(ErrServerClosed)
 	s.closeOnce.Do(func() {
 		s.closeErr = s.release()
+		s.stopLog()
 		close(s.done)
 	})
 	return s.closeErr

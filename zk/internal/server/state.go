@@ -34,6 +34,7 @@ var ErrServerClosed = fmt.Errorf("zk: server %w", ErrClosed)
 type Server struct {
 	cfg     Config
 	log     *slog.Logger
+	stopLog func()
 	tick    time.Duration
 	started time.Time
 

@@ -1,0 +1,209 @@
+// Package loglimit keeps repeated lines from flooding a log. Every server, broker and client passes its logger through
+// it.
+//
+// Within a minute a logger writes the same line five times, and lines with the same message a hundred times (errors a
+// thousand times). At the minute's end it writes the last line that it left out of each message, with the attribute
+// omitted=N. Two lines are the same if they differ only in numbers that change with each attempt, such as ports and
+// offsets. A line that names a command for the operator is left out only if it repeats. Debug lines, and those that are
+// logged with [Exempt], always pass.
+package loglimit
+
+import (
+	"context"
+	"hash/maphash"
+	"log/slog"
+	"strings"
+	"sync"
+	"time"
+)
+
+const (
+	window = time.Minute
+	// How many lines pass in a window: that are the same, that have the same message, and that have it as errors.
+	sameMax, messageMax, errorMax = 5, 100, 1000
+	// How many different lines and messages a window remembers. Further messages share one count.
+	linesKept, messagesKept = 1 << 15, 256
+	// A run of this many digits in an error or a remote address is a port, an offset or a time.
+	volatileDigits = 4
+	// commandPrefix begins every command that a line recommends.
+	commandPrefix = "vivarium "
+)
+
+type exemptKey struct{}
+
+// Exempt returns a context whose lines are never left out. It is for changes of service, which the caller sums up.
+func Exempt(ctx context.Context) context.Context { return context.WithValue(ctx, exemptKey{}, true) }
+
+// Wrap returns a logger that limits what it passes to log, and a function that writes the outstanding counts and must
+// be called when the logger's owner ends. A logger that is limited already, or discards, is returned as it is.
+func Wrap(log *slog.Logger) (_ *slog.Logger, stop func()) {
+	if _, limited := log.Handler().(*handler); limited || log.Handler() == slog.DiscardHandler {
+		return log, func() {}
+	}
+	l := &limiter{seed: maphash.MakeSeed()}
+	return slog.New(&handler{next: log.Handler(), limiter: l}), l.stop
+}
+
+// handler is a slog.Handler in front of another. Those derived from it share its limiter.
+type handler struct {
+	*limiter
+	next  slog.Handler
+	scope uint64 // a hash of the attributes and groups that it was derived with
+}
+
+func (h *handler) Enabled(ctx context.Context, level slog.Level) bool {
+	return h.next.Enabled(ctx, level)
+}
+
+func (h *handler) WithAttrs(attrs []slog.Attr) slog.Handler {
+	scope := h.scope
+	for _, a := range attrs {
+		scope = h.mix(scope, a)
+	}
+	return &handler{h.limiter, h.next.WithAttrs(attrs), scope}
+}
+
+func (h *handler) WithGroup(name string) slog.Handler {
+	return &handler{h.limiter, h.next.WithGroup(name), h.mix(h.scope, slog.String("", name))}
+}
+
+func (h *handler) Handle(ctx context.Context, r slog.Record) error {
+	if r.Level < slog.LevelInfo || ctx.Value(exemptKey{}) != nil {
+		return h.next.Handle(ctx, r)
+	}
+	line, advice := h.mix(h.scope, slog.String("", r.Message)), false
+	r.Attrs(func(a slog.Attr) bool {
+		line = h.mix(line, a)
+		advice = advice || a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix)
+		return true
+	})
+	pass, ended := h.admit(line, advice, h.next, r)
+	if report(ended); !pass {
+		return nil
+	}
+	return h.next.Handle(ctx, r)
+}
+
+// mix adds an attribute to a hash, without what differs between repetitions.
+func (l *limiter) mix(hash uint64, a slog.Attr) uint64 {
+	var text string
+	switch kind := a.Value.Kind(); {
+	case kind == slog.KindDuration, kind == slog.KindTime, a.Key == "offset", a.Key == "stack":
+	case a.Key == "err", a.Key == "remote":
+		text = withoutLongNumbers(a.Value.Resolve().String())
+	default:
+		text = a.Value.Resolve().String()
+	}
+	return maphash.Comparable(l.seed, struct {
+		hash      uint64
+		key, text string
+	}{hash, a.Key, text})
+}
+
+func withoutLongNumbers(text string) string {
+	out, digits := make([]byte, 0, len(text)), 0
+	for _, c := range []byte(text + " ") {
+		if '0' <= c && c <= '9' {
+			digits++
+		} else if digits >= volatileDigits {
+			out, digits = out[:len(out)-digits], 0
+		} else {
+			digits = 0
+		}
+		out = append(out, c)
+	}
+	return string(out)
+}
+
+// limiter counts the lines of the current window. It has a timer only while it owes a count.
+type limiter struct {
+	seed    maphash.Seed
+	reports sync.WaitGroup // the timer, until it is stopped or has written
+
+	mu       sync.Mutex
+	began    time.Time
+	lines    map[uint64]uint8
+	messages map[string]*message
+	owed     []*message // those with omitted lines, in the order of the first
+	timer    *time.Timer
+	stopped  bool
+}
+
+// message counts the lines of one message.
+type message struct {
+	passed, omitted int
+	last            slog.Record // of those omitted
+	to              slog.Handler
+}
+
+// admit reports whether a line passes. If a window has just ended, it also returns the counts that are owed for that.
+func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record) (pass bool, ended []*message) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	now := time.Now()
+	if l.lines == nil || now.Sub(l.began) >= window {
+		ended = l.endWindowLocked()
+		l.began, l.lines, l.messages = now, map[uint64]uint8{}, map[string]*message{}
+	}
+	text := r.Message
+	if l.messages[text] == nil && len(l.messages) >= messagesKept {
+		text = ""
+	}
+	m, most := l.messages[text], messageMax
+	if m == nil {
+		m = &message{}
+		l.messages[text] = m
+	}
+	if r.Level >= slog.LevelError {
+		most = errorMax
+	}
+	if seen := l.lines[line]; seen < sameMax && (advice || m.passed < most) {
+		if m.passed++; seen > 0 || len(l.lines) < linesKept {
+			l.lines[line]++
+		}
+		return true, ended
+	}
+	if m.omitted++; m.omitted == 1 {
+		l.owed = append(l.owed, m)
+	}
+	m.last, m.to = r.Clone(), to
+	if l.timer == nil && !l.stopped {
+		l.reports.Add(1)
+		l.timer = time.AfterFunc(window-now.Sub(l.began), func() {
+			defer l.reports.Done()
+			l.flush(false)
+		})
+	}
+	return false, ended
+}
+
+// endWindowLocked forgets the window, and returns the counts that are owed for it.
+func (l *limiter) endWindowLocked() []*message {
+	if l.timer != nil && l.timer.Stop() {
+		l.reports.Done()
+	}
+	owed := l.owed
+	l.lines, l.messages, l.owed, l.timer = nil, nil, nil, nil
+	return owed
+}
+
+func (l *limiter) flush(stop bool) {
+	l.mu.Lock()
+	l.stopped = l.stopped || stop
+	owed := l.endWindowLocked()
+	l.mu.Unlock()
+	report(owed)
+}
+
+func (l *limiter) stop() {
+	l.flush(true)
+	l.reports.Wait()
+}
+
+func report(owed []*message) {
+	for _, m := range owed {
+		m.last.Time = time.Now()
+		m.last.AddAttrs(slog.Int("omitted", m.omitted))
+		_ = m.to.Handle(context.Background(), m.last) // as a Logger does
+	}
+}

@@ -1,0 +1,98 @@
+package loglimit
+
+import (
+	"fmt"
+	"log/slog"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+type output struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (o *output) Write(p []byte) (int, error) {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return o.text.Write(p)
+}
+
+func (o *output) count(text string) int {
+	o.mu.Lock()
+	defer o.mu.Unlock()
+	return strings.Count(o.text.String(), text)
+}
+
+func limited(t *testing.T, test func(t *testing.T, log *slog.Logger, stop func(), out *output)) {
+	synctest.Test(t, func(t *testing.T) {
+		out := &output{}
+		log, stop := Wrap(slog.New(slog.NewTextHandler(out, &slog.HandlerOptions{Level: slog.LevelDebug})))
+		defer stop()
+		test(t, log, stop, out)
+	})
+}
+
+func TestRepeatsAreCounted(t *testing.T) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+		for i := range 80 {
+			log.With("broker", 1).Warn("failed", "offset", i, "err", fmt.Errorf("read tcp 10.0.0.1:%d: reset", 40000+i))
+			time.Sleep(time.Second / 8)
+		}
+		log.With("broker", 2).Warn("failed", "offset", 0, "err", "read tcp 10.0.0.1:40000: reset")
+		log.With("broker", 1).Warn("failed", "offset", 0, "err", "another cause")
+		require.Equal(t, sameMax+2, out.count("failed"))
+
+		time.Sleep(window)
+		require.Equal(t, 1, out.count("omitted=75\n"), "the count comes without another line")
+		for range sameMax + 2 {
+			log.Warn("failed")
+		}
+		stop()
+		require.Equal(t, 1, out.count("msg=failed omitted=2\n"))
+	})
+}
+
+func TestWhatIsNeverLeftOut(t *testing.T) {
+	limited(t, func(t *testing.T, log *slog.Logger, _ func(), out *output) {
+		const n = linesKept + 100
+		for i := range n {
+			log.Error("offline", "partition", i, "to accept it", "vivarium elect t "+strconv.Itoa(i))
+		}
+		for range 2 * messageMax {
+			log.Debug("detail")
+			log.InfoContext(Exempt(t.Context()), "change")
+		}
+		require.Equal(t, []int{n, 2 * messageMax, 2 * messageMax}, []int{out.count("offline"), out.count("detail"), out.count("change")})
+		require.Len(t, log.Handler().(*handler).lines, linesKept)
+	})
+}
+
+func TestManyDifferentLinesAreBounded(t *testing.T) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+		for i := range 3000 {
+			log.Warn("following", "partition", i)
+			log.Error("broken", "partition", i)
+			log.Info("text " + strconv.Itoa(i))
+		}
+		require.Equal(t, []int{messageMax, errorMax}, []int{out.count("following"), out.count("broken")})
+		require.Len(t, log.Handler().(*handler).messages, messagesKept+1)
+		stop()
+		require.Equal(t, 1, out.count("msg=following partition=2999 omitted=2900\n"))
+	})
+}
+
+func TestWrapsOnce(t *testing.T) {
+	limited(t, func(t *testing.T, log *slog.Logger, _ func(), _ *output) {
+		for _, log := range []*slog.Logger{log.With("a", 1), slog.New(slog.DiscardHandler)} {
+			again, _ := Wrap(log)
+			require.Same(t, log, again)
+		}
+	})
+}

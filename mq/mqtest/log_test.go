@@ -1,0 +1,116 @@
+package mqtest_test
+
+import (
+	"fmt"
+	"log/slog"
+	"regexp"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+// logText collects a log.
+type logText struct {
+	mu   sync.Mutex
+	text strings.Builder
+}
+
+func (l *logText) Write(p []byte) (int, error) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.text.Write(p)
+}
+
+// take waits for some virtual time, and returns what was logged since the last call.
+func (l *logText) take(after time.Duration) string {
+	time.Sleep(after)
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	defer l.text.Reset()
+	return l.text.String()
+}
+
+func startLogged(t *testing.T) (*mqtest.Cluster, *logText) {
+	log := &logText{}
+	return mqtest.Start(t, mq.ClusterConfig{Logger: slog.New(slog.NewTextHandler(log, nil))}), log
+}
+
+func requireOnce(t *testing.T, text string, patterns ...string) {
+	t.Helper()
+	for _, pattern := range patterns {
+		require.Len(t, regexp.MustCompile("(?m)"+pattern+"$").FindAllString(text, -1), 1, "%s in\n%s", pattern, text)
+	}
+}
+
+// Each change is one line of one broker, also if it is the controller that dies.
+func TestChangesOfServiceAreLogged(t *testing.T) {
+	for _, controller := range []bool{false, true} {
+		synctest.Test(t, func(t *testing.T) {
+			c, log := startLogged(t)
+			client := c.Connect()
+			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "many", Partitions: 60, Replicas: 3}))
+			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "single", Partitions: 3, Replicas: 1}))
+			require.NotContains(t, log.take(3*time.Second), "leader moved")
+			victim := c.Controller()
+			if !controller {
+				victim = victim%3 + 1
+			}
+			c.Kill(victim)
+			text := log.take(5 * time.Second)
+			requireOnce(t, text,
+				fmt.Sprintf(`"a broker left" broker=\d id=%d`, victim),
+				fmt.Sprintf(`"the ISR shrank" broker=\d topic=many partitions=60 which=0-59 left=%d`, victim),
+				fmt.Sprintf(`"the leader moved" broker=\d topic=many partitions=20 which=\S+ from=%d to=\S+`, victim),
+				fmt.Sprintf(`"partitions lost their leader" broker=\d topic=single partitions=1 which=\d from=%d`, victim))
+			if require.Equal(t, controller, strings.Contains(text, "the controller moved")); controller {
+				requireOnce(t, text, fmt.Sprintf(`"the controller moved" broker=\d from=%d to=%d`, victim, c.Controller()))
+			}
+			c.Restart(victim)
+			requireOnce(t, log.take(5*time.Second),
+				fmt.Sprintf(`"a broker joined" broker=\d id=%d`, victim),
+				fmt.Sprintf(`"the ISR grew" broker=\d topic=many partitions=60 which=0-59 joined=%d`, victim),
+				fmt.Sprintf(`"partitions regained a leader" broker=\d topic=single partitions=1 which=\d to=%d`, victim))
+		})
+	}
+}
+
+func TestManyTopicsShareALine(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := startLogged(t)
+		client := c.Connect()
+		for i := range 25 {
+			require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: fmt.Sprint("t", i), Partitions: 2, Replicas: 3}))
+		}
+		log.take(time.Second)
+		c.Kill(1)
+		text := log.take(5 * time.Second)
+		require.Equal(t, 21, strings.Count(text, "the ISR shrank"))
+		requireOnce(t, text, `"the ISR shrank" broker=\d "more topics"=5 partitions=10`)
+	})
+}
+
+// Brokers whose ensemble is gone fail to connect several times a second, and say so a few times a minute.
+func TestRepeatedLinesAreLimited(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := startLogged(t)
+		for _, id := range c.Ensemble().IDs() {
+			require.NoError(t, c.Ensemble().Kill(id))
+		}
+		time.Sleep(20 * time.Second)
+		require.NoError(t, c.Close())
+		text, seen := log.take(0), map[string]int{}
+		for line := range strings.Lines(text) {
+			_, line, _ = strings.Cut(line, " ")
+			seen[line]++
+			require.LessOrEqual(t, seen[line], 5, line)
+		}
+		require.Contains(t, text, "omitted=")
+	})
+}
