@@ -15,8 +15,9 @@ import (
 var ErrNotServing = broker.ErrNotServing
 
 // Health returns nil while the broker serves clients fully. Otherwise it returns ErrClosed, or ErrNotServing if the
-// broker is shutting down, is cut off from the ensemble, or has a replica that is offline or on a full disk. It does
-// not block.
+// broker is shutting down, is cut off from the ensemble or from other brokers, has a disk that is full, stalled or
+// failing, or has a replica that is offline. It does not block. A call has idle disks tested in the background, at most
+// every 5 s, so that later calls show a fault that no write has met.
 func (b *Broker) Health() error { return b.broker.Health() }
 
 // HealthDetails returns warnings that do not affect Health, one sentence each. There is one so far: the broker has an
@@ -114,6 +115,21 @@ type BrokerStats struct {
 	// because their leaders lacked them.
 	RecordsSetAside int64
 	Compaction      CompactionStats
+	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
+	Resignations int64
+	// Disks describes the data directories, in the order of the configuration.
+	Disks []DiskStats
+}
+
+// DiskStats is the state of one of a broker's data directories.
+type DiskStats struct {
+	Dir string
+	// TotalBytes is the size of its volume, and FreeBytes what the broker may still use of it. Both are -1 if they are
+	// unknown, and while the disk is stalled.
+	TotalBytes, FreeBytes int64
+	// Full says that it has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms, and
+	// Failing that writes fail for another reason or that it is offline.
+	Full, Stalled, Failing bool
 }
 
 // Traffic counts what was written to and read from logs. Bytes are those of record batches, after any compression.
@@ -164,6 +180,10 @@ func (b *Broker) Stats() BrokerStats {
 		OfflineReplicas: s.OfflineReplicas, OfflinePartitions: s.OfflinePartitions,
 		ISRShrinks: s.ISRShrinks, ISRExpands: s.ISRExpands, UncleanElections: s.UncleanElections,
 		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
+	}
+	out.Resignations = s.Resignations
+	for _, d := range s.Disks {
+		out.Disks = append(out.Disks, DiskStats(d))
 	}
 	for name, r := range s.Requests {
 		out.Requests[name] = RequestStats(r)

@@ -84,22 +84,25 @@ type injectFS struct {
 	hook func(Op) error
 }
 
-// InMemory reports whether fsys is a *Mem, directly or behind Inject. Such a disk gains nothing from preallocation or
-// from dropping a cache.
+// InMemory reports whether fsys is a *Mem, directly or behind Inject or another wrapper with a method Unwrap() FS. Such
+// a disk gains nothing from preallocation or from dropping a cache.
 func InMemory(fsys FS) bool { return memory(fsys) != nil }
 
-// memory returns the Mem that fsys is or has behind Inject, or nil.
+// memory returns the Mem that fsys is or wraps, or nil.
 func memory(fsys FS) *Mem {
 	for {
-		i, ok := fsys.(*injectFS)
+		wrapper, ok := fsys.(interface{ Unwrap() FS })
 		if !ok {
 			break
 		}
-		fsys = i.fsys
+		fsys = wrapper.Unwrap()
 	}
 	m, _ := fsys.(*Mem)
 	return m
 }
+
+// Unwrap returns the wrapped file system.
+func (i *injectFS) Unwrap() FS { return i.fsys }
 
 func (i *injectFS) fail(op Op) error {
 	if err := i.hook(op); err != nil {

@@ -26,7 +26,7 @@ func (s *Server) describeCluster(cl *call, req *kmsg.DescribeClusterRequest) {
 		cl.reply(resp)
 		return
 	}
-	img := s.backend.Metadata.Image()
+	img := cl.clientImage()
 	resp.ClusterID, resp.ControllerID = img.ClusterID, img.Controller
 	for _, id := range img.Advertised() {
 		b, ok := brokerFor(img.Brokers[id], cl.c.listener)

@@ -15,7 +15,7 @@ const describedPartitionsMax = 2000
 func (s *Server) describeTopicPartitions(cl *call, req *kmsg.DescribeTopicPartitionsRequest) {
 	resp := response[*kmsg.DescribeTopicPartitionsResponse](cl)
 	defer cl.reply(resp)
-	img := s.backend.Metadata.Image()
+	img := cl.clientImage()
 	var names []string
 	for i := range req.Topics {
 		names = append(names, req.Topics[i].Topic)

@@ -31,6 +31,7 @@ type fetchSession struct {
 	joining map[*followerPart]struct{}
 	joinAt  time.Time
 	held    int64 // of Server.parked
+	round   int64 // of Config.FollowerFetched
 	parking parking
 
 	changed struct {
@@ -134,6 +135,7 @@ func (s *Server) fetchInSession(cl *call, req *kmsg.FetchRequest) bool {
 	c.session = f
 	f.epoch++
 	f.take(req)
+	f.repeat()
 	wait := min(time.Duration(max(req.MaxWaitMillis, 0))*time.Millisecond, fetchWaitMax)
 	op := &sessionFetch{fetchSession: f, cl: cl, bytesMax: s.cfg.FetchBytesMax, until: time.Now().Add(beat.Within(wait))}
 	if req.MaxBytes > 0 {
@@ -190,6 +192,23 @@ func (f *fetchSession) take(req *kmsg.FetchRequest) {
 				CurrentEpoch: rp.CurrentLeaderEpoch, LastEpoch: rp.LastFetchedEpoch, LogStart: rp.LogStartOffset,
 			}
 			f.note(q, true)
+		}
+	}
+}
+
+// repeat shows the open fetches to their replicas again, if those have asked for it. A leader cannot tell otherwise
+// that the follower of an idle partition keeps fetching.
+func (f *fetchSession) repeat() {
+	if f.s.cfg.FollowerFetched == nil {
+		return
+	}
+	if round := f.s.cfg.FollowerFetched(); round != f.round {
+		f.round = round
+		for _, q := range f.parts {
+			if q.open {
+				q.read.Again = false
+				f.note(q, true)
+			}
 		}
 	}
 }

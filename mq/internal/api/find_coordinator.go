@@ -49,10 +49,11 @@ func (s *Server) coordinatorFor(ctx context.Context, cl *call, kind int8, key st
 	case coordinatorTransaction:
 		id, code = s.backend.Txns.TxnCoordinator(ctx, key)
 	}
+	img := cl.clientImage()
 	if c.ErrorCode = int16(code); code != kerr.None {
 		return c
 	}
-	if b := s.backend.Metadata.Image().Brokers[id]; b == nil {
+	if b := img.Brokers[id]; b == nil {
 		c.ErrorCode = int16(kerr.CoordinatorNotAvailable)
 	} else if e, ok := b.Endpoint(cl.c.listener); !ok {
 		c.ErrorCode = int16(kerr.ListenerNotFound)

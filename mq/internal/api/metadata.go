@@ -17,7 +17,7 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 	if s.cfg.AwaitFailover != nil {
 		s.cfg.AwaitFailover(cl.c.working)
 	}
-	img := s.backend.Metadata.Image()
+	img := cl.clientImage()
 	resp.ControllerID = img.Controller
 	if img.ClusterID != "" {
 		resp.ClusterID = &img.ClusterID
@@ -61,6 +61,20 @@ func (s *Server) metadata(cl *call, req *kmsg.MetadataRequest) {
 		}
 	}
 	cl.reply(resp)
+}
+
+// clientImage returns the image for a response that tells the client where to go. If the client should rather ask
+// another broker, the connection closes after that response.
+func (cl *call) clientImage() *meta.Image {
+	s := cl.c.s
+	if s.cfg.ClientImage == nil {
+		return s.backend.Metadata.Image()
+	}
+	img, dismiss := s.cfg.ClientImage()
+	if dismiss {
+		cl.c.drain()
+	}
+	return img
 }
 
 // withoutOffline removes offline replicas and sets an error: clients of version 0 expect to reach every listed broker.

@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/quota"
 )
 
@@ -47,6 +48,12 @@ type Config struct {
 	// AwaitFailover may delay a Metadata response briefly while leaders are about to change. working reports that the
 	// client has produced or fetched on the same connection. It may be nil.
 	AwaitFailover func(working bool)
+	// ClientImage returns the image for responses that tell clients where to go, and whether the connection is to be
+	// closed after the response, so that the client asks another broker. Nil: the backend's image, and never.
+	ClientImage func() (img *meta.Image, dismiss bool)
+	// FollowerFetched is called for each request of a follower's fetch session. When its result changes, the session
+	// shows all open fetches to their replicas again. It may be nil.
+	FollowerFetched func() (round int64)
 	// Logger logs misbehaving connections and denied requests.
 	Logger *slog.Logger
 }
@@ -121,6 +128,15 @@ func (s *Server) Drop() {
 	s.cancel()
 	s.queued.close()
 	s.decoded.close()
+}
+
+// Disconnect closes every connection without waiting. Clients may connect again.
+func (s *Server) Disconnect() {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	for c := range s.mu.conns {
+		c.close()
+	}
 }
 
 // Close calls Drop and waits for the server's goroutines. The caller must have made every handler respond.

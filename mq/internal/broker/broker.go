@@ -109,6 +109,7 @@ func (b *Broker) start(ctx context.Context) error {
 		b.txns.roleChanged(p, role)
 		b.queues.roleChanged(p, role)
 	}}
+	b.host.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
 	b.groups.shards.Start()
 	b.txns.shards.Start()
 	b.host.Start()

@@ -26,7 +26,7 @@ func TestCommitReplicatedLate(t *testing.T) {
 		groups, partition := c.Broker(leader).groups, group.PartitionFor("g", 4)
 		for _, id := range c.IDs() {
 			if id != leader {
-				c.memory.Partition(hostName(leader), hostName(id))
+				c.Disk(id).Hang()
 			}
 		}
 		commit := group.OffsetCommit{TopicPartition: group.TopicPartition{Topic: "t"}, Offset: group.Offset{Offset: 6, Metadata: "note"}}
@@ -37,7 +37,9 @@ func TestCommitReplicatedLate(t *testing.T) {
 		offsets, code := groups.Fetch("g", []group.TopicPartition{commit.TopicPartition}, true)
 		require.Equal(t, kerr.None, code)
 		require.True(t, offsets[0].Unstable)
-		c.memory.Heal()
+		for _, id := range c.IDs() {
+			c.Disk(id).Resume()
+		}
 		eventually(t, ctx, "the commit is replicated", func() bool { return r.committed("g") == 6 })
 		require.Equal(t, leader, r.coordinator("g"))
 	})

@@ -14,8 +14,13 @@ import (
 // ErrNotServing is mq.ErrNotServing.
 var ErrNotServing = errors.New("mq: not serving in full")
 
-// Health is nil while the broker serves in full.
-func (b *Broker) Health() error { return b.check(false) }
+// Health is nil while the broker serves in full. It has idle disks tested in the background, for later calls.
+func (b *Broker) Health() error {
+	for _, d := range b.dirs.All() {
+		d.TestSoon()
+	}
+	return b.check(false)
+}
 
 // HealthDetails returns what an operator should mend although the broker may serve in full.
 func (b *Broker) HealthDetails() (details []string) {
@@ -62,10 +67,11 @@ func (b *Broker) check(inSync bool) error {
 		return kerr.ErrClosed
 	}
 	img, session := b.view.Image(), b.view.Session()
-	self, why := img.Brokers[b.cfg.BrokerID], ""
+	self, why := img.Brokers[b.cfg.BrokerID], b.host.Sickness()
 	switch {
 	case b.stopping.Load():
 		why = "it is shutting down"
+	case why != "":
 	case session == nil || session.ZK.State() != zk.StateConnected:
 		why = "it has no connection to the ensemble"
 	case self == nil || self.Owner != session.ZK.SessionID():

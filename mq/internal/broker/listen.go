@@ -102,6 +102,7 @@ func (b *Broker) serve() {
 		HostConnectionsMax: b.cfg.HostLimits(b.ctx),
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
+		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
 	}, parts)
 	for _, l := range b.bound {

@@ -38,14 +38,15 @@ func (b *parts) coordinatorOf(ctx context.Context, name, topic string, partition
 	}
 	b.view.AwaitFailover(false)
 	leader := int32(-1)
-	err := b.view.Await(ctx, func(img *meta.Image) bool {
+	err := b.view.Await(ctx, func(newest *meta.Image) bool {
+		img, _ := b.host.ClientImage()
 		index, ok := statePartition(img, topic, name)
 		if ok {
 			leader = img.Leader(&img.Topics[topic].Partitions[index])
 		}
-		return leader >= 0
+		return leader >= 0 || img != newest // without a session no election will show
 	})
-	if err != nil {
+	if err != nil || leader < 0 {
 		return -1, kerr.CoordinatorNotAvailable
 	}
 	return leader, kerr.None

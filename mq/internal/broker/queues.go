@@ -48,7 +48,7 @@ func (q *queueHost) close() {
 func (q *queueHost) roleChanged(p *replicas.Replica, role replica.Role) {
 	switch leads := role.Kind == replica.Leader; {
 	case p.Topic() == delay.Topic && leads:
-		q.LeadDelays(p, p.StateLog(), role.Epoch)
+		q.LeadDelays(p, p.EpochLog(), role.Epoch)
 	case p.Topic() == backend.ShareTopic && leads:
 		q.Stores.Lead(p.Key().Index, p.StateLog(), role.Epoch)
 	case p.Topic() == backend.ShareTopic:

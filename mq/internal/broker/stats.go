@@ -6,6 +6,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/api"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
 )
@@ -24,6 +25,30 @@ type Stats struct {
 	ISRShrinks, ISRExpands, UncleanElections int64
 	SessionsExpired, RecordsSetAside         int64
 	Compaction                               replicas.CompactionStats
+	Resignations                             int64
+	Disks                                    []DiskStats
+}
+
+// DiskStats is mq.DiskStats.
+type DiskStats struct {
+	Dir                    string
+	TotalBytes, FreeBytes  int64
+	Full, Stalled, Failing bool
+}
+
+// disks describes the data directories. It does not ask a disk that has stalled.
+func (b *Broker) disks() (all []DiskStats) {
+	for _, d := range b.dirs.All() {
+		s := DiskStats{Dir: d.Label(), TotalBytes: -1, FreeBytes: -1, Full: d.Full(), Failing: d.Failure() != nil}
+		if fault := d.Condition(); !s.Failing {
+			s.Stalled, s.Failing = fault == layout.DiskStalled, fault == layout.DiskFailing
+		}
+		if !s.Stalled {
+			s.TotalBytes, s.FreeBytes = d.Size()
+		}
+		all = append(all, s)
+	}
+	return all
 }
 
 // events counts what has happened to a broker and to the partitions that it leads.
@@ -66,6 +91,7 @@ func (b *Broker) Stats() Stats {
 	for _, l := range b.bound {
 		s.Connections[l.cfg.Name] += 0
 	}
+	s.Resignations, s.Disks = b.host.Resignations(), b.disks()
 	s.Traffic, s.Topics = b.host.Traffic()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]

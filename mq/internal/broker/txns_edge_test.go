@@ -35,7 +35,7 @@ func TestDecisionThatIsNotReplicated(t *testing.T) {
 		c.Broker(first).txns.EndTxn(txn.End{ID: "x", Producer: x.p.id, Epoch: x.p.epoch, Commit: true, Bumps: true}, func(txn.Granted) {})
 		pause(ctx, time.Second)
 		require.NoError(t, c.Kill(first))
-		pause(ctx, 5*time.Second)
+		pause(ctx, 2*time.Second) // less than it takes the brokers to notice the cut
 		require.Equal(t, second, c.Leader(backend.TxnTopic, 0))
 		own := c.Broker(second).host.OfTopic("t")[0].Key().Index
 		require.Empty(t, r.readCommitted("t", own))

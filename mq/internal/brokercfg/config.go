@@ -112,6 +112,7 @@ type Settings struct {
 	LeaderImbalanceCheckInterval      time.Duration
 	LeaderImbalancePercentage         int
 	LogCleanerEnable                  bool
+	LogDirStallTimeout                time.Duration
 	LogPackMinReplicas                int64
 	LogPackPartitionBytes             int64
 	LogSetAsideBytes                  int64

@@ -29,6 +29,7 @@ type Controller struct {
 
 	requests
 	failover
+	resignations
 	out Ready
 }
 
@@ -54,7 +55,8 @@ func New(cfg Config) *Controller {
 	}
 	return &Controller{
 		cfg: cfg, znodes: newZnodes(), requests: newRequests(), failover: newFailover(),
-		pending: make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
+		resignations: resignations{reports: make(map[int32]layout.Report), own: layout.Report{Incarnation: layout.NoIncarnation}},
+		pending:      make(map[uint64]*pending), queued: make(map[TopicPartition]bool),
 	}
 }
 
@@ -236,7 +238,7 @@ func (c *Controller) hold(ref layout.Ref, n int) {
 	case ref.Kind == layout.KindController || ref.Kind == layout.KindControllerEpoch:
 		c.blocked += n
 		c.stirred = true
-	case ref.Kind == layout.KindSuspicion:
+	case ref.Kind == layout.KindSuspicion || ref.Kind == layout.KindReport:
 		c.stirred = true
 	}
 }

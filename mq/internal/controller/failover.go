@@ -157,6 +157,7 @@ func (c *Controller) brokerChanged(broker int32) {
 	c.stirred, c.setbacks = true, 0
 	c.out.Watch = c.out.Watch || broker == c.cfg.Broker
 	c.enqueueBroker(broker)
+	c.diagnose()
 }
 
 // noteReturns looks for suspected brokers that a leader has let back into an ISR. The last fetch of a dead broker can
@@ -183,6 +184,9 @@ func (c *Controller) planFailover() {
 		k.spent = k.spent || c.suspected(b) || c.Suspected() && c.refuses(b)
 		reading = reading || c.reads[layout.SuspicionPath(b)] > 0
 	}
+	if !c.writing && c.setbacks < refusalsMax && c.planReport() {
+		return
+	}
 	switch self := c.suspicions[c.cfg.Broker]; {
 	case !c.standing || c.writing || reading || c.setbacks >= refusalsMax:
 	case c.role.Active:
@@ -191,6 +195,8 @@ func (c *Controller) planFailover() {
 		c.writing = true
 		c.send("this broker is alive", pending{failover: true, ops: []layout.Op{layout.Delete(layout.SuspicionPath(c.cfg.Broker), layout.AnyVersion)}})
 	case c.accuses(c.entry.Broker) && c.controls(c.entry.Broker):
+		c.depose()
+	case c.relieves():
 		c.depose()
 	}
 }
@@ -251,19 +257,22 @@ func (c *Controller) accusation(p Peer) layout.Op {
 	return layout.Create(path, data)
 }
 
-// depose replaces a controller that refuses connections. The multi raises the epoch from that controller's own, so it
-// fences the controller, and only one of the brokers that try succeeds.
+// depose replaces a controller that refuses connections or is sick. The multi raises the epoch from that controller's
+// own, so it fences the controller, and only one of the brokers that try succeeds.
 func (c *Controller) depose() {
 	old := c.entry
 	p := Peer{old.Broker, c.brokers[old.Broker]}
 	e := layout.ControllerEntry{Broker: c.cfg.Broker, Timestamp: c.now, Epoch: old.Epoch + 1, EpochVersion: old.EpochVersion + 1}
 	c.writing = true
-	c.send(fmt.Sprintf("replace controller %d", old.Broker), pending{failover: true, accused: []Peer{p}, ops: []layout.Op{
+	write := pending{failover: true, ops: []layout.Op{
 		layout.Set(layout.ControllerEpochPath, layout.EncodeControllerEpoch(e.Epoch), old.EpochVersion),
 		layout.Delete(layout.ControllerPath, layout.AnyVersion),
 		layout.CreateEphemeral(layout.ControllerPath, layout.EncodeController(e)),
-		c.accusation(p),
-	}})
+	}}
+	if c.accuses(p.Broker) {
+		write.accused, write.ops = []Peer{p}, append(write.ops, c.accusation(p))
+	}
+	c.send(fmt.Sprintf("replace controller %d", old.Broker), write)
 }
 
 // failoverDone takes the outcome of a write of planFailover. Other brokers write the same znodes, so they are read

@@ -100,6 +100,7 @@ func (c *Controller) firstState(replicas []int32) (layout.PartitionState, bool) 
 	if trusted := slices.DeleteFunc(slices.Clone(s.ISR), c.suspected); len(trusted) > 0 {
 		s.ISR = trusted
 	}
+	s.ISR = c.fitFirst(s.ISR)
 	s.Leader, s.LeaderIncarnation = s.ISR[0], c.brokers[s.ISR[0]]
 	return s, true
 }
@@ -140,7 +141,7 @@ func (c *Controller) planPartition(t *topic, n int32) {
 func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 	s, replicas := t.parts[n].state, t.value.Replicas[n]
 	led := c.leads(s)
-	if how, ok := c.elections[TopicPartition{t.name, n}]; ok {
+	if how, ok := c.elections[TopicPartition{t.name, n}]; ok && (how.how != Preferred || len(replicas) > 0 && c.able(replicas[0], t, n)) {
 		if next, reason := c.electOnRequest(s, replicas, led, how.how); reason != "" {
 			return next, reason
 		}
@@ -156,6 +157,9 @@ func (c *Controller) desire(t *topic, n int32) (layout.PartitionState, string) {
 		}
 	}
 	if led && c.stays(s.Leader) {
+		if next, reason := c.handOver(t, n); reason != "" {
+			return next, reason
+		}
 		return c.withoutDead(s)
 	}
 	if leader, ok := c.eligible(s, replicas); ok {
@@ -209,8 +213,9 @@ func (c *Controller) withoutDead(s layout.PartitionState) (layout.PartitionState
 }
 
 // eligible returns the first assigned replica that may be elected without losing anything, one that refuses connections
-// only if there is no other.
+// or is sick only if there is no other.
 func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32, bool) {
+	replicas = c.fitFirst(replicas)
 	for _, refuses := range [...]bool{false, true} {
 		for _, b := range replicas {
 			if c.serves(s, b) && slices.Contains(s.ISR, b) && !slices.Contains(s.Suspect, b) && c.refuses(b) == refuses {

@@ -209,13 +209,17 @@ func (c *Controller) checkTopic(spec TopicSpec) ([][]int32, kerr.Code, string) {
 	return replicas, kerr.None, ""
 }
 
-// spread assigns partitions to the live brokers and, if these are too few, to other known ones, so that a topic can be
-// created or extended while a broker restarts. It returns nil if there are still too few, or none is alive.
+// spread assigns partitions to the healthy live brokers and, if these are too few, to sick and then to other known
+// ones, so that a topic can be created or extended while a broker restarts. It returns nil if there are still too few,
+// or none is alive.
 func (c *Controller) spread(spec placement.Spec) [][]int32 {
-	spec.Brokers = c.live()
+	live := c.live()
+	if spec.Brokers = slices.DeleteFunc(slices.Clone(live), c.diagnosis.Unfit); len(spec.Brokers) == 0 {
+		spec.Brokers = live
+	}
 	spec.Racks = c.racks(spec.Brokers)
-	if spec.Replicas > len(spec.Brokers) {
-		spec.Dead = slices.DeleteFunc(c.known(), func(b int32) bool { return slices.Contains(spec.Brokers, b) })
+	if spec.Dead = without(live, spec.Brokers); spec.Replicas > len(live) {
+		spec.Dead = without(c.known(), spec.Brokers)
 	}
 	if len(spec.Brokers) == 0 || spec.Replicas > len(spec.Brokers)+len(spec.Dead) {
 		return nil
@@ -284,10 +288,13 @@ func (c *Controller) planCreations() {
 }
 
 // lingers reports whether a live broker may still have replicas of a deleted topic of this name, into which it would
-// put the new topic's records. A dead broker checks again before it rejoins.
+// put the new topic's records. A dead broker checks again before it rejoins, and one whose disk has stalled stops
+// serving a topic when it sees the tombstone.
 func (c *Controller) lingers(name string) bool {
 	for _, s := range c.tombstonesOf[name] {
-		if slices.ContainsFunc(s.value.Brokers(), func(b int32) bool { return c.isLive(b) && !s.confirmed[b] }) {
+		if slices.ContainsFunc(s.value.Brokers(), func(b int32) bool {
+			return c.isLive(b) && !s.confirmed[b] && c.diagnosis.Disk(b) != layout.DiskStalled
+		}) {
 			return true
 		}
 	}

@@ -114,16 +114,18 @@ func (c *Controller) judge(t *topic, tp TopicPartition, e *election) (kerr.Code,
 	if t == nil || !t.exists || int(tp.Partition) >= len(t.value.Replicas) || t.parts[tp.Partition] == nil || !t.parts[tp.Partition].exists {
 		return kerr.UnknownTopicOrPartition, fmt.Sprintf("partition %s-%d does not exist", tp.Topic, tp.Partition)
 	}
-	s := t.parts[tp.Partition].state
+	s, replicas := t.parts[tp.Partition].state, t.value.Replicas[tp.Partition]
 	good := c.leads(s) && s.Pending != layout.PendingRecords
 	if e.how == Preferred {
-		good = good && slices.Index(t.value.Replicas[tp.Partition], s.Leader) == 0
+		good = good && slices.Index(replicas, s.Leader) == 0
 	}
 	switch {
 	case good && s.LeaderEpoch > e.epoch:
 		return kerr.None, ""
 	case good:
 		return kerr.ElectionNotNeeded, ""
+	case e.how == Preferred && len(replicas) > 0 && !c.able(replicas[0], t, tp.Partition):
+		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d has a fault of its disk or its links", tp.Topic, tp.Partition)
 	case e.how == Preferred:
 		return kerr.PreferredLeaderNotAvailable, fmt.Sprintf("the preferred leader of %s-%d is not there or not in the ISR", tp.Topic, tp.Partition)
 	}

@@ -199,6 +199,8 @@ func (c *Controller) decode(ref layout.Ref, n Node) (err error) {
 		c.features[ref.Broker], c.stirred = v.Features, true
 	case layout.KindSuspicion:
 		err = c.showSuspicion(ref.Broker, n.Data)
+	case layout.KindReport:
+		err = c.showReport(ref.Broker, n.Data)
 	case layout.KindBrokerConfig:
 		var config map[string]string
 		if config, err = layout.DecodeConfig(n.Data); err == nil {
@@ -334,6 +336,9 @@ func (c *Controller) drop(path string) {
 	case layout.KindSuspicion:
 		delete(c.suspicions, ref.Broker)
 		c.brokerChanged(ref.Broker)
+	case layout.KindReport:
+		delete(c.reports, ref.Broker)
+		c.diagnose()
 	case layout.KindBrokerConfig:
 		c.setUnclean(ref.Entity, nil)
 	case layout.KindTombstone:

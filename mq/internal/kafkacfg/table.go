@@ -166,6 +166,7 @@ var propertyKeys = []Key{
 	{Name: "controlled.shutdown.enable", Type: boolean, Default: "true", Field: "ControlledShutdownEnable"},
 	{Name: "delete.topic.enable", Type: boolean, Default: "true", Field: "DeleteTopicEnable"},
 	{Name: "fast.failover.enable", Type: boolean, Default: "true", Field: "FastFailoverEnable"},
+	{Name: "log.dir.stall.timeout.ms", Type: int32s, Default: "2000", min: "200", Field: "LogDirStallTimeout"},
 	{Name: "controlled.shutdown.linger.ms", Type: int32s, Default: "2000", min: "0", Field: "ControlledShutdownLinger"},
 	{Name: "group.coordinator.rebalance.protocols", Type: list, Default: "classic,consumer", elements: []string{"classic", "consumer", "share", "streams"}, Field: "GroupRebalanceProtocols"},
 	{Name: "leader.imbalance.check.interval.seconds", Type: int64s, Default: "300", min: "1", Field: "LeaderImbalanceCheckInterval"},

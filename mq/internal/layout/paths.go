@@ -31,7 +31,7 @@ const (
 // those that Apache tools expect to find even when they are empty. The caller creates what is missing, without data.
 func RootPaths() []string {
 	return []string{
-		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath, SuspicionsPath,
+		"/consumers", BrokersPath, BrokerIDsPath, TopicsPath, SeqIDPath, IncarnationsPath, TombstonesPath, SuspicionsPath, ReportsPath,
 		"/config", TopicConfigsPath, BrokerConfigsPath, GroupConfigsPath, ClientConfigsPath, UserConfigsPath, IPConfigsPath, ConfigChangesPath,
 		"/admin", DeleteTopicsPath, "/isr_change_notification", "/log_dir_event_notification", "/cluster",
 	}
@@ -105,6 +105,7 @@ const (
 	KindBroker           // Ref.Broker
 	KindIncarnation      // Ref.Broker
 	KindSuspicion        // Ref.Broker
+	KindReport           // Ref.Broker
 	KindTopic            // Ref.Topic
 	KindTopicMark        // Ref.Topic, Ref.ID
 	KindPartitions       // Ref.Topic
@@ -159,6 +160,7 @@ func ParsePath(path string) Ref {
 		{BrokerIDsPath, KindBroker},
 		{IncarnationsPath, KindIncarnation},
 		{SuspicionsPath, KindSuspicion},
+		{ReportsPath, KindReport},
 		{DeleteTopicsPath, KindDeleteTopic},
 		{TopicConfigsPath, KindTopicConfig},
 		{BrokerConfigsPath, KindBrokerConfig},
@@ -176,7 +178,7 @@ func ParsePath(path string) Ref {
 
 func parseLeaf(kind Kind, name string) Ref {
 	switch kind {
-	case KindBroker, KindIncarnation, KindSuspicion:
+	case KindBroker, KindIncarnation, KindSuspicion, KindReport:
 		id, ok := atoi(name)
 		if !ok {
 			return Ref{}

@@ -66,6 +66,8 @@ type Features struct {
 	ConsumerGroups bool `json:"consumerGroups,omitempty"`
 	// Failover: it honors suspicions as the controller, and refutes those about itself.
 	Failover bool `json:"failover,omitempty"`
+	// Resignations: it reports the health of its disks and links, and acts on the reports of others.
+	Resignations bool `json:"resignations,omitempty"`
 	// Packs: it reads partitions that share a journal. Until all brokers do, any of them may be rolled back.
 	Packs bool `json:"packs,omitempty"`
 	// FollowerReads: it serves consumers as a follower.

@@ -89,6 +89,8 @@ type Dir struct {
 	// offline is why the directory is no longer used.
 	offline     atomic.Pointer[error]
 	probeWanted chan struct{}
+	probing     chan struct{} // held while the file probe is written
+	condition   condition
 }
 
 // Key names a partition of a topic by the topic's id.
@@ -102,6 +104,7 @@ var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
+	d.probing = make(chan struct{}, 1)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
@@ -199,14 +202,15 @@ func (d *Dir) RemoveTopic(topic layout.ID) error {
 // prepare reads the locked directory, and makes what all partitions share.
 func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	plain := d.fs
-	if d.reserve, err = openReserve(plain, d.name(reserveFile), cfg.Logger); err != nil {
+	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
+	if d.reserve, err = openReserve(d.condition.watch(plain), d.name(reserveFile), cfg.Logger); err != nil {
 		return err
 	}
 	if plain == vfs.OS {
 		d.mount = mount.ID(d.dir)
 	}
-	d.aside = aside.New(plain, d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
-	d.fs = d.reserve.guard(plain)
+	d.aside = aside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
+	d.fs = d.reserve.guard(d.condition.watch(plain))
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err
 	}
@@ -216,7 +220,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 			return err
 		}
 		d.shared = burst.Open(d.dir)
-		d.fs = d.reserve.guard(d.shared)
+		d.fs = d.reserve.guard(d.condition.watch(d.shared))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
 	d.openPack(cfg)

@@ -26,8 +26,11 @@ func (d *Dir) Failure() error {
 	return nil
 }
 
-// ProbeSoon makes Watch find out whether an operation failed because of one file or of the whole directory.
-func (d *Dir) ProbeSoon() { wake.Up(d.probeWanted) }
+// ProbeSoon makes Watch and Tick find out whether an operation failed because of one file or of the whole directory.
+func (d *Dir) ProbeSoon() {
+	wake.Up(d.probeWanted)
+	d.condition.suspect.Store(true)
+}
 
 // Watch takes the directory offline when it fails, and returns the reason; nil when ctx ends. A lack of space or of
 // descriptors passes, and is no failure.
@@ -53,6 +56,8 @@ func (d *Dir) Watch(ctx context.Context) error {
 
 // probe tries a durable write.
 func (d *Dir) probe() error {
+	d.probing <- struct{}{}
+	defer func() { <-d.probing }()
 	if err := vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
 		return err
 	}

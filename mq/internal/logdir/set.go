@@ -127,7 +127,7 @@ func (set *Set) JoinCluster(id string) error {
 }
 
 // Home returns the directory of a replica. A new replica gets the directory with the fewest replicas, of those that are
-// not full.
+// healthy.
 func (set *Set) Home(key Key) (*Dir, error) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
@@ -144,8 +144,8 @@ func (set *Set) Home(key Key) (*Dir, error) {
 }
 
 func (set *Set) placeLocked(key Key, among []*Dir) {
-	if withSpace := slices.DeleteFunc(slices.Clone(among), (*Dir).Full); len(withSpace) > 0 {
-		among = withSpace
+	if healthy := slices.DeleteFunc(slices.Clone(among), func(d *Dir) bool { return d.Condition() != "" }); len(healthy) > 0 {
+		among = healthy
 	}
 	if len(among) > 0 {
 		set.setHomeLocked(key, slices.MinFunc(among, func(a, b *Dir) int { return cmp.Compare(set.mu.load[a], set.mu.load[b]) }))

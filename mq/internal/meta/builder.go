@@ -28,6 +28,9 @@ type Builder struct {
 	topics map[string]*topicNodes
 	image  *Image
 	dirty  map[string]*changes // of topics to rebuild
+	// reports are the health reports by broker. reportsDirty says that the next image needs a new diagnosis.
+	reports      map[int32]layout.Report
+	reportsDirty bool
 	// other parts that the next image must not share with the last
 	brokersDirty, featuresDirty, deletingDirty, tombstonesDirty, configsDirty, otherDirty bool
 
@@ -60,7 +63,7 @@ type stateNode struct {
 // NewBuilder returns a builder whose image is empty.
 func NewBuilder() *Builder {
 	return &Builder{
-		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{},
+		seen: map[string]int64{}, topics: map[string]*topicNodes{}, dirty: map[string]*changes{}, reports: map[int32]layout.Report{},
 		image: &Image{
 			Controller: layout.NoLeader, Brokers: map[int32]*Broker{}, Topics: map[string]*Topic{}, Deleting: map[string]bool{},
 			Tombstones: map[layout.ID]*Tombstone{}, BrokerConfigs: map[string]map[string]string{}, Features: map[int32]layout.Features{}, byID: map[layout.ID]*Topic{},
@@ -211,6 +214,8 @@ func (b *Builder) putOther(ref layout.Ref, n *Node) error {
 			return err
 		}
 		b.suspicions()[ref.Broker] = s.Incarnation
+	case layout.KindReport:
+		return b.putReport(ref.Broker, n.Data)
 	case layout.KindDeleteTopic:
 		b.deleting()[ref.Topic] = true
 	case layout.KindTombstone:
@@ -262,6 +267,9 @@ func (b *Builder) drop(ref layout.Ref) {
 		}
 	case layout.KindSuspicion:
 		delete(b.suspicions(), ref.Broker)
+	case layout.KindReport:
+		delete(b.reports, ref.Broker)
+		b.reportsDirty = true
 	case layout.KindDeleteTopic:
 		delete(b.deleting(), ref.Topic)
 	case layout.KindTombstone:
@@ -348,6 +356,7 @@ func (b *Builder) Image() (img *Image, changed []string) {
 		slices.Sort(changed)
 		clear(b.dirty)
 	}
+	b.diagnose()
 	b.brokersDirty, b.featuresDirty, b.deletingDirty, b.tombstonesDirty, b.configsDirty, b.otherDirty = false, false, false, false, false, false
 	b.groupsDirty, b.suspicionsDirty = false, false
 	b.finishSecurity()

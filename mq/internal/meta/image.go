@@ -25,6 +25,8 @@ type Image struct {
 	Features map[int32]layout.Features
 	// BrokerConfigs are the dynamic configurations under /config/brokers by entity.
 	BrokerConfigs map[string]map[string]string
+	// Diagnosis says which brokers are sick.
+	Diagnosis layout.Diagnosis
 	Security
 
 	byID map[layout.ID]*Topic

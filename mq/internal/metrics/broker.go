@@ -26,6 +26,7 @@ type brokerState struct {
 
 var brokerColumns = []column[*brokerState]{
 	{"vivarium_broker_healthy", "1 while the broker serves in full.", func(s *brokerState) int64 { return oneIf(s.healthy) }},
+	{"vivarium_broker_resignations_total", "Times that a fault of a disk or link made the broker resign.", func(s *brokerState) int64 { return s.Resignations }},
 	{"vivarium_broker_uptime_seconds", "Time since the broker started.", func(s *brokerState) int64 { return int64(s.Uptime.Seconds()) }},
 	{replicaManager + "partitioncount", "Replicas on the broker.", func(s *brokerState) int64 { return int64(len(s.Replicas)) }},
 	{replicaManager + "leadercount", "Partitions that the broker leads.", func(s *brokerState) int64 { return int64(s.Leaders) }},
@@ -47,6 +48,17 @@ var brokerColumns = []column[*brokerState]{
 	{"vivarium_compaction_failures_total", "Compactions that failed.", func(s *brokerState) int64 { return s.Compaction.Failures }},
 	{"vivarium_compaction_read_bytes_total", "Bytes read, also by the running compaction.", func(s *brokerState) int64 { return s.Compaction.BytesRead }},
 	{"vivarium_compaction_removed_records_total", "Records removed by compaction.", func(s *brokerState) int64 { return s.Compaction.RecordsRemoved }},
+}
+
+var diskColumns = []column[broker.DiskStats]{
+	{"vivarium_disk_full", "1 while the data directory has no space.", func(d broker.DiskStats) int64 { return oneIf(d.Full) }},
+	{"vivarium_disk_stalled", "1 while its calls hang or are too slow.", func(d broker.DiskStats) int64 { return oneIf(d.Stalled) }},
+	{"vivarium_disk_failing", "1 while its writes fail, or it is offline.", func(d broker.DiskStats) int64 { return oneIf(d.Failing) }},
+}
+
+var spaceColumns = []column[broker.DiskStats]{
+	{"vivarium_disk_size_bytes", "Size of the data directory's volume.", func(d broker.DiskStats) int64 { return d.TotalBytes }},
+	{"vivarium_disk_free_bytes", "Space that the broker may still use there.", func(d broker.DiskStats) int64 { return d.FreeBytes }},
 }
 
 var certificateColumns = []column[time.Time]{
@@ -98,6 +110,7 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 		requests    []row[api.RequestStats]
 		connections []row[int]
 		expiries    []row[time.Time]
+		disks       []row[broker.DiskStats]
 	)
 	for _, b := range all {
 		s, l := &brokerState{b.Stats(), b.Health() == nil}, none
@@ -114,6 +127,9 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 			}
 			expiries = append(expiries, row[time.Time]{named, c.Expiry})
 		}
+		for _, d := range s.Disks {
+			disks = append(disks, row[broker.DiskStats]{l.With("dir", d.Dir), d})
+		}
 		for i := range s.Replicas {
 			r := &s.Replicas[i]
 			hosted = append(hosted, row[*replicas.ReplicaStats]{withPartition(l, r.Topic, r.Partition), r})
@@ -127,6 +143,10 @@ func (p *page) brokers(all []*broker.Broker, labelled bool) {
 	counts(p, "kafka_server_socket_server_metrics_connection_count", "Open connections.", connections)
 	if len(expiries) > 0 {
 		table(p, expiries, certificateColumns)
+	}
+	table(p, disks, diskColumns)
+	if known := slices.DeleteFunc(disks, func(d row[broker.DiskStats]) bool { return d.of.TotalBytes < 0 }); len(known) > 0 {
+		table(p, known, spaceColumns)
 	}
 	p.requests(requests)
 	table(p, traffic, trafficColumns)

@@ -13,9 +13,9 @@ import (
 // guardPeriod is how often Guard checks on a broker whose response is outstanding.
 const guardPeriod = 2 * time.Second
 
-// Guard closes a connection to a broker when waiting for it has become pointless: the broker has left the cluster, or
-// the network has been away and the connection waits for a retransmission. A broker that is only slow keeps its
-// connection. The caller calls stop when it has its responses.
+// Guard closes a connection to a broker when waiting for it has become pointless: the broker has left the cluster or
+// gives way because its links are cut, or the network has been away and the connection waits for a retransmission. A
+// broker that is only slow keeps its connection. The caller calls stop when it has its responses.
 func (c *Conn) Guard(ctx context.Context, image func() *meta.Image, broker int32) (stop func()) {
 	ctx, cancel := context.WithCancel(ctx)
 	ended := make(chan struct{})
@@ -24,7 +24,7 @@ func (c *Conn) Guard(ctx context.Context, image func() *meta.Image, broker int32
 		var probe redial.Probe
 		defer probe.Stop()
 		for ; ctx.Err() == nil; _ = retry.Sleep(ctx, guardPeriod/2) {
-			if image().Brokers[broker] == nil {
+			if img := image(); img.Brokers[broker] == nil || img.Diagnosis.Blamed(broker) {
 				c.Close()
 				return
 			}

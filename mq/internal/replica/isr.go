@@ -46,16 +46,18 @@ func (r *Replica) propose(s layout.PartitionState, reason Reason, joins ...Join)
 	}
 }
 
-// shrink proposes an ISR without the members that have been behind for too long, or lack committed records.
+// shrink proposes an ISR without the members that have been behind for too long, lack committed records, or are
+// sick.
 func (r *Replica) shrink() {
-	if !r.isr.free() {
+	if !r.isr.free() || r.handsOver() {
 		return
 	}
 	var out []int32
+	lagTicks := r.lagTicks()
 	for i := range r.members {
 		m := &r.members[i]
-		lags, lost := m.end < r.end && r.now-m.caughtUp > r.cfg.LagTicks, m.end >= 0 && m.end < r.hw
-		if (lags || lost) && slices.Contains(r.state.ISR, m.broker) {
+		lags, lost := m.end < r.end && r.now-m.caughtUp > lagTicks, m.end >= 0 && m.end < r.hw
+		if (lags || lost || r.Excludes(m.broker)) && slices.Contains(r.state.ISR, m.broker) {
 			out = append(out, m.broker)
 		}
 	}
@@ -70,7 +72,7 @@ func (r *Replica) shrink() {
 
 // expand proposes an ISR with m, if it has what any consumer may have read and has reached this leader's epoch (K5).
 func (r *Replica) expand(m *member) {
-	if !r.isr.free() || slices.Contains(r.state.ISR, m.broker) || m.incarnation < 0 {
+	if !r.isr.free() || slices.Contains(r.state.ISR, m.broker) || m.incarnation < 0 || r.Excludes(m.broker) {
 		return
 	}
 	if m.barred == m.incarnation && r.now-m.barredAt < r.cfg.LagTicks { // tried again later: ZooKeeper may have been busy only

@@ -13,6 +13,7 @@ type member struct {
 	end         int64    // its fetch offset in this leader epoch; -1: it has not fetched yet
 	start       int64    // its log start offset at that fetch
 	caughtUp    int      // it has everything that the leader had at this tick
+	fetchedAt   int      // tick of its last fetch in this leader epoch
 	goal        int64    // a log end offset of the leader that it is catching up to
 	goalAt      int      // tick at which the leader's log ended there
 	barred      int64    // incarnation that ZooKeeper refused for the ISR; -1: none
@@ -32,7 +33,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 	switch {
 	case r.role.Kind == Failed:
 		return -1, kerr.KafkaStorageError
-	case r.role.Kind != Leader:
+	case r.role.Kind != Leader || r.suspension.active:
 		return -1, kerr.NotLeaderOrFollower
 	case r.busy != idle:
 		return -1, Busy
@@ -50,7 +51,7 @@ func (r *Replica) BeginAppend(expected int32, acksAll bool) (epoch int32, code k
 // WaitAll queues an acks=all producer until the high watermark reaches end. epoch is the one from BeginAppend.
 func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 	switch {
-	case r.role.Kind != Leader || r.role.Epoch != epoch:
+	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
 		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
 	case end <= r.hw:
 		r.acks = append(r.acks, Ack{token, kerr.None})
@@ -64,7 +65,7 @@ func (r *Replica) WaitAll(epoch int32, end int64, token uint64) {
 // WaitReplicated is WaitAll for a broker's own state, whose outcome it must know. Only the high watermark or a role
 // change releases it: when the ISR becomes too small, the records stay in the log.
 func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
-	if r.role.Kind == Leader && r.role.Epoch == epoch && end > r.hw {
+	if r.role.Kind == Leader && r.role.Epoch == epoch && end > r.hw && !r.suspension.active {
 		r.all.push(end, token, true)
 		return
 	}
@@ -75,7 +76,7 @@ func (r *Replica) WaitReplicated(epoch int32, end int64, token uint64) {
 // it is released at once. epoch is the one that BeginAppend returned.
 func (r *Replica) WaitSynced(epoch int32, end int64, token uint64) {
 	switch {
-	case r.role.Kind != Leader || r.role.Epoch != epoch:
+	case r.role.Kind != Leader || r.role.Epoch != epoch || r.suspension.active:
 		r.acks = append(r.acks, Ack{token, kerr.NotLeaderOrFollower})
 	case end <= r.position():
 		r.acks = append(r.acks, Ack{token, kerr.None})
@@ -100,11 +101,20 @@ func (r *Replica) checkLeader(epoch int32) kerr.Code {
 }
 
 // CheckReader checks a consumer's current leader epoch (-1: none). Records below the high watermark may then be served.
-func (r *Replica) CheckReader(currentEpoch int32) kerr.Code { return r.checkLeader(currentEpoch) }
+func (r *Replica) CheckReader(currentEpoch int32) kerr.Code {
+	code := r.checkLeader(currentEpoch)
+	if code == kerr.None && r.suspension.active {
+		return kerr.NotLeaderOrFollower
+	}
+	return code
+}
+
+// CheckFollower is CheckReader for a follower's fetch that Fetch has seen before.
+func (r *Replica) CheckFollower(currentEpoch int32) kerr.Code { return r.checkLeader(currentEpoch) }
 
 // OffsetForEpoch serves OffsetForLeaderEpoch: the largest epoch <= asked and its end, or -1 and -1.
 func (r *Replica) OffsetForEpoch(currentEpoch, asked int32) (code kerr.Code, epoch int32, end int64) {
-	if code := r.checkLeader(currentEpoch); code != kerr.None {
+	if code := r.CheckReader(currentEpoch); code != kerr.None {
 		return code, -1, -1
 	}
 	epoch, end = r.epochs.EndOffsetFor(asked)
@@ -130,6 +140,8 @@ func (r *Replica) Fetch(req FetchRequest) FetchResponse {
 	} else {
 		r.fetched(req)
 	}
+	r.member(req.Replica).fetchedAt = r.now
+	r.reconsider()
 	a.HighWatermark = r.hw
 	return a
 }
@@ -310,5 +322,5 @@ func (r *Replica) ReadReplica(offset int64, near func(broker int32) bool) (broke
 // FollowsInSync reports whether the replica is a follower in the ISR, whose records below its high watermark are the
 // leader's.
 func (r *Replica) FollowsInSync() bool {
-	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker)
+	return r.role.Kind == Follower && slices.Contains(r.state.ISR, r.cfg.Broker) && r.current()
 }

@@ -45,6 +45,8 @@ type Replica struct {
 	isr     isrWrite
 	trust   trust
 
+	suspension suspension
+
 	all   waiters // acks=all, by high watermark
 	one   waiters // acks=1, by the leader's synced end
 	acks  []Ack
@@ -60,7 +62,7 @@ func New(cfg Config, log Log, epochs Epochs) *Replica {
 	r := &Replica{
 		epochs: epochs, start: log.Start, end: log.End, synced: log.Synced,
 		hw: min(max(log.HighWatermark, log.Start), log.End), version: -1, laterVersion: -1,
-		role: Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: -1},
+		role: Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: -1}, suspension: suspension{foreseen: -1, dropped: -1},
 	}
 	r.trust = newTrust(log)
 	r.Configure(cfg)
@@ -81,11 +83,12 @@ func (r *Replica) Register(incarnation int64) {
 	}
 }
 
-// Configure changes the assignment and topic configuration. It ignores Broker, CompareTicks, Live and Incarnation.
+// Configure changes Replicas, MinInsync, Durable and LagTicks, and ignores the other fields.
 func (r *Replica) Configure(cfg Config) {
 	if r.cfg.Replicas != nil {
 		cfg.Broker, cfg.Incarnation = r.cfg.Broker, r.cfg.Incarnation
 		cfg.CompareTicks, cfg.Live = r.cfg.CompareTicks, r.cfg.Live
+		cfg.Fitness, cfg.DiagnosisTicks, cfg.FetchTicks = r.cfg.Fitness, r.cfg.DiagnosisTicks, r.cfg.FetchTicks
 	}
 	cfg.MinInsync = max(cfg.MinInsync, 1)
 	if cfg.LagTicks <= 0 {
@@ -149,6 +152,7 @@ func (r *Replica) adopt(s layout.PartitionState, version int32) {
 	default:
 		r.step(Role{Kind: Waiting, Leader: layout.NoLeader, Epoch: s.LeaderEpoch})
 	}
+	r.reconsider()
 	r.review()
 }
 
@@ -181,7 +185,7 @@ func (r *Replica) step(role Role) {
 	if r.role.Kind == Leader {
 		r.releaseAll(kerr.NotLeaderOrFollower)
 	}
-	r.role, r.roleMoved = role, true
+	r.role, r.roleMoved, r.suspension.active = role, true, false
 }
 
 // endChange ends a change of the log, and applies a state that arrived meanwhile.
@@ -215,6 +219,7 @@ func (r *Replica) At(now int) {
 	}
 	if r.now = now; r.role.Kind == Leader {
 		r.shrink()
+		r.reconsider()
 	} else if r.role.Kind == Comparing {
 		r.review()
 	}
@@ -254,7 +259,8 @@ func (r *Replica) Ready() (Ready, bool) {
 		rd.Acks = r.given
 	}
 	rd.HighWatermarkMoved, r.hwMoved = r.hwMoved, false
-	return rd, rd.Role != nil || rd.Write != nil || rd.Read || len(rd.Acks) > 0 || rd.HighWatermarkMoved
+	rd.SuspensionMoved, r.suspension.moved = r.suspension.moved, false
+	return rd, rd.Role != nil || rd.Write != nil || rd.Read || len(rd.Acks) > 0 || rd.HighWatermarkMoved || rd.SuspensionMoved
 }
 
 // EndAppend records the new log end. It is ignored if a concurrent sync or read has found the log failed.
@@ -308,6 +314,7 @@ func (r *Replica) Fail() {
 	}
 	r.releaseAll(kerr.KafkaStorageError)
 	r.role, r.roleMoved = Role{Kind: Failed, Leader: layout.NoLeader, Epoch: r.role.Epoch}, true
+	r.reconsider()
 	r.endChange()
 	r.resign()
 }

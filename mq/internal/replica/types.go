@@ -29,6 +29,12 @@ type Config struct {
 	CompareTicks int
 	// Live reports whether a broker is registered and not suspected dead. Nil: none is.
 	Live func(broker int32) bool
+	// Fitness tells what the brokers' reports say about a replica. Nil: all are fit.
+	Fitness func(broker int32) Fitness
+	// DiagnosisTicks is how long it takes at most until the reports show a fault.
+	DiagnosisTicks int
+	// FetchTicks is the longest pause between two fetches of a follower that keeps fetching.
+	FetchTicks int
 }
 
 // Log is the state of the local log when the replica starts.
@@ -169,4 +175,5 @@ type Ready struct {
 	Read               bool        // sync with ZooKeeper, read the state znode, SetState, then ReadDone
 	Acks               []Ack       // respond to these producers
 	HighWatermarkMoved bool        // wake its waiters
+	SuspensionMoved    bool        // Replica.Suspended has changed
 }

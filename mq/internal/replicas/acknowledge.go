@@ -10,12 +10,13 @@ import (
 
 // effects is the work that a call of the core leaves for after the mutex is released.
 type effects struct {
-	acks      []ackWaiter
-	write     *replica.StateWrite
-	read      bool
-	role      bool
-	hw        bool
-	markDirty bool // the replica follows, and its fetch position may have changed
+	acks       []ackWaiter
+	write      *replica.StateWrite
+	read       bool
+	role       bool
+	suspension bool // one has begun or ended
+	hw         bool
+	markDirty  bool // the replica follows, and its fetch position may have changed
 }
 
 // drainLocked collects the core's pending effects.
@@ -25,7 +26,13 @@ func (p *Replica) drainLocked() effects {
 		if rd.Role != nil {
 			role := *rd.Role
 			p.mu.role, fx.role = &role, true
-			p.leads.Store(role.Kind == replica.Leader)
+		}
+		if rd.SuspensionMoved {
+			p.tenure.Add(1)
+			fx.suspension = true
+		}
+		if rd.Role != nil || rd.SuspensionMoved {
+			p.leads.Store(p.mu.core.Role().Kind == replica.Leader && !p.mu.core.Suspended())
 		}
 		if rd.Write != nil {
 			w := *rd.Write
@@ -45,7 +52,7 @@ func (p *Replica) drainLocked() effects {
 		}
 	}
 	_, version := p.mu.core.State()
-	all := fx.role || version != p.mu.version // also wakes followers that have left the ISR
+	all := fx.role || fx.suspension || version != p.mu.version // also wakes followers that have left the ISR
 	if p.mu.version = version; fx.hw || all {
 		p.wakeLocked(all || p.mu.referred)
 	}
@@ -81,6 +88,9 @@ func (p *Replica) carryOut(fx *effects) {
 			p.lockLog()
 			p.unlockLog()
 		})
+	}
+	if fx.suspension {
+		p.announceSuspension()
 	}
 	if fx.write != nil {
 		p.writeState(fx.write)

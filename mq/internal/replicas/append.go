@@ -50,22 +50,30 @@ func (p *Replica) AppendAlone(records []byte, budget *codec.Budget, acks int16, 
 // appendInspected appends in the given leader epoch, or with -1 in the current one. The caller has inspected the
 // records before the log is locked, so that other appends do not wait for that.
 func (p *Replica) appendInspected(epoch int32, in partition.Inspected, acks int16, done func(backend.AppendResult)) {
-	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) {
-		if p.dir.Load().Refuses(p.topic) {
-			return partition.Appended{}, logdir.ErrFull
-		}
-		end := p.log.LEO()
-		a, err := p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())
-		if err == nil && !a.Duplicate {
-			p.traffic.recordsIn.Add(p.log.LEO() - end)
-			p.traffic.bytesIn.Add(int64(in.Len()))
-		}
-		return a, err
-	}, done)
+	p.appendWith(epoch, acks, func(epoch int32) (partition.Appended, error) { return p.appendToLog(epoch, in) }, done)
+}
+
+// appendToLog appends records as the leader. The log is locked.
+func (p *Replica) appendToLog(epoch int32, in partition.Inspected) (partition.Appended, error) {
+	if p.dir.Load().Refuses(p.topic) {
+		return partition.Appended{}, logdir.ErrFull
+	}
+	end := p.log.LEO()
+	a, err := p.log.AppendAsLeader(epoch, in, time.Now().UnixMilli())
+	if err == nil && !a.Duplicate {
+		p.traffic.recordsIn.Add(p.log.LEO() - end)
+		p.traffic.bytesIn.Add(int64(in.Len()))
+	}
+	return a, err
 }
 
 // appendWith calls change between the core's BeginAppend and EndAppend.
 func (p *Replica) appendWith(epoch int32, acks int16, change func(epoch int32) (partition.Appended, error), done func(backend.AppendResult)) {
+	if p.bypassed() { // the connection may carry records for other directories
+		p.traffic.produced(kerr.KafkaStorageError)
+		done(refused(kerr.KafkaStorageError))
+		return
+	}
 	p.lockLog()
 	p.mu.Lock()
 	if p.mu.closed {

@@ -70,13 +70,19 @@ func (p *Replica) AppendTxn(j backend.Joined, records []byte, budget *codec.Budg
 
 // appendOwn appends a batch that this broker itself writes, in a leader epoch. guard comes from partition.Guard if the
 // batch belongs to a producer's transaction.
-func (p *Replica) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
+func (l StateLog) appendOwn(epoch int32, records []byte, guard uint64, done func(backend.AppendResult)) {
+	p := l.p
 	in, err := p.log.InspectOwn(records, time.Now().UnixMilli())
 	if err != nil {
 		done(p.failedAppend(err))
 		return
 	}
-	p.appendInspected(epoch, in.Guarded(guard), acksOwn, done)
+	p.appendWith(epoch, acksOwn, func(epoch int32) (partition.Appended, error) {
+		if l.tenure != anyTenure && l.tenure != p.tenure.Load() {
+			return partition.Appended{}, partition.ErrFencedEpoch
+		}
+		return p.appendToLog(epoch, in.Guarded(guard))
+	}, done)
 }
 
 // AppendMarker implements backend.Partition.

@@ -10,18 +10,28 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
 )
 
+// fetcherKey names a fetcher. Each data directory has its own, so that a disk that hangs holds up no other.
+type fetcherKey struct {
+	leader int32
+	dir    *logdir.Dir
+}
+
 // fetcher copies partitions from one leader, over one connection, with one request at a time for all of them. This is
 // the part that other goroutines share; fetchLoop is the rest.
 type fetcher struct {
+	fetcherKey
 	host        *Host
-	leader      int32
 	cancel      context.CancelFunc
 	wake        chan struct{}
 	inspections atomic.Int64 // calls of inspect
+	// askedAt is the tick, plus one, since which the fetcher waits for its leader; 0 if it does not. answeredAt is the
+	// tick of the last response.
+	askedAt, answeredAt atomic.Int64
 
 	mu struct {
 		sync.Mutex
@@ -104,7 +114,8 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 	h.fetchers.Lock()
 	defer h.fetchers.Unlock()
 	follows := role.Kind == replica.Follower && role.Leader != layout.NoLeader && !h.fetchers.closed
-	if f := p.fetcher.Load(); f != nil && (!follows || f.leader != role.Leader) {
+	key := fetcherKey{role.Leader, p.dir.Load()}
+	if f := p.fetcher.Load(); f != nil && (!follows || f.fetcherKey != key) {
 		p.fetcher.Store(nil)
 		f.mu.Lock()
 		delete(f.mu.parts, p)
@@ -115,12 +126,12 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 	if !follows {
 		return
 	}
-	f := h.fetchers.m[role.Leader]
+	f := h.fetchers.m[key]
 	if f == nil {
 		ctx, cancel := context.WithCancel(h.ctx)
-		f = &fetcher{host: h, leader: role.Leader, cancel: cancel, wake: make(chan struct{}, 1)}
+		f = &fetcher{fetcherKey: key, host: h, cancel: cancel, wake: make(chan struct{}, 1)}
 		f.mu.parts, f.mu.dirty = map[*Replica]struct{}{}, map[*Replica]struct{}{}
-		h.fetchers.m[role.Leader] = f
+		h.fetchers.m[key] = f
 		h.wg.Go(func() { newFetchLoop(f).run(ctx) })
 	}
 	f.mu.Lock()
@@ -128,6 +139,17 @@ func (h *Host) assign(p *Replica, role replica.Role) {
 	f.mu.Unlock()
 	p.fetcher.Store(f)
 	f.markDirty(p)
+}
+
+// changeFetcher gives a replica that has moved to the fetcher of its new directory.
+func (p *Replica) changeFetcher() {
+	defer p.Pause()()
+	p.mu.Lock()
+	role, closed := p.mu.applied, p.mu.closed
+	p.mu.Unlock()
+	if !closed {
+		p.host.assign(p, role)
+	}
 }
 
 // closeFetchers stops all fetchers for good.

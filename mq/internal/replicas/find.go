@@ -24,10 +24,10 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	if mp == nil { // a deleted topic's replica may still be open for a moment
 		return nil, kerr.UnknownTopicOrPartition
 	}
-	if h.aboutToLead(mp) {
+	if h.aboutToLead(mp) && !p.turnsAway() {
 		p = h.awaitLeading(logdir.Key{Topic: img.Topics[topic].ID, Index: index})
 	}
-	if p == nil {
+	if p == nil || p.turnsAway() {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	return p, kerr.None
@@ -46,10 +46,10 @@ func (h *Host) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.C
 		return nil, kerr.UnknownTopicID
 	case index < 0 || int(index) >= len(t.Partitions):
 		return nil, kerr.UnknownTopicOrPartition
-	case h.aboutToLead(&t.Partitions[index]):
+	case h.aboutToLead(&t.Partitions[index]) && !p.turnsAway():
 		p = h.awaitLeading(key)
 	}
-	if p == nil {
+	if p == nil || p.turnsAway() {
 		return nil, kerr.NotLeaderOrFollower
 	}
 	return p, kerr.None

@@ -22,7 +22,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// Hooks are how a Host reaches the coordinators above it. They do not block.
+// Hooks are how a Host reaches the coordinators and the server above it. They do not block.
 type Hooks struct {
 	// RoleChanged is called with each role of a replica, in order, once the log is in that role.
 	RoleChanged func(p *Replica, role replica.Role)
@@ -31,6 +31,8 @@ type Hooks struct {
 	ConfirmTxn func(txnID string, producer int64, epoch int16, topic string, partition int32, add bool, done func(code kerr.Code, coordinator int32))
 	// TxnEnded reports that a marker is replicated in a partition of __consumer_offsets.
 	TxnEnded func(partition int32, producer, markerOffset int64, commit bool)
+	// Unblock closes all connections, because requests on some may be waiting for a disk that hangs.
+	Unblock func()
 }
 
 // Host owns a broker's replicas. It opens, configures and closes them as the image says, ticks them, and runs one
@@ -62,7 +64,7 @@ type Host struct {
 	fetchers struct {
 		sync.Mutex
 		closed bool
-		m      map[int32]*fetcher
+		m      map[fetcherKey]*fetcher
 	}
 	// pending is the work that waits for run: the changed topics, or with all, every topic.
 	pending struct {
@@ -86,6 +88,7 @@ type Host struct {
 	leaderThrottle, followerThrottle *throttle
 
 	setAside atomic.Int64 // records
+	vitals   vitals
 
 	ticks           atomic.Int64 // the clock of the replicas' cores
 	watermarksDirty atomic.Bool  // a high watermark has changed since they were saved
@@ -113,7 +116,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
 	h.journalWait.Store(int64(journalPauseMax))
 	dirs.PackWhen(h.crowded)
-	h.fetchers.m = map[int32]*fetcher{}
+	h.fetchers.m = map[fetcherKey]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
 	return h
 }
@@ -181,6 +184,7 @@ func (h *Host) run() {
 		topics, all, synced := h.pending.topics, h.pending.all, h.pending.synced
 		h.pending.topics, h.pending.all, h.pending.synced = map[string]struct{}{}, false, nil
 		h.pending.Unlock()
+		h.vitals.applyingAt.Store(h.ticks.Load() + 1)
 		h.forgetHardened(synced) // before anything is relaxed again
 		img := h.view.Image()
 		if all {
@@ -198,6 +202,7 @@ func (h *Host) run() {
 		h.progressed()
 		h.dropTombstoned(img, session)
 		h.dropStrays(img, session)
+		h.vitals.applyingAt.Store(0)
 	}
 }
 
@@ -288,10 +293,10 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
 		p.mu.savedMax = d.SavedWatermark(key)
 	}
-	p.mu.core = replica.New(replica.Config{
+	p.mu.core = replica.New(h.healthConfig(key, replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
-		CompareTicks: int((h.cfg.ReplicaComparisonTimeout + replicaTick - 1) / replicaTick), Live: h.live,
-	}, replica.Log{
+		CompareTicks: inTicks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
+	}), replica.Log{
 		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
 	}, log)
 	if lost := p.mu.core.Lost(); lost > 0 {
@@ -388,7 +393,7 @@ func (h *Host) ByKey(key logdir.Key) *Replica {
 func (h *Host) roleChanged(p *Replica, role replica.Role) {
 	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
 	h.assign(p, role)
-	h.RoleChanged(p, role)
+	p.announce(true)
 }
 
 // Register tells every replica that the broker has a new incarnation.

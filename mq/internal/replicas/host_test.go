@@ -115,7 +115,7 @@ func TestReleasedReplicasAreNotFetched(t *testing.T) {
 		h.release(p, true)
 		h.fetchers.Lock()
 		defer h.fetchers.Unlock()
-		require.NotContains(t, h.fetchers.m[2].mu.parts, p)
+		require.NotContains(t, h.fetchers.m[fetcherKey{2, h.dirs.All()[0]}].mu.parts, p)
 	})
 }
 

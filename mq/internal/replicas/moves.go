@@ -180,6 +180,7 @@ func (m *dirMove) run() {
 	switch {
 	case err == nil:
 		log.Info("moved a replica to another data directory", "bytes", m.p.log.Size())
+		m.p.changeFetcher()
 		m.p.failWithDisk()
 		h.markSoon()
 	case !errors.Is(m.abortReason(), context.Canceled):

@@ -164,7 +164,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	} else if r.Again {
 		hw, _ := p.mu.core.HighWatermark()
 		end, _ := p.mu.core.LogEnd()
-		resp = replica.FetchResponse{Code: p.mu.core.CheckReader(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
+		resp = replica.FetchResponse{Code: p.mu.core.CheckFollower(r.CurrentEpoch), DivergingEpoch: -1, HighWatermark: hw, LogStart: p.log.LogStart(), LogEnd: end}
 	} else {
 		resp = p.coreLocked().Fetch(replica.FetchRequest{
 			Replica: r.Follower, Incarnation: r.Incarnation, Leader: p.host.self, LeaderEpoch: r.CurrentEpoch, Offset: r.Offset,
@@ -173,7 +173,8 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	}
 	fx := p.drainLocked()
 	state, _ := p.mu.core.State()
-	res.Outside, res.Urgent = !slices.Contains(state.ISR, r.Follower), p.mu.referred
+	outside := !slices.Contains(state.ISR, r.Follower)
+	res.Outside, res.Urgent = outside && !p.mu.core.Excludes(r.Follower), p.mu.referred // a sick follower need not try to join
 	p.mu.Unlock()
 	p.carryOut(&fx)
 	// Followers get the log end in the field of the last stable offset, which they do not need.
@@ -186,7 +187,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	if resp.DivergingEpoch >= 0 {
 		return dst, res
 	}
-	if res.Outside && r.Offset < resp.LogEnd && p.host.leaderThrottle.spend(p, 0) {
+	if outside && r.Offset < resp.LogEnd && p.host.leaderThrottle.spend(p, 0) {
 		res.Code = kerr.ThrottlingQuotaExceeded // the follower retries after a pause
 		return dst, res
 	}
@@ -195,7 +196,7 @@ func (p *Replica) readFollower(dst []byte, r *backend.Read) ([]byte, backend.Rea
 	// seem to be ahead of its leader.
 	dst, res = p.readLog(dst, r, resp.LogEnd, res)
 	p.traffic.replicationOut.Add(int64(len(dst) - at))
-	if res.Outside {
+	if outside {
 		p.host.leaderThrottle.spend(p, len(dst)-at)
 	}
 	if erased := p.log.Erased(); erased > r.Offset { // checked after the read, since a compaction may have run just before it

@@ -25,12 +25,15 @@ type Replica struct {
 	log     *partition.Partition
 	dir     atomic.Pointer[logdir.Dir] // where the log is
 	logLock chan struct{}
-	leads   atomic.Bool             // whether the core's role is Leader
+	leads   atomic.Bool             // whether the core's role is Leader, and it is not suspended
 	relaxed atomic.Bool             // whether records are acknowledged before they are synced
 	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
 	used    atomic.Bool             // whether it is in Host.used
 	serving atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
 	traffic trafficCounters
+	// tenure grows when a suspension begins or ends. announcing keeps the calls of Hooks.RoleChanged in order.
+	tenure     atomic.Int64
+	announcing sync.Mutex
 	// setAsideAfter is when to try again after records could not be set aside. The log's lock guards it.
 	setAsideAfter time.Time
 	eraseAfter    time.Time // when to try again after erasure has failed; Host.erase owns it

@@ -97,9 +97,11 @@ func (f *fetchLoop) run(ctx context.Context) {
 			f.waitSynced(ctx)
 		}
 		if len(f.sent)+len(f.unsent) == 0 {
+			f.askedAt.Store(0)
 			f.await(ctx, nil)
 			continue
 		}
+		f.askedAt.CompareAndSwap(0, f.host.ticks.Load()+1)
 		if err := f.fetch(ctx); err != nil {
 			if ctx.Err() == nil {
 				f.host.log.Debug("fetching from a leader failed", "leader", f.leader, "err", err)
@@ -364,6 +366,8 @@ func (f *fetchLoop) request() *kmsg.FetchRequest {
 
 // take passes each partition its part of the response.
 func (f *fetchLoop) take(resp *kmsg.FetchResponse) error {
+	f.askedAt.Store(0)
+	f.answeredAt.Store(f.host.ticks.Load())
 	if resp.ErrorCode != 0 {
 		return fmt.Errorf("the leader answers with error %d", resp.ErrorCode)
 	}

@@ -18,7 +18,7 @@ func TestUnverifiedReplicaAsksAnewInAnOpeningSession(t *testing.T) {
 	h := &Host{cfg: &brokercfg.Config{}, self: 1}
 	p := &Replica{host: h}
 	p.mu.core = replica.New(replica.Config{Broker: 1, Replicas: []int32{2, 1}}, replica.Log{Reopened: true}, &replica.EpochList{})
-	f := newFetchLoop(&fetcher{host: h, leader: 2})
+	f := newFetchLoop(&fetcher{host: h, fetcherKey: fetcherKey{leader: 2}})
 	elect := func(epoch int32) {
 		p.mu.core.SetState(layout.PartitionState{Leader: 2, LeaderEpoch: epoch, ISR: []int32{1, 2}}, epoch)
 		f.inspect(p, true)

@@ -10,7 +10,13 @@ import (
 )
 
 // StateLog adapts a leading replica to coordinator.Log.
-type StateLog struct{ p *Replica }
+type StateLog struct {
+	p      *Replica
+	tenure int64
+}
+
+// anyTenure is the tenure of an EpochLog.
+const anyTenure = -1
 
 // Bounds implements coordinator.Log.
 func (l StateLog) Bounds() (start, end int64) { return l.p.log.LogStart(), l.p.log.LEO() }
@@ -22,7 +28,7 @@ func (l StateLog) Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte
 
 // Append implements coordinator.Log.
 func (l StateLog) Append(epoch int32, records []byte, guard uint64, done func(offset int64, code kerr.Code)) {
-	l.p.appendOwn(epoch, records, guard, func(res backend.AppendResult) { done(res.BaseOffset, res.Code) })
+	l.appendOwn(epoch, records, guard, func(res backend.AppendResult) { done(res.BaseOffset, res.Code) })
 }
 
 // Replicated implements coordinator.Log.
@@ -49,5 +55,9 @@ func (l StateLog) Unreadable(err error) {
 	}
 }
 
-// StateLog returns the replica as the log of a coordinator.
-func (p *Replica) StateLog() StateLog { return StateLog{p} }
+// StateLog returns the replica as the log of a coordinator. It takes no appends after a suspension, which leaves the
+// outcome of earlier ones unknown: a new coordinator has to load the log.
+func (p *Replica) StateLog() StateLog { return StateLog{p, p.tenure.Load()} }
+
+// EpochLog is StateLog for a writer that reads the log again after any error. It outlasts suspensions.
+func (p *Replica) EpochLog() StateLog { return StateLog{p, anyTenure} }

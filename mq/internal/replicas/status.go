@@ -6,6 +6,7 @@ import (
 	"slices"
 
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/replica"
@@ -137,10 +138,13 @@ func (h *Host) Stats(t *meta.Topic, index int32) ReplicaStats {
 	}
 	p.mu.Lock()
 	role := p.mu.core.Role().Kind
-	s.Leads, s.Offline, s.MinInsync = role == replica.Leader && !p.mu.closed, role == replica.Failed, p.mu.settings.MinInsync
+	s.Leads, s.Offline, s.MinInsync = p.leads.Load() && !p.mu.closed, role == replica.Failed, p.mu.settings.MinInsync
 	s.HighWatermark, _ = p.mu.core.HighWatermark()
 	p.mu.Unlock()
-	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.StoredSize()
+	s.LogStart, s.LastStable, s.LogEnd, s.Bytes = p.log.LogStart(), p.log.LastStable(s.HighWatermark), p.log.LEO(), p.log.Size()
+	if p.dir.Load().Condition() != layout.DiskStalled {
+		s.Bytes = p.log.StoredSize() // which may open the log
+	}
 	return s
 }
 

@@ -162,10 +162,13 @@ func (h *Host) follow(img *meta.Image, name string, incarnation int64) {
 	}
 }
 
-// followPartition is follow for one partition. It returns false if the replica cannot be opened.
+// followPartition is follow for one partition. It returns false if the replica cannot be opened, or has to wait.
 func (h *Host) followPartition(img *meta.Image, t *meta.Topic, i int32, s *brokercfg.TopicSettings, incarnation int64) bool {
 	mp, key := &t.Partitions[i], logdir.Key{Topic: t.ID, Index: i}
 	p := h.ByKey(key)
+	if p != nil && p.bypassed() {
+		return false
+	}
 	if !slices.Contains(mp.Replicas, h.self) {
 		if p != nil {
 			h.release(p, true)

@@ -23,14 +23,14 @@ const (
 	CheckpointPeriod = 5 * time.Second
 )
 
-// tick ticks the replicas that wait for followers. It never waits for a disk: one stalled log must not keep other
-// leaders from noticing that a follower lags.
+// tick ticks the watchdog, and the replicas that wait for followers. It never waits for a disk: one stalled
+// log must not keep other leaders from noticing that a follower lags.
 func (h *Host) tick() {
-	tick := beat.New(replicaTick)
+	tick, watchdog := beat.New(replicaTick), newWatchdog(h)
 	defer tick.Stop()
 	for woken(h, tick.C) {
 		tick.Again()
-		h.ticks.Add(1)
+		watchdog.check(int(h.ticks.Add(1)))
 		for p := range h.behind.take() {
 			p.mu.Lock()
 			p.mu.behind = false // drainLocked sets it again if a follower still lags

@@ -94,6 +94,11 @@ func (r *Controller) Stop() {
 	}
 }
 
+// Report sets what the broker has to say about its disks and links.
+func (r *Controller) Report(report layout.Report) {
+	r.step(func(c *controller.Controller) { c.Report(report) })
+}
+
 // Active reports whether this broker is the controller.
 func (r *Controller) Active() bool {
 	r.mu.Lock()

@@ -1,0 +1,64 @@
+package meta
+
+import (
+	"maps"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+)
+
+func (b *Builder) putReport(broker int32, data []byte) error {
+	r, err := layout.DecodeReport(data)
+	if err == nil {
+		b.reports[broker], b.reportsDirty = r, true
+	}
+	return err
+}
+
+// diagnose gives the next image its diagnosis, if a report or a registration has changed.
+func (b *Builder) diagnose() {
+	if !b.reportsDirty && !b.brokersDirty {
+		return
+	}
+	live := make(map[int32]int64, len(b.image.Brokers))
+	for id, broker := range b.image.Brokers {
+		live[id] = broker.Incarnation
+	}
+	b.other().Diagnosis, b.reportsDirty = layout.Diagnose(b.reports, live), false
+}
+
+// Resignations reports whether every live broker writes health reports, and acts on them.
+func (img *Image) Resignations() bool {
+	return img.all(func(a layout.Features) bool { return a.Resignations })
+}
+
+// WithoutBroker returns an image in which a broker is not registered, and so leads nothing.
+func (img *Image) WithoutBroker(id int32) *Image {
+	next := *img
+	next.Brokers = maps.Clone(img.Brokers)
+	if delete(next.Brokers, id); next.Controller == id {
+		next.Controller = layout.NoLeader
+	}
+	return &next
+}
+
+// WithoutLeaders returns an image in which some partitions, given by topic id, have no leader.
+func (img *Image) WithoutLeaders(partitions map[layout.ID][]int32) *Image {
+	next := *img
+	next.Topics, next.byID = maps.Clone(img.Topics), maps.Clone(img.byID)
+	for id, indexes := range partitions {
+		old := img.byID[id]
+		if old == nil {
+			continue
+		}
+		t := *old
+		t.Partitions = slices.Clone(old.Partitions)
+		for _, i := range indexes {
+			if int(i) < len(t.Partitions) {
+				t.Partitions[i].State.Leader = layout.NoLeader
+			}
+		}
+		next.put(&t)
+	}
+	return &next
+}
