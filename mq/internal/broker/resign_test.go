@@ -61,6 +61,7 @@ func withWard(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, w *ward)
 			require.NoError(t, err)
 			c.mu.brokers[id].b = b
 		}
+		pause(ctx, time.Second) // all know the controller and each other
 		w.create("t", 3, 3, nil)
 		w.writeAll()
 		pause(ctx, time.Second)

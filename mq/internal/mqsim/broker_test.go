@@ -45,6 +45,8 @@ type broker struct {
 	released bool // of a release that knows no suspicions
 	dark     bool // its machine is down too, and refuses nothing
 	lookout
+	diskFault layout.DiskFault
+	watchdog
 }
 
 // partition is a replica with its log.
@@ -91,6 +93,7 @@ func (b *broker) start() {
 	b.disk.clean = false
 	b.ctl = controller.New(controller.Config{Broker: b.id, Rand: b.c.r, ChunkMax: 2, WritesMax: 4})
 	b.lookout = lookout{watches: map[controller.Peer]*watch{}, accused: map[controller.Peer]bool{}}
+	b.watchdog = watchdog{silent: map[int32]int{}}
 	b.c.net.Up(b.node())
 	b.connect()
 	b.tick(0)
@@ -100,7 +103,7 @@ func (b *broker) start() {
 func (b *broker) crash(lose bool) {
 	b.life++
 	b.rejoining++
-	b.up, b.registered = false, false
+	b.up, b.registered, b.blocked = false, false, nil
 	b.c.net.Down(b.node())
 	b.dark = lose && sim.Chance(b.c.r, 0.7)
 	for _, other := range b.c.brokers {
@@ -193,7 +196,7 @@ func (b *broker) scan(conn *zkConn) {
 	steps := [][]string{
 		{"/controller", "/controller_epoch", "/brokers/ids/", "/brokers/incarnations/"},
 		{"/brokers/topics/"},
-		{"/brokers/suspicions/", "/brokers/tombstones/", "/admin/delete_topics/", "/config/topics/"},
+		{"/brokers/suspicions/", "/brokers/reports/", "/brokers/tombstones/", "/admin/delete_topics/", "/config/topics/"},
 	}
 	var step func(i int)
 	step = func(i int) {
@@ -259,7 +262,7 @@ func (b *broker) event(path string) {
 
 // show lets the image and the cores see a znode.
 func (b *broker) show(n nodeView) {
-	if b.released && layout.ParsePath(n.path).Kind == layout.KindSuspicion {
+	if kind := layout.ParsePath(n.path).Kind; b.released && (kind == layout.KindSuspicion || kind == layout.KindReport) {
 		return
 	}
 	old, had := b.image[n.path]
@@ -285,7 +288,10 @@ func (b *broker) show(n nodeView) {
 		if p := b.parts[ref.Partition]; p != nil {
 			b.showState(p, n)
 		}
+	case layout.KindReport:
+		b.diagnose()
 	case layout.KindBroker:
+		b.diagnose()
 		if n.gone && ref.Broker == b.id && !b.registered && !b.buffering && b.conn != nil {
 			b.rejoin()
 		}
@@ -320,7 +326,7 @@ func (b *broker) host(n nodeView) {
 			continue
 		}
 		if p := b.parts[n]; p != nil {
-			p.r.Configure(b.c.config(b, replicas))
+			p.r.Configure(b.c.config(b, n, replicas))
 			continue
 		}
 		b.opened++
@@ -330,7 +336,7 @@ func (b *broker) host(n nodeView) {
 		l := b.disk.logs[n]
 		p := &partition{n: n, log: l, waiting: map[uint64]func(kerr.Code){}}
 		found := replica.Log{Start: l.start, End: l.end(), Synced: l.synced, HighWatermark: b.disk.hw[n], Reopened: b.reopening || l.end() > 0}
-		p.r = replica.New(b.c.config(b, replicas), found, &l.epochs)
+		p.r = replica.New(b.c.config(b, n, replicas), found, &l.epochs)
 		p.evidence = b.c.check.evidence(b, n)
 		b.parts[n] = p
 		if s, ok := b.image[layout.StatePath(topicName, n)]; ok {
@@ -438,7 +444,7 @@ func (b *broker) leave(conn *zkConn, left []int32, step func(func()) func(), aga
 
 func (b *broker) finishRejoin(conn *zkConn, version int32, step func(func()) func(), again func()) {
 	reg := layout.Broker{Endpoints: []layout.Endpoint{{Listener: "PLAINTEXT", Host: "h", Port: 1, Protocol: "PLAINTEXT"}}}
-	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Features: layout.Features{Failover: !b.released, Comparisons: true}}
+	now := layout.Incarnation{Directories: []layout.Directory{{ID: b.disk.dir}}, Features: layout.Features{Failover: !b.released, Resignations: !b.released, Comparisons: true}}
 	conn.multi(replica.RegisterOps(b.id, &reg, now, version), func(o layout.Outcome) {
 		step(func() {
 			if o == layout.Committed {
@@ -494,6 +500,7 @@ func (b *broker) control(rd controller.Ready) {
 	}
 	for _, w := range rd.Writes {
 		b.c.e.Tracef("controller %d: %s", b.id, w.Reason)
+		b.c.check.reporting(b, w.Ops)
 		accused := b.c.check.accusations(b, w.Ops)
 		b.multi(w.Ops, func(o layout.Outcome) {
 			for _, p := range accused {
@@ -581,6 +588,9 @@ func (b *broker) replicate(p *partition, rd replica.Ready) {
 		w := *rd.Write
 		b.c.e.Mark("isr." + string(w.Reason))
 		b.c.e.Tracef("broker %d partition %d: %s to %v at version %d", b.id, p.n, w.Reason, w.State.ISR, w.Version)
+		if w.Reason == replica.Shrink {
+			b.c.check.shrinking(b, p)
+		}
 		ops := replica.StateOps(topicName, b.topicID, p.n, w.State, w.Version, w.Joins)
 		if w.Reason.ChoosesISR() {
 			ops = append(ops, b.assignmentCheck(p.n, w.State.ISR))
@@ -621,12 +631,16 @@ func (b *broker) tick(n int) {
 		b.sync(p)
 	}
 	b.drain()
+	if n%4 == 0 {
+		b.check()
+		b.drain()
+	}
 	b.after(25*time.Millisecond, func() { b.tick(n + 1) })
 }
 
 // sync syncs the log in the background, at once on a durable topic.
 func (b *broker) sync(p *partition) {
-	if p.syncing || p.failed || p.log.synced == p.log.end() || b.c.relaxed && !sim.Chance(b.c.r, 0.05) {
+	if p.syncing || p.failed || b.diskFault == layout.DiskStalled || p.log.synced == p.log.end() || b.c.relaxed && !sim.Chance(b.c.r, 0.05) {
 		return
 	}
 	p.syncing, p.target = true, p.log.end()
@@ -647,16 +661,21 @@ func (b *broker) sync(p *partition) {
 
 // write changes the log, now or, as a slow disk does, later.
 func (b *broker) write(p *partition, fn func()) {
+	late := func() {
+		if !p.failed {
+			fn()
+		}
+		b.sync(p)
+		b.kick(p)
+		b.drain()
+	}
+	if b.diskFault == layout.DiskStalled {
+		b.blocked = append(b.blocked, late)
+		return
+	}
 	if sim.Chance(b.c.r, b.c.slowWrites) {
 		b.c.e.Mark("slow.write")
-		b.after(sim.Exp(b.c.r, 20*time.Millisecond), func() {
-			if !p.failed {
-				fn()
-			}
-			b.sync(p)
-			b.kick(p)
-			b.drain()
-		})
+		b.after(sim.Exp(b.c.r, 20*time.Millisecond), late)
 		return
 	}
 	fn()

@@ -30,6 +30,7 @@ type cluster struct {
 	relaxed        bool // the topic relaxes flush
 	lagTicks       int
 	compareTicks   int
+	diagnosisTicks int
 	sessionTimeout time.Duration
 	syncDelay      time.Duration
 	slowWrites     float64
@@ -55,6 +56,7 @@ func draw(e *sim.Engine) *cluster {
 		c.zk.snap = sim.LogUniform(r, 0.01, 0.3)
 	}
 	c.compareTicks = 5 + e.Rand("comparison").IntN(35)
+	c.diagnosisTicks = diagnosisTicks
 	c.brokers[0].released = sim.Chance(r, 0.2)
 	return c
 }
@@ -76,10 +78,11 @@ func (c *cluster) build(brokers int, lag, net time.Duration, faults sim.NetFault
 
 func (c *cluster) numbers() []int32 { return c.nums }
 
-func (c *cluster) config(b *broker, replicas []int32) replica.Config {
+func (c *cluster) config(b *broker, n int32, replicas []int32) replica.Config {
 	return replica.Config{
 		Broker: b.id, Incarnation: b.incarnation, Replicas: replicas, MinInsync: c.minInsync, Durable: !c.relaxed, LagTicks: c.lagTicks,
 		CompareTicks: c.compareTicks, Live: func(id int32) bool { _, live := b.image[layout.BrokerPath(id)]; return live },
+		Fitness: b.fitness(n), DiagnosisTicks: c.diagnosisTicks, FetchTicks: fetchTicks,
 	}
 }
 
@@ -228,6 +231,9 @@ func (b *broker) answered(p *partition, m msg) {
 	if m.ans.Erased <= p.log.erased {
 		m.ans.Erased = 0
 	}
+	if b.diskFault == layout.DiskFull && len(m.recs) > 0 {
+		return
+	}
 	act := p.r.HandleFetch(m.ans, len(m.recs) > 0)
 	switch act.Kind {
 	case replica.Append:
@@ -278,10 +284,16 @@ func (b *broker) produce(p *partition, from int, m msg) {
 		out.code = code
 		b.c.net.Send(b.node(), from, out)
 	}
+	if b.diskFault == layout.DiskFull {
+		reply(kerr.KafkaStorageError)
+		return
+	}
 	epoch, code := p.r.BeginAppend(-1, m.all)
 	switch code {
 	case replica.Busy:
-		b.after(2*time.Millisecond, func() { b.produce(p, from, m); b.drain() })
+		if b.diskFault == "" { // else the client gives up
+			b.after(2*time.Millisecond, func() { b.produce(p, from, m); b.drain() })
+		}
 	case kerr.None:
 		b.write(p, func() {
 			out.at = p.log.end()

@@ -32,6 +32,7 @@ func TestSim(t *testing.T) {
 			"zk.reconnect", "zk.write.late", "zk.write.unknown.took.effect", "scan.deletion", "register.waits.for.former", "human.loss",
 			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone", "reassign.deleted",
 			"damage.lost.committed", "damage.evidence", "isr.yield", "isr.overrule", "isr.confirm", "isr.inherit",
+			"suspended.stalled=true", "suspended.stalled=false",
 			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
 		},
 		Run: run,
@@ -54,6 +55,9 @@ func run(e *sim.Engine) error {
 		c.backUpLater(r)
 		faults = append(faults, c.damageFaults()...)
 	}
+	if sim.Chance(e.Rand("sickness"), 0.5) {
+		faults = append(faults, c.sicknessFaults()...)
+	}
 	nem := sim.NewNemesis(e, chaos, 30, faults)
 	if err := e.RunUntil(chaos, c.check.error); err != nil {
 		return err
@@ -61,6 +65,9 @@ func run(e *sim.Engine) error {
 	nem.Stop()
 	c.calm()
 	if err := e.RunUntil(chaos+heal, c.check.error); err != nil {
+		return err
+	}
+	if err := c.drillSickness(e.Rand("sickness drill")); err != nil {
 		return err
 	}
 	if err := c.drill(e.Rand("drill")); err != nil {
@@ -92,7 +99,7 @@ func run(e *sim.Engine) error {
 // calm ends all faults and starts every broker.
 func (c *cluster) calm() {
 	c.net.Calm()
-	clear(c.gates)
+	c.endSickness()
 	c.zk.snap = 0
 	c.zk.lag, c.slowWrites = min(c.zk.lag, 5*time.Millisecond), 0
 	for _, b := range c.brokers {

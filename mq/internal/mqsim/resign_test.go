@@ -1,0 +1,357 @@
+package mqsim
+
+import (
+	"fmt"
+	"math/rand/v2"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
+	"github.com/vivarium-go/vivarium/mq/internal/controller"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/replica"
+)
+
+// The model's times, in ticks: until a broker notices a fault, until all have acted on it, and between two fetches.
+const (
+	noticeTicks    = 10
+	diagnosisTicks = 25
+	fetchTicks     = 10
+)
+
+// watchdog is the part of a broker's shell that finds out whether it can serve.
+type watchdog struct {
+	ticks       int
+	faulty      int // ticks of the disk's fault
+	damper      replica.Damper
+	reported    layout.DiskFault
+	silent      map[int32]int // ticks for which each other broker has not responded
+	unconfirmed int           // ticks without a registration and a connection to ZooKeeper
+	diagnosis   layout.Diagnosis
+	blocked     []func() // writes that wait for a disk that hangs
+
+	resignations int
+}
+
+// diagnose follows a change of a report or a registration.
+func (b *broker) diagnose() {
+	reports, live := map[int32]layout.Report{}, map[int32]int64{}
+	for _, o := range b.c.brokers {
+		if n, ok := b.image[layout.ReportPath(o.id)]; ok {
+			reports[o.id], _ = layout.DecodeReport(n.data)
+		}
+		if n, ok := b.image[layout.BrokerPath(o.id)]; ok {
+			reg, _ := layout.DecodeBroker(n.data)
+			live[o.id] = reg.Incarnation
+		}
+	}
+	b.diagnosis = layout.Diagnose(reports, live)
+}
+
+func (b *broker) fitness(n int32) func(int32) replica.Fitness {
+	return func(id int32) replica.Fitness {
+		return replica.Fitness{Leads: b.diagnosis.Leads(id, b.topicID, n), Follows: b.diagnosis.Follows(id, b.id, b.topicID, n)}
+	}
+}
+
+// check is a tick of the watchdog.
+func (b *broker) check() {
+	if b.released {
+		return
+	}
+	b.ticks++
+	if b.faulty++; b.diskFault == "" {
+		b.faulty = 0
+	}
+	switch sick := b.damper.Observe(b.ticks, b.faulty > noticeTicks || b.diskFault == layout.DiskFull); {
+	case !sick:
+		b.reported = ""
+	case b.reported == "":
+		b.reported = b.diskFault
+		b.resignations++
+	}
+	b.ctl.Report(layout.Report{Incarnation: b.incarnation, Disk: b.reported, Unreached: b.unreached(), Acknowledged: b.diagnosis.Accusers(b.id)})
+	if b.unconfirmed++; b.conn != nil && b.registered {
+		b.unconfirmed = 0
+	}
+	for _, n := range b.c.nums {
+		if p := b.parts[n]; p != nil {
+			b.visit(p)
+		}
+	}
+}
+
+func (b *broker) unreached() (all []layout.Registration) {
+	for _, o := range b.c.brokers {
+		n, live := b.image[layout.BrokerPath(o.id)]
+		cut := b.c.gates[route{b.id, o.id}] == severed || b.c.net.IsCut(b.node(), o.node()) || b.c.net.IsCut(o.node(), b.node())
+		if b.silent[o.id]++; !live || o == b || o.up && !cut {
+			b.silent[o.id] = 0
+		}
+		if b.silent[o.id] > noticeTicks {
+			reg, _ := layout.DecodeBroker(n.data)
+			all = append(all, layout.Registration{Broker: o.id, Incarnation: reg.Incarnation})
+		}
+	}
+	return all
+}
+
+func (b *broker) visit(p *partition) {
+	stalled := b.reported == layout.DiskStalled
+	if time.Duration(b.unconfirmed)*100*time.Millisecond > b.c.sessionTimeout {
+		p.r.Lapse(b.unconfirmed, stalled)
+	} else {
+		p.r.Renew()
+	}
+	if n, ok := b.image[layout.StatePath(topicName, p.n)]; ok && stalled {
+		s, _ := layout.DecodeState(n.data)
+		p.r.Foresee(s, n.version)
+	}
+	if p.r.Suspended() {
+		b.c.e.Mark(fmt.Sprintf("suspended.stalled=%v", stalled))
+	}
+}
+
+// severed is a route that nothing passes.
+var severed = gate{controller.DialFailed, true}
+
+// cutPort cuts the routes to a broker's port, those from it to the others' ports, or both.
+func (c *cluster) cutPort(b *broker, in, out bool) {
+	for _, o := range c.brokers {
+		if o != b && in {
+			c.gates[route{o.id, b.id}] = severed
+		}
+		if o != b && out {
+			c.gates[route{b.id, o.id}] = severed
+		}
+	}
+}
+
+func (b *broker) healDisk() {
+	blocked := b.blocked
+	b.diskFault, b.blocked = "", nil
+	for _, write := range blocked {
+		write()
+	}
+}
+
+func (c *cluster) sicknessFaults() []sim.Fault {
+	disk := func(name string, fault layout.DiskFault) sim.Fault {
+		return sim.Fault{Name: name, Mean: 8 * time.Second, Do: func(r *rand.Rand) bool {
+			b := c.pick(r, func(b *broker) bool { return b.diskFault == "" })
+			if b != nil {
+				b.diskFault = fault
+				c.e.After(sim.Exp(r, 3*time.Second), b.healDisk)
+			}
+			return b != nil
+		}}
+	}
+	return []sim.Fault{
+		disk("disk.hangs", layout.DiskStalled),
+		disk("disk.full", layout.DiskFull),
+		{Name: "port.cut", Mean: 8 * time.Second, Do: func(r *rand.Rand) bool {
+			in := sim.Chance(r, 0.7)
+			c.cutPort(c.brokers[r.IntN(len(c.brokers))], in, !in || sim.Chance(r, 0.5))
+			c.e.After(sim.Exp(r, 3*time.Second), func() { clear(c.gates) })
+			return true
+		}},
+	}
+}
+
+// shrinking checks an ISR that a leader is about to shrink: a sick one must not drop those that could take over.
+func (k *checker) shrinking(b *broker, p *partition) {
+	s, _ := p.r.State()
+	fitness := b.fitness(p.n)
+	if !fitness(b.id).Leads && slices.ContainsFunc(s.ISR, func(m int32) bool { return fitness(m).Leads && !slices.Contains(s.Suspect, m) }) {
+		k.failf("R18: partition %d: sick broker %d shrinks the ISR %v before it has handed over", p.n, b.id, s.ISR)
+	}
+}
+
+// reporting checks that a broker writes no report while it knows of a live broker that could not read it.
+func (k *checker) reporting(b *broker, ops []layout.Op) {
+	if layout.ParsePath(ops[0].Path).Kind != layout.KindReport || ops[0].Type == layout.OpDelete {
+		return
+	}
+	for _, o := range k.c.brokers {
+		if _, live := b.image[layout.BrokerPath(o.id)]; live && o.released {
+			k.failf("broker %d reports beside broker %d, whose release knows no reports", b.id, o.id)
+		}
+	}
+}
+
+// drillSickness gives a healed cluster one fault of R18, and checks that service goes on.
+func (c *cluster) drillSickness(r *rand.Rand) error {
+	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.released }) {
+		return nil
+	}
+	for _, b := range c.brokers {
+		b.damper = replica.Damper{}
+	}
+	drills := []func(*rand.Rand) error{c.drillSickBroker, c.drillSickBroker, c.drillAllFull, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff}
+	if err := drills[r.IntN(len(drills))](r); err != nil {
+		return fmt.Errorf("R18: %w", err)
+	}
+	c.endSickness()
+	if err := c.runFor(6 * time.Second); err != nil {
+		return err
+	}
+	if c.zk.store.children[layout.ReportsPath] > 0 {
+		return fmt.Errorf("R18: a report outlives its fault")
+	}
+	return nil
+}
+
+func (c *cluster) endSickness() {
+	clear(c.gates)
+	for _, b := range c.brokers {
+		b.healDisk()
+	}
+}
+
+func (c *cluster) setLagTicks(ticks int) {
+	c.lagTicks = ticks
+	for _, b := range c.brokers {
+		b.host(b.image[layout.TopicPath(topicName)])
+	}
+}
+
+// replicaOf returns the broker of one of partition 0's replicas: its leader in half of the cases.
+func (c *cluster) replicaOf(r *rand.Rand) *broker {
+	s, _ := c.state(0)
+	if s.Leader > 0 && sim.Chance(r, 0.5) {
+		return c.broker(s.Leader)
+	}
+	return c.broker(s.ISR[r.IntN(len(s.ISR))])
+}
+
+// commits runs for a second, and fails unless every partition commits records meanwhile.
+func (c *cluster) commits() error {
+	var before []int
+	for _, t := range c.check.truth {
+		before = append(before, len(t.committed))
+	}
+	if err := c.runFor(time.Second); err != nil {
+		return err
+	}
+	for n, t := range c.check.truth {
+		if len(t.committed) == before[n] {
+			return fmt.Errorf("partition %d commits nothing: %+v", n, t.state)
+		}
+	}
+	return nil
+}
+
+// rests fails if anything is written to ZooKeeper within two seconds, though the balancer runs.
+func (c *cluster) rests() error {
+	zxid := c.zk.store.zxid()
+	c.rebalance(nil)
+	if err := c.runFor(2 * time.Second); err != nil {
+		return err
+	}
+	if c.zk.store.zxid() != zxid {
+		return fmt.Errorf("the cluster does not come to rest: it writes %s", c.zk.store.log[zxid].changes[0].path)
+	}
+	return nil
+}
+
+// drillSickBroker checks that the others take over from one sick broker, whether replica.lag.time.max is shorter than
+// the time to notice or far longer, and that none of them leaves an ISR.
+func (c *cluster) drillSickBroker(r *rand.Rand) error {
+	defer c.setLagTicks(c.lagTicks)
+	c.setLagTicks([]int{8, 1000}[r.IntN(2)])
+	b, kind := c.replicaOf(r), r.IntN(5)
+	b.diskFault = []layout.DiskFault{layout.DiskStalled, layout.DiskFull, "", "", ""}[kind]
+	c.cutPort(b, kind == 2 || kind == 3, kind >= 3)
+	c.rebalance(nil)
+	for range 60 {
+		if err := c.runFor(50 * time.Millisecond); err != nil {
+			return err
+		}
+		for n, t := range c.check.truth {
+			if slices.ContainsFunc(t.replicas, func(m int32) bool { return m != b.id && !slices.Contains(t.state.ISR, m) }) {
+				return fmt.Errorf("partition %d has lost a healthy member because broker %d is sick: %+v", n, b.id, t.state)
+			}
+		}
+	}
+	for n, t := range c.check.truth {
+		p := b.parts[int32(n)]
+		if t.state.Leader == b.id || p != nil && p.r.CheckReader(-1) == kerr.None || kind != 2 && slices.Contains(t.state.ISR, b.id) {
+			return fmt.Errorf("sick broker %d keeps its place in partition %d: %+v", b.id, n, t.state)
+		}
+	}
+	if c.controller() == nil || c.controller() == b {
+		return fmt.Errorf("no healthy broker has replaced the controller")
+	}
+	if err := c.commits(); err != nil {
+		return err
+	}
+	return c.rests()
+}
+
+// drillAllFull fills the disks one after the other. Enough members must stay for the internal topics' commits.
+func (c *cluster) drillAllFull(*rand.Rand) error {
+	defer c.setLagTicks(c.lagTicks)
+	c.setLagTicks(1000)
+	for _, b := range c.brokers {
+		b.diskFault = layout.DiskFull
+		if err := c.runFor(500 * time.Millisecond); err != nil {
+			return err
+		}
+	}
+	for n, t := range c.check.truth {
+		if t.state.Leader < 0 || len(t.state.ISR) < c.minInsync {
+			return fmt.Errorf("partition %d has given up too much for full disks: %+v", n, t.state)
+		}
+	}
+	return c.rests()
+}
+
+// drillFlapping has a disk recover for a second whenever it has been full for a moment.
+func (c *cluster) drillFlapping(r *rand.Rand) error {
+	b := c.replicaOf(r)
+	b.resignations = 0
+	for i := range 12 {
+		b.diskFault = []layout.DiskFault{layout.DiskFull, ""}[i%2]
+		if err := c.runFor([]time.Duration{200 * time.Millisecond, 1200 * time.Millisecond}[i%2]); err != nil {
+			return err
+		}
+	}
+	if b.resignations > 3 {
+		return fmt.Errorf("broker %d has resigned %d times for one disk", b.id, b.resignations)
+	}
+	return nil
+}
+
+// drillNoEnsemble takes ZooKeeper from all brokers, for longer than their sessions. It expires none meanwhile.
+func (c *cluster) drillNoEnsemble(*rand.Rand) error {
+	away := c.sessionTimeout + 2*time.Second
+	for _, b := range c.brokers {
+		b.conn.session.timeout, b.cutUntil = time.Minute, c.e.Now()+away+time.Second
+		b.conn.sever()
+		defer func() { c.zk.sessions[b.session].timeout = c.sessionTimeout }()
+	}
+	if err := c.runFor(away); err != nil {
+		return err
+	}
+	if err := c.commits(); err != nil {
+		return err
+	}
+	return c.runFor(time.Second)
+}
+
+// drillCutOff takes ZooKeeper from one broker. Once the others have taken over, it must send clients elsewhere.
+func (c *cluster) drillCutOff(r *rand.Rand) error {
+	b, away := c.replicaOf(r), c.sessionTimeout+2*time.Second
+	b.conn.session.timeout, b.cutUntil = c.sessionTimeout, c.e.Now()+away+100*time.Millisecond
+	b.conn.sever()
+	if err := c.runFor(away); err != nil {
+		return err
+	}
+	for _, n := range c.nums {
+		if p := b.parts[n]; p != nil && (p.r.CheckReader(-1) == kerr.None || p.r.FollowsInSync() || len(p.waiting) > 0) {
+			return fmt.Errorf("broker %d is cut off, and still holds clients of partition %d", b.id, n)
+		}
+	}
+	return nil
+}
