@@ -99,7 +99,8 @@ type Config struct {
 	UncleanLeaderElectionEnable bool
 
 	// ReplicaLagTimeMax (replica.lag.time.max.ms) is how long a live follower may lag before it leaves the in-sync set.
-	// 0: 10 s. A broker that loses its registration in ZooKeeper leaves at once, whatever the value.
+	// 0: 10 s. A broker that loses its registration in ZooKeeper, or reports that it cannot copy, leaves at once. If
+	// all followers lag, the leader waits 6 s at least, since the fault may be its own.
 	ReplicaLagTimeMax time.Duration
 	// ReplicaFetchWaitMax (replica.fetch.wait.max.ms) is how long a leader holds a follower's empty fetch. 0: 500 ms.
 	ReplicaFetchWaitMax time.Duration

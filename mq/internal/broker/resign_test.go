@@ -323,7 +323,7 @@ func TestCutOffLeaderSendsClientsAway(t *testing.T) {
 				for _, host := range from {
 					w.network.Partition("mq-1", host)
 				}
-				waiting, err := w.fetch(1, "t", own, 1, 19*time.Second)
+				waiting, err := w.fetch(1, "t", own, 1, longSession+4*time.Second)
 				require.NoError(t, err)
 				require.EqualValues(t, kerr.NotLeaderOrFollower, waiting.ErrorCode)
 				pause(w.ctx, 3*time.Second)

@@ -23,6 +23,8 @@
 //     led get a new leader, in the same write, at once (R11).
 //   - A broker refuses connections ([Controller.Dialed]): the same, but only for partitions that have another in-sync
 //     replica. A controller that refuses is replaced. See failover.go.
+//   - A broker reports a fault of its disk or its links ([Controller.Report]): healthy in-sync replicas get the
+//     partitions that it cannot lead, and a healthy broker replaces it as the controller (R18). See resign.go.
 //   - A leader is the first assigned replica that is live, in the ISR and not suspect; with unclean election any live
 //     one, which is then the whole ISR, and hands over to the best log (package replica). A leader that has registered
 //     anew since it was elected is no leader.

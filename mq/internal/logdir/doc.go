@@ -5,7 +5,11 @@
 // A [Set] owns the assignment of replicas to directories. A [Dir] owns its lock, its flusher and the small files
 // beside the topics (identity, clean mark, boot, relaxed topics, moves, high watermarks, reserve).
 //
-// The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace].
+// The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace], and calls
+// [Dir.Tick].
+//
+// A Dir counts the outstanding calls of its disk, and so notices one that hangs (stall.go). Regular test writes alone
+// would keep idle disks busy, and miss a hang of a single log.
 //
 // Each directory has its own id, and the broker registers all ids; a znode for each replica's place would cost a write
 // for each. A start trusts a replica's files if their directory is registered, and no directory that was in use later

@@ -4,6 +4,7 @@ import (
 	"fmt"
 	"math/rand/v2"
 	"slices"
+	"testing"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/testtools/sim"
@@ -180,15 +181,37 @@ func (k *checker) reporting(b *broker, ops []layout.Op) {
 	}
 }
 
+// TestSickness runs the drills without the minute of other faults that comes before them in TestSim.
+func TestSickness(t *testing.T) {
+	sim.Batch{Package: "./mq/internal/mqsim", Name: "TestSickness", Seeds: "1-24", Run: func(e *sim.Engine) error {
+		c := draw(e)
+		c.calm()
+		e.After(time.Second, c.create)
+		for _, k := range c.clients {
+			e.After(2*time.Second, k.run)
+		}
+		err, r := c.runFor(5*time.Second), e.Rand("sickness drill")
+		for i := 0; i < 2 && err == nil; i++ {
+			err = c.drillSickness(r)
+		}
+		e.Count("ops", uint64(c.clients[0].sent))
+		e.Count("faults", 2)
+		return err
+	}}.Test(t)
+}
+
 // drillSickness gives a healed cluster one fault of R18, and checks that service goes on.
 func (c *cluster) drillSickness(r *rand.Rand) error {
-	if slices.ContainsFunc(c.brokers, func(b *broker) bool { return b.released }) {
-		return nil
-	}
 	for _, b := range c.brokers {
 		b.damper = replica.Damper{}
 	}
-	drills := []func(*rand.Rand) error{c.drillSickBroker, c.drillSickBroker, c.drillAllFull, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff}
+	drills := []func(*rand.Rand) error{
+		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
+		c.drillAllFull, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
+	}
+	if c.brokers[0].released {
+		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
+	}
 	if err := drills[r.IntN(len(drills))](r); err != nil {
 		return fmt.Errorf("R18: %w", err)
 	}
@@ -287,6 +310,16 @@ func (c *cluster) drillSickBroker(r *rand.Rand) error {
 		return err
 	}
 	return c.rests()
+}
+
+// drillLateController has a leader wait for the controller, while the followers that do not reach it lag.
+func (c *cluster) drillLateController(r *rand.Rand) error {
+	for _, b := range c.brokers {
+		b.ctl.Stop()
+		defer func() { b.ctl.Start(b.session, 0) }()
+	}
+	c.cutPort(c.replicaOf(r), true, false)
+	return c.runFor(4 * time.Second)
 }
 
 // drillAllFull fills the disks one after the other. Enough members must stay for the internal topics' commits.

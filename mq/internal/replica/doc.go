@@ -14,6 +14,11 @@
 // with a leader, an election makes its replica Comparing: the fetches of the others say where their logs end, and the
 // replica with the best log leads. So does an unclean election. compare.go has the rules, trust.go the evidence.
 //
+// # Sick brokers and lapsed sessions
+//
+// A leader drops sick followers at once, keeps its ISR whole while it is sick itself, and refuses clients while it may
+// have been replaced (R18). Such a suspension is no role: it ends when the followers fetch again. See resign.go.
+//
 // # Changing the log
 //
 // The log belongs to the shell. Each change of it is bracketed, so that a role never changes in the middle:

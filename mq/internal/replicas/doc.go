@@ -4,7 +4,7 @@
 // A [Host] owns the set of replicas; a [Replica] owns its log, its core and the requests that wait for them. The lock
 // order is a replica's log lock, then its mutex; the Host's mutexes come last. There is no goroutine for each
 // partition, which would mean 10,000 of them. [Host.Start] lists the Host's goroutines; besides, it runs one fetcher
-// for each leader, and short ones that apply a role or a state. All end with the Host's context.
+// for each leader and directory, and short ones that apply a role or a state. All end with the Host's context.
 //
 // # The way of a produced batch
 //
@@ -31,6 +31,17 @@
 // machine; an unsynced record counts once the next process would find it (partition.SyncedEnd). If the broker is alone
 // in the ISR, the partition stays offline until an unclean election accepts its data. A failed write, and a replica
 // whose directory has failed, are recorded in the partition's state, since that disk may lose its own record.
+//
+// # The watchdog
+//
+// At each tick watchdog.go looks at the directories, the links to other brokers (links.go) and the session, and has the
+// controller core report what is wrong (R18). While anything is wrong in the cluster, it visits all replicas twice a
+// second (suspend.go). A disk that hangs holds log locks, and with them changes of role, so the visit takes none: it
+// suspends a leader that has been replaced, which fails the requests that wait and closes its coordinators. A request
+// that is inside a call of the disk cannot be reached, so the broker then closes its connections.
+//
+// The follower of an idle partition names it only once in its fetch session. After each visit the sessions repeat their
+// open fetches, which tells a leader without a session that its followers are still there.
 //
 // # Periodic work
 //

@@ -86,7 +86,7 @@ func (w *watchdog) checkLinks(img *meta.Image) (alarm bool) {
 			peers[id] = &link{Registration: layout.Registration{Broker: id, Incarnation: b.Incarnation}}
 		}
 	}
-	if overdue := w.checkFetchers(); w.now-w.links.alarmAt >= alarmTicks && (overdue || w.followersSilent() || w.lapsed) {
+	if overdue := w.checkFetchers(); w.now-w.links.alarmAt >= alarmTicks && (overdue || w.followersSilent() || w.unconfirmed >= stuckTicks) {
 		alarm, w.links.alarmAt = true, w.now
 	}
 	accusers := img.Diagnosis.Accusers(w.self)
@@ -115,7 +115,7 @@ func (w *watchdog) checkFetchers() (overdue bool) {
 		if asked := int(f.askedAt.Load()); asked > 0 && w.now-asked >= w.quietTicks() {
 			overdue = true
 		}
-		if l.probing && !w.lapsed && int(f.answeredAt.Load()) > l.silentAt {
+		if l.probing && int(f.answeredAt.Load()) > l.silentAt {
 			l.probing = false
 		}
 	}
@@ -139,7 +139,7 @@ func (w *watchdog) advance(img *meta.Image, l *link) {
 		l.probe.Store(probeRunning)
 		w.wg.Go(func() { l.probe.Store(w.probe(img, l.Broker)) })
 	}
-	l.expels = l.expels && w.lapsed
+	l.expels = l.expels && w.unconfirmed > 0
 	l.unreached = l.damper.Observe(w.now, l.probing && w.now-l.silentAt >= unreachedTicks && (w.lapsed || !img.Suspected(l.Broker)))
 }
 

@@ -19,7 +19,7 @@ const (
 	// visitTicks is how often the watchdog visits all replicas while something is wrong in the cluster.
 	visitTicks = 5
 	// stuckTicks is how long the host's loop may wait for a stalled directory before all directories count as stalled,
-	// and how long a stalled broker waits for the ensemble before it acts as if its session had lapsed.
+	// and how long the ensemble must be silent before a stall, or another broker's metadata, makes the session lapse.
 	stuckTicks = 10
 	// reportedPartitionsMax bounds the partitions that a report lists, and so its size. Beyond it, it concerns all.
 	reportedPartitionsMax = 10_000
@@ -154,7 +154,8 @@ func (w *watchdog) checkSession(img *meta.Image, session *zksession.Session, ala
 	} else if w.reportedIn != nil { // a broker that is starting leads nothing
 		w.unconfirmed++
 	}
-	lapsed := w.unconfirmed > inTicks(w.timeout) || w.strandedByStall(img)
+	expelled, _ := w.links.standing()
+	lapsed := w.unconfirmed > inTicks(w.timeout) || w.unconfirmed >= stuckTicks && expelled || w.strandedByStall(img)
 	changed, w.lapsed = lapsed != w.lapsed, lapsed
 	if changed && lapsed {
 		w.say(w.log.Warn, "the ensemble does not respond: this broker leads only where all in-sync replicas keep fetching")

@@ -19,4 +19,7 @@
 // For fast failover, brokers keep idle connections to each other, and the core suspects a broker whose port refuses.
 // Fetchers alone would miss a dead follower that leads nothing. The registration stays, so a wrong suspicion costs only
 // a clean election.
+//
+// The core also writes the broker's health report ([Controller.Report]). It needs no disk, so a broker whose disk hangs
+// can still say so.
 package zksession
