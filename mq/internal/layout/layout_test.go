@@ -107,6 +107,7 @@ func TestDecodeOthers(t *testing.T) {
 func TestDecodeRefuses(t *testing.T) {
 	for name, fn := range map[string]func([]byte) error{
 		"broker":      func(b []byte) error { _, err := DecodeBroker(b); return err },
+		"report":      func(b []byte) error { _, err := DecodeReport(b); return err },
 		"suspicion":   func(b []byte) error { _, err := DecodeSuspicion(b); return err },
 		"incarnation": func(b []byte) error { _, err := DecodeIncarnation(b); return err },
 		"topic":       func(b []byte) error { _, err := DecodeTopic(b); return err },
@@ -147,6 +148,7 @@ func TestPaths(t *testing.T) {
 		ClusterIDPath:                              {Kind: KindClusterID},
 		ProducerIDPath:                             {Kind: KindProducerID},
 		BrokerPath(12):                             {Kind: KindBroker, Broker: 12},
+		ReportPath(3):                              {Kind: KindReport, Broker: 3},
 		SuspicionPath(3):                           {Kind: KindSuspicion, Broker: 3},
 		IncarnationPath(0):                         {Kind: KindIncarnation},
 		TopicPath("t.x"):                           {Kind: KindTopic, Topic: "t.x"},
@@ -212,6 +214,7 @@ func FuzzDecode(f *testing.F) {
 		`{"version":1,"topic":"t","topic_id":"yzCBLrNzQ_6jDLqZ-JcS8g","partitions":{"0":[1,2]}}`, `{"version":1,"config":{"a":"b"}}`,
 		`{"version":2,"entity_path":"topics/t"}`, `{"version":"1","id":"abc"}`, `{"version":1,"broker":1,"block_start":"0","block_end":"999"}`,
 		`{"version":1,"directories":[{"id":"yzCBLrNzQ_6jDLqZ-JcS8g"}]}`,
+		`{"version":1,"incarnation":1,"disk":"full","partitions":{"yzCBLrNzQ_6jDLqZ-JcS8g":[0]},"unreached":[{"broker":2}],"acknowledged":[]}`,
 		`{"version":1,"host":"h","port":1}`, `{"version":1,"host":"h","port":65536}`, `{"version":1,"host":"[::1","port":1}`,
 	} {
 		f.Add([]byte(s))
@@ -220,6 +223,7 @@ func FuzzDecode(f *testing.F) {
 		again(t, b, DecodeBroker, EncodeBroker)
 		again(t, b, DecodeIncarnation, EncodeIncarnation)
 		again(t, b, DecodeSuspicion, EncodeSuspicion)
+		again(t, b, DecodeReport, EncodeReport)
 		again(t, b, DecodeTopic, EncodeTopic)
 		again(t, b, DecodeState, EncodeState)
 		again(t, b, DecodeController, EncodeController)
