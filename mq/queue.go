@@ -22,9 +22,10 @@ import (
 
 // QueueConfig describes a Queue. Name and Topic have no default.
 //
-// The cluster stores the fields from Filter to LockDuration as the configuration of the share group Name. Each receiver
-// sets them for the whole group, so give all receivers the same values. Receive fails with errors.ErrUnsupported if the
-// cluster does not support a field that is set.
+// The cluster stores the fields from Filter to LockDuration with the share group Name. Receivers may differ in them,
+// as during a deploy. Then each gets only what its own Filter selects; OrderByKey, DuplicateWindow and DurableLocks hold
+// if any running receiver asks for them; the largest DeliveriesMax and LockDuration count; and the log says so. Receive
+// fails with errors.ErrUnsupported if the cluster does not support a field that is set.
 type QueueConfig struct {
 	// Name identifies the queue. Receivers with one name share its messages; every other queue on the topic gets them
 	// too.
@@ -33,7 +34,8 @@ type QueueConfig struct {
 	// it is missing. A new queue starts at the oldest record, and sees committed records only.
 	Topic string
 	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic +
-	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. 0: 1.
+	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. A
+	// receiver reads every level that has a topic, whatever this says. 0: 1.
 	Priorities int
 
 	// Filter selects the messages that the queue receives. The zero value selects all.
@@ -68,8 +70,9 @@ type QueueConfig struct {
 	InFlightMax int
 }
 
-// Filter selects the messages that match both Subjects and Headers. Brokers send a queue no others. Changing the filter
-// does not bring back messages that the queue has skipped.
+// Filter selects the messages that match both Subjects and Headers. Brokers send a receiver no others. When the last
+// receiver with a filter leaves, its messages wait until other receivers have run for ten minutes without it, or until
+// Queue.Declare. Widening a filter does not bring back messages that the queue has passed over.
 type Filter struct {
 	// Subjects are patterns, one of which Message.Subject must match: words between dots, where * stands for one word
 	// and a final > for one or more, as in "orders.*.eu" and "orders.>". Empty: any subject, or none.
@@ -121,7 +124,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 func (cfg QueueConfig) topics() []string {
 	topics := []string{cfg.Topic}
 	for level := 1; level < cfg.Priorities; level++ {
-		topics = append(topics, cfg.Topic+".priority"+strconv.Itoa(level))
+		topics = append(topics, share.LevelTopic(cfg.Topic, level))
 	}
 	return topics
 }
@@ -293,15 +296,7 @@ type queueSetting struct{ key, value, field string }
 // settings returns the wanted configuration of the group, given its current one.
 func (q *Queue) settings(configs configsByName) []queueSetting {
 	cfg := &q.cfg
-	asked := func(yes bool, field string) string { return [...]string{"", "QueueConfig." + field}[btoi(yes)] }
-	out := []queueSetting{
-		{share.KeyIsolation, "read_committed", "queues"},
-		{share.KeyRenew, "true", ""},
-		{share.KeyFilter, q.filter, asked(q.filter != "", "Filter")},
-		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), asked(cfg.OrderByKey, "OrderByKey")},
-		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
-		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
-	}
+	out := append(q.selectionSettings(configs), queueSetting{share.KeyIsolation, "read_committed", "queues"}, queueSetting{share.KeyRenew, "true", ""})
 	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}

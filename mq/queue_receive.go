@@ -112,9 +112,10 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 // each broker that leads a partition. mu guards the mutable fields of all of these and of their leases.
 type receiver struct {
 	q             *Queue
-	vivarium      bool // see configsByName.vivarium
-	deliveriesMax int  // 0: not known
-	members       []*shareMember
+	vivarium      bool            // see configsByName.vivarium
+	deliveriesMax int             // 0: not known
+	members       []*shareMember  // by priority; guarded by mu
+	agreed        share.Agreement // belongs to the member of priority 0
 	// ctx ends when no more messages may be handed out, netCtx when no more requests may be sent.
 	ctx, netCtx       context.Context
 	cancel, cancelNet context.CancelFunc
@@ -151,12 +152,12 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 		unhook()
 		return r.end()
 	})
-	configs, err := q.declare(r.ctx)
+	configs, limits, err := q.enroll(r.ctx)
 	if err != nil {
 		r.fail(err)
 		return nil, r.stop()
 	}
-	r.vivarium = configs.vivarium()
+	r.vivarium, r.agreed.Limits = configs.vivarium(), limits
 	r.deliveriesMax, _ = strconv.Atoi(configs[share.KeyDeliveriesMax].Value)
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
@@ -290,6 +291,7 @@ type shareMember struct {
 	sessions map[int32]*shareSession
 	ready    []*lease // fetched, oldest first
 	started  time.Time
+	refused  bool // see failLocked
 }
 
 // expectMax is how long lower priorities wait for a broker's response about a higher priority.
@@ -300,7 +302,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 	_, _ = rand.Read(id[:])
 	c := r.q.c
 	return &shareMember{
-		r: r, level: level, topic: r.q.topics[level], id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
+		r: r, level: level, topic: share.LevelTopic(r.q.cfg.Topic, level), id: base64.RawURLEncoding.EncodeToString(id[:]), class: c.pool.NewClass(),
 		coordinator: groupClient{c: c, group: r.q.cfg.Name, class: transport.ProduceClass}, sessions: map[int32]*shareSession{}, started: time.Now(),
 	}
 }
@@ -316,7 +318,9 @@ func (m *shareMember) run() {
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
 			m.epoch = 0
 		case !transport.Temporary(err):
-			r.fail(err)
+			r.mu.Lock()
+			m.failLocked(err)
+			r.mu.Unlock()
 			return
 		}
 		if err != nil {
@@ -336,12 +340,16 @@ func (m *shareMember) run() {
 // heartbeat sends one heartbeat and returns the time until the next.
 func (m *shareMember) heartbeat(ctx context.Context) (interval time.Duration, err error) {
 	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: m.coordinator.group, MemberID: m.id, MemberEpoch: m.epoch, SubscribedTopicNames: []string{m.topic}}
+	m.r.addWish(&req.UnknownTags)
 	err = m.coordinator.once(ctx, 0, req, func(r kmsg.Response) error {
 		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
 		if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 			return err
 		}
 		m.epoch, interval = resp.MemberEpoch, max(time.Duration(resp.HeartbeatIntervalMillis)*time.Millisecond, sessionTick)
+		if m.level == 0 && m.epoch > 0 {
+			m.r.agree(resp)
+		}
 		m.r.mu.Lock()
 		defer m.r.mu.Unlock()
 		if resp.Assignment != nil {
@@ -376,6 +384,9 @@ func (m *shareMember) routeLocked() {
 		return
 	}
 	view, wanted := m.r.q.c.cluster.View(), map[int32][]share.Part{}
+	if m.refused {
+		m.assigned = nil
+	}
 	for _, p := range m.assigned {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
 		if !ok || view.Topics[m.topic].ID != p.Topic {

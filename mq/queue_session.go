@@ -335,7 +335,7 @@ func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 	s.r.q.c.cluster.RefreshSoon()
 	switch code, _ := errors.AsType[Error](cause); code {
 	case ErrTopicAuthorizationFailed, ErrCorruptMessage:
-		s.r.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))
+		s.m.failLocked(fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))
 	case ErrNotLeaderOrFollower, ErrFencedLeaderEpoch, ErrUnknownTopicID, ErrUnknownTopicOrPartition:
 		for _, l := range s.held {
 			if l.Part == part {

@@ -94,6 +94,9 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
 		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
+	if req.ShareSessionEpoch == 0 {
+		s.r.addWish(&req.UnknownTags)
+	}
 	if s.fetch = (&shareCall{req: req, records: records}); piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {

@@ -108,6 +108,13 @@ func (a *access) needAlterConfigs(of backend.Resource, changes map[string]*strin
 	if of.Type != kmsg.ConfigResourceTypeGroupConfig {
 		return kerr.None
 	}
+	topics := text(changes[share.KeyTopics])
+	if roster, _ := share.ParseRoster(text(changes[share.KeyReceivers])); roster != nil {
+		topics = strings.Join(append(roster.Topics(), topics), ",")
+	}
+	if code := a.needQueueTopics(of.Name, topics); code != kerr.None {
+		return code
+	}
 	for _, topic := range affectedLetterTopics(a.img.GroupConfig(of.Name), changes) {
 		if code := a.need(acl.Write, acl.Topic, topic); code != kerr.None {
 			return code // brokers write only where the client could write itself

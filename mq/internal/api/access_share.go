@@ -13,7 +13,35 @@ import (
 )
 
 func (a *access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denied *kmsg.ShareGroupHeartbeatResponse) bool {
-	return permits(&denied.ErrorCode, a.needSubscription(req.GroupID, req.SubscribedTopicNames))
+	code := a.needSubscription(req.GroupID, req.SubscribedTopicNames)
+	if wish, _ := wishOf(&req.UnknownTags); code == kerr.None && wish != nil {
+		code = a.needWish(req.GroupID, wish)
+	}
+	return permits(&denied.ErrorCode, code)
+}
+
+// needWish authorizes a wish as the change of the group's configuration that it may be.
+func (a *access) needWish(group string, wish *share.Wish) kerr.Code {
+	if wish.Declares || !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish) {
+		if code := a.need(acl.AlterConfigs, acl.Group, group); code != kerr.None {
+			return code
+		}
+	}
+	return a.needQueueTopics(group, wish.Topic)
+}
+
+// needQueueTopics authorizes a group as a declared queue of a list of topics. Brokers read those on its behalf.
+func (a *access) needQueueTopics(group, list string) kerr.Code {
+	declared := slices.Collect(share.Sources(a.img.GroupConfig(group)[share.KeyTopics]))
+	for topic := range share.Sources(list) {
+		if slices.Contains(declared, topic) {
+			continue
+		}
+		if code := a.need(acl.Read, acl.Topic, topic); code != kerr.None {
+			return code
+		}
+	}
+	return kerr.None
 }
 
 func (a *access) shareGroupDescribe(req *kmsg.ShareGroupDescribeRequest, denied *kmsg.ShareGroupDescribeResponse) bool {

@@ -1,6 +1,7 @@
 package api
 
 import (
+	"cmp"
 	"fmt"
 	"strings"
 
@@ -30,8 +31,13 @@ func checkShareMember(group, member string) string {
 const sharesNotYet = "some brokers are of a release without share groups"
 
 func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequest) {
+	wish, malformed := wishOf(&req.UnknownTags)
+	var agreement *share.Agreement
 	reply := func(r consumergroup.HeartbeatReply) {
 		resp := response[*kmsg.ShareGroupHeartbeatResponse](cl)
+		if agreement != nil {
+			resp.UnknownTags.Set(share.WishTag, []byte(share.JSON(agreement)))
+		}
 		resp.ErrorCode, resp.ErrorMessage = int16(r.Code), optional(r.Message)
 		resp.MemberID, resp.MemberEpoch, resp.HeartbeatIntervalMillis = optional(r.MemberID), r.Epoch, int32(r.Interval)
 		if r.Assignment != nil {
@@ -43,19 +49,67 @@ func (s *Server) shareGroupHeartbeat(cl *call, req *kmsg.ShareGroupHeartbeatRequ
 		}
 		cl.reply(resp)
 	}
-	switch why := checkShareMember(req.GroupID, req.MemberID); {
+	hb := consumergroup.Heartbeat{
+		MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: "/" + cl.c.host, Rack: req.RackID, Topics: req.SubscribedTopicNames,
+	}
+	switch why := cmp.Or(checkShareMember(req.GroupID, req.MemberID), malformed); {
 	case why != "":
 		reply(consumergroup.HeartbeatReply{Code: kerr.InvalidRequest, Message: why})
 	case req.RackID != nil && (*req.RackID == "" || len(*req.RackID) > shareIDMax):
 		reply(consumergroup.HeartbeatReply{Code: kerr.InvalidRequest, Message: fmt.Sprintf("the rack is empty, or longer than %d bytes", shareIDMax)})
 	case req.MemberEpoch == consumergroup.JoinEpoch && !s.backend.Metadata.Image().Queues():
 		reply(consumergroup.HeartbeatReply{Code: kerr.UnsupportedVersion, Message: sharesNotYet})
-	default:
+	case wish == nil && s.backend.Metadata.Image().GroupConfig(req.GroupID)[share.KeyReceivers] == "":
 		cl.inline = false
-		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, consumergroup.Heartbeat{
-			MemberID: req.MemberID, Epoch: req.MemberEpoch, ClientID: cl.clientID, ClientHost: "/" + cl.c.host, Rack: req.RackID, Topics: req.SubscribedTopicNames,
-		}, reply)
+		s.backend.ShareMembers.ShareHeartbeat(req.GroupID, hb, reply)
+	default:
+		cl.background(func() {
+			var r consumergroup.HeartbeatReply
+			r, agreement = s.heartbeatAndAgree(req.GroupID, hb, wish)
+			reply(r)
+		})
 	}
+}
+
+// heartbeatAndAgree handles a heartbeat in a group with a roster. A member gets no assignment until its wish is stored.
+func (s *Server) heartbeatAndAgree(group string, hb consumergroup.Heartbeat, wish *share.Wish) (consumergroup.HeartbeatReply, *share.Agreement) {
+	if hb.Epoch == consumergroup.LeaveEpoch {
+		wish = nil
+	} else if wish != nil {
+		hb.Wish = wish.ID()
+	}
+	replied := make(chan consumergroup.HeartbeatReply, 1)
+	s.backend.ShareMembers.ShareHeartbeat(group, hb, func(r consumergroup.HeartbeatReply) { replied <- r })
+	var r consumergroup.HeartbeatReply
+	select {
+	case r = <-replied:
+	case <-s.ctx.Done():
+		r.Code = kerr.NotCoordinator
+	}
+	if r.Code != kerr.None {
+		return r, nil
+	}
+	agreement, out := s.backend.ShareMembers.Agree(s.ctx, group, hb.MemberID, wish)
+	if out.Code != kerr.None {
+		return consumergroup.HeartbeatReply{Code: out.Code, Message: out.Text}, nil
+	}
+	if wish == nil {
+		return r, nil
+	}
+	return r, &agreement
+}
+
+// wishOf returns the wish in a request, or nil, and why it is malformed, or "".
+func wishOf(tags *kmsg.Tags) (*share.Wish, string) {
+	b := wire.Tagged(tags, share.WishTag)
+	if b == nil {
+		return nil, ""
+	}
+	wish, err := share.ParseWish(b)
+	if err != nil {
+		return nil, "the receiver's configuration is malformed: " + err.Error()
+	}
+	return wish, ""
 }
 
 func (s *Server) shareGroupDescribe(cl *call, req *kmsg.ShareGroupDescribeRequest) {

@@ -86,7 +86,13 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 			op.Forgotten = append(op.Forgotten, share.Part{Topic: t.TopicID, Index: index})
 		}
 	}
+	var malformed string
+	if op.Epoch == backend.ShareOpen {
+		op.Wish, malformed = wishOf(&req.UnknownTags)
+	}
 	switch {
+	case malformed != "":
+		op.refuse(kerr.InvalidRequest, malformed)
 	case op.Epoch == backend.ShareOpen && acks > 0:
 		op.refuse(kerr.InvalidRequest, "a request that opens a session has acknowledgements")
 	case op.Renews && req.MaxBytes|req.MinBytes|req.MaxRecords|req.MaxWaitMillis != 0:

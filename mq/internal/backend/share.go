@@ -15,6 +15,10 @@ import (
 type ShareMembers interface {
 	// ShareHeartbeat calls done once, on any goroutine.
 	ShareHeartbeat(group string, hb consumergroup.Heartbeat, done func(consumergroup.HeartbeatReply))
+	// Agree updates the group's share.Roster after a heartbeat has succeeded. own is the member's wish, or nil.
+	Agree(ctx context.Context, group, member string, own *share.Wish) (share.Agreement, Outcome)
+	// ShareSettings returns a group's settings.
+	ShareSettings(group string) *share.Settings
 	// DescribeShare describes a share group, or returns GroupIDNotFound.
 	DescribeShare(group string) (consumergroup.Description, kerr.Code)
 	// VacantShare returns None for a share group without members. With create, it creates the group if the name is
@@ -66,6 +70,8 @@ type ShareRequest struct {
 	Group, Member string
 	Epoch         int32
 	Conn          any
+	// Wish is nil unless the request opens a session and has a share.WishTag.
+	Wish *share.Wish
 	// Parts are added to the session if Adds is set. Forgotten are removed from it.
 	Parts     []ShareAcks
 	Adds      bool

@@ -10,6 +10,8 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator"
@@ -30,6 +32,8 @@ type groupCoordinator struct {
 	queues *queueHost // holds the progress of share groups
 	shards *coordinator.Coordinator[*consumergroup.Groups]
 
+	rosterTurns rosterTurns
+
 	mu struct {
 		sync.RWMutex
 		// deleted says when topics were deleted, in milliseconds, for partitions that are loaded later.
@@ -45,7 +49,7 @@ type groupCoordinator struct {
 }
 
 func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
-	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source()}
+	g := &groupCoordinator{parts: b, queues: queues, rng: b.random.source(), rosterTurns: newRosterTurns()}
 	g.mu.deleted = map[string]int64{}
 	cfg := group.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
@@ -444,6 +448,12 @@ func (g *groupCoordinator) deleteShare(ctx context.Context, name string) kerr.Co
 	defer cancel()
 	if code := g.VacantShare(ctx, name, false); code != kerr.None {
 		return code
+	}
+	if g.view.Image().GroupConfig(name)[share.KeyReceivers] != "" { // the queue is no longer declared
+		undeclared := map[string]*string{share.KeyReceivers: nil, share.KeyTopics: nil}
+		if out := g.admin.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, undeclared, false, false); out.Code != kerr.None {
+			return kerr.CoordinatorNotAvailable
+		}
 	}
 	if code := g.queues.Call(ctx, &share.Call{Op: share.Delete, Group: name}).Code; code != kerr.None {
 		return code

@@ -131,7 +131,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		Endpoints: b.endpoints(), Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: layout.Incarnation{Directories: b.dirs.Registration(), Features: layout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
-			Resignations: true, FollowerReads: true, Queues: true, Comparisons: true,
+			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
 		}},
 	})

@@ -81,6 +81,14 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	boolKey(share.KeyRenew, "true", "whether members may renew locks"),
 	boolKey(share.KeyLetterCopy, "false", "whether a dead letter has the key, value and headers of its record"),
 	boolKey(share.KeyDurableLocks, "false", "whether locks are replicated, and outlast leaders and connections"),
+	boolKey(share.KeyPaused, "false", "whether members get no records"),
+	boolKey(share.KeyFixedWindow, "false", "whether the duplicate window counts from the copy that was taken, and not from the last one"),
+	plainKey(share.KeyGrace, kmsg.ConfigTypeLong, "600000", "how long other receivers run before the filter of one that has left ends",
+		"a whole number, 0 or more", func(v string) bool { _, err := strconv.ParseUint(v, 10, 43); return err == nil }),
+	plainKey(share.KeyReceivers, kmsg.ConfigTypeString, "", "what the receivers of a queue ask for; the brokers keep it",
+		"JSON as brokers write it", func(v string) bool { _, err := share.ParseRoster(v); return err == nil }),
+	plainKey(share.KeyTopics, kmsg.ConfigTypeString, "", "the topics for which the group is a declared queue; the brokers keep it",
+		"names of topics, in 30 kB at most", func(v string) bool { return len(v) <= share.SourcesBytesMax }),
 	boolKey(share.KeyOrdered, "false", "whether a record waits until the one before it with the same key is finished"),
 	plainKey(share.KeyLetterTopic, kmsg.ConfigTypeString, "", "the topic that gets a dead letter for each record that is given up", deadLetterTopicWanted, isDeadLetterTopic),
 	plainKey(share.KeyDeadLetters, kmsg.ConfigTypeString, "", "a topic for dead letters that are whole copies; it needs a prefix only if the brokers set one",
@@ -315,6 +323,10 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 		LockDuration: g.number(share.KeyLockDuration), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
+	}
+	s.FixedWindow, s.Paused, s.Grace = s.DuplicateWindow > 0 && on(share.KeyFixedWindow), on(share.KeyPaused), g.number(share.KeyGrace)
+	if roster, err := share.ParseRoster(g.own[share.KeyReceivers]); err == nil && img.Wishes() {
+		s.Roster = roster
 	}
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))

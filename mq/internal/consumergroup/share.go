@@ -20,6 +20,8 @@ type shareGroup struct {
 	recorded bool
 	// writes counts the group's writes, so that a deletion can tell whether one followed it.
 	writes int
+	// plain says that a member without a wish has joined under this coordinator.
+	plain bool
 }
 
 type shareMember struct {
@@ -29,6 +31,8 @@ type shareMember struct {
 	assigned                   []Partition
 	deadline                   int64
 	saved                      bool
+	wish                       uint64 // Heartbeat.Wish
+	since                      int64  // when this coordinator first heard of the member
 }
 
 // ShareLimits holds the limits of one share group. Times are in milliseconds.
@@ -80,7 +84,11 @@ func (g *Groups) ShareHeartbeat(now int64, name string, hb Heartbeat) {
 		delete(s.members, hb.MemberID)
 		s.epoch++
 	} else {
+		if m.epoch == 0 {
+			m.since = now
+		}
 		m.update(&hb)
+		m.wish, s.plain = hb.Wish, s.plain || hb.Wish == 0
 		m.deadline, r.Interval = now+limits.SessionTimeout, limits.HeartbeatInterval
 		if !s.assign(m, g.topics) {
 			r.Interval = min(r.Interval, missingTopicInterval)
@@ -171,6 +179,38 @@ func (g *Groups) DescribeShare(name string) (Description, bool) {
 		})
 	}
 	return d, true
+}
+
+// Attendance says which wishes the members of a share group have. See share.Attendance.
+type Attendance struct {
+	Wishes               []uint64
+	Plain, Unknown, Used bool
+	Since                int64
+}
+
+// ShareAttendance returns the attendance of a group, for a heartbeat of one of its members.
+func (g *Groups) ShareAttendance(now int64, name, member string) Attendance {
+	a, s := Attendance{Since: now}, g.shares.byName[name]
+	if s == nil {
+		return a
+	}
+	for id, m := range s.members {
+		switch {
+		case m.epoch == 0:
+			a.Unknown = true
+			continue
+		case m.wish == 0:
+			a.Plain = true
+		default:
+			a.Wishes = append(a.Wishes, m.wish)
+		}
+		if id == member {
+			a.Since = m.since
+		}
+	}
+	slices.Sort(a.Wishes)
+	a.Used = s.recorded || s.plain
+	return a
 }
 
 // VacantShare replies None if the name is an empty share group, which it creates if create is set.

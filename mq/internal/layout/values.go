@@ -76,6 +76,8 @@ type Features struct {
 	Queues bool `json:"queues,omitempty"`
 	// Comparisons: before it leads after a start or an unclean election, it compares its log with the other replicas'.
 	Comparisons bool `json:"comparisons,omitempty"`
+	// Wishes: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
+	Wishes bool `json:"wishes,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.

@@ -164,6 +164,11 @@ func (img *Image) Queues() bool {
 	return img.all(func(a layout.Features) bool { return a.Queues })
 }
 
+// Wishes reports whether every live broker combines what the receivers of a queue ask for.
+func (img *Image) Wishes() bool {
+	return img.all(func(a layout.Features) bool { return a.Wishes })
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })

@@ -36,6 +36,9 @@ func (s *Service) Begin(r *backend.ShareRequest) (backend.ShareExchange, kerr.Co
 	if code != kerr.None {
 		return nil, code
 	}
+	if r.Epoch == backend.ShareOpen {
+		s.adopt(m, r.Wish, r.Waiter)
+	}
 	x, _ := r.Ended.(*exchange)
 	if x == nil {
 		x = new(exchange)
@@ -88,12 +91,15 @@ func (x *exchange) acknowledge(named backend.ShareAcks) (kerr.Code, string) {
 // Fetch implements backend.ShareExchange. Each request of a session starts at another partition, so that none starves.
 // It hashes the epoch for that, because every second request may be an acknowledgement.
 func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
+	if x.m.catchingUp.Load() {
+		return 0, false, true
+	}
 	records, turn := x.Records, int(uint32(x.Epoch)*2654435761>>16)
 	for n := 0; n < len(x.parts) && records > 0 && bytes < bytesMax; n++ {
 		i := (turn + n) % len(x.parts)
 		out := packer{ranges: x.Batch}
 		p, code := x.use(x.parts[i])
-		f := share.Fetch{Holder: x.m.holder, Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
+		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
 			x.enqueue(i, p)
 			var sure bool

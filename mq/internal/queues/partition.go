@@ -59,7 +59,7 @@ const pagesPerFetch = 64
 
 func newPartition(s *Service, key partitionKey, log backend.Partition, epoch int32) *partition {
 	p := &partition{partitionKey: key, s: s, log: log, epoch: epoch, work: backend.NewWaiter(), ticket: share.FirstTicket(random())}
-	p.mu.users = map[share.Holder]bool{}
+	p.settings.topic, p.mu.users = key.Topic, map[share.Holder]bool{}
 	return p
 }
 
@@ -197,6 +197,7 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		g := p.pageLocked(offset, set.Committed, read)
 		if g != nil {
 			p.mu.core.Acquire(millis(), f, &g.Page)
+			p.waitQueue.setSelective(p.mu.core.Selective())
 		}
 		p.unlock()
 		if read = nil; g != nil {
@@ -359,6 +360,15 @@ func (p *partition) end() {
 type waitQueue struct {
 	mu      sync.Mutex
 	waiters []*backend.Waiter
+	// selective makes Wake wake all, because the members have different filters.
+	selective atomic.Bool
+}
+
+func (l *waitQueue) setSelective(on bool) {
+	if l.selective.Load() != on {
+		l.selective.Store(on)
+		l.wakeAll()
+	}
 }
 
 func (l *waitQueue) join(w *backend.Waiter) {
@@ -378,6 +388,10 @@ func (l *waitQueue) leave(w *backend.Waiter) {
 
 // Wake implements backend.Watcher.
 func (l *waitQueue) Wake() {
+	if l.selective.Load() {
+		l.wakeAll()
+		return
+	}
 	l.mu.Lock()
 	defer l.mu.Unlock()
 	if len(l.waiters) > 0 {

@@ -8,6 +8,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -20,6 +21,9 @@ type session struct {
 	holder   share.Holder
 	settings settings
 	ended    atomic.Bool
+	// filter is the member's own, or nil. catchingUp is set while the image lacks the member's wish.
+	filter     atomic.Pointer[share.Filter]
+	catchingUp atomic.Bool
 	// Service.mu guards conn and epoch, which is the epoch of the next request.
 	conn  any
 	epoch int32
@@ -34,7 +38,8 @@ type session struct {
 
 // settings caches a group's settings for the newest image.
 type settings struct {
-	last atomic.Pointer[settingsAt]
+	topic layout.ID // zero in a session, which needs no wishes
+	last  atomic.Pointer[settingsAt]
 }
 
 type settingsAt struct {
@@ -46,6 +51,9 @@ func (c *settings) of(cluster Cluster, group string) *share.Settings {
 	last := c.last.Load()
 	if img := cluster.Image(); last == nil || last.img != img {
 		last = &settingsAt{img, cluster.Settings(img, group)}
+		if t := img.TopicByID(c.topic); t != nil && !c.topic.IsZero() {
+			last.Settings = last.For(t.Name)
+		}
 		c.last.Store(last)
 	}
 	return last.Settings
@@ -73,6 +81,28 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	}
 	m.conn, m.epoch = r.Conn, r.Epoch%math.MaxInt32+1
 	return m, kerr.None
+}
+
+// adopt gives a session its member's filter. The coordinator has stored the wish before the member got partitions, so
+// an image without it is behind, and the session takes no records until that has caught up.
+func (s *Service) adopt(m *session, wish *share.Wish, w *backend.Waiter) {
+	if wish == nil {
+		m.filter.Store(nil)
+		return
+	}
+	m.filter.Store(&wish.Filter)
+	if m.settings.of(s.cfg.Cluster, m.group).Honors(wish) {
+		return
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.mu.closed && !m.catchingUp.Swap(true) {
+		s.wg.Go(func() {
+			s.catchUp(s.ctx, m.group)
+			m.catchingUp.Store(false)
+			w.Wake()
+		})
+	}
 }
 
 // unknownPartsMax bounds a session's partitions that are not in the image. Some are allowed, since the image may lag.

@@ -38,6 +38,8 @@ func (g *Page) At(offset int64) *Record {
 // Fetch is one pass of a member over a partition, by ascending offsets.
 type Fetch struct {
 	Holder Holder
+	// Filter is the member's own. If it is nil, that of the Settings applies.
+	Filter *Filter
 	// Records and Bytes are what it may still take. Unless it is Strict it finishes the batch that it has begun
 	// (KIP-1206).
 	Records, Bytes int
@@ -61,14 +63,14 @@ type Delivery struct {
 
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
 func (p *Partition) Wants(f *Fetch) (int64, bool) {
-	if f.over || !p.room(f) {
+	if f.over || !p.room(f) || p.set.Paused {
 		return 0, false
 	}
 	if p.recall < p.next {
 		return p.recall, true
 	}
-	if i, _ := slices.BinarySearch(p.free, f.from); i < len(p.free) {
-		return p.free[i], true
+	if offset, ok := p.firstFree(f); ok {
+		return offset, true
 	}
 	return p.next, !p.full()
 }
@@ -86,20 +88,27 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 		p.recallIDs(now, page)
 		return
 	}
-	first, _ := slices.BinarySearch(p.free, f.from)
-	i := first
+	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
+	i, kept := first, first
 	for ; i < len(p.free) && p.free[i] < page.To; i++ {
 		e, r := p.at(p.free[i]), page.At(p.free[i])
 		if r == nil {
 			p.decide(e, Done, 0)
 			continue
 		}
+		l := labelsOf(r)
+		if !p.takes(f, r, l) {
+			if p.leave(f, e, r, l) {
+				p.free[kept], kept = e.offset, kept+1
+			}
+			continue
+		}
 		if f.over = !p.fits(f, r) || !p.throttle(f, e); f.over {
 			break
 		}
-		p.deliver(now, f, e, r, labelsOf(r))
+		p.deliver(now, f, e, r, l)
 	}
-	p.free = slices.Delete(p.free, first, i)
+	p.free = slices.Delete(p.free, kept, i)
 	if !f.over && p.next < page.To {
 		p.advance(now, f, page)
 	}
@@ -117,11 +126,17 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 			break
 		}
 		l := labelsOf(r)
-		if !p.admits(now, r, l) {
+		mine := p.filterOf(f).Matches(l.subject, r.Headers)
+		key, ok := p.admits(now, r, l, mine)
+		if !ok {
 			continue
 		}
-		if e, first := p.add(entry{offset: r.Offset, key: p.keyOf(r)}); first {
+		switch e, first := p.add(entry{offset: r.Offset, key: key}); {
+		case !first:
+		case mine || l.queue != nil && p.takes(f, r, l):
 			p.deliver(now, f, e, r, l)
+		case p.leave(f, e, r, l):
+			e.phase, p.free = free, append(p.free, e.offset)
 		}
 	}
 	added := p.entries[known:]
@@ -134,28 +149,37 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 	p.next, p.recall = next, next
 }
 
-// admits says whether a record is for this group, and notes its id.
-func (p *Partition) admits(now int64, r *Record, l labels) bool {
-	if l.queue != nil {
-		return string(l.queue) == p.group
+// admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
+// the member which reads it wants it.
+func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint64, ok bool) {
+	g := p.set.guarantees()
+	if !mine {
+		g, mine = p.set.wants(r, l)
 	}
-	window := p.set.DuplicateWindow
-	p.ids.forget(min(now, r.Timestamp) - window)
-	return p.set.Filter.Matches(l.subject, r.Headers) && (window == 0 || len(l.id) == 0 || !p.ids.repeats(r, l.id, window))
+	if l.queue != nil {
+		ok = string(l.queue) == p.group
+	} else {
+		p.ids.forget(min(now, r.Timestamp) - p.set.longestWindow())
+		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l.id, g.DuplicateWindow))
+	}
+	if ok && g.Ordered {
+		key = keyOf(r)
+	}
+	return key, ok
 }
 
 // recallIDs learns again the ids that the last leader knew.
 func (p *Partition) recallIDs(now int64, page *Page) {
 	records := page.Since(p.recall)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
-		p.admits(now, &records[i], labelsOf(&records[i]))
+		p.admits(now, &records[i], labelsOf(&records[i]), false)
 	}
 	p.recall = min(page.To, p.next)
 }
 
 // keyOf is what orders a record. Two keys with the same hash merely wait for each other.
-func (p *Partition) keyOf(r *Record) uint64 {
-	if !p.set.Ordered || r.Key == nil {
+func keyOf(r *Record) uint64 {
+	if r.Key == nil {
 		return 0
 	}
 	h := fnv.New64a()

@@ -24,4 +24,5 @@
 //	state.go        what is saved; store.go keeps it, codec.go has its formats
 //	turns.go        which priority a receiver serves next
 //	settings.go     the settings of a group
+//	wish.go         what one receiver asks for; roster.go combines wishes, selection.go applies their filters
 package share

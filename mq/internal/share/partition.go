@@ -33,10 +33,12 @@ type entry struct {
 	key    uint64
 	behind int64 // the next entry of the same key, 0 if there is none
 	holder Holder
-	cohort int32 // how many records were first delivered together with it
-	count  int16 // deliveries that have ended
-	phase  phase
-	fate   Fate
+	// shunned has a bit for each filter that is known to exclude the record. See selection.
+	shunned uint64
+	cohort  int32 // how many records were first delivered together with it
+	count   int16 // deliveries that have ended
+	phase   phase
+	fate    Fate
 }
 
 // Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
@@ -54,6 +56,7 @@ type Partition struct {
 	stampedIn   int64            // the change that saves the last ticket
 	reasons     map[int64]string // the members' reasons for dying records
 	lastOfKey   map[uint64]int64
+	selection   selection
 	ids         dedupWindow
 	recall      int64 // ids have been read up to here; below next only after a start
 	wakeAt      int64 // no lock or backoff ends earlier

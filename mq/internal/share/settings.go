@@ -19,7 +19,13 @@ const (
 	KeyDuplicateWindow = "queue.duplicate.window.ms"
 	KeyDurableLocks    = "queue.durable.locks"
 	KeyFilter          = "queue.filter"
+	KeyFixedWindow     = "queue.duplicate.window.fixed"
+	KeyGrace           = "queue.filter.grace.ms"
 	KeyOrdered         = "queue.order.by.key"
+	KeyPaused          = "queue.paused"
+	// The group's coordinator writes these two: a JSON Roster, and its Topics.
+	KeyReceivers = "queue.receivers"
+	KeyTopics    = "queue.topics"
 )
 
 // PriorityInfix separates a queue's topic from the level in the name of a higher priority's topic.
@@ -49,6 +55,15 @@ type Settings struct {
 	Filter          Filter
 	Ordered         bool
 	DuplicateWindow int64
+	FixedWindow     bool // the window counts from the copy that was taken
+	Paused          bool
+	// Roster is nil for a group whose members have sent no Wish. Grace is how long a wish outlasts its receivers.
+	Roster *Roster
+	Grace  int64
+
+	// For sets these: the wishes for one topic, and their hash.
+	wishes    []Listed
+	selection uint64
 }
 
 // LetterTopics returns the dead-letter topics that a group's configuration names. It includes the one that

@@ -21,20 +21,24 @@ const (
 type queue struct {
 	*world
 	set     share.Settings
-	store   *store
-	log     topic
-	facts   []*fact
-	lastID  map[string]int64
-	lastKey map[string]*fact
-	leaders []*leader // the newest, and the one before it, which has not heard of that
-	epoch   int32
-	dead    producers
+	filters map[share.Holder]*share.Filter // of the members that have their own
+	// combined is what leaders are given. It comes to the same as set.
+	combined *share.Settings
+	store    *store
+	log      topic
+	facts    []*fact
+	lastID   map[string]int64
+	lastKey  map[string]*fact
+	leaders  []*leader // the newest, and the one before it, which has not heard of that
+	epoch    int32
+	dead     producers
 	// receive, if set, takes the handling of each delivery, to run it in its turn.
 	receive func(handle func())
 }
 
 type fact struct {
 	wanted       bool
+	subject      string
 	expires      int64
 	before       *fact // the last wanted one of its key
 	finished     bool  // a member has accepted it, or its letter is written
@@ -74,6 +78,9 @@ func newQueue(w *world, receive func(func())) *queue {
 		DeliveriesMax: int16(2 + w.r.IntN(4)), LockDuration: lock, LocksMax: 10 + w.r.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.r, 0.5),
 		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
+	if q.combined = &q.set; sim.Chance(w.r, 0.5) {
+		q.disagree()
+	}
 	q.elect()
 	w.every(15*time.Millisecond, q.produce)
 	w.every(5*time.Millisecond, func() {
@@ -83,6 +90,18 @@ func newQueue(w *world, receive func(func())) *queue {
 	})
 	w.every(15*time.Millisecond, func() { q.fetch(q.leaders[w.r.IntN(len(q.leaders))], share.Holder(1+w.r.IntN(3))) })
 	return q
+}
+
+// disagree gives member 1 a filter of its own. It alone asks for the guarantees, which hold for all.
+func (q *queue) disagree() {
+	s := q.set
+	odd := share.Wish{
+		Topic: "orders", Filter: share.Filter{Subjects: []string{"returns"}},
+		Guarantees: share.Guarantees{Ordered: s.Ordered, DurableLocks: s.DurableLocks, DuplicateWindow: s.DuplicateWindow, FixedWindow: s.FixedWindow},
+	}
+	s.Ordered, s.DurableLocks, s.DuplicateWindow, s.FixedWindow = false, false, 0, false
+	s.Roster = &share.Roster{Wishes: []share.Listed{{Wish: odd}}, Plain: true}
+	q.combined, q.filters = s.For("orders"), map[share.Holder]*share.Filter{1: &odd.Filter}
 }
 
 func (q *queue) produce() {
@@ -105,7 +124,11 @@ func (q *queue) produce() {
 	case 3:
 		f.expires, headers = q.now()+ttl, append(headers, share.HeaderTTL, fmt.Sprint(ttl))
 	}
-	if f.wanted {
+	if f.wanted && q.filters != nil && sim.Chance(q.r, 0.3) {
+		headers[1] = "returns"
+		q.e.Mark("for one member")
+	}
+	if f.subject = headers[1]; f.wanted {
 		if q.now()-q.lastID[id] < q.set.DuplicateWindow {
 			f.wanted = false
 			q.e.Mark("duplicate")
@@ -161,7 +184,7 @@ func (q *queue) claim(l *leader) {
 	l.owner, l.ticket = owner, share.FirstTicket(q.r.Uint64())
 	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Response) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
-			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, &q.set, a.State), map[int64]*held{}, map[int64][]func(){}
+			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, q.combined, a.State), map[int64]*held{}, map[int64][]func(){}
 		}
 	})
 }
@@ -204,7 +227,7 @@ func (q *queue) fetch(l *leader, h share.Holder) {
 			}
 		}
 	}
-	f := share.Fetch{Holder: h, Records: 1 + q.r.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.r, 0.5)}
+	f := share.Fetch{Holder: h, Filter: q.filters[h], Records: 1 + q.r.IntN(8), Bytes: 1 << 20, Strict: sim.Chance(q.r, 0.5)}
 	var offsets []int64
 	for from, ok := l.p.Wants(&f); ok && from < int64(len(q.log)) && l.epoch == q.epoch; from, ok = l.p.Wants(&f) {
 		l.p.Acquire(q.now(), &f, q.log.page(q.r, from))
@@ -222,6 +245,7 @@ func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) *held {
 	q.e.Count("deliveries", 1)
 	f.delivered++
 	q.want(f.wanted && now <= f.expires, "%d is not for the queue, or has expired", d.Offset)
+	q.want((f.subject == "returns") == (q.filters[h] != nil), "%d goes to a member whose filter excludes it", d.Offset)
 	q.want(!f.over, "%d comes again, after its verdict was saved or the next of its key was delivered", d.Offset)
 	q.want(now >= f.due, "%d comes %d ms early", d.Offset, f.due-now)
 	q.want(f.count < d.Count && d.Count <= min(f.delivered, q.set.DeliveriesMax), "%d has the count %d after %d", d.Offset, d.Count, f.count)

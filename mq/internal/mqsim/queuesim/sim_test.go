@@ -29,6 +29,7 @@ func TestSim(t *testing.T) {
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
 			"turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
+			"for one member", "wish waits", "wish lapsed", "keys restored",
 		},
 	}.Test(t)
 }
@@ -59,8 +60,9 @@ func run(e *sim.Engine) error {
 			fault("leader", time.Second, p.elect), fault("hub", 2*time.Second, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
-		q, d := newQueue(w, nil), newDelays(w)
-		finals, faults = []func(){q.final, d.final}, []sim.Fault{
+		q, d, r := newQueue(w, nil), newDelays(w), newRoster(w)
+		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
+			fault("coordinator", 3*time.Second, r.move),
 			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
 			fault("mover", time.Second, d.load), fault("clock", 4*time.Second, d.jump),
 		}

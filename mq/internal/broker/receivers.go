@@ -1,0 +1,151 @@
+package broker
+
+import (
+	"context"
+	"fmt"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// rosterTurns lets one update of a roster run at a time. Groups share the slots by their hash.
+type rosterTurns [64]chan struct{}
+
+func newRosterTurns() (t rosterTurns) {
+	for i := range t {
+		t[i] = make(chan struct{}, 1)
+	}
+	return t
+}
+
+// ShareSettings implements backend.ShareMembers.
+func (g *groupCoordinator) ShareSettings(name string) *share.Settings {
+	return g.cfg.ShareSettings(g.view.Image(), name)
+}
+
+// Agree implements backend.ShareMembers.
+func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *share.Wish) (a share.Agreement, out backend.Outcome) {
+	ctx, cancel := context.WithTimeout(ctx, coordinatorWait)
+	defer cancel()
+	turn := g.rosterTurns[group.PartitionFor(name, int32(len(g.rosterTurns)))]
+	select {
+	case turn <- struct{}{}:
+		out = g.updateRoster(ctx, name, member, own)
+		<-turn
+	case <-ctx.Done():
+		out.Code = kerr.CoordinatorNotAvailable
+	}
+	img := g.view.Image()
+	set := g.cfg.ShareSettings(img, name)
+	if own == nil || !own.Declares && set.Honors(own) { // the rest of the update can wait for the next heartbeat
+		out = backend.Outcome{}
+	}
+	if own == nil {
+		return a, out
+	}
+	if a.Limits = own.Limits; set.Roster != nil {
+		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
+	}
+	for level := range share.PrioritiesMax {
+		if img.Topics[share.LevelTopic(own.Topic, level)] != nil {
+			a.Levels = level + 1
+		}
+	}
+	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == ""
+	return a, out
+}
+
+// rosterChange is the result of a heartbeat for a group's configuration.
+type rosterChange struct {
+	before  *share.Settings
+	roster  *share.Roster
+	keys    share.Wish
+	lapsed  []share.Wish
+	changes map[string]*string // empty if there is nothing to write
+}
+
+func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c rosterChange, code kerr.Code) {
+	img := g.view.Image()
+	if c.before = g.cfg.ShareSettings(img, name); !img.Wishes() || own == nil && c.before.Roster == nil {
+		return c, kerr.None
+	}
+	code = g.do(name, func(groups *consumergroup.Groups, now int64) {
+		a := groups.ShareAttendance(now, name, member)
+		c.roster, c.keys, c.lapsed = c.before.Update(now, own, share.Attendance(a))
+	})
+	if code != kerr.None {
+		return c, code
+	}
+	want, has := c.keys.Keys(), c.before.Keys()
+	c.changes = map[string]*string{}
+	for key, value := range has.Keys() {
+		if want[key] != value {
+			c.changes[key] = new(want[key])
+		}
+	}
+	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: strings.Join(c.roster.Topics(), ",")} {
+		if img.GroupConfig(name)[key] != value {
+			c.changes[key] = &value
+		}
+	}
+	return c, kerr.None
+}
+
+// updateRoster brings a group's roster up to date with its members. The caller has the group's turn.
+func (g *groupCoordinator) updateRoster(ctx context.Context, name, member string, own *share.Wish) backend.Outcome {
+	c, code := g.planRoster(name, member, own)
+	if len(c.changes) > 0 { // the image may lack what another broker has written
+		g.admin.AwaitGroupConfig(ctx, name)
+		c, code = g.planRoster(name, member, own)
+	}
+	if len(c.changes) == 0 {
+		return backend.Outcome{Code: code}
+	}
+	if _, err := share.ParseRoster(share.JSON(c.roster)); err != nil {
+		return backend.Outcome{Code: kerr.PolicyViolation, Text: fmt.Sprintf("the receivers of the queue have %v; declaring the queue drops those that have left", err)}
+	}
+	out := g.admin.AlterConfig(ctx, backend.Resource{Type: kmsg.ConfigResourceTypeGroupConfig, Name: name}, c.changes, false, false)
+	switch out.Code {
+	case kerr.None:
+		g.logRoster(name, &c)
+	case kerr.PolicyViolation, kerr.InvalidConfig:
+	default:
+		out.Code = kerr.CoordinatorNotAvailable
+	}
+	return out
+}
+
+func (g *groupCoordinator) logRoster(name string, c *rosterChange) {
+	log, before := g.cfg.Logger.With("queue", name), c.before.Roster
+	if before == nil {
+		before = &share.Roster{}
+	}
+	for _, topic := range c.roster.Topics() {
+		switch was, is := before.Agreement(topic, c.before.Keys(), "").Differences, c.roster.Agreement(topic, c.keys, "").Differences; {
+		case is == was:
+		case is == "":
+			log.Info("the receivers of a queue agree again", "topic", topic)
+		default:
+			log.Warn("the receivers of a queue disagree, and the queue satisfies all of them", "topic", topic, "about", is)
+		}
+	}
+	for _, l := range c.roster.Wishes {
+		if filter, _ := l.Filter.Text(); l.Away == 1 && c.before.Honors(&l.Wish) {
+			log.Info("messages wait for a receiver that has left", "topic", l.Topic, "filter", filter, "grace", time.Duration(c.before.Grace)*time.Millisecond)
+		}
+	}
+	for _, w := range c.lapsed {
+		filter, _ := w.Filter.Text()
+		log.Warn("the filter of a queue narrows: messages that only this filter matches are passed over from now on", "topic", w.Topic, "filter", filter)
+	}
+	if keys := c.before.Keys(); before.Plain && !c.keys.Selects(&keys) {
+		log.Warn("settings of a queue that no running member has asked for are replaced by those of its receivers", "were", keys.Keys())
+	}
+}

@@ -1,0 +1,266 @@
+package share
+
+import (
+	"encoding/json"
+	"fmt"
+	"slices"
+	"strings"
+)
+
+const (
+	// wishesMax bounds the wishes of a Roster.
+	wishesMax = 48
+	// settleMillis is how long the coordinator leaves the keys as somebody else has set them. A receiver of an earlier
+	// release sets them, reads them back, and only then joins.
+	settleMillis = 10_000
+	// graceSteps is in how many writes the period of grace is counted off.
+	graceSteps = 10
+)
+
+// Roster lists what the receivers of a queue ask for. The group's coordinator keeps it in KeyReceivers, and each leader
+// combines it into its Settings.
+//
+// A plain member is one that sends no Wish: a receiver of an earlier release, or another client. Its wish is "the
+// keys": KeyFilter, KeyOrdered and the like. While there is no such member, the keys show the combined wishes.
+type Roster struct {
+	Wishes []Listed `json:"wishes"`
+	// Declared are the guarantees of the last explicit declaration.
+	Declared Guarantees `json:"declared,omitzero"`
+	// Keys is the ID of the keys when the coordinator last saw them.
+	Keys uint64 `json:"keys,string"`
+	// Plain makes the keys count as a wish. Without a plain member that ends at the time SettleAt.
+	Plain    bool  `json:"plain,omitempty"`
+	SettleAt int64 `json:"settleAt,omitempty"`
+}
+
+// Listed is a wish in a Roster.
+type Listed struct {
+	Wish
+	// Away is 0 unless other receivers have run without this one. Then it is for how many milliseconds they had, as of
+	// the time CountedAt. Time in which no receiver runs does not count.
+	Away      int64 `json:"awayMs,omitempty"`
+	CountedAt int64 `json:"countedAt,omitempty"`
+	// Revoked denies the period of grace to a wish that may still have had a receiver when the queue was declared.
+	Revoked bool `json:"revoked,omitempty"`
+}
+
+// ParseRoster reads a value of KeyReceivers. It returns nil for an empty one.
+func ParseRoster(text string) (*Roster, error) {
+	if strings.TrimSpace(text) == "" {
+		return nil, nil
+	}
+	if len(text) > SourcesBytesMax {
+		return nil, fmt.Errorf("%d bytes, want %d at most", len(text), SourcesBytesMax)
+	}
+	r := new(Roster)
+	if err := json.Unmarshal([]byte(text), r); err != nil {
+		return nil, err
+	}
+	if len(r.Wishes) > wishesMax {
+		return nil, fmt.Errorf("%d different configurations, want %d at most", len(r.Wishes), wishesMax)
+	}
+	for i := range r.Wishes {
+		if err := r.Wishes[i].check(); err != nil {
+			return nil, err
+		}
+	}
+	return r, (&Wish{Topic: "declared", Guarantees: r.Declared}).check()
+}
+
+// Attendance is what a coordinator knows of a group's members.
+type Attendance struct {
+	Wishes []uint64 // the IDs of their wishes
+	Plain  bool     // a member has no wish
+	// Unknown reports a member that has sent no heartbeat to this coordinator yet. It may have any wish.
+	Unknown bool
+	// Used reports that the group may have had plain members before.
+	Used bool
+	// Since is when the member that is asking joined, or sent its first heartbeat to this coordinator.
+	Since int64
+}
+
+// Update returns the roster after a heartbeat, and the keys to store with it. The roster in set may be nil, if own is
+// not. own is nil for a member that is plain or leaves. lapsed lists the wishes whose messages no longer wait.
+func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys Wish, lapsed []Wish) {
+	keys = s.Keys()
+	r := Roster{Keys: keys.ID(), Plain: a.Used || !keys.Selects(&Wish{})}
+	if s.Roster != nil {
+		r = *s.Roster
+		r.Wishes = slices.Clone(r.Wishes)
+	}
+	if len(a.Wishes) == 0 && !a.Plain { // an idle queue stays as its last receivers left it
+		return &r, keys, nil
+	}
+	declares := own != nil && own.Declares
+	if own != nil {
+		r.add(Listed{Wish: *own})
+	}
+	if declares {
+		r.Declared = own.Guarantees
+	}
+	r.notePlain(now, keys, a, declares)
+	r.noteAbsences(now, a, declares, s.Grace)
+	running := r.running()
+	r.Wishes = slices.DeleteFunc(r.Wishes, func(l Listed) bool {
+		covered := r.Plain && a.Plain && keys.Filter.covers(&l.Filter) ||
+			slices.ContainsFunc(running, func(w Wish) bool { return w.Topic == l.Topic && w.Filter.covers(&l.Filter) })
+		if l.Away == 0 || !covered && !l.Revoked && l.Away <= s.Grace {
+			return false
+		}
+		if !covered {
+			lapsed = append(lapsed, l.Wish)
+		}
+		return true
+	})
+	if !r.Plain {
+		keys = r.combined()
+	}
+	r.Keys = keys.ID()
+	return &r, keys, lapsed
+}
+
+// add lists a wish unless it is there.
+func (r *Roster) add(l Listed) {
+	l.Declares = false
+	if id := l.ID(); !slices.ContainsFunc(r.Wishes, func(m Listed) bool { return m.ID() == id }) {
+		r.Wishes = append(r.Wishes, l)
+	}
+}
+
+// notePlain decides whether the keys count. When they stop, their filter gets a period of grace like any other.
+func (r *Roster) notePlain(now int64, keys Wish, a Attendance, declares bool) {
+	switch changed := r.Keys != keys.ID(); {
+	case a.Plain:
+		r.Plain, r.SettleAt = true, 0
+	case !r.Plain && !changed:
+	case declares && !a.Unknown:
+		r.Plain, r.SettleAt = false, 0
+	case changed || r.SettleAt == 0 || r.SettleAt > now+settleMillis: // the clock may have been set back
+		r.Plain, r.SettleAt = true, now+settleMillis
+	case now >= r.SettleAt && !a.Unknown:
+		r.Plain, r.SettleAt = false, 0
+		for _, keys.Topic = range r.Topics() {
+			r.add(Listed{Wish: keys, Away: 1, CountedAt: now})
+		}
+	}
+}
+
+// noteAbsences counts the time for which wishes have had no member while others read their topic.
+func (r *Roster) noteAbsences(now int64, a Attendance, declares bool, grace int64) {
+	read := map[string]bool{}
+	held := make([]bool, len(r.Wishes))
+	for i, l := range r.Wishes {
+		held[i] = slices.Contains(a.Wishes, l.ID())
+		read[l.Topic] = read[l.Topic] || held[i] || a.Plain
+	}
+	for i := range r.Wishes {
+		l := &r.Wishes[i]
+		l.Revoked, l.CountedAt = l.Revoked || declares, min(l.CountedAt, now)
+		switch more := now - max(l.CountedAt, a.Since); {
+		case held[i]:
+			*l = Listed{Wish: l.Wish}
+		case !read[l.Topic] && !l.Revoked:
+		case l.Away == 0 && !a.Unknown:
+			l.Away, l.CountedAt = 1, now
+		case l.Away > 0 && !a.Unknown && more >= max(grace/graceSteps, 1):
+			l.Away, l.CountedAt = l.Away+more, now
+		}
+	}
+}
+
+// running returns the wishes that are not away.
+func (r *Roster) running() (out []Wish) {
+	for _, l := range r.Wishes {
+		if l.Away == 0 {
+			out = append(out, l.Wish)
+		}
+	}
+	return out
+}
+
+// combined returns keys that stand for the whole roster.
+func (r *Roster) combined() Wish {
+	keys := Wish{Guarantees: r.Declared}
+	for i, l := range r.Wishes {
+		if i == 0 {
+			keys.Filter = l.Filter
+		}
+		if keys.Filter = keys.Filter.widened(&l.Filter); l.Away == 0 {
+			keys.Guarantees = keys.with(l.Guarantees)
+		}
+	}
+	if len(keys.Filter.Subjects)+len(keys.Filter.Headers) == 0 {
+		keys.Filter = Filter{} // as it is read back
+	}
+	return keys
+}
+
+// Topics returns the topics of the wishes, sorted.
+func (r *Roster) Topics() (topics []string) {
+	for _, l := range r.Wishes {
+		topics = append(topics, l.Topic)
+	}
+	slices.Sort(topics)
+	return slices.Compact(topics)
+}
+
+// Keys returns the wish of the plain members. The caller has not applied For.
+func (s *Settings) Keys() Wish { return Wish{Filter: s.Filter, Guarantees: s.guarantees()} }
+
+// Knows reports whether the group's configuration already has a wish's filter and guarantees.
+func (s *Settings) Knows(w *Wish) bool {
+	keys := s.Keys()
+	return w.Selects(&keys) || s.Roster != nil && slices.ContainsFunc(s.Roster.Wishes, func(l Listed) bool { return w.Selects(&l.Wish) })
+}
+
+// Honors reports whether a wish is listed and not away.
+func (s *Settings) Honors(w *Wish) bool {
+	return s.Roster != nil && slices.ContainsFunc(s.Roster.running(), func(v Wish) bool { return v.Topic == w.Topic && v.Selects(w) })
+}
+
+// Agreement returns what the receivers of a topic are told, without Levels and Now. letters is the group's topic of
+// dead letters.
+func (r *Roster) Agreement(topic string, keys Wish, letters string) (a Agreement) {
+	var wishes []Wish
+	for _, w := range r.running() {
+		if a.Limits = a.With(w.Limits); w.DeadLetters == letters {
+			a.DeadLetters = letters
+		}
+		if w.Topic == topic {
+			wishes = append(wishes, w)
+		}
+	}
+	if len(wishes) > 0 {
+		declared := wishes[0]
+		declared.Guarantees = declared.with(r.Declared)
+		wishes = append(wishes, declared)
+	}
+	if a.Plain = r.Plain; r.Plain && r.SettleAt == 0 {
+		wishes = append(wishes, keys)
+	}
+	a.Differences = differences(wishes)
+	return a
+}
+
+// For returns the settings for one topic, in which the wishes of its receivers are combined.
+func (s *Settings) For(topic string) *Settings {
+	if s.Roster == nil {
+		return s
+	}
+	out, keys, g := *s, s.Keys(), s.Roster.Declared
+	for _, l := range s.Roster.Wishes {
+		if l.reads(topic) {
+			out.wishes = append(out.wishes, l)
+		}
+	}
+	if s.Roster.Plain || s.Roster.Keys != keys.ID() || len(out.wishes) == 0 {
+		out.wishes = append(out.wishes, Listed{Wish: keys})
+	}
+	for _, l := range out.wishes {
+		if out.selection = out.selection*31 + l.ID(); l.Away == 0 {
+			g = g.with(l.Guarantees)
+		}
+	}
+	out.Ordered, out.DurableLocks, out.DuplicateWindow, out.FixedWindow = g.Ordered, g.DurableLocks, g.DuplicateWindow, g.FixedWindow
+	return &out
+}

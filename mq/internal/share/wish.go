@@ -1,0 +1,195 @@
+package share
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"hash/fnv"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// WishTag is a tagged field. In a ShareGroupHeartbeat, and in the ShareFetch that opens a session, it holds a JSON
+// Wish. In the heartbeat's response it holds a JSON Agreement.
+const WishTag = 10_020
+
+// wishBytesMax bounds the text of a Wish.
+const wishBytesMax = filterBytesMax + 2<<10
+
+// Wish is what one receiver asks of its queue. Times are in milliseconds.
+type Wish struct {
+	// Topic is the topic of priority 0. The wish holds for the topics of all priorities.
+	Topic  string `json:"topic"`
+	Filter Filter `json:"filter,omitzero"`
+	Guarantees
+	Limits
+	// Declares makes a heartbeat an explicit declaration of the queue. It is never stored.
+	Declares bool `json:"declares,omitempty"`
+}
+
+// Guarantees hold for a queue as soon as one receiver asks for them.
+type Guarantees struct {
+	Ordered         bool  `json:"orderByKey,omitempty"`
+	DurableLocks    bool  `json:"durableLocks,omitempty"`
+	DuplicateWindow int64 `json:"duplicateWindowMs,omitempty"`
+	FixedWindow     bool  `json:"duplicateWindowFixed,omitempty"`
+}
+
+// with returns the guarantees that satisfy both. A sliding window detects every duplicate that a fixed one does.
+func (g Guarantees) with(h Guarantees) Guarantees {
+	window := max(g.DuplicateWindow, h.DuplicateWindow)
+	fixed := window > 0 && (g.FixedWindow || g.DuplicateWindow == 0) && (h.FixedWindow || h.DuplicateWindow == 0)
+	return Guarantees{g.Ordered || h.Ordered, g.DurableLocks || h.DurableLocks, window, fixed}
+}
+
+// Limits are the settings that receivers write themselves, under their own rights. A zero field asks for nothing.
+type Limits struct {
+	DeliveriesMax int    `json:"deliveriesMax,omitempty"` // negative: no limit
+	LockDuration  int64  `json:"lockMs,omitempty"`
+	DeadLetters   string `json:"deadLetters,omitempty"`
+}
+
+// With returns the larger of each number, and keeps l's dead letters.
+func (l Limits) With(m Limits) Limits {
+	if l.DeliveriesMax >= 0 && (m.DeliveriesMax < 0 || m.DeliveriesMax > l.DeliveriesMax) {
+		l.DeliveriesMax = m.DeliveriesMax
+	}
+	l.LockDuration = max(l.LockDuration, m.LockDuration)
+	return l
+}
+
+// Agreement is what the coordinator tells a receiver about its queue.
+type Agreement struct {
+	// Limits are those of all running receivers. DeadLetters is the group's topic, or empty if none of them names it.
+	Limits
+	// Plain reports a member without a wish, which may have overwritten the limits.
+	Plain bool `json:"plain,omitempty"`
+	// Unset reports that the settings which every receiver writes at its start have been deleted.
+	Unset bool `json:"unset,omitempty"`
+	// Differences names the fields of QueueConfig about which the running receivers disagree.
+	Differences string `json:"differences,omitempty"`
+	// Levels is the number of priorities that have a topic.
+	Levels int `json:"levels"`
+	// Now is the coordinator's time.
+	Now int64 `json:"now"`
+}
+
+// JSON encodes a Wish, an Agreement or a Roster.
+func JSON[T Wish | Agreement | Roster](v *T) string {
+	var b strings.Builder
+	e := json.NewEncoder(&b)
+	e.SetEscapeHTML(false)
+	_ = e.Encode(v) // these types always encode
+	return strings.TrimSpace(b.String())
+}
+
+// ParseWish reads the value of WishTag in a request. It ignores the fields of later releases.
+func ParseWish(b []byte) (*Wish, error) {
+	if len(b) > wishBytesMax {
+		return nil, fmt.Errorf("%d bytes, want %d at most", len(b), wishBytesMax)
+	}
+	w := new(Wish)
+	if err := json.Unmarshal(b, w); err != nil {
+		return nil, err
+	}
+	return w, w.check()
+}
+
+func (w *Wish) check() error {
+	if w.Topic == "" || len(w.Topic) > 249 || strings.ContainsAny(w.Topic, ", *") {
+		return fmt.Errorf("%.100q is not the name of a topic", w.Topic)
+	}
+	if w.DuplicateWindow < 0 || w.DuplicateWindow > waitMax || w.LockDuration < 0 {
+		return errors.New("a duration is negative or too long")
+	}
+	_, err := w.Filter.Text()
+	return err
+}
+
+// ID identifies a wish. It is never 0.
+func (w Wish) ID() uint64 {
+	w.Declares = false
+	h := fnv.New64a()
+	_, _ = h.Write([]byte(JSON(&w)))
+	return max(h.Sum64(), 1)
+}
+
+// Selects reports whether two wishes have the same filter and guarantees.
+func (w *Wish) Selects(as *Wish) bool {
+	return w.Guarantees == as.Guarantees && w.Filter.equal(&as.Filter)
+}
+
+// LevelTopic returns the topic of a priority.
+func LevelTopic(topic string, level int) string {
+	if level == 0 {
+		return topic
+	}
+	return topic + PriorityInfix + strconv.Itoa(level)
+}
+
+// reads reports whether a topic is that of one of the wish's priorities.
+func (w *Wish) reads(topic string) bool {
+	rest, ok := strings.CutPrefix(topic, w.Topic)
+	level, higher := strings.CutPrefix(rest, PriorityInfix)
+	return ok && (rest == "" || higher && len(level) == 1 && level[0] > '0' && level[0] < '0'+PrioritiesMax)
+}
+
+// Keys returns the group settings that express the wish's filter and guarantees.
+func (w *Wish) Keys() map[string]string {
+	filter, _ := w.Filter.Text() // a wish is checked when it is parsed
+	return map[string]string{
+		KeyFilter: filter, KeyOrdered: strconv.FormatBool(w.Ordered), KeyDurableLocks: strconv.FormatBool(w.DurableLocks),
+		KeyDuplicateWindow: strconv.FormatInt(w.DuplicateWindow, 10), KeyFixedWindow: strconv.FormatBool(w.FixedWindow),
+	}
+}
+
+func (f *Filter) equal(g *Filter) bool { return f.covers(g) && g.covers(f) }
+
+// covers reports whether f is sure to match whatever g matches.
+func (f *Filter) covers(g *Filter) bool {
+	missing := func(pattern string) bool { return !slices.Contains(f.Subjects, pattern) }
+	return (len(f.Subjects) == 0 || len(g.Subjects) > 0 && !slices.ContainsFunc(g.Subjects, missing)) &&
+		(len(f.Headers) == 0 || maps.Equal(f.Headers, g.Headers) && f.AnyHeader == g.AnyHeader)
+}
+
+// widened returns a filter that matches at least what f or g matches.
+func (f *Filter) widened(g *Filter) (out Filter) {
+	switch {
+	case f.covers(g):
+		return *f
+	case g.covers(f):
+		return *g
+	case len(f.Subjects) > 0 && len(g.Subjects) > 0:
+		out.Subjects = slices.Compact(slices.Sorted(slices.Values(slices.Concat(f.Subjects, g.Subjects))))
+	}
+	if _, err := out.Text(); err != nil { // too long
+		return Filter{}
+	}
+	return out
+}
+
+// differences names the fields of QueueConfig in which wishes differ.
+func differences(wishes []Wish) string {
+	var names []string
+	both := func(a, b int64) bool { return a != 0 && b != 0 && a != b }
+	for i := range wishes {
+		for j := range i {
+			a, b := &wishes[i], &wishes[j]
+			for name, differs := range map[string]bool{
+				"Filter": !a.Filter.equal(&b.Filter), "OrderByKey": a.Ordered != b.Ordered, "DurableLocks": a.DurableLocks != b.DurableLocks,
+				"DuplicateWindow": a.DuplicateWindow != b.DuplicateWindow || a.FixedWindow != b.FixedWindow,
+				"DeliveriesMax":   both(int64(a.DeliveriesMax), int64(b.DeliveriesMax)), "LockDuration": both(a.LockDuration, b.LockDuration),
+				"DeadLetters": cmp.Or(a.DeadLetters, b.DeadLetters) != cmp.Or(b.DeadLetters, a.DeadLetters),
+			} {
+				if differs && !slices.Contains(names, name) {
+					names = append(names, name)
+				}
+			}
+		}
+	}
+	slices.Sort(names)
+	return strings.Join(names, ", ")
+}

@@ -1,0 +1,228 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"strconv"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
+	"github.com/vivarium-go/vivarium/mq/internal/wire"
+)
+
+// Declare creates the queue's topics and stores its configuration, without receiving. Receive does both too, but a
+// declaration goes further. Its OrderByKey, DuplicateWindow and DurableLocks hold until the next declaration, whatever
+// receivers ask for. And the filters of receivers that are not running end at once, so messages that waited for those
+// receivers are passed over. Errors: those of Receive.
+func (q *Queue) Declare(ctx context.Context) error {
+	if q.producer.isClosed() {
+		return ErrClosed
+	}
+	configs, _, err := q.enroll(ctx)
+	if err != nil || !configs.combinesWishes() {
+		return q.failed("declare", err)
+	}
+	wish := q.cfg.wish()
+	wish.Declares = true
+	// Only the group's coordinator knows which receivers run, so the declaration travels as a member that joins and
+	// leaves.
+	coordinator := &groupClient{c: q.c, group: q.cfg.Name, class: transport.ProduceClass}
+	req := &kmsg.ShareGroupHeartbeatRequest{GroupID: q.cfg.Name, MemberID: rand.Text(), SubscribedTopicNames: q.topics[:1]}
+	req.UnknownTags.Set(share.WishTag, []byte(share.JSON(&wish)))
+	var agreed share.Agreement
+	err = coordinator.do(ctx, req, func(r kmsg.Response) error {
+		resp := r.(*kmsg.ShareGroupHeartbeatResponse)
+		agreed, _ = agreementOf(resp)
+		return codeErrorWithText(resp.ErrorCode, resp.ErrorMessage)
+	})
+	leave := &kmsg.ShareGroupHeartbeatRequest{GroupID: req.GroupID, MemberID: req.MemberID, MemberEpoch: -1}
+	_ = coordinator.once(ctx, 0, leave, func(kmsg.Response) error { return nil }) // on failure the member's session runs out
+	if err == nil {
+		_, err = q.declareAs(ctx, q.cfg.within(agreed.Limits, agreed.Levels))
+	}
+	return q.failed("declare", err)
+}
+
+// Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has
+// already fetched are still handled. Sending continues, and so do delays and times to live. Errors: ErrClosed;
+// errors.ErrUnsupported on Apache Kafka.
+func (q *Queue) Pause(ctx context.Context) error { return q.failed("pause", q.setPaused(ctx, true)) }
+
+// Resume ends a Pause. Receivers continue within a second. Errors: those of Pause.
+func (q *Queue) Resume(ctx context.Context) error { return q.failed("resume", q.setPaused(ctx, false)) }
+
+func (q *Queue) setPaused(ctx context.Context, paused bool) error {
+	if q.producer.isClosed() {
+		return ErrClosed
+	}
+	if _, err := q.groupSettings(ctx); err != nil {
+		return err
+	}
+	change := ConfigChange{Name: share.KeyPaused, Value: strconv.FormatBool(paused), Delete: !paused}
+	return q.c.retry(ctx, func() error {
+		var behind error
+		for id := range q.c.cluster.View().Brokers {
+			configs, err := q.configsAt(ctx, id, kmsg.ConfigResourceTypeGroupConfig, q.cfg.Name)
+			switch e, known := configs[share.KeyPaused]; {
+			case err != nil:
+				behind = err
+			case !known && (paused || !configs.vivarium()):
+				return final(unsupported("pausing a queue"))
+			case known && e.Value != change.Value:
+				behind = fmt.Errorf("broker %d does not have %s yet", id, change.Name)
+			}
+		}
+		if behind == nil {
+			return nil
+		}
+		return cmp.Or(q.c.AlterGroupConfigs(ctx, q.cfg.Name, change), behind)
+	})
+}
+
+// combinesWishes reports whether a group's configuration comes from a cluster whose coordinators keep a share.Roster.
+func (c configsByName) combinesWishes() bool { return c[share.KeyReceivers].Name != "" }
+
+// wish returns what the queue's receivers ask for.
+func (cfg QueueConfig) wish() share.Wish {
+	return share.Wish{
+		Topic: cfg.Topic, Filter: share.Filter(cfg.Filter),
+		Guarantees: share.Guarantees{Ordered: cfg.OrderByKey, DurableLocks: cfg.DurableLocks, DuplicateWindow: millisUp(cfg.DuplicateWindow)},
+		Limits:     share.Limits{DeliveriesMax: cfg.DeliveriesMax, LockDuration: millisUp(cfg.LockDuration), DeadLetters: cfg.DeadLetters},
+	}
+}
+
+// within returns the configuration with the limits and the priorities of other receivers, where those are larger. It
+// leaves alone what it does not set itself.
+func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
+	all := cfg.wish().With(others)
+	if cfg.DeliveriesMax != 0 {
+		cfg.DeliveriesMax = all.DeliveriesMax
+	}
+	if cfg.LockDuration != 0 {
+		cfg.LockDuration = time.Duration(all.LockDuration) * time.Millisecond
+	}
+	if cfg.DeadLetters != "" {
+		cfg.DeadLetters = cmp.Or(others.DeadLetters, cfg.DeadLetters)
+	}
+	cfg.Priorities = max(cfg.Priorities, min(levels, share.PrioritiesMax))
+	return cfg
+}
+
+// declareAs is declare for a variant of the queue's configuration.
+func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig) (configsByName, error) {
+	return (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx)
+}
+
+// enroll is declare for a receiver that is about to join, and also returns the limits that it has set. It lowers no
+// limit of a listed receiver: only the coordinator knows whether that still runs.
+func (q *Queue) enroll(ctx context.Context) (configsByName, share.Limits, error) {
+	configs, err := q.groupSettings(ctx)
+	if err != nil {
+		return nil, share.Limits{}, err
+	}
+	cfg := q.cfg
+	if roster, err := share.ParseRoster(configs[share.KeyReceivers].Value); roster != nil && err == nil {
+		cfg = cfg.within(roster.Agreement(cfg.Topic, share.Wish{}, "").Limits, 0)
+	}
+	configs, err = q.declareAs(ctx, cfg)
+	return configs, cfg.wish().Limits, err
+}
+
+// selectionSettings returns the filter and the guarantees as settings, for brokers that do not combine wishes.
+func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
+	if configs.combinesWishes() {
+		return nil
+	}
+	cfg := &q.cfg
+	asked := func(yes bool, field string) string { return [...]string{"", "QueueConfig." + field}[btoi(yes)] }
+	return []queueSetting{
+		{share.KeyFilter, q.filter, asked(q.filter != "", "Filter")},
+		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), asked(cfg.OrderByKey, "OrderByKey")},
+		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
+		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
+	}
+}
+
+// addWish adds the queue's wish to a request. Brokers that do not know the field ignore it.
+func (r *receiver) addWish(tags *kmsg.Tags) {
+	if r.vivarium {
+		tags.Set(share.WishTag, []byte(share.JSON(new(r.q.cfg.wish()))))
+	}
+}
+
+func agreementOf(resp *kmsg.ShareGroupHeartbeatResponse) (a share.Agreement, ok bool) {
+	err := json.Unmarshal(wire.Tagged(&resp.UnknownTags, share.WishTag), &a)
+	return a, err == nil
+}
+
+// agreeTimeout bounds the work that a receiver does between two heartbeats.
+const agreeTimeout = 3 * time.Second
+
+// agree acts on the response to a heartbeat of priority 0, before its assignment is used: it restores the limits that
+// the running receivers ask for, and starts reading the priorities that senders have added.
+func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
+	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
+	defer cancel()
+	q, last := r.q, r.agreed
+	a, told := agreementOf(resp)
+	if !told {
+		a = last
+		a.Levels = q.countLevels(ctx, max(last.Levels, len(q.topics)))
+	}
+	if a.Levels = min(a.Levels, share.PrioritiesMax); a.Differences != "" && a.Differences != last.Differences {
+		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
+	}
+	r.agreed = a
+	if told && (a.Limits != last.Limits || a.Plain != last.Plain || a.Unset && !last.Unset) || a.Levels > max(last.Levels, len(q.topics)) {
+		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels)); {
+		case err == nil:
+		case ctx.Err() != nil:
+			r.agreed, r.agreed.Differences = last, a.Differences // the next heartbeat tries again
+		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
+			r.fail(err)
+		default:
+			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
+		}
+	}
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
+		m := newShareMember(r, level)
+		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
+		r.members = append(r.members, m)
+		q.c.cluster.Track(false, m.topic)
+		q.c.cluster.RefreshSoon()
+		r.wg.Go(m.run)
+	}
+}
+
+// countLevels looks for the topics of further priorities, for brokers that do not count them.
+func (q *Queue) countLevels(ctx context.Context, known int) int {
+	for ; known < share.PrioritiesMax; known++ {
+		resp, err := q.c.cluster.Metadata(ctx, []string{share.LevelTopic(q.cfg.Topic, known)}, false)
+		if err != nil || len(resp.Topics) != 1 || resp.Topics[0].ErrorCode != 0 {
+			break
+		}
+	}
+	return known
+}
+
+// failLocked ends the receiver because of an error about the member's topic. If that is a priority which the receiver
+// has not asked for and may not read, only the member stops fetching.
+func (m *shareMember) failLocked(err error) {
+	q := m.r.q
+	if m.level < len(q.topics) || !errors.Is(err, ErrTopicAuthorizationFailed) && !errors.Is(err, ErrGroupMaxSizeReached) {
+		m.r.failLocked(err)
+	} else if !m.refused {
+		q.c.cfg.Logger.Error("a priority of the queue cannot be read, and its messages wait", "queue", q.cfg.Name, "topic", m.topic, "err", err)
+		m.refused = true
+		m.routeLocked()
+	}
+}
