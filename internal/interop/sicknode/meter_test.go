@@ -148,16 +148,19 @@ func (all pauses) over(limit time.Duration) (long []string) {
 
 // String gives the longest pause, and that of each workload.
 func (all pauses) String() string {
-	var longest time.Duration
+	var longest pause
 	byWorkload := map[string]time.Duration{}
 	for _, p := range all {
-		longest, byWorkload[p.workload] = max(longest, p.length), max(byWorkload[p.workload], p.length)
+		if p.length > longest.length {
+			longest = p
+		}
+		byWorkload[p.workload] = max(byWorkload[p.workload], p.length)
 	}
 	var parts []string
 	for _, workload := range slices.Sorted(maps.Keys(byWorkload)) {
 		parts = append(parts, fmt.Sprintf("%s %.1f", workload, byWorkload[workload].Seconds()))
 	}
-	return fmt.Sprintf("%.1f s (%s)", longest.Seconds(), strings.Join(parts, ", "))
+	return fmt.Sprintf("%.1f s at %s (%s)", longest.length.Seconds(), longest.flow, strings.Join(parts, ", "))
 }
 
 func TestMeterFindsPlantedPauses(t *testing.T) {
@@ -176,7 +179,7 @@ func TestMeterFindsPlantedPauses(t *testing.T) {
 		"records write 1: 16s",
 		"queue send 0: 20s and it lasts (last error: context deadline exceeded)",
 	}, m.pauses().over(15*time.Second))
-	require.Equal(t, "20.0 s (queue 20.0, records 16.0)", m.pauses().String())
+	require.Equal(t, "20.0 s at queue send 0 (queue 20.0, records 16.0)", m.pauses().String())
 	require.Equal(t, []string{"queue send 0"}, m.waiting())
 
 	m.mark()
