@@ -86,6 +86,8 @@ const (
 	retryPause = 20 * time.Millisecond
 	// requestTimeout bounds one request to another broker.
 	requestTimeout = 3 * time.Second
+	// leaderCheckPeriod is how often a request that waits checks that its broker still leads.
+	leaderCheckPeriod = 250 * time.Millisecond
 )
 
 // Start returns a service that runs until ctx ends.
@@ -192,15 +194,31 @@ func (s *Service) callOnce(ctx context.Context, c *share.Call) share.Response {
 
 var errNoLeader = errors.New("has no leader")
 
-func (s *Service) requestLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
+// leader returns the leader of a partition, or a negative number.
+func (s *Service) leader(topic string, index int32) int32 {
 	img := s.cfg.Cluster.Image()
-	p := img.Partition(topic, index)
-	if p == nil || img.Leader(p) < 0 {
+	if p := img.Partition(topic, index); p != nil {
+		return img.Leader(p)
+	}
+	return layout.NoLeader
+}
+
+// requestLeader sends a request to a partition's leader. It stops waiting for a broker that no longer leads.
+func (s *Service) requestLeader(ctx context.Context, topic string, index int32, req kmsg.Request) (kmsg.Response, error) {
+	leader := s.leader(topic, index)
+	if leader < 0 {
 		return nil, fmt.Errorf("partition %d of %s %w", index, topic, errNoLeader)
 	}
 	ctx, cancel := context.WithTimeout(ctx, requestTimeout)
 	defer cancel()
-	return s.cfg.Cluster.Ask(ctx, img.Leader(p), req)
+	watch := time.AfterFunc(leaderCheckPeriod, func() {
+		defer cancel()
+		for ctx.Err() == nil && s.leader(topic, index) == leader {
+			_ = retry.Sleep(ctx, leaderCheckPeriod)
+		}
+	})
+	defer watch.Stop()
+	return s.cfg.Cluster.Ask(ctx, leader, req)
 }
 
 // End implements backend.ShareStates.
