@@ -115,6 +115,7 @@ type BrokerStats struct {
 	// because their leaders lacked them.
 	RecordsSetAside int64
 	Compaction      CompactionStats
+	Repair          RepairStats
 	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
 	Resignations int64
 	// Disks describes the data directories, in the order of the configuration.
@@ -130,6 +131,18 @@ type DiskStats struct {
 	// Full says that it has run out of space, Stalled that its calls take longer than log.dir.stall.timeout.ms, and
 	// Failing that writes fail for another reason or that it is offline.
 	Full, Stalled, Failing bool
+}
+
+// RepairStats describes the damage that a broker has found in its replicas, and what became of it.
+type RepairStats struct {
+	// Damaged counts the replicas that wait for a repair, or have no other replica in sync to copy from. Repairing
+	// counts those that are being copied anew.
+	Damaged, Repairing int
+	// Completed counts the new copies that were verified.
+	Completed int64
+	// ScrubbedBytes is how much of the logs the background scrub has verified, and ScrubPasses how often it has
+	// finished a data directory.
+	ScrubbedBytes, ScrubPasses int64
 }
 
 // Traffic counts what was written to and read from logs. Bytes are those of record batches, after any compression.
@@ -180,6 +193,7 @@ func (b *Broker) Stats() BrokerStats {
 		OfflineReplicas: s.OfflineReplicas, OfflinePartitions: s.OfflinePartitions,
 		ISRShrinks: s.ISRShrinks, ISRExpands: s.ISRExpands, UncleanElections: s.UncleanElections,
 		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
+		Repair: RepairStats(s.Repair),
 	}
 	out.Resignations = s.Resignations
 	for _, d := range s.Disks {

@@ -122,6 +122,9 @@ type Config struct {
 	// LogRetentionCheckInterval (log.retention.check.interval.ms) is how often the broker looks for expired records. It
 	// also looks whenever a partition has grown by a segment. 0: 5 minutes.
 	LogRetentionCheckInterval time.Duration
+	// LogScrubBytesPerSecond (log.scrub.bytes.per.second) is how fast the broker reads each data directory in the
+	// background, to find damage while the other replicas are whole. 0: 4 MiB; negative: it does not.
+	LogScrubBytesPerSecond int64
 	// LogFlushIntervalMessages (log.flush.interval.messages, topic configuration flush.messages) decides when a batch
 	// is acknowledged. 0 or 1: once it is synced to disk on every in-sync replica. Greater: once it is in their page
 	// caches, as in Apache Kafka.

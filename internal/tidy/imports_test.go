@@ -11,7 +11,7 @@ import (
 // prefix of a package's path decides.
 var layers = map[string][]string{
 	"wal/vfs":                     {"internal/base/descriptors", "internal/base/invariant", "internal/base/retry"},
-	"wal":                         {"wal/vfs", "internal/base/crcfix", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry"},
+	"wal":                         {"wal/vfs", "internal/base/crcfix", "internal/base/descriptors", "internal/base/invariant", "internal/base/sendfile", "internal/base/retry", "internal/base/uncached"},
 	"internal/base":               {"internal/base"},
 	"internal/security":           {"internal/base", "internal/security"},
 	"internal/testtools":          {"internal/base", "internal/security", "internal/testtools"},

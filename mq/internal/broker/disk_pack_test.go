@@ -88,8 +88,7 @@ func TestNothingIsPackedBesideAnEarlierRelease(t *testing.T) {
 	})
 }
 
-// A broker whose journal is damaged does not lead with an empty log, in any of its directories, and copies anew once
-// the journal is removed.
+// A broker whose journal is damaged does not lead with an empty log, in any of its directories, and copies it anew.
 func TestDamagedJournal(t *testing.T) {
 	cfg := ClusterConfig{}
 	cfg.Broker.ExtraDataDirs = []string{"second"}
@@ -107,12 +106,6 @@ func TestDamagedJournal(t *testing.T) {
 			require.NoError(t, c.Restart(ctx, id))
 		}
 		r.mustProduce("t", 0, -1, records(nil, "b"))
-		require.NotContains(t, c.InSync("t", 0), int32(1))
-
-		require.NoError(t, c.Stop(ctx, 1))
-		r.close()
-		require.NoError(t, c.mu.brokers[1].disk.Remove(path.Join(journal, "MANIFEST")))
-		require.NoError(t, c.Restart(ctx, 1))
 		eventually(t, ctx, "it is in sync", func() bool { return len(c.InSync("t", 0)) == 3 })
 		sameLogs(t, ctx, c, "t", 0)
 		require.Equal(t, map[int64]string{0: "a", 1: "b"}, r.readAll(c.Leader("t", 0), "t", 0))

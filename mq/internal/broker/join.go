@@ -131,7 +131,7 @@ func (b *Broker) register(ctx context.Context, s *zksession.Session, first bool)
 		Endpoints: b.endpoints(), Version: version, FormerDead: b.dirs.SurvivedAmong(former.Directories),
 		Incarnation: layout.Incarnation{Directories: b.dirs.Registration(), Features: layout.Features{
 			Sparse: true, Packs: true, OfflineReplicas: true, Reassignments: true, Envelopes: true, Transactions: true,
-			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true,
+			Resignations: true, FollowerReads: true, Queues: true, Wishes: true, Comparisons: true, Repairs: true,
 			ConsumerGroups: b.offersConsumerGroups(), Failover: b.cfg.FastFailoverEnable,
 		}},
 	})
@@ -155,10 +155,14 @@ func StoredID(cfg brokercfg.Config) int32 {
 // findID returns the id of a broker that was given none: the one in its directories, or node.id, or a new one.
 func findID(ctx context.Context, cfg brokercfg.Config) (int32, error) {
 	switch id, found, err := logdir.BrokerID(&cfg); {
-	case found || err != nil:
-		return id, err
-	case cfg.NodeID != brokercfg.AnyID:
-		return cfg.NodeID, nil
+	case found:
+		return id, nil
+	case cfg.NodeID != brokercfg.AnyID && (err == nil || errors.Is(err, logdir.ErrIdentityDamaged)):
+		return cfg.NodeID, nil // the cluster then has its say about a damaged identity
+	case errors.Is(err, logdir.ErrIdentityDamaged):
+		return 0, fmt.Errorf("%w: set broker.id to the id that this broker had", err)
+	case err != nil:
+		return 0, err
 	case !cfg.BrokerIDGenerationEnable:
 		return 0, errors.New("broker.id is not set, and broker.id.generation.enable is false")
 	}

@@ -59,6 +59,7 @@ type Config struct {
 	LogRetention              time.Duration
 	LogRetentionBytes         int64
 	LogRetentionCheckInterval time.Duration
+	LogScrubBytesPerSecond    int64
 	LogFlushIntervalMessages  int64
 
 	SocketRequestBytesMax int32
@@ -115,6 +116,7 @@ type Settings struct {
 	LogDirStallTimeout                time.Duration
 	LogPackMinReplicas                int64
 	LogPackPartitionBytes             int64
+	LogScrubInterval                  time.Duration
 	LogSetAsideBytes                  int64
 	LogSetAsideRetention              time.Duration
 	MaxConnectionsPerIP               int

@@ -40,7 +40,7 @@ func (c Config) Violations() []error {
 	}
 	for field, value := range reflect.ValueOf(c).Fields() {
 		switch field.Name {
-		case "BrokerID", "LogRetention", "LogRetentionBytes": // a negative value has a meaning
+		case "BrokerID", "LogRetention", "LogRetentionBytes", "LogScrubBytesPerSecond": // a negative value has a meaning
 		case "MaxConnectionCreationRate", "QuotaWindow": // reported by validateSecurity
 		default:
 			if value.CanInt() {

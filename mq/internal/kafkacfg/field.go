@@ -114,7 +114,7 @@ func (k *Key) forField(n int64) (int64, error) {
 		return 0, nil
 	case k.Name == "connections.max.idle.ms" && n < 0:
 		return forever.Milliseconds(), nil
-	case strings.HasPrefix(k.Name, "log.retention.") && n < 0:
+	case strings.HasPrefix(k.Name, "log.retention.") && n < 0, k.Name == "log.scrub.bytes.per.second":
 		return -1, nil
 	case n < 0:
 		return 0, fmt.Errorf("%d is negative", n)

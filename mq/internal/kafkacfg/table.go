@@ -47,6 +47,7 @@ var fieldKeys = []Key{
 		Name: "log.retention.ms", Type: int64s, Field: "LogRetention", ours: "604800000", Synonyms: []string{"log.retention.minutes", "log.retention.hours"},
 		Topic: "retention.ms", dynamicMin: math.MinInt64, topicMin: -1, Doc: "how long records are kept, -1 for ever",
 	},
+	{Name: "log.scrub.bytes.per.second", Type: int64s, Default: "4194304", min: "-1", Field: "LogScrubBytesPerSecond"},
 	{
 		Name: "log.segment.bytes", Type: int32s, Default: "1073741824", min: "14", Field: "LogSegmentBytes", ours: "67108864",
 		Topic: "segment.bytes", dynamicMin: 14, topicMin: 14, Doc: "size of a segment",
@@ -173,6 +174,7 @@ var propertyKeys = []Key{
 	{Name: "leader.imbalance.per.broker.percentage", Type: int32s, Default: "10", Field: "LeaderImbalancePercentage"},
 	{Name: "log.pack.min.replicas", Type: int32s, Default: "200", min: "0", Field: "LogPackMinReplicas"},
 	{Name: "log.pack.partition.bytes", Type: int32s, Default: "65536", min: "0", max: "1048576", Field: "LogPackPartitionBytes"},
+	{Name: "log.scrub.interval.ms", Type: int64s, Default: "86400000", min: "1000", Field: "LogScrubInterval"},
 	{Name: "log.set.aside.bytes", Type: int64s, Default: "1073741824", min: "1", Field: "LogSetAsideBytes"},
 	{Name: "log.set.aside.ms", Type: int64s, Default: "604800000", min: "1", Field: "LogSetAsideRetention"},
 	{Name: "replica.comparison.timeout.ms", Type: int32s, Default: "10000", min: "0", Field: "ReplicaComparisonTimeout"},

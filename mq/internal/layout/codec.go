@@ -267,6 +267,7 @@ type stateJSON struct {
 	Overruled         []int32 `json:"overruled,omitempty"`
 	Inherited         Tail    `json:"inherited,omitzero"`
 	LogStart          int64   `json:"log_start,omitempty"`
+	Damaged           []int32 `json:"damaged,omitempty"`
 }
 
 // EncodeState returns the value of a partition's state.
@@ -274,7 +275,7 @@ func EncodeState(s PartitionState) []byte {
 	v := stateJSON{
 		Version: 1, ControllerEpoch: s.ControllerEpoch, Leader: &s.Leader, LeaderEpoch: s.LeaderEpoch,
 		ISR: slices.Concat([]int32{}, s.ISR), Suspect: s.Suspect, Offline: s.Offline,
-		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart,
+		Pending: s.Pending, Overruled: s.Overruled, Inherited: s.Inherited, LogStart: s.LogStart, Damaged: s.Damaged,
 	}
 	if s.LeaderIncarnation >= 0 {
 		v.LeaderIncarnation = &s.LeaderIncarnation
@@ -301,7 +302,7 @@ func DecodeState(data []byte) (PartitionState, error) {
 	s := PartitionState{
 		ControllerEpoch: v.ControllerEpoch, Leader: *v.Leader, LeaderEpoch: v.LeaderEpoch, ISR: v.ISR,
 		LeaderIncarnation: NoIncarnation, Suspect: v.Suspect, Offline: v.Offline,
-		Pending: v.Pending, Overruled: v.Overruled, Inherited: v.Inherited, LogStart: v.LogStart,
+		Pending: v.Pending, Overruled: v.Overruled, Inherited: v.Inherited, LogStart: v.LogStart, Damaged: v.Damaged,
 	}
 	if v.LeaderIncarnation != nil && *v.LeaderIncarnation >= 0 && *v.LeaderIncarnation <= math.MaxInt32 {
 		s.LeaderIncarnation = *v.LeaderIncarnation

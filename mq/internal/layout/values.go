@@ -78,6 +78,8 @@ type Features struct {
 	Comparisons bool `json:"comparisons,omitempty"`
 	// Wishes: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
 	Wishes bool `json:"wishes,omitempty"`
+	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
+	Repairs bool `json:"repairs,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.
@@ -102,6 +104,9 @@ type PartitionState struct {
 	Suspect []int32
 	// Offline lists replicas in failed data directories. None is elected until its broker removes it from the list.
 	Offline []int32
+	// Damaged lists the replicas that wait for a repair or are being repaired, in the order of their turns. A leader
+	// admits none of them to the ISR. Each broker adds and removes its own entry.
+	Damaged []int32
 	// Pending says why the leader does not serve yet. Clients are told that the partition has no leader.
 	Pending Pending
 	// Overruled lists replicas that may hold acknowledged records which the leader lacks. They set aside what they
@@ -136,7 +141,7 @@ type Tail struct {
 // Clone returns a copy that shares nothing with s.
 func (s PartitionState) Clone() PartitionState {
 	s.ISR, s.Suspect, s.Offline = slices.Clone(s.ISR), slices.Clone(s.Suspect), slices.Clone(s.Offline)
-	s.Overruled = slices.Clone(s.Overruled)
+	s.Overruled, s.Damaged = slices.Clone(s.Overruled), slices.Clone(s.Damaged)
 	return s
 }
 
@@ -144,7 +149,8 @@ func (s PartitionState) Clone() PartitionState {
 func (s PartitionState) Equal(o PartitionState) bool {
 	return s.ControllerEpoch == o.ControllerEpoch && s.Leader == o.Leader && s.LeaderEpoch == o.LeaderEpoch &&
 		s.LeaderIncarnation == o.LeaderIncarnation && slices.Equal(s.ISR, o.ISR) && slices.Equal(s.Suspect, o.Suspect) && slices.Equal(s.Offline, o.Offline) &&
-		s.Pending == o.Pending && slices.Equal(s.Overruled, o.Overruled) && s.Inherited == o.Inherited && s.LogStart == o.LogStart
+		s.Pending == o.Pending && slices.Equal(s.Overruled, o.Overruled) && s.Inherited == o.Inherited && s.LogStart == o.LogStart &&
+		slices.Equal(s.Damaged, o.Damaged)
 }
 
 // ControllerEntry is the value of /controller.

@@ -2,7 +2,6 @@ package logdir
 
 import (
 	"cmp"
-	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +13,8 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
+	"sync"
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
@@ -44,19 +45,8 @@ const (
 	privateDir = "vivarium-broker" // holds all the others if the directory is world-writable
 )
 
-const (
-	// identityBytesMax bounds the identity file when it is read, and bootBytesMax the files boot and mount.
-	identityBytesMax = 64 << 10
-	bootBytesMax     = 1 << 10
-)
-
-// identity says which broker and cluster a data directory belongs to. The cluster's id is added once it is known.
-type identity struct {
-	Version   float64   `json:"version"`
-	Broker    int32     `json:"broker"`
-	Directory layout.ID `json:"directory"`
-	Cluster   string    `json:"cluster,omitempty"`
-}
+// bootBytesMax bounds the files boot and mount when they are read.
+const bootBytesMax = 1 << 10
 
 // Dir is one of a broker's data directories.
 type Dir struct {
@@ -65,6 +55,10 @@ type Dir struct {
 	label string
 	lock  io.Closer // nil if it could not be opened
 	id    identity
+	log   *slog.Logger
+	// lostID is set while the identity file is damaged, and id is not the directory's yet.
+	lostID atomic.Pointer[lostIdentity]
+	disk   vfs.FS // fs without the packed partitions
 	// clean says that the broker ended gracefully last time.
 	clean    bool
 	survived bool
@@ -84,6 +78,12 @@ type Dir struct {
 	found      map[Key]bool
 	unlisted   map[layout.ID]error // topics whose directories could not be read then
 	saving     chan struct{}       // held while high watermarks or the version are saved
+	// kept is what repairs have changed since the start.
+	kept struct {
+		sync.Mutex
+		watermarks map[Key]int64
+		setAside   map[Key]bool // the replicas whose damaged files are set aside
+	}
 	// failed says that a write or sync has failed, and the file boot has been removed.
 	failed atomic.Bool
 	// offline is why the directory is no longer used.
@@ -99,6 +99,11 @@ type Key struct {
 	Index int32
 }
 
+// Compare orders keys by topic id, then by partition.
+func (k Key) Compare(other Key) int {
+	return cmp.Or(slices.Compare(k.Topic[:], other.Topic[:]), cmp.Compare(k.Index, other.Index))
+}
+
 // errForeign marks a directory of another broker.
 var errForeign = errors.New("belongs to broker")
 
@@ -106,6 +111,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
 	d.probing = make(chan struct{}, 1)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
+	d.kept.watermarks, d.kept.setAside = map[Key]int64{}, map[Key]bool{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
 	}
@@ -119,6 +125,7 @@ func (d *Dir) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
 		}
 	}()
+	d.log = cfg.Logger
 	if err := d.makeDir(cfg.Logger); err != nil {
 		return err
 	}
@@ -149,13 +156,19 @@ func (d *Dir) listReplicas() error {
 		if err != nil {
 			continue
 		}
-		keys, err := d.PartitionsOf(id)
+		keys, damaged, err := d.listTopic(id)
 		if err != nil {
 			d.unlisted[id] = err
 		}
 		for _, key := range keys {
 			d.found[key] = true
 		}
+		for _, key := range damaged {
+			d.noteSetAside(key, true)
+		}
+	}
+	if err := d.assumeRelaxed(); err != nil {
+		return err
 	}
 	return d.loadStages()
 }
@@ -165,18 +178,28 @@ func (d *Dir) hides(key Key) error {
 	return errors.Join(d.pack.Err(), d.unlisted[key.Topic])
 }
 
-// PartitionsOf lists the partitions of a topic that have files here.
-func (d *Dir) PartitionsOf(topic layout.ID) (keys []Key, err error) {
+// PartitionsOf lists the partitions of a topic that have files here, be they only set aside.
+func (d *Dir) PartitionsOf(topic layout.ID) ([]Key, error) {
+	keys, _, err := d.listTopic(topic)
+	return keys, err
+}
+
+// listTopic returns the partitions of a topic that have files here, and those of them with files set aside.
+func (d *Dir) listTopic(topic layout.ID) (keys, damaged []Key, err error) {
 	names, err := d.fs.ReadDir(d.name(topicsDir, topic.String()))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return nil, err
+		return nil, nil, err
 	}
 	for _, name := range names {
-		if i, err := strconv.ParseUint(name, 10, 31); err == nil {
-			keys = append(keys, Key{Topic: topic, Index: int32(i)})
+		number, aside := strings.CutSuffix(name, damagedSuffix)
+		if i, err := strconv.ParseUint(number, 10, 31); err == nil {
+			key := Key{Topic: topic, Index: int32(i)}
+			if keys = append(keys, key); aside {
+				damaged = append(damaged, key)
+			}
 		}
 	}
-	return keys, nil
+	return slices.Compact(keys), damaged, nil
 }
 
 // RemoveTopic deletes a topic's files without opening them, since they may be damaged.
@@ -186,7 +209,7 @@ func (d *Dir) RemoveTopic(topic layout.ID) error {
 	}
 	keys, err := d.PartitionsOf(topic)
 	for i := 0; i < len(keys) && err == nil; i++ {
-		err = partition.Remove(d.fs, d.PartitionDir(keys[i]))
+		err = d.RemovePartition(keys[i])
 	}
 	if err != nil {
 		return err
@@ -223,6 +246,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 		d.fs = d.reserve.guard(d.condition.watch(d.shared))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
+	d.disk = d.fs
 	d.openPack(cfg)
 	return nil
 }
@@ -255,27 +279,11 @@ func (d *Dir) name(elem ...string) string {
 
 // load reads the directory's own files. It removes the clean mark at once, so that only a graceful end leaves one.
 func (d *Dir) load(broker int32, rng *rand.Rand) error {
-	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
-	switch {
-	case errors.Is(err, fs.ErrNotExist):
-		d.id = identity{Version: 1, Broker: broker, Directory: layout.NewID(rng)}
-		if err := d.saveIdentity(); err != nil {
-			return err
-		}
-		d.clean = true // a new directory has lost nothing
-	case err != nil:
+	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: layout.NewID(rng)})
+	if err != nil {
 		return err
-	default:
-		if err := json.Unmarshal(data, &d.id); err != nil {
-			return fmt.Errorf("%s: %w", identityFile, err)
-		}
-		if d.id.Version > packedVersion {
-			return fmt.Errorf("%s is of version %v, and this release knows %v", identityFile, d.id.Version, packedVersion)
-		}
-		if d.id.Broker != broker {
-			return fmt.Errorf("%w %d, not %d", errForeign, d.id.Broker, broker)
-		}
 	}
+	d.clean = isNew // a new directory has lost nothing
 	if err := vfs.Remove(d.fs, d.name(cleanFile)); err == nil {
 		d.clean = true
 	} else if !errors.Is(err, fs.ErrNotExist) {
@@ -292,22 +300,13 @@ func (d *Dir) load(broker int32, rng *rand.Rand) error {
 		return err
 	}
 	offsets, err := partition.LoadOffsets(d.fs, d.name(offsetsFile))
-	if err != nil && !errors.Is(err, partition.ErrCorrupt) { // replicas learn their high watermarks again if the file is corrupt
+	if err != nil && !partition.IsDamage(err) { // replicas learn their high watermarks again if the file is corrupt
 		return fmt.Errorf("%s: %w", offsetsFile, err)
 	}
 	for _, o := range offsets {
 		d.watermarks[Key{Topic: o.TopicID, Index: o.Partition}] = o.Offset
 	}
 	return nil
-}
-
-// saveIdentity writes the identity file.
-func (d *Dir) saveIdentity() error {
-	data, err := json.Marshal(d.id)
-	if err != nil {
-		return err
-	}
-	return vfs.WriteFile(d.fs, d.name(identityFile), data)
 }
 
 // NoteBoot records durably the boot during which partitions are written from now on. It must come before their first
@@ -455,7 +454,21 @@ func (d *Dir) Aside() *aside.Store { return d.aside }
 func (d *Dir) Found(key Key) bool { return d.found[key] }
 
 // SavedWatermark returns the replica's high watermark as the directory had it when it was opened.
-func (d *Dir) SavedWatermark(key Key) int64 { return d.watermarks[key] }
+func (d *Dir) SavedWatermark(key Key) int64 {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	if hw, ok := d.kept.watermarks[key]; ok {
+		return hw
+	}
+	return d.watermarks[key]
+}
+
+// KeepWatermark sets what SavedWatermark returns, for a replica that is closed to be opened again.
+func (d *Dir) KeepWatermark(key Key, hw int64) {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	d.kept.watermarks[key] = hw
+}
 
 // SaveWatermarks replaces the file of high watermarks by what collect returns, and on success calls saved. Both run
 // under the lock of the file, so that an older list never replaces a newer one.
@@ -495,7 +508,7 @@ func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
 		name, data, err := findIdentity(disk, dir)
 		if err == nil {
 			var owner identity
-			if err = json.Unmarshal(data, &owner); err == nil {
+			if owner, err = decodeIdentity(data); err == nil {
 				return owner.Broker, true, nil
 			}
 			err = fmt.Errorf("%s: %w", name, err)

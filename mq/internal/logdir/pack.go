@@ -25,8 +25,11 @@ func (d *Dir) openPack(cfg *brokercfg.Config) {
 		Wanted: func() bool { return size > 0 && d.crowded() && d.markPacked() },
 	})
 	d.fs = d.pack
-	if err := d.pack.Err(); err != nil {
-		cfg.Logger.Error("small partitions are offline here: once other brokers lead them all, remove their journal and restart this one", "err", err)
+	if err := d.pack.Err(); d.JournalDamaged() {
+		cfg.Logger.Error("the journal of small partitions is damaged: they are copied anew from the other replicas", "err", err,
+			"for those without another replica in sync", d.RepairAdvice())
+	} else if err != nil {
+		cfg.Logger.Error("small partitions are offline here: mend the cause, and restart the broker", "err", err)
 	}
 }
 

@@ -2,9 +2,7 @@ package logdir
 
 import (
 	"context"
-	"encoding/json"
 	"errors"
-	"io/fs"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -54,6 +52,12 @@ func (d *Dir) Watch(ctx context.Context) error {
 	}
 }
 
+// Revive reports whether the directory is online and takes a durable write. If so, it lets a journal go on that has
+// failed.
+func (d *Dir) Revive() bool {
+	return d.Failure() == nil && d.Condition() == "" && d.probe() == nil && d.pack.Revive() == nil
+}
+
 // probe tries a durable write.
 func (d *Dir) probe() error {
 	d.probing <- struct{}{}
@@ -62,15 +66,4 @@ func (d *Dir) probe() error {
 		return err
 	}
 	return nil
-}
-
-// CheckIdentity returns ErrVanished if the path no longer leads to this directory. Writes to open files would not
-// notice that.
-func (d *Dir) CheckIdentity() error {
-	data, err := vfs.ReadFile(d.fs, d.name(identityFile), identityBytesMax)
-	var now identity
-	if errors.Is(err, fs.ErrNotExist) || err == nil && (json.Unmarshal(data, &now) != nil || now.Directory != d.id.Directory) {
-		return ErrVanished
-	}
-	return err
 }

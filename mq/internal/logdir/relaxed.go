@@ -2,7 +2,6 @@ package logdir
 
 import (
 	"errors"
-	"fmt"
 	"io/fs"
 	"maps"
 	"slices"
@@ -10,6 +9,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -20,17 +20,20 @@ const relaxedBytesMax = 64 << 20
 // cache. A topic is added before its first unsynced record is acknowledged, and removed once all its records are synced
 // and new ones are synced first. After a power failure this list decides, not the topic's current configuration.
 //
-// The goroutine that starts the broker writes it, and later the one that applies images. Others may read it.
+// The goroutine that starts the broker changes it, and later the one that applies images. Others may read it.
 type relaxedTopics struct {
 	fs   vfs.FS
 	name string
 	ids  atomic.Pointer[map[layout.ID]bool] // replaced with each change
+	lock chan struct{}                      // held while the file is written
+	lost error                              // why the start could not read it
 }
 
 // load reads the file, which earlier releases do not write. After a clean end nothing is relaxed: every log was synced.
 func (r *relaxedTopics) load(clean bool) error {
 	ids := map[layout.ID]bool{}
 	r.ids.Store(&ids)
+	r.lock = make(chan struct{}, 1)
 	if clean {
 		return r.remove()
 	}
@@ -38,17 +41,41 @@ func (r *relaxedTopics) load(clean bool) error {
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
-	if err != nil {
+	if partition.IsDamage(err) {
+		r.lost = err
+	} else if err != nil {
 		return err
 	}
 	for line := range strings.Lines(string(data)) {
 		id, err := layout.ParseID(strings.TrimSuffix(line, "\n"))
 		if err != nil {
-			return fmt.Errorf("%s: %w", relaxedFile, err)
+			r.lost = err
+			break
 		}
 		ids[id] = true
 	}
 	return nil
+}
+
+// assumeRelaxed replaces a damaged list by one of all topics that have files here.
+func (d *Dir) assumeRelaxed() error {
+	if d.relaxed.lost == nil {
+		return nil
+	}
+	d.log.Warn("the list of topics that relax flush is damaged: any topic may have been in it", "file", d.relaxed.name, "err", d.relaxed.lost)
+	all := maps.Clone(*d.relaxed.ids.Load())
+	for key := range d.found {
+		all[key.Topic] = true
+	}
+	d.relaxed.ids.Store(&all)
+	return vfs.WriteFile(d.fs, d.relaxed.name, encodeRelaxed(all))
+}
+
+// mendRelaxed writes the file anew if it differs from the list in memory.
+func (d *Dir) mendRelaxed() error {
+	d.relaxed.lock <- struct{}{}
+	defer func() { <-d.relaxed.lock }()
+	return d.mendFile(relaxedFile, encodeRelaxed(*d.relaxed.ids.Load()), nil)
 }
 
 // remove removes the file. The removal need not be durable: a topic that is listed needlessly only makes its replicas
@@ -81,15 +108,20 @@ func (r *relaxedTopics) write(next map[layout.ID]bool) error {
 	if maps.Equal(next, *r.ids.Load()) {
 		return nil
 	}
-	var text strings.Builder
-	for _, id := range slices.SortedFunc(maps.Keys(next), func(a, b layout.ID) int { return slices.Compare(a[:], b[:]) }) {
-		text.WriteString(id.String() + "\n")
-	}
-	if err := vfs.WriteFile(r.fs, r.name, []byte(text.String())); err != nil {
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	if err := vfs.WriteFile(r.fs, r.name, encodeRelaxed(next)); err != nil {
 		return err
 	}
 	r.ids.Store(&next)
 	return nil
+}
+
+func encodeRelaxed(ids map[layout.ID]bool) (text []byte) {
+	for _, id := range slices.SortedFunc(maps.Keys(ids), func(a, b layout.ID) int { return slices.Compare(a[:], b[:]) }) {
+		text = append(text, id.String()+"\n"...)
+	}
+	return text
 }
 
 // Relaxes reports whether the directory has noted that the topic relaxes flush.

@@ -42,6 +42,7 @@ func (set *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
 			s.trusted = append(s.trusted, d)
 		}
 	}
+	s.settleLostStages()
 	if s.waiting {
 		for _, a := range absent {
 			now = append(now, layout.Directory{ID: a.ID, OfflineSince: cmp.Or(a.OfflineSince, incarnation)})
@@ -62,6 +63,27 @@ func (set *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
 		}
 	}
 	return s
+}
+
+// settleLostStages deals with the directories whose list of moves was damaged. A partition that another trusted
+// directory has as current is a leftover of a move here. If a directory is absent, any partition may be one.
+func (s *Scan) settleLostStages() {
+	for _, d := range s.online {
+		if !d.stages.lost {
+			continue
+		}
+		if s.absent {
+			s.trusted = slices.DeleteFunc(s.trusted, func(t *Dir) bool { return t == d })
+			continue
+		}
+		for key := range d.found {
+			current := func(o *Dir) bool { return o != d && !o.stages.lost && o.found[key] }
+			if slices.ContainsFunc(s.trusted, current) && d.SetStage(key, StageObsolete) == nil {
+				delete(d.found, key)
+				delete(d.watermarks, key)
+			}
+		}
+	}
 }
 
 // adoptReady takes the complete copy of an interrupted move as the replica, unless the source may still be current.
@@ -100,7 +122,9 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	set := s.set
 	for _, d := range s.online {
 		if err := d.hides(key); err != nil {
-			set.mu.refused[key] = err
+			if set.mu.refused[key] = err; d.JournalDamaged() {
+				set.setHomeLocked(key, d) // where its new copy goes
+			}
 			return ""
 		}
 	}

@@ -6,6 +6,7 @@ import (
 	"fmt"
 	"io/fs"
 	"maps"
+	"slices"
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -42,6 +43,8 @@ type stages struct {
 	all  atomic.Pointer[map[Key]Stage] // replaced with each change
 	// ready are the copies that were in StageReady at the start.
 	ready []Key
+	// lost says that the start found the file damaged.
+	lost bool
 }
 
 type stageJSON struct {
@@ -58,16 +61,15 @@ func (d *Dir) loadStages() error {
 	data, err := vfs.ReadFile(d.fs, d.name(stagesFile), stagesBytesMax)
 	var entries []stageJSON
 	if err == nil {
-		err = json.Unmarshal(data, &entries)
+		entries, err = decodeStages(data)
 	}
-	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+	if d.stages.lost = partition.IsDamage(err); d.stages.lost {
+		d.log.Warn("the list of moves is damaged: the other data directories tell which copies count", "file", d.name(stagesFile), "err", err)
+	} else if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return fmt.Errorf("%s: %w", stagesFile, err)
 	}
 	for _, e := range entries {
 		key := Key{Topic: e.Topic, Index: e.Partition}
-		if e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete {
-			return fmt.Errorf("%s: the stage %q is not known", stagesFile, e.Stage)
-		}
 		if all[key] = e.Stage; e.Stage == StageReady && d.found[key] {
 			d.stages.ready = append(d.stages.ready, key)
 		}
@@ -75,6 +77,34 @@ func (d *Dir) loadStages() error {
 		delete(d.watermarks, key)
 	}
 	return nil
+}
+
+func decodeStages(data []byte) (entries []stageJSON, err error) {
+	if err := json.Unmarshal(data, &entries); err != nil {
+		return nil, fmt.Errorf("%w: %v", partition.ErrCorrupt, err)
+	}
+	for _, e := range entries {
+		if e.Topic.IsZero() || e.Stage != StageFuture && e.Stage != StageReady && e.Stage != StageObsolete {
+			return nil, fmt.Errorf("%w: the stage %q of topic %s", partition.ErrCorrupt, e.Stage, e.Topic)
+		}
+	}
+	return entries, nil
+}
+
+func encodeStages(all map[Key]Stage) []byte {
+	entries := []stageJSON{}
+	for _, key := range slices.SortedFunc(maps.Keys(all), Key.Compare) {
+		entries = append(entries, stageJSON{key.Topic, key.Index, all[key]})
+	}
+	data, _ := json.Marshal(entries) // these types always encode
+	return data
+}
+
+// mendStages writes the file anew if it differs from the stages in memory.
+func (d *Dir) mendStages() error {
+	d.stages.lock <- struct{}{}
+	defer func() { <-d.stages.lock }()
+	return d.mendFile(stagesFile, encodeStages(d.Staged()), encodeStages(nil))
 }
 
 // Staged returns the partitions that are not in StageCurrent. The caller must not change the map.
@@ -93,18 +123,11 @@ func (d *Dir) SetStage(key Key, s Stage) error {
 }
 
 func (d *Dir) writeStage(key Key, s Stage) error {
-	next, entries := maps.Clone(d.Staged()), []stageJSON{}
+	next := maps.Clone(d.Staged())
 	if next[key] = s; s == StageCurrent {
 		delete(next, key)
 	}
-	for key, s := range next {
-		entries = append(entries, stageJSON{key.Topic, key.Index, s})
-	}
-	data, err := json.Marshal(entries)
-	if err == nil {
-		err = vfs.WriteFile(d.fs, d.name(stagesFile), data)
-	}
-	if err != nil {
+	if err := vfs.WriteFile(d.fs, d.name(stagesFile), encodeStages(next)); err != nil {
 		d.ProbeSoon()
 		return err
 	}
@@ -127,9 +150,21 @@ func (d *Dir) Unstage(key Key) error {
 	return d.writeStage(key, StageCurrent)
 }
 
-// RemovePartition deletes a partition's files, if there are any.
+// RemovePartition deletes a partition's files, if there are any, and those that are set aside.
 func (d *Dir) RemovePartition(key Key) error {
-	if err := partition.Remove(d.fs, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
+	if err := d.removeFiles(key); err != nil {
+		return err
+	}
+	return d.RemoveDamaged(key)
+}
+
+// removeFiles deletes a partition's directory. What a damaged journal has of it goes with the journal.
+func (d *Dir) removeFiles(key Key) error {
+	fsys := d.fs
+	if d.JournalDamaged() {
+		fsys = d.disk
+	}
+	if err := partition.Remove(fsys, d.PartitionDir(key)); !errors.Is(err, fs.ErrNotExist) {
 		return err
 	}
 	return nil

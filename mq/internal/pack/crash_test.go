@@ -165,7 +165,7 @@ func TestCrashEverywhere(t *testing.T) {
 			})
 			return nil
 		}), names)
-		first, _ := s.f.journal.log.First()
+		first, _ := s.f.journal.log.Load().First()
 		require.Greater(t, first, uint64(1), "the journal was trimmed")
 		require.Len(t, s.promised, 4)
 		for _, check := range checks {

@@ -38,7 +38,7 @@ func (f *FS) Find(name string) *Dir {
 // Add creates a packed directory to which size bytes are about to be written. It returns nil, and leaves the directory
 // to the caller, if that is on the disk already or should be. One caller at a time for each name; f may be nil.
 func (f *FS) Add(name string, size int) (*Dir, error) {
-	if f == nil || f.err != nil {
+	if f == nil || f.Err() != nil {
 		return nil, nil
 	}
 	at := f.locate(name)

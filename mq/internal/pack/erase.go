@@ -28,7 +28,7 @@ func (t tree) discards(c change) bool {
 // Erase takes the data that no packed file has any more out of the journal's files. If there is some, it appends every
 // directory anew and deletes all earlier segments. Changes go on meanwhile, and a crash loses nothing. f may be nil.
 func (f *FS) Erase(budget Budget) error {
-	if f == nil || f.err != nil {
+	if f == nil || f.Err() != nil {
 		return nil
 	}
 	var err error
@@ -39,7 +39,7 @@ func (f *FS) Erase(budget Budget) error {
 		}
 		f.trimming.Store(false)
 	}
-	_, failed := f.journal.log.Purge(0)
+	_, failed := f.journal.log.Load().Purge(0)
 	return cmp.Or(err, failed)
 }
 
@@ -60,7 +60,7 @@ func (f *FS) renew(budget Budget) error {
 func (j *journal) roll() (uint64, error) {
 	j.turn.take()
 	defer j.turn.end()
-	err := j.log.Roll()
+	err := j.log.Load().Roll()
 	if err == nil {
 		err = j.write(noDir, change{kind: drop})
 	}

@@ -54,7 +54,7 @@ func TestErase(t *testing.T) {
 			return err
 		},
 		"removed before a trim": func(f *FS, file vfs.File) error { // a replay skips the changes that the trim leaves
-			rolled := f.journal.log.Roll()
+			rolled := f.journal.log.Load().Roll()
 			_, err := file.WriteAt([]byte("private"), 20)
 			return errors.Join(rolled, err, f.Remove(secretFile), f.rewrite(f.journal.last.Load()+1, unlimited.Pace))
 		},

@@ -21,7 +21,7 @@ type FS struct {
 	cfg     Config
 	disk    vfs.FS
 	root    string // with slashes
-	err     error
+	err     atomic.Pointer[JournalError]
 	flusher *wal.Flusher
 	journal journal
 
@@ -77,8 +77,8 @@ func pathError(op, name string, err error) error {
 
 // explainMissing returns the journal's read error, if any, in place of a missing directory or marker file.
 func (f *FS) explainMissing(at place, err error) error {
-	if f.err != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
-		return f.err
+	if failed := f.Err(); failed != nil && errors.Is(err, fs.ErrNotExist) && (at.depth == 2 || at.inside == f.cfg.MarkerFile) {
+		return failed
 	}
 	return err
 }

@@ -20,7 +20,7 @@ func (t turn) end()  { <-t }
 
 // journal appends records and syncs them. Keys begin at 1.
 type journal struct {
-	log          *wal.Log
+	log          atomic.Pointer[wal.Log] // nil while it cannot be read
 	last, synced atomic.Uint64
 	size         atomic.Int64
 
@@ -44,13 +44,13 @@ func (j *journal) append(dir string, changes ...change) (uint64, error) {
 
 func (j *journal) write(dir string, changes ...change) error {
 	j.buf = appendRecord(j.buf[:0], dir, changes...)
-	if err := j.log.Append(wal.Record{Key: j.last.Load() + 1, Payload: j.buf}); err != nil {
+	if err := j.log.Load().Append(wal.Record{Key: j.last.Load() + 1, Payload: j.buf}); err != nil {
 		return err
 	}
 	j.last.Add(1)
 	j.size.Add(int64(recordBytes + len(j.buf)))
-	if !j.log.Kept() {
-		return j.log.Sync()
+	if !j.log.Load().Kept() {
+		return j.log.Load().Sync()
 	}
 	return nil
 }
@@ -86,7 +86,7 @@ func (j *journal) sync(key uint64) error {
 		return nil
 	}
 	last := j.last.Load()
-	if err := j.log.Sync(); err != nil {
+	if err := j.log.Load().Sync(); err != nil {
 		return err
 	}
 	raise(&j.synced, last)
@@ -129,11 +129,11 @@ func (f *FS) rewrite(keep uint64, pace func(bytes int) error) (err error) {
 			err = pace(int(d.bytes.Load()))
 		}
 	}
-	failed := j.log.Sync()
+	failed := j.log.Load().Sync()
 	if failed == nil {
-		failed = j.log.TruncateBefore(keep)
+		failed = j.log.Load().TruncateBefore(keep)
 	}
-	j.size.Store(j.log.Size())
+	j.size.Store(j.log.Load().Size())
 	f.trimAgain.Store(again)
 	return cmp.Or(err, failed)
 }

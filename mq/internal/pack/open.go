@@ -48,12 +48,22 @@ func Open(cfg Config) *FS {
 		err = f.compare()
 	}
 	if err != nil {
-		// Not wrapped: a missing journal file must not look like a directory that never existed.
-		f.err = fmt.Errorf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), err)
-		clear(f.mu.dirs)
-		clear(f.mu.parents)
+		f.giveUp(err)
 	}
 	return f
+}
+
+// giveUp forgets what Open has read of a journal that it cannot read to the end.
+func (f *FS) giveUp(cause error) {
+	text := fmt.Sprintf("the journal of small partitions, %s, cannot be read: %v", f.path(JournalDir), cause)
+	f.err.Store(&JournalError{text, IsDamage(cause)})
+	clear(f.mu.dirs)
+	clear(f.mu.parents)
+	f.bytes.Store(0)
+	if f.journal.log.Load() != nil {
+		_ = f.journal.log.Load().Close() // nothing depends on it
+	}
+	f.journal = journal{turn: f.journal.turn}
 }
 
 // Err returns why the journal could not be read. f may be nil.
@@ -61,7 +71,10 @@ func (f *FS) Err() error {
 	if f == nil {
 		return nil
 	}
-	return f.err
+	if err := f.err.Load(); err != nil {
+		return err
+	}
+	return nil
 }
 
 // Close syncs and closes the journal. f may be nil.
@@ -69,24 +82,29 @@ func (f *FS) Close() (err error) {
 	if f == nil {
 		return nil
 	}
-	if f.journal.log != nil {
-		err = f.journal.log.Close()
+	if f.journal.log.Load() != nil {
+		err = f.journal.log.Load().Close()
 	}
 	return errors.Join(err, f.flusher.Close())
 }
 
-func (f *FS) replay() (err error) {
+func (f *FS) openJournal() (*wal.Log, error) {
+	return wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true, ReadOnly: f.cfg.ReadOnly})
+}
+
+func (f *FS) replay() error {
 	j := &f.journal
-	j.log, err = wal.Open(f.path(JournalDir), wal.Config{FS: f.disk, SegmentBytes: f.cfg.SegmentBytes, Flusher: f.flusher, Logger: f.cfg.Logger, NoLock: true, ReadOnly: f.cfg.ReadOnly})
+	log, err := f.openJournal()
 	if err != nil {
 		return err
 	}
-	first, _ := j.log.First()
-	last, _ := j.log.Last()
+	j.log.Store(log)
+	first, _ := j.log.Load().First()
+	last, _ := j.log.Load().Last()
 	j.last.Store(last)
 	j.synced.Store(last)
-	j.size.Store(j.log.Size())
-	r := j.log.NewReader(first)
+	j.size.Store(j.log.Load().Size())
+	r := j.log.Load().NewReader(first)
 	defer r.Close()
 	for {
 		rec, err := r.Next()

@@ -174,7 +174,7 @@ func TestBounds(t *testing.T) {
 	require.True(t, f.Find("root/t/0").Outgrows(1000))
 	for i := range 3000 {
 		require.NoError(t, vfs.WriteFile(f, fmt.Sprintf("root/t/%d/meta", i%100), bytes.Repeat([]byte{1}, 70)))
-		require.Less(t, f.journal.log.Size(), int64(120_000))
+		require.Less(t, f.journal.log.Load().Size(), int64(120_000))
 	}
 	require.True(t, f.Find("root/t/0").Outgrows(300), "all together are at their bound")
 }

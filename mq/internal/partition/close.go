@@ -36,6 +36,8 @@ func (p *Partition) shut() (l *wal.Log, ok bool) {
 	defer p.compacting.unlock()
 	p.opening.lock() // whoever was opening the log has
 	defer p.opening.unlock()
+	p.marking.lock()
+	defer p.marking.unlock()
 	closeCursors(p.takeCursors())
 	return p.log.Load(), true
 }

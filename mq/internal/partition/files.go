@@ -16,6 +16,9 @@ import (
 // MarkerFile is the commit marker file: a directory without it is not a partition.
 const MarkerFile = metaFile
 
+// LogDir is the directory of the segments, within a partition's.
+const LogDir = logDir
+
 // Names in a partition's directory.
 const (
 	metaFile     = "meta"

@@ -40,6 +40,7 @@ type Partition struct {
 	change     ioMutex // appends, truncation, epochs
 	aging      ioMutex // writes of the ages file; taken after upkeep or change
 	opening    ioMutex // of the wal; taken last
+	marking    ioMutex // the mark of damage; no other is taken while it is held
 
 	// Guarded by change.
 	epoch     int32
@@ -380,7 +381,9 @@ func (p *Partition) fail(err error) error {
 	err = fmt.Errorf("partition %s: log failed: %w", dir, err)
 	p.mu.err = err
 	p.mu.Unlock()
-	p.cfg.Logger.Error("partition log failed", "dir", dir, "err", err)
+	if p.cfg.OnError == nil || !IsDamage(err) { // the owner reports damage, with what becomes of the replica
+		p.cfg.Logger.Error("partition log failed", "dir", dir, "err", err)
+	}
 	if p.cfg.OnError != nil {
 		p.cfg.OnError(err)
 	}

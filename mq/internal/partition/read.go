@@ -123,8 +123,8 @@ func (p *Partition) read(dst []byte, from int64, maxBytes int, upTo int64, regio
 		}
 		if err != nil || h.NextOffset() > upTo {
 			p.dropCursor(c)
-			if err == nil || errors.Is(err, io.EOF) || errors.Is(err, wal.ErrGone) && len(dst) > start {
-				return dst, nil
+			if err == nil || errors.Is(err, io.EOF) || len(dst) > start && (errors.Is(err, wal.ErrGone) || IsDamage(err)) {
+				return dst, nil // the next read meets the error
 			}
 			return dst[:start], err
 		}

@@ -93,6 +93,8 @@ func (r *Replica) awaited(m member) bool {
 	switch {
 	case m.reported || slices.Contains(r.state.Offline, m.broker):
 		return false
+	case r.state.Pending == "" && slices.Contains(r.state.Damaged, m.broker): // it may not be fetching
+		return false
 	case !r.trust.verified && r.now-r.trust.registeredAt <= r.cfg.CompareTicks:
 		return true
 	case r.state.Pending != layout.PendingUnclean && slices.Contains(r.state.Overruled, m.broker):
@@ -118,7 +120,7 @@ func (r *Replica) decide() {
 		r.yield(all, best, absent, Abandon)
 	case best[0].member != nil:
 		r.yield(all, best, absent, Yield)
-	case slices.ContainsFunc(absent, func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
+	case slices.ContainsFunc(r.unheard(absent), func(b int32) bool { return !slices.Contains(r.state.Overruled, b) }):
 		r.yield(all, best, absent, Overrule) // in a new epoch, so that no follower fetches before it has seen the list
 	case r.state.Pending != "":
 		r.setPending("", Confirm)
@@ -199,7 +201,7 @@ func (r *Replica) yield(all, best []candidate, absent []int32, reason Reason) {
 	if s.Pending == layout.PendingRecords {
 		s.Pending = ""
 	}
-	s.Overruled = append(s.Overruled, absent...)
+	s.Overruled = append(s.Overruled, r.unheard(absent)...)
 	for _, c := range all {
 		if c.log.Epoch >= 0 && c.log.Epoch != best[0].log.Epoch || c.broker == r.cfg.Broker && s.Pending != "" {
 			s.Overruled = append(s.Overruled, c.broker)

@@ -78,6 +78,9 @@ func (r *Replica) expand(m *member) {
 	if m.barred == m.incarnation && r.now-m.barredAt < r.cfg.LagTicks { // tried again later: ZooKeeper may have been busy only
 		return
 	}
+	if slices.Contains(r.state.Damaged, m.broker) { // its fetch may be one of the log that it has set aside since
+		return
+	}
 	if m.end < max(r.hw, r.role.EpochStart) {
 		return
 	}

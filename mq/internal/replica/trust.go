@@ -19,6 +19,8 @@ type trust struct {
 	registeredAt, electedAt int
 	// inherited is the tail that the leader has to record in the state before it commits it. Zero: there is none.
 	inherited layout.Tail
+	// damaged says that some of the log cannot be read.
+	damaged bool
 }
 
 func newTrust(log Log) trust {

@@ -99,6 +99,7 @@ func (p *Replica) compact(nowMillis int64) {
 		}
 	})
 	switch {
+	case p.reportDamage(err):
 	case failed:
 		p.host.log.Warn("compaction failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	case removed > 0:

@@ -78,7 +78,9 @@ func (p *Replica) erase(budget *eraseBudget) (left bool) {
 		return left
 	}
 	p.eraseAfter = time.Now().Add(eraseRetry)
-	p.host.log.Warn(eraseFailed, "topic", p.topic, "partition", p.key.Index, "err", err)
+	if !p.reportDamage(err) {
+		p.host.log.Warn(eraseFailed, "topic", p.topic, "partition", p.key.Index, "err", err)
+	}
 	return true
 }
 

@@ -63,7 +63,7 @@ func (h *Host) saveLastAppends() {
 }
 
 func (p *Replica) warnOfAges(err error) {
-	if err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil {
+	if err != nil && !errors.Is(err, partition.ErrClosed) && p.log.Err() == nil && !p.reportDamage(err) {
 		p.host.log.Warn("storing the time of appends failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 	}
 }

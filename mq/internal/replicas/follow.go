@@ -14,6 +14,7 @@ import (
 // takeFetched applies a leader's fetch response to this follower: it appends, truncates or resets the log, as the core
 // decides. It returns true if the next fetch should come after a pause. With syncNow it waits for the sync.
 func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTopicPartition, syncNow bool) (failed bool) {
+	p.patch(req, rp)
 	resp := replica.FetchResponse{
 		Code: kerr.Code(rp.ErrorCode), LeaderEpoch: req.LeaderEpoch, Offset: req.Offset, LastEpoch: req.LastEpoch,
 		DivergingEpoch: -1, HighWatermark: rp.HighWatermark, LogStart: rp.LogStartOffset, LogEnd: rp.LastStableOffset,
@@ -37,7 +38,7 @@ func (p *Replica) takeFetched(req replica.FetchRequest, rp *kmsg.FetchResponseTo
 	failed = action.Kind == replica.Stale || resp.Code != kerr.None
 	if err := p.change(action, req.LeaderEpoch, rp, syncNow); err != nil {
 		failed = true
-		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) { // these two are logged where they arise
+		if !errors.Is(err, logdir.ErrFull) && !errors.Is(err, errSetAsideLater) && !p.reportDamage(err) { // these are logged where they arise
 			p.host.log.Warn("following failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 	}
@@ -67,7 +68,9 @@ func (p *Replica) followStart(start int64) {
 	if start = min(start, p.highWatermark()); start <= p.log.LogStart() {
 		return
 	}
-	if err := p.log.DeleteRecordsBefore(start); err != nil {
+	if err := p.log.DeleteRecordsBefore(start); p.reportDamage(err) {
+		return
+	} else if err != nil {
 		p.host.log.Warn("deleting what the leader deleted failed", "topic", p.topic, "partition", p.key.Index, "before", start, "err", err)
 		return
 	}

@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"log/slog"
@@ -89,6 +90,8 @@ type Host struct {
 
 	setAside atomic.Int64 // records
 	vitals   vitals
+	repairs  repairs
+	failed   replicaSet // replicas to open again
 
 	ticks           atomic.Int64 // the clock of the replicas' cores
 	watermarksDirty atomic.Bool  // a high watermark has changed since they were saved
@@ -115,6 +118,7 @@ func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *p
 	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
 	h.mu.broken, h.mu.progress = map[logdir.Key]struct{}{}, make(chan struct{})
 	h.journalWait.Store(int64(journalPauseMax))
+	h.repairs.init()
 	dirs.PackWhen(h.crowded)
 	h.fetchers.m = map[fetcherKey]*fetcher{}
 	h.pending.topics = map[string]struct{}{}
@@ -142,7 +146,11 @@ func (h *Host) Start() {
 	h.wg.Go(h.flush)
 	h.wg.Go(h.markOffline)
 	h.wg.Go(h.runMoves)
+	h.wg.Go(h.tendRepairs)
 	for _, d := range h.dirs.Online() {
+		if h.cfg.LogScrubBytesPerSecond > 0 {
+			h.wg.Go(func() { h.scrub(d) })
+		}
 		h.wg.Go(func() { d.WatchSpace(h.ctx, h.shrink) })
 		if h.dirs.Several() {
 			h.wg.Go(func() { h.watchDisk(d) })
@@ -195,6 +203,8 @@ func (h *Host) run() {
 				topics[name] = struct{}{}
 			}
 		}
+		h.setAsideGranted(img, topics)
+		h.closeFailed(topics)
 		h.noteRelaxed(img, slices.Collect(maps.Keys(topics)))
 		for name := range topics {
 			h.follow(img, name, session.Incarnation())
@@ -202,6 +212,7 @@ func (h *Host) run() {
 		h.progressed()
 		h.dropTombstoned(img, session)
 		h.dropStrays(img, session)
+		h.discardJournals()
 		h.vitals.applyingAt.Store(0)
 	}
 }
@@ -272,7 +283,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	h.dirs.PlacePreferred(name, key)
 	d, err := h.dirs.Home(key)
 	if err == nil {
-		err = d.Unstage(key)
+		err = cmp.Or(d.Unstage(key), d.CreateBesideJournal(key))
 	}
 	if err != nil {
 		return nil, err
@@ -293,13 +304,16 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	if starting { // otherwise the replica was reassigned here, and the saved high watermark is out of date
 		p.mu.savedMax = d.SavedWatermark(key)
 	}
+	found := replica.Log{
+		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
+	}
+	damaged := h.resumeRepair(p, &found)
 	p.mu.core = replica.New(h.healthConfig(key, replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
 		CompareTicks: inTicks(h.cfg.ReplicaComparisonTimeout), Live: h.live,
-	}), replica.Log{
-		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
-	}, log)
-	if lost := p.mu.core.Lost(); lost > 0 {
+	}), found, log)
+	p.mu.core.SetDamaged(damaged)
+	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.pending(key) {
 		h.log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them",
 			"topic", name, "partition", key.Index, "end", log.LEO(), "acknowledged below", lost, "dir", d.PartitionDir(key))
 	}
@@ -392,7 +406,9 @@ func (h *Host) ByKey(key logdir.Key) *Replica {
 // roleChanged is called after a role has been applied to a replica's log. The log is locked.
 func (h *Host) roleChanged(p *Replica, role replica.Role) {
 	h.log.Debug("role", "topic", p.topic, "partition", p.key.Index, "role", role.Kind.String(), "leader", role.Leader, "epoch", role.Epoch)
-	h.assign(p, role)
+	if h.assign(p, role); role.Kind == replica.Failed {
+		h.reopenLater(p)
+	}
 	p.announce(true)
 }
 

@@ -25,7 +25,15 @@ func (p *Replica) prepareCut(action replica.Action) error {
 		return err
 	}
 	tail := aside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
-	saved, err := p.dir.Load().Aside().Save(p.log, tail, time.Now())
+	return p.setTailAside(p.log, tail)
+}
+
+// setTailAside writes records that the leader lacks to a file. The log is locked.
+func (p *Replica) setTailAside(from aside.Log, tail aside.Tail) error {
+	saved, err := p.dir.Load().Aside().Save(from, tail, time.Now())
+	if p.reportDamage(err) { // the repair sets aside what is whole
+		return err
+	}
 	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
 	if err != nil {
 		p.setAsideAfter = time.Now().Add(setAsideRetry)

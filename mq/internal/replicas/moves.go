@@ -197,6 +197,8 @@ func (m *dirMove) abortReason() error {
 		return context.Canceled
 	case m.to.Full():
 		return logdir.ErrFull
+	case h.repairs.pending(m.p.key):
+		return errors.New("the replica is damaged, or being repaired")
 	}
 	return errors.Join(m.p.dir.Load().Failure(), m.to.Failure())
 }
@@ -271,7 +273,7 @@ func (h *Host) MoveReplica(topic string, partition int32, dir string) kerr.Code 
 		return kerr.ReplicaNotAvailable
 	case session == nil || session.Incarnation() < 0:
 		return kerr.ReplicaNotAvailable
-	case p.failed() || to.Full() && p.dir.Load() != to || h.moveTo(p, to) != nil:
+	case p.failed() || h.repairs.pending(key) || to.Full() && p.dir.Load() != to || h.moveTo(p, to) != nil:
 		return kerr.KafkaStorageError
 	}
 	return kerr.None

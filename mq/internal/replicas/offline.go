@@ -66,6 +66,9 @@ func (h *Host) markDue(img *meta.Image, t *meta.Topic, index int32) zksession.Am
 	if mp.Version < 0 || !slices.Contains(mp.Replicas, h.self) {
 		return nil
 	}
+	if amend := h.repairDue(mp, key); amend != nil {
+		return amend
+	}
 	suspect := false
 	switch p := h.ByKey(key); {
 	case p != nil && p.dir.Load().Failure() != nil:

@@ -131,8 +131,7 @@ func (p *Replica) readLog(dst []byte, r *backend.Read, upTo int64, res backend.R
 	case errors.Is(err, partition.ErrClosed):
 		res.Code = kerr.NotLeaderOrFollower
 		return dst, res
-	case errors.Is(err, wal.ErrCorrupt), errors.Is(err, partition.ErrCorrupt):
-		p.Fail(err) // so that another replica leads, and this one is repaired
+	case p.reportDamage(err):
 		res.Code = kerr.KafkaStorageError
 		return dst, res
 	default:
@@ -260,6 +259,7 @@ func (p *Replica) ListOffset(currentEpoch int32, at int64, follower, committed b
 	f, ok, err := p.searchByTime(at, hw)
 	switch {
 	case err != nil:
+		p.reportDamage(err)
 		out.Code = kerr.KafkaStorageError
 	case ok:
 		out.Offset, out.Timestamp, out.LeaderEpoch = f.Offset, f.Timestamp, f.LeaderEpoch
@@ -318,6 +318,7 @@ func (p *Replica) DeleteRecords(offset int64) (int64, kerr.Code) {
 		return -1, kerr.OffsetOutOfRange
 	}
 	if err := p.log.DeleteRecordsBefore(offset); err != nil {
+		p.reportDamage(err)
 		return -1, kerr.KafkaStorageError
 	}
 	start := p.log.LogStart()

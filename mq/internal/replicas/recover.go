@@ -18,6 +18,9 @@ import (
 // cannot be trusted. former are the directories of its last registration, and incarnation is the one that it is about
 // to register with.
 func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layout.Directory, incarnation int64) error {
+	if err := h.dirs.MendIdentities(former, h.lastCopy); err != nil {
+		return err
+	}
 	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation)); err != nil {
 		return err
 	}
@@ -30,6 +33,19 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layou
 		err = h.dirs.Each(h.saveWatermarksOf)
 	}
 	return err
+}
+
+// lastCopy names a partition that no other broker has in sync; "" if there is none.
+func (h *Host) lastCopy() string {
+	img := h.view.Image()
+	for _, name := range img.TopicNames() {
+		for i, mp := range img.Topics[name].Partitions {
+			if mp.Version >= 0 && slices.Contains(mp.Replicas, h.self) && h.isLastCopy(&mp) {
+				return fmt.Sprintf("%s-%d", name, i)
+			}
+		}
+	}
+	return ""
 }
 
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
@@ -70,8 +86,13 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 	h.noteRelaxed(img, img.TopicNames())
 	h.openAll(img, s.Incarnation())
 	for _, name := range img.TopicNames() {
-		t := img.Topics[name]
 		h.follow(img, name, s.Incarnation())
+	}
+	if err := h.leaveDamaged(ctx, s, img); err != nil {
+		return err
+	}
+	for _, name := range img.TopicNames() {
+		t := img.Topics[name]
 		if len(h.OfTopic(name)) < len(t.Partitions) {
 			h.mayHaveStrays(name)
 		}

@@ -30,6 +30,7 @@ type Replica struct {
 	fetcher atomic.Pointer[fetcher] // nil unless the replica follows a leader
 	used    atomic.Bool             // whether it is in Host.used
 	serving atomic.Int32            // running calls of AppendAlone, which respond to the followers themselves
+	copy    atomic.Pointer[newCopy] // nil unless the log is a new copy of a damaged one
 	traffic trafficCounters
 	// tenure grows when a suspension begins or ends. announcing keeps the calls of Hooks.RoleChanged in order.
 	tenure     atomic.Int64
@@ -216,9 +217,11 @@ func (p *Replica) synced() {
 	p.with(func(c *replica.Replica) { c.Synced(p.log.SyncedEnd()) })
 }
 
-// Fail takes the replica out of service because its log has failed or is corrupt.
+// Fail takes the replica out of service because its log takes no more appends.
 func (p *Replica) Fail(err error) {
-	p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+	if !p.reportDamage(err) {
+		p.host.log.Error("a partition's log failed", "topic", p.topic, "partition", p.key.Index, "err", err)
+	}
 	p.with(func(c *replica.Replica) { c.Fail() })
 	if err := p.dir.Load().Distrust(); err != nil {
 		p.host.log.Warn("the disk cannot be marked as failed", "err", err)

@@ -152,7 +152,7 @@ func (f *fetchLoop) inspect(p *Replica, copied bool) {
 	end, synced := p.mu.core.LogEnd()
 	known, state := p.mu.core.State()
 	outside := !slices.Contains(known.ISR, f.host.self)
-	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified()
+	inRole, verified := !p.mu.closed && p.mu.role == nil, p.mu.core.Verified() && !p.patched()
 	p.mu.Unlock()
 	delete(f.syncing, p)
 	if w := f.paused[p]; w != nil && (!copied || ok && w.epoch != req.LeaderEpoch) {

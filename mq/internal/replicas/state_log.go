@@ -1,12 +1,8 @@
 package replicas
 
 import (
-	"errors"
-
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
-	"github.com/vivarium-go/vivarium/mq/internal/partition"
-	"github.com/vivarium-go/vivarium/wal"
 )
 
 // StateLog adapts a leading replica to coordinator.Log.
@@ -23,7 +19,9 @@ func (l StateLog) Bounds() (start, end int64) { return l.p.log.LogStart(), l.p.l
 
 // Read implements coordinator.Log.
 func (l StateLog) Read(dst []byte, from int64, bytesMax int, upTo int64) ([]byte, error) {
-	return l.p.log.Read(dst, from, bytesMax, upTo)
+	dst, err := l.p.log.Read(dst, from, bytesMax, upTo)
+	l.p.reportDamage(err)
+	return dst, err
 }
 
 // Append implements coordinator.Log.
@@ -49,11 +47,7 @@ func (l StateLog) Replicated(epoch int32, end int64, done func(ok bool)) {
 }
 
 // Unreadable implements coordinator.Log.
-func (l StateLog) Unreadable(err error) {
-	if errors.Is(err, wal.ErrCorrupt) || errors.Is(err, partition.ErrCorrupt) {
-		l.p.Fail(err) // so that another replica leads
-	}
-}
+func (l StateLog) Unreadable(err error) { l.p.reportDamage(err) }
 
 // StateLog returns the replica as the log of a coordinator. It takes no appends after a suspension, which leaves the
 // outcome of earlier ones unknown: a new coordinator has to load the log.

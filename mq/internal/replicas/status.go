@@ -73,6 +73,7 @@ func (p *Replica) status() (ReplicaStatus, error) {
 	}
 	var err error
 	s.Checksum, err = p.log.Checksum(s.LogStart, s.LogEnd)
+	p.reportDamage(err)
 	return s, err
 }
 
@@ -100,6 +101,9 @@ func (h *Host) faultOf(img *meta.Image, t *meta.Topic, index int32, inSync bool)
 	mp, key := &t.Partitions[index], logdir.Key{Topic: t.ID, Index: index}
 	if !slices.Contains(mp.Replicas, h.self) || img.Deleting[t.Name] {
 		return ""
+	}
+	if why := h.repairFault(mp, key); why != "" {
+		return why
 	}
 	switch p := h.ByKey(key); {
 	case p == nil && h.isBroken(key), p != nil && p.failed():

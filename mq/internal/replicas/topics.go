@@ -187,7 +187,7 @@ func (h *Host) followPartition(img *meta.Image, t *meta.Topic, i int32, s *broke
 		var err error
 		p, err = h.open(t.Name, key, s, mp.Replicas, incarnation)
 		if h.opened(key, err); err != nil {
-			if !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
+			if !h.openFailed(t.Name, key, err) && !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
 			}
 			return false

@@ -188,7 +188,7 @@ func (p *Replica) retain(nowMillis int64) {
 	}
 	start, err := p.log.ApplyRetention(nowMillis, hw)
 	if err != nil {
-		if !errors.Is(err, partition.ErrClosed) {
+		if !errors.Is(err, partition.ErrClosed) && !p.reportDamage(err) {
 			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.Index, "err", err)
 		}
 		return

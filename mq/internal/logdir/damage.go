@@ -1,0 +1,149 @@
+package logdir
+
+import (
+	"errors"
+	"io/fs"
+	"maps"
+	"os"
+	"path"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/pack"
+	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// damagedSuffix follows the name of a partition's directory once that is set aside. Such a directory, even an empty
+// one, says that the replica beside it is a new copy which has not been verified.
+const damagedSuffix = ".damaged"
+
+// RepairAdvice returns the command that lists the directory's damage, and keeps what is whole.
+func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
+
+// DamagedDir returns the path at which a replica's damaged files are set aside.
+func (d *Dir) DamagedDir(key Key) string { return d.PartitionDir(key) + damagedSuffix }
+
+// HasSetAside reports whether a replica's damaged files are set aside.
+func (d *Dir) HasSetAside(key Key) bool {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	return d.kept.setAside[key]
+}
+
+func (d *Dir) noteSetAside(key Key, has bool) {
+	d.kept.Lock()
+	defer d.kept.Unlock()
+	if delete(d.kept.setAside, key); has {
+		d.kept.setAside[key] = true
+	}
+}
+
+// OpenDamaged returns what is whole in a replica's files that are set aside.
+func (d *Dir) OpenDamaged(key Key) *partition.Remnant {
+	return partition.OpenRemnant(d.disk, d.DamagedDir(key))
+}
+
+// StoredBytes returns about how much space a replica's files take, without opening its log.
+func (d *Dir) StoredBytes(key Key) (total int64) {
+	dir := path.Join(d.PartitionDir(key), partition.LogDir)
+	names, _ := d.fs.ReadDir(dir) // a file that cannot be found or measured counts as empty
+	for _, name := range names {
+		if f, err := d.fs.OpenFile(path.Join(dir, name), os.O_RDONLY, 0); err == nil {
+			size, _ := f.Size()
+			total += size
+			_ = f.Close()
+		}
+	}
+	return total
+}
+
+// SetAside moves the files of a closed replica out of the way, and leaves it empty. After a crash the replica has its
+// old files, or none or the new ones beside a directory that is set aside.
+//
+// Only a replica's first files are kept. If the new copy turns out to be damaged as well, it is deleted: it holds only
+// what the leader has sent, and a disk that damages every copy would otherwise fill up with them.
+func (d *Dir) SetAside(key Key) error {
+	from, to := d.PartitionDir(key), d.DamagedDir(key)
+	_, err := d.disk.ReadDir(to)
+	again := err == nil
+	if errors.Is(err, fs.ErrNotExist) {
+		err = nil
+	}
+	if packed := d.pack.Find(from); packed != nil && packed.Unpack() != nil { // it lacks its marker file
+		err = partition.Remove(d.fs, from)
+	}
+	switch {
+	case err != nil:
+	case again:
+		err = d.removeFiles(key)
+	default:
+		if err = d.fs.Rename(from, to); errors.Is(err, fs.ErrNotExist) {
+			err = vfs.MakeDir(d.fs, to)
+		} else if err == nil {
+			err = vfs.SyncDir(d.fs, path.Dir(to))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	d.noteSetAside(key, true)
+	return partition.Create(d.LogConfig(key))
+}
+
+// RemoveDamaged deletes the files of a replica that are set aside, if there are any.
+func (d *Dir) RemoveDamaged(key Key) error {
+	if _, err := d.disk.ReadDir(d.DamagedDir(key)); !errors.Is(err, fs.ErrNotExist) {
+		if err := partition.Remove(d.disk, d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	d.noteSetAside(key, false)
+	return nil
+}
+
+// JournalDamaged reports whether the start found the journal of packed partitions damaged, and it is still there. Until
+// DiscardJournal, only partitions with directories of their own can be opened.
+func (d *Dir) JournalDamaged() bool { return partition.IsDamage(d.pack.Err()) }
+
+// InJournal reports whether a replica cannot be opened because it may be in a journal that cannot be read.
+func InJournal(err error) bool { return errors.As(err, new(*pack.JournalError)) }
+
+// CreateBesideJournal gives a replica that is new to this broker a directory of its own, if the journal is damaged.
+func (d *Dir) CreateBesideJournal(key Key) error {
+	if !d.JournalDamaged() || d.found[key] {
+		return nil
+	}
+	if names, _ := d.disk.ReadDir(d.PartitionDir(key)); slices.Contains(names, partition.MarkerFile) {
+		return nil
+	}
+	return partition.Create(d.LogConfig(key))
+}
+
+// DiscardJournal deletes a damaged journal. The caller has verified a new copy of every replica that may be in it.
+func (set *Set) DiscardJournal(d *Dir) error {
+	if err := d.pack.Discard(); err != nil {
+		return err
+	}
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	maps.DeleteFunc(set.mu.refused, func(key Key, why error) bool { // replicas that were reassigned meanwhile
+		return set.mu.homes[key] == d && InJournal(why)
+	})
+	return nil
+}
+
+// Place returns the directory that a replica lives in, or nil. Unlike Home, it does not ask whether it can be used.
+func (set *Set) Place(key Key) *Dir {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	return set.mu.homes[key]
+}
+
+// Admit lets Home succeed for a replica that a damaged journal has hidden, once it has a directory of its own.
+func (set *Set) Admit(key Key) {
+	set.mu.Lock()
+	defer set.mu.Unlock()
+	if partition.IsDamage(set.mu.refused[key]) {
+		delete(set.mu.refused, key)
+	}
+}
