@@ -33,7 +33,8 @@
 // Damage to data known to be synced is reported as [ErrCorrupt], by Open or by the read that meets it, and is never
 // truncated silently. Open truncates only the tail above the highest known synced mark, which a crash may leave torn.
 // (Each record stores how far the log was synced before it, so the last group before a crash is covered only by its
-// checksums.) [Check] reads a whole directory and reports what it finds. One read verifies less, as it documents:
+// checksums.) [Check] reads a whole directory and reports what it finds, and [Log.Scrub] verifies an open log
+// piece by piece. One read verifies less, as it documents:
 // [Reader.AppendHead], which lets the kernel send long payloads to a socket.
 //
 // A failed write or fsync poisons the log: every later Append, Sync and truncation fails with [ErrPoisoned] and the

@@ -29,6 +29,11 @@
 // The journal keeps data that was removed, cut off, overwritten or unpacked until then. [FS.Erase] does the same
 // rewrite on request, into segments of its own, so that none of it is left.
 //
+// # Damage
+//
+// While the process runs, memory has every directory, so [FS.Scrub] and [FS.Revive] mend the journal by writing it
+// anew. A journal that Open cannot read stays as it is until [FS.Discard]; directories on the disk work meanwhile.
+//
 // # Locks
 //
 // Dir.turn, then journal.turn; both are held across I/O. FS.mu is a leaf. Closing a file takes no turn: package wal

@@ -43,6 +43,7 @@
 //	            was copied or cut after they were deleted
 //	ages        times of appends, for producers' expiry; where retention stops
 //	            believing timestamps in the future. Written only when needed
+//	damaged     the mark of known damage, with its cause
 //	log/        the wal, whose manifest has each segment's first and last append
 //
 // A clean Close leaves a checkpoint at the log end and says so in meta, so that

@@ -19,6 +19,11 @@
 // A leader drops sick followers at once, keeps its ISR whole while it is sick itself, and refuses clients while it may
 // have been replaced (R18). Such a suspension is no role: it ends when the followers fetch again. See resign.go.
 //
+// # Damaged logs
+//
+// The partition's state lists the replicas whose files are damaged (R19). The list keeps them out of the ISR, and
+// orders their repairs; repair.go has the steps.
+//
 // # Changing the log
 //
 // The log belongs to the shell. Each change of it is bracketed, so that a role never changes in the middle:

@@ -43,6 +43,20 @@
 // The follower of an idle partition names it only once in its fetch session. After each visit the sessions repeat their
 // open fetches, which tells a leader without a session that its followers are still there.
 //
+// # Damage
+//
+// A replica with damaged files is copied anew from the others (R19). Package replica has the steps in the partition's
+// state.
+//
+//  1. damage.go takes the error from whoever met it, marks the log, and has the replica leave the ISR. scrub.go meets
+//     the damage that no client does.
+//  2. repair.go waits for the turn, sets the files aside, and opens an empty log that follows the leader.
+//  3. remnant.go reads the old files: for batches that the leader cannot read, and for records that it lacks.
+//  4. repair.go reads the new copy back, deletes the old files, and lets the replica join the ISR.
+//
+// Replacing only the damaged segment would copy less, but replicas roll and compact at different offsets, and a new
+// copy needs nothing that an earlier release does not serve. reopen.go brings back a log whose write has failed.
+//
 // # Periodic work
 //
 // Ticks, flush.ms, checkpoints and compaction each visit only the set of replicas that need them. Timers that run on an
