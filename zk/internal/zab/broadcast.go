@@ -164,7 +164,7 @@ func (p *Peer) flush() {
 		}
 	}
 	end := p.win.end()
-	if p.cfg.PersistFirst {
+	if p.cfg.PersistFirst && !p.lingers() {
 		end = p.durable
 	}
 	for i := range p.ld.learners {

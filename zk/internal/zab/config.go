@@ -56,6 +56,8 @@ type Config struct {
 	// StartWaitTicks is how long a voter that has started, and has not been synchronized since, holds up an election
 	// that needs its vote until it has heard all other voters. 0: it trusts its disk, and does not wait.
 	StartWaitTicks int
+	// StallTicks is how long a write may be outstanding before the disk counts as stalled. 0: for ever.
+	StallTicks int
 	// EpochGapSpread is the number of values from which a server whose wait has failed draws how many epochs it skips
 	// beyond EpochGapMin. 0: DefaultEpochGapSpread.
 	EpochGapSpread int
@@ -96,6 +98,9 @@ type Recovered struct {
 	// votes before it is synchronized, and leads nobody until it is. What it has is nothing, or a part of what such a
 	// server gave it before. It is ignored if HasEpochs or Bootstrap is set.
 	Newcomer bool
+	// Repairing says that the server has set damaged files aside, and has not been synchronized since. It did have a
+	// history, so Bootstrap and Newcomer are ignored.
+	Repairing bool
 	// Least is what the server that holds all there is would vote for itself with. A newcomer votes for nobody who has
 	// less: a copy of an earlier time, say.
 	Least Vote
@@ -190,6 +195,7 @@ func (c Config) validate() error {
 		bad(f.value > 0, "%s %d is negative", f.name, f.value)
 	}
 	bad(c.StartWaitTicks >= 0, "StartWaitTicks %d is negative", c.StartWaitTicks)
+	bad(c.StallTicks >= 0, "StallTicks %d is negative", c.StallTicks)
 	bad(c.WindowEntriesIdle <= c.WindowEntriesMax, "WindowEntriesIdle %d is above WindowEntriesMax %d", c.WindowEntriesIdle, c.WindowEntriesMax)
 	bad(c.SyncLimitTicks > c.PingTicks, "SyncLimitTicks %d is not above PingTicks %d", c.SyncLimitTicks, c.PingTicks)
 	return errors.Join(errs...)

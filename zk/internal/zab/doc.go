@@ -18,7 +18,8 @@
 //     delivers, it delivers in order and unduplicated. Whatever arrives goes to Step; the connection must have
 //     proved that From is true.
 //   - A Write is durable as a whole before AfterSync leaves and Persisted is called. After an error nothing of
-//     AfterSync leaves, and the error goes to Persisted: the peer fails for good, and the server restarts from disk.
+//     AfterSync leaves. The shell either repeats the write, which the peer sees as a stall, or passes the error to
+//     Persisted: the peer then fails for good, and a new one starts from the disk.
 //   - When a connection to a peer breaks, or a dial is refused, call Unreachable. That makes failover take
 //     milliseconds; without it everything still happens, after SyncLimitTicks.
 //   - MsgSnap carries Message.Snapshot, whose bytes the shell streams. The receiving shell steps the message when all
@@ -46,7 +47,7 @@
 // itself, or proposes an epoch below the accepted one; a leader without a quorum for SyncLimitTicks (InitLimitTicks
 // before it is established) or, if their connections have ended, for two pings, or meeting a learner that is ahead of
 // it (before it is established) or has accepted a later epoch (but see "After a start"), or whose own disk is so far
-// behind the quorum's that it would run out of memory.
+// behind the quorum's that it would run out of memory. Both also go there by the rules of "Disks that stall".
 //
 // # Events and effects
 //
@@ -110,6 +111,21 @@
 // were it to lead, or another newcomer, what the holder of the history has would be lost (testdata/newcomers.txt,
 // testdata/mutants/newcomer.mutant). It becomes a voter for good when it is synchronized. The excuse ends, for a
 // newcomer that starts again, with the first leader that is established: others may count on it since.
+//
+// Recovered.Repairing cancels both excuses (R19): a server that has set damaged files aside knows that it has
+// forgotten something (testdata/mutants/repair-new.mutant).
+//
+// # Disks that stall
+//
+// A write that has been outstanding for Config.StallTicks is stalled (R18, stall.go). The server stands aside only on
+// evidence that the others do better without it. It then goes to LOOKING, and has no vote until the write ends.
+//
+//   - An established leader or learner stands aside once a quorum has committed what its disk lacks. It first waits
+//     for StallTicks and twice the time that the quorum took. Without such a quorum it stays, so a lone server, or an
+//     ensemble whose disks all stall, keeps its roles and its sessions.
+//   - A leader that is not yet established has no such evidence. It stands aside if the other voters are a quorum, but
+//     first allows its write twice the time that the previous one took. So among slow disks each gives way once.
+//   - With Config.PersistFirst a leader whose write lingers proposes without waiting for it, to get the evidence.
 //
 // # What a server does not give up
 //
@@ -196,8 +212,8 @@
 // 1, 3 or 5 voters, and servers that may join them, under message, crash, disk, wipe, older-copy, lost-tail and
 // partition faults and random reconfigurations with all invariants after every step (siminvariants_test.go), then
 // demands that a healed majority and then everybody converge, and that servers which return too late set aside what the
-// others lack (simdamage_test.go). TestMutants puts known bugs back (testdata/mutants) and demands that the simulator
-// sees their outcome.
+// others lack (simdamage_test.go). It also hangs one disk, and slows down all (simstall_test.go). TestMutants puts
+// known bugs back (testdata/mutants) and demands that the simulator sees their outcome.
 //
 //	go test ./zk/internal/zab -run TestSim -v -seeds 1-10000
 //	go test ./zk/internal/zab -run TestMutants -v -mutants all

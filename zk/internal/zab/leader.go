@@ -342,6 +342,9 @@ func (p *Peer) tickLeading() {
 			limit = p.cfg.SyncLimitTicks
 			p.ld.contact[i] = max(p.ld.contact[i], l.heard)
 		}
+		if l.acked < p.committed {
+			l.untold = false // if its disk has stalled, it must learn that the others go on
+		}
 		if l.phase != learnerGone && p.now-l.heard > uint64(limit) {
 			l.phase = learnerGone
 		}
@@ -355,26 +358,11 @@ func (p *Peer) tickLeading() {
 		p.look()
 		return
 	case established && p.committed > p.durable && p.win.bytes >= p.cfg.WindowBytesMax+lagFactor*p.cfg.InFlightBytesMax:
-		p.standAside()
+		p.standAside() // what its disk lacks piles up in its memory
 		return
 	}
 	if p.now >= p.ld.pings {
 		p.ping()
-	}
-}
-
-// standAside leaves the lead to those who commit without this server's disk: what it has not written yet would pile up
-// in its memory for as long as that stands still. Until then it has no vote, and says no more than that it does not
-// lead, so that nobody waits for it.
-func (p *Peer) standAside() {
-	p.look()
-	if p.drained == drainedNothing {
-		return // it has said more
-	}
-	for i := range p.others {
-		p.send(Message{
-			Type: MsgNotification, To: p.others[i].id, Round: p.el.round, Epoch: p.epochs.Accepted, Commit: p.rules[0].m.Version,
-		})
 	}
 }
 

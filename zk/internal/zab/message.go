@@ -9,8 +9,8 @@ type MessageType uint8
 const (
 	// MsgNotification: what the sender thinks in the election [State, Round, Vote, Epoch (of its leader), Commit (the
 	// version of the newest configuration that it knows to be committed), Prev (its own current and accepted epoch, as
-	// epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished]. Older releases leave
-	// Prev and Zxid zero, and ignore them.
+	// epoch and counter), Zxid (its own last entry), Flags: FlagAsk, FlagVoter, FlagEstablished, FlagAside]. Older
+	// releases leave Prev and Zxid zero, and ignore them.
 	MsgNotification MessageType = iota + 1
 	// MsgFollowerInfo, learner → leader: opens a session [Session, Epoch (accepted), Round, Flags: FlagVoter].
 	MsgFollowerInfo
@@ -77,6 +77,10 @@ const (
 	FlagSynced                        // the learner has acknowledged MsgNewLeader
 	FlagNewLeader                     // MsgNewLeader was sent
 	FlagDurable                       // the sender's disk holds what it sends
+
+	// FlagAside marks the notification of a server that stands aside. Older releases refuse unknown bits, and ignore this
+	// one in a notification.
+	FlagAside = FlagSynced
 
 	flagsAll = FlagAsk | FlagVoter | FlagEstablished | FlagPromise | FlagSynced | FlagNewLeader | FlagDurable
 )

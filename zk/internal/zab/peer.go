@@ -64,6 +64,7 @@ type Peer struct {
 	handed    bool  // Ready has returned it
 	afterSync []Message
 	lastWrite WriteID
+	disk      diskClock
 	drained   drained
 
 	state       State
@@ -95,6 +96,9 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 	if err := rec.validate(); err != nil {
 		return nil, err
 	}
+	if rec.Repairing {
+		rec.Bootstrap, rec.Newcomer = false, false
+	}
 	p := &Peer{
 		cfg:      cfg,
 		epochs:   Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: rec.HasEpochs || rec.Bootstrap},
@@ -125,6 +129,7 @@ func New(cfg Config, rec Recovered) (*Peer, error) {
 // Tick tells the peer that one tick has passed.
 func (p *Peer) Tick() {
 	p.now++
+	p.tickDisk()
 	switch p.state {
 	case Looking:
 		p.tickLooking()

@@ -32,6 +32,7 @@ func simBatch(name string) sim.Batch {
 			"reconfig.leader-leaves", "reconfig.joins", "reconfig.pending-start", "history.wanted", "history.read", "propose.reconfig", "servers.grown", "disk.committed",
 			"fault.older-copy", "fault.lost-tail", "damage.full-outage", "damage.running", "damage.lost-committed", "damage.below-epoch-start",
 			"late.returned", "late.diverged", "late.later-epoch", "late.snapshot",
+			"fault.hang", "fault.repair", "stall.elected", "stall.LEADING", "stall.FOLLOWING", "stall.all-slow",
 		},
 	}
 }
@@ -90,7 +91,10 @@ func simSeed(e *sim.Engine) error {
 	if err := c.settle(r, check); err != nil || !c.damageable {
 		return err
 	}
-	return c.returnLate(r, check)
+	if err := c.returnLate(r, check); err != nil {
+		return err
+	}
+	return c.sickDisks(r, check)
 }
 
 func drawConfig(r *rand.Rand) Config {
@@ -102,6 +106,7 @@ func drawConfig(r *rand.Rand) Config {
 	cfg.WindowEntriesIdle = int(sim.LogUniform(r, 2, float64(cfg.WindowEntriesMax)))
 	// With the default spread one pair of skips in 4,096 would meet, which only the shell's digests notice.
 	cfg.StartWaitTicks, cfg.EpochGapSpread = 1+r.IntN(20), 1<<22
+	cfg.StallTicks = 6 + r.IntN(10)
 	cfg.LogHistory = sim.Chance(r, 0.6)
 	cfg.PersistFirst = sim.Chance(r, 0.5)
 	if sim.Chance(r, 0.3) {
@@ -157,6 +162,7 @@ func (c *simCluster) settle(r *rand.Rand, check func() error) error {
 	for _, i := range perm {
 		nd := c.nodes[i]
 		nd.fuse, nd.failNext = 0, false
+		nd.resume()
 		if !c.enough(core) || c.damaged() > 0 || sim.Chance(r, 0.5) {
 			core = append(core, nd)
 			c.start(nd)

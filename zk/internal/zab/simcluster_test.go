@@ -69,6 +69,8 @@ type simCluster struct {
 	calm     bool          // the chaos is over
 	fsync    time.Duration // mean
 	slowDisk ServerID
+	// fsyncLeast is added to every write.
+	fsyncLeast time.Duration
 
 	history     []Entry     // all that was ever committed
 	states      []stateSnap // state after each prefix of history
@@ -323,7 +325,7 @@ func (c *simCluster) persist(nd *simNode, w *Write, after []Message) {
 		c.failf("node %d writes while writing", nd.id)
 	}
 	nd.writing = w
-	d := sim.Exp(c.rDisk, c.fsync)
+	d := c.fsyncLeast + sim.Exp(c.rDisk, c.fsync)
 	if nd.id == c.slowDisk {
 		d += sim.Exp(c.rDisk, 300*time.Millisecond)
 	}

@@ -35,6 +35,8 @@ type simDisk struct {
 	boot   bool // the explicit mark that the server may vote although it is new
 	has    bool // the epoch file is there
 	forgot bool // it was wiped, and has not been synchronized since
+	// repairing: it has set damaged files aside, and is started as new
+	repairing bool
 	// newcomer: it has not been synchronized yet, and nobody ever counted its vote
 	newcomer bool
 	least    Vote // a newcomer's
@@ -68,7 +70,7 @@ func (d *simDisk) voter() bool { return d.boot || d.has && d.epochs.Voter }
 func (c *simCluster) recovered(nd *simNode) Recovered {
 	d := &nd.disk
 	rec := Recovered{
-		HasEpochs: d.has && d.epochs.Voter, Bootstrap: d.boot && !d.has,
+		HasEpochs: d.has && d.epochs.Voter, Bootstrap: (d.boot || d.repairing) && !d.has, Repairing: d.repairing && !d.voter(),
 		// Once there is a leader others may count on what it acknowledges, which it would forget with its disk.
 		Newcomer: d.newcomer && len(c.terms) == 0, Least: d.least,
 		AcceptedEpoch: d.epochs.Accepted, CurrentEpoch: d.epochs.Current, EpochStart: d.epochStart,

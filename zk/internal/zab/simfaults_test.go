@@ -16,6 +16,7 @@ func (c *simCluster) faults() []sim.Fault {
 		{Name: "crash-all", Mean: 15 * time.Second, Do: c.killAll},
 		{Name: "disk-error", Mean: 8 * time.Second, Do: func(r *rand.Rand) bool { return c.failDisk(c.pick(r)) }},
 		{Name: "slow-disk", Mean: 8 * time.Second, Do: c.slowDown},
+		{Name: "hang", Mean: 8 * time.Second, Do: c.hang},
 		{Name: "pause", Mean: 6 * time.Second, Do: c.pause},
 	}
 	if len(c.nodes) == 1 {
@@ -28,6 +29,7 @@ func (c *simCluster) faults() []sim.Fault {
 	}
 	return append(fs, []sim.Fault{
 		{Name: "wipe", Mean: 8 * time.Second, Do: c.wipeOne},
+		{Name: "repair", Mean: 8 * time.Second, Do: c.findDamage},
 		{Name: "partition", Mean: 6 * time.Second, Do: c.partition},
 		{Name: "one-way", Mean: 6 * time.Second, Do: c.oneWay},
 		{Name: "isolate-leader", Mean: 6 * time.Second, Do: c.isolateLeader},

@@ -59,6 +59,9 @@ func (c *contact) noteReport(m *Message) {
 	if m.State != Looking {
 		r.leader = m.Vote.Leader
 	}
+	if m.Flags.has(FlagAside) {
+		r = report{} // it has not said what its disk holds
+	}
 	c.report, c.offer.Type = r, 0
 }
 

@@ -7,6 +7,7 @@ func (p *Peer) issue(w Write, after ...Message) {
 	p.lastWrite++
 	w.ID = p.lastWrite
 	p.write, p.busy, p.handed = w, true, false
+	p.Writing()
 	clear(p.afterSync)
 	p.afterSync = p.afterSync[:0]
 	for _, m := range after {
@@ -23,7 +24,7 @@ func (p *Peer) Persisted(id WriteID, err error) {
 		return
 	}
 	w := p.write
-	p.write, p.busy = Write{}, false
+	p.write, p.busy, p.disk.took = Write{}, false, p.now-p.disk.since
 	if err != nil {
 		p.fail(fmt.Errorf("zab: write of %v failed: %w", w.Kind, err))
 		return

@@ -1,0 +1,82 @@
+package zab
+
+// stallPatience bounds, in StallTicks, how much longer a server whose disk used to be fast waits if the others are slow.
+const stallPatience = 3
+
+// diskClock times the durable writes in ticks, so a process that was paused does not blame its disk. See "Disks that
+// stall" in doc.go.
+type diskClock struct {
+	since uint64 // tick at which the outstanding write was issued, or last made progress
+	took  uint64 // ticks that the previous write took
+
+	newest arrival // the last entry of the history
+	sample arrival // what newest was when the outstanding write began; it times the other disks
+	due    uint64  // tick at which to stand aside; 0 until the others have committed the sample
+}
+
+// arrival is a position in the history, and the tick at which this server had it in memory.
+type arrival struct{ pos, tick uint64 }
+
+// Writing tells the peer that a long write (a snapshot) is making progress.
+func (p *Peer) Writing() { p.disk.since, p.disk.sample, p.disk.due = p.now, arrival{}, 0 }
+
+// Stalled reports whether a write has made no progress for Config.StallTicks.
+func (p *Peer) Stalled() bool {
+	return p.busy && p.cfg.StallTicks > 0 && p.now-p.disk.since >= uint64(p.cfg.StallTicks)
+}
+
+// Aside reports whether the peer is stalled and has no established role, while the others may have a leader. Its
+// clients are better off elsewhere.
+func (p *Peer) Aside() bool { return p.Stalled() && !p.established && !p.alone }
+
+// tickDisk makes a server stand aside if its disk has stalled and the others can do without it.
+func (p *Peer) tickDisk() {
+	d, limit := &p.disk, uint64(p.cfg.StallTicks)
+	if end := p.win.end(); end != d.newest.pos {
+		d.newest = arrival{end, p.now}
+	}
+	if !p.busy || limit == 0 {
+		return
+	}
+	if d.sample == (arrival{}) {
+		d.sample = d.newest
+	}
+	if d.due == 0 && p.established && p.committed >= d.sample.pos && p.committed > p.durable {
+		others := p.now - d.sample.tick
+		d.due = p.now + limit + min(2*others, stallPatience*limit+2*d.took)
+	}
+	switch {
+	case p.established:
+		if d.due != 0 && p.now >= d.due {
+			p.standAside()
+		}
+	case p.state == Leading:
+		if p.now-d.since >= limit+2*d.took && p.replaceable() {
+			p.standAside()
+		}
+	}
+}
+
+// replaceable reports whether the other voters that are known to be there are a quorum.
+func (p *Peer) replaceable() bool {
+	return p.quorate(func(at int) bool {
+		return at != self && p.others[at].report.voter && !p.others[at].unreachable
+	})
+}
+
+// standAside leaves leading and serving to the others. Until its write ends the server has no vote. It tells them so,
+// and nobody waits for it.
+func (p *Peer) standAside() {
+	p.look()
+	if p.drained == drainedNothing {
+		return // it has said more
+	}
+	for i := range p.others {
+		p.send(Message{
+			Type: MsgNotification, To: p.others[i].id, Flags: FlagAside, Round: p.el.round, Epoch: p.epochs.Accepted, Commit: p.rules[0].m.Version,
+		})
+	}
+}
+
+// lingers reports whether the outstanding write has outlasted a whole tick, which a write to a healthy memory does not.
+func (p *Peer) lingers() bool { return p.busy && p.now-p.disk.since > 1 }
