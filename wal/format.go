@@ -2,6 +2,7 @@ package wal
 
 import (
 	"encoding/binary"
+	"errors"
 	"fmt"
 	"hash/crc32"
 	"strconv"
@@ -221,7 +222,7 @@ func parseManifest(b []byte) (*manifest, error) {
 		return nil, fmt.Errorf("manifest checksum mismatch")
 	}
 	if v, size := binary.LittleEndian.Uint16(b[4:]), binary.LittleEndian.Uint16(b[20:]); v != formatVersion || size != manifestEntryBytes {
-		return nil, fmt.Errorf("manifest format version %d (entries of %d bytes) is not known", v, size)
+		return nil, fmt.Errorf("manifest format version %d (entries of %d bytes) is not known: %w", v, size, errors.ErrUnsupported)
 	}
 	n := binary.LittleEndian.Uint32(b[16:])
 	if int64(len(body)) != manifestHeaderBytes+int64(n)*manifestEntryBytes {

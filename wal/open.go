@@ -174,6 +174,9 @@ func (l *Log) readManifest() (*manifest, error) {
 		return nil, err
 	}
 	m, err := parseManifest(b)
+	if errors.Is(err, errors.ErrUnsupported) { // callers must not repair what a newer release wrote
+		return nil, errors.Join(&CorruptError{File: name, Reason: err.Error()}, errors.ErrUnsupported)
+	}
 	if err != nil {
 		return nil, &CorruptError{File: name, Reason: err.Error()}
 	}

@@ -97,6 +97,10 @@ type Config struct {
 	// PurgeInterval is the time between two removals of older snapshots and of the
 	// log below them; the first is at the start. 0: after each snapshot; negative: never.
 	PurgeInterval time.Duration
+	// ScrubBytesPerSecond is how fast the server reads its own files in the background, to find damage while it can
+	// still replace them from memory. Between two passes it pauses for as long as 600 MiB would take, from a second to
+	// an hour. 1 MiB; negative: no scrub. In zoo.cfg it is scrubBytesPerSecond.
+	ScrubBytesPerSecond int
 
 	// SessionsMax limits the number of sessions; further new ones are refused. 100,000; negative: no limit.
 	SessionsMax int
@@ -219,6 +223,7 @@ func (c Config) internal() server.Config {
 		SnapBytes:              c.SnapBytes,
 		SnapRetainCount:        c.SnapRetainCount,
 		PurgeInterval:          c.PurgeInterval,
+		ScrubBytesPerSecond:    c.ScrubBytesPerSecond,
 		SessionsMax:            c.SessionsMax,
 		SessionRateMax:         c.SessionRateMax,
 		ReadOnlyMode:           c.ReadOnlyMode,
@@ -290,6 +295,7 @@ func configOf(c *server.Config) Config {
 		SnapBytes:              c.SnapBytes,
 		SnapRetainCount:        c.SnapRetainCount,
 		PurgeInterval:          c.PurgeInterval,
+		ScrubBytesPerSecond:    c.ScrubBytesPerSecond,
 		SessionsMax:            c.SessionsMax,
 		SessionRateMax:         c.SessionRateMax,
 		ReadOnlyMode:           c.ReadOnlyMode,

@@ -3,6 +3,7 @@ package zk
 import (
 	"io"
 
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/server"
 )
 
@@ -94,4 +95,25 @@ func ExportSnapshot(r io.Reader, dir string) (Exported, error) {
 // the damage or the reason why it could not be read. Files that it does not name are not checked.
 func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string, err error)) {
 	server.CheckDataDir(dataDir, dataLogDir, checked)
+}
+
+// DataDirRepair says what RepairDataDir has found. Its texts are for people.
+type DataDirRepair struct {
+	Damage []string // one line for each finding; none if the directory is whole
+	Zxid   int64    // of the last transaction that is kept
+	Lost   []string // the transactions that are not kept, or not for certain
+	Advice string   // what to do next; may be empty
+}
+
+// RepairDataDir lists the damage in a stopped server's directories, which are on the operating system's disk;
+// dataLogDir is empty unless the server has one. It is for a lone server, or for an ensemble without a whole majority:
+// other servers repair themselves. The error says that it could not read or write, not that there is damage.
+//
+// With apply it renames all files of a damaged directory to aside-TIME.NAME, and writes a snapshot of what is left:
+// the newest whole snapshot, with every whole transaction after it applied. A transaction that depended on a lost one
+// then fails, and Lost names it. A lone server starts from the result. A member of an ensemble copies its leader's
+// znodes instead, unless [Recover] has made the result the whole truth.
+func RepairDataDir(dataDir, dataLogDir string, apply bool) (DataDirRepair, error) {
+	found, err := server.RepairDataDir(vfs.OS, dataDir, dataLogDir, apply)
+	return DataDirRepair(found), err
 }

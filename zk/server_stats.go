@@ -80,6 +80,11 @@ type Stats struct {
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
 
+	Disk          string // "ok"; "stalled" if a write has been waiting for 2 s; "full" or "failing" if it is refused
+	DiskFreeBytes int64  // the lesser of DataDir's and DataLogDir's; -1: not known
+	Repairing     bool   // it has set damaged files aside, and has no verified copy yet
+	Repairs       int64  // completed since its start, from a leader or from memory
+
 	// Quotas are of the first namespaces, in order of name, that have a quota or had
 	// a write refused for one: 1,000 at most, with 64 KiB of names.
 	Quotas []QuotaStats
@@ -136,7 +141,8 @@ func statsOf(s *server.Stats) Stats {
 		FsyncTime: Distribution(s.FsyncTime), BatchSize: Distribution(s.BatchSize), SnapshotTime: Distribution(s.SnapshotTime), Snapshots: s.Snapshots,
 		SnapshotErrors: s.SnapshotErrors, DigestMismatches: s.DigestMismatches, FilesOpen: s.FilesOpen, FilesMax: s.FilesMax,
 		HistoriesSetAside: s.HistoriesSetAside,
-		LastSnapshot:      s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
+		Disk:              s.Disk, DiskFreeBytes: s.DiskFreeBytes, Repairing: s.Repairing, Repairs: s.Repairs,
+		LastSnapshot: s.LastSnapshot, LastSnapshotAt: s.LastSnapshotAt,
 		Quotas: converted(s.Quotas, func(q server.QuotaStats) QuotaStats { return QuotaStats(q) }),
 	}
 }

@@ -43,6 +43,7 @@ var layers = map[string][]string{
 	"zk/internal/watch":           {"zk/internal/jute", "internal/base/invariant"},
 	"zk/internal/zab":             {"internal/base/invariant"},
 	"zk/internal/migrate":         {"zk/internal/apache", "zk/internal/tree", "zk/internal/zab", "wal/vfs"},
+	"zk/internal/diskhealth":      {"wal/vfs"},
 	"zk/internal/admission":       {"wal/vfs"},
 	"mq/internal/znodeacl":        {"mq/internal/acl", "mq/internal/layout", "zk", "internal/base/retry"},
 	"internal/base/owner":         {"wal/vfs"},

@@ -23,30 +23,30 @@ import (
 var errDisk = errors.New("disk error of a test")
 
 // One server's disk fails at its n-th write, sync, truncation, rename, and so on.
-// The server stops with that error; the others go on; it comes back on the disk
-// that it has, with everything acknowledged (Z10, Z16).
+// The server reports that error; the others go on; it returns by itself when the disk
+// works again, with everything acknowledged (Z10, Z16).
 func TestDiskErrorsOfRunningServer(t *testing.T) {
 	for _, kind := range []vfs.OpKind{vfs.OpCreate, vfs.OpWrite, vfs.OpSync, vfs.OpTruncate, vfs.OpRename, vfs.OpRemove, vfs.OpSyncDir} {
 		t.Run(kind.String(), func(t *testing.T) {
-			stopped := 0
+			struck := 0
 			for nth := range int32(6) {
 				for id := int64(1); id <= 3; id++ {
 					synctest.Test(t, func(t *testing.T) {
 						if diskError(t, kind, nth, id) {
-							stopped++
+							struck++
 						}
 					})
 				}
 			}
-			t.Log("servers stopped:", stopped)
+			t.Log("servers that stepped aside:", struck)
 			if kind == vfs.OpWrite || kind == vfs.OpSync || kind == vfs.OpRename {
-				require.NotZero(t, stopped)
+				require.NotZero(t, struck)
 			}
 		})
 	}
 }
 
-func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (stopped bool) {
+func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (struck bool) {
 	var armed atomic.Bool
 	var seen atomic.Int32
 	disk := vfs.Inject(vfs.NewMem(), func(op vfs.Op) error {
@@ -78,14 +78,11 @@ func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (stopped bool
 		}
 		time.Sleep(5 * time.Millisecond)
 	}
-	time.Sleep(time.Second)
-	armed.Store(false)
-	if err := e.Server(id).Err(); err != nil {
-		stopped = true
-		require.ErrorIs(t, err, errDisk)
+	time.Sleep(3 * time.Second)
+	if struck = errors.Is(e.Server(id).Health(), errDisk); struck {
 		require.NotEqual(t, id, e.WaitLeader())
-		e.Restart(id)
 	}
+	armed.Store(false)
 	for _, id := range e.IDs() {
 		require.NoError(t, e.Server(id).Err())
 		d := e.ConnectTo(id)
@@ -97,8 +94,8 @@ func diskError(t *testing.T, kind vfs.OpKind, nth int32, id int64) (stopped bool
 		require.NoError(t, d.Close())
 	}
 	require.NoError(t, c.Close())
-	_ = e.Close() // a server that failed does not close well
-	return stopped
+	require.NoError(t, e.Close())
+	return struck
 }
 
 // A history larger than the limit of a peer's queue still reaches a server that lacks it: the server is not cut off

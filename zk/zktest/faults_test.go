@@ -140,11 +140,10 @@ func TestDisks(t *testing.T) {
 		full := errors.New("disk full")
 		e.FailDisk(one, full)
 		took()
-		<-e.Server(one).Done()
-		require.ErrorIs(t, e.Server(one).Err(), full)
+		synctest.Wait()
+		require.ErrorIs(t, e.Server(one).Health(), full)
 		took()
 		e.FailDisk(one, nil)
-		e.Restart(one)
 		require.NoError(t, e.ConnectTo(one).Sync(ctx, "/"))
 	})
 }

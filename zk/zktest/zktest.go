@@ -288,8 +288,8 @@ func (e *Ensemble) SlowDisk(id int64, d time.Duration) {
 	e.disks.slow[id] = d
 }
 
-// FailDisk makes each write, sync and other change on a server's disk fail, after
-// which the server stops. Nil ends that.
+// FailDisk makes each write, sync and other change on a server's disk fail. The server keeps running, and steps
+// aside if the others go on. Nil ends that, and the server returns by itself.
 func (e *Ensemble) FailDisk(id int64, err error) {
 	e.t.Helper()
 	e.mustKnow(id)

@@ -57,6 +57,10 @@ func TestMetricsForPrometheus(t *testing.T) {
 		require.Equal(t, dto.MetricType_COUNTER, families[own].GetType())
 		require.Contains(t, families, own)
 		delete(families, own)
+		for _, name := range []string{"disk_stalled", "disk_full", "disk_failing", "repairing", "repairs_total"} {
+			require.Contains(t, families, "vivarium_zookeeper_"+name)
+			delete(families, "vivarium_zookeeper_"+name)
+		}
 		for name := range families {
 			require.True(t, there[name] || strings.HasPrefix(name, "process_") || strings.HasPrefix(name, "go_") || strings.HasPrefix(name, "quota_"), "%s is no name of Apache ZooKeeper's", name)
 		}

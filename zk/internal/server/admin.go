@@ -50,6 +50,7 @@ var adminCommands = []adminCommand{
 	{names: []string{"connection_stat_reset", "crst"}, answer: (*Server).adminConnectionReset, post: true},
 	{names: []string{"connections", "cons"}, answer: (*Server).adminConnections},
 	{names: []string{"dirs"}, answer: (*Server).adminDirs},
+	{names: []string{"disk"}, answer: (*Server).adminDisk, idle: true}, // ZooKeeper has none
 	{names: []string{"dump"}, answer: (*Server).adminDump},
 	{names: []string{"environment", "env", "envi"}, answer: (*Server).adminEnvironment, idle: true},
 	{names: []string{"get_trace_mask", "gtmk"}, answer: (*Server).adminTraceMask, idle: true},

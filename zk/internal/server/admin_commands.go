@@ -97,6 +97,21 @@ func (s *Server) adminDirs() adminAnswer {
 	return adminAnswer{{"datadir_size", data}, {"logdir_size", log}}
 }
 
+func (s *Server) adminDisk() adminAnswer {
+	st, problem := s.Stats(), ""
+	if err := s.trouble(); err != nil {
+		problem = err.Error()
+	}
+	return adminAnswer{
+		{"state", st.Disk},
+		{"problem", problem},
+		{"stepped_aside", s.aside.isOpen()},
+		{"free_bytes", st.DiskFreeBytes},
+		{"repairing", st.Repairing},
+		{"repairs", st.Repairs},
+	}
+}
+
 func (s *Server) adminDump() adminAnswer {
 	sets, _ := s.sessionExpiries()
 	times := make(map[string][]int64) // JSON orders them; a leader's only

@@ -4,16 +4,19 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
+	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// A server's disk may be an older copy, or may have lost synced entries. This file sets aside the entries that the
-// ensemble has continued without, and rejoins it. See "Disks that go back" in DESIGN.md.
+// This file sets aside what a server cannot keep, and rejoins the ensemble: entries that the others have continued
+// without, and damaged files. See "Disks that go back" and "Damaged files" in DESIGN.md.
 
 // gapsProperty lists the newest gapsMax places where the history skips epochs, as elections do that have not heard all
 // voters. Each is the last zxid before the gap (8 bytes) and the epoch after it (4 bytes). A server that receives a
@@ -40,7 +43,7 @@ func gapsOf(snapshot zab.Snapshot) (gaps []txnlog.Gap) {
 // store's only writer.
 func (s *Server) setAside(tail txnlog.Tail) error {
 	tail.AppendEntry = appendEntryText
-	a, err := s.store.SetAside(tail, time.Now())
+	a, err := s.store.Load().SetAside(tail, time.Now())
 	if err != nil {
 		return fmt.Errorf("setting aside the entries above %v: %w", a.After, err)
 	}
@@ -60,7 +63,7 @@ func (s *Server) setAside(tail txnlog.Tail) error {
 }
 
 func (s *Server) pruneAside() {
-	if err := s.store.PruneAside(time.Now()); err != nil {
+	if err := s.store.Load().PruneAside(time.Now()); err != nil {
 		s.log.Warn("old files of entries that were set aside are not removed", "err", err)
 	}
 }
@@ -124,6 +127,10 @@ type asideState struct {
 	diverged *zab.DivergedError // why the peer has failed, until startOver has replaced it
 	pruneAt  time.Duration      // since started
 	awaited  []zab.ServerID     // voters that elections have been waiting for since the start
+
+	damage   []*txnlog.Damage // found, and to be mended from memory
+	broken   error            // the damage that made the peer fail, until repairIfDue has replaced it
+	repairAt time.Duration    // since started: the next repair begins no earlier
 }
 
 // noteGap proposes a record of the gap if a new leader's epoch has skipped others.
@@ -140,9 +147,9 @@ func (s *loop) noteGap() {
 
 // pruneAsideIfDue enforces the age limit, first right after the start.
 func (s *loop) pruneAsideIfDue(now time.Duration) {
-	if now >= s.pruneAt && s.writing == nil {
+	if now >= s.pruneAt && !s.chore {
 		s.pruneAt = now + asidePruneInterval
-		s.pruneAside()
+		s.startChore(s.pruneAside, func(*loop) {})
 	}
 }
 
@@ -174,7 +181,7 @@ func (s *loop) mayStartOver(err error) bool {
 // ensemble empty. It does nothing while a write or a snapshot is in progress.
 func (s *loop) startOver() {
 	d := s.diverged
-	if d == nil || s.writing != nil || s.snapshotting {
+	if d == nil || s.writing != nil || s.snapshotting || s.chore {
 		return
 	}
 	s.diverged = nil
@@ -183,10 +190,15 @@ func (s *loop) startOver() {
 		s.startProtocol(rec) // the leader has gone meanwhile: the next one decides
 		return
 	}
-	err := s.setAside(txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch})
+	err := s.await(func() error {
+		return s.setAside(txnlog.Tail{After: d.After, Gaps: gapsOf(d.Snapshot), Committed: d.Committed, Epoch: d.Epoch})
+	})
 	if err == nil {
 		// The server keeps its vote: the leader's history is on the disks of a quorum without this server.
-		err = s.store.Clear(zab.Epochs{Accepted: d.Epoch, Voter: rec.HasEpochs})
+		err = s.await(func() error { return s.store.Load().Clear(zab.Epochs{Accepted: d.Epoch, Voter: rec.HasEpochs}) })
+	}
+	if s.mayRepair(err) {
+		return
 	}
 	if err != nil {
 		s.fail(fmt.Errorf("zk: %w: %w", d, err))
@@ -202,4 +214,198 @@ func (s *loop) startOver() {
 func (s *loop) sameEnsemble(card *peerCard) bool {
 	own := &s.identity
 	return card != nil && (card.ensemble == own.id || !own.sure && !own.imported)
+}
+
+// repairPause is the least time between two repairs of a running server, whose disk may spoil every copy.
+const repairPause = 10 * time.Second
+
+const majorityRemedy = "If no majority is whole, a person decides what may be lost: with the servers stopped, vivarium repair DIR shows how far each " +
+	"damaged directory reaches, and keeps that with -apply; -survivor (zk.Recover) then makes the directory with the highest zxid " +
+	"the whole truth, and the other servers start with their directories moved away"
+
+// lone reports whether no other server can have a copy of this one's history.
+func (s *Server) lone() bool {
+	voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration decides
+	return !s.cfg.othersVote() || slices.Equal(voters, []zab.ServerID{zab.ServerID(s.cfg.ID)})
+}
+
+// explainDamage adds the remedy to the error of damage that the server cannot repair. It returns other errors as they
+// are.
+func (s *Server) explainDamage(err error) error {
+	if !txnlog.IsDamage(err) {
+		return err
+	}
+	return fmt.Errorf("zk: the files of server %d are damaged, and it knows no other server that has a copy: %w. "+
+		"vivarium repair %s lists the damage, and with -apply keeps what is whole", s.cfg.ID, err, s.directory())
+}
+
+// checkRecovered decides what a directory that could be opened means for a repair. A lone server has nobody to ask, so
+// it refuses what the others would make up for, and votes with what a person has salvaged.
+func (s *loop) checkRecovered(store *txnlog.Store, rec *zab.Recovered) error {
+	s.damage = store.Found()
+	last := rec.Snapshot
+	if n := len(rec.Entries); n > 0 {
+		last = rec.Entries[n-1].Zxid
+	}
+	damaged := func(format string, args ...any) error {
+		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %s", s.cfg.DataDir, fmt.Sprintf(format, args...))}
+	}
+	if (rec.Repairing || last < rec.EpochStart) && s.lone() {
+		voters, _, _ := txnlog.Voters(s.cfg.FS, s.cfg.DataDir) // if unknown, the configuration has decided
+		switch {
+		case len(voters) > 1:
+			return damaged("the servers %v hold its history too: list them in its configuration", voters)
+		case !rec.Repairing:
+			return damaged("the history ends at %v, and was durable up to %v", last, rec.EpochStart)
+		case !store.Salvaged():
+			return damaged("damaged files were set aside, and nothing has taken their place")
+		}
+		if err := store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true}); err != nil {
+			return err
+		}
+		rec.HasEpochs, rec.Repairing = true, false
+	}
+	if rec.Repairing && store.Salvaged() {
+		return damaged("it holds what vivarium repair has kept, which the other servers may not have")
+	}
+	if !s.repairing.Swap(rec.Repairing) && rec.Repairing {
+		s.log.Info("the server goes on with its repair: it does not vote until it has a verified copy of the leader's znodes")
+	}
+	return nil
+}
+
+// abandon sets all of the history aside because of damage. The store is closed.
+func (s *Server) abandon(damage error) error {
+	if err := txnlog.Abandon(s.storeConfig(), time.Now()); err != nil {
+		return err
+	}
+	s.repairing.Store(true)
+	s.log.Error("the server's files are damaged: it has set them aside, and copies the znodes from a leader that is elected without it",
+		"damage", damage, "directory", s.directory())
+	return nil
+}
+
+// mayRepair reports whether a write has failed because of damage that other servers can make up for. If so, repairIfDue
+// will replace the peer.
+func (s *loop) mayRepair(err error) bool {
+	if !txnlog.IsDamage(err) || s.lone() {
+		return false
+	}
+	s.broken = err
+	return true
+}
+
+// repairIfDue does for a running server what a start does with damage. It waits until nothing else uses the store.
+func (s *loop) repairIfDue(now time.Duration) {
+	if s.broken == nil || now < s.repairAt || s.writing != nil || s.snapshotting || s.chore {
+		return
+	}
+	s.repairing.Store(true)
+	s.checkReadOnly(now)
+	s.goLive(tree.New(s.treeConfig()))
+	s.watchdog.Enter()
+	_ = s.store.Load().Close() // its files are given up
+	s.watchdog.Leave()
+	err := s.await(func() error { return s.abandon(s.broken) })
+	if err == nil {
+		err = s.await(func() error {
+			store, _, err := s.openStore()
+			if err == nil {
+				s.store.Store(store)
+			}
+			return err
+		})
+	}
+	if err != nil {
+		s.fail(fmt.Errorf("zk: repair of %s: %w", s.cfg.DataDir, err))
+		return
+	}
+	s.broken, s.damage, s.repairAt, s.pruneAt = nil, nil, now+repairPause, now
+	s.voters, s.votersSet, s.accepting, s.toldNew, s.yielding = nil, false, 0, false, false
+	s.startProtocol(zab.Recovered{})
+}
+
+// endRepair notes that the server has its vote again, which the store grants only to a verified copy.
+func (s *loop) endRepair() {
+	if s.repairing.Swap(false) {
+		s.stats.repairs.Add(1)
+		s.log.Info("the server is repaired: it has a verified copy of the znodes, and votes again")
+	}
+}
+
+// onDamage takes note of damaged files whose content the server has in memory.
+func (s *loop) onDamage(found ...*txnlog.Damage) {
+	for _, d := range found {
+		if !slices.ContainsFunc(s.damage, func(known *txnlog.Damage) bool { return known.Path == d.Path }) {
+			s.damage = append(s.damage, d)
+		}
+	}
+}
+
+// mendIfDue replaces damaged files from memory, at a moment when that holds exactly what is durable. The server keeps
+// its vote, since it has forgotten nothing. After a failure the next scrub finds the damage again.
+func (s *loop) mendIfDue() {
+	if len(s.damage) == 0 || s.chore || s.snapshotting || s.poll.disputed || s.role.State == zab.Failed {
+		return
+	}
+	rec, idle := s.peer.Recovered()
+	if !idle || rec.Snapshot != s.applied {
+		return
+	}
+	found, snap := s.damage, s.newSnapshot(nil)
+	s.damage, s.snapshotting = nil, true
+	var damage, err error
+	for _, d := range found {
+		damage = errors.Join(damage, d)
+	}
+	s.startChore(func() {
+		defer snap.release()
+		err = s.store.Load().Mend(found, txnlog.Memory{Applied: rec.Snapshot, Snapshot: snap.writeTo, Entries: rec.Entries}, time.Now())
+	}, func(s *loop) {
+		s.snapshotting = false
+		if err != nil {
+			s.log.Error("the server's files are damaged, and it could not write new ones yet", "damage", damage, "err", err)
+			return
+		}
+		if s.votersSet { // their file may have been one of them
+			s.votersSet = false
+			s.setVoters(s.voters)
+		}
+		s.stats.repairs.Add(1)
+		s.log.Error("the server's files were damaged: it has set them aside, and written new ones from memory", "damage", damage, "directory", s.directory())
+	})
+}
+
+// scrubPauseBytes sets the pause between two passes of the scrub: the time that it would take to read so much.
+const scrubPauseBytes = 600 << 20
+
+// scrub is the goroutine that reads the server's files slowly, again and again. Its first pause is a tenth of the
+// others, since the process may not live long.
+func (s *Server) scrub() {
+	rate := s.cfg.ScrubBytesPerSecond
+	if rate < 0 {
+		return
+	}
+	takes := func(bytes int) time.Duration {
+		return time.Duration(float64(bytes) / float64(rate) * float64(time.Second))
+	}
+	owed := 0
+	pace := func(bytes int) error {
+		if owed += bytes; takes(owed) < beat.Rest {
+			return s.ctx.Err()
+		}
+		defer func() { owed = 0 }()
+		return retry.Sleep(s.ctx, takes(owed))
+	}
+	pause := min(max(takes(scrubPauseBytes), time.Second), time.Hour)
+	for wait := pause / 10; retry.Sleep(s.ctx, beat.Within(wait)) == nil; wait = pause {
+		store := s.store.Load()
+		if found := store.Scrub(pace); len(found) > 0 {
+			s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+				if s.store.Load() == store {
+					s.onDamage(found...)
+				}
+			}})
+		}
+	}
 }

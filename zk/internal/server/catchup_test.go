@@ -88,9 +88,8 @@ func TestCatchingUp(t *testing.T) {
 }
 
 // The disk fails at each operation in turn while a deposed leader gives up what
-// it alone had logged (TRUNC), and writes what the others have (Z16): it stops,
-// never serves what it should have given up, and is like the others once its disk
-// is.
+// it alone had logged (TRUNC), and writes what the others have (Z16): it tries
+// again, never serves what it should have given up, and ends up like the others.
 func TestDiskErrorsDuringTruncation(t *testing.T) {
 	struck := true
 	for at := int64(1); struck; at++ {
@@ -136,14 +135,7 @@ func truncateOnFailingDisk(t *testing.T, at int64) (struck bool) {
 	wait, cancel := context.WithTimeout(t.Context(), 20*time.Second)
 	defer cancel()
 	s := f.servers[leader]
-	if err := s.Ready(wait); err != nil {
-		require.ErrorIs(t, err, errDiskFull)
-		<-s.Done()
-		delete(f.servers, leader)
-		old.Store(0)
-		f.start(leader, false, specs(1, 2, 3)...)
-		f.ready(leader)
-	}
+	require.NoError(t, s.Ready(wait))
 	struck = left.Load() == 0
 	old.Store(0)
 	there := f.connect(leader)

@@ -84,7 +84,8 @@ type Config struct {
 	SnapBytes           int
 	SnapRetainCount     int
 
-	PurgeInterval time.Duration
+	PurgeInterval       time.Duration
+	ScrubBytesPerSecond int
 
 	SessionsMax            int
 	SessionRateMax         int
@@ -116,7 +117,7 @@ type Config struct {
 
 	published []ServerSpec // what /zookeeper/config names instead of Servers, without ReconfigEnabled; may be nil
 
-	inMemory bool // writes to FS take no time to speak of: no goroutine is woken for them
+	memory *vfs.Mem // what FS is or wraps, if writes to it take no time to speak of; else nil
 
 	killed *atomic.Bool // what is written from now on is not on the disk that a restart finds; may be nil
 
@@ -142,6 +143,7 @@ const (
 	outputFramesMin         = 4 // largest replies for which there is space in all
 	defaultSnapCount        = 100_000
 	defaultSnapRetainCount  = 3
+	defaultScrubRate        = 1 << 20
 	defaultTickTime         = 2 * time.Second
 	maxSessionTimeoutAtMost = 40 * time.Second // default of the maximum, however short the tick
 
@@ -177,6 +179,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.SnapCount, defaultSnapCount)
 	setDefault(&c.SnapBytes, DefaultSnapBytes)
 	setDefault(&c.SnapRetainCount, defaultSnapRetainCount)
+	setDefault(&c.ScrubBytesPerSecond, defaultScrubRate)
 	setDefault(&c.SessionsMax, defaultSessionsMax)
 	setDefault(&c.SessionRateMax, defaultSessionRateMax)
 	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)
@@ -200,8 +203,8 @@ func (c Config) withDefaults() (Config, error) {
 	if c.FS == nil {
 		c.FS = vfs.NewMem()
 	}
-	if _, memory := c.FS.(*vfs.Mem); memory {
-		c.inMemory = true
+	if memory, ok := c.FS.(*vfs.Mem); ok {
+		c.memory = memory
 	}
 	if c.DataDir == "" {
 		c.DataDir = "zk-" + strconv.FormatInt(c.ID, 10)

@@ -25,6 +25,7 @@ var (
 	errSessionMoved   = errors.New("zk: session has moved to another connection")
 	errSessionClosed  = errors.New("zk: session has ended")
 	errStranded       = errors.New("zk: no leader for a third of the session's timeout")
+	errAside          = errors.New("zk: this server has stepped aside because of its disk")
 	errClosing        = errors.New("zk: connection is closing")
 	errReadOnlyBegins = errors.New("zk: this server has no quorum and serves reads only")
 	errReadOnlyEnds   = errors.New("zk: this server has a quorum again")

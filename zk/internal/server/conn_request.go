@@ -430,6 +430,8 @@ func (s *Server) ask(ctx context.Context, r *submission) (outcome, bool) {
 	select {
 	case o := <-answered:
 		return o, true
+	case <-s.aside.channel():
+		return outcome{}, false
 	case <-ctx.Done():
 		return outcome{}, false
 	}

@@ -204,6 +204,8 @@ func (s *Server) lives(c *conn) bool {
 	switch {
 	case c.readOnly:
 		return s.readOnly.isOpen()
+	case s.aside.isOpen():
+		return false
 	case c.local.Load():
 		return s.locals.has(c.session)
 	}
@@ -267,14 +269,19 @@ func makesEphemeral(txn *tree.Txn) bool {
 // waitServing waits until the server can serve a client, and says whether for
 // reads only. Who wants more is sent away at once if that is all there is.
 func (s *Server) waitServing(ctx context.Context, readOnlyToo bool) (readOnly bool, err error) {
-	select {
-	case <-s.serving.channel():
+	switch aside := s.aside.isOpen(); {
+	case aside && readOnlyToo && s.readOnly.isOpen():
+		return true, nil
+	case aside:
+		return false, errAside
+	case s.serving.isOpen():
 		return false, nil
-	default:
 	}
 	select {
 	case <-s.serving.channel():
 		return false, nil
+	case <-s.aside.channel():
+		return false, errAside
 	case <-s.readOnly.channel():
 		if !readOnlyToo {
 			return false, errReadOnlyBegins

@@ -33,6 +33,7 @@ type serverStats struct {
 	leadSince                           atomic.Int64 // since Server.started, plus one; 0: does not lead
 	expired                             atomic.Int64
 	digestMismatches, historiesSetAside atomic.Int64
+	repairs                             atomic.Int64
 	pendingSyncs                        atomic.Int64
 	progress                            progress
 

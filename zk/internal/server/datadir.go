@@ -2,14 +2,18 @@ package server
 
 import (
 	"bufio"
+	"bytes"
 	"errors"
 	"fmt"
 	"io"
 	"log/slog"
 	"math/bits"
+	"strings"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/owner"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
 	"github.com/vivarium-go/vivarium/zk/internal/migrate"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
@@ -89,8 +93,11 @@ func Recover(cfg Config) (Imported, error) {
 	s, give := newServer(cfg), owner.Keep(cfg.FS, cfg.DataDir, cfg.DataLogDir)
 	defer s.stop(ErrServerClosed)
 	store, rec, err := s.openStore()
+	if err == nil && rec.Repairing && !store.Salvaged() {
+		err = errors.Join(&txnlog.Damage{Path: cfg.DataDir, Err: errors.New("it has set damaged files aside")}, store.Close())
+	}
 	if err != nil {
-		return Imported{}, err
+		return Imported{}, s.explainDamage(err)
 	}
 	got, err := s.survive(store, &rec)
 	if err = errors.Join(err, store.Close(), give()); err != nil {
@@ -101,7 +108,7 @@ func Recover(cfg Config) (Imported, error) {
 
 func (s *loop) survive(store *txnlog.Store, rec *zab.Recovered) (Imported, error) {
 	t := s.tree.Load()
-	if !rec.HasEpochs {
+	if !rec.HasEpochs && !store.Salvaged() {
 		return Imported{}, errors.New("it never held all that was acknowledged: its server had not been synchronized")
 	}
 	if t.Applied() == 0 && len(rec.Entries) == 0 {
@@ -127,7 +134,10 @@ func (s *loop) survive(store *txnlog.Store, rec *zab.Recovered) (Imported, error
 	if err := store.InstallSnapshot(z, z, snap.writeTo); err != nil {
 		return Imported{}, err
 	}
-	return imported(t), store.SetVoters(nil)
+	if err := store.SetVoters(nil); err != nil || rec.HasEpochs {
+		return imported(t), err
+	}
+	return imported(t), store.SetEpochs(zab.Epochs{Accepted: rec.AcceptedEpoch, Current: rec.CurrentEpoch, Voter: true})
 }
 
 // seed makes cfg.DataDir a data directory with the state of t.
@@ -298,4 +308,129 @@ func CheckDataDir(dataDir, dataLogDir string, checked func(path, summary string,
 		}
 		return err
 	}}, checked)
+}
+
+// DataDirRepair is zk.DataDirRepair.
+type DataDirRepair struct {
+	Damage []string
+	Zxid   int64
+	Lost   []string
+	Advice string
+}
+
+// RepairDataDir is zk.RepairDataDir, on any disk.
+func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out DataDirRepair, err error) {
+	s := &Server{cfg: Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir}, log: slog.New(slog.DiscardHandler)} // it only loads a tree
+	s.tree.Store(tree.New(s.treeConfig()))
+	give := owner.Keep(fsys, dataDir, dataLogDir)
+	defer func() {
+		if err != nil {
+			err = fmt.Errorf("zk: repair of %s: %w", dataDir, err)
+		}
+	}()
+	replay := &salvage{s: s, digests: make(map[zab.Zxid]uint64)}
+	remains, err := txnlog.Salvage(s.storeConfig(), apply, replay)
+	if err != nil {
+		return out, err
+	}
+	defer func() { err = errors.Join(err, remains.Close()) }()
+	t := s.tree.Load()
+	out = DataDirRepair{Zxid: t.Applied(), Lost: replay.report()}
+	for _, d := range remains.Damage {
+		out.Damage = append(out.Damage, d.Error())
+	}
+	member := len(remains.Voters) > 1
+	switch {
+	case len(out.Damage) == 0 && !remains.Salvaged:
+		return out, nil
+	case member && remains.Starts:
+		out.Lost, out.Advice = nil, "Start the server: it mends this by itself. Nothing was changed."
+		return out, nil
+	case member:
+		out.Advice = "Start the server: it copies the znodes from the others, and nothing is lost. " + majorityRemedy + "."
+	default:
+		out.Advice = "After the repair a lone server starts with what is kept. One that has others copies the znodes from them."
+	}
+	if !apply || len(out.Damage) == 0 {
+		return out, nil
+	}
+	if t.Applied() > t.Published() {
+		t.Publish(t.Applied())
+	}
+	snap := &snapshotHandle{snap: t.Snapshot()}
+	defer snap.release()
+	return out, errors.Join(remains.Keep(snap.Zxid(), snap.writeTo, time.Now()), give())
+}
+
+// lostLinesMax bounds the lines that name lost transactions.
+const lostLinesMax = 1000
+
+// salvage applies what is left of a history to the server's tree, and names what is lost. Entries behind a gap are
+// applied too: applying is total (R6), and most of them do not depend on what is missing.
+type salvage struct {
+	s       *Server
+	txn     tree.Txn
+	res     tree.Result
+	digests map[zab.Zxid]uint64 // of the tree, behind a guessed entry
+	guessed []string            // lines about entries that no digest has confirmed yet
+	altered bool                // the tree may differ from the one that the entries were applied to
+	lost    []string
+	more    int // lines beyond lostLinesMax
+}
+
+func (v *salvage) say(format string, args ...any) {
+	if len(v.lost) < lostLinesMax {
+		v.lost = append(v.lost, strings.TrimSpace(fmt.Sprintf(format, args...)))
+	} else {
+		v.more++
+	}
+}
+
+// Gap implements txnlog.Replay.
+func (v *salvage) Gap(after, before zab.Zxid) {
+	v.altered = true
+	if before == 0 {
+		v.say("whatever followed zxid %#x", int64(after))
+	} else {
+		v.say("the transactions between zxid %#x and %#x", int64(after), int64(before))
+	}
+}
+
+// Entry implements txnlog.Replay. The digest that a later entry bears proves a guessed one right.
+func (v *salvage) Entry(e zab.Entry, guessed bool) {
+	t := v.s.tree.Load()
+	env, body, err := cutEnvelope(bytes.Clone(e.Data))
+	if err == nil {
+		err = tree.DecodeTxn(body, &v.txn)
+	}
+	if err != nil {
+		v.altered = true
+		v.say("%s", appendEntryText(nil, e))
+		return
+	}
+	if digest, ok := v.digests[env.DigestZxid]; ok && digest == env.Digest && !guessed {
+		v.guessed = nil
+		clear(v.digests)
+	}
+	t.Apply(int64(e.Zxid), &v.txn, &v.res)
+	if guessed {
+		clear(v.digests)
+		v.guessed = append(v.guessed, "kept with one byte corrected, which only its checksum confirms: "+string(appendEntryText(nil, e)))
+	}
+	if len(v.guessed) > 0 {
+		v.digests[e.Zxid] = t.Digest()
+	}
+	if v.altered && v.res.Err != jute.CodeOK {
+		v.say("whole, but refused now (%v), as it may have been at the time: %s", v.res.Err, appendEntryText(nil, e))
+	}
+}
+
+func (v *salvage) report() []string {
+	for _, line := range v.guessed {
+		v.say("%s", line)
+	}
+	if v.more > 0 {
+		return append(v.lost, fmt.Sprintf("and %d more", v.more))
+	}
+	return v.lost
 }

@@ -8,34 +8,163 @@ import (
 	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
 var errKilled = errors.New("zk: the server was killed")
 
-// diskWrite is a durable write, and the messages to send once it is durable.
+// stallLimit is how long a write may take before the disk counts as stalled. The sessions of a server that steps aside
+// expire one timeout later, which with a node's 6 s leaves its clients within 10 s.
+const stallLimit = 2 * time.Second
+
+// stallSaidEvery limits the lines about a stalled disk whose server keeps its role.
+const stallSaidEvery = time.Minute
+
+// writeBackoff is the pause before a failed write is repeated.
+var writeBackoff = retry.Backoff{First: 20 * time.Millisecond, Max: time.Second}
+
+// diskWrite is a durable write, and the messages to send once it is durable. Or it is a chore, which needs the store to
+// itself.
 type diskWrite struct {
 	write     *zab.Write
 	afterSync []zab.Message
+	keptAside bool // an earlier attempt has set aside what the write removes
+	chore     func()
 }
 
-// writeDisk is the goroutine that makes writes durable, one at a time, in the
-// order in which the protocol wants them. It ends when its channel is closed.
+// writeDisk is the goroutine that makes writes durable, one at a time, in the order in which the protocol wants them.
+// It ends when its channel is closed.
 func (s *Server) writeDisk() {
 	for w := range s.disk {
-		e := s.makeDurable(w)
+		if w.chore != nil {
+			w.chore()
+			continue
+		}
+		began := time.Now()
+		e := s.written(&w, began, s.untilWritten(func() error { return s.persist(&w) }))
 		s.flushLinks(true, 0)
 		s.inbox.push(e)
 	}
 }
 
-// makeDurable performs one write, and then queues the messages that waited for it.
-func (s *Server) makeDurable(w diskWrite) event {
+// writesOnLoop reports whether the next write takes no time to speak of, so that no goroutine is woken for it.
+func (s *loop) writesOnLoop() bool {
+	return s.cfg.memory != nil && !s.chore && !s.cfg.memory.Hung()
+}
+
+// writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
+func (s *loop) writeOnLoop(w diskWrite) {
 	began := time.Now()
-	err := s.persist(w.write)
+	s.watchdog.Enter()
+	err := s.persist(&w)
+	s.watchdog.Leave()
+	if err != nil && s.mayRepeat(err) {
+		s.disk <- w
+		return
+	}
+	e := s.written(&w, began, err)
+	s.onPersisted(&e)
+}
+
+// untilWritten repeats write until it succeeds, or cannot. To the protocol a full or failing disk is thus a stalled
+// one: nothing is acknowledged, and the server steps aside only if the others go on.
+func (s *Server) untilWritten(write func() error) error {
+	for failures := 1; ; failures++ {
+		err := write()
+		if err == nil || !s.mayRepeat(err) {
+			s.noteWrite(nil)
+			return err
+		}
+		if s.noteWrite(err); retry.Sleep(s.ctx, writeBackoff.Delay(failures)) != nil {
+			return err
+		}
+	}
+}
+
+// mayRepeat reports whether a failed write may succeed later.
+func (s *Server) mayRepeat(err error) bool {
+	return s.ctx.Err() == nil && !s.killed() && !txnlog.IsDamage(err) &&
+		!errors.Is(err, tree.ErrDamaged) && !errors.Is(err, wal.ErrKeyOrder) && !errors.Is(err, wal.ErrTooLarge)
+}
+
+func (s *Server) killed() bool { return s.cfg.killed != nil && s.cfg.killed.Load() }
+
+// noteWrite records the result of a write, and logs the first failure and the first success after it.
+func (s *Server) noteWrite(err error) {
+	switch changed := s.condition.SetFailure(err); {
+	case changed && err != nil:
+		_, why := s.condition.State()
+		s.log.Error("the server acknowledges nothing until it can write again, and keeps trying", "why", why, "directory", s.directory())
+	case changed && s.ctx.Err() == nil:
+		s.log.Info("the server can write again")
+	}
+}
+
+// await performs one of the rare writes that the loop has to wait for. If that takes long, the watchdog steps aside for
+// the loop.
+func (s *loop) await(write func() error) error {
+	s.watchdog.Enter()
+	defer s.watchdog.Leave()
+	return s.untilWritten(write)
+}
+
+// onLoopStuck sends away clients and peers while the loop waits for the disk.
+func (s *Server) onLoopStuck() {
+	if len(s.active.Load().Servers) > 1 {
+		s.stepAside()
+		for id := range *s.links.Load() {
+			s.receivers.drop(id)
+		}
+	}
+	s.condition.SetStalled(true) // last: checkDisk undoes all of this when it finds the mark
+}
+
+// stepAside disconnects the clients and refuses new ones. They move to other servers, or their sessions expire, since
+// nobody tells the leader of them any more.
+func (s *Server) stepAside() {
+	if s.ctx.Err() != nil || s.aside.isOpen() {
+		return
+	}
+	s.log.Warn("the server steps aside until its disk completes a write: it does not lead or vote, and sends its clients to the others", "directory", s.directory())
+	s.pub.Lock() // nobody registers meanwhile
+	s.aside.set(true)
+	conns := s.clientList(nil)
+	s.pub.Unlock()
+	for _, c := range conns {
+		if !c.readOnly {
+			c.close(errAside)
+		}
+	}
+}
+
+// checkDisk publishes what the protocol knows of the disk, and steps aside or returns as it says.
+func (s *loop) checkDisk() {
+	stalled := s.peer.Stalled()
+	changed := s.condition.SetStalled(stalled)
+	switch {
+	case stalled && s.peer.Aside():
+		s.stepAside()
+	case stalled:
+		state, _ := s.condition.State()
+		if now := time.Since(s.started); changed && state == diskhealth.Stalled && now >= s.stallSayAt {
+			s.stallSayAt = now + stallSaidEvery
+			s.log.Warn("the server's disk has stalled: writes wait for it", "for", stallLimit, "directory", s.directory())
+		}
+	case changed && s.aside.isOpen():
+		s.aside.set(false)
+		s.log.Info("the server's disk has completed a write: the server returns")
+	}
+}
+
+// written ends a write: it queues the messages that waited for it, and returns the loop's event.
+func (s *Server) written(w *diskWrite, began time.Time, err error) event {
 	s.stats.synced(w.write, time.Since(began))
-	if err == nil && s.cfg.killed != nil && s.cfg.killed.Load() {
+	if err == nil && s.killed() {
 		err = errKilled // the write may have followed the cloning of the disk
 	}
 	if err != nil {
@@ -50,25 +179,37 @@ func (s *Server) makeDurable(w diskWrite) event {
 	return event{kind: eventPersisted, write: w.write.ID, err: err}
 }
 
-func (s *Server) persist(w *zab.Write) error {
+// persist makes one attempt at a write.
+func (s *Server) persist(d *diskWrite) error {
+	w, store := d.write, s.store.Load()
 	switch w.Kind {
 	case zab.WriteEntries:
-		return s.store.Append(w.Entries)
+		return store.Append(w.Entries)
 	case zab.WriteAcceptedEpoch, zab.WriteCurrentEpoch:
-		return s.store.SetEpochs(w.Epochs)
-	case zab.WriteTruncate:
-		if err := s.setAside(txnlog.Tail{After: w.Truncate, Committed: w.Committed}); err != nil {
-			return err
-		}
-		return s.store.Truncate(w.Truncate)
-	case zab.WriteSnapshot:
+		return store.SetEpochs(w.Epochs)
+	}
+	if !d.keptAside {
 		if err := s.setAside(txnlog.Tail{After: w.Truncate, Gaps: gapsOf(w.Snapshot), Committed: w.Committed}); err != nil {
 			return err
 		}
-		snap := &snapshotHandle{snap: w.Snapshot.(*installedSnapshot).tree.Snapshot()}
-		return s.store.InstallSnapshot(w.Truncate, snap.Zxid(), snap.writeTo)
+		d.keptAside = true
 	}
-	return fmt.Errorf("unknown kind %d", w.Kind)
+	if w.Kind == zab.WriteTruncate {
+		return store.Truncate(w.Truncate)
+	}
+	snap := &snapshotHandle{snap: w.Snapshot.(*installedSnapshot).tree.Snapshot()}
+	defer snap.release() // in case writing never began
+	return store.InstallSnapshot(w.Truncate, snap.Zxid(), snap.writeTo)
+}
+
+// startChore has the disk goroutine run chore between two writes, and then the loop run done. There is one chore at a
+// time.
+func (s *loop) startChore(chore func(), done func(*loop)) {
+	s.chore = true
+	s.disk <- diskWrite{chore: func() {
+		chore()
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.chore = false; done(s) }})
+	}}
 }
 
 // snapshotIfDue starts a snapshot when enough has been applied since the last one. It does not while the tree's digest
@@ -87,10 +228,10 @@ func (s *Server) saveSnapshot(snap *snapshotHandle) {
 	defer snap.release() // in case writing never began
 	z := snap.Zxid()
 	began := time.Now()
-	err := s.store.SaveSnapshot(z, func(w io.Writer) error { return snap.writeTo(w) })
+	err := s.store.Load().SaveSnapshot(z, func(w io.Writer) error { return snap.writeTo(w) })
 	s.stats.saved(z, time.Since(began), err)
 	if err == nil && s.cfg.PurgeInterval == 0 {
-		err = s.store.Purge(s.cfg.SnapRetainCount)
+		err = s.store.Load().Purge(s.cfg.SnapRetainCount)
 	}
 	s.inbox.push(event{kind: eventSnapshotted, zxid: z, err: err})
 }
@@ -103,7 +244,7 @@ func (s *loop) purgeIfDue(now time.Duration) {
 	}
 	s.snapshotting, s.purgeAt = true, now+min(s.cfg.PurgeInterval, math.MaxInt64-now) // excludes a snapshot meanwhile
 	s.goroutines.Go(func() {
-		if err := s.store.Purge(s.cfg.SnapRetainCount); err != nil {
+		if err := s.store.Load().Purge(s.cfg.SnapRetainCount); err != nil {
 			s.log.Error("old snapshots not removed", "err", err)
 		}
 		s.inbox.push(event{kind: eventCall, call: func(s *loop) { s.snapshotting = false }})
@@ -140,7 +281,7 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 	bytesMax := max(s.cfg.PeerQueueBytesMax, s.treeBytes()/2)
 	lacks := w
 	s.goroutines.Go(func() {
-		from, entries, err := s.store.Behind(&lacks, bytesMax)
+		from, entries, err := s.store.Load().Behind(&lacks, bytesMax)
 		if err != nil {
 			s.log.Warn("log not read for a learner, which gets a snapshot", "peer", lacks.To, "err", err)
 		}
@@ -150,6 +291,9 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 			}
 			if len(entries) > 0 {
 				s.link(r.To).expect(bytesMax + s.peer.WindowBytes())
+			}
+			if d, ok := errors.AsType[*txnlog.Damage](err); ok {
+				s.onDamage(d)
 			}
 			s.peer.HistoryRead(r.To, r.Session, from, entries)
 		}})

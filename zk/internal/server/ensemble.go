@@ -11,6 +11,7 @@ import (
 	"path/filepath"
 	"slices"
 	"strconv"
+	"strings"
 	"sync"
 	"sync/atomic"
 	"time"
@@ -93,12 +94,44 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 			return nil, errors.Join(err, e.Close())
 		}
 	}
-	for _, id := range e.IDs() {
-		if err := e.Server(id).Ready(ctx); err != nil {
-			return nil, errors.Join(err, e.Close())
-		}
+	if err := e.awaitStart(ctx); err != nil {
+		return nil, errors.Join(err, e.Close())
 	}
 	return e, nil
+}
+
+// awaitStart waits until every server serves. It does without those that have stepped aside, if the others have a
+// leader.
+func (e *Ensemble) awaitStart(ctx context.Context) error {
+	var damaged []string
+	ids := e.IDs()
+	for _, id := range ids {
+		if s := e.Server(id); s.repairing.Load() {
+			damaged = append(damaged, s.directory())
+		}
+	}
+	if 2*len(damaged) >= len(ids) && !e.Server(ids[0]).cfg.ReconfigEnabled {
+		return fmt.Errorf("zk: the files in %s are damaged, and the other servers are no majority of %d. %s", strings.Join(damaged, " and "), len(ids), majorityRemedy)
+	}
+	for _, id := range ids {
+		s := e.Server(id)
+		select {
+		case <-s.serving.channel():
+		case <-s.aside.channel():
+			continue
+		case <-s.ctx.Done():
+		case <-ctx.Done():
+		}
+		if err := s.Ready(ctx); err != nil {
+			return err
+		}
+	}
+	for i := 0; i < len(ids) && e.Leader() == 0; i++ {
+		if err := e.Server(ids[i]).Ready(ctx); err != nil {
+			return err
+		}
+	}
+	return nil
 }
 
 // Ready waits until every server that has not been stopped serves clients.
@@ -231,6 +264,9 @@ func holds(m *member) (fresh, without, all bool, err error) {
 		return true, !begun, true, err
 	}
 	voters, known, err := txnlog.Voters(m.fs, m.cfg.DataDir)
+	if txnlog.IsDamage(err) {
+		err = nil // its server mends that
+	}
 	return false, false, known && len(voters) <= 1, err
 }
 
@@ -318,8 +354,8 @@ func (e *Ensemble) start(ctx context.Context, id int64) error {
 	}
 	killed := new(atomic.Bool)
 	cfg.killed = killed
-	if _, memory := fs.(*vfs.Mem); memory && e.diskHook == nil {
-		cfg.inMemory = true
+	if memory, ok := fs.(*vfs.Mem); ok && e.diskHook == nil {
+		cfg.memory = memory
 	}
 	cfg.FS = vfs.Inject(fs, func(op vfs.Op) error {
 		if e.diskHook != nil {

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"errors"
 	"fmt"
 	"path/filepath"
 	"slices"
@@ -27,10 +28,14 @@ type identityState struct {
 // recoverIdentity finds out which ensemble the history is of.
 func (s *loop) recoverIdentity(rec *zab.Recovered) (err error) {
 	s.cards = make(map[zab.ServerID]*peerCard)
-	s.toldNew = rec.Bootstrap && !rec.HasEpochs
+	s.toldNew = rec.Bootstrap && !rec.HasEpochs && !rec.Repairing
 	s.identity = treeIdentity(s.tree.Load())
 	s.identity.find(rec.Entries)
 	s.voters, s.votersSet, err = txnlog.Voters(s.cfg.FS, s.cfg.DataDir)
+	if d, ok := errors.AsType[*txnlog.Damage](err); ok {
+		s.onDamage(d)
+		return nil // the next leader makes them known again
+	}
 	if !s.votersSet && s.identity.imported && len(rec.Entries) == 0 {
 		s.votersSet = true // no leader has been since
 	}
@@ -54,11 +59,13 @@ func (s *loop) tellCard() {
 	}
 	untouched := s.identity.imported && s.identity.at == 0 && st.LastZxid == s.applied
 	set(cardSure, s.identity.sure || untouched)
-	set(cardEmpty, st.LastZxid == 0)
+	repairing := s.repairing.Load() // it had data, so nobody may take the ensemble for new
+	set(cardRepairing, repairing)
+	set(cardEmpty, st.LastZxid == 0 && !repairing)
 	set(cardVoters, s.votersSet)
 	set(cardJoinSecret, s.admission != nil)
 	rec, _ := s.peer.Recovered()
-	set(cardPart, st.LastZxid != 0 && !rec.HasEpochs)
+	set(cardPart, st.LastZxid != 0 && !rec.HasEpochs || repairing)
 	ms := s.peer.Memberships()
 	set(cardConfigured, ms.Active.Version != 0 || ms.Pending != nil)
 	if old := s.card.Load(); old != nil {
@@ -187,7 +194,7 @@ func (s *loop) setVoters(ids []zab.ServerID) {
 	if s.votersSet && slices.Equal(ids, s.voters) {
 		return
 	}
-	if err := s.store.SetVoters(ids); err != nil {
+	if err := s.await(func() error { return s.store.Load().SetVoters(ids) }); err != nil {
 		s.fail(fmt.Errorf("zk: whose votes count: %w", err))
 		return
 	}
@@ -204,7 +211,7 @@ func (s *loop) settleIn() {
 		return
 	}
 	rec, idle := s.peer.Recovered()
-	if !idle {
+	if !idle || s.yielding && s.chore || st.State == zab.Failed && s.broken != nil {
 		return
 	}
 	if s.yielding {
@@ -217,7 +224,7 @@ func (s *loop) settleIn() {
 		st = s.peer.Status()
 		rec, _ = s.peer.Recovered()
 	}
-	if st.Voter || !s.cfg.votes() {
+	if st.Voter || !s.cfg.votes() || s.repairing.Load() {
 		return
 	}
 	why, least := s.excuse()
@@ -259,10 +266,12 @@ func (s *loop) yield(st *zab.Status) {
 	s.yielding = false
 	s.log.Warn("this server's history, which no client has written to, gives way to that of another server", "zxid", st.LastZxid.String())
 	epochs := zab.Epochs{Accepted: st.AcceptedEpoch, Current: st.CurrentEpoch} // no vote: what it acknowledged is gone
-	err := s.store.SetEpochs(epochs)
-	if err == nil {
-		err = s.store.Truncate(0)
-	}
+	err := s.await(func() error {
+		if err := s.store.Load().SetEpochs(epochs); err != nil {
+			return err
+		}
+		return s.store.Load().Truncate(0)
+	})
 	if err != nil {
 		s.fail(fmt.Errorf("zk: giving way: %w", err))
 		return
@@ -274,6 +283,7 @@ func (s *loop) yield(st *zab.Status) {
 
 // startProtocol makes a new peer in the place of one that had no vote, or gave it up.
 func (s *loop) startProtocol(rec zab.Recovered) {
+	rec.Repairing = s.repairing.Load()
 	initial := s.initialMembership(&rec)
 	s.begin(&initial)
 	cfg := s.protocol

@@ -298,8 +298,8 @@ func (s *loop) onRole(r *zab.Role) {
 	was := s.role
 	s.role = *r
 	s.log.Info("role", "state", r.State.String(), "leader", r.Leader, "epoch", r.Epoch, "established", r.Established)
-	if r.State == zab.Failed && !s.mayStartOver(r.Err) {
-		s.fail(r.Err)
+	if r.State == zab.Failed && !s.mayStartOver(r.Err) && !s.mayRepair(r.Err) {
+		s.fail(s.explainDamage(r.Err))
 		return
 	}
 	s.stats.onRole(&was, r, time.Since(s.started), &s.lookingSince)

@@ -158,11 +158,17 @@ func (s *Server) checkListener(whose string, at net.Addr) error {
 	return nil
 }
 
-// hear starts the accepting goroutines of the initial listeners.
-func (s *Server) hear() {
+// hearClients starts the accepting goroutines of the initial client listeners.
+func (s *Server) hearClients() {
 	for i, l := range s.listeners.clients {
 		s.goroutines.Go(func() { s.acceptClients(l, s.cfg.Clients[i]) })
 	}
+}
+
+// hearPeers starts those of the initial peer listeners.
+func (s *Server) hearPeers() {
+	s.listeners.mu.Lock()
+	defer s.listeners.mu.Unlock()
 	for _, l := range s.listeners.peers {
 		s.goroutines.Go(func() { s.acceptPeers(l) })
 	}

@@ -100,12 +100,13 @@ func (s *loop) drain() {
 		if !ok {
 			return
 		}
+		onLoop := rd.Persist != nil && s.writesOnLoop()
 		if rd.Persist != nil {
 			s.writing = rd.Persist
 			if s.lead == nil {
 				s.observe(&s.stats.progress.proposed, rd.Persist.Entries)
 			}
-			if !s.cfg.inMemory {
+			if !onLoop {
 				s.disk <- diskWrite{write: rd.Persist, afterSync: rd.AfterSync}
 			}
 		}
@@ -124,9 +125,8 @@ func (s *loop) drain() {
 			s.onRole(rd.Role)
 		}
 		s.proveMembership()
-		if rd.Persist != nil && s.cfg.inMemory {
-			e := s.makeDurable(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
-			s.onPersisted(&e)
+		if onLoop {
+			s.writeOnLoop(diskWrite{write: rd.Persist, afterSync: rd.AfterSync})
 		}
 	}
 }
@@ -160,18 +160,27 @@ func (s *loop) onPersisted(e *event) {
 	}
 	kind := w.Kind // w belongs to the peer again after Persisted
 	s.peer.Persisted(e.write, e.err)
+	s.checkDisk()
+	if kind == zab.WriteCurrentEpoch && e.err == nil {
+		s.endRepair()
+	}
 	if kind == zab.WriteCurrentEpoch && s.card.Load().has(cardPart) {
 		s.tellCard()
 	}
 	if s.yielding {
 		s.settleIn()
 	}
+	s.mendIfDue() // a busy server is between two writes only now
 }
 
 // onTick advances the clocks of the protocol and of sessions.
 func (s *loop) onTick() {
 	s.ticks++
+	if s.progress.Swap(false) {
+		s.peer.Writing()
+	}
 	s.peer.Tick()
+	s.checkDisk()
 	if s.lead != nil {
 		s.stats.leads(s.peer, len(s.lead.barriers))
 	}
@@ -184,6 +193,8 @@ func (s *loop) onTick() {
 	}
 	s.housekept = now
 	s.startOver()
+	s.repairIfDue(now)
+	s.mendIfDue()
 	s.settleIn()
 	s.mendMembership()
 	s.noteAwaited()
@@ -230,7 +241,7 @@ func (s *loop) sleep() {
 
 // idleUntil reports whether the server's own housekeeping has nothing to do before end.
 func (s *loop) idleUntil(now, end time.Duration) bool {
-	if s.heard.Load() || s.unswept || s.yielding || s.poll.open || len(s.wanted)+len(s.requests) > 0 {
+	if s.heard.Load() || s.unswept || s.yielding || s.poll.open || len(s.wanted)+len(s.requests)+len(s.damage) > 0 {
 		return false
 	}
 	if s.lead == nil {

@@ -52,6 +52,8 @@ type loop struct {
 	appliedBytes int
 	purgeAt      time.Duration // since started
 	snapshotting bool
+	chore        bool          // the disk goroutine has one, see startChore
+	stallSayAt   time.Duration // since started
 
 	// scratch
 	txn, admitting tree.Txn

@@ -15,6 +15,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/promtext"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
 )
 
 // Version is zk.Version.
@@ -276,13 +277,33 @@ func appendPrometheus(b []byte, s *Stats) []byte {
 	for _, name := range slices.Concat(counterNames, ownCounterNames) {
 		b = appendSingle(b, name, "counter", metricValues[name](s))
 	}
-	b = s.appendPrometheusQuotas(b)
+	b = s.appendPrometheusQuotas(s.appendPrometheusDisk(b))
 	for i, names := range [][]string{summaryNames, percentileNames} {
 		for _, name := range names {
 			b = s.appendPrometheusSummary(b, name, i > 0)
 		}
 	}
 	return b
+}
+
+// appendPrometheusDisk adds the state of the disk and of repairs. ZooKeeper has no such metrics.
+func (s *Stats) appendPrometheusDisk(b []byte) []byte {
+	const prefix = "vivarium_zookeeper_"
+	flag := func(name string, on bool) {
+		value := 0.0
+		if on {
+			value = 1
+		}
+		b = appendSingle(b, prefix+name, "gauge", value)
+	}
+	for _, state := range []string{diskhealth.Stalled, diskhealth.Full, diskhealth.Failing} {
+		flag("disk_"+state, s.Disk == state)
+	}
+	flag("repairing", s.Repairing)
+	if s.DiskFreeBytes >= 0 {
+		b = appendSingle(b, prefix+"disk_free_bytes", "gauge", float64(s.DiskFreeBytes))
+	}
+	return appendSingle(b, prefix+"repairs_total", "counter", float64(s.Repairs))
 }
 
 func (s *Stats) appendPrometheusSummary(b []byte, name string, percentiles bool) []byte {

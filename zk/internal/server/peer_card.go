@@ -43,6 +43,7 @@ const (
 	cardVoters                 // voters is known
 	cardConfigured             // who votes stands in the history, see Config.ReconfigEnabled
 	cardPart                   // the history is a part of another server's, which has not given it all yet
+	cardRepairing              // it has set damaged files aside; for older releases it also says cardPart
 
 	cardJoinSecret = 1 << 7 // the server has a Config.PeerJoinSecret
 

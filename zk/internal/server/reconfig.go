@@ -370,7 +370,7 @@ func (s *loop) warnOfStored(rec *zab.Recovered) {
 func (s *loop) initialMembership(rec *zab.Recovered) Membership {
 	m := Membership{}
 	for _, spec := range s.cfg.Servers {
-		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && !rec.HasEpochs && !rec.Bootstrap && !rec.Newcomer {
+		if spec.ID == s.cfg.ID && s.cfg.ReconfigEnabled && !rec.HasEpochs && (rec.Repairing || !rec.Bootstrap && !rec.Newcomer) {
 			spec.Observer = true
 		}
 		m.Servers = append(m.Servers, spec)

@@ -80,6 +80,7 @@ func TestSetDataOfConfigStopsNobody(t *testing.T) {
 func TestKilledWhileInstalling(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		var armed, saved atomic.Bool
+		errKilled := errors.New("killed")
 		f := newFlock(t, func(c *server.Config) {
 			if c.ID != 2 {
 				c.SnapCount = 5
@@ -90,7 +91,7 @@ func TestKilledWhileInstalling(t *testing.T) {
 					if op.Kind == vfs.OpRename && strings.Contains(op.Name, "snapshot.") {
 						saved.Store(true)
 					} else if saved.Load() && strings.Contains(op.Name, "log") && op.Changes() {
-						return errors.New("killed")
+						return errKilled
 					}
 					return nil
 				})
@@ -121,7 +122,10 @@ func TestKilledWhileInstalling(t *testing.T) {
 		armed.Store(true)
 		f.start(1, false, specs(1, 2, 3)...)
 		f.start(3, false, specs(1, 2, 3)...)
-		<-f.servers[3].Done()
+		for !errors.Is(f.servers[3].Health(), errKilled) {
+			time.Sleep(100 * time.Millisecond)
+		}
+		_ = f.servers[3].Close() // its disk takes nothing
 		require.True(t, saved.Load())
 		armed.Store(false)
 		f.start(3, false, specs(1, 2, 3)...)

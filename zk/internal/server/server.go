@@ -5,12 +5,17 @@ import (
 	"encoding/binary"
 	"errors"
 	"fmt"
-	"io"
+	"io/fs"
 	"math/rand/v2"
 	"net"
+	"slices"
+	"syscall"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -35,16 +40,50 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg)
-	if err := s.recover(); err != nil {
+	trouble := s.recover()
+	if trouble != nil && !mayPass(trouble) {
 		s.stopLog()
-		return nil, err
+		return nil, trouble
+	}
+	if trouble != nil {
+		s.begin(new(s.initialMembership(&zab.Recovered{})))
+		s.noteWrite(trouble)
+		s.aside.set(true)
 	}
 	if err := s.listen(ctx); err != nil {
 		s.stopLog()
 		return nil, errors.Join(err, s.release())
 	}
-	s.start()
+	s.hearClients()
+	if trouble != nil {
+		s.goroutines.Go(s.startLate)
+	} else {
+		s.start()
+	}
 	return s.Server, nil
+}
+
+// mayPass reports whether the error of a start is that of a full or failing disk, and not of the configuration.
+func mayPass(err error) bool {
+	failed, _ := errors.AsType[*fs.PathError](err)
+	ofWrite := failed != nil && slices.Contains([]string{"write", "sync", "syncdir"}, failed.Op)
+	return !txnlog.IsDamage(err) && !errors.Is(err, errKilled) && (ofWrite || vfs.Exhausted(err) || errors.Is(err, syscall.EIO))
+}
+
+// startLate is the goroutine that starts a server once its disk lets it open the data directory.
+func (s *loop) startLate() {
+	for failures := 1; retry.Sleep(s.ctx, writeBackoff.Delay(failures)) == nil; failures++ {
+		switch err := s.recover(); {
+		case err == nil:
+			s.noteWrite(nil)
+			s.aside.set(false)
+			s.start()
+			return
+		case !mayPass(err):
+			s.fail(err)
+			return
+		}
+	}
 }
 
 func newServer(cfg Config) *loop {
@@ -52,7 +91,7 @@ func newServer(cfg Config) *loop {
 	s := &loop{Server: &Server{
 		cfg: cfg, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
 		tick:           min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
-		disk:           make(chan diskWrite, 1),
+		disk:           make(chan diskWrite, 2), // a write and a chore
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
 		refusals:       refusals{told: make(map[string]time.Time)},
 		fourLetterWord: (*requestReader).serveFourLetters,
@@ -72,33 +111,57 @@ func newServer(cfg Config) *loop {
 	}
 	s.serving.init()
 	s.readOnly.init()
+	s.aside.init()
+	s.watchdog = diskhealth.NewWatchdog(stallLimit, s.onLoopStuck)
+	s.tree.Store(tree.New(s.treeConfig()))
 	s.locals = newLocals(&s.cfg)
 	s.links.Store(&map[zab.ServerID]*link{})
 	s.status.Store(&ServerStatus{ID: cfg.ID, State: "looking"})
 	return s
 }
 
-// recover reads the data directory. The tree comes from the newest snapshot. Later entries go to the protocol, which
-// decides which of them are committed.
+// recover reads the data directory. If that is damaged and other servers have copies, it begins a repair.
 func (s *loop) recover() error {
 	if err := txnlog.Create(s.cfg.FS, s.cfg.DataDir, s.cfg.Bootstrap); err != nil {
 		return err
 	}
+	err := s.load()
+	if txnlog.IsDamage(err) && !s.lone() {
+		if err = s.abandon(err); err == nil {
+			err = s.load()
+		}
+	}
+	return s.explainDamage(err)
+}
+
+// load opens the data directory, and makes the protocol's state of it. After an error the directory is closed.
+func (s *loop) load() error {
 	began := time.Now()
 	store, rec, err := s.openStore()
 	if err != nil {
 		return err
 	}
 	s.stats.loading.observe(time.Since(began).Microseconds())
-	if nothing := !rec.HasEpochs && !rec.Bootstrap && rec.Snapshot == 0 && len(rec.Entries) == 0; nothing && s.cfg.Bootstrap {
+	if err := s.makePeer(store, rec); err != nil {
+		return errors.Join(err, store.Close())
+	}
+	s.store.Store(store)
+	return nil
+}
+
+// makePeer gives the entries above the snapshot to the protocol, which decides which of them are committed.
+func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
+	if err := s.checkRecovered(store, &rec); err != nil {
+		return err
+	}
+	if nothing := !rec.HasEpochs && !rec.Bootstrap && !rec.Repairing && rec.Snapshot == 0 && len(rec.Entries) == 0; nothing && s.cfg.Bootstrap {
 		rec.Bootstrap = true // it was started without the mark before, and waited
 	} else if nothing && !s.cfg.othersVote() {
-		return errors.Join(fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir), store.Close())
+		return fmt.Errorf("%w: %s", ErrNoState, s.cfg.DataDir)
 	}
-	s.store = store
 	s.openAdmission()
 	if err := s.recoverIdentity(&rec); err != nil {
-		return errors.Join(err, store.Close())
+		return err
 	}
 	rec.Committed = committedIn(rec.Snapshot, rec.Entries)
 	s.applied = rec.Snapshot
@@ -112,13 +175,14 @@ func (s *loop) recover() error {
 		FinalizeTicks:    ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		ResendTicks:      ticks(min(s.cfg.TickTime, 200*time.Millisecond)),
 		StartWaitTicks:   ticks(startWait),
+		StallTicks:       ticks(stallLimit),
 		WindowEntriesMax: historyEntriesMax, WindowEntriesIdle: historyEntriesIdle,
 		// A learner that gets the whole window, and what is proposed meanwhile, must not
 		// overflow its link's queue: it would start over for ever.
 		WindowBytesMax:   s.cfg.PeerQueueBytesMax / 2,
 		InFlightBytesMax: s.cfg.PeerQueueBytesMax / 8,
 		LogHistory:       true,
-		PersistFirst:     s.cfg.inMemory,
+		PersistFirst:     s.cfg.memory != nil,
 		CounterMax:       s.cfg.counterMax,
 	}
 	initial := s.initialMembership(&rec)
@@ -132,40 +196,14 @@ func (s *loop) recover() error {
 	}
 	s.protocol = pc
 	s.peer, err = zab.New(pc, rec)
+	if errors.Is(err, zab.ErrRecovered) {
+		return &txnlog.Damage{Path: s.cfg.DataDir, Err: fmt.Errorf("%s: %w", s.cfg.DataDir, err)}
+	}
 	if err != nil {
-		return errors.Join(fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err), s.store.Close())
+		return fmt.Errorf("zk: %s: %w", s.cfg.DataDir, err)
 	}
 	s.tellCard()
 	return nil
-}
-
-// openStore opens the data directory, and loads its newest snapshot as the tree.
-func (s *Server) openStore() (*txnlog.Store, zab.Recovered, error) {
-	s.tree.Store(tree.New(s.treeConfig()))
-	return txnlog.Open(txnlog.Config{
-		FS: s.cfg.FS, Dir: s.cfg.DataDir, LogDir: s.cfg.DataLogDir, ID: zab.ServerID(s.cfg.ID), Logger: s.log, Restore: s.restore,
-		Check: func(z zab.Zxid, r io.Reader) error { _, err := s.loadTree(z, r); return err },
-	})
-}
-
-func (s *Server) restore(z zab.Zxid, r io.Reader) error {
-	t, err := s.loadTree(z, r)
-	if err == nil {
-		s.tree.Store(t)
-	}
-	return err
-}
-
-func (s *Server) loadTree(z zab.Zxid, r io.Reader) (*tree.Tree, error) {
-	loader := tree.NewLoader(s.treeConfig())
-	if _, err := io.Copy(loader, r); err != nil {
-		return nil, err
-	}
-	t, err := loader.Finish()
-	if err == nil && t.Applied() != int64(z) {
-		err = fmt.Errorf("zk: snapshot is at %v", zab.Zxid(t.Applied()))
-	}
-	return t, err
 }
 
 // start starts every goroutine that lasts as long as the server.
@@ -173,7 +211,8 @@ func (s *loop) start() {
 	for _, spec := range s.cfg.Servers {
 		s.connect(spec, true)
 	}
-	s.hear() // before the loop, which may move the listeners
+	s.hearPeers() // before the loop, which may move the listeners
+	s.goroutines.Go(s.scrub)
 	s.goroutines.Go(s.writeDisk)
 	s.goroutines.Go(func() { defer close(s.disk); s.run() })
 }
@@ -188,6 +227,9 @@ func (s *Server) Ready(ctx context.Context) error {
 	if s.Err() != nil {
 		err = s.Err()
 	}
+	if why := s.trouble(); err != nil && why != nil && s.Err() == nil {
+		err = fmt.Errorf("%w (%v)", err, why)
+	}
 	if err != nil {
 		return fmt.Errorf("zk: server %d, which is %s, does not serve: %w", s.cfg.ID, s.Status().State, err)
 	}
@@ -198,19 +240,33 @@ func (s *Server) Ready(ctx context.Context) error {
 var ErrNotServing = errors.New("zk: not serving")
 
 // Health returns nil while the server serves clients fully. Otherwise it returns Err's error, or an ErrNotServing if
-// there is no leader or the server is read-only. It does not block, so it suits a host program's health check.
+// there is no leader, the server is read-only or under repair, or its disk completes no write. It does not block, so it
+// suits a host program's health check.
 func (s *Server) Health() error {
 	if err := s.Err(); err != nil {
 		return fmt.Errorf("zk: server %d has stopped: %w", s.cfg.ID, err)
 	}
-	if st := s.Status(); !st.Serving {
-		err := fmt.Errorf("%w: server %d is %s", ErrNotServing, st.ID, st.State)
-		if why := s.waiting.Load(); why != nil {
-			err = fmt.Errorf("%w: %s", err, *why)
-		}
-		return err
+	st, trouble := s.Status(), s.trouble()
+	if st.Serving && trouble == nil {
+		return nil
 	}
-	return nil
+	err := fmt.Errorf("%w: server %d is %s", ErrNotServing, st.ID, st.State)
+	if trouble != nil {
+		err = fmt.Errorf("%w, and %w", err, trouble)
+	}
+	if why := s.waiting.Load(); why != nil {
+		err = fmt.Errorf("%w: %s", err, *why)
+	}
+	return err
+}
+
+// trouble says what is wrong with the server's disk or files, if anything.
+func (s *Server) trouble() error {
+	_, err := s.condition.State()
+	if err == nil && s.repairing.Load() {
+		err = errors.New("it is under repair")
+	}
+	return err
 }
 
 // Shutdown stops accepting clients, waits until the replies to pending requests are sent or ctx ends, and closes the
@@ -223,6 +279,9 @@ func (s *Server) Shutdown(ctx context.Context) error {
 // quiesce is Shutdown without the final Close: the server still serves its peers.
 func (s *Server) quiesce(ctx context.Context) {
 	s.listeners.closeClients()
+	if state, _ := s.condition.State(); s.aside.isOpen() || state == diskhealth.Full || state == diskhealth.Failing {
+		return // no request would end
+	}
 	s.shutdown.Lock()
 	defer s.shutdown.Unlock()
 	ctx, cancel := context.WithCancel(ctx)
@@ -269,5 +328,8 @@ func (s *Server) release() error {
 		c.close(ErrServerClosed)
 	}
 	s.goroutines.Wait()
-	return s.store.Close()
+	if store := s.store.Load(); store != nil {
+		return store.Close()
+	}
+	return nil
 }

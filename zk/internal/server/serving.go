@@ -15,7 +15,7 @@ import (
 
 // checkReadOnly opens or closes the gate for clients that only read. It opens when there has been no leader for a tick.
 func (s *loop) checkReadOnly(now time.Duration) {
-	open := s.cfg.ReadOnlyMode && !s.role.Established && now-s.strandedAt >= s.cfg.TickTime
+	open := s.cfg.ReadOnlyMode && !s.role.Established && !s.repairing.Load() && now-s.strandedAt >= s.cfg.TickTime
 	if open == s.readOnly.isOpen() {
 		return
 	}
@@ -82,7 +82,7 @@ func (s *loop) publishStatus() {
 
 // explainWaiting reports why there is no leader, in the log and to Health.
 func (s *loop) explainWaiting(now time.Duration) {
-	if s.role.Established || now-s.strandedAt < waitingTicks*s.cfg.TickTime {
+	if s.role.Established || s.aside.isOpen() || now-s.strandedAt < waitingTicks*s.cfg.TickTime {
 		s.waiting.Store(nil)
 		return
 	}
@@ -135,7 +135,9 @@ func (s *loop) whyNoLeader() string {
 		say("server %s was started with other servers in its configuration than this one", strings.Join(other, ", "))
 	}
 	lacks := own.has(cardEmpty) || own.has(cardPart)
-	switch {
+	switch damaged := s.underRepair(); {
+	case len(damaged) > 0:
+		say("server %s found damaged files, and votes again when a leader that is elected without it has given it a copy. %s", strings.Join(damaged, ", "), majorityRemedy)
 	case !lacks && len(without) > 0:
 		say("server %s has no data, or not all yet, and may have had a vote in what this server holds. If its disk is lost for good, and this server has the newest of what is left, "+
 			"stop this server, make what it holds the whole truth by vivarium zk -survivor (zk.Recover), and start it again", strings.Join(without, ", "))
@@ -149,4 +151,14 @@ func (s *loop) whyNoLeader() string {
 		return "the servers have not agreed upon one"
 	}
 	return strings.Join(why, "; ")
+}
+
+// underRepair lists the servers that are known to be under repair.
+func (s *loop) underRepair() (ids []string) {
+	for _, spec := range s.cfg.Servers {
+		if card := s.cards[zab.ServerID(spec.ID)]; card != nil && card.has(cardRepairing) || spec.ID == s.cfg.ID && s.repairing.Load() {
+			ids = append(ids, fmt.Sprint(spec.ID))
+		}
+	}
+	return ids
 }

@@ -8,6 +8,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
+	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -149,4 +150,38 @@ func (c *contextWriter) Write(p []byte) (int, error) {
 		return 0, err
 	}
 	return c.w.Write(p)
+}
+
+// openStore opens the data directory, and loads its newest snapshot as the tree.
+func (s *Server) openStore() (*txnlog.Store, zab.Recovered, error) {
+	s.tree.Store(tree.New(s.treeConfig()))
+	return txnlog.Open(s.storeConfig())
+}
+
+func (s *Server) storeConfig() txnlog.Config {
+	return txnlog.Config{
+		FS: s.cfg.FS, Dir: s.cfg.DataDir, LogDir: s.cfg.DataLogDir, ID: zab.ServerID(s.cfg.ID), Logger: s.log, Restore: s.restore,
+		Check:    func(z zab.Zxid, r io.Reader) error { _, err := s.loadTree(z, r); return err },
+		Progress: func() { s.progress.Store(true) },
+	}
+}
+
+func (s *Server) restore(z zab.Zxid, r io.Reader) error {
+	t, err := s.loadTree(z, r)
+	if err == nil {
+		s.tree.Store(t)
+	}
+	return err
+}
+
+func (s *Server) loadTree(z zab.Zxid, r io.Reader) (*tree.Tree, error) {
+	loader := tree.NewLoader(s.treeConfig())
+	if _, err := io.Copy(loader, r); err != nil {
+		return nil, err
+	}
+	t, err := loader.Finish()
+	if err == nil && t.Applied() != int64(z) {
+		err = fmt.Errorf("zk: snapshot is at %v", zab.Zxid(t.Applied()))
+	}
+	return t, err
 }

@@ -14,6 +14,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -50,7 +51,14 @@ type Server struct {
 	closeErr   error
 	shutdown   sync.Mutex // held by one Shutdown at a time
 
-	store     *txnlog.Store
+	condition diskhealth.Condition
+	space     diskhealth.Space
+	watchdog  *diskhealth.Watchdog // of the loop's own writes
+	progress  atomic.Bool          // a long write has moved on since the last tick
+	aside     gate                 // open while the server has stepped aside because of its disk
+	repairing atomic.Bool          // it has set damaged files aside, and has no verified copy yet
+
+	store     atomic.Pointer[txnlog.Store] // nil until the directory could be opened; a repair replaces it
 	disk      chan diskWrite
 	links     atomic.Pointer[map[zab.ServerID]*link] // replaced under linksMu, never changed
 	linksMu   sync.Mutex
@@ -120,7 +128,7 @@ func (s *Server) ID() int64 { return s.cfg.ID }
 // Status returns the server's state as of its last change.
 func (s *Server) Status() ServerStatus {
 	st := *s.status.Load()
-	st.Zxid, st.Serving = s.tree.Load().Published(), s.serving.isOpen()
+	st.Zxid, st.Serving = s.tree.Load().Published(), s.serving.isOpen() && !s.aside.isOpen()
 	return st
 }
 

@@ -85,6 +85,11 @@ type Stats struct {
 	LastSnapshot        int64 // zxid
 	LastSnapshotAt      time.Time
 
+	Disk          string
+	DiskFreeBytes int64
+	Repairing     bool
+	Repairs       int64
+
 	// Quotas covers the first namespaces, in order of name, that have a quota or had a write refused for one: 1,000 at
 	// most, with 64 KiB of names.
 	Quotas []QuotaStats
@@ -118,10 +123,11 @@ func (s *Server) ResetStats() {
 func (s *Server) Stats() Stats {
 	out := s.counters()
 	out.Quotas = s.quotaStats()
+	out.DiskFreeBytes = s.space.Free(s.cfg.FS, s.cfg.DataDir, s.cfg.DataLogDir)
 	return out
 }
 
-// counters returns Stats without Quotas, of which there may be thousands.
+// counters returns Stats without Quotas, of which there may be thousands, and without asking for the free space.
 func (s *Server) counters() Stats {
 	st := &s.stats
 	totals := st.totals()
@@ -157,6 +163,8 @@ func (s *Server) counters() Stats {
 	if at := st.lastSnapAt.Load(); at > 0 {
 		out.LastSnapshotAt = time.Unix(at, 0)
 	}
+	out.Disk, _ = s.condition.State()
+	out.Repairing, out.Repairs = s.repairing.Load(), st.repairs.Load()
 	out.Snapshots = out.SnapshotTime.Count
 	s.fillResponses(&out)
 	s.fillState(&out)

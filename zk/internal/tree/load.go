@@ -148,12 +148,16 @@ func (l *Loader) header(b []byte) {
 	l.started = true
 	n := len(snapshotMagic)
 	zxid := int64(binary.BigEndian.Uint64(b[n:]))
+	whole := binary.BigEndian.Uint32(b[headerSize-4:]) == crc32.Checksum(b[:headerSize-4], castagnoli)
 	switch {
 	case string(b[:n-1]) != snapshotMagic[:n-1]:
 		l.fail("not a snapshot")
 	case b[n-1] != snapshotMagic[n-1]:
 		l.fail(fmt.Sprintf("format %d, this server knows %d", b[n-1], snapshotMagic[n-1]))
-	case binary.BigEndian.Uint32(b[headerSize-4:]) != crc32.Checksum(b[:headerSize-4], castagnoli):
+		if whole {
+			l.err = fmt.Errorf("%w: %w", l.err, errors.ErrUnsupported) // another release wrote it
+		}
+	case !whole:
 		l.fail("checksum of the header")
 	case zxid < 0:
 		l.fail("negative zxid")

@@ -64,6 +64,10 @@ type Aside struct {
 // SetAside durably copies the tail into files, and the newest snapshot too if that contains a part of the tail. It
 // changes nothing else. The Aside is filled in as far as it is known even after an error.
 func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
+	if err := s.reopen(); err != nil {
+		return a, err
+	}
+	defer func() { err = classify(s.logPath(), err) }()
 	snapshot := s.newestSnapshot()
 	if a.After, err = s.forkPoint(t, snapshot); err != nil {
 		return Aside{Acknowledged: true}, err
@@ -91,7 +95,8 @@ func (s *Store) SetAside(t Tail, now time.Time) (a Aside, err error) {
 	if err == nil && snapshot > a.After {
 		a.Files = append(a.Files, stem+suffixSnapshot)
 		err = s.writeFile(stem+suffixSnapshot, func(w io.Writer) error {
-			return s.read(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
+			_, err := s.read(snapshot, func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(w, r); return err })
+			return err
 		})
 	}
 	return a, err
@@ -111,9 +116,9 @@ func (s *Store) forkPoint(t Tail, snapshot zab.Zxid) (zab.Zxid, error) {
 
 // printEntries writes a line for each entry that the log holds above z, and returns their number.
 func (s *Store) printEntries(w io.Writer, z zab.Zxid, appendEntry func([]byte, zab.Entry) []byte) (n int, err error) {
-	first, _ := s.log.First()
+	first, _ := s.log().First()
 	var line []byte
-	for r, err := range s.log.All(max(uint64(z)+1, first)) {
+	for r, err := range s.log().All(max(uint64(z)+1, first)) {
 		if err == nil {
 			line = appendEntry(line[:0], zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
 			_, err = w.Write(line)
@@ -142,8 +147,13 @@ func (s *Store) writeFile(name string, write func(io.Writer) error) error {
 }
 
 // PruneAside removes the files of SetAside that are too old, too many or too large together: the oldest first, and
-// uncommitted proposals before all others. It leaves other files alone, and must not run beside SetAside.
+// uncommitted proposals before all others. It also removes old sets of damaged files. It leaves other files alone, and
+// must not run beside SetAside or Mend.
 func (s *Store) PruneAside(now time.Time) error {
+	return errors.Join(s.pruneEntries(now), s.pruneDamaged(now))
+}
+
+func (s *Store) pruneEntries(now time.Time) error {
 	names, err := s.cfg.FS.ReadDir(s.path(asideDir))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
@@ -164,7 +174,7 @@ func (s *Store) PruneAside(now time.Time) error {
 			if newest == "" && suffixes[0] == suffixEntries {
 				newest = stem
 			}
-			size, serr := s.size(path)
+			size, serr := fileSize(s.cfg.FS, path)
 			err = errors.Join(err, serr)
 			fits := stem == newest || files < asideFilesMax && bytes+size <= asideBytesMax
 			if fits && suffix != temporary && now.Sub(written) < asideAgeMax {
@@ -177,8 +187,8 @@ func (s *Store) PruneAside(now time.Time) error {
 	return err
 }
 
-func (s *Store) size(path string) (int64, error) {
-	f, err := s.cfg.FS.OpenFile(path, readOnly, 0)
+func fileSize(fsys vfs.FS, path string) (int64, error) {
+	f, err := fsys.OpenFile(path, readOnly, 0)
 	if err != nil {
 		return 0, err
 	}

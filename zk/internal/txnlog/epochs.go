@@ -3,6 +3,7 @@ package txnlog
 import (
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"strings"
 
@@ -10,61 +11,92 @@ import (
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
-// The epochs file is epochsFormat, then startFormat. Older releases neither read nor write the second part.
+// The epochs file has three parts, each added by a release. A release ignores the parts that it does not know.
 const (
 	epochsFormat = "accepted=%d\ncurrent=%d\nvoter=%t\n"
-	startFormat  = "start=%d\n" // zab.Recovered.EpochStart
+	startFormat  = "start=%d\n"            // zab.Recovered.EpochStart
+	sealFormat   = "server=%d\ncrc=%08x\n" // the checksum is of the first two parts and the id
 )
 
+// epochsText is the content of the epochs file.
+type epochsText struct {
+	zab.Epochs
+	start  zab.Zxid
+	server zab.ServerID // 0 if an older release wrote the file
+}
+
+// forms returns the file as each release writes it, oldest first.
+func (e epochsText) forms() [3]string {
+	first := fmt.Sprintf(epochsFormat, e.Accepted, e.Current, e.Voter)
+	second := first + fmt.Sprintf(startFormat, int64(e.start))
+	return [...]string{first, second, second + fmt.Sprintf(sealFormat, e.server, crc32.ChecksumIEEE(fmt.Append(nil, second, e.server)))}
+}
+
 // readEpochs reads a file in the format of the epochs file. The error wraps fs.ErrNotExist if there is none.
-func (s *Store) readEpochs(name string) (e zab.Epochs, start zab.Zxid, err error) {
-	data, err := vfs.ReadFile(s.cfg.FS, s.path(name), smallFileMax)
+func readEpochs(fsys vfs.FS, path string) (e epochsText, err error) {
+	data, err := readSmall(fsys, path, smallFileMax)
 	if err != nil {
-		return e, 0, err
+		return e, err
 	}
-	r := strings.NewReader(string(data))
-	_, err = fmt.Fscanf(r, epochsFormat, &e.Accepted, &e.Current, &e.Voter)
-	if err == nil && r.Len() > 0 {
-		_, err = fmt.Fscanf(r, startFormat, &start)
+	text := string(data)
+	_, _ = fmt.Sscanf(text, epochsFormat+startFormat+sealFormat, &e.Accepted, &e.Current, &e.Voter, &e.start, &e.server, new(uint32)) // as far as it goes
+	if forms := e.forms(); text != forms[0] && text != forms[1] && !strings.HasPrefix(text, forms[2]) {
+		return epochsText{}, damagef(path, "not an epochs file: %q", data)
 	}
-	if err != nil {
-		return e, 0, fmt.Errorf("%s: not an epochs file: %q", s.path(name), data)
-	}
-	return e, start, nil
+	return e, nil
 }
 
 func (s *Store) recoverEpochs() (rec zab.Recovered, err error) {
-	if s.epochs, s.epochStart, err = s.readEpochs(epochsFile); err != nil && !errors.Is(err, fs.ErrNotExist) {
-		return rec, err
-	}
-	rec = zab.Recovered{AcceptedEpoch: s.epochs.Accepted, CurrentEpoch: s.epochs.Current, HasEpochs: s.epochs.Voter, EpochStart: s.epochStart}
-	_, err = vfs.ReadFile(s.cfg.FS, s.path(initializeFile), smallFileMax)
+	e, err := readEpochs(s.cfg.FS, s.path(epochsFile))
 	if err != nil && !errors.Is(err, fs.ErrNotExist) {
 		return rec, err
 	}
-	rec.Bootstrap = err == nil
-	return rec, nil
+	s.epochs, s.epochStart = e.Epochs, e.start
+	s.hasEpochs.Store(err == nil)
+	rec = zab.Recovered{AcceptedEpoch: e.Accepted, CurrentEpoch: e.Current, HasEpochs: e.Voter, EpochStart: e.start}
+	if s.repairing, err = Repairing(s.cfg.FS, s.cfg.Dir); err != nil {
+		return rec, err
+	}
+	rec.Repairing = s.repairing && !e.Voter
+	rec.Bootstrap, err = Begun(s.cfg.FS, s.cfg.Dir)
+	return rec, err
 }
 
 // SetEpochs replaces the epochs file. With a new current epoch it notes where the history ends, so that a later start
 // can tell if the log has lost a part of that. Once the file bears the voter mark, a bootstrap mark has done its work
-// and goes.
+// and goes. A server under repair gets the voter mark only after its new copy was read back, which ends the repair.
 func (s *Store) SetEpochs(e zab.Epochs) error {
+	if err := s.reopen(); err != nil {
+		return err
+	}
 	start := s.epochStart
 	if e.Current != s.epochs.Current {
 		start = s.last()
 	}
+	if s.repairing && e.Voter {
+		if err := s.verify(); err != nil {
+			return err
+		}
+	}
 	if err := s.writeEpochs(e, start); err != nil || !e.Voter {
 		return err
+	}
+	if s.repairing {
+		if err := s.finishRepair(); err != nil {
+			return err
+		}
 	}
 	return s.remove(s.path(initializeFile))
 }
 
 func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
-	text := fmt.Appendf(nil, epochsFormat+startFormat, e.Accepted, e.Current, e.Voter, int64(start))
-	err := vfs.WriteFile(s.cfg.FS, s.path(epochsFile), text)
+	err := vfs.WriteFile(s.cfg.FS, s.path(epochsFile), []byte(epochsText{e, start, s.cfg.ID}.forms()[2]))
+	if errors.Is(err, fs.ErrNotExist) {
+		return damagef(s.cfg.Dir, "the directory is missing")
+	}
 	if err == nil {
 		s.epochs, s.epochStart = e, start
+		s.hasEpochs.Store(true)
 	}
 	return err
 }
@@ -72,8 +104,8 @@ func (s *Store) writeEpochs(e zab.Epochs, start zab.Zxid) error {
 // last returns the zxid at which the history ends.
 func (s *Store) last() zab.Zxid {
 	z := s.newestSnapshot()
-	if s.log != nil {
-		if key, ok := s.log.Last(); ok {
+	if s.log() != nil {
+		if key, ok := s.log().Last(); ok {
 			z = max(z, zab.Zxid(key))
 		}
 	}
@@ -83,7 +115,7 @@ func (s *Store) last() zab.Zxid {
 // Clear removes the whole history and sets the epochs, which may be lower than before. If a crash interrupts it, Open
 // finishes it. Neither SaveSnapshot nor Purge may run beside it.
 func (s *Store) Clear(e zab.Epochs) error {
-	if err := vfs.WriteFile(s.cfg.FS, s.path(clearFile), fmt.Appendf(nil, epochsFormat, e.Accepted, e.Current, e.Voter)); err != nil {
+	if err := vfs.WriteFile(s.cfg.FS, s.path(clearFile), []byte(epochsText{e, 0, s.cfg.ID}.forms()[2])); err != nil {
 		return err
 	}
 	return s.finishClear()
@@ -91,14 +123,14 @@ func (s *Store) Clear(e zab.Epochs) error {
 
 // finishClear does the work of Clear if clearFile is there. The log is open.
 func (s *Store) finishClear() error {
-	e, _, err := s.readEpochs(clearFile)
+	e, err := readEpochs(s.cfg.FS, s.path(clearFile))
 	if errors.Is(err, fs.ErrNotExist) {
 		return nil
 	}
 	if err != nil {
 		return err
 	}
-	if err := s.log.Reset(1); err != nil {
+	if err := s.reset(0); err != nil {
 		return err
 	}
 	for _, prefix := range []string{snapshotPrefix, basePrefix} {
@@ -107,16 +139,16 @@ func (s *Store) finishClear() error {
 			return err
 		}
 		for _, z := range zs {
+			s.forget(z)
 			if err := s.remove(s.zxidPath(prefix, z)); err != nil {
 				return err
 			}
-			s.noteValid(z, false)
 		}
 	}
 	if err := s.rebase(0); err != nil {
 		return err
 	}
-	if err := s.writeEpochs(e, 0); err != nil {
+	if err := s.writeEpochs(e.Epochs, 0); err != nil {
 		return err
 	}
 	return vfs.Remove(s.cfg.FS, s.path(clearFile))

@@ -14,11 +14,12 @@ import (
 // bytes at most as they are sent. It returns none if the log does not reach back so far, or there
 // are more. It may run beside everything else.
 func (s *Store) Behind(w *zab.HistoryWanted, bytesMax int) (from zab.Zxid, entries []zab.Entry, err error) {
+	defer func() { err = classify(s.logPath(), err) }()
 	from, ok, err := s.common(w)
 	if !ok || err != nil {
 		return 0, nil, err
 	}
-	r := s.log.NewReader(uint64(from) + 1)
+	r := s.log().NewReader(uint64(from) + 1)
 	defer func() { err = errors.Join(err, r.Close()) }()
 	for bytes := 0; ; {
 		rec, err := r.Next()
@@ -51,14 +52,14 @@ func (s *Store) common(w *zab.HistoryWanted) (zab.Zxid, bool, error) {
 	if err != nil || ok {
 		return w.Base, ok && z == w.Base, err
 	}
-	first, ok := s.log.First()
+	first, ok := s.log().First()
 	z = zab.Zxid(first)
 	return w.Base, ok && (z == w.Base+1 || w.Base == 0 && z == zab.MakeZxid(1, 1)), nil
 }
 
 // floor returns the greatest zxid in the log up to z.
 func (s *Store) floor(z zab.Zxid) (zab.Zxid, bool, error) {
-	r := s.log.NewReader(uint64(z) + 1)
+	r := s.log().NewReader(uint64(z) + 1)
 	rec, err := r.Prev()
 	if cerr := r.Close(); err == nil {
 		err = cerr

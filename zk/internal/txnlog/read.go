@@ -6,7 +6,6 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
-	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -40,11 +39,11 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 	if err := s.openLogToRead(len(bases) > 0); err != nil {
 		return rec, err
 	}
-	defer func() { err = errors.Join(err, s.log.Close()) }()
+	defer func() { err = errors.Join(err, s.log().Close()) }()
 	if rec.Snapshot, err = s.restore(bases); err != nil {
 		return rec, err
 	}
-	for r, err := range s.log.All(uint64(rec.Snapshot) + 1) {
+	for r, err := range s.log().All(uint64(rec.Snapshot) + 1) {
 		if err == nil {
 			err = apply(zab.Entry{Zxid: zab.Zxid(r.Key), Data: r.Payload})
 		}
@@ -57,16 +56,18 @@ func Read(cfg Config, apply func(e zab.Entry) error) (rec zab.Recovered, err err
 
 // openLogToRead is openLog for Read. A directory that was made by Seed, and in which no server ran yet, has no log.
 func (s *Store) openLogToRead(was bool) (err error) {
-	dir := filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir)
+	dir := s.logPath()
+	var log *wal.Log
 	_, err = s.cfg.FS.ReadDir(dir)
 	switch {
 	case !errors.Is(err, fs.ErrNotExist):
-		s.log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == "", ReadOnly: true})
+		log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == "", ReadOnly: true})
 	case was:
-		err = fmt.Errorf("%s: the log is missing", dir)
+		err = damagef(dir, "the log is missing")
 	default:
-		s.log, err = wal.Open(logDir, wal.Config{FS: vfs.NewMem()})
+		log, err = wal.Open(logDir, wal.Config{FS: vfs.NewMem()})
 	}
+	s.opened.Store(log)
 	return err
 }
 
@@ -89,6 +90,9 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 	report(s.path(myidFile), "", err)
 	_, err = s.recoverEpochs()
 	report(s.path(epochsFile), "", err)
+	if s.repairing && !s.Salvaged() {
+		report(cfg.Dir, "", damagef(cfg.Dir, "the server has set damaged files aside, and has no verified copy yet"))
+	}
 	_, _, err = Voters(cfg.FS, cfg.Dir)
 	report(s.path(votersFile), "", err)
 	snapshots, err := s.named(snapshotPrefix)
@@ -96,9 +100,10 @@ func Check(cfg Config, checked func(path, summary string, err error)) {
 		report(cfg.Dir, "", err)
 	}
 	for _, z := range snapshots {
-		report(s.snapshotPath(z), fmt.Sprintf("%s: a snapshot\n", s.snapshotPath(z)), s.read(z, cfg.Check))
+		_, err := s.read(z, cfg.Check)
+		report(s.snapshotPath(z), fmt.Sprintf("%s: a snapshot\n", s.snapshotPath(z)), err)
 	}
-	dir := filepath.Join(cmp.Or(cfg.LogDir, cfg.Dir), logDir)
+	dir := s.logPath()
 	if log, err := wal.Check(cfg.FS, dir); err == nil {
 		report(dir, log.String(), log.Err())
 	} else if !errors.Is(err, fs.ErrNotExist) { // Read knows whether there has to be one

@@ -1,15 +1,19 @@
 package txnlog
 
 import (
+	"bufio"
 	"errors"
 	"fmt"
+	"hash/crc32"
 	"io"
 	"io/fs"
+	"maps"
 	"os"
 	"slices"
 	"strconv"
 	"strings"
 
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -45,11 +49,48 @@ func (s *Store) named(prefix string) ([]zab.Zxid, error) {
 
 // SaveSnapshot writes the snapshot at z, durably, with what write produces.
 func (s *Store) SaveSnapshot(z zab.Zxid, write func(io.Writer) error) error {
-	if err := s.writeFile(s.snapshotPath(z), write); err != nil {
+	sum := crc32.NewIEEE()
+	if err := s.writeFile(s.snapshotPath(z), func(w io.Writer) error { return write(io.MultiWriter(w, sum)) }); err != nil {
 		return err
 	}
-	s.noteValid(z, true)
+	s.noteValid(z, sum.Sum32())
 	return nil
+}
+
+// readSnapshot passes a snapshot file to into, and returns the checksum of what was read. What into refuses is a
+// *Damage, unless the file system is the cause or the format is a newer one.
+func readSnapshot(fsys vfs.FS, path string, z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (uint32, error) {
+	f, err := fsys.OpenFile(path, readOnly, 0)
+	if err != nil {
+		return 0, err
+	}
+	sum := crc32.NewIEEE()
+	size, err := f.Size()
+	if err == nil {
+		err = into(z, bufio.NewReaderSize(io.TeeReader(io.NewSectionReader(f, 0, size), sum), 256<<10))
+	}
+	if cerr := f.Close(); err == nil {
+		err = cerr
+	}
+	if err == nil {
+		return sum.Sum32(), nil
+	}
+	err = fmt.Errorf("%s: %w", path, err)
+	if _, ofDisk := errors.AsType[*fs.PathError](err); ofDisk || errors.Is(err, errors.ErrUnsupported) {
+		return 0, classify(path, err)
+	}
+	return 0, &Damage{Path: path, Err: err}
+}
+
+// progressWriter calls progress before each write.
+type progressWriter struct {
+	io.Writer
+	progress func()
+}
+
+func (w progressWriter) Write(p []byte) (int, error) {
+	w.progress()
+	return w.Writer.Write(p)
 }
 
 // InstallSnapshot removes the entries above truncate, saves the snapshot at z
@@ -58,13 +99,13 @@ func (s *Store) InstallSnapshot(truncate, z zab.Zxid, write func(io.Writer) erro
 	if err := s.Truncate(truncate); err != nil {
 		return err
 	}
-	if err := s.SaveSnapshot(z, write); err != nil {
+	if err := s.SaveSnapshot(z, func(w io.Writer) error { return write(progressWriter{w, s.progress}) }); err != nil {
 		return err
 	}
 	if err := s.rebase(z); err != nil {
 		return err
 	}
-	return s.log.Reset(uint64(z) + 1)
+	return s.reset(z)
 }
 
 // Purge keeps the newest keep snapshots that can be read, and the log from the oldest of them on; keep is at least one.
@@ -88,30 +129,25 @@ func (s *Store) Purge(keep int) error {
 		return err
 	}
 	for _, z := range zs[:oldest] {
+		s.forget(z) // first, or Scrub would miss it
 		if err := s.remove(s.snapshotPath(z)); err != nil {
 			return err
 		}
-		s.noteValid(z, false)
 	}
-	return s.log.TruncateBefore(uint64(zs[oldest]) + 1)
+	return s.log().TruncateBefore(uint64(zs[oldest]) + 1)
 }
 
 // valid says whether a snapshot can be read. It reads each once in its life.
 func (s *Store) valid(z zab.Zxid) bool {
-	s.mu.Lock()
-	known := s.mu.valid[z]
-	s.mu.Unlock()
-	if known {
+	if _, known := s.checksum(z); known || s.cfg.Check == nil {
 		return true
 	}
-	if s.cfg.Check == nil {
-		return true
-	}
-	if err := s.read(z, s.cfg.Check); err != nil {
+	sum, err := s.read(z, s.cfg.Check)
+	if err != nil {
 		s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
 		return false
 	}
-	s.noteValid(z, true)
+	s.noteValid(z, sum)
 	return true
 }
 
@@ -125,17 +161,32 @@ func (s *Store) newestSnapshot() (newest zab.Zxid) {
 	return newest
 }
 
-func (s *Store) noteValid(z zab.Zxid, valid bool) {
+func (s *Store) validSnapshots() []zab.Zxid {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return slices.Sorted(maps.Keys(s.mu.valid))
+}
+
+func (s *Store) checksum(z zab.Zxid) (sum uint32, known bool) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	sum, known = s.mu.valid[z]
+	return sum, known
+}
+
+func (s *Store) noteValid(z zab.Zxid, sum uint32) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	if s.mu.valid == nil {
-		s.mu.valid = make(map[zab.Zxid]bool)
+		s.mu.valid = make(map[zab.Zxid]uint32)
 	}
-	if valid {
-		s.mu.valid[z] = true
-	} else {
-		delete(s.mu.valid, z)
-	}
+	s.mu.valid[z] = sum
+}
+
+func (s *Store) forget(z zab.Zxid) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	delete(s.mu.valid, z)
 }
 
 func (s *Store) remove(name string) error {

@@ -1,8 +1,6 @@
 package txnlog
 
 import (
-	"bufio"
-	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -14,6 +12,7 @@ import (
 	"strconv"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -31,6 +30,7 @@ const (
 	basePrefix     = "base."
 	temporary      = ".tmp"
 	logDir         = "log"
+	logLockFile    = "LOCK" // package wal makes it in logDir
 
 	smallFileMax = 256 // bytes of a file that holds a few numbers
 )
@@ -49,21 +49,28 @@ type Config struct {
 	// Check says whether r holds a snapshot, and keeps nothing of it. Purge calls it
 	// for snapshots of an earlier life. Nil: each is taken for one.
 	Check func(z zab.Zxid, r io.Reader) error
+	// Progress is called now and then during a long write. It may be nil.
+	Progress func()
 }
 
 // Store is an open data directory.
 type Store struct {
 	cfg  Config
 	lock io.Closer
-	log  *wal.Log
 	recs []wal.Record // scratch of Append
 
-	epochs     zab.Epochs // as in the epochs file
-	epochStart zab.Zxid   // likewise
+	opened atomic.Pointer[wal.Log] // see log
+	failed *failure                // nil while the log works
+
+	epochs     zab.Epochs  // as in the epochs file
+	epochStart zab.Zxid    // likewise
+	hasEpochs  atomic.Bool // there is such a file
+	repairing  bool        // there is a marker with repairingPrefix
+	found      []*Damage   // by Open
 
 	mu struct {
 		sync.Mutex
-		valid map[zab.Zxid]bool // snapshots that were written or read in this life
+		valid map[zab.Zxid]uint32 // checksums of the snapshots that were written or read in this life
 	}
 }
 
@@ -104,15 +111,20 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 	return true, err
 }
 
-// Open locks the directory, restores the newest snapshot that can be read, and
-// returns what the protocol needs to know of the rest.
-func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
+// lockStore makes and locks the directory.
+func lockStore(cfg Config) (s *Store, err error) {
 	if err := vfs.MakeDir(cfg.FS, cfg.Dir); err != nil {
-		return nil, rec, err
+		return nil, err
 	}
 	s = &Store{cfg: cfg}
 	s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile))
-	if err != nil {
+	return s, err
+}
+
+// Open locks the directory, restores the newest snapshot that can be read, and returns what the protocol needs to know
+// of the rest. The error is a *Damage if the files are not a whole history; see Abandon and Salvage.
+func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
+	if s, err = lockStore(cfg); err != nil {
 		return nil, rec, err
 	}
 	defer func() {
@@ -121,22 +133,18 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			s = nil
 		}
 	}()
-	if err := s.identify(cfg.Dir); err != nil {
-		return s, rec, err
-	}
-	if cfg.LogDir != "" {
-		if err := vfs.MakeDir(cfg.FS, cfg.LogDir); err != nil {
+	for _, step := range []func() error{s.finishAbandon, s.identifyAll, s.openLog, s.finishClear} {
+		if err := step(); err != nil {
 			return s, rec, err
 		}
-		if err := s.identify(cfg.LogDir); err != nil {
-			return s, rec, err
-		}
-	}
-	if err := s.openLog(); err != nil {
-		return s, rec, err
 	}
 	if rec, err = s.recoverEpochs(); err != nil {
 		return s, rec, err
+	}
+	if s.repairing && rec.HasEpochs { // the crash fell into SetEpochs
+		if err := s.finishRepair(); err != nil {
+			return s, rec, err
+		}
 	}
 	bases, err := s.named(basePrefix)
 	if err != nil {
@@ -154,42 +162,20 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 		return s, rec, err
 	}
 	rec.Entries, err = s.entriesAbove(rec.Snapshot)
-	return s, rec, err
+	return s, rec, classify(s.logPath(), err)
 }
 
 // finishInstall empties a log that ends before the snapshot: the crash fell into InstallSnapshot. What comes next would
 // follow a hole.
 func (s *Store) finishInstall(z zab.Zxid) error {
-	last, ok := s.log.Last()
+	last, ok := s.log().Last()
 	if !ok || zab.Zxid(last) >= z {
 		return nil
 	}
 	if err := s.rebase(z); err != nil {
 		return err
 	}
-	return s.log.Reset(uint64(z) + 1)
-}
-
-// openLog opens the log, which must be there if it ever was: without it the server
-// would have forgotten what it acknowledged, and vote (R3). It finishes a Clear that was interrupted.
-func (s *Store) openLog() error {
-	bases, err := s.named(basePrefix)
-	if err != nil {
-		return err
-	}
-	dir := filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir)
-	if _, err := s.cfg.FS.ReadDir(dir); len(bases) > 0 && errors.Is(err, fs.ErrNotExist) {
-		return fmt.Errorf("%s: the log is missing", dir)
-	}
-	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
-		return err
-	}
-	// The lock on Dir keeps nobody away from a directory of its own: servers of one host may name the same.
-	s.log, err = wal.Open(dir, wal.Config{FS: s.cfg.FS, Logger: s.cfg.Logger, NoLock: s.cfg.LogDir == ""})
-	if err != nil {
-		return err
-	}
-	return s.finishClear()
+	return s.reset(z)
 }
 
 // rebase notes, before the log gives up what it holds up to z, that history goes on from no older snapshot. That a note
@@ -216,20 +202,70 @@ func (s *Store) rebase(z zab.Zxid) error {
 
 func (s *Store) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
 
-// identify refuses the directory of another server, and signs a new one.
-func (s *Store) identify(dir string) error {
-	path := filepath.Join(dir, myidFile)
-	id, ok, err := s.readNumber(path)
-	if err != nil {
+func (s *Store) progress() {
+	if s.cfg.Progress != nil {
+		s.cfg.Progress()
+	}
+}
+
+// identifyAll refuses the directories of another server, and signs new ones. If myid is damaged or missing, only the
+// epochs file can say whose history this is.
+func (s *Store) identifyAll() error {
+	path := s.path(myidFile)
+	err := s.checkID(s.cfg.Dir)
+	switch missing := errors.Is(err, fs.ErrNotExist); {
+	case err == nil:
+	case s.witness() == s.cfg.ID:
+		s.found = append(s.found, &Damage{Path: path, Err: err})
+	case !missing:
+		return err
+	default:
+		bases, err := s.named(basePrefix)
+		repairing, rerr := Repairing(s.cfg.FS, s.cfg.Dir)
+		if err = errors.Join(err, rerr); err == nil && len(bases) > 0 && !repairing {
+			err = damagef(path, "the file is missing, so it is not known whose history this is")
+		}
+		if err == nil {
+			err = s.sign(s.cfg.Dir)
+		}
+		if err != nil {
+			return err
+		}
+	}
+	if len(s.dirs()) == 1 {
+		return nil
+	}
+	if err := vfs.MakeDir(s.cfg.FS, s.cfg.LogDir); err != nil {
 		return err
 	}
-	if !ok {
-		return vfs.WriteFile(s.cfg.FS, path, fmt.Appendf(nil, "%d\n", s.cfg.ID))
+	if err = s.checkID(s.cfg.LogDir); errors.Is(err, fs.ErrNotExist) {
+		return s.sign(s.cfg.LogDir)
 	}
-	if id != int64(s.cfg.ID) {
+	return err
+}
+
+// checkID returns an error unless dir is signed by this server. It wraps fs.ErrNotExist if nobody has signed it.
+func (s *Store) checkID(dir string) error {
+	path := filepath.Join(dir, myidFile)
+	switch id, ok, err := s.readNumber(path); {
+	case err != nil:
+		return err
+	case !ok:
+		return fmt.Errorf("%s: %w", path, fs.ErrNotExist)
+	case id != int64(s.cfg.ID):
 		return fmt.Errorf("%s: directory belongs to server %d, not %d", path, id, s.cfg.ID)
 	}
 	return nil
+}
+
+// witness returns the server that the epochs file names under its checksum, or 0.
+func (s *Store) witness() zab.ServerID {
+	e, _ := readEpochs(s.cfg.FS, s.path(epochsFile)) // an unreadable one names nobody
+	return e.server
+}
+
+func (s *Store) sign(dir string) error {
+	return vfs.WriteFile(s.cfg.FS, filepath.Join(dir, myidFile), fmt.Appendf(nil, "%d\n", s.cfg.ID))
 }
 
 // restore loads the newest snapshot that can be read. An older one serves only
@@ -239,55 +275,50 @@ func (s *Store) restore(bases []zab.Zxid) (zab.Zxid, error) {
 	if err != nil {
 		return 0, err
 	}
-	var failed error
+	var failed []error
 	for _, z := range slices.Backward(zs) {
-		err := s.read(z, s.cfg.Restore)
+		sum, err := s.read(z, s.cfg.Restore)
 		if err == nil {
-			s.noteValid(z, true)
+			s.noteValid(z, sum)
 			return z, s.covers(z, bases, failed)
 		}
-		failed = errors.Join(failed, err)
-		s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
+		failed = append(failed, err)
+		if d, ok := errors.AsType[*Damage](err); ok {
+			s.found = append(s.found, d)
+		} else {
+			s.cfg.Logger.Error("snapshot unreadable", "zxid", z, "err", err)
+		}
 	}
 	return 0, s.covers(0, bases, failed)
 }
 
 // covers checks that the log continues where a snapshot ends: it does from its base on, and from wherever it still
 // holds an entry up to there. Newer snapshots may have failed, or be gone.
-func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed error) error {
+func (s *Store) covers(z zab.Zxid, bases []zab.Zxid, failed []error) error {
 	base, based := zab.Zxid(0), len(bases) > 0
 	if based {
 		base = bases[len(bases)-1]
 	}
-	first, ok := s.log.First()
+	first, ok := s.log().First()
 	reaches := ok && (zab.Zxid(first) <= z || z == 0 && zab.Zxid(first) == zab.MakeZxid(1, 1))
 	if reaches || based && z >= base || !based && failed == nil {
 		return nil
 	}
 	err := fmt.Errorf("%s: no readable snapshot that the log continues, which begins behind %v", s.cfg.Dir, base)
-	return errors.Join(err, failed)
+	for _, f := range failed {
+		if !IsDamage(f) {
+			return errors.Join(err, f) // that snapshot may be whole
+		}
+	}
+	return &Damage{Path: s.cfg.Dir, Err: errors.Join(err, errors.Join(failed...))}
 }
 
-func (s *Store) read(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) error {
-	f, err := s.cfg.FS.OpenFile(s.snapshotPath(z), readOnly, 0)
-	if err != nil {
-		return err
-	}
-	size, err := f.Size()
-	if err == nil {
-		err = into(z, bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 256<<10))
-	}
-	if cerr := f.Close(); err == nil {
-		err = cerr
-	}
-	if err != nil {
-		return fmt.Errorf("%s: %w", s.snapshotPath(z), err)
-	}
-	return nil
+func (s *Store) read(z zab.Zxid, into func(z zab.Zxid, r io.Reader) error) (sum uint32, err error) {
+	return readSnapshot(s.cfg.FS, s.snapshotPath(z), z, into)
 }
 
 func (s *Store) entriesAbove(z zab.Zxid) (entries []zab.Entry, err error) {
-	r := s.log.NewReader(uint64(z) + 1)
+	r := s.log().NewReader(uint64(z) + 1)
 	defer func() { err = errors.Join(err, r.Close()) }()
 	for {
 		rec, err := r.Next()
@@ -301,41 +332,20 @@ func (s *Store) entriesAbove(z zab.Zxid) (entries []zab.Entry, err error) {
 	}
 }
 
-// Append makes entries durable. They are read before it returns, and not kept.
-func (s *Store) Append(entries []zab.Entry) error {
-	s.recs = s.recs[:0]
-	for _, e := range entries {
-		s.recs = append(s.recs, wal.Record{Key: uint64(e.Zxid), Payload: e.Data})
-	}
-	err := s.log.Append(s.recs...)
-	clear(s.recs)
-	if err != nil {
-		return err
-	}
-	return s.log.Sync()
-}
-
-// Truncate removes the entries above z (TRUNC).
-func (s *Store) Truncate(z zab.Zxid) error {
-	if z < s.epochStart { // first, or the next start would take the truncation for a loss
-		if err := s.writeEpochs(s.epochs, z); err != nil {
-			return err
-		}
-	}
-	return s.log.TruncateAfter(uint64(z))
-}
-
-// Close releases the directory. After an error it makes nothing durable.
+// Close releases the directory. After an error it makes nothing durable. It is idempotent.
 func (s *Store) Close() error {
 	var err error
-	if s.log != nil {
-		err = s.log.Close()
+	if s.log() != nil {
+		err = s.log().Close()
 	}
-	return errors.Join(err, s.lock.Close())
+	if s.lock != nil {
+		err, s.lock = errors.Join(err, s.lock.Close()), nil
+	}
+	return err
 }
 
 func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
-	data, err := vfs.ReadFile(s.cfg.FS, path, smallFileMax)
+	data, err := readSmall(s.cfg.FS, path, smallFileMax)
 	if errors.Is(err, fs.ErrNotExist) {
 		return 0, false, nil
 	}
@@ -343,8 +353,8 @@ func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
 		return 0, false, err
 	}
 	n, err = strconv.ParseInt(strings.TrimSpace(string(data)), 10, 64)
-	if err != nil || n < 0 {
-		return 0, false, fmt.Errorf("%s: not a number: %q", path, data)
+	if err != nil || n < 1 {
+		return 0, false, damagef(path, "not a number of a server: %q", data)
 	}
 	return n, true, nil
 }
@@ -354,11 +364,8 @@ func (s *Store) readNumber(path string) (n int64, ok bool, err error) {
 // did not finish belongs to a server that does not vote. Nobody has voted on that history yet, so servers without data
 // may take it over.
 func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
-	if err := vfs.MakeDir(cfg.FS, cfg.Dir); err != nil {
-		return err
-	}
-	s := &Store{cfg: cfg}
-	if s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile)); err != nil {
+	s, err := lockStore(cfg)
+	if err != nil {
 		return err
 	}
 	defer func() { err = errors.Join(err, s.Close()) }()
@@ -367,7 +374,7 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 		err = fmt.Errorf("%s: directory is not empty", cfg.Dir)
 	}
 	if err == nil { // what an old log holds would be taken for what came after the seed
-		dir := filepath.Join(cmp.Or(cfg.LogDir, cfg.Dir), logDir)
+		dir := s.logPath()
 		names, derr := cfg.FS.ReadDir(dir)
 		if derr == nil && len(names) > 0 {
 			err = fmt.Errorf("%s: there is a log", dir)
@@ -378,7 +385,7 @@ func Seed(cfg Config, z zab.Zxid, write func(io.Writer) error) (err error) {
 	if err != nil {
 		return err
 	}
-	if err := s.identify(cfg.Dir); err != nil {
+	if err := s.sign(cfg.Dir); err != nil {
 		return err
 	}
 	if err := s.SaveSnapshot(z, write); err != nil {

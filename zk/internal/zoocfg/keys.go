@@ -49,6 +49,7 @@ var configKeys = map[string]configKey{
 
 	"autopurge.snapRetainCount": retainKey,
 	"autopurge.purgeInterval":   purgeKey,
+	"scrubBytesPerSecond":       intKey(func(f *FileConfig) *int { return &f.Server.ScrubBytesPerSecond }, -1, math.MaxInt32), // ours
 
 	"extendedTypesEnabled": boolKey(func(f *FileConfig) *bool { return &f.Server.ExtendedTypes }),
 	"skipACL": func(f *FileConfig, v string) error {

@@ -1,0 +1,150 @@
+// Package diskhealth holds what a server knows about its disk: whether writes fail or stall, and how much space is
+// free. Nothing here waits for the disk for long, so health checks and metrics work while it hangs.
+package diskhealth
+
+import (
+	"errors"
+	"fmt"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// The states of a disk, as zk.Stats names them.
+const (
+	OK      = "ok"
+	Stalled = "stalled"
+	Full    = "full"
+	Failing = "failing"
+)
+
+var errStalled = errors.New("its disk has stalled")
+
+// Condition is the state of one disk. The zero value is a healthy one. It is safe for concurrent use.
+type Condition struct {
+	failure atomic.Pointer[error]
+	stalled atomic.Bool
+}
+
+// SetFailure records the result of a write, and reports whether the disk has begun or ceased to fail with it.
+func (c *Condition) SetFailure(err error) (changed bool) {
+	if err == nil {
+		return c.failure.Load() != nil && c.failure.Swap(nil) != nil
+	}
+	return c.failure.Swap(new(err)) == nil
+}
+
+// SetStalled records whether a write is overdue, and reports whether that is news.
+func (c *Condition) SetStalled(stalled bool) (changed bool) {
+	return c.stalled.Load() != stalled && c.stalled.Swap(stalled) != stalled
+}
+
+// State returns the name of the state, and an error that describes it unless it is OK.
+func (c *Condition) State() (string, error) {
+	switch failure := c.failure.Load(); {
+	case failure != nil && vfs.Exhausted(*failure) && !vfs.OutOfFiles(*failure):
+		return Full, fmt.Errorf("its disk is full: %w", *failure)
+	case failure != nil:
+		return Failing, fmt.Errorf("its disk fails: %w", *failure)
+	case c.stalled.Load():
+		return Stalled, errStalled
+	}
+	return OK, nil
+}
+
+// watchdogLooks is how often a Watchdog must find the same operation in progress. One look is not enough: a process
+// that was paused wakes up with all its timers due.
+const watchdogLooks = 4
+
+// Watchdog notices that a goroutine is stuck in a disk operation. It has no timer running while there are none.
+type Watchdog struct {
+	period time.Duration
+	stuck  func()
+
+	edges atomic.Uint64 // counts Enter and Leave, so it is odd during an operation
+	armed atomic.Bool
+}
+
+// NewWatchdog returns a Watchdog that calls stuck, once and on a goroutine of its own, for each operation that takes
+// longer than limit.
+func NewWatchdog(limit time.Duration, stuck func()) *Watchdog {
+	return &Watchdog{period: limit / watchdogLooks, stuck: stuck}
+}
+
+// Enter begins an operation. One goroutine at a time calls Enter and Leave.
+func (w *Watchdog) Enter() {
+	if at := w.edges.Add(1); !w.armed.Load() && !w.armed.Swap(true) {
+		w.watch(at, 1)
+	}
+}
+
+// Leave ends the operation.
+func (w *Watchdog) Leave() { w.edges.Add(1) }
+
+func (w *Watchdog) watch(seen uint64, looks int) {
+	time.AfterFunc(w.period, func() {
+		w.armed.Store(false) // first, so that an Enter from now on is not missed
+		switch at := w.edges.Load(); {
+		case at%2 == 0:
+		case at == seen && looks == watchdogLooks:
+			w.stuck()
+		case w.armed.Swap(true):
+		case at == seen:
+			w.watch(at, looks+1)
+		default:
+			w.watch(at, 1)
+		}
+	})
+}
+
+// spaceWait is how long Space.Free waits for the file system.
+const spaceWait = 100 * time.Millisecond
+
+// Space asks for the free space of a server's directories. The zero value is ready, and safe for concurrent use.
+type Space struct {
+	mu     sync.Mutex
+	asking chan struct{} // closed when the request in progress ends; nil: there is none
+	free   int64
+	known  bool
+}
+
+// Free returns the least free space of the directories that are not empty strings, in bytes, or -1 if it is unknown. If
+// the file system does not respond, it returns the last value; one goroutine then stays until it does.
+func (s *Space) Free(fsys vfs.FS, dirs ...string) int64 {
+	s.mu.Lock()
+	if s.asking == nil {
+		s.asking = make(chan struct{})
+		go s.ask(fsys, dirs)
+	}
+	asking := s.asking
+	s.mu.Unlock()
+	select {
+	case <-asking:
+	case <-time.After(spaceWait):
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if !s.known {
+		return -1
+	}
+	return s.free
+}
+
+func (s *Space) ask(fsys vfs.FS, dirs []string) {
+	var least int64
+	var known bool
+	for _, dir := range dirs {
+		if dir == "" {
+			continue
+		}
+		if _, free, err := vfs.Space(fsys, dir); err == nil && (!known || free < least) {
+			least, known = free, true
+		}
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	close(s.asking)
+	s.asking, s.free, s.known = nil, least, known
+}

@@ -1,0 +1,277 @@
+package txnlog
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strings"
+	"syscall"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// A stamp is a time in asideTimeLayout. It names one set of damaged files.
+const (
+	damagedPrefix   = "damaged-"   // + stamp: marker, the files are being set aside
+	repairingPrefix = "repairing-" // + stamp: marker, they are set aside and the new copy is not verified yet
+	salvagedFile    = "salvaged"   // marker: Salvage has written the history
+	asidePrefix     = "aside-"     // + stamp + "." + the file's former name
+
+	asideSetsMax = 3
+)
+
+// Damage says that a file is missing, or does not hold what the server wrote.
+type Damage struct {
+	Path string // of the file, or of the log's directory
+	Err  error  // names the path
+}
+
+func (d *Damage) Error() string { return d.Err.Error() }
+func (d *Damage) Unwrap() error { return d.Err }
+
+func damagef(path, format string, args ...any) *Damage {
+	return &Damage{Path: path, Err: fmt.Errorf("%s: %s", path, fmt.Sprintf(format, args...))}
+}
+
+// IsDamage reports whether err is or wraps a *Damage.
+func IsDamage(err error) bool {
+	_, is := errors.AsType[*Damage](err)
+	return is
+}
+
+// classify turns the error of reading path into a *Damage if it shows a bad checksum or an unreadable sector. A format
+// from a newer release, a missing permission or a lack of descriptors is no damage.
+func classify(path string, err error) error {
+	if err == nil || IsDamage(err) || errors.Is(err, errors.ErrUnsupported) {
+		return err
+	}
+	failed, _ := errors.AsType[*fs.PathError](err)
+	if errors.Is(err, wal.ErrCorrupt) || failed != nil && failed.Op == "read" && errors.Is(err, syscall.EIO) {
+		return &Damage{Path: path, Err: err}
+	}
+	return err
+}
+
+// readSmall reads a file that holds a few numbers.
+func readSmall(fsys vfs.FS, path string, limit int64) ([]byte, error) {
+	data, err := vfs.ReadFile(fsys, path, limit)
+	if err == nil || errors.Is(err, fs.ErrNotExist) {
+		return data, err
+	}
+	if size, serr := fileSize(fsys, path); serr == nil && size > limit {
+		return nil, &Damage{Path: path, Err: err}
+	}
+	return nil, classify(path, err)
+}
+
+// dirs returns the directories that hold the server's files.
+func (s *Store) dirs() []string {
+	if s.cfg.LogDir == "" || filepath.Clean(s.cfg.LogDir) == filepath.Clean(s.cfg.Dir) {
+		return []string{s.cfg.Dir}
+	}
+	return []string{s.cfg.Dir, s.cfg.LogDir}
+}
+
+func (s *Store) logPath() string { return filepath.Join(cmp.Or(s.cfg.LogDir, s.cfg.Dir), logDir) }
+
+// stamps returns the stamps that follow one of the prefixes in the names of the server's files, oldest first.
+func (s *Store) stamps(prefixes ...string) (stamps []string, err error) {
+	for _, dir := range s.dirs() {
+		names, err := s.cfg.FS.ReadDir(dir)
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return nil, err
+		}
+		for _, name := range names {
+			for _, prefix := range prefixes {
+				rest, ok := strings.CutPrefix(name, prefix)
+				if prefix == asidePrefix {
+					rest, _, _ = strings.Cut(rest, ".")
+				}
+				if _, err := time.Parse(asideTimeLayout, rest); ok && err == nil {
+					stamps = append(stamps, rest)
+				}
+			}
+		}
+	}
+	slices.Sort(stamps)
+	return slices.Compact(stamps), nil
+}
+
+// newStamp returns a stamp that is later than all in use, even if the clock has gone back.
+func (s *Store) newStamp(now time.Time) (string, error) {
+	used, err := s.stamps(asidePrefix, damagedPrefix, repairingPrefix)
+	stamp := now.UTC().Format(asideTimeLayout)
+	if n := len(used); n > 0 && used[n-1] >= stamp {
+		last, _ := time.Parse(asideTimeLayout, used[n-1]) // stamps has parsed it
+		stamp = last.Add(time.Second).Format(asideTimeLayout)
+	}
+	return stamp, err
+}
+
+func asidePath(path, stamp string) string {
+	return filepath.Join(filepath.Dir(path), asidePrefix+stamp+"."+filepath.Base(path))
+}
+
+// moveAside renames a file or the log's directory, if it exists. That needs no free space.
+func (s *Store) moveAside(path, stamp string) error {
+	names, err := s.cfg.FS.ReadDir(filepath.Dir(path))
+	if errors.Is(err, fs.ErrNotExist) || err == nil && !slices.Contains(names, filepath.Base(path)) {
+		return nil
+	}
+	if err != nil {
+		return err
+	}
+	aside := asidePath(path, stamp)
+	for slices.Contains(names, filepath.Base(aside)) { // a crash has left both names, and a rename would do nothing
+		aside += "+"
+	}
+	if err := s.cfg.FS.Rename(path, aside); err != nil {
+		return err
+	}
+	return vfs.SyncDir(s.cfg.FS, filepath.Dir(path))
+}
+
+// Abandon sets aside the whole history of a server that does not run, and marks the directory as under repair. The next
+// Open finds an empty history with zab.Recovered.Repairing, until SetEpochs has verified a new one. If a crash
+// interrupts Abandon, Open finishes it.
+func Abandon(cfg Config, now time.Time) (err error) {
+	s, err := lockStore(cfg)
+	if err != nil {
+		return err
+	}
+	defer func() { err = errors.Join(err, s.Close()) }()
+	for _, dir := range s.dirs() {
+		if err := s.checkID(dir); err != nil && !IsDamage(err) && !errors.Is(err, fs.ErrNotExist) && (dir != cfg.Dir || s.witness() != cfg.ID) {
+			return err
+		}
+	}
+	return s.abandon(now)
+}
+
+func (s *Store) abandon(now time.Time) error {
+	if s.cfg.LogDir != "" { // another server's configuration may name the same directory
+		lock, err := vfs.LockShared(s.cfg.FS, filepath.Join(s.logPath(), logLockFile))
+		if err == nil {
+			err = lock.Close()
+		}
+		if err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if err := s.finishAbandon(); err != nil {
+		return err
+	}
+	stamp, err := s.newStamp(now)
+	if err != nil {
+		return err
+	}
+	if err := vfs.WriteFile(s.cfg.FS, s.path(damagedPrefix+stamp), nil); err != nil {
+		return err
+	}
+	return s.finishAbandon()
+}
+
+// finishAbandon does the work of Abandon if its marker is there. The epochs go first: a release that knows no markers
+// then does not vote either.
+func (s *Store) finishAbandon() error {
+	begun, err := s.stamps(damagedPrefix)
+	if err != nil || len(begun) == 0 {
+		return err
+	}
+	names, err := s.cfg.FS.ReadDir(s.cfg.Dir)
+	if err != nil {
+		return err
+	}
+	paths := []string{s.path(initializeFile), s.path(epochsFile), s.path(clearFile), s.path(votersFile), s.path(salvagedFile)}
+	for _, name := range names {
+		if strings.HasPrefix(name, snapshotPrefix) || strings.HasPrefix(name, basePrefix) {
+			paths = append(paths, s.path(name))
+		}
+	}
+	paths = append(paths, s.logPath(), s.logPath()+newLogSuffix)
+	for _, dir := range s.dirs() {
+		if s.checkID(dir) != nil {
+			paths = append(paths, filepath.Join(dir, myidFile))
+		}
+	}
+	stamp := begun[0]
+	for _, path := range paths {
+		if err := s.moveAside(path, stamp); err != nil {
+			return err
+		}
+	}
+	if err := vfs.WriteFile(s.cfg.FS, s.path(repairingPrefix+stamp), nil); err != nil { // a crash in a rename may lose both names
+		return err
+	}
+	return vfs.Remove(s.cfg.FS, s.path(damagedPrefix+stamp))
+}
+
+// Repairing reports whether the server of the directory dir is under repair.
+func Repairing(fsys vfs.FS, dir string) (bool, error) {
+	markers, err := (&Store{cfg: Config{FS: fsys, Dir: dir}}).stamps(damagedPrefix, repairingPrefix)
+	return len(markers) > 0, err
+}
+
+// Salvaged reports whether the server is under repair, and holds what Salvage has kept.
+func (s *Store) Salvaged() bool {
+	_, err := fileSize(s.cfg.FS, s.path(salvagedFile))
+	return s.repairing && err == nil
+}
+
+// finishRepair removes the markers. The epochs bear the voter mark by now.
+func (s *Store) finishRepair() error {
+	stamps, err := s.stamps(repairingPrefix)
+	for _, stamp := range stamps {
+		err = errors.Join(err, s.remove(s.path(repairingPrefix+stamp)))
+	}
+	if err = errors.Join(err, s.remove(s.path(salvagedFile))); err == nil {
+		s.repairing = false
+	}
+	return err
+}
+
+// pruneDamaged removes the sets of damaged files that are too old or too many. During a repair it removes only failed
+// copies: the set with which the repair began stays, and all before it.
+func (s *Store) pruneDamaged(now time.Time) error {
+	stamps, err := s.stamps(asidePrefix)
+	markers, merr := s.stamps(damagedPrefix, repairingPrefix)
+	if err = errors.Join(err, merr); err != nil {
+		return err
+	}
+	for i, stamp := range stamps {
+		at, _ := time.Parse(asideTimeLayout, stamp) // stamps has parsed it
+		keep := len(stamps)-i <= asideSetsMax && now.Sub(at) < asideAgeMax
+		if keep || len(markers) > 0 && stamp <= markers[0] {
+			continue
+		}
+		for _, dir := range s.dirs() {
+			names, derr := s.cfg.FS.ReadDir(dir)
+			err = errors.Join(err, derr)
+			for _, name := range names {
+				if strings.HasPrefix(name, asidePrefix+stamp+".") {
+					err = errors.Join(err, s.removeAll(filepath.Join(dir, name)))
+				}
+			}
+		}
+	}
+	return err
+}
+
+// removeAll removes a file, or a directory of files.
+func (s *Store) removeAll(path string) error {
+	if s.remove(path) == nil {
+		return nil
+	}
+	names, _ := s.cfg.FS.ReadDir(path) // if it fails, so does the last removal
+	for _, name := range names {
+		if err := s.remove(filepath.Join(path, name)); err != nil {
+			return err
+		}
+	}
+	return s.remove(path)
+}

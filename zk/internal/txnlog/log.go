@@ -1,0 +1,126 @@
+package txnlog
+
+import (
+	"errors"
+	"io/fs"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// newLogSuffix ends the name of a complete log that is to replace a damaged one, see Mend.
+const newLogSuffix = ".new"
+
+// failure describes a log that has to be opened anew. Its last key must then be at least floor. What lies above ceiling
+// may never have reached the disk, and is cut.
+type failure struct{ floor, ceiling uint64 }
+
+// log returns the log, which may be a closed one after a failure. It is nil before the first one is open.
+func (s *Store) log() *wal.Log { return s.opened.Load() }
+
+// openLog opens the log, which must be there if it ever was: without it the server would have forgotten what it
+// acknowledged, and vote (R3).
+func (s *Store) openLog() error {
+	bases, err := s.named(basePrefix)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	if err := s.adoptNewLog(); err != nil {
+		return err
+	}
+	dir := s.logPath()
+	if _, err := s.cfg.FS.ReadDir(dir); (len(bases) > 0 || s.log() != nil) && errors.Is(err, fs.ErrNotExist) {
+		return damagef(dir, "the log is missing")
+	}
+	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
+		return err
+	}
+	// The lock on Dir keeps nobody away from a directory of its own: servers of one host may name the same.
+	cfg := wal.Config{FS: s.cfg.FS, NoLock: s.cfg.LogDir == ""}
+	if s.failed == nil { // else each attempt would repeat what the caller has reported
+		cfg.Logger = s.cfg.Logger
+	}
+	log, err := wal.Open(dir, cfg)
+	if err == nil {
+		s.opened.Store(log)
+	}
+	return classify(dir, err)
+}
+
+// change applies f to the log, which keeps its entries up to keep. If an earlier change has failed, it first opens the
+// log anew and cuts what that change may have appended. So a failed sync is never repeated: the caller's next attempt
+// writes the entries again, from memory.
+func (s *Store) change(keep zab.Zxid, f func(*wal.Log) error) error {
+	if err := s.reopen(); err != nil {
+		return err
+	}
+	log := s.log()
+	last, _ := log.Last()
+	err := f(log)
+	if errors.Is(err, wal.ErrPoisoned) || err != nil && !vfs.Exhausted(err) {
+		s.failed = &failure{floor: min(last, uint64(keep)), ceiling: last}
+	}
+	return classify(s.logPath(), err)
+}
+
+// reopen replaces a log that has failed.
+func (s *Store) reopen() error {
+	if s.failed == nil {
+		return nil
+	}
+	_ = s.log().Close() // its error is known
+	if err := s.openLog(); err != nil {
+		return err
+	}
+	last, _ := s.log().Last()
+	if last < s.failed.floor {
+		return damagef(s.logPath(), "the log ends at %v, and was durable up to %v", zab.Zxid(last), zab.Zxid(s.failed.floor))
+	}
+	if last > s.failed.ceiling {
+		if err := s.log().TruncateAfter(s.failed.ceiling); err != nil {
+			return classify(s.logPath(), err)
+		}
+	}
+	s.failed = nil
+	return nil
+}
+
+// zxidMax is above every zxid.
+const zxidMax = zab.Zxid(1<<63 - 1)
+
+// Append makes entries durable. They are read before it returns, and not kept.
+func (s *Store) Append(entries []zab.Entry) error {
+	return s.change(zxidMax, func(log *wal.Log) error { return s.appendTo(log, entries) })
+}
+
+func (s *Store) appendTo(log *wal.Log, entries []zab.Entry) error {
+	s.recs = s.recs[:0]
+	for _, e := range entries {
+		s.recs = append(s.recs, wal.Record{Key: uint64(e.Zxid), Payload: e.Data})
+	}
+	err := log.Append(s.recs...)
+	clear(s.recs)
+	if vfs.Exhausted(err) {
+		log.RemoveSpare()
+	}
+	if err != nil {
+		return err
+	}
+	return log.Sync()
+}
+
+// Truncate removes the entries above z (TRUNC).
+func (s *Store) Truncate(z zab.Zxid) error {
+	if z < s.epochStart { // first, or the next start would take the truncation for a loss
+		if err := s.writeEpochs(s.epochs, z); err != nil {
+			return err
+		}
+	}
+	return s.change(z, func(log *wal.Log) error { return log.TruncateAfter(uint64(z)) })
+}
+
+// reset empties the log. History goes on behind z.
+func (s *Store) reset(z zab.Zxid) error {
+	return s.change(0, func(log *wal.Log) error { return log.Reset(uint64(z) + 1) })
+}

@@ -1,0 +1,300 @@
+package txnlog
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"io"
+	"io/fs"
+	"path/filepath"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// Replay receives what is left of a history above the snapshot that Config.Restore has got, in order.
+type Replay interface {
+	// Entry takes an entry, whose data is valid until it returns. If guessed is set, one byte was changed to make its
+	// checksum fit.
+	Entry(e zab.Entry, guessed bool)
+	// Gap says that entries may be missing between two zxids. before is 0 at the end of the history.
+	Gap(after, before zab.Zxid)
+}
+
+// Remains is a stopped server's directory as far as it can be read. It holds the directory's lock until Close.
+type Remains struct {
+	Damage   []error        // empty if the directory is whole
+	Voters   []zab.ServerID // nil if unknown
+	Starts   bool           // Open succeeds in spite of the damage
+	Salvaged bool           // it holds the result of Keep, and no server has used that yet
+
+	s      *Store
+	stamp  string // of the files that are read; empty: those in place
+	moving bool   // some of them may still be in place
+	epoch  uint32 // the greatest that the files speak of
+}
+
+// Salvage reads a directory however damaged it is, and changes nothing. Of a server under repair it reads the files
+// that were set aside. It ignores cfg.ID. With exclusive the caller may go on to Keep.
+func Salvage(cfg Config, exclusive bool, to Replay) (_ *Remains, err error) {
+	r := &Remains{s: &Store{cfg: cfg}}
+	s := r.s
+	if _, err := cfg.FS.ReadDir(cfg.Dir); err != nil {
+		return nil, err
+	}
+	if r.Starts = r.starts(); exclusive {
+		s.lock, err = vfs.Lock(cfg.FS, s.path(lockFile))
+	} else if s.lock, err = vfs.LockShared(cfg.FS, s.path(lockFile)); errors.Is(err, fs.ErrNotExist) {
+		err = nil // a copy need not have it
+	}
+	if err != nil {
+		return nil, fmt.Errorf("the server must not run: %w", err)
+	}
+	if err = r.read(to); err != nil {
+		return nil, errors.Join(err, s.Close())
+	}
+	return r, nil
+}
+
+// Close releases the directory.
+func (r *Remains) Close() error { return r.s.Close() }
+
+func (r *Remains) starts() bool {
+	cfg := r.s.cfg
+	id, _, _ := r.s.readNumber(r.s.path(myidFile)) // Read reports an error
+	cfg.ID, cfg.Restore = zab.ServerID(id), cfg.Check
+	rec, err := Read(cfg, func(zab.Entry) error { return nil })
+	return err == nil && rec.HasEpochs
+}
+
+// note records damage, and returns other errors.
+func (r *Remains) note(err error) error {
+	if IsDamage(err) {
+		r.Damage = append(r.Damage, err)
+		return nil
+	}
+	return err
+}
+
+// findSet decides which set of files to read: the one with which a repair began, if there is a repair.
+func (r *Remains) findSet() error {
+	markers, err := r.s.stamps(damagedPrefix, repairingPrefix)
+	if err != nil || len(markers) == 0 {
+		return err
+	}
+	moving, err := r.s.stamps(damagedPrefix)
+	r.s.repairing = true
+	if r.Salvaged = r.s.Salvaged() && len(moving) == 0; !r.Salvaged {
+		r.stamp, r.moving = markers[0], slices.Contains(moving, markers[0])
+	}
+	return err
+}
+
+// at returns where the file is now whose regular place is path.
+func (r *Remains) at(path string) string {
+	if r.stamp == "" {
+		return path
+	}
+	aside := asidePath(path, r.stamp)
+	if names, _ := r.s.cfg.FS.ReadDir(filepath.Dir(path)); r.moving && !slices.Contains(names, filepath.Base(aside)) {
+		return path
+	}
+	return aside
+}
+
+// named is Store.named for the set that is read.
+func (r *Remains) named(prefix string) (zs []zab.Zxid, err error) {
+	names, err := r.s.cfg.FS.ReadDir(r.s.cfg.Dir)
+	for _, name := range names {
+		_, digits, ok := strings.Cut(name, prefix)
+		z, perr := strconv.ParseUint(digits, 16, 63)
+		if ok && perr == nil && r.at(r.s.zxidPath(prefix, zab.Zxid(z))) == r.s.path(name) {
+			zs = append(zs, zab.Zxid(z))
+		}
+	}
+	slices.Sort(zs)
+	return zs, err
+}
+
+func (r *Remains) read(to Replay) error {
+	s := r.s
+	if err := r.findSet(); err != nil {
+		return err
+	}
+	if r.stamp != "" {
+		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the server has set damaged files aside as %s%s.*, and has no verified copy yet", asidePrefix, r.stamp))
+	}
+	epochs, err := readEpochs(s.cfg.FS, r.at(s.path(epochsFile)))
+	noEpochs := errors.Is(err, fs.ErrNotExist)
+	if err := r.note(err); err != nil && !noEpochs {
+		return err
+	}
+	if _, err := readEpochs(s.cfg.FS, r.at(s.path(clearFile))); IsDamage(err) {
+		r.Damage = append(r.Damage, err)
+	}
+	r.Voters, _, err = readVoters(s.cfg.FS, r.at(s.path(votersFile)))
+	if err := r.note(err); err != nil {
+		return err
+	}
+	last, err := r.readHistory(epochs.start, to)
+	if err != nil {
+		return err
+	}
+	if noEpochs && last != 0 {
+		r.Damage = append(r.Damage, damagef(s.path(epochsFile), "the file is missing"))
+	} else if epochs.Accepted != 0 && epochs.Accepted < last.Epoch() {
+		r.Damage = append(r.Damage, damagef(s.path(epochsFile), "epoch %d is below that of the entry %v", epochs.Accepted, last))
+	}
+	r.epoch = max(r.epoch, epochs.Accepted, last.Epoch(), 1)
+	return r.identify(epochs.server, last != 0 && !r.Salvaged)
+}
+
+// identify finds out whose directory it is. If no file says so, the id stays 0, and the next start signs it.
+func (r *Remains) identify(witness zab.ServerID, signed bool) error {
+	s := r.s
+	path := s.path(myidFile)
+	id, ok, err := s.readNumber(path)
+	switch {
+	case err != nil:
+	case !ok && signed:
+		err = damagef(path, "the file is missing")
+	case ok && witness != 0 && zab.ServerID(id) != witness:
+		err = damagef(path, "it names server %d, and the epochs are those of server %d", id, witness)
+	}
+	s.cfg.ID = cmp.Or(witness, zab.ServerID(id))
+	if err := r.note(err); err != nil || s.cfg.ID == 0 || len(s.dirs()) == 1 {
+		return err
+	}
+	if err := s.checkID(s.cfg.LogDir); !errors.Is(err, fs.ErrNotExist) {
+		return r.note(err)
+	}
+	return nil
+}
+
+// readHistory restores the newest whole snapshot, replays the log above it, and returns the last zxid that is left. The
+// history was durable up to durable, at least.
+func (r *Remains) readHistory(durable zab.Zxid, to Replay) (zab.Zxid, error) {
+	s, w := r.s, logWalk{to: to}
+	snapshots, err := r.named(snapshotPrefix)
+	bases, berr := r.named(basePrefix)
+	if err = errors.Join(err, berr); err != nil {
+		return 0, err
+	}
+	into := s.cfg.Restore
+	for _, z := range slices.Backward(snapshots) {
+		_, err := readSnapshot(s.cfg.FS, r.at(s.snapshotPath(z)), z, into)
+		if err == nil && w.last == 0 {
+			w.last, into = z, s.cfg.Check
+		}
+		if err := r.note(err); err != nil {
+			return 0, err
+		}
+		durable = max(durable, z)
+	}
+	if n := len(bases); n > 0 {
+		w.doubt, durable = w.last < bases[n-1], max(durable, bases[n-1])
+	}
+	dir := r.at(s.logPath() + newLogSuffix)
+	if _, err := s.cfg.FS.ReadDir(dir); err != nil {
+		dir = r.at(s.logPath())
+	}
+	log, err := wal.Salvage(s.cfg.FS, dir, w.whole, w.lost)
+	if errors.Is(err, fs.ErrNotExist) {
+		if err = nil; len(bases) > 0 {
+			r.Damage, w.doubt = append(r.Damage, damagef(dir, "the log is missing")), true
+		}
+	}
+	for _, f := range log.Findings {
+		if f.Severity == wal.Corrupt || log.Guessed && !opens(s.cfg.FS, dir) {
+			r.Damage = append(r.Damage, damagef(dir, "%v", f))
+		}
+	}
+	if log.Next > 0 {
+		r.epoch = zab.Zxid(log.Next - 1).Epoch()
+	}
+	if w.last < durable || w.doubt && len(r.Damage) > 0 {
+		w.gap(0)
+	}
+	if w.gaps > 0 && len(r.Damage) == 0 {
+		r.Damage = append(r.Damage, damagef(s.cfg.Dir, "the snapshots and the log leave a hole in the history"))
+	}
+	return w.last, err
+}
+
+// opens reports whether a start could open the log in dir.
+func opens(fsys vfs.FS, dir string) bool {
+	log, err := wal.Open(dir, wal.Config{FS: fsys, NoLock: true, ReadOnly: true})
+	return err == nil && log.Close() == nil
+}
+
+// logWalk passes the records of a damaged log to a Replay.
+type logWalk struct {
+	to    Replay
+	last  zab.Zxid // of the snapshot, or of the last entry passed on
+	doubt bool     // records above last may be missing
+	gaps  int
+}
+
+func (w *logWalk) whole(rec wal.Record) error {
+	w.entry(zab.Entry{Zxid: zab.Zxid(rec.Key), Data: rec.Payload}, false)
+	return nil
+}
+
+func (w *logWalk) lost(l wal.Loss) error {
+	if l.Likely != nil || l.Payload != nil && zab.Zxid(l.First) <= w.last {
+		w.entry(zab.Entry{Zxid: zab.Zxid(l.First), Data: l.Likely}, true)
+	} else {
+		w.doubt = true
+	}
+	return nil
+}
+
+func (w *logWalk) entry(e zab.Entry, guessed bool) {
+	if e.Zxid > w.last {
+		beginsEpoch := e.Zxid.Counter() == 1 && (!w.doubt || e.Zxid.Epoch() == 1)
+		if e.Zxid != w.last+1 && !beginsEpoch {
+			w.gap(e.Zxid)
+		}
+		w.to.Entry(e, guessed)
+		w.last = e.Zxid
+	}
+	w.doubt = false
+}
+
+func (w *logWalk) gap(before zab.Zxid) {
+	w.gaps++
+	w.to.Gap(w.last, before)
+}
+
+// Keep sets all files aside, and puts the snapshot at z that write produces in their place. The server stays under
+// repair: its start decides whether it may vote with that. After a crash the caller begins again with Salvage.
+func (r *Remains) Keep(z zab.Zxid, write func(io.Writer) error, now time.Time) error {
+	s := r.s
+	if err := s.abandon(now); err != nil {
+		return err
+	}
+	if s.cfg.ID != 0 {
+		if err := s.sign(s.cfg.Dir); err != nil {
+			return err
+		}
+	}
+	if z != 0 {
+		if err := s.SaveSnapshot(z, write); err != nil {
+			return err
+		}
+	}
+	if r.Voters != nil {
+		if err := s.SetVoters(r.Voters); err != nil {
+			return err
+		}
+	}
+	if err := s.writeEpochs(zab.Epochs{Accepted: r.epoch, Current: r.epoch}, 0); err != nil {
+		return err
+	}
+	return vfs.WriteFile(s.cfg.FS, s.path(salvagedFile), nil)
+}
