@@ -64,6 +64,23 @@
 //
 // [LoadConfig] reads an Apache ZooKeeper zoo.cfg; [FileConfig.ServerConfig] turns it into a Config.
 //
+// # Sick disks and damaged files
+//
+// An ensemble needs no person for one sick server:
+//
+//   - If a write hangs, finds the disk full or fails, the server keeps running and repeats it. Once the others have
+//     committed without it for 2 seconds, it steps aside: it stops leading and disconnects its clients, which move to
+//     other servers. The session of a client that knows no other server expires. When the write succeeds, the server
+//     returns. If nobody can take over, it keeps its role and its sessions and serves reads, while writes wait.
+//   - A server that finds its files damaged at its start renames them to aside-TIME.NAME, and copies the znodes from a
+//     leader that is elected without it. Until it has read that copy back it has no vote, whatever Config.Bootstrap
+//     says. The damaged files stay for 7 days, and for as long as the repair lasts.
+//   - A running server reads its files in the background (Config.ScrubBytesPerSecond), and replaces damaged ones from
+//     memory.
+//
+// A lone server with damaged files does not start, and an ensemble without a whole majority elects no leader. Their
+// errors name the command vivarium repair, which is [RepairDataDir]. [Server.Health] and [Stats] show all these states.
+//
 // # Monitoring
 //
 // [Server.Stats] returns a server's counters. The client endpoints answer the four-letter words that

@@ -62,7 +62,8 @@ type Ensemble struct {
 // StartEnsemble starts an ensemble and returns when every server serves clients. The context bounds only the start;
 // after an error nothing is left running. If every server's directory is empty, the ensemble is new. A later start
 // needs the same number of servers, except that an ensemble of one may grow by servers that never had a vote. For other
-// changes see Client.Reconfig.
+// changes see Client.Reconfig. It does not wait for a minority whose disks are full or fail, and it returns an error if
+// no majority has whole files.
 func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	if cfg.Network == nil {
 		cfg.Network = NewMemoryNetwork()

@@ -39,6 +39,9 @@ type ServerStatus struct {
 
 // StartServer recovers a server from its data directory and starts it. It returns as soon as the server listens for
 // peers and clients; Ready waits for a leader. The context bounds only the start.
+//
+// A full or failing disk is no error: the server waits for it, and Health says so. Damaged files are an error only if
+// no other server has a vote.
 func StartServer(ctx context.Context, cfg Config) (*Server, error) {
 	s, err := server.Start(ctx, cfg.internal())
 	if err != nil {
@@ -59,7 +62,8 @@ func (s *Server) Addrs() []net.Addr { return s.server.Addrs() }
 func (s *Server) Ready(ctx context.Context) error { return s.server.Ready(ctx) }
 
 // Health returns nil while the server serves all requests. Otherwise it returns the error of Err, or one that wraps
-// ErrNotServing if the server has no leader or is read-only. It does not block, so it suits a health check.
+// ErrNotServing if the server has no leader, is read-only or under repair, or if its disk is stalled, full or failing.
+// It does not block, so it suits a health check.
 func (s *Server) Health() error { return s.server.Health() }
 
 // Status returns the server's state as of its last change.
@@ -84,7 +88,8 @@ func (s *Server) ResetStats() { s.server.ResetStats() }
 // it.
 //
 // The command snapshot streams the input of Restore. Its Authorization header must identify the super user, or a user
-// to whom the ACL of / grants all permissions. There is no command restore: see Restore.
+// to whom the ACL of / grants all permissions. There is no command restore: see Restore. The command disk, which
+// ZooKeeper lacks, gives the state of the disk, its free space and the repairs, also while the server does not serve.
 func (s *Server) AdminHandler() http.Handler { return s.server.AdminHandler() }
 
 // MetricsHandler serves the server's metrics in Prometheus' text format, under the names that ZooKeeper's own provider

@@ -140,7 +140,7 @@ func TestDisks(t *testing.T) {
 		full := errors.New("disk full")
 		e.FailDisk(one, full)
 		took()
-		synctest.Wait()
+		time.Sleep(time.Second) // virtual: its disk is still busy with the slow writes
 		require.ErrorIs(t, e.Server(one).Health(), full)
 		took()
 		e.FailDisk(one, nil)

@@ -367,6 +367,7 @@ func (s *loop) mendIfDue() {
 			s.log.Error("the server's files are damaged, and it could not write new ones yet", "damage", damage, "err", err)
 			return
 		}
+		s.damage = nil   // a scrub has seen the old files meanwhile, or will find it again
 		if s.votersSet { // their file may have been one of them
 			s.votersSet = false
 			s.setVoters(s.voters)

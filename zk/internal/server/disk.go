@@ -52,25 +52,6 @@ func (s *Server) writeDisk() {
 	}
 }
 
-// writesOnLoop reports whether the next write takes no time to speak of, so that no goroutine is woken for it.
-func (s *loop) writesOnLoop() bool {
-	return s.cfg.memory != nil && !s.chore && !s.cfg.memory.Hung()
-}
-
-// writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
-func (s *loop) writeOnLoop(w diskWrite) {
-	began := time.Now()
-	s.watchdog.Enter()
-	err := s.persist(&w)
-	s.watchdog.Leave()
-	if err != nil && s.mayRepeat(err) {
-		s.disk <- w
-		return
-	}
-	e := s.written(&w, began, err)
-	s.onPersisted(&e)
-}
-
 // untilWritten repeats write until it succeeds, or cannot. To the protocol a full or failing disk is thus a stalled
 // one: nothing is acknowledged, and the server steps aside only if the others go on.
 func (s *Server) untilWritten(write func() error) error {

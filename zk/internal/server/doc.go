@@ -39,5 +39,6 @@
 //	state.go mailbox.go                                           state that all parts share
 //	config.go member.go auth.go identity.go peer_codec.go limits.go   no dependency on a running server
 //
-// The layer of loop_state.go is the loop's state and its event handlers.
+// The layer of loop_state.go is the loop's state and its event handlers. There disk.go also deals with a disk that
+// stalls or fails, and aside.go with damaged files.
 package server

@@ -18,6 +18,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/memnet"
 	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 )
 
@@ -100,8 +101,8 @@ func StartEnsemble(ctx context.Context, cfg EnsembleConfig) (*Ensemble, error) {
 	return e, nil
 }
 
-// awaitStart waits until every server serves. It does without those that have stepped aside, if the others have a
-// leader.
+// awaitStart waits until every server serves. It does without those whose disks are full or fail, if the others have
+// a leader.
 func (e *Ensemble) awaitStart(ctx context.Context) error {
 	var damaged []string
 	ids := e.IDs()
@@ -118,7 +119,9 @@ func (e *Ensemble) awaitStart(ctx context.Context) error {
 		select {
 		case <-s.serving.channel():
 		case <-s.aside.channel():
-			continue
+			if state, _ := s.condition.State(); state != diskhealth.Stalled { // which may be a busy machine's
+				continue
+			}
 		case <-s.ctx.Done():
 		case <-ctx.Done():
 		}

@@ -131,6 +131,25 @@ func (s *loop) drain() {
 	}
 }
 
+// writesOnLoop reports whether the next write takes no time to speak of, so that no goroutine is woken for it.
+func (s *loop) writesOnLoop() bool {
+	return s.cfg.memory != nil && !s.chore && !s.cfg.memory.Hung()
+}
+
+// writeOnLoop performs a write to memory. If that fails, the disk goroutine repeats it.
+func (s *loop) writeOnLoop(w diskWrite) {
+	began := time.Now()
+	s.watchdog.Enter()
+	err := s.persist(&w)
+	s.watchdog.Leave()
+	if err != nil && s.mayRepeat(err) {
+		s.disk <- w
+		return
+	}
+	e := s.written(&w, began, err)
+	s.onPersisted(&e)
+}
+
 func (s *loop) sendZab(m *zab.Message) {
 	l := s.link(m.To)
 	switch m.Type {

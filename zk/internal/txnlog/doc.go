@@ -1,25 +1,34 @@
-// Package txnlog keeps on disk what a server must not forget: who it is, which
-// epochs it has promised, its history, and snapshots of its tree.
+// Package txnlog keeps on disk what a server must not forget: who it is, which epochs it has promised, its history, and
+// snapshots of its tree.
 //
-//	myid            the server's id; a directory of another server is refused
-//	lock            held while a server runs
-//	initialize      the bootstrap mark (ruling R3): this directory is empty because the ensemble is new, not because a disk was lost
-//	epochs          accepted and current epoch, the voter mark of R3, and where the log ended when the current epoch began
-//	clearing        the epochs that a Clear in progress will leave
-//	voters          whose votes have counted for the history; of anybody else nothing can be lost
-//	snapshot.<zxid> an exact snapshot: the tree at that zxid, sixteen hex digits
-//	base.<zxid>     empty: log/ was made, and holds all behind that zxid, so that a lost log or snapshot is noticed
-//	log/            a wal of entries, keyed by zxid
-//	set-aside/      entries and snapshots that a leader lacked, see SetAside
+//	myid              the server's id; a directory of another server is refused
+//	lock              held while a server runs
+//	initialize        the bootstrap mark (R3): the directory is empty because the ensemble is new
+//	epochs            accepted and current epoch, the voter mark of R3, where the log ended when the current epoch
+//	                  began, the server's id, and a checksum
+//	clearing          the epochs that a Clear in progress will leave
+//	voters            whose votes have counted for the history; of anybody else nothing can be lost
+//	snapshot.<zxid>   an exact snapshot: the tree at that zxid, sixteen hex digits
+//	base.<zxid>       empty: log/ was made, and holds all behind that zxid, so that a lost log or snapshot is noticed
+//	log/              a wal of entries, keyed by zxid
+//	log.new/          a complete log that Mend has built to replace log/
+//	set-aside/        entries and snapshots that a leader lacked, see SetAside
+//	aside-<time>.*    damaged files, under their former names
+//	damaged-<time>    empty: Abandon is moving all files aside
+//	repairing-<time>  empty: it has done so, and no new copy is verified yet (R19)
+//	salvaged          empty: the history is what Salvage has kept
 //
-// Each durable write is one call, returns when it is durable, and leaves the
-// directory valid wherever a crash falls between two of them:
+// Each durable write is one call, returns when it is durable, and leaves the directory valid wherever a crash falls:
 //
-//   - a snapshot is written under a temporary name, synced and renamed before
-//     the log is reset behind it, so history is never in neither of them;
-//   - entries at or below the snapshot that is loaded are not replayed;
-//   - the epochs are one file, replaced atomically.
+//   - A snapshot is written under a temporary name, synced and renamed before the log is reset behind it.
+//   - Entries at or below the snapshot that is loaded are not replayed.
+//   - The epochs are one file, replaced atomically.
 //
-// A Store belongs to one goroutine, but for SaveSnapshot and Purge, which may
-// run beside it on another.
+// A write that has failed may be called again. The Store then opens the log anew and cuts what the failed call may have
+// appended (log.go), so it never trusts a second sync of the same data.
+//
+// An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
+// history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if nobody has (salvage.go).
+//
+// A Store belongs to one goroutine. SaveSnapshot, Purge, Behind, SetVoters and Scrub may run beside it.
 package txnlog

@@ -78,8 +78,8 @@ const (
 	FlagNewLeader                     // MsgNewLeader was sent
 	FlagDurable                       // the sender's disk holds what it sends
 
-	// FlagAside marks the notification of a server that stands aside. Older releases refuse unknown bits, and ignore this
-	// one in a notification.
+	// FlagAside marks the notification of a server that stands aside. Older releases refuse unknown bits, and
+	// ignore this one in a notification.
 	FlagAside = FlagSynced
 
 	flagsAll = FlagAsk | FlagVoter | FlagEstablished | FlagPromise | FlagSynced | FlagNewLeader | FlagDurable

@@ -1,6 +1,6 @@
 package zab
 
-// stallPatience bounds, in StallTicks, how much longer a server whose disk used to be fast waits if the others are slow.
+// stallPatience bounds, in StallTicks, the extra wait of a server whose disk used to be fast, if the others are slow.
 const stallPatience = 3
 
 // diskClock times the durable writes in ticks, so a process that was paused does not blame its disk. See "Disks that

@@ -1,0 +1,64 @@
+package mq
+
+import (
+	"context"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// The disk hangs under the node whose server leads. Its broker reaches no other server, so its session has to end.
+func TestNodeWhoseServerStalls(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		m.ready(1, 2, 3)
+		sick := int32(m.nodes[1].Server().Status().Leader)
+		m.disks[sick].Hang()
+		defer m.disks[sick].Resume()
+		within, cancel := context.WithTimeout(m.ctx, 10*time.Second)
+		defer cancel()
+		session, err := zk.Connect(within, m.nodes[sick%3+1].ZookeeperConfig()) // the first write reveals the stall
+		require.NoError(m, err)
+		defer session.Abandon()
+		eventually(m.T, within, "the broker is still registered", func() bool {
+			brokers, _, err := session.Children(within, "/brokers/ids")
+			return err == nil && len(brokers) == 2
+		})
+		require.ErrorContains(m, m.nodes[sick].Health(), "its disk has stalled")
+		m.disks[sick].Resume()
+		m.ready(1, 2, 3)
+	})
+}
+
+// A node's server is damaged while the node is down. The node starts all the same.
+func TestNodeRepairsItsServer(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.start(1, 2, 3)
+		m.ready(1, 2, 3)
+		id := m.nodes[1].Broker().ClusterID()
+		m.kill(2)
+		require.NoError(m, vfs.WriteFile(m.disks[2], "data/zk-2/log/MANIFEST", []byte("rotten")))
+		m.start(2)
+		m.ready(1, 2, 3)
+		require.Equal(m, id, m.nodes[2].Broker().ClusterID())
+		require.EqualValues(m, 1, m.nodes[2].Server().Stats().Repairs)
+	})
+}
+
+func TestClusterRepairsAServer(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		cfg := ClusterConfig{Brokers: 1, Servers: 3, DataDir: "data", FS: vfs.NewMem()}
+		c := startTestCluster(t.Context(), t, cfg)
+		id := c.Broker(1).ClusterID()
+		require.NoError(t, c.Shutdown(t.Context()))
+		require.NoError(t, vfs.Remove(cfg.FS, "data/zk-3/epochs"))
+		c = startTestCluster(t.Context(), t, cfg)
+		require.Equal(t, id, c.Broker(1).ClusterID())
+		require.EqualValues(t, 1, c.Ensemble().Server(3).Stats().Repairs)
+	})
+}
