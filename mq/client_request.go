@@ -120,6 +120,7 @@ func (c *Client) sleep(ctx context.Context, d time.Duration) error {
 // retry calls op until it succeeds, its error is not temporary, or ctx ends. If ctx ends during a backoff, the error
 // wraps both ctx's error and op's last one.
 func (c *Client) retry(ctx context.Context, op func() error) error {
+	var trouble retry.Lasting
 	for failures := 1; ; failures++ {
 		err := op()
 		if f, ok := errors.AsType[*finalError](err); ok {
@@ -131,6 +132,7 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 		if ctx.Err() != nil {
 			return err
 		}
+		c.reportLasting(&trouble, "a request keeps failing, and is tried again", "", err)
 		doublings := failures
 		if errors.Is(err, ErrConcurrentTransactions) { // normal after each transaction, until its markers are written
 			doublings = 1 + failures/8
@@ -138,6 +140,17 @@ func (c *Client) retry(ctx context.Context, op func() error) error {
 		if serr := c.sleep(ctx, c.backoff(doublings)); serr != nil {
 			return fmt.Errorf("%w; last error: %w", serr, err)
 		}
+	}
+}
+
+// reportLasting records a failure that is retried, and logs it if such failures have gone on for long. The subject may
+// be empty.
+func (c *Client) reportLasting(trouble *retry.Lasting, what, subject string, err error) {
+	if lasted, report := trouble.Failed(time.Now()); report {
+		if subject != "" {
+			err = fmt.Errorf("%s: %w", subject, err)
+		}
+		c.cfg.Logger.Warn(what, "for", lasted, "err", err)
 	}
 }
 

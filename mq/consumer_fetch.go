@@ -10,6 +10,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -102,6 +103,15 @@ func (c *Consumer) purgeLocked(pp *consumerPartition) {
 func (c *Consumer) backOffLocked(pp *consumerPartition) {
 	pp.failures++
 	pp.notBefore = time.Now().Add(c.c.backoff(pp.failures))
+}
+
+// retryLocked is backOffLocked after an error that the caller does not see. It logs one that lasts.
+func (c *Consumer) retryLocked(pp *consumerPartition, err error) {
+	if pp.failures == 0 {
+		pp.trouble = retry.Lasting{}
+	}
+	c.c.reportLasting(&pp.trouble, "mq consumer: a partition is held up", pp.tp.String(), err)
+	c.backOffLocked(pp)
 }
 
 // report queues an error for Records to yield.
@@ -217,7 +227,7 @@ func (f *consumerFetcher) run() {
 			c.reportDeniedLocked(err)
 		}
 		for _, it := range items {
-			c.backOffLocked(it.pp)
+			c.retryLocked(it.pp, err)
 			if it.pp.source() == f.broker {
 				c.leaveFollowerLocked(it.pp, true)
 			}
@@ -373,7 +383,7 @@ func (f *consumerFetcher) storeLocked(pp *consumerPartition, part *kmsg.FetchRes
 		c.resetLocked(pp)
 		return false
 	case code.Retriable():
-		c.backOffLocked(pp)
+		c.retryLocked(pp, code)
 		return true
 	default:
 		c.backOffLocked(pp)

@@ -22,6 +22,8 @@ import (
 // join, get partitions, send heartbeats until the group rebalances or removes this member, revoke all partitions, join
 // again. With ConsumerConfig.Partitions the consumer never joins and only commits.
 type consumerGroup struct {
+	trouble retry.Lasting // guarded by Consumer.mu
+
 	c           *Consumer
 	coordinator groupClient
 
@@ -466,5 +468,9 @@ func (g *consumerGroup) leave(ctx context.Context) {
 func (g *consumerGroup) report(ctx context.Context, err error) {
 	if ctx.Err() == nil && !transport.Temporary(err) {
 		g.c.report(err)
+	} else if ctx.Err() == nil {
+		g.c.mu.Lock()
+		defer g.c.mu.Unlock()
+		g.c.c.reportLasting(&g.trouble, "mq consumer: the group is held up", "", err)
 	}
 }

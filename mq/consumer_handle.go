@@ -14,7 +14,8 @@ import (
 
 // HandleConfig says what Consumer.Handle does about records that fail.
 type HandleConfig struct {
-	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5.
+	// DeliveriesMax is how often a record is tried before it is given up, counted per call of Handle. 0: 5. -1: no
+	// limit.
 	DeliveriesMax int
 	// DeadLetters is the topic for records that are given up, with the headers of a Queue's dead letters. It is created
 	// if it is missing. Empty: Handle returns the record's error, and the consumer stays at the record.
@@ -36,12 +37,12 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	switch {
 	case handle == nil:
 		return errors.New("mq: Handle needs a handler")
-	case cfg.DeliveriesMax < 0 || cfg.RetryBackoff < 0 || cfg.RetryBackoffMax < 0:
+	case cfg.DeliveriesMax < -1 || cfg.RetryBackoff < 0 || cfg.RetryBackoffMax < 0:
 		return errors.New("mq: HandleConfig.DeliveriesMax, RetryBackoff or RetryBackoffMax is negative")
 	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
-	producer, err := c.c.NewProducer(ProducerConfig{BatchBytesMax: requestBytesMax})
+	producer, err := c.c.NewProducer(ProducerConfig{})
 	if err != nil {
 		return err
 	}
@@ -107,9 +108,10 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	if failure == nil {
 		return nil
 	}
-	f.deliveries++
+	uncounted := postponed(failure) || ctx.Err() != nil
+	f.deliveries += btoi(!uncounted)
 	reject, wait := judge(failure, f.deliveries, h.cfg.RetryBackoff, h.cfg.RetryBackoffMax)
-	if !reject && f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5) {
+	if uncounted || !reject && (h.cfg.DeliveriesMax < 0 || f.deliveries < cmp.Or(h.cfg.DeliveriesMax, 5)) {
 		f.due = time.Now().Add(wait)
 		h.retry(tp, f)
 		return nil
@@ -136,7 +138,8 @@ func (h *recordHandler) retry(tp TopicPartition, f failingRecord) {
 }
 
 func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveries int, rejected bool, failure error) error {
-	if err := h.created.do(func() error { return h.c.c.ensureLetterTopic(ctx, h.cfg.DeadLetters, r.Topic) }); err != nil {
+	declare := func() error { return h.c.c.ensureLetterTopic(ctx, h.cfg.DeadLetters, r.Topic) }
+	if err := h.created.do(declare); err != nil {
 		return err
 	}
 	fate := share.Exhausted
@@ -146,5 +149,11 @@ func (h *recordHandler) writeDeadLetter(ctx context.Context, r *Record, deliveri
 	letter := &Record{Topic: h.cfg.DeadLetters, Key: r.Key, Value: r.Value, Headers: ownHeaders(r)}
 	about := share.Letter{Offset: r.Offset, Fate: fate, Count: deliveries, Reason: reasonOf(failure)}
 	about.Headers(h.c.cfg.Group, r.Topic, r.Partition, func(key, value string) { letter.Headers = append(letter.Headers, Header{key, []byte(value)}) })
-	return h.letters.SendSync(ctx, letter)
+	err := h.letters.sendAnySize(ctx, letter)
+	if errors.Is(err, ErrUnknownTopicOrPartition) { // the topic was deleted
+		if err = declare(); err == nil {
+			err = h.letters.sendAnySize(ctx, letter)
+		}
+	}
+	return err
 }

@@ -44,7 +44,7 @@ func (f *consumerFetcher) locate() bool {
 	if err != nil {
 		c.mu.Lock()
 		for _, it := range slices.Concat(search, validate) {
-			c.backOffLocked(it.pp)
+			c.retryLocked(it.pp, err)
 		}
 		c.mu.Unlock()
 		c.c.cluster.RefreshSoon()
@@ -131,7 +131,7 @@ func (f *consumerFetcher) partitionOfLocked(items []fetchItem, topic string, par
 		return nil
 	}
 	if err := Error(code); err != 0 {
-		f.c.backOffLocked(pp)
+		f.c.retryLocked(pp, err)
 		if !err.Retriable() {
 			f.c.reportLocked(&OpError{Op: "find an offset of", Subject: pp.tp.String(), Err: err})
 		}

@@ -9,6 +9,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
@@ -41,6 +42,7 @@ type consumerPartition struct {
 	replica     readReplica
 	validate    bool // the leader changed: check for truncation (KIP-320)
 	held        bool // not to be fetched yet, as while OnAssigned runs
+	trouble     retry.Lasting
 	stuck       bool // it has no valid offset: not to be fetched before a Seek
 	chunks      int  // fetched and not yet yielded
 	failures    int

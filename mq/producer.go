@@ -114,6 +114,7 @@ type Producer struct {
 	finisher producerFinisher
 	identity producerIdentity
 	txns     *transactor // nil without a TransactionalID
+	level    int         // of the compression; 0: the codec's default
 	waits    sync.Pool   // of *syncWait; per producer, since channels belong to a synctest bubble
 
 	mu struct {

@@ -1,6 +1,9 @@
 package mq
 
 import (
+	"maps"
+	"math"
+	"slices"
 	"sync"
 	"time"
 
@@ -120,7 +123,7 @@ func (b *producerBatch) encode(c Compression) error {
 		return nil
 	}
 	bytes, err := b.builder.BuildCompressed(spec, batch.Codec(c), func(dst, src []byte) ([]byte, error) {
-		return codec.Compress(dst, src, batch.Codec(c), 0)
+		return codec.Compress(dst, src, batch.Codec(c), b.pp.p.level)
 	})
 	b.bytes = bytes
 	return err
@@ -142,4 +145,165 @@ func (b *producerBatch) settle(base int64, appendTime int64, err error) {
 			r.Timestamp = time.UnixMilli(appendTime)
 		}
 	}
+}
+
+// suspectLeaderLocked asks for new metadata, preferably from another broker than the leader.
+func (pp *producerPartition) suspectLeaderLocked() {
+	if pp.sink != nil {
+		if addr, ok := pp.p.c.cluster.View().Brokers[pp.sink.broker]; ok {
+			pp.p.c.cluster.Suspect(addr)
+			return
+		}
+	}
+	pp.p.c.cluster.RefreshSoon()
+}
+
+// unknownForLongLocked reports whether the leader has not known the partition for longer than UnknownTopicTimeout.
+func (pp *producerPartition) unknownForLongLocked(code Error) bool {
+	if code != ErrUnknownTopicOrPartition {
+		return false
+	}
+	if pp.unknown.IsZero() {
+		pp.unknown = time.Now()
+	}
+	return time.Since(pp.unknown) > pp.p.cfg.UnknownTopicTimeout
+}
+
+// outOfSequenceLocked handles a broker that rejects the sequence number of sent[i].
+//
+// That is expected if an earlier batch is unfinished. It is also expected if an earlier one was rejected permanently,
+// and then this batch is not in the log. Otherwise the broker has lost its state of this producer, through deletion of
+// its records or an unclean election. If no attempt can have written the batch, it is safe to continue under a higher
+// epoch (KIP-360); if one can have, the outcome is unknown.
+func (pp *producerPartition) outOfSequenceLocked(i int, r producerResult) {
+	b := pp.sent[i]
+	pp.recovering = true
+	if i > 0 {
+		return
+	}
+	if pp.p.txns != nil { // only the coordinator may bump the epoch
+		pp.bump = true
+		pp.finishLocked(i, -1, -1, pp.errorOf(r))
+		return
+	}
+	if pp.bump && r.code == ErrOutOfOrderSequenceNumber {
+		b.maybeWritten = false
+		return
+	}
+	if r.code == ErrInvalidProducerIDMapping {
+		pp.epoch = math.MaxInt16 // forces a new producer id
+	}
+	if !pp.bump {
+		pp.bump = true
+		pp.p.warn("mq producer: the broker no longer knows this producer's sequence", pp.name(), r.code)
+	}
+	if b.maybeWritten {
+		pp.finishLocked(i, -1, -1, unknownOutcome(pp.errorOf(r)))
+	}
+}
+
+// splitLocked replaces sent[i] by batches of at most limit bytes, which keep its sequence numbers. Each bad record gets
+// a batch of its own. It returns the index in the old batch of each new batch's first record.
+//
+// A batch that is rejected as too large is split at half its size, since the broker does not tell its limit. A record
+// that is too large by itself ends up alone in a batch, and fails alone. Later batches keep to the smaller size.
+func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (first []int) {
+	b := pp.sent[i]
+	var parts []*producerBatch
+	seq := b.seq
+	encoded := b.builder.Records() // not e.record, whose bytes the caller may have reused since Send
+	for k, e := range b.entries {
+		if !encoded.Next() {
+			panic(encoded.Err()) // unreachable: the builder wrote these bytes
+		}
+		r := decodedRecord(encoded.Record())
+		size := batch.HeaderLen + recordSizeBound(&r)
+		var last *producerBatch
+		_, isBad := bad[k]
+		_, wasBad := bad[k-1]
+		if n := len(parts); n > 0 && !isBad && !wasBad && parts[n-1].builder.Size()+size-batch.HeaderLen <= limit {
+			last = parts[n-1]
+		} else {
+			last = newProducerBatch(pp)
+			last.created, last.state, last.sealed = b.created, batchFailed, true
+			last.sequenced, last.pid, last.epoch, last.seq = b.sequenced, b.pid, b.epoch, seq
+			parts, first = append(parts, last), append(first, k)
+		}
+		if err := last.append(&r, e, size, pp.headersOf(&r)); err != nil {
+			panic(err) // unreachable: the record was in a batch before
+		}
+		seq = batch.AddSequence(seq, 1)
+	}
+	for _, part := range parts {
+		part.flushers = slices.Clone(b.flushers)
+		for _, w := range part.flushers {
+			w.left.Add(1)
+		}
+	}
+	for _, w := range b.flushers {
+		w.done()
+	}
+	pp.sent = slices.Replace(pp.sent, i, i+1, parts...)
+	b.state, b.leaked = batchDone, b.busy
+	b.recycle()
+	pp.recovering, pp.split = true, true
+	return first
+}
+
+// rejectRecordsLocked fails the records of sent[i] that the broker named as invalid (KIP-467), and resends the others.
+func (pp *producerPartition) rejectRecordsLocked(i int, r producerResult) {
+	n := len(pp.sent[i].entries)
+	maps.DeleteFunc(r.bad, func(k int, _ string) bool { return k < 0 || k >= n })
+	if len(r.bad) == 0 {
+		pp.rejectLocked(i, r)
+		return
+	}
+	for _, k := range pp.splitLocked(i, math.MaxInt, r.bad) {
+		message, bad := r.bad[k]
+		if !bad {
+			i++
+			continue
+		}
+		r.message = message
+		pp.rejectLocked(i, r) // removes sent[i]
+	}
+}
+
+// rejectLocked fails sent[i] permanently. That leaves a gap in the sequence, so the epoch must be bumped.
+func (pp *producerPartition) rejectLocked(i int, r producerResult) {
+	err := pp.errorOf(r)
+	if pp.sent[i].maybeWritten || !notWritten(r.code) {
+		err = unknownOutcome(err)
+	}
+	if !pp.p.cfg.DisableIdempotence {
+		pp.recovering, pp.bump = true, true
+	}
+	pp.finishLocked(i, -1, -1, err)
+}
+
+func (pp *producerPartition) errorOf(r producerResult) error {
+	return &OpError{Op: "produce to", Subject: pp.name(), Detail: r.message, Err: r.code}
+}
+
+// sequenceError reports whether the code is about the producer's sequence or epoch.
+func sequenceError(code Error) bool {
+	switch code {
+	case ErrOutOfOrderSequenceNumber, ErrUnknownProducerID, ErrInvalidProducerEpoch, ErrInvalidProducerIDMapping:
+		return true
+	}
+	return false
+}
+
+// notWritten reports whether a broker that responds with the code has certainly not appended the batch.
+func notWritten(code Error) bool {
+	switch code {
+	case ErrCorruptMessage, ErrUnknownTopicOrPartition, ErrLeaderNotAvailable, ErrMessageTooLarge, ErrInvalidTopicException,
+		ErrRecordListTooLarge, ErrNotEnoughReplicas, ErrInvalidRequiredAcks, ErrTopicAuthorizationFailed,
+		ErrClusterAuthorizationFailed, ErrInvalidTimestamp, ErrUnsupportedVersion, ErrUnsupportedForMessageFormat, ErrPolicyViolation,
+		ErrOutOfOrderSequenceNumber, ErrInvalidProducerEpoch, ErrUnknownProducerID, ErrInvalidProducerIDMapping,
+		ErrUnsupportedCompressionType, ErrInvalidRecord, ErrThrottlingQuotaExceeded, ErrInvalidRequest, ErrUnknownTopicID,
+		ErrConcurrentTransactions, ErrTransactionAbortable, ErrInvalidTxnState, ErrProducerFenced:
+		return true
+	}
+	return false
 }

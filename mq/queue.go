@@ -49,15 +49,15 @@ type QueueConfig struct {
 	// requires the prefix "dlq.". Empty: keep the group's setting; by default such messages are skipped and remain only
 	// in Topic.
 	DeadLetters string
-	// DeliveriesMax is how often a message is delivered before it is given up. By default brokers allow 2 to 10. 0:
-	// keep the group's setting, initially 5.
+	// DeliveriesMax is how often a message is delivered before it is given up. -1: no limit. 0: keep the group's
+	// setting, initially 5. Apache Kafka allows 2 to 10 by default.
 	DeliveriesMax int
 	// DurableLocks makes brokers replicate each lock before they deliver the message. Locks and delivery counts then
 	// survive leader changes and lost connections: no message goes to a second receiver before its lock expires. It
 	// costs a write per fetch, and after a failure the messages in flight wait for up to LockDuration.
 	DurableLocks bool
-	// LockDuration is how long an unresponsive receiver's messages stay locked. By default brokers allow 15 s to 60 s.
-	// 0: keep the group's setting, initially 30 s.
+	// LockDuration is how long an unresponsive receiver's messages stay locked, from 1 s to 24 days. 0: keep the
+	// group's setting, initially 30 s. Apache Kafka allows 15 s to 60 s by default.
 	LockDuration time.Duration
 
 	// RetryBackoff is the wait after a message's first failure; it doubles with each further one, up to
@@ -65,8 +65,12 @@ type QueueConfig struct {
 	RetryBackoff, RetryBackoffMax time.Duration
 	// Concurrency is how many handlers one call of Receive runs at a time. 0: 1.
 	Concurrency int
-	// InFlightMax is how many unsettled messages a receiver takes per broker and priority. A higher value speeds up
-	// quick handlers, but keeps messages from idle receivers. 0: twice Concurrency.
+	// HandlerTimeout ends a handler's context with context.DeadlineExceeded this long after the handler began. If the
+	// handler has not returned 5 s later, the delivery fails, and the next message is handled beside it. 0: no limit.
+	HandlerTimeout time.Duration
+	// InFlightMax is how many unsettled messages a receiver takes per broker and priority; with slow handlers, from all
+	// brokers together. 0: the receiver fetches ahead what its handlers finish in 50 ms, which is nothing for slow ones
+	// and up to 1,000 messages for quick ones. Messages then yields up to twice Concurrency unsettled ones per broker.
 	InFlightMax int
 }
 
@@ -82,6 +86,19 @@ type Filter struct {
 	AnyHeader bool
 }
 
+// text validates the filter and encodes it. Only clients refuse the wildcard of AMQP and MQTT, which would match
+// nothing: brokers must go on reading the filters that they have stored.
+func (f Filter) text() (string, error) {
+	for _, pattern := range f.Subjects {
+		words := strings.FieldsFunc(pattern, func(r rune) bool { return r == '.' || r == '/' })
+		if i := slices.Index(words, "#"); i >= 0 {
+			return "", fmt.Errorf("subject pattern %.100q: # is no wildcard here; write %.100q, where a final > stands for one or more words",
+				pattern, strings.Join(append(words[:i], ">"), "."))
+		}
+	}
+	return (*share.Filter)(&f).Text()
+}
+
 const concurrencyMax = 100_000
 
 // withDefaults validates the configuration and fills in defaults.
@@ -92,8 +109,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	}{
 		{"Priorities", int64(cfg.Priorities), share.PrioritiesMax},
 		{"DuplicateWindow", int64(cfg.DuplicateWindow), math.MaxInt64},
-		{"DeliveriesMax", int64(cfg.DeliveriesMax), math.MaxInt16},
-		{"LockDuration", int64(cfg.LockDuration), math.MaxInt64},
+		{"HandlerTimeout", int64(cfg.HandlerTimeout), math.MaxInt64},
 		{"RetryBackoff", int64(cfg.RetryBackoff), math.MaxInt64},
 		{"RetryBackoffMax", int64(cfg.RetryBackoffMax), math.MaxInt64},
 		{"Concurrency", int64(cfg.Concurrency), concurrencyMax},
@@ -107,17 +123,17 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	}
 	setDefault(&cfg.Priorities, 1)
 	setDefault(&cfg.Concurrency, 1)
-	setDefault(&cfg.InFlightMax, 2*cfg.Concurrency)
 	switch {
+	case cfg.DeliveriesMax < -1 || cfg.DeliveriesMax > share.Unlimited:
+		return cfg, fmt.Errorf("mq: QueueConfig.DeliveriesMax is %d, want 1 to %d, or -1 for no limit", cfg.DeliveriesMax, share.Unlimited)
+	case cfg.LockDuration != 0 && (cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond):
+		return cfg, fmt.Errorf("mq: QueueConfig.LockDuration is %v, want 1 s to 24 days", cfg.LockDuration)
 	case strings.TrimSpace(cfg.Name) == "" || cfg.Topic == "":
 		return cfg, errors.New("mq: QueueConfig needs a Name and a Topic")
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):
 		return cfg, fmt.Errorf("mq: QueueConfig.DeadLetters is %q, which the queue itself reads", cfg.DeadLetters)
 	}
-	if err := cmp.Or(transport.CheckString("Name", cfg.Name), checkTopicNames(cfg.topics()...), checkTopicNames(cfg.DeadLetters)); err != nil {
-		return cfg, fmt.Errorf("mq: QueueConfig: %w", err)
-	}
-	return cfg, nil
+	return cfg, cfg.checkNames()
 }
 
 // topics returns the topic of each priority.
@@ -143,11 +159,17 @@ type Queue struct {
 	producer *Producer
 	ctx      context.Context // ends with the queue
 	cancel   context.CancelFunc
+	open     context.Context // ends when Shutdown or Close begins
+	drain    context.CancelFunc
+	abandon  chan struct{}  // closed when receivers are to wait for their handlers no longer
 	wg       sync.WaitGroup // receivers
 	handlers callback
 	end      ending
 	created  onceOK // the topics exist
 	delays   onceOK // the cluster supports delays
+
+	sending     atomic.Int32 // calls of Send
+	topicsAgain redeclarer
 
 	mu struct {
 		sync.Mutex
@@ -161,40 +183,80 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	if err != nil {
 		return nil, err
 	}
-	q := &Queue{c: c, cfg: cfg, topics: cfg.topics(), end: newEnding()}
-	if q.filter, err = (*share.Filter)(&cfg.Filter).Text(); err != nil {
+	q := &Queue{c: c, cfg: cfg, topics: cfg.topics(), end: newEnding(), abandon: make(chan struct{})}
+	if q.filter, err = cfg.Filter.text(); err != nil {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
 	if q.producer, err = c.NewProducer(ProducerConfig{Partitioner: messagePartitioner}); err != nil {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
+	q.open, q.drain = context.WithCancel(q.ctx)
 	if err := c.adopt(q); err != nil {
 		q.cancel()
 		return nil, err
 	}
+	c.cluster.Subscribe(q.ctx, q.metadataChanged)
 	return q, nil
 }
 
-// Close cancels the contexts of running handlers, waits for them, and releases unsettled messages. Receive returns
-// ErrClosed. Called from a handler, Close returns at once and finishes in the background. It is idempotent. The queue
-// and its messages stay in the cluster.
+const (
+	// handlerGrace is how long a handler has to return after Close or its time limit has ended its context.
+	handlerGrace = 5 * time.Second
+	// shutdownGrace is the same after the deadline of Shutdown, whose caller has little time left.
+	shutdownGrace = 500 * time.Millisecond
+)
+
+// Shutdown stops receiving, lets the running handlers finish, and closes the queue. Meanwhile their locks are renewed,
+// and they may Send and Reply. A failure after Shutdown has begun uses up no delivery. Receive returns ErrClosed.
+//
+// If ctx ends first, Shutdown continues as Close, but waits only half a second for the handlers, and returns ctx's
+// error. Called from a handler of Receive it fails at once, and the queue stays open.
+func (q *Queue) Shutdown(ctx context.Context) error {
+	if currentCallback() == &q.handlers {
+		return q.failed("shut down", errors.New("called from a handler, for which it would wait"))
+	}
+	defer q.close(shutdownGrace)
+	q.mu.Lock()
+	q.drain()
+	q.mu.Unlock()
+	drained := make(chan struct{})
+	go func() {
+		q.wg.Wait()
+		close(drained)
+	}()
+	select {
+	case <-drained:
+	case <-ctx.Done():
+		return q.failed("shut down", ctx.Err())
+	}
+	return q.failed("shut down", q.producer.written(ctx))
+}
+
+// Close cancels the contexts of running handlers, waits up to 5 s for them, and releases the unsettled messages without
+// using up a delivery. Receive returns ErrClosed. Called from a handler, Close returns at once and finishes in the
+// background. It is idempotent. The queue and its messages stay in the cluster.
 func (q *Queue) Close() error {
+	q.close(handlerGrace)
+	return nil
+}
+
+func (q *Queue) close(grace time.Duration) {
 	q.mu.Lock()
 	again := q.mu.closed
 	q.mu.closed = true
+	q.cancel()
 	q.mu.Unlock()
 	if again {
 		q.end.again()
-		return nil
+		return
 	}
-	q.cancel()
 	q.end.end([]*callback{&q.handlers}, func() {
+		defer time.AfterFunc(grace, func() { close(q.abandon) }).Stop()
 		q.wg.Wait()
 		_ = q.producer.Close()
 		q.c.disown(q)
 	})
-	return nil
 }
 
 func (q *Queue) called() *callback { return &q.handlers }
@@ -223,38 +285,6 @@ func (o *onceOK) do(fn func() error) error {
 
 func unsupported(what string) error {
 	return fmt.Errorf("these brokers have no means for %s: %w", what, errors.ErrUnsupported)
-}
-
-// ensureTopic creates a topic if it is missing. It checks first, so an existing topic needs no Create permission.
-func (c *Client) ensureTopic(ctx context.Context, name string, configs map[string]string) error {
-	return c.retry(ctx, func() error {
-		resp, err := c.cluster.Metadata(ctx, []string{name}, false)
-		if err != nil {
-			return err
-		}
-		if len(resp.Topics) == 1 && resp.Topics[0].ErrorCode == 0 {
-			return nil
-		}
-		switch err := c.CreateTopic(ctx, TopicSpec{Name: name, Configs: configs}); {
-		case errors.Is(err, ErrTopicAlreadyExists):
-			return nil
-		case errors.Is(err, ErrUnknownOutcome):
-			return err
-		default:
-			return final(err)
-		}
-	})
-}
-
-func (q *Queue) createTopics(ctx context.Context) error {
-	return q.created.do(func() error {
-		for _, topic := range q.topics {
-			if err := q.c.ensureTopic(ctx, topic, nil); err != nil {
-				return err
-			}
-		}
-		return nil
-	})
 }
 
 // configsByName is the configuration of a group or of a topic.
@@ -300,12 +330,7 @@ func (q *Queue) settings(configs configsByName) []queueSetting {
 	if configs[share.KeyReset].Default { // otherwise an administrator has set it
 		out = append(out, queueSetting{share.KeyReset, "earliest", "queues"})
 	}
-	if cfg.DeliveriesMax > 0 {
-		out = append(out, queueSetting{share.KeyDeliveriesMax, strconv.Itoa(cfg.DeliveriesMax), "QueueConfig.DeliveriesMax"})
-	}
-	if cfg.LockDuration > 0 {
-		out = append(out, queueSetting{share.KeyLockDuration, strconv.FormatInt(millisUp(cfg.LockDuration), 10), "QueueConfig.LockDuration"})
-	}
+	out = append(out, q.limitSettings(configs)...)
 	switch {
 	case cfg.DeadLetters == "": // a receiver that names no dead-letter topic must not switch it off
 	case configs.vivarium():
@@ -387,59 +412,29 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 	return byName(entries), err
 }
 
-// letterBytes is roughly the most that a dead letter adds to the size of its message.
-const letterBytes = 8 << 10
-
-// ensureLetterTopic creates a missing dead-letter topic that accepts the largest message of the source topic.
-func (c *Client) ensureLetterTopic(ctx context.Context, name, source string) error {
-	const key = "max.message.bytes"
-	entries, _ := c.DescribeTopicConfigs(ctx, source) // on failure, Kafka's default is the best guess
-	size, _ := strconv.ParseInt(byName(entries)[key].Value, 10, 31)
-	return c.ensureTopic(ctx, name, map[string]string{key: strconv.FormatInt(max(size, 1<<20)+letterBytes, 10)})
-}
-
-// declareLetters makes the dead-letter topic meet KIP-1191's rules. Otherwise Apache Kafka logs and drops the letters.
-func (q *Queue) declareLetters(ctx context.Context, vivarium bool) error {
-	name := q.cfg.DeadLetters
-	if name == "" {
-		return nil
-	}
-	for id := range q.c.cluster.View().Brokers {
-		configs, _ := q.configsAt(ctx, id, kmsg.ConfigResourceTypeBroker, strconv.Itoa(int(id))) // most clients lack the permission
-		if prefix := configs[share.KeyLetterPrefix]; !(vivarium && prefix.Default) && !strings.HasPrefix(name, prefix.Value) {
-			return fmt.Errorf("QueueConfig.DeadLetters is %q, and the brokers' %s is %q: %w", name, prefix.Name, prefix.Value, ErrInvalidConfig)
-		}
-	}
-	if err := q.c.ensureLetterTopic(ctx, name, q.cfg.Topic); err != nil {
-		return err
-	}
-	return q.c.retry(ctx, func() error {
-		entries, err := q.c.DescribeTopicConfigs(ctx, name)
-		if err != nil || slices.ContainsFunc(entries, func(e ConfigEntry) bool { return e.Name == share.KeyTakesLetters && e.Value == "true" }) {
-			return err
-		}
-		return q.c.AlterTopicConfigs(ctx, name, ConfigChange{Name: share.KeyTakesLetters, Value: "true"})
-	})
-}
-
 var errNilMessage = errors.New("the message is nil")
 
 // Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
 // Messages of one call and of concurrent calls are batched. If one is invalid none is sent; otherwise each succeeds or
 // fails independently.
 //
-// Errors: those of Producer.SendSync; errors.ErrUnsupported for a Delay on Apache Kafka.
+// Errors: those of Producer.SendSync; errors.ErrUnsupported for a Delay or DeliverAt on Apache Kafka.
 func (q *Queue) Send(ctx context.Context, messages ...*Message) error {
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
+	q.sending.Add(1)
+	defer q.sending.Add(-1)
 	if err := q.createTopics(ctx); err != nil {
 		return q.failed("send to", err)
 	}
 	records := make([]*Record, len(messages))
 	for i, m := range messages {
 		var err error
-		if records[i], err = q.recordOf(ctx, m); err != nil {
+		if records[i], err = q.recordOf(ctx, m); err == nil {
+			err = checkMessageSize(records[i])
+		}
+		if err != nil {
 			return q.failed("send to", err)
 		}
 	}
@@ -454,13 +449,13 @@ func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
 		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
 	}
 	r, err := m.record(q.topics[m.Priority])
-	if err != nil || m.Delay == 0 {
+	if err != nil || !m.delayed() {
 		return r, err
 	}
 	err = q.delays.do(func() error {
 		configs, err := q.groupSettings(ctx)
 		if err == nil && !configs.vivarium() {
-			return unsupported("Message.Delay")
+			return unsupported("Message.Delay and Message.DeliverAt")
 		}
 		return err
 	})
@@ -473,8 +468,7 @@ func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
 	}
 	n := len(*t.partitions.Load())
 	partition := messagePartitioner(r, int32(n), int32(q.c.random.intN(n)))
-	r.Headers = append(r.Headers,
-		Header{delay.HeaderTopic, []byte(r.Topic)}, numberHeader(delay.HeaderPartition, int64(partition)), numberHeader(delay.HeaderWait, millisUp(m.Delay)))
+	r.Headers = m.appendWait(append(r.Headers, Header{delay.HeaderTopic, []byte(r.Topic)}, numberHeader(delay.HeaderPartition, int64(partition))))
 	r.Topic = delay.Topic
 	return r, nil
 }
@@ -489,3 +483,72 @@ func messagePartitioner(r *Record, n, sticky int32) int32 {
 	}
 	return DefaultPartitioner(r, n, sticky)
 }
+
+// queueLimit is a field of QueueConfig that Kafka's key holds within its default bounds, and our key beyond them.
+type queueLimit struct {
+	field, kafkaKey, wideKey string
+	value, least, most       int64
+}
+
+func (l queueLimit) wide() bool { return l.value < l.least || l.value > l.most }
+
+func (q *Queue) limits() []queueLimit {
+	deliveries := int64(q.cfg.DeliveriesMax)
+	if deliveries < 0 {
+		deliveries = share.Unlimited
+	}
+	return slices.DeleteFunc([]queueLimit{
+		{"QueueConfig.DeliveriesMax", share.KeyDeliveriesMax, share.KeyQueueDeliveries, deliveries, 2, 10},
+		{"QueueConfig.LockDuration", share.KeyLockDuration, share.KeyQueueLock, millisUp(q.cfg.LockDuration), 15_000, 60_000},
+	}, func(l queueLimit) bool { return l.value == 0 })
+}
+
+// limitSettings returns the wanted limits. It prefers Kafka's keys, which other clients and tools know.
+func (q *Queue) limitSettings(configs configsByName) (out []queueSetting) {
+	for _, l := range q.limits() {
+		if value := strconv.FormatInt(l.value, 10); l.wide() && configs[l.wideKey].Name != "" && configs[l.kafkaKey].Value != value {
+			out = append(out, queueSetting{l.wideKey, value, l.field})
+		} else {
+			out = append(out, queueSetting{l.kafkaKey, value, l.field}, queueSetting{l.wideKey, "0", ""})
+		}
+	}
+	return out
+}
+
+// deliveriesMax returns the limit that a group's configuration sets, or 0 if it does not say.
+func (c configsByName) deliveriesMax() int {
+	wide, _ := strconv.Atoi(c[share.KeyQueueDeliveries].Value)
+	narrow, _ := strconv.Atoi(c[share.KeyDeliveriesMax].Value)
+	return cmp.Or(wide, narrow)
+}
+
+// nameField rewrites a broker's refusal of a key to name the field of QueueConfig instead.
+func (q *Queue) nameField(err error) error {
+	if !errors.Is(err, ErrInvalidConfig) && !errors.Is(err, ErrInvalidRequest) {
+		return err
+	}
+	text := err.Error()
+	rename := func(key, field string) string {
+		return strings.ReplaceAll(strings.ReplaceAll(text, "configuration "+key, field), key, field)
+	}
+	for _, l := range q.limits() {
+		if l.kafkaKey == share.KeyLockDuration {
+			l.field += " in milliseconds"
+		}
+		if l.wide() && strings.Contains(text, l.kafkaKey) { // the brokers lack our key
+			err = errors.Join(err, errors.ErrUnsupported)
+		}
+		text = rename(l.kafkaKey, l.field)
+		text = rename(l.wideKey, l.field)
+	}
+	return &renamedError{rename(share.KeyLetterTopic, "QueueConfig.DeadLetters"), err}
+}
+
+// renamedError is an error with another text.
+type renamedError struct {
+	text string
+	err  error
+}
+
+func (e *renamedError) Error() string { return e.text }
+func (e *renamedError) Unwrap() error { return e.err }

@@ -38,8 +38,13 @@ func BenchmarkQueueJob(b *testing.B) {
 }
 
 // BenchmarkQueueBacklog drains a backlog of jobs.
-func BenchmarkQueueBacklog(b *testing.B) {
-	q, job := benchQueue(b, 1000)
+func BenchmarkQueueBacklog(b *testing.B) { benchBacklog(b, 1000) }
+
+// BenchmarkQueueBacklogByDefault does the same without InFlightMax.
+func BenchmarkQueueBacklogByDefault(b *testing.B) { benchBacklog(b, 0) }
+
+func benchBacklog(b *testing.B, inFlight int) {
+	q, job := benchQueue(b, inFlight)
 	require.NoError(b, q.Send(b.Context(), slices.Repeat([]*Message{job}, b.N)...))
 	ctx, done := context.WithCancel(b.Context())
 	defer done()

@@ -27,7 +27,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	}
 	configs, _, err := q.enroll(ctx)
 	if err != nil || !configs.combinesWishes() {
-		return q.failed("declare", err)
+		return q.failed("declare", q.nameField(err))
 	}
 	wish := q.cfg.wish()
 	wish.Declares = true
@@ -47,7 +47,7 @@ func (q *Queue) Declare(ctx context.Context) error {
 	if err == nil {
 		_, err = q.declareAs(ctx, q.cfg.within(agreed.Limits, agreed.Levels))
 	}
-	return q.failed("declare", err)
+	return q.failed("declare", q.nameField(err))
 }
 
 // Pause stops deliveries to all receivers of the queue until Resume, also across restarts. Messages that a receiver has
@@ -186,7 +186,7 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 		case ctx.Err() != nil:
 			r.agreed, r.agreed.Differences = last, a.Differences // the next heartbeat tries again
 		case errors.Is(err, ErrInvalidConfig) && last.Now == 0:
-			r.fail(err)
+			r.fail(q.nameField(err))
 		default:
 			q.c.cfg.Logger.Warn("the queue's settings cannot be brought in line with its receivers", "queue", q.cfg.Name, "err", err)
 		}

@@ -7,11 +7,10 @@ import (
 	"fmt"
 	"strconv"
 	"strings"
-	"sync"
 	"time"
 
-	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -31,6 +30,8 @@ type Message struct {
 	Priority int
 	// Delay keeps the message out of its topic for this long, by the brokers' clocks. It is 0 in a received message.
 	Delay time.Duration
+	// DeliverAt is like Delay, but names the time. A time in the past means now. Set at most one of the two.
+	DeliverAt time.Time
 	// TTL gives the message up if it still awaits delivery this long after it was sent or its Delay ended. 0: never.
 	TTL time.Duration
 
@@ -40,7 +41,7 @@ type Message struct {
 	Offset    int64
 	Timestamp time.Time
 	// Deliveries is a received message's delivery count, including this delivery. A delivery interrupted by a leader
-	// change counts only with QueueConfig.DurableLocks.
+	// change counts only with QueueConfig.DurableLocks. The count stops at 32,766.
 	Deliveries int
 
 	replyTo string
@@ -91,9 +92,10 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 
 // verdictError is a handler's failure that also says what to do with the message.
 type verdictError struct {
-	err    error
-	reject bool
-	wait   time.Duration
+	err      error
+	reject   bool
+	postpone bool
+	wait     time.Duration
 }
 
 func (e *verdictError) Error() string { return e.err.Error() }
@@ -106,6 +108,18 @@ func RetryAfter(d time.Duration, err error) error {
 		err = errors.New("to be tried again")
 	}
 	return &verdictError{err: err, wait: max(d, 0)}
+}
+
+// Postpone returns a handler result that redelivers the message after d, and does not use up a delivery. The result may
+// be wrapped. On Apache Kafka, which counts every delivery, it ends the receiver with errors.ErrUnsupported.
+func Postpone(d time.Duration) error {
+	return &verdictError{err: errors.New("postponed"), postpone: true, wait: max(d, 0)}
+}
+
+// postponed reports whether a handler's result is from Postpone.
+func postponed(failure error) bool {
+	v, ok := errors.AsType[*verdictError](failure)
+	return ok && v.postpone
 }
 
 // Reject returns a handler result that gives the message up at once. The dead letter carries the text of err. err may
@@ -141,6 +155,28 @@ func millisUp(d time.Duration) int64 { return d.Milliseconds() + int64(btoi(d%ti
 
 func numberHeader(key string, n int64) Header { return Header{key, strconv.AppendInt(nil, n, 10)} }
 
+func (m *Message) delayed() bool { return m.Delay != 0 || !m.DeliverAt.IsZero() }
+
+// appendWait appends the headers that say when a delayed message is due. For DeliverAt the broker corrects the wait by
+// its own clock.
+func (m *Message) appendWait(headers []Header) []Header {
+	if m.DeliverAt.IsZero() {
+		return append(headers, numberHeader(delay.HeaderWait, millisUp(m.Delay)))
+	}
+	at := max(m.DeliverAt.Add(time.Millisecond-1).UnixMilli(), 0)
+	return append(headers, Header{delay.HeaderWait, delay.WaitText(at - time.Now().UnixMilli())}, numberHeader(delay.HeaderAt, at))
+}
+
+// messageBytesMax bounds a message as a batch of its own. It is the default of ProducerConfig.BatchBytesMax.
+const messageBytesMax = 1_000_000
+
+func checkMessageSize(r *Record) error {
+	if size := batch.HeaderLen + recordSizeBound(r); size > messageBytesMax {
+		return fmt.Errorf("%w: Message.Key, Value and Headers take %d bytes as a record, want %d at most", ErrMessageTooLarge, size, messageBytesMax)
+	}
+	return nil
+}
+
 func (m *Message) record(topic string) (*Record, error) {
 	headers, err := m.allHeaders()
 	return &Record{Topic: topic, Partition: -1, Key: m.Key, Value: m.Value, Headers: headers}, err
@@ -150,6 +186,9 @@ func (m *Message) record(topic string) (*Record, error) {
 func (m *Message) allHeaders() ([]Header, error) {
 	if m.Delay < 0 || m.TTL < 0 {
 		return nil, errors.New("Message.Delay or Message.TTL is negative")
+	}
+	if m.Delay > 0 && !m.DeliverAt.IsZero() {
+		return nil, errors.New("Message.Delay and Message.DeliverAt are both set")
 	}
 	for _, h := range m.Headers {
 		if strings.HasPrefix(h.Key, share.HeaderPrefix) {
@@ -176,6 +215,10 @@ func (m *Message) read(r *batch.Record) (queue []byte) {
 		switch m.readHeader(string(k), v); string(k) {
 		case share.HeaderQueue:
 			queue = v
+		case share.HeaderQueueTopic:
+			if string(v) != m.Topic { // the record is a copy
+				queue = nil
+			}
 		case share.LetterGroup: // earlier headers were for the queue that gave the message up
 			queue, m.TTL = nil, 0
 		}
@@ -197,218 +240,4 @@ func (m *Message) readHeader(key string, value []byte) {
 		ms, _ := strconv.ParseInt(string(value), 10, 44) // 44 bits of milliseconds fit into a Duration
 		m.TTL = time.Duration(max(ms, 0)) * time.Millisecond
 	}
-}
-
-type leaseState uint8
-
-const (
-	leaseFetched leaseState = iota
-	leaseHanded             // to the application
-	leaseBackoff            // failed; the lock is kept during the backoff, or Apache Kafka would redeliver at once
-	leaseJudged
-	leaseLost
-)
-
-type leaseKey struct {
-	share.Part
-	offset int64
-}
-
-// lease is a message whose lock a session holds.
-type lease struct {
-	message Message // belongs to the application once handed out
-	leaseKey
-	s          *shareSession
-	deliveries int
-	state      leaseState
-	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
-	locked, retryAt time.Time
-	renewing        bool
-	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
-	ctx             leaseContext
-}
-
-// verdict is a pending acknowledgement of the offsets up to last.
-type verdict struct {
-	leaseKey
-	last int64
-	kind int8
-	share.Remark
-	renews *lease
-	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
-	result chan<- error
-	ctx    *leaseContext
-}
-
-func (v *verdict) finish(err error) {
-	if v.result != nil {
-		v.result <- err
-		v.ctx.end(err)
-	}
-}
-
-// beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.
-func (l *lease) beginLocked() bool {
-	m := &l.message
-	switch {
-	case l.state != leaseFetched:
-	case l.overdue(time.Now()):
-		l.loseLocked()
-	case m.TTL > 0 && time.Since(m.Timestamp) > m.TTL:
-		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}})
-	default:
-		l.state = leaseHanded
-		l.ctx.Context = l.s.r.ctx
-		return true
-	}
-	wake.Up(l.s.wake)
-	return false
-}
-
-// overdue reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
-func (l *lease) overdue(now time.Time) bool {
-	return now.Sub(l.locked) > l.s.lock-l.s.lock/20-sessionTick
-}
-
-// settle records a handler's result, and sends the outcome to result unless that is nil.
-func (l *lease) settle(failure error, result chan<- error) {
-	r := l.s.r
-	v, wait := l.verdictOf(failure)
-	v.result, v.ctx = result, &l.ctx
-	r.mu.Lock()
-	defer r.mu.Unlock()
-	switch {
-	case l.state == leaseLost:
-		v.finish(ErrLockLost)
-	case l.state != leaseHanded:
-		if result != nil {
-			result <- errors.New("mq: the message has its verdict already")
-		}
-	case wait > 0 && !r.vivarium && l.deliveries != r.deliveriesMax:
-		l.state, l.retryAt, l.unattended = leaseBackoff, time.Now().Add(wait), false
-		l.s.backingOff++
-		v.finish(nil)
-		l.ctx.end(nil)
-	default:
-		l.judgeLocked(v)
-	}
-	if result != nil {
-		l.s.sendLocked()
-	} else { // the handler moves on to the next message, whose verdict may share the request
-		wake.Up(l.s.wake)
-	}
-}
-
-func (l *lease) verdictOf(failure error) (v verdict, wait time.Duration) {
-	r, q := l.s.r, l.s.r.q
-	if failure == nil {
-		return verdict{kind: share.Accept}, 0
-	}
-	if ended := r.ctx.Err(); ended != nil && (errors.Is(failure, ended) || errors.Is(failure, ErrClosed)) {
-		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true}}, 0
-	}
-	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
-	v = verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}}
-	if reject {
-		v.kind = share.Reject
-	}
-	if reject || l.deliveries == r.deliveriesMax {
-		q.c.cfg.Logger.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", failure)
-	}
-	return v, wait
-}
-
-func (l *lease) String() string {
-	return fmt.Sprintf("%s at offset %d", TopicPartition{l.s.m.topic, l.Index}, l.offset)
-}
-
-func (l *lease) judgeLocked(v verdict) {
-	v.leaseKey, v.last = l.leaseKey, l.offset
-	l.s.verdicts = append(l.s.verdicts, v)
-	if l.endLocked(leaseJudged); v.result == nil {
-		l.ctx.end(nil)
-	}
-}
-
-func (l *lease) loseLocked() {
-	if r := l.s.r; l.state == leaseHanded && l.unattended {
-		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
-		r.changed.Signal()
-	}
-	l.endLocked(leaseLost)
-	l.ctx.end(ErrLockLost)
-}
-
-func (l *lease) endLocked(state leaseState) {
-	l.s.backingOff -= btoi(l.state == leaseBackoff)
-	l.state = state
-	delete(l.s.held, l.leaseKey)
-}
-
-// tickLocked expires, releases or renews the lock when that is due.
-func (l *lease) tickLocked(now time.Time) {
-	switch {
-	case l.overdue(now):
-		l.loseLocked()
-	case l.state == leaseBackoff && !now.Before(l.retryAt):
-		l.judgeLocked(verdict{kind: share.Release})
-	case l.renewing || l.unattended || now.Sub(l.locked) < l.s.lock/3:
-	case l.state == leaseFetched && l.s.r.vivarium:
-		// Stuck handlers must not keep the message from other receivers forever.
-		l.s.r.stalled = true
-		l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: true}})
-	default:
-		l.renewing = true
-		l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Renew, renews: l})
-	}
-}
-
-// leaseContext is a lazy context.WithCancelCause: a handler that calls neither Done nor Value costs no allocation.
-type leaseContext struct {
-	context.Context // nil until the message is handed out
-
-	mu     sync.Mutex
-	cause  error // set by end, unless the parent ended first
-	made   context.Context
-	cancel context.CancelCauseFunc
-}
-
-func (c *leaseContext) end(cause error) {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	if c.made != nil {
-		c.cancel(cause)
-	} else if c.Context != nil && c.Context.Err() == nil {
-		c.cause = cmp.Or(c.cause, cause, context.Canceled)
-	}
-}
-
-func (c *leaseContext) force() context.Context {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case c.made != nil:
-	case c.cause == nil:
-		c.made, c.cancel = context.WithCancelCause(c.Context)
-	default:
-		c.made, c.cancel = context.WithCancelCause(context.WithoutCancel(c.Context))
-		c.cancel(c.cause)
-	}
-	return c.made
-}
-
-func (c *leaseContext) Done() <-chan struct{} { return c.force().Done() }
-func (c *leaseContext) Value(key any) any     { return c.force().Value(key) }
-func (c *leaseContext) String() string        { return "mq.Message.Context" }
-
-func (c *leaseContext) Err() error {
-	c.mu.Lock()
-	defer c.mu.Unlock()
-	switch {
-	case c.made != nil:
-		return c.made.Err()
-	case c.cause != nil:
-		return context.Canceled
-	}
-	return c.Context.Err()
 }

@@ -123,12 +123,15 @@ func TestQueueDurableLocks(t *testing.T) {
 
 func TestDeadLetterThatIsRefusedHoldsUpNoOther(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
-		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "dead", Configs: map[string]string{"max.message.bytes": "1000"}}))
-		q := t.queue(QueueConfig{DeadLetters: "dead", InFlightMax: 20})
-		require.NoError(t, q.Send(t.ctx, append([]*Message{{Value: make([]byte, 2000)}}, numbered(10)...)...))
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "dead", Configs: map[string]string{"max.message.bytes": "1000", "cleanup.policy": "compact"}}))
+		q, keyed := t.queue(QueueConfig{DeadLetters: "dead", InFlightMax: 20}), numbered(10)
+		for _, m := range keyed {
+			m.Key = m.Value
+		}
+		require.NoError(t, q.Send(t.ctx, append([]*Message{{Value: make([]byte, 2000)}}, keyed...)...)) // without a key
 		t.receive(q, time.Second, func(context.Context, *Message) error { return Reject(nil) })
 		require.Len(t, t.records("dead"), 10)
-		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "dead", ConfigChange{Name: "max.message.bytes", Delete: true}))
+		require.NoError(t, t.c.AlterTopicConfigs(t.ctx, "dead", ConfigChange{Name: "cleanup.policy", Delete: true}))
 		t.pass(5 * time.Second)
 		require.Len(t, t.records("dead"), 11)
 	})

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"crypto/rand"
 	"encoding/base64"
@@ -9,12 +10,12 @@ import (
 	"iter"
 	"runtime/debug"
 	"slices"
-	"strconv"
 	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -26,33 +27,35 @@ import (
 //	nil                 the message is done
 //	an error, a panic   it is redelivered after an exponential backoff, unless this was its last delivery
 //	RetryAfter(d, err)  likewise, after d
+//	Postpone(d)         it is redelivered after d, and this delivery does not count
 //	Reject(err)         it is given up, and becomes a dead letter
 //
-// The message's lock is renewed while handle runs. The handler's context ends with ctx, or with the cause ErrLockLost.
-// A handler that returns the context's error after ctx has ended releases the message without using up a delivery.
+// The message's lock is renewed while handle runs. The handler's context ends with ctx or Close, after
+// QueueConfig.HandlerTimeout, or with the cause ErrLockLost. Any failure after ctx has ended, or after Close has begun,
+// releases the message without using up a delivery. To let running handlers finish, call Shutdown and keep ctx alive.
 //
-// Receive survives broker failures. When ctx ends it waits for the handlers, takes up to 2 s to send their verdicts,
-// and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as ErrInvalidConfig or
-// ErrGroupAuthorizationFailed.
+// Receive survives broker failures, and logs those that last. When ctx ends it waits for the handlers, takes up to 2 s
+// to send their verdicts, and returns nil. Errors: ErrClosed, errors.ErrUnsupported, and permanent errors such as
+// ErrInvalidConfig or ErrGroupAuthorizationFailed.
 func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m *Message) error) error {
 	if handle == nil {
 		return errors.New("mq: Receive needs a handler")
 	}
-	r, err := q.receive(ctx)
+	r, err := q.receive(ctx, q.cfg.Concurrency)
 	if r == nil {
 		return err
 	}
-	var wg sync.WaitGroup
+	w := &workers{r: r, handle: handle, done: make(chan struct{})}
+	w.left.Store(int32(q.cfg.Concurrency))
 	for range q.cfg.Concurrency {
-		wg.Go(func() {
-			q.handlers.run(func() {
-				for l, _ := r.next(); l != nil; l, _ = r.next() {
-					l.settle(guarded(&l.ctx, q.c, handle, &l.message), nil)
-				}
-			})
-		})
+		go w.run()
 	}
-	wg.Wait()
+	select {
+	case <-w.done:
+	case <-q.abandon:
+		q.c.cfg.Logger.Error("a queue closes without the handlers that ignore their contexts", "queue", q.cfg.Name, "handlers", w.left.Load())
+		r.abandoned = true
+	}
 	return r.stop()
 }
 
@@ -70,13 +73,17 @@ func guarded[T any](ctx context.Context, c *Client, handle func(context.Context,
 // Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed
 // while the loop body runs. After that, any goroutine may settle it until the lock expires; if none does, the loop gets
 // an ErrLockLost that names the message, and may continue. Any other error is one of Receive's and ends the sequence.
-// Messages that are unsettled when the loop ends are redelivered.
+// Messages that are unsettled when the loop ends are redelivered, which uses up a delivery only if the loop was left
+// before a stop. Shutdown waits until the yielded messages are settled.
 func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
-		r, err := q.receive(ctx)
+		r, err := q.receive(ctx, 1)
 		if r != nil {
 			defer r.stop()
-			defer context.AfterFunc(q.ctx, func() { _ = r.stop() })() // Close does not wait for the loop's body
+			defer context.AfterFunc(q.open, func() { // Close and Shutdown do not wait for the loop's body
+				<-r.ctx.Done()
+				_ = r.stop()
+			})()
 			if !r.yield(yield) {
 				return
 			}
@@ -90,13 +97,14 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 
 // yield returns false if the loop was left.
 func (r *receiver) yield(yield func(*Message, error) bool) bool {
-	for {
-		switch l, err := r.next(); {
+	for done := false; ; done = true {
+		switch l, err := r.next(done); {
 		case err != nil:
 			if !yield(nil, err) {
 				return false
 			}
 		case l == nil:
+			<-r.ctx.Done() // after Shutdown, other goroutines may still settle messages
 			return true
 		case !yield(&l.message, nil):
 			return false
@@ -116,12 +124,17 @@ type receiver struct {
 	deliveriesMax int             // 0: not known
 	members       []*shareMember  // by priority; guarded by mu
 	agreed        share.Agreement // belongs to the member of priority 0
-	// ctx ends when no more messages may be handed out, netCtx when no more requests may be sent.
+	caller        context.Context
+	// ctx ends when handlers are to stop, netCtx when no more requests may be sent.
 	ctx, netCtx       context.Context
 	cancel, cancelNet context.CancelFunc
 	wg                sync.WaitGroup
 	stopping          chan struct{} // closed when no more verdicts come
 	stop              func() error
+	// These are set before stopping is closed: the receiver was stopped, as opposed to a loop that was left; handlers
+	// are still running.
+	wasStopped, abandoned     bool
+	topicsAgain, lettersAgain redeclarer
 
 	mu        sync.Mutex
 	changed   sync.Cond
@@ -129,20 +142,25 @@ type receiver struct {
 	unsettled []error
 	turns     share.Turns
 	// stalled is set when fetched messages were released because no handler took them. Fetching stops until one asks.
-	stalled bool
-	idle    int // goroutines that wait for a message
+	stalled  bool
+	idle     int // goroutines that wait for a message
+	handed   int // leases in leaseHanded
+	sessions int
+	fetches  int // numbers the sessions' turns
+	pace     share.Pace
+	started  time.Time // the origin of pace's clock
 }
 
-// receive starts a receiver. It returns nil, nil if ctx has ended.
-func (q *Queue) receive(ctx context.Context) (*receiver, error) {
+// receive starts a receiver from which so many goroutines take messages. It returns nil, nil if ctx has ended.
+func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 	q.mu.Lock()
-	if q.mu.closed {
+	if q.open.Err() != nil {
 		q.mu.Unlock()
 		return nil, ErrClosed
 	}
 	q.wg.Add(1)
 	q.mu.Unlock()
-	r := &receiver{q: q, stopping: make(chan struct{})}
+	r := &receiver{q: q, caller: ctx, stopping: make(chan struct{}), pace: share.Pace{Handlers: handlers}, started: time.Now()}
 	r.changed.L = &r.mu
 	r.ctx, r.cancel = context.WithCancel(ctx)
 	r.netCtx, r.cancelNet = context.WithCancel(q.c.ctx)
@@ -152,13 +170,15 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 		unhook()
 		return r.end()
 	})
+	unhookDrain := context.AfterFunc(q.open, func() { r.fail(ErrClosed) }) // no handler runs yet
 	configs, limits, err := q.enroll(r.ctx)
-	if err != nil {
-		r.fail(err)
+	if unhookDrain(); err != nil {
+		r.fail(q.nameField(err))
 		return nil, r.stop()
 	}
 	r.vivarium, r.agreed.Limits = configs.vivarium(), limits
-	r.deliveriesMax, _ = strconv.Atoi(configs[share.KeyDeliveriesMax].Value)
+	r.deliveriesMax = configs.deliveriesMax()
+	r.paceLocked() // not shared yet
 	for level := range q.topics {
 		r.members = append(r.members, newShareMember(r, level))
 	}
@@ -168,13 +188,48 @@ func (q *Queue) receive(ctx context.Context) (*receiver, error) {
 	for _, m := range r.members {
 		r.wg.Go(m.run)
 	}
-	r.wg.Go(func() {
-		<-r.ctx.Done()
-		r.mu.Lock()
-		defer r.mu.Unlock()
-		r.changed.Broadcast()
-	})
+	r.wg.Go(r.watch)
 	return r, nil
+}
+
+// watch wakes the goroutines that wait for messages when the receiver stops. After Shutdown has begun, it ends the
+// receiver once the messages that were handed out are settled.
+func (r *receiver) watch() {
+	select {
+	case <-r.ctx.Done():
+	case <-r.q.open.Done():
+	}
+	for {
+		r.mu.Lock()
+		if r.changed.Broadcast(); r.handed == 0 && !r.settlingLocked() {
+			r.failLocked(ErrClosed)
+		}
+		r.mu.Unlock()
+		if retry.Sleep(r.ctx, sessionTick) != nil {
+			return
+		}
+	}
+}
+
+// settlingLocked reports whether a call of Settle waits for a broker.
+func (r *receiver) settlingLocked() bool {
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if awaited(s.verdicts) || s.fetch != nil && awaited(s.fetch.verdicts) || s.ack != nil && awaited(s.ack.verdicts) {
+				return true
+			}
+		}
+	}
+	return false
+}
+
+// stopped reports whether no more messages may be fetched or handed out.
+func (r *receiver) stopped() bool { return r.ctx.Err() != nil || r.q.open.Err() != nil }
+
+// interrupted reports whether handlers were told to stop. It does not rely on r.ctx alone: a handler may see the
+// caller's context end, or the client's producers close, a moment earlier.
+func (r *receiver) interrupted() bool {
+	return r.ctx.Err() != nil || r.caller.Err() != nil || r.q.ctx.Err() != nil || r.q.c.isClosed()
 }
 
 // fail stops the receiver with an error, unless it has already stopped.
@@ -193,9 +248,10 @@ func (r *receiver) failLocked(err error) {
 
 // end waits while the sessions send their last verdicts and the members leave the group.
 func (r *receiver) end() error {
-	if r.q.ctx.Err() != nil {
+	if r.q.open.Err() != nil {
 		r.fail(ErrClosed)
 	}
+	r.wasStopped = r.interrupted()
 	r.mu.Lock()
 	r.cancel() // after this no session starts and no error is recorded
 	r.mu.Unlock()
@@ -209,7 +265,17 @@ func (r *receiver) end() error {
 	return r.err
 }
 
+// declareLettersAgain declares the topic of dead letters again, in the background.
+func (r *receiver) declareLettersAgain() {
+	if r.q.cfg.DeadLetters != "" {
+		r.lettersAgain.start(r.ctx, r.q.c, func(ctx context.Context) error { return r.q.declareLetters(ctx, r.vivarium) })
+	}
+}
+
 func (r *receiver) metadataChanged() {
+	if r.q.c.missing(r.q.topics...) {
+		r.topicsAgain.start(r.ctx, r.q.c, r.q.createTopics)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	r.routeLocked()
@@ -223,10 +289,12 @@ func (r *receiver) routeLocked() {
 }
 
 // next waits for a message, or for the error about one that was left unsettled. It returns nil, nil after a stop.
-func (r *receiver) next() (*lease, error) {
+// done says that the caller has finished with a message.
+func (r *receiver) next(done bool) (*lease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	for r.ctx.Err() == nil && r.q.ctx.Err() == nil {
+	r.pace.Done += btoi(done)
+	for !r.stopped() {
 		if len(r.unsettled) > 0 {
 			err := r.unsettled[0]
 			r.unsettled = r.unsettled[1:]
@@ -235,6 +303,10 @@ func (r *receiver) next() (*lease, error) {
 		if r.stalled {
 			r.stalled = false
 			r.routeLocked()
+		}
+		if r.fullLocked() {
+			r.changed.Wait()
+			continue
 		}
 		m := r.turnLocked()
 		if m == nil {
@@ -250,16 +322,20 @@ func (r *receiver) next() (*lease, error) {
 	return nil, nil
 }
 
+// waitLocked waits as an idle handler, for which the sessions may fetch.
 func (r *receiver) waitLocked() {
-	for _, s := range r.members[0].sessions {
-		if s.lazy {
-			s.lazy = false
-			s.sendLocked()
+	r.idle++
+	r.paceLocked()
+	for _, m := range r.members {
+		for _, s := range m.sessions {
+			if s.lazy = false; s.fetch == nil {
+				s.sendLocked()
+			}
 		}
 	}
-	r.idle++
 	r.changed.Wait()
 	r.idle--
+	r.paceLocked()
 }
 
 // turnLocked returns the member whose message is next, or nil if none is ready or a higher priority is expected.
@@ -268,6 +344,8 @@ func (r *receiver) turnLocked() *shareMember {
 	for level, m := range r.members {
 		if len(m.ready) > 0 {
 			ready |= 1 << level
+		} else if len(r.members) > 1 && m.askedLocked() {
+			return nil
 		} else if ready != 0 && m.expectsLocked() {
 			expected |= 1 << level
 		}
@@ -290,8 +368,10 @@ type shareMember struct {
 	assigned []share.Part
 	sessions map[int32]*shareSession
 	ready    []*lease // fetched, oldest first
+	fetched  int      // leases in leaseFetched; ready also has some that have ended
 	started  time.Time
-	refused  bool // see failLocked
+	refused  bool  // see failLocked
+	unrouted error // why an assigned partition has no session
 }
 
 // expectMax is how long lower priorities wait for a broker's response about a higher priority.
@@ -310,6 +390,7 @@ func newShareMember(r *receiver, level int) *shareMember {
 // run sends heartbeats until the receiver stops, and then leaves the group.
 func (m *shareMember) run() {
 	r := m.r
+	var trouble retry.Lasting
 	for failures := 0; ; {
 		interval, err := m.heartbeat(r.netCtx)
 		switch {
@@ -317,11 +398,19 @@ func (m *shareMember) run() {
 			failures = 0
 		case errors.Is(err, ErrUnknownMemberID), errors.Is(err, ErrFencedMemberEpoch), errors.Is(err, ErrGroupIDNotFound) && m.epoch > 0:
 			m.epoch = 0
+		case errors.Is(err, ErrGroupIDNotFound):
+			r.fail(fmt.Errorf("QueueConfig.Name: %w", err))
+			return
 		case !transport.Temporary(err):
 			r.mu.Lock()
 			m.failLocked(err)
 			r.mu.Unlock()
 			return
+		}
+		if why := cmp.Or(err, m.unserved()); why != nil {
+			r.reportLasting(&trouble, why)
+		} else {
+			trouble = retry.Lasting{}
 		}
 		if err != nil {
 			failures++
@@ -334,6 +423,23 @@ func (m *shareMember) run() {
 			_, _ = m.heartbeat(r.netCtx) // on failure the group notices after the session timeout
 			return
 		}
+	}
+}
+
+// unserved returns why the member cannot fetch from all of its topic, or nil.
+func (m *shareMember) unserved() error {
+	m.r.mu.Lock()
+	defer m.r.mu.Unlock()
+	if len(m.assigned) == 0 && m.level < len(m.r.q.topics) {
+		return fmt.Errorf("the group assigns no partition of %s", m.topic)
+	}
+	return m.unrouted
+}
+
+// reportLasting logs a failure that is retried, if it has gone on for long.
+func (r *receiver) reportLasting(trouble *retry.Lasting, err error) {
+	if !r.stopped() {
+		r.q.c.reportLasting(trouble, "a receiver is held up, and keeps trying", "queue "+r.q.cfg.Name, err)
 	}
 }
 
@@ -387,14 +493,17 @@ func (m *shareMember) routeLocked() {
 	if m.refused {
 		m.assigned = nil
 	}
+	m.unrouted = nil
 	for _, p := range m.assigned {
 		leader, _, ok := view.Leader(m.topic, max(p.Index, 0))
 		if !ok || view.Topics[m.topic].ID != p.Topic {
+			m.unrouted = fmt.Errorf("%s: %w", TopicPartition{m.topic, p.Index}, ErrLeaderNotAvailable)
 			m.r.q.c.cluster.RefreshSoon()
 			continue
 		}
 		if wanted[leader] = append(wanted[leader], p); m.sessions[leader] == nil {
 			m.sessions[leader] = newShareSession(m, leader)
+			m.r.sessions++
 			m.r.wg.Go(m.sessions[leader].run)
 		}
 	}

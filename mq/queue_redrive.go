@@ -2,14 +2,23 @@ package mq
 
 import (
 	"bytes"
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"math"
 	"slices"
 	"strconv"
 	"strings"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
 const (
@@ -17,64 +26,145 @@ const (
 	redriveBytes = 1 << 20
 	// redrivePoll is how often an idle Redrive checks for the end, which may be a transaction marker and not a record.
 	redrivePoll = 100 * time.Millisecond
+	// redrivenKept is the retention of Redrive's offsets.
+	redrivenKept = 200 * 365 * 24 * time.Hour
+	// redrivenBytesMax is the brokers' default bound on the metadata of an offset.
+	redrivenBytesMax = 4096
 )
 
 // Redrive resends the queue's dead letters that exist at the call and were not resent before, and returns their number.
-// Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues skip it; ordinary
-// consumers see it. The letters stay in their topic, and the group Name + ".redrive" stores the progress. A failed
-// call, or two concurrent calls, may resend a letter twice.
+// Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on that topic skip
+// it; ordinary consumers see it. The letters stay in their topic, and the group Name + ".redrive" stores the progress,
+// which does not expire.
+//
+// A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
+// A call that is interrupted, or two concurrent calls, may resend a letter twice.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
 	n, err := q.redrive(ctx)
 	return n, q.failed("redrive", err)
 }
 
 func (q *Queue) redrive(ctx context.Context) (n int, err error) {
-	if q.producer.isClosed() {
+	switch {
+	case q.producer.isClosed():
 		return 0, ErrClosed
-	}
-	if q.cfg.DeadLetters == "" {
+	case q.cfg.DeadLetters == "":
 		return 0, errors.New("QueueConfig.DeadLetters is empty")
+	case len(q.cfg.Name+share.RedriveSuffix) > backend.GroupNameMax:
+		return 0, fmt.Errorf("QueueConfig.Name has %d bytes, want %d at most", len(q.cfg.Name), backend.GroupNameMax-len(share.RedriveSuffix))
 	}
 	configs, err := q.groupSettings(ctx)
 	if err != nil {
 		return 0, err
 	}
+	states, err := q.redriven(ctx)
+	if err != nil {
+		return 0, err
+	}
+	q.sending.Add(1)
+	defer q.sending.Add(-1)
+	if err := q.createTopics(ctx); err != nil {
+		return 0, err
+	}
 	ends, err := q.c.ListOffsets(ctx, q.cfg.DeadLetters, OffsetLatest)
+	if len(ends) == 0 && errors.Is(err, ErrUnknownTopicOrPartition) { // no topic, no letters
+		return 0, nil
+	}
+	bytesMax := min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
 	for index, end := range ends {
-		sent, failed := q.redrivePartition(ctx, TopicPartition{q.cfg.DeadLetters, index}, end.Offset, configs.vivarium())
-		n, err = n+sent, oneLine(err, failed)
+		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: end.Offset, withHeaders: configs.vivarium(), bytesMax: bytesMax}
+		d.done = states[d.tp]
+		err = oneLine(err, d.run(ctx), d.refusal)
+		n += d.sent
 	}
 	return n, err
 }
 
-// redrivePartition resends the letters below end. withHeaders says that letters carry their messages' headers.
-func (q *Queue) redrivePartition(ctx context.Context, tp TopicPartition, end int64, withHeaders bool) (n int, err error) {
-	c, err := q.c.NewConsumer(ConsumerConfig{Group: q.cfg.Name + ".redrive", Partitions: map[TopicPartition]int64{tp: OffsetCommitted}})
-	if err != nil {
-		return 0, err
+// redriven returns which dead letters the queue has dealt with.
+func (q *Queue) redriven(ctx context.Context) (map[TopicPartition]share.Redriven, error) {
+	offsets, err := q.c.CommittedOffsets(ctx, q.cfg.Name+share.RedriveSuffix)
+	if err != nil && !errors.Is(err, ErrGroupIDNotFound) {
+		return nil, err
 	}
-	defer c.Close()
-	for at := int64(0); at < end; at, _ = c.Position(tp) {
-		back, err := q.readLetters(ctx, c, end)
-		for i := 0; err == nil && i < len(back); i++ {
-			back[i], err = q.resendRecord(ctx, back[i], withHeaders)
-		}
-		if err == nil {
-			err = q.producer.SendSync(ctx, back...)
-		}
-		if err != nil {
-			return n, err
-		}
-		n += len(back)
-		if err := c.Commit(ctx); err != nil {
-			return n, err
+	states := map[TopicPartition]share.Redriven{}
+	for tp, o := range offsets {
+		if states[tp], err = share.ParseRedriven(o.Offset, o.Metadata); err != nil {
+			return nil, fmt.Errorf("the progress in %s: %w", tp, err)
 		}
 	}
-	return n, nil
+	return states, nil
 }
 
-// readLetters reads some letters below end, and returns those that belong to this queue and contain their message.
-func (q *Queue) readLetters(ctx context.Context, c *Consumer, end int64) (back []*Record, _ error) {
+// keptCommit is an OffsetCommit of the last version that carries a retention, which Apache Kafka honors too.
+type keptCommit struct{ kmsg.OffsetCommitRequest }
+
+func (r *keptCommit) SetVersion(v int16) { r.Version = min(v, 4) }
+
+// saveRedriven stores which letters of a partition the queue has dealt with.
+func (q *Queue) saveRedriven(ctx context.Context, tp TopicPartition, done *share.Redriven) error {
+	offset, metadata := done.Encode()
+	req := &keptCommit{kmsg.OffsetCommitRequest{
+		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: redrivenKept.Milliseconds(),
+		Topics: []kmsg.OffsetCommitRequestTopic{{
+			Topic: tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: tp.Partition, Offset: offset, Metadata: &metadata}},
+		}},
+	}}
+	k := &groupClient{c: q.c, group: req.Group, class: transport.QuickClass}
+	return k.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
+}
+
+// redriver resends the letters below end in one partition of dead letters.
+type redriver struct {
+	q           *Queue
+	tp          TopicPartition
+	end         int64
+	withHeaders bool // letters carry their messages' headers
+	bytesMax    int  // a larger message is sent alone
+
+	done    share.Redriven
+	sent    int
+	refusal error // about the first letter that its topic has refused
+}
+
+func (d *redriver) run(ctx context.Context) error {
+	at := d.done.Next(0)
+	if at >= d.end {
+		return nil
+	}
+	c, err := d.q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{d.tp: at}})
+	if err != nil {
+		return err
+	}
+	defer c.Close()
+	for at < d.end {
+		// Each refused letter splits a range. A batch is small enough that its outcome can always be saved.
+		_, ranges := d.done.Encode()
+		most := (redrivenBytesMax-len(ranges))/16 - 2
+		if most <= 0 {
+			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
+		}
+		letters, err := d.read(ctx, c, most)
+		if err != nil {
+			return err
+		}
+		next, _ := c.Position(d.tp)
+		if next = min(next, d.end); next <= at {
+			continue
+		}
+		if err := d.resend(ctx, letters, at, next); err != nil {
+			return err
+		}
+		if at = d.done.Next(next); at > next && at < d.end {
+			if err := c.Seek(d.tp, at); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+// read returns some of the next letters that belong to the queue, contain their message and are not dealt with.
+func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*Record, _ error) {
 	poll, cancel := context.WithTimeout(ctx, redrivePoll)
 	defer cancel()
 	size := 0
@@ -82,17 +172,111 @@ func (q *Queue) readLetters(ctx context.Context, c *Consumer, end int64) (back [
 		if err != nil {
 			return nil, err
 		}
-		if letter.Offset >= end {
-			return back, c.Seek(TopicPartition{letter.Topic, letter.Partition}, letter.Offset)
+		if letter.Offset >= d.end {
+			break
 		}
-		if headerText(letter, share.LetterGroup) == q.cfg.Name && headerText(letter, share.LetterReason) != share.ReasonGone {
-			back = append(back, letter)
+		if !d.done.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name && headerText(letter, share.LetterReason) != share.ReasonGone {
+			letters = append(letters, letter)
 		}
-		if size += recordSizeBound(letter); size >= redriveBytes || letter.Offset == end-1 {
+		if size += recordSizeBound(letter); size >= redriveBytes || len(letters) == most || letter.Offset == d.end-1 {
 			break
 		}
 	}
-	return back, ctx.Err()
+	return letters, ctx.Err()
+}
+
+// resend sends the letters that were found between two offsets, and saves the progress, also if only some arrive.
+func (d *redriver) resend(ctx context.Context, letters []*Record, from, to int64) (failure error) {
+	records := make([]*Record, len(letters))
+	for i, letter := range letters {
+		var err error
+		if records[i], err = d.q.resendRecord(ctx, letter, d.withHeaders); err != nil {
+			return err
+		}
+	}
+	for i, err := range d.q.producer.sendEach(ctx, records, d.bytesMax) {
+		if err == nil {
+			d.sent++
+			continue
+		}
+		d.done.Add(from, letters[i].Offset)
+		from, err = letters[i].Offset+1, fmt.Errorf("the letter in %s at offset %d: %w", d.tp, letters[i].Offset, err)
+		if errors.Is(err, ErrMessageTooLarge) || errors.Is(err, ErrInvalidRecord) {
+			d.refusal = cmp.Or(d.refusal, err)
+		} else {
+			failure = cmp.Or(failure, err)
+		}
+	}
+	d.done.Add(from, to)
+	save, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx by closeTimeout
+	defer cancel()
+	defer context.AfterFunc(ctx, func() {
+		_ = retry.Sleep(save, closeTimeout)
+		cancel()
+	})()
+	return oneLine(failure, d.q.saveRedriven(save, d.tp, &d.done))
+}
+
+// sendEach sends records in order, and returns the outcome of each. One beyond bytesMax goes through sendAnySize.
+func (p *Producer) sendEach(ctx context.Context, records []*Record, bytesMax int) []error {
+	outcomes, errs := make([]chan error, len(records)), make([]error, len(records))
+	for i, r := range records {
+		outcomes[i] = make(chan error, 1)
+		if batch.HeaderLen+recordSizeBound(r) > bytesMax {
+			err := p.written(ctx)
+			if err == nil {
+				err = p.sendAnySize(ctx, r)
+			}
+			outcomes[i] <- err
+		} else if err := p.Send(ctx, r, func(_ *Record, err error) { outcomes[i] <- err }); err != nil {
+			outcomes[i] <- err
+		}
+	}
+	_ = p.Flush(ctx) // if ctx ends, some outcomes are missing
+	for i, r := range records {
+		select {
+		case errs[i] = <-outcomes[i]:
+		default:
+			errs[i] = unknownOutcome(ctx.Err())
+		}
+		if errors.Is(errs[i], ErrMessageTooLarge) && batch.HeaderLen+recordSizeBound(r) <= bytesMax { // its topic takes less
+			errs[i] = p.sendAnySize(ctx, r)
+		}
+	}
+	return errs
+}
+
+// sendAnySize sends a record that a topic has accepted before, perhaps from a producer with larger batches or with
+// compression. It compresses the record only if that is needed, and harder if that is not enough.
+func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
+	err := p.SendSync(ctx, r)
+	for _, way := range []struct {
+		codec Compression
+		level int
+	}{{CompressionNone, 0}, {CompressionZstd, 0}, {CompressionZstd, 22}} {
+		if !errors.Is(err, ErrMessageTooLarge) {
+			break
+		}
+		if way.codec == CompressionNone && recordSizeBound(r) > requestBytesMax {
+			continue
+		}
+		var large *Producer
+		if large, err = p.c.newLargeProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: way.codec}, way.level); err != nil {
+			break
+		}
+		err = large.SendSync(ctx, r)
+		_ = large.Close()
+	}
+	return err
+}
+
+// newLargeProducer returns a producer without a bound on the size of a record.
+func (c *Client) newLargeProducer(cfg ProducerConfig, level int) (*Producer, error) {
+	p, err := c.NewProducer(cfg)
+	if err == nil {
+		p.cfg.BatchBytesMax, p.level = math.MaxInt32, level // only Send and what it starts read them
+	}
+	return p, err
 }
 
 func headerText(r *Record, key string) string {
@@ -110,7 +294,7 @@ func (q *Queue) resendRecord(ctx context.Context, letter *Record, withHeaders bo
 			return nil, err
 		}
 	}
-	headers := append(ownHeaders(letter), Header{share.HeaderQueue, []byte(q.cfg.Name)})
+	headers := append(ownHeaders(letter), Header{share.HeaderQueue, []byte(q.cfg.Name)}, Header{share.HeaderQueueTopic, []byte(topic)})
 	return &Record{Topic: topic, Partition: -1, Key: letter.Key, Value: letter.Value, Headers: headers}, nil
 }
 
@@ -138,5 +322,7 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 
 // ownHeaders returns a record's headers without those added by dead-lettering or Redrive.
 func ownHeaders(r *Record) []Header {
-	return slices.DeleteFunc(slices.Clone(r.Headers), func(h Header) bool { return strings.HasPrefix(h.Key, share.LetterPrefix) || h.Key == share.HeaderQueue })
+	return slices.DeleteFunc(slices.Clone(r.Headers), func(h Header) bool {
+		return strings.HasPrefix(h.Key, share.LetterPrefix) || h.Key == share.HeaderQueue || h.Key == share.HeaderQueueTopic
+	})
 }

@@ -62,6 +62,9 @@ func (m *Message) Reply(ctx context.Context, reply *Message) error {
 	}
 	q := m.lease.s.r.q
 	r, err := m.replyRecord(m.lease.s.m.topic, reply)
+	if err == nil {
+		err = checkMessageSize(r)
+	}
 	if err != nil {
 		return q.failed("reply in", err)
 	}
@@ -88,7 +91,7 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	if m == nil {
 		return nil, errNilMessage
 	}
-	if m.Delay != 0 || m.Priority != 0 {
+	if m.delayed() || m.Priority != 0 {
 		return nil, errors.New("questions and answers have no Delay and no Priority")
 	}
 	return m.record(topic)
@@ -118,6 +121,9 @@ func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, yie
 		return ErrClosed
 	}
 	r.Headers = append(r.Headers, Header{headerReplyTo, strconv.AppendUint([]byte(in.address+in.name), id, 10)})
+	if err := checkMessageSize(r); err != nil {
+		return err
+	}
 	err := producer.Send(ctx, r, func(_ *Record, err error) {
 		if err != nil {
 			in.deliver(id, nil, err)
@@ -136,13 +142,21 @@ type inbox struct {
 	address  string // prefix of headerReplyTo
 	name     string // prefix of its request ids
 	closed   atomic.Bool
+	replies  TopicPartition
+	again    redeclarer
 	requesters
 }
 
 // inbox returns the inbox for a topic. Its producer and consumer end with the client.
 func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
-	if in, ok := c.inboxes.Load(topic); ok {
-		return in.(*inbox), nil
+	if known, ok := c.inboxes.Load(topic); ok {
+		in := known.(*inbox)
+		if usable, err := in.check(ctx); usable || err != nil {
+			return in, err
+		}
+		if c.inboxes.CompareAndDelete(topic, in) {
+			_, _ = in.consumer.Close(), in.producer.Close()
+		}
 	}
 	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner})
 	if err != nil {
@@ -167,7 +181,8 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 		return err
 	}
 	replies := topic + relay.RepliesSuffix
-	if err := c.ensureTopic(ctx, replies, map[string]string{"retention.ms": "600000", "segment.ms": "600000"}); err != nil {
+	in.replies.Topic = replies
+	if err := in.declare(ctx); err != nil {
 		return err
 	}
 	return c.retry(ctx, func() error {
@@ -176,14 +191,41 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 			return oneLine(err, ErrLeaderNotAvailable)
 		}
 		index := slices.Collect(maps.Keys(ends))[c.random.intN(len(ends))]
+		in.replies.Partition = index
 		in.address = strconv.Itoa(int(index)) + ":"
 		in.consumer, err = c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{replies, index}: ends[index].Offset}})
 		return err
 	})
 }
 
+func (in *inbox) declare(ctx context.Context) error {
+	return in.producer.c.ensureTopic(ctx, in.replies.Topic, map[string]string{"retention.ms": "600000", "segment.ms": "600000"})
+}
+
+// check creates the reply topic again if it was deleted, and reports whether it still has the inbox's partition.
+func (in *inbox) check(ctx context.Context) (usable bool, err error) {
+	c := in.producer.c
+	if c.missing(in.replies.Topic) {
+		if err = in.declare(ctx); err == nil {
+			err = c.cluster.Refresh(ctx)
+		}
+	}
+	t := c.cluster.View().Topics[in.replies.Topic]
+	return t == nil || len(t.Partitions) == 0 || int(in.replies.Partition) < len(t.Partitions), err
+}
+
+// metadataChanged creates a deleted reply topic for the requests that wait.
+func (in *inbox) metadataChanged() {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	if c := in.producer.c; len(in.waiting) > 0 && c.missing(in.replies.Topic) {
+		in.again.start(in.producer.ctx, c, in.declare)
+	}
+}
+
 func (in *inbox) run() {
 	defer in.close()
+	in.producer.c.cluster.Subscribe(in.producer.ctx, in.metadataChanged)
 	for r, err := range in.consumer.Records(context.Background()) {
 		if bad, ok := errors.AsType[*UnreadableError](err); ok {
 			_ = in.consumer.Seek(bad.TopicPartition, bad.Next) // cannot fail: the partition is assigned

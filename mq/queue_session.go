@@ -9,6 +9,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
@@ -34,16 +35,20 @@ type shareSession struct {
 	broker int32
 	wake   chan struct{}
 
-	conn          *transport.Conn // nil unless requests may be sent
-	err           error           // why conn became nil
-	wanted, known []share.Part    // the partitions to fetch from, and those in the broker's session
-	held          map[leaseKey]*lease
-	backingOff    int // held leases in leaseBackoff
-	verdicts      []verdict
-	lock          time.Duration
-	expecting     time.Time // since when the broker is expected to have messages; zero if it is not
-	epoch         int32
-	fetch, ack    *shareCall
+	conn                 *transport.Conn // nil unless requests may be sent
+	err                  error           // why conn became nil
+	wanted, known        []share.Part    // the partitions to fetch from, and those in the broker's session
+	held                 map[leaseKey]*lease
+	backingOff           int           // held leases in leaseBackoff
+	fetched              int           // held leases in leaseFetched
+	turn                 int           // the value of receiver.fetches at its last fetch
+	notices              bool          // the broker sends share.NoticeTag
+	trouble, partTrouble retry.Lasting // failures of the session, and of its partitions
+	verdicts             []verdict
+	lock                 time.Duration
+	expecting            time.Time // since when the broker is expected to have messages; zero if it is not
+	epoch                int32
+	fetch, ack           *shareCall
 	// Reused for every request, which is encoded at once.
 	fetchRequest kmsg.ShareFetchRequest
 	ackRequest   kmsg.ShareAcknowledgeRequest
@@ -62,6 +67,7 @@ type shareCall struct {
 	key, version int16
 	verdicts     []verdict
 	records      int
+	cut          bool // a fetch that an acknowledgement has followed
 	sent         time.Time
 }
 
@@ -83,6 +89,11 @@ func (s *shareSession) run() {
 		retired := len(s.wanted) == 0
 		if retired {
 			delete(s.m.sessions, s.broker)
+			r.sessions--
+		} else if errors.Is(err, ErrShareSessionLimitReached) {
+			r.reportLasting(&s.trouble, fmt.Errorf("broker %d has reached group.share.max.share.sessions: %w", s.broker, err))
+		} else if err != nil {
+			r.reportLasting(&s.trouble, fmt.Errorf("broker %d: %w", s.broker, err))
 		}
 		r.mu.Unlock()
 		if retired || err == nil {
@@ -129,7 +140,7 @@ func (s *shareSession) serve(addr string) error {
 	defer ticker.Stop()
 	r.mu.Lock()
 	defer r.mu.Unlock()
-	s.conn, s.err = conn, nil
+	s.conn, s.err, s.notices = conn, nil, false
 	for s.sendLocked(); s.conn != nil; s.sendLocked() {
 		r.mu.Unlock()
 		select {
@@ -186,6 +197,8 @@ func (s *shareSession) tick() {
 	for _, l := range s.held {
 		l.tickLocked(now)
 	}
+	s.r.updatePaceLocked()
+	s.giveBackLocked()
 	s.m.ready = slices.DeleteFunc(s.m.ready, func(l *lease) bool { return l.state != leaseFetched })
 	if s.paused, s.lazy = false, false; len(s.m.ready) > 0 || s.r.stalled { // they may have waited long enough for higher priorities
 		s.r.changed.Broadcast()
@@ -197,14 +210,12 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	if s.stopping {
 		return s.closeLocked()
 	}
-	most := s.r.q.cfg.InFlightMax
-	budget, moved := most-len(s.held)+s.backingOff, !slices.Equal(s.wanted, s.known)
-	fetch := s.fetch == nil && !s.paused && !s.lazy && !s.r.stalled && s.r.ctx.Err() == nil && (moved || len(s.wanted) > 0) &&
-		budget > 0 && (2*budget >= most || len(s.m.ready) == 0)
+	budget, moved := s.planLocked(), !slices.Equal(s.wanted, s.known)
+	fetch := budget > 0
 	// Verdicts piggyback on a fetch, unless Settle waits for one and the fetch may be a long poll.
-	piggyback := fetch && !moved && (!s.awaitedLocked() || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
+	piggyback := fetch && !moved && (!awaited(s.verdicts) || s.promptLocked()) && !slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.renews != nil })
 	switch {
-	case s.ack == nil && (len(s.verdicts) > 0 && !piggyback || moved && s.fetch != nil):
+	case s.ack == nil && (len(s.verdicts) > 0 && !piggyback || s.fetch != nil && (moved || s.unwantedFetchLocked())):
 		return s.acknowledgeLocked(s.nextEpoch()), false
 	case fetch:
 		return s.fetchLocked(budget, piggyback), false
@@ -212,9 +223,9 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	return nil, false
 }
 
-// awaitedLocked reports whether Settle waits for one of the verdicts.
-func (s *shareSession) awaitedLocked() bool {
-	return slices.ContainsFunc(s.verdicts, func(v verdict) bool { return v.result != nil })
+// awaited reports whether Settle waits for one of the verdicts.
+func awaited(verdicts []verdict) bool {
+	return slices.ContainsFunc(verdicts, func(v verdict) bool { return v.result != nil })
 }
 
 // promptLocked reports whether a fetch without a wait is likely to return messages.
@@ -223,7 +234,11 @@ func (s *shareSession) promptLocked() bool { return s.r.vivarium && !s.expecting
 // closeLocked releases the held messages, including those of the last fetch, and then closes the session.
 func (s *shareSession) closeLocked() (_ *shareCall, over bool) {
 	for _, l := range s.held {
-		l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: l.state == leaseFetched}})
+		remark := share.Remark{Untouched: l.state == leaseFetched || l.uncounted || l.state == leaseHanded && s.r.wasStopped}
+		if l.state == leaseHanded && s.r.abandoned && s.r.q.cfg.DurableLocks { // its handler is still running
+			remark.Wait = millisUp(s.lock)
+		}
+		l.judgeLocked(verdict{kind: share.Release, Remark: remark})
 		l.state = leaseLost
 	}
 	switch {
@@ -332,6 +347,7 @@ func (s *shareSession) finishCallLocked(call *shareCall, refused partErrors, loc
 
 func (s *shareSession) partitionFailedLocked(part share.Part, cause error) {
 	s.paused = true
+	s.r.reportLasting(&s.partTrouble, fmt.Errorf("%s: %w", TopicPartition{s.m.topic, part.Index}, cause))
 	s.r.q.c.cluster.RefreshSoon()
 	switch code, _ := errors.AsType[Error](cause); code {
 	case ErrTopicAuthorizationFailed, ErrCorruptMessage:

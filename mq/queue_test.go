@@ -349,11 +349,19 @@ func TestShareGroupStartsAsJustConfigured(t *testing.T) {
 func TestQueueBadInput(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		for want, cfg := range map[string]QueueConfig{
-			"needs a Name":            {Topic: "t"},
-			"Priorities is 9":         {Name: "n", Topic: "t", Priorities: 9},
-			"Concurrency is negative": {Name: "n", Topic: "t", Concurrency: -1},
-			"the queue itself reads":  {Name: "n", Topic: "t", DeadLetters: "t"},
-			`"a.>.b"`:                 {Name: "n", Topic: "t", Filter: Filter{Subjects: []string{"a.>.b"}}},
+			"needs a Name":                      {Topic: "t"},
+			`QueueConfig.Topic: topic "a b"`:    {Name: "n", Topic: "a b"},
+			"QueueConfig.Topic with Priorities": {Name: "n", Topic: strings.Repeat("t", 245), Priorities: 2},
+			"QueueConfig.DeadLetters: topic":    {Name: "n", Topic: "t", DeadLetters: "__dead"},
+			"QueueConfig.Name has 1025 bytes":   {Name: strings.Repeat("n", 1025), Topic: "t"},
+			"QueueConfig.DeliveriesMax is -2":   {Name: "n", Topic: "t", DeliveriesMax: -2},
+			"QueueConfig.LockDuration is 30ns":  {Name: "n", Topic: "t", LockDuration: 30},
+			"HandlerTimeout is negative":        {Name: "n", Topic: "t", HandlerTimeout: -1},
+			`write "orders.>"`:                  {Name: "n", Topic: "t", Filter: Filter{Subjects: []string{"orders.#"}}},
+			"Priorities is 9":                   {Name: "n", Topic: "t", Priorities: 9},
+			"Concurrency is negative":           {Name: "n", Topic: "t", Concurrency: -1},
+			"the queue itself reads":            {Name: "n", Topic: "t", DeadLetters: "t"},
+			`"a.>.b"`:                           {Name: "n", Topic: "t", Filter: Filter{Subjects: []string{"a.>.b"}}},
 		} {
 			_, err := t.c.NewQueue(cfg)
 			require.ErrorContains(t, err, want)
@@ -362,7 +370,8 @@ func TestQueueBadInput(t *testing.T) {
 		q := t.queue(QueueConfig{})
 		for want, m := range map[string]*Message{
 			"is nil": nil, "Priority is 1": {Priority: 1}, "negative": {Delay: -1}, "vivarium.id": {Headers: []Header{{Key: "vivarium.id"}}},
-			"orders takes 1000": {Delay: 1, Value: make([]byte, 1000)},
+			"orders takes 1000": {Delay: 1, Value: make([]byte, 1000)}, "both set": {Delay: 1, DeliverAt: time.Now()},
+			"Message.Key, Value and Headers take": {Value: make([]byte, messageBytesMax)},
 		} {
 			require.ErrorContains(t, q.Send(t.ctx, m), want)
 		}
@@ -374,7 +383,7 @@ func TestQueueBadInput(t *testing.T) {
 		require.Error(t, t.c.DeleteTopics(t.ctx, delay.Topic))
 
 		require.NoError(t, t.c.CommitOffsets(t.ctx, "billing", map[TopicPartition]CommittedOffset{{"orders", 0}: {}}))
-		for want, cfg := range map[string]QueueConfig{"from 2 to 10": {DeliveriesMax: 11}, "not the name of a share group": {Name: "billing"}, "INVALID_TOPIC": {Topic: "a b"}} {
+		for want, cfg := range map[string]QueueConfig{"QueueConfig.LockDuration in milliseconds is": {LockDuration: 2 * time.Second}, "not the name of a share group": {Name: "billing"}} {
 			require.ErrorContains(t, t.queue(cfg).Receive(t.ctx, func(context.Context, *Message) error { return nil }), want)
 		}
 		require.Error(t, new(Message).Settle(t.ctx, nil))

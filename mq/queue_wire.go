@@ -8,6 +8,7 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -63,6 +64,9 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 	req := &s.ackRequest
 	*req = kmsg.ShareAcknowledgeRequest{GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: epoch, Topics: req.Topics[:0]}
 	s.ack = &shareCall{req: req, verdicts: s.takeVerdictsLocked()}
+	if s.fetch != nil {
+		s.fetch.cut = true
+	}
 	req.IsRenewAck = slices.ContainsFunc(s.ack.verdicts, func(v verdict) bool { return v.renews != nil })
 	var t *kmsg.ShareAcknowledgeRequestTopic
 	var p *kmsg.ShareAcknowledgeRequestTopicPartition
@@ -84,7 +88,8 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
-	case (s.m.level > 0 || piggyback && s.awaitedLocked()) && s.promptLocked(): // lower priorities or Settle wait for the response
+	case s.promptLocked() && (s.m.level > 0 || piggyback && awaited(s.verdicts) || s.r.sessions > 1 && s.r.aheadLocked() == 0):
+		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
 	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
@@ -94,9 +99,12 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 		GroupID: &s.r.q.cfg.Name, MemberID: &s.m.id, ShareSessionEpoch: s.nextEpoch(), MaxWaitMillis: int32(wait.Milliseconds()), MinBytes: 1,
 		MaxBytes: shareBytesMax, MaxRecords: int32(records), BatchSize: int32(records), ShareAcquireMode: 1, Topics: req.Topics[:0],
 	}
-	if req.ShareSessionEpoch == 0 {
+	if req.ShareSessionEpoch == 0 && s.r.vivarium {
 		s.r.addWish(&req.UnknownTags)
+		req.UnknownTags.Set(share.NoticeTag, []byte{0})
 	}
+	s.r.fetches++
+	s.turn = s.r.fetches
 	if s.fetch = (&shareCall{req: req, records: records}); piggyback {
 		s.fetch.verdicts = s.takeVerdictsLocked()
 		acknowledgements(s.fetch.verdicts, s.r.vivarium, func(part share.Part, b kmsg.ShareFetchRequestTopicPartitionAcknowledgementBatch) {
@@ -133,11 +141,15 @@ type fetchResult struct {
 	passed []verdict
 	// refused holds the errors of piggybacked verdicts, failed those of the fetch itself.
 	refused, failed partErrors
+	notice          []byte // the value of share.NoticeTag
 }
 
 func (s *shareSession) unpackAll(h *fetchResult, resp *kmsg.ShareFetchResponse) error {
 	if err := codeErrorWithText(resp.ErrorCode, resp.ErrorMessage); err != nil {
 		return err
+	}
+	if resp.UnknownTags.Len() > 0 {
+		h.notice = wire.Tagged(&resp.UnknownTags, share.NoticeTag)
 	}
 	for _, t := range resp.Topics {
 		for i := range t.Partitions {
@@ -160,6 +172,14 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	if err := s.finishCallLocked(call, h.refused, lockMillis); err != nil {
 		return err
 	}
+	if len(h.notice) > 0 {
+		if s.notices = true; h.notice[0]&share.NoticeNoLetterTopic != 0 {
+			s.r.declareLettersAgain()
+		}
+	}
+	if s.trouble = (retry.Lasting{}); len(h.failed)+len(h.refused) == 0 && s.expecting.IsZero() { // it has tried every partition
+		s.partTrouble = retry.Lasting{}
+	}
 	for part, cause := range h.failed {
 		s.partitionFailedLocked(part, cause)
 	}
@@ -174,12 +194,16 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 		}
 		// Count the lock from when the request was sent: the response may have waited for verdicts to be saved.
 		l.locked, l.message.lease, s.held[l.leaseKey] = call.sent, l, l
+		l.countLocked(1)
 		s.m.ready = append(s.m.ready, l)
 		s.r.changed.Signal()
 	}
 	s.lazy = s.m.level == 0 && len(h.leases) > 0 && s.expecting.IsZero() && s.r.idle <= len(s.m.ready)
-	if s.m.level > 0 && s.expecting.IsZero() {
+	if len(s.r.members) > 1 && s.expecting.IsZero() {
 		s.r.changed.Broadcast()
+	}
+	if s.r.updatePaceLocked(); s.r.aheadLocked() == 0 {
+		s.passTurnLocked()
 	}
 	return nil
 }

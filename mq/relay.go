@@ -176,7 +176,7 @@ func (r *Relay) send(ctx context.Context, op relay.Op, m *Message, w *requester)
 	if m == nil {
 		return nil, errNilMessage
 	}
-	if m.Delay != 0 || m.Priority != 0 || m.TTL != 0 {
+	if m.delayed() || m.Priority != 0 || m.TTL != 0 {
 		return nil, errors.New("relayed messages have no Delay, Priority or TTL")
 	}
 	all, err := m.allHeaders()
@@ -347,7 +347,7 @@ var (
 // Errors: an invalid configuration, ctx's, ErrClosed, ErrTopicAuthorizationFailed, ErrGroupAuthorizationFailed,
 // ErrPolicyViolation for too many subscriptions, errors.ErrUnsupported for a Group if the leader does not relay.
 func (r *Relay) Subscribe(ctx context.Context, cfg SubscriptionConfig, handle func(ctx context.Context, m *Message) error) (*Subscription, error) {
-	filter, err := (*share.Filter)(&cfg.Filter).Text()
+	filter, err := cfg.Filter.text()
 	switch {
 	case err != nil:
 		return nil, fmt.Errorf("mq: SubscriptionConfig.Filter: %w", err)

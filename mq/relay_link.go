@@ -33,6 +33,8 @@ func (r *Relay) run() {
 	c.cluster.Track(false, r.topic)
 	c.cluster.Subscribe(r.ctx, r.metadataChanged)
 	defer c.pool.CloseClass(r.class)
+	var trouble retry.Lasting
+	var again redeclarer
 	for failures := 1; ; failures++ {
 		began := time.Now()
 		err := r.connect()
@@ -46,7 +48,13 @@ func (r *Relay) run() {
 		r.changedLocked()
 		r.mu.Unlock()
 		if c.cluster.RefreshSoon(); time.Since(began) > relayPoll {
-			failures = 1
+			failures, trouble = 1, retry.Lasting{}
+		}
+		if c.missing(r.topic) {
+			again.start(r.ctx, c, func(ctx context.Context) error { return c.ensureTopic(ctx, r.topic, nil) })
+		}
+		if r.ctx.Err() == nil {
+			c.reportLasting(&trouble, "a relay cannot connect, and keeps trying", r.topic, err)
 		}
 		if retry.Sleep(r.ctx, c.backoff(failures)) != nil {
 			return

@@ -30,3 +30,25 @@ func (b Backoff) Delay(failures int) time.Duration {
 func Jitter(d time.Duration, int64N func(n int64) int64) time.Duration {
 	return d - time.Duration(int64N(int64(d)/2+1))
 }
+
+const (
+	// A failure is lasting after lastingAfter, and is then reported once in each lastingPeriod.
+	lastingAfter  = 5 * time.Second
+	lastingPeriod = time.Minute
+)
+
+// Lasting tells when failures that are retried have gone on for long enough to be reported. The zero value has seen
+// none, and the caller assigns it after a success. A minute without failures counts as a success too.
+type Lasting struct{ first, last, due time.Time }
+
+// Failed records a failure. It returns how long the failures have lasted, and whether to report this one.
+func (l *Lasting) Failed(now time.Time) (lasted time.Duration, report bool) {
+	if l.first.IsZero() || now.Sub(l.last) > lastingPeriod {
+		l.first, l.due = now, now.Add(lastingAfter)
+	}
+	l.last = now
+	if report = !now.Before(l.due); report {
+		l.due = now.Add(lastingPeriod)
+	}
+	return now.Sub(l.first).Round(time.Second), report
+}

@@ -24,6 +24,7 @@ type shareOp struct {
 	cl       *call
 	bytesMax int
 	fetching bool
+	notice   bool // the request has share.NoticeTag
 	cutShort atomic.Bool
 	// Reused memory for responses.
 	fetched kmsg.ShareFetchResponse
@@ -70,6 +71,7 @@ func (s *Server) shareFetch(cl *call, req *kmsg.ShareFetchRequest) {
 		Group: text(req.GroupID), Member: text(req.MemberID), Epoch: req.ShareSessionEpoch, Adds: true, Renews: req.IsRenewAck,
 		Records: int(req.MaxRecords), Batch: int(req.BatchSize), Strict: req.ShareAcquireMode == 1,
 	})
+	op.notice = op.Epoch == backend.ShareOpen && wire.Tagged(&req.UnknownTags, share.NoticeTag) != nil
 	op.bytesMax = min(int(req.MaxBytes), s.cfg.FetchBytesMax)
 	acks := 0
 	for _, t := range req.Topics {
@@ -246,6 +248,11 @@ func (op *shareOp) respond() {
 func (op *shareOp) delivered(results []backend.ShareResult, lock int32) *kmsg.ShareFetchResponse {
 	resp := &op.fetched
 	*resp = kmsg.ShareFetchResponse{AcquisitionLockTimeoutMillis: lock, Topics: resp.Topics[:0]}
+	if op.NoLetterTopic {
+		resp.UnknownTags.Set(share.NoticeTag, []byte{share.NoticeNoLetterTopic})
+	} else if op.notice {
+		resp.UnknownTags.Set(share.NoticeTag, []byte{0})
+	}
 	for i, r := range results {
 		if i == 0 || results[i-1].Topic != r.Topic {
 			t := wire.Extend(&resp.Topics)

@@ -86,6 +86,8 @@ type ShareRequest struct {
 	Waiter *Waiter
 	// Ended is nil, or an exchange whose response has been sent. Begin may reuse its memory.
 	Ended ShareExchange
+	// NoLetterTopic is set by the exchange if dead letters of a partition wait for their topic.
+	NoLetterTopic bool
 }
 
 // ShareAcks is a partition that a request names, with its acknowledgements.

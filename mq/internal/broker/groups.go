@@ -54,6 +54,7 @@ func newGroupCoordinator(b *parts, queues *queueHost) *groupCoordinator {
 	cfg := group.Config{
 		MembersMax: b.cfg.GroupMaxSize, SessionTimeoutMin: b.cfg.GroupMinSessionTimeout.Milliseconds(),
 		SessionTimeoutMax: b.cfg.GroupMaxSessionTimeout.Milliseconds(), InitialRebalanceDelay: b.cfg.GroupInitialRebalanceDelay.Milliseconds(),
+		KeptSuffix:       share.RedriveSuffix,
 		OffsetsRetention: b.cfg.OffsetsRetention.Milliseconds(), ExpiryCheckInterval: b.cfg.OffsetsRetentionCheckInterval.Milliseconds(),
 		GroupsMax: b.cfg.GroupsMax,
 	}

@@ -2,6 +2,7 @@ package broker
 
 import (
 	"context"
+	"strconv"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -84,6 +85,12 @@ func (q *queueHost) Create(ctx context.Context, topic string) kerr.Code {
 func (q *queueHost) AddLetterSources(ctx context.Context, topic, sources string) kerr.Code {
 	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
 	return q.admin.AlterConfig(ctx, of, map[string]*string{share.KeyLetterSources: &sources}, false, false).Code
+}
+
+// RaiseBatchBytesMax implements queues.Cluster.
+func (q *queueHost) RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code {
+	of := backend.Resource{Type: kmsg.ConfigResourceTypeTopic, Name: topic}
+	return q.admin.AlterConfig(ctx, of, map[string]*string{"max.message.bytes": new(strconv.Itoa(bytes))}, false, false).Code
 }
 
 // Ask implements queues.Cluster.

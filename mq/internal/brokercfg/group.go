@@ -1,6 +1,7 @@
 package brokercfg
 
 import (
+	"cmp"
 	"fmt"
 	"maps"
 	"math"
@@ -36,6 +37,8 @@ type groupKey struct {
 	def func(c *Config) string
 	// bounds returns the inclusive range of an integer key whose range depends on the broker's configuration.
 	bounds func(c *Config) (least, most int64)
+	// optional keys with bounds also take 0, which means that the key is not set.
+	optional bool
 	// want validates the value of any other key, as wanted does.
 	want func(value string) string
 	// below names a key whose value must be greater than this key's.
@@ -74,6 +77,8 @@ var groupKeys = slices.SortedFunc(slices.Values([]groupKey{
 	plainKey("streams.rack.aware.assignment.tags", kmsg.ConfigTypeList, "", streamsDoc, streamsTextWanted, isStreamsText),
 	boundedKey(share.KeyDeliveriesMax, "", "how often a record is delivered before it is given up"),
 	boundedKey(share.KeyLockDuration, "", "how long a member has a record to itself, unless it renews the lock"),
+	wideKey(share.KeyQueueDeliveries, share.KeyDeliveriesMax, 1, share.Unlimited),
+	wideKey(share.KeyQueueLock, share.KeyLockDuration, share.LockMin, share.LockMax),
 	boundedKey(shareLocksMax, "", "how many records of a partition may be locked at a time"),
 	boundedKey(shareHeartbeatInterval, shareSessionTimeout, "how often members of a share group send heartbeats"),
 	boundedKey(shareSessionTimeout, "", "how long a member of a share group may be silent before it is removed"),
@@ -124,6 +129,23 @@ func boundedKey(name, below, doc string) groupKey {
 	}
 }
 
+// wideKey describes a key that overrides a boundedKey of share groups. It has the broker's bounds only where the
+// broker's configuration sets them, and otherwise least and most.
+func wideKey(name, overrides string, least, most int64) groupKey {
+	bound := func(c *Config, which string, otherwise int64) int64 {
+		key := kafkacfg.Find("group.share." + which + strings.TrimPrefix(overrides, "share"))
+		if _, set := c.Properties[key.Name]; set {
+			return number(c.property(key))
+		}
+		return otherwise
+	}
+	return groupKey{
+		name: name, kind: kmsg.ConfigTypeInt, optional: true, doc: "unless 0, overrides " + overrides + " within wider bounds",
+		def:    func(*Config) string { return "0" },
+		bounds: func(c *Config) (int64, int64) { return bound(c, "min", least), bound(c, "max", most) },
+	}
+}
+
 // The keys of streams groups (KIP-1071) are accepted, so that tools can copy a group's configuration whole.
 const (
 	streamsDoc        = "checked and stored; there are no streams groups"
@@ -170,7 +192,7 @@ func (k *groupKey) wanted(c *Config, value string) string {
 		return k.want(value)
 	}
 	least, most := k.bounds(c)
-	if n, err := strconv.ParseInt(value, 10, 32); err != nil || n < least || n > most {
+	if n, err := strconv.ParseInt(value, 10, 32); err != nil || (n < least || n > most) && (n != 0 || !k.optional) {
 		return fmt.Sprintf("a whole number from %d to %d", least, most)
 	}
 	return ""
@@ -319,8 +341,8 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 	creates, _ := ofBroker(deadLetterAutoCreate)
 	prefix, prefixSet := ofBroker(share.KeyLetterPrefix)
 	s := &share.Settings{
-		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(g.number(share.KeyDeliveriesMax)),
-		LockDuration: g.number(share.KeyLockDuration), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
+		Committed: g.value(share.KeyIsolation) == "read_committed", DeliveriesMax: int16(cmp.Or(g.number(share.KeyQueueDeliveries), g.number(share.KeyDeliveriesMax))),
+		LockDuration: cmp.Or(g.number(share.KeyQueueLock), g.number(share.KeyLockDuration)), LocksMax: int(g.number(shareLocksMax)), Renew: on(share.KeyRenew),
 		DeadLetters: g.value(share.KeyLetterTopic), LetterCopies: on(share.KeyLetterCopy), LetterPrefix: prefix, LetterCreates: creates == "true",
 		DurableLocks: on(share.KeyDurableLocks), Ordered: on(share.KeyOrdered), DuplicateWindow: g.number(share.KeyDuplicateWindow),
 	}
@@ -331,6 +353,7 @@ func (c *Config) ShareSettings(img *meta.Image, group string) *share.Settings {
 	s.Start, _ = share.ParseStart(g.value(share.KeyReset)) // g.value returns only valid values
 	s.Filter, _ = share.ParseFilter(g.value(share.KeyFilter))
 	if topic := g.value(share.KeyDeadLetters); topic != "" {
+		s.LetterTopicGrows = true
 		if s.DeadLetters, s.LetterCopies = topic, true; !prefixSet && !strings.HasPrefix(topic, prefix) {
 			s.LetterPrefix, s.LetterCreates = "", false
 		}

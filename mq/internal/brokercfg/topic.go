@@ -13,6 +13,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 // TopicSettings are the typed values of a topic's configs, with the broker's defaults applied.
@@ -108,6 +109,7 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 		s.MinInsync = min(s.MinInsync, replicas) // a higher minimum would refuse every write
 	}
 	s.Log.MaxMessageBytes = max(int(integer("max.message.bytes")), 1)
+	s.Log.SlackHeaders = [2]string{share.HeaderQueueTopic, share.LetterGroup}
 	s.Log.Compacts = slices.ContainsFunc(strings.Split(value("cleanup.policy"), ","), func(v string) bool { return strings.TrimSpace(v) == "compact" })
 	ratio, _ := strconv.ParseFloat(value("min.cleanable.dirty.ratio"), 64)
 	s.Log.Compaction = partition.Compaction{

@@ -1,6 +1,7 @@
 package delay
 
 import (
+	"fmt"
 	"math"
 	"strconv"
 
@@ -21,6 +22,8 @@ const (
 	HeaderWait      = HeaderPrefix + "ms"
 	HeaderTopic     = HeaderPrefix + "topic"
 	HeaderPartition = HeaderPrefix + "partition"
+	// HeaderAt is optional: the time at which the message is due, in milliseconds since the epoch. See SetWait.
+	HeaderAt = HeaderPrefix + "at"
 )
 
 // Address says where a message goes, and when.
@@ -45,6 +48,34 @@ func AddressOf(r *batch.Record) (a Address, ok bool) {
 	}
 	a.Partition, a.Due = int32(partition), r.Timestamp+wait+1 // the timestamp is rounded down
 	return a, wait >= 0 && partition >= 0 && len(a.Topic) > 0
+}
+
+// WaitDigits is the length of a HeaderWait that leaves SetWait room for any time.
+const WaitDigits = 16
+
+// SetWait overwrites the HeaderWait of a record that has a HeaderAt with the time that is left by the broker's clock,
+// and reports whether it did. So the log holds only waits, on which brokers of all releases agree.
+func SetWait(now int64, r *batch.Record) bool {
+	var wait []byte
+	at := int64(-1)
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch string(k) {
+		case HeaderWait:
+			wait = v
+		case HeaderAt:
+			at = number(v, math.MaxInt64/1024)
+		}
+	}
+	if at < 0 || len(wait) != WaitDigits {
+		return false
+	}
+	copy(wait, WaitText(at-now))
+	return true
+}
+
+// WaitText returns a wait as WaitDigits digits.
+func WaitText(millis int64) []byte {
+	return fmt.Appendf(nil, "%0*d", WaitDigits, min(max(millis, 0), math.MaxInt64/1024))
 }
 
 func number(text []byte, most int64) int64 {

@@ -4,6 +4,7 @@ import (
 	"cmp"
 	"math"
 	"slices"
+	"strings"
 
 	"github.com/vivarium-go/vivarium/mq/internal/coordinator/fsm"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -431,6 +432,9 @@ func (g *Groups) subscribed(e *entry) (map[string]bool, bool) {
 // expired returns the partitions whose offsets are to be forgotten. A Keeper's expire by the same rules as others; see
 // Group.ExpiredOffsets.
 func (g *Groups) expired(e *entry) []TopicPartition {
+	if g.cfg.KeptSuffix != "" && strings.HasSuffix(e.name, g.cfg.KeptSuffix) {
+		return nil
+	}
 	k := g.keeper(e.name)
 	if k == nil {
 		return e.group.ExpiredOffsets(&e.offsets, g.now, g.cfg.OffsetsRetention)

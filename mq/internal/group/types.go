@@ -47,6 +47,8 @@ type Config struct {
 	InitialRebalanceDelay int64
 	// OffsetsRetention in milliseconds is how long Groups keep offsets that no member needs. 0: for ever.
 	OffsetsRetention int64
+	// KeptSuffix, unless it is empty, ends the names of the groups whose offsets never expire.
+	KeptSuffix string
 	// ExpiryCheckInterval is how often offsets and groups are checked for expiry, in milliseconds. 0: 10 minutes.
 	ExpiryCheckInterval int64
 }

@@ -61,12 +61,19 @@ func (e *RecordsError) Unwrap() error { return e.Err }
 // message.max.bytes.
 const MaxMessageBytesDefault = 1048588
 
+// SlackBytes is more than a dead letter's headers take; see Settings.SlackHeaders.
+const SlackBytes = 4 << 10
+
 // Settings are what a topic's configuration says about its log; they may change
 // while the partition is open. The zero value: durable, create time, no
 // retention limit.
 type Settings struct {
 	// MaxMessageBytes bounds a batch sent by a producer. 0: MaxMessageBytesDefault.
 	MaxMessageBytes int
+	// SlackHeaders mark a record that was accepted before and has gained headers since. Alone in its batch, such a
+	// record may exceed the bounds on size by SlackBytes. If the batch is compressed it may exceed MaxMessageBytes by a
+	// quarter more, because its first sender may have compressed it better.
+	SlackHeaders [2]string
 	// DecompressedRecordBytesMax bounds each record of a compressed batch that a producer sends
 	// (max.decompressed.message.bytes). 0: no bound.
 	DecompressedRecordBytesMax int

@@ -4,6 +4,7 @@ import (
 	"errors"
 	"fmt"
 	"runtime"
+	"slices"
 	"sync"
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
@@ -66,8 +67,8 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 
 // inspect is Inspect for the batch b with header h.
 func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) error {
-	if len(b) > s.maxMessageBytes() {
-		return fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), s.maxMessageBytes())
+	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
+		return fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
 	}
 	if err := h.VerifyCRC(b); err != nil {
 		return err
@@ -85,6 +86,33 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 		batch.SetCreateTime(b, latest)
 	}
 	return nil
+}
+
+// withinSlack reports whether a batch beyond MaxMessageBytes is one that SlackHeaders let in.
+func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
+	over, section := len(b)-s.maxMessageBytes()-SlackBytes, batch.Section(b)
+	if h.Codec() == batch.None {
+		return over <= 0 && s.hasSlackHeader(h, section)
+	}
+	if h.Count != 1 || over > s.maxMessageBytes()/4 || !h.Codec().Valid() {
+		return false
+	}
+	unpacking <- struct{}{}
+	defer func() { <-unpacking }()
+	section, err := budget.Decompress(nil, section, h.Codec())
+	return err == nil && s.hasSlackHeader(h, section)
+}
+
+// hasSlackHeader reports whether a decompressed section is one record with one of SlackHeaders.
+func (s *Settings) hasSlackHeader(h *batch.Header, section []byte) bool {
+	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
+		for k, _, rest, ok := r.Record().Headers.Next(); ok; k, _, rest, ok = rest.Next() {
+			if len(k) > 0 && slices.Contains(s.SlackHeaders[:], string(k)) {
+				return true
+			}
+		}
+	}
+	return false
 }
 
 func validateHeader(h *batch.Header, own bool) error {
@@ -130,7 +158,7 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 		return 0, asSent(err)
 	}
 	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
-		if n := batch.LargestRecord(section); n > most {
+		if n := batch.LargestRecord(section); n > most && (n-most > SlackBytes || !s.hasSlackHeader(h, section)) {
 			return 0, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
 		}
 	}

@@ -171,7 +171,8 @@ func (m *mover) round() error {
 	return m.send(out)
 }
 
-// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later.
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, and turns
+// times to deliver at into waits.
 func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {
@@ -184,9 +185,10 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
 	}
 	img, topic, rules := s.cfg.Cluster.Image(), "", Rules{}
-	r := batch.NewReader(h, batch.Section(records))
+	r, changed := batch.NewReader(h, batch.Section(records)), false
 	for i, rest := int32(0), r.Rest(); r.Next(); i, rest = i+1, r.Rest() {
 		rec := r.Record()
+		changed = delay.SetWait(millis(), &rec) || changed
 		a, ok := delay.AddressOf(&rec)
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)
@@ -207,6 +209,9 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		}
 		res.Code, res.Records = kerr.InvalidRecord, []int32{i}
 		break
+	}
+	if changed {
+		batch.SetProducer(records, h.ProducerID, h.ProducerEpoch, h.BaseSequence) // for the checksum
 	}
 	return res
 }

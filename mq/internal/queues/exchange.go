@@ -102,6 +102,7 @@ func (x *exchange) Fetch(bytesMax int) (bytes int, due, unsure bool) {
 		f := share.Fetch{Holder: x.m.holder, Filter: x.m.filter.Load(), Records: records, Bytes: bytesMax - bytes, Strict: x.Strict}
 		if code == kerr.None {
 			x.enqueue(i, p)
+			x.NoLetterTopic = x.NoLetterTopic || p.noLetterTopic.Load()
 			var sure bool
 			sure, code = p.fetch(&f, &out, x.Waiter)
 			records, bytes, unsure = f.Records, bytes+len(out.records), unsure || !sure

@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/codec"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
@@ -19,6 +20,8 @@ const (
 	// lettersMax bounds the dead letters in one batch. heldBytesMax bounds their memory, and that of delayed messages.
 	lettersMax   = 1000
 	heldBytesMax = 8 << 20
+	// requestBytesMax is the default bound on a request, beyond which no setting of a topic lets a letter in.
+	requestBytesMax = 100 << 20
 )
 
 // writeBackoff spaces the attempts to write dead letters or delayed messages.
@@ -32,7 +35,7 @@ func (p *partition) writeLetters() {
 		letters, ticket := p.mu.core.Letters(lettersMax)
 		p.mu.writingLetters = len(letters) > 0
 		p.mu.Unlock()
-		if len(letters) == 0 {
+		if p.noLetterTopic.Store(false); len(letters) == 0 {
 			return
 		}
 		n, err := p.write(set, letters, ticket)
@@ -72,6 +75,7 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		return 0, fmt.Errorf("the topic of the records is not in %s", share.KeyLettersFrom)
 	}
 	to, err := p.s.letterTopic(set)
+	p.noLetterTopic.Store(err != nil)
 	img := p.s.cfg.Cluster.Image()
 	from := img.TopicByID(p.Topic)
 	if err != nil || from == nil {
@@ -108,9 +112,28 @@ func (p *partition) write(set *share.Settings, letters []share.Letter, ticket sh
 		}
 	}
 	if ticket != 0 {
-		err = p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), b.Build(ticket.Spec(0)))
+		err = p.sendLetters(set, &b, ticket, from, to)
 	}
 	return b.Count(), err
+}
+
+// sendLetters appends a batch of dead letters. A letter that is too large for its topic is compressed, as its record
+// may have been. If that is not enough, a queue's topic of dead letters is made to take what the source topic takes.
+func (p *partition) sendLetters(set *share.Settings, b *batch.Builder, ticket share.Ticket, from, to *meta.Topic) (err error) {
+	img, records := p.s.cfg.Cluster.Image(), b.Build(ticket.Spec(0))
+	most := p.s.cfg.Cluster.Rules(img, to).BatchBytesMax
+	if len(records) > min(most, heldBytesMax) {
+		records, err = b.BuildCompressed(ticket.Spec(0), batch.Zstd, func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, batch.Zstd, 0) })
+		if err != nil {
+			return err
+		}
+	}
+	if len(records) > most && set.LetterTopicGrows && len(records) <= requestBytesMax {
+		want := max(len(records), p.s.cfg.Cluster.Rules(img, from).BatchBytesMax)
+		code := p.s.cfg.Cluster.RaiseBatchBytesMax(p.s.ctx, to.Name, want)
+		p.s.cfg.Logger.Warn("max.message.bytes is raised for a dead letter", "topic", to.Name, "from", most, "to", want, "result", code.String())
+	}
+	return p.s.produce(to.Name, p.Index%int32(len(to.Partitions)), records)
 }
 
 // letterTopic returns a group's dead-letter topic, if it meets the rules by which KIP-1191 protects other topics.

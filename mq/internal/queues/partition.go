@@ -34,6 +34,8 @@ type partition struct {
 	// ended because nobody did. See letter_sources.go.
 	vouchedUnder atomic.Pointer[share.Settings]
 	refused      atomic.Bool
+	// noLetterTopic is set while dead letters wait for their topic, which members are told so that they declare it.
+	noLetterTopic atomic.Bool
 	// writeLetters owns these: the next ticket, the consecutive failures, and what noteSource has confirmed.
 	ticket         share.Ticket
 	letterFailures int
@@ -246,8 +248,9 @@ func (p *partition) claim() bool {
 	// the end of the log, and skip records for good.
 	p.s.catchUp(p.s.ctx, p.group)
 	set, start := p.settings.of(p.s.cfg.Cluster, p.group), int64(-1)
+	var trouble retry.Lasting
 	for p.alive() {
-		admitted := kerr.None
+		admitted, topic := kerr.None, p.topicName()
 		if !p.vouched(set) {
 			admitted = p.s.admitByState(p.s.ctx, set, p.group, p.Topic)
 		}
@@ -258,7 +261,7 @@ func (p *partition) claim() bool {
 		if start < 0 {
 			start = p.start(set)
 		}
-		if end := logEnd(p.log, p.epoch); admitted == kerr.None && start >= 0 && end.Code == kerr.None {
+		if end := logEnd(p.log, p.epoch); admitted == kerr.None && topic != "" && start >= 0 && end.Code == kerr.None {
 			owner := random() | 1
 			a := p.s.callOnce(p.s.ctx, &share.Call{
 				Op: share.Claim, Group: p.group, Part: p.Part, LeaderEpoch: p.epoch, Owner: owner, End: end.Offset, State: share.State{Next: start, Recall: start},
@@ -266,17 +269,35 @@ func (p *partition) claim() bool {
 			if a.Code == kerr.None {
 				p.mu.Lock()
 				p.mu.core = share.NewPartition(millis(), p.group, set, a.State)
+				p.mu.core.Topic = topic
 				p.mu.change = share.Call{Op: share.Save, Group: p.group, Part: p.Part, Owner: owner}
 				p.mu.Unlock()
 				p.waitQueue.wakeAll()
 				return true
 			}
+			p.storeFailed(&trouble, a.Code)
 		}
 		if retry.Sleep(p.s.ctx, retryPause) != nil {
 			break
 		}
 	}
 	return false
+}
+
+// topicName returns the name of the partition's topic, or "" if the image does not have it.
+func (p *partition) topicName() string {
+	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); t != nil {
+		return t.Name
+	}
+	return ""
+}
+
+// storeFailed logs a store that keeps failing. Members only see fetches without records meanwhile.
+func (p *partition) storeFailed(trouble *retry.Lasting, code kerr.Code) {
+	if lasted, report := trouble.Failed(time.Now()); report {
+		p.s.cfg.Logger.Warn("a queue is held up, because its progress cannot be read or saved",
+			"group", p.group, "topic", p.topicName(), "partition", p.Index, "for", lasted, "err", code.String())
+	}
 }
 
 // start returns the first offset of a group without a state, or -1 while the leader cannot tell.
@@ -320,7 +341,9 @@ func (p *partition) step() (*share.Call, int64) {
 
 // save sends a change until the store accepts it. It returns false if the partition is to end.
 func (p *partition) save(c *share.Call) bool {
+	var trouble retry.Lasting
 	for code := p.s.callOnce(p.s.ctx, c).Code; code != kerr.None; code = p.s.callOnce(p.s.ctx, c).Code {
+		p.storeFailed(&trouble, code)
 		if !retriable(code) || !p.alive() || retry.Sleep(p.s.ctx, retryPause) != nil {
 			return false
 		}

@@ -38,6 +38,8 @@ type Cluster interface {
 	Create(ctx context.Context, topic string) kerr.Code
 	// AddLetterSources adds to a topic's share.KeyLetterSources.
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
+	// RaiseBatchBytesMax sets a topic's max.message.bytes.
+	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
 }
@@ -75,6 +77,7 @@ type Service struct {
 		sync.Mutex
 		closed     bool
 		holders    share.Holder
+		full       retry.Lasting // sessions are refused
 		sessions   map[sessionKey]*session
 		partitions map[partitionKey]*partition
 		movers     map[leadership]bool

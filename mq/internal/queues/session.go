@@ -5,6 +5,7 @@ import (
 	"slices"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -69,6 +70,9 @@ func (s *Service) session(r *backend.ShareRequest) (*session, kerr.Code) {
 	case m == nil && r.Epoch != backend.ShareOpen:
 		return nil, kerr.ShareSessionNotFound
 	case m == nil && len(s.mu.sessions) >= s.cfg.SessionsMax:
+		if _, report := s.mu.full.Failed(time.Now()); report {
+			s.cfg.Logger.Warn("receivers are refused: the broker has reached group.share.max.share.sessions", "group", r.Group, "sessions", len(s.mu.sessions))
+		}
 		return nil, kerr.ShareSessionLimitReached
 	case m == nil:
 		s.mu.holders++

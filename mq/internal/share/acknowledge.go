@@ -26,7 +26,8 @@ type Ack struct {
 type Remark struct {
 	// Wait is how long a released record stays away, in milliseconds.
 	Wait int64
-	// Untouched says that the program has not seen the released record: the delivery does not count.
+	// Untouched says that the delivery of the released record does not count. Brokers that send no NoticeTag then
+	// ignore Wait.
 	Untouched bool
 	// Reason is for the dead letter.
 	Reason string
@@ -35,6 +36,11 @@ type Remark struct {
 const (
 	// RemarkTag is far above the tags that Kafka uses.
 	RemarkTag = 10_000
+	// NoticeTag is a tagged field of ShareFetch. A broker responds with it if the request has it, and whenever it has
+	// something to report. In a response it holds one byte of flags.
+	NoticeTag = 10_040
+	// NoticeNoLetterTopic is the flag for dead letters that wait because their topic is missing or takes none.
+	NoticeNoLetterTopic = 1
 	// ReasonBytesMax bounds Remark.Reason.
 	ReasonBytesMax = 1024
 )
@@ -124,13 +130,15 @@ func (p *Partition) judge(now int64, e *entry, a *Ack) {
 		p.unlock(e, Rejected, 0)
 	case v != Release:
 		p.unlock(e, Done, 0)
-	case a.Untouched:
-		e.count--
-		p.unlock(e, Open, 0)
-	case a.Wait > 0:
-		p.unlock(e, Open, now+a.Wait+1) // now is rounded down
 	default:
-		p.unlock(e, Open, 0)
+		due := int64(0)
+		if a.Wait > 0 {
+			due = now + a.Wait + 1 // now is rounded down
+		}
+		if a.Untouched {
+			e.count--
+		}
+		p.unlock(e, Open, due)
 	}
 	if e.fate > Done && a.Reason != "" {
 		p.reasons[e.offset] = a.Reason
@@ -150,7 +158,7 @@ func (p *Partition) hold(now int64, e *entry) (change int64) {
 // unlock ends a delivery.
 func (p *Partition) unlock(e *entry, fate Fate, due int64) {
 	p.locks--
-	e.count++
+	e.count = min(e.count, countMax-1) + 1
 	p.decide(e, fate, due)
 }
 

@@ -96,7 +96,7 @@ func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 			p.decide(e, Done, 0)
 			continue
 		}
-		l := labelsOf(r)
+		l := labelsOf(r, p.Topic)
 		if !p.takes(f, r, l) {
 			if p.leave(f, e, r, l) {
 				p.free[kept], kept = e.offset, kept+1
@@ -125,7 +125,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 			next = r.Offset
 			break
 		}
-		l := labelsOf(r)
+		l := labelsOf(r, p.Topic)
 		mine := p.filterOf(f).Matches(l.subject, r.Headers)
 		key, ok := p.admits(now, r, l, mine)
 		if !ok {
@@ -172,7 +172,7 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 func (p *Partition) recallIDs(now int64, page *Page) {
 	records := page.Since(p.recall)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
-		p.admits(now, &records[i], labelsOf(&records[i]), false)
+		p.admits(now, &records[i], labelsOf(&records[i], p.Topic), false)
 	}
 	p.recall = min(page.To, p.next)
 }

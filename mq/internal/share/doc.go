@@ -22,7 +22,8 @@
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
 //	state.go        what is saved; store.go keeps it, codec.go has its formats
-//	turns.go        which priority a receiver serves next
+//	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead
+//	redriven.go     which dead letters were sent back
 //	settings.go     the settings of a group
 //	wish.go         what one receiver asks for; roster.go combines wishes, selection.go applies their filters
 package share

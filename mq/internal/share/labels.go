@@ -18,6 +18,9 @@ const (
 	HeaderTTL = HeaderPrefix + "ttl.ms"
 	// HeaderQueue names the only group that a record is for.
 	HeaderQueue = HeaderPrefix + "queue"
+	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which that counts: programs copy records with
+	// their headers.
+	HeaderQueueTopic = HeaderQueue + ".topic"
 )
 
 // The headers of a dead letter: those of KIP-1191, and Remark.Reason.
@@ -66,10 +69,11 @@ type labels struct {
 
 // SubjectOf returns the value of HeaderSubject.
 func SubjectOf(headers batch.Headers) []byte {
-	return labelsOf(&Record{Record: batch.Record{Headers: headers}}).subject
+	return labelsOf(&Record{Record: batch.Record{Headers: headers}}, "").subject
 }
 
-func labelsOf(r *Record) (l labels) {
+// labelsOf reads the headers of a record of the topic.
+func labelsOf(r *Record, topic string) (l labels) {
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
 		case HeaderSubject:
@@ -78,6 +82,10 @@ func labelsOf(r *Record) (l labels) {
 			l.id = v
 		case HeaderQueue:
 			l.queue = v
+		case HeaderQueueTopic:
+			if string(v) != topic { // the record is a copy
+				l.queue = nil
+			}
 		case HeaderTTL:
 			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
 		case LetterGroup: // the headers before it were for the queue that has given the record up

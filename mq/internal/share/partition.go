@@ -44,6 +44,9 @@ type entry struct {
 // Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
 // safe for concurrent use.
 type Partition struct {
+	// Topic is the name of the partition's topic. The caller sets it before the first fetch.
+	Topic string
+
 	group string
 	set   *Settings
 	next  int64

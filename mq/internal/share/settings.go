@@ -1,6 +1,7 @@
 package share
 
 import (
+	"math"
 	"regexp"
 	"strconv"
 	"strings"
@@ -26,6 +27,22 @@ const (
 	// The group's coordinator writes these two: a JSON Roster, and its Topics.
 	KeyReceivers = "queue.receivers"
 	KeyTopics    = "queue.topics"
+)
+
+// These keys override KeyDeliveriesMax and KeyLockDuration unless they are 0, and allow values beyond Kafka's bounds.
+const (
+	KeyQueueDeliveries = "queue.deliveries.max"
+	KeyQueueLock       = "queue.lock.duration.ms"
+)
+
+const (
+	// Unlimited is the Settings.DeliveriesMax of a group that gives no record up for its delivery count.
+	Unlimited = math.MaxInt16
+	// countMax is where delivery counts stop. A durable lock is saved with one more, which is the most that the format
+	// allows.
+	countMax = Unlimited - 2
+	// LockMin and LockMax bound KeyQueueLock, in milliseconds.
+	LockMin, LockMax = 1000, math.MaxInt32
 )
 
 // PriorityInfix separates a queue's topic from the level in the name of a higher priority's topic.
@@ -57,6 +74,8 @@ type Settings struct {
 	DuplicateWindow int64
 	FixedWindow     bool // the window counts from the copy that was taken
 	Paused          bool
+	// LetterTopicGrows has the max.message.bytes of DeadLetters raised for a letter that does not fit.
+	LetterTopicGrows bool
 	// Roster is nil for a group whose members have sent no Wish. Grace is how long a wish outlasts its receivers.
 	Roster *Roster
 	Grace  int64

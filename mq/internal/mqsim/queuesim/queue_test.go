@@ -12,9 +12,10 @@ import (
 )
 
 const (
-	group = "mail:eu"
-	lock  = 300
-	ttl   = 150
+	group     = "mail:eu"
+	topicName = "orders"
+	lock      = 300
+	ttl       = 150
 )
 
 // queue is one group in one partition, and what an observer knows of each record.
@@ -121,6 +122,9 @@ func (q *queue) produce() {
 		q.e.Mark("filtered")
 	case 2:
 		f.wanted, headers = false, append(headers, share.HeaderQueue, "another")
+		if topic := []string{"", topicName, "elsewhere"}[q.r.IntN(3)]; topic != "" { // elsewhere: the record is a copy
+			f.wanted, headers = topic != topicName, append(headers, share.HeaderQueueTopic, topic)
+		}
 	case 3:
 		f.expires, headers = q.now()+ttl, append(headers, share.HeaderTTL, fmt.Sprint(ttl))
 	}
@@ -185,6 +189,7 @@ func (q *queue) claim(l *leader) {
 	q.store.call(share.Call{Op: share.Claim, LeaderEpoch: l.epoch, Owner: owner, End: int64(len(q.log))}, func(a share.Response) {
 		if a.Code == kerr.None && l.owner == owner && l.p == nil {
 			l.p, l.locks, l.saved = share.NewPartition(q.now(), group, q.combined, a.State), map[int64]*held{}, map[int64][]func(){}
+			l.p.Topic = topicName
 		}
 	})
 }
@@ -305,7 +310,7 @@ func (q *queue) handle(l *leader, h share.Holder, offset int64) {
 	}
 	if q.mishap(0.5) {
 		a.Verdicts[0] = []int8{share.Release, share.Release, share.Release, share.Renew, share.Renew, share.Reject}[q.r.IntN(6)]
-		a.Remark = []share.Remark{{}, {Wait: q.r.Int64N(1500)}, {Untouched: true}}[q.r.IntN(3)]
+		a.Remark = []share.Remark{{}, {Wait: q.r.Int64N(1500)}, {Untouched: true}, {Untouched: true, Wait: q.r.Int64N(1500)}}[q.r.IntN(4)]
 	}
 	q.e.After(sim.Exp(q.r, takes), func() {
 		if l.p != nil {

@@ -1,0 +1,46 @@
+package share
+
+const (
+	// paceWindow is how long a receiver's handlers take for the messages that it fetches ahead, in microseconds.
+	paceWindow = 50_000
+	// aheadMax bounds those messages, unless the receiver has more handlers than that.
+	aheadMax = 1000
+)
+
+// Pace decides how many messages a receiver fetches ahead: as many as its handlers finish in paceWindow. It divides the
+// time for which handlers were busy by the messages that they finished, so it reads no clock for a single message.
+// Times are in microseconds.
+type Pace struct {
+	// Handlers is how many messages the receiver works on at a time.
+	Handlers int
+	// Done counts the messages that were finished since the last estimate. The caller increments it.
+	Done int
+
+	busy     int
+	at, work int64 // work is the handlers' busy time from the last estimate until at
+	each     int64 // the estimate for one message
+	ahead    int
+}
+
+// Busy records how many handlers are busy from now on.
+func (p *Pace) Busy(now int64, handlers int) {
+	p.work += int64(p.busy) * (now - p.at)
+	p.at, p.busy = now, handlers
+}
+
+// Update revises the estimate. It rises at once, also while no handler finishes. It falls by half at most, and only
+// after as many messages as there are handlers, so that a quick message among slow ones fetches little.
+func (p *Pace) Update(now int64) {
+	p.Busy(now, p.busy)
+	each := p.work / int64(max(p.Done, p.Handlers))
+	if p.Done < p.Handlers {
+		p.each = max(p.each, each)
+	} else {
+		p.each, p.ahead = max(each, (p.each+each)/2), 2*(p.ahead+p.Handlers)
+		p.work, p.Done = 0, 0
+	}
+	p.ahead = int(min(int64(min(p.ahead, max(aheadMax, p.Handlers))), int64(p.Handlers)*paceWindow/max(p.each, 1)))
+}
+
+// Ahead returns how many messages may wait for a handler.
+func (p *Pace) Ahead() int { return p.ahead }

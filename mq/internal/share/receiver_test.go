@@ -1,0 +1,82 @@
+package share
+
+import (
+	"math/rand/v2"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestRedrivenIsASet(t *testing.T) {
+	r := rand.New(rand.NewPCG(1, 2))
+	for range 200 {
+		var set Redriven
+		var model [50]bool
+		for range 10 {
+			from := r.Int64N(40)
+			to := from + r.Int64N(8)
+			set.Add(from, to)
+			for i := from; i < to; i++ {
+				model[i] = true
+			}
+			var err error
+			set, err = ParseRedriven(set.Encode())
+			require.NoError(t, err)
+			count := int64(0)
+			for i, want := range model {
+				if set.Has(int64(i)) != want || set.Count(0, int64(i)) != count || model[set.Next(int64(i))] {
+					t.Fatalf("%+v is wrong at %d", set, i)
+				}
+				if want {
+					count++
+				}
+			}
+		}
+	}
+}
+
+func FuzzParseRedriven(f *testing.F) {
+	for _, seed := range []string{"", "v1.1.2", "v1.1", "v2.1.1", "v1.0.1", "v1.1y2p0ij32e8e7.1"} {
+		f.Add(int64(3), seed)
+	}
+	f.Fuzz(func(t *testing.T, offset int64, metadata string) {
+		if set, err := ParseRedriven(offset, metadata); err == nil {
+			require.IsIncreasing(t, append([]int64{-1, set.start}, set.bounds...))
+			require.Zero(t, len(set.bounds)%2)
+		}
+	})
+}
+
+func TestPace(t *testing.T) {
+	for each, want := range map[int64]int{1: aheadMax, 10_000: 20, 200_000: 1, 8_000_000: 0} {
+		p, now := Pace{Handlers: 4}, int64(0)
+		p.Busy(now, 4)
+		for range 30 {
+			now, p.Done = now+each, p.Done+4
+			p.Update(now)
+		}
+		require.Equal(t, want, p.Ahead(), each)
+		p.Update(now + 300_000)
+		require.Zero(t, p.Ahead(), "no handler has finished for long")
+	}
+}
+
+func TestUnlimitedDeliveryCountStops(t *testing.T) {
+	set := &Settings{DeliveriesMax: Unlimited, LockDuration: 1000, LocksMax: 1, DurableLocks: true}
+	p := NewPartition(0, "g", set, State{Next: 1, Recall: 1, Runs: []Run{{Count: countMax - 2}}})
+	save := func() {
+		change, _ := p.Change()
+		_, err := ParseState(change.Encode())
+		require.NoError(t, err)
+		p.Saved(0)
+	}
+	for i := range int16(5) {
+		f := Fetch{Holder: 1, Records: 1, Bytes: 1}
+		p.Acquire(0, &f, &Page{To: 1, Records: make([]Record, 1)})
+		require.Len(t, f.Got, 1)
+		require.Equal(t, countMax-1+min(i, 2), f.Got[0].Count)
+		save()
+		p.Acknowledge(0, 1, []Ack{{Verdicts: []int8{Release}}})
+		save()
+	}
+}

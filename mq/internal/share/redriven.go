@@ -1,0 +1,95 @@
+package share
+
+import (
+	"fmt"
+	"math"
+	"slices"
+	"strconv"
+	"strings"
+)
+
+// RedriveSuffix, after a queue's name, names the consumer group whose offsets hold the queue's Redriven.
+const RedriveSuffix = ".redrive"
+
+// redrivenFormat begins the metadata of such an offset. The bounds of the ranges follow in base 36, each as a dot and
+// its distance from the one before. An offset without ranges has no metadata.
+const redrivenFormat = "v1"
+
+// Redriven is the set of offsets in a partition of dead letters that a queue has dealt with. It is stored as a
+// committed offset, which is the first one outside the set, with the ranges above that as its metadata.
+type Redriven struct {
+	start  int64
+	bounds []int64 // ascending: the first offset of a range, the one after its last, and so on
+}
+
+// ParseRedriven reads a committed offset and its metadata.
+func ParseRedriven(offset int64, metadata string) (Redriven, error) {
+	r := Redriven{start: max(offset, 0)}
+	if metadata == "" {
+		return r, nil
+	}
+	fields, at := strings.Split(metadata, "."), r.start
+	ok := fields[0] == redrivenFormat && len(fields)%2 == 1
+	for i := 1; ok && i < len(fields); i++ {
+		distance, err := strconv.ParseInt(fields[i], 36, 64)
+		ok = err == nil && distance > 0 && distance <= math.MaxInt64-at
+		at += distance
+		r.bounds = append(r.bounds, at)
+	}
+	if !ok {
+		return Redriven{}, fmt.Errorf("the offset's metadata %.40q: %w", metadata, errFormat)
+	}
+	return r, nil
+}
+
+// Encode returns what ParseRedriven reads.
+func (r *Redriven) Encode() (offset int64, metadata string) {
+	if len(r.bounds) == 0 {
+		return r.start, ""
+	}
+	b, at := []byte(redrivenFormat), r.start
+	for _, bound := range r.bounds {
+		b, at = strconv.AppendInt(append(b, '.'), bound-at, 36), bound
+	}
+	return r.start, string(b)
+}
+
+// Next returns the first offset from the given one on that is not in the set.
+func (r *Redriven) Next(offset int64) int64 {
+	offset = max(offset, r.start)
+	if i, _ := slices.BinarySearch(r.bounds, offset+1); i%2 == 1 {
+		return r.bounds[i]
+	}
+	return offset
+}
+
+// Has reports whether an offset is in the set.
+func (r *Redriven) Has(offset int64) bool { return r.Next(offset) != offset }
+
+// Add adds the offsets from from to before to.
+func (r *Redriven) Add(from, to int64) {
+	if from = max(from, r.start); from >= to {
+		return
+	}
+	i, _ := slices.BinarySearch(r.bounds, from)
+	j, _ := slices.BinarySearch(r.bounds, to+1)
+	var added []int64
+	if i%2 == 0 {
+		added = append(added, from)
+	}
+	if j%2 == 0 {
+		added = append(added, to)
+	}
+	if r.bounds = slices.Replace(r.bounds, i, j, added...); r.bounds[0] == r.start {
+		r.start, r.bounds = r.bounds[1], r.bounds[2:]
+	}
+}
+
+// Count returns how many offsets from from to before to are in the set.
+func (r *Redriven) Count(from, to int64) int64 {
+	n := max(min(r.start, to)-from, 0)
+	for i := 0; i < len(r.bounds); i += 2 {
+		n += max(min(r.bounds[i+1], to)-max(r.bounds[i], from), 0)
+	}
+	return n
+}

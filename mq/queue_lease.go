@@ -1,0 +1,372 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"sync"
+	"sync/atomic"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+type leaseState uint8
+
+const (
+	leaseFetched leaseState = iota
+	leaseHanded             // to the application
+	leaseBackoff            // the lock is kept during a wait, because the broker would redeliver at once
+	leaseJudged
+	leaseLost
+)
+
+type leaseKey struct {
+	share.Part
+	offset int64
+}
+
+// lease is a message whose lock a session holds.
+type lease struct {
+	message Message // belongs to the application once handed out
+	leaseKey
+	s          *shareSession
+	deliveries int
+	state      leaseState
+	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
+	locked, retryAt time.Time
+	renewing        bool
+	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
+	uncounted       bool // the release after leaseBackoff uses up no delivery
+	waited          bool // it was waiting for a handler at the last tick
+	ctx             leaseContext
+}
+
+// verdict is a pending acknowledgement of the offsets up to last.
+type verdict struct {
+	leaseKey
+	last int64
+	kind int8
+	share.Remark
+	renews *lease
+	// result is set if Settle waits. ctx then ends only after the result is sent, because Settle may be waiting on it.
+	result chan<- error
+	ctx    *leaseContext
+}
+
+func (v *verdict) finish(err error) {
+	if v.result != nil {
+		v.result <- err
+		v.ctx.end(err)
+	}
+}
+
+// beginLocked prepares a fetched message for its handler, or reports false if it must no longer be handed out.
+func (l *lease) beginLocked() bool {
+	m := &l.message
+	switch {
+	case l.state != leaseFetched:
+	case l.overdue(time.Now()):
+		l.loseLocked()
+	case m.TTL > 0 && time.Since(m.Timestamp) > m.TTL:
+		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}})
+	default:
+		l.setLocked(leaseHanded)
+		if l.ctx.Context = l.s.r.ctx; l.s.r.q.cfg.HandlerTimeout > 0 {
+			l.limitTime()
+		}
+		return true
+	}
+	wake.Up(l.s.wake)
+	return false
+}
+
+var errHandlerTimeout = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", context.DeadlineExceeded)
+
+// abandonAfter returns how long after its start a handler with a time limit is abandoned.
+func (q *Queue) abandonAfter() time.Duration {
+	return min(q.cfg.HandlerTimeout, math.MaxInt64-handlerGrace) + handlerGrace
+}
+
+// limitTime applies QueueConfig.HandlerTimeout to a message that is about to be handed out.
+func (l *lease) limitTime() {
+	r := l.s.r
+	ctx, cancel := context.WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
+	overrun := time.AfterFunc(r.q.abandonAfter(), func() {
+		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", "queue", r.q.cfg.Name, "message", l.String())
+		l.settle(errHandlerTimeout, nil)
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if l.state == leaseJudged {
+			l.state = leaseLost
+		}
+	})
+	l.ctx.Context, l.ctx.release = ctx, func() {
+		overrun.Stop()
+		cancel()
+	}
+}
+
+// overdue reports whether the lock is about to expire. The margin lets the handler know before any redelivery.
+func (l *lease) overdue(now time.Time) bool {
+	return now.Sub(l.locked) > l.s.lock-l.s.lock/20-sessionTick
+}
+
+// settle records a handler's result, and sends the outcome to result unless that is nil.
+func (l *lease) settle(failure error, result chan<- error) {
+	r := l.s.r
+	v := l.verdictOf(failure)
+	v.result, v.ctx = result, &l.ctx
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	switch {
+	case l.state == leaseLost:
+		v.finish(ErrLockLost)
+	case l.state != leaseHanded:
+		if result != nil {
+			result <- errors.New("mq: the message has its verdict already")
+		}
+	case failure != nil:
+		l.failLocked(v, postponed(failure))
+	default:
+		l.judgeLocked(v)
+	}
+	if result != nil {
+		l.s.sendLocked()
+	} else { // the handler moves on to the next message, whose verdict may share the request
+		wake.Up(l.s.wake)
+	}
+}
+
+// verdictOf turns a handler's result into a verdict.
+func (l *lease) verdictOf(failure error) verdict {
+	r, q := l.s.r, l.s.r.q
+	if failure == nil {
+		return verdict{kind: share.Accept}
+	}
+	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
+	late := q.cfg.HandlerTimeout > 0 && errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout)
+	// The stop may have caused the failure, whatever its type. A handler that Shutdown lets finish can still reject.
+	if postponed(failure) || !late && (r.interrupted() || r.stopped() && !reject) {
+		if _, asked := errors.AsType[*verdictError](failure); !asked {
+			wait = 0
+		}
+		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(wait)}}
+	}
+	if late && !errors.Is(failure, errHandlerTimeout) {
+		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
+	}
+	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}}
+	if reject {
+		v.kind = share.Reject
+	}
+	if l.givenUp(&v) {
+		q.c.cfg.Logger.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", failure)
+	}
+	return v
+}
+
+func (l *lease) givenUp(v *verdict) bool {
+	return v.kind == share.Reject || !v.Untouched && l.deliveries == l.s.r.deliveriesMax
+}
+
+// failLocked applies a verdict other than an acceptance, and makes up for what the broker cannot do.
+func (l *lease) failLocked(v verdict, postponed bool) {
+	r := l.s.r
+	switch {
+	case postponed && !r.vivarium:
+		v.finish(unsupported("Postpone"))
+		r.failLocked(unsupported("Postpone"))
+		l.judgeLocked(verdict{kind: share.Release})
+	case l.givenUp(&v):
+		if l.judgeLocked(v); !l.s.notices { // this broker does not say if the letter finds no topic
+			r.declareLettersAgain()
+		}
+	case v.Wait > 0 && (!r.vivarium || v.Untouched && !l.s.notices):
+		l.setLocked(leaseBackoff)
+		l.retryAt = time.Now().Add(time.Duration(min(v.Wait, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond)
+		l.unattended, l.uncounted = false, v.Untouched
+		v.finish(nil)
+		l.ctx.end(nil)
+	default:
+		l.judgeLocked(v)
+	}
+}
+
+// releaseLocked gives the message back for redelivery at once.
+func (l *lease) releaseLocked(uncounted bool) {
+	l.judgeLocked(verdict{kind: share.Release, Remark: share.Remark{Untouched: uncounted}})
+}
+
+func (l *lease) String() string {
+	return fmt.Sprintf("%s at offset %d", TopicPartition{l.s.m.topic, l.Index}, l.offset)
+}
+
+func (l *lease) judgeLocked(v verdict) {
+	v.leaseKey, v.last = l.leaseKey, l.offset
+	l.s.verdicts = append(l.s.verdicts, v)
+	if l.endLocked(leaseJudged); v.result == nil {
+		l.ctx.end(nil)
+	}
+}
+
+func (l *lease) loseLocked() {
+	if r := l.s.r; l.state == leaseHanded && l.unattended {
+		r.unsettled = append(r.unsettled, &OpError{Op: "settle", Subject: l.String(), Detail: "Settle was not called in time", Err: ErrLockLost})
+		r.changed.Signal()
+	}
+	l.endLocked(leaseLost)
+	l.ctx.end(ErrLockLost)
+}
+
+func (l *lease) endLocked(state leaseState) {
+	l.setLocked(state)
+	delete(l.s.held, l.leaseKey)
+}
+
+// setLocked changes the lease's state, and the counts of leases by state.
+func (l *lease) setLocked(state leaseState) {
+	if l.state == leaseHanded && l.s.r.fullLocked() {
+		l.s.r.changed.Signal()
+	}
+	l.countLocked(-1)
+	l.state = state
+	l.countLocked(1)
+}
+
+func (l *lease) countLocked(n int) {
+	switch s := l.s; l.state {
+	case leaseFetched:
+		s.fetched += n
+		s.m.fetched += n
+	case leaseHanded:
+		s.r.handed += n
+	case leaseBackoff:
+		s.backingOff += n
+	}
+}
+
+// tickLocked expires, releases or renews the lock when that is due.
+func (l *lease) tickLocked(now time.Time) {
+	switch {
+	case l.overdue(now):
+		l.loseLocked()
+	case l.state == leaseBackoff && !now.Before(l.retryAt):
+		l.releaseLocked(l.uncounted)
+	case l.state == leaseFetched && l.s.r.vivarium && now.Sub(l.locked) >= min(l.s.lock/3, fetchedWaitMax):
+		// Stuck handlers must not keep the message from other receivers forever.
+		l.s.r.stalled = true
+		l.releaseLocked(true)
+	case l.renewing || l.unattended || now.Sub(l.locked) < l.s.lock/3:
+	default:
+		l.renewing = true
+		l.s.verdicts = append(l.s.verdicts, verdict{leaseKey: l.leaseKey, last: l.offset, kind: share.Renew, renews: l})
+	}
+}
+
+// leaseContext is a lazy context.WithCancelCause: a handler that calls neither Done nor Value costs no allocation.
+type leaseContext struct {
+	context.Context        // nil until the message is handed out
+	release         func() // frees the timers of a time limit; may be nil
+
+	mu     sync.Mutex
+	cause  error // set by end, unless the parent ended first
+	made   context.Context
+	cancel context.CancelCauseFunc
+}
+
+func (c *leaseContext) end(cause error) {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	if c.made != nil {
+		c.cancel(cause)
+	} else if c.Context != nil && c.Context.Err() == nil {
+		c.cause = cmp.Or(c.cause, cause, context.Canceled)
+	}
+	if c.release != nil {
+		c.release()
+	}
+}
+
+func (c *leaseContext) force() context.Context {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.made != nil:
+	case c.cause == nil:
+		c.made, c.cancel = context.WithCancelCause(c.Context)
+	default:
+		c.made, c.cancel = context.WithCancelCause(context.WithoutCancel(c.Context))
+		c.cancel(c.cause)
+	}
+	return c.made
+}
+
+func (c *leaseContext) Done() <-chan struct{} { return c.force().Done() }
+func (c *leaseContext) Value(key any) any     { return c.force().Value(key) }
+func (c *leaseContext) String() string        { return "mq.Message.Context" }
+
+func (c *leaseContext) Err() error {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	switch {
+	case c.made != nil:
+		return c.made.Err()
+	case c.cause != nil:
+		return context.Canceled
+	}
+	return c.Context.Err()
+}
+
+// abandonedMax bounds the handlers of one Receive that have overrun their time limit and were replaced. Further ones
+// keep their places, so that handlers that never return cannot use up the memory.
+const abandonedMax = 100
+
+// workers are the goroutines that run the handlers of one Receive.
+type workers struct {
+	r         *receiver
+	handle    func(context.Context, *Message) error
+	left      atomic.Int32
+	done      chan struct{} // closed when none is left
+	abandoned int           // guarded by receiver.mu
+}
+
+// run handles messages until the receiver stops, or until another goroutine has taken this one's place.
+func (w *workers) run() {
+	r, replaced := w.r, false
+	defer func() {
+		if !replaced && w.left.Add(-1) == 0 {
+			close(w.done)
+		}
+	}()
+	r.q.handlers.run(func() {
+		for l, _ := r.next(false); l != nil; l, _ = r.next(true) {
+			if r.q.cfg.HandlerTimeout == 0 {
+				l.settle(guarded(&l.ctx, r.q.c, w.handle, &l.message), nil)
+			} else if replaced = w.handleOrLeave(l); replaced {
+				return
+			}
+		}
+	})
+}
+
+// handleOrLeave handles a message under a time limit, and reports whether the handler overran it and was replaced.
+func (w *workers) handleOrLeave(l *lease) bool {
+	r, returned, replaced := w.r, false, false
+	defer time.AfterFunc(r.q.abandonAfter(), func() {
+		r.mu.Lock()
+		defer r.mu.Unlock()
+		if replaced = !returned && w.abandoned < max(abandonedMax, r.q.cfg.Concurrency); replaced {
+			w.abandoned++
+			go w.run()
+		}
+	}).Stop()
+	l.settle(guarded(&l.ctx, r.q.c, w.handle, &l.message), nil)
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	returned, w.abandoned = true, w.abandoned-btoi(replaced)
+	return replaced
+}

@@ -1,0 +1,121 @@
+package mq
+
+import (
+	"context"
+	"strconv"
+	"strings"
+	"sync"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// spread creates the topic with a partition on each of three brokers, and returns a function that sends to one.
+func (t *queueTest) spread() func(partition, n int) {
+	require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{1}, {2}, {3}}}))
+	p, err := t.c.NewProducer(ProducerConfig{Partitioner: ManualPartitioner})
+	require.NoError(t, err)
+	return func(partition, n int) {
+		for range n {
+			require.NoError(t, p.Send(t.ctx, &Record{Topic: "orders", Partition: int32(partition), Value: []byte(strconv.Itoa(partition))}, nil))
+		}
+		require.NoError(t, p.Flush(t.ctx))
+	}
+}
+
+func hang(ctx context.Context, _ *Message) error { <-ctx.Done(); return ctx.Err() }
+
+func TestQueueLeavesNoJobBesideIdleReceivers(t *testing.T) {
+	for _, inFlight := range []int{0, 1} {
+		withQueues(t, 3, func(t *queueTest) {
+			send := t.spread()
+			var wg sync.WaitGroup
+			for range 6 {
+				wg.Go(func() {
+					require.Len(t, t.receive(t.queue(QueueConfig{InFlightMax: inFlight, LockDuration: time.Minute}), 4*time.Second, hang), 1)
+				})
+			}
+			t.pass(2 * time.Second)
+			for partition := range 3 {
+				send(partition, 2)
+			}
+			wg.Wait()
+		})
+	}
+}
+
+func TestQueueFetchesAheadByThePaceOfItsHandlers(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{LockDuration: time.Minute})
+		require.NoError(t, q.Send(t.ctx, numbered(3000)...))
+		n, most := 0, 0
+		t.receive(q, 3*time.Second, func(ctx context.Context, m *Message) error {
+			if n++; n > 2000 {
+				_ = t.c.sleep(ctx, 400*time.Millisecond)
+			}
+			m.lease.s.r.mu.Lock()
+			defer m.lease.s.r.mu.Unlock()
+			if most = max(most, m.lease.s.fetched); n > 2000 && ctx.Err() == nil {
+				require.Zero(t, m.lease.s.fetched, "a handler that has turned slow keeps nothing")
+			}
+			return nil
+		})
+		require.Greater(t, most, 400)
+		require.Greater(t, n, 2002)
+	})
+}
+
+func TestQueueWithSlowHandlersServesEveryBroker(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		send := t.spread()
+		for partition := range 3 {
+			send(partition, 20)
+		}
+		network := t.cluster.Network().(*zk.MemoryNetwork)
+		network.Delay("worker", "mq-3", 5*time.Millisecond)
+		c, err := Connect(t.ctx, ClientConfig{Seeds: t.cluster.Addrs(), Network: network.Host("worker")})
+		require.NoError(t, err)
+		defer c.Close()
+		t.c = c
+		got := strings.Join(t.receive(t.queue(QueueConfig{}), 6*time.Second, func(ctx context.Context, _ *Message) error { return t.c.sleep(ctx, 400*time.Millisecond) }), " ")
+		for _, want := range []string{"0/1", "1/1", "2/1"} {
+			require.GreaterOrEqual(t, strings.Count(got, want), 3, got)
+		}
+	})
+}
+
+func TestQueueWithSlowHandlersKeepsPriorities(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q, messages := t.queue(QueueConfig{Priorities: 2}), numbered(40)
+		for _, m := range messages[20:] {
+			m.Priority = 1
+		}
+		require.NoError(t, q.Send(t.ctx, messages...))
+		order := ""
+		t.receive(q, 9*time.Second, func(ctx context.Context, m *Message) error {
+			order += strconv.Itoa(m.Priority)
+			return t.c.sleep(ctx, 400*time.Millisecond)
+		})
+		require.True(t, strings.HasPrefix(order, strings.Repeat("111111110", 2)), order)
+	})
+}
+
+func TestQueueMessagesBoundsWhatIsUnsettled(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{Concurrency: 3})
+		require.NoError(t, q.Send(t.ctx, numbered(50)...))
+		ctx, cancel := context.WithTimeout(t.ctx, 1500*time.Millisecond)
+		defer cancel()
+		n := 0
+		for m, err := range q.Messages(ctx) {
+			require.NoError(t, err)
+			if n++; n == 1 {
+				time.AfterFunc(time.Second, func() { _ = m.Settle(ctx, nil) })
+			}
+		}
+		require.Equal(t, 7, n)
+	})
+}
