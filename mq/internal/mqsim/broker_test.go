@@ -51,11 +51,12 @@ type broker struct {
 
 // partition is a replica with its log.
 type partition struct {
-	n       int32
-	r       *replica.Replica
-	log     *modelLog
-	syncing bool
-	failed  bool
+	n        int32
+	r        *replica.Replica
+	log      *modelLog
+	syncing  bool
+	failed   bool
+	amending bool // a step of a repair is under way
 	// evidence is the saved high watermark, if the log ended below it at the start and has not caught up since.
 	evidence int64
 	target   int64 // what the sync under way covers
@@ -336,7 +337,9 @@ func (b *broker) host(n nodeView) {
 		l := b.disk.logs[n]
 		p := &partition{n: n, log: l, waiting: map[uint64]func(kerr.Code){}}
 		found := replica.Log{Start: l.start, End: l.end(), Synced: l.synced, HighWatermark: b.disk.hw[n], Reopened: b.reopening || l.end() > 0}
+		found.Reopened = found.Reopened || b.disk.repairs[n].copying
 		p.r = replica.New(b.c.config(b, n, replicas), found, &l.epochs)
+		p.r.SetDamaged(b.disk.repairs[n].damaged)
 		p.evidence = b.c.check.evidence(b, n)
 		b.parts[n] = p
 		if s, ok := b.image[layout.StatePath(topicName, n)]; ok {
@@ -623,6 +626,7 @@ func (b *broker) tick(n int) {
 		}
 		if n%4 == 0 {
 			p.r.Tick()
+			b.repair(p)
 		}
 		if n%32 == 0 {
 			b.disk.hw[i] = p.r.Checkpoint()

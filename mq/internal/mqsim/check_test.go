@@ -139,6 +139,7 @@ func (k *checker) newState(n int32, s layout.PartitionState) {
 	}
 	for _, b := range s.ISR {
 		if had && !slices.Contains(old.ISR, b) && !t.removed(b) {
+			k.admitted(b, n, old, s)
 			if t.pending[b] {
 				t.tainted[b] = true // let in by what its former life had fetched; it leaves before it registers
 				k.c.e.Mark("isr.joined.dead")
@@ -439,7 +440,7 @@ func (k *checker) finalPartition(n int32) error {
 	if !t.known || s.Leader < 0 || len(s.ISR) != k.c.replicas {
 		return fmt.Errorf("P17: partition %d is not whole after the heal: %+v", n, s)
 	}
-	if err := k.reassigned(n); err != nil {
+	if err := errors.Join(k.reassigned(n), k.repaired(n)); err != nil {
 		return err
 	}
 	lead := k.c.broker(s.Leader)

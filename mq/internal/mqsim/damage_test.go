@@ -23,7 +23,7 @@ type damage struct {
 
 // clone copies a directory as a snapshot of its volume would: what is not synced is missing.
 func (d *disk) clone() *disk {
-	c := &disk{dir: d.dir, logs: map[int32]*modelLog{}, hw: maps.Clone(d.hw)}
+	c := &disk{dir: d.dir, logs: map[int32]*modelLog{}, hw: maps.Clone(d.hw), repairs: maps.Clone(d.repairs)}
 	for n, l := range d.logs {
 		copied := &modelLog{start: l.start, recs: slices.Clone(l.recs), compaction: l.compaction}
 		copied.gone = maps.Clone(l.gone)

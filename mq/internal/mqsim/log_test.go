@@ -84,12 +84,13 @@ func (l *modelLog) lose(end int64) {
 
 // disk is what a broker keeps when its process ends.
 type disk struct {
-	dir   layout.ID
-	clean bool // the last stop was a clean one, after a complete start
-	logs  map[int32]*modelLog
-	hw    map[int32]int64 // checkpointed high watermarks
+	dir     layout.ID
+	clean   bool // the last stop was a clean one, after a complete start
+	logs    map[int32]*modelLog
+	hw      map[int32]int64 // checkpointed high watermarks
+	repairs map[int32]repairStage
 }
 
 func newDisk(rng *rand.Rand) *disk {
-	return &disk{dir: layout.NewID(rng), logs: map[int32]*modelLog{}, hw: map[int32]int64{}}
+	return &disk{dir: layout.NewID(rng), logs: map[int32]*modelLog{}, hw: map[int32]int64{}, repairs: map[int32]repairStage{}}
 }

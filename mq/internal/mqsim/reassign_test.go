@@ -54,6 +54,7 @@ func (b *broker) release(n int32) {
 		b.c.e.Mark("reassign.deleted")
 		delete(b.disk.logs, n)
 		delete(b.disk.hw, n)
+		delete(b.disk.repairs, n)
 		t.verified[b.id], t.deleted[b.id] = 0, t.state.LeaderEpoch+1
 		b.c.check.strongISR(n)
 	})

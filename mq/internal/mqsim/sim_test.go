@@ -31,6 +31,7 @@ func TestSim(t *testing.T) {
 			"isr.expand.unknown", "isr.expand.refused", "truncate", "crash.lost.tail", "lost.committed", "rejoin.left.isr", "zk.expired",
 			"zk.reconnect", "zk.write.late", "zk.write.unknown.took.effect", "scan.deletion", "register.waits.for.former", "human.loss",
 			"reset", "slow.write", "isr.resign", "failed.leader", "trim", "compacted", "erased", "missed.tombstone", "reassign.deleted",
+			"rot.leader", "rot.follower", "repair.waits", "repair.set.aside", "repair.verified",
 			"damage.lost.committed", "damage.evidence", "isr.yield", "isr.overrule", "isr.confirm", "isr.inherit",
 			"suspended.stalled=true", "suspended.stalled=false",
 			"suspect.alive=true.controller=true", "suspect.alive=true.controller=false", "suspect.alive=false.controller=true", "suspect.alive=false.controller=false",
@@ -54,6 +55,8 @@ func run(e *sim.Engine) error {
 	if r := e.Rand("damage"); sim.Chance(r, 0.5) { // not in all seeds: outages use up the number of faults
 		c.backUpLater(r)
 		faults = append(faults, c.damageFaults()...)
+	} else if sim.Chance(r, 0.5) {
+		c.rotLater(r)
 	}
 	if sim.Chance(e.Rand("sickness"), 0.5) {
 		faults = append(faults, c.sicknessFaults()...)
