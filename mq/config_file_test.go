@@ -90,9 +90,10 @@ func TestFileUnits(t *testing.T) {
 	} {
 		require.Equal(t, want, mustBrokerOf(t, lines).LogRetention, lines)
 	}
-	c := mustBrokerOf(t, "log.roll.hours=1\nconnections.max.idle.ms=-1\ngroup.min.session.timeout.ms=0\nlog.retention.bytes=0\nbroker.id=0\nzookeeper.connect=a:1, b:2/k")
+	c := mustBrokerOf(t, "log.roll.hours=1\nconnections.max.idle.ms=-1\ngroup.min.session.timeout.ms=0\nlog.retention.bytes=0\nlog.scrub.bytes.per.second=0\nbroker.id=0\nzookeeper.connect=a:1, b:2/k")
 	require.Equal(t, []any{"3600000", century, time.Millisecond, int64(1), int32(0), "/k"},
 		[]any{c.Properties["log.roll.ms"], c.ConnectionsIdleMax, c.GroupMinSessionTimeout, c.LogRetentionBytes, c.BrokerID, c.Zookeeper.Chroot})
+	require.EqualValues(t, -1, c.LogScrubBytesPerSecond, "0 in a file turns the scrub off")
 }
 
 // requireRefused checks that the file is refused with an error about the first of the lines.

@@ -24,6 +24,8 @@ func (l *Log) Scrub(from uint64, bytesMax int) (next uint64, verified int64, err
 	defer r.Close()
 	if err := r.position(); err == io.EOF {
 		return from, 0, cmp.Or(l.mendManifest(), io.EOF)
+	} else if errors.Is(err, ErrGone) { // truncated during the search
+		return from, 0, nil
 	} else if err != nil {
 		return from, 0, err
 	}

@@ -4,11 +4,13 @@ import (
 	"bytes"
 	"context"
 	"fmt"
+	"io/fs"
 	"log/slog"
 	"maps"
 	"math/rand/v2"
 	"os"
 	"path"
+	"path/filepath"
 	"slices"
 	"strings"
 	"sync/atomic"
@@ -34,7 +36,7 @@ type rot struct {
 }
 
 const (
-	rotRecords   = 12
+	rotRecords    = 12
 	damageMessage = `level=ERROR msg="a replica is damaged`
 )
 
@@ -544,10 +546,10 @@ func TestFailedReplicaIsOpenedAgain(t *testing.T) {
 			t.Run(fmt.Sprint(copies, " with ", name), func(t *testing.T) {
 				withRot(t, copies, cfg, func(t *testing.T, w rot) {
 					bad := w.order[0]
-					var failing atomic.Bool
+					var failing, unreadable atomic.Bool
 					w.stop(bad)
 					w.startOn(bad, func(op vfs.Op) error {
-						if op.Changes() && failing.Load() {
+						if op.Changes() && failing.Load() || op.Kind == vfs.OpOpen && filepath.Base(op.Name) == "meta" && unreadable.Load() {
 							return syscall.EIO
 						}
 						return nil
@@ -560,7 +562,10 @@ func TestFailedReplicaIsOpenedAgain(t *testing.T) {
 					}
 					pause(w.ctx, 20*time.Second)
 					require.Error(t, w.c.Broker(bad).Health())
+					unreadable.Store(true) // the first attempt fails too
 					failing.Store(false)
+					pause(w.ctx, 10*time.Second)
+					unreadable.Store(false)
 					w.write()
 					w.whole()
 					w.kill(bad)
@@ -570,4 +575,59 @@ func TestFailedReplicaIsOpenedAgain(t *testing.T) {
 			})
 		}
 	}
+}
+
+// The list of moves is lost while a move is under way. The half copy must not count as a second replica.
+func TestDamagedListOfMoves(t *testing.T) {
+	withShelf(t, 1, func(t *testing.T, s *shelf) {
+		s.fill()
+		half := path.Join("b", topicsDir, s.c.Broker(1).view.Image().Topics["t"].ID.String(), "0", "log")
+		s.stop()
+		require.NoError(t, vfs.MakeDir(s.mem, half))
+		require.NoError(t, vfs.WriteFile(s.mem, "b/"+stagesFile, []byte(`[{"topic":`)))
+		s.restart("a", "b")
+		require.Len(t, s.led(), 4)
+		require.Equal(t, []int32{0, 2}, s.in("a"))
+		require.NoError(t, s.c.Broker(1).Health())
+	})
+}
+
+// An earlier release drops the list of damaged replicas whenever it writes a partition's state.
+func TestRepairBesideAnEarlierRelease(t *testing.T) {
+	withRot(t, 3, scrubOften, func(t *testing.T, w rot) {
+		w.flip(w.order[0], 1)
+		w.flip(w.order[1], 5)
+		session, topic := w.c.Broker(w.order[2]).view.Session(), w.c.Broker(1).view.Image().Topics["t"]
+		for range 5 {
+			eventually(t, w.ctx, "a replica is listed", func() bool { return len(w.state().Damaged) > 0 || w.count("is repaired") == 2 })
+			_, err := session.AmendState(w.ctx, topic, 0, func(s layout.PartitionState) (layout.PartitionState, bool) {
+				s.Damaged = nil
+				return s, true
+			})
+			require.NoError(t, err)
+		}
+		eventually(t, w.ctx, "both are repaired", func() bool { return w.count("is repaired") == 2 })
+		w.whole()
+	})
+}
+
+// A sector that the disk cannot read is damage too.
+func TestUnreadableSectorIsRepaired(t *testing.T) {
+	withRot(t, 3, brokercfg.Config{}, func(t *testing.T, w rot) {
+		bad := w.order[0]
+		segment := w.named(bad, "1.seg")[0]
+		w.stop(bad)
+		var moved atomic.Bool
+		w.startOn(bad, func(op vfs.Op) error {
+			if op.Kind == vfs.OpRename && filepath.Base(op.Name) == "0" {
+				moved.Store(true)
+			}
+			if op.Kind == vfs.OpRead && filepath.ToSlash(op.Name) == segment && !moved.Load() {
+				return &fs.PathError{Op: "read", Path: op.Name, Err: syscall.EIO}
+			}
+			return nil
+		})
+		eventually(t, w.ctx, "it is repaired", func() bool { return w.count("is repaired") == 1 })
+		w.whole()
+	})
 }

@@ -109,6 +109,9 @@ func (set *Set) MendIdentities(former []layout.Directory, needed func() string) 
 	for _, d := range set.Online() {
 		lost := d.lostID.Load()
 		if lost == nil {
+			if d.id.Checksum == 0 && d.among(former) {
+				_ = d.writeIdentity() // the file of an earlier release gets its checksum, now or at the next start
+			}
 			continue
 		}
 		absent := slices.DeleteFunc(slices.Clone(former), func(f layout.Directory) bool { return set.Among([]layout.Directory{f}) })

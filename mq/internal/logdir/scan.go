@@ -122,9 +122,12 @@ func (s *Scan) judgeUnfoundLocked(key Key) (missing string) {
 	set := s.set
 	for _, d := range s.online {
 		if err := d.hides(key); err != nil {
-			if set.mu.refused[key] = err; d.JournalDamaged() {
+			if _, named := d.watermarks[key]; d.JournalDamaged() && s.waiting && !named {
+				err = ErrOffline // it may be there, and a new copy here would make two
+			} else if d.JournalDamaged() {
 				set.setHomeLocked(key, d) // where its new copy goes
 			}
+			set.mu.refused[key] = err
 			return ""
 		}
 	}

@@ -212,7 +212,7 @@ func (h *Host) run() {
 		h.progressed()
 		h.dropTombstoned(img, session)
 		h.dropStrays(img, session)
-		h.discardJournals()
+		h.discardJournals(img)
 		h.vitals.applyingAt.Store(0)
 	}
 }

@@ -39,7 +39,10 @@ func (h *Host) reopenLater(p *Replica) {
 func (h *Host) reopenRound(f *failures) (waiting bool) {
 	failed := h.failed.take()
 	for p := range failed {
-		if d, _ := h.repairs.of(p.key); d != nil || h.ByKey(p.key) != p || p.dir.Load().Failure() != nil || h.dirs.IsRefused(p.key) {
+		d, _ := h.repairs.of(p.key)
+		_, mp := h.assigned(h.view.Image(), p.key)
+		down := h.ByKey(p.key) == p || h.isBroken(p.key) // the second after an attempt that has failed
+		if d != nil || mp == nil || !down || p.dir.Load().Failure() != nil || h.dirs.IsRefused(p.key) {
 			delete(failed, p)
 		}
 	}
@@ -53,9 +56,9 @@ func (h *Host) reopenRound(f *failures) (waiting bool) {
 		}
 		f.due = time.Now().Add(reopenBackoff.Delay(f.attempts + 1))
 	}
-	if session := h.view.Session(); session != nil && !time.Now().Before(f.due) {
+	if session := h.view.Session(); session != nil && session.Incarnation() >= 0 && !time.Now().Before(f.due) {
 		if f.due = time.Now().Add(reopenBackoff.First); h.reopenReady(session, failed) {
-			f.attempts, f.lastTry = f.attempts+1, time.Now()
+			f.attempts, f.lastTry, f.due = f.attempts+1, time.Now(), time.Time{}
 		}
 	}
 	for p := range failed {
@@ -89,7 +92,9 @@ func (h *Host) reopenReady(session *zksession.Session, failed map[*Replica]struc
 	h.repairs.mu.Lock()
 	h.repairs.mu.reopen = append(h.repairs.mu.reopen, ready...)
 	h.repairs.mu.Unlock()
-	h.wakeUp()
+	if len(ready) > 0 {
+		h.wakeUp()
+	}
 	return len(ready) > 0
 }
 
@@ -126,8 +131,9 @@ func (h *Host) closeFailed(topics map[string]struct{}) {
 	for _, p := range ready {
 		if h.ByKey(p.key) == p {
 			h.closeBroken(p)
-			topics[p.topic] = struct{}{}
 		}
+		topics[p.topic] = struct{}{}
+		h.reopenLater(p) // in case it cannot be opened
 	}
 }
 

@@ -301,9 +301,9 @@ func (h *Host) endRepair(key logdir.Key, d *damage, c *newCopy) {
 }
 
 // discardJournals deletes each damaged journal once every replica that may be in it has a verified copy.
-func (h *Host) discardJournals() {
+func (h *Host) discardJournals(img *meta.Image) {
 	for _, dir := range h.dirs.Online() {
-		if !dir.JournalDamaged() || h.needsJournal(dir) {
+		if !dir.JournalDamaged() || h.needsJournal(dir) || h.hasUnopened(img) {
 			continue
 		}
 		if err := h.dirs.DiscardJournal(dir); err != nil {
@@ -320,4 +320,16 @@ func (h *Host) needsJournal(dir *logdir.Dir) bool {
 	damaged, copying := h.repairs.all()
 	return slices.ContainsFunc(damaged, func(d *damage) bool { return d.dir == dir || d.dir.JournalDamaged() }) ||
 		slices.ContainsFunc(copying, func(c *newCopy) bool { return c.dir == dir || c.dir.JournalDamaged() })
+}
+
+// hasUnopened reports whether an assigned replica cannot be opened, for whatever reason.
+func (h *Host) hasUnopened(img *meta.Image) bool {
+	h.mu.RLock()
+	defer h.mu.RUnlock()
+	for key := range h.mu.broken {
+		if _, mp := h.assigned(img, key); mp != nil {
+			return true
+		}
+	}
+	return false
 }
