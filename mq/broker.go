@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
 	"github.com/vivarium-go/vivarium/mq/internal/replicas"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
 // Broker is one server of a cluster: it keeps replicas of partitions, serves clients over the Kafka protocol, and takes
@@ -97,4 +98,20 @@ func (b *Broker) Replicas(topic string) ([]ReplicaStatus, error) {
 // the corruption or read error that it found. Other files are not checked. It stops early if ctx ends.
 func CheckDataDir(ctx context.Context, path string, checked func(path, summary string, err error)) bool {
 	return dircheck.Check(ctx, path, checked)
+}
+
+// DataDirRepair is what RepairDataDir has found, as lines for people. A directory without Damage and Left is whole.
+type DataDirRepair struct {
+	Damage []string // what a repair mends
+	Lost   []string // what that costs: topics, partitions and offsets
+	Left   []string // damage that it cannot mend, with the reason
+	Aside  string   // after a repair, the directory with the original files
+}
+
+// RepairDataDir lists the damage in a stopped broker's data directory on the operating system's disk. Without apply it
+// changes nothing. With apply it keeps every whole record at its offset, and gives up the others. It fails if the
+// directory is in use. If it is interrupted, a second call finishes the repair. See docs/lost-records.md.
+func RepairDataDir(ctx context.Context, dir string, apply bool) (DataDirRepair, error) {
+	report, err := dircheck.Repair(ctx, vfs.OS, dir, apply)
+	return DataDirRepair(report), err
 }

@@ -150,8 +150,8 @@ func (s *salvage) findParts() error {
 func (s *salvage) guessParts(missing bool) error {
 	headers, ends := map[uint32]segHeader{}, map[uint64]int64{}
 	severity, now := Corrupt, time.Now().UnixMilli()
-	if missing {
-		severity = Torn // unless a segment says otherwise, a crash came before the first manifest
+	if missing && s.neverHadManifest() {
+		severity = Torn
 	}
 	for _, name := range s.names {
 		num, ok := parseSegName(name)
@@ -173,9 +173,6 @@ func (s *salvage) guessParts(missing bool) error {
 		if end, known := ends[h.prevID]; whole && (!known || h.prevEnd < end) { // a truncation only shortens
 			ends[h.prevID] = h.prevEnd
 		}
-		if whole && h.flags&segAfterManifest != 0 {
-			severity = Corrupt
-		}
 		headers[num] = h
 		s.parts = append(s.parts, part{manifestEntry: manifestEntry{file: num, id: h.id, first: h.base, firstAppend: now, lastAppend: now}})
 	}
@@ -194,6 +191,12 @@ func (s *salvage) guessParts(missing bool) error {
 		s.report.add(severity, manifestName, 0, "it is lost")
 	}
 	return nil
+}
+
+// neverHadManifest reports whether Open takes the segments for what a crash has left before the first manifest.
+func (s *salvage) neverHadManifest() bool {
+	l, err := Open(s.dir, Config{FS: s.fs, NoLock: true, ReadOnly: true})
+	return err == nil && l.Close() == nil
 }
 
 // mendSegHeader decodes a segment's header, and reports whether it is whole or could be corrected. If not, it returns

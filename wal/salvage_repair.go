@@ -103,7 +103,8 @@ func (r *repairer) segment(p part, put []Record, n int) ([]Record, error) {
 	if err := r.scan(&seen); err != nil {
 		return nil, err
 	}
-	if changed || records == 0 || len(r.report.Findings) > findings {
+	damaged := slices.ContainsFunc(r.report.Findings[findings:], func(f Finding) bool { return f.File == segName(p.file) })
+	if changed || damaged || records == 0 {
 		r.least, r.replaced = least, append(r.replaced, p.file)
 		return r.rewrite(p, put, n)
 	}
@@ -218,11 +219,7 @@ func (r *repairer) obsolete(name string) bool {
 	if segment || at < 0 {
 		return at < 0 && (!segment || r.guessed || slices.Contains(r.replaced, num))
 	}
-	b, err := r.readStart(name, indexBytesMax)
-	if err == nil {
-		_, err = decodeIndex(b, r.entries[at].id)
-	}
-	return err != nil
+	return r.indexDamaged(&r.entries[at])
 }
 
 func (r *repairer) setAside(name string) error {

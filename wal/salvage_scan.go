@@ -48,7 +48,22 @@ func (s *salvage) scan(p *part) error {
 	if h, err := parseSegHeader(b); err != nil || h.id != p.id || h.base != p.first {
 		s.report.add(Corrupt, segName(p.file), 0, "the segment's header is damaged, or is that of another segment")
 	}
+	if s.indexDamaged(&p.manifestEntry) {
+		s.report.add(Note, indexName(p.file), 0, "the index is damaged")
+	}
 	return k.records()
+}
+
+// indexDamaged reports whether a segment has an index file that is of no use.
+func (s *salvage) indexDamaged(e *manifestEntry) bool {
+	if _, exists := slices.BinarySearch(s.names, indexName(e.file)); !exists {
+		return false
+	}
+	b, err := s.readStart(indexName(e.file), indexBytesMax)
+	if err == nil {
+		_, err = decodeIndex(b, e.id)
+	}
+	return err != nil
 }
 
 func (k *partScan) records() error {

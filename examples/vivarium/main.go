@@ -11,6 +11,7 @@
 //	vivarium cli [-server HOST:PORT,…[/CHROOT]] [-client-configuration FILE] [-jaas FILE] [COMMAND]
 //	vivarium status [-server HOST:PORT] [-client-configuration FILE]
 //	vivarium elect [-server HOST:PORT,…] [-command-config FILE] [-type preferred|unclean] -all | TOPIC [PARTITION…]
+//	vivarium repair [-apply] DIR…
 //	vivarium wal check DIR… | dump DIR
 //	vivarium version
 //	vivarium topics|console-producer|console-consumer|consumer-groups|configs|acls FLAGS

@@ -1,4 +1,5 @@
-// Package dircheck reads a stopped broker's data directory and reports damage. It changes nothing.
+// Package dircheck reads a stopped broker's data directory and reports damage. Check changes nothing. Repair
+// also names the records that are lost, and on request keeps all that is whole.
 package dircheck
 
 import (
@@ -164,8 +165,7 @@ func (c *checker) partitions(watermarks map[string]int64) {
 	defer done()
 	for _, topic := range c.list(disk, topics, func(name string) bool { _, err := layout.ParseID(name); return err == nil }) {
 		for _, dir := range c.list(disk, topic, func(name string) bool { _, err := strconv.ParseUint(name, 10, 31); return err == nil }) {
-			// A crash may leave a directory before its first file.
-			if names, err := disk.ReadDir(dir); err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log") {
+			if isPartition(disk, dir) {
 				partition.Check(disk, dir, watermarks[dir], c.checked)
 				delete(watermarks, dir)
 			}
@@ -179,6 +179,12 @@ func (c *checker) partitions(watermarks map[string]int64) {
 			c.checked(dir, "", fmt.Errorf("the partition is missing, and has had records up to offset %d", watermarks[dir]))
 		}
 	}
+}
+
+// isPartition reports whether a directory has a partition's files, or may have. A crash may leave it without any.
+func isPartition(disk vfs.FS, dir string) bool {
+	names, err := disk.ReadDir(dir)
+	return err != nil || slices.Contains(names, partition.MarkerFile) || slices.Contains(names, "log")
 }
 
 // list returns the paths in a directory that have such a name and concern the check.
@@ -202,30 +208,30 @@ func (c *checker) setAside() {
 		return
 	}
 	for _, name := range c.list(vfs.OS, dir, func(name string) bool { return strings.HasSuffix(name, ".log") }) {
-		n, err := checkBatches(name)
+		n, err := checkBatches(vfs.OS, name)
 		c.checked(name, fmt.Sprintf("%s: %d batches\n", name, n), err)
 	}
 }
 
 // checkBatches returns how many batches of a file are whole, up to the first that is not.
-func checkBatches(name string) (n int, _ error) {
-	f, err := os.Open(name)
+func checkBatches(disk vfs.FS, name string) (n int, _ error) {
+	f, err := disk.OpenFile(name, os.O_RDONLY, 0)
 	if err != nil {
 		return 0, err
 	}
 	defer f.Close()
-	info, err := f.Stat()
+	size, err := f.Size()
 	if err != nil {
 		return 0, err
 	}
-	r := bufio.NewReaderSize(f, 64<<10)
+	r := bufio.NewReaderSize(io.NewSectionReader(f, 0, size), 64<<10)
 	var b []byte
-	for at, next := int64(0), int64(0); at < info.Size(); at, n = at+int64(len(b)), n+1 {
+	for at, next := int64(0), int64(0); at < size; at, n = at+int64(len(b)), n+1 {
 		head, _ := r.Peek(batch.HeaderLen) // ParseHeader refuses a short one
 		h, err := batch.ParseHeader(head)
 		switch {
 		case err != nil:
-		case int64(h.Size()) > min(info.Size()-at, wal.RecordBytesMax):
+		case int64(h.Size()) > min(size-at, wal.RecordBytesMax):
 			err = fmt.Errorf("a batch of %d bytes does not fit", h.Size())
 		case h.BaseOffset < next: // no checksum covers the offset
 			err = fmt.Errorf("a batch of offset %d follows offset %d", h.BaseOffset, next-1)

@@ -84,6 +84,7 @@ type Dir struct {
 		watermarks map[Key]int64
 		setAside   map[Key]bool // the replicas whose damaged files are set aside
 	}
+	savedNames string // the content of namesFile; guarded by saving
 	// failed says that a write or sync has failed, and the file boot has been removed.
 	failed atomic.Bool
 	// offline is why the directory is no longer used.

@@ -32,7 +32,9 @@ func (p *Partition) Damage() error {
 	var cause error
 	err := p.withMark(func(fsys vfs.FS, name string) error {
 		text, err := vfs.ReadFile(fsys, name, smallFileMax)
-		if err == nil || IsDamage(err) {
+		if string(text) == salvagedText {
+			cause = ErrSalvaged
+		} else if err == nil || IsDamage(err) {
 			cause = fmt.Errorf("%w, as was found earlier: %q", ErrCorrupt, text)
 		}
 		return err

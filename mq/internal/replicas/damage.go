@@ -149,6 +149,8 @@ func (h *Host) noteDamage(d *damage) bool {
 	log := h.log.With("topic", d.topic, "partition", d.key.Index, "err", d.cause)
 	switch _, mp := h.assigned(h.view.Image(), d.key); {
 	case logdir.InJournal(d.cause): // logged once, for all its partitions
+	case errors.Is(d.cause, partition.ErrSalvaged):
+		log.Warn("a replica was salvaged: it is copied anew as soon as another one is in sync")
 	case mp != nil && h.isLastCopy(mp):
 		log.Error("a replica is damaged, and no other one is in sync: its files stay as they are",
 			"to keep what is whole, stop the broker and run", d.dir.RepairAdvice())
@@ -187,12 +189,17 @@ func (h *Host) openFailed(topic string, key logdir.Key, err error) bool {
 // amends what its core is told about the log. It reports whether the log is damaged.
 func (h *Host) resumeRepair(p *Replica, log *replica.Log) (damaged bool) {
 	d := p.dir.Load()
-	if cause := p.log.Damage(); cause != nil {
+	_, mp := h.assigned(h.view.Image(), p.key)
+	cause := p.log.Damage()
+	p.salvaged.Store(errors.Is(cause, partition.ErrSalvaged))
+	if p.salvaged.Load() && mp != nil && len(mp.Replicas) == 1 { // see acceptSalvaged
+		return false
+	}
+	if cause != nil {
 		h.noteDamage(&damage{topic: p.topic, key: p.key, dir: d, cause: cause})
 		return true
 	}
 	was, c := h.repairs.of(p.key)
-	_, mp := h.assigned(h.view.Image(), p.key)
 	listed := mp != nil && slices.Contains(mp.State.Damaged, h.self) // the mark may not have reached the disk
 	if c == nil && (was != nil || listed || d.HasSetAside(p.key)) {
 		c = &newCopy{topic: p.topic, key: p.key, dir: d, acknowledged: log.HighWatermark}
@@ -255,6 +262,8 @@ func (h *Host) repairFault(mp *meta.Partition, key logdir.Key) string {
 		return "was damaged, and is being repaired"
 	case d == nil:
 		return ""
+	case errors.Is(d.cause, partition.ErrSalvaged):
+		return "was salvaged, and waits to be copied anew from another one"
 	case h.isLastCopy(mp):
 		return "is damaged, and no other one is in sync: stop the broker and run " + d.dir.RepairAdvice()
 	case d.noSpace.Load():

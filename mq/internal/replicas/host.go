@@ -314,8 +314,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	}), found, log)
 	p.mu.core.SetDamaged(damaged)
 	if lost := p.mu.core.Lost(); lost > 0 && !h.repairs.pending(key) {
-		h.log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them",
-			"topic", name, "partition", key.Index, "end", log.LEO(), "acknowledged below", lost, "dir", d.PartitionDir(key))
+		h.logLost(p, lost, len(replicas) == 1)
 	}
 	p.mu.applied = p.mu.core.Role()
 	h.mu.Lock()

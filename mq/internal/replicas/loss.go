@@ -82,6 +82,17 @@ func (p *Replica) logComparison(w *replica.StateWrite) {
 	}
 }
 
+// logLost reports a replica whose log ends below its saved high watermark.
+func (h *Host) logLost(p *Replica, acknowledged int64, only bool) {
+	d := p.dir.Load()
+	log := h.log.With("topic", p.topic, "partition", p.key.Index, "end", p.log.LEO(), "acknowledged below", acknowledged, "dir", d.PartitionDir(p.key))
+	if only {
+		log.Error("a replica has lost acknowledged records, and there is no other one", "to keep what is whole, stop the broker and run", d.RepairAdvice())
+	} else {
+		log.Error("a replica has lost acknowledged records: it does not lead, and copies them from a replica that has them")
+	}
+}
+
 // electAdvice returns the command with which an operator accepts a loss.
 func electAdvice(topic string, index int32) string {
 	return fmt.Sprintf("vivarium elect -type unclean %s %d", topic, index)

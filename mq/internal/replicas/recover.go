@@ -26,6 +26,9 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layou
 	}
 	err := h.openReplicas(ctx, s)
 	h.logRecovered()
+	for _, d := range h.dirs.Online() {
+		h.saveTopicNames(d)
+	}
 	if err == nil {
 		err = h.dirs.Each((*logdir.Dir).NoteBoot)
 	}
@@ -89,6 +92,9 @@ func (h *Host) openReplicas(ctx context.Context, s *zksession.Session) error {
 		h.follow(img, name, s.Incarnation())
 	}
 	if err := h.leaveDamaged(ctx, s, img); err != nil {
+		return err
+	}
+	if err := h.acceptSalvaged(ctx, s, img); err != nil {
 		return err
 	}
 	for _, name := range img.TopicNames() {

@@ -102,10 +102,10 @@ func (s *scrubber) replica(p *Replica, from int64) {
 }
 
 // damageGone ends the known damage of the last replica in sync, whose files the scrub has found whole: retention has
-// deleted the damaged segment, or the disk reads it again.
+// deleted the damaged segment, or the disk reads it again. A salvaged log reads whole, and is not.
 func (p *Replica) damageGone(d *damage) {
 	h := p.host
-	if _, mp := h.assigned(h.view.Image(), p.key); mp == nil || !h.isLastCopy(mp) || p.log.ClearDamage() != nil || p.log.Damage() != nil {
+	if _, mp := h.assigned(h.view.Image(), p.key); mp == nil || !h.isLastCopy(mp) || p.salvaged.Load() || p.log.ClearDamage() != nil || p.log.Damage() != nil {
 		return
 	}
 	p.with(func(c *replica.Replica) { c.SetDamaged(false) })

@@ -42,6 +42,7 @@ func (p *Replica) lowerWatermark() error {
 
 // saveWatermarksOf writes the high watermarks of one data directory.
 func (h *Host) saveWatermarksOf(d *logdir.Dir) error {
+	defer h.saveTopicNames(d)
 	written := map[*Replica]int64{}
 	return d.SaveWatermarks(func() []partition.Offset {
 		var offsets []partition.Offset

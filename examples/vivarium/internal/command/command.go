@@ -31,6 +31,7 @@ var commands = map[string]cmdline.Command{
 	"elect":   kafkacli.Elect,
 	"links":   kafkacli.Links,
 	"node":    daemon.Node,
+	"repair":  walcli.Repair,
 	"status":  zkcli.Status,
 	"up":      daemon.Up,
 	"version": version,
@@ -38,7 +39,7 @@ var commands = map[string]cmdline.Command{
 	"zk":      daemon.Zookeeper,
 }
 
-var usage = "usage: vivarium up|node|zk|broker|console|copy|cli|status|elect|wal|links|version [flags]; -h lists a command's flags\n" +
+var usage = "usage: vivarium up|node|zk|broker|console|copy|cli|status|elect|repair|wal|links|version [flags]; -h lists a command's flags\n" +
 	"       vivarium " + strings.Join(kafkacli.Names(), "|") + " [flags of Kafka's script]"
 
 // syncingThreads is added to GOMAXPROCS for the threads that spend most of their time in fsync: the runtime takes a

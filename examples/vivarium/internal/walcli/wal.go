@@ -64,12 +64,17 @@ type dataCheck struct {
 	damage        []error
 }
 
-// checkData checks the logs and data directories at and below some paths.
-func checkData(ctx context.Context, paths []string, out io.Writer) error {
+func newDataCheck(ctx context.Context, paths []string, out io.Writer) *dataCheck {
 	c := &dataCheck{ctx: ctx, out: out, read: map[string]bool{}, entered: map[string]bool{}, logDirs: map[string][]string{}}
 	for _, path := range paths {
 		c.findLogDirs(filepath.Clean(path))
 	}
+	return c
+}
+
+// checkData checks the logs and data directories at and below some paths.
+func checkData(ctx context.Context, paths []string, out io.Writer) error {
+	c := newDataCheck(ctx, paths, out)
 	for _, path := range paths {
 		c.checkPath(filepath.Clean(path))
 	}

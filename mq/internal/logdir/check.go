@@ -1,0 +1,36 @@
+package logdir
+
+import (
+	"errors"
+	"fmt"
+	"io/fs"
+	"path"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+// CheckOwnFiles returns the damage in those files of a stopped broker's directory that only its start can mend.
+func CheckOwnFiles(disk vfs.FS, dir string) (damage []error) {
+	check := func(name string, bytesMax int64, decode func([]byte) error) {
+		data, err := vfs.ReadFile(disk, path.Join(dir, name), bytesMax)
+		if err == nil {
+			err = decode(data)
+		}
+		if err != nil && (name == identityFile || !errors.Is(err, fs.ErrNotExist)) {
+			damage = append(damage, fmt.Errorf("%s: %w", path.Join(dir, name), err))
+		}
+	}
+	check(identityFile, identityBytesMax, func(data []byte) error { _, err := decodeIdentity(data); return err })
+	check(stagesFile, stagesBytesMax, func(data []byte) error { _, err := decodeStages(data); return err })
+	check(relaxedFile, relaxedBytesMax, func(data []byte) error {
+		for line := range strings.Lines(string(data)) {
+			if _, err := layout.ParseID(strings.TrimSuffix(line, "\n")); err != nil {
+				return err
+			}
+		}
+		return nil
+	})
+	return damage
+}

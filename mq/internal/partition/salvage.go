@@ -1,0 +1,357 @@
+package partition
+
+import (
+	"cmp"
+	"encoding/binary"
+	"errors"
+	"fmt"
+	"hash/crc32"
+	"io/fs"
+	"path"
+	"path/filepath"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/internal/base/crcfix"
+	"github.com/vivarium-go/vivarium/wal"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	// salvagingMagic begins the meta file while a salvage is applied. No release opens such a partition.
+	salvagingMagic = "VVPR"
+	// salvagedText is the mark of damage that a salvage leaves on a log that lacks records.
+	salvagedText = "salvaged by vivarium repair: the log is readable, and lacks records"
+)
+
+// ErrSalvaged is the Damage of a log that a salvage has left readable, and without some records.
+var ErrSalvaged = fmt.Errorf("%w: %s", ErrCorrupt, salvagedText)
+
+// Range is the offsets from From to below End.
+type Range struct{ From, End int64 }
+
+// SalvageConfig names a partition that nobody has open.
+type SalvageConfig struct {
+	FS      vfs.FS
+	Dir     string
+	TopicID [16]byte
+	// Replicated is the high watermark that the broker has saved; 0 if unknown.
+	Replicated int64
+	// Suspect says that writes to the files may be missing, and SuspectTail that the last ones may be among them.
+	Suspect, SuspectTail bool
+}
+
+// Salvage is what is wrong with a partition's files, and the plan to keep what is whole.
+type Salvage struct {
+	// Damage has a line for each finding. It is empty if the partition is whole.
+	Damage []string
+	// Lost are the offsets whose records are gone. In a compacted log some had no record any more.
+	Lost []Range
+	// Aborted spans the transactions whose outcome is lost. They count as aborted.
+	Aborted []Range
+	// End is the log end offset afterwards. If Unbounded is set, records from there on may be lost too.
+	End       int64
+	Unbounded bool
+
+	cfg     SalvageConfig
+	meta    meta
+	discard []string // damaged files that the partition can do without
+	rewrite bool     // the log or the meta file is damaged
+	changed bool     // the log may differ from the one that was written
+	put     []wal.Record
+	drop    map[uint64]bool
+}
+
+// PlanSalvage reads all of a partition's files and changes nothing. An error means that it could not look, or that a
+// later release wrote the files.
+func PlanSalvage(cfg SalvageConfig) (*Salvage, error) {
+	s := &Salvage{cfg: cfg, rewrite: cfg.Suspect, drop: map[uint64]bool{}}
+	closed, err := s.readMeta()
+	if err != nil {
+		return nil, err
+	}
+	checkpoint, err := s.readSideFiles()
+	if err != nil {
+		return nil, err
+	}
+	if err := s.readLog(checkpoint, closed); err != nil {
+		return nil, err
+	}
+	for _, ranges := range []*[]Range{&s.Lost, &s.Aborted} {
+		*ranges = mergeRanges(*ranges, s.meta.logStart)
+	}
+	if s.changed = s.changed || s.Unbounded; len(s.Damage) == 0 && s.changed {
+		s.damaged(".", "writes to its files are lost")
+	}
+	return s, nil
+}
+
+func (s *Salvage) path(name string) string { return filepath.Join(s.cfg.Dir, name) }
+
+func (s *Salvage) damaged(name string, what any) {
+	s.Damage = append(s.Damage, fmt.Sprintf("%s: %v", s.path(name), what))
+}
+
+// read returns a file beside the log. One that the disk cannot read has no content.
+func (s *Salvage) read(name string) (b []byte, exists bool, err error) {
+	b, err = vfs.ReadFile(s.cfg.FS, s.path(name), stateFileMax)
+	switch {
+	case errors.Is(err, fs.ErrNotExist):
+		return nil, false, nil
+	case IsDamage(err):
+		return nil, true, nil
+	}
+	return b, true, err
+}
+
+// readMeta reads the meta file, or what is left of it. closed says that it has the exact end of the log.
+func (s *Salvage) readMeta() (closed bool, err error) {
+	b, exists, err := s.read(metaFile)
+	if err != nil {
+		return false, err
+	}
+	if s.resume(b) {
+		s.damaged(metaFile, "an earlier repair was interrupted")
+		return !s.meta.dirty, nil
+	}
+	m, err := decodeMeta(b)
+	switch {
+	case err == nil && m.topicID == s.cfg.TopicID:
+		s.meta = m
+		return !m.dirty, nil
+	case err == nil:
+		return false, fmt.Errorf("%s: %w: it is in the directory of another topic", s.path(metaFile), ErrTopicID)
+	case !errors.Is(err, ErrCorrupt):
+		return false, fmt.Errorf("%s: %w", s.path(metaFile), err)
+	case !exists:
+		err = errors.New("it is missing")
+	}
+	s.rewrite = true
+	s.damaged(metaFile, err)
+	if m, err := decodeMeta(mendSealed(b)); err == nil && m.topicID == s.cfg.TopicID {
+		s.meta = m
+		return !m.dirty, nil
+	}
+	s.meta, s.changed = meta{topicID: s.cfg.TopicID, logStart: -1}, true // readSideFiles looks for the log start
+	return false, nil
+}
+
+// mendSealed returns a sealed file with its one wrong byte corrected, or nil.
+func mendSealed(b []byte) []byte {
+	if len(b) < 4 {
+		return nil
+	}
+	body := slices.Clone(b[:len(b)-4])
+	if !crcfix.Mend(body, crc32.Checksum(body, castagnoli), binary.BigEndian.Uint32(b[len(body):])) {
+		return nil
+	}
+	return binary.BigEndian.AppendUint32(body, crc32.Checksum(body, castagnoli))
+}
+
+// readSideFiles notes the damaged files beside the log, and returns the newest whole checkpoint, if there is one.
+func (s *Salvage) readSideFiles() (checkpoint *state, _ error) {
+	decodeCheckpoint := func(b []byte) error {
+		st, err := decodeState(b)
+		if err == nil && (checkpoint == nil || st.end > checkpoint.end) {
+			checkpoint = st
+		}
+		return err
+	}
+	for _, f := range []struct {
+		name   string
+		decode func([]byte) error
+	}{
+		{stateFile, decodeCheckpoint},
+		{oldStateFile, decodeCheckpoint},
+		{agesFile, errorOf(decodeAges)},
+		{inheritedFile, errorOf(decodeInherited)},
+	} {
+		b, exists, err := s.read(f.name)
+		if exists && err == nil {
+			err = f.decode(b)
+		}
+		if errors.Is(err, ErrCorrupt) {
+			s.damaged(f.name, err)
+			s.discard = append(s.discard, f.name)
+		} else if err != nil {
+			return nil, fmt.Errorf("%s: %w", s.path(f.name), err)
+		}
+	}
+	if s.meta.logStart < 0 {
+		if s.meta.logStart = 0; checkpoint != nil && len(checkpoint.epochs) > 0 {
+			s.meta.logStart = checkpoint.epochs[0].Start
+		}
+	}
+	mark, marked, err := s.read(DamagedFile)
+	if marked && string(mark) != salvagedText {
+		s.damaged(DamagedFile, fmt.Sprintf("the broker has found damage: %q", mark))
+		s.discard = append(s.discard, DamagedFile)
+	}
+	return checkpoint, err
+}
+
+// readLog finds the log's damage, and plans the batches that take the place of lost ones.
+func (s *Salvage) readLog(checkpoint *state, closed bool) error {
+	scan := newSalvageScan(s.meta.logStart, checkpoint)
+	found, err := wal.Salvage(s.cfg.FS, s.path(logDir), scan.whole, scan.lost)
+	if err != nil && !errors.Is(err, fs.ErrNotExist) {
+		return err
+	}
+	reached, end := scan.reached(int64(found.Next)), max(s.cfg.Replicated, s.End)
+	if closed {
+		end = max(end, s.meta.end)
+	}
+	// What looks like a torn tail is damage if acknowledged records lie behind it.
+	tornTooEarly := found.Guessed && end > 0 || len(scan.gaps) > 0 && scan.gaps[0].From < end
+	for _, f := range append(found.Findings, scan.findings...) {
+		name := path.Join(logDir, f.File)
+		switch {
+		case strings.HasSuffix(name, ".idx"):
+			s.discard = append(s.discard, name)
+		case f.Severity == wal.Corrupt, f.Severity == wal.Torn && tornTooEarly:
+			s.rewrite = true
+		default:
+			continue
+		}
+		s.damaged(name, fmt.Sprintf("at position %d: %s", f.Offset, f.Text))
+	}
+	if reached < end {
+		s.rewrite = true
+		s.damaged(logDir, fmt.Sprintf("the whole records end at offset %d, and there were records below %d", reached, end))
+	}
+	if closed && reached > s.meta.end && s.cfg.Suspect {
+		s.damaged(metaFile, "it is older than the log")
+	}
+	if !s.rewrite { // a tail that a crash has torn is the broker's to cut
+		return nil
+	}
+	if checkpoint != nil {
+		end = max(end, checkpoint.end)
+	}
+	s.Unbounded = s.Unbounded || s.cfg.SuspectTail || !closed && (found.Guessed || scan.gap.unbounded)
+	scan.finish(s, reached, end)
+	if s.meta.end = s.End; found.Guessed {
+		s.changed, s.meta.compacted = true, compacted{erased: s.meta.erased} // replaced records may be back
+	}
+	return nil
+}
+
+// mergeRanges sorts ranges, joins those that touch, and leaves out the offsets below start.
+func mergeRanges(ranges []Range, start int64) (out []Range) {
+	slices.SortFunc(ranges, func(a, b Range) int { return cmp.Compare(a.From, b.From) })
+	for _, r := range ranges {
+		switch r.From = max(r.From, start); {
+		case r.From >= r.End:
+		case len(out) > 0 && r.From <= out[len(out)-1].End:
+			out[len(out)-1].End = max(out[len(out)-1].End, r.End)
+		default:
+			out = append(out, r)
+		}
+	}
+	return out
+}
+
+// Apply carries the plan out, durably. aside returns the path, in an existing directory, to which a file is copied
+// before it changes; name is relative to the partition's directory. With nil no copies are kept.
+//
+// While Apply is at work the meta file holds the plan's outcome in a form that Open refuses. So an interrupted salvage
+// serves nothing, and the next one finishes it and names the same losses.
+func (s *Salvage) Apply(aside func(name string) string) error {
+	fsys, discard := s.cfg.FS, s.discard
+	if s.changed { // they describe batches that the log no longer has
+		discard = append(discard, stateFile, oldStateFile, inheritedFile)
+	}
+	if s.rewrite {
+		if err := s.repairLog(aside); err != nil {
+			return err
+		}
+	}
+	for _, name := range discard {
+		if name == DamagedFile && s.changed {
+			continue // it is replaced below
+		}
+		if err := s.copyAside(name, aside); err != nil {
+			return err
+		}
+		if err := vfs.Remove(fsys, s.path(name)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+			return err
+		}
+	}
+	if s.changed {
+		if err := vfs.WriteFile(fsys, s.path(DamagedFile), []byte(salvagedText)); err != nil {
+			return err
+		}
+	}
+	if !s.rewrite {
+		return nil
+	}
+	return vfs.WriteFile(fsys, s.path(metaFile), s.meta.encode())
+}
+
+// repairLog marks the salvage as begun, and rewrites the log.
+func (s *Salvage) repairLog(aside func(name string) string) error {
+	if err := vfs.MakeDir(s.cfg.FS, s.path(logDir)); err != nil {
+		return err
+	}
+	if err := s.copyAside(metaFile, aside); err != nil {
+		return err
+	}
+	if err := vfs.WriteFile(s.cfg.FS, s.path(metaFile), s.encodeBegun()); err != nil {
+		return err
+	}
+	cfg := wal.RepairConfig{FS: s.cfg.FS, Put: s.put, Keep: func(key uint64) bool { return !s.drop[key] }}
+	if aside != nil {
+		cfg.Aside = func(name string) string { return aside(path.Join(logDir, name)) }
+	}
+	return wal.Repair(s.path(logDir), cfg)
+}
+
+func (s *Salvage) copyAside(name string, aside func(name string) string) error {
+	b, exists, err := s.read(name)
+	if err != nil || !exists || aside == nil {
+		return err
+	}
+	return vfs.WriteFile(s.cfg.FS, aside(name), b)
+}
+
+// encodeBegun returns the meta file of a partition whose salvage has begun.
+func (s *Salvage) encodeBegun() []byte {
+	return seal(salvagingMagic, formatV1, func(b []byte) []byte {
+		m := s.meta.encode()
+		b = append(binary.AppendUvarint(b, uint64(len(m))), m...)
+		for _, flag := range []bool{s.changed, s.Unbounded} {
+			if b = append(b, 0); flag {
+				b[len(b)-1] = 1
+			}
+		}
+		for _, ranges := range [][]Range{s.Lost, s.Aborted} {
+			b = binary.AppendUvarint(b, uint64(len(ranges)))
+			for _, r := range ranges {
+				b = binary.AppendVarint(binary.AppendVarint(b, r.From), r.End)
+			}
+		}
+		return b
+	})
+}
+
+// resume takes over what encodeBegun wrote, and reports whether b is that.
+func (s *Salvage) resume(b []byte) bool {
+	_, b, err := unseal(salvagingMagic, formatV1, b)
+	if err != nil {
+		return false
+	}
+	f, next := fields{b: b}, *s
+	next.meta, err = decodeMeta(f.raw(f.count(1)))
+	next.rewrite, next.End = true, next.meta.end
+	next.changed, next.Unbounded = f.raw(1)[0] == 1, f.raw(1)[0] == 1
+	for _, ranges := range []*[]Range{&next.Lost, &next.Aborted} {
+		for range f.count(2) {
+			*ranges = append(*ranges, Range{f.int(), f.int()})
+		}
+	}
+	if err != nil || f.bad {
+		return false
+	}
+	*s = next
+	return true
+}
