@@ -116,7 +116,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
-	if h.cfg.DeadLetters != "" && ctx.Err() == nil {
+	if h.cfg.DeadLetters != "" {
 		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
 		if err == nil {
 			return nil

@@ -114,7 +114,8 @@
 // A [Queue] is for messages that are handled one by one: one receiver gets each, the handler's result is its verdict,
 // and what fails comes again later and in the end goes to the dead letters. [Message] has delays, priorities and a time
 // to live, [QueueConfig] filters, order by key and a window for duplicates. [Client.Request] asks a queue's receivers,
-// and [Consumer.Handle] has retries and dead letters for streams. See docs/queues.md.
+// and [Consumer.Handle] has retries and dead letters for streams. [Queue.Shutdown] lets running handlers finish. See
+// docs/queues.md and docs/receivers.md.
 //
 // A [Relay] stores nothing: it publishes to the subscribers that are connected, and sends them requests, at most once.
 // See docs/relay.md.

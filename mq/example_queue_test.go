@@ -33,6 +33,32 @@ func ExampleQueue() {
 	// one tea, delivery 3
 }
 
+func ExampleQueue_Shutdown() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "encode", Topic: "videos", HandlerTimeout: time.Hour})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{Value: []byte("film"), DeliverAt: time.Now()}))
+	running, ready := make(chan struct{}), false
+	go jobs.Receive(ctx, func(_ context.Context, m *mq.Message) error {
+		if !ready {
+			ready = true
+			return mq.Postpone(time.Millisecond) // uses up no delivery
+		}
+		close(running)
+		fmt.Printf("%s is encoded in delivery %d\n", m.Value, m.Deliveries)
+		return nil
+	})
+	<-running
+	deadline, cancel := context.WithTimeout(ctx, time.Minute)
+	defer cancel()
+	fmt.Println("shut down:", jobs.Shutdown(deadline))
+	// Output:
+	// film is encoded in delivery 1
+	// shut down: <nil>
+}
+
 func ExampleQueue_delay() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)

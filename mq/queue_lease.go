@@ -95,6 +95,7 @@ func (q *Queue) abandonAfter() time.Duration {
 func (l *lease) limitTime() {
 	r := l.s.r
 	ctx, cancel := context.WithTimeoutCause(r.ctx, r.q.cfg.HandlerTimeout, errHandlerTimeout)
+	l.ctx.Context = ctx
 	overrun := time.AfterFunc(r.q.abandonAfter(), func() {
 		r.q.c.cfg.Logger.Error("a handler ignores its context beyond QueueConfig.HandlerTimeout", "queue", r.q.cfg.Name, "message", l.String())
 		l.settle(errHandlerTimeout, nil)
@@ -104,7 +105,7 @@ func (l *lease) limitTime() {
 			l.state = leaseLost
 		}
 	})
-	l.ctx.Context, l.ctx.release = ctx, func() {
+	l.ctx.release = func() {
 		overrun.Stop()
 		cancel()
 	}
@@ -148,15 +149,14 @@ func (l *lease) verdictOf(failure error) verdict {
 		return verdict{kind: share.Accept}
 	}
 	reject, wait := judge(failure, l.deliveries, q.cfg.RetryBackoff, q.cfg.RetryBackoffMax)
-	late := q.cfg.HandlerTimeout > 0 && errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout)
 	// The stop may have caused the failure, whatever its type. A handler that Shutdown lets finish can still reject.
-	if postponed(failure) || !late && (r.interrupted() || r.stopped() && !reject) {
+	if postponed(failure) || r.interrupted() || r.stopped() && !reject {
 		if _, asked := errors.AsType[*verdictError](failure); !asked {
 			wait = 0
 		}
 		return verdict{kind: share.Release, Remark: share.Remark{Untouched: true, Wait: millisUp(wait)}}
 	}
-	if late && !errors.Is(failure, errHandlerTimeout) {
+	if errors.Is(context.Cause(l.ctx.Context), errHandlerTimeout) && !errors.Is(failure, errHandlerTimeout) {
 		failure = fmt.Errorf("QueueConfig.HandlerTimeout has passed: %w", failure)
 	}
 	v := verdict{kind: share.Release, Remark: share.Remark{Wait: millisUp(wait), Reason: reasonOf(failure)}}

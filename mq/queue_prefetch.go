@@ -97,7 +97,7 @@ func (s *shareSession) planLocked() int {
 // passTurnLocked wakes the sessions that may have waited for this one's response.
 func (s *shareSession) passTurnLocked() {
 	for _, other := range s.m.sessions {
-		if other != s {
+		if other != s && other.fetch == nil {
 			wake.Up(other.wake)
 		}
 	}

@@ -144,6 +144,7 @@ func TestRedriveProgressDoesNotExpire(t *testing.T) {
 			require.NoError(t, err)
 			require.Len(t, offsets, want, group)
 		}
+		require.Equal(t, []string{"0/1"}, t.receive(q, time.Second, nil), "the queue's own progress has stayed too")
 	})
 }
 

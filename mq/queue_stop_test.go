@@ -177,7 +177,33 @@ func TestQueueLimitsBeyondKafkas(t *testing.T) {
 				}
 				return RetryAfter(0, nil)
 			}), c.want)
-			t.pass(time.Minute) // the receiver is not merely restarting
 		}
+	})
+}
+
+func TestQueueLimitsOnBrokersWithoutOurKeys(t *testing.T) {
+	q := &Queue{cfg: QueueConfig{DeliveriesMax: 40}}
+	kafka := configsByName{share.KeyDeliveriesMax: {Name: share.KeyDeliveriesMax, Value: "5"}}
+	changes, err := kafka.changes(q.limitSettings(kafka))
+	require.NoError(t, err)
+	require.Equal(t, []ConfigChange{{Name: share.KeyDeliveriesMax, Value: "40"}}, changes)
+	err = q.nameField(&OpError{Op: "alter", Detail: "configuration " + share.KeyDeliveriesMax + " is too high", Err: ErrInvalidConfig})
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+	require.ErrorIs(t, err, ErrInvalidConfig)
+	require.ErrorContains(t, err, "(QueueConfig.DeliveriesMax is too high)")
+}
+
+func TestConsumerHandlePostponesWithoutCounting(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.queue(QueueConfig{}).Send(t.ctx, numbered(1)...))
+		c, err := t.c.NewConsumer(ConsumerConfig{Topics: []string{"orders"}})
+		require.NoError(t, err)
+		calls, failure := 0, errors.New("no line")
+		require.ErrorIs(t, c.Handle(t.ctx, HandleConfig{DeliveriesMax: 1}, func(context.Context, *Record) error {
+			if calls++; calls < 3 {
+				return Postpone(time.Second)
+			}
+			return failure
+		}), failure)
 	})
 }
