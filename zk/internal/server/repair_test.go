@@ -152,7 +152,8 @@ func forEachHarm(t *testing.T, servers int, more func(*server.Config), before fu
 				synctest.Test(t, func(t *testing.T) {
 					w := story(t, servers, more)
 					before(w)
-					path := w.files(1)[i]
+					files := w.files(1) // the snapshots may fall elsewhere in this story
+					path := files[i%len(files)]
 					try(w, func() { h.do(w, 1, path) }, path)
 				})
 			})
@@ -293,7 +294,7 @@ func (w *ward) onlyTwoHave(path string) {
 func TestKilledWhileRepairing(t *testing.T) {
 	var before map[int64]*vfs.Mem
 	synctest.Test(t, func(t *testing.T) {
-		w := story(t, 3, nil)
+		w := story(t, 3, func(c *server.Config) { c.SnapCount = 25 }) // one snapshot, below the damage
 		w.onlyTwoHave("/acknowledged")
 		w.spoil(1, "/acknowledged", "rotten")
 		before = w.disks

@@ -1,0 +1,112 @@
+package txnlog
+
+import (
+	"errors"
+	"fmt"
+	"io"
+	"log/slog"
+	"math/rand/v2"
+	"strings"
+	"syscall"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/wal/vfs"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+func parseEpochs(t *testing.T, text string) (epochsText, error) {
+	disk := vfs.NewMem()
+	require.NoError(t, vfs.WriteFile(disk, "epochs", []byte(text)))
+	return readEpochs(disk, "epochs")
+}
+
+// The files of all releases are read, and a released server reads today's.
+func TestEpochsOfAllReleases(t *testing.T) {
+	const released = "accepted=7\ncurrent=6\nvoter=true\nstart=25769803779\n"
+	want := epochsText{zab.Epochs{Accepted: 7, Current: 6, Voter: true}, zab.MakeZxid(6, 3), 2}
+	forms := want.forms()
+	require.Equal(t, released, forms[1])
+	require.True(t, strings.HasPrefix(forms[2], released+"server=2\ncrc="), forms[2])
+	for i, want := range []epochsText{{Epochs: want.Epochs}, {want.Epochs, want.start, 0}, want} {
+		got, err := parseEpochs(t, forms[i])
+		require.NoError(t, err)
+		require.Equal(t, want, got)
+	}
+}
+
+// Every flipped bit of an epochs file is damage. So is every cut, unless it leaves the file of an older release.
+func TestEpochsDamageIsNoticed(t *testing.T) {
+	rng := rand.New(rand.NewPCG(1, 2))
+	for range 5 {
+		e := epochsText{zab.Epochs{Accepted: rng.Uint32(), Current: rng.Uint32N(99), Voter: rng.IntN(2) == 0}, zab.Zxid(rng.Int64()), zab.ServerID(1 + rng.IntN(254))}
+		forms := e.forms()
+		for at := range len(forms[2]) {
+			if cut := forms[2][:at]; cut != forms[0] && cut != forms[1] {
+				_, err := parseEpochs(t, cut)
+				require.True(t, IsDamage(err), "%q", cut)
+			}
+			for bit := range 8 {
+				flipped := []byte(forms[2])
+				flipped[at] ^= 1 << bit
+				_, err := parseEpochs(t, string(flipped))
+				require.True(t, IsDamage(err), "%q", flipped)
+			}
+		}
+	}
+}
+
+// FuzzSmallFiles checks that the epochs and the voters are either damage, or what a server writes.
+func FuzzSmallFiles(f *testing.F) {
+	for _, form := range (epochsText{zab.Epochs{Accepted: 2, Current: 1}, 5, 3}).forms() {
+		f.Add(form)
+	}
+	f.Add("1 2 3 \n")
+	f.Add("1 ")
+	f.Fuzz(func(t *testing.T, text string) {
+		if e, err := parseEpochs(t, text); !IsDamage(err) {
+			require.NoError(t, err)
+			require.True(t, strings.HasPrefix(text, e.forms()[0]))
+		}
+		disk := vfs.NewMem()
+		require.NoError(t, vfs.WriteFile(disk, "voters", []byte(text)))
+		if ids, _, err := readVoters(disk, "voters"); !IsDamage(err) {
+			require.NoError(t, err)
+			require.Equal(t, text, string(votersText(ids)))
+		}
+	})
+}
+
+// Only wrong or unreadable bytes are damage. A server must not set whole files aside because it may not open them, or
+// because a newer release wrote them.
+func TestWhatIsDamage(t *testing.T) {
+	disk := vfs.NewMem()
+	cfg := Config{FS: disk, Dir: "d", ID: 1, Logger: slog.New(slog.DiscardHandler)}
+	s, _, err := Open(cfg)
+	require.NoError(t, err)
+	require.NoError(t, s.InstallSnapshot(0, zab.MakeZxid(1, 5), func(w io.Writer) error { _, err := fmt.Fprint(w, "tree"); return err }))
+	require.NoError(t, s.Close())
+	for _, c := range []struct {
+		op            vfs.OpKind
+		ofOp, ofBytes error
+		damage        bool
+	}{
+		{op: vfs.OpRead, ofOp: syscall.EIO, damage: true},
+		{op: vfs.OpOpen, ofOp: syscall.EACCES},
+		{op: vfs.OpOpen, ofOp: syscall.EMFILE},
+		{ofBytes: errors.New("checksum"), damage: true},
+		{ofBytes: errors.ErrUnsupported},
+	} {
+		cfg.FS = vfs.Inject(disk, func(op vfs.Op) error {
+			if op.Kind == c.op && strings.Contains(op.Name, snapshotPrefix) {
+				return c.ofOp
+			}
+			return nil
+		})
+		cfg.Restore = func(_ zab.Zxid, r io.Reader) error { _, err := io.ReadAll(r); return errors.Join(err, c.ofBytes) }
+		_, _, err := Open(cfg)
+		require.Error(t, err)
+		require.Equal(t, c.damage, IsDamage(err), err)
+	}
+}
