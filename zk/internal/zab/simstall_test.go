@@ -1,6 +1,7 @@
 package zab
 
 import (
+	"errors"
 	"fmt"
 	"math/rand/v2"
 	"slices"
@@ -119,7 +120,7 @@ func (c *simCluster) hangOne(r *rand.Rand, check func() error) error {
 		}
 	}
 	if !nd.peer.Aside() {
-		return fmt.Errorf("Stall: node %d, whose disk hangs, is still %v", nd.id, nd.role.State)
+		return fmt.Errorf("stall: node %d, whose disk hangs, is still %v", nd.id, nd.role.State)
 	}
 	return c.converge(c.without(nd), check, "the others of a stalled server")
 }
@@ -133,12 +134,16 @@ func (c *simCluster) slowAll(_ *rand.Rand, check func() error) error {
 	if err := c.write(12*slow, check); err != nil {
 		return err
 	}
-	epoch := c.maxEpoch
+	first := c.leader()
+	if first == nil {
+		return errors.New("stall: servers with equally slow disks elect no leader")
+	}
+	role := first.role
 	if err := c.write(6*slow, check); err != nil {
 		return err
 	}
-	if l := c.leader(); l == nil || l.role.Epoch != epoch {
-		return fmt.Errorf("Stall: servers with equally slow disks hand over in circles, from epoch %d to %d", epoch, c.maxEpoch)
+	if first.role != role {
+		return fmt.Errorf("stall: servers with equally slow disks hand over: node %d no longer leads epoch %d", first.id, role.Epoch)
 	}
 	c.e.Mark("stall.all-slow")
 	return nil
