@@ -114,8 +114,11 @@ type BrokerStats struct {
 	// RecordsSetAside counts records that may have been acknowledged, and that this broker moved from its logs to files
 	// because their leaders lacked them.
 	RecordsSetAside int64
-	Compaction      CompactionStats
-	Repair          RepairStats
+	// QueueMessagesLost counts, for each queue, the records that retention or DeleteRecords removed from partitions
+	// that this broker leads before the queue had finished them. It includes unread ones that a filter would have skipped.
+	QueueMessagesLost int64
+	Compaction        CompactionStats
+	Repair            RepairStats
 	// Resignations counts how often a fault of a disk or of its links has made the broker leave leadership to others.
 	Resignations int64
 	// Disks describes the data directories, in the order of the configuration.
@@ -195,7 +198,7 @@ func (b *Broker) Stats() BrokerStats {
 		SessionsExpired: s.SessionsExpired, RecordsSetAside: s.RecordsSetAside, Compaction: CompactionStats(s.Compaction),
 		Repair: RepairStats(s.Repair),
 	}
-	out.Resignations = s.Resignations
+	out.Resignations, out.QueueMessagesLost = s.Resignations, s.QueueMessagesLost
 	for _, d := range s.Disks {
 		out.Disks = append(out.Disks, DiskStats(d))
 	}

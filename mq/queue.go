@@ -33,6 +33,10 @@ type QueueConfig struct {
 	// Topic stores the messages, handled or not, until its retention ends. It is created with the brokers' defaults if
 	// it is missing. A new queue starts at the oldest record, and sees committed records only.
 	Topic string
+	// DeleteFinished makes the topic delete the messages that all its queues have finished and all its consumer groups
+	// have passed, and keep the others whatever their age. It is a setting of the topic, which Receive and Declare
+	// turn on and never off.
+	DeleteFinished bool
 	// Priorities is the number of levels of Message.Priority, 8 at most. Level 0 is in Topic, level n in Topic +
 	// ".priority" + n. While several levels have messages, each leaves one turn in nine to lower levels. A
 	// receiver reads every level that has a topic, whatever this says. 0: 1.
@@ -42,9 +46,12 @@ type QueueConfig struct {
 	Filter Filter
 	// OrderByKey holds a message back until the previous one with the same Key and Priority is handled or given up.
 	OrderByKey bool
-	// DuplicateWindow skips a message if the previous one with the same ID, Key and Priority was sent less than this
-	// long before it. 0: no deduplication.
+	// DuplicateWindow skips a message if one with the same ID, Key and Priority was sent less than this long from it,
+	// by the brokers' clocks and whatever their delays. The copy that is due first is taken. 0: no deduplication.
 	DuplicateWindow time.Duration
+	// DuplicateWindowFixed counts the window from the copy that was taken, as SQS and JetStream do. Otherwise skipped
+	// copies count too, so an ID that keeps coming is not taken again.
+	DuplicateWindowFixed bool
 	// DeadLetters is the topic for messages that the queue gives up. It is created if it is missing. Apache Kafka
 	// requires the prefix "dlq.". Empty: keep the group's setting; by default such messages are skipped and remain only
 	// in Topic.
@@ -128,6 +135,8 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 		return cfg, fmt.Errorf("mq: QueueConfig.DeliveriesMax is %d, want 1 to %d, or -1 for no limit", cfg.DeliveriesMax, share.Unlimited)
 	case cfg.LockDuration != 0 && (cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond):
 		return cfg, fmt.Errorf("mq: QueueConfig.LockDuration is %v, want 1 s to 24 days", cfg.LockDuration)
+	case cfg.DuplicateWindowFixed && cfg.DuplicateWindow == 0:
+		return cfg, errors.New("mq: QueueConfig.DuplicateWindowFixed needs a DuplicateWindow")
 	case strings.TrimSpace(cfg.Name) == "" || cfg.Topic == "":
 		return cfg, errors.New("mq: QueueConfig needs a Name and a Topic")
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):

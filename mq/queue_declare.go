@@ -8,6 +8,7 @@ import (
 	"errors"
 	"fmt"
 	"strconv"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -93,8 +94,10 @@ func (c configsByName) combinesWishes() bool { return c[share.KeyReceivers].Name
 func (cfg QueueConfig) wish() share.Wish {
 	return share.Wish{
 		Topic: cfg.Topic, Filter: share.Filter(cfg.Filter),
-		Guarantees: share.Guarantees{Ordered: cfg.OrderByKey, DurableLocks: cfg.DurableLocks, DuplicateWindow: millisUp(cfg.DuplicateWindow)},
-		Limits:     share.Limits{DeliveriesMax: cfg.DeliveriesMax, LockDuration: millisUp(cfg.LockDuration), DeadLetters: cfg.DeadLetters},
+		Guarantees: share.Guarantees{
+			Ordered: cfg.OrderByKey, DurableLocks: cfg.DurableLocks, DuplicateWindow: millisUp(cfg.DuplicateWindow), FixedWindow: cfg.DuplicateWindowFixed,
+		},
+		Limits: share.Limits{DeliveriesMax: cfg.DeliveriesMax, LockDuration: millisUp(cfg.LockDuration), DeadLetters: cfg.DeadLetters},
 	}
 }
 
@@ -117,7 +120,25 @@ func (cfg QueueConfig) within(others share.Limits, levels int) QueueConfig {
 
 // declareAs is declare for a variant of the queue's configuration.
 func (q *Queue) declareAs(ctx context.Context, cfg QueueConfig) (configsByName, error) {
-	return (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx)
+	configs, err := (&Queue{c: q.c, cfg: cfg, topics: cfg.topics(), filter: q.filter}).declare(ctx)
+	for level := 0; err == nil && cfg.DeleteFinished && level < cfg.Priorities; level++ {
+		err = q.c.deleteFinished(ctx, share.LevelTopic(cfg.Topic, level))
+	}
+	return configs, err
+}
+
+// deleteFinished turns share.KeyDeleteFinished on for a topic. It needs no AlterConfigs if that is done.
+func (c *Client) deleteFinished(ctx context.Context, topic string) error {
+	return c.retry(ctx, func() error {
+		entries, err := c.DescribeTopicConfigs(ctx, topic)
+		switch configs := byName(entries); {
+		case err != nil || strings.EqualFold(configs[share.KeyDeleteFinished].Value, "true"):
+			return err
+		case !strings.Contains(configs["cleanup.policy"].Value, "delete"):
+			return final(fmt.Errorf("QueueConfig.DeleteFinished is set, and the cleanup.policy of %s lacks delete: %w", topic, ErrInvalidConfig))
+		}
+		return c.AlterTopicConfigs(ctx, topic, ConfigChange{Name: share.KeyDeleteFinished, Value: "true"})
+	})
 }
 
 // enroll is declare for a receiver that is about to join, and also returns the limits that it has set. It lowers no
@@ -147,6 +168,8 @@ func (q *Queue) selectionSettings(configs configsByName) []queueSetting {
 		{share.KeyOrdered, strconv.FormatBool(cfg.OrderByKey), asked(cfg.OrderByKey, "OrderByKey")},
 		{share.KeyDurableLocks, strconv.FormatBool(cfg.DurableLocks), asked(cfg.DurableLocks, "DurableLocks")},
 		{share.KeyDuplicateWindow, strconv.FormatInt(millisUp(cfg.DuplicateWindow), 10), asked(cfg.DuplicateWindow > 0, "DuplicateWindow")},
+		{share.KeyFixedWindow, "", asked(cfg.DuplicateWindowFixed, "DuplicateWindowFixed")}, // these brokers have neither key
+		{share.KeyReceivers, "", asked(cfg.DeleteFinished, "DeleteFinished")},
 	}
 }
 
@@ -170,7 +193,7 @@ const agreeTimeout = 3 * time.Second
 func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 	ctx, cancel := context.WithTimeout(r.ctx, agreeTimeout)
 	defer cancel()
-	q, last := r.q, r.agreed
+	q, last, heard := r.q, r.agreed, time.Now()
 	a, told := agreementOf(resp)
 	if !told {
 		a = last
@@ -193,6 +216,9 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	if told {
+		r.clock.brokers, r.clock.local = a.Now, heard
+	}
 	for level := len(r.members); level < a.Levels && r.ctx.Err() == nil; level++ {
 		m := newShareMember(r, level)
 		q.c.cfg.Logger.Warn("the queue has more priorities than QueueConfig.Priorities, and the receiver reads them too", "queue", q.cfg.Name, "topic", m.topic)
@@ -201,6 +227,26 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 		q.c.cluster.RefreshSoon()
 		r.wg.Go(m.run)
 	}
+}
+
+// brokerClock is the receiver's estimate of the brokers' time, which is never ahead of it.
+type brokerClock struct {
+	tells   bool  // the brokers tell their time
+	brokers int64 // milliseconds, at the moment local; 0 until the first heartbeat
+	local   time.Time
+}
+
+// expired reports whether a fetched message's time to live is over. Brokers that tell no time leave only the clocks
+// of the sender and the receiver.
+func (c *brokerClock) expired(m *Message) bool {
+	switch {
+	case m.TTL == 0:
+		return false
+	case c.brokers == 0:
+		return !c.tells && time.Since(m.Timestamp) > m.TTL
+	}
+	appended, _ := share.AppendedAt(m.appended, m.Timestamp.UnixMilli())
+	return c.brokers+time.Since(c.local).Milliseconds()-appended > m.TTL.Milliseconds()
 }
 
 // countLevels looks for the topics of further priorities, for brokers that do not count them.

@@ -30,6 +30,8 @@ func (l *lines) Write(b []byte) (int, error) {
 	return len(b), nil
 }
 
+func (l *lines) logger() *slog.Logger { return slog.New(slog.NewTextHandler(l, nil)) }
+
 // take returns what was written since the last call.
 func (l *lines) take() (out []string) {
 	l.mu.Lock()
@@ -41,7 +43,7 @@ func (l *lines) take() (out []string) {
 func withLoggedQueues(t *testing.T, brokers int, fn func(t *queueTest, log *lines)) {
 	inBubble(t, 30*time.Minute, func(ctx context.Context, t *testing.T) {
 		log := new(lines)
-		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Logger: slog.New(slog.NewTextHandler(log, nil))})
+		cluster := startTestCluster(ctx, t, ClusterConfig{Brokers: brokers, Servers: 1, Logger: log.logger()})
 		c, err := cluster.Connect(ctx)
 		require.NoError(t, err)
 		defer c.Close()

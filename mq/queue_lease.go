@@ -71,7 +71,7 @@ func (l *lease) beginLocked() bool {
 	case l.state != leaseFetched:
 	case l.overdue(time.Now()):
 		l.loseLocked()
-	case m.TTL > 0 && time.Since(m.Timestamp) > m.TTL:
+	case l.s.r.clock.expired(m):
 		l.judgeLocked(verdict{kind: share.Reject, Remark: share.Remark{Reason: share.Expired.Message()}})
 	default:
 		l.setLocked(leaseHanded)

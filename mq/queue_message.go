@@ -32,7 +32,8 @@ type Message struct {
 	Delay time.Duration
 	// DeliverAt is like Delay, but names the time. A time in the past means now. Set at most one of the two.
 	DeliverAt time.Time
-	// TTL gives the message up if it still awaits delivery this long after it was sent or its Delay ended. 0: never.
+	// TTL gives the message up if it still awaits delivery this long after it reached its topic, by the brokers' clocks.
+	// 0: never.
 	TTL time.Duration
 
 	// Topic, Partition, Offset and Timestamp are those of a received message's record.
@@ -44,9 +45,10 @@ type Message struct {
 	// change counts only with QueueConfig.DurableLocks. The count stops at 32,766.
 	Deliveries int
 
-	replyTo string
-	lease   *lease
-	relayed *relayed
+	replyTo  string
+	appended []byte // share.HeaderAppended
+	lease    *lease
+	relayed  *relayed
 }
 
 // headerReplyTo holds a request's reply address: a partition of the reply topic, a colon, and the headerReplyID.
@@ -234,6 +236,8 @@ func (m *Message) readHeader(key string, value []byte) {
 		m.Subject = string(value)
 	case key == share.HeaderID:
 		m.ID = string(value)
+	case key == share.HeaderAppended:
+		m.appended = value
 	case key == headerReplyTo:
 		m.replyTo = string(value)
 	case key == share.HeaderTTL:

@@ -141,6 +141,7 @@ type receiver struct {
 	err       error
 	unsettled []error
 	turns     share.Turns
+	clock     brokerClock
 	// stalled is set when fetched messages were released because no handler took them. Fetching stops until one asks.
 	stalled  bool
 	idle     int // goroutines that wait for a message
@@ -176,7 +177,7 @@ func (q *Queue) receive(ctx context.Context, handlers int) (*receiver, error) {
 		r.fail(q.nameField(err))
 		return nil, r.stop()
 	}
-	r.vivarium, r.agreed.Limits = configs.vivarium(), limits
+	r.vivarium, r.agreed.Limits, r.clock.tells = configs.vivarium(), limits, configs.combinesWishes()
 	r.deliveriesMax = configs.deliveriesMax()
 	r.paceLocked() // not shared yet
 	for level := range q.topics {

@@ -25,7 +25,7 @@ var layers = map[string][]string{
 	"mq/internal/backend":         {"mq/internal/acl", "mq/internal/batch", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/quota", "mq/internal/share", "mq/internal/txn", "mq/internal/wire", "internal/base/wake"},
 	"mq/internal/api":             {"mq/internal/backend", "mq/internal/acl", "mq/internal/quota", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/batch", "mq/internal/burst", "mq/internal/codec", "mq/internal/consumergroup", "mq/internal/delay", "mq/internal/relay", "mq/internal/share", "mq/internal/group", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/txn", "mq/internal/wire", "internal"},
 	"mq/internal/brokercfg":       {"mq/internal/backend", "mq/internal/acl", "mq/internal/consumergroup", "mq/internal/kafkacfg", "mq/internal/layout", "mq/internal/meta", "mq/internal/partition", "mq/internal/sasl", "mq/internal/share", "mq/internal/tlsconn", "mq/internal/znodeacl", "internal/security/tlsrenew", "wal/vfs", "zk"},
-	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "wal", "internal"},
+	"mq/internal/partition":       {"mq/internal/batch", "mq/internal/codec", "mq/internal/pack", "mq/internal/share", "wal", "internal"},
 	"mq/internal/dircheck":        {"mq/internal/batch", "mq/internal/layout", "mq/internal/logdir", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base/owner"},
 	"mq/internal/pack":            {"wal", "internal"},
 	"mq/internal/meta":            {"mq/internal/acl", "mq/internal/quota", "mq/internal/layout", "internal/base/invariant"},

@@ -2,6 +2,7 @@ package api
 
 import (
 	"cmp"
+	"encoding/json"
 	"fmt"
 	"strings"
 
@@ -148,8 +149,18 @@ func shareMessage(group string, code kerr.Code) *string {
 	return nil
 }
 
-// writeShareGroupState handles another broker's share.Call.
+// writeShareGroupState handles another broker's share.Call or share.Survey.
 func (s *Server) writeShareGroupState(cl *call, req *kmsg.WriteShareGroupStateRequest) {
+	var survey share.Survey
+	if b := wire.Tagged(&req.UnknownTags, share.SurveyTag); b != nil && json.Unmarshal(b, &survey) == nil {
+		cl.background(func() {
+			resp := response[*kmsg.WriteShareGroupStateResponse](cl)
+			needs, _ := json.Marshal(s.backend.ShareStates.Survey(&survey)) // maps of numbers always encode
+			resp.UnknownTags.Set(share.SurveyTag, needs)
+			cl.reply(resp)
+		})
+		return
+	}
 	reply := func(a share.Response) {
 		resp := response[*kmsg.WriteShareGroupStateResponse](cl)
 		resp.UnknownTags.Set(share.CallTag, a.Encode())

@@ -37,6 +37,8 @@ type ShareStates interface {
 	// AdmitSource returns None if a client may have a group consume a topic, whose records can then become dead
 	// letters.
 	AdmitSource(ctx context.Context, group string, topic layout.ID, rights Rights) kerr.Code
+	// Survey returns what the groups and delayed messages on this broker still need of some topics.
+	Survey(q *share.Survey) *share.Needs
 	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
 	Counts(group string) map[share.Part]share.Counts
 }

@@ -109,6 +109,7 @@ func (b *Broker) start(ctx context.Context) error {
 		b.txns.roleChanged(p, role)
 		b.queues.roleChanged(p, role)
 	}}
+	b.queues.groups, b.host.KeepsUnfinished = b.groups, b.queues.KeepsUnfinished
 	b.host.Unblock = func() { b.server.Disconnect() } // called only after a replica has served, so there is a server
 	b.groups.shards.Start()
 	b.txns.shards.Start()
@@ -139,6 +140,7 @@ func (b *Broker) imageChanged(before, img *meta.Image, changed []string) {
 	b.events.count(b.cfg.BrokerID, before, img, changed)
 	b.changes.see(before, img, changed)
 	b.groups.topicsChanged(before, img, changed)
+	b.queues.ImageChanged()
 }
 
 // ID is the broker's id.

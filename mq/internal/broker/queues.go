@@ -7,7 +7,9 @@ import (
 	"github.com/twmb/franz-go/pkg/kmsg"
 
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
@@ -25,6 +27,7 @@ type queueHost struct {
 	// Calls to share-state stores have their own connections. Acknowledgements wait for those calls, and must not wait
 	// behind a write of dead letters.
 	calls, others *peer.Sender[*peer.Call]
+	groups        *groupCoordinator // set before the first image
 }
 
 func startQueues(b *parts) *queueHost {
@@ -32,7 +35,7 @@ func startQueues(b *parts) *queueHost {
 	q.calls = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.others = peer.NewSender(b.ctx, b.dialer, b.view.Image, peer.Pipeline)
 	q.Service = queues.Start(b.ctx, queues.Config{
-		Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
+		Self: b.cfg.BrokerID, Cluster: q, Logs: b.host, CatchUp: b.admin.AwaitGroupConfig, GroupsMax: b.cfg.GroupsMax,
 		SessionsMax: b.cfg.ShareSessionsMax, CacheBytesMax: b.cfg.QueuedRequestBytesMax, Logger: b.cfg.Logger,
 	})
 	return q
@@ -67,8 +70,21 @@ func (q *queueHost) Settings(img *meta.Image, group string) *share.Settings {
 
 // Rules implements queues.Cluster.
 func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
-	log := q.cfg.TopicSettings(img, t).Log
-	return queues.Rules{BatchBytesMax: log.MaxMessageBytes, NeedsKeys: log.Compacts}
+	set := q.cfg.TopicSettings(img, t)
+	return queues.Rules{BatchBytesMax: set.Log.MaxMessageBytes, NeedsKeys: set.Log.Compacts, Deletes: set.Retains}
+}
+
+// Positions implements queues.Cluster.
+func (q *queueHost) Positions(topics map[string]int32, keep func(topic string, index int32, offset int64)) (covered []int32) {
+	for _, s := range q.groups.shards.Shards() {
+		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
+			groups.EachPosition(topics, func(tp group.TopicPartition, offset int64) { keep(tp.Topic, tp.Partition, offset) })
+		})
+		if code == kerr.None {
+			covered = append(covered, s.Partition())
+		}
+	}
+	return covered
 }
 
 // Create implements queues.Cluster.

@@ -24,6 +24,7 @@ type Stats struct {
 	OfflineReplicas, OfflinePartitions       int
 	ISRShrinks, ISRExpands, UncleanElections int64
 	SessionsExpired, RecordsSetAside         int64
+	QueueMessagesLost                        int64
 	Compaction                               replicas.CompactionStats
 	Repair                                   replicas.RepairStats
 	Resignations                             int64
@@ -87,7 +88,7 @@ func (b *Broker) Stats() Stats {
 		Uptime: time.Since(b.began), Controller: session != nil && session.Controller.Active(),
 		Connections: b.server.ListenerConnections(), Requests: b.server.Requests(), Compaction: b.host.CompactionStats(),
 		ISRShrinks: b.events.shrinks.Load(), ISRExpands: b.events.expands.Load(), UncleanElections: b.events.unclean.Load(),
-		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(), Repair: b.host.RepairStats(),
+		SessionsExpired: b.events.expired.Load(), RecordsSetAside: b.host.RecordsSetAside(), QueueMessagesLost: b.queues.Lost(), Repair: b.host.RepairStats(),
 	}
 	for _, l := range b.bound {
 		s.Connections[l.cfg.Name] += 0

@@ -61,6 +61,9 @@ const (
 	// StateSegmentBytes is the default segment size of internal topics. It is small because only full segments are
 	// compacted, and a new coordinator has to replay every record of the active segment.
 	StateSegmentBytes = 4 << 20
+	// finishedSegmentBytes is the default segment size under share.KeyDeleteFinished. A segment that is finished in part
+	// has to be rewritten to free its space.
+	finishedSegmentBytes = 16 << 20
 )
 
 // unbounded translates Kafka's "no limit", the largest int64, to the log's, which is 0.
@@ -119,6 +122,9 @@ func (c *Config) PartitionSettings(img *meta.Image, t *meta.Topic, replicas int)
 	s.Log.SegmentBytes, s.Log.SegmentMillis = max(integer("segment.bytes"), segmentBytesMin), unbounded(integer("segment.ms"))
 	if _, own := t.Config["segment.bytes"]; !own && backend.InternalTopic(t.Name) {
 		s.Log.SegmentBytes = min(s.Log.SegmentBytes, StateSegmentBytes)
+	}
+	if _, own := t.Config["segment.bytes"]; !own && strings.EqualFold(value(share.KeyDeleteFinished), "true") {
+		s.Log.SegmentBytes = min(s.Log.SegmentBytes, finishedSegmentBytes)
 	}
 	if own := value("internal.segment.bytes"); own != "" {
 		s.Log.SegmentBytes = max(number(own), segmentBytesMin)

@@ -55,3 +55,13 @@ func (g *Group) Subscribed() (topics map[string]bool, since int64) {
 	}
 	return topics, 0
 }
+
+// EachPosition is group.Groups.EachPosition for the groups of both protocols.
+func (g *Groups) EachPosition(topics map[string]int32, keep func(group.TopicPartition, int64)) {
+	g.Groups.EachPosition(topics, keep)
+	for _, e := range g.ordered {
+		if subscribed, _ := e.Subscribed(); !e.gone {
+			g.EachUncommitted(e.name, subscribed, topics, keep)
+		}
+	}
+}

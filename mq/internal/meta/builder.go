@@ -326,6 +326,7 @@ func (b *Builder) brokerConfigs() map[string]map[string]string {
 }
 
 func (b *Builder) groupConfigs() map[string]map[string]string {
+	b.other().groupsMark = new(byte)
 	return own(b, &b.groupsDirty, func(i *Image) *map[string]map[string]string { return &i.groupConfigs })
 }
 

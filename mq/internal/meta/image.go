@@ -34,6 +34,8 @@ type Image struct {
 	suspicions map[int32]int64
 	// groupConfigs are the configurations under /config/groups by entity.
 	groupConfigs map[string]map[string]string
+	// groupsMark is replaced whenever groupConfigs changes.
+	groupsMark *byte
 }
 
 // Broker is a live broker.
@@ -102,6 +104,9 @@ type Tombstone struct {
 func (img *Image) GroupConfig(group string) map[string]string {
 	return img.groupConfigs[layout.GroupEntity(group)]
 }
+
+// SameGroupConfigs reports whether two images are known to have the same configurations of groups.
+func (img *Image) SameGroupConfigs(other *Image) bool { return img.groupsMark == other.groupsMark }
 
 // TopicByID returns the topic with this id, or nil.
 func (img *Image) TopicByID(id layout.ID) *Topic { return img.byID[id] }

@@ -47,6 +47,7 @@ var brokerColumns = []column[*brokerState]{
 	{"vivarium_replica_repairs_total", "Repairs that ended with a verified copy.", func(s *brokerState) int64 { return s.Repair.Completed }},
 	{"vivarium_scrub_read_bytes_total", "Bytes of logs that the scrub has verified.", func(s *brokerState) int64 { return s.Repair.ScrubbedBytes }},
 	{"vivarium_scrub_passes_total", "Passes of the scrub over a data directory.", func(s *brokerState) int64 { return s.Repair.ScrubPasses }},
+	{"vivarium_queue_messages_lost_total", "Records removed before a queue had finished them.", func(s *brokerState) int64 { return s.QueueMessagesLost }},
 	{"vivarium_compaction_running", "1 while a log is being compacted.", func(s *brokerState) int64 { return oneIf(s.Compaction.Topic != "") }},
 	{"vivarium_compaction_dirty_bytes", "Size of the full segments that are not compacted.", func(s *brokerState) int64 { return s.Compaction.DirtyBytes }},
 	{"vivarium_compaction_runs_total", "Compactions that ended.", func(s *brokerState) int64 { return s.Compaction.Runs }},

@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
 // Inspected is what Inspect let pass: one or more whole batches.
@@ -47,6 +48,7 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 	if len(records) == 0 {
 		return Inspected{}, fmt.Errorf("%w: no batch", ErrInvalidRecord)
 	}
+	var rebuilt []byte // nil until a batch has been stamped
 	for rest := records; len(rest) > 0; {
 		h, b, after, err := batch.Cut(rest)
 		switch {
@@ -57,35 +59,47 @@ func (p *Partition) inspect(records []byte, now int64, own bool, budget *codec.B
 		case err != nil:
 			return Inspected{}, err
 		}
-		if err := inspect(&h, b, s, now, own, budget); err != nil {
+		stamped, err := inspect(&h, b, s, now, own, budget)
+		switch {
+		case err != nil:
 			return Inspected{}, err
+		case stamped != nil && rebuilt == nil:
+			rebuilt = slices.Concat(records[:len(records)-len(rest)], stamped)
+		case stamped != nil:
+			rebuilt = append(rebuilt, stamped...)
+		case rebuilt != nil:
+			rebuilt = append(rebuilt, b...)
 		}
 		rest = after
+	}
+	if rebuilt != nil {
+		records = rebuilt
 	}
 	return Inspected{records: records, settings: s}, nil
 }
 
-// inspect is Inspect for the batch b with header h.
-func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) error {
+// inspect is Inspect for the batch b with header h. If records have to be told the time of their append, it
+// returns the batch that replaces b.
+func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget *codec.Budget) ([]byte, error) {
 	if most := s.maxMessageBytes(); len(b) > most && !s.withinSlack(h, b, budget) {
-		return fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
+		return nil, fmt.Errorf("%w: %d bytes, at most %d", ErrMessageTooLarge, len(b), most)
 	}
 	if err := h.VerifyCRC(b); err != nil {
-		return err
+		return nil, err
 	}
 	if err := validateHeader(h, own); err != nil {
-		return err
+		return nil, err
 	}
 	stamped := h.IsLogAppendTime()
 	h.Attributes &^= batch.LogAppendTime // whose time counts is the topic's to say
-	latest, err := inspectRecords(h, b, s, now, budget)
+	latest, replacement, err := inspectRecords(h, b, s, now, budget)
 	if err != nil {
-		return err
+		return nil, err
 	}
 	if !s.LogAppendTime && (stamped || h.MaxTimestamp != latest) { // else the leader's time takes its place
 		batch.SetCreateTime(b, latest)
 	}
-	return nil
+	return replacement, nil
 }
 
 // withinSlack reports whether a batch beyond MaxMessageBytes is one that SlackHeaders let in.
@@ -135,7 +149,7 @@ func asSent(err error) error { return fmt.Errorf("%w: %v", ErrInvalidRecord, err
 
 // inspectRecords returns the latest timestamp of a producer's records, if the
 // topic takes all of them.
-func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, err error) {
+func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *codec.Budget) (latest int64, stamped []byte, err error) {
 	section := batch.Section(b)
 	if c := h.Codec(); c != batch.None {
 		unpacking <- struct{}{}
@@ -145,26 +159,31 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 		*buf, err = budget.Decompress((*buf)[:0], section, c)
 		switch {
 		case errors.Is(err, codec.ErrBudget):
-			return 0, err
+			return 0, nil, err
 		case errors.Is(err, codec.ErrTooLarge):
-			return 0, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // which has producers divide it
+			return 0, nil, fmt.Errorf("%w: %w", ErrMessageTooLarge, err) // which has producers divide it
 		case err != nil:
-			return 0, asSent(err)
+			return 0, nil, asSent(err)
 		}
 		section = *buf
 	}
 	earliest, latest, err := batch.Inspect(h, section)
 	if err != nil {
-		return 0, asSent(err)
+		return 0, nil, asSent(err)
 	}
 	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
 		if n := batch.LargestRecord(section); n > most && (n-most > SlackBytes || !s.hasSlackHeader(h, section)) {
-			return 0, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
+			return 0, nil, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
+		}
+	}
+	if !s.LogAppendTime && (share.Skewed(earliest, now) || share.Skewed(latest, now)) {
+		if stamped, err = stampBatch(h, section, now); err != nil {
+			return 0, nil, asSent(err)
 		}
 	}
 	untimely := s.untimely(earliest, now) || s.untimely(latest, now)
 	if !untimely && !s.Compacts {
-		return latest, nil
+		return latest, stamped, nil
 	}
 	var refused []int32
 	for r := batch.NewReader(*h, section); r.Next(); {
@@ -174,11 +193,24 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 	}
 	switch {
 	case len(refused) == 0:
-		return latest, nil
+		return latest, stamped, nil
 	case untimely:
-		return 0, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
+		return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: from %d to %d, while it is %d", ErrInvalidTimestamp, earliest, latest, now)}
 	}
-	return 0, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
+	return 0, nil, &RecordsError{Records: refused, Err: fmt.Errorf("%w: a record without a key, in a topic that is compacted", ErrInvalidRecord)}
+}
+
+// stampBatch returns the batch with the time of the append on the records that need it, or nil if none does.
+func stampBatch(h *batch.Header, section []byte, now int64) ([]byte, error) {
+	b, err := share.Stamp(now, h, section)
+	if b == nil {
+		return nil, err
+	}
+	spec := batch.Spec{
+		BaseOffset: h.BaseOffset, LeaderEpoch: h.LeaderEpoch, Attributes: h.Attributes,
+		ProducerID: h.ProducerID, ProducerEpoch: h.ProducerEpoch, BaseSequence: h.BaseSequence,
+	}
+	return b.BuildCompressed(spec, h.Codec(), func(dst, src []byte) ([]byte, error) { return codec.Compress(dst, src, h.Codec(), 0) })
 }
 
 // untimely says that a record may not have the timestamp ts: it is too far from

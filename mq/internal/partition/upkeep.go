@@ -110,9 +110,19 @@ func (p *Partition) free(l *wal.Log, offset int64) error {
 // freed when it is full. What is not below upTo, the high watermark, stays. It
 // returns the log start offset.
 func (p *Partition) ApplyRetention(now, upTo int64) (int64, error) {
+	return p.applyRetention(p.settings.Load(), now, upTo)
+}
+
+// ApplySizeRetention is ApplyRetention without RetentionMillis.
+func (p *Partition) ApplySizeRetention(now, upTo int64) (int64, error) {
+	s := *p.settings.Load()
+	s.RetentionMillis = -1
+	return p.applyRetention(&s, now, upTo)
+}
+
+func (p *Partition) applyRetention(s *Settings, now, upTo int64) (int64, error) {
 	p.upkeep.lock()
 	defer p.upkeep.unlock()
-	s := p.settings.Load()
 	if s.RetentionBytes <= 0 && s.RetentionMillis <= 0 || p.leo.Load() == p.logStart.Load() {
 		return p.logStart.Load(), p.usable()
 	}

@@ -107,6 +107,10 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			next = messageOf(r, delay.HeaderWait)
 			next.add(delay.HeaderWait, strconv.FormatInt(max(a.Due, s.NotBefore, now)-now, 10))
 		}
+		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
+			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
+			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
+		}
 		if err := b.Append(now, next.key, next.value, next.headers); err != nil {
 			return err
 		}

@@ -31,6 +31,7 @@ type mover struct {
 	epoch int32
 	*delay.Schedule
 	outbox          *delay.Outbox
+	sendings        *sendings
 	trimmed, trimAt int64
 }
 
@@ -95,15 +96,18 @@ func (m *mover) run(grown *backend.Waiter) error {
 		}
 	})
 	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Pending)
+	defer m.register()()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for err == nil {
 		if err = m.flush(nil); err != nil {
 			break
 		}
-		if err = m.scan(m.Indexed(), m.Index); err != nil {
+		began := millis()
+		if err = m.scan(m.Indexed(), m.index); err != nil {
 			break
 		}
+		m.publish(began)
 		wakeAt := min(m.trim(), m.WakeAt(millis()), m.outbox.WakeAt(millis()))
 		if m.Begin(millis()) {
 			err = m.round()

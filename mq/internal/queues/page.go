@@ -30,6 +30,7 @@ type page struct {
 	share.Page
 	batches   []pageBatch
 	committed bool
+	removed   bool // the page stands for offsets below the start of the log
 	cut       bool // the page ends within a batch
 	bytes     int
 	readAt    int64
@@ -48,7 +49,7 @@ func readPage(log backend.Partition, epoch int32, from int64, bytes int, committ
 	case kerr.None:
 	case kerr.OffsetOutOfRange:
 		if start := log.ListOffset(epoch, int64(share.Earliest), false, false).Offset; start > from {
-			return &page{Page: share.Page{From: from, To: start}, committed: committed}, kerr.None
+			return &page{Page: share.Page{From: from, To: start}, committed: committed, removed: true}, kerr.None
 		}
 	case kerr.KafkaStorageError:
 		return nil, res.Code

@@ -51,6 +51,7 @@ type partition struct {
 		failed         bool              // change must be sent again
 		saving         []*backend.Waiter // requests that wait for the change in flight, or the next
 		wakeAt         int64             // when run wakes by itself
+		forgetAt       int64             // the sweeper leaves the ids alone until then
 		writingLetters bool
 		pages          []*page // least recently used first
 	}
@@ -213,6 +214,8 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 				code = kerr.None
 			}
 			return true, code
+		} else if read.removed {
+			p.removed(read.To)
 		}
 	}
 	w.Wake()

@@ -40,6 +40,9 @@ type Cluster interface {
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
 	// RaiseBatchBytesMax sets a topic's max.message.bytes.
 	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
+	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given. It
+	// returns the partitions of backend.OffsetsTopic for which it has done so.
+	Positions(topics map[string]int32, keep func(topic string, index int32, offset int64)) (covered []int32)
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
 }
@@ -48,10 +51,12 @@ type Cluster interface {
 type Rules struct {
 	BatchBytesMax int
 	NeedsKeys     bool
+	Deletes       bool // the cleanup policy lets records be deleted
 }
 
 // Config configures a Service.
 type Config struct {
+	Self int32
 	// GroupsMax is share.Store.GroupsMax.
 	GroupsMax int
 	Cluster   Cluster
@@ -66,10 +71,13 @@ type Config struct {
 
 // Service implements backend.Queues and backend.ShareStates. All methods are safe for concurrent use.
 type Service struct {
-	cfg    Config
-	ctx    context.Context
-	wg     sync.WaitGroup
-	cached atomic.Int64 // bytes of pages
+	cfg          Config
+	ctx          context.Context
+	wg           sync.WaitGroup
+	cached       atomic.Int64 // bytes of pages
+	lost         atomic.Int64 // see Lost
+	declarations atomic.Pointer[declarations]
+	sweepWork    *backend.Waiter
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
@@ -81,6 +89,7 @@ type Service struct {
 		sessions   map[sessionKey]*session
 		partitions map[partitionKey]*partition
 		movers     map[leadership]bool
+		sendings   map[backend.Partition]*sendings
 	}
 }
 
@@ -95,7 +104,8 @@ const (
 
 // Start returns a service that runs until ctx ends.
 func Start(ctx context.Context, cfg Config) *Service {
-	s := &Service{cfg: cfg, ctx: ctx}
+	s := &Service{cfg: cfg, ctx: ctx, sweepWork: backend.NewWaiter()}
+	s.mu.sendings = map[backend.Partition]*sendings{}
 	s.mu.sessions, s.mu.partitions, s.mu.movers = map[sessionKey]*session{}, map[partitionKey]*partition{}, map[leadership]bool{}
 	newStore := func() *share.Store {
 		store := share.NewStore()
@@ -105,6 +115,7 @@ func Start(ctx context.Context, cfg Config) *Service {
 	}
 	s.Stores = coordinator.New(coordinator.Config[*share.Store]{New: newStore, Replicated: true, Logger: cfg.Logger.With("topic", backend.ShareTopic)})
 	s.Stores.Start()
+	s.wg.Go(s.sweep)
 	return s
 }
 

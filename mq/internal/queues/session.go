@@ -199,6 +199,7 @@ func (s *Service) open(m *session, part share.Part) (*partition, kerr.Code) {
 		p.join(m.holder)
 		s.mu.partitions[key] = p
 		s.wg.Go(p.run)
+		s.sweepWork.Wake()
 	}
 	m.mu.used[part] = p
 	return p, kerr.None

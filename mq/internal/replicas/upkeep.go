@@ -186,7 +186,11 @@ func (p *Replica) retain(nowMillis int64) {
 	if !retains {
 		return
 	}
-	start, err := p.log.ApplyRetention(nowMillis, hw)
+	apply := p.log.ApplyRetention
+	if keeps := p.host.KeepsUnfinished; keeps != nil && keeps(p.topic) {
+		apply = p.log.ApplySizeRetention
+	}
+	start, err := apply(nowMillis, hw)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) && !p.reportDamage(err) {
 			p.host.log.Warn("retention failed", "topic", p.topic, "partition", p.key.Index, "err", err)

@@ -85,7 +85,7 @@ func (p *Partition) room(f *Fetch) bool {
 func (p *Partition) Acquire(now int64, f *Fetch, page *Page) {
 	f.Got = f.Got[:0]
 	if p.recall < p.next {
-		p.recallIDs(now, page)
+		p.recallIDs(page)
 		return
 	}
 	first, _ := slices.BinarySearch(p.free, max(f.from, page.From)) // entries before the page are for other members
@@ -127,7 +127,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 		}
 		l := labelsOf(r, p.Topic)
 		mine := p.filterOf(f).Matches(l.subject, r.Headers)
-		key, ok := p.admits(now, r, l, mine)
+		key, ok := p.admits(r, l, mine)
 		if !ok {
 			continue
 		}
@@ -151,7 +151,7 @@ func (p *Partition) advance(now int64, f *Fetch, page *Page) {
 
 // admits reports whether a record is for this group, notes its id, and returns the key that orders it. mine says that
 // the member which reads it wants it.
-func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint64, ok bool) {
+func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool) {
 	g := p.set.guarantees()
 	if !mine {
 		g, mine = p.set.wants(r, l)
@@ -159,8 +159,7 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 	if l.queue != nil {
 		ok = string(l.queue) == p.group
 	} else {
-		p.ids.forget(min(now, r.Timestamp) - p.set.longestWindow())
-		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l.id, g.DuplicateWindow))
+		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l, g))
 	}
 	if ok && g.Ordered {
 		key = keyOf(r)
@@ -169,10 +168,10 @@ func (p *Partition) admits(now int64, r *Record, l labels, mine bool) (key uint6
 }
 
 // recallIDs learns again the ids that the last leader knew.
-func (p *Partition) recallIDs(now int64, page *Page) {
+func (p *Partition) recallIDs(page *Page) {
 	records := page.Since(p.recall)
 	for i := 0; i < len(records) && records[i].Offset < p.next; i++ {
-		p.admits(now, &records[i], labelsOf(&records[i], p.Topic), false)
+		p.admits(&records[i], labelsOf(&records[i], p.Topic), false)
 	}
 	p.recall = min(page.To, p.next)
 }
@@ -211,7 +210,7 @@ func (p *Partition) throttle(f *Fetch, e *entry) bool {
 
 // deliver locks a record, unless its time is over.
 func (p *Partition) deliver(now int64, f *Fetch, e *entry, r *Record, l labels) {
-	if l.ttl > 0 && now-l.ttl > r.Timestamp {
+	if l.ttl > 0 && now > l.expiresAt(&r.Record) {
 		p.decide(e, Expired, 0)
 		return
 	}

@@ -21,6 +21,8 @@
 //	acknowledge.go  verdicts
 //	letters.go      dead letters; ticket.go has them written once; sources.go lists whose letters a topic holds
 //	labels.go       the headers that mean something to a queue; filter.go and duplicates.go go by them
+//	clock.go        the times of sending and of the append
+//	upkeep.go       expiry and losses without a fetch; what groups still need of a log
 //	state.go        what is saved; store.go keeps it, codec.go has its formats
 //	turns.go        which priority a receiver serves next; pace.go says how much it fetches ahead
 //	redriven.go     which dead letters were sent back

@@ -2,21 +2,30 @@ package share
 
 import "crypto/sha256"
 
-// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
-const dedupEntriesMax = 250_000
+const (
+	// dedupEntriesMax bounds a group's remembered ids per partition; beyond it the oldest are dropped early.
+	dedupEntriesMax = 250_000
+	// copiesMax bounds the copies of one id with which a delayed message is compared.
+	copiesMax = 1000
+)
 
 // dedupWindow holds the ids of recent records. It is a function of the log, so only an offset is saved and the next
-// leader rereads it. Duplicates get entries too; otherwise the result would depend on records before the window.
+// leader rereads it. Delayed messages make the order of the log differ from the order of sending.
 type dedupWindow struct {
-	list   []dedupEntry // oldest first
-	newest map[[16]byte]moment
+	list   []dedupEntry // by offset
+	first  int64        // the number of list[0]; entries are numbered consecutively
+	newest map[[16]byte]int64
+	// No record from the offset pending.end on was sent before pending.sent. end is 0 if nothing is known.
+	pending struct{ end, sent int64 }
 }
 
-type moment struct{ offset, timestamp int64 }
-
 type dedupEntry struct {
-	id [16]byte
-	moment
+	id                     [16]byte
+	offset, sent, appended int64
+	previous               int64 // the number of the last entry with this id that opens a window, or -1
+	// reach is the number of the last duplicate that has opened no window because of this entry. A leader that reread
+	// the duplicate without this entry would take it for the first copy.
+	reach int64
 }
 
 // oldest returns the offset of the first entry, or none if the window is empty.
@@ -27,23 +36,79 @@ func (s *dedupWindow) oldest(none int64) int64 {
 	return s.list[0].offset
 }
 
-// forget drops the entries up to a time.
-func (s *dedupWindow) forget(upTo int64) {
-	for ; len(s.list) > 0 && (s.list[0].timestamp <= upTo || len(s.list) >= dedupEntriesMax); s.list = s.list[1:] {
-		if old := s.list[0]; s.newest[old.id] == old.moment {
-			delete(s.newest, old.id)
+func (s *dedupWindow) drop(n int) {
+	for i := range s.list[:n] {
+		if id := s.list[i].id; s.newest[id] == s.first+int64(i) {
+			delete(s.newest, id)
 		}
+	}
+	if s.list, s.first = s.list[n:], s.first+int64(n); len(s.list) == 0 {
+		s.list, s.newest = nil, nil
 	}
 }
 
-// repeats adds a record's id, and reports whether the previous record with that id is within the window.
-func (s *dedupWindow) repeats(r *Record, id []byte, window int64) bool {
-	sum := sha256.Sum256(id)
-	now := dedupEntry{[16]byte(sum[:]), moment{r.Offset, r.Timestamp}}
-	if s.newest == nil {
-		s.newest = map[[16]byte]moment{}
+// forget drops the first entries that were sent up to a time, as far as no later entry depends on them.
+func (s *dedupWindow) forget(upTo int64) (dropped int) {
+	reach := int64(0)
+	for i := 0; i < len(s.list) && (s.list[i].sent <= upTo || s.list[i].reach < 0); i++ {
+		if reach = max(reach, s.list[i].reach); reach <= s.first+int64(i) {
+			dropped = i + 1
+		}
 	}
-	last, seen := s.newest[now.id]
-	s.newest[now.id], s.list = now.moment, append(s.list, now)
-	return seen && r.Timestamp-last.timestamp < window
+	s.drop(dropped)
+	return dropped
+}
+
+// repeats adds a record's id, and reports whether an earlier record with that id was sent within the window of it.
+func (s *dedupWindow) repeats(r *Record, l labels, g Guarantees) (duplicate bool) {
+	if len(s.list) >= dedupEntriesMax {
+		s.drop(1)
+	}
+	sum, number := sha256.Sum256(l.id), s.first+int64(len(s.list))
+	e := dedupEntry{id: [16]byte(sum[:]), offset: r.Offset, sent: l.sentAt(&r.Record), appended: l.appendedAt(&r.Record), previous: -1}
+	if at, seen := s.newest[e.id]; seen {
+		e.previous = at
+	}
+	for n, at := 0, e.previous; at >= s.first && n < copiesMax && !duplicate; n++ {
+		other := &s.list[at-s.first]
+		if other.appended+2*SkewMax <= e.sent-g.DuplicateWindow { // and so were all before it
+			break
+		}
+		if duplicate = max(other.sent-e.sent, e.sent-other.sent) < g.DuplicateWindow; duplicate && g.FixedWindow {
+			other.reach, e.reach = number, -1
+		}
+		at = other.previous
+	}
+	if s.newest == nil {
+		s.newest = map[[16]byte]int64{}
+	}
+	if e.reach == 0 {
+		s.newest[e.id] = number
+	}
+	s.list = append(s.list, e)
+	return duplicate
+}
+
+// ForgetAt returns when the window of the oldest id ends, or Never. It returns 0 while ids are still to be reread.
+func (p *Partition) ForgetAt() int64 {
+	switch {
+	case p.recall < p.next:
+		return 0
+	case len(p.ids.list) == 0:
+		return Never
+	}
+	return p.ids.list[0].sent + p.set.longestWindow()
+}
+
+// Forget drops the ids that no record can repeat any more. The caller knows that no record from the offset end on was
+// sent before the time sent. A delayed message that still waits was sent in the past, and so holds the ids of its time.
+func (p *Partition) Forget(end, sent int64) {
+	s := &p.ids
+	if s.pending.end == 0 || end <= p.next { // a group that lags must reach one end before it is given the next
+		s.pending.end, s.pending.sent = end, sent
+	}
+	if s.pending.end <= p.next && p.recall == p.next {
+		p.wanted = s.forget(s.pending.sent-p.set.longestWindow()) > 0 || p.wanted
+		s.pending.end = 0
+	}
 }

@@ -14,7 +14,7 @@ const (
 	HeaderSubject = HeaderPrefix + "subject"
 	// HeaderID tells duplicates.
 	HeaderID = HeaderPrefix + "id"
-	// HeaderTTL is for how many milliseconds after its timestamp a record is delivered.
+	// HeaderTTL is for how many milliseconds after its append a record is delivered.
 	HeaderTTL = HeaderPrefix + "ttl.ms"
 	// HeaderQueue names the only group that a record is for.
 	HeaderQueue = HeaderPrefix + "queue"
@@ -64,7 +64,8 @@ func (f Fate) Message() string {
 // labels are what a record's headers say to a queue. A time to live that is no number says nothing.
 type labels struct {
 	subject, id, queue []byte
-	ttl                int64
+	appended           []byte
+	ttl, delayed       int64
 }
 
 // SubjectOf returns the value of HeaderSubject.
@@ -88,6 +89,10 @@ func labelsOf(r *Record, topic string) (l labels) {
 			}
 		case HeaderTTL:
 			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
+		case HeaderAppended:
+			l.appended = v
+		case HeaderDelayed:
+			l.delayed, _ = strconv.ParseInt(string(v), 10, 50)
 		case LetterGroup: // the headers before it were for the queue that has given the record up
 			l.id, l.queue, l.ttl = nil, nil, 0
 		}

@@ -39,6 +39,7 @@ type entry struct {
 	count   int16 // deliveries that have ended
 	phase   phase
 	fate    Fate
+	doom    Fate // the fate that it gets instead of becoming free; not saved
 }
 
 // Partition is one group's progress in one partition, while one broker leads that. Times are in milliseconds. It is not
@@ -128,6 +129,8 @@ func (p *Partition) place(now int64, e *entry) {
 		e.phase, p.stamped = dying, append(p.stamped, e.offset)
 	case e.fate != Open:
 		e.phase, p.dying = dying, append(p.dying, e.offset)
+	case e.doom != Open:
+		p.decide(e, e.doom, 0)
 	case e.due > now:
 		e.phase, p.wakeAt = waiting, min(p.wakeAt, e.due)
 	case p.set.DurableLocks && e.count >= p.set.DeliveriesMax: // an earlier leader has begun its last delivery

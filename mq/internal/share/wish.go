@@ -130,12 +130,18 @@ func LevelTopic(topic string, level int) string {
 	return topic + PriorityInfix + strconv.Itoa(level)
 }
 
-// reads reports whether a topic is that of one of the wish's priorities.
-func (w *Wish) reads(topic string) bool {
-	rest, ok := strings.CutPrefix(topic, w.Topic)
-	level, higher := strings.CutPrefix(rest, PriorityInfix)
-	return ok && (rest == "" || higher && len(level) == 1 && level[0] > '0' && level[0] < '0'+PrioritiesMax)
+// BaseTopic returns the topic of priority 0 for that of a higher priority, and any other name as it is.
+func BaseTopic(topic string) string {
+	if n := len(topic) - 1; n > 0 && topic[n] > '0' && topic[n] < '0'+PrioritiesMax {
+		if base, ok := strings.CutSuffix(topic[:n], PriorityInfix); ok {
+			return base
+		}
+	}
+	return topic
 }
+
+// reads reports whether a topic is that of one of the wish's priorities.
+func (w *Wish) reads(topic string) bool { return w.Topic == topic || w.Topic == BaseTopic(topic) }
 
 // Keys returns the group settings that express the wish's filter and guarantees.
 func (w *Wish) Keys() map[string]string {

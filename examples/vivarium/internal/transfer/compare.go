@@ -148,7 +148,7 @@ func difference(a, b *mq.Record) string {
 		return "another value"
 	case !a.Timestamp.Equal(b.Timestamp):
 		return "another timestamp"
-	case !slices.EqualFunc(a.Headers, b.Headers, func(x, y mq.Header) bool { return x.Key == y.Key && sameBytes(x.Value, y.Value) }):
+	case !slices.EqualFunc(withoutClockHeaders(a.Headers), withoutClockHeaders(b.Headers), func(x, y mq.Header) bool { return x.Key == y.Key && sameBytes(x.Value, y.Value) }):
 		return "other headers"
 	}
 	return ""

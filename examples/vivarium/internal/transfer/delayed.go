@@ -277,7 +277,7 @@ func (c *copier) recordOf(m *mq.DelayedMessage) *mq.Record {
 	h := c.journal.ledger.byID[idOfMessage(m)]
 	wait := max(h.Due-time.Now().UnixMilli()-1, 0) // a broker adds a millisecond
 	headers := slices.DeleteFunc(slices.Clone(m.Headers), func(h mq.Header) bool { return strings.HasPrefix(h.Key, delayPrefix) })
-	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(headers,
+	return &mq.Record{Topic: delayTopic, Key: m.Key, Value: m.Value, Headers: append(c.withSendTime(m, headers),
 		mq.Header{Key: headerOrigin, Value: []byte(c.journal.clusters.Source + "/" + h.ID)},
 		mq.Header{Key: headerTopic, Value: []byte(h.Topic)},
 		mq.Header{Key: headerPartition, Value: strconv.AppendInt(nil, int64(h.Partition), 10)},

@@ -62,7 +62,7 @@ func digestOf(r *mq.Record) string {
 	add(r.Key)
 	add(r.Value)
 	for _, h := range r.Headers {
-		if !strings.HasPrefix(h.Key, delayPrefix) {
+		if !strings.HasPrefix(h.Key, delayPrefix) && !isClockHeader(h) {
 			add([]byte(h.Key))
 			add(h.Value)
 		}

@@ -78,6 +78,9 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 		return nil, nil
 	}
 	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
+	// The target's brokers list its own receivers. The other settings show what those of the source ask for.
+	delete(q.settings, "queue.receivers")
+	delete(q.settings, "queue.topics")
 	return q, c.leaveQueue(q, 0, partSettings, "source", err)
 }
 

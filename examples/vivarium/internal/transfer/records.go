@@ -139,6 +139,7 @@ func (c *copier) send(ctx context.Context, r *mq.Record, done func(*mq.Record, e
 	if err != nil {
 		return err
 	}
+	c.keepAppendTime(r)
 	if err := p.Send(ctx, r, done); !errors.Is(err, mq.ErrMessageTooLarge) {
 		return err
 	}

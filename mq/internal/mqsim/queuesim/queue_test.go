@@ -28,7 +28,7 @@ type queue struct {
 	store    *store
 	log      topic
 	facts    []*fact
-	lastID   map[string]int64
+	sent     map[string][]int64 // by id, when the copies that open a window were sent
 	lastKey  map[string]*fact
 	leaders  []*leader // the newest, and the one before it, which has not heard of that
 	epoch    int32
@@ -74,16 +74,18 @@ type held struct {
 }
 
 func newQueue(w *world, receive func(func())) *queue {
-	q := &queue{world: w, receive: receive, dead: producers{}, store: &store{world: w, m: share.NewStore()}, lastID: map[string]int64{}, lastKey: map[string]*fact{}}
+	q := &queue{world: w, receive: receive, dead: producers{}, store: &store{world: w, m: share.NewStore()}, sent: map[string][]int64{}, lastKey: map[string]*fact{}}
 	q.set = share.Settings{
 		DeliveriesMax: int16(2 + w.r.IntN(4)), LockDuration: lock, LocksMax: 10 + w.r.IntN(50), Renew: true, DeadLetters: "dead", DurableLocks: sim.Chance(w.r, 0.5),
 		Ordered: sim.Chance(w.r, 0.5), DuplicateWindow: w.r.Int64N(2) * 800, Filter: share.Filter{Subjects: []string{"orders.*.eu"}},
 	}
+	q.set.FixedWindow = q.set.DuplicateWindow > 0 && sim.Chance(w.r, 0.5)
 	if q.combined = &q.set; sim.Chance(w.r, 0.5) {
 		q.disagree()
 	}
 	q.elect()
 	w.every(15*time.Millisecond, q.produce)
+	w.every(200*time.Millisecond, q.sweep)
 	w.every(5*time.Millisecond, func() {
 		for _, l := range q.leaders {
 			q.keep(l)
@@ -132,17 +134,15 @@ func (q *queue) produce() {
 		headers[1] = "returns"
 		q.e.Mark("for one member")
 	}
-	if f.subject = headers[1]; f.wanted {
-		if q.now()-q.lastID[id] < q.set.DuplicateWindow {
-			f.wanted = false
-			q.e.Mark("duplicate")
-		}
-		q.lastID[id] = q.now()
+	timestamp, sent, headers := q.dated(headers)
+	if f.subject = headers[1]; f.wanted && q.repeats(id, sent) {
+		f.wanted = false
 	}
 	if f.wanted && q.set.Ordered {
 		f.before, q.lastKey[key] = q.lastKey[key], f
 	}
-	q.log.add(q.now(), []byte(key), nil, headers...)
+	q.log.add(timestamp, []byte(key), nil, headers...)
+	q.stampLast()
 }
 
 func (q *queue) elect() {

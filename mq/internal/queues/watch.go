@@ -1,0 +1,230 @@
+package queues
+
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+const (
+	// busyOffsets is how far a group must have come since the last sweep for its backlog not to be searched. It meets
+	// its expired messages soon enough.
+	busyOffsets = 1000
+	// recallMillis is how often the ids of a queue without receivers are read again, to forget the old ones.
+	recallMillis = 60_000
+)
+
+// watch is what the sweeper knows of one declared queue in one log. None of it is saved.
+type watch struct {
+	*sweptLog
+	s     *Service
+	group string
+	// state is the group's progress when the sweeper last looked. Its zero value needs the whole log.
+	state   share.State
+	known   bool
+	retryAt int64 // after a failure
+	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
+	// that the sweeper has not acted on.
+	expiring       []expiry
+	scanned, dueAt int64
+	checkedStart   int64 // the log start offset at the last look for lost messages
+	recallAt       int64
+	// guest keeps the group's partition running until the end of a sweep after a visit, so that it can forget ids.
+	guest *session
+}
+
+type expiry struct{ offset, at int64 }
+
+func (w *watch) hasWork(now int64) bool {
+	return now >= w.retryAt && (!w.known || w.scanned < w.end || now > w.dueAt || w.start > w.checkedStart ||
+		w.state.Recall < w.state.Next && now >= w.recallAt || deletesFinished(w.topic) && w.state.Needs() < w.end)
+}
+
+// tend looks at the group's progress, and visits its partition if there is something to do in it.
+func (w *watch) tend() {
+	set, before := w.s.cfg.Cluster.Settings(w.s.cfg.Cluster.Image(), w.group).For(w.topic.Name), w.state
+	live, code := w.look()
+	if code == kerr.UnknownTopicOrPartition && set.Start == share.Earliest && w.stillDeclared() { // a state is what shows later losses
+		w.visit(func(*partition) {})
+		live, code = w.look()
+	}
+	if w.known = code == kerr.None; !w.known {
+		w.state, w.retryAt = share.State{}, millis()+heldMillis
+		return
+	}
+	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
+		w.expiring, w.scanned = nil, 0
+	}
+	if before.Next == 0 || w.state.Next-before.Next < busyOffsets {
+		w.scan(set)
+	}
+	now := millis()
+	due, fresh := w.due(now)
+	lost, recalls := w.start > w.checkedStart && w.state.Start() < w.start, !live && w.state.Recall < w.state.Next && now >= w.recallAt
+	if live {
+		w.recallAt = now + heldMillis
+	}
+	if !fresh && !lost && !recalls {
+		w.checkedStart = w.start
+		return
+	}
+	if !w.visit(func(p *partition) { w.act(p, due) }) {
+		w.retryAt, w.dueAt = now+heldMillis, 0
+	}
+}
+
+// stillDeclared rules out that the group has no state because it has just been deleted.
+func (w *watch) stillDeclared() bool {
+	w.s.catchUp(w.s.ctx, w.group)
+	return w.s.cfg.Cluster.Image().GroupConfig(w.group)[share.KeyTopics] != ""
+}
+
+// look reads the group's progress, from memory if its partition is running.
+func (w *watch) look() (live bool, _ kerr.Code) {
+	w.s.mu.Lock()
+	p := w.s.mu.partitions[partitionKey{w.group, w.Part}]
+	w.s.mu.Unlock()
+	if p != nil {
+		p.mu.Lock()
+		if live = p.mu.core != nil && !p.ended.Load(); live {
+			w.state = p.mu.core.State()
+		}
+		p.mu.Unlock()
+	}
+	if live {
+		return true, kerr.None
+	}
+	a := w.s.callOnce(w.s.ctx, &share.Call{Op: share.Read, Group: w.group, Part: w.Part})
+	w.state = a.State
+	return false, a.Code
+}
+
+// scan searches the unfinished records for times to live, a bounded number at a time.
+func (w *watch) scan(set *share.Settings) {
+	for range pagesPerFetch {
+		if w.scanned = w.state.Unfinished(max(w.scanned, w.start)); w.scanned >= w.end || len(w.expiring) >= share.PendingMax {
+			return
+		}
+		g, _ := readPage(w.log, w.epoch, w.scanned, pageBytes, set.Committed)
+		if g == nil {
+			return
+		}
+		for i := range g.Records {
+			if at := set.ExpiresAt(w.group, w.topic.Name, &g.Records[i]); at != share.Never {
+				w.expiring, w.dueAt = append(w.expiring, expiry{g.Records[i].Offset, at}), min(w.dueAt, at)
+			}
+		}
+		w.scanned = g.To
+	}
+}
+
+// due returns the unfinished messages that have expired, ascending, and whether some have since the last call.
+func (w *watch) due(now int64) (offsets []int64, fresh bool) {
+	w.expiring = slices.DeleteFunc(w.expiring, func(e expiry) bool { return w.state.Unfinished(e.offset) != e.offset })
+	since := w.dueAt
+	w.dueAt = share.Never
+	for _, e := range w.expiring {
+		if now <= e.at {
+			w.dueAt = min(w.dueAt, e.at)
+		} else {
+			offsets, fresh = append(offsets, e.offset), fresh || e.at >= since
+		}
+	}
+	return offsets, fresh
+}
+
+// act reports lost messages, and gives up the expired ones. It reads no further than to the last of those, because a
+// receiver that starts later may have a wider filter.
+func (w *watch) act(p *partition, due []int64) {
+	p.removed(w.start)
+	end, before := int64(0), w.state.Next
+	if len(due) > 0 {
+		end = due[len(due)-1] + 1
+	}
+	p.readAhead(end)
+	p.lock()
+	defer p.unlock()
+	c := p.mu.core
+	c.Expire(due)
+	now := millis()
+	if w.state, w.checkedStart = c.State(), w.start; w.state.Next < end { // the group keeps track of no more until some are finished
+		if w.dueAt = 0; w.state.Next == before {
+			w.retryAt = now + heldMillis
+		}
+	}
+	if w.recallAt = max(c.ForgetAt(), now) + transitMillis; c.ForgetAt() <= now-transitMillis {
+		w.recallAt = now + recallMillis // if the sweep cannot forget them now, a delayed message holds them
+	} else if c.ForgetAt() == share.Never {
+		w.recallAt = 0
+	}
+}
+
+// visit runs fn as a member that takes no records, once the group's partition has its state.
+func (w *watch) visit(fn func(*partition)) (ok bool) {
+	if w.guest == nil {
+		w.s.mu.Lock()
+		w.s.mu.holders++
+		w.guest = &session{sessionKey: sessionKey{group: w.group}, holder: w.s.mu.holders}
+		w.s.mu.Unlock()
+		w.guest.mu.used = map[share.Part]*partition{}
+	}
+	p, code := w.s.open(w.guest, w.Part)
+	for deadline := millis() + requestTimeout.Milliseconds(); code == kerr.None && !p.ended.Load() && millis() < deadline; {
+		p.mu.Lock()
+		ok = p.mu.core != nil && p.mu.core.Has(p.mu.confirmed)
+		p.mu.Unlock()
+		if ok {
+			fn(p)
+			break
+		}
+		if retry.Sleep(w.s.ctx, retryPause) != nil {
+			break
+		}
+	}
+	return ok
+}
+
+// leave ends a visit.
+func (w *watch) leave() {
+	if w.guest != nil {
+		w.guest.end(true)
+		w.guest = nil
+	}
+}
+
+// readAhead has the group read the log below an offset, without delivering.
+func (p *partition) readAhead(end int64) {
+	var g *page
+	for p.s.ctx.Err() == nil {
+		set := p.lock()
+		offset, behind := p.mu.core.Behind(end)
+		if behind && g.covers(offset) {
+			p.mu.core.ReadAhead(millis(), &g.Page, end)
+			p.unlock()
+			continue
+		}
+		if p.unlock(); !behind {
+			break
+		}
+		if g, _ = readPage(p.log, p.epoch, offset, pageBytes, set.Committed); g == nil {
+			break
+		} else if g.removed {
+			p.removed(g.To)
+		}
+	}
+	p.waitQueue.Wake()
+}
+
+// removed finishes what the group has left unfinished below the start of the log, and reports it.
+func (p *partition) removed(logStart int64) {
+	p.lock()
+	lost := p.mu.core.Removed(logStart)
+	p.unlock()
+	if t := p.s.cfg.Cluster.Image().TopicByID(p.Topic); lost > 0 && t != nil {
+		p.s.lost.Add(lost)
+		p.s.cfg.Logger.Error("retention or DeleteRecords has removed messages that a queue had not handled",
+			"queue", p.group, "topic", t.Name, "partition", p.Index, "messages", lost, "below offset", logStart)
+	}
+}
