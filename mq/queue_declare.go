@@ -203,7 +203,8 @@ func (r *receiver) agree(resp *kmsg.ShareGroupHeartbeatResponse) {
 		q.c.cfg.Logger.Warn("other receivers of the queue have another QueueConfig", "queue", q.cfg.Name, "about", a.Differences)
 	}
 	r.agreed = a
-	if told && (a.Limits != last.Limits || a.Plain != last.Plain || a.Unset && !last.Unset) || a.Levels > max(last.Levels, len(q.topics)) {
+	undone := a.Unset && !last.Unset || q.cfg.DeleteFinished && a.KeepsFinished && !last.KeepsFinished
+	if told && (a.Limits != last.Limits || a.Plain != last.Plain || undone) || a.Levels > max(last.Levels, len(q.topics)) {
 		switch _, err := q.declareAs(ctx, q.cfg.within(a.Limits, a.Levels)); {
 		case err == nil:
 		case ctx.Err() != nil:

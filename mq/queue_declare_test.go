@@ -297,7 +297,7 @@ func TestEveryPriorityIsRead(t *testing.T) {
 
 func TestDeletedSettingsAreDeclaredAgain(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, _ *lines) {
-		worker := t.start(QueueConfig{OrderByKey: true}, nil)
+		worker := t.start(QueueConfig{OrderByKey: true, DeleteFinished: true}, nil)
 		keys := []string{share.KeyReset, share.KeyIsolation, share.KeyOrdered, share.KeyReceivers, share.KeyTopics}
 		before := map[string]string{}
 		for _, key := range keys {
@@ -310,6 +310,11 @@ func TestDeletedSettingsAreDeclaredAgain(t *testing.T) {
 		for _, key := range keys {
 			require.Equal(t, before[key], t.setting(key), key)
 		}
+		require.NoError(t, t.c.DeleteTopics(t.ctx, "orders"))
+		t.pass(11 * time.Second)
+		entries, err := t.c.DescribeTopicConfigs(t.ctx, "orders")
+		require.NoError(t, err)
+		require.Equal(t, "true", byName(entries)[share.KeyDeleteFinished].Value)
 		worker.stop()
 	})
 }

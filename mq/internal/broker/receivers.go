@@ -54,8 +54,8 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 		a = set.Roster.Agreement(own.Topic, set.Keys(), set.DeadLetters)
 	}
 	for level := range share.PrioritiesMax {
-		if img.Topics[share.LevelTopic(own.Topic, level)] != nil {
-			a.Levels = level + 1
+		if t := img.Topics[share.LevelTopic(own.Topic, level)]; t != nil {
+			a.Levels, a.KeepsFinished = level+1, a.KeepsFinished || !share.DeletesFinished(t.Config)
 		}
 	}
 	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == ""

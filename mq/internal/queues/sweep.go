@@ -3,7 +3,6 @@ package queues
 import (
 	"maps"
 	"slices"
-	"strings"
 	"sync"
 	"time"
 
@@ -54,9 +53,7 @@ func queuesOf(declared map[string][]string, topic string) []string {
 	return declared[topic]
 }
 
-func deletesFinished(t *meta.Topic) bool {
-	return t != nil && strings.EqualFold(strings.TrimSpace(t.Config[share.KeyDeleteFinished]), "true")
-}
+func deletesFinished(t *meta.Topic) bool { return t != nil && share.DeletesFinished(t.Config) }
 
 // KeepsUnfinished reports whether the sweeper, and not their age, decides when a topic's records go.
 func (s *Service) KeepsUnfinished(topic string) bool {

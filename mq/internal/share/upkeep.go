@@ -3,6 +3,7 @@ package share
 import (
 	"slices"
 	"sort"
+	"strings"
 )
 
 // This file has what a leader does for a group without a fetch.
@@ -118,6 +119,11 @@ func (p *Partition) dropCondemned() {
 
 // KeyDeleteFinished is the topic configuration that deletes what all queues have finished.
 const KeyDeleteFinished = "queue.delete.finished"
+
+// DeletesFinished reports whether a topic's configuration has KeyDeleteFinished on.
+func DeletesFinished(config map[string]string) bool {
+	return strings.EqualFold(strings.TrimSpace(config[KeyDeleteFinished]), "true")
+}
 
 // SurveyTag is the tagged field of WriteShareGroupState in which a leader sends a JSON Survey to every broker.
 const SurveyTag = 10_021

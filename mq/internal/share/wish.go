@@ -69,6 +69,8 @@ type Agreement struct {
 	Plain bool `json:"plain,omitempty"`
 	// Unset reports that the settings which every receiver writes at its start have been deleted.
 	Unset bool `json:"unset,omitempty"`
+	// KeepsFinished reports that the topic of some priority lacks KeyDeleteFinished.
+	KeepsFinished bool `json:"keepsFinished,omitempty"`
 	// Differences names the fields of QueueConfig about which the running receivers disagree.
 	Differences string `json:"differences,omitempty"`
 	// Levels is the number of priorities that have a topic.
