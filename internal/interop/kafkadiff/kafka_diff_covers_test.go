@@ -221,8 +221,8 @@ func (d *kafkaDifference) sets(value string) bool {
 	return false
 }
 
-func isConfig(name string) condition {
-	return func(d *kafkaDifference) bool { return d.element("Configs") == name }
+func isConfig(names ...string) condition {
+	return func(d *kafkaDifference) bool { return slices.Contains(names, d.element("Configs")) }
 }
 
 // leftAtDefault covers a configuration that no request has set to Apache's value, or that is back at its default there.

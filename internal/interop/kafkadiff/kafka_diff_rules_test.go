@@ -129,7 +129,7 @@ var kafkaDiffRules = []kafkaDiffRule{
 		fields: "Configs", ours: "there", when: configIsDropped, old: true,
 	},
 	{
-		reason: "configurations", part: "our own", kinds: showConfigs, covers: both(listsAllConfigs, isConfig("queue.dead.letter.sources")),
+		reason: "configurations", part: "our own", kinds: showConfigs, covers: both(listsAllConfigs, isConfig("queue.dead.letter.sources", "queue.delete.finished")),
 		fields: "Configs", ours: "there",
 	},
 	{

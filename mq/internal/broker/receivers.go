@@ -83,6 +83,7 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 	if code != kerr.None {
 		return c, code
 	}
+	c.roster.Cluster = img.ClusterID
 	want, has := c.keys.Keys(), c.before.Keys()
 	c.changes = map[string]*string{}
 	for key, value := range has.Keys() {

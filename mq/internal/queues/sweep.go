@@ -30,12 +30,12 @@ type declarations struct {
 }
 
 func (s *Service) declared(img *meta.Image) map[string][]string {
-	if d := s.declarations.Load(); d != nil && d.img.SameGroupConfigs(img) {
+	if d := s.declarations.Load(); d != nil && d.img.SameGroupConfigs(img) && d.img.ClusterID == img.ClusterID {
 		return d.queues
 	}
 	queues := map[string][]string{}
 	for _, group := range img.ConfiguredGroups() {
-		for topic := range share.Sources(img.GroupConfig(group)[share.KeyTopics]) {
+		for topic := range share.Sources(share.DeclaredTopics(img.GroupConfig(group), img.ClusterID)) {
 			if !backend.InternalTopic(topic) {
 				queues[topic] = append(queues[topic], group)
 			}

@@ -4,6 +4,7 @@ import (
 	"encoding/json"
 	"fmt"
 	"slices"
+	"strconv"
 	"strings"
 )
 
@@ -23,7 +24,9 @@ const (
 // A plain member is one that sends no Wish: a receiver of an earlier release, or another client. Its wish is "the
 // keys": KeyFilter, KeyOrdered and the like. While there is no such member, the keys show the combined wishes.
 type Roster struct {
-	Wishes []Listed `json:"wishes"`
+	// Cluster is the id of the cluster that wrote the roster. See DeclaredTopics.
+	Cluster string   `json:"cluster"`
+	Wishes  []Listed `json:"wishes"`
 	// Declared are the guarantees of the last explicit declaration.
 	Declared Guarantees `json:"declared,omitzero"`
 	// Keys is the ID of the keys when the coordinator last saw them.
@@ -65,6 +68,15 @@ func ParseRoster(text string) (*Roster, error) {
 		}
 	}
 	return r, (&Wish{Topic: "declared", Guarantees: r.Declared}).check()
+}
+
+// DeclaredTopics returns the value of KeyTopics, unless the group's configuration is a copy from another cluster that
+// no receiver has used yet. Brokers leave such a queue alone, since its records and progress may still be arriving.
+func DeclaredTopics(config map[string]string, cluster string) string {
+	if !strings.HasPrefix(config[KeyReceivers], `{"cluster":`+strconv.Quote(cluster)) { // a broker may have 100,000 rosters
+		return ""
+	}
+	return config[KeyTopics]
 }
 
 // Attendance is what a coordinator knows of a group's members.

@@ -78,9 +78,6 @@ func (c *copier) readQueue(ctx context.Context, name string) (q *queue, err erro
 		return nil, nil
 	}
 	q.settings, err = byName(c.Source.DescribeGroupConfigs(ctx, name))
-	// The target's brokers list its own receivers. The other settings show what those of the source ask for.
-	delete(q.settings, "queue.receivers")
-	delete(q.settings, "queue.topics")
 	return q, c.leaveQueue(q, 0, partSettings, "source", err)
 }
 
@@ -143,6 +140,7 @@ func (c *copier) settingChanges(ctx context.Context, q *queue) (changes []mq.Con
 		e := q.settings[name]
 		switch there, known := has[name]; {
 		case known && e.Value == there.Value:
+		case !known && (name == "queue.receivers" || name == "queue.topics"): // the other settings show what these ask for
 		case known && (ownOfGroup(e) || slices.Contains(vitalQueueSettings, name)):
 			changes = append(changes, mq.ConfigChange{Name: name, Value: e.Value})
 		case ownOfGroup(there):

@@ -176,3 +176,19 @@ func TestPrioritiesThatAreNotChosen(t *testing.T) {
 		p.fails(Verify, "--accept queues allows that")
 	})
 }
+
+func TestCopyKeepsTheTimesOfSending(t *testing.T) {
+	withPair(t, mq.Config{}, mq.Config{}, func(t *testing.T, p *pair) {
+		cfg := mq.QueueConfig{DeadLetters: "t.dead", DuplicateWindow: 2 * time.Second}
+		q, pass := p.queue(p.Source, cfg), func() { <-time.After(3 * time.Second) } // of virtual time
+		require.NoError(t, q.Declare(t.Context()))
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("first")}, &mq.Message{Value: []byte("expires"), TTL: 8 * time.Second}))
+		pass()
+		require.NoError(t, q.Send(t.Context(), &mq.Message{ID: "x", Value: []byte("second")}))
+		pass()
+		p.copy()
+		p.verified()
+		pass()
+		require.Equal(t, []string{"first/1", "second/1"}, p.receive(p.queue(p.Target, cfg), nil))
+	})
+}
