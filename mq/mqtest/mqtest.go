@@ -4,7 +4,7 @@
 //	client := c.Connect()
 //	c.Kill(c.Leader("orders", 0))
 //	c.Network.Partition(mqtest.Host(1), mqtest.Host(2))
-//	c.HangDisk(3)
+//	c.HangDisk(3) // or FillDisk, until HealDisk
 //
 // Brokers and their ensemble are in this process and in memory, end with the test, and work inside and outside of
 // testing/synctest bubbles. A third-party client whose dialer can be set reaches them through Network.DialContext. A

@@ -20,3 +20,18 @@ func ExampleMem_CrashClone() {
 	// Output:
 	// 7 <nil>
 }
+
+// A full disk takes writes again once a file is removed.
+func ExampleMem_SetCapacity() {
+	disk := vfs.NewMem()
+	disk.SetCapacity(10)
+	fmt.Println(vfs.WriteFile(disk, "old", []byte("12345678")))
+	fmt.Println(vfs.Exhausted(vfs.WriteFile(disk, "new", []byte("12345678"))))
+	fmt.Println(disk.Remove("old"), vfs.WriteFile(disk, "new", []byte("12345678")))
+	fmt.Println(vfs.Space(disk, "."))
+	// Output:
+	// <nil>
+	// true
+	// <nil> <nil>
+	// 10 2 <nil>
+}

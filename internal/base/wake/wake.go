@@ -1,4 +1,5 @@
-// Package wake wakes a goroutine that waits on a channel of capacity one.
+// Package wake wakes a goroutine that waits on a channel of capacity one, and has locks that wait in the same
+// durable way.
 package wake
 
 // Up wakes the goroutine that receives from c, now or when it next receives. It never blocks: wake-ups that the

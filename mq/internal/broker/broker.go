@@ -11,6 +11,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/admin"
 	"github.com/vivarium-go/vivarium/mq/internal/api"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -46,7 +47,7 @@ type Broker struct {
 	// registered is called when the broker has registered, before it stands for controller.
 	registered func()
 
-	endOnce sync.Once
+	endOnce wake.Once
 	ended   chan struct{}
 	err     error // set before ended is closed
 }

@@ -14,6 +14,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/loglimit"
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kafkacfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -46,7 +47,7 @@ type Node struct {
 	ctx     context.Context // ends when the node begins to end
 	cancel  context.CancelCauseFunc
 	wg      sync.WaitGroup
-	once    sync.Once
+	once    wake.Once
 	ended   chan struct{}
 	stopLog func()
 }

@@ -20,6 +20,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/mq/internal/dircheck"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -28,6 +29,10 @@ import (
 )
 
 const brokerDir = "data/mq-1"
+
+func TestMutants(t *testing.T) {
+	sim.Mutants{Dir: "..", Tests: "Test(LostMarkers|RepairAfter|SalvagedCopy).*", Args: []string{"-test.failfast"}}.Test(t)
+}
 
 // shape is how a cluster stored its data, and how it ended.
 type shape struct {

@@ -12,6 +12,7 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
@@ -47,9 +48,9 @@ type Server struct {
 	goroutines sync.WaitGroup
 	done       chan struct{} // closed when all is released
 	end        func() error  // Close, for fail
-	closeOnce  sync.Once
+	closeOnce  wake.Once
 	closeErr   error
-	shutdown   sync.Mutex // held by one Shutdown at a time
+	shutdown   wake.Mutex // held by one Shutdown at a time
 
 	condition diskhealth.Condition
 	space     diskhealth.Space

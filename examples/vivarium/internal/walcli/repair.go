@@ -85,7 +85,9 @@ func isBrokerDir(dir string) bool {
 // isDamagedServerDir is like isServerDir, but makes do with fewer files.
 func isDamagedServerDir(dir string) bool {
 	return hasFile(dir, func(name string) bool {
-		return name == "epochs" || strings.HasPrefix(name, "base.") || strings.HasPrefix(name, "damaged-") || strings.HasPrefix(name, "repairing-")
+		return slices.ContainsFunc([]string{"epochs", "base.", "snapshot.", "damaged-", "repairing-"}, func(prefix string) bool {
+			return strings.HasPrefix(name, prefix)
+		})
 	}) && (isLog(filepath.Join(dir, "log")) || hasFile(dir, func(name string) bool { return name == "myid" }))
 }
 
@@ -144,8 +146,15 @@ func (r *dataRepair) repair(dir string) error {
 		}
 	}
 	report, err := zk.RepairDataDir(dir, r.logDirOf(dir), r.apply)
-	r.print(dir, mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost}, err)
-	if err == nil && len(report.Damage) > 0 && report.Advice != "" {
+	lines := mq.DataDirRepair{Damage: report.Damage, Lost: report.Lost}
+	if err == nil && r.apply && len(report.Damage) > 0 { // some damage is left to the server
+		var after zk.DataDirRepair
+		if after, err = zk.RepairDataDir(dir, r.logDirOf(dir), false); len(after.Damage) > 0 {
+			lines = mq.DataDirRepair{Left: after.Damage}
+		}
+	}
+	r.print(dir, lines, err)
+	if err == nil && report.Advice != "" {
 		fmt.Fprintf(r.out, "  %s\n", report.Advice)
 	}
 	return err
