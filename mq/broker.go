@@ -17,8 +17,8 @@ import (
 type Broker struct{ broker *broker.Broker }
 
 // StartBroker starts a broker and returns when it is registered, has the cluster's metadata and serves clients. ctx
-// bounds only the start. A broker that restarts before its previous session has expired waits for that, one session
-// timeout at most.
+// bounds only the start. A broker that restarts before its previous session has expired waits for that, also while
+// the ensemble has no quorum.
 //
 // Errors: those of Config.Validate; the ensemble cannot be reached, or is older than 3.6; an address is in use; the
 // data directory is locked, or belongs to another broker or cluster; another broker is registered under this id.

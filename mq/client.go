@@ -49,7 +49,8 @@ type ClientConfig struct {
 	// it by up to half. 0: 5 ms and 200 ms.
 	RetryBackoff, RetryBackoffMax time.Duration
 	// MetadataMaxAge is how old the metadata of topics, leaders and brokers may become while nothing fails. 0: 5
-	// minutes. A client of a single vivarium broker also asks every second whether more brokers have joined.
+	// minutes. A client of a single vivarium broker also asks every second whether more brokers have joined, and one
+	// whose fetches bring no records asks another broker every 3 s.
 	MetadataMaxAge time.Duration
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.

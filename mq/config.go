@@ -134,7 +134,8 @@ type Config struct {
 	SocketRequestBytesMax int32
 	// FetchBytesMax (fetch.max.bytes) bounds a fetch response whatever the client asks for. 0: 55 MiB.
 	FetchBytesMax int32
-	// MaxConnections (max.connections) bounds open connections. 0: 10,000.
+	// MaxConnections (max.connections) bounds open connections; other brokers are admitted beyond it. The process's
+	// limit of descriptors may allow fewer, see docs/limits.md. 0: 10,000.
 	MaxConnections int
 	// ConnectionsIdleMax (connections.max.idle.ms) is how long a connection may be idle before the broker closes it. 0:
 	// 10 minutes.

@@ -39,22 +39,20 @@ const coordinatorCheckPeriod = 2 * time.Second
 var errCoordinatorMoved = errors.New("mq: the coordinator has moved while it held the request")
 
 // find returns the coordinator's address. If that is not cached, or its broker has left the cluster since, it makes one
-// attempt to look it up. After the first attempt it takes turns among the brokers, since one may have old metadata.
+// attempt to look it up. After the first attempt it asks other brokers than the former coordinator.
 func (k *groupClient) find(ctx context.Context) (string, error) {
-	view, ask := k.c.cluster.View(), k.c.cluster.RequestAny
+	view := k.c.cluster.View()
 	k.mu.Lock()
 	_, listed := view.Brokers[k.mu.broker]
 	known, addr := k.mu.known && (listed || view == k.mu.view), k.mu.addr
-	if k.mu.view != nil {
-		ask = k.c.cluster.RequestNext
-	}
+	again := k.mu.view != nil
 	k.mu.view = view
 	k.mu.Unlock()
 	if known {
 		return addr, nil
 	}
 	k.forget()
-	broker, addr, err := k.lookUp(ctx, ask)
+	broker, addr, err := k.lookUp(ctx, again, addr)
 	if err != nil {
 		return "", err
 	}
@@ -64,16 +62,22 @@ func (k *groupClient) find(ctx context.Context) (string, error) {
 	return addr, nil
 }
 
-// lookUp asks one broker for the coordinator.
-func (k *groupClient) lookUp(ctx context.Context, ask func(context.Context, func() kmsg.Request) (kmsg.Response, error)) (broker int32, addr string, err error) {
-	resp, err := ask(ctx, func() kmsg.Request {
+// lookUp asks a broker for the coordinator: with other, preferably not the one at former.
+func (k *groupClient) lookUp(ctx context.Context, other bool, former string) (broker int32, addr string, err error) {
+	build := func() kmsg.Request {
 		req := kmsg.NewPtrFindCoordinatorRequest()
 		req.CoordinatorKey = k.group
 		if k.transactions {
 			req.CoordinatorType = 1
 		}
 		return req
-	})
+	}
+	var resp kmsg.Response
+	if other {
+		resp, err = k.c.cluster.RequestOther(ctx, former, build)
+	} else {
+		resp, err = k.c.cluster.RequestAny(ctx, build)
+	}
 	if err != nil {
 		return 0, "", err
 	}
@@ -92,7 +96,7 @@ func (k *groupClient) whileCoordinator(ctx context.Context, addr string, request
 	check := time.AfterFunc(coordinatorCheckPeriod, func() {
 		k.c.pool.Go(func() {
 			for len(k.c.cluster.View().Brokers) > 1 {
-				if _, now, err := k.lookUp(ctx, k.c.cluster.RequestNext); err == nil && now != addr {
+				if _, now, err := k.lookUp(ctx, true, addr); err == nil && now != addr {
 					cancel(errCoordinatorMoved)
 				}
 				if k.c.sleep(ctx, coordinatorCheckPeriod/2) != nil {

@@ -63,10 +63,6 @@ func init() {
 	})
 }
 
-// descriptorsMax returns how many files all logs of this process may keep open: half of the current limit. The rest is
-// for sockets, and for files that logs open briefly.
-func descriptorsMax() int { return descriptors.Limit() / 2 }
-
 // fileCache is an LRU cache of open segment files.
 type fileCache struct {
 	cond       sync.Cond // signalled when a file is no longer busy
@@ -180,7 +176,7 @@ func (c *fileCache) openLocked(h *segFile, flag int) (vfs.File, error) {
 func (c *fileCache) reserveLocked(h *segFile) error {
 	for c.open >= c.max && c.evictLocked(false) {
 	}
-	for tries := 0; h.counted && process.open >= descriptorsMax(); {
+	for tries := 0; h.counted && process.open >= descriptors.FilesMax(); {
 		if evictAnywhereLocked(c) {
 			continue
 		}

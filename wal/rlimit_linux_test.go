@@ -15,6 +15,8 @@ import (
 
 	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 )
 
 // TestFileSizeLimit: a process whose files the kernel lets grow only so far, in
@@ -85,7 +87,7 @@ func TestFewDescriptors(t *testing.T) {
 }
 
 func fewDescriptorsChild(t *testing.T, dir string) {
-	require.Equal(t, 128, descriptorsMax())
+	require.Equal(t, 128, descriptors.FilesMax())
 	shared := NewFlusher(2)
 	logs := make([]*Log, 300)
 	for i := range logs {

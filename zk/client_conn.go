@@ -25,8 +25,8 @@ const (
 	readBytesMax      = 32 << 10
 	writeBatchBytes   = 64 << 10
 
-	// keepAlive looks at a connection at least every lookPeriod, and probes the network if a response is outstanding and
-	// nothing was read for probeAfter.
+	// keepAlive looks at a connection at least every lookPeriod, and probes the network if a response is outstanding
+	// and nothing was read for probeAfter.
 	lookPeriod = 5 * time.Second
 	probeAfter = 3 * time.Second
 )

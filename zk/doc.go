@@ -109,6 +109,11 @@
 // connection may watch some 450,000 paths (Config.WatchBytesMax); a read that asks for one more fails with
 // [ErrQuotaExceeded]. The other limits are fields of [Config] too.
 //
+// A server holds back disk space in the file reserve of its data directory: 2 to 16 MiB, plus the size of a snapshot.
+// On a full disk it keeps only its newest snapshot, unless Config.PurgeInterval forbids purging. When a majority runs
+// out of space nevertheless, writes other than deletions fail with [ErrQuotaExceeded] until there is room. Clients of
+// all servers and brokers in a process get half of its file descriptors at most, and are refused beyond that.
+//
 // # Errors
 //
 // The protocol's errors are constants of type [Error]; test for them with errors.Is. A call returns an [*OpError] that

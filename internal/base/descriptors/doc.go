@@ -1,5 +1,12 @@
-// Package descriptors frees file descriptors when the process runs out of them. Package wal, which caches open files,
-// registers a function that closes one, and package wal/vfs calls it when an open fails.
+// Package descriptors divides the process's file descriptors (RLIMIT_NOFILE) among all its servers and brokers.
+//
+//   - Connections of clients, on all listeners together, get half at most. See [Gate].
+//   - A sixteenth more is kept for peers of the cluster that connect while clients are refused.
+//   - The open files of logs get half at most, and with the connections three quarters. See [FilesMax].
+//   - The rest is for the host program, for dialed connections and for files that are open briefly.
+//
+// If the process runs out nevertheless, the package frees descriptors. Package wal, which caches open files, registers
+// a function that closes one, and package wal/vfs calls it when an open fails.
 package descriptors
 
 import "sync/atomic"

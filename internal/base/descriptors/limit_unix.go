@@ -4,6 +4,7 @@ package descriptors
 
 import (
 	"math"
+	"net"
 	"syscall"
 )
 
@@ -14,4 +15,15 @@ func Limit() int {
 		return math.MaxInt
 	}
 	return int(min(uint64(r.Cur), math.MaxInt32))
+}
+
+// number returns a connection's descriptor, or 0 if it does not tell. The system gives out the lowest free number, so
+// the process had at least that many in use.
+func number(c net.Conn) (n int) {
+	if sc, ok := c.(syscall.Conn); ok {
+		if raw, err := sc.SyscallConn(); err == nil {
+			_ = raw.Control(func(fd uintptr) { n = int(fd) }) // fails only if the connection is closed
+		}
+	}
+	return n
 }

@@ -61,21 +61,32 @@ func repeat(ctx context.Context, dial Func, address string) net.Conn {
 	return nil
 }
 
-// Outage finds out why a connection to address is silent, by connecting there once more. If that works at once, the
-// peer is only slow, and Outage returns false. Otherwise it waits for the network's return, gives the silent connection
-// a Period to resume, and returns true: a connection that is still silent then waits for a retransmission, and the
-// caller should replace it. Outage returns false when ctx ends.
+// Outage finds out why a connection to address is silent, by connecting there once more. If that works, the peer is
+// only slow, and Outage returns false. One lost packet, or a link on which every attempt takes long, is no outage
+// either. Otherwise it waits for the network's return, gives the silent connection a Period to resume, and returns
+// true: a connection that is still silent then waits for a retransmission, and the caller should replace it. Outage
+// returns false when ctx ends.
 func Outage(ctx context.Context, dial Func, address string) bool {
-	for away := false; ctx.Err() == nil; away = true {
+	connect := func() (took time.Duration, ok bool) {
 		began := time.Now()
 		conn, err := Dial(ctx, dial, address)
 		if err == nil {
 			_ = conn.Close()
-			return (away || time.Since(began) >= Period) && retry.Sleep(ctx, Period) == nil
 		}
-		_ = retry.Sleep(ctx, Period/2)
+		return time.Since(began), err == nil
 	}
-	return false
+	began := time.Now()
+	for _, ok := connect(); !ok; _, ok = connect() {
+		if retry.Sleep(ctx, Period/2) != nil {
+			return false
+		}
+	}
+	away := time.Since(began)
+	if away < Period*3/2 {
+		return false
+	}
+	usual, _ := connect()
+	return usual < away/2 && retry.Sleep(ctx, Period) == nil
 }
 
 // Probe runs Outage in the background for one connection. Its methods are for one goroutine, and the zero value is

@@ -9,10 +9,12 @@ import (
 	"log/slog"
 	"math"
 	"net"
+	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
@@ -31,6 +33,8 @@ type Listener struct {
 	Rules tlsconn.Rules
 	// Unmetered exempts the listener from Config.ConnectionRate.
 	Unmetered bool
+	// InterBroker says that other brokers connect here. They are admitted while clients are refused.
+	InterBroker bool
 }
 
 // authenticates reports whether new connections start out unauthenticated.
@@ -79,6 +83,10 @@ func (s *Server) Serve(l net.Listener, how Listener) {
 // accept accepts connections until the listener is closed. It backs off after errors, such as a lack of descriptors.
 func (s *Server) accept(l net.Listener, how *Listener) {
 	backoff := retry.Backoff{First: 5 * time.Millisecond, Max: time.Second}
+	s.mu.Lock()
+	gate := s.gateLocked(how)
+	s.mu.Unlock()
+	defer gate.Close()
 	for failures := 0; s.ctx.Err() == nil; {
 		switch nc, err := l.Accept(); {
 		case err == nil:
@@ -95,47 +103,60 @@ func (s *Server) accept(l net.Listener, how *Listener) {
 	}
 }
 
-// admit starts serving a connection, or closes it if too many are open. It first evicts an unauthenticated connection,
-// so that those cannot keep clients out.
+// gateLocked returns a listener's gate to the process's descriptors.
+func (s *Server) gateLocked(l *Listener) *descriptors.Gate {
+	if s.mu.gates[l] == nil {
+		s.mu.gates[l] = new(descriptors.Gate)
+	}
+	return s.mu.gates[l]
+}
+
+// admit starts serving a connection. If too many are open, it first evicts an unauthenticated one, so that those cannot
+// keep clients out. Failing that, or beyond the process's budget of descriptors, the connection goes on trial.
 func (s *Server) admit(nc net.Conn, l *Listener) {
+	const evicted = "too many are open, and this one has not authenticated"
 	c := newConn(s, nc, l)
 	all, each := s.cfg.ConnectionsMax()
 	if own, ok := s.cfg.HostConnectionsMax[c.host]; ok {
 		each = own
 	}
 	s.mu.Lock()
-	full := s.mu.hosts[c.host] >= each || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, "too many are open, and this one has not authenticated")
-	if s.mu.closed || s.mu.draining || full {
-		tell := !s.mu.closed && !s.mu.draining && s.rejecting.Load() < rejectingMax
-		if tell {
-			s.rejecting.Add(1)
-			s.wg.Go(func() {
-				defer s.rejecting.Add(-1)
-				rejectConn(c.nc)
-			})
-		}
-		s.mu.Unlock()
-		if !tell {
-			_ = nc.Close()
-		}
-		if full {
-			s.connLog.log(slog.LevelWarn, "connection refused: too many are open", "remote", c.remote, "limit", all, "limit of one host", each)
-		}
+	defer s.mu.Unlock()
+	if s.mu.closed || s.mu.draining {
+		_ = nc.Close()
 		return
 	}
+	gate, hostFull := s.gateLocked(l), s.mu.hosts[c.host] >= each
+	if hostFull || len(s.mu.conns) >= all && !s.evictLocked(math.MaxInt64, evicted) {
+		slot := gate.Try(nc)
+		s.wg.Go(func() { s.try(c, slot, l.InterBroker && !hostFull, "limit", all, "limit of one host", each) })
+		return
+	}
+	slot := gate.Enter(nc)
+	if slot.OnTrial() {
+		s.evictLocked(math.MaxInt64, evicted) // the client finds a free slot when it tries again
+		s.wg.Go(func() { s.try(c, slot, l.InterBroker, "limit of descriptors (ulimit -n)", descriptors.Limit()) })
+		return
+	}
+	s.serveLocked(c, slot, bufio.NewReaderSize(c.nc, readBufferBytes))
+}
+
+// serveLocked starts the goroutines of a connection.
+func (s *Server) serveLocked(c *conn, slot *descriptors.Slot, br *bufio.Reader) {
 	s.mu.conns[c] = struct{}{}
 	s.mu.hosts[c.host]++
-	if l.authenticates() {
+	if c.via.authenticates() {
 		c.unauthenticated = s.mu.unauthenticated.PushBack(c)
 	}
 	read := make(chan struct{})
 	s.wg.Go(func() {
 		defer close(read)
-		(&reader{conn: c, br: bufio.NewReaderSize(c.nc, readBufferBytes)}).read()
+		(&reader{conn: c, br: br}).read()
 	})
 	s.wg.Go(func() {
 		c.write()
 		<-read
+		slot.Release()
 		s.mu.Lock()
 		delete(s.mu.conns, c)
 		s.unlistUnauthenticatedLocked(c)
@@ -144,27 +165,64 @@ func (s *Server) admit(nc net.Conn, l *Listener) {
 		}
 		s.mu.Unlock()
 	})
-	s.mu.Unlock()
 }
 
-// Up to rejectingMax excess connections get helloWait to send helloBytesMax. Further ones are closed at once.
+// A connection on trial has helloWait to begin its first request, of which the server reads helloBytesMax.
 const (
-	helloWait     = 250 * time.Millisecond
+	helloWait     = 750 * time.Millisecond
 	helloBytesMax = 1 << 10
-	rejectingMax  = 16
 )
 
-// rejectConn closes a connection that exceeds the limit. The protocol has no error for that, so only this module's
-// client is told, by a code that Kafka never returns for ApiVersions.
-func rejectConn(nc net.Conn) {
-	defer nc.Close()
-	_ = nc.SetDeadline(time.Now().Add(helloWait))
+// try serves a connection on trial if brokers may pass and it is one's. It refuses any other, and logs the limits.
+func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
+	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
+	br := bufio.NewReaderSize(c.nc, readBufferBytes)
+	if brokers && fromBroker(br) && slot.Pass(descriptors.Broker) && c.nc.SetDeadline(time.Time{}) == nil {
+		s.mu.Lock()
+		open := !s.mu.closed && !s.mu.draining
+		if open {
+			s.serveLocked(c, slot, br)
+		}
+		if s.mu.Unlock(); open {
+			return
+		}
+	}
+	s.connLog.log(slog.LevelWarn, "connection refused: too many are open", append([]any{"remote", c.remote}, limits...)...)
+	refuse(br, c.nc)
+	_ = c.nc.Close()
+	slot.Release()
+}
+
+// fromBroker peeks at the client id of a connection's first request, and reports whether it is one that brokers use.
+// That earns the connection a place, and no rights.
+func fromBroker(br *bufio.Reader) bool {
+	const idAt = 4 + 2 + 2 + 4 + 2 // the size, key, version and correlation id, and the id's length
+	head, err := br.Peek(idAt)
+	if err != nil {
+		return false
+	}
+	head, err = br.Peek(idAt + min(int(binary.BigEndian.Uint16(head[idAt-2:])), helloBytesMax))
+	if err != nil {
+		return false
+	}
+	switch id := string(head[idAt:]); id {
+	case "vivarium-replica", "vivarium-watch", "vivarium-probe", "vivarium-forward":
+		return true
+	default:
+		number, named := strings.CutPrefix(id, "broker-")
+		return named && number != "" && strings.Trim(number, "0123456789") == ""
+	}
+}
+
+// refuse responds to the first request of a connection that exceeds a limit. The protocol has no error for that, so
+// only this module's client is told, by a code that Kafka never returns for ApiVersions.
+func refuse(r io.Reader, w io.Writer) {
 	var size uint32
-	if binary.Read(nc, binary.BigEndian, &size) != nil || size < 8 || size > helloBytesMax {
+	if binary.Read(r, binary.BigEndian, &size) != nil || size < 8 || size > helloBytesMax {
 		return
 	}
 	frame := make([]byte, size)
-	if _, err := io.ReadFull(nc, frame); err != nil || kmsg.Key(binary.BigEndian.Uint16(frame)) != kmsg.ApiVersions {
+	if _, err := io.ReadFull(r, frame); err != nil || kmsg.Key(binary.BigEndian.Uint16(frame)) != kmsg.ApiVersions {
 		return
 	}
 	cl := call{api: apis[kmsg.ApiVersions]}
@@ -176,5 +234,5 @@ func rejectConn(nc net.Conn) {
 	resp.Version, resp.ErrorCode = cl.version, int16(kerr.ThrottlingQuotaExceeded)
 	out := resp.AppendTo(binary.BigEndian.AppendUint32(make([]byte, 4), uint32(cl.corr)))
 	binary.BigEndian.PutUint32(out, uint32(len(out)-4))
-	_, _ = nc.Write(out) // the connection ends either way
+	_, _ = w.Write(out) // the connection ends either way
 }

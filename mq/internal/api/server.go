@@ -11,6 +11,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/beat"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/acl"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
@@ -76,8 +77,6 @@ type Server struct {
 	ticks atomic.Int64
 	// producing counts the Produce requests that have no response yet.
 	producing atomic.Int32
-	// rejecting counts the running calls of rejectConn.
-	rejecting atomic.Int32
 	meter     meter
 	times     requestTimes
 	// connLog and accessLog have separate limits, so that unauthenticated clients cannot crowd out denials.
@@ -88,6 +87,7 @@ type Server struct {
 		closed          bool
 		draining        bool
 		listeners       []net.Listener
+		gates           map[*Listener]*descriptors.Gate
 		conns           map[*conn]struct{}
 		hosts           map[string]int // the number of connections from each host
 		unauthenticated list.List      // oldest first
@@ -110,6 +110,7 @@ func New(cfg Config, b backend.Backend) *Server {
 	s.relays.buffered.init(cfg.QueuedBytesMax)
 	s.relays.hubs = map[backend.Partition]*relayHub{}
 	s.mu.conns, s.mu.hosts = map[*conn]struct{}{}, map[string]int{}
+	s.mu.gates = map[*Listener]*descriptors.Gate{}
 	s.wg.Go(s.janitor)
 	return s
 }

@@ -80,7 +80,8 @@ func (b *Broker) listen(ctx context.Context) error {
 // secure sets up a listener's TLS and SASL. As in Kafka, the inter-broker listener is exempt from the connection rate
 // if clients have another one.
 func (b *Broker) secure(ctx context.Context, l *brokercfg.Listener) (how api.Listener, err error) {
-	how = api.Listener{Name: l.Name, TLS: l.TLS, Unmetered: l.Name == b.cfg.InterBrokerListenerName && len(b.cfg.Listeners) > 1}
+	how = api.Listener{Name: l.Name, TLS: l.TLS, InterBroker: l.Name == b.cfg.InterBrokerListenerName}
+	how.Unmetered = how.InterBroker && len(b.cfg.Listeners) > 1
 	if how.Rules, err = tlsconn.ParseRules(l.PrincipalMappingRules); err == nil && l.SASL != nil {
 		how.SASL, err = sasl.NewServer(ctx, *l.SASL, func(user string) map[string]string {
 			return b.view.Image().ClientConfigs[quota.Entity{User: quota.Named(user)}]

@@ -18,6 +18,7 @@ import (
 	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/mq/internal/aside"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
@@ -72,7 +73,7 @@ type Dir struct {
 	crowded  func() bool // reports whether new partitions are to be packed
 	relaxed  relaxedTopics
 	stages   stages
-	reserve  *reserve // nil in memory
+	reserve  *dirReserve
 	// As of the start: the saved high watermarks, and the replicas that had files.
 	watermarks map[Key]int64
 	found      map[Key]bool
@@ -227,9 +228,7 @@ func (d *Dir) RemoveTopic(topic layout.ID) error {
 func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
-	if d.reserve, err = openReserve(d.condition.watch(plain), d.name(reserveFile), cfg.Logger); err != nil {
-		return err
-	}
+	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
 	if plain == vfs.OS {
 		d.mount = mount.ID(d.dir)
 	}
@@ -401,7 +400,7 @@ func (d *Dir) close(clean bool) error {
 // release closes the files that stay open while the directory is in use.
 func (d *Dir) release() (err error) {
 	if d.reserve != nil {
-		err = d.reserve.file.Close()
+		err = d.reserve.Close()
 	}
 	return errors.Join(err, d.lock.Close())
 }

@@ -18,5 +18,5 @@
 // is absent. The files boot and mount tell whether the page cache has survived. Where the system names no boot, every
 // start after an abrupt end counts as one after a power failure.
 //
-// A full disk is met with a reserve of 8 MiB. A threshold of free space would not hold against other programs.
+// A full disk is met with a reserve of 8 MiB, see package reserve.
 package logdir

@@ -65,7 +65,9 @@ func (c *Conn) AwaitClose(ctx context.Context) {
 	keepAlive(c.plain)
 	defer c.Close()
 	defer context.AfterFunc(ctx, c.Close)()
-	_, _ = c.Net.Read(make([]byte, 1))
+	if c.Send(kmsg.NewPtrApiVersionsRequest()) == nil { // a broker that refuses clients admits this connection for it
+		_, _ = io.Copy(io.Discard, c.br)
+	}
 }
 
 // Ask sends a request and returns its response.

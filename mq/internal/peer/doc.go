@@ -3,4 +3,6 @@
 //
 // A Conn belongs to the goroutine that uses it. A Sender owns its queues and its connections, and runs one goroutine
 // for each broker that it has sent to within the last minute. They end with the Sender's context.
+//
+// No request waits for TCP's retransmission after an outage: see [Conn.Guard], and Conn.Patience for fetches.
 package peer

@@ -45,8 +45,7 @@ type Cluster struct {
 		topics      map[string]bool      // the tracked topics; true: ask brokers to create it
 		suspected   map[string]time.Time // by address
 		listed      map[string]bool      // the addresses that any view has had
-		turns       map[string]uint64    // by address: its last turn, see rotated
-		turn        uint64
+		turns       map[string]uint64    // by address: the last attempt that asked it
 		subscribers map[*func()]struct{}
 		updated     chan struct{} // closed and replaced when finished or rejected changes
 		started     uint64        // the number of the newest attempt
@@ -266,7 +265,7 @@ func (c *Cluster) attempt(ctx context.Context, rotate bool) error {
 	v, stale := c.View().merge(resp.(*kmsg.MetadataResponse))
 
 	c.mu.Lock()
-	if stale {
+	if c.mu.turns[from] = number; stale {
 		c.mu.suspected[from] = time.Now()
 	}
 	for _, addr := range v.Brokers {

@@ -23,7 +23,7 @@ var (
 )
 
 var (
-	errBrokerFull      = errors.New("the broker has all the connections that max.connections or max.connections.per.ip allows")
+	errBrokerFull      = errors.New("the broker has all the connections that max.connections or max.connections.per.ip allows, or its limit of descriptors")
 	errRequestTooLarge = errors.New("vivarium's brokers take requests of 4 MiB at most, Apache's of socket.request.max.bytes")
 	errStringTooLong   = errors.New("a string of the protocol has 32767 bytes at most")
 )

@@ -18,7 +18,7 @@ const (
 	hedgeAfter = 200 * time.Millisecond
 	// suspectTime is how long a suspected broker is the last one that RequestAny asks.
 	suspectTime = 30 * time.Second
-	// rotationMax is how many brokers RequestNext takes turns with. More would cost connections in a large cluster.
+	// rotationMax is how many brokers the client takes turns with. More would cost connections in a large cluster.
 	rotationMax = 3
 )
 
@@ -38,26 +38,37 @@ func (c *Cluster) RequestAny(ctx context.Context, build func() kmsg.Request) (km
 	return resp, err
 }
 
-// RequestNext is RequestAny for a caller that has reason to doubt the last response: it takes turns among the brokers.
-// One that is cut off from its cluster responds promptly, but with old knowledge.
-func (c *Cluster) RequestNext(ctx context.Context, build func() kmsg.Request) (kmsg.Response, error) {
-	resp, _, err := c.requestFirst(ctx, c.rotated(), build)
+// RequestOther is RequestAny for a question about the broker at addr, which it asks last. It begins with a random one
+// of the others, connected or not: one that is cut off from its cluster responds promptly, but with old knowledge.
+func (c *Cluster) RequestOther(ctx context.Context, addr string, build func() kmsg.Request) (kmsg.Response, error) {
+	addrs := c.candidates()
+	best := c.best(addrs)
+	if i := slices.Index(addrs, addr); i >= 0 {
+		addrs = append(slices.Delete(addrs, i, i+1), addr)
+		if i < best {
+			best--
+		}
+	}
+	if best > 1 {
+		first := c.pool.cfg.IntN(best)
+		addrs[0], addrs[first] = addrs[first], addrs[0]
+	}
+	resp, _, err := c.requestFirst(ctx, addrs, build)
 	return resp, err
 }
 
-// rotated returns the candidates, beginning with the one of the best whose turn lies furthest back.
+// best returns how many of the candidates take turns.
+func (c *Cluster) best(addrs []string) int {
+	return min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)
+}
+
+// rotated returns the candidates for a refresh, beginning with the one of the best whose turn lies furthest back.
 func (c *Cluster) rotated() []string {
 	addrs := c.candidates()
-	best := addrs[:min(len(addrs), max(len(c.View().Brokers), 1), rotationMax)]
 	c.mu.Lock()
 	defer c.mu.Unlock()
-	if last := c.lastResponder.Load(); last != nil {
-		c.mu.turn++
-		c.mu.turns[*last] = c.mu.turn
-	}
-	slices.SortStableFunc(best, func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
-	c.mu.turn++
-	c.mu.turns[best[0]] = c.mu.turn
+	slices.SortStableFunc(addrs[:c.best(addrs)], func(a, b string) int { return cmp.Compare(c.mu.turns[a], c.mu.turns[b]) })
+	c.mu.turns[addrs[0]] = c.mu.started // also if it does not respond
 	return addrs
 }
 

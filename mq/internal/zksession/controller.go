@@ -6,6 +6,7 @@ import (
 	"log/slog"
 	"sync"
 	"sync/atomic"
+	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/internal/base/wake"
@@ -124,6 +125,9 @@ func (r *Controller) step(fn func(*controller.Controller)) {
 	}
 }
 
+// noRoomPause is the pause after a write for which the ensemble's disks or quotas had no room.
+const noRoomPause = 250 * time.Millisecond
+
 // carryOut starts writes and reads, and delivers replies. It does not wait for anything.
 func (r *Controller) carryOut(rd *controller.Ready) {
 	if rd.Role != nil {
@@ -151,6 +155,11 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 			outcome := OutcomeOf(err)
 			if outcome != layout.Committed {
 				r.log.Debug("controller write", "reason", reason, "outcome", outcome.String(), "err", err)
+			}
+			if errors.Is(err, zk.ErrQuotaExceeded) { // the core would give a topic up after a few refusals, but this passes
+				r.log.Warn("the ensemble has no room for a change, which is tried again", "change", reason, "err", err)
+				time.AfterFunc(noRoomPause, func() { r.step(func(c *controller.Controller) { c.Done(id, layout.Unknown) }) })
+				return
 			}
 			r.step(func(c *controller.Controller) { c.Done(id, outcome) })
 		}, Ops(r.cfg, w.Ops)...)

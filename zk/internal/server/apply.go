@@ -90,6 +90,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if s.txn.Kind == tree.KindSetProperty {
 		s.noteProperty(s.txn.Name, s.txn.Value)
 	}
+	s.ledger.Applied(len(e.Data))
 	s.appliedSince++
 	s.appliedBytes += len(e.Data)
 	s.applied = e.Zxid
@@ -246,6 +247,7 @@ func (s *loop) afterApplying() {
 	s.passFence()
 	s.checkServing()
 	s.retryBacklog()
+	s.keepSpace(false)
 	if len(s.polled) > 0 {
 		s.answerPolls()
 	}

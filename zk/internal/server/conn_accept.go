@@ -10,6 +10,7 @@ import (
 	"net"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/security/tlsrenew"
 	"github.com/vivarium-go/vivarium/zk/internal/jute"
 )
@@ -17,11 +18,13 @@ import (
 const (
 	helloFrameBytesMax = 64 << 10
 	helloTimeout       = 10 * time.Second // of the first frame
+	trialTimeout       = time.Second      // of the first frame of a connection beyond the budget of descriptors
 )
 
 // acceptClients is a goroutine for each client listener.
 func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)
+	var gate descriptors.Gate
 	for nc := range s.accepted(l, "accepting a client") {
 		if err := s.connections.enter(nc); err != nil {
 			s.stats.rejected.Add(1)
@@ -31,19 +34,21 @@ func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 			_ = nc.Close()
 			continue
 		}
-		s.goroutines.Go(func() { s.serveClient(nc, at) })
+		slot := gate.Enter(nc)
+		s.goroutines.Go(func() { s.serveClient(nc, at, slot) })
 	}
 }
 
 // serveClient is the reader's goroutine of one client.
-func (s *Server) serveClient(nc net.Conn, at Endpoint) {
+func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot) {
+	defer slot.Release()
 	defer s.connections.leave(nc)
 	c := newConn(s, nc, s.nextConn.Add(1))
 	c.stats.tls = at.TLS != nil
 	s.stats.enter(c)
 	defer s.stats.leave(c)
 	defer context.AfterFunc(c.ctx, c.abandonQueue)()
-	err := s.serveConn(c, at)
+	err := s.serveConn(c, at, slot)
 	if c.finishing() {
 		c.waitClosed() // the last reply goes out before the connection ends
 	}
@@ -62,6 +67,7 @@ func (s *Server) serveClient(nc net.Conn, at Endpoint) {
 func closeLevel(why error) slog.Level {
 	for _, fault := range []error{
 		errClientFrame, jute.ErrMalformed, errUnknownOp, errSlowClient, errOutputFull, errWatchesMany, errSessionsMany, errSessionsFast,
+		errNoDescriptors,
 	} {
 		if errors.Is(why, fault) {
 			return slog.LevelWarn
@@ -81,8 +87,12 @@ func (s *Server) anonymousLevel(l slog.Level) slog.Level {
 	return l
 }
 
-func (s *Server) serveConn(c *conn, at Endpoint) error {
-	if err := c.net.SetReadDeadline(time.Now().Add(helloTimeout)); err != nil {
+func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot) error {
+	wait := helloTimeout
+	if slot.OnTrial() {
+		wait = trialTimeout
+	}
+	if err := c.net.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		return err
 	}
 	if err := c.startTLS(at.TLS); err != nil {
@@ -92,6 +102,14 @@ func (s *Server) serveConn(c *conn, at Endpoint) error {
 	hello, err := q.hello()
 	if err != nil || hello == nil {
 		return err
+	}
+	rank := descriptors.NewSession
+	if hello.SessionID != 0 {
+		rank = descriptors.KnownSession
+	}
+	if !slot.Pass(rank) {
+		s.stats.rejected.Add(1)
+		return errNoDescriptors
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, s.clampTimeout(hello.Timeout)/3)
 	defer cancel()

@@ -320,7 +320,7 @@ type DataDirRepair struct {
 
 // RepairDataDir is zk.RepairDataDir, on any disk.
 func RepairDataDir(fsys vfs.FS, dataDir, dataLogDir string, apply bool) (out DataDirRepair, err error) {
-	s := &Server{cfg: Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir}, log: slog.New(slog.DiscardHandler)} // it only loads a tree
+	s := &Server{cfg: Config{FS: fsys, DataDir: dataDir, DataLogDir: dataLogDir}, files: fsys, log: slog.New(slog.DiscardHandler)} // it only loads a tree
 	s.tree.Store(tree.New(s.treeConfig()))
 	give := owner.Keep(fsys, dataDir, dataLogDir)
 	defer func() {

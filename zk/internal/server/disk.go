@@ -11,6 +11,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/space"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -278,5 +279,105 @@ func (s *loop) readHistory(w zab.HistoryWanted) {
 			}
 			s.peer.HistoryRead(r.To, r.Session, from, entries)
 		}})
+	})
+}
+
+// refusalsEnd is how long no write must have been refused before the leader logs that there is space again.
+const refusalsEnd = 10 * time.Second
+
+// snapshotBytes returns about how large a snapshot would be.
+func (s *Server) snapshotBytes() int64 {
+	const perZnode, perSession = 80, 32
+	st := s.tree.Load().Stats()
+	return st.DataBytes + perZnode*st.Znodes + perSession*st.Sessions
+}
+
+// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size.
+func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
+	need := space.NeedOf(txn, func(path string) bool {
+		node, _ := s.tree.Load().Lookup(path)
+		return node.Exists()
+	})
+	overdraft := int64(0)
+	switch need {
+	case space.Always:
+		return true
+	case space.Essential:
+		overdraft = s.keeper.Base() / 4
+	}
+	var others []int64
+	for _, spec := range s.active.Load().Servers {
+		if !spec.Observer && spec.ID != s.cfg.ID {
+			others = append(others, spec.ID)
+		}
+	}
+	now := time.Since(s.started)
+	s.watchdog.Enter()
+	budget := s.keeper.Budget()
+	s.watchdog.Leave()
+	if !s.ledger.Admits(size, overdraft, budget, others) {
+		if s.refusedAt == 0 {
+			s.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is room")
+		}
+		s.refusedAt = now + 1
+		return false
+	}
+	if need == space.Ordinary && s.refusedAt != 0 && now-s.refusedAt > refusalsEnd {
+		s.refusedAt = 0
+		s.log.Info("the disks have room again")
+	}
+	return true
+}
+
+// keepSpace refills the reserves after enough writes, and at each housekeeping while they are short. It starts the
+// compaction that refill has prepared.
+func (s *loop) keepSpace(housekeeping bool) {
+	if s.compactDue && s.applied >= s.compactZxid && !s.snapshotting && !s.poll.disputed {
+		s.compact()
+	}
+	step, spent, bytes := s.keeper.Base()/8, s.ledger.Spent(), s.snapshotBytes()
+	shrunk := housekeeping && s.compactedBytes-bytes >= step
+	if s.refilling || spent-s.refilledAt < step && !shrunk && !(housekeeping && s.keeper.Short()) {
+		return
+	}
+	// Without purging, the operator has asked to keep all history.
+	worthwhile := s.cfg.PurgeInterval >= 0 && !s.compactDue && !s.snapshotting &&
+		(s.compactedBytes == 0 || spent-s.compactedAt >= step || max(bytes-s.compactedBytes, s.compactedBytes-bytes) >= step)
+	s.refilling, s.refilledAt = true, spent
+	s.goroutines.Go(func() {
+		var last zab.Zxid
+		due := s.keeper.Refill() && worthwhile
+		if due {
+			var err error
+			last, err = s.store.Load().Roll()
+			due = err == nil // the next write reports a log that has failed
+		}
+		s.inbox.push(event{kind: eventCall, call: func(s *loop) {
+			if s.refilling = false; due {
+				s.compactDue, s.compactZxid = true, last
+				s.keepSpace(false)
+			} else if shrunk && worthwhile { // the disk has room, so the next snapshot can wait
+				s.compactedBytes = bytes
+			}
+		}})
+	})
+}
+
+// compact starts a goroutine that replaces the log and all older snapshots by a new snapshot.
+func (s *loop) compact() {
+	s.compactDue, s.compactedAt, s.compactedBytes = false, s.ledger.Spent(), s.snapshotBytes()
+	s.snapshotting, s.appliedSince, s.appliedBytes = true, 0, 0
+	snap := s.newSnapshot(nil)
+	s.goroutines.Go(func() {
+		defer snap.release() // in case writing never began
+		z, began, store := snap.Zxid(), time.Now(), s.store.Load()
+		err := s.keeper.Compact(func() error {
+			err := store.SaveSnapshot(z, snap.writeTo)
+			if s.stats.saved(z, time.Since(began), err); err != nil {
+				return err
+			}
+			return store.Compact(z)
+		})
+		s.inbox.push(event{kind: eventSnapshotted, zxid: z, err: err})
 	})
 }

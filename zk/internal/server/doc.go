@@ -40,5 +40,5 @@
 //	config.go member.go auth.go identity.go peer_codec.go limits.go   no dependency on a running server
 //
 // The layer of loop_state.go is the loop's state and its event handlers. There disk.go also deals with a disk that
-// stalls or fails, and aside.go with damaged files.
+// stalls, fails or fills up, and aside.go with damaged files.
 package server

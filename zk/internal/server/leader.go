@@ -51,6 +51,7 @@ func (s *loop) becomeLeader() {
 		barriers: make(map[uint64]admitted),
 		history:  s.peer.Status().LastZxid,
 	}
+	s.ledger.Lead()
 	now := s.now()
 	for _, e := range s.tree.Load().Sessions(nil) {
 		s.lead.sessions.Add(e.ID, e.Timeout, now)
@@ -214,14 +215,19 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 			return true
 		}
 	}
-	data := appendEnvelope(s.lead.entries.take(envelopeBytes+len(w.Data), entriesAtATime-1), envelope{
+	encoded := w.Data
+	if size := envelopeBytes + len(encoded); !s.ledger.Covered(size) && !s.hasSpaceFor(txn, size) {
+		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
+	}
+	data := appendEnvelope(s.lead.entries.take(envelopeBytes+len(encoded), entriesAtATime-1), envelope{
 		Origin: from, Seq: w.Seq, DigestZxid: s.applied, Digest: s.tree.Load().Digest(),
 	})
-	data = append(data, w.Data...)
+	data = append(data, encoded...)
 	tree.StampTxn(data[envelopeBytes:], txn.Features&^leaderFeatures|s.cfg.features(), s.leaderTime())
 	_, err := s.peer.Propose(data)
 	if err == nil {
 		s.stats.proposed(len(data))
+		s.ledger.Proposed(len(data))
 	}
 	return !mustWait(err)
 }

@@ -2,11 +2,15 @@ package server
 
 import (
 	"context"
+	"errors"
 	"fmt"
 	"net"
 	"strings"
 	"sync"
 	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
 // limiter counts requests that are not answered yet.
@@ -125,6 +129,8 @@ func (s *byteSlab) take(n, more int) []byte {
 	return b
 }
 
+var errNoDescriptors = errors.New("zk: as many connections as the process's limit of descriptors (ulimit -n) allows")
+
 // connectionLimits counts clients' connections, in all and by address.
 type connectionLimits struct {
 	mu      sync.Mutex
@@ -132,6 +138,7 @@ type connectionLimits struct {
 	perHost int // negative: no limit
 	hosts   map[string]int
 	conns   map[net.Conn]string // "" for who is exempt
+	sockets int                 // of conns; the others are in memory
 	closed  bool
 }
 
@@ -140,7 +147,8 @@ func newConnectionLimits(cfg *Config) *connectionLimits {
 }
 
 // enter lets a connection in, unless there are too many of its kind: then it returns which
-// limit says so. Memory and loopback are this machine's own and count only in all.
+// limit says so. Memory and loopback are this machine's own and count only in all. Sockets and connections in memory
+// count apart, so that clients cannot keep a node's broker from its server.
 func (d *connectionLimits) enter(c net.Conn) error {
 	host := ""
 	if ip := remoteIP(c); ip != nil && !ip.IsLoopback() {
@@ -148,15 +156,21 @@ func (d *connectionLimits) enter(c net.Conn) error {
 	}
 	d.mu.Lock()
 	defer d.mu.Unlock()
+	alike, socket := len(d.conns)-d.sockets, descriptors.Counts(c)
+	if socket {
+		alike = d.sockets
+	}
 	switch {
 	case d.closed:
 		return net.ErrClosed
-	case len(d.conns) >= d.max:
+	case alike >= d.max:
 		return fmt.Errorf("zk: as many connections as ConnectionsMax (maxCnxns) allows: %d", d.max)
 	case host != "" && d.perHost >= 0 && d.hosts[host] >= d.perHost:
 		return fmt.Errorf("zk: as many connections from %s as ClientCnxnsMax (maxClientCnxns) allows from one address: %d", host, d.perHost)
 	}
-	d.conns[c] = host
+	if d.conns[c] = host; socket {
+		d.sockets++
+	}
 	if host != "" {
 		d.hosts[host]++
 	}
@@ -171,7 +185,9 @@ func (d *connectionLimits) leave(c net.Conn) {
 			delete(d.hosts, host)
 		}
 	}
-	delete(d.conns, c)
+	if delete(d.conns, c); descriptors.Counts(c) {
+		d.sockets--
+	}
 }
 
 func (d *connectionLimits) count() int {
@@ -199,4 +215,15 @@ func remoteIP(c net.Conn) net.IP {
 	}
 	host, _, _ = strings.Cut(host, "%") // the zone of an IPv6 address
 	return net.ParseIP(host)
+}
+
+// spaceState is what the loop knows about the disk's space. Package space has the rules.
+type spaceState struct {
+	refilling   bool  // a goroutine refills the reserves
+	refilledAt  int64 // Ledger.Spent when the last one began
+	compactDue  bool  // a snapshot is to replace the log, once compactZxid is applied
+	compactZxid zab.Zxid
+	// Ledger.Spent and the size of a snapshot at the last compaction; both are 0 before the first.
+	compactedAt, compactedBytes int64
+	refusedAt                   time.Duration // since started, of the last write that was refused; 0: none lately
 }

@@ -64,6 +64,7 @@ func (s *loop) onEvent(e *event) {
 		s.tellMembers(e.message)
 	case eventUnreachable:
 		delete(s.cards, e.peer)
+		s.ledger.Forget(int64(e.peer))
 		s.peer.Unreachable(e.peer)
 	case eventHeard:
 		s.peer.Heard(e.peer)
@@ -227,6 +228,7 @@ func (s *loop) onTick() {
 	s.dropStranded(now)
 	s.checkReadOnly(now)
 	s.checkPoll(now)
+	s.keepSpace(true)
 	s.snapshotIfDue()
 	s.purgeIfDue(now)
 	s.pruneAsideIfDue(now)

@@ -34,6 +34,7 @@ type loop struct {
 	digestState
 	identityState
 	asideState
+	spaceState
 
 	ticker  beat.Timer
 	ticks   int // those for which the loop woke up

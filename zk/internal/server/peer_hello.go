@@ -363,7 +363,7 @@ func (s *Server) openAdmission() {
 		return
 	}
 	s.admission = admission.Open(admission.Config{
-		Secret: s.cfg.PeerJoinSecret, FS: s.cfg.FS, Dir: s.cfg.DataDir, Logger: s.log,
+		Secret: s.cfg.PeerJoinSecret, FS: s.files, Dir: s.cfg.DataDir, Logger: s.log,
 		Learned: func(id uint8) { s.receivers.drop(zab.ServerID(id)) },
 		Others: func() (ids []uint8) {
 			for _, spec := range s.active.Load().Servers {

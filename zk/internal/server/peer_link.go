@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/redial"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
+	"github.com/vivarium-go/vivarium/zk/internal/space"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -42,6 +43,7 @@ type link struct {
 	stop     context.CancelFunc
 	network  Network
 	queueMax int
+	ledger   *space.Ledger
 	silence  time.Duration // SyncLimit: how long the peer may be silent
 	heard    atomic.Bool   // frames of the peer have arrived since watch looked
 	log      *slog.Logger
@@ -93,6 +95,7 @@ func newLink(s *Server, spec ServerSpec) *link {
 		},
 		queueMax: s.cfg.PeerQueueBytesMax, log: s.log.With("peer", spec.ID),
 		silence: s.cfg.TickTime * time.Duration(s.cfg.SyncLimit), onDown: s.peerDown, onMoving: s.peerMoving,
+		ledger: &s.ledger,
 	}
 	l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, peerAddresses(spec)
 	return l
@@ -353,7 +356,7 @@ func (l *link) watch(ctx context.Context, conn net.Conn) {
 	var probe redial.Probe
 	defer probe.Stop()
 	var settled time.Time // what was written before needs no probe
-	err := heartbeat.Watcher{Silence: l.silence, Heard: func(int64) {}, Unheard: func() {
+	err := heartbeat.Watcher{Silence: l.silence, Heard: func(budget int64) { l.ledger.Report(int64(l.peer), budget) }, Unheard: func() {
 		l.mu.Lock()
 		at, wrote := l.mu.at, l.mu.writing || l.mu.moved.After(settled)
 		l.mu.Unlock()

@@ -15,6 +15,7 @@ import (
 	"sync"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/zk/internal/heartbeat"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
@@ -121,19 +122,22 @@ func (s *Server) accepted(l net.Listener, msg string) iter.Seq[net.Conn] {
 
 // acceptPeers is a goroutine: it accepts until the listener closes.
 func (s *Server) acceptPeers(l net.Listener) {
+	var gate descriptors.Gate
 	for conn := range s.accepted(l, "accepting a peer") {
 		if !s.receivers.add(conn) {
 			_ = conn.Close()
 			continue
 		}
-		s.goroutines.Go(func() { s.receive(conn) })
+		slot := gate.Enter(conn)
+		s.goroutines.Go(func() { s.receive(conn, slot) })
 	}
 }
 
 // receive is the goroutine of one incoming connection: it reads frames and hands them to the loop.
-func (s *Server) receive(conn net.Conn) {
+func (s *Server) receive(conn net.Conn, slot *descriptors.Slot) {
+	defer slot.Release()
 	var from zab.ServerID
-	err := s.receiveFrom(conn, &from)
+	err := s.receiveFrom(conn, slot, &from)
 	_ = conn.Close()
 	if s.receivers.remove(from, conn) {
 		s.log.Debug("connection from peer ended", "peer", from, "err", err)
@@ -193,10 +197,13 @@ func (r *refusals) due(who string) bool {
 	return true
 }
 
-func (s *Server) receiveFrom(raw net.Conn, from *zab.ServerID) error {
+func (s *Server) receiveFrom(raw net.Conn, slot *descriptors.Slot, from *zab.ServerID) error {
 	conn, id, card, err := s.acceptHello(raw)
 	if err != nil {
 		return &refusedError{id, err}
+	}
+	if !slot.Pass(descriptors.Server) {
+		return &refusedError{id, errNoDescriptors}
 	}
 	*from = id
 	if s.receivers.identify(id, raw) {
@@ -210,7 +217,7 @@ func (s *Server) receiveFrom(raw net.Conn, from *zab.ServerID) error {
 	if card != nil { // a peer of version 2 may never read
 		ctx, cancel := context.WithCancel(s.ctx)
 		defer cancel()
-		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, func() int64 { return 1 << 62 }) })
+		s.goroutines.Go(func() { heartbeat.Send(ctx, conn, s.keeper.Budget) })
 	}
 	r := peerReader{Reader: bufio.NewReaderSize(conn, peerReadBytes), s: s, from: id}
 	defer r.tell()

@@ -65,7 +65,7 @@ func (w *ward) files(id int64) (paths []string) {
 	for _, dir := range []string{"data", "data/log", "logs", "logs/log"} {
 		names, _ := w.disks[id].ReadDir(dir) // there may be no such directory
 		for _, name := range names {
-			if !strings.EqualFold(name, "lock") && name != "log" && !strings.HasPrefix(name, "aside-") {
+			if !strings.EqualFold(name, "lock") && name != "log" && name != "reserve" && !strings.HasPrefix(name, "aside-") {
 				paths = append(paths, dir+"/"+name)
 			}
 		}

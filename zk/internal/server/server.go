@@ -16,6 +16,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/space"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -40,9 +41,12 @@ func Start(ctx context.Context, cfg Config) (*Server, error) {
 		return nil, err
 	}
 	s := newServer(cfg)
+	s.keeper = space.Open(cfg.FS, cfg.DataDir, cfg.DataLogDir, s.snapshotBytes)
+	s.files = s.keeper.FS()
 	trouble := s.recover()
 	if trouble != nil && !mayPass(trouble) {
 		s.stopLog()
+		_ = s.keeper.Close()
 		return nil, trouble
 	}
 	if trouble != nil {
@@ -89,7 +93,7 @@ func (s *loop) startLate() {
 func newServer(cfg Config) *loop {
 	log, stopLog := loglimit.Wrap(cfg.Logger.With("server", cfg.ID))
 	s := &loop{Server: &Server{
-		cfg: cfg, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
+		cfg: cfg, files: cfg.FS, log: log, stopLog: stopLog, started: time.Now(), done: make(chan struct{}),
 		tick:           min(max(cfg.TickTime/5, 5*time.Millisecond), 100*time.Millisecond),
 		disk:           make(chan diskWrite, 2), // a write and a chore
 		receivers:      receivers{conns: make(map[zab.ServerID]net.Conn), all: make(map[net.Conn]uint64)},
@@ -208,6 +212,7 @@ func (s *loop) makePeer(store *txnlog.Store, rec zab.Recovered) (err error) {
 
 // start starts every goroutine that lasts as long as the server.
 func (s *loop) start() {
+	s.keeper.Begin()
 	for _, spec := range s.cfg.Servers {
 		s.connect(spec, true)
 	}
@@ -265,6 +270,9 @@ func (s *Server) trouble() error {
 	_, err := s.condition.State()
 	if err == nil && s.repairing.Load() {
 		err = errors.New("it is under repair")
+	}
+	if err == nil && s.keeper.Exhausted() {
+		err = errors.New("its disk is full, and it has room only for deletions")
 	}
 	return err
 }
@@ -328,6 +336,7 @@ func (s *Server) release() error {
 		c.close(ErrServerClosed)
 	}
 	s.goroutines.Wait()
+	defer s.keeper.Close() // it has nothing to lose
 	if store := s.store.Load(); store != nil {
 		return store.Close()
 	}

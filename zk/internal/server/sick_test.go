@@ -154,8 +154,8 @@ var sicknesses = []struct {
 }{
 	{"hung", "stalled", true, func(w *ward, id int64) { w.disks[id].Hang() }},
 	{"hung memory", "stalled", false, func(w *ward, id int64) { w.disks[id].Hang() }},
-	{"full", "full", true, func(w *ward, id int64) { w.disks[id].Fill() }},
-	{"full memory", "full", false, func(w *ward, id int64) { w.disks[id].Fill() }},
+	{"full", "full", true, func(w *ward, id int64) { w.disks[id].SetCapacity(0) }}, // giving up the reserve does not help
+	{"full memory", "full", false, func(w *ward, id int64) { w.disks[id].SetCapacity(0) }},
 	{"no change", "failing", true, func(w *ward, id int64) { w.fail(id, syscall.EIO, vfs.Op.Changes) }},
 	{"no sync", "failing", true, func(w *ward, id int64) { w.fail(id, vfs.ErrSyncLost, isSync) }},
 }

@@ -14,8 +14,10 @@ import (
 
 	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/internal/security/digestmd5"
+	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/admission"
 	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
+	"github.com/vivarium-go/vivarium/zk/internal/space"
 	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/txnlog"
 	"github.com/vivarium-go/vivarium/zk/internal/watch"
@@ -58,6 +60,10 @@ type Server struct {
 	progress  atomic.Bool          // a long write has moved on since the last tick
 	aside     gate                 // open while the server has stepped aside because of its disk
 	repairing atomic.Bool          // it has set damaged files aside, and has no verified copy yet
+
+	files  vfs.FS // Config.FS, drawing on the reserves
+	keeper *space.Keeper
+	ledger space.Ledger
 
 	store     atomic.Pointer[txnlog.Store] // nil until the directory could be opened; a repair replaces it
 	disk      chan diskWrite

@@ -9,6 +9,8 @@ import (
 	"strings"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/zk/internal/diskhealth"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -163,7 +165,9 @@ func (s *Server) counters() Stats {
 	if at := st.lastSnapAt.Load(); at > 0 {
 		out.LastSnapshotAt = time.Unix(at, 0)
 	}
-	out.Disk, _ = s.condition.State()
+	if out.Disk, _ = s.condition.State(); out.Disk == diskhealth.OK && s.keeper.Exhausted() {
+		out.Disk = diskhealth.Full
+	}
 	out.Repairing, out.Repairs = s.repairing.Load(), st.repairs.Load()
 	out.Snapshots = out.SnapshotTime.Count
 	s.fillResponses(&out)
@@ -242,6 +246,9 @@ func (s *Server) sizeOf(dir string) (n int64) {
 		return 0
 	}
 	for _, name := range names {
+		if name == reserve.FileName {
+			continue
+		}
 		f, err := s.cfg.FS.OpenFile(filepath.Join(dir, name), os.O_RDONLY, 0)
 		if err != nil {
 			continue

@@ -10,6 +10,7 @@
 //	voters            whose votes have counted for the history; of anybody else nothing can be lost
 //	snapshot.<zxid>   an exact snapshot: the tree at that zxid, sixteen hex digits
 //	base.<zxid>       empty: log/ was made, and holds all behind that zxid, so that a lost log or snapshot is noticed
+//	reserve           space that is held back, see package space
 //	log/              a wal of entries, keyed by zxid
 //	log.new/          a complete log that Mend has built to replace log/
 //	set-aside/        entries and snapshots that a leader lacked, see SetAside
@@ -30,5 +31,6 @@
 // An error that shows missing or wrong bytes is a *Damage. There are three remedies: Abandon if other servers have the
 // history (damage.go), Mend if this one has it in memory (scrub.go), and Salvage if nobody has (salvage.go).
 //
-// A Store belongs to one goroutine. SaveSnapshot, Purge, Behind, SetVoters and Scrub may run beside it.
+// A Store belongs to one goroutine. SaveSnapshot, Purge, Roll, Compact, Behind, SetVoters and Scrub may run beside
+// it.
 package txnlog

@@ -14,6 +14,7 @@ import (
 	"sync"
 	"sync/atomic"
 
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
@@ -104,7 +105,7 @@ func Fresh(fsys vfs.FS, dir string) (bool, error) {
 		return true, nil
 	}
 	for _, n := range names {
-		if n != lockFile && n != initializeFile {
+		if n != lockFile && n != initializeFile && n != reserve.FileName {
 			return false, err
 		}
 	}

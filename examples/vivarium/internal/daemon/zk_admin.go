@@ -16,6 +16,7 @@ import (
 	"time"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
+	"github.com/vivarium-go/vivarium/internal/base/descriptors"
 	"github.com/vivarium-go/vivarium/zk"
 )
 
@@ -78,7 +79,7 @@ func serveAdmin(ctx context.Context, s *zk.Server, file *zk.FileConfig, member b
 // serveHTTP serves until the caller closes the server.
 func serveHTTP(l net.Listener, what string, handler http.Handler, log *slog.Logger) *http.Server {
 	h := &http.Server{Handler: handler, ReadTimeout: httpTimeout, WriteTimeout: httpTimeout, IdleTimeout: httpTimeout, MaxHeaderBytes: headerKBytes << 10}
-	go func() { _ = h.Serve(l) }()
+	go func() { _ = h.Serve(descriptors.Listener(l)) }()
 	log.Info("serving", "what", what, "address", l.Addr().String())
 	return h
 }

@@ -1,0 +1,194 @@
+package descriptors
+
+import (
+	"container/list"
+	"net"
+	"sync"
+	"sync/atomic"
+)
+
+// The accepted connections of the process: those of clients, those that have passed a trial, and those on trial.
+var clients, passed, onTrial atomic.Int64
+
+// clientsMax returns how many connections of clients all listeners together may hold.
+func clientsMax(limit int) int64 { return int64(max(limit/2-16, limit/4)) }
+
+// passedMax returns how many connections beyond clientsMax may have passed a trial.
+func passedMax(limit int) int64 { return int64(min(max(limit/16, 32), 1024)) }
+
+// trialsMax returns how many connections of one listener may be on trial.
+func trialsMax(limit int) int { return min(max(limit/64, 4), 64) }
+
+// FilesMax returns how many files the logs of this process may keep open: half of the limit, or less while connections
+// need more than a quarter.
+func FilesMax() int {
+	limit := Limit()
+	return max(min(limit/2, limit/4*3-int(clients.Load()+passed.Load()+onTrial.Load())), limit/8)
+}
+
+// Counts reports whether a connection takes a descriptor, which one in memory does not.
+func Counts(c net.Conn) bool {
+	switch c.RemoteAddr().(type) {
+	case *net.TCPAddr, *net.UnixAddr:
+		return true
+	}
+	return false
+}
+
+// take adds one to n unless it has reached most.
+func take(n *atomic.Int64, most int64) bool {
+	if n.Add(1) <= most {
+		return true
+	}
+	n.Add(-1)
+	return false
+}
+
+// Gate admits the connections of one listener to the process's budget. The zero value is ready to use, and its methods
+// and those of its slots are safe for concurrent use.
+//
+// Peers of the cluster may use the same port as clients, and only their first request tells them apart. So a connection
+// beyond the budget is put on trial: the server may read from it, and then lets it Pass or closes it. A new trial ends
+// the listener's oldest if there are too many, so idle connections cannot keep a peer out.
+type Gate struct {
+	mu     sync.Mutex
+	trials list.List // of *Slot, oldest first
+}
+
+// Slot is a connection's place in the budget. The server releases it when it has closed the connection.
+type Slot struct {
+	gate *Gate
+	conn net.Conn
+	// The gate's mutex guards the rest.
+	counter *atomic.Int64 // that counts the connection; nil: none
+	trial   *list.Element
+	evicted bool
+}
+
+// Enter gives a new connection a client's slot, or else puts it on trial. It also does that if the process as a whole
+// has used seven eighths of its descriptors.
+func (g *Gate) Enter(c net.Conn) *Slot {
+	if !Counts(c) {
+		return &Slot{gate: g, conn: c}
+	}
+	if limit := Limit(); number(c) < limit-limit/8 && take(&clients, clientsMax(limit)) {
+		return &Slot{gate: g, conn: c, counter: &clients}
+	}
+	return g.Try(c)
+}
+
+// Try puts a new connection on trial.
+func (g *Gate) Try(c net.Conn) *Slot {
+	s := &Slot{gate: g, conn: c}
+	var oldest *Slot
+	g.mu.Lock()
+	if g.trials.Len() >= trialsMax(Limit()) {
+		oldest = g.trials.Front().Value.(*Slot)
+		oldest.leaveLocked()
+		oldest.evicted = true
+	}
+	if s.trial = g.trials.PushBack(s); Counts(c) {
+		s.counter = &onTrial
+		onTrial.Add(1)
+	}
+	g.mu.Unlock()
+	if oldest != nil {
+		_ = oldest.conn.Close()
+	}
+	return s
+}
+
+// Close closes the connections that are on trial.
+func (g *Gate) Close() {
+	var conns []net.Conn
+	g.mu.Lock()
+	for e := g.trials.Front(); e != nil; e = e.Next() {
+		conns = append(conns, e.Value.(*Slot).conn)
+	}
+	g.mu.Unlock()
+	for _, c := range conns {
+		_ = c.Close()
+	}
+}
+
+// OnTrial reports whether the connection is beyond the budget, and has not passed.
+func (s *Slot) OnTrial() bool {
+	s.gate.mu.Lock()
+	defer s.gate.mu.Unlock()
+	return s.trial != nil || s.evicted
+}
+
+// Rank says how much of the descriptors that are kept from clients a connection on trial may claim.
+type Rank int
+
+// The ranks. A broker is a client of its ensemble, and the server cannot tell it from others.
+const (
+	NewSession   Rank = iota // a ZooKeeper client that begins a session: a quarter
+	KnownSession             // one that resumes its session: half
+	Broker                   // another broker: all
+	Server                   // another server of the ensemble, which has one connection at most: always admitted
+)
+
+// Pass ends the trial of a connection in its favor, if there is room for its rank. It returns true if the connection
+// may stay, as one that was never on trial may.
+func (s *Slot) Pass(rank Rank) bool {
+	s.gate.mu.Lock()
+	defer s.gate.mu.Unlock()
+	if s.trial == nil {
+		return !s.evicted
+	}
+	counts := s.counter != nil
+	if counts && rank == Server {
+		passed.Add(1)
+	} else if counts && !take(&passed, passedMax(Limit())>>(Broker-rank)) {
+		return false
+	}
+	if s.leaveLocked(); counts {
+		s.counter = &passed
+	}
+	return true
+}
+
+// Release returns the slot to the budget. Further calls do nothing.
+func (s *Slot) Release() {
+	s.gate.mu.Lock()
+	defer s.gate.mu.Unlock()
+	s.leaveLocked()
+}
+
+func (s *Slot) leaveLocked() {
+	if s.trial != nil {
+		s.gate.trials.Remove(s.trial)
+	}
+	if s.counter != nil {
+		s.counter.Add(-1)
+	}
+	s.trial, s.counter = nil, nil
+}
+
+// Listener returns l within the budget, for a server of short requests such as probes of health. It serves connections
+// on trial too, so it responds while clients hold all their slots.
+func Listener(l net.Listener) net.Listener { return &listener{Listener: l} }
+
+type listener struct {
+	net.Listener
+	gate Gate
+}
+
+func (l *listener) Accept() (net.Conn, error) {
+	c, err := l.Listener.Accept()
+	if err != nil {
+		return nil, err
+	}
+	return &slotConn{c, l.gate.Enter(c)}, nil
+}
+
+type slotConn struct {
+	net.Conn
+	slot *Slot
+}
+
+func (c *slotConn) Close() error {
+	defer c.slot.Release()
+	return c.Conn.Close()
+}

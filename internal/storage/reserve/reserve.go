@@ -1,0 +1,148 @@
+// Package reserve holds back disk space in a file, for a server or broker that must go on when the disk is full. A
+// threshold of free space would not hold against other programs.
+//
+// The owner works through the file system that [Reserve.Guard] returns. An operation that finds the disk full gets a
+// piece of the reserve and is retried. The owner learns of that, takes in less, and calls [Reserve.Grow] until the
+// reserve is whole again. The package starts no goroutine.
+package reserve
+
+import (
+	"crypto/rand"
+	"errors"
+	"os"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/base/sendfile"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	// FileName is the name of a reserve in its data directory.
+	FileName = "reserve"
+	// Step is the unit in which a reserve grows and is given up.
+	Step = 64 << 10
+)
+
+// NoSpace reports whether err means that the disk is full.
+func NoSpace(err error) bool { return vfs.Exhausted(err) && !vfs.OutOfFiles(err) }
+
+// Reserve is a file that holds space. Its methods are safe for concurrent use.
+type Reserve struct {
+	disk  vfs.FS
+	name  string
+	drawn func(error)
+	size  atomic.Int64
+
+	lock chan struct{} // held while the file changes
+	file vfs.File      // nil until there is one
+}
+
+// Open opens the reserve with the given name. If that fails, it is empty until Grow creates or opens it. drawn is
+// called with the error of each operation that finds the disk full; it must not block.
+func Open(disk vfs.FS, name string, drawn func(error)) *Reserve {
+	r := &Reserve{disk: disk, name: name, drawn: drawn, lock: make(chan struct{}, 1)}
+	_ = r.open(0)
+	return r
+}
+
+func (r *Reserve) open(flag int) error {
+	file, err := r.disk.OpenFile(r.name, os.O_RDWR|flag, 0o600)
+	if err != nil {
+		return err
+	}
+	size, err := file.Size()
+	if err != nil {
+		return errors.Join(err, file.Close())
+	}
+	r.file = file
+	r.size.Store(size)
+	return nil
+}
+
+// Close closes the file, which keeps its space for the next start.
+func (r *Reserve) Close() error {
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	if r.file == nil {
+		return nil
+	}
+	return r.file.Close()
+}
+
+// Size returns how many bytes the reserve holds. It does not wait for the disk.
+func (r *Reserve) Size() int64 { return r.size.Load() }
+
+// Grow makes the reserve hold at least size bytes. After an error it keeps what it got.
+func (r *Reserve) Grow(size int64) error {
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	if r.file == nil {
+		if err := r.open(os.O_CREATE); err != nil {
+			return err
+		}
+	}
+	if r.Size() >= size {
+		return nil
+	}
+	if vfs.InMemory(r.disk) {
+		return r.extend(size)
+	}
+	if allocate(sendfile.Of(r.file), r.Size(), size) {
+		r.size.Store(size)
+		return nil
+	}
+	// Random bytes, since a file system may compress zeros. They need no sync: the system reserves the space at once.
+	piece := make([]byte, Step)
+	for r.Size() < size {
+		rand.Read(piece)
+		n, err := r.file.WriteAt(piece[:min(Step, size-r.Size())], r.Size())
+		if r.size.Add(int64(n)); err != nil {
+			return err
+		}
+	}
+	return nil
+}
+
+// extend is Grow in memory, where a file's length takes space but no memory.
+func (r *Reserve) extend(size int64) error {
+	err := r.file.Truncate(size)
+	if err == nil {
+		r.size.Store(size)
+		return r.file.Sync()
+	}
+	for r.Size()+Step < size && r.file.Truncate(r.Size()+Step) == nil {
+		r.size.Add(Step)
+	}
+	return err
+}
+
+// Shrink gives back what the reserve holds beyond size.
+func (r *Reserve) Shrink(size int64) {
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	r.shrinkLocked(size)
+}
+
+// shrinkLocked reports whether the reserve has become smaller.
+func (r *Reserve) shrinkLocked(size int64) bool {
+	if size >= r.Size() || r.file.Truncate(size) != nil {
+		return false
+	}
+	r.size.Store(size)
+	return true
+}
+
+// retry repeats an operation on that many bytes which has failed with err. While the disk is full, it gives up the
+// reserve step by step, down to keep bytes.
+func (r *Reserve) retry(err error, bytes int, keep int64, do func() error) error {
+	if !NoSpace(err) {
+		return err
+	}
+	r.lock <- struct{}{}
+	defer func() { <-r.lock }()
+	r.drawn(err)
+	for err = do(); NoSpace(err) && r.shrinkLocked(max(r.Size()-max(Step, int64(bytes)), keep)); {
+		err = do()
+	}
+	return err
+}

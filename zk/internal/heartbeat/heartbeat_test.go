@@ -1,0 +1,42 @@
+package heartbeat
+
+import (
+	"context"
+	"io"
+	"net"
+	"os"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+func TestWatchEndsWhenHeartbeatsStop(t *testing.T) {
+	for _, silence := range []time.Duration{0, 10 * time.Second} {
+		synctest.Test(t, func(t *testing.T) {
+			near, far := net.Pipe()
+			ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/2)
+			defer cancel()
+			go Send(ctx, far, func() int64 { return -7 })
+			var last time.Time
+			err := Watcher{Silence: silence, Heard: func(budget int64) {
+				require.EqualValues(t, -7, budget)
+				last = time.Now()
+			}}.Watch(near)
+			require.ErrorIs(t, err, os.ErrDeadlineExceeded)
+			require.Error(t, ctx.Err(), "the peer was given up while it sent heartbeats")
+			require.Equal(t, max(silence, silenceMin), time.Since(last), "virtual time")
+		})
+	}
+}
+
+func TestWatchKeepsAPeerOfAnEarlierRelease(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		time.AfterFunc(time.Minute+Period, func() { _ = far.Close() })
+		unheard := 0
+		require.ErrorIs(t, Watcher{Unheard: func() { unheard++ }}.Watch(near), io.EOF)
+		require.Equal(t, 40, unheard)
+	})
+}

@@ -1,0 +1,62 @@
+package server
+
+import (
+	"context"
+	"io"
+	"log/slog"
+	"net"
+	"sync/atomic"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/base/memnet"
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
+
+// A peer of an earlier release sends no heartbeats. Its link stays however long the peer is silent, unless the network
+// has been away.
+func TestLinkToAPeerWithoutHeartbeats(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		network := memnet.New()
+		network.BackOff()
+		peer, err := network.Host("peer").Listen(t.Context(), "tcp", "peer:2888")
+		require.NoError(t, err)
+		defer peer.Close()
+		var received, downs atomic.Int64
+		go func() {
+			for c, err := peer.Accept(); err == nil; c, err = peer.Accept() {
+				context.AfterFunc(t.Context(), func() { _ = c.Close() })
+				go func() {
+					for _, err := io.CopyN(io.Discard, c, 1); err == nil; _, err = io.CopyN(io.Discard, c, 1) {
+						received.Add(1)
+					}
+				}()
+			}
+		}()
+		l := &link{
+			network: network.Host("own"), card: new(atomic.Pointer[peerCard]), log: slog.New(slog.DiscardHandler), queueMax: 1 << 20,
+			hello: func(_ context.Context, c net.Conn, _ string, _ byte) (net.Conn, *peerCard, error) { return c, nil, nil },
+			said:  func() string { return "" }, onDown: func(zab.ServerID) { downs.Add(1) },
+		}
+		l.mu.cond.L, l.mu.addresses = &l.mu.Mutex, []string{"peer:2888"}
+		go l.run(t.Context())
+		sendFor := func(seconds int) {
+			for range 5 * seconds {
+				l.send(true, nil, func(dst []byte) []byte { return append(dst, 0) })
+				l.flush(true)
+				<-time.After(200 * time.Millisecond)
+			}
+		}
+		sendFor(30)
+		require.Zero(t, downs.Load())
+		network.Partition("own", "peer")
+		sendFor(56)
+		before := received.Load()
+		network.Heal()
+		sendFor(3)
+		require.Greater(t, received.Load(), before)
+	})
+}

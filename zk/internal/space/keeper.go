@@ -1,0 +1,157 @@
+package space
+
+import (
+	"errors"
+	"math"
+	"path/filepath"
+	"strings"
+	"sync/atomic"
+
+	"github.com/vivarium-go/vivarium/internal/storage/reserve"
+	"github.com/vivarium-go/vivarium/wal/vfs"
+)
+
+const (
+	baseMin, baseMax = 2 << 20, 16 << 20
+	// Unlimited is the budget of a disk whose free space is not known and that has not been found full.
+	Unlimited = math.MaxInt64 / 4
+	// Only 1/freeShare of a volume's free space counts for a budget, since other servers and brokers use it too.
+	freeShare = 4
+)
+
+// Keeper holds the reserves of one server. Its methods are safe for concurrent use.
+type Keeper struct {
+	disk, guarded vfs.FS
+	dirs          []*dir // the data directory, and the log's if that is another
+	snapshot      func() int64
+	short         atomic.Bool // a reserve is not whole
+	exhausted     atomic.Bool
+	lent          atomic.Pointer[loan] // nil unless Compact runs
+}
+
+// loan is the space that a compaction's snapshot takes until the older files are removed.
+type loan struct{ bytes, budgetBefore int64 }
+
+type dir struct {
+	*reserve.Reserve
+	path      string
+	base      int64
+	snapshots bool
+}
+
+// Open opens the reserves that the directories have, and changes nothing there. logDir may be empty. snapshot returns
+// about how large a snapshot would be; any goroutine may call it.
+func Open(disk vfs.FS, dataDir, logDir string, snapshot func() int64) *Keeper {
+	k := &Keeper{disk: disk, guarded: disk, snapshot: snapshot}
+	paths := []string{filepath.Clean(dataDir)}
+	if logDir != "" && filepath.Clean(logDir) != paths[0] {
+		paths = append(paths, filepath.Clean(logDir))
+	}
+	for i, path := range paths {
+		r := reserve.Open(disk, filepath.Join(path, reserve.FileName), func(error) { k.short.Store(true) })
+		k.dirs = append(k.dirs, &dir{Reserve: r, path: path, snapshots: i == 0})
+		k.guarded = r.Guard(k.guarded, func(name string, _ int) int64 {
+			if home(paths, name) != i {
+				return reserve.All
+			}
+			return 0
+		})
+	}
+	return k
+}
+
+// home returns the index of the longest of paths that name lies in, or 0.
+func home(paths []string, name string) (index int) {
+	longest := 0
+	for i, path := range paths {
+		if strings.HasPrefix(name, path+string(filepath.Separator)) && len(path) > longest {
+			index, longest = i, len(path)
+		}
+	}
+	return index
+}
+
+// FS returns the file system for the server's files, which draws on the reserves.
+func (k *Keeper) FS() vfs.FS { return k.guarded }
+
+// Begin sizes and fills the reserves. The server calls it once, when it has found the directories to be its own, and
+// before any method but FS and Close.
+func (k *Keeper) Begin() {
+	for _, d := range k.dirs {
+		d.base = baseMax / 2
+		if total, _, err := vfs.Space(k.disk, d.path); err == nil {
+			d.base = min(max(total/10, baseMin), baseMax)
+		}
+		if reserve.NoSpace(d.Grow(k.target(d))) { // no shrinking: the tree still lacks the log's entries
+			k.short.Store(true)
+		}
+	}
+}
+
+// Close closes the reserves' files.
+func (k *Keeper) Close() (err error) {
+	for _, d := range k.dirs {
+		err = errors.Join(err, d.Close())
+	}
+	return err
+}
+
+// Base returns the size of the reserve for the log.
+func (k *Keeper) Base() int64 { return k.dirs[len(k.dirs)-1].base }
+
+// Short reports whether a reserve lacks space that Refill should try to get. It does not wait for the disk.
+func (k *Keeper) Short() bool { return k.short.Load() }
+
+func (k *Keeper) target(d *dir) int64 {
+	if d.snapshots {
+		return d.base + k.snapshot()
+	}
+	return d.base
+}
+
+// Refill fits the reserves to the tree, as far as there is space. It reports whether a disk is nearly full.
+func (k *Keeper) Refill() (tight bool) {
+	k.short.Store(false)
+	for _, d := range k.dirs {
+		target := k.target(d)
+		switch {
+		case d.Size() > target+d.base/8:
+			d.Shrink(target)
+		case d.Size() >= target-d.base/16:
+		case reserve.NoSpace(d.Grow(target)): // the server's own writes report other errors
+			k.short.Store(true)
+		}
+		_, free, err := vfs.Space(k.disk, d.path)
+		tight = tight || err == nil && free < d.base
+	}
+	k.exhausted.Store(k.Short() && k.Budget() < reserve.Step)
+	return tight || k.Short()
+}
+
+// Exhausted reports whether the last Refill has found no budget to speak of. It does not wait for the disk.
+func (k *Keeper) Exhausted() bool { return k.exhausted.Load() }
+
+// Budget returns how many more bytes the server can take for its clients. It is negative when it has taken more.
+func (k *Keeper) Budget() int64 {
+	budget, lent := int64(Unlimited), k.lent.Load()
+	for _, d := range k.dirs {
+		_, free, err := vfs.Space(k.disk, d.path)
+		if err != nil && !k.Short() {
+			continue
+		}
+		budget = min(budget, max(free, 0)/freeShare+d.Size()-k.target(d)+d.base/2)
+	}
+	if lent != nil {
+		return min(budget+lent.bytes, lent.budgetBefore)
+	}
+	return budget
+}
+
+// Compact calls replace, which writes a snapshot and removes the older files, and takes the freed space before others
+// do. Meanwhile the snapshot does not count against the budget. One call may run at a time.
+func (k *Keeper) Compact(replace func() error) error {
+	k.lent.Store(&loan{k.snapshot(), k.Budget()})
+	defer k.lent.Store(nil)
+	defer k.Refill()
+	return replace()
+}

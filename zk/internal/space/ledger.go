@@ -1,0 +1,88 @@
+package space
+
+import (
+	"slices"
+	"sync"
+	"sync/atomic"
+)
+
+// measureBytes is how much a leader admits before it measures its own budget again.
+const measureBytes = 256 << 10
+
+// Cost returns what an entry of that length may take of a budget: its place in the log, and as much in a snapshot.
+func Cost(entryBytes int) int64 { return 2*int64(entryBytes) + 128 }
+
+// Ledger decides which writes a leader admits. A budget is out of date as soon as it is reported, so the ledger takes
+// off it all that has been applied since, and all that is proposed.
+//
+// Report and Forget are safe for concurrent use. The other methods are for the server's loop.
+type Ledger struct {
+	applied atomic.Int64 // the cost of all entries that this process has applied
+
+	pending  int64 // the cost of this leader's proposals that are not applied yet
+	verified int64 // up to this value of applied plus pending, the quorum is known to have a budget
+
+	mu     sync.Mutex
+	limits map[int64]int64 // by id: the value of applied at which another server's budget is used up
+}
+
+// Report records the budget of another server.
+func (l *Ledger) Report(server, budget int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	if l.limits == nil {
+		l.limits = make(map[int64]int64)
+	}
+	l.limits[server] = l.applied.Load() + min(max(budget, -Unlimited), Unlimited)
+}
+
+// Forget drops the report of a server that is not connected any more.
+func (l *Ledger) Forget(server int64) {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	delete(l.limits, server)
+}
+
+// Lead begins a leadership.
+func (l *Ledger) Lead() { l.pending, l.verified = 0, 0 }
+
+// Proposed counts an entry of this leader.
+func (l *Ledger) Proposed(entryBytes int) { l.pending += Cost(entryBytes) }
+
+// Applied counts an entry of any leader.
+func (l *Ledger) Applied(entryBytes int) {
+	l.applied.Add(Cost(entryBytes))
+	l.pending = max(l.pending-Cost(entryBytes), 0)
+}
+
+// Spent returns the cost of all entries that this process has applied.
+func (l *Ledger) Spent() int64 { return l.applied.Load() }
+
+// Covered reports whether an entry fits into what the last call of Admits has found. It is the fast way to admit one.
+func (l *Ledger) Covered(entryBytes int) bool {
+	return l.applied.Load()+l.pending+Cost(entryBytes) <= l.verified
+}
+
+// Admits reports whether a majority of the voters has the budget for an entry. With an overdraft they may exceed it by
+// that much, and this server alone suffices too. own is this server's budget, and others are the ids of the other
+// voters. One that has not reported counts as this server does.
+func (l *Ledger) Admits(entryBytes int, overdraft, own int64, others []int64) bool {
+	own += l.applied.Load()
+	limits := []int64{own}
+	l.mu.Lock()
+	for _, id := range others {
+		limit, known := l.limits[id]
+		if !known {
+			limit = own
+		}
+		limits = append(limits, limit)
+	}
+	l.mu.Unlock()
+	slices.Sort(limits)
+	limit, spent := limits[(len(limits)-1)/2], l.applied.Load()+l.pending
+	l.verified = min(limit, spent+measureBytes)
+	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
+		limit = max(limit, own)
+	}
+	return spent+Cost(entryBytes) <= limit+overdraft
+}

@@ -1,0 +1,30 @@
+package txnlog
+
+import "github.com/vivarium-go/vivarium/zk/internal/zab"
+
+// Roll ends the log's current segment, and returns its last zxid. After a snapshot at or above that, Compact frees the
+// whole log up to there. Like Purge, it may run beside the Store's other methods.
+func (s *Store) Roll() (zab.Zxid, error) {
+	last, _ := s.log().Last()
+	return zab.Zxid(last), s.log().Roll()
+}
+
+// Compact is Purge for a full disk: it removes all that the snapshot at z, which was just saved, makes unnecessary.
+func (s *Store) Compact(z zab.Zxid) error {
+	zs, err := s.named(snapshotPrefix)
+	if err == nil {
+		err = s.rebase(z)
+	}
+	for _, old := range zs {
+		if err == nil && old < z {
+			s.forget(old) // first, or Scrub would miss it
+			err = s.remove(s.snapshotPath(old))
+		}
+	}
+	if err != nil {
+		return err
+	}
+	err = s.log().TruncateBefore(uint64(z) + 1)
+	s.log().RemoveSpare()
+	return err
+}
