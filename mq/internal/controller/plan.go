@@ -230,7 +230,7 @@ func (c *Controller) eligible(s layout.PartitionState, replicas []int32) (int32,
 // hands the partition over to it, so one of a release that compares logs comes first. Of the others, a suspect one
 // comes last. Nobody but the leader stays in the ISR: what the others hold may differ below the high watermark.
 func (c *Controller) electUncleanly(s layout.PartitionState, replicas []int32) (layout.PartitionState, bool) {
-	live := slices.DeleteFunc(slices.Clone(replicas), func(b int32) bool { return !c.serves(s, b) })
+	live := slices.DeleteFunc(slices.Clone(c.fitFirst(replicas)), func(b int32) bool { return !c.serves(s, b) })
 	if len(live) == 0 || slices.ContainsFunc(s.ISR, c.suspected) { // a suspected broker may be alive: no records are given up
 		return s, false
 	}

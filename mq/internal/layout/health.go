@@ -154,6 +154,9 @@ func (d *Diagnosis) Equal(o *Diagnosis) bool {
 // Blamed reports whether a broker has to give way because links between brokers are cut.
 func (d *Diagnosis) Blamed(broker int32) bool { return slices.Contains(d.blamed, broker) }
 
+// Cut reports whether a broker does not reach another, which has acknowledged that.
+func (d *Diagnosis) Cut(from, to int32) bool { return slices.Contains(d.cut, link{from, to}) }
+
 // Sick reports whether a broker is blamed, or has a fault in any data directory. It should not be the controller.
 func (d *Diagnosis) Sick(broker int32) bool { return d.Blamed(broker) || d.Disk(broker) != "" }
 
@@ -172,7 +175,7 @@ func (d *Diagnosis) Leads(broker int32, topic ID, partition int32) bool {
 
 // Follows reports whether a broker is able to copy a partition from a leader.
 func (d *Diagnosis) Follows(broker, leader int32, topic ID, partition int32) bool {
-	return d.Empty() || !slices.Contains(d.cut, link{broker, leader}) && !d.reports[broker].concerns(topic, partition)
+	return d.Empty() || !d.Cut(broker, leader) && !d.reports[broker].concerns(topic, partition)
 }
 
 // Accusers returns the brokers that list a live broker as unreached, ascending.

@@ -140,7 +140,9 @@ func (w *watchdog) advance(img *meta.Image, l *link) {
 		w.wg.Go(func() { l.probe.Store(w.probe(img, l.Broker)) })
 	}
 	l.expels = l.expels && w.unconfirmed > 0
-	l.unreached = l.damper.Observe(w.now, l.probing && w.now-l.silentAt >= unreachedTicks && (w.lapsed || !img.Suspected(l.Broker)))
+	silent := l.probing && w.now-l.silentAt >= unreachedTicks && (w.lapsed || !img.Suspected(l.Broker))
+	// The report about a broker that was merely paused goes at once, before that broker acknowledges it.
+	l.unreached = l.damper.Observe(w.now, silent && img.Diagnosis.Cut(w.self, l.Broker)) || silent
 }
 
 // probe asks a broker, on a new connection, which brokers it knows.
