@@ -207,7 +207,7 @@ func (c *cluster) drillSickness(r *rand.Rand) error {
 	}
 	drills := []func(*rand.Rand) error{
 		c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillSickBroker, c.drillLateController,
-		c.drillAllFull, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
+		c.drillAllFull, c.drillIdle, c.drillFlapping, c.drillNoEnsemble, c.drillCutOff,
 	}
 	if c.brokers[0].released {
 		drills = []func(*rand.Rand) error{c.drillFlapping} // which must cause no report
@@ -336,6 +336,22 @@ func (c *cluster) drillAllFull(*rand.Rand) error {
 		if t.state.Leader < 0 || len(t.state.ISR) < c.minInsync {
 			return fmt.Errorf("partition %d has given up too much for full disks: %+v", n, t.state)
 		}
+	}
+	return c.rests()
+}
+
+// drillIdle fills a disk while nobody writes. Its broker has caught up, and must stay out of the ISRs all the same.
+func (c *cluster) drillIdle(r *rand.Rand) error {
+	for _, k := range c.clients {
+		k.stop = true
+		defer func() { k.stop = false; k.run() }()
+	}
+	if err := c.runFor(time.Second); err != nil {
+		return err
+	}
+	c.replicaOf(r).diskFault = layout.DiskFull
+	if err := c.runFor(time.Second); err != nil {
+		return err
 	}
 	return c.rests()
 }
