@@ -331,10 +331,10 @@ func (c *cluster) drillAllFull(*rand.Rand) error {
 		if err := c.runFor(500 * time.Millisecond); err != nil {
 			return err
 		}
-	}
-	for n, t := range c.check.truth {
-		if t.state.Leader < 0 || len(t.state.ISR) < c.minInsync {
-			return fmt.Errorf("partition %d has given up too much for full disks: %+v", n, t.state)
+		for n, t := range c.check.truth {
+			if t.state.Leader < 0 || len(t.state.ISR) < c.minInsync {
+				return fmt.Errorf("partition %d has given up too much for full disks: %+v", n, t.state)
+			}
 		}
 	}
 	return c.rests()
