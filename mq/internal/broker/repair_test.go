@@ -477,7 +477,7 @@ func TestJournalIsKeptForItsOnlyCopies(t *testing.T) {
 
 // A person elects a replica that lacks records. What is whole of them in the damaged files outlives the repair.
 func TestRepairKeepsWhatTheLeaderLacks(t *testing.T) {
-	for name, cfg := range map[string]brokercfg.Config{"own files": {}} {
+	for name, cfg := range map[string]brokercfg.Config{"own files": {}, "packed": packing} {
 		t.Run(name, func(t *testing.T) {
 			cfg.MinInsyncReplicas = 1
 			withRot(t, 2, cfg, func(t *testing.T, w rot) {

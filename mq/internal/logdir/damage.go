@@ -38,9 +38,27 @@ func (d *Dir) noteSetAside(key Key, has bool) {
 	}
 }
 
-// OpenDamaged returns what is whole in a replica's files that are set aside.
-func (d *Dir) OpenDamaged(key Key) *partition.Remnant {
-	return partition.OpenRemnant(d.disk, d.DamagedDir(key))
+// OpenDamaged returns what is whole in a replica's files that are set aside, or in the damaged journal if the replica
+// had no files of its own.
+func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
+	if names, _ := d.disk.ReadDir(d.DamagedDir(key)); !d.JournalDamaged() || slices.Contains(names, partition.LogDir) {
+		return partition.OpenRemnant(d.disk, d.DamagedDir(key)), nil
+	}
+	d.salvaging <- struct{}{}
+	defer func() { <-d.salvaging }()
+	if d.salvaged == nil {
+		// No directory has this marker file, so the result includes the partitions that have a new copy by now.
+		whole, err := pack.Salvage(pack.Config{Disk: d.disk, Root: d.name(topicsDir), MarkerFile: damagedSuffix})
+		switch {
+		case err == nil:
+			d.salvaged = whole.Files
+		case partition.IsDamage(err) || errors.Is(err, fs.ErrNotExist): // nothing is left to read
+			d.salvaged = vfs.NewMem()
+		default:
+			return nil, err
+		}
+	}
+	return partition.OpenRemnant(d.salvaged, d.PartitionDir(key)), nil
 }
 
 // StoredBytes returns about how much space a replica's files take, without opening its log.
@@ -124,6 +142,9 @@ func (set *Set) DiscardJournal(d *Dir) error {
 	if err := d.pack.Discard(); err != nil {
 		return err
 	}
+	d.salvaging <- struct{}{}
+	d.salvaged = nil
+	<-d.salvaging
 	set.mu.Lock()
 	defer set.mu.Unlock()
 	maps.DeleteFunc(set.mu.refused, func(key Key, why error) bool { // replicas that were reassigned meanwhile

@@ -86,6 +86,9 @@ type Dir struct {
 		setAside   map[Key]bool // the replicas whose damaged files are set aside
 	}
 	savedNames string // the content of namesFile; guarded by saving
+	// salvaged is what is whole in a damaged journal, once a repair has asked for it. salvaging guards it.
+	salvaged  *vfs.Mem
+	salvaging chan struct{}
 	// failed says that a write or sync has failed, and the file boot has been removed.
 	failed atomic.Bool
 	// offline is why the directory is no longer used.
@@ -113,6 +116,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
 	d.probing = make(chan struct{}, 1)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
+	d.salvaging = make(chan struct{}, 1)
 	d.kept.watermarks, d.kept.setAside = map[Key]int64{}, map[Key]bool{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
@@ -508,7 +512,7 @@ func BrokerID(cfg *brokercfg.Config) (id int32, found bool, unread error) {
 		name, data, err := findIdentity(disk, dir)
 		if err == nil {
 			var owner identity
-			if owner, err = decodeIdentity(data); err == nil {
+			if owner, err = decodeOwner(data); err == nil {
 				return owner.Broker, true, nil
 			}
 			err = fmt.Errorf("%s: %w", name, err)

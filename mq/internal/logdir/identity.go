@@ -36,15 +36,24 @@ func (id identity) checksum() uint32 {
 }
 
 // decodeIdentity returns ErrIdentityDamaged for anything but a complete identity.
-func decodeIdentity(data []byte) (id identity, err error) {
+func decodeIdentity(data []byte) (identity, error) {
+	id, err := decodeOwner(data)
+	if err == nil && id.Directory.IsZero() {
+		return identity{}, fmt.Errorf("%w: it has no directory id", ErrIdentityDamaged)
+	}
+	return id, err
+}
+
+// decodeOwner is decodeIdentity for a caller that needs only the broker's id.
+func decodeOwner(data []byte) (id identity, err error) {
 	id.Broker = -1
 	switch err := json.Unmarshal(data, &id); {
 	case err != nil:
 		return identity{}, fmt.Errorf("%w: %v", ErrIdentityDamaged, err)
 	case id.Checksum != 0 && id.Checksum != id.checksum():
 		return identity{}, fmt.Errorf("%w: its checksum is wrong", ErrIdentityDamaged)
-	case id.Broker < 0 || id.Directory.IsZero():
-		return identity{}, fmt.Errorf("%w: a field is missing", ErrIdentityDamaged)
+	case id.Broker < 0:
+		return identity{}, fmt.Errorf("%w: it names no broker", ErrIdentityDamaged)
 	}
 	return id, nil
 }

@@ -29,11 +29,11 @@ type remnant struct {
 	lacking  aside.Tail
 }
 
-func (c *newCopy) openRemnant() *partition.Remnant {
+func (c *newCopy) openRemnant() (err error) {
 	if c.remnant.Remnant == nil {
-		c.remnant.Remnant = c.dir.OpenDamaged(c.key)
+		c.remnant.Remnant, err = c.dir.OpenDamaged(c.key)
 	}
-	return c.remnant.Remnant
+	return err
 }
 
 func (r *remnant) close() {
@@ -111,7 +111,10 @@ func (c *newCopy) preparePatch(p *Replica) (more bool) {
 	if !due || at.End < p.log.Erased() { // below that, old batches could bring back keys whose tombstones are gone
 		return false
 	}
-	old := c.openRemnant()
+	if c.openRemnant() != nil { // tried again in the next round
+		return false
+	}
+	old := c.remnant.Remnant
 	found, err := old.Skip(at.End, repairStepBytes)
 	var records []byte
 	if found {
@@ -133,10 +136,13 @@ func (c *newCopy) preparePatch(p *Replica) (more bool) {
 // keepLacking compares the next batches of the damaged files with the new copy. At the end it sets aside those that the
 // copy lacks, if they may have been acknowledged: by the rule of a follower that truncates its log.
 func (c *newCopy) keepLacking(p *Replica, mp *meta.Partition) (done bool, err error) {
+	if err := c.openRemnant(); err != nil {
+		return false, err
+	}
 	r := &c.remnant
 	if r.compared < math.MaxInt64 {
 		var from, end int64
-		if from, end, r.compared, err = c.openRemnant().Lacking(p.log, r.compared, repairStepBytes); end > 0 {
+		if from, end, r.compared, err = r.Lacking(p.log, r.compared, repairStepBytes); end > 0 {
 			if r.lacking.End == 0 {
 				r.lacking = aside.Tail{Topic: c.key.Topic, Partition: c.key.Index, From: from}
 			}
@@ -155,7 +161,7 @@ func (c *newCopy) keepLacking(p *Replica, mp *meta.Partition) (done bool, err er
 	if p.host.ByKey(c.key) != p {
 		return false, partition.ErrClosed
 	}
-	if err := p.setTailAside(c.openRemnant(), r.lacking); err != nil {
+	if err := p.setTailAside(r.Remnant, r.lacking); err != nil {
 		return false, err
 	}
 	r.lacking = aside.Tail{}
