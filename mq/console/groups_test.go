@@ -181,9 +181,11 @@ func TestATopicThatTheGroupHasLeft(t *testing.T) {
 
 func TestDeadLettersWithoutTheirTopic(t *testing.T) {
 	onCluster(t, 1, func(b *bench) {
-		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", DeadLetters: "dead"}))
+		// A receiver that named the topic itself would create it.
+		require.NoError(b, b.client.AlterGroupConfigs(b.Context(), "q", mq.ConfigChange{Name: "queue.dead.letters", Value: "dead"}))
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"}))
 		require.NoError(b, q.Send(b.Context(), &mq.Message{}))
-		go q.Receive(b.Context(), func(ctx context.Context, _ *mq.Message) error { return mq.Reject(b.client.DeleteTopics(ctx, "dead")) })
+		go q.Receive(b.Context(), func(context.Context, *mq.Message) error { return mq.Reject(nil) })
 		b.watch("groups").until("group/q", `'dead letters stuck'`)
 	})
 }
