@@ -15,6 +15,9 @@ import (
 // fetchedWaitMax bounds how long a message waits for a handler within an explicit QueueConfig.InFlightMax.
 const fetchedWaitMax = 20 * time.Second
 
+// turnWait is how long Apache Kafka holds a fetch while other sessions wait for their turns.
+const turnWait = 10 * time.Millisecond
+
 // paceLocked tells the pace how many handlers are busy.
 func (r *receiver) paceLocked() {
 	r.pace.Busy(time.Since(r.started).Microseconds(), r.pace.Handlers-r.idle)

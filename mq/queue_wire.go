@@ -91,6 +91,8 @@ func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	case s.promptLocked() && (s.m.level > 0 || piggyback && awaited(s.verdicts) || s.r.sessions > 1 && s.r.aheadLocked() == 0):
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
+	case !s.expecting.IsZero() && s.epoch > 0 && s.r.sessions > 1 && s.r.aheadLocked() == 0: // likewise on Apache Kafka
+		wait = turnWait
 	case !s.r.vivarium && (len(s.held) > 0 || !s.expecting.IsZero()):
 		wait = sessionTick
 	}
