@@ -4,7 +4,7 @@ set -uo pipefail
 # With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
 
-all_parts=(checks tests race proofs mutants fuzz interop bench)
+all_parts=(checks tests race proofs mutants fuzz interop faults bench)
 # The commit's hash chooses the samples of .ci/run, so that a second run on one commit runs the same ones.
 commit=$(git rev-parse --short=8 HEAD)
 pick=$((16#${commit:0:8}))
@@ -136,11 +136,14 @@ fuzz() (
   done
 )
 
-# install_packages installs the third-party programs that tests drive. It changes the machine only where CI=true.
+# The Debian packages of the third-party programs that interop and bench drive.
+counterparts=(zookeeper kcat libzookeeper-mt-dev python3-venv burrow chromium)
+
+# install_packages PACKAGE... installs those that are missing. It changes the machine only where CI=true.
 install_packages() {
   local missing=() package apt=(env DEBIAN_FRONTEND=noninteractive apt-get -qy -o DPkg::Lock::Timeout=60) why
-  for package in zookeeper kcat libzookeeper-mt-dev python3-venv burrow chromium; do
-    dpkg -s $package >/dev/null 2>&1 || missing+=("$package")
+  for package; do
+    dpkg -s "$package" >/dev/null 2>&1 || missing+=("$package")
   done
   [ ${#missing[@]} -gt 0 ] || return 0
   [ "$(id -u)" = 0 ] || apt=(sudo -n "${apt[@]}")
@@ -171,7 +174,7 @@ newer_findings() {
 }
 
 part_interop() {
-  install_packages
+  install_packages "${counterparts[@]}"
   cd internal/interop || exit
   lint_nested
   if $full; then
@@ -208,8 +211,19 @@ run_long_tests() {
   done
 }
 
+# TestSickNode judges how long clients pause, so it runs alone. .ci/run has one fixed schedule, with a fault of each
+# family. .ci/full has every kind, with the victims that the commit's hash chooses.
+part_faults() {
+  local flags=(-seed 1 -faults kill-all,stop,drop,reject-kafka-in,full,freeze,wipe,damage-segment)
+  if $full; then flags=(-seed "$pick" -faults all); fi
+  install_packages nftables iproute2 e2fsprogs util-linux mount
+  cd internal/interop || exit
+  report=(-want TestSickNode -show ' s  ')
+  gotest ./sicknode -run '^TestSickNode$' "${flags[@]}"
+}
+
 part_bench() {
-  install_packages
+  install_packages "${counterparts[@]}"
   cd internal/bench || exit
   lint_nested
   gotest -short="$(by_depth true false)" ./...
