@@ -127,7 +127,7 @@ func withSickCluster(t *testing.T, fn func(s *service, c *mq.Cluster, network *z
 
 // A sick broker loses its partitions and the controller, stays without them, and gets them back when it is well.
 func TestSickBrokerHandsOver(t *testing.T) {
-	for fault, reason := range map[string]string{"hang": "stalled disk", "cut": "links to other brokers", "cut one way": "links to other brokers"} {
+	for fault, reason := range map[string]string{"hang": "stalled disk", "full": "full disk", "cut": "links to other brokers", "cut one way": "links to other brokers"} {
 		for i, role := range []string{"controller", "another"} {
 			t.Run(fault+"/"+role, func(t *testing.T) {
 				withSickCluster(t, func(s *service, c *mq.Cluster, network *zk.MemoryNetwork) {
@@ -136,6 +136,8 @@ func TestSickBrokerHandsOver(t *testing.T) {
 					switch fault {
 					case "hang":
 						disk.Hang()
+					case "full":
+						disk.Fill()
 					case "cut":
 						network.Partition(host(0), host(1))
 						network.Partition(host(0), host(2))
@@ -154,6 +156,7 @@ func TestSickBrokerHandsOver(t *testing.T) {
 					s.createsAround(sick)
 
 					disk.Resume()
+					disk.SetCapacity(-1)
 					network.Heal()
 					ctx, cancel := context.WithTimeout(s.Context(), 5*time.Second)
 					defer cancel()
