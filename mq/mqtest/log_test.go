@@ -114,3 +114,20 @@ func TestRepeatedLinesAreLimited(t *testing.T) {
 		require.Contains(t, text, "omitted=")
 	})
 }
+
+// A sick controller moves its leaders and then resigns, so the change falls between two controllers.
+func TestLeadersThatAResigningControllerMovesAreLogged(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, log := startLogged(t)
+		client, sick := c.Connect(), c.Controller()
+		require.NoError(t, client.CreateTopic(t.Context(), mq.TopicSpec{Name: "t", Assignment: [][]int32{{sick, sick%3 + 1, (sick+1)%3 + 1}}}))
+		p, err := client.NewProducer(mq.ProducerConfig{})
+		require.NoError(t, err)
+		log.take(time.Second)
+		c.HangDisk(sick)
+		require.NoError(t, p.SendSync(t.Context(), &mq.Record{Topic: "t"}))
+		text := log.take(5 * time.Second)
+		require.Regexp(t, fmt.Sprintf(`"the leader moved" broker=\d topic=t partitions=1 which=0 from=%d`, sick), text)
+		requireOnce(t, text, fmt.Sprintf(`"the controller moved" broker=\d from=%d to=\d`, sick))
+	})
+}

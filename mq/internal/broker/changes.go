@@ -85,16 +85,20 @@ func (c *changeLog) see(before, img *meta.Image, topics []string) {
 	c.mu.Lock()
 	defer c.mu.Unlock()
 	old := c.told
-	if old != nil && img.Brokers[img.Controller] == nil {
+	// A controller that resigns moves its leaders first. It may see both in one image, and its successor in two.
+	resigned := old != nil && old.Controller == c.self && img.Controller != c.self && sameIncarnation(old, img, c.self)
+	if old != nil && img.Brokers[img.Controller] == nil && !resigned {
 		return
 	}
-	if c.told = img; old == nil || img.Controller != c.self || !c.log.Enabled(context.Background(), slog.LevelWarn) {
+	if c.told = img; old == nil || img.Controller != c.self && !resigned || !c.log.Enabled(context.Background(), slog.LevelWarn) {
 		return
 	}
 	if old != before {
 		topics = img.TopicNames()
 	}
-	c.compareBrokersLocked(old, img)
+	if !resigned {
+		c.compareBrokersLocked(old, img)
+	}
 	for _, name := range topics {
 		was, now := old.Topics[name], img.Topics[name]
 		if was == nil || now == nil || was.ID != now.ID {
@@ -111,17 +115,19 @@ func (c *changeLog) see(before, img *meta.Image, topics []string) {
 	}
 }
 
+// sameIncarnation reports whether a broker has the same registration in two images.
+func sameIncarnation(a, b *meta.Image, id int32) bool {
+	return a.Brokers[id] != nil && b.Brokers[id] != nil && a.Brokers[id].Czxid == b.Brokers[id].Czxid
+}
+
 func (c *changeLog) compareBrokersLocked(old, img *meta.Image) {
-	missingIn := func(other *meta.Image, b *meta.Broker) bool {
-		return other.Brokers[b.ID] == nil || other.Brokers[b.ID].Czxid != b.Czxid
-	}
 	for _, id := range old.BrokerIDs() {
-		if missingIn(img, old.Brokers[id]) {
+		if !sameIncarnation(old, img, id) {
 			c.pending = append(c.pending, &change{kind: brokerLeft, from: []int32{id}})
 		}
 	}
 	for _, id := range img.BrokerIDs() {
-		if missingIn(old, img.Brokers[id]) {
+		if !sameIncarnation(old, img, id) {
 			c.pending = append(c.pending, &change{kind: brokerJoined, to: []int32{id}})
 		}
 	}
