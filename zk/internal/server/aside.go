@@ -235,8 +235,12 @@ func (s *Server) explainDamage(err error) error {
 	if !txnlog.IsDamage(err) {
 		return err
 	}
+	dirs := s.directory()
+	if s.cfg.DataLogDir != "" { // without it the command would give up the whole log
+		dirs += " " + s.cfg.DataLogDir
+	}
 	return fmt.Errorf("zk: the files of server %d are damaged, and it knows no other server that has a copy: %w. "+
-		"vivarium repair %s lists the damage, and with -apply keeps what is whole", s.cfg.ID, err, s.directory())
+		"vivarium repair %s lists the damage, and with -apply keeps what is whole", s.cfg.ID, err, dirs)
 }
 
 // checkRecovered decides what a directory that could be opened means for a repair. A lone server has nobody to ask, so

@@ -506,3 +506,14 @@ func TestIdentityIsNotGuessed(t *testing.T) {
 		})
 	}
 }
+
+// The command that a refused start names has the log's directory, too.
+func TestRemedyNamesTheLogDir(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		w := story(t, 1, func(c *server.Config) { c.DataLogDir = "logs" })
+		stop(w)
+		harms[0].do(w, 1, "logs/log/MANIFEST")
+		_, err := server.Start(t.Context(), server.Config{ID: 1, Servers: specs(1), Peers: w.memory, FS: w.disks[1], DataDir: "data", DataLogDir: "logs"})
+		require.ErrorContains(t, err, "vivarium repair data logs ")
+	})
+}

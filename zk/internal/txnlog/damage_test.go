@@ -7,6 +7,7 @@ import (
 	"log/slog"
 	"math/rand/v2"
 	"strings"
+	"sync/atomic"
 	"syscall"
 	"testing"
 
@@ -109,4 +110,69 @@ func TestWhatIsDamage(t *testing.T) {
 		require.Error(t, err)
 		require.Equal(t, c.damage, IsDamage(err), err)
 	}
+}
+
+// withHistory returns the configuration of a stopped server that has two snapshots and an entry.
+func withHistory(t *testing.T) Config {
+	drain := func(_ zab.Zxid, r io.Reader) error { _, err := io.ReadAll(r); return err }
+	cfg := Config{FS: vfs.NewMem(), Dir: "d", ID: 1, Logger: slog.New(slog.DiscardHandler), Restore: drain, Check: drain}
+	s, _, err := Open(cfg)
+	require.NoError(t, err)
+	require.NoError(t, s.SetEpochs(zab.Epochs{Accepted: 1, Current: 1, Voter: true}))
+	for n := range uint32(2) {
+		require.NoError(t, s.SaveSnapshot(zab.MakeZxid(1, n+1), func(w io.Writer) error { _, err := fmt.Fprint(w, "tree"); return err }))
+	}
+	require.NoError(t, s.Append([]zab.Entry{{Zxid: zab.MakeZxid(1, 3), Data: []byte("entry")}}))
+	require.NoError(t, s.Close())
+	return cfg
+}
+
+// Each opening of a file or directory by a start fails once for lack of descriptors. No damage is found, then or later.
+func TestLackOfDescriptorsIsNoDamage(t *testing.T) {
+	for at, seen := int64(1), int64(1); seen >= at-1; at++ {
+		cfg := withHistory(t)
+		var opened atomic.Int64
+		short := cfg
+		short.FS = vfs.Inject(cfg.FS, func(op vfs.Op) error {
+			if (op.Kind == vfs.OpOpen || op.Kind == vfs.OpReadDir) && opened.Add(1) == at {
+				return syscall.EMFILE
+			}
+			return nil
+		})
+		s, _, err := Open(short)
+		require.False(t, IsDamage(err), "operation %d: %v", at, err)
+		if err == nil {
+			require.Empty(t, s.Found(), "operation %d", at)
+			require.NoError(t, s.Close())
+		}
+		seen = opened.Load()
+		s, rec, err := Open(cfg)
+		require.NoError(t, err, "operation %d", at)
+		require.Len(t, rec.Entries, 1, "operation %d", at)
+		require.NoError(t, s.Close())
+	}
+}
+
+// A server whose configuration has gained a directory for the log has lost nothing, and must not be repaired.
+func TestNewLogDirIsNoDamage(t *testing.T) {
+	cfg := withHistory(t)
+	cfg.LogDir = "logs"
+	_, _, err := Open(cfg)
+	require.ErrorContains(t, err, "there is one in")
+	require.False(t, IsDamage(err))
+}
+
+// The scrub builds a tree of an old snapshot once, and from then on compares checksums.
+func TestScrubChecksAnOldSnapshotOnce(t *testing.T) {
+	cfg, checks := withHistory(t), 0
+	cfg.Check = func(z zab.Zxid, r io.Reader) error { checks++; return cfg.Restore(z, r) }
+	s, _, err := Open(cfg)
+	require.NoError(t, err)
+	defer s.Close()
+	atOnce := func(int) error { return nil }
+	require.Empty(t, s.Scrub(atOnce))
+	require.Empty(t, s.Scrub(atOnce))
+	require.NoError(t, vfs.WriteFile(cfg.FS, s.snapshotPath(zab.MakeZxid(1, 1)), []byte("rotten")))
+	require.Len(t, s.Scrub(atOnce), 1)
+	require.Equal(t, 1, checks)
 }

@@ -2,7 +2,9 @@ package txnlog
 
 import (
 	"errors"
+	"fmt"
 	"io/fs"
+	"path/filepath"
 
 	"github.com/vivarium-go/vivarium/wal"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -31,7 +33,7 @@ func (s *Store) openLog() error {
 	}
 	dir := s.logPath()
 	if _, err := s.cfg.FS.ReadDir(dir); (len(bases) > 0 || s.log() != nil) && errors.Is(err, fs.ErrNotExist) {
-		return damagef(dir, "the log is missing")
+		return s.missingLog()
 	}
 	if err := vfs.MakeDir(s.cfg.FS, dir); err != nil {
 		return err
@@ -46,6 +48,16 @@ func (s *Store) openLog() error {
 		s.opened.Store(log)
 	}
 	return classify(dir, err)
+}
+
+// missingLog returns the error for a log that is not in its place. A log in Dir shows that the configuration has gained
+// a LogDir. That is no damage: all servers of an ensemble may be started so at once, and none could repair another.
+func (s *Store) missingLog() error {
+	dir, former := s.logPath(), s.path(logDir)
+	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
+		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
+	}
+	return damagef(dir, "the log is missing")
 }
 
 // change applies f to the log, which keeps its entries up to keep. If an earlier change has failed, it first opens the

@@ -99,10 +99,15 @@ func (s *Store) scrubEpochs(cold vfs.FS) error {
 }
 
 // scrubSnapshot compares a snapshot's checksum with that of its first reading or writing in this life. Only the first
-// reading builds a tree.
+// reading builds a tree. That does not make the snapshot a valid one, since Purge may have removed it meanwhile.
 func (s *Store) scrubSnapshot(cold vfs.FS, z zab.Zxid) error {
 	path, into := s.snapshotPath(z), s.cfg.Check
 	want, known := s.checksum(z)
+	if !known {
+		s.mu.Lock()
+		want, known = s.mu.scrubbed[z]
+		s.mu.Unlock()
+	}
 	if known || into == nil {
 		into = func(_ zab.Zxid, r io.Reader) error { _, err := io.Copy(io.Discard, r); return err }
 	}
@@ -112,6 +117,13 @@ func (s *Store) scrubSnapshot(cold vfs.FS, z zab.Zxid) error {
 		return damagef(path, "the file is missing")
 	case err == nil && known && sum != want:
 		return damagef(path, "checksum %08x, and %08x was written", sum, want)
+	case err == nil && !known:
+		s.mu.Lock()
+		defer s.mu.Unlock()
+		if s.mu.scrubbed == nil {
+			s.mu.scrubbed = make(map[zab.Zxid]uint32)
+		}
+		s.mu.scrubbed[z] = sum
 	}
 	return err
 }
@@ -262,6 +274,8 @@ func (s *Store) adoptNewLog() error {
 	dir := s.logPath()
 	if _, err := s.cfg.FS.ReadDir(dir + newLogSuffix); errors.Is(err, fs.ErrNotExist) {
 		return nil
+	} else if err != nil {
+		return err // there may be nothing to take the old log's place
 	}
 	stamp, err := s.newStamp(time.Now())
 	if err == nil {

@@ -187,6 +187,7 @@ func (s *Store) forget(z zab.Zxid) {
 	s.mu.Lock()
 	defer s.mu.Unlock()
 	delete(s.mu.valid, z)
+	delete(s.mu.scrubbed, z)
 }
 
 func (s *Store) remove(name string) error {

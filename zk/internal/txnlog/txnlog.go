@@ -71,7 +71,8 @@ type Store struct {
 
 	mu struct {
 		sync.Mutex
-		valid map[zab.Zxid]uint32 // checksums of the snapshots that were written or read in this life
+		valid    map[zab.Zxid]uint32 // checksums of the snapshots that were written or read in this life
+		scrubbed map[zab.Zxid]uint32 // those of the others that Scrub has found whole
 	}
 }
 
@@ -214,8 +215,11 @@ func (s *Store) progress() {
 func (s *Store) identifyAll() error {
 	path := s.path(myidFile)
 	err := s.checkID(s.cfg.Dir)
+	_, unread := errors.AsType[*fs.PathError](err)
 	switch missing := errors.Is(err, fs.ErrNotExist); {
 	case err == nil:
+	case unread && !IsDamage(err):
+		return err
 	case s.witness() == s.cfg.ID:
 		s.found = append(s.found, &Damage{Path: path, Err: err})
 	case !missing:
