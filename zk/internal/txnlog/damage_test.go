@@ -162,6 +162,26 @@ func TestNewLogDirIsNoDamage(t *testing.T) {
 	require.False(t, IsDamage(err))
 }
 
+// The same holds if that directory is changed or dropped. The log opens again under the former configuration.
+func TestLostLogDirIsNoDamage(t *testing.T) {
+	cfg := Config{FS: vfs.NewMem(), Dir: "d", LogDir: "logs", ID: 1, Logger: slog.New(slog.DiscardHandler)}
+	s, _, err := Open(cfg)
+	require.NoError(t, err)
+	require.NoError(t, s.Append([]zab.Entry{{Zxid: zab.MakeZxid(1, 1), Data: []byte("entry")}}))
+	require.NoError(t, s.Close())
+	for _, dir := range []string{"other", ""} {
+		wrong := cfg
+		wrong.LogDir = dir
+		_, _, err = Open(wrong)
+		require.ErrorContains(t, err, "dataLogDir")
+		require.False(t, IsDamage(err))
+	}
+	s, rec, err := Open(cfg)
+	require.NoError(t, err)
+	require.Len(t, rec.Entries, 1)
+	require.NoError(t, s.Close())
+}
+
 // The scrub builds a tree of an old snapshot once, and from then on compares checksums.
 func TestScrubChecksAnOldSnapshotOnce(t *testing.T) {
 	cfg, checks := withHistory(t), 0

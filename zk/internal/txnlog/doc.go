@@ -12,6 +12,7 @@
 //	base.<zxid>       empty: log/ was made, and holds all behind that zxid, so that a lost log or snapshot is noticed
 //	reserve           space that is held back, see package space
 //	log/              a wal of entries, keyed by zxid
+//	log-elsewhere     empty: log/ is in a directory of its own
 //	log.new/          a complete log that Mend has built to replace log/
 //	set-aside/        entries and snapshots that a leader lacked, see SetAside
 //	aside-<time>.*    damaged files, under their former names

@@ -50,14 +50,30 @@ func (s *Store) openLog() error {
 	return classify(dir, err)
 }
 
-// missingLog returns the error for a log that is not in its place. A log in Dir shows that the configuration has gained
-// a LogDir. That is no damage: all servers of an ensemble may be started so at once, and none could repair another.
+// missingLog returns the error for a log that is not in its place. A LogDir that was added, changed, dropped or not
+// mounted is no damage: all servers of an ensemble may be started so at once, and none could repair another.
 func (s *Store) missingLog() error {
 	dir, former := s.logPath(), s.path(logDir)
 	if _, err := s.cfg.FS.ReadDir(former); err == nil && former != filepath.Clean(s.cfg.LogDir) {
 		return fmt.Errorf("%s: the log is missing, and there is one in %s: move it, or start without a directory for the log", dir, former)
 	}
+	if _, err := fileSize(s.cfg.FS, s.path(elsewhereFile)); len(s.dirs()) > 1 || !errors.Is(err, fs.ErrNotExist) {
+		return fmt.Errorf("%s: the log is missing: name and mount the directory that has it (dataLogDir). If it is lost, move %s away, "+
+			"and the server copies the znodes from the others; for a lone server run vivarium repair", dir, s.cfg.Dir)
+	}
 	return damagef(dir, "the log is missing")
+}
+
+// noteLogDir records whether the log has a directory of its own, for missingLog.
+func (s *Store) noteLogDir() error {
+	path := s.path(elsewhereFile)
+	switch _, err := fileSize(s.cfg.FS, path); {
+	case len(s.dirs()) > 1 && errors.Is(err, fs.ErrNotExist):
+		return vfs.WriteFile(s.cfg.FS, path, nil)
+	case len(s.dirs()) == 1 && err == nil:
+		return vfs.Remove(s.cfg.FS, path)
+	}
+	return nil
 }
 
 // change applies f to the log, which keeps its entries up to keep. If an earlier change has failed, it first opens the

@@ -27,6 +27,7 @@ const (
 	epochsFile     = "epochs"
 	clearFile      = "clearing"
 	votersFile     = "voters"
+	elsewhereFile  = "log-elsewhere"
 	snapshotPrefix = "snapshot."
 	basePrefix     = "base."
 	temporary      = ".tmp"
@@ -135,7 +136,7 @@ func Open(cfg Config) (s *Store, rec zab.Recovered, err error) {
 			s = nil
 		}
 	}()
-	for _, step := range []func() error{s.finishAbandon, s.identifyAll, s.openLog, s.finishClear} {
+	for _, step := range []func() error{s.finishAbandon, s.identifyAll, s.openLog, s.noteLogDir, s.finishClear} {
 		if err := step(); err != nil {
 			return s, rec, err
 		}
