@@ -88,7 +88,8 @@ func TestPauseOfTheProcessIsNoStall(t *testing.T) {
 func TestLongSyncOfManyBytesIsJudgedByATestWrite(t *testing.T) {
 	for suffix, want := range map[string]layout.DiskFault{"log": "", "": layout.DiskStalled} {
 		withSlowDir(t, suffix, func(t *testing.T, d *slowDir) {
-			for piece := make([]byte, bulkBytes/32); d.log.(*watchedFile).unsynced.Load() < bulkBytes; {
+			piece := make([]byte, bulkBytes/32)
+			for range 32 {
 				_, err := d.log.WriteAt(piece, 0)
 				require.NoError(t, err)
 			}
