@@ -19,7 +19,8 @@ func TestSickDisk(t *testing.T) {
 	endings := map[string]func(c *mqtest.Cluster, id int32) (healthy bool){
 		"cleanup": func(*mqtest.Cluster, int32) bool { return false },
 		"heal":    func(c *mqtest.Cluster, id int32) bool { c.HealDisk(id); return true },
-		"kill":    func(c *mqtest.Cluster, id int32) bool { c.Kill(id); c.Heal(); c.Restart(id); return true },
+		"kill":    func(c *mqtest.Cluster, id int32) bool { c.Kill(id); c.Restart(id); c.Heal(); return true },
+		"stop":    func(c *mqtest.Cluster, id int32) bool { c.Stop(id); c.Restart(id); c.Heal(); return true },
 	}
 	for fault, inject := range faults {
 		for ending, end := range endings {

@@ -31,8 +31,8 @@ func TestSickDisk(t *testing.T) {
 					require.Error(t, err)
 					if restart {
 						e.Kill(1)
-						e.HealDisk(1)
 						e.Restart(1)
+						e.HealDisk(1)
 						_, err = e.Connect().Create(minute(t), "/after", nil, zk.Persistent)
 						require.NoError(t, err)
 					}
