@@ -115,7 +115,8 @@ type BrokerStats struct {
 	// because their leaders lacked them.
 	RecordsSetAside int64
 	// QueueMessagesLost counts, for each queue, the records that retention or DeleteRecords removed from partitions
-	// that this broker leads before the queue had finished them. It includes unread ones that a filter would have skipped.
+	// that this broker leads before the queue had finished them. It includes unread ones that a filter would have
+	// skipped.
 	QueueMessagesLost int64
 	Compaction        CompactionStats
 	Repair            RepairStats
