@@ -193,7 +193,8 @@ func TestMessagesThatWaitKeepTheirGuarantees(t *testing.T) {
 	})
 }
 
-// A receiver of an earlier release overwrites the group's keys, waits until it reads them back, and joins without a wish.
+// A receiver of an earlier release overwrites the group's keys, waits until it reads them back, and joins without a
+// wish.
 func TestReceiverOfAnEarlierRelease(t *testing.T) {
 	withLoggedQueues(t, 1, func(t *queueTest, log *lines) {
 		cfg := only("mail")

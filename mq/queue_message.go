@@ -32,8 +32,8 @@ type Message struct {
 	Delay time.Duration
 	// DeliverAt is like Delay, but names the time. A time in the past means now. Set at most one of the two.
 	DeliverAt time.Time
-	// TTL gives the message up if it still awaits delivery this long after it reached its topic, by the brokers' clocks.
-	// 0: never.
+	// TTL gives the message up if it still awaits delivery this long after it reached its topic, by the brokers'
+	// clocks. 0: never.
 	TTL time.Duration
 
 	// Topic, Partition, Offset and Timestamp are those of a received message's record.

@@ -61,8 +61,8 @@ const (
 	// StateSegmentBytes is the default segment size of internal topics. It is small because only full segments are
 	// compacted, and a new coordinator has to replay every record of the active segment.
 	StateSegmentBytes = 4 << 20
-	// finishedSegmentBytes is the default segment size under share.KeyDeleteFinished. A segment that is finished in part
-	// has to be rewritten to free its space.
+	// finishedSegmentBytes is the default segment size under share.KeyDeleteFinished. A segment that is finished in
+	// part has to be rewritten to free its space.
 	finishedSegmentBytes = 16 << 20
 )
 

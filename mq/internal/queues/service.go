@@ -40,8 +40,8 @@ type Cluster interface {
 	AddLetterSources(ctx context.Context, topic, sources string) kerr.Code
 	// RaiseBatchBytesMax sets a topic's max.message.bytes.
 	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
-	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given. It
-	// returns the partitions of backend.OffsetsTopic for which it has done so.
+	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given.
+	// It returns the partitions of backend.OffsetsTopic for which it has done so.
 	Positions(topics map[string]int32, keep func(topic string, index int32, offset int64)) (covered []int32)
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
