@@ -18,6 +18,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/logdir"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -279,6 +280,36 @@ func TestOneOfTwoDirectoriesHangs(t *testing.T) {
 		heal()
 		require.NoError(t, s.c.Broker(1).Ready(s.ctx))
 		require.Len(t, s.led(), 6)
+	})
+}
+
+// A disk often hangs before it fails. Its replicas follow the metadata again once its calls have returned.
+func TestDirectoryHangsAndThenFails(t *testing.T) {
+	withShelf(t, 3, func(t *testing.T, s *shelf) {
+		s.create("t", 2, 3, nil)
+		pause(s.ctx, time.Second)
+		hanging, failed := s.in("a")[0], make(chan struct{})
+		fail := sync.OnceFunc(func() { close(failed) })
+		defer fail()
+		s.hook.Store(new(func(op vfs.Op) error {
+			if within(op, "a") && op.Kind != vfs.OpClose {
+				<-failed
+				return errDeadDisk
+			}
+			return nil
+		}))
+		s.write(hanging)
+		pause(s.ctx, handOverWithin)
+		dirs := s.c.Broker(1).dirs.All()
+		dir := dirs[slices.IndexFunc(dirs, func(d *logdir.Dir) bool { return d.Label() == "a" })]
+		require.True(t, dir.Hung())
+
+		fail()
+		pause(s.ctx, handOverWithin)
+		require.Error(t, dir.Failure())
+		require.False(t, dir.Hung())
+		s.close()
+		require.True(t, s.write(hanging))
 	})
 }
 

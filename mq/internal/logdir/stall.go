@@ -35,7 +35,8 @@ type condition struct {
 func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk, c} }
 
 // Tick advances the directory's clock. limit is after how many ticks a call counts as hung. If Tick returns true, the
-// caller must call Test on another goroutine. Tick never waits for the disk, and is for one goroutine.
+// caller must call Test on another goroutine. Tick never waits for the disk, and is for one goroutine. An
+// offline directory is not tested, but needs its ticks for Hung.
 func (d *Dir) Tick(limit int) (test bool) {
 	c := &d.condition
 	age, otherAge, slow := c.vital.tick(), c.other.tick(), (limit+1)/2
@@ -44,7 +45,7 @@ func (d *Dir) Tick(limit int) (test bool) {
 	if c.hung.Store(age >= limit); age >= limit {
 		c.stalled.Store(true)
 	}
-	if c.testing.Load() {
+	if c.testing.Load() || d.Failure() != nil {
 		return false
 	}
 	if c.calm {

@@ -111,10 +111,10 @@ func (w *watchdog) checkDisks() (changed bool) {
 	hung := false
 	for i := range w.disks {
 		d, fault := &w.disks[i], layout.DiskFault("")
+		if d.dir.Tick(inTicks(w.cfg.LogDirStallTimeout)) {
+			w.wg.Go(d.dir.Test)
+		}
 		if d.dir.Failure() == nil { // the replicas of an offline directory have left their ISRs
-			if d.dir.Tick(inTicks(w.cfg.LogDirStallTimeout)) {
-				w.wg.Go(d.dir.Test)
-			}
 			fault = d.dir.Condition()
 		}
 		if d.damper.Observe(w.now, fault != "") && fault == "" {
