@@ -183,7 +183,7 @@ func TestMessagesThatWaitKeepTheirGuarantees(t *testing.T) {
 		cfg.DuplicateWindow = time.Hour
 		mail, sms := t.start(cfg, nil), t.start(only("sms"), nil)
 		mail.stop()
-		for _, subject := range strings.Fields("mail mail sms sms") {
+		for subject := range strings.FieldsSeq("mail mail sms sms") {
 			require.NoError(t, t.queue(cfg).Send(t.ctx, &Message{Subject: subject, ID: subject, Value: []byte(subject)}))
 		}
 		t.pass(time.Second)
@@ -210,7 +210,7 @@ func TestReceiverOfAnEarlierRelease(t *testing.T) {
 			require.NoError(t, err)
 		}
 		heartbeat(0)
-		for _, subject := range strings.Fields("mail mail sms fax") {
+		for subject := range strings.FieldsSeq("mail mail sms fax") {
 			require.NoError(t, t.queue(cfg).Send(t.ctx, &Message{Subject: subject, ID: subject, Value: []byte(subject)}))
 		}
 		t.pass(20 * time.Second)

@@ -102,8 +102,6 @@ func (w *ward) fail(id int64, err error, match func(vfs.Op) bool) {
 	}))
 }
 
-func (w *ward) others(id int64) []int64 { return []int64{id%3 + 1, (id+1)%3 + 1} }
-
 // create makes a znode, whatever connections are lost meanwhile.
 func (w *ward) create(c *zk.Client, path string) {
 	w.t.Helper()
