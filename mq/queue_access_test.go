@@ -73,6 +73,30 @@ func TestQueueRights(t *testing.T) {
 	})
 }
 
+func TestWishesRaiseNoLimitsWithoutTheRight(t *testing.T) {
+	withSecured(t, 1, SASLConfig{}, func(ctx context.Context, tt *testing.T, s *secured) {
+		t := &queueTest{tt, ctx, s.Cluster, s.as("alice")}
+		s.allow("alice", ACLAlterConfigs, ACLGroup, "mail")
+		for _, user := range []string{"alice", "bob"} {
+			s.allow(user, ACLRead, ACLGroup, "mail")
+			s.allow(user, ACLRead, ACLTopic, "orders")
+		}
+		require.NoError(t, t.queue(QueueConfig{Name: "mail", DeliveriesMax: 3}).Declare(ctx))
+		bob := s.as("bob")
+		join := func(limits share.Limits) Error {
+			req := &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail", MemberID: "bob", SubscribedTopicNames: []string{"orders"}}
+			req.UnknownTags.Set(share.WishTag, []byte(share.JSON(&share.Wish{Topic: "orders", Limits: limits})))
+			resp, err := bob.RoundTrip(ctx, 1, req)
+			require.NoError(t, err)
+			return Error(resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+		}
+		for _, limits := range []share.Limits{{DeliveriesMax: 4}, {DeliveriesMax: -1}, {LockDuration: 30_001}} {
+			require.Equal(t, ErrGroupAuthorizationFailed, join(limits), limits)
+		}
+		require.Zero(t, join(share.Limits{DeliveriesMax: 3, LockDuration: 30_000}))
+	})
+}
+
 func TestQueuesWaitForUpgrades(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		keeper, err := t.cluster.Ensemble().Connect(t.ctx)

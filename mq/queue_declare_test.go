@@ -319,3 +319,29 @@ func TestDeletedSettingsAreDeclaredAgain(t *testing.T) {
 		worker.stop()
 	})
 }
+
+func TestDeclareLeavesOtherTopicsAlone(t *testing.T) {
+	withLoggedQueues(t, 1, func(t *queueTest, _ *lines) {
+		returns := only("fax")
+		returns.Topic = "returns"
+		require.NoError(t, t.queue(only("mail")).Declare(t.ctx))
+		require.NoError(t, t.queue(returns).Declare(t.ctx))
+		require.Equal(t, "orders,returns", t.setting(share.KeyTopics))
+		t.sendKinds("mail1")
+		sms := t.start(only("sms"), nil)
+		require.Equal(t, []string{"mail1/1"}, t.receive(t.queue(only("mail")), time.Second, nil))
+		sms.stop()
+	})
+}
+
+func TestQueueStaysDeclaredForOtherClients(t *testing.T) {
+	withLoggedQueues(t, 1, func(t *queueTest, _ *lines) {
+		require.NoError(t, t.queue(QueueConfig{DeleteFinished: true}).Declare(t.ctx))
+		resp, err := t.c.RoundTrip(t.ctx, 1, &kmsg.ShareGroupHeartbeatRequest{Version: 1, GroupID: "mail:eu", MemberID: "old", SubscribedTopicNames: []string{"orders"}})
+		require.NoError(t, err)
+		require.Zero(t, resp.(*kmsg.ShareGroupHeartbeatResponse).ErrorCode)
+		t.pass(time.Second)
+		require.NotContains(t, t.setting(share.KeyReceivers), "orders", "the member has taken over from the declared wish")
+		require.Equal(t, "orders", t.setting(share.KeyTopics))
+	})
+}

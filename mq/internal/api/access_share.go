@@ -20,9 +20,10 @@ func (a *access) shareGroupHeartbeat(req *kmsg.ShareGroupHeartbeatRequest, denie
 	return permits(&denied.ErrorCode, code)
 }
 
-// needWish authorizes a wish as the change of the group's configuration that it may be.
+// needWish authorizes a wish as the change of the group's configuration that it may be. Beside a broker of an earlier
+// release no wish is stored, and a receiver goes on when another overwrites the settings.
 func (a *access) needWish(group string, wish *share.Wish) kerr.Code {
-	if wish.Declares || !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish) {
+	if wish.Declares || a.img.Wishes() && !a.cl.c.s.backend.ShareMembers.ShareSettings(group).Knows(wish) {
 		if code := a.need(acl.AlterConfigs, acl.Group, group); code != kerr.None {
 			return code
 		}

@@ -3,7 +3,6 @@ package broker
 import (
 	"context"
 	"fmt"
-	"strings"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -91,7 +90,8 @@ func (g *groupCoordinator) planRoster(name, member string, own *share.Wish) (c r
 			c.changes[key] = new(want[key])
 		}
 	}
-	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: strings.Join(c.roster.Topics(), ",")} {
+	topics := c.roster.TopicsWith(share.DeclaredTopics(img.GroupConfig(name), img.ClusterID), func(topic string) bool { return img.Topics[topic] != nil })
+	for key, value := range map[string]string{share.KeyReceivers: share.JSON(c.roster), share.KeyTopics: topics} {
 		if img.GroupConfig(name)[key] != value {
 			c.changes[key] = &value
 		}

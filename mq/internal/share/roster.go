@@ -108,10 +108,10 @@ func (s *Settings) Update(now int64, own *Wish, a Attendance) (_ *Roster, keys W
 		r.add(Listed{Wish: *own})
 	}
 	if declares {
-		r.Declared = own.Guarantees
+		r.declare(own)
 	}
 	r.notePlain(now, keys, a, declares)
-	r.noteAbsences(now, a, declares, s.Grace)
+	r.noteAbsences(now, a, s.Grace)
 	running := r.running()
 	r.Wishes = slices.DeleteFunc(r.Wishes, func(l Listed) bool {
 		covered := r.Plain && a.Plain && keys.Filter.covers(&l.Filter) ||
@@ -139,6 +139,17 @@ func (r *Roster) add(l Listed) {
 	}
 }
 
+// declare applies an explicit declaration. It leaves the wishes for the queue's other topics alone, unless the roster
+// has no room.
+func (r *Roster) declare(own *Wish) {
+	full := len(r.Wishes) > wishesMax || len(JSON(r)) > SourcesBytesMax
+	r.Declared = own.Guarantees
+	for i := range r.Wishes {
+		l := &r.Wishes[i]
+		l.Revoked = l.Revoked || l.Topic == own.Topic || full
+	}
+}
+
 // notePlain decides whether the keys count. When they stop, their filter gets a period of grace like any other.
 func (r *Roster) notePlain(now int64, keys Wish, a Attendance, declares bool) {
 	switch changed := r.Keys != keys.ID(); {
@@ -158,7 +169,7 @@ func (r *Roster) notePlain(now int64, keys Wish, a Attendance, declares bool) {
 }
 
 // noteAbsences counts the time for which wishes have had no member while others read their topic.
-func (r *Roster) noteAbsences(now int64, a Attendance, declares bool, grace int64) {
+func (r *Roster) noteAbsences(now int64, a Attendance, grace int64) {
 	read := map[string]bool{}
 	held := make([]bool, len(r.Wishes))
 	for i, l := range r.Wishes {
@@ -167,7 +178,7 @@ func (r *Roster) noteAbsences(now int64, a Attendance, declares bool, grace int6
 	}
 	for i := range r.Wishes {
 		l := &r.Wishes[i]
-		l.Revoked, l.CountedAt = l.Revoked || declares, min(l.CountedAt, now)
+		l.CountedAt = min(l.CountedAt, now)
 		switch more := now - max(l.CountedAt, a.Since); {
 		case held[i]:
 			*l = Listed{Wish: l.Wish}
@@ -216,13 +227,34 @@ func (r *Roster) Topics() (topics []string) {
 	return slices.Compact(topics)
 }
 
+// TopicsWith returns the next value of KeyTopics, given the last. A topic that exists stays declared after its last
+// wish has ended, as when only plain members read it: otherwise retention would remove its unfinished records.
+func (r *Roster) TopicsWith(declared string, exists func(topic string) bool) string {
+	wished := strings.Join(r.Topics(), ",")
+	kept := slices.DeleteFunc(slices.Collect(Sources(declared)), func(topic string) bool { return !exists(topic) })
+	if all := JoinSources(append(kept, wished)...); all != AllSources {
+		return all
+	}
+	return wished
+}
+
 // Keys returns the wish of the plain members. The caller has not applied For.
 func (s *Settings) Keys() Wish { return Wish{Filter: s.Filter, Guarantees: s.guarantees()} }
 
-// Knows reports whether the group's configuration already has a wish's filter and guarantees.
+// Knows reports whether the group's configuration already has a wish's filter and guarantees, and limits at least as
+// large. Other receivers would store larger ones under their own rights.
 func (s *Settings) Knows(w *Wish) bool {
 	keys := s.Keys()
-	return w.Selects(&keys) || s.Roster != nil && slices.ContainsFunc(s.Roster.Wishes, func(l Listed) bool { return w.Selects(&l.Wish) })
+	selects, limits := w.Selects(&keys), Limits{DeliveriesMax: int(s.DeliveriesMax), LockDuration: s.LockDuration}
+	if s.DeliveriesMax == Unlimited {
+		limits.DeliveriesMax = -1
+	}
+	if s.Roster != nil {
+		for _, l := range s.Roster.Wishes {
+			selects, limits = selects || w.Selects(&l.Wish), limits.With(l.Limits)
+		}
+	}
+	return selects && limits.With(w.Limits) == limits
 }
 
 // Honors reports whether a wish is listed and not away.

@@ -24,7 +24,7 @@ const (
 	KeyGrace           = "queue.filter.grace.ms"
 	KeyOrdered         = "queue.order.by.key"
 	KeyPaused          = "queue.paused"
-	// The group's coordinator writes these two: a JSON Roster, and its Topics.
+	// The group's coordinator writes these two: a JSON Roster, and its TopicsWith.
 	KeyReceivers = "queue.receivers"
 	KeyTopics    = "queue.topics"
 )
