@@ -3,7 +3,9 @@ package broker
 import (
 	"bytes"
 	"context"
+	"encoding/binary"
 	"fmt"
+	"hash/crc32"
 	"io/fs"
 	"log/slog"
 	"maps"
@@ -629,5 +631,62 @@ func TestUnreadableSectorIsRepaired(t *testing.T) {
 		})
 		eventually(t, w.ctx, "it is repaired", func() bool { return w.count("is repaired") == 1 })
 		w.whole()
+	})
+}
+
+// After a step back to this release, the files of a later one stay as they are.
+func TestLaterFormatIsNoDamage(t *testing.T) {
+	withRot(t, 3, noScrub, func(t *testing.T, w rot) {
+		bad := w.order[0]
+		w.kill(bad)
+		name := w.named(bad, "/0/log/MANIFEST")[0]
+		later := w.files(bad)[name]
+		later = later[:len(later)-4]
+		later[4]++ // the version
+		later = binary.LittleEndian.AppendUint32(later, crc32.Checksum(later, crc32.MakeTable(crc32.Castagnoli)))
+		w.overwrite(bad, name, later)
+		w.start(bad)
+		pause(w.ctx, 10*time.Second)
+		require.Equal(t, later, w.files(bad)[name])
+		require.ErrorContains(t, w.c.Broker(bad).Health(), "is offline")
+	})
+}
+
+// Each of two new copies fits on the disk, and both together do not.
+func TestRepairsShareTheDiskSpace(t *testing.T) {
+	withRot(t, 3, noScrub, func(t *testing.T, w rot) {
+		bad := w.order[0]
+		w.create("big", 2, 3, map[string]string{"segment.bytes": "65536"})
+		w.awaitTopic("big")
+		for i := range int32(32) {
+			w.mustProduce("big", i%2, -1, records(nil, strings.Repeat("x", 128<<10)))
+		}
+		w.stop(bad)
+		for _, name := range w.named(bad, w.c.Broker(w.any()).view.Image().Topics["big"].ID.String()) {
+			if path.Base(name) == "meta" {
+				w.overwrite(bad, name, []byte("damaged"))
+			}
+		}
+		w.disk(bad).SetCapacity(1 << 40)
+		total, free, err := vfs.Space(w.disk(bad), "broker")
+		require.NoError(t, err)
+		w.disk(bad).SetCapacity(total - free + 4<<20)
+		w.start(bad)
+		stats := w.c.Broker(bad).host.RepairStats
+		eventually(t, w.ctx, "one is repaired", func() bool { return stats().Completed > 0 })
+		require.Equal(t, 1, stats().Damaged, "the other one waits")
+		w.whole()
+	})
+}
+
+// A high watermark without files is what vivarium repair reports as a lost partition.
+func TestDeletedTopicLeavesNoWatermark(t *testing.T) {
+	withRot(t, 1, noScrub, func(t *testing.T, w rot) {
+		id := w.c.Broker(1).view.Image().Topics["t"].ID
+		saved := func() bool { return bytes.Contains(w.files(1)["broker/offsets"], id[:]) }
+		require.True(t, saved())
+		w.deleteTopic(1, "t")
+		pause(w.ctx, 2*replicas.CheckpointPeriod)
+		require.False(t, saved())
 	})
 }

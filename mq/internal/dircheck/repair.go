@@ -147,7 +147,10 @@ func (r *repair) planOwnFiles() error {
 	}
 	for _, name := range names {
 		if name := path.Join(setAsideDir, name); strings.HasSuffix(name, ".log") {
-			if _, err := checkBatches(r.disk, r.path(name)); err != nil {
+			_, err := checkBatches(r.disk, r.path(name))
+			if _, ofSystem := errors.AsType[*fs.PathError](err); ofSystem && !partition.IsDamage(err) {
+				r.Left = append(r.Left, err.Error())
+			} else if err != nil {
 				r.discardFile(name, err)
 			}
 		}

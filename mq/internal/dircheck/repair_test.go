@@ -366,3 +366,20 @@ func TestSalvagedCopyYieldsToWholeOnes(t *testing.T) {
 		})
 	}
 }
+
+func TestFileThatCannotBeOpenedIsNoDamage(t *testing.T) {
+	const name = brokerDir + "/set-aside/records.log"
+	h := write(t, shapes[0])
+	require.NoError(t, vfs.MakeDir(h.disk, path.Dir(name)))
+	require.NoError(t, vfs.WriteFile(h.disk, name, nil))
+	report, err := dircheck.Repair(t.Context(), vfs.Inject(h.disk, func(op vfs.Op) error {
+		if op.Kind == vfs.OpOpen && strings.HasSuffix(op.Name, path.Base(name)) {
+			return &os.PathError{Op: "open", Path: op.Name, Err: os.ErrPermission}
+		}
+		return nil
+	}), brokerDir, true)
+	require.NoError(t, err)
+	require.Empty(t, report.Damage)
+	require.Len(t, report.Left, 1)
+	require.Contains(t, files(t, h.disk, brokerDir), name)
+}

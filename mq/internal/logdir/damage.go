@@ -62,11 +62,16 @@ func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
 }
 
 // StoredBytes returns about how much space a replica's files take, without opening its log.
-func (d *Dir) StoredBytes(key Key) (total int64) {
-	dir := path.Join(d.PartitionDir(key), partition.LogDir)
-	names, _ := d.fs.ReadDir(dir) // a file that cannot be found or measured counts as empty
+func (d *Dir) StoredBytes(key Key) int64 { return logBytes(d.fs, d.PartitionDir(key)) }
+
+// DamagedBytes is StoredBytes for the files that are set aside.
+func (d *Dir) DamagedBytes(key Key) int64 { return logBytes(d.disk, d.DamagedDir(key)) }
+
+func logBytes(fsys vfs.FS, partitionDir string) (total int64) {
+	dir := path.Join(partitionDir, partition.LogDir)
+	names, _ := fsys.ReadDir(dir) // a file that cannot be found or measured counts as empty
 	for _, name := range names {
-		if f, err := d.fs.OpenFile(path.Join(dir, name), os.O_RDONLY, 0); err == nil {
+		if f, err := fsys.OpenFile(path.Join(dir, name), os.O_RDONLY, 0); err == nil {
 			size, _ := f.Size()
 			total += size
 			_ = f.Close()

@@ -17,9 +17,13 @@ import (
 const scrubPieceBytes = 256 << 10
 
 // IsDamage reports whether an error says that a log or the journal is corrupt, or that the disk cannot read a file.
+// What a later release has written is no damage.
 func IsDamage(err error) bool {
 	if failed, ok := errors.AsType[*JournalError](err); ok {
 		return failed.damage
+	}
+	if errors.Is(err, errors.ErrUnsupported) {
+		return false
 	}
 	op, ok := errors.AsType[*fs.PathError](err)
 	return errors.Is(err, wal.ErrCorrupt) || ok && op.Op == "read" && errors.Is(op.Err, syscall.EIO)

@@ -52,6 +52,7 @@ type damage struct {
 
 	// Owned by tendRepairs.
 	notBefore time.Time // of the next attempt to begin the repair
+	claim     int64     // the disk space that it was granted, until notBefore
 	sealed    bool
 	stall     stall
 }
@@ -202,7 +203,7 @@ func (h *Host) resumeRepair(p *Replica, log *replica.Log) (damaged bool) {
 	was, c := h.repairs.of(p.key)
 	listed := mp != nil && slices.Contains(mp.State.Damaged, h.self) // the mark may not have reached the disk
 	if c == nil && (was != nil || listed || d.HasSetAside(p.key)) {
-		c = &newCopy{topic: p.topic, key: p.key, dir: d, acknowledged: log.HighWatermark}
+		c = &newCopy{topic: p.topic, key: p.key, dir: d, acknowledged: log.HighWatermark, bytes: d.DamagedBytes(p.key)}
 		h.repairs.begin(c)
 	}
 	if c != nil {

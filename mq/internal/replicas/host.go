@@ -394,6 +394,7 @@ func (h *Host) deleteTopic(name string, id layout.ID, partitions int) error {
 	maps.DeleteFunc(h.mu.broken, func(k logdir.Key, _ struct{}) bool { return k.Topic == id })
 	h.mu.Unlock()
 	h.dirs.Forget(id, partitions)
+	h.watermarksDirty.Store(true) // vivarium repair takes a high watermark without files for a lost partition
 	return h.dirs.Each(func(d *logdir.Dir) error { return d.RemoveTopic(id) })
 }
 

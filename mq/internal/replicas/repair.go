@@ -6,6 +6,7 @@ import (
 	"io"
 	"math"
 	"slices"
+	"sync"
 	"sync/atomic"
 	"time"
 
@@ -42,6 +43,7 @@ type newCopy struct {
 	dir   *logdir.Dir
 	// acknowledged is the high watermark that the damaged replica had.
 	acknowledged int64
+	bytes        int64 // of the damaged files, which is about what the copy will take
 	patches      patches
 
 	// Owned by tendRepairs.
@@ -107,6 +109,9 @@ func (h *Host) repairRound(damaged []*damage, copying []*newCopy) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()
 	r := repairRound{h: h, ctx: ctx, session: session, img: img}
+	if len(damaged) > 0 {
+		r.countClaims(damaged, copying)
+	}
 	var busy atomic.Bool
 	var steps burst.Group
 	for _, d := range damaged {
@@ -129,6 +134,43 @@ type repairRound struct {
 	ctx     context.Context // of writes to ZooKeeper
 	session *zksession.Session
 	img     *meta.Image
+
+	mu struct {
+		sync.Mutex
+		claimed map[*logdir.Dir]int64 // the space that new copies have yet to fill
+	}
+}
+
+// countClaims sums up the space that the repairs under way still need. Copies that do not fit together would fill the
+// disk, and none would get to delete its damaged files.
+func (r *repairRound) countClaims(damaged []*damage, copying []*newCopy) {
+	claimed := map[*logdir.Dir]int64{}
+	for _, d := range damaged {
+		if !time.Now().Before(d.notBefore) { // it asks again
+			d.claim = 0
+		}
+		claimed[d.dir] += d.claim
+	}
+	for _, c := range copying {
+		rest := c.bytes
+		if p := r.h.ByKey(c.key); p != nil {
+			rest -= p.log.Size()
+		}
+		claimed[c.dir] += max(rest, 0)
+	}
+	r.mu.claimed = claimed
+}
+
+// claim takes space for a new copy, and reports whether the directory has it.
+func (r *repairRound) claim(dir *logdir.Dir, bytes int64) bool {
+	_, free := dir.Size()
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	if dir.Full() || free >= 0 && free < r.mu.claimed[dir]+bytes+repairSpareBytes {
+		return false
+	}
+	r.mu.claimed[dir] += bytes
+	return true
 }
 
 // repairers returns the test for the brokers that count in a partition's queue of repairs.
@@ -158,9 +200,9 @@ func (r *repairRound) awaitTurn(d *damage) {
 	if r.passTurn(t, d.key, d.stall.lasts(0)); time.Now().Before(d.notBefore) {
 		return
 	}
-	_, free := d.dir.Size()
-	if d.noSpace.Store(d.dir.Full() || free >= 0 && free < d.dir.StoredBytes(d.key)+repairSpareBytes); d.noSpace.Load() {
-		d.notBefore = time.Now().Add(repairRetry)
+	bytes := d.dir.StoredBytes(d.key)
+	if d.noSpace.Store(!r.claim(d.dir, bytes)); d.noSpace.Load() {
+		d.claim, d.notBefore = 0, time.Now().Add(repairRetry)
 		return
 	}
 	granted := false // by the state as ZooKeeper has it: the image may be from before the replica last joined the ISR
@@ -169,7 +211,7 @@ func (r *repairRound) awaitTurn(d *damage) {
 		return next, !next.Equal(s)
 	})
 	if granted && err == nil {
-		d.notBefore = time.Now().Add(repairRetry) // in case run fails
+		d.claim, d.notBefore = bytes, time.Now().Add(repairRetry) // in case run fails
 		h.repairs.mu.Lock()
 		h.repairs.mu.granted = append(h.repairs.mu.granted, d)
 		h.repairs.mu.Unlock()
@@ -223,6 +265,7 @@ func (h *Host) setAsideDamaged(d *damage) {
 		c.dir.ProbeSoon()
 		return
 	}
+	c.bytes = c.dir.DamagedBytes(d.key)
 	h.dirs.Admit(d.key)
 	h.repairs.begin(c)
 }
