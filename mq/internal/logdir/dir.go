@@ -114,7 +114,7 @@ var errForeign = errors.New("belongs to broker")
 
 func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
-	d.probing = make(chan struct{}, 1)
+	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
 	d.salvaging = make(chan struct{}, 1)
 	d.kept.watermarks, d.kept.setAside = map[Key]int64{}, map[Key]bool{}

@@ -11,19 +11,20 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 )
 
 // A world-writable volume, such as an emptyDir of Kubernetes, works as DataDir. Whatever happens to its mode, the
 // broker never starts empty beside its data.
 func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 	rng := rand.New(rand.NewPCG(1, 1))
-	open := func(dir string, mode os.FileMode) (identity, error) {
+	open := func(dir string, mode os.FileMode) (layout.ID, error) {
 		require.NoError(t, os.Chmod(dir, mode))
 		set, err := Open(new(brokercfg.Config{BrokerID: 1, DataDir: dir}.WithDefaults()), rng)
 		if err != nil {
-			return identity{}, err
+			return layout.ID{}, err
 		}
-		return set.all[0].id, set.Close(false)
+		return set.all[0].id.Directory, set.Close(false)
 	}
 	volume := t.TempDir()
 	first, err := open(volume, 0o777)

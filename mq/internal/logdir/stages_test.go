@@ -5,6 +5,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -19,7 +20,7 @@ func FuzzStages(f *testing.F) {
 			require.ErrorContains(t, err, stagesFile)
 			return
 		}
-		require.NoError(t, d.SetStage(Key{}, StageFuture))
+		require.NoError(t, d.SetStage(Key{Topic: layout.ID{1}}, StageFuture))
 		before := d.Staged()
 		require.NoError(t, d.loadStages())
 		require.Equal(t, before, d.Staged())
