@@ -57,14 +57,14 @@ func run(e *sim.Engine) error {
 	if sim.Chance(w.r, 0.2) { // these take longer, and have fewer ways to go wrong
 		p, h := newPriorities(w), newRelays(w)
 		finals, faults = []func(){p.final, h.final}, []sim.Fault{
-			fault("leader", time.Second, p.elect), fault("hub", 2*time.Second, h.move), fault("connection", time.Second, h.disconnect),
+			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
 		q, d, r := newQueue(w, nil), newDelays(w), newRoster(w)
 		finals, faults = []func(){q.final, d.final, r.final}, []sim.Fault{
 			fault("coordinator", 3*time.Second, r.move),
 			fault("leader", time.Second, q.elect), fault("store", time.Second, q.store.move), fault("compaction", time.Second, q.store.compact),
-			fault("mover", time.Second, d.load), fault("clock", 4*time.Second, d.jump),
+			fault("mover", time.Second, d.load), fault("clock", 2*time.Second, d.jump),
 		}
 	}
 	nemesis := sim.NewNemesis(e, chaos, 60, faults)
