@@ -42,8 +42,9 @@ const (
 	leaderRegained  changeKind = "partitions regained a leader"
 )
 
+// level warns only of a loss of service: brokers leave and ISRs shrink at every deployment.
 func (k changeKind) level() slog.Level {
-	if k == brokerLeft || k == isrShrank || k == leaderLost {
+	if k == leaderLost {
 		return slog.LevelWarn
 	}
 	return slog.LevelInfo
