@@ -45,6 +45,8 @@ type conn struct {
 	// opened is the janitor's tick at which the connection was accepted.
 	unauthenticated *list.Element
 	opened          int64
+	// passed reports that the connection was admitted beyond the limits, as a broker's. The server's mutex guards it.
+	passed bool
 
 	// The fetch sessions of a follower and of a consumer, and the state of other fetches. The reader owns them.
 	session  *fetchSession

@@ -54,9 +54,17 @@ func (s *Server) unlistUnauthenticatedLocked(c *conn) {
 	}
 }
 
+// brokerLoginTicks is how long a broker that has passed a trial may take to authenticate before it can be evicted.
+const brokerLoginTicks = int64(3 * time.Second / janitorPeriod)
+
 // evictLocked closes the oldest unauthenticated connection if it predates the tick before, and reports whether it did.
+// It spares a broker's login, which each attempt of a refused client would end otherwise.
 func (s *Server) evictLocked(before int64, why string) bool {
+	spared := func(c *conn) bool { return c.passed && s.ticks.Load()-c.opened <= brokerLoginTicks }
 	oldest := s.mu.unauthenticated.Front()
+	for oldest != nil && spared(oldest.Value.(*conn)) {
+		oldest = oldest.Next()
+	}
 	if oldest == nil || oldest.Value.(*conn).opened >= before {
 		return false
 	}
@@ -181,6 +189,7 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 		s.mu.Lock()
 		open := !s.mu.closed && !s.mu.draining
 		if open {
+			c.passed = true
 			s.serveLocked(c, slot, br)
 		}
 		if s.mu.Unlock(); open {
