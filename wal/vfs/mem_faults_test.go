@@ -95,6 +95,14 @@ func TestSpaceOfTheOS(t *testing.T) {
 	require.GreaterOrEqual(t, total, free)
 }
 
+func TestVolumeWithoutASizeIsNotFull(t *testing.T) {
+	if runtime.GOOS != "linux" {
+		t.Skip("it needs /proc, which reports zeros as ramfs does")
+	}
+	_, _, err := vfs.Space(vfs.OS, "/proc")
+	require.ErrorIs(t, err, errors.ErrUnsupported)
+}
+
 func TestHang(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		m := vfs.NewMem()

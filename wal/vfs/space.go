@@ -8,7 +8,8 @@ import (
 
 // Space returns the size of the volume that holds a directory, and how much of it this process may still use, in bytes.
 // Like [Lock] it reaches through wrappers. With an error both results are -1. The error Is errors.ErrUnsupported for a
-// [Mem] without a capacity, for a foreign file system, and on systems other than Linux, macOS and FreeBSD.
+// [Mem] without a capacity, for a foreign file system, for a volume that reports no size, and on systems other than
+// Linux, macOS and FreeBSD.
 func Space(fsys FS, dir string) (total, free int64, err error) {
 	f, err := fsys.OpenFile(dir, os.O_RDONLY|flagLocate, 0)
 	if l, ok := errors.AsType[*located](err); ok {

@@ -12,6 +12,9 @@ func volumeSpace(dir string) (total, free int64, err error) {
 	if err := syscall.Statfs(dir, &st); err != nil {
 		return -1, -1, &fs.PathError{Op: "statfs", Path: dir, Err: err}
 	}
+	if st.Blocks == 0 { // ramfs, a tmpfs without a limit and many FUSE file systems report zeros, and are not full
+		return unknownSpace(dir)
+	}
 	bytes := func(blocks float64) int64 { return int64(min(max(blocks, 0)*float64(st.Bsize), 1<<62)) } // elastic file systems claim 8 EiB
 	return bytes(float64(st.Blocks)), bytes(float64(st.Bavail)), nil
 }
