@@ -37,6 +37,8 @@ type dir struct {
 	path      string
 	base      int64
 	snapshots bool
+	// overstated says that the volume has refused the reserve some space that it reports as free, as under a quota.
+	overstated atomic.Bool
 }
 
 // Open opens the reserves that the directories have, and changes nothing there. logDir may be empty. snapshot returns
@@ -113,15 +115,17 @@ func (k *Keeper) target(d *dir) int64 {
 func (k *Keeper) Refill() (tight bool) {
 	k.short.Store(false)
 	for _, d := range k.dirs {
-		target := k.target(d)
+		target, refused := k.target(d), false
 		switch {
 		case d.Size() > target+d.base/8:
 			d.Shrink(target)
 		case d.Size() >= target-d.base/16:
 		case reserve.NoSpace(d.Grow(target)): // the server's own writes report other errors
+			refused = true
 			k.short.Store(true)
 		}
 		_, free, err := vfs.Space(k.disk, d.path)
+		d.overstated.Store(refused && free >= d.base)
 		tight = tight || err == nil && free < d.base
 	}
 	k.exhausted.Store(k.Short() && k.Budget() < reserve.Step)
@@ -138,6 +142,9 @@ func (k *Keeper) Budget() int64 {
 		_, free, err := vfs.Space(k.disk, d.path)
 		if err != nil && !k.Short() {
 			continue
+		}
+		if d.overstated.Load() {
+			free = 0
 		}
 		budget = min(budget, max(free, 0)/freeShare+d.Size()-k.target(d)+d.base/2)
 	}

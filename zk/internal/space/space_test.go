@@ -1,6 +1,7 @@
 package space
 
 import (
+	"syscall"
 	"testing"
 
 	"github.com/stretchr/testify/require"
@@ -95,4 +96,28 @@ func TestKeeperHasAReserveInEachDirectory(t *testing.T) {
 	disk.SetCapacity(40 << 20)
 	require.False(t, k.Refill())
 	require.Greater(t, k.Budget(), int64(2<<20))
+}
+
+// A user's quota is used up, so the volume refuses space although it reports plenty.
+func TestBudgetIgnoresFreeSpaceThatIsRefused(t *testing.T) {
+	mem, overQuota, snapshot := vfs.NewMem(), false, int64(0)
+	mem.SetCapacity(1 << 30)
+	require.NoError(t, vfs.MakeDir(mem, "data"))
+	k := Open(vfs.Inject(mem, func(op vfs.Op) error {
+		if overQuota && op.Kind == vfs.OpTruncate {
+			return syscall.ENOSPC
+		}
+		return nil
+	}), "data", "", func() int64 { return snapshot })
+	defer k.Close()
+	k.Begin()
+
+	overQuota, snapshot = true, baseMax
+	require.True(t, k.Refill())
+	require.Negative(t, k.Budget())
+	require.True(t, k.Exhausted())
+
+	overQuota = false
+	require.False(t, k.Refill())
+	require.Greater(t, k.Budget(), int64(baseMax))
 }
