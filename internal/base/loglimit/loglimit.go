@@ -77,11 +77,27 @@ func (h *handler) Handle(ctx context.Context, r slog.Record) error {
 		advice = advice || a.Value.Kind() == slog.KindString && strings.HasPrefix(a.Value.String(), commandPrefix)
 		return true
 	})
-	pass, ended := h.admit(line, advice, h.next, r)
+	pass, ended := h.admit(line, advice, h.next, snapshot(r))
 	if report(ended); !pass {
 		return nil
 	}
 	return h.next.Handle(ctx, r)
+}
+
+// snapshot returns a copy of r that may be written later. The caller may change a slice or a map once it has logged it,
+// so such values become text.
+func snapshot(r slog.Record) slog.Record {
+	out := slog.NewRecord(r.Time, r.Level, r.Message, r.PC)
+	r.Attrs(func(a slog.Attr) bool {
+		if a.Value = a.Value.Resolve(); a.Value.Kind() == slog.KindAny || a.Value.Kind() == slog.KindGroup {
+			if _, isError := a.Value.Any().(error); !isError {
+				a.Value = slog.StringValue(a.Value.String())
+			}
+		}
+		out.AddAttrs(a)
+		return true
+	})
+	return out
 }
 
 // mix adds an attribute to a hash, without what differs between repetitions.
@@ -166,7 +182,7 @@ func (l *limiter) admit(line uint64, advice bool, to slog.Handler, r slog.Record
 	if m.omitted++; m.omitted == 1 {
 		l.owed = append(l.owed, m)
 	}
-	m.last, m.to = r.Clone(), to
+	m.last, m.to = r, to
 	if l.timer == nil && !l.stopped {
 		l.reports.Add(1)
 		l.timer = time.AfterFunc(window-now.Sub(l.began), func() {

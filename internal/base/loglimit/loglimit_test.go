@@ -96,3 +96,15 @@ func TestWrapsOnce(t *testing.T) {
 		}
 	})
 }
+
+func TestOmittedLineKeepsItsValues(t *testing.T) {
+	limited(t, func(t *testing.T, log *slog.Logger, stop func(), out *output) {
+		isr := []int32{1}
+		for range sameMax + 1 {
+			log.Warn("failed", "isr", isr)
+		}
+		isr[0] = 2
+		stop()
+		require.Equal(t, 1, out.count("isr=[1] omitted=1"))
+	})
+}
