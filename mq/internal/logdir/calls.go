@@ -48,6 +48,9 @@ func (c *calls) tick() int {
 type watchedDisk struct {
 	disk      vfs.FS
 	condition *condition
+	// shared says that the disk is a burst.FS. Its syncs of directories, and the first one of a file, may wait for all
+	// that any process has written to the volume, and so are not vital.
+	shared bool
 }
 
 // kind returns where the calls about a name count, unless they concern many bytes.
@@ -71,7 +74,11 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 	if err != nil {
 		return nil, err
 	}
-	return &watchedFile{file: f, kind: d.kind(name), other: &d.condition.other}, nil
+	watched := &watchedFile{file: f, kind: d.kind(name), other: &d.condition.other}
+	if d.shared {
+		watched.unsynced.Store(bulkBytes)
+	}
+	return watched, nil
 }
 
 func (d watchedDisk) Rename(oldName, newName string) error {
@@ -95,7 +102,11 @@ func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 }
 
 func (d watchedDisk) SyncDir(name string) error {
-	defer end(d.kind(name).begin())
+	kind := d.kind(name)
+	if d.shared {
+		kind = &d.condition.other
+	}
+	defer end(kind.begin())
 	return d.disk.SyncDir(name)
 }
 
@@ -103,7 +114,7 @@ func (d watchedDisk) SyncDir(name string) error {
 type watchedFile struct {
 	file        vfs.File
 	kind, other *calls
-	unsynced    atomic.Int64 // bytes
+	unsynced    atomic.Int64 // bytes that the next sync may have to write
 }
 
 func (f *watchedFile) ReadAt(p []byte, off int64) (int, error) {

@@ -67,6 +67,7 @@ type Dir struct {
 	noted    bool   // the files boot and mount are up to date
 	aside    *aside.Store
 	flusher  *wal.Flusher
+	unshared vfs.FS      // fs without shared, for test writes
 	shared   *burst.FS   // the layer below fs, on the operating system's disk
 	pack     *pack.FS    // the same as fs; nil if partitions are never packed
 	packs    atomic.Bool // the identity file has packedVersion
@@ -238,6 +239,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	}
 	d.aside = aside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))
+	d.unshared = d.fs
 	if err := d.load(cfg.BrokerID, rng); err != nil {
 		return err
 	}
@@ -247,7 +249,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 			return err
 		}
 		d.shared = burst.Open(d.dir)
-		d.fs = d.reserve.guard(d.condition.watch(d.shared))
+		d.fs = d.reserve.guard(d.condition.watchShared(d.shared))
 		d.flusher.SetNewLogsMax(descriptors.Burst())
 	}
 	d.disk = d.fs

@@ -62,7 +62,7 @@ func (d *Dir) Revive() bool {
 func (d *Dir) probe() error {
 	d.probing <- struct{}{}
 	defer func() { <-d.probing }()
-	if err := vfs.WriteFile(d.fs, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
+	if err := vfs.WriteFile(d.unshared, d.name(probeFile), []byte("probe\n")); !vfs.Exhausted(err) {
 		return err
 	}
 	return nil

@@ -32,7 +32,12 @@ type condition struct {
 }
 
 // watch returns a view of a disk whose calls count for the condition.
-func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk, c} }
+func (c *condition) watch(disk vfs.FS) vfs.FS { return watchedDisk{disk: disk, condition: c} }
+
+// watchShared is watch for a burst.FS.
+func (c *condition) watchShared(disk vfs.FS) vfs.FS {
+	return watchedDisk{disk: disk, condition: c, shared: true}
+}
 
 // Tick advances the directory's clock. limit is after how many ticks a call counts as hung. If Tick returns true, the
 // caller must call Test on another goroutine. Tick never waits for the disk, and is for one goroutine. An

@@ -23,6 +23,7 @@ type slowDir struct {
 	*Dir
 	suffix atomic.Pointer[string]
 	log    vfs.File
+	plain  vfs.FS
 }
 
 func withSlowDir(t *testing.T, suffix string, fn func(t *testing.T, d *slowDir)) {
@@ -37,7 +38,7 @@ func withSlowDir(t *testing.T, suffix string, fn func(t *testing.T, d *slowDir))
 		})}.WithDefaults()
 		set, err := Open(&cfg, rand.New(rand.NewPCG(1, 1)))
 		require.NoError(t, err)
-		d.Dir = set.All()[0]
+		d.Dir, d.plain = set.All()[0], cfg.FS
 		require.NoError(t, vfs.MakeDir(d.fs, d.name(topicsDir)))
 		d.log, err = d.fs.OpenFile(d.name(topicsDir, "log"), os.O_RDWR|os.O_CREATE, 0o600)
 		require.NoError(t, err)
@@ -83,6 +84,22 @@ func TestPauseOfTheProcessIsNoStall(t *testing.T) {
 			require.Empty(t, d.run(1))
 		}
 	})
+}
+
+// On a burst.FS the first sync of a file may wait for what other processes have written to the volume.
+func TestLongFirstSyncIsJudgedByATestWrite(t *testing.T) {
+	for suffix, want := range map[string]layout.DiskFault{"new": "", "": layout.DiskStalled} {
+		withSlowDir(t, suffix, func(t *testing.T, d *slowDir) {
+			shared := d.condition.watchShared(d.plain)
+			f, err := shared.OpenFile(d.name(topicsDir, "new"), os.O_RDWR|os.O_CREATE, 0o600)
+			require.NoError(t, err)
+			go func() { _ = f.Sync() }()
+			require.Equal(t, want, d.run(3*stallTicks))
+			d.run(600)
+			go func() { _ = f.Sync() }()
+			require.Equal(t, layout.DiskStalled, d.run(stallTicks+2), "later syncs are the file's own")
+		})
+	}
 }
 
 func TestLongSyncOfManyBytesIsJudgedByATestWrite(t *testing.T) {
