@@ -8,6 +8,7 @@ import (
 	"context"
 	"net"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -67,6 +68,31 @@ func repeat(ctx context.Context, dial Func, address string) net.Conn {
 // true: a connection that is still silent then waits for a retransmission, and the caller should replace it. Outage
 // returns false when ctx ends.
 func Outage(ctx context.Context, dial Func, address string) bool {
+	tick := time.NewTicker(step)
+	defer tick.Stop()
+	return outageByTicks(ctx, dial, address, tick.C)
+}
+
+// step is the unit in which Outage counts time. A pause of the process counts as one, however long it is.
+const step = Period / 4
+
+// outageByTicks is Outage with a tick for each step in which the process runs.
+func outageByTicks(ctx context.Context, dial Func, address string, ticks <-chan time.Time) bool {
+	ctx, cancel := context.WithCancel(ctx)
+	var counting sync.WaitGroup
+	defer counting.Wait()
+	defer cancel()
+	var steps atomic.Int64
+	counting.Go(func() {
+		for {
+			select {
+			case <-ticks:
+				steps.Add(1)
+			case <-ctx.Done():
+				return
+			}
+		}
+	})
 	connect := func() (took time.Duration, ok bool) {
 		began := time.Now()
 		conn, err := Dial(ctx, dial, address)
@@ -81,7 +107,7 @@ func Outage(ctx context.Context, dial Func, address string) bool {
 			return false
 		}
 	}
-	away := time.Since(began)
+	away := min(time.Since(began), time.Duration(steps.Load()+1)*step)
 	if away < Period*3/2 {
 		return false
 	}

@@ -74,6 +74,19 @@ func TestOutage(t *testing.T) {
 	})
 }
 
+func TestPauseOfTheProcessIsNoOutage(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		host, resumed := outage(t, 0).Host("a"), make(chan struct{})
+		time.AfterFunc(5*time.Second, func() { close(resumed) })
+		ticks := make(chan time.Time, 1)
+		ticks <- time.Now() // a ticker drops the others
+		require.False(t, outageByTicks(t.Context(), func(ctx context.Context, network, address string) (net.Conn, error) {
+			<-resumed
+			return host.DialContext(ctx, network, address)
+		}, "b:1", ticks))
+	})
+}
+
 func TestHeldBytesWaitForTheirRetransmission(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		n := memnet.New()
