@@ -30,13 +30,13 @@ const (
 	heartbeatBytes = 8
 )
 
-// Send writes heartbeats to conn until that fails or ctx ends.
+// Send writes heartbeats to conn until that fails or ctx ends. While budget blocks, Send repeats the last one.
 func Send(ctx context.Context, conn net.Conn, budget func() int64) {
 	tick := beat.New(Period)
 	defer tick.Stop()
 	var b [heartbeatBytes]byte
-	for {
-		binary.BigEndian.PutUint64(b[:], uint64(budget()))
+	for next := budget(); ; next = repeatDuring(conn, b[:], budget) {
+		binary.BigEndian.PutUint64(b[:], uint64(next))
 		if _, err := conn.Write(b[:]); err != nil {
 			return
 		}
@@ -47,6 +47,29 @@ func Send(ctx context.Context, conn net.Conn, budget func() int64) {
 			return
 		}
 	}
+}
+
+// repeatDuring calls budget, and writes last twice in each Period that this takes.
+func repeatDuring(conn net.Conn, last []byte, budget func() int64) int64 {
+	returned, ended := make(chan struct{}), make(chan struct{})
+	late := time.AfterFunc(Period/2, func() {
+		defer close(ended)
+		for {
+			if _, err := conn.Write(last); err != nil {
+				return
+			}
+			select {
+			case <-time.After(Period / 2):
+			case <-returned:
+				return
+			}
+		}
+	})
+	n := budget()
+	if close(returned); !late.Stop() {
+		<-ended
+	}
+	return n
 }
 
 // Watcher reads the heartbeats of one connection.

@@ -31,6 +31,24 @@ func TestWatchEndsWhenHeartbeatsStop(t *testing.T) {
 	}
 }
 
+func TestHeartbeatsGoOnWhileTheDiskHangs(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		near, far := net.Pipe()
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute+Period/4)
+		defer cancel()
+		var calls, last int64
+		go Send(ctx, far, func() int64 {
+			if calls++; calls == 2 {
+				<-ctx.Done()
+			}
+			return calls
+		})
+		require.ErrorIs(t, Watcher{Heard: func(budget int64) { last = budget }}.Watch(near), os.ErrDeadlineExceeded)
+		require.Error(t, ctx.Err(), "the peer was given up while its disk hung")
+		require.Greater(t, last, int64(1))
+	})
+}
+
 func TestWatchKeepsAPeerOfAnEarlierRelease(t *testing.T) {
 	synctest.Test(t, func(t *testing.T) {
 		near, far := net.Pipe()
