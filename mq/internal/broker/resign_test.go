@@ -1,8 +1,11 @@
 package broker
 
 import (
+	"bytes"
+	"cmp"
 	"context"
 	"fmt"
+	"log/slog"
 	"net"
 	"os"
 	"slices"
@@ -12,6 +15,7 @@ import (
 	"testing"
 	"time"
 
+	"github.com/stretchr/testify/assert"
 	"github.com/stretchr/testify/require"
 	"github.com/twmb/franz-go/pkg/kmsg"
 
@@ -32,7 +36,7 @@ type ward struct {
 	*rawClient
 	network *zk.MemoryNetwork
 	gates   [4]*gatedNetwork
-	hooks   [4]atomic.Pointer[func(vfs.Op) error]
+	hooks   [4]atomic.Pointer[func(vfs.Op) error] // 0 is the ensemble's
 }
 
 // brokerNetwork listens as a host, and dials through a gate.
@@ -48,8 +52,14 @@ func (n brokerNetwork) DialContext(ctx context.Context, network, addr string) (n
 func withWard(t *testing.T, cfg brokercfg.Config, fn func(t *testing.T, w *ward)) {
 	inBubble(t, 10*time.Minute, func(ctx context.Context, t *testing.T) {
 		w := &ward{network: zk.NewMemoryNetwork()}
-		cfg.ZookeeperSessionTimeout = longSession
-		c := startTestCluster(ctx, t, ClusterConfig{Servers: 1, Network: w.network, Broker: cfg})
+		cfg.ZookeeperSessionTimeout = cmp.Or(cfg.ZookeeperSessionTimeout, longSession)
+		w.disk(0, nil)
+		ensemble, err := zk.StartEnsemble(ctx, zk.EnsembleConfig{
+			Servers: 1, Network: w.network, DiskHook: func(_ int64, op vfs.Op) error { return (*w.hooks[0].Load())(op) },
+		})
+		require.NoError(t, err)
+		t.Cleanup(func() { _ = ensemble.Close() })
+		c := startTestCluster(ctx, t, ClusterConfig{Ensemble: ensemble, Network: w.network, Broker: cfg, Logger: cfg.Logger})
 		w.rawClient = newRawClient(ctx, t, c)
 		defer w.close()
 		for _, id := range c.IDs() {
@@ -209,6 +219,87 @@ func TestAllDisksAreSlow(t *testing.T) {
 		for _, id := range w.c.IDs() {
 			require.EqualValues(t, 1, w.c.Broker(id).Stats().Resignations)
 		}
+	})
+}
+
+// slowSyncs makes each sync of some disks take a while, until end is called.
+func (w *ward) slowSyncs(d time.Duration, ids ...int32) (end func()) {
+	ctx, cancel := context.WithCancel(w.ctx)
+	for _, id := range ids {
+		w.disk(id, func(op vfs.Op) error {
+			if op.Kind == vfs.OpSync {
+				pause(ctx, d)
+			}
+			return nil
+		})
+	}
+	return cancel
+}
+
+// The ensemble is on the brokers' disk, so their reports arrive late, and one after the other.
+func TestSharedDiskIsSlow(t *testing.T) {
+	for _, d := range []time.Duration{2500 * time.Millisecond, 5 * time.Second, time.Hour} {
+		t.Run(d.String(), func(t *testing.T) {
+			withWard(t, brokercfg.Config{}, func(t *testing.T, w *ward) {
+				epochs, controller := w.epochs(), w.c.Controller()
+				defer w.slowSyncs(d, 0, 1, 2, 3)()
+				for _, id := range w.c.IDs() {
+					w.metadata(id) // connects
+					w.c.Broker(id).dirs.All()[0].ProbeSoon()
+					pause(w.ctx, 300*time.Millisecond)
+				}
+				for range 60 {
+					pause(w.ctx, 500*time.Millisecond)
+					for _, id := range w.c.IDs() {
+						for _, p := range w.metadata(id).Topics[0].Partitions { // fails if the connection was closed
+							require.Zero(t, p.ErrorCode)
+							require.Len(t, p.ISR, 3)
+						}
+					}
+				}
+				require.Equal(t, epochs, w.epochs())
+				require.Equal(t, controller, w.c.Broker(2).view.Image().Controller)
+				for _, id := range w.c.IDs() {
+					require.EqualValues(t, 1, w.c.Broker(id).Stats().Resignations)
+				}
+			})
+		})
+	}
+}
+
+// lapseCounter is a log that counts the lapses of sessions.
+type lapseCounter struct{ atomic.Int32 }
+
+func (c *lapseCounter) Write(line []byte) (int, error) {
+	if bytes.Contains(line, []byte("the ensemble does not respond")) {
+		c.Add(1)
+	}
+	return len(line), nil
+}
+
+// The watchdog's question waits behind two slow writes, for longer than the session's timeout. The response to the
+// first one shows that the session lives.
+func TestSlowWritesAreNoLapse(t *testing.T) {
+	var lapses lapseCounter
+	cfg := brokercfg.Config{ZookeeperSessionTimeout: time.Second, Logger: slog.New(slog.NewTextHandler(&lapses, nil))}
+	withWard(t, cfg, func(t *testing.T, w *ward) {
+		defer w.slowSyncs(time.Hour, 1)() // makes the watchdog ask
+		w.c.Broker(1).dirs.All()[0].ProbeSoon()
+		pause(w.ctx, handOverWithin)
+		client := w.c.Broker(1).view.Session().ZK
+		require.NoError(t, client.Sync(w.ctx, "/"))
+		defer w.slowSyncs(640*time.Millisecond, 0)()
+		var writes sync.WaitGroup
+		for _, path := range []string{"/first", "/second"} {
+			writes.Go(func() {
+				_, err := client.Create(w.ctx, path, nil, zk.Persistent)
+				assert.NoError(t, err)
+			})
+			pause(w.ctx, time.Millisecond)
+		}
+		writes.Wait()
+		pause(w.ctx, time.Second)
+		require.Zero(t, lapses.Load())
 	})
 }
 

@@ -28,6 +28,9 @@ type resignations struct {
 // Report sets what this broker has to say about its disks and links. The core keeps the broker's znode so, while the
 // broker is registered in that incarnation and every live broker knows reports. It keeps r's slices and map.
 func (c *Controller) Report(r layout.Report) {
+	if c.own.Disk == layout.DiskStalled && r.Disk != layout.DiskStalled {
+		c.enqueueAll() // handOver has held back
+	}
 	if !r.Equal(c.own) {
 		c.own, c.stirred, c.setbacks = r, true, 0
 	}
@@ -81,6 +84,9 @@ func (c *Controller) planReport() bool {
 
 // relieves reports whether this broker should replace the controller because only that one is sick.
 func (c *Controller) relieves() bool {
+	if c.own.Disk == layout.DiskStalled && c.diagnosis.Disk(c.cfg.Broker) == "" { // its report is on its way
+		return false
+	}
 	old := c.entry.Broker
 	return c.diagnosis.Sick(old) && !c.diagnosis.Sick(c.cfg.Broker) && !c.Suspected() && c.controls(old)
 }
@@ -97,6 +103,11 @@ func (c *Controller) handOver(t *topic, n int32) (layout.PartitionState, string)
 		return s, ""
 	}
 	healthy := slices.DeleteFunc(slices.Clone(t.value.Replicas[n]), func(b int32) bool { return !c.able(b, t, n) })
+	if c.own.Disk == layout.DiskStalled {
+		// All disks may have stalled, the ensemble's too, which delays the reports. A broker that is really healthy
+		// replaces this controller, and then takes over.
+		healthy = slices.DeleteFunc(healthy, func(b int32) bool { return !c.diagnosis.Sick(b) })
+	}
 	leader, ok := c.eligible(s, healthy)
 	if !ok {
 		return s, ""

@@ -19,7 +19,8 @@ const (
 	// visitTicks is how often the watchdog visits all replicas while something is wrong in the cluster.
 	visitTicks = 5
 	// stuckTicks is how long the host's loop may wait for a stalled directory before all directories count as stalled,
-	// and how long the ensemble must be silent before a stall, or another broker's metadata, makes the session lapse.
+	// how long the ensemble must be silent before another broker's metadata makes the session lapse, and how long the
+	// broker must be without a server before a stall does.
 	stuckTicks = 10
 	// reportedPartitionsMax bounds the partitions that a report lists, and so its size. Beyond it, it concerns all.
 	reportedPartitionsMax = 10_000
@@ -33,6 +34,7 @@ type vitals struct {
 	applyingAt atomic.Int64 // the tick at which run began to apply an image, plus one; 0 while it waits
 	round      atomic.Int64 // grows when leaders need to see their followers' open fetches again
 
+	unreported   atomic.Bool // a directory has stalled, and the broker's report of that is on its way
 	sickness     atomic.Pointer[string]
 	resignations atomic.Int64
 	clients      atomic.Pointer[clientView] // nil unless the session has lapsed
@@ -50,6 +52,7 @@ type watchdog struct {
 	wedged bool
 
 	unconfirmed int // ticks since the ensemble may last have heard of the session
+	serverless  int // ticks since the broker was last registered and connected
 	confirming  atomic.Bool
 	timeout     time.Duration // of the last session
 	lapsed      bool
@@ -90,6 +93,7 @@ func (w *watchdog) check(now int) {
 		session = nil
 	}
 	changed := w.checkDisks()
+	w.vitals.unreported.Store(w.diskFault() == layout.DiskStalled && img.Diagnosis.Disk(w.self) == "" && img.Resignations())
 	alarm := w.checkLinks(img)
 	changed = w.checkSession(img, session, alarm) || changed
 	changed = changed || w.diagnosis != &img.Diagnosis && !w.diagnosis.Equal(&img.Diagnosis)
@@ -145,14 +149,20 @@ func (w *watchdog) diskFault() (fault layout.DiskFault) {
 // checkSession reports whether the session has lapsed or has been renewed. session is nil unless the broker is
 // registered. A client notices a silent ensemble late, so any other sign of trouble makes the watchdog ask.
 func (w *watchdog) checkSession(img *meta.Image, session *zksession.Session, alarm bool) (changed bool) {
-	if session != nil && session.ZK.State() == zk.StateConnected && !w.confirming.Load() {
-		w.unconfirmed, w.timeout = 0, session.ZK.SessionTimeout()
+	switch connected := session != nil && session.ZK.State() == zk.StateConnected; {
+	case connected && w.confirming.Load():
+		// The response may wait behind slow writes, whose responses show that the session lives. A client that has
+		// heard nothing at all for two thirds of the timeout is no longer connected.
+		w.unconfirmed, w.serverless = min(w.unconfirmed+1, inTicks(w.timeout*2/3)), 0
+	case connected:
+		w.unconfirmed, w.serverless, w.timeout = 0, 0, session.ZK.SessionTimeout()
 		if alarm || w.diskFault() == layout.DiskStalled {
 			w.confirming.Store(true)
 			w.wg.Go(func() { w.confirm(session) })
 		}
-	} else if w.reportedIn != nil { // a broker that is starting leads nothing
+	case w.reportedIn != nil: // a broker that is starting leads nothing
 		w.unconfirmed++
+		w.serverless++
 	}
 	expelled, _ := w.links.standing()
 	lapsed := w.unconfirmed > inTicks(w.timeout) || w.unconfirmed >= stuckTicks && expelled || w.strandedByStall(img)
@@ -165,18 +175,21 @@ func (w *watchdog) checkSession(img *meta.Image, session *zksession.Session, ala
 	return changed
 }
 
-// confirm waits until the ensemble has responded in a session, or the session has ended.
+// confirm waits until the ensemble has responded in a session, or the session has ended. It asks with a read: a
+// server responds to no ping while a Sync waits for a slow write, and the client would give up the connection.
 func (w *watchdog) confirm(session *zksession.Session) {
 	defer w.confirming.Store(false)
 	ctx, cancel := context.WithCancel(session.Context())
 	defer cancel()
-	_ = session.ZK.Sync(ctx, "/") // after an error the client's state tells
+	_, _ = session.ZK.Exists(ctx, "/") // after an error the client's state tells
 }
 
-// strandedByStall reports whether a disk stalls, the ensemble is silent, and another broker is healthy. On a node the
-// disk holds up the broker's own server too, so the broker does not learn that the others take over.
+// strandedByStall reports whether a disk stalls, the broker has no server, and another broker is healthy. On a node the
+// disk holds up the broker's own server too, so the broker does not learn that the others take over. That server sends
+// its clients away if the other servers go on. One that is merely slow to respond proves nothing: all disks may be
+// slow, and the other brokers' reports on their way.
 func (w *watchdog) strandedByStall(img *meta.Image) bool {
-	return w.unconfirmed >= stuckTicks && w.diskFault() == layout.DiskStalled &&
+	return w.serverless >= stuckTicks && w.diskFault() == layout.DiskStalled &&
 		slices.ContainsFunc(img.BrokerIDs(), func(id int32) bool { return id != w.self && !img.Diagnosis.Sick(id) })
 }
 
@@ -262,7 +275,9 @@ func (h *Host) Resignations() int64 { return h.vitals.resignations.Load() }
 func (h *Host) healthConfig(key logdir.Key, cfg replica.Config) replica.Config {
 	cfg.Fitness = func(broker int32) replica.Fitness {
 		d := &h.view.Image().Diagnosis
-		return replica.Fitness{Leads: d.Leads(broker, key.Topic, key.Index), Follows: d.Follows(broker, h.self, key.Topic, key.Index)}
+		// If all disks stall, the followers' reports may arrive before the leader's. It must not drop them meanwhile.
+		leads := d.Leads(broker, key.Topic, key.Index) && (broker != h.self || !h.vitals.unreported.Load())
+		return replica.Fitness{Leads: leads, Follows: d.Follows(broker, h.self, key.Topic, key.Index)}
 	}
 	cfg.DiagnosisTicks = h.quietTicks() + unreachedTicks + acknowledgeTicks + inTicks(diagnosisSlack)
 	cfg.FetchTicks = 2*h.quietTicks() + visitTicks
