@@ -4,10 +4,16 @@ import (
 	"errors"
 	"io/fs"
 	"maps"
+	"math"
 	"os"
 	"path"
 	"slices"
+	"strconv"
+	"strings"
+	"time"
 
+	"github.com/vivarium-go/vivarium/mq/internal/aside"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
 	"github.com/vivarium-go/vivarium/mq/internal/pack"
 	"github.com/vivarium-go/vivarium/mq/internal/partition"
 	"github.com/vivarium-go/vivarium/wal/vfs"
@@ -16,6 +22,9 @@ import (
 // damagedSuffix follows the name of a partition's directory once that is set aside. Such a directory, even an empty
 // one, says that the replica beside it is a new copy which has not been verified.
 const damagedSuffix = ".damaged"
+
+// KeptInfix stands between a partition's index and a time in the name of damaged files that have outlived their repair.
+const KeptInfix = ".kept-"
 
 // RepairAdvice returns the command that lists the directory's damage, and keeps what is whole.
 func (d *Dir) RepairAdvice() string { return "vivarium repair " + d.dir }
@@ -41,7 +50,7 @@ func (d *Dir) noteSetAside(key Key, has bool) {
 // OpenDamaged returns what is whole in a replica's files that are set aside, or in the damaged journal if the replica
 // had no files of its own.
 func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
-	if names, _ := d.disk.ReadDir(d.DamagedDir(key)); !d.JournalDamaged() || slices.Contains(names, partition.LogDir) {
+	if !d.damagedInJournal(key) {
 		return partition.OpenRemnant(d.disk, d.DamagedDir(key)), nil
 	}
 	d.salvaging <- struct{}{}
@@ -59,6 +68,51 @@ func (d *Dir) OpenDamaged(key Key) (*partition.Remnant, error) {
 		}
 	}
 	return partition.OpenRemnant(d.salvaged, d.PartitionDir(key)), nil
+}
+
+func (d *Dir) damagedInJournal(key Key) bool {
+	names, _ := d.disk.ReadDir(d.DamagedDir(key))
+	return d.JournalDamaged() && !slices.Contains(names, partition.LogDir)
+}
+
+// KeepDamaged gives the files that are set aside a name under which they stay until their topic is deleted, and returns
+// it. If they are in the damaged journal, which does not stay, it copies a tail of old there. It closes old.
+func (d *Dir) KeepDamaged(key Key, old *partition.Remnant, tail aside.Tail) (string, error) {
+	from, to := d.DamagedDir(key), d.PartitionDir(key)+KeptInfix+strconv.FormatInt(time.Now().UnixMilli(), 10)
+	if d.damagedInJournal(key) {
+		if _, err := aside.New(d.disk, from, math.MaxInt64, 0).Save(old, tail, time.Now()); err != nil {
+			return "", err
+		}
+	}
+	old.Close()
+	if err := d.disk.Rename(from, to); err != nil && !errors.Is(err, fs.ErrNotExist) { // or only the sync has failed before
+		return "", err
+	}
+	return to, vfs.SyncDir(d.disk, path.Dir(to))
+}
+
+// removeKept deletes what KeepDamaged has kept of a topic.
+func (d *Dir) removeKept(topic layout.ID) error {
+	names, err := d.disk.ReadDir(d.name(topicsDir, topic.String()))
+	if errors.Is(err, fs.ErrNotExist) {
+		return nil
+	}
+	for _, name := range names {
+		if err == nil && strings.Contains(name, KeptInfix) {
+			err = d.removeOld(d.name(topicsDir, topic.String(), name))
+		}
+	}
+	return err
+}
+
+// removeOld deletes a directory of damaged files.
+func (d *Dir) removeOld(dir string) error {
+	if names, _ := d.disk.ReadDir(dir); slices.Contains(names, aside.DirName) {
+		if err := partition.Remove(d.disk, path.Join(dir, aside.DirName)); err != nil {
+			return err
+		}
+	}
+	return partition.Remove(d.disk, dir)
 }
 
 // StoredBytes returns about how much space a replica's files take, without opening its log.
@@ -116,7 +170,7 @@ func (d *Dir) SetAside(key Key) error {
 // RemoveDamaged deletes the files of a replica that are set aside, if there are any.
 func (d *Dir) RemoveDamaged(key Key) error {
 	if _, err := d.disk.ReadDir(d.DamagedDir(key)); !errors.Is(err, fs.ErrNotExist) {
-		if err := partition.Remove(d.disk, d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
+		if err := d.removeOld(d.DamagedDir(key)); err != nil && !errors.Is(err, fs.ErrNotExist) {
 			return err
 		}
 	}

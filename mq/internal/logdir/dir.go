@@ -211,7 +211,7 @@ func (d *Dir) listTopic(topic layout.ID) (keys, damaged []Key, err error) {
 
 // RemoveTopic deletes a topic's files without opening them, since they may be damaged.
 func (d *Dir) RemoveTopic(topic layout.ID) error {
-	if err := d.aside.DeleteTopic(topic); err != nil {
+	if err := errors.Join(d.aside.DeleteTopic(topic), d.removeKept(topic)); err != nil {
 		return err
 	}
 	keys, err := d.PartitionsOf(topic)

@@ -45,11 +45,41 @@ func (d *Dir) Watch(ctx context.Context) error {
 		case <-ctx.Done():
 			return nil
 		}
+		if failure := d.Failure(); failure != nil { // see Vanished
+			return failure
+		}
 		if err != nil && !vfs.Exhausted(err) {
 			d.offline.Store(&err)
 			return err
 		}
 	}
+}
+
+// AwaitFailure is Watch for a broker's only directory, which goes offline only by Vanished.
+func (d *Dir) AwaitFailure(ctx context.Context) error {
+	for d.Failure() == nil {
+		select {
+		case <-d.probeWanted:
+		case <-ctx.Done():
+			return nil
+		}
+	}
+	return d.Failure()
+}
+
+// Vanished reports whether the path no longer leads to this directory, and then takes it offline. Files that are
+// missing for that reason are not damaged, and nothing must be written in their place.
+func (d *Dir) Vanished() bool {
+	if errors.Is(d.Failure(), ErrVanished) {
+		return true
+	}
+	err := d.CheckIdentity()
+	if !errors.Is(err, ErrVanished) {
+		return false
+	}
+	d.offline.CompareAndSwap(nil, &err)
+	wake.Up(d.probeWanted)
+	return true
 }
 
 // Revive reports whether the directory is online and takes a durable write. If so, it lets a journal go on that has

@@ -27,10 +27,10 @@ func Create(cfg Config) error {
 	return vfs.WriteFile(cfg.FS, filepath.Join(cfg.Dir, metaFile), m.encode())
 }
 
-// Damage returns the cause that the partition's mark names, or nil if it has no mark.
-func (p *Partition) Damage() error {
-	var cause error
-	err := p.withMark(func(fsys vfs.FS, name string) error {
+// Damage returns the cause that the partition's mark names, or nil if it has no mark. An error means that it
+// could not look.
+func (p *Partition) Damage() (cause, err error) {
+	err = p.withMark(func(fsys vfs.FS, name string) error {
 		text, err := vfs.ReadFile(fsys, name, smallFileMax)
 		if string(text) == salvagedText {
 			cause = ErrSalvaged
@@ -39,10 +39,10 @@ func (p *Partition) Damage() error {
 		}
 		return err
 	})
-	if errors.Is(err, ErrClosed) {
-		return nil
+	if cause != nil || errors.Is(err, fs.ErrNotExist) {
+		return cause, nil
 	}
-	return cause
+	return nil, err
 }
 
 // MarkDamaged records durably that the partition's files are damaged. It may be called from Config.OnError.

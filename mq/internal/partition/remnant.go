@@ -124,24 +124,52 @@ func (r *Remnant) Continuation(end int64, lastEpoch int32, maxBytes int) (record
 	return records, err
 }
 
-// Lacking compares about bytesMax of the batches from an offset on with a log. It returns the range of those that the
-// log neither has nor has deleted, with an end of 0 if there are none, and the offset at which to go on: math.MaxInt64
-// after the last batch.
-func (r *Remnant) Lacking(log *Partition, offset, bytesMax int64) (from, end, next int64, err error) {
+// Lack is what a log neither has nor has deleted of a remnant's batches. The End of an empty range is 0.
+type Lack struct {
+	// Range spans all of them.
+	Range
+	// Gaps says that some are missing in the midst of a history that both share.
+	Gaps bool
+}
+
+// Lacking compares about bytesMax of the batches from an offset on with a log, and adds to lack. It returns the offset
+// at which to go on: math.MaxInt64 after the last batch. With gaps it also reads the log, to find the records that a
+// salvage has left out of it; it cannot tell those from the ones that compaction has removed.
+func (r *Remnant) Lacking(log *Partition, lack *Lack, offset, bytesMax int64, gaps bool) (next int64, err error) {
+	var buf []byte
 	_, err = r.Skip(offset, math.MaxInt64)
 	for next = offset; err == nil && r.raw != nil && bytesMax > 0; err = r.step() {
-		h, start := &r.head, log.LogStart()
-		next, bytesMax = h.NextOffset(), bytesMax-int64(len(r.raw))
-		first := max(h.BaseOffset, start)
-		if epoch := log.EpochAt(first); next > start && (next > log.LEO() || epoch >= 0 && epoch != h.LeaderEpoch) {
-			if end == 0 {
-				from = first
+		h := &r.head
+		first, end := max(h.BaseOffset, log.LogStart()), h.NextOffset()
+		epoch := log.EpochAt(first)
+		lacks := first < end && (end > log.LEO() || epoch >= 0 && epoch != h.LeaderEpoch)
+		if gaps && !lacks && first < end && h.Count > 0 && !h.IsControl() {
+			if buf, err = log.Read(buf[:0], first, 1, math.MaxInt64); err != nil && !errors.Is(err, ErrOffsetOutOfRange) {
+				return next, err
 			}
-			end = next
+			lacks = !holdsRecords(buf, h, log.LogStart())
+			lack.Gaps = lack.Gaps || lacks
 		}
+		if lacks {
+			if lack.End == 0 {
+				lack.From = first
+			}
+			lack.End = end
+		}
+		next, bytesMax = end, bytesMax-int64(len(r.raw))
 	}
 	if err == nil && r.raw == nil {
 		next = math.MaxInt64
 	}
-	return from, end, next, err
+	return next, err
+}
+
+// holdsRecords reports whether a batch of a log that begins at start has the records of the batch want.
+func holdsRecords(b []byte, want *batch.Header, start int64) bool {
+	if want.NextOffset() <= start { // retention has passed by
+		return true
+	}
+	h, err := batch.ParseHeader(b)
+	erased := want.BaseOffset < start // each replica erases the beginning of its first batch at its own time
+	return err == nil && h.BaseOffset <= max(want.BaseOffset, start) && !h.IsControl() && (h.Count >= want.Count || erased)
 }

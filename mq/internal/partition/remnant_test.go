@@ -52,11 +52,15 @@ func TestRemnant(t *testing.T) {
 		from, end int64
 	}{
 		"equal":    {old, 0, 0},
+		"gap":      {[][]byte{old[0], old[2], old[3]}, 2, 4},
+		"thinned":  {[][]byte{old[0], emptyBatch(2, 1, 0), old[2], old[3]}, 2, 4},
 		"shorter":  {old[:3], 8, 10},
 		"diverged": {[][]byte{old[0], old[1], placed(4, 4, 20)}, 4, 10},
 	} {
-		from, end, next, err := r.Lacking(logOf(t, mem, dir, c.log...), 0, 1<<20)
+		var lack Lack
+		next, err := r.Lacking(logOf(t, mem, dir, c.log...), &lack, 0, 1<<20, true)
 		require.NoError(t, err)
-		require.Equal(t, []int64{c.from, c.end, math.MaxInt64}, []int64{from, end, next}, dir)
+		require.Equal(t, []int64{c.from, c.end, math.MaxInt64}, []int64{lack.From, lack.End, next}, dir)
+		require.Equal(t, c.from == 2, lack.Gaps, dir)
 	}
 }

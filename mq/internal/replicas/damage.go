@@ -55,6 +55,7 @@ type damage struct {
 	claim     int64     // the disk space that it was granted, until notBefore
 	sealed    bool
 	stall     stall
+	reread    reread
 }
 
 func (r *repairs) init() {
@@ -131,7 +132,7 @@ func (p *Replica) reportDamage(err error) bool {
 		return false
 	}
 	h := p.host
-	if h.ByKey(p.key) != p || !h.noteDamage(&damage{topic: p.topic, key: p.key, dir: p.dir.Load(), cause: err}) {
+	if h.ByKey(p.key) != p || p.dir.Load().Vanished() || !h.noteDamage(&damage{topic: p.topic, key: p.key, dir: p.dir.Load(), cause: err}) {
 		return true
 	}
 	p.with(func(c *replica.Replica) { c.SetDamaged(true) })
@@ -179,7 +180,7 @@ func (h *Host) assigned(img *meta.Image, key logdir.Key) (*meta.Topic, *meta.Par
 // mark, since each start finds it again.
 func (h *Host) openFailed(topic string, key logdir.Key, err error) bool {
 	d := h.dirs.Place(key)
-	if d == nil || !partition.IsDamage(err) {
+	if d == nil || !partition.IsDamage(err) || d.Vanished() {
 		return false
 	}
 	h.noteDamage(&damage{topic: topic, key: key, dir: d, cause: err})
@@ -187,11 +188,10 @@ func (h *Host) openFailed(topic string, key logdir.Key, err error) bool {
 }
 
 // resumeRepair takes up what was under way for a replica that is being opened, in this process or an earlier one, and
-// amends what its core is told about the log. It reports whether the log is damaged.
-func (h *Host) resumeRepair(p *Replica, log *replica.Log) (damaged bool) {
+// amends what its core is told about the log. cause is what the log's mark says. It reports whether the log is damaged.
+func (h *Host) resumeRepair(p *Replica, log *replica.Log, cause error) (damaged bool) {
 	d := p.dir.Load()
 	_, mp := h.assigned(h.view.Image(), p.key)
-	cause := p.log.Damage()
 	p.salvaged.Store(errors.Is(cause, partition.ErrSalvaged))
 	if p.salvaged.Load() && mp != nil && len(mp.Replicas) == 1 { // see acceptSalvaged
 		return false

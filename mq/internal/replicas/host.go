@@ -154,9 +154,7 @@ func (h *Host) Start() {
 			h.wg.Go(func() { h.scrub(d) })
 		}
 		h.wg.Go(func() { d.WatchSpace(h.ctx, h.shrink) })
-		if h.dirs.Several() {
-			h.wg.Go(func() { h.watchDisk(d) })
-		}
+		h.wg.Go(func() { h.watchDisk(d) })
 	}
 	if h.cfg.LogCleanerEnable {
 		h.wg.Go(h.compact)
@@ -296,6 +294,11 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 		d.ProbeSoon()
 		return nil, err
 	}
+	marked, err := log.Damage()
+	if err != nil {
+		log.Abort()
+		return nil, err
+	}
 	p.log = log
 	p.mu.acks = map[uint64]ackWaiter{}
 	p.mu.retains, p.mu.flushMillis = s.Retains, s.FlushMillis
@@ -309,7 +312,7 @@ func (h *Host) open(name string, key logdir.Key, s *brokercfg.TopicSettings, rep
 	found := replica.Log{
 		Start: log.LogStart(), End: log.LEO(), Synced: log.SyncedEnd(), HighWatermark: p.mu.savedMax, Reopened: starting || d.Found(key),
 	}
-	damaged := h.resumeRepair(p, &found)
+	damaged := h.resumeRepair(p, &found, marked)
 	p.mu.core = replica.New(h.healthConfig(key, replica.Config{
 		Broker: h.self, Incarnation: incarnation, Replicas: replicas, MinInsync: s.MinInsync, Durable: true, LagTicks: h.lagTicks(),
 		CompareTicks: inTicks(h.cfg.ReplicaComparisonTimeout), Live: h.live,

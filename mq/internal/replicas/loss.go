@@ -25,31 +25,33 @@ func (p *Replica) prepareCut(action replica.Action) error {
 		return err
 	}
 	tail := aside.Tail{Topic: p.key.Topic, Partition: p.key.Index, From: max(action.AsideFrom, p.log.LogStart()), End: p.log.LEO()}
-	return p.setTailAside(p.log, tail)
+	end, err := p.setTailAside(p.log, tail)
+	if err == nil && end < tail.End {
+		p.host.log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes",
+			"topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End, "kept below", end)
+	}
+	return err
 }
 
-// setTailAside writes records that the leader lacks to a file. The log is locked.
-func (p *Replica) setTailAside(from aside.Log, tail aside.Tail) error {
+// setTailAside writes records that the leader lacks to a file, and returns where that ends. The log is locked.
+func (p *Replica) setTailAside(from aside.Log, tail aside.Tail) (end int64, err error) {
 	saved, err := p.dir.Load().Aside().Save(from, tail, time.Now())
 	if p.reportDamage(err) { // the repair sets aside what is whole
-		return err
+		return 0, err
 	}
 	log := p.host.log.With("topic", p.topic, "partition", p.key.Index, "from", tail.From, "end", tail.End)
 	if err != nil {
 		p.setAsideAfter = time.Now().Add(setAsideRetry)
 		log.Error("records that the leader lacks cannot be set aside: this replica keeps them, and stays out of sync", "err", err)
-		return errSetAsideLater
+		return 0, errSetAsideLater
 	}
 	p.host.setAside.Add(saved.Records)
 	log.Error("dropping records that the leader lacks and that may have been acknowledged: they are set aside",
 		"records", saved.Records, "to read them", "vivarium dump-log --print-data-log --files "+saved.Path)
-	if saved.End < tail.End {
-		log.Error("the rest of these records is deleted: it exceeds log.set.aside.bytes", "kept below", saved.End)
-	}
 	for _, name := range saved.Evicted {
 		p.host.log.Warn("deleted older records that were set aside, for log.set.aside.bytes", "file", name)
 	}
-	return nil
+	return saved.End, nil
 }
 
 // expireSetAside deletes old files of records that were set aside.

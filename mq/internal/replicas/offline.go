@@ -15,7 +15,11 @@ import (
 
 // watchDisk takes a directory and its replicas offline when the directory fails.
 func (h *Host) watchDisk(d *logdir.Dir) {
-	err := d.Watch(h.ctx)
+	watch := d.AwaitFailure
+	if h.dirs.Several() {
+		watch = d.Watch
+	}
+	err := watch(h.ctx)
 	if err == nil {
 		return
 	}

@@ -26,7 +26,9 @@ type remnant struct {
 	*partition.Remnant // nil unless it is open
 	// compared is the offset below which the batches were compared with the new copy, and lacking those that it lacks.
 	compared int64
-	lacking  aside.Tail
+	lacking  partition.Lack
+	// saved says that those are set aside, and keep that the damaged files must stay nevertheless.
+	saved, keep bool
 }
 
 func (c *newCopy) openRemnant() (err error) {
@@ -134,26 +136,25 @@ func (c *newCopy) preparePatch(p *Replica) (more bool) {
 }
 
 // keepLacking compares the next batches of the damaged files with the new copy. At the end it sets aside those that the
-// copy lacks, if they may have been acknowledged: by the rule of a follower that truncates its log.
+// copy lacks, if they may have been acknowledged: by the rule of a follower that truncates its log. The damaged files
+// stay for good if that does not save all, or if they fill gaps in the leader's log.
 func (c *newCopy) keepLacking(p *Replica, mp *meta.Partition) (done bool, err error) {
 	if err := c.openRemnant(); err != nil {
 		return false, err
 	}
 	r := &c.remnant
+	doubt := slices.Contains(mp.State.Damaged, mp.State.Leader) // the leader may be salvaged
 	if r.compared < math.MaxInt64 {
-		var from, end int64
-		if from, end, r.compared, err = r.Lacking(p.log, r.compared, repairStepBytes); end > 0 {
-			if r.lacking.End == 0 {
-				r.lacking = aside.Tail{Topic: c.key.Topic, Partition: c.key.Index, From: from}
-			}
-			r.lacking.End = end
-		}
+		p.mu.Lock()
+		compacts := p.mu.settings.Log.Compacts
+		p.mu.Unlock()
+		r.compared, err = r.Lacking(p.log, &r.lacking, r.compared, repairStepBytes, doubt || !compacts)
 		if err != nil || r.compared < math.MaxInt64 {
 			return false, err
 		}
 	}
 	overruled := slices.Contains(mp.State.Overruled, p.host.self) || slices.Contains(mp.State.ISR, p.host.self) // joining clears it
-	if r.lacking.End == 0 || !overruled && r.lacking.From >= c.acknowledged {
+	if r.lacking.End == 0 || !overruled && !doubt && !r.keep && !r.lacking.Gaps && r.lacking.From >= c.acknowledged {
 		return true, nil
 	}
 	p.lockLog() // so that the file is not written after its topic's files were deleted
@@ -161,9 +162,22 @@ func (c *newCopy) keepLacking(p *Replica, mp *meta.Partition) (done bool, err er
 	if p.host.ByKey(c.key) != p {
 		return false, partition.ErrClosed
 	}
-	if err := p.setTailAside(r.Remnant, r.lacking); err != nil {
-		return false, err
+	tail := aside.Tail{Topic: c.key.Topic, Partition: c.key.Index, From: r.lacking.From, End: r.lacking.End}
+	if !r.saved {
+		end, err := p.setTailAside(r.Remnant, tail)
+		if err != nil {
+			return false, err
+		}
+		r.saved, r.keep = true, r.lacking.Gaps || end < tail.End
 	}
-	r.lacking = aside.Tail{}
+	if r.keep {
+		kept, err := c.dir.KeepDamaged(c.key, r.Remnant, tail)
+		if err != nil {
+			return false, err
+		}
+		p.host.log.Error("the old files of a repaired replica are kept: they may be the last copy of some records",
+			"topic", c.topic, "partition", c.key.Index, "from", tail.From, "end", tail.End, "dir", kept)
+	}
+	r.lacking = partition.Lack{}
 	return true, nil
 }

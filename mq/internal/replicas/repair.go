@@ -115,7 +115,11 @@ func (h *Host) repairRound(damaged []*damage, copying []*newCopy) bool {
 	var busy atomic.Bool
 	var steps burst.Group
 	for _, d := range damaged {
-		steps.Go(func() { r.awaitTurn(d) })
+		steps.Go(func() {
+			if r.awaitTurn(d); r.reread(d) {
+				busy.Store(true)
+			}
+		})
 	}
 	for _, c := range copying {
 		steps.Go(func() {
@@ -254,6 +258,9 @@ func (h *Host) setAsideGranted(img *meta.Image, topics map[string]struct{}) {
 }
 
 func (h *Host) setAsideDamaged(d *damage) {
+	if d.dir.Vanished() {
+		return
+	}
 	c := &newCopy{topic: d.topic, key: d.key, dir: d.dir}
 	if p := h.ByKey(d.key); p != nil {
 		c.dir = p.dir.Load()

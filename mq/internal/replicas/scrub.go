@@ -47,8 +47,11 @@ func (h *Host) scrub(d *logdir.Dir) {
 }
 
 // pass verifies the small files and the journal, and then the replicas in the order of their keys, from where an
-// unfinished pass had got to. It fails only when the host ends.
+// unfinished pass had got to. It fails only when the host ends or the directory goes offline.
 func (s *scrubber) pass() error {
+	if s.dir.Vanished() {
+		return logdir.ErrVanished
+	}
 	saveWatermarks, err := s.dir.MendFiles()
 	if s.warn(err); saveWatermarks {
 		s.warn(s.h.saveWatermarksOf(s.dir))
@@ -67,8 +70,8 @@ func (s *scrubber) pass() error {
 		if p.key != at {
 			offset = 0
 		}
-		if s.replica(p, offset); s.h.ctx.Err() != nil {
-			return s.h.ctx.Err()
+		if s.replica(p, offset); s.h.ctx.Err() != nil || s.dir.Failure() != nil {
+			return errors.Join(s.h.ctx.Err(), s.dir.Failure())
 		}
 	}
 	s.warn(s.dir.EndScrub())
@@ -105,7 +108,10 @@ func (s *scrubber) replica(p *Replica, from int64) {
 // deleted the damaged segment, or the disk reads it again. A salvaged log reads whole, and is not.
 func (p *Replica) damageGone(d *damage) {
 	h := p.host
-	if _, mp := h.assigned(h.view.Image(), p.key); mp == nil || !h.isLastCopy(mp) || p.salvaged.Load() || p.log.ClearDamage() != nil || p.log.Damage() != nil {
+	if _, mp := h.assigned(h.view.Image(), p.key); mp == nil || !h.isLastCopy(mp) || p.salvaged.Load() || p.log.ClearDamage() != nil {
+		return
+	}
+	if cause, err := p.log.Damage(); cause != nil || err != nil {
 		return
 	}
 	p.with(func(c *replica.Replica) { c.SetDamaged(false) })
