@@ -132,16 +132,18 @@ func TestMarkThatCannotBeOpenedStillCounts(t *testing.T) {
 		w.flip(1, 2)
 		w.read(1, 2)
 		w.stop(1)
+		var enough atomic.Bool
 		w.startOn(1, func(op vfs.Op) error {
-			if op.Kind == vfs.OpOpen && filepath.Base(op.Name) == "damaged" {
+			if op.Kind == vfs.OpOpen && filepath.Base(op.Name) == "damaged" && !enough.Load() {
 				return fmt.Errorf("open %s: %w", op.Name, syscall.EMFILE)
 			}
 			return nil
 		})
 		pause(w.ctx, time.Second)
 		require.ErrorContains(t, w.c.Broker(1).Health(), "t-0 is offline", "as with any file that cannot be opened")
-		w.stop(1)
-		w.start(1)
+		pause(w.ctx, 10*time.Second)
+		enough.Store(true)
+		pause(w.ctx, time.Minute) // the broker opens the replica again by itself
 		require.ErrorContains(t, w.c.Broker(1).Health(), "is damaged")
 	})
 }

@@ -69,6 +69,7 @@ type Host struct {
 		closed bool
 		m      map[fetcherKey]*fetcher
 	}
+	wakeOpens chan struct{} // of retryOpens
 	// pending is the work that waits for run: the changed topics, or with all, every topic.
 	pending struct {
 		sync.Mutex
@@ -114,7 +115,7 @@ type Host struct {
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
 	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
 	h.wakeMarks = make(chan struct{}, 1)
-	h.wakeStale = make(chan struct{}, 1)
+	h.wakeStale, h.wakeOpens = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.moves.wake, h.moves.lock = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
 	h.mu.byName, h.mu.byID, h.mu.topics = map[partitionName]*Replica{}, map[logdir.Key]*Replica{}, map[string]*hostedTopic{}
@@ -149,6 +150,7 @@ func (h *Host) Start() {
 	h.wg.Go(h.markOffline)
 	h.wg.Go(h.runMoves)
 	h.wg.Go(h.tendRepairs)
+	h.wg.Go(h.retryOpens)
 	for _, d := range h.dirs.Online() {
 		if h.cfg.LogScrubBytesPerSecond > 0 {
 			h.wg.Go(func() { h.scrub(d) })

@@ -29,6 +29,21 @@ type failures struct {
 	due, lastTry time.Time // due is zero while no replica has failed
 }
 
+// retryOpens makes run apply the image again while replicas fail to open although they are not damaged, as for lack of
+// descriptors or space. It runs until the host ends.
+func (h *Host) retryOpens() {
+	attempts, lastTry := 0, time.Now()
+	for woken(h, h.wakeOpens) {
+		if attempts++; time.Since(lastTry) > 2*reopenBackoff.Max {
+			attempts = 1
+		}
+		if retry.Sleep(h.ctx, reopenBackoff.Delay(attempts)) == nil {
+			lastTry = time.Now()
+			h.ChangedAll()
+		}
+	}
+}
+
 // reopenLater makes tendRepairs visit a replica that has failed.
 func (h *Host) reopenLater(p *Replica) {
 	h.failed.add(p)

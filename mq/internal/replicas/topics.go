@@ -6,6 +6,7 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/internal/base/wake"
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/burst"
 	"github.com/vivarium-go/vivarium/mq/internal/logdir"
@@ -189,6 +190,7 @@ func (h *Host) followPartition(img *meta.Image, t *meta.Topic, i int32, s *broke
 		if h.opened(key, err); err != nil {
 			if !h.openFailed(t.Name, key, err) && !errors.Is(err, logdir.ErrOffline) { // an offline directory is logged once, not for each replica
 				h.log.Error("a partition cannot be opened", "topic", t.Name, "partition", i, "err", err)
+				wake.Up(h.wakeOpens)
 			}
 			return false
 		}
