@@ -346,6 +346,9 @@ func (s *loop) keepSpace(housekeeping bool) {
 	s.refilling, s.refilledAt = true, spent
 	s.goroutines.Go(func() {
 		var last zab.Zxid
+		if s.cfg.PurgeInterval >= 0 && s.keeper.Short() {
+			_ = s.store.Load().FinishCompact() // the next write reports a log that has failed
+		}
 		due := s.keeper.Refill() && worthwhile
 		if due {
 			var err error

@@ -1,6 +1,10 @@
 package txnlog
 
-import "github.com/vivarium-go/vivarium/zk/internal/zab"
+import (
+	"slices"
+
+	"github.com/vivarium-go/vivarium/zk/internal/zab"
+)
 
 // Roll ends the log's current segment, and returns its last zxid. After a snapshot at or above that, Compact frees the
 // whole log up to there. Like Purge, it may run beside the Store's other methods.
@@ -24,7 +28,17 @@ func (s *Store) Compact(z zab.Zxid) error {
 	if err != nil {
 		return err
 	}
-	err = s.log().TruncateBefore(uint64(z) + 1)
+	return s.FinishCompact()
+}
+
+// FinishCompact removes the segments that lie behind the base. The one with the last entry stays until another entry
+// follows, so a server that is short of space calls it again.
+func (s *Store) FinishCompact() error {
+	bases, err := s.named(basePrefix)
+	if err != nil || len(bases) == 0 {
+		return err
+	}
+	err = s.log().TruncateBefore(uint64(slices.Max(bases)) + 1)
 	s.log().RemoveSpare()
 	return err
 }
