@@ -346,6 +346,7 @@ func (c *cluster) drillIdle(r *rand.Rand) error {
 		k.stop = true
 		defer func() { k.stop = false; k.run() }()
 	}
+	c.rebalance(nil) // so that the balancer has nothing left to do in rests
 	if err := c.runFor(time.Second); err != nil {
 		return err
 	}
