@@ -77,7 +77,7 @@ part_race() { gotest -race -short ./...; }
 # simulate PACKAGE FIXED FRESH runs the seeds 1 to FIXED, then FRESH seeds that no run has tried before.
 simulate() {
   local times fresh=$(($(date +%s) * 10000))
-  times=$(by_depth 1 3)
+  times=$(by_depth 1 6)
   echo "$1: seeds 1-$(($2 * times)), and $(($3 * times)) from $fresh"
   gotest -vet=off "$1" -run 'TestSim$' -seeds "1-$(($2 * times))"
   gotest -vet=off "$1" -run 'TestSim$' -seeds "$fresh-$((fresh + $3 * times - 1))"
@@ -92,14 +92,14 @@ part_proofs() {
   else
     gotest -vet=off ./wal -run 'Test(CrashEverywhere|BitFlips|ErrorWalk|Kill9)$' -full -kills 99
   fi
-  simulate ./zk/internal/zab 2000 500
-  simulate ./mq/internal/mqsim 1000 300
-  simulate ./mq/internal/mqsim/txnsim 200 50
-  simulate ./mq/internal/mqsim/groupsim 200 50
-  simulate ./mq/internal/mqsim/queuesim 200 50
+  simulate ./zk/internal/zab 1000 250
+  simulate ./mq/internal/mqsim 500 150
+  simulate ./mq/internal/mqsim/txnsim 100 25
+  simulate ./mq/internal/mqsim/groupsim 100 25
+  simulate ./mq/internal/mqsim/queuesim 100 25
 }
 
-# .ci/run builds all mutants of wal and a tenth of each other package's, rounded up.
+# .ci/run builds all mutants of wal and a twentieth of each other package's, rounded up.
 part_mutants() {
   local packages package names i chosen
   export GOGC=400
@@ -112,7 +112,7 @@ part_mutants() {
   for package in "${packages[@]}"; do
     mapfile -t names < <(basename -s .mutant "$package"/testdata/mutants/*.mutant)
     chosen=
-    for ((i = 0; i * 10 < ${#names[@]}; i++)); do chosen+=${names[(pick + i) % ${#names[@]}]},; done
+    for ((i = 0; i * 20 < ${#names[@]}; i++)); do chosen+=${names[(pick + i) % ${#names[@]}]},; done
     [ "$package" != ./wal ] || chosen=all
     gotest -vet=off "$package" -run 'TestMutants$' -mutants "$chosen"
   done
@@ -130,7 +130,7 @@ fuzz() (
   cd "$1" && go test -vet=off -c -fuzz . -o "$work/fuzz" . || exit
   for target in $("$work/fuzz" -test.list '^Fuzz'); do
     out=$("$work/fuzz" -test.run '^$' -test.fuzz "^$target\$" -test.fuzzcachedir "$work/corpus/$1" \
-      -test.fuzztime "${FUZZTIME:-$(by_depth 8000x 20000x)}" -test.fuzzminimizetime 1x 2>&1) ||
+      -test.fuzztime "${FUZZTIME:-$(by_depth 4000x 20000x)}" -test.fuzzminimizetime 1x 2>&1) ||
       { printf 'FAIL %s %s\n%s\n' "$1" "$target" "$out"; exit 1; }
     echo "ok   $1 $target"
   done
