@@ -1,6 +1,7 @@
 package kafkaclients
 
 import (
+	"os/exec"
 	"testing"
 	"time"
 
@@ -44,6 +45,9 @@ func TestHangingTransaction(t *testing.T) {
 	require.Regexp(t, `(?m)^hangs\s+\d\s+\d+\s+Empty`, tool("list"))
 	const row = `(?m)^t\s+0\s+\d+\s+0\s+-1\s+0\s` // topic, partition, producer id, its epoch, the coordinator's, start offset
 	require.Regexp(t, row, tool("find-hanging", "--topic", "t"))
+	ours, err := exec.Command(harness.BuildCommand(t, harness.Root), "transactions", "-server", tg.Seeds[0], "find-hanging", "--topic", "t").Output()
+	require.NoError(t, err)
+	require.Regexp(t, row, string(ours))
 	tool("abort", "--topic", "t", "--partition", "0", "--start-offset", "0")
 	require.Equal(t, []string{"held up"}, visible(t, cl, "t", mq.ReadCommitted))
 	require.NotRegexp(t, row, tool("find-hanging", "--topic", "t"))

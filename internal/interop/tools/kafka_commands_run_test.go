@@ -25,6 +25,7 @@ var scriptClasses = map[string]string{
 	"topics": "TopicCommand", "console-producer": "ConsoleProducer", "console-consumer": "ConsoleConsumer", "consumer-groups": "ConsumerGroupCommand",
 	"configs": "ConfigCommand", "acls": "AclCommand", "get-offsets": "GetOffsetShell", "delete-records": "DeleteRecordsCommand",
 	"reassign-partitions": "ReassignPartitionsCommand", "log-dirs": "LogDirsCommand",
+	"share-groups": "ShareGroupCommand", "transactions": "TransactionsCommand", "cluster": "ClusterTool",
 	"dump-log": "DumpLogSegments", "producer-perf-test": "ProducerPerformance", "consumer-perf-test": "ConsumerPerformance",
 }
 

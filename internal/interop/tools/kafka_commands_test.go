@@ -36,7 +36,7 @@ import (
 //	apache   only on Apache's broker
 func TestKafkaCommands(t *testing.T) {
 	releases := []string{"4.4.0", "3.9.1", "2.7.1"}
-	stories := []string{"topics", "groups", "configs", "console", "offsets", "acls", "zookeeper", "perf", "replicas"}
+	stories := []string{"topics", "groups", "configs", "console", "offsets", "acls", "zookeeper", "perf", "replicas", "shares"}
 	if testing.Short() {
 		releases, stories = releases[:1], stories[:3]
 	}
@@ -146,6 +146,7 @@ var scriptValues = []scriptMask{
 	masking(`TopicId: \S{22}`, "TopicId: ID"),
 	masking(`(successfully: .*), '\n`, "$1\n"),            // a slip of 3.9.1
 	masking(`"log_dirs":\["/[^"]*"`, `"log_dirs":["any"`), // we do not name them
+	masking(`(Cluster ID): \S+`, "$1"),
 	masking(`Time:\d{13}`, "Time:NOW"),
 	masking(`(member|static)-[-0-9a-f]{32,36}`, "$1-ID"),
 	masking(`(?m)^(\S+ +(?:\S+ +)*?)[-\w+/=]{22,24}( +/127)`, "${1}ID$2"),

@@ -31,6 +31,28 @@ func NewFlags(command string) *flag.FlagSet {
 	return set
 }
 
+// ServerFlag defines -server with its other spelling -bootstrap-server, and further aliases.
+func ServerFlag(set *flag.FlagSet, value, usage string, aliases ...string) *string {
+	server := set.String("server", value, usage)
+	for _, alias := range append(aliases, "bootstrap-server") {
+		set.StringVar(server, alias, value, "the same as -server")
+	}
+	return server
+}
+
+// Arguments returns the arguments of a command that has no flags. For -h it prints the synopsis on stderr and returns
+// [flag.ErrHelp].
+func Arguments(command, synopsis string, args []string, stderr io.Writer) ([]string, error) {
+	set := NewFlags(command)
+	err := set.Parse(args)
+	if errors.Is(err, flag.ErrHelp) {
+		fmt.Fprintf(stderr, "usage: vivarium %s %s\n", command, synopsis)
+	} else if err != nil {
+		err = fmt.Errorf("%w: %w", ErrUsage, err)
+	}
+	return set.Args(), err
+}
+
 // Parse parses args, all of which must be flags. For -h it lists the flags on stderr and returns [flag.ErrHelp].
 func Parse(set *flag.FlagSet, args []string, stderr io.Writer) error {
 	err := set.Parse(args)

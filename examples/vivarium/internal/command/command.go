@@ -12,35 +12,14 @@ import (
 	"path/filepath"
 	"runtime"
 	"runtime/debug"
-	"strings"
+	"slices"
 	"syscall"
 
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/daemon"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
-	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
-	"github.com/vivarium-go/vivarium/examples/vivarium/internal/zkcli"
 	"github.com/vivarium-go/vivarium/zk"
 )
-
-// commands are the subcommands, apart from those that kafkacli.Find knows.
-var commands = map[string]cmdline.Command{
-	"broker":  daemon.Broker,
-	"cli":     zkcli.Shell,
-	"console": daemon.Console,
-	"elect":   kafkacli.Elect,
-	"links":   kafkacli.Links,
-	"node":    daemon.Node,
-	"repair":  walcli.Repair,
-	"status":  zkcli.Status,
-	"up":      daemon.Up,
-	"version": version,
-	"wal":     walcli.Run,
-	"zk":      daemon.Zookeeper,
-}
-
-var usage = "usage: vivarium up|node|zk|broker|console|copy|cli|status|elect|repair|wal|links|version [flags]; -h lists a command's flags\n" +
-	"       vivarium " + strings.Join(kafkacli.Names(), "|") + " [flags of Kafka's script]"
 
 // syncingThreads is added to GOMAXPROCS for the threads that spend most of their time in fsync: the runtime takes a
 // while to hand the processor of a blocked thread to another one.
@@ -57,22 +36,43 @@ func Main() {
 	if name := filepath.Base(os.Args[0]); kafkacli.Find(name) != nil { // started through a link such as kafka-topics.sh
 		args = append([]string{name}, args...)
 	}
+	if _, serves := find(append(args, "")[0]); serves {
+		signal.Ignore(syscall.SIGHUP) // sent by a terminal that closes, and by tools that rotate logs
+	}
 	os.Exit(Run(ctx, args, os.Stdout, daemon.ToJournal(os.Stderr)))
+}
+
+var helpFlags = []string{"-h", "--h", "-help", "--help"}
+
+// dispatch runs the subcommand args[0].
+func dispatch(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	if len(args) == 0 {
+		fmt.Fprint(stderr, overview())
+		return cmdline.ExitCode(2)
+	}
+	name, args := args[0], args[1:]
+	switch {
+	case slices.Contains(helpFlags, name):
+		name = "help"
+	case name == "-version" || name == "--version":
+		name = "version"
+	}
+	c, _ := find(name)
+	switch script := kafkacli.Find(name); {
+	case c.run != nil && len(args) == 1 && slices.Contains(helpFlags, args[0]):
+		_, err := io.WriteString(stderr, c.describe(ctx))
+		return err
+	case c.run != nil:
+		return c.run(ctx, args, stdout, stderr)
+	case script != nil:
+		return script(ctx, args, stdout, stderr)
+	}
+	return unknown(name)
 }
 
 // Run runs the subcommand args[0] and returns the exit code.
 func Run(ctx context.Context, args []string, stdout, stderr io.Writer) int {
-	var run cmdline.Command
-	if len(args) > 0 {
-		if run = commands[args[0]]; run == nil {
-			run = kafkacli.Find(args[0])
-		}
-	}
-	if run == nil {
-		fmt.Fprintln(stderr, usage)
-		return 2
-	}
-	err := run(ctx, args[1:], stdout, stderr)
+	err := dispatch(ctx, args, stdout, stderr)
 	switch code, silent := errors.AsType[cmdline.ExitCode](err); {
 	case silent:
 		return int(code)

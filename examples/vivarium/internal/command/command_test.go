@@ -10,10 +10,10 @@ import (
 )
 
 func TestWrongUse(t *testing.T) {
-	for _, args := range [][]string{{}, {"down"}, {"up", "-servers", "0"}, {"up", "-brokers", "x"}, {"up", "-zk-port", "70000"}, {"up", "extra"}, {"up", "-nope"}, {"zk"}, {"zk", "-config", "x", "y"}, {"status", "-server", "nowhere"}} {
+	for _, args := range [][]string{{"down"}, {"help", "down"}, {"completion", "fish"}, {"up", "-log-level", "loud"}, {"up", "-log-format", "xml"}, {"up", "-servers", "0"}, {"up", "-brokers", "x"}, {"up", "-zk-port", "70000"}, {"up", "extra"}, {"up", "-nope"}, {"zk"}, {"zk", "-config", "x", "y"}, {"status", "-server", "nowhere"}} {
 		var out, errs bytes.Buffer
 		require.Equal(t, 2, Run(t.Context(), args, &out, &errs), args)
-		require.Equal(t, 1, strings.Count(strings.Replace(errs.String(), usage, "", 1), "\n"), errs.String())
+		require.Equal(t, 1, strings.Count(errs.String(), "\n"), errs.String())
 	}
 }
 

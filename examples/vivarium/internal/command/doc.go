@@ -1,5 +1,6 @@
-// Package command is the entry point of vivarium. It finds the subcommand, runs it until a signal arrives, and turns
-// its error into an exit code. The subcommands are in four packages that do not know each other:
+// Package command is the entry point of vivarium. It finds the subcommand in a table (table.go), runs it until a signal
+// arrives, and turns its error into an exit code. Help and completion come from the same table. The subcommands are in
+// packages that do not know each other:
 //
 //   - daemon: up, node, zk, broker and console, which serve until they are stopped
 //   - zkcli: cli and status, the clients of ZooKeeper

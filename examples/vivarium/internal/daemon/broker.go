@@ -31,7 +31,7 @@ func Broker(ctx context.Context, args []string, stdout, stderr io.Writer) error 
 	if !f.sources.given() {
 		return fmt.Errorf("%w: broker needs -config or -env", cmdline.ErrUsage)
 	}
-	log := newLog(stderr)
+	log := f.log.newLog(stderr)
 	file, err := f.sources.load(log)
 	if err != nil {
 		return err

@@ -20,14 +20,14 @@ import (
 // Console serves the console of a cluster that runs elsewhere.
 func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set, cfg := cmdline.NewFlags("console"), console.Config{}
-	brokers := set.String("kafka", "", "host:port[,host:port…] of Kafka brokers")
+	brokers := cmdline.ServerFlag(set, "", "host:port[,host:port…] of Kafka brokers", "kafka")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
 	servers := set.String("zookeeper", "", "host:port[,host:port…] of ZooKeeper servers")
 	secure := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
 	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
 	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records and redrive dead letters")
-	check := addCheckFlag(set)
+	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
 	err := cmdline.Parse(set, args, stderr)
 	switch {
 	case err != nil:
@@ -58,7 +58,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	if err != nil {
 		return fmt.Errorf("-port: %w", err)
 	}
-	defer serveHTTP(l, "console", page, newLog(stderr)).Close()
+	defer serveHTTP(l, "console", page, logging.newLog(stderr)).Close()
 	fmt.Fprintf(stdout, "ready console=http://%s/\n", l.Addr())
 	<-ctx.Done()
 	return nil

@@ -23,7 +23,7 @@ func TestNotifyWatchdogOfOthers(t *testing.T) {
 	require.NoError(t, err)
 	defer l.Close()
 	t.Setenv("NOTIFY_SOCKET", socket)
-	log := newLog(io.Discard)
+	log := new(logFlags).newLog(io.Discard)
 	for _, env := range [][2]string{{"", ""}, {"0", ""}, {"x", ""}, {"20000", "1"}} {
 		t.Setenv("WATCHDOG_USEC", env[0])
 		t.Setenv("WATCHDOG_PID", env[1])
@@ -33,7 +33,7 @@ func TestNotifyWatchdogOfOthers(t *testing.T) {
 	}
 	t.Setenv("NOTIFY_SOCKET", filepath.Join(t.TempDir(), "nobody"))
 	var said bytes.Buffer
-	require.Nil(t, findManager(newLog(&said)))
+	require.Nil(t, findManager(new(logFlags).newLog(&said)))
 	require.Contains(t, said.String(), "the service manager is not told")
 }
 

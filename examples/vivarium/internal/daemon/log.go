@@ -2,16 +2,39 @@ package daemon
 
 import (
 	"bytes"
+	"errors"
+	"flag"
 	"io"
 	"log/slog"
 	"os"
 )
 
-// newLog returns a server's logger, which writes one line of text for each record.
-func newLog(stderr io.Writer) *slog.Logger {
-	opts := slog.HandlerOptions{Level: slog.LevelInfo}
+// logFlags are -log-level and -log-format. The zero value is the level info, as text.
+type logFlags struct {
+	level slog.Level
+	json  bool
+}
+
+func addLogFlags(set *flag.FlagSet, level slog.Level) *logFlags {
+	f := new(logFlags)
+	set.TextVar(&f.level, "log-level", level, "log from this `level` on: debug, info, warn or error")
+	set.Func("log-format", "the `format` of the log: text (the default) or json", func(name string) error {
+		if f.json = name == "json"; !f.json && name != "text" {
+			return errors.New("neither text nor json")
+		}
+		return nil
+	})
+	return f
+}
+
+// newLog returns a server's logger, which writes one line for each record.
+func (f logFlags) newLog(stderr io.Writer) *slog.Logger {
+	opts := slog.HandlerOptions{Level: f.level}
 	if _, ok := stderr.(journal); ok {
 		opts.ReplaceAttr = withoutTime
+	}
+	if f.json {
+		return slog.New(slog.NewJSONHandler(stderr, &opts))
 	}
 	return slog.New(slog.NewTextHandler(stderr, &opts))
 }
@@ -41,6 +64,10 @@ var priorities = []struct{ begin, priority string }{
 	{"level=INFO", "<6>"},
 	{"level=WARN", "<4>"},
 	{"level=ERROR", "<3>"},
+	{`{"level":"DEBUG"`, "<7>"},
+	{`{"level":"INFO"`, "<6>"},
+	{`{"level":"WARN"`, "<4>"},
+	{`{"level":"ERROR"`, "<3>"},
 	{"vivarium: ", "<3>"},
 }
 

@@ -11,7 +11,7 @@ import (
 
 func TestLogForTheJournal(t *testing.T) {
 	var b bytes.Buffer
-	log := newLog(journal{&b})
+	log := new(logFlags).newLog(journal{&b})
 	log.Debug("not shown")
 	log.Info("one", "time", 5)
 	log.With("server", 1).Warn("two\nlines")
@@ -26,6 +26,6 @@ func TestLogForTheJournal(t *testing.T) {
 Usage of zk:
 `, b.String())
 	b.Reset()
-	newLog(&b).Info("one")
+	new(logFlags).newLog(&b).Info("one")
 	require.Regexp(t, `^time=\S+ level=INFO msg=one\n$`, b.String())
 }

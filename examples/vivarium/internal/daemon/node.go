@@ -21,6 +21,7 @@ import (
 type nodeFlags struct {
 	sources       kafkaSources
 	monitor       *monitor
+	log           *logFlags
 	check         *bool
 	allowInsecure bool
 	nodeOnly      nodeOnlyFlags
@@ -33,7 +34,7 @@ type nodeOnlyFlags struct {
 }
 
 func newNodeFlags(set *flag.FlagSet) *nodeFlags {
-	f := &nodeFlags{monitor: newMonitor(set), check: addCheckFlag(set)}
+	f := &nodeFlags{monitor: newMonitor(set), log: addLogFlags(set, slog.LevelInfo), check: addCheckFlag(set)}
 	f.sources.addFlags(set)
 	set.BoolVar(&f.allowInsecure, "allow-insecure", false, "let a node serve other machines without TLS")
 	n := &f.nodeOnly
@@ -90,7 +91,7 @@ func Node(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 			sources.Overrides = append(sources.Overrides, "log.dirs="+*data, "metadata.log.dir=")
 		}
 	}
-	log := newLog(stderr)
+	log := f.log.newLog(stderr)
 	file, err := sources.load(log)
 	if err != nil {
 		return err

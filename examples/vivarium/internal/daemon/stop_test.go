@@ -4,9 +4,11 @@ package daemon_test
 
 import (
 	"context"
+	"encoding/json"
 	"os"
 	"path/filepath"
 	"strings"
+	"syscall"
 	"testing"
 	"time"
 
@@ -62,7 +64,24 @@ func TestStoppedWhileItStarts(t *testing.T) {
 	})
 	t.Run("up", func(t *testing.T) {
 		for lines, out := 0, ""; out == ""; lines++ {
-			out = stoppedAfter(t, lines, "up", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0")
+			out = stoppedAfter(t, lines, "up", "-log-level", "info", "-brokers", "2", "-zk-port", "0", "-kafka-port", "0")
 		}
 	})
+}
+
+// A server outlives SIGHUP, and logs in the format and from the level that its flags name.
+func TestHangUpAndLogFlags(t *testing.T) {
+	p := startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0], "-log-format", "json", "-log-level", "debug")
+	p.ready(t)
+	require.NoError(t, p.cmd.Process.Signal(syscall.SIGHUP))
+	require.Zero(t, p.end(t, syscall.SIGTERM), "SIGHUP has ended the server")
+	require.Contains(t, p.log.String(), `"level":"INFO","msg":"stopping"`)
+	for line := range strings.Lines(p.log.String()) {
+		require.True(t, json.Valid([]byte(line)), line)
+	}
+
+	p = startProcess(t, "zk", "-config", writeEnsemble(t, 1)[0], "-log-level", "error")
+	p.ready(t)
+	require.Zero(t, p.end(t, syscall.SIGTERM))
+	require.Empty(t, p.log.String())
 }

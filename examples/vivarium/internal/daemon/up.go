@@ -36,6 +36,7 @@ type upFlags struct {
 	check             *bool
 	console           upConsole
 	monitor           *monitor
+	log               *logFlags
 }
 
 func parseUp(args []string, stderr io.Writer) (upFlags, error) {
@@ -49,7 +50,7 @@ func parseUp(args []string, stderr io.Writer) (upFlags, error) {
 	set.StringVar(&f.zkConfig, "zk-config", "", "a zoo.cfg whose limits and times every server takes; addresses, directories and members do not count")
 	set.StringVar(&f.kafka.File, "kafka-config", "", "a server.properties whose settings every broker takes; id, roles, addresses, directories and ensemble do not count")
 	f.kafka.addFlags(set)
-	f.monitor, f.check = newMonitor(set), addCheckFlag(set)
+	f.monitor, f.check, f.log = newMonitor(set), addCheckFlag(set), addLogFlags(set, slog.LevelWarn)
 	f.console.addFlags(set)
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return f, err
@@ -82,7 +83,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	if err != nil {
 		return err
 	}
-	log := newLog(stderr)
+	log := f.log.newLog(stderr)
 	settings, err := f.settings(log)
 	if err != nil {
 		return err
@@ -94,7 +95,7 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		return err
 	}
 	defer f.console.close()
-	stopMonitor, err := f.monitor.listen(log)
+	stopMonitor, err := f.monitor.listen(logFlags{json: f.log.json}.newLog(stderr)) // only the log names the port
 	if err != nil {
 		return err
 	}
@@ -108,6 +109,9 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	addrs := fmt.Sprintf("zookeeper=%s kafka=%s", zookeeperAddrs(ensemble), strings.Join(cluster.Addrs(), ","))
 	addrs += f.console.serve(cluster, log)
 	fmt.Fprintln(stdout, "ready", addrs)
+	if _, isJournal := stderr.(journal); !isJournal && !f.log.json {
+		f.suggest(stderr, cluster.Addrs()[0], zookeeperAddrs(ensemble))
+	}
 	manager.notify("READY=1")
 	unfollow := manager.follow(func() string { return statusLine(ensemble.Health(), "serves "+addrs) })
 	<-ctx.Done()
@@ -118,6 +122,27 @@ func Up(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	stopCtx, cancel := context.WithTimeout(context.WithoutCancel(ctx), shutdownTimeout)
 	defer cancel()
 	return errors.Join(cluster.Shutdown(stopCtx), ensemble.Shutdown(stopCtx))
+}
+
+// suggest tells a person where the data is and what to try.
+func (f *upFlags) suggest(w io.Writer, kafka, zookeeper string) {
+	data := "The data is in memory, and ends with this process; -data DIR keeps it."
+	if f.data != "" {
+		data = "The data is in " + f.data + "."
+	}
+	zookeeper, _, _ = strings.Cut(zookeeper, ",")
+	fmt.Fprintf(w, `
+Kafka clients connect to %[1]s, ZooKeeper clients to %[2]s.
+%[3]s
+Try, in another terminal:
+
+    vivarium topics -server %[1]s --create --topic orders
+    echo hello | vivarium console-producer -server %[1]s --topic orders
+    vivarium console-consumer -server %[1]s --topic orders --from-beginning --max-messages 1
+    vivarium cli -server %[2]s ls /
+
+Ctrl-C stops the cluster. -console-port 8080 serves a web page, and -log-level info shows the log.
+`, kafka, zookeeper, data)
 }
 
 // upSettings are what all servers and all brokers of up share.

@@ -66,6 +66,8 @@ func TestUp(t *testing.T) {
 		rest, err := io.ReadAll(r)
 		require.NoError(t, err)
 		require.Empty(t, rest)
+		require.Contains(t, log.String(), "vivarium topics -server "+strings.Split(m[2], ",")[0])
+		require.NotContains(t, log.String(), "level=INFO")
 	}
 }
 

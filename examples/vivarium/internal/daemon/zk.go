@@ -7,6 +7,7 @@ import (
 	"fmt"
 	"io"
 	"io/fs"
+	"log/slog"
 	"os"
 	"path/filepath"
 	"runtime"
@@ -25,7 +26,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	set := cmdline.NewFlags("zk")
 	path := set.String("config", "", "the zoo.cfg")
 	jaas := set.String("jaas", "", "the JAAS file with the clients' users, if neither the zoo.cfg nor KAFKA_OPTS names it (java.security.auth.login.config)")
-	check := addCheckFlag(set)
+	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
 	isNew := set.Bool("new", false, "have a majority begin a new ensemble while other servers are missing: for the first start of each of its servers, and never again (the file initialize in dataDir says the same, and is removed). A new ensemble whose servers are all there needs no flag")
 	var from source
 	set.StringVar(&from.apache, "import", "", "make the data directory of this dataDir of a stopped Apache ZooKeeper, and end")
@@ -49,7 +50,7 @@ func Zookeeper(ctx context.Context, args []string, stdout, stderr io.Writer) err
 	if *check && (to.dir != "" || from != (source{})) {
 		return fmt.Errorf("%w: -check does not go with -export, -import, -restore or -survivor", cmdline.ErrUsage)
 	}
-	log := newLog(stderr)
+	log := logging.newLog(stderr)
 	file, err := zk.LoadConfig(*path)
 	if err != nil {
 		return err

@@ -89,13 +89,22 @@ func TestCLIExitCodes(t *testing.T) {
 	}
 	for want, args := range map[int][][]string{
 		1:   {{addr, "get", "/no"}},
-		2:   {{addr, "-nope"}, {addr, "-timeout", "0", "ls", "/"}},
+		2:   {{addr, "-nope"}, {addr, "-json", "get", "/"}, {addr, "-timeout", "0", "ls", "/"}},
 		127: {{addr, "dance"}},
 	} {
 		for _, args := range args {
 			code, stderr := cli(args...)
 			require.Equal(t, want, code, stderr)
 		}
+	}
+	for want, args := range map[string][]string{
+		`["zookeeper"]`: {"--bootstrap-server", addr, "ls", "--json", "/"},
+		`[]`:            {"-json", "--zookeeper", addr, "getEphemerals"},
+		`["/zookeeper","/zookeeper/config","/zookeeper/quota"]`: {"-server", addr, "-json", "ls", "-R", "/zookeeper"},
+	} {
+		var out lockedBuffer
+		require.Zero(t, command.Run(t.Context(), append([]string{"cli"}, args...), &out, io.Discard))
+		require.Equal(t, want+"\n", out.String())
 	}
 	code, stderr := cli("127.0.0.1:1", "-waitforconnection", "-timeout", "50", "ls", "/")
 	require.Equal(t, 1, code)

@@ -15,7 +15,7 @@ import (
 var aclsTool = &tool{
 	name: "acls", script: "kafka-acls", about: "adds, lists and removes ACLs", run: acls,
 	flags: []flag{
-		bootstrapFlag, configFileFlag, controllerFlag, zookeeperTLSFlag,
+		bootstrapFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
 		{"authorizer-properties", "KEY=VALUE…", "zookeeper.connect=HOST:PORT, to work on the znodes without a broker"},
 		{"authorizer", "CLASS", "only Kafka's AclAuthorizer"},
 		{"add", "", "add ACLs"},
@@ -192,6 +192,7 @@ func listACLs(c *call, store aclStore, targets []aclTarget) error {
 		resources := make(map[string][]mq.ACL)
 		for _, a := range all {
 			if principal == "" || a.Principal == principal {
+				emit(c, aclRow{a.Resource, a.Name, a.Pattern, a.Principal, a.Host, a.Operation, a.Permission})
 				resources[patternText(a)] = append(resources[patternText(a)], a)
 			}
 		}
@@ -255,7 +256,7 @@ func checkACLFlags(f *flags) error {
 		f.refuseController(), f.oneOf("bootstrap-server", "authorizer-properties"), f.oneOf("add", "list", "remove"),
 		f.excludes("list", "producer", "consumer", "allow-principal", "deny-principal", "allow-host", "deny-host"),
 		f.excludes("producer", "operation", "deny-principal"), f.excludes("consumer", "operation", "deny-principal"),
-		f.needs("principal", "list"), f.needs("idempotent", "producer"), f.needs("producer consumer", "topic"), f.needs("consumer", "group"),
+		f.needs("principal json", "list"), f.needs("idempotent", "producer"), f.needs("producer consumer", "topic"), f.needs("consumer", "group"),
 		f.needs("add remove", "topic", "group", "cluster", "transactional-id", "delegation-token", "user-principal"),
 		f.needs("allow-host producer consumer", "allow-principal"), f.needs("deny-host", "deny-principal"),
 	)

@@ -42,7 +42,8 @@ func TestMistakesAreNamed(t *testing.T) {
 			sh.fails(line, why)
 		}
 		for _, tool := range scripts {
-			sh.fails(tool.name+" --help", "--"+tool.flags[0].name())
+			sh.fails(tool.script+" --help", "--"+tool.flags[0].name())
+			sh.ok(tool.name + " --help")
 		}
 		for _, value := range []string{"[password=hunter2", "[pasword=hunter2]", "password=a,hunter2", "[iterations=1,password=hunter2]"} {
 			r := sh.run("configs $B --alter --user u --add-config SCRAM-SHA-256=" + value)

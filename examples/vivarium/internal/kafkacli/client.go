@@ -58,8 +58,8 @@ func (c *call) connect(clientID string) error {
 	if c.env.network != nil {
 		cfg.Network = c.env.network
 	}
-	c.doing("connecting to %s", strings.Join(cfg.Seeds, ","))
-	c.client, err = mq.Connect(c.step(), cfg)
+	c.progress(func() string { return "connecting to " + strings.Join(cfg.Seeds, ",") })
+	c.client, err = cmdline.ConnectKafka(c.step(), cfg, func(line string) { c.printError(errors.New(line)) })
 	c.doing("waiting for the brokers")
 	return err
 }

@@ -17,7 +17,7 @@ import (
 var configsTool = &tool{
 	name: "configs", script: "kafka-configs", about: "prints and changes configurations, quotas and SCRAM passwords", run: configs,
 	flags: []flag{
-		bootstrapFlag, zookeeperFlag, configFileFlag, controllerFlag, zookeeperTLSFlag,
+		bootstrapFlag, zookeeperFlag, configFileFlag, controllerFlag, zookeeperTLSFlag, jsonFlag,
 		{"describe", "", "print what is set"},
 		{"all", "", "print defaults too"},
 		{"alter", "", "change it"},
@@ -173,7 +173,7 @@ func configs(c *call) error {
 	err := cmp.Or(
 		c.oneOf("describe", "alter"), c.refuseController(), c.oneOf("bootstrap-server", "zookeeper"), errEntities,
 		c.needs("alter", "add-config", "add-config-file", "delete-config"), c.needs("add-config add-config-file delete-config", "alter"),
-		c.apart("add-config", "add-config-file"), c.excludes("zookeeper", "all"), errChange,
+		c.apart("add-config", "add-config-file"), c.excludes("zookeeper", "all"), c.needs("json", "describe"), errChange,
 	)
 	if err != nil {
 		return err
@@ -283,11 +283,23 @@ func describeConfigs(c *call, e entity) error {
 		}
 		for _, entry := range entries {
 			if c.has("all") || res.isOwn(entry) {
+				emit(c, configRow{map[string]string{e.kind.name: name}, entry.Name, entry.Value})
 				printConfigEntry(c, entry)
 			}
 		}
 	}
 	return nil
+}
+
+// emitConfigs adds the values of an entity, or of a user's client id, to the output of --json.
+func emitConfigs(c *call, entities []entity, values map[string]string) {
+	names := make(map[string]string)
+	for _, e := range entities {
+		names[e.kind.name] = e.name
+	}
+	for _, key := range slices.Sorted(maps.Keys(values)) {
+		emit(c, configRow{names, key, new(values[key])})
+	}
 }
 
 func printConfigEntry(c *call, e configEntry) {

@@ -119,6 +119,7 @@ func eachQuota(c *call, meant []entity, f func(found []entity, limits map[string
 
 func describeUsers(c *call, entities []entity) error {
 	err := eachQuota(c, entities, func(found []entity, limits map[string]string) {
+		emitConfigs(c, found, limits)
 		c.printf("Quota configs for %s are %s\n", entitiesText(found, "the "), joinPairs(limits, ", "))
 	})
 	e := entities[len(entities)-1]
@@ -141,6 +142,10 @@ func describeUsers(c *call, entities []entity) error {
 		return responseError("users", r.ErrorCode, r.ErrorMessage)
 	})
 	for _, name := range slices.Sorted(maps.Keys(mechanisms)) {
+		for _, text := range mechanisms[name] {
+			key, value, _ := strings.Cut(text, "=")
+			emit(c, configRow{map[string]string{"users": name}, key, &value})
+		}
 		c.printf("SCRAM credential configs for user-principal '%s' are %s\n", name, strings.Join(mechanisms[name], ", "))
 	}
 	return err

@@ -57,6 +57,7 @@ func describeConfigZnodes(c *call, entities []entity, skipEmpty bool) error {
 		var v configZnode
 		_, err := c.readZnode("/config/"+entityPath(entities), &v)
 		if err == nil && (len(v.Config) > 0 || !skipEmpty) {
+			emitConfigs(c, entities, v.Config)
 			c.printf("Configs for %s are %s\n", entitiesText(entities, ""), joinPairs(v.Config, ","))
 		}
 		return err

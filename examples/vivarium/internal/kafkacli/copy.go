@@ -16,7 +16,7 @@ import (
 var copyTool = &tool{
 	name: "copy", about: "copies topics to another cluster, with their settings, delayed messages, groups and queues", run: copyTopics,
 	flags: []flag{
-		{"from", "HOST:PORT", "brokers of the source"},
+		{"from|bootstrap-server|server", "HOST:PORT", "brokers of the source"},
 		{"to", "HOST:PORT", "brokers of the target"},
 		{"from-config", "FILE", "properties of the source's client"},
 		{"to-config", "FILE", "properties of the target's client; compression.type is lz4 unless they say otherwise"},
@@ -164,7 +164,7 @@ func (c *call) copyProgress() func(done, total int64) {
 	told := began
 	return func(done, total int64) {
 		text := fmt.Sprintf("%d of %d offsets (%d%%), %.0f a second", done, total, 100*done/max(total, 1), float64(done)/time.Since(began).Seconds())
-		if c.doing("%s", text); !terminal && time.Since(told) >= logProgressEvery {
+		if c.progress(func() string { return text }); !terminal && time.Since(told) >= logProgressEvery {
 			told = time.Now()
 			c.warnf("vivarium copy: %s\n", text)
 		}

@@ -3,8 +3,9 @@
 //
 // Such a command is a tool: a table of flags (flags.go) and a function of a call (tool.go). A call owns the clients of
 // one run and closes them at its end. It reaches the brokers through client.go and request.go, ZooKeeper through
-// zookeeper.go, and the terminal through output.go. Goroutines draw the progress line, read standard input (lines.go),
-// and watch a consumer for idleness and new topics (consume.go). Only the reader can outlive the call.
+// zookeeper.go, and the terminal through output.go and json.go. Goroutines draw the progress line, report a slow step,
+// read standard input (lines.go), and watch a consumer for idleness and new topics (consume.go). Only the reader can
+// outlive the call.
 //
 // Users' scripts parse standard output, so its wording and spacing are Kafka's, oddities included; TestKafkaCommands in
 // internal/interop compares them. Standard error is for people, and has our own wording.

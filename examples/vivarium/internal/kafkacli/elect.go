@@ -21,7 +21,7 @@ var elections = map[string]mq.Election{"preferred": mq.ElectPreferred, "unclean"
 // where each replica's log ends.
 func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("elect")
-	server := set.String("server", "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
+	server := cmdline.ServerFlag(set, "127.0.0.1:9092", "host:port[,host:port…] of Kafka brokers")
 	kind := set.String("type", "preferred", "preferred: the first replica, if it is in sync; unclean: where there is no leader, the live replica with the best log, accepting that what it does not have is lost")
 	all := set.Bool("all", false, "all partitions that need an election of this type")
 	commandConfig := set.String("command-config", "", cmdline.CommandConfigUsage)
@@ -43,7 +43,7 @@ func Elect(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	}
 	ctx, cancel := context.WithTimeout(ctx, time.Minute)
 	defer cancel()
-	c, err := mq.Connect(ctx, cfg)
+	c, err := cmdline.ConnectKafka(ctx, cfg, func(line string) { fmt.Fprintln(stderr, "vivarium elect:", line) })
 	if err != nil {
 		return err
 	}

@@ -21,9 +21,12 @@ type flag struct {
 	help string
 }
 
+// verb is a word without dashes that chooses what a command does.
+type verb struct{ name, help string }
+
 // Flags that many commands have.
 var (
-	bootstrapFlag    = flag{"bootstrap-server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
+	bootstrapFlag    = flag{"bootstrap-server|server|broker-list", "HOST:PORT", "sets bootstrap.servers"}
 	zookeeperFlag    = flag{"zookeeper", "HOST:PORT/CHROOT", "the cluster's ZooKeeper servers"}
 	configFileFlag   = flag{"command-config", "FILE", "properties of the client"}
 	zookeeperTLSFlag = flag{"zk-tls-config-file", "FILE", "properties for TLS with ZooKeeper"}
@@ -94,6 +97,24 @@ func parseFlags(table []flag, args []string) (*flags, error) {
 		}
 	}
 	return f, nil
+}
+
+// takeVerb turns the first stray word into a given flag of that name. The word must be one of the verbs.
+func (f *flags) takeVerb(verbs []verb) error {
+	var names []string
+	for _, v := range verbs {
+		names = append(names, v.name)
+	}
+	switch {
+	case len(f.stray) == 0:
+		return usagef("one of %s is missing", strings.Join(names, ", "))
+	case !slices.Contains(names, f.stray[0]):
+		return usagef("%q is none of %s", f.stray[0], strings.Join(names, ", "))
+	case len(f.stray) > 1:
+		return usagef("%q belongs to no flag", f.stray[1])
+	}
+	f.given, f.stray = append(f.given, givenFlag{name: f.stray[0], typed: f.stray[0]}), nil
+	return nil
 }
 
 func (f *flags) add(d flag, typed, value string) error {
@@ -208,6 +229,9 @@ func (t *tool) help() string {
 	}
 	text.WriteString(".\n\n")
 	w := tabwriter.NewWriter(&text, 0, 0, 2, ' ', 0)
+	for _, v := range t.verbs {
+		fmt.Fprintf(w, "  %s\t%s\n", v.name, v.help)
+	}
 	for _, d := range slices.Concat(t.flags, commonFlags) {
 		if older := strings.Split(d.names, "|")[1:]; len(older) > 0 {
 			d.help += " (also " + either(older) + ")"

@@ -3,6 +3,7 @@ package kafkacli
 import (
 	"cmp"
 	"errors"
+	"fmt"
 	"math"
 	"regexp"
 	"slices"
@@ -15,7 +16,7 @@ import (
 var getOffsetsTool = &tool{
 	name: "get-offsets", script: "kafka-get-offsets", about: "prints offsets of partitions", run: getOffsets,
 	flags: []flag{
-		bootstrapFlag, configFileFlag,
+		bootstrapFlag, configFileFlag, jsonFlag,
 		{"topic", "REGEXP", "only these topics"},
 		{"partitions", "0,1", "only these partitions"},
 		{"topic-partitions", "a:0,b.*:1-3", "topics with a partition or a range, whose end does not belong to it"},
@@ -106,7 +107,10 @@ func getOffsets(c *call) error {
 	}
 	found, failed := listOffsets(c, chosen, at)
 	for _, tp := range chosen {
+		emit(c, offsetRow{partitionName(tp), orNull(found[tp])})
 		switch {
+		case failed[tp] != nil && c.has("json"):
+			return fmt.Errorf("%s: %w", dashed(tp), failed[tp])
 		case failed[tp] != nil:
 			c.warnf("Skip getting offsets for topic-partition %s due to error: %v\n", dashed(tp), failed[tp])
 		case found[tp] >= 0:

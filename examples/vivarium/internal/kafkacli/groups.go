@@ -14,40 +14,44 @@ import (
 
 var groupsTool = &tool{
 	name: "consumer-groups", script: "kafka-consumer-groups", about: "lists, describes and deletes groups and sets their offsets", run: groups,
-	flags: []flag{
-		bootstrapFlag, configFileFlag,
+	flags: slices.Concat([]flag{
+		bootstrapFlag, configFileFlag, jsonFlag,
 		{"list", "", "print the names of groups"},
 		{"describe", "", "print offsets and lag, members or state"},
 		{"delete", "", "delete groups without members"},
 		{"reset-offsets", "", "set the offsets of groups without members"},
 		{"delete-offsets", "", "delete a group's offsets of topics that it does not consume"},
 		{"validate-regex", "REGEXP", "say whether a subscription's expression is valid"},
-		{"group", "NAME…", "a group"},
-		{"all-groups", "", "all groups"},
-		{"topic", "NAME:0,1…", "a topic, or some of its partitions"},
-		{"all-topics", "", "all partitions for which the group has offsets"},
-		{"offsets", "", "describe offsets, which is the default"},
-		{"members", "", "describe members"},
 		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
 		{"type", "[TYPES]", "with --list print types, and only groups of these"},
-		{"verbose", "", "describe epochs and assignments too"},
-		{"to-earliest", "", "reset to the first record"},
-		{"to-latest", "", "reset to the end"},
-		{"to-current", "", "keep the offsets, as for --export"},
-		{"to-offset", "LONG", "reset to this offset"},
-		{"shift-by", "LONG", "move by so many records"},
-		{"to-datetime", "TIME", "reset to a time such as 2026-01-31T12:00:00.000, in UTC unless it says otherwise"},
-		{"by-duration", "PnDTnHnMnS", "reset to so long ago"},
-		{"from-file", "FILE", "reset to what --export has printed"},
-		{"dry-run", "", "only print the new offsets, which is the default"},
-		{"execute", "", "commit them"},
-		{"export", "", "print them as CSV"},
-		{"timeout", "LONG", "sets default.api.timeout.ms"},
-	},
+	}, groupFlags),
 	failed: func(c *call, err error) int {
 		c.printf("\nError: Executing consumer group command failed due to %s\n", exception(err))
 		return 0 // as the script
 	},
+}
+
+// groupFlags are those that consumer-groups and share-groups have in common.
+var groupFlags = []flag{
+	{"group", "NAME…", "a group"},
+	{"all-groups", "", "all groups"},
+	{"topic", "NAME:0,1…", "a topic, or some of its partitions"},
+	{"all-topics", "", "all partitions for which the group has offsets"},
+	{"offsets", "", "describe offsets, which is the default"},
+	{"members", "", "describe members"},
+	{"verbose", "", "describe epochs and assignments too"},
+	{"to-earliest", "", "reset to the first record"},
+	{"to-latest", "", "reset to the end"},
+	{"to-current", "", "keep the offsets, as for --export"},
+	{"to-offset", "LONG", "reset to this offset"},
+	{"shift-by", "LONG", "move by so many records"},
+	{"to-datetime", "TIME", "reset to a time such as 2026-01-31T12:00:00.000, in UTC unless it says otherwise"},
+	{"by-duration", "PnDTnHnMnS", "reset to so long ago"},
+	{"from-file", "FILE", "reset to what --export has printed"},
+	{"dry-run", "", "only print the new offsets, which is the default"},
+	{"execute", "", "commit them"},
+	{"export", "", "print them as CSV"},
+	{"timeout", "LONG", "sets default.api.timeout.ms"},
 }
 
 var resetFlags = []string{"to-earliest", "to-latest", "to-current", "to-offset", "shift-by", "to-datetime", "by-duration", "from-file"}
@@ -66,7 +70,7 @@ func checkGroupsFlags(f *flags) error {
 		f.needs("topic", "reset-offsets", "delete-offsets"),
 		f.needs("delete-offsets", "topic"),
 		f.needs("members offsets verbose", "describe"),
-		f.needs("state", "describe", "list"),
+		f.needs("state json", "describe", "list"),
 		f.needs("type", "list"),
 		f.apart("members", "offsets", "state"),
 		f.needs("reset-offsets", resetFlags...),
@@ -110,11 +114,11 @@ func groups(c *call) error {
 	case c.has("describe"):
 		return describeGroups(c, names)
 	case c.has("reset-offsets"):
-		return resetOffsets(c, names)
+		return resetOffsets(c, names, consumerOffsets{})
 	case c.has("delete-offsets"):
 		return deleteOffsets(c, names[0])
 	}
-	deleteGroups(c, names)
+	deleteGroups(c, "consumer", names)
 	return nil
 }
 
@@ -147,20 +151,26 @@ func listGroups(c *call, all []mq.GroupListing) error {
 	var rows [][]string
 	width := 15
 	for _, g := range all {
-		if !c.has("state", "type") {
+		if !wanted("state", g.State) || !wanted("type", cmp.Or(g.Type, "classic")) {
+			continue
+		}
+		if emit(c, groupRow{Group: g.Group, State: g.State, Type: g.Type}); !c.has("state", "type") {
 			c.printf("%s\n", g.Group)
-		} else if wanted("state", g.State) && wanted("type", cmp.Or(g.Type, "classic")) {
+		} else {
 			rows = append(rows, []string{g.Group, cmp.Or(spelled(groupTypes, g.Type), "Unknown"), cmp.Or(spelled(groupStates, g.State), "Unknown")})
 			width = max(width, len([]rune(g.Group)))
 		}
 	}
-	if c.has("state", "type") {
+	if c.tool.name == "share-groups" && c.has("state") {
+		c.printf("%s", table(rows, col("GROUP", width), col("TYPE", 0).when(false), col("STATE", 0)))
+	} else if c.has("state", "type") {
 		c.printf("%s", table(rows, col("GROUP", width+since(c, kafka3, 10, 0)), col("TYPE", 20).when(c.has("type")), col("STATE", since(c, kafka3, 20, 0)).when(c.has("state"))))
 	}
 	return nil
 }
 
-func deleteGroups(c *call, names []string) {
+// deleteGroups deletes groups of a kind, prints the result, and reports whether all were deleted.
+func deleteGroups(c *call, kind string, names []string) bool {
 	var deleted, failures []string
 	for i, name := range names {
 		c.doing("deleting group %d of %d", i+1, len(names))
@@ -171,13 +181,14 @@ func deleteGroups(c *call, names []string) {
 		}
 	}
 	if len(failures) == 0 {
-		c.printf("Deletion of requested consumer groups (%s) was successful.\n", strings.Join(deleted, ", "))
-		return
+		c.printf("Deletion of requested %s groups (%s) was successful.\n", kind, strings.Join(deleted, ", "))
+		return true
 	}
-	c.printf("\nError: Deletion of some consumer groups failed:\n%s", strings.Join(failures, ""))
+	c.printf("\nError: Deletion of some %s groups failed:\n%s", kind, strings.Join(failures, ""))
 	if len(deleted) > 0 {
-		c.printf("\nThese consumer groups were deleted successfully: %s\n", strings.Join(deleted, ", "))
+		c.printf("\nThese %s groups were deleted successfully: %s\n", kind, strings.Join(deleted, ", "))
 	}
+	return false
 }
 
 // namedPartitions returns what a value of --topic means: orders, or orders:0,1.
@@ -214,9 +225,8 @@ func deleteOffsets(c *call, name string) error {
 		}
 		req.Topics = append(req.Topics, t)
 	}
-	g := &group{GroupInfo: mq.GroupInfo{Group: name}, c: c}
 	partly := false
-	err := request(c, g.toCoordinator, req, func(r *kmsg.OffsetDeleteResponse) error {
+	err := request(c, groupCoordinator(c, name).route, req, func(r *kmsg.OffsetDeleteResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				results[mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}] = responseError(t.Topic, p.ErrorCode, nil)

@@ -2,7 +2,6 @@ package kafkacli
 
 import (
 	"cmp"
-	"context"
 	"fmt"
 	"maps"
 	"slices"
@@ -13,25 +12,11 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
-// group is the description of a consumer group, with its coordinator once that has been found.
+// group is the description of a consumer group.
 type group struct {
 	mq.GroupInfo
 	c           *call
-	coordinator *kmsg.FindCoordinatorResponse
-}
-
-// toCoordinator is the route to the group's coordinator.
-func (g *group) toCoordinator(ctx context.Context, failures int) (int32, error) {
-	broker, err := g.c.toAny(ctx, failures)
-	if err != nil {
-		return 0, err
-	}
-	resp, err := g.c.client.RoundTrip(ctx, broker, &kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: g.Group})
-	if err != nil {
-		return 0, err
-	}
-	g.coordinator = resp.(*kmsg.FindCoordinatorResponse)
-	return g.coordinator.NodeID, responseError(g.Group, g.coordinator.ErrorCode, g.coordinator.ErrorMessage)
+	coordinator *coordinator
 }
 
 func readGroup(c *call, name string) (*group, error) {
@@ -41,13 +26,13 @@ func readGroup(c *call, name string) (*group, error) {
 	}
 	info.Group, info.State = name, cmp.Or(spelled(groupStates, info.State), info.State)
 	slices.SortFunc(info.Members, func(a, b mq.MemberInfo) int { return cmp.Or(len(b.Assigned)-len(a.Assigned), cmp.Compare(a.ID, b.ID)) })
-	return &group{GroupInfo: info, c: c}, err
+	return &group{info, c, groupCoordinator(c, name)}, err
 }
 
 // committed returns the group's offsets. Unlike mq.Client.CommittedOffsets it does not wait for open transactions.
 func (g *group) committed() (map[mq.TopicPartition]mq.CommittedOffset, error) {
 	all := make(map[mq.TopicPartition]mq.CommittedOffset)
-	return all, request(g.c, g.toCoordinator, &kmsg.OffsetFetchRequest{Version: 7, Group: g.Group}, func(r *kmsg.OffsetFetchResponse) error {
+	return all, request(g.c, g.coordinator.route, &kmsg.OffsetFetchRequest{Version: 7, Group: g.Group}, func(r *kmsg.OffsetFetchResponse) error {
 		for _, t := range r.Topics {
 			for _, p := range t.Partitions {
 				if p.ErrorCode == 0 && p.Offset >= 0 {
@@ -64,7 +49,7 @@ func (g *group) epochs() (d kmsg.ConsumerGroupDescribeResponseGroup, err error) 
 	if d.Epoch, d.AssignmentEpoch = -1, -1; g.Type != "consumer" {
 		return d, nil
 	}
-	err = request(g.c, g.toCoordinator, &kmsg.ConsumerGroupDescribeRequest{Version: 1, Groups: []string{g.Group}}, func(r *kmsg.ConsumerGroupDescribeResponse) error {
+	err = request(g.c, g.coordinator.route, &kmsg.ConsumerGroupDescribeRequest{Version: 1, Groups: []string{g.Group}}, func(r *kmsg.ConsumerGroupDescribeResponse) error {
 		if len(r.Groups) > 0 {
 			d = r.Groups[0]
 		}
@@ -125,6 +110,17 @@ func printLag(c *call, g *group) error {
 		for _, tp := range slices.SortedFunc(slices.Values(m.Assigned), comparePartitions) {
 			at, has := committed[tp]
 			lag := fmt.Sprint(ends[tp] - at.Offset)
+			row := lagRow{Group: g.Group, partitionName: partitionName(tp)}
+			if m.ID != missing {
+				row.Member = m.ID
+			}
+			if has && failed[tp] == nil {
+				row.Lag = new(ends[tp] - at.Offset)
+			}
+			if has {
+				row.Offset = new(at.Offset)
+			}
+			emit(c, row)
 			if !has {
 				at.Offset, at.LeaderEpoch, lag = -1, -1, missing
 			}
@@ -171,6 +167,7 @@ func printMembers(c *call, g *group) error {
 			target = append(target, numbered(t.Topic, t.Partitions)...)
 		}
 		assigned, upgraded := assignmentText(c, m.Assigned), cmp.Or(map[int8]string{0: "false", 1: "true"}[more.MemberType], missing)
+		emit(c, memberRow{g.Group, m.ID, m.Host, m.ClientID, partitionNames(m.Assigned)})
 		static, kinds[upgraded] = static || m.InstanceID != "", true
 		rows = append(rows, []string{
 			g.Group, m.ID, m.InstanceID, m.Host, m.ClientID, fmt.Sprint(len(m.Assigned)), "", assigned,
@@ -201,7 +198,9 @@ func printState(c *call, g *group) error {
 	if err != nil {
 		return err
 	}
-	where := fmt.Sprintf(since(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), g.coordinator.Host, g.coordinator.Port, g.coordinator.NodeID)
+	at := g.coordinator.found
+	emit(c, groupRow{g.Group, g.State, cmp.Or(g.Type, "classic"), &at.NodeID, new(len(g.Members))})
+	where := fmt.Sprintf(since(c, kafka3, "%s:%d  (%d)", "%s:%d (%d)"), at.Host, at.Port, at.NodeID)
 	row := []string{g.Group, where, cmp.Or(g.Protocol, since(c, kafka4, missing, "")), g.State, known(d.Epoch), known(d.AssignmentEpoch), fmt.Sprint(len(g.Members))}
 	epochs := c.has("verbose") && c.release >= kafka4
 	c.printf("\n%s", table([][]string{row}, since(c, kafka4, growing("GROUP", 15), col("GROUP", max(25, len(where)))), since(c, kafka4, growing, col)("COORDINATOR (ID)", 25),

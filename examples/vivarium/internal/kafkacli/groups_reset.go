@@ -14,6 +14,41 @@ import (
 	"github.com/vivarium-go/vivarium/mq"
 )
 
+// offsetStore reads and writes the offsets of one kind of group.
+type offsetStore interface {
+	// read returns a group's offsets, and whether they may be reset. If not, it has printed why, or returns an error.
+	read(c *call, group string) (_ offsets, inactive bool, _ error)
+	write(c *call, group string, targets offsets) error
+}
+
+// consumerOffsets is the offsetStore of consumer groups.
+type consumerOffsets struct{}
+
+func (consumerOffsets) read(c *call, name string) (offsets, bool, error) {
+	g, err := readGroup(c, name)
+	if err != nil {
+		return nil, false, err
+	}
+	if g.State != "Empty" && g.State != "Dead" {
+		c.printf("\nError: Assignments can only be reset if the group '%s' is inactive, but the current state is %s.\n", name, g.State)
+		return nil, false, nil
+	}
+	committed, err := g.committed()
+	current := make(offsets)
+	for tp, at := range committed {
+		current[tp] = at.Offset
+	}
+	return current, true, err
+}
+
+func (consumerOffsets) write(c *call, name string, targets offsets) error {
+	commits := make(map[mq.TopicPartition]mq.CommittedOffset)
+	for tp, offset := range targets {
+		commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
+	}
+	return c.client.CommitOffsets(c.step(), name, commits)
+}
+
 // reset is the target of --reset-offsets.
 type reset struct {
 	c    *call
@@ -83,7 +118,7 @@ func parsePlan(text string, groups []string) (map[string]offsets, error) {
 }
 
 // resetOffsets works out the offsets of all groups before it commits any, so that a mistake changes nothing.
-func resetOffsets(c *call, names []string) error {
+func resetOffsets(c *call, names []string, store offsetStore) error {
 	r, err := newReset(c)
 	if err != nil {
 		return err
@@ -94,22 +129,18 @@ func resetOffsets(c *call, names []string) error {
 	targets := make([]offsets, len(names))
 	for i, name := range names {
 		c.doing("finding the offsets of group %d of %d", i+1, len(names))
-		if targets[i], err = r.targets(name); err != nil {
+		if targets[i], err = r.targets(name, store); err != nil {
 			return err
 		}
 	}
 	var rows [][]string
 	for i, name := range names {
-		commits := make(map[mq.TopicPartition]mq.CommittedOffset)
-		for tp, offset := range targets[i] {
-			commits[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}
-		}
-		if c.has("execute") && len(commits) > 0 {
-			if err = c.client.CommitOffsets(c.step(), name, commits); err != nil {
+		if c.has("execute") && len(targets[i]) > 0 {
+			if err = store.write(c, name, targets[i]); err != nil {
 				break
 			}
 		}
-		for _, tp := range sortedPartitions(commits) {
+		for _, tp := range sortedPartitions(targets[i]) {
 			rows = append(rows, []string{name, tp.Topic, known(tp.Partition), known(targets[i][tp])})
 		}
 	}
@@ -137,18 +168,10 @@ func printReset(c *call, rows [][]string) {
 }
 
 // targets returns a group's new offsets. If the group has members or no plan, it prints why and returns none.
-func (r *reset) targets(name string) (offsets, error) {
+func (r *reset) targets(name string, store offsetStore) (offsets, error) {
 	c := r.c
-	g, err := readGroup(c, name)
-	if err != nil {
-		return nil, err
-	}
-	if g.State != "Empty" && g.State != "Dead" {
-		c.printf("\nError: Assignments can only be reset if the group '%s' is inactive, but the current state is %s.\n", name, g.State)
-		return nil, nil
-	}
-	committed, err := g.committed()
-	if err != nil {
+	committed, inactive, err := store.read(c, name)
+	if err != nil || !inactive {
 		return nil, err
 	}
 	var partitions []mq.TopicPartition
@@ -172,7 +195,7 @@ func (r *reset) targets(name string) (offsets, error) {
 }
 
 // choose returns the new offset of each partition, clamped to the partition's start and end.
-func (r *reset) choose(name string, partitions []mq.TopicPartition, committed map[mq.TopicPartition]mq.CommittedOffset) (offsets, error) {
+func (r *reset) choose(name string, partitions []mq.TopicPartition, committed offsets) (offsets, error) {
 	c := r.c
 	var timed offsets
 	var noTime map[mq.TopicPartition]error
@@ -189,17 +212,18 @@ func (r *reset) choose(name string, partitions []mq.TopicPartition, committed ma
 			return nil, fmt.Errorf("%s: %w", dashed(tp), err)
 		}
 		current, has := committed[tp]
+		has = has && current >= 0 // a share group that has not fetched has -1
 		want := c.number("to-offset", ends[tp])
 		switch {
 		case c.has("to-current") && has:
-			chosen[tp] = current.Offset
+			chosen[tp] = current
 			continue
 		case c.has("to-earliest"):
 			want = starts[tp]
 		case c.has("shift-by") && !has:
 			return nil, usagef("--shift-by: group %s has no offset for %s", name, dashed(tp))
 		case c.has("shift-by"):
-			want = current.Offset + min(c.number("shift-by", 0), math.MaxInt64-current.Offset)
+			want = current + min(c.number("shift-by", 0), math.MaxInt64-current)
 		case r.plan != nil:
 			want = r.plan[name][tp]
 		case timed != nil && timed[tp] >= 0:

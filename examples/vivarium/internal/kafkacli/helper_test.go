@@ -44,7 +44,8 @@ func (sh *shell) exec(ctx context.Context, line string, stdin io.Reader, stdout 
 	args := strings.Fields(strings.NewReplacer("$B", "--bootstrap-server "+sh.brokers, "$Z", "--zookeeper "+sh.zookeeper).Replace(line))
 	var out, errs strings.Builder
 	status := find(args[0]).exec(ctx, args[1:], environment{
-		stdin: stdin, stdout: io.MultiWriter(stdout, &out), stderr: &errs, network: sh.network, getenv: func(name string) string { return sh.vars[name] },
+		stdin: stdin, stdout: io.MultiWriter(stdout, &out), stderr: &errs, network: sh.network, asScript: strings.HasPrefix(args[0], "kafka-"),
+		getenv: func(name string) string { return sh.vars[name] },
 	})
 	return result{status, out.String(), errs.String()}
 }

@@ -12,7 +12,7 @@ import (
 var logDirsTool = &tool{
 	name: "log-dirs", script: "kafka-log-dirs", about: "prints the size of each replica", run: logDirs,
 	flags: []flag{
-		serversFlag, configFileFlag,
+		serversFlag, configFileFlag, jsonFlag,
 		{"describe", "", "print directories and replicas as JSON"},
 		{"broker-list", "1,2", "only these brokers"},
 		{"topic-list", "A,B", "only these topics"},
@@ -20,7 +20,7 @@ var logDirsTool = &tool{
 }
 
 // serversFlag is bootstrapFlag for the commands whose --broker-list has ids.
-var serversFlag = flag{bootstrapFlag.name(), bootstrapFlag.arg, bootstrapFlag.help}
+var serversFlag = flag{"bootstrap-server|server", bootstrapFlag.arg, bootstrapFlag.help}
 
 // listedBrokers returns the brokers of --broker-list, which must be alive, or without the flag all live brokers.
 func listedBrokers(c *call) (ids []int32, err error) {
@@ -60,7 +60,7 @@ func logDirs(c *call) error {
 		dirs := []object{}
 		err := request(c, toBroker(id), &kmsg.DescribeLogDirsRequest{Version: 4}, func(r *kmsg.DescribeLogDirsResponse) error {
 			for _, d := range r.Dirs {
-				dirs = append(dirs, dirObject(c, d))
+				dirs = append(dirs, dirObject(c, id, d))
 			}
 			return responseError("log directories", r.ErrorCode, nil)
 		})
@@ -74,11 +74,12 @@ func logDirs(c *call) error {
 	return nil
 }
 
-func dirObject(c *call, d kmsg.DescribeLogDirsResponseDir) object {
+func dirObject(c *call, broker int32, d kmsg.DescribeLogDirsResponseDir) object {
 	wanted, found := commaList(c.text("topic-list")), make(map[mq.TopicPartition]object)
 	for _, t := range d.Topics {
 		for _, p := range t.Partitions {
 			if tp := (mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}); len(wanted) == 0 || slices.Contains(wanted, t.Topic) {
+				emit(c, replicaRow{broker, d.Dir, partitionName(tp), p.Size, p.OffsetLag, p.IsFuture})
 				found[tp] = object{"partition", dashed(tp), "size", p.Size, "offsetLag", p.OffsetLag, "isFuture", p.IsFuture}
 			}
 		}

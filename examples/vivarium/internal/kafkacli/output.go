@@ -26,12 +26,14 @@ const (
 type screen struct {
 	stdout, stderr io.Writer
 	toFile         bool // standard output cannot end up on the terminal
+	muted          bool // printf prints nothing; set before the command runs
 	stopProgress   func()
 
-	turn   chan struct{} // a mutex for the writers and the fields below
-	status func() string
-	shown  bool
-	lost   error // of the first write to standard output that failed
+	turn     chan struct{} // a mutex for the writers and the fields below
+	status   func() string
+	activity string // the text of doing, until it has been reported
+	shown    bool
+	lost     error // of the first write to standard output that failed
 }
 
 func newScreen(stdout, stderr io.Writer) *screen {
@@ -85,14 +87,25 @@ func (s *screen) startProgress(width int) {
 func (s *screen) progress(status func() string) {
 	s.take()
 	defer s.give()
-	if s.status = status; status == nil {
+	if s.status, s.activity = status, ""; status == nil {
 		s.erase()
 	}
 }
 
 // doing sets the progress line to a fixed text.
 func (s *screen) doing(format string, args ...any) {
-	s.progress(func() string { return fmt.Sprintf(format, args...) })
+	text := fmt.Sprintf(format, args...)
+	s.take()
+	defer s.give()
+	s.status, s.activity = func() string { return text }, text
+}
+
+// takeActivity returns the text of the last doing once, unless progress has replaced it.
+func (s *screen) takeActivity() (text string) {
+	s.take()
+	defer s.give()
+	text, s.activity = s.activity, ""
+	return text
 }
 
 func (s *screen) erase() {
@@ -115,7 +128,11 @@ func (s *screen) Write(b []byte) (n int, _ error) {
 	return n, s.lost
 }
 
-func (s *screen) printf(format string, args ...any) { fmt.Fprintf(s, format, args...) }
+func (s *screen) printf(format string, args ...any) {
+	if !s.muted {
+		fmt.Fprintf(s, format, args...)
+	}
+}
 
 // warnf writes to standard error.
 func (s *screen) warnf(format string, args ...any) {

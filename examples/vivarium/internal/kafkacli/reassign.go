@@ -15,7 +15,7 @@ import (
 var reassignTool = &tool{
 	name: "reassign-partitions", script: "kafka-reassign-partitions", about: "moves replicas between brokers and between their directories", run: reassign,
 	flags: []flag{
-		serversFlag, configFileFlag, controllerFlag,
+		serversFlag, configFileFlag, controllerFlag, jsonFlag,
 		{"generate", "", "print a plan that spreads topics over brokers"},
 		{"topics-to-move-json-file", "FILE", `{"topics": [{"topic": "orders"}]}`},
 		{"broker-list", "1,2", "the brokers of the plan"},
@@ -51,7 +51,8 @@ func reassign(c *call) error {
 	err := cmp.Or(c.refuseController(), c.oneOf("generate", "execute", "verify", "cancel", "list"),
 		c.needs("generate", "topics-to-move-json-file"), c.needs("generate", "broker-list"), c.needs("topics-to-move-json-file broker-list disable-rack-aware", "generate"),
 		c.needs("execute verify cancel", "reassignment-json-file"), c.needs("reassignment-json-file", "execute", "verify", "cancel"),
-		c.needs("throttle additional disallow-replication-factor-change", "execute"), c.needs("preserve-throttles", "verify", "cancel"))
+		c.needs("throttle additional disallow-replication-factor-change", "execute"), c.needs("preserve-throttles", "verify", "cancel"),
+		c.needs("json", "list"))
 	m := &mover{c: c}
 	if err == nil {
 		err = m.read()
@@ -112,6 +113,7 @@ func (m *mover) list() {
 		return " " + label + ": " + joinIDs(ids) + "."
 	}
 	for _, tp := range sortedPartitions(m.moving) {
+		emit(m.c, moveRow{partitionName(tp), orEmpty(m.current[tp]), orEmpty(m.moving[tp].adding), orEmpty(m.moving[tp].removing)})
 		m.c.printf("%s:%s%s%s\n", dashed(tp), part("replicas", m.current[tp]), part("adding", m.moving[tp].adding), part("removing", m.moving[tp].removing))
 	}
 }

@@ -37,11 +37,57 @@ func (c *call) toController(ctx context.Context, failures int) (int32, error) {
 	return c.cluster.Controller, err
 }
 
+// toLeader is the route to a partition's leader.
+func (c *call) toLeader(tp mq.TopicPartition) route {
+	return func(ctx context.Context, _ int) (int32, error) {
+		info, err := c.client.DescribeTopic(ctx, tp.Topic)
+		switch {
+		case err != nil:
+			return 0, err
+		case int(tp.Partition) >= len(info.Partitions):
+			return 0, responseError(dashed(tp), mq.ErrUnknownTopicOrPartition.Code(), nil)
+		case info.Partitions[tp.Partition].Leader < 0:
+			return 0, responseError(dashed(tp), mq.ErrLeaderNotAvailable.Code(), nil)
+		}
+		return info.Partitions[tp.Partition].Leader, nil
+	}
+}
+
+// coordinator finds the coordinator of a group or of a transactional id.
+type coordinator struct {
+	c     *call
+	key   string
+	kind  int8
+	found *kmsg.FindCoordinatorResponse // by the last call of route
+}
+
+func groupCoordinator(c *call, group string) *coordinator { return &coordinator{c: c, key: group} }
+
+func transactionCoordinator(c *call, id string) *coordinator {
+	return &coordinator{c: c, key: id, kind: 1}
+}
+
+func (o *coordinator) route(ctx context.Context, failures int) (int32, error) {
+	broker, err := o.c.toAny(ctx, failures)
+	if err != nil {
+		return 0, err
+	}
+	resp, err := o.c.client.RoundTrip(ctx, broker, &kmsg.FindCoordinatorRequest{Version: 3, CoordinatorKey: o.key, CoordinatorType: o.kind})
+	if err != nil {
+		return 0, err
+	}
+	o.found = resp.(*kmsg.FindCoordinatorResponse)
+	return o.found.NodeID, responseError(o.key, o.found.ErrorCode, o.found.ErrorMessage)
+}
+
 // nonIdempotent are the requests that are not retried after their response was lost.
 var nonIdempotent = []kmsg.Key{kmsg.CreateTopics, kmsg.CreatePartitions, kmsg.IncrementalAlterConfigs, kmsg.OffsetDelete, kmsg.AlterPartitionAssignments}
 
 // retriableCodes are the error codes that mean that the broker did nothing and that a retry may succeed.
-var retriableCodes = []mq.Error{mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable}
+var retriableCodes = []mq.Error{
+	mq.ErrNotController, mq.ErrNotCoordinator, mq.ErrCoordinatorNotAvailable, mq.ErrCoordinatorLoadInProgress, mq.ErrBrokerNotAvailable,
+	mq.ErrConcurrentTransactions,
+}
 
 const retryPause = 50 * time.Millisecond
 

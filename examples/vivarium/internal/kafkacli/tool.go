@@ -2,6 +2,7 @@ package kafkacli
 
 import (
 	"context"
+	"encoding/json"
 	"errors"
 	"fmt"
 	"io"
@@ -23,6 +24,7 @@ type tool struct {
 	name   string // the word after vivarium
 	script string // the name of Kafka's script, without its suffix
 	about  string
+	verbs  []verb // if there are any, the command line names one, and the call has it as a flag
 	flags  []flag
 	run    func(*call) error
 	// failed prints an error on standard output, for the scripts that do so, and returns the exit status. If it is nil,
@@ -34,6 +36,7 @@ type tool struct {
 var scripts = []*tool{
 	topicsTool, consoleProducerTool, consoleConsumerTool, groupsTool, configsTool, aclsTool,
 	getOffsetsTool, deleteRecordsTool, dumpLogTool, perfProducerTool, perfConsumerTool, reassignTool, logDirsTool,
+	shareGroupsTool, transactionsTool, clusterTool,
 }
 
 // find is [Find] for the tool itself.
@@ -56,6 +59,7 @@ type environment struct {
 	stdout, stderr io.Writer
 	getenv         func(string) string
 	network        mq.Network // to the brokers and ZooKeeper; nil means TCP
+	asScript       bool       // the tool was called by the name of Kafka's script
 }
 
 // interrupted is the exit status of a command whose context has ended. A JVM exits with it after SIGINT.
@@ -100,6 +104,7 @@ type call struct {
 	znodesHidden bool               // the brokers' znodes are not world-readable
 	timeout      time.Duration      // of one step
 	endStep      context.CancelFunc // cancels the last step
+	rows         []json.RawMessage  // of --json
 }
 
 // exec runs the command and returns its exit status.
@@ -118,11 +123,13 @@ func (t *tool) exec(ctx context.Context, args []string, env environment) int {
 	case err == nil:
 		return 0
 	case errors.Is(err, errHelp):
-		c.warnf("%s", t.help())
+		if c.warnf("%s", t.help()); c.has("help") && !env.asScript {
+			return 0
+		}
 		return 1 // as the scripts
 	case misused:
 		err = fmt.Errorf("%w; --help lists the flags", err)
-	case t.failed != nil:
+	case t.failed != nil && !c.muted:
 		return t.failed(c, err)
 	}
 	c.printError(err)
@@ -147,11 +154,19 @@ func (c *call) start(args []string) (err error) {
 		c.printf("%s.0 (vivarium)\n", releaseNames[c.release])
 		return nil
 	}
+	if len(c.tool.verbs) > 0 {
+		if err := c.takeVerb(c.tool.verbs); err != nil {
+			return err
+		}
+	}
 	for _, word := range c.stray {
 		c.printError(fmt.Errorf("%q belongs to no flag and is ignored", word)) // the scripts ignore it silently
 	}
 	if c.props, err = c.clientSettings(); err != nil {
 		return err
+	}
+	if c.has("json") {
+		return c.runForJSON()
 	}
 	return c.tool.run(c)
 }
@@ -159,10 +174,20 @@ func (c *call) start(args []string) (err error) {
 // printError prints an error on standard error.
 func (c *call) printError(err error) { c.warnf("vivarium %s: %v\n", c.tool.name, err) }
 
-// step returns the context for the next request and its retries, and cancels the previous step's.
-func (c *call) step() (ctx context.Context) {
+// step returns the context for the next request and its retries, and cancels the previous step's. If the step takes
+// long, standard error says what the command is doing.
+func (c *call) step() context.Context {
 	c.endStep()
-	ctx, c.endStep = context.WithTimeout(c.ctx, c.timeout)
+	ctx, cancel := context.WithTimeout(c.ctx, c.timeout)
+	stop := cmdline.AfterPatience(func() {
+		if what := c.takeActivity(); what != "" {
+			c.printError(errors.New("still " + what))
+		}
+	})
+	c.endStep = func() {
+		stop()
+		cancel()
+	}
 	return ctx
 }
 
@@ -186,7 +211,7 @@ func Find(name string) cmdline.Command {
 	}
 	return func(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 		signal.Ignore(syscall.SIGPIPE) // a consumer whose pipe was closed still commits and leaves its group
-		code := t.exec(ctx, args, environment{stdin: os.Stdin, stdout: stdout, stderr: stderr, getenv: os.Getenv})
+		code := t.exec(ctx, args, environment{stdin: os.Stdin, stdout: stdout, stderr: stderr, getenv: os.Getenv, asScript: name != t.name})
 		if code == interrupted && strings.HasPrefix(context.Cause(ctx).Error(), syscall.SIGTERM.String()) {
 			code = 128 + int(syscall.SIGTERM)
 		}
@@ -194,17 +219,13 @@ func Find(name string) cmdline.Command {
 	}
 }
 
-// Names returns the subcommands that replace one of Kafka's scripts.
-func Names() (names []string) {
-	for _, t := range scripts {
-		names = append(names, t.name)
-	}
-	return names
-}
-
 // Links creates symbolic links to this program with the names of Kafka's scripts. It overwrites nothing.
-func Links(_ context.Context, args []string, stdout, _ io.Writer) error {
-	if len(args) != 1 || strings.HasPrefix(args[0], "-") {
+func Links(_ context.Context, args []string, stdout, stderr io.Writer) error {
+	args, err := cmdline.Arguments("links", "DIR", args, stderr)
+	if err != nil {
+		return err
+	}
+	if len(args) != 1 {
 		return fmt.Errorf("%w: links DIR", cmdline.ErrUsage)
 	}
 	self, err := os.Executable()

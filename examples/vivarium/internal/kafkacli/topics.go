@@ -12,7 +12,7 @@ import (
 var topicsTool = &tool{
 	name: "topics", script: "kafka-topics", about: "creates, lists, describes, extends and deletes topics", run: topics,
 	flags: []flag{
-		bootstrapFlag, zookeeperFlag, configFileFlag,
+		bootstrapFlag, zookeeperFlag, configFileFlag, jsonFlag,
 		{"create", "", "create a topic"},
 		{"list", "", "print the names of topics"},
 		{"describe", "", "print partitions, leaders, replicas and configurations"},
@@ -56,7 +56,7 @@ func checkTopicsFlags(f *flags) error {
 		f.needs("topic-id topics-with-overrides "+strings.Join(troubleFlags, " "), "describe"),
 		f.needs("if-exists", "alter", "delete", "describe"),
 		f.needs("if-exists", "topic", "topic-id"),
-		f.needs("exclude-internal", "list", "describe"),
+		f.needs("exclude-internal json", "list", "describe"),
 		f.needs("delete-config", "alter"),
 		f.excludes("topics-with-overrides", troubleFlags...),
 		f.excludes("zookeeper", "topic-id", "under-min-isr-partitions", "at-min-isr-partitions"),
@@ -164,7 +164,7 @@ func allTopics(c *call) (all []*topic, _ error) {
 
 func listTopics(c *call, chosen []*topic) {
 	for _, t := range chosen {
-		if t.markedForDeletion {
+		if emit(c, topicRow{Topic: t.Name, Internal: t.Internal}); t.markedForDeletion {
 			c.printf("%s - marked for deletion\n", t.Name)
 		} else {
 			c.printf("%s\n", t.Name)

@@ -99,10 +99,14 @@ func reassignments(c *call) (map[mq.TopicPartition]reassignment, error) {
 // ignoreUnsupported drops the error of a broker that does not support a request, or does not authorize this user for
 // it.
 func ignoreUnsupported(err error) error {
-	if errors.Is(err, mq.ErrVersion) || errors.Is(err, mq.ErrUnsupportedVersion) || errors.Is(err, mq.ErrClusterAuthorizationFailed) {
+	if isUnsupported(err) || errors.Is(err, mq.ErrClusterAuthorizationFailed) {
 		return nil
 	}
 	return err
+}
+
+func isUnsupported(err error) bool {
+	return errors.Is(err, mq.ErrVersion) || errors.Is(err, mq.ErrUnsupportedVersion)
 }
 
 // eligibleLeaders returns each partition's columns Elr and LastKnownElr, the eligible leader replicas of KIP-966.
@@ -142,8 +146,9 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		return len(p.Replicas) - len(moving[mq.TopicPartition{Topic: t.Name, Partition: p.Partition}].adding)
 	}
 	var id, doomed string
+	row := topicRow{Topic: t.Name, Internal: t.Internal, Configs: t.configs}
 	if t.ID != [16]byte{} && c.release > kafka2 {
-		id = "\tTopicId: " + uuidText(t.ID)
+		id, row.ID = "\tTopicId: "+uuidText(t.ID), uuidText(t.ID)
 	}
 	if t.markedForDeletion {
 		doomed = "\tMarkedForDeletion: true"
@@ -152,6 +157,9 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		c.printf("Topic: %s%s\tPartitionCount: %d\tReplicationFactor: %d\tConfigs: %s%s\n", t.Name, id, len(t.Partitions), factor(t.Partitions[0]), joinPairs(t.configs, ","), doomed)
 	}
 	if c.has("topics-with-overrides") {
+		if len(t.configs) > 0 {
+			emit(c, row)
+		}
 		return nil
 	}
 	eligible, err := eligibleLeaders(c, t)
@@ -167,6 +175,7 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		if !wanted {
 			continue
 		}
+		row.Partitions = append(row.Partitions, partitionRow{p.Partition, orNull(p.Leader), orEmpty(p.Replicas), orEmpty(p.ISR)})
 		leader, move := "none", ""
 		if p.Leader >= 0 {
 			leader = fmt.Sprint(p.Leader)
@@ -176,6 +185,9 @@ func printTopic(c *call, t *topic, moving map[mq.TopicPartition]reassignment) er
 		}
 		c.printf("\tTopic: %s\tPartition: %d\tLeader: %s\tReplicas: %s\tIsr: %s%s%s%s\n",
 			t.Name, p.Partition, leader, joinIDs(p.Replicas), joinIDs(p.ISR), move, eligible[p.Partition], doomed)
+	}
+	if len(row.Partitions) > 0 {
+		emit(c, row)
 	}
 	return nil
 }

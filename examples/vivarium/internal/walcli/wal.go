@@ -23,7 +23,15 @@ const dumpBytesMax = 64
 
 // Run inspects data that no process has open. "check" verifies the logs and data directories below some paths, and
 // "dump" prints the records of one log.
-func Run(ctx context.Context, args []string, stdout, _ io.Writer) error {
+func Run(ctx context.Context, args []string, stdout, stderr io.Writer) error {
+	const synopsis = "check DIR… | dump DIR\n  check\tread all data below each DIR, with its checksums\n  dump\tprint the records of the log in DIR"
+	args, err := cmdline.Arguments("wal", synopsis, args, stderr)
+	if err == nil && len(args) == 2 && (args[1] == "-h" || args[1] == "--help") {
+		_, err = cmdline.Arguments("wal", synopsis, args[1:], stderr)
+	}
+	if err != nil {
+		return err
+	}
 	if len(args) >= 2 && args[0] == "check" {
 		return checkData(ctx, args[1:], stdout)
 	}

@@ -8,6 +8,7 @@ import (
 	"fmt"
 	"io"
 	"os"
+	"slices"
 	"strconv"
 	"strings"
 	"time"
@@ -31,16 +32,20 @@ func Shell(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 
 func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("cli")
-	server := set.String("server", "localhost:2181", "host:port[,host:port…][/chroot]")
+	server := cmdline.ServerFlag(set, "localhost:2181", "host:port[,host:port…][/chroot]", "zookeeper")
 	timeout := millis(30 * time.Second)
 	set.Var(&timeout, "timeout", "session timeout, and how long a command may take, or one request of those that go through a tree, in milliseconds or as 30s")
 	readOnly := set.Bool("r", false, "take a server that has lost its quorum, too")
 	wait := set.Bool("waitforconnection", false, "wait for a server that lets the client in before the first command, as long as -timeout")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client says who to be (SASL)")
+	asJSON := set.Bool("json", false, "print nothing but the list of one ls or getEphemerals, as a JSON array")
 	i := firstCommand(args)
-	rest := args[i:]
 	if err := cmdline.Parse(set, args[:i], stderr); err != nil {
+		return err
+	}
+	rest, err := takeJSON(args[i:], asJSON)
+	if err != nil {
 		return err
 	}
 	security, err := cmdline.ZookeeperClient(*properties, *jaas)
@@ -49,8 +54,9 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	}
 	sh := &shell{
 		ctx: ctx, out: &lines{w: stdout}, err: &lines{w: stderr}, server: *server, timeout: time.Duration(timeout),
-		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS,
+		readOnly: *readOnly, wait: *wait, login: security.SASL, tls: security.TLS, json: *asJSON,
 	}
+	sh.silent.Store(sh.json)
 	defer func() {
 		sh.silent.Store(true) // only quit and close print the Closed event
 		sh.close()
@@ -58,7 +64,9 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 	if file, ok := stdin.(*os.File); ok && len(rest) == 0 && term.IsTerminal(int(file.Fd())) {
 		return sh.interact(file, stdout)
 	}
-	sh.greet(len(rest) > 0)
+	if !sh.json {
+		sh.greet(len(rest) > 0)
+	}
 	if err := sh.connect(*server); err != nil {
 		return err
 	}
@@ -71,6 +79,18 @@ func runCLI(ctx context.Context, args []string, stdin io.Reader, stdout, stderr 
 		return sh.run(rest)
 	}
 	return sh.read(stdin)
+}
+
+// takeJSON removes the flag -json from a command that lists, and refuses the flag for other commands.
+func takeJSON(command []string, asJSON *bool) ([]string, error) {
+	lists := len(command) > 0 && (command[0] == "ls" || command[0] == "getEphemerals")
+	if i := slices.IndexFunc(command, func(word string) bool { return word == "-json" || word == "--json" }); lists && i >= 0 {
+		command, *asJSON = slices.Concat(command[:i], command[i+1:]), true
+	}
+	if *asJSON && (!lists || slices.Contains(command, "-s")) {
+		return nil, fmt.Errorf("%w: -json needs the command getEphemerals, or ls without -s", cmdline.ErrUsage)
+	}
+	return command, nil
 }
 
 // millis is a flag in milliseconds, as zkCli has it, or with a unit.
@@ -95,7 +115,7 @@ func firstCommand(args []string) int {
 	i := 0
 	for i < len(args) && len(args[i]) > 1 && args[i][0] == '-' {
 		switch strings.TrimLeft(args[i], "-") {
-		case "server", "timeout", "jaas", "client-configuration":
+		case "server", "bootstrap-server", "zookeeper", "timeout", "jaas", "client-configuration":
 			i++
 		}
 		i++

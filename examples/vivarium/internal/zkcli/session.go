@@ -69,7 +69,7 @@ func ephemerals(c *call) error {
 	}
 	paths, err := c.client.Ephemerals(c.ctx, prefix)
 	if err == nil {
-		c.out.println("[" + strings.Join(paths, ", ") + "]")
+		c.printList(paths)
 	}
 	return at(prefix, err)
 }

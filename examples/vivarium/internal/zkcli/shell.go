@@ -35,6 +35,7 @@ type shell struct {
 	server   string
 	timeout  time.Duration
 	readOnly bool
+	json     bool          // lists are printed as JSON
 	wait     bool          // wait for a connection before the first command
 	login    *zk.SASLLogin // nil means no SASL
 	tls      *tls.Config   // nil means plaintext

@@ -21,7 +21,7 @@ const wordTimeout = 5 * time.Second
 func Status(ctx context.Context, args []string, stdout, stderr io.Writer) error {
 	set := cmdline.NewFlags("status")
 	properties := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
-	server := set.String("server", "127.0.0.1:2181", "host:port for clients")
+	server := cmdline.ServerFlag(set, "127.0.0.1:2181", "host:port for clients", "zookeeper")
 	if err := cmdline.Parse(set, args, stderr); err != nil {
 		return err
 	}

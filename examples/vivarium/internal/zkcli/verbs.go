@@ -3,6 +3,7 @@ package zkcli
 import (
 	"context"
 	"encoding/base64"
+	"encoding/json"
 	"fmt"
 	"maps"
 	"slices"
@@ -250,9 +251,18 @@ func list(c *call) error {
 		return at(c.args[0], err)
 	}
 	slices.Sort(names)
-	c.out.println("[" + strings.Join(names, ", ") + "]")
+	c.printList(names)
 	c.printStatIfAsked(st)
 	return nil
+}
+
+func (c *call) printList(names []string) {
+	if !c.json {
+		c.out.println("[" + strings.Join(names, ", ") + "]")
+		return
+	}
+	text, _ := json.Marshal(append([]string{}, names...)) // strings always encode
+	c.out.println(string(text))
 }
 
 func stat(c *call) error {

@@ -52,10 +52,19 @@ func removeAll(c *call) error {
 
 // listAll prints a subtree.
 func (c *call) listAll() error {
-	return c.walk(c.args[0], func(paths []string) error {
-		c.out.println(strings.Join(paths, "\n"))
+	var all []string // for JSON, which is printed whole or not at all
+	err := c.walk(c.args[0], func(paths []string) error {
+		if c.json {
+			all = append(all, paths...)
+		} else {
+			c.out.println(strings.Join(paths, "\n"))
+		}
 		return nil
 	})
+	if err == nil && c.json {
+		c.printList(all)
+	}
+	return err
 }
 
 // setAllACL sets the ACL of a znode and of all below it.

@@ -1,0 +1,108 @@
+package cmdline
+
+import (
+	"context"
+	"fmt"
+	"net"
+	"strings"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Patience is how long a command waits or retries before it says so.
+const Patience = time.Second
+
+// ConnectKafka connects to the brokers. While the client lives, it passes warn one line when a broker has been
+// unreachable for longer than [Patience], and one when the first response takes longer. Any goroutine may call warn.
+func ConnectKafka(ctx context.Context, cfg mq.ClientConfig, warn func(line string)) (*mq.Client, error) {
+	if cfg.Network == nil {
+		cfg.Network = &struct {
+			net.Dialer
+			net.ListenConfig
+		}{}
+	}
+	network := &watchedNetwork{Network: cfg.Network, warn: warn, outages: map[string]*outage{}}
+	cfg.Network = network
+	defer AfterPatience(func() { network.reportWait(cfg.Seeds) })()
+	return mq.Connect(ctx, cfg)
+}
+
+// AfterPatience calls f once [Patience] has passed. When stop has returned, f neither runs nor will run.
+func AfterPatience(f func()) (stop func()) {
+	done := make(chan struct{})
+	timer := time.AfterFunc(Patience, func() {
+		defer close(done)
+		f()
+	})
+	return sync.OnceFunc(func() {
+		if !timer.Stop() {
+			<-done
+		}
+	})
+}
+
+// watchedNetwork reports addresses that cannot be dialled.
+type watchedNetwork struct {
+	mq.Network
+	warn func(line string)
+
+	mu      sync.Mutex
+	outages map[string]*outage // by address
+}
+
+// outage is an unbroken series of failed dials of one address.
+type outage struct {
+	since    time.Time
+	err      error
+	reported bool
+}
+
+func (o *outage) report() string {
+	o.reported = true
+	return fmt.Sprintf("%v; still trying", o.err)
+}
+
+func (n *watchedNetwork) DialContext(ctx context.Context, network, address string) (net.Conn, error) {
+	conn, err := n.Network.DialContext(ctx, network, address)
+	if ctx.Err() == context.Canceled {
+		return conn, err
+	}
+	if line := n.note(address, err); line != "" {
+		n.warn(line)
+	}
+	return conn, err
+}
+
+// note records the result of a dial, and returns the line to report, if any.
+func (n *watchedNetwork) note(address string, err error) string {
+	n.mu.Lock()
+	defer n.mu.Unlock()
+	switch o := n.outages[address]; {
+	case err == nil:
+		delete(n.outages, address)
+	case o == nil:
+		n.outages[address] = &outage{since: time.Now(), err: err}
+	case !o.reported && time.Since(o.since) > Patience:
+		return o.report()
+	}
+	return ""
+}
+
+// reportWait says why none of the seeds has responded yet.
+func (n *watchedNetwork) reportWait(seeds []string) {
+	var lines []string
+	n.mu.Lock()
+	for _, seed := range seeds {
+		if o := n.outages[seed]; o == nil {
+			lines = append(lines, seed+" has not responded as a Kafka broker; still trying")
+		} else if !o.reported {
+			lines = append(lines, o.report())
+		}
+	}
+	n.mu.Unlock()
+	if len(lines) > 0 {
+		n.warn(strings.Join(lines, "\n"))
+	}
+}

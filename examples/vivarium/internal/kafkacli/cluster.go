@@ -1,0 +1,82 @@
+package kafkacli
+
+import (
+	"cmp"
+	"fmt"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+)
+
+var clusterTool = &tool{
+	name: "cluster", script: "kafka-cluster", about: "prints the cluster's id and brokers", run: cluster,
+	verbs: []verb{
+		{"cluster-id", "print the id"},
+		{"list-endpoints", "print the live brokers"},
+		{"unregister", "remove a broker's registration from Apache Kafka's controller"},
+	},
+	flags: []flag{
+		{"bootstrap-server|b|server", bootstrapFlag.arg, bootstrapFlag.help},
+		{"command-config|config|c", configFileFlag.arg, configFileFlag.help},
+		controllerFlag, jsonFlag,
+		{"id|i", "INT", "the broker to unregister"},
+		{"include-fenced-brokers", "", "refused"},
+	},
+}
+
+type brokerRow struct {
+	ID   int32  `json:"id"`
+	Host string `json:"host"`
+	Port int32  `json:"port"`
+	Rack string `json:"rack"`
+}
+
+type clusterRow struct {
+	ID string `json:"id"`
+}
+
+func cluster(c *call) error {
+	if c.has("include-fenced-brokers") {
+		return usagef("--include-fenced-brokers: this program lists only live brokers")
+	}
+	err := cmp.Or(c.refuseController(), c.needs("unregister", "id"), c.needs("id", "unregister"), c.apart("unregister", "json"))
+	if err == nil {
+		err = c.connect(adminClientID)
+	}
+	if err == nil {
+		_, err = c.toAny(c.step(), 0)
+	}
+	switch {
+	case err != nil:
+		return err
+	case c.has("unregister"):
+		return unregister(c)
+	case c.has("cluster-id"):
+		emit(c, clusterRow{c.cluster.ID})
+		c.printf("Cluster ID: %s\n", c.cluster.ID)
+		return nil
+	}
+	var rows [][]string
+	hostWidth, rackWidth := 0, 0
+	for _, b := range c.cluster.Brokers {
+		emit(c, brokerRow(b))
+		hostWidth, rackWidth = max(hostWidth, len(b.Host)), max(rackWidth, len(b.Rack))
+		rows = append(rows, []string{fmt.Sprint(b.ID), b.Host, fmt.Sprint(b.Port), cmp.Or(b.Rack, "null"), "unfenced", "broker"})
+	}
+	c.printf("%s", table(rows, col("ID", 10), col("HOST", hostWidth), col("PORT", 10), col("RACK", cmp.Or(rackWidth, 10)), col("STATE", 10), col("ENDPOINT_TYPE", 15)))
+	return nil
+}
+
+func unregister(c *call) error {
+	req := &kmsg.UnregisterBrokerRequest{BrokerID: int32(c.number("id", -1))}
+	err := request(c, c.toAny, req, func(r *kmsg.UnregisterBrokerResponse) error {
+		return responseError("broker "+c.text("id"), r.ErrorCode, r.ErrorMessage)
+	})
+	switch {
+	case err == nil:
+		c.printf("Broker %d is no longer registered.\n", req.BrokerID)
+	case isUnsupported(err): // as in any cluster on ZooKeeper, where a registration ends with its session
+		c.printf("The target cluster does not support the broker unregistration API.\n")
+		return nil
+	}
+	return err
+}

@@ -1,0 +1,246 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"strings"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var shareGroupsTool = &tool{
+	name: "share-groups", script: "kafka-share-groups", about: "lists, describes and deletes share groups and sets their offsets", run: shareGroups,
+	flags: slices.Concat([]flag{
+		bootstrapFlag, configFileFlag, jsonFlag,
+		{"list", "", "print the names of share groups"},
+		{"describe", "", "print start offsets and lag, members or state"},
+		{"delete", "", "delete groups without members"},
+		{"reset-offsets", "", "set the start offsets of groups without members, which forgets their locks, waits and counts"},
+		{"delete-offsets", "", "delete the progress of a group without members in some topics"},
+		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
+	}, groupFlags),
+	failed: func(c *call, err error) int {
+		c.printf("\nError: Executing share group command failed due to %s\n", message(err))
+		return 1
+	},
+}
+
+func shareGroups(c *call) error {
+	if err := cmp.Or(c.oneOf("list", "describe", "delete", "reset-offsets", "delete-offsets"), checkGroupsFlags(c.flags)); err != nil {
+		return err
+	}
+	c.release = kafka4 // older releases have no such script
+	if err := c.connect(adminClientID); err != nil {
+		return err
+	}
+	all, err := c.client.ListGroups(c.step())
+	if err != nil {
+		return err
+	}
+	var names []string
+	all = slices.DeleteFunc(all, func(g mq.GroupListing) bool { return g.Type != "share" })
+	for _, g := range all {
+		names = append(names, g.Group)
+	}
+	chosen := slices.Compact(slices.Sorted(slices.Values(c.all("group"))))
+	if c.has("all-groups") {
+		chosen = names
+	}
+	switch {
+	case c.has("list"):
+		return listGroups(c, all)
+	case c.has("describe"):
+		return describeShareGroups(c, chosen)
+	case c.has("reset-offsets"):
+		return resetOffsets(c, chosen, shareOffsets{})
+	case c.has("delete-offsets"):
+		return deleteShareOffsets(c, chosen[0])
+	}
+	for _, name := range chosen {
+		if !slices.Contains(names, name) { // the request would delete a consumer group too
+			return scriptErrorf("Group '%s' is not a share group.", name)
+		}
+	}
+	if !deleteGroups(c, "share", chosen) {
+		return errors.New("not all groups were deleted")
+	}
+	return nil
+}
+
+// readShareGroup describes a share group, and returns its coordinator.
+func readShareGroup(c *call, name string) (g kmsg.ShareGroupDescribeResponseGroup, _ *coordinator, _ error) {
+	owner := groupCoordinator(c, name)
+	err := request(c, owner.route, &kmsg.ShareGroupDescribeRequest{Version: 1, GroupIDs: []string{name}}, func(r *kmsg.ShareGroupDescribeResponse) error {
+		if len(r.Groups) != 1 {
+			return mq.ErrProtocol
+		}
+		g = r.Groups[0]
+		return responseError(name, g.ErrorCode, g.ErrorMessage)
+	})
+	return g, owner, err
+}
+
+type shareProgress = kmsg.DescribeShareGroupOffsetsResponseGroupTopicPartition
+
+// readShareProgress returns a share group's start offset and lag in each partition that it has.
+func readShareProgress(c *call, name string) (map[mq.TopicPartition]shareProgress, error) {
+	all := make(map[mq.TopicPartition]shareProgress)
+	req := &kmsg.DescribeShareGroupOffsetsRequest{Version: 1, Groups: []kmsg.DescribeShareGroupOffsetsRequestGroup{{GroupID: name}}}
+	return all, request(c, groupCoordinator(c, name).route, req, func(r *kmsg.DescribeShareGroupOffsetsResponse) error {
+		if len(r.Groups) != 1 {
+			return mq.ErrProtocol
+		}
+		err := responseError(name, r.Groups[0].ErrorCode, r.Groups[0].ErrorMessage)
+		for _, t := range r.Groups[0].Topics {
+			for _, p := range t.Partitions {
+				tp := mq.TopicPartition{Topic: t.Topic, Partition: p.Partition}
+				all[tp], err = p, cmp.Or(err, responseError(dashed(tp), p.ErrorCode, p.ErrorMessage))
+			}
+		}
+		return err
+	})
+}
+
+func describeShareGroups(c *call, names []string) error {
+	for i, name := range names {
+		c.doing("describing group %d of %d", i+1, len(names))
+		g, owner, err := readShareGroup(c, name)
+		if errors.Is(err, mq.ErrGroupIDNotFound) && c.has("all-groups") { // deleted meanwhile
+			continue
+		}
+		if err != nil {
+			return err
+		}
+		if g.GroupState == "Empty" {
+			c.warnf("\nShare group '%s' has no active members.\n", name)
+		}
+		switch {
+		case c.has("members"):
+			printShareMembers(c, g)
+		case c.has("state"):
+			emit(c, groupRow{name, g.GroupState, "share", &owner.found.NodeID, new(len(g.Members))})
+			where := fmt.Sprintf("%s:%d  (%d)", owner.found.Host, owner.found.Port, owner.found.NodeID)
+			row := []string{name, where, g.GroupState, known(g.GroupEpoch), known(g.AssignmentEpoch), fmt.Sprint(len(g.Members))}
+			c.printf("\n%s", table([][]string{row}, growing("GROUP", 15), growing("COORDINATOR (ID)", 25), col("STATE", 15),
+				col("GROUP-EPOCH", 12).when(c.has("verbose")), col("ASSIGNMENT-EPOCH", 17).when(c.has("verbose")), col("#MEMBERS", 0)))
+		default:
+			if err := printShareLag(c, name); err != nil {
+				return err
+			}
+		}
+	}
+	return nil
+}
+
+func printShareMembers(c *call, g kmsg.ShareGroupDescribeResponseGroup) {
+	slices.SortFunc(g.Members, func(a, b kmsg.ShareGroupDescribeResponseGroupMember) int { return cmp.Compare(a.MemberID, b.MemberID) })
+	var rows [][]string
+	for _, m := range g.Members {
+		var assigned []mq.TopicPartition
+		for _, t := range m.Assignment.TopicPartitions {
+			assigned = append(assigned, numbered(t.Topic, t.Partitions)...)
+		}
+		emit(c, memberRow{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, partitionNames(assigned)})
+		rows = append(rows, []string{g.GroupID, m.MemberID, m.ClientHost, m.ClientID, fmt.Sprint(len(assigned)), known(m.MemberEpoch), assignmentText(c, assigned)})
+	}
+	if len(rows) > 0 {
+		c.printf("\n%s", table(rows, growing("GROUP", 15), growing("CONSUMER-ID", 15), growing("HOST", 15), growing("CLIENT-ID", 15),
+			col("#PARTITIONS", 12), col("MEMBER-EPOCH", 13).when(c.has("verbose")), col("ASSIGNMENT", 0)))
+	}
+}
+
+func printShareLag(c *call, name string) error {
+	all, err := readShareProgress(c, name)
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, tp := range sortedPartitions(all) {
+		p := all[tp]
+		emit(c, lagRow{Group: name, partitionName: partitionName(tp), Offset: orNull(p.StartOffset), Lag: orNull(p.Lag)})
+		rows = append(rows, []string{name, tp.Topic, known(tp.Partition), known(p.LeaderEpoch), known(p.StartOffset), known(p.Lag)})
+	}
+	if len(rows) == 0 {
+		c.printf("\nShare group '%s' has no offset information.\n", name)
+		return nil
+	}
+	c.printf("\n%s", table(rows, growing("GROUP", 15), growing("TOPIC", 15), col("PARTITION", 10),
+		col("LEADER-EPOCH", 13).when(c.has("verbose")), col("START-OFFSET", 13), col("LAG", 0)))
+	return nil
+}
+
+// shareOffsets is the offsetStore of share groups.
+type shareOffsets struct{}
+
+func (shareOffsets) read(c *call, name string) (offsets, bool, error) {
+	g, _, err := readShareGroup(c, name)
+	switch {
+	case errors.Is(err, mq.ErrGroupIDNotFound): // a reset creates the group
+		return nil, true, nil
+	case err != nil:
+		return nil, false, err
+	case g.GroupState != "Empty":
+		return nil, false, scriptErrorf("Share group '%s' is not empty.", name)
+	}
+	progress, err := readShareProgress(c, name)
+	current := make(offsets)
+	for tp, p := range progress {
+		current[tp] = p.StartOffset
+	}
+	return current, true, err
+}
+
+func (shareOffsets) write(c *call, name string, targets offsets) error {
+	req := &kmsg.AlterShareGroupOffsetsRequest{GroupID: name}
+	for topic, numbers := range byTopic(sortedPartitions(targets)) {
+		t := kmsg.AlterShareGroupOffsetsRequestTopic{Topic: topic}
+		for _, n := range numbers {
+			t.Partitions = append(t.Partitions, kmsg.AlterShareGroupOffsetsRequestTopicPartition{Partition: n, StartOffset: targets[mq.TopicPartition{Topic: topic, Partition: n}]})
+		}
+		req.Topics = append(req.Topics, t)
+	}
+	return request(c, groupCoordinator(c, name).route, req, func(r *kmsg.AlterShareGroupOffsetsResponse) error {
+		err := responseError(name, r.ErrorCode, r.ErrorMessage)
+		for _, t := range r.Topics {
+			for _, p := range t.Partitions {
+				err = cmp.Or(err, responseError(fmt.Sprintf("%s-%d", t.Topic, p.Partition), p.ErrorCode, p.ErrorMessage))
+			}
+		}
+		return err
+	})
+}
+
+func deleteShareOffsets(c *call, name string) error {
+	req := &kmsg.DeleteShareGroupOffsetsRequest{GroupID: name}
+	for _, topic := range slices.Compact(slices.Sorted(slices.Values(c.all("topic")))) {
+		if strings.Contains(topic, ":") {
+			return usagef("--topic %s: a share group's offsets are deleted for whole topics", topic)
+		}
+		req.Topics = append(req.Topics, kmsg.DeleteShareGroupOffsetsRequestTopic{Topic: topic})
+	}
+	results := make(map[string]error)
+	err := request(c, groupCoordinator(c, name).route, req, func(r *kmsg.DeleteShareGroupOffsetsResponse) error {
+		for _, t := range r.Topics {
+			results[t.Topic] = responseError(t.Topic, t.ErrorCode, t.ErrorMessage)
+		}
+		return responseError(name, r.ErrorCode, r.ErrorMessage)
+	})
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, topic := range slices.Sorted(maps.Keys(results)) {
+		status := "Successful"
+		if results[topic] != nil {
+			status, err = "Error: "+message(results[topic]), results[topic]
+		}
+		rows = append(rows, []string{topic, status})
+	}
+	c.printf("\n%s", table(rows, growing("TOPIC", 15), col("STATUS", 0)))
+	return err
+}

@@ -1,0 +1,333 @@
+package kafkacli
+
+import (
+	"cmp"
+	"errors"
+	"fmt"
+	"math"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+var transactionsTool = &tool{
+	name: "transactions", script: "kafka-transactions", about: "lists transactions, and finds and aborts those that hang", run: transactions,
+	verbs: []verb{
+		{"list", "print the transactional ids and their states"},
+		{"describe", "print the transaction of --transactional-id"},
+		{"describe-producers", "print the producers that a partition knows"},
+		{"find-hanging", "print the transactions that are open in a partition but not at their coordinator"},
+		{"abort", "abort one of those in one partition"},
+		{"forceTerminateTransaction", "fence the producer of --transactional-id, which aborts its transaction"},
+	},
+	flags: []flag{
+		bootstrapFlag, configFileFlag, jsonFlag,
+		{"duration-filter", "LONG", "list only transactions that have run for more milliseconds"},
+		{"transactional-id-pattern", "REGEXP", "list only these ids"},
+		{"transactional-id|transactionalId", "ID", "the transactional id"},
+		{"topic", "NAME", "the topic"},
+		{"partition", "INT", "its partition"},
+		{"broker-id", "INT", "ask this replica instead of the leader"},
+		{"max-transaction-timeout", "INT", "minutes after a transaction's last write before it can count as hanging (15)"},
+		{"start-offset", "LONG", "the first offset of the transaction to abort"},
+		{"producer-id", "LONG", "its producer, instead of --start-offset"},
+		{"producer-epoch", "INT", "that producer's epoch"},
+		{"coordinator-epoch", "INT", "its coordinator's epoch"},
+	},
+}
+
+func transactions(c *call) error {
+	err := cmp.Or(
+		c.needs("duration-filter transactional-id-pattern", "list"), c.needs("max-transaction-timeout", "find-hanging"),
+		c.needs("describe forceTerminateTransaction", "transactional-id"), c.needs("transactional-id", "describe", "forceTerminateTransaction"),
+		c.needs("describe-producers abort partition", "topic"), c.needs("describe-producers abort", "partition"),
+		c.needs("topic", "describe-producers", "abort", "find-hanging"), c.needs("broker-id", "describe-producers", "find-hanging"),
+		c.needs("find-hanging", "topic", "broker-id"), c.excludes("json", "abort", "forceTerminateTransaction"),
+		c.needs("abort", "start-offset", "producer-id"), c.needs("start-offset producer-id", "abort"), c.apart("start-offset", "producer-id"),
+		c.needs("producer-id", "producer-epoch"), c.needs("producer-id", "coordinator-epoch"), c.needs("producer-epoch coordinator-epoch", "producer-id"),
+		c.atLeast(0, "partition", "producer-epoch", "max-transaction-timeout"),
+	)
+	if err == nil && c.number("producer-epoch", 0) > math.MaxInt16 {
+		err = usagef("--producer-epoch %s is more than %d", c.text("producer-epoch"), math.MaxInt16)
+	}
+	if err == nil {
+		err = c.connect(adminClientID)
+	}
+	tp := mq.TopicPartition{Topic: c.text("topic"), Partition: int32(c.number("partition", 0))}
+	switch {
+	case err != nil:
+		return err
+	case c.has("list"):
+		return listTransactions(c)
+	case c.has("describe"):
+		return printTransaction(c)
+	case c.has("describe-producers"):
+		return printProducers(c, tp)
+	case c.has("find-hanging"):
+		return findHanging(c)
+	case c.has("abort"):
+		return abortTransaction(c, tp)
+	}
+	id := c.text("transactional-id")
+	req := &kmsg.InitProducerIDRequest{Version: 4, TransactionalID: &id, TransactionTimeoutMillis: c.brokerMillis(), ProducerID: -1, ProducerEpoch: -1}
+	return request(c, transactionCoordinator(c, id).route, req, func(r *kmsg.InitProducerIDResponse) error { return responseError(id, r.ErrorCode, nil) })
+}
+
+// printTabbed prints a table as kafka-transactions.sh does: each cell is as wide as its column, and ends with a tab.
+func printTabbed(c *call, titles string, rows [][]string) {
+	rows = append([][]string{strings.Fields(titles)}, rows...)
+	widths := make([]int, len(rows[0]))
+	for _, row := range rows {
+		for i, cell := range row {
+			widths[i] = max(widths[i], len([]rune(cell)))
+		}
+	}
+	for _, row := range rows {
+		for i, cell := range row {
+			c.printf("%-*s\t", widths[i], cell)
+		}
+		c.printf("\n")
+	}
+}
+
+func orNone(n int64) string {
+	if n < 0 {
+		return "None"
+	}
+	return fmt.Sprint(n)
+}
+
+// transactionRow is a transactional id at its coordinator. A listing leaves out the fields from ProducerEpoch on.
+type transactionRow struct {
+	ID            string          `json:"transactionalId"`
+	Coordinator   int32           `json:"coordinator"`
+	ProducerID    int64           `json:"producerId"`
+	State         string          `json:"state"`
+	ProducerEpoch *int16          `json:"producerEpoch,omitzero"`
+	TimeoutMillis int32           `json:"timeoutMs,omitzero"`
+	StartMillis   *int64          `json:"startTimeMs,omitzero"`
+	Partitions    []partitionName `json:"partitions,omitzero"`
+}
+
+// allTransactions sends req to every broker, and returns the transactions in the order of their ids.
+func allTransactions(c *call, req *kmsg.ListTransactionsRequest) (all []transactionRow, _ error) {
+	if _, err := c.toAny(c.step(), 0); err != nil {
+		return nil, err
+	}
+	for _, b := range c.cluster.Brokers {
+		req.Version = 2
+		err := request(c, toBroker(b.ID), req, func(r *kmsg.ListTransactionsResponse) error {
+			if req.DurationFilterMillis >= 0 && r.Version < 1 || req.TransactionalIDPattern != nil && r.Version < 2 {
+				return fmt.Errorf("broker %d is too old for this filter: %w", b.ID, mq.ErrUnsupportedVersion)
+			}
+			for _, t := range r.TransactionStates {
+				all = append(all, transactionRow{ID: t.TransactionalID, Coordinator: b.ID, ProducerID: t.ProducerID, State: t.TransactionState})
+			}
+			return responseError("transactions", r.ErrorCode, nil)
+		})
+		if err != nil {
+			return nil, err
+		}
+	}
+	slices.SortFunc(all, func(a, b transactionRow) int { return cmp.Compare(a.ID, b.ID) })
+	return all, nil
+}
+
+func listTransactions(c *call) error {
+	req := &kmsg.ListTransactionsRequest{DurationFilterMillis: c.number("duration-filter", -1)}
+	if pattern := c.text("transactional-id-pattern"); pattern != "" {
+		req.TransactionalIDPattern = &pattern
+	}
+	all, err := allTransactions(c, req)
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, t := range all {
+		emit(c, t)
+		rows = append(rows, []string{t.ID, fmt.Sprint(t.Coordinator), fmt.Sprint(t.ProducerID), t.State})
+	}
+	printTabbed(c, "TransactionalId Coordinator ProducerId TransactionState", rows)
+	return nil
+}
+
+func describeTransaction(c *call, id string) (row transactionRow, _ error) {
+	owner := transactionCoordinator(c, id)
+	err := request(c, owner.route, &kmsg.DescribeTransactionsRequest{TransactionalIDs: []string{id}}, func(r *kmsg.DescribeTransactionsResponse) error {
+		if len(r.TransactionStates) != 1 {
+			return mq.ErrProtocol
+		}
+		t := r.TransactionStates[0]
+		var partitions []mq.TopicPartition
+		for _, topic := range t.Topics {
+			partitions = append(partitions, numbered(topic.Topic, topic.Partitions)...)
+		}
+		row = transactionRow{id, owner.found.NodeID, t.ProducerID, t.State, &t.ProducerEpoch, t.TimeoutMillis, orNull(t.StartTimestamp), partitionNames(partitions)}
+		return responseError(id, t.ErrorCode, nil)
+	})
+	return row, err
+}
+
+func printTransaction(c *call) error {
+	t, err := describeTransaction(c, c.text("transactional-id"))
+	if err != nil {
+		return err
+	}
+	emit(c, t)
+	start, duration := int64(-1), int64(-1)
+	if t.StartMillis != nil {
+		start, duration = *t.StartMillis, max(0, time.Now().UnixMilli()-*t.StartMillis)
+	}
+	var partitions []string
+	for _, p := range t.Partitions {
+		partitions = append(partitions, dashed(mq.TopicPartition(p)))
+	}
+	printTabbed(c, "CoordinatorId TransactionalId ProducerId ProducerEpoch TransactionState TransactionTimeoutMs CurrentTransactionStartTimeMs TransactionDurationMs TopicPartitions",
+		[][]string{{
+			fmt.Sprint(t.Coordinator), t.ID, fmt.Sprint(t.ProducerID), fmt.Sprint(*t.ProducerEpoch), t.State, fmt.Sprint(t.TimeoutMillis),
+			orNone(start), orNone(duration), strings.Join(partitions, ","),
+		}})
+	return nil
+}
+
+// producerRow is a producer's state in one partition.
+type producerRow struct {
+	partitionName
+	ID               int64  `json:"producerId"`
+	Epoch            int32  `json:"producerEpoch"`
+	CoordinatorEpoch int32  `json:"coordinatorEpoch"`
+	LastSequence     int32  `json:"lastSequence"`
+	LastMillis       int64  `json:"lastTimestamp"`
+	StartOffset      *int64 `json:"startOffset"` // of its open transaction
+}
+
+// producersOf returns a partition's producers, from --broker-id or else from its leader.
+func producersOf(c *call, tp mq.TopicPartition) (all []producerRow, _ error) {
+	to := c.toLeader(tp)
+	if c.has("broker-id") {
+		to = toBroker(int32(c.number("broker-id", -1)))
+	}
+	req := &kmsg.DescribeProducersRequest{Topics: []kmsg.DescribeProducersRequestTopic{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}}}
+	err := request(c, to, req, func(r *kmsg.DescribeProducersResponse) error {
+		if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
+			return mq.ErrProtocol
+		}
+		answer := r.Topics[0].Partitions[0]
+		for _, p := range answer.ActiveProducers {
+			all = append(all, producerRow{partitionName(tp), p.ProducerID, p.ProducerEpoch, p.CoordinatorEpoch, p.LastSequence, p.LastTimestamp, orNull(p.CurrentTxnStartOffset)})
+		}
+		return responseError(dashed(tp), answer.ErrorCode, answer.ErrorMessage)
+	})
+	slices.SortFunc(all, func(a, b producerRow) int { return cmp.Compare(a.ID, b.ID) })
+	return all, err
+}
+
+func printProducers(c *call, tp mq.TopicPartition) error {
+	all, err := producersOf(c, tp)
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	for _, p := range all {
+		emit(c, p)
+		rows = append(rows, []string{
+			fmt.Sprint(p.ID), fmt.Sprint(p.Epoch), fmt.Sprint(p.CoordinatorEpoch), fmt.Sprint(p.LastSequence), fmt.Sprint(p.LastMillis),
+			orNone(*cmp.Or(p.StartOffset, new(int64(-1)))),
+		})
+	}
+	printTabbed(c, "ProducerId ProducerEpoch LatestCoordinatorEpoch LastSequence LastTimestamp CurrentTransactionStartOffset", rows)
+	return nil
+}
+
+// searchedPartitions returns the partitions that --topic, --partition and --broker-id select.
+func searchedPartitions(c *call) (all []mq.TopicPartition, _ error) {
+	topics, err := c.client.Topics(c.step(), c.all("topic")...)
+	for _, t := range topics {
+		for _, p := range t.Partitions {
+			hosted := !c.has("broker-id") || slices.Contains(p.Replicas, int32(c.number("broker-id", -1)))
+			if hosted && c.number("partition", int64(p.Partition)) == int64(p.Partition) {
+				all = append(all, mq.TopicPartition{Topic: t.Name, Partition: p.Partition})
+			}
+		}
+	}
+	if err == nil && len(all) == 0 && c.has("partition") {
+		err = responseError(c.text("topic")+"-"+c.text("partition"), mq.ErrUnknownTopicOrPartition.Code(), nil)
+	}
+	return all, err
+}
+
+// hangs reports whether no coordinator will end a producer's open transaction in its partition.
+func hangs(c *call, p producerRow) (bool, error) {
+	owners, err := allTransactions(c, &kmsg.ListTransactionsRequest{ProducerIDFilters: []int64{p.ID}, DurationFilterMillis: -1})
+	if err != nil || len(owners) == 0 {
+		return true, err
+	}
+	t, err := describeTransaction(c, owners[0].ID)
+	if errors.Is(err, mq.ErrTransactionalIDNotFound) {
+		return true, nil
+	}
+	return !slices.Contains(t.Partitions, p.partitionName), err
+}
+
+func findHanging(c *call) error {
+	partitions, err := searchedPartitions(c)
+	if err != nil {
+		return err
+	}
+	var rows [][]string
+	for i, tp := range partitions {
+		c.doing("searching partition %d of %d", i+1, len(partitions))
+		producers, err := producersOf(c, tp)
+		if err != nil {
+			return err
+		}
+		for _, p := range producers {
+			idle := time.Since(time.UnixMilli(p.LastMillis))
+			if p.StartOffset == nil || idle.Minutes() <= float64(c.number("max-transaction-timeout", 15)) {
+				continue
+			}
+			if hanging, err := hangs(c, p); err != nil {
+				return err
+			} else if hanging {
+				emit(c, p)
+				rows = append(rows, []string{
+					p.Topic, fmt.Sprint(p.Partition), fmt.Sprint(p.ID), fmt.Sprint(p.Epoch), fmt.Sprint(p.CoordinatorEpoch),
+					fmt.Sprint(*p.StartOffset), fmt.Sprint(p.LastMillis), fmt.Sprint(int64(idle.Minutes())),
+				})
+			}
+		}
+	}
+	printTabbed(c, "Topic Partition ProducerId ProducerEpoch CoordinatorEpoch StartOffset LastTimestamp Duration(min)", rows)
+	return nil
+}
+
+func abortTransaction(c *call, tp mq.TopicPartition) error {
+	p := producerRow{ID: c.number("producer-id", -1), Epoch: int32(c.number("producer-epoch", 0)), CoordinatorEpoch: int32(c.number("coordinator-epoch", 0))}
+	if c.has("start-offset") {
+		all, err := producersOf(c, tp)
+		if err != nil {
+			return err
+		}
+		i := slices.IndexFunc(all, func(p producerRow) bool {
+			return p.StartOffset != nil && *p.StartOffset == c.number("start-offset", -1)
+		})
+		if i < 0 {
+			return fmt.Errorf("no open transaction of %s starts at offset %s", dashed(tp), c.text("start-offset"))
+		}
+		p = all[i]
+	}
+	req := &kmsg.WriteTxnMarkersRequest{Version: 1, Markers: []kmsg.WriteTxnMarkersRequestMarker{{
+		ProducerID: p.ID, ProducerEpoch: int16(p.Epoch), CoordinatorEpoch: max(p.CoordinatorEpoch, 0),
+		Topics: []kmsg.WriteTxnMarkersRequestMarkerTopic{{Topic: tp.Topic, Partitions: []int32{tp.Partition}}},
+	}}}
+	return request(c, c.toLeader(tp), req, func(r *kmsg.WriteTxnMarkersResponse) error {
+		if len(r.Markers) != 1 || len(r.Markers[0].Topics) != 1 || len(r.Markers[0].Topics[0].Partitions) != 1 {
+			return mq.ErrProtocol
+		}
+		return responseError(dashed(tp), r.Markers[0].Topics[0].Partitions[0].ErrorCode, nil)
+	})
+}
