@@ -231,7 +231,7 @@ func playScript(t *testing.T, lines []scriptLine, b *scriptBroker, run scriptRun
 			leave = b.join(t, w[1], w[2], w[3])
 		case "leave":
 			leave()
-		case "transactions":
+		case "transact":
 			b.transactions(t, w[1])
 		case "barrier":
 			b.barrier(t)
