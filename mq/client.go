@@ -55,8 +55,19 @@ type ClientConfig struct {
 	// ResponseBytesMax bounds one response; a longer one closes the connection before memory is allocated for it.
 	// 0: 128 MiB.
 	ResponseBytesMax int
-	// Logger receives what an operator should know. Its handler must not call the client. Nil: nothing is logged.
+	// Logger receives what an operator should know. Its handler must not call the client. Nil: only a handler's
+	// panic, a message that is given up and a transaction that reads uncommitted records are reported, each once, to
+	// slog.Default. To silence those too, use slog.DiscardHandler.
 	Logger *slog.Logger
+
+	// OnSend is called for each record or message that the program sends, on the sender's goroutine and with its
+	// context. It may add headers. done, which may be nil, is called once with the outcome, and must not block. See
+	// docs/bus.md. Nil: no hook, and no cost.
+	OnSend func(ctx context.Context, op *Operation) (done func(error))
+	// OnHandle is called before each handler or loop body that gets a record or message. It returns the handler's
+	// context, which it derives from ctx. done, which may be nil, is called once with the handler's result. Both hooks
+	// are called concurrently. Nil: no hook, and no cost.
+	OnHandle func(ctx context.Context, op *Operation) (_ context.Context, done func(error))
 }
 
 // Client holds the connections and metadata that producers, consumers and administrative calls share. It connects to a
@@ -74,6 +85,7 @@ type Client struct {
 	end     ending
 	// inboxes has an *inbox for each topic that Request was called with.
 	inboxes sync.Map
+	alerts  alerts
 	stopLog func()
 
 	mu struct {
@@ -95,6 +107,7 @@ type clientChild interface {
 // It returns an error for an invalid cfg, or that of the last attempt. ErrSASLAuthenticationFailed,
 // ErrUnsupportedSASLMechanism and a rejected certificate are not retried.
 func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
+	unlogged := cfg.Logger == nil
 	cfg, err := cfg.withDefaults()
 	if err != nil {
 		return nil, err
@@ -106,6 +119,9 @@ func Connect(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	var stopLog func()
 	cfg.Logger, stopLog = loglimit.Wrap(cfg.Logger)
 	c := &Client{cfg: cfg, end: newEnding(), stopLog: stopLog}
+	if c.alerts.Logger, c.alerts.unasked = cfg.Logger, unlogged; unlogged {
+		c.alerts.Logger, c.stopLog = loglimit.Wrap(slog.Default())
+	}
 	c.mu.children = make(map[clientChild]struct{})
 	c.ctx, c.cancel = context.WithCancel(context.Background())
 	c.random.seed()

@@ -41,7 +41,8 @@ type ClusterConfig struct {
 	Listen func(id int32) []Listener
 	// Seed seeds backoffs, and which unsynced writes survive on a killed broker's memory disk. 0: a random seed.
 	Seed uint64
-	// Logger receives what an operator should know, each line with its broker. Nil: nothing is logged.
+	// Logger receives what an operator should know, each line with its broker. Nil: the brokers log nothing; for
+	// clients see ClientConfig.Logger.
 	Logger *slog.Logger
 }
 
@@ -95,12 +96,27 @@ func (c ClusterConfig) internal() broker.ClusterConfig {
 // only the connecting. Close the client before the cluster; otherwise it is closed afterwards, and calls return
 // ErrClosed.
 func (c *Cluster) Connect(ctx context.Context) (*Client, error) {
-	secure, login := c.cluster.Credentials()
-	return connectWithin(ctx, c.ctx, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
+	return c.ConnectWith(ctx, ClientConfig{})
 }
 
-// connectWithin returns a client that is closed when life ends.
-func connectWithin(ctx, life context.Context, cfg ClientConfig) (*Client, error) {
+// ConnectWith is Connect with a configuration. Seeds, Network, TLS, SASL and Logger are those of Connect where they are
+// unset, except that the brokers' certificate and login are never sent to Seeds that the caller names.
+func (c *Cluster) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
+	secure, login := c.cluster.Credentials()
+	return connectWithin(ctx, c.ctx, cfg, ClientConfig{Seeds: c.Addrs(), Network: c.Network(), TLS: secure, SASL: (*SASLLogin)(login), Logger: c.logger})
+}
+
+// connectWithin returns a client that is closed when life ends. own has the defaults for cfg.
+func connectWithin(ctx, life context.Context, cfg, own ClientConfig) (*Client, error) {
+	if len(cfg.Seeds) == 0 {
+		cfg.Seeds = own.Seeds
+		setDefault(&cfg.TLS, own.TLS)
+		setDefault(&cfg.SASL, own.SASL)
+	}
+	if cfg.Network == nil {
+		cfg.Network = own.Network
+	}
+	setDefault(&cfg.Logger, own.Logger)
 	ctx, cancel := context.WithCancel(ctx)
 	defer cancel()
 	defer context.AfterFunc(life, cancel)()

@@ -42,7 +42,7 @@ func (c *Consumer) Handle(ctx context.Context, cfg HandleConfig, handle func(ctx
 	case slices.Contains(c.cfg.Topics, cfg.DeadLetters):
 		return fmt.Errorf("mq: HandleConfig.DeadLetters is %q, which the consumer itself reads", cfg.DeadLetters)
 	}
-	producer, err := c.c.NewProducer(ProducerConfig{})
+	producer, err := c.c.NewProducer(ProducerConfig{DisableHooks: true})
 	if err != nil {
 		return err
 	}
@@ -83,16 +83,17 @@ type failingRecord struct {
 	due        time.Time
 }
 
-func (h *recordHandler) run(ctx context.Context) error {
-	for r, err := range h.c.Records(ctx) {
+func (h *recordHandler) run(ctx context.Context) (failure error) {
+	h.c.records(ctx, false, func(r *Record, err error) bool {
 		if err == nil {
 			err = h.one(ctx, r)
 		}
-		if err != nil && ctx.Err() == nil {
-			return err
+		if ctx.Err() == nil {
+			failure = err
 		}
-	}
-	return nil
+		return failure == nil
+	})
+	return failure
 }
 
 func (h *recordHandler) one(ctx context.Context, r *Record) error {
@@ -104,7 +105,7 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
-	failure := guarded(ctx, h.c.c, h.handle, r)
+	failure := h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
 	if failure == nil {
 		return nil
 	}
@@ -119,6 +120,8 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 	if h.cfg.DeadLetters != "" {
 		err := h.writeDeadLetter(ctx, r, f.deliveries, reject, failure)
 		if err == nil {
+			h.c.c.alerts.Warn("a record is given up", "group", h.c.cfg.Group, "record", fmt.Sprintf("%s at offset %d", tp, f.offset),
+				"deliveries", f.deliveries, "err", failure)
 			return nil
 		}
 		failure = oneLine(failure, err)

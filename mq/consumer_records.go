@@ -73,7 +73,7 @@ type abortedTxn struct{ producer, first int64 }
 //
 // A Consumer has one loop at a time; a second one gets an error.
 func (c *Consumer) Records(ctx context.Context) iter.Seq2[*Record, error] {
-	return func(yield func(*Record, error) bool) { c.records(ctx, false, yield) }
+	return func(yield func(*Record, error) bool) { c.records(ctx, false, c.hooked(ctx, yield)) }
 }
 
 // records implements Records, and Transaction.Records, which ends once it has yielded records and no more are buffered.

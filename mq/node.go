@@ -58,7 +58,7 @@ type NodeConfig struct {
 	// Clients are further addresses. TickTime is 200 ms if zero, with a SyncLimit of 10 and an InitLimit of 300.
 	// SuperDigest, DisableDigest and DigestAlgorithm must not be set.
 	Server zk.Config
-	// Logger receives what an operator should know. Nil: nothing is logged.
+	// Logger receives what an operator should know. Nil: the node logs nothing; for clients see ClientConfig.Logger.
 	Logger *slog.Logger
 }
 
@@ -113,8 +113,13 @@ func (n *Node) Server() *zk.Server { return n.node.Server }
 // Connect returns a client of the whole cluster, with the broker's own certificate and login. Shutdown and Close close
 // it if it is still open.
 func (n *Node) Connect(ctx context.Context) (*Client, error) {
+	return n.ConnectWith(ctx, ClientConfig{})
+}
+
+// ConnectWith is Connect with a configuration, whose unset fields are filled in as by Cluster.ConnectWith.
+func (n *Node) ConnectWith(ctx context.Context, cfg ClientConfig) (*Client, error) {
 	network, secure, login := n.node.Access()
-	return connectWithin(ctx, n.ctx, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
+	return connectWithin(ctx, n.ctx, cfg, ClientConfig{Seeds: n.node.Seeds(), Network: network, TLS: secure, SASL: (*SASLLogin)(login), Logger: n.logger})
 }
 
 // ZookeeperConfig returns what zk.Connect needs to reach the node's server from within this process, without the

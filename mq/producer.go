@@ -55,6 +55,8 @@ type ProducerConfig struct {
 	TransactionTimeout time.Duration
 	// AutoCreateTopics asks brokers to create topics that do not exist; they do if auto.create.topics.enable is set.
 	AutoCreateTopics bool
+	// DisableHooks keeps this producer's records from ClientConfig.OnSend, as for a producer that the hook itself uses.
+	DisableHooks bool
 }
 
 // requestBytesMax bounds the batches in one request; brokers accept 16 MiB and more.
@@ -165,8 +167,13 @@ func (p *Producer) Send(ctx context.Context, r *Record, done func(*Record, error
 	if p.txns != nil {
 		return errOutsideTransaction
 	}
-	return p.send(ctx, r, producerEntry{record: r, done: done})
+	if p.hasHook() {
+		return p.sendHooked(ctx, r, done)
+	}
+	return p.send(ctx, r, r.Headers, producerEntry{record: r, done: done})
 }
+
+func (p *Producer) hasHook() bool { return p.c.cfg.OnSend != nil && !p.cfg.DisableHooks }
 
 // SendSync sends the records and waits for all of them. It joins the errors of those that failed, each naming its
 // partition. If ctx ends first, the records may still be written, and must not be reused before Flush has returned.
@@ -174,30 +181,38 @@ func (p *Producer) SendSync(ctx context.Context, records ...*Record) error {
 	if p.txns != nil {
 		return errOutsideTransaction
 	}
+	var calls hookCalls
+	if p.hasHook() {
+		for _, r := range records {
+			calls = append(calls, p.c.beginSend(ctx, r.operation()))
+		}
+	}
+	return p.sendSync(ctx, records, calls)
+}
+
+func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCalls) error {
+	if calls != nil {
+		return p.sendSyncHooked(ctx, records, calls)
+	}
 	w := p.waits.Get().(*syncWait)
 	w.prepare(len(records) + 1)
 	for _, r := range records {
-		if err := p.send(ctx, r, producerEntry{record: r, wait: w}); err != nil {
+		if err := p.send(ctx, r, r.Headers, producerEntry{record: r, wait: w}); err != nil {
 			w.finish(err)
 		}
 	}
 	w.finish(nil)
-	select {
-	case <-w.done:
-	case <-ctx.Done():
-		select {
-		case <-w.done: // all outcomes are known after all
-		default:
-			return unknownOutcome(ctx.Err())
-		}
+	if !w.await(ctx) {
+		return unknownOutcome(ctx.Err())
 	}
 	err := w.err()
 	p.waits.Put(w)
 	return err
 }
 
-func (p *Producer) send(ctx context.Context, r *Record, entry producerEntry) error {
-	size := batch.HeaderLen + recordSizeBound(r)
+// send adds r to a batch, with the given headers in place of its own.
+func (p *Producer) send(ctx context.Context, r *Record, headers []Header, entry producerEntry) error {
+	size := batch.HeaderLen + sizeBound(r.Key, r.Value, headers)
 	if size > p.cfg.BatchBytesMax {
 		return &OpError{
 			Op: "send to", Subject: r.Topic, Err: ErrMessageTooLarge,
@@ -220,7 +235,7 @@ func (p *Producer) send(ctx context.Context, r *Record, entry producerEntry) err
 		partitions, err = p.awaitPartition(ctx, t, number)
 	}
 	if err == nil {
-		err = partitions[number].add(r, entry, size)
+		err = partitions[number].add(r, headers, entry, size)
 	}
 	if err != nil {
 		p.buffered.release(int64(size))
@@ -230,10 +245,12 @@ func (p *Producer) send(ctx context.Context, r *Record, entry producerEntry) err
 }
 
 // recordSizeBound returns an upper bound for the record's size in a batch.
-func recordSizeBound(r *Record) int {
-	n := batch.SizeOf(r.Key, r.Value, nil)
-	for i := range r.Headers {
-		n += 10 + len(r.Headers[i].Key) + len(r.Headers[i].Value)
+func recordSizeBound(r *Record) int { return sizeBound(r.Key, r.Value, r.Headers) }
+
+func sizeBound(key, value []byte, headers []Header) int {
+	n := batch.SizeOf(key, value, nil)
+	for i := range headers {
+		n += 10 + len(headers[i].Key) + len(headers[i].Value)
 	}
 	return n
 }

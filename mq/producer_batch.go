@@ -229,7 +229,7 @@ func (pp *producerPartition) splitLocked(i, limit int, bad map[int]string) (firs
 			last.sequenced, last.pid, last.epoch, last.seq = b.sequenced, b.pid, b.epoch, seq
 			parts, first = append(parts, last), append(first, k)
 		}
-		if err := last.append(&r, e, size, pp.headersOf(&r)); err != nil {
+		if err := last.append(&r, e, size, pp.headersOf(r.Headers)); err != nil {
 			panic(err) // unreachable: the record was in a batch before
 		}
 		seq = batch.AddSequence(seq, 1)

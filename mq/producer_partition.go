@@ -65,7 +65,7 @@ func (pp *producerPartition) inFlightMaxLocked() int {
 }
 
 // add appends a record to the open batch, or to a new one.
-func (pp *producerPartition) add(r *Record, entry producerEntry, size int) error {
+func (pp *producerPartition) add(r *Record, headers []Header, entry producerEntry, size int) error {
 	pp.mu.Lock()
 	defer pp.mu.Unlock()
 	if pp.closed != nil {
@@ -87,7 +87,7 @@ func (pp *producerPartition) add(r *Record, entry producerEntry, size int) error
 	if r.Timestamp.IsZero() {
 		r.Timestamp = b.now()
 	}
-	if err := b.append(r, entry, size, pp.headersOf(r)); err != nil {
+	if err := b.append(r, entry, size, pp.headersOf(headers)); err != nil {
 		return err
 	}
 	if fresh {
@@ -293,10 +293,10 @@ func (pp *producerPartition) handleResult(b *producerBatch, attempt int, r produ
 	pp.scheduleLocked()
 }
 
-// headersOf converts the record's headers for a batch.Builder. The result is valid until the next call.
-func (pp *producerPartition) headersOf(r *Record) []batch.RecordHeader {
+// headersOf converts a record's headers for a batch.Builder. The result is valid until the next call.
+func (pp *producerPartition) headersOf(headers []Header) []batch.RecordHeader {
 	pp.headers = pp.headers[:0]
-	for _, h := range r.Headers {
+	for _, h := range headers {
 		pp.headers = append(pp.headers, batch.RecordHeader(h))
 	}
 	return pp.headers

@@ -100,6 +100,20 @@ func (w *syncWait) finish(err error) {
 	}
 }
 
+// await reports whether all outcomes are known before ctx ends.
+func (w *syncWait) await(ctx context.Context) bool {
+	select {
+	case <-w.done:
+	case <-ctx.Done():
+		select {
+		case <-w.done: // they are known after all
+		default:
+			return false
+		}
+	}
+	return true
+}
+
 func (w *syncWait) err() error {
 	if len(w.errs) == 1 {
 		return w.errs[0]

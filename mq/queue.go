@@ -196,7 +196,7 @@ func (c *Client) NewQueue(cfg QueueConfig) (*Queue, error) {
 	if q.filter, err = cfg.Filter.text(); err != nil {
 		return nil, fmt.Errorf("mq: QueueConfig.Filter: %w", err)
 	}
-	if q.producer, err = c.NewProducer(ProducerConfig{Partitioner: messagePartitioner}); err != nil {
+	if q.producer, err = c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true}); err != nil {
 		return nil, err
 	}
 	q.ctx, q.cancel = context.WithCancel(context.Background())
@@ -428,7 +428,9 @@ var errNilMessage = errors.New("the message is nil")
 // fails independently.
 //
 // Errors: those of Producer.SendSync; errors.ErrUnsupported for a Delay or DeliverAt on Apache Kafka.
-func (q *Queue) Send(ctx context.Context, messages ...*Message) error {
+func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
+	messages, calls := q.beginSends(ctx, messages)
+	defer func() { calls.end(err) }()
 	if q.producer.isClosed() {
 		return ErrClosed
 	}
@@ -447,7 +449,7 @@ func (q *Queue) Send(ctx context.Context, messages ...*Message) error {
 			return q.failed("send to", err)
 		}
 	}
-	return q.producer.SendSync(ctx, records...)
+	return q.producer.sendSync(ctx, records, calls)
 }
 
 func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {

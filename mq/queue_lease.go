@@ -39,9 +39,10 @@ type lease struct {
 	// locked is roughly when the broker granted or renewed the lock; retryAt is when leaseBackoff ends.
 	locked, retryAt time.Time
 	renewing        bool
-	unattended      bool // the loop body of Messages has returned, so the lock is not renewed
-	uncounted       bool // the release after leaseBackoff uses up no delivery
-	waited          bool // it was waiting for a handler at the last tick
+	unattended      bool        // the loop body of Messages has returned, so the lock is not renewed
+	uncounted       bool        // the release after leaseBackoff uses up no delivery
+	waited          bool        // it was waiting for a handler at the last tick
+	reported        atomic.Bool // as given up; a handler that overran its time has two verdicts
 	ctx             leaseContext
 }
 
@@ -163,8 +164,8 @@ func (l *lease) verdictOf(failure error) verdict {
 	if reject {
 		v.kind = share.Reject
 	}
-	if l.givenUp(&v) {
-		q.c.cfg.Logger.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", failure)
+	if l.givenUp(&v) && !l.reported.Swap(true) {
+		q.c.alerts.Warn("a message is given up", "queue", q.cfg.Name, "message", l.String(), "deliveries", l.deliveries, "err", failure)
 	}
 	return v
 }

@@ -49,6 +49,7 @@ type Message struct {
 	appended []byte // share.HeaderAppended
 	lease    *lease
 	relayed  *relayed
+	hook     *hookCall // of OnHandle
 }
 
 // headerReplyTo holds a request's reply address: a partition of the reply topic, a colon, and the headerReplyID.
@@ -66,6 +67,9 @@ var errNotReceived = errors.New("mq: the message was not received from a queue")
 // Context returns the context that a handler is given. It ends when the message is settled, when receiving ends, or,
 // with the cause ErrLockLost, when the message's lock is lost.
 func (m *Message) Context() context.Context {
+	if m.hook != nil {
+		return m.hook.ctx
+	}
 	if m.lease == nil {
 		return context.Background()
 	}
@@ -79,6 +83,7 @@ func (m *Message) Settle(ctx context.Context, verdict error) error {
 	if m.lease == nil {
 		return errNotReceived
 	}
+	m.hook.end(verdict)
 	result := make(chan error, 1)
 	m.lease.settle(verdict, result)
 	select {

@@ -8,7 +8,6 @@ import (
 	"errors"
 	"fmt"
 	"iter"
-	"runtime/debug"
 	"slices"
 	"sync"
 	"time"
@@ -45,7 +44,7 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	if r == nil {
 		return err
 	}
-	w := &workers{r: r, handle: handle, done: make(chan struct{})}
+	w := &workers{r: r, handle: q.c.hooked(OperationQueue, q.cfg.Name, handle), done: make(chan struct{})}
 	w.left.Store(int32(q.cfg.Concurrency))
 	for range q.cfg.Concurrency {
 		go w.run()
@@ -57,17 +56,6 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 		r.abandoned = true
 	}
 	return r.stop()
-}
-
-// guarded turns a handler's panic into an error. Otherwise one message would crash every program that receives it.
-func guarded[T any](ctx context.Context, c *Client, handle func(context.Context, T) error, v T) (err error) {
-	defer func() {
-		if p := recover(); p != nil {
-			err = fmt.Errorf("panic: %v", p)
-			c.cfg.Logger.Error("a handler has panicked", "err", err, "stack", string(debug.Stack()))
-		}
-	}()
-	return handle(ctx, v)
 }
 
 // Messages yields messages for the caller to Settle, until the loop is left or ctx ends. A message's lock is renewed
@@ -106,7 +94,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 		case l == nil:
 			<-r.ctx.Done() // after Shutdown, other goroutines may still settle messages
 			return true
-		case !yield(&l.message, nil):
+		case !yield(l.yielding(), nil):
 			return false
 		default:
 			r.mu.Lock()

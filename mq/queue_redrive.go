@@ -131,7 +131,7 @@ func (d *redriver) run(ctx context.Context) error {
 	if at >= d.end {
 		return nil
 	}
-	c, err := d.q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{d.tp: at}})
+	c, err := d.q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{d.tp: at}, DisableHooks: true})
 	if err != nil {
 		return err
 	}
@@ -261,7 +261,7 @@ func (p *Producer) sendAnySize(ctx context.Context, r *Record) error {
 			continue
 		}
 		var large *Producer
-		if large, err = p.c.newLargeProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: way.codec}, way.level); err != nil {
+		if large, err = p.c.newLargeProducer(ProducerConfig{Partitioner: p.cfg.Partitioner, Compression: way.codec, DisableHooks: true}, way.level); err != nil {
 			break
 		}
 		err = large.SendSync(ctx, r)
@@ -306,7 +306,7 @@ func (q *Queue) original(ctx context.Context, topic string, letter *Record) (*Re
 	if ends, err := q.c.ListOffsets(ctx, topic, OffsetLatest); err != nil || at >= ends[tp.Partition].Offset {
 		return letter, err
 	}
-	c, err := q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{tp: at}, AutoOffsetReset: ResetNone, PartitionBytesMax: 1})
+	c, err := q.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{tp: at}, AutoOffsetReset: ResetNone, PartitionBytesMax: 1, DisableHooks: true})
 	if err != nil {
 		return nil, err
 	}

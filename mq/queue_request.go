@@ -53,7 +53,7 @@ func (c *Client) RequestMany(ctx context.Context, topic string, request *Message
 // Reply replies to a request. For Client.Request it returns when the reply is replicated, and does not settle the
 // request. For Relay.Request it returns as Relay.Publish does. A reply has no Delay and no Priority. Errors: the
 // message is not a request; those of Producer.SendSync or Relay.Publish.
-func (m *Message) Reply(ctx context.Context, reply *Message) error {
+func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 	switch {
 	case m.relayed != nil:
 		return m.relayed.reply(ctx, m, reply)
@@ -61,6 +61,8 @@ func (m *Message) Reply(ctx context.Context, reply *Message) error {
 		return errNotReceived
 	}
 	q := m.lease.s.r.q
+	reply, call := q.c.sending(ctx, OperationReply, m.Topic, reply)
+	defer func() { call.end(err) }()
 	r, err := m.replyRecord(m.lease.s.m.topic, reply)
 	if err == nil {
 		err = checkMessageSize(r)
@@ -97,7 +99,10 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	return m.record(topic)
 }
 
-func (c *Client) request(ctx context.Context, topic string, request *Message, yield func(*Message, error) bool) error {
+func (c *Client) request(ctx context.Context, topic string, request *Message, yield func(*Message, error) bool) (err error) {
+	var h hookedRequest
+	request, h.call = c.sending(ctx, OperationRequest, topic, request)
+	defer func() { h.end(ctx, err) }()
 	r, err := request.plainRecord(topic)
 	if err != nil {
 		return err
@@ -109,7 +114,7 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, yi
 	if deadline, ok := ctx.Deadline(); ok && (request.TTL == 0 || time.Until(deadline) < request.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	return in.request(ctx, in.producer, r, yield)
+	return in.request(ctx, in.producer, r, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
 }
 
 // request sends a record with the inbox's reply address, and yields the replies.
@@ -158,7 +163,7 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 			_, _ = in.consumer.Close(), in.producer.Close()
 		}
 	}
-	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner})
+	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
 	if err != nil {
 		return nil, err
 	}
@@ -193,7 +198,7 @@ func (in *inbox) open(ctx context.Context, c *Client, topic string) error {
 		index := slices.Collect(maps.Keys(ends))[c.random.intN(len(ends))]
 		in.replies.Partition = index
 		in.address = strconv.Itoa(int(index)) + ":"
-		in.consumer, err = c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{replies, index}: ends[index].Offset}})
+		in.consumer, err = c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{replies, index}: ends[index].Offset}, DisableHooks: true})
 		return err
 	})
 }

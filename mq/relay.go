@@ -84,10 +84,12 @@ func (c *Client) OpenRelay(ctx context.Context, topic string) (*Relay, error) {
 // the relay is disconnected or a megabyte is unsent. The message has no Delay, Priority or TTL, and the caller may
 // reuse it at once. Errors: ctx's, ErrClosed, ErrMessageTooLarge above 1 MiB, ErrTopicAuthorizationFailed.
 func (r *Relay) Publish(ctx context.Context, m *Message) error {
+	m, call := r.c.sending(ctx, OperationRelay, r.topic, m)
 	stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, m, nil)
 	if stored != nil {
 		err = r.store(ctx, stored, m)
 	}
+	call.end(err)
 	return r.failed("publish to", err)
 }
 
@@ -136,16 +138,20 @@ func (r *Relay) RequestMany(ctx context.Context, request *Message) iter.Seq2[*Me
 	}
 }
 
-func (r *Relay) request(ctx context.Context, request *Message, yield func(*Message, error) bool) error {
+func (r *Relay) request(ctx context.Context, request *Message, yield func(*Message, error) bool) (err error) {
+	var h hookedRequest
+	request, h.call = r.c.sending(ctx, OperationRequest, r.topic, request)
+	defer func() { h.end(ctx, err) }()
+	reply := func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) }
 	w := newRequester()
 	defer r.requesters.forget(w)
 	switch stored, err := r.send(ctx, relay.Op{Kind: relay.Publish}, request, w); {
 	case err != nil:
 		return err
 	case stored != nil:
-		return r.requestStored(ctx, stored, request, yield)
+		return r.requestStored(ctx, stored, request, reply)
 	}
-	return r.requesters.await(ctx, w, yield)
+	return r.requesters.await(ctx, w, reply)
 }
 
 // relayed is a message's origin. requestID is 0 unless the broker relayed the message as a request.
@@ -159,6 +165,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 	if from.requestID == 0 && request.replyTo == "" {
 		return r.failed("reply in", errNotRequest)
 	}
+	reply, call := r.c.sending(ctx, OperationReply, r.topic, reply)
 	// If the leader has changed since the request arrived, the reply finds no requester and is dropped.
 	stored, err := r.send(ctx, relay.Op{Kind: relay.Reply, ID: from.requestID, Peer: from.peer}, reply, nil)
 	if stored != nil && request.replyTo != "" {
@@ -167,6 +174,7 @@ func (from *relayed) reply(ctx context.Context, request, reply *Message) error {
 			err = r.storeError(stored.SendSync(ctx, record))
 		}
 	}
+	call.end(err)
 	return r.failed("reply in", err)
 }
 
@@ -392,7 +400,7 @@ func (s *Subscription) start(ctx context.Context, handle func(context.Context, *
 		return ErrClosed
 	}
 	s.ctx, s.cancel = context.WithCancel(r.ctx)
-	r.wg.Go(func() { r.handlers.run(func() { s.run(handle) }) })
+	r.wg.Go(func() { r.handlers.run(func() { s.run(r.c.hooked(OperationRelay, s.cfg.Group, handle)) }) })
 	if r.mu.subs[s.op.ID] = s; r.mu.link != nil {
 		r.mu.link.addLocked(s.op)
 	} else {
@@ -466,7 +474,9 @@ func (s *Subscription) run(handle func(context.Context, *Message) error) {
 		switch {
 		case a.err == nil:
 			if err := guarded(s.ctx, r.c, handle, new(*a.message)); err != nil && s.ctx.Err() == nil {
-				r.c.cfg.Logger.Warn("a subscription's handler has failed", "relay", r.topic, "err", err)
+				if _, reported := errors.AsType[panicError](err); !reported {
+					r.c.alerts.Warn("a subscription's handler has failed", "relay", r.topic, "err", err)
+				}
 			}
 			continue
 		case s.cfg.OnError != nil:

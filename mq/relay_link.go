@@ -244,7 +244,7 @@ var errLeaderRelays = errors.New("mq: the topic's leader now relays")
 
 // runStored serves the relay until the topic has a leader that relays.
 func (r *Relay) runStored() error {
-	producer, err := r.c.NewProducer(ProducerConfig{Partitioner: messagePartitioner})
+	producer, err := r.c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
 	if err != nil {
 		return err
 	}
@@ -325,7 +325,7 @@ func (r *Relay) consumeFromEnd() (*Consumer, error) {
 	if !ok {
 		return nil, oneLine(err, ErrLeaderNotAvailable)
 	}
-	return r.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{r.topic, 0}: end.Offset}})
+	return r.c.NewConsumer(ConsumerConfig{Partitions: map[TopicPartition]int64{{r.topic, 0}: end.Offset}, DisableHooks: true})
 }
 
 // readStored delivers records to the subscriptions, until ctx ends or the consumer fails permanently.

@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"cmp"
 	"context"
 	"errors"
 	"iter"
@@ -29,7 +30,15 @@ type Transaction struct {
 		begun     bool                        // the coordinator may know of it
 		joined    map[*producerPartition]bool // those with records; true once added
 		consumers []*Consumer                 // whose records it consumes
+		handling  *Record                     // the record that is being processed, if OnHandle has seen it
+		sent      []hookedRecord              // for OnSend, which learns the transaction's outcome
 	}
+}
+
+// hookedRecord is a record that OnSend has seen.
+type hookedRecord struct {
+	*Record
+	call *hookCall
 }
 
 // Transact calls fn and commits what fn sent with tx, to any topics: consumers with ReadCommitted see all of it or
@@ -60,19 +69,18 @@ func (p *Producer) Transact(ctx context.Context, fn func(tx *Transaction) error)
 // than once, and its side effects other than sending are repeated.
 //
 // The consumer needs a Group, no AutoCommitInterval, and ReadCommitted where its topics are written in transactions;
-// Process must be its only loop.
+// it logs a warning once for a consumer without ReadCommitted. Process must be the consumer's only loop.
 func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transaction, r *Record) error) error {
 	for failures := 0; ; {
 		again, err := p.transact(ctx, func(tx *Transaction) error {
-			for r, err := range tx.Records(c) {
-				if err == nil {
-					err = fn(tx, r)
+			var failure error
+			tx.records(c, func(r *Record, err error) bool {
+				if failure = err; err == nil {
+					failure = tx.handle(c, r, func() error { return fn(tx, r) })
 				}
-				if err != nil {
-					return err
-				}
-			}
-			return ctx.Err()
+				return failure == nil
+			})
+			return cmp.Or(failure, ctx.Err())
 		})
 		switch {
 		case err == nil:
@@ -105,12 +113,47 @@ func (tx *Transaction) Send(records ...*Record) error {
 	tx.mu.Unlock()
 	defer tx.sending.Done()
 	for _, r := range records {
-		if err := tx.t.p.send(tx.ctx, r, producerEntry{record: r}); err != nil {
+		if err := tx.t.p.send(tx.ctx, r, tx.beginSend(r), producerEntry{record: r}); err != nil {
 			tx.fail(err)
 			return err
 		}
 	}
 	return nil
+}
+
+// beginSend calls OnSend if the producer has that hook, and returns the headers to send.
+func (tx *Transaction) beginSend(r *Record) []Header {
+	if !tx.t.p.hasHook() {
+		return r.Headers
+	}
+	ctx := tx.ctx
+	tx.mu.Lock()
+	if tx.mu.handling != nil {
+		ctx = tx.mu.handling.Context()
+	}
+	tx.mu.Unlock()
+	h := tx.t.p.c.beginSend(ctx, r.operation())
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	tx.mu.sent = append(tx.mu.sent, hookedRecord{r, h})
+	return h.op.Headers
+}
+
+// handle calls fn within OnHandle, whose context OnSend gets for the records that are sent meanwhile.
+func (tx *Transaction) handle(c *Consumer, r *Record, fn func() error) error {
+	if !c.hasHook() {
+		return fn()
+	}
+	set := func(r *Record) {
+		tx.mu.Lock()
+		defer tx.mu.Unlock()
+		tx.mu.handling = r
+	}
+	return c.handling(tx.ctx, r, 0, func(context.Context) error {
+		set(r)
+		defer set(nil)
+		return fn()
+	})
 }
 
 // transactionSpan bounds the loop of Transaction.Records, so that transactions stay small and readers do not wait long.
@@ -122,19 +165,37 @@ const transactionSpan = 100 * time.Millisecond
 // rewinds it.
 func (tx *Transaction) Records(c *Consumer) iter.Seq2[*Record, error] {
 	return func(yield func(*Record, error) bool) {
-		if err := tx.enlist(c); err != nil {
-			tx.fail(err)
-			yield(nil, err)
-			return
-		}
-		var until time.Time
-		c.records(tx.ctx, true, func(r *Record, err error) bool {
-			if until.IsZero() {
-				until = time.Now().Add(transactionSpan)
+		tx.records(c, func(r *Record, err error) (more bool) {
+			if err != nil {
+				return yield(nil, err)
 			}
-			return yield(r, err) && time.Now().Before(until)
+			_ = tx.handle(c, r, func() error {
+				more = yield(r, nil)
+				return nil
+			})
+			return more
 		})
 	}
+}
+
+// records is Records without OnHandle.
+func (tx *Transaction) records(c *Consumer, yield func(*Record, error) bool) {
+	if err := tx.enlist(c); err != nil {
+		tx.fail(err)
+		yield(nil, err)
+		return
+	}
+	if c.cfg.Isolation != ReadCommitted && !c.warned.Swap(true) {
+		tx.t.p.c.alerts.Warn("a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted",
+			"group", c.cfg.Group)
+	}
+	var until time.Time
+	c.records(tx.ctx, true, func(r *Record, err error) bool {
+		if until.IsZero() {
+			until = time.Now().Add(transactionSpan)
+		}
+		return yield(r, err) && time.Now().Before(until)
+	})
 }
 
 // enlist makes the consumer's offsets part of the transaction.
@@ -198,6 +259,10 @@ func (p *Producer) transact(ctx context.Context, fn func(*Transaction) error) (a
 		if !returned { // fn panicked or called runtime.Goexit
 			tx.end()
 			tx.abort(ctx)
+			err = errNoReturn
+		}
+		for _, r := range tx.mu.sent { // no Send runs any more
+			r.call.endSend(r.Record, err)
 		}
 	}()
 	err = fn(tx)

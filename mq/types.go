@@ -2,6 +2,7 @@ package mq
 
 import (
 	"cmp"
+	"context"
 	"fmt"
 	"time"
 
@@ -223,6 +224,17 @@ type Record struct {
 	// Value is the payload. Nil is no value: a tombstone on a compacted topic.
 	Value   []byte
 	Headers []Header
+
+	hook *hookCall // of OnHandle
+}
+
+// Context returns the context that ClientConfig.OnHandle made for a consumed record, for the body of a loop and the
+// function of Producer.Process. Without that hook it returns context.Background().
+func (r *Record) Context() context.Context {
+	if r.hook == nil {
+		return context.Background()
+	}
+	return r.hook.ctx
 }
 
 // Header is a key and a value that travel with a record. Keys may repeat; order is kept.

@@ -1,0 +1,120 @@
+package mq_test
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"os"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+// Two hooks carry a value from the sender's context to the handler's. examples/bus does the same with OpenTelemetry.
+func ExampleOperation() {
+	type tenantKey struct{}
+	ctx, stop := context.WithCancel(context.Background())
+	defer stop()
+	cluster, err := mq.StartCluster(ctx, mq.ClusterConfig{Brokers: 1, Servers: 1})
+	check(err)
+	defer cluster.Close()
+	client, err := cluster.ConnectWith(ctx, mq.ClientConfig{
+		OnSend: func(ctx context.Context, op *mq.Operation) func(error) {
+			tenant, _ := ctx.Value(tenantKey{}).(string)
+			op.Headers.Set("tenant", tenant)
+			return func(err error) { fmt.Println("sent to", op.Kind, op.Topic, "at offset", op.Offset, err) }
+		},
+		OnHandle: func(ctx context.Context, op *mq.Operation) (context.Context, func(error)) {
+			ctx = context.WithValue(ctx, tenantKey{}, op.Headers.Get("tenant"))
+			return ctx, func(err error) { fmt.Println("handled by", op.Group, err) }
+		},
+	})
+	check(err)
+	defer client.Close()
+
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders"})
+	check(err)
+	check(jobs.Send(context.WithValue(ctx, tenantKey{}, "ann"), &mq.Message{Value: []byte("one tea")}))
+	check(jobs.Receive(ctx, func(ctx context.Context, m *mq.Message) error {
+		fmt.Printf("%s for %s\n", m.Value, ctx.Value(tenantKey{}))
+		stop()
+		return nil
+	}))
+	// Output:
+	// sent to queue orders at offset 0 <nil>
+	// one tea for ann
+	// handled by mail <nil>
+}
+
+func ExampleHeaderCarrier() {
+	r := &mq.Record{Headers: []mq.Header{{Key: "traceparent", Value: []byte("old")}, {Key: "lang", Value: []byte("en")}}}
+	carrier := (*mq.HeaderCarrier)(&r.Headers) // for a propagator's Inject and Extract
+	carrier.Set("traceparent", "new")
+	fmt.Println(carrier.Keys(), carrier.Get("traceparent"), len(r.Headers))
+	// Output: [lang traceparent] new 2
+}
+
+func ExampleNode_ConnectWith() {
+	ctx := context.Background()
+	node, err := mq.StartNode(ctx, mq.NodeConfig{ID: 1, Hosts: []string{"mq1"}, Network: zk.NewMemoryNetwork()})
+	check(err)
+	defer node.Close()
+	client, err := node.ConnectWith(ctx, mq.ClientConfig{ClientID: "billing-1"}) // the node supplies the rest
+	check(err)
+	defer client.Close()
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders"}))
+	joined, join := context.WithCancel(ctx)
+	defer join()
+	_, err = client.NewConsumer(mq.ConsumerConfig{
+		Group: "billing", Topics: []string{"orders"},
+		OnAssigned: func(context.Context, *mq.Consumer, []mq.TopicPartition) { join() },
+	})
+	check(err)
+	<-joined.Done()
+	group, err := client.DescribeGroup(ctx, "billing")
+	check(err)
+	fmt.Println(group.Members[0].ClientID)
+	// Output: billing-1
+}
+
+func ExampleConsumer_Lag() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders"}))
+	producer, err := client.NewProducer(mq.ProducerConfig{})
+	check(err)
+	check(producer.SendSync(ctx, &mq.Record{Topic: "orders"}, &mq.Record{Topic: "orders"}))
+
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}})
+	check(err)
+	fmt.Println(consumer.Lag(ctx)) // also before it has joined its group
+	// Output: map[orders/0:2] <nil>
+}
+
+// A client without a Logger reports a message that is given up, or a handler's panic, to slog's default logger.
+func ExampleClientConfig_withoutLogger() {
+	defer log.SetOutput(log.Writer())
+	defer log.SetFlags(log.Flags())
+	defer slog.SetDefault(slog.Default())
+	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stdout, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
+		if a.Key == slog.TimeKey {
+			return slog.Attr{}
+		}
+		return a
+	}})))
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders"})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{}))
+	for m, err := range jobs.Messages(ctx) {
+		check(err)
+		check(m.Settle(ctx, mq.Reject(errors.New("no address"))))
+		break
+	}
+	// Output: level=WARN msg="a message is given up" queue=mail message="orders/0 at offset 0" deliveries=1 err="no address"
+}

@@ -1,0 +1,266 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"log"
+	"log/slog"
+	"strings"
+	"sync"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+)
+
+type pathKey struct{}
+
+// pathOf returns the operations that led to ctx.
+func pathOf(ctx context.Context) string {
+	path, _ := ctx.Value(pathKey{}).(string)
+	return path
+}
+
+// tracer carries a path of operations in a header, and notes each one that ends.
+type tracer struct {
+	mu    sync.Mutex
+	open  int
+	ended []string
+}
+
+func (tr *tracer) begin(path string, op *Operation) func(error) {
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	tr.open++
+	return func(err error) {
+		tr.mu.Lock()
+		defer tr.mu.Unlock()
+		if path = fmt.Sprintf("%s %s@%d", path, op.Topic, op.Offset); err != nil {
+			path += " failed"
+		}
+		tr.open, tr.ended = tr.open-1, append(tr.ended, path)
+	}
+}
+
+func (tr *tracer) expect(t *testing.T, want ...string) {
+	t.Helper()
+	synctest.Wait()
+	tr.mu.Lock()
+	defer tr.mu.Unlock()
+	require.ElementsMatch(t, want, tr.ended)
+	require.Zero(t, tr.open)
+	tr.ended = nil
+}
+
+var oneBroker = ClusterConfig{Brokers: 1, Servers: 1}
+
+func withTracer(t *testing.T, fn func(ctx context.Context, t *testing.T, client *Client, tr *tracer)) {
+	inBubble(t, time.Minute, func(ctx context.Context, t *testing.T) {
+		tr := &tracer{}
+		client, err := startTestCluster(ctx, t, oneBroker).ConnectWith(ctx, ClientConfig{
+			Logger: slog.New(slog.DiscardHandler),
+			OnSend: func(ctx context.Context, op *Operation) func(error) {
+				path := pathOf(ctx) + ">" + string(op.Kind)
+				op.Headers.Set("path", path)
+				return tr.begin(path, op)
+			},
+			OnHandle: func(ctx context.Context, op *Operation) (context.Context, func(error)) {
+				path := fmt.Sprintf("%s<%s(%s,%d)", op.Headers.Get("path"), op.Kind, op.Group, op.Deliveries)
+				return context.WithValue(ctx, pathKey{}, path), tr.begin(path, op)
+			},
+		})
+		require.NoError(t, err)
+		defer client.Close()
+		require.NoError(t, client.CreateTopics(ctx, TopicSpec{Name: "t"}, TopicSpec{Name: "out"}))
+		fn(ctx, t, client, tr)
+	})
+}
+
+func TestHooksOfRecords(t *testing.T) {
+	withTracer(t, func(ctx context.Context, t *testing.T, client *Client, tr *tracer) {
+		p, err := client.NewProducer(ProducerConfig{BatchBytesMax: 1000})
+		require.NoError(t, err)
+		shared := append(make([]Header, 0, 4), Header{"path", []byte("stale")})
+		r, large := &Record{Topic: "t", Headers: shared}, &Record{Topic: "t", Value: make([]byte, 1000)}
+		require.ErrorIs(t, p.SendSync(ctx, r, large), ErrMessageTooLarge)
+		require.Equal(t, []Header{{"path", []byte("stale")}, {}}, r.Headers[:2], "the caller's record is not changed")
+		require.ErrorIs(t, p.Send(ctx, large, nil), ErrMessageTooLarge)
+		require.NoError(t, p.Send(ctx, &Record{Topic: "t"}, nil))
+		require.NoError(t, p.Flush(ctx))
+		tr.expect(t, ">record t@0", ">record t@1", ">record t@-1 failed", ">record t@-1 failed")
+
+		c, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"t"}})
+		require.NoError(t, err)
+		require.Equal(t, ">record<record(g,0)", pathOf(nextRecord(ctx, t, c).Context()))
+		handling, stop := context.WithTimeout(ctx, 10*time.Second)
+		defer stop()
+		require.NoError(t, c.Handle(handling, HandleConfig{DeliveriesMax: 2, DeadLetters: "dead"}, func(context.Context, *Record) error { panic("no") }))
+		tr.expect(t, ">record<record(g,0) t@0", ">record<record(g,1) t@1 failed", ">record<record(g,2) t@1 failed")
+
+		quiet, err := client.NewConsumer(ConsumerConfig{Topics: []string{"dead"}, DisableHooks: true})
+		require.NoError(t, err)
+		require.Equal(t, ">record", (*HeaderCarrier)(&nextRecord(ctx, t, quiet).Headers).Get("path"), "a dead letter stays in its trace")
+		tr.expect(t)
+	})
+}
+
+func TestHooksOfTransactions(t *testing.T) {
+	withTracer(t, func(ctx context.Context, t *testing.T, client *Client, tr *tracer) {
+		p := txnProducer(t, client)
+		require.NoError(t, p.Transact(ctx, func(tx *Transaction) error { return tx.Send(&Record{Topic: "t"}) }))
+		tr.expect(t, ">record t@0")
+
+		c, err := client.NewConsumer(ConsumerConfig{Group: "g", Topics: []string{"t"}, Isolation: ReadCommitted})
+		require.NoError(t, err)
+		failure := errors.New("no")
+		require.Equal(t, failure, p.Process(ctx, c, func(tx *Transaction, _ *Record) error {
+			require.NoError(t, tx.Send(&Record{Topic: "out"}))
+			return failure
+		}))
+		tr.expect(t, ">record<record(g,0) t@0 failed", ">record<record(g,0)>record out@-1 failed")
+
+		require.Panics(t, func() {
+			_ = p.Transact(ctx, func(tx *Transaction) error {
+				for range tx.Records(c) {
+					panic(tx.Send(&Record{Topic: "out"}) == nil)
+				}
+				return nil
+			})
+		})
+		tr.expect(t, ">record<record(g,0) t@0 failed", ">record<record(g,0)>record out@-1 failed")
+	})
+}
+
+func TestHooksOfQueues(t *testing.T) {
+	withTracer(t, func(ctx context.Context, t *testing.T, client *Client, tr *tracer) {
+		q, err := client.NewQueue(QueueConfig{Name: "q", Topic: "t", DeadLetters: "dead"})
+		require.NoError(t, err)
+		require.Error(t, q.Send(ctx, &Message{}, nil, &Message{Priority: 9}))
+		require.NoError(t, q.Send(ctx, &Message{}, &Message{Delay: time.Second}))
+		tr.expect(t, ">queue t@-1 failed", ">queue t@-1 failed", ">queue t@0", ">queue t@-1")
+
+		for m, err := range q.Messages(ctx) {
+			require.NoError(t, err)
+			require.Equal(t, ">queue<queue(q,1)", pathOf(m.Context()))
+			if m.Offset == 1 {
+				break // unsettled
+			}
+			require.NoError(t, m.Settle(ctx, nil))
+		}
+		tr.expect(t, ">queue<queue(q,1) t@0", ">queue<queue(q,1) t@1 failed")
+
+		go q.Receive(ctx, func(ctx context.Context, m *Message) error { return m.Reply(ctx, &Message{}) })
+		_, err = client.Request(ctx, "t", &Message{})
+		require.NoError(t, err)
+		short, cancel := context.WithTimeout(ctx, 500*time.Millisecond)
+		defer cancel()
+		_, err = client.Request(short, "out", &Message{})
+		require.ErrorIs(t, err, context.DeadlineExceeded)
+		require.NoError(t, q.Shutdown(ctx))
+		tr.expect(t, ">queue<queue(q,2)>reply t@-1 failed", ">queue<queue(q,2) t@1 failed",
+			">request t@-1", ">request<request(q,1) t@2", ">request<request(q,1)>reply t@-1", ">request out@-1 failed")
+	})
+}
+
+func TestHooksOfRelays(t *testing.T) {
+	withTracer(t, func(ctx context.Context, t *testing.T, client *Client, tr *tracer) {
+		r, err := client.OpenRelay(ctx, "t")
+		require.NoError(t, err)
+		_, err = r.Request(ctx, &Message{})
+		require.ErrorIs(t, err, ErrNoResponders)
+		_, err = r.Subscribe(ctx, SubscriptionConfig{Group: "g"}, func(ctx context.Context, m *Message) error { return m.Reply(ctx, &Message{}) })
+		require.NoError(t, err)
+		require.NoError(t, r.Publish(ctx, &Message{}))
+		reply, err := r.Request(ctx, &Message{})
+		require.NoError(t, err)
+		require.Equal(t, ">request<request(g,0)>reply", (*HeaderCarrier)(&reply.Headers).Get("path"))
+		tr.expect(t, ">request t@-1 failed", ">relay t@-1", ">relay<relay(g,0) t@-1 failed",
+			">request t@-1", ">request<request(g,0) t@-1", ">request<request(g,0)>reply t@-1")
+	})
+}
+
+func TestAlertsWithoutALogger(t *testing.T) {
+	var out strings.Builder
+	defer log.SetOutput(log.Writer())
+	log.SetOutput(&out) // of slog.Default
+	withClient(t, oneBroker, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		q, err := client.NewQueue(QueueConfig{Name: "alerts", Topic: "t", DeliveriesMax: 3})
+		require.NoError(t, err)
+		require.NoError(t, q.Send(ctx, &Message{}))
+		soon := func() context.Context {
+			ctx, cancel := context.WithTimeout(ctx, 5*time.Second)
+			t.Cleanup(cancel)
+			return ctx
+		}
+		require.NoError(t, q.Receive(soon(), func(context.Context, *Message) error { panic("in a queue") }))
+
+		c, err := client.NewConsumer(ConsumerConfig{Group: "handled", Topics: []string{"t"}})
+		require.NoError(t, err)
+		require.NoError(t, c.Handle(soon(), HandleConfig{DeadLetters: "dead"}, func(context.Context, *Record) error { return Reject(nil) }))
+
+		p := txnProducer(t, client)
+		for group, isolation := range map[string]Isolation{"dirty": ReadUncommitted, "clean": ReadCommitted} {
+			c, err := client.NewConsumer(ConsumerConfig{Group: group, Topics: []string{"t"}, Isolation: isolation})
+			require.NoError(t, err)
+			require.ErrorIs(t, p.Process(soon(), c, func(*Transaction, *Record) error { return nil }), context.DeadlineExceeded)
+		}
+	})
+	for text, want := range map[string]int{
+		`a handler has panicked err="panic: in a queue"`: 1, "a message is given up queue=alerts": 1,
+		"a record is given up group=handled": 1, "ReadCommitted group=dirty": 1, "group=clean": 0,
+	} {
+		require.Equal(t, want, strings.Count(out.String(), text), "%s in\n%s", text, &out)
+	}
+}
+
+func TestLagBeforeTheFirstRecord(t *testing.T) {
+	withClient(t, oneBroker, func(ctx context.Context, t *testing.T, _ *Cluster, client *Client) {
+		tp, topics := TopicPartition{"t", 0}, []string{"t", "missing"}
+		require.NoError(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}))
+		p, err := client.NewProducer(ProducerConfig{})
+		require.NoError(t, err)
+		produceAll(t, p, "t", 10)
+		for _, group := range []string{"classic", "consumer", "fixed"} {
+			require.NoError(t, client.CommitOffsets(ctx, group, map[TopicPartition]CommittedOffset{tp: {Offset: 4, LeaderEpoch: -1}}))
+		}
+		lagOf := func(c *Consumer) map[TopicPartition]int64 {
+			lag, err := c.Lag(ctx)
+			require.NoError(t, err)
+			return lag
+		}
+		for _, test := range []struct {
+			cfg  ConsumerConfig
+			want int64
+		}{
+			{ConsumerConfig{Topics: topics}, 10},
+			{ConsumerConfig{Topics: topics, AutoOffsetReset: ResetLatest}, 0},
+			{ConsumerConfig{Partitions: map[TopicPartition]int64{tp: 7}}, 3},
+			{ConsumerConfig{Partitions: map[TopicPartition]int64{tp: OffsetCommitted}, Group: "fixed"}, 6},
+			{ConsumerConfig{Topics: topics, Group: "new"}, 10},
+			{ConsumerConfig{Topics: topics, Group: "none", AutoOffsetReset: ResetNone}, 10},
+			{ConsumerConfig{Topics: topics[:1], Group: "classic", GroupProtocol: GroupProtocolClassic}, 6},
+			{ConsumerConfig{Topics: topics[:1], Group: "consumer", GroupProtocol: GroupProtocolConsumer}, 6},
+		} {
+			c, err := client.NewConsumer(test.cfg)
+			require.NoError(t, err)
+			require.Equal(t, map[TopicPartition]int64{tp: test.want}, lagOf(c), "%+v", test.cfg)
+			if test.cfg.GroupProtocol != GroupProtocolAuto {
+				spare, err := client.NewConsumer(test.cfg)
+				require.NoError(t, err)
+				eventually(t, ctx, "one of two members reports the partition", func() bool { return len(lagOf(c))+len(lagOf(spare)) == 1 })
+			}
+		}
+	})
+}
+
+func nextRecord(ctx context.Context, t *testing.T, c *Consumer) *Record {
+	t.Helper()
+	for r, err := range c.Records(ctx) {
+		require.NoError(t, err)
+		return r
+	}
+	require.FailNow(t, "no record")
+	return nil
+}
