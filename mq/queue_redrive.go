@@ -6,6 +6,8 @@ import (
 	"context"
 	"errors"
 	"fmt"
+	"iter"
+	"maps"
 	"math"
 	"slices"
 	"strconv"
@@ -17,6 +19,7 @@ import (
 	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
@@ -26,13 +29,13 @@ const (
 	redriveBytes = 1 << 20
 	// redrivePoll is how often an idle Redrive checks for the end, which may be a transaction marker and not a record.
 	redrivePoll = 100 * time.Millisecond
-	// redrivenKept is the retention of Redrive's offsets.
-	redrivenKept = 200 * 365 * 24 * time.Hour
 	// redrivenBytesMax is the brokers' default bound on the metadata of an offset.
 	redrivenBytesMax = 4096
+	// scatteredBytesMax is how much of that chosen letters may take. The rest leaves Redrive room to go on.
+	scatteredBytesMax = 3500
 )
 
-// Redrive resends the queue's dead letters that exist at the call and were not resent before, and returns their number.
+// Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped,  and returns their number.
 // Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on that topic skip
 // it; ordinary consumers see it. The letters stay in their topic, and the group Name + ".redrive" stores the progress,
 // which does not expire.
@@ -40,11 +43,72 @@ const (
 // A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
 // A call that is interrupted, or two concurrent calls, may resend a letter twice.
 func (q *Queue) Redrive(ctx context.Context) (int, error) {
-	n, err := q.redrive(ctx)
+	n, err := q.eachLetterPartition(ctx, true, func(d *redriver) error { return d.run(ctx) })
 	return n, q.failed("redrive", err)
 }
 
-func (q *Queue) redrive(ctx context.Context) (n int, err error) {
+// RedriveLetters is Redrive for the dead letters with these values of ListedMessage.Ref. It passes over those that are
+// gone, dealt with, or of another queue. Errors: those of DropLetters.
+func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error) {
+	n, err := q.chooseLetters(ctx, refs, true)
+	return n, q.failed("redrive", err)
+}
+
+// DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many were
+// not before. The queue no longer lists, counts or redrives them. They stay in their topic until its retention ends.
+//
+// Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if more than about 800 separate runs of
+// letters would be left between those that are dealt with, in one partition.
+func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
+	n, err := q.chooseLetters(ctx, refs, false)
+	return n, q.failed("drop dead letters of", err)
+}
+
+func (q *Queue) chooseLetters(ctx context.Context, refs []string, sends bool) (int, error) {
+	chosen, err := parseRefs(refs)
+	if err != nil {
+		return 0, err
+	}
+	return q.eachLetterPartition(ctx, sends, func(d *redriver) error { return d.runChosen(ctx, chosen[d.tp.Partition]) })
+}
+
+// DeadLetters yields the queue's dead letters that were neither redriven nor dropped, partition by partition and the
+// oldest first. An error is the last value.
+func (q *Queue) DeadLetters(ctx context.Context) iter.Seq2[*ListedMessage, error] {
+	return func(yield func(*ListedMessage, error) bool) {
+		more := true
+		_, err := q.eachLetterPartition(ctx, false, func(d *redriver) error {
+			if !more {
+				return nil
+			}
+			return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
+				for i := 0; more && i < len(letters); i++ {
+					more = yield(listedLetter(letters[i]), nil)
+				}
+				return more, nil
+			})
+		})
+		if err != nil && more {
+			yield(nil, q.failed("list the dead letters of", err))
+		}
+	}
+}
+
+func listedLetter(r *Record) *ListedMessage {
+	m := &ListedMessage{Ref: refOf(r.Partition, r.Offset), Cause: headerText(r, share.LetterMessage), Reason: headerText(r, share.LetterReason)}
+	partition, _ := strconv.ParseUint(headerText(r, share.LetterPartition), 10, 31)
+	m.Key, m.Value, m.Timestamp, m.Topic, m.Partition = r.Key, r.Value, r.Timestamp, headerText(r, share.LetterTopic), int32(partition)
+	m.Offset, _ = strconv.ParseInt(headerText(r, share.LetterOffset), 10, 64)
+	m.Deliveries, _ = strconv.Atoi(headerText(r, share.LetterCount))
+	m.Priority = levelOf(m.Topic)
+	for _, h := range ownHeaders(r) {
+		m.readHeader(h.Key, h.Value)
+	}
+	return m
+}
+
+// eachLetterPartition calls do for each partition of dead letters, and returns how many letters were sent or dropped.
+func (q *Queue) eachLetterPartition(ctx context.Context, sends bool, do func(*redriver) error) (n int, err error) {
 	switch {
 	case q.producer.isClosed():
 		return 0, ErrClosed
@@ -61,20 +125,23 @@ func (q *Queue) redrive(ctx context.Context) (n int, err error) {
 	if err != nil {
 		return 0, err
 	}
-	q.sending.Add(1)
-	defer q.sending.Add(-1)
-	if err := q.createTopics(ctx); err != nil {
-		return 0, err
+	bytesMax := 0
+	if sends {
+		q.sending.Add(1)
+		defer q.sending.Add(-1)
+		if err := q.createTopics(ctx); err != nil {
+			return 0, err
+		}
+		bytesMax = min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
 	}
 	ends, err := q.c.ListOffsets(ctx, q.cfg.DeadLetters, OffsetLatest)
 	if len(ends) == 0 && errors.Is(err, ErrUnknownTopicOrPartition) { // no topic, no letters
 		return 0, nil
 	}
-	bytesMax := min(q.c.batchBytesMax(ctx, q.cfg.Topic), messageBytesMax)
-	for index, end := range ends {
-		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: end.Offset, withHeaders: configs.vivarium(), bytesMax: bytesMax}
+	for _, index := range slices.Sorted(maps.Keys(ends)) {
+		d := &redriver{q: q, tp: TopicPartition{q.cfg.DeadLetters, index}, end: ends[index].Offset, sends: sends, vivarium: configs.vivarium(), bytesMax: bytesMax}
 		d.done = states[d.tp]
-		err = oneLine(err, d.run(ctx), d.refusal)
+		err = oneLine(err, do(d), d.refusal)
 		n += d.sent
 	}
 	return n, err
@@ -100,11 +167,27 @@ type keptCommit struct{ kmsg.OffsetCommitRequest }
 
 func (r *keptCommit) SetVersion(v int16) { r.Version = min(v, 4) }
 
-// saveRedriven stores which letters of a partition the queue has dealt with.
-func (q *Queue) saveRedriven(ctx context.Context, tp TopicPartition, done *share.Redriven) error {
-	offset, metadata := done.Encode()
+// save stores which letters the queue has dealt with. It outlasts ctx by closeTimeout. Our brokers join them with
+// what concurrent calls have stored.
+func (d *redriver) save(caller context.Context) error {
+	ctx, cancel := context.WithCancel(context.WithoutCancel(caller))
+	defer cancel()
+	defer context.AfterFunc(caller, func() {
+		_ = retry.Sleep(ctx, closeTimeout)
+		cancel()
+	})()
+	q, tp := d.q, d.tp
+	offset, metadata := d.done.Encode()
+	if d.vivarium {
+		_, err := q.atCoordinator(ctx, "joining offsets", q.cfg.Name+share.RedriveSuffix, manage.MarkLetters, manage.Queue{
+			Name: manage.Name(q.cfg.Name), DeadLetters: tp.Topic, Redriven: map[int32]manage.Position{tp.Partition: {Offset: offset, Metadata: metadata}},
+		})
+		if !errors.Is(err, errors.ErrUnsupported) {
+			return err
+		}
+	}
 	req := &keptCommit{kmsg.OffsetCommitRequest{
-		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: redrivenKept.Milliseconds(),
+		Group: q.cfg.Name + share.RedriveSuffix, Generation: -1, RetentionTimeMillis: share.RedrivenKeptMillis,
 		Topics: []kmsg.OffsetCommitRequestTopic{{
 			Topic: tp.Topic, Partitions: []kmsg.OffsetCommitRequestTopicPartition{{Partition: tp.Partition, Offset: offset, Metadata: &metadata}},
 		}},
@@ -113,20 +196,78 @@ func (q *Queue) saveRedriven(ctx context.Context, tp TopicPartition, done *share
 	return k.do(ctx, req, func(resp kmsg.Response) error { return commitError(resp.(*kmsg.OffsetCommitResponse)) })
 }
 
-// redriver resends the letters below end in one partition of dead letters.
+// redriver resends or drops the letters below end in one partition of dead letters.
 type redriver struct {
-	q           *Queue
-	tp          TopicPartition
-	end         int64
-	withHeaders bool // letters carry their messages' headers
-	bytesMax    int  // a larger message is sent alone
+	q        *Queue
+	tp       TopicPartition
+	end      int64
+	sends    bool
+	vivarium bool // letters carry their messages' headers
+	bytesMax int  // a larger message is sent alone
 
 	done    share.Redriven
-	sent    int
+	sent    int   // or dropped
 	refusal error // about the first letter that its topic has refused
 }
 
+// run resends all letters.
 func (d *redriver) run(ctx context.Context) error {
+	return d.scan(ctx, func(letters []*Record, from, to int64) (bool, error) { return true, d.resend(ctx, letters, from, to) })
+}
+
+// runChosen resends or drops the letters at some offsets, which ascend.
+func (d *redriver) runChosen(ctx context.Context, chosen []int64) error {
+	if len(chosen) == 0 {
+		return nil
+	}
+	d.end = min(d.end, chosen[len(chosen)-1]+1)
+	from := int64(0) // the queue has no other open letter from here on, so the records between them count as dealt with
+	return d.scan(ctx, func(letters []*Record, _, _ int64) (bool, error) {
+		var run []*Record
+		before := d.sent
+		for i, letter := range letters {
+			if _, ok := slices.BinarySearch(chosen, letter.Offset); !ok {
+				from = letter.Offset + 1
+				continue
+			}
+			if run = append(run, letter); i+1 < len(letters) {
+				if _, ok := slices.BinarySearch(chosen, letters[i+1].Offset); ok {
+					continue
+				}
+			}
+			if err := d.settle(ctx, run, from); err != nil {
+				return false, oneLine(err, d.save(ctx))
+			}
+			run, from = nil, letter.Offset+1
+		}
+		if d.sends || d.sent == before {
+			return true, nil
+		}
+		return true, d.save(ctx)
+	})
+}
+
+// settle resends or drops letters that follow each other among the queue's, from an offset on. Only a resend saves.
+func (d *redriver) settle(ctx context.Context, letters []*Record, from int64) error {
+	var after share.Redriven
+	to := letters[len(letters)-1].Offset + 1
+	after.Join(&d.done)
+	after.Add(from, to)
+	_, was := d.done.Encode()
+	if _, ranges := after.Encode(); len(ranges) > max(scatteredBytesMax, len(was)) {
+		return fmt.Errorf("the letters of %s that are dealt with are too scattered to add %s; redrive or drop older ones first: %w",
+			d.tp, refOf(d.tp.Partition, letters[0].Offset), ErrOffsetMetadataTooLarge)
+	}
+	if d.sends {
+		return d.resend(ctx, letters, from, to)
+	}
+	d.done, d.sent = after, d.sent+len(letters)
+	return nil
+}
+
+// scan passes the queue's open letters to take, some at a time with the offsets between which they were found, until
+// take returns false or an error.
+func (d *redriver) scan(ctx context.Context, take func(letters []*Record, from, to int64) (bool, error)) error {
 	at := d.done.Next(0)
 	if at >= d.end {
 		return nil
@@ -138,8 +279,10 @@ func (d *redriver) run(ctx context.Context) error {
 	defer c.Close()
 	for at < d.end {
 		// Each refused letter splits a range. A batch is small enough that its outcome can always be saved.
-		_, ranges := d.done.Encode()
-		most := (redrivenBytesMax-len(ranges))/16 - 2
+		most := math.MaxInt
+		if _, ranges := d.done.Encode(); d.sends {
+			most = (redrivenBytesMax-len(ranges))/16 - 2
+		}
 		if most <= 0 {
 			return fmt.Errorf("too many letters of %s are refused to go on beyond offset %d", d.tp, at)
 		}
@@ -151,7 +294,7 @@ func (d *redriver) run(ctx context.Context) error {
 		if next = min(next, d.end); next <= at {
 			continue
 		}
-		if err := d.resend(ctx, letters, at, next); err != nil {
+		if more, err := take(letters, at, next); err != nil || !more {
 			return err
 		}
 		if at = d.done.Next(next); at > next && at < d.end {
@@ -163,7 +306,7 @@ func (d *redriver) run(ctx context.Context) error {
 	return nil
 }
 
-// read returns some of the next letters that belong to the queue, contain their message and are not dealt with.
+// read returns some of the next letters that belong to the queue and are not dealt with.
 func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*Record, _ error) {
 	poll, cancel := context.WithTimeout(ctx, redrivePoll)
 	defer cancel()
@@ -175,7 +318,7 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 		if letter.Offset >= d.end {
 			break
 		}
-		if !d.done.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name && headerText(letter, share.LetterReason) != share.ReasonGone {
+		if !d.done.Has(letter.Offset) && headerText(letter, share.LetterGroup) == d.q.cfg.Name {
 			letters = append(letters, letter)
 		}
 		if size += recordSizeBound(letter); size >= redriveBytes || len(letters) == most || letter.Offset == d.end-1 {
@@ -185,12 +328,14 @@ func (d *redriver) read(ctx context.Context, c *Consumer, most int) (letters []*
 	return letters, ctx.Err()
 }
 
-// resend sends the letters that were found between two offsets, and saves the progress, also if only some arrive.
+// resend sends the letters that were found between two offsets, and saves the progress, also if only some arrive. It
+// passes over those that lack their message.
 func (d *redriver) resend(ctx context.Context, letters []*Record, from, to int64) (failure error) {
+	letters = slices.DeleteFunc(slices.Clone(letters), func(r *Record) bool { return headerText(r, share.LetterReason) == share.ReasonGone })
 	records := make([]*Record, len(letters))
 	for i, letter := range letters {
 		var err error
-		if records[i], err = d.q.resendRecord(ctx, letter, d.withHeaders); err != nil {
+		if records[i], err = d.q.resendRecord(ctx, letter, d.vivarium); err != nil {
 			return err
 		}
 	}
@@ -208,13 +353,7 @@ func (d *redriver) resend(ctx context.Context, letters []*Record, from, to int64
 		}
 	}
 	d.done.Add(from, to)
-	save, cancel := context.WithCancel(context.WithoutCancel(ctx)) // outlasts ctx by closeTimeout
-	defer cancel()
-	defer context.AfterFunc(ctx, func() {
-		_ = retry.Sleep(save, closeTimeout)
-		cancel()
-	})()
-	return oneLine(failure, d.q.saveRedriven(save, d.tp, &d.done))
+	return oneLine(failure, d.save(ctx))
 }
 
 // sendEach sends records in order, and returns the outcome of each. One beyond bytesMax goes through sendAnySize.

@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/wire"
@@ -29,6 +30,10 @@ func (s *Server) shareAdmin(cl *call, build func(ctx context.Context, img *meta.
 func (s *Server) describeShareGroupOffsets(cl *call, req *kmsg.DescribeShareGroupOffsetsRequest) {
 	s.shareAdmin(cl, func(ctx context.Context, img *meta.Image) kmsg.Response {
 		resp := response[*kmsg.DescribeShareGroupOffsetsResponse](cl)
+		if b := wire.Tagged(&req.UnknownTags, manage.Tag); b != nil {
+			resp.UnknownTags.Set(manage.Tag, manage.JSON(s.manageQueues(ctx, cl, img, b)))
+			return resp
+		}
 		for _, rg := range distinctBy(req.Groups, func(g *kmsg.DescribeShareGroupOffsetsRequestGroup) string { return g.GroupID }) {
 			if wire.Tagged(&req.UnknownTags, share.CountsTag) != nil {
 				resp.Groups = append(resp.Groups, s.shareCounts(img, rg.GroupID))

@@ -24,6 +24,7 @@ type Backend struct {
 
 	ShareMembers ShareMembers
 	ShareStates  ShareStates
+	QueueAdmin   QueueAdmin
 	Queues       Queues
 }
 

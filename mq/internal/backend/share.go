@@ -8,6 +8,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/consumergroup"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -41,6 +42,12 @@ type ShareStates interface {
 	Survey(q *share.Survey) *share.Needs
 	// Counts counts the unfinished records in the partitions that this broker serves to members of a group.
 	Counts(group string) map[share.Part]share.Counts
+}
+
+// QueueAdmin serves the requests of package manage.
+type QueueAdmin interface {
+	// Manage does this broker's part of a request that the caller has authorized.
+	Manage(ctx context.Context, r *manage.Request, rights Rights) []manage.Result
 }
 
 // Queues delivers the records of the partitions that the broker leads to share groups, and holds delayed messages.

@@ -75,10 +75,21 @@ func (q *queueHost) Rules(img *meta.Image, t *meta.Topic) queues.Rules {
 }
 
 // Positions implements queues.Cluster.
-func (q *queueHost) Positions(topics map[string]int32, keep func(topic string, index int32, offset int64)) (covered []int32) {
+func (q *queueHost) Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32) {
 	for _, s := range q.groups.shards.Shards() {
 		code := s.Do(func(groups *consumergroup.Groups, _ int64) {
-			groups.EachPosition(topics, func(tp group.TopicPartition, offset int64) { keep(tp.Topic, tp.Partition, offset) })
+			own := map[group.TopicPartition]bool{}
+			if except != "" {
+				for _, o := range groups.Committed(except+share.RedriveSuffix, nil, false) {
+					own[o.TopicPartition] = true
+				}
+			}
+			groups.EachPosition(topics, func(tp group.TopicPartition, offset int64) {
+				if !own[tp] {
+					keep(tp.Topic, tp.Partition, offset)
+				}
+				delete(own, tp)
+			})
 		})
 		if code == kerr.None {
 			covered = append(covered, s.Partition())

@@ -12,6 +12,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/backend"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 )
@@ -22,6 +23,8 @@ type Scrape struct {
 	// Listener is the name of the scraping broker's first listener.
 	Listener string
 	Brokers  []BrokerScrape
+	// Queues lacks those whose coordinator has not responded.
+	Queues []*manage.Info
 }
 
 // BrokerScrape is what one broker reports of the partitions that it leads and the groups that it coordinates. If Err is
@@ -47,6 +50,9 @@ func (b *Broker) Scrape(ctx context.Context) Scrape {
 	s := Scrape{Image: b.view.Image(), Listener: b.cfg.Listeners[0].Name}
 	s.Brokers = make([]BrokerScrape, len(s.Image.Brokers))
 	var wg sync.WaitGroup
+	if s.Image.Management() && hasGroups(s.Image) {
+		wg.Go(func() { s.Queues = b.scrapeQueues(ctx, s.Image) })
+	}
 	for i, id := range s.Image.BrokerIDs() {
 		q := &scraper{BrokerScrape: &s.Brokers[i]}
 		q.ID, q.Members, q.ShareMembers = id, map[string]int{}, map[string]int{}
@@ -62,6 +68,19 @@ func (b *Broker) Scrape(ctx context.Context) Scrape {
 	}
 	wg.Wait()
 	return s
+}
+
+// scrapeQueues counts the messages of all queues, over connections of its own.
+func (b *Broker) scrapeQueues(ctx context.Context, img *meta.Image) []*manage.Info {
+	ctx, cancel := context.WithCancel(ctx)
+	sender := peer.NewSender(ctx, b.dialer, b.view.Image, peer.Pipeline)
+	defer sender.Close()
+	defer cancel()
+	cluster := manage.Cluster{Brokers: img.BrokerIDs(), Send: func(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error) {
+		return peer.Ask(ctx, sender, broker, req)
+	}}
+	queues, _ := cluster.Count(ctx)
+	return queues
 }
 
 // scraper queries one broker.

@@ -14,6 +14,8 @@ type Waiting struct {
 	Address
 	// Moved reports that a broker appended the message again after it had waited at a lower offset.
 	Moved bool
+	// Gains has the headers that strikes will add.
+	Gains []batch.RecordHeader
 }
 
 // Backlog computes the waiting messages from the batches of a partition of Topic, for readers other than its leader.
@@ -22,7 +24,7 @@ type Backlog struct {
 	Wanted func(topic string) bool
 	// Next is the offset to read next.
 	Next     int64
-	plan     Plan
+	ledger   Ledger
 	messages []Waiting
 }
 
@@ -54,10 +56,10 @@ func (b *Backlog) readBatch(h batch.Header, section []byte) error {
 		if record.Offset < b.Next {
 			continue
 		}
-		if plan, ok := PlanOf(&record); ok {
-			b.plan = plan
-		} else if a, ok := AddressOf(&record); ok && b.Wanted(string(a.Topic)) {
-			b.messages = append(b.messages, Waiting{record, a, h.ProducerID >= share.FirstProducerID})
+		if a, ok := AddressOf(&record); !ok {
+			b.ledger.Note(&record)
+		} else if b.Wanted(string(a.Topic)) {
+			b.messages = append(b.messages, Waiting{Record: record, Address: a, Moved: h.ProducerID >= share.FirstProducerID})
 		}
 	}
 	b.Next = max(b.Next, h.NextOffset())
@@ -72,10 +74,14 @@ func (b *Backlog) Skip(start int64) {
 
 // Complete reports whether the log has been read up to end, and on to a point with no pending batch. There each message
 // either waits or is in its topic.
-func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.plan.Pending) == 0 }
+func (b *Backlog) Complete(end int64) bool { return b.Next >= end && len(b.ledger.plan.Pending) == 0 }
 
 // Messages returns the waiting messages in offset order.
 func (b *Backlog) Messages() []Waiting {
-	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return b.plan.left(w.Offset, w.Due) })
+	b.messages = slices.DeleteFunc(b.messages, func(w Waiting) bool { return b.ledger.plan.left(w.Offset, w.Due) || b.ledger.cancelled[w.Offset] })
+	for i := range b.messages {
+		w := &b.messages[i]
+		w.Gains = b.ledger.Headers(w.Offset, w.Topic)
+	}
 	return b.messages
 }

@@ -10,6 +10,9 @@
 // together, as a Plan in the same log, before any is sent. The next leader resends them under the same tickets, which
 // their partitions deduplicate. Only a batch that is in doubt for a minute loses its ticket, and may arrive twice.
 //
+// A Strike, another record of the log, cancels waiting messages or hides them from one queue. The leader writes it
+// between rounds, so a message either leaves or is struck.
+//
 // A message that waits for a year would pin a year of log. So when most of the log has been delivered, a round appends
 // the remaining messages again, and the log start offset advances.
 package delay

@@ -102,7 +102,7 @@ func (o *Outbox) Add(now int64, out []Leaving, bytesMax func(topic string) int) 
 	}
 	slices.SortStableFunc(out, func(a, b Leaving) int { return cmp.Compare(a.Due, b.Due) })
 	for _, l := range out {
-		w, size := way{Target: Target{string(l.Topic), l.Partition}}, len(l.Raw)+growthMax
+		w, size := way{Target: Target{string(l.Topic), l.Partition}}, len(l.Raw)+l.Gain+growthMax
 		if l.Ripe && stuck[w.Target] {
 			w = way{notBefore: now + refusedWait}
 		} else if !l.Ripe || len(o.pending) >= pendingMax {

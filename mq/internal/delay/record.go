@@ -24,6 +24,8 @@ const (
 	HeaderPartition = HeaderPrefix + "partition"
 	// HeaderAt is optional: the time at which the message is due, in milliseconds since the epoch. See SetWait.
 	HeaderAt = HeaderPrefix + "at"
+	// HeaderFirst holds Entry.First of a message that a broker has moved. Clients may not set it.
+	HeaderFirst = HeaderPrefix + "first"
 )
 
 // Address says where a message goes, and when.

@@ -3,6 +3,7 @@ package delay
 import (
 	"slices"
 
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
 
@@ -32,6 +33,8 @@ func (s *span) add(t span) {
 // Schedule is one partition of Topic. Times are in milliseconds. It is not safe for concurrent use.
 type Schedule struct {
 	Progress
+	// Strikes are those of the log. The caller adds the ones that are there before it indexes.
+	Strikes Strikes
 	limits  Limits
 	spans   []span // ascending
 	indexed int64
@@ -57,7 +60,7 @@ func (s *Schedule) Indexed() int64 { return s.indexed }
 func (s *Schedule) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i]
-		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) {
+		if a, ok := AddressOf(&r.Record); ok && !s.left(r.Offset, a.Due) && !s.Strikes.cancelled[r.Offset] {
 			if len(s.spans) == s.limits.Spans {
 				s.coarsen()
 			}
@@ -136,6 +139,8 @@ type Leaving struct {
 	*share.Record
 	Address
 	Ripe bool
+	// Gain is the size of the headers that strikes add.
+	Gain int
 }
 
 // Read takes the page that Wants has asked for, and appends to out what leaves.
@@ -146,9 +151,9 @@ func (s *Schedule) Read(out []Leaving, page *share.Page) []Leaving {
 		r := &records[i]
 		a, ok := AddressOf(&r.Record)
 		switch ripe := s.Round.has(r.Offset, a.Due); {
-		case !ok || s.left(r.Offset, a.Due):
+		case !ok || s.left(r.Offset, a.Due) || s.Strikes.cancelled[r.Offset]:
 		case ripe || s.moving:
-			out = append(out, Leaving{r, a, ripe})
+			out = append(out, Leaving{r, a, ripe, batch.SizeOf(nil, nil, s.Strikes.Headers(r.Offset, a.Topic)) - batch.SizeOf(nil, nil, nil)})
 		default:
 			s.rest.add(span{r.Offset, r.Offset + 1, a.Due, 1})
 		}

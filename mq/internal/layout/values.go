@@ -78,6 +78,8 @@ type Features struct {
 	Comparisons bool `json:"comparisons,omitempty"`
 	// Wishes: it combines what the receivers of a queue ask for, as a coordinator and as a leader.
 	Wishes bool `json:"wishes,omitempty"`
+	// Management: it serves the requests of package manage, and honors the strikes among delayed messages.
+	Management bool `json:"management,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
 }

@@ -174,6 +174,11 @@ func (img *Image) Wishes() bool {
 	return img.all(func(a layout.Features) bool { return a.Wishes })
 }
 
+// Management reports whether every live broker can count, purge and delete queues.
+func (img *Image) Management() bool {
+	return img.all(func(a layout.Features) bool { return a.Management })
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })

@@ -10,6 +10,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/broker"
 	"github.com/vivarium-go/vivarium/mq/internal/group"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
 	"github.com/vivarium-go/vivarium/mq/internal/meta"
 )
 
@@ -79,6 +80,7 @@ func (p *page) cluster(s broker.Scrape) {
 	table(p, rows, partitionColumns)
 	p.groups(s, newest)
 	p.shareGroups(s)
+	p.queues(s.Queues)
 }
 
 // groups writes the series of consumer groups. It deduplicates groups by name, because two brokers may report the same
@@ -136,4 +138,29 @@ func (p *page) shareGroups(s broker.Scrape) {
 			}
 		}
 	}
+}
+
+var queueColumns = []column[*manage.Info]{
+	{"vivarium_queue_messages_ready", "Messages that a receiver could get now.", func(q *manage.Info) int64 { return q.Ready }},
+	{"vivarium_queue_messages_locked", "Messages that receivers hold.", func(q *manage.Info) int64 { return q.Locked }},
+	{"vivarium_queue_messages_retrying", "Messages that wait for a retry.", func(q *manage.Info) int64 { return q.Retrying }},
+	{"vivarium_queue_messages_blocked", "Messages that wait behind their key.", func(q *manage.Info) int64 { return q.Blocked }},
+	{"vivarium_queue_messages_delayed", "Messages that are not due yet.", func(q *manage.Info) int64 { return q.Delayed }},
+	{"vivarium_queue_messages_dying", "Messages whose dead letter is not written yet.", func(q *manage.Info) int64 { return q.Dying }},
+	{"vivarium_queue_messages_dead", "Dead letters that were neither redriven nor dropped.", func(q *manage.Info) int64 { return q.Dead }},
+	{"vivarium_queue_oldest_message_age_seconds", "The age of the oldest unfinished message that is due.", func(q *manage.Info) int64 { return q.OldestMillis / 1000 }},
+	{"vivarium_queue_counts_estimated", "1 while the brokers have not read the whole backlog.", func(q *manage.Info) int64 { return oneIf(q.Estimated) }},
+	{"vivarium_queue_receivers", "Running receivers.", func(q *manage.Info) int64 { return int64(q.Receivers) }},
+	{"vivarium_queue_paused", "1 if the queue is paused.", func(q *manage.Info) int64 { return oneIf(q.Paused) }},
+}
+
+// queues writes the series of the queues whose counts are complete.
+func (p *page) queues(all []*manage.Info) {
+	complete := map[string]*manage.Info{}
+	for _, q := range all {
+		if q.Error == nil {
+			complete[q.Name] = q
+		}
+	}
+	table(p, appendRows(nil, none, "queue", complete), queueColumns)
 }

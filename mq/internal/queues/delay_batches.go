@@ -106,7 +106,11 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 			a, _ := delay.AddressOf(&r.Record)
 			next = messageOf(r, delay.HeaderWait)
 			next.add(delay.HeaderWait, strconv.FormatInt(max(a.Due, s.NotBefore, now)-now, 10))
+			if first, moved := delay.FirstOf(&r.Record); !moved {
+				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
+			}
 		}
+		next.headers = append(next.headers, m.gains(read[offset])...)
 		if sent, hasID := share.SentAt(read[offset]); hasID { // duplicates go by the time of sending
 			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == share.HeaderDelayed })
 			next.add(share.HeaderDelayed, strconv.FormatInt(max(now-sent, 1), 10))
@@ -125,6 +129,12 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 	default:
 		return m.s.produce(t.Name, s.Partition%int32(len(t.Partitions)), records)
 	}
+}
+
+// gains returns the headers that strikes add to a message.
+func (m *mover) gains(r *share.Record) []batch.RecordHeader {
+	a, _ := delay.AddressOf(&r.Record)
+	return m.Strikes.Headers(r.Offset, a.Topic)
 }
 
 // reread returns copies of records, which keep no pages in memory.

@@ -88,15 +88,19 @@ func (m *mover) run(grown *backend.Waiter) error {
 		return m.s.ctx.Err()
 	}
 	var last delay.Plan
+	var strikes delay.Strikes
 	err := m.scan(0, func(g *share.Page) {
 		for i := range g.Records {
 			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
 				last = p
+			} else if strike, ok := delay.StrikeOf(&g.Records[i].Record); ok {
+				strikes.Add(&strike)
 			}
 		}
 	})
 	m.Schedule, m.outbox = delay.New(delayLimits, last.Progress), delay.NewOutbox(millis(), share.FirstTicket(random()), last.Pending)
-	defer m.register()()
+	m.Strikes = strikes
+	defer m.register(grown)()
 	timer := time.NewTimer(0)
 	defer timer.Stop()
 	for err == nil {
@@ -105,6 +109,9 @@ func (m *mover) run(grown *backend.Waiter) error {
 		}
 		began := millis()
 		if err = m.scan(m.Indexed(), m.index); err != nil {
+			break
+		}
+		if err = m.strike(); err != nil {
 			break
 		}
 		m.publish(began)
@@ -143,6 +150,7 @@ func (m *mover) trim() int64 {
 	if now := millis(); floor > m.trimmed && now >= m.trimAt {
 		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
 			m.trimmed = floor
+			m.Strikes.Trim(floor)
 		}
 		m.trimAt = now + trimPeriod
 	}
@@ -201,9 +209,12 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 			}
 			rules = s.cfg.Cluster.Rules(img, img.Topics[topic])
 		}
+		_, moved := delay.FirstOf(&rec)
 		switch size, most := batch.HeaderLen+len(rest)-len(r.Rest()), min(rules.BatchBytesMax, delay.MessageBytesMax); {
 		case !ok:
 			res.Message = "a delayed message needs the headers " + delay.HeaderTopic + ", " + delay.HeaderPartition + " and " + delay.HeaderWait
+		case moved:
+			res.Message = "the header " + delay.HeaderFirst + " is reserved for brokers"
 		case size > most:
 			res.Message = fmt.Sprintf("a delayed message has %d bytes, and %s takes %d", size, topic, most)
 		case rules.NeedsKeys && rec.Key == nil:

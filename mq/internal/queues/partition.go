@@ -262,7 +262,7 @@ func (p *partition) claim() bool {
 			break
 		}
 		if start < 0 {
-			start = p.start(set)
+			start = startOf(p.log, p.epoch, set)
 		}
 		if end := logEnd(p.log, p.epoch); admitted == kerr.None && topic != "" && start >= 0 && end.Code == kerr.None {
 			owner := random() | 1
@@ -303,14 +303,14 @@ func (p *partition) storeFailed(trouble *retry.Lasting, code kerr.Code) {
 	}
 }
 
-// start returns the first offset of a group without a state, or -1 while the leader cannot tell.
-func (p *partition) start(set *share.Settings) int64 {
-	latest := p.log.ListOffset(p.epoch, int64(share.Latest), false, set.Committed).Offset
+// startOf returns the first offset of a group without a state, or -1 while the leader cannot tell.
+func startOf(log backend.Partition, epoch int32, set *share.Settings) int64 {
+	latest := log.ListOffset(epoch, int64(share.Latest), false, set.Committed).Offset
 	at := int64(set.Start)
 	if at >= 0 {
 		at = max(millis()-at, 0)
 	}
-	if found := p.log.ListOffset(p.epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
+	if found := log.ListOffset(epoch, at, false, set.Committed); found.Code != kerr.None || found.Offset >= 0 {
 		return found.Offset
 	}
 	return latest
@@ -374,6 +374,8 @@ func (p *partition) end() {
 	if p.s.mu.partitions[p.partitionKey] == p {
 		delete(p.s.mu.partitions, p.partitionKey)
 	}
+	p.s.mu.stopped = append(p.s.mu.stopped, p.partitionKey)
+	p.s.sweepWork.Wake()
 	p.mu.Lock()
 	defer p.mu.Unlock()
 	p.ended.Store(true)

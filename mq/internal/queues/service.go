@@ -41,8 +41,9 @@ type Cluster interface {
 	// RaiseBatchBytesMax sets a topic's max.message.bytes.
 	RaiseBatchBytesMax(ctx context.Context, topic string, bytes int) kerr.Code
 	// Positions calls keep with the consumer groups' positions in some topics, whose numbers of partitions are given.
-	// It returns the partitions of backend.OffsetsTopic for which it has done so.
-	Positions(topics map[string]int32, keep func(topic string, index int32, offset int64)) (covered []int32)
+	// It returns the partitions of backend.OffsetsTopic for which it has done so. If except names a queue, one call
+	// is left out for each position of that queue's redrive group.
+	Positions(topics map[string]int32, except string, keep func(topic string, index int32, offset int64)) (covered []int32)
 	// Ask sends a request to a broker, which may be this one.
 	Ask(ctx context.Context, broker int32, req kmsg.Request) (kmsg.Response, error)
 }
@@ -78,6 +79,9 @@ type Service struct {
 	lost         atomic.Int64 // see Lost
 	declarations atomic.Pointer[declarations]
 	sweepWork    *backend.Waiter
+	// The indexes by which queues are counted: of their records and dead letters, and of delayed messages.
+	recordIndexes indexCache[partitionKey, recordIndex]
+	delayIndexes  indexCache[share.Part, delayIndex]
 	// Stores runs the partitions of backend.ShareTopic. The broker tells it which of them it leads.
 	Stores *coordinator.Coordinator[*share.Store]
 
@@ -88,6 +92,7 @@ type Service struct {
 		full       retry.Lasting // sessions are refused
 		sessions   map[sessionKey]*session
 		partitions map[partitionKey]*partition
+		stopped    []partitionKey // those that have ended since the last sweep
 		movers     map[leadership]bool
 		sendings   map[backend.Partition]*sendings
 	}

@@ -19,10 +19,13 @@ import (
 // transitMillis is how long a message may take from its timestamp until it can be read.
 const transitMillis = 2000
 
-// sendings is what a mover shows to surveys.
+// sendings is what a mover shows to surveys and administrators.
 type sendings struct {
-	epoch int32
-	mu    sync.Mutex
+	epoch   int32
+	strikes chan *strikeCall // the sender then wakes work
+	work    *backend.Waiter
+
+	mu sync.Mutex
 	delay.Sendings
 	// The mover had read its log up to the offset indexed at the time indexedAt, which is 0 before its first pass.
 	indexed, indexedAt int64
@@ -30,11 +33,11 @@ type sendings struct {
 }
 
 // register shows the mover to surveys, until the result is called.
-func (m *mover) register() (unregister func()) {
+func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	s := m.s
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	m.sendings = &sendings{epoch: m.epoch, Sendings: delay.Sendings{}}
+	m.sendings = &sendings{epoch: m.epoch, strikes: make(chan *strikeCall, 1), work: work, Sendings: delay.Sendings{}}
 	if last := s.mu.sendings[m.log]; last == nil || last.epoch <= m.epoch {
 		s.mu.sendings[m.log] = m.sendings
 	}
@@ -78,8 +81,11 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 		}
 	}
 	if len(q.Positions) > 0 {
-		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, n.Keep)
-		s.surveyStores(names, n)
+		n.Covered[backend.OffsetsTopic] = s.cfg.Cluster.Positions(partitions, string(q.Except), n.Keep)
+		s.surveyStores(names, string(q.Except), n)
+	}
+	if len(q.Except) > 0 { // a coordinator's image is the first to have its declarations
+		s.surveyConfigs(img, q, n)
 	}
 	if _, count, _ := img.Topic(delay.Topic); len(q.Delays) > 0 {
 		for index := range int32(count) {
@@ -89,10 +95,10 @@ func (s *Service) Survey(q *share.Survey) *share.Needs {
 	return n
 }
 
-func (s *Service) surveyStores(names map[layout.ID]string, n *share.Needs) {
+func (s *Service) surveyStores(names map[layout.ID]string, except string, n *share.Needs) {
 	for _, shard := range s.Stores.Shards() {
 		code := shard.Do(func(store *share.Store, _ int64) {
-			store.EachNeed(func(part share.Part, offset int64) {
+			store.EachNeed(except, func(part share.Part, offset int64) {
 				if name := names[part.Topic]; name != "" {
 					n.Keep(name, part.Index, offset)
 				}

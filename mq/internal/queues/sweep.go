@@ -4,6 +4,7 @@ import (
 	"maps"
 	"slices"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/internal/base/retry"
@@ -15,7 +16,7 @@ import (
 )
 
 const (
-	// sweepPeriod is the pause between two sweeps.
+	// sweepPeriod is the shortest pause between two sweeps.
 	sweepPeriod = time.Second
 	// heldMillis is how long the sweeper leaves alone a partition whose deletion or ids something else has held back.
 	heldMillis = 5000
@@ -69,9 +70,15 @@ func (s *Service) Lost() int64 { return s.lost.Load() }
 
 // sweeper does for the partitions that the broker leads what no fetch does: it gives up expired messages, reports those
 // that retention has removed, lets groups forget ids, and deletes what all queues have finished.
+//
+// Appends, changes of metadata and running partitions wake it. Otherwise it sleeps until something is due, so that an
+// idle queue costs next to nothing.
 type sweeper struct {
 	s    *Service
 	logs map[share.Part]*sweptLog
+	// img is the image that logs goes by. findAt is when the sweeper looks for logs again even so.
+	img    *meta.Image
+	findAt int64
 }
 
 // sweptLog is a partition of a topic with declared queues, for one leader epoch.
@@ -83,29 +90,42 @@ type sweptLog struct {
 	start, end int64
 	watches    map[string]*watch // by group
 	deleteAt   int64             // no deletion is tried before this time
+	changed    atomic.Bool       // start and end may be out of date
+	work       *backend.Waiter   // wakes the sweeper
 }
 
-// sweep runs the sweeper until the service ends. It sleeps for as long as the broker has no queue to look after.
-func (s *Service) sweep() {
-	k := &sweeper{s: s}
-	for {
-		select {
-		case <-s.sweepWork.Woken():
-		case <-s.ctx.Done():
-			return
-		}
-		for busy := s.hasQueues(); busy; busy = s.hasQueues() {
-			if retry.Sleep(s.ctx, sweepPeriod) != nil {
-				return
-			}
-			k.round(s.cfg.Cluster.Image())
-		}
-		k.logs = nil
+// Wake implements backend.Watcher.
+func (l *sweptLog) Wake() {
+	if !l.changed.Load() {
+		l.changed.Store(true)
+		l.work.Wake()
 	}
 }
 
-func (s *Service) hasQueues() bool {
-	return len(s.declared(s.cfg.Cluster.Image())) > 0 || len(s.livePartitions()) > 0
+// Note implements backend.Watcher.
+func (l *sweptLog) Note() {}
+
+// sweep runs the sweeper until the service ends.
+func (s *Service) sweep() {
+	k := &sweeper{s: s}
+	defer k.keepLogs(nil)
+	timer := time.NewTimer(time.Hour)
+	defer timer.Stop()
+	for wakeAt := int64(share.Never); ; wakeAt = k.round(s.cfg.Cluster.Image()) {
+		if pause := until(wakeAt) - sweepPeriod; pause > 0 {
+			if timer.Reset(pause); wakeAt == share.Never {
+				timer.Stop()
+			}
+			select {
+			case <-s.sweepWork.Woken():
+			case <-timer.C:
+			case <-s.ctx.Done():
+			}
+		}
+		if retry.Sleep(s.ctx, sweepPeriod) != nil {
+			return
+		}
+	}
 }
 
 func (s *Service) livePartitions() []*partition {
@@ -114,16 +134,25 @@ func (s *Service) livePartitions() []*partition {
 	return slices.Collect(maps.Values(s.mu.partitions))
 }
 
-func (k *sweeper) round(img *meta.Image) {
-	k.findLogs(img)
+// round does what is due, and returns when the next round is.
+func (k *sweeper) round(img *meta.Image) (wakeAt int64) {
+	now := millis()
+	if img != k.img || now >= k.findAt {
+		k.findLogs(img)
+	}
+	live := k.rouseUsed()
 	var wg sync.WaitGroup
-	slots, now := make(chan struct{}, sweepsAtOnce), millis()
+	slots := make(chan struct{}, sweepsAtOnce)
 	for _, l := range k.logs {
+		if l.changed.Swap(false) && !l.measure() {
+			k.findAt = now
+			continue
+		}
 		for _, w := range l.watches {
-			if w.hasWork(now) {
+			if now >= w.workAt() {
 				slots <- struct{}{}
 				wg.Go(func() {
-					w.tend()
+					w.tendAndRest()
 					<-slots
 				})
 			}
@@ -131,19 +160,52 @@ func (k *sweeper) round(img *meta.Image) {
 	}
 	wg.Wait()
 	k.release(img)
+	if wakeAt = k.endRound(now); live {
+		return now
+	}
+	return wakeAt
+}
+
+// endRound ends the visits and prunes the indexes. It returns when there is more to do.
+func (k *sweeper) endRound(now int64) (wakeAt int64) {
+	records, delays := k.s.recordIndexes.prune(now), k.s.delayIndexes.prune(now)
+	if wakeAt = k.findAt; records || delays {
+		wakeAt = min(wakeAt, now+indexIdleMillis)
+	}
 	for _, l := range k.logs {
 		for _, w := range l.watches {
 			w.leave()
+			wakeAt = min(wakeAt, w.workAt())
+		}
+		if deletesFinished(l.topic) && l.finished() > l.start {
+			wakeAt = min(wakeAt, l.deleteAt)
 		}
 	}
+	return wakeAt
+}
+
+// rouseUsed rouses the watches of the partitions that have run since the last round, and reports whether any runs.
+func (k *sweeper) rouseUsed() (live bool) {
+	k.s.mu.Lock()
+	used := slices.AppendSeq(k.s.mu.stopped, maps.Keys(k.s.mu.partitions))
+	live, k.s.mu.stopped = len(k.s.mu.partitions) > 0, nil
+	k.s.mu.Unlock()
+	for _, key := range used {
+		if l := k.logs[key.Part]; l != nil && l.watches[key.group] != nil {
+			l.watches[key.group].rouse()
+		}
+	}
+	return live
 }
 
 // findLogs brings the list of logs and their watches up to date.
 func (k *sweeper) findLogs(img *meta.Image) {
-	before, declared := k.logs, k.s.declared(img)
-	if k.logs = make(map[share.Part]*sweptLog, len(before)); !img.Wishes() {
+	logs, reconfigured := make(map[share.Part]*sweptLog, len(k.logs)), k.img == nil || !k.img.SameGroupConfigs(img)
+	defer k.keepLogs(logs)
+	if k.img, k.findAt = img, share.Never; !img.Wishes() {
 		return
 	}
+	declared := k.s.declared(img)
 	for base := range declared {
 		for level := range share.PrioritiesMax {
 			t := img.Topics[share.LevelTopic(base, level)]
@@ -151,36 +213,75 @@ func (k *sweeper) findLogs(img *meta.Image) {
 				break
 			}
 			for i := 0; t != nil && i < len(t.Partitions); i++ {
-				if part := (share.Part{Topic: t.ID, Index: int32(i)}); img.Leader(&t.Partitions[i]) == k.s.cfg.Self {
-					k.addLog(before[part], t, part, queuesOf(declared, t.Name))
+				part := share.Part{Topic: t.ID, Index: int32(i)}
+				if img.Leader(&t.Partitions[i]) != k.s.cfg.Self || logs[part] != nil {
+					continue
+				}
+				if l := k.logOf(part); l == nil { // the replica does not lead yet
+					k.findAt = 0
+				} else {
+					l.setQueues(k.s, t, queuesOf(declared, t.Name), reconfigured)
+					logs[part], k.findAt = l, min(k.findAt, millis()+restMillisMax)
 				}
 			}
 		}
 	}
 }
 
-func (k *sweeper) addLog(l *sweptLog, t *meta.Topic, part share.Part, groups []string) {
-	log := k.s.cfg.Logs.Replica(part.Topic, part.Index)
-	if log == nil {
-		return
-	}
-	end := logEnd(log, -1)
-	if end.Code != kerr.None || end.Offset == 0 {
-		return
-	}
-	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
-		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}}
-	}
-	l.topic, l.start, l.end = t, log.ListOffset(l.epoch, int64(share.Earliest), false, false).Offset, end.Offset
-	for _, group := range groups {
-		if l.watches[group] == nil {
-			l.watches[group] = &watch{s: k.s, sweptLog: l, group: group}
+// keepLogs replaces the list of logs, and stops watching those that it lacks.
+func (k *sweeper) keepLogs(logs map[share.Part]*sweptLog) {
+	for part, l := range k.logs {
+		if logs[part] != l {
+			l.log.Unwatch(l)
 		}
 	}
-	if len(l.watches) > len(groups) {
+	k.logs = logs
+}
+
+// logOf returns the log of a partition in its present epoch, or nil.
+func (k *sweeper) logOf(part share.Part) *sweptLog {
+	log := k.s.cfg.Logs.Replica(part.Topic, part.Index)
+	if log == nil {
+		return nil
+	}
+	end, l := logEnd(log, -1), k.logs[part]
+	if end.Code != kerr.None {
+		return nil
+	}
+	if l == nil || l.log != log || l.epoch != end.LeaderEpoch {
+		l = &sweptLog{Part: part, log: log, epoch: end.LeaderEpoch, watches: map[string]*watch{}, work: k.s.sweepWork}
+		log.Watch(l, false)
+	}
+	l.changed.Store(true)
+	return l
+}
+
+func (l *sweptLog) setQueues(s *Service, t *meta.Topic, groups []string, reconfigured bool) {
+	for _, group := range groups {
+		if l.watches[group] == nil {
+			l.watches[group] = &watch{s: s, sweptLog: l, group: group}
+		} else if reconfigured || l.topic != t {
+			l.watches[group].rouse()
+		}
+	}
+	if l.topic = t; len(l.watches) > len(groups) {
 		maps.DeleteFunc(l.watches, func(group string, _ *watch) bool { return !slices.Contains(groups, group) })
 	}
-	k.logs[part] = l
+}
+
+// measure reads the log's bounds. It returns false if the epoch is over.
+func (l *sweptLog) measure() bool {
+	start, end := l.log.ListOffset(l.epoch, int64(share.Earliest), false, false), logEnd(l.log, l.epoch)
+	if start.Code != kerr.None || end.Code != kerr.None {
+		return false
+	}
+	if start.Offset != l.start || end.Offset != l.end {
+		for _, w := range l.watches {
+			w.rouse()
+		}
+	}
+	l.start, l.end = start.Offset, end.Offset
+	return true
 }
 
 // finished returns the offset below which the log's declared queues need nothing.

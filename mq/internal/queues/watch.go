@@ -3,7 +3,6 @@ package queues
 import (
 	"slices"
 
-	"github.com/vivarium-go/vivarium/internal/base/retry"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -14,6 +13,9 @@ const (
 	busyOffsets = 1000
 	// recallMillis is how often the ids of a queue without receivers are read again, to forget the old ones.
 	recallMillis = 60_000
+	// restMillisMax is the longest time between two looks at the stored progress of a queue that nobody uses. Only an
+	// administrator can change that.
+	restMillisMax = 5 * 60_000
 )
 
 // watch is what the sweeper knows of one declared queue in one log. None of it is saved.
@@ -25,6 +27,8 @@ type watch struct {
 	state   share.State
 	known   bool
 	retryAt int64 // after a failure
+	// rest is the last pause between two looks that found no change, and restUntil its end.
+	rest, restUntil int64
 	// expiring lists the unfinished messages with a time to live below the offset scanned. dueAt is the earliest expiry
 	// that the sweeper has not acted on.
 	expiring       []expiry
@@ -37,9 +41,36 @@ type watch struct {
 
 type expiry struct{ offset, at int64 }
 
-func (w *watch) hasWork(now int64) bool {
-	return now >= w.retryAt && (!w.known || w.scanned < w.end || now > w.dueAt || w.start > w.checkedStart ||
-		w.state.Recall < w.state.Next && now >= w.recallAt || deletesFinished(w.topic) && w.state.Needs() < w.end)
+// workAt returns when the sweeper has to tend the watch, or share.Never.
+func (w *watch) workAt() int64 {
+	at := int64(share.Never)
+	if w.end == 0 {
+		return at
+	}
+	if !w.known || w.scanned < w.end || w.start > w.checkedStart || deletesFinished(w.topic) && w.state.Needs() < w.end {
+		at = w.restUntil
+	}
+	if w.known && w.dueAt < at {
+		at = w.dueAt + 1
+	}
+	if w.state.Recall < w.state.Next {
+		at = min(at, w.recallAt)
+	}
+	return max(at, w.retryAt)
+}
+
+// rouse ends a rest, because the log, the group's progress or its settings may have changed.
+func (w *watch) rouse() { w.rest, w.restUntil = 0, 0 }
+
+// tendAndRest tends the watch. For as long as that brings nothing new, the rests between two looks double.
+func (w *watch) tendAndRest() {
+	needs, scanned := w.state.Needs(), w.scanned
+	if w.tend(); w.state.Needs() != needs || w.scanned != scanned {
+		w.rouse()
+		return
+	}
+	w.rest = min(max(2*w.rest, sweepPeriod.Milliseconds()), restMillisMax)
+	w.restUntil = millis() + w.rest
 }
 
 // tend looks at the group's progress, and visits its partition if there is something to do in it.
@@ -51,7 +82,9 @@ func (w *watch) tend() {
 		live, code = w.look()
 	}
 	if w.known = code == kerr.None; !w.known {
-		w.state, w.retryAt = share.State{}, millis()+heldMillis
+		if w.state, w.retryAt = (share.State{}), millis()+heldMillis; code != kerr.UnknownTopicOrPartition {
+			w.rouse() // the store may be back soon
+		}
 		return
 	}
 	if w.state.Start() < before.Start() || w.state.Next < before.Next { // an administrator has reset the group
@@ -164,26 +197,23 @@ func (w *watch) act(p *partition, due []int64) {
 // visit runs fn as a member that takes no records, once the group's partition has its state.
 func (w *watch) visit(fn func(*partition)) (ok bool) {
 	if w.guest == nil {
-		w.s.mu.Lock()
-		w.s.mu.holders++
-		w.guest = &session{sessionKey: sessionKey{group: w.group}, holder: w.s.mu.holders}
-		w.s.mu.Unlock()
-		w.guest.mu.used = map[share.Part]*partition{}
+		w.guest = w.s.newGuest(w.group)
 	}
 	p, code := w.s.open(w.guest, w.Part)
-	for deadline := millis() + requestTimeout.Milliseconds(); code == kerr.None && !p.ended.Load() && millis() < deadline; {
-		p.mu.Lock()
-		ok = p.mu.core != nil && p.mu.core.Has(p.mu.confirmed)
-		p.mu.Unlock()
-		if ok {
-			fn(p)
-			break
-		}
-		if retry.Sleep(w.s.ctx, retryPause) != nil {
-			break
-		}
+	if ok = code == kerr.None && p.await(w.s.ctx, func(c *share.Partition) bool { return c.Has(p.mu.confirmed) }); ok {
+		fn(p)
 	}
 	return ok
+}
+
+// newGuest returns the session of a member that takes no records.
+func (s *Service) newGuest(group string) *session {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	s.mu.holders++
+	guest := &session{sessionKey: sessionKey{group: group}, holder: s.mu.holders}
+	guest.mu.used = map[share.Part]*partition{}
+	return guest
 }
 
 // leave ends a visit.

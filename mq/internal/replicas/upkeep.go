@@ -190,6 +190,7 @@ func (p *Replica) retain(nowMillis int64) {
 	if keeps := p.host.KeepsUnfinished; keeps != nil && keeps(p.topic) {
 		apply = p.log.ApplySizeRetention
 	}
+	before := p.log.LogStart()
 	start, err := apply(nowMillis, hw)
 	if err != nil {
 		if !errors.Is(err, partition.ErrClosed) && !p.reportDamage(err) {
@@ -197,5 +198,9 @@ func (p *Replica) retain(nowMillis int64) {
 		}
 		return
 	}
-	p.with(func(c *replica.Replica) { c.SetLogStart(start) })
+	p.with(func(c *replica.Replica) {
+		if c.SetLogStart(start); start > before {
+			p.wakeLocked(false) // the sweeper of queues reports what they have lost
+		}
+	})
 }

@@ -158,7 +158,7 @@ func (p *Partition) admits(r *Record, l labels, mine bool) (key uint64, ok bool)
 	}
 	if l.queue != nil {
 		ok = string(l.queue) == p.group
-	} else {
+	} else if !l.skips || !Skips(r, p.group, p.Topic) {
 		ok = mine && (g.DuplicateWindow == 0 || len(l.id) == 0 || !p.ids.repeats(r, l, g))
 	}
 	if ok && g.Ordered {

@@ -21,6 +21,9 @@ const (
 	// HeaderQueueTopic follows HeaderQueue, and names the only topic in which that counts: programs copy records with
 	// their headers.
 	HeaderQueueTopic = HeaderQueue + ".topic"
+	// HeaderSkip names a group that a record is not for, because the group was purged or deleted while the record was
+	// delayed. HeaderQueueTopic follows it too.
+	HeaderSkip = HeaderQueue + ".skip"
 )
 
 // The headers of a dead letter: those of KIP-1191, and Remark.Reason.
@@ -66,6 +69,7 @@ type labels struct {
 	subject, id, queue []byte
 	appended           []byte
 	ttl, delayed       int64
+	skips              bool // there is a HeaderSkip
 }
 
 // SubjectOf returns the value of HeaderSubject.
@@ -87,6 +91,8 @@ func labelsOf(r *Record, topic string) (l labels) {
 			if string(v) != topic { // the record is a copy
 				l.queue = nil
 			}
+		case HeaderSkip:
+			l.skips = true
 		case HeaderTTL:
 			l.ttl, _ = strconv.ParseInt(string(v), 10, 64)
 		case HeaderAppended:

@@ -2,6 +2,7 @@ package share
 
 import (
 	"fmt"
+	"iter"
 	"math"
 	"slices"
 	"strconv"
@@ -10,6 +11,9 @@ import (
 
 // RedriveSuffix, after a queue's name, names the consumer group whose offsets hold the queue's Redriven.
 const RedriveSuffix = ".redrive"
+
+// RedrivenKeptMillis is the retention of these offsets: 200 years.
+const RedrivenKeptMillis = 200 * 365 * 24 * 3600 * 1000
 
 // redrivenFormat begins the metadata of such an offset. The bounds of the ranges follow in base 36, each as a dot and
 // its distance from the one before. An offset without ranges has no metadata.
@@ -92,4 +96,29 @@ func (r *Redriven) Count(from, to int64) int64 {
 		n += max(min(r.bounds[i+1], to)-max(r.bounds[i], from), 0)
 	}
 	return n
+}
+
+// Gaps yields the ranges from from to before to that are not in the set, each as its first offset and the one after its
+// last.
+func (r *Redriven) Gaps(from, to int64) iter.Seq2[int64, int64] {
+	return func(yield func(int64, int64) bool) {
+		for at := r.Next(from); at < to; {
+			end := to
+			if i, _ := slices.BinarySearch(r.bounds, at+1); i < len(r.bounds) {
+				end = min(to, r.bounds[i])
+			}
+			if !yield(at, end) {
+				return
+			}
+			at = r.Next(end)
+		}
+	}
+}
+
+// Join adds the offsets of another set.
+func (r *Redriven) Join(other *Redriven) {
+	r.Add(0, other.start)
+	for i := 0; i < len(other.bounds); i += 2 {
+		r.Add(other.bounds[i], other.bounds[i+1])
+	}
 }

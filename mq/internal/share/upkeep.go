@@ -134,6 +134,9 @@ type Survey struct {
 	// are.
 	Positions []string `json:"positions,omitempty"`
 	Delays    []string `json:"delays,omitempty"`
+	// Except names a queue whose own positions do not count. The survey then asks only whether the topics are used at
+	// all, which includes being named in another group's configuration.
+	Except []byte `json:"except,omitempty"`
 }
 
 // Needs is the response to a Survey.
@@ -189,11 +192,11 @@ func (n *Needs) Add(m *Needs) {
 	}
 }
 
-// EachNeed calls keep with the first offset that each group needs of each partition, in any order.
-func (s *Store) EachNeed(keep func(Part, int64)) {
-	for _, parts := range s.groups {
+// EachNeed calls keep with the first offset that each group but one needs of each partition, in any order.
+func (s *Store) EachNeed(except string, keep func(Part, int64)) {
+	for group, parts := range s.groups {
 		for part, k := range parts {
-			if !k.gone {
+			if !k.gone && group != except {
 				keep(part, k.state.Needs())
 			}
 		}

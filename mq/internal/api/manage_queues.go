@@ -1,0 +1,123 @@
+package api
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"slices"
+
+	"github.com/vivarium-go/vivarium/mq/internal/acl"
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/kerr"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+)
+
+// manageQueues authorizes and handles the value of manage.Tag.
+func (s *Server) manageQueues(ctx context.Context, cl *call, img *meta.Image, text []byte) *manage.Response {
+	r, err := manage.ParseRequest(text)
+	switch {
+	case !img.Management():
+		return &manage.Response{Error: manage.Refusal(kerr.UnsupportedVersion, "some brokers are of an earlier release")}
+	case errors.Is(err, errors.ErrUnsupported):
+		return &manage.Response{Error: manage.Refusal(kerr.UnsupportedVersion, "%v", err)}
+	case err != nil:
+		return &manage.Response{Error: manage.Refusal(kerr.InvalidRequest, "the request is malformed: %.300v", err)}
+	}
+	var refused []manage.Result
+	var allowed []manage.Queue
+	for _, q := range r.Queues {
+		if err := cl.access.needQueue(img, r.Op, &q); err != nil {
+			refused = append(refused, manage.Result{Name: q.Name, Error: err})
+		} else {
+			allowed = append(allowed, q)
+		}
+	}
+	if r.Queues = allowed; len(allowed) == 0 {
+		return &manage.Response{Results: refused}
+	}
+	results := s.backend.QueueAdmin.Manage(ctx, r, cl)
+	results = slices.DeleteFunc(results, func(r manage.Result) bool {
+		return r.Name != "" && r.Definition != nil && !cl.access.can(acl.Describe, acl.Group, string(r.Name))
+	})
+	for i := range results {
+		cl.access.screenQueue(img, &allowed[0], &results[i])
+	}
+	return &manage.Response{Results: append(results, refused...)}
+}
+
+// needEach is need for several resources, with an error that names the first that is denied.
+func (a *access) needEach(op acl.Operation, t acl.Type, names ...string) *manage.Error {
+	for _, name := range names {
+		if code := a.need(op, t, name); code != kerr.None {
+			return manage.Refusal(code, "%s on %s %.250q", acl.Operations[op], acl.Types[t], name)
+		}
+	}
+	return nil
+}
+
+// needQueue authorizes an operation on a queue. Where a lesser right will do with less effect, it changes q instead.
+func (a *access) needQueue(img *meta.Image, op manage.Op, q *manage.Queue) *manage.Error {
+	name := string(q.Name)
+	if len(name) > backend.GroupNameMax {
+		return manage.Refusal(kerr.InvalidGroupID, "the name has %d bytes", len(name))
+	}
+	if name == "" { // all queues
+		return nil
+	}
+	group := func(op acl.Operation) *manage.Error { return a.needEach(op, acl.Group, name) }
+	topics := func(op acl.Operation) *manage.Error { return a.needEach(op, acl.Topic, q.Topics...) }
+	var needs []*manage.Error
+	switch op {
+	case manage.CountDelayed, manage.CountMessages:
+		needs = append(needs, topics(countRight(img, q)))
+	case manage.CountDead:
+		needs = append(needs, a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
+	case manage.ListDelayed:
+		needs = append(needs, topics(acl.Read))
+	case manage.CancelDelayed:
+		needs = append(needs, group(acl.Read), topics(acl.Read), topics(acl.Delete))
+	case manage.PurgeDelayed, manage.Purge: // any member could accept these messages unhandled
+		needs = append(needs, group(acl.Read), topics(acl.Read))
+		q.Unused = slices.DeleteFunc(q.Unused, func(topic string) bool { return !a.can(acl.Delete, acl.Topic, topic) })
+	case manage.MarkLetters:
+		return cmp.Or(a.needEach(acl.Read, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Read, acl.Topic, q.DeadLetters))
+	case manage.Users:
+		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
+		if q.Deleting && q.DeadLetters != "" {
+			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix))
+		}
+	}
+	if op == manage.Delete || q.Deleting {
+		needs = append(needs, group(acl.Delete), group(acl.AlterConfigs))
+	}
+	return cmp.Or(group(acl.Describe), cmp.Or(needs...))
+}
+
+// countRight returns the right on its topics that counting a queue takes. A count under a filter tells about headers.
+// So Describe is enough only for a queue without one, or for one that a reader of these topics has declared.
+func countRight(img *meta.Image, q *manage.Queue) acl.Operation {
+	config := img.GroupConfig(string(q.Name))
+	if q.Assumed != nil && config[share.KeyReset] == "" && len(q.Assumed.Subjects)+len(q.Assumed.Headers) > 0 {
+		return acl.Read
+	}
+	declared := slices.Collect(share.Sources(config[share.KeyTopics]))
+	foreign := func(topic string) bool {
+		return !slices.Contains(declared, topic) && !slices.Contains(declared, share.BaseTopic(topic))
+	}
+	if config[share.KeyFilter]+config[share.KeyReceivers] != "" && slices.ContainsFunc(q.Topics, foreign) {
+		return acl.Read
+	}
+	return acl.Describe
+}
+
+// screenQueue applies the rights that depend on a result. q is the first queue of the request.
+func (a *access) screenQueue(img *meta.Image, q *manage.Queue, r *manage.Result) {
+	if d := r.Definition; d != nil && slices.ContainsFunc(d.Topics, func(topic string) bool { return !a.canDescribe(topic) }) {
+		r.Definition, r.Error = nil, manage.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
+	}
+	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
+		r.Error = a.needEach(acl.Delete, acl.Topic, slices.DeleteFunc(slices.Clone(r.Unused), func(topic string) bool { return img.Topics[topic] == nil })...)
+	}
+}

@@ -1,0 +1,106 @@
+package share
+
+import "strconv"
+
+// This file has what administrators do to a group in a partition.
+
+// Tally counts the unfinished records that a group has read in a partition.
+type Tally struct {
+	Ready, Locked, Retrying, Blocked, Dying int64
+	// First is the offset of the first of them that is not given up, or -1. The group has not read from Next on.
+	First, Next int64
+}
+
+// Tally counts the records. It leaves out those below the start of the log that no member holds. A record whose
+// verdict is not saved yet counts as locked.
+func (p *Partition) Tally(now, logStart int64) Tally {
+	t := Tally{First: -1, Next: max(p.next, logStart)}
+	for i := range p.entries {
+		e := &p.entries[i]
+		switch {
+		case e.phase == gone:
+			continue
+		case e.fate > Done:
+			t.Dying++
+			continue
+		case e.phase == locked || e.phase == saving:
+			t.Locked++
+		case e.offset < logStart:
+			continue
+		case e.phase == blocked:
+			t.Blocked++
+		case e.phase == waiting && e.due > now:
+			t.Retrying++
+		default:
+			t.Ready++
+		}
+		if t.First < 0 && e.offset >= logStart {
+			t.First = e.offset
+		}
+	}
+	return t
+}
+
+// Purge finishes, without dead letters, every record that the group has read or that lies below end, except those that
+// are locked or given up. It returns how many of the former there were, and the offset from which the group had not
+// read. The purge is saved once a change from Confirm is saved, and then another: a record whose release is being saved
+// is finished only after that.
+func (p *Partition) Purge(end int64) (purged, unread int64) {
+	for i := range p.entries {
+		e := &p.entries[i]
+		if e.phase == gone {
+			continue
+		}
+		if e.behind = 0; e.phase == blocked { // finishing it must not free a later record of its key
+			e.key = 0
+			p.decide(e, Done, 0)
+			purged++
+			continue
+		}
+		if e.key != 0 {
+			p.lastOfKey[e.key] = e.offset
+		}
+		if e.phase != locked && e.fate == Open && e.doom != Done {
+			p.condemn(e, Done)
+			purged++
+		}
+	}
+	p.dropCondemned()
+	unread, p.next, p.wanted = p.next, max(p.next, end), true
+	if p.set.longestWindow() == 0 { // otherwise the ids of the purged records are still to be read
+		p.recall = p.next
+	}
+	return purged, unread
+}
+
+// Takes reports whether a record of a topic is for the group, unless it is a duplicate.
+func (s *Settings) Takes(group, topic string, r *Record) bool {
+	l := labelsOf(r, topic)
+	if l.queue != nil {
+		return string(l.queue) == group
+	}
+	_, wanted := s.wants(r, l)
+	return wanted && !(l.skips && Skips(r, group, topic))
+}
+
+// Selection returns a text that differs for settings under which Takes may differ.
+func (s *Settings) Selection() string {
+	filter, _ := s.Filter.Text() // it was checked when it was parsed
+	return strconv.FormatUint(s.selection, 36) + strconv.FormatBool(s.Committed) + filter
+}
+
+// Skips reports whether a record of a topic has a HeaderSkip that counts for the group.
+func Skips(r *Record, group, topic string) (skips bool) {
+	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+		switch key := string(k); {
+		case key == HeaderSkip && string(v) == group:
+			skips = true
+		case key == LetterGroup, key == HeaderQueueTopic && string(v) != topic: // the record is a copy
+			skips = false
+		}
+	}
+	return skips
+}
+
+// ArrivedAt returns when a record was appended, as far as it tells.
+func ArrivedAt(r *Record) int64 { return labelsOf(r, "").appendedAt(&r.Record) }

@@ -1,0 +1,514 @@
+package mq
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"fmt"
+	"iter"
+	"maps"
+	"slices"
+	"strconv"
+	"strings"
+	"time"
+
+	"github.com/twmb/franz-go/pkg/kmsg"
+
+	"github.com/vivarium-go/vivarium/mq/internal/backend"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
+	"github.com/vivarium-go/vivarium/mq/internal/relay"
+	"github.com/vivarium-go/vivarium/mq/internal/share"
+	"github.com/vivarium-go/vivarium/mq/internal/transport"
+)
+
+// QueueInfo describes a queue, and counts its messages in all priorities and partitions. A message that changes its
+// state during the count may be counted twice, but is not missed.
+type QueueInfo struct {
+	Name string
+	// Topics has the topic of priority 0, or several if receivers of this name read different ones.
+	Topics []string
+	// Priorities is the number of levels that have a topic.
+	Priorities  int
+	DeadLetters string
+	Paused      bool
+	// Receivers counts the running calls of Receive and Messages. A killed one counts until its session ends.
+	Receivers int
+
+	// Ready messages wait for a receiver. Until one has come to them, that includes duplicates, and messages that will
+	// wait behind their key.
+	Ready int64
+	// Locked messages are being handled, or were fetched ahead.
+	Locked int64
+	// Retrying messages have failed or were postponed, and wait for their next delivery.
+	Retrying int64
+	// Blocked messages wait behind another of their key.
+	Blocked int64
+	// Delayed messages are not due yet.
+	Delayed int64
+	// Dying messages are given up, and their dead letters are not written yet.
+	Dying int64
+	// Dead counts the queue's dead letters that were neither redriven nor dropped.
+	Dead int64
+	// Oldest is the age of the oldest message that is ready, locked, retrying or blocked, since it reached its topic.
+	Oldest time.Duration
+	// Estimated reports that the brokers have not yet read all of a long backlog. Later calls catch up.
+	Estimated bool
+	// Err says why the counts lack a part, or is nil.
+	Err error
+}
+
+// Unfinished returns how many messages the queue still has to deal with: all but the dead letters.
+func (i QueueInfo) Unfinished() int64 {
+	return i.Ready + i.Locked + i.Retrying + i.Blocked + i.Delayed + i.Dying
+}
+
+// Queues describes the named queues, or all queues and share groups that the client may describe, sorted by name. If a
+// part of the cluster does not respond for ClientConfig.RequestTimeout, it returns what it has with an error, and
+// QueueInfo.Err says which queues that concerns.
+//
+// Errors: ErrGroupIDNotFound; errors.ErrUnsupported on Apache Kafka, and beside a broker of an earlier release.
+func (c *Client) Queues(ctx context.Context, names ...string) ([]QueueInfo, error) {
+	var asked []manage.Queue
+	for _, name := range slices.Compact(slices.Sorted(slices.Values(names))) {
+		if name == "" {
+			return nil, &OpError{Op: "count queues", Err: ErrInvalidGroupID}
+		}
+		asked = append(asked, manage.Queue{Name: manage.Name(name)})
+	}
+	infos, err := c.countQueues(ctx, asked...)
+	if err != nil {
+		err = &OpError{Op: "count queues", Err: err}
+	}
+	return infos, err
+}
+
+// Info is Client.Queues for this queue. If no receiver or declaration has set it up yet, Info counts what the first
+// receiver would find.
+func (q *Queue) Info(ctx context.Context) (QueueInfo, error) {
+	if q.producer.isClosed() {
+		return QueueInfo{}, ErrClosed
+	}
+	infos, err := q.c.countQueues(ctx, q.asConfigured())
+	if len(infos) == 0 {
+		return QueueInfo{Name: q.cfg.Name, Err: err}, q.failed("count", err)
+	}
+	return infos[0], q.failed("count", cmp.Or(infos[0].Err, err))
+}
+
+// asConfigured returns the queue for a request that fills in what the cluster does not know yet.
+func (q *Queue) asConfigured() manage.Queue {
+	return manage.Queue{Name: manage.Name(q.cfg.Name), Topics: q.topics[:1], DeadLetters: q.cfg.DeadLetters, Assumed: (*share.Filter)(&q.cfg.Filter)}
+}
+
+func (c *Client) countQueues(ctx context.Context, asked ...manage.Queue) (infos []QueueInfo, _ error) {
+	const what = "counting the messages of queues"
+	var since time.Time
+	err := c.manage(ctx, what, func(ctx context.Context, cluster *manage.Cluster) error {
+		counted, err := cluster.Count(ctx, asked...)
+		infos, err = nil, manageError(what, err)
+		for _, in := range counted {
+			info := QueueInfo{
+				Name: in.Name, DeadLetters: in.DeadLetters, Paused: in.Paused, Receivers: in.Receivers, Ready: in.Ready, Locked: in.Locked,
+				Retrying: in.Retrying, Blocked: in.Blocked, Delayed: in.Delayed, Dying: in.Dying, Dead: in.Dead,
+				Oldest: time.Duration(in.OldestMillis) * time.Millisecond, Estimated: in.Estimated, Err: manageError(what, in.Error),
+			}
+			if info.Topics, info.Priorities = in.Bases(); info.Err == nil && !in.Exists && len(in.Topics) == 0 {
+				info.Err = ErrGroupIDNotFound
+			}
+			if infos = append(infos, info); info.Err != nil && (err == nil || !transport.Temporary(err)) {
+				err = fmt.Errorf("queue %s: %w", info.Name, info.Err)
+			}
+		}
+		if err != nil && lastsFor(&since, c.cfg.RequestTimeout) {
+			return final(err)
+		}
+		return err
+	})
+	return infos, err
+}
+
+// manage calls attempt with the present brokers until it succeeds or fails for good. what names the feature.
+func (c *Client) manage(ctx context.Context, what string, attempt func(context.Context, *manage.Cluster) error) error {
+	return c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if !conn.IsVivarium() || conn.SetVersion(new(kmsg.DescribeShareGroupOffsetsRequest)) != nil {
+			return final(unsupported(what))
+		}
+		ctx, cancel := context.WithTimeout(ctx, c.cfg.RequestTimeout)
+		defer cancel()
+		err = attempt(ctx, &manage.Cluster{Brokers: slices.Sorted(maps.Keys(c.cluster.View().Brokers)), Send: c.RoundTrip})
+		if err != nil {
+			c.cluster.RefreshSoon()
+		}
+		return err
+	})
+}
+
+// manageError converts an error of package manage, which may be a nil *manage.Error.
+func manageError(what string, err error) error {
+	switch e, ok := err.(*manage.Error); {
+	case !ok:
+		return err
+	case e == nil:
+		return nil
+	case Error(e.Code) == ErrUnsupportedVersion:
+		return unsupported(what)
+	default:
+		return fmt.Errorf("%s: %w", e.Text, Error(e.Code))
+	}
+}
+
+// everywhere has all brokers do their parts of an operation, until none is missing in one attempt. It returns that
+// attempt's result, and how many messages all attempts have changed.
+func (q *Queue) everywhere(ctx context.Context, what string, op manage.Op, queue manage.Queue) (r *manage.Result, changed int64, _ error) {
+	if q.producer.isClosed() {
+		return nil, 0, ErrClosed
+	}
+	err := q.c.manage(ctx, what, func(ctx context.Context, cluster *manage.Cluster) error {
+		results, err := cluster.Do(ctx, op, queue)
+		if err != nil {
+			return manageError(what, err)
+		}
+		r = results[queue.Name]
+		for i := range r.Parts {
+			changed += r.Parts[i].Changed
+		}
+		return manageError(what, r.Error)
+	})
+	return r, changed, err
+}
+
+// atCoordinator has the coordinator of a group do an operation.
+func (q *Queue) atCoordinator(ctx context.Context, what, group string, op manage.Op, queue manage.Queue) (r manage.Result, _ error) {
+	k := &groupClient{c: q.c, group: group, class: transport.ProduceClass}
+	err := k.do(ctx, (&manage.Request{Op: op, Queues: []manage.Queue{queue}}).Message(), func(resp kmsg.Response) error {
+		results, err := manage.Results(resp)
+		if err != nil || len(results) != 1 {
+			return cmp.Or(manageError(what, err), ErrProtocol)
+		}
+		r = results[0]
+		return manageError(what, r.Error)
+	})
+	return r, err
+}
+
+// lookUp returns the queue with the topics that the cluster knows it by. If there are none, they are those of its
+// configuration, and known is false.
+func (q *Queue) lookUp(ctx context.Context, what string) (queue manage.Queue, known bool, _ error) {
+	queue = q.asConfigured()
+	r, _, err := q.everywhere(ctx, what, manage.Describe, manage.Queue{Name: queue.Name, DeadLetters: queue.DeadLetters})
+	if known = err == nil && len(r.Definition.Topics) > 0; err == nil && !known {
+		r, _, err = q.everywhere(ctx, what, manage.Describe, queue)
+	}
+	if err == nil {
+		queue.Topics, queue.DeadLetters = r.Definition.Topics, r.Definition.DeadLetters
+	}
+	return queue, known, err
+}
+
+// Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
+// blocked or delayed. It spares locked messages and dead letters, and works while receivers run. Messages that are sent
+// during the call may be purged or not. A queue that is not set up yet is declared first.
+//
+// Other queues and consumer groups on the topic keep their messages, also the delayed ones. After a failure of a
+// broker the number may be too low. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) Purge(ctx context.Context) (int64, error) {
+	const what = "purging a queue"
+	queue, known, err := q.lookUp(ctx, what)
+	if err == nil && !known {
+		err = q.Declare(ctx)
+	}
+	var users manage.Result
+	if err == nil {
+		users, err = q.atCoordinator(ctx, what, q.cfg.Name, manage.Users, queue)
+	}
+	total := int64(0)
+	queue.Unused = users.Unused
+	for _, op := range []manage.Op{manage.PurgeDelayed, manage.Purge} { // a message that becomes due meets the second
+		if err == nil {
+			var n int64
+			_, n, err = q.everywhere(ctx, what, op, queue)
+			total += n
+		}
+	}
+	return total, q.failed("purge", err)
+}
+
+// Delete deletes the queue from the cluster: its progress, settings and delayed messages, and its topics with those of
+// its priorities, dead letters and replies. It keeps and returns the topics that another queue or a consumer group
+// uses. Their delayed messages still reach those, but no queue of this name. Senders, and consumers without a group,
+// do not count as users.
+//
+// After a failure, call Delete again. A later Send or Receive creates the queue anew. Errors: ErrNonEmptyGroup while
+// the queue has receivers; ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) Delete(ctx context.Context) (kept []string, _ error) {
+	kept, err := q.delete(ctx)
+	return kept, q.failed("delete", err)
+}
+
+func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
+	const what = "deleting a queue"
+	queue, _, err := q.lookUp(ctx, what)
+	if err != nil {
+		return nil, err
+	}
+	queue.Deleting = true
+	all := queue
+	all.Topics = slices.Clone(queue.Topics)
+	for _, topic := range queue.Topics {
+		if replies := topic + relay.RepliesSuffix; share.BaseTopic(topic) == topic && backend.CheckTopicName(replies) == "" {
+			all.Topics = append(all.Topics, replies)
+		}
+	}
+	if queue.DeadLetters != "" {
+		all.Topics = append(all.Topics, queue.DeadLetters)
+	}
+	users, err := q.atCoordinator(ctx, what, q.cfg.Name, manage.Users, all)
+	if err != nil {
+		return nil, err
+	}
+	queue.Unused = users.Unused
+	if _, _, err := q.everywhere(ctx, what, manage.PurgeDelayed, queue); err != nil {
+		return nil, err
+	}
+	// The group goes last, since a repeated call finds the topics by it.
+	for _, topic := range users.Unused {
+		if base, ok := strings.CutSuffix(topic, relay.RepliesSuffix); ok && slices.Contains(users.Used, base) && !slices.Contains(queue.Topics, topic) {
+			continue
+		}
+		err := q.c.DeleteTopics(ctx, topic)
+		if errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrUnknownTopicOrPartition) { // Users has checked the right on those that exist
+			continue
+		} else if err != nil {
+			return nil, err
+		}
+	}
+	q.created.done.Store(false)
+	if progress := q.cfg.Name + share.RedriveSuffix; len(progress) <= backend.GroupNameMax {
+		err := q.c.DeleteGroups(ctx, progress)
+		if err != nil && !errors.Is(err, ErrGroupIDNotFound) && (queue.DeadLetters != "" || !errors.Is(err, ErrGroupAuthorizationFailed)) {
+			return nil, err
+		}
+	}
+	_, err = q.atCoordinator(ctx, what, q.cfg.Name, manage.Delete, manage.Queue{Name: queue.Name})
+	return users.Used, err
+}
+
+// ListedMessage is a delayed message or a dead letter of a queue. It cannot be settled.
+type ListedMessage struct {
+	// Message has the Topic and Partition that a delayed message goes to, and in DeliverAt when. For a dead letter
+	// Topic, Partition and Offset say where the message was, Deliveries how often it was delivered, and Timestamp when
+	// it was given up.
+	Message
+	// Ref names the message for CancelDelayed, or the letter for RedriveLetters and DropLetters, in any process.
+	Ref string
+	// Cause is the broker's sentence on why it gave the message up. Reason is the handler's error, if that is known.
+	Cause, Reason string
+}
+
+func refOf(partition int32, offset int64) string { return fmt.Sprintf("%d-%d", partition, offset) }
+
+// parseRefs returns the offsets of some values of ListedMessage.Ref by partition, ascending.
+func parseRefs(refs []string) (map[int32][]int64, error) {
+	offsets := map[int32][]int64{}
+	for _, ref := range refs {
+		left, right, _ := strings.Cut(ref, "-")
+		partition, errPartition := strconv.ParseUint(left, 10, 31)
+		offset, errOffset := strconv.ParseUint(right, 10, 62)
+		if errPartition != nil || errOffset != nil {
+			return nil, fmt.Errorf("%.40q is not the Ref of a listed message, such as 0-17: %w", ref, ErrInvalidRequest)
+		}
+		offsets[int32(partition)] = append(offsets[int32(partition)], int64(offset))
+	}
+	for partition, list := range offsets {
+		slices.Sort(list)
+		offsets[partition] = slices.Compact(list)
+	}
+	return offsets, nil
+}
+
+// levelOf returns the priority of a topic.
+func levelOf(topic string) int {
+	if share.BaseTopic(topic) == topic {
+		return 0
+	}
+	return int(topic[len(topic)-1] - '0')
+}
+
+// Delayed yields the queue's delayed messages, in no particular order. One that a broker moves meanwhile may come
+// twice, with the same Ref. Unlike Client.DelayedMessages it needs Read only on the queue's topics. An error is the
+// last value. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) Delayed(ctx context.Context) iter.Seq2[*ListedMessage, error] {
+	const what = "listing delayed messages"
+	return func(yield func(*ListedMessage, error) bool) {
+		queue, _, err := q.lookUp(ctx, what)
+		queue.Cursor = map[int32]int64{}
+		for more := true; more && err == nil; {
+			var r *manage.Result
+			if r, _, err = q.everywhere(ctx, what, manage.ListDelayed, queue); err != nil {
+				break
+			}
+			more = false
+			for _, part := range r.Parts {
+				queue.Cursor[part.Index], more = part.Cursor, more || part.Cursor >= 0
+				for _, d := range part.Messages {
+					m := &ListedMessage{Ref: refOf(part.Index, d.First), Message: Message{
+						Key: d.Key, Value: d.Value, Topic: d.Topic, Partition: d.Index, Priority: levelOf(d.Topic), DeliverAt: time.UnixMilli(d.Due),
+					}}
+					for _, h := range d.Headers {
+						m.readHeader(string(h.Key), h.Value)
+					}
+					if !yield(m, nil) {
+						return
+					}
+				}
+			}
+		}
+		if err != nil {
+			yield(nil, q.failed("list the delayed messages of", err))
+		}
+	}
+}
+
+// CancelDelayed cancels delayed messages of the queue by their ListedMessage.Ref, and returns how many were still
+// waiting. They never reach their topic, and so no other queue on it either. After a failure of a broker the number
+// may be too low. Errors: ErrInvalidRequest for a malformed Ref; ErrClosed; errors.ErrUnsupported as for Client.Queues.
+func (q *Queue) CancelDelayed(ctx context.Context, refs ...string) (int, error) {
+	const what = "cancelling delayed messages"
+	var queue manage.Queue
+	_, err := parseRefs(refs)
+	if err == nil {
+		queue, _, err = q.lookUp(ctx, what)
+	}
+	total := 0
+	for some := range slices.Chunk(refs, manage.RefsMax) {
+		if err == nil {
+			var n int64
+			queue.Cancel, _ = parseRefs(some)
+			_, n, err = q.everywhere(ctx, what, manage.CancelDelayed, queue)
+			total += int(n)
+		}
+	}
+	return total, q.failed("cancel delayed messages of", err)
+}
+
+// DelayedMessage is a message that waits in __delayed_messages until it is due.
+type DelayedMessage struct {
+	// Record has the Topic and Partition that the message goes to, and its Offset and Timestamp in __delayed_messages.
+	// The broker removes the headers that begin with "vivarium.delay." when it delivers the message.
+	Record
+	// WaitsIn is the partition of __delayed_messages.
+	WaitsIn int32
+	Due     time.Time
+	// Moved reports that the message was at a lower offset before. Brokers move messages so that the log can shrink.
+	Moved bool
+}
+
+// The size limit of a fetch of DelayedMessages, and how long it waits for a pending batch.
+const (
+	delayedFetchBytes = 4 << 20
+	delayedFetchWait  = 50 * time.Millisecond
+)
+
+// DelayedMessages returns the delayed messages for the topics that wanted selects. A message that was sent before the
+// call and is not returned is in its topic by then. The call reads all of __delayed_messages, which needs Read on every
+// topic, and holds the selected messages in memory.
+//
+// Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
+func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {
+	partitions, err := c.delayPartitions(ctx)
+	for i := int32(0); i < partitions && err == nil; i++ {
+		backlog := delay.Backlog{Wanted: wanted}
+		err = c.readBacklog(ctx, i, &backlog)
+		for _, w := range backlog.Messages() {
+			m := DelayedMessage{Record: decodedRecord(w.Record), WaitsIn: i, Due: time.UnixMilli(w.Due), Moved: w.Moved}
+			m.Topic, m.Partition = string(w.Topic), w.Partition
+			m.Headers = slices.DeleteFunc(m.Headers, func(h Header) bool { return h.Key == delay.HeaderFirst })
+			for _, h := range w.Gains {
+				m.Headers = append(m.Headers, Header(h))
+			}
+			all = append(all, m)
+		}
+	}
+	if err != nil {
+		return nil, &OpError{Op: "read", Subject: delay.Topic, Err: err}
+	}
+	return all, nil
+}
+
+// delayPartitions counts the partitions of delay.Topic. It does not ask for the topic by name, which would create it.
+func (c *Client) delayPartitions(ctx context.Context) (int32, error) {
+	topics, err := c.Topics(ctx)
+	if err != nil {
+		return 0, err
+	}
+	if i := slices.IndexFunc(topics, func(t TopicInfo) bool { return t.Name == delay.Topic && t.Internal }); i >= 0 {
+		return int32(len(topics[i].Partitions)), nil
+	}
+	return 0, c.retry(ctx, func() error {
+		conn, err := c.cluster.AnyConn(ctx)
+		if err != nil {
+			return err
+		}
+		if !conn.IsVivarium() {
+			return final(unsupported("delayed messages"))
+		}
+		// The list also omits the topic if the client is not authorized for it, which only another request reveals.
+		asked := kmsg.ListOffsetsRequestTopic{Topic: delay.Topic, Partitions: []kmsg.ListOffsetsRequestTopicPartition{kmsg.NewListOffsetsRequestTopicPartition()}}
+		resp, err := conn.RoundTrip(ctx, &kmsg.ListOffsetsRequest{ReplicaID: -1, Topics: []kmsg.ListOffsetsRequestTopic{asked}}, 0)
+		if err != nil {
+			return err
+		}
+		for _, t := range resp.(*kmsg.ListOffsetsResponse).Topics {
+			if len(t.Partitions) == 1 && Error(t.Partitions[0].ErrorCode) == ErrTopicAuthorizationFailed {
+				return ErrTopicAuthorizationFailed
+			}
+		}
+		return nil
+	})
+}
+
+// readBacklog reads a partition of delay.Topic until the backlog is complete.
+func (c *Client) readBacklog(ctx context.Context, partition int32, b *delay.Backlog) error {
+	return c.eachLeader(ctx, delay.Topic, []int32{partition}, func(leader int32, only []int32) error {
+		for {
+			starts, ends := map[int32]ListedOffset{}, map[int32]ListedOffset{}
+			if err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetEarliest, ReadUncommitted, starts); err != nil {
+				return err
+			}
+			err := c.listOffsets(ctx, leader, delay.Topic, only, OffsetLatest, ReadUncommitted, ends)
+			b.Skip(starts[partition].Offset)
+			for end := ends[partition].Offset; err == nil && !b.Complete(end); {
+				var batches []byte
+				if batches, err = c.fetchDelayed(ctx, leader, partition, b.Next); err == nil {
+					err = final(b.Read(batches, end))
+				}
+			}
+			// The log start offset moves past messages that were copied, and the copies may lie beyond the listed end.
+			if !errors.Is(err, ErrOffsetOutOfRange) || b.Next > ends[partition].Offset {
+				return err
+			}
+		}
+	})
+}
+
+func (c *Client) fetchDelayed(ctx context.Context, leader, partition int32, offset int64) ([]byte, error) {
+	asked := kmsg.NewFetchRequestTopicPartition()
+	asked.Partition, asked.FetchOffset, asked.PartitionMaxBytes = partition, offset, delayedFetchBytes
+	req := kmsg.NewPtrFetchRequest()
+	req.MinBytes, req.MaxWaitMillis = 1, int32(delayedFetchWait.Milliseconds())
+	req.Topics = []kmsg.FetchRequestTopic{{Topic: delay.Topic, Partitions: []kmsg.FetchRequestTopicPartition{asked}}}
+	resp, err := c.cluster.Request(ctx, leader, transport.QuickClass, req, delayedFetchWait)
+	if err != nil {
+		return nil, err
+	}
+	r := resp.(*kmsg.FetchResponse)
+	if len(r.Topics) != 1 || len(r.Topics[0].Partitions) != 1 {
+		return nil, fmt.Errorf("%w: the response does not name the partition", ErrProtocol)
+	}
+	return r.Topics[0].Partitions[0].RecordBatches, codeError(r.Topics[0].Partitions[0].ErrorCode)
+}
