@@ -35,10 +35,10 @@ const (
 	scatteredBytesMax = 3500
 )
 
-// Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped,  and returns their number.
-// Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on that topic skip
-// it; ordinary consumers see it. The letters stay in their topic, and the group Name + ".redrive" stores the progress,
-// which does not expire.
+// Redrive resends the queue's dead letters that exist at the call and were neither resent nor dropped, and returns
+// their number. Each is appended to its topic as a new message with a fresh delivery count and TTL. Other queues on
+// that topic skip it; ordinary consumers see it. The letters stay in their topic, and the group Name + ".redrive"
+// stores the progress, which does not expire.
 //
 // A letter that its topic refuses holds up no others: Redrive names it in its error, and the next call tries it again.
 // A call that is interrupted, or two concurrent calls, may resend a letter twice.
