@@ -52,8 +52,8 @@ func (t *queueTest) restartAll() {
 	}
 }
 
-// pass lets the time of the test's bubble pass.
-func (t *queueTest) pass(d time.Duration) {
+// elapse lets the time of the test's bubble pass.
+func (t *queueTest) elapse(d time.Duration) {
 	time.Sleep(d)
 	synctest.Wait()
 }
@@ -94,7 +94,7 @@ func TestQueueCountsAndPurge(t *testing.T) {
 				return map[string]error{"later": RetryAfter(time.Minute, nil), "bad": Reject(nil)}[string(m.Value)]
 			})
 		}()
-		t.pass(5 * time.Second)
+		t.elapse(5 * time.Second)
 		require.NoError(t, q.Pause(t.ctx))
 		send("unread", Message{})
 		send("unread foreign", Message{Subject: "theirs"})
@@ -114,13 +114,13 @@ func TestQueueCountsAndPurge(t *testing.T) {
 		t.changed(5)(int(n), err)
 		require.NoError(t, q.Resume(t.ctx))
 		send("slow", Message{})
-		t.pass(2 * time.Second)
+		t.elapse(2 * time.Second)
 		require.Equal(t, "locked=1 blocked=1 dead=1 receivers=1", t.counts(q), "the key stays held")
 		close(release)
 		require.ElementsMatch(t, strings.Fields("slow/1 later/1 bad/1 slow/1"), <-receiving)
 
 		t.restartAll()
-		t.pass(time.Minute)
+		t.elapse(time.Minute)
 		require.Equal(t, "dead=1", t.counts(q))
 		require.Empty(t, t.receive(q, 3*time.Second, nil))
 		require.Equal(t, "ready=11", t.counts(other))
@@ -138,11 +138,11 @@ func TestQueueCountsOnlyMessages(t *testing.T) {
 		for _, outcome := range []error{nil, errors.New("no")} {
 			require.ErrorIs(t, p.Transact(t.ctx, func(tx *Transaction) error {
 				require.NoError(t, tx.Send(&Record{Topic: "orders"}))
-				t.pass(time.Second)
+				t.elapse(time.Second)
 				return outcome
 			}), outcome)
 		}
-		t.pass(time.Second)
+		t.elapse(time.Second)
 		require.NoError(t, q.Declare(t.ctx))
 		require.Equal(t, "ready=201", t.counts(q))
 		_, err = t.c.DeleteRecords(t.ctx, "orders", map[int32]int64{0: 130})
@@ -177,7 +177,7 @@ func TestCancelDelayed(t *testing.T) {
 		left, err := t.c.DelayedMessages(t.ctx, func(string) bool { return true })
 		require.NoError(t, err)
 		require.Len(t, left, 2)
-		t.pass(time.Minute)
+		t.elapse(time.Minute)
 		require.Equal(t, []string{"0/1", "2/1"}, t.receive(q, 3*time.Second, nil))
 		t.changed(0)(q.CancelDelayed(t.ctx, refs["0"]))
 	})
@@ -191,13 +191,13 @@ func TestRefOutlastsAMove(t *testing.T) {
 		soon := &Message{Key: []byte("k"), Delay: time.Second}
 		for _, n := range []int{10_100, 1} {
 			require.NoError(t, q.Send(t.ctx, slices.Repeat([]*Message{soon}, n)...))
-			t.pass(3 * time.Second)
+			t.elapse(3 * time.Second)
 		}
 		left, err := t.c.DelayedMessages(t.ctx, func(string) bool { return true })
 		require.NoError(t, err)
 		require.True(t, left[0].Moved)
 		t.changed(1)(q.CancelDelayed(t.ctx, ref))
-		t.pass(3 * time.Second)
+		t.elapse(3 * time.Second)
 		starts, err := t.c.ListOffsets(t.ctx, delay.Topic, OffsetEarliest)
 		require.NoError(t, err)
 		require.Greater(t, starts[left[0].WaitsIn].Offset, left[0].Offset, "a cancelled message pins the log")
@@ -254,7 +254,7 @@ func TestDeleteQueue(t *testing.T) {
 		}
 		deleted(q, "orders", "orders.priority1", "dead")
 		t.restartAll()
-		t.pass(20 * time.Second)
+		t.elapse(20 * time.Second)
 		require.Equal(t, []string{"now/1"}, t.receive(q, 2*time.Second, nil), "a new queue starts at the oldest record")
 		require.Equal(t, []string{"now/1", "soon/1"}, t.receive(other, 2*time.Second, nil))
 
@@ -268,12 +268,12 @@ func TestDeleteQueue(t *testing.T) {
 		require.NoError(t, t.c.DeleteGroups(t.ctx, "reader"))
 		require.NoError(t, q.Declare(t.ctx))
 		t.changed(1)(q.DropLetters(t.ctx, "0-0"))
-		t.pass(12 * time.Second)
+		t.elapse(12 * time.Second)
 		require.Empty(t, t.counts(q))
 		deleted(q)
 		deleted(q)
 
-		t.pass(5 * time.Second)
+		t.elapse(5 * time.Second)
 		groups, err := t.c.ListGroups(t.ctx)
 		require.NoError(t, err)
 		require.Empty(t, groups)
