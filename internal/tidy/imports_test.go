@@ -65,6 +65,8 @@ var layers = map[string][]string{
 	"mq/console":             {"mq/internal/manage", "internal/security/tlsrenew", "mq", "mq/internal/batch", "mq/internal/faultproxy", "mq/internal/codec", "mq/internal/share", "mq/internal/wire", "zk", "internal/base/retry"},
 	"mq/internal/faultproxy": {"zk"},
 
+	"mq/periodic": {"mq", "internal/base/retry"},
+
 	"mq/internal/logdir":    {"mq/internal/aside", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/layout", "mq/internal/mount", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base", "internal/storage"},
 	"mq/internal/peer":      {"mq/internal/brokercfg", "mq/internal/meta", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base"},
 	"mq/internal/zksession": {"mq/internal/acl", "mq/internal/brokercfg", "mq/internal/controller", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/peer", "mq/internal/replica", "zk", "internal/base"},

@@ -1,0 +1,264 @@
+package periodic
+
+import (
+	"cmp"
+	"context"
+	"crypto/rand"
+	"errors"
+	"fmt"
+	"log/slog"
+	"math/big"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Config describes a schedule. It needs a Name, and either Every or Cron.
+type Config struct {
+	// Name identifies the schedule in the cluster. It has the characters of a topic's name, and 240 at most.
+	Name string
+	// Every is an interval of 100 ms or more. Its ticks are its multiples since 1970, so restarts do not shift them.
+	Every time.Duration
+	// Cron is an expression of minute, hour, day of the month, month and day of the week, such as "30 2 * * MON-FRI",
+	// optionally with seconds before them; or @hourly, @daily, @weekly, @monthly or @yearly.
+	//
+	// If it names hours, a time that the clock skips is sent when the clock jumps, and one that the clock repeats is
+	// sent the first time. If it matches every hour, it goes on through both changes.
+	Cron string
+	// Location is the time zone of Cron. Nil: UTC.
+	Location *time.Location
+	// Missed says what is sent when a tick is over a minute late, because no process ran or the cluster was down.
+	Missed Missed
+	// Message is what each tick sends, with a header that Tick reads. It has no DeliverAt.
+	Message mq.Message
+	// Logger reports missed ticks, and failures that are retried. Nil: slog.Default.
+	Logger *slog.Logger
+}
+
+// Missed says what becomes of ticks that could not be sent within a minute.
+type Missed int
+
+// The policies for missed ticks.
+const (
+	SendLatest Missed = iota // one message, for the latest tick that is due
+	SendAll                  // a message for each tick, the oldest first
+	Skip                     // like SendLatest if that tick is under a minute late, and otherwise nothing
+)
+
+// headerTick holds a message's tick, in RFC 3339 and UTC.
+const headerTick = "periodic.tick"
+
+// Tick returns the time for which a schedule has sent a message, and false for any other message.
+func Tick(m *mq.Message) (time.Time, bool) {
+	text, _ := m.Header(headerTick)
+	tick, err := time.Parse(time.RFC3339Nano, string(text))
+	return tick, err == nil
+}
+
+const (
+	// standby is how long after a tick the other processes look for it, and up to as much again at random.
+	standby = time.Second
+	// attemptTimeout bounds a transaction, and so how long a killed process can hold up the queue's partition.
+	attemptTimeout = 10 * time.Second
+	// failuresMax bounds the doublings of the pause after a failure.
+	failuresMax = 4
+)
+
+// Run sends cfg.Message to a queue of the client at each tick, until ctx ends, and then returns nil. A new schedule
+// begins with the first tick after the start. Ticks go by the clock of the process that sends them.
+//
+// Run survives failures of brokers, and logs them. It checks the configuration and the message at the start, not at the
+// first tick. Errors: an invalid configuration; mq.ErrClosed; those of mq.Queue.SendIn that another attempt cannot
+// mend, such as mq.ErrInvalidRecord or mq.ErrTopicAuthorizationFailed.
+func Run(ctx context.Context, client *mq.Client, queue *mq.Queue, cfg Config) error {
+	s, err := newSchedule(&cfg)
+	switch {
+	case err != nil:
+		return err
+	case client == nil || queue == nil:
+		return errors.New("periodic: Run needs a client and a queue")
+	case !validName.MatchString(cfg.Name):
+		return fmt.Errorf("periodic: Config.Name is %.60q, want 1 to 240 letters, digits, dots, dashes and underscores", cfg.Name)
+	case cfg.Missed < SendLatest || cfg.Missed > Skip:
+		return fmt.Errorf("periodic: Config.Missed is %d, which is none of SendLatest, SendAll, Skip", cfg.Missed)
+	case !cfg.Message.DeliverAt.IsZero():
+		return errors.New("periodic: Config.Message has a DeliverAt, which would hold for every tick")
+	}
+	r := &runner{
+		cfg: cfg, schedule: s, queue: queue, store: store{client, topicPrefix + cfg.Name}, started: time.Now(),
+		log: cmp.Or(cfg.Logger, slog.Default()).With("schedule", cfg.Name),
+	}
+	defer r.resign()
+	if err := r.run(ctx); ctx.Err() == nil {
+		return fmt.Errorf("periodic: schedule %s: %w", cfg.Name, err)
+	}
+	return nil
+}
+
+// runner is one call of Run.
+type runner struct {
+	cfg      Config
+	schedule *schedule
+	queue    *mq.Queue
+	store    store
+	log      *slog.Logger
+	started  time.Time
+	checked  bool         // the queue has taken the message in a trial
+	producer *mq.Producer // nil while another process is believed to send
+}
+
+func (r *runner) run(ctx context.Context) error {
+	for failures := 0; ; {
+		last, err := r.attempt(ctx)
+		wake := r.schedule.next(last)
+		switch {
+		case ctx.Err() != nil || permanent(err):
+			return err
+		case err != nil:
+			if r.resign(); !errors.Is(err, mq.ErrProducerFenced) { // which means that another process is at work
+				r.log.Warn("a periodic message is held up, and is tried again", "err", err)
+			}
+			wake, failures = time.Now().Add(jitter(standby<<failures)), min(failures+1, failuresMax)
+		case wake.IsZero():
+			return errors.New("Config.Cron has no further tick")
+		default:
+			if failures = 0; r.producer == nil {
+				wake = wake.Add(jitter(standby))
+			}
+		}
+		for time.Until(wake) > 0 { // in steps, since the clock may be set or the machine suspended
+			if err := retry.Sleep(ctx, min(time.Until(wake), lateMax/2)); err != nil {
+				return err
+			}
+		}
+	}
+}
+
+// jitter returns a duration from d to twice as much.
+func jitter(d time.Duration) time.Duration {
+	n, _ := rand.Int(rand.Reader, big.NewInt(int64(d))) // this reader does not fail
+	return d + time.Duration(n.Int64())
+}
+
+func permanent(err error) bool {
+	return slices.ContainsFunc([]error{
+		errState, errors.ErrUnsupported, mq.ErrClosed, mq.ErrVersion, mq.ErrInvalidRecord, mq.ErrMessageTooLarge, mq.ErrInvalidTopicException,
+		mq.ErrTopicAuthorizationFailed, mq.ErrGroupAuthorizationFailed, mq.ErrTransactionalIDAuthorizationFailed, mq.ErrClusterAuthorizationFailed,
+		mq.ErrInvalidTransactionTimeout,
+	}, func(target error) bool { return errors.Is(err, target) })
+}
+
+// resign leaves the next tick to another process, if there is one.
+func (r *runner) resign() {
+	if r.producer != nil {
+		_ = r.producer.Close()
+		r.producer = nil
+	}
+}
+
+// attempt sends the ticks that are due, unless another process has, and returns the time up to which none is left.
+func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
+	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
+	defer cancel()
+	if r.producer == nil && r.checked {
+		if last, ok := r.sentByAnother(ctx); ok {
+			return last, nil
+		}
+	}
+	if r.producer == nil {
+		// With Linger nothing is written before a flush or the commit.
+		r.producer, err = r.store.client.NewProducer(mq.ProducerConfig{TransactionalID: r.store.topic, TransactionTimeout: attemptTimeout, Linger: attemptTimeout})
+	}
+	if err == nil && !r.checked {
+		err = r.check(ctx)
+	}
+	if err != nil {
+		return last, err
+	}
+	skipped := false
+	err = r.producer.Transact(ctx, func(tx *mq.Transaction) (err error) {
+		last, skipped, err = r.sendDue(ctx, tx)
+		return err
+	})
+	if err == nil && skipped {
+		r.log.Warn("ticks were missed, and are left out as Config.Missed says", "through", last)
+	}
+	return last, err
+}
+
+// sentByAnother reports whether the ticks that have been due for long enough are sent. It does not wait long for a
+// transaction, whose process may be dead.
+func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
+	asked := time.Now()
+	ctx, cancel := context.WithTimeout(ctx, 2*standby)
+	defer cancel()
+	stored, err := r.store.read(ctx)
+	if err != nil || stored == nil {
+		return last, false
+	}
+	last = r.resumeAfter(stored)
+	return last, !dueBy(r.schedule.next(last), asked.Add(-standby))
+}
+
+var errTrial = errors.New("the transaction is a trial")
+
+// check gives the queue the message in a transaction that it aborts before anything is written.
+func (r *runner) check(ctx context.Context) error {
+	err := r.producer.Transact(ctx, func(tx *mq.Transaction) error {
+		if err := r.queue.SendIn(tx, r.message(r.started)); err != nil {
+			return fmt.Errorf("Config.Message: %w", err)
+		}
+		r.checked = true
+		return errTrial
+	})
+	if errors.Is(err, errTrial) && !errors.Is(err, mq.ErrProducerFenced) {
+		return nil
+	}
+	return err
+}
+
+// resumeAfter returns the time after which ticks are still to be sent. A schedule that has changed has missed nothing
+// before its process began.
+func (r *runner) resumeAfter(stored *state) time.Time {
+	if begin := r.started.Add(-lateMax / 2); stored.Schedule != r.schedule.text && stored.Through.Before(begin) {
+		return begin
+	}
+	return stored.Through
+}
+
+// sendDue adds the ticks that are due, and the new state, to a transaction. The state cannot change after it is read:
+// whoever wrote it would have fenced this producer.
+func (r *runner) sendDue(ctx context.Context, tx *mq.Transaction) (through time.Time, skipped bool, _ error) {
+	stored, err := r.store.read(ctx)
+	if err != nil {
+		return through, false, err
+	}
+	var ticks []time.Time
+	if through = time.Now(); stored != nil {
+		last := r.resumeAfter(stored)
+		if ticks, through, skipped = r.schedule.due(last, through, r.cfg.Missed); through.Equal(last) {
+			return last, false, nil
+		}
+	}
+	record := r.store.record(&state{Through: through.UTC(), Schedule: r.schedule.text})
+	if err := cmp.Or(tx.Send(record), r.producer.Flush(ctx)); err != nil {
+		return through, false, err
+	}
+	// The broker has put its own time into the record. A state from the future would silence all other processes.
+	if ahead := through.Sub(record.Timestamp); ahead > lateMax {
+		return through, false, fmt.Errorf("the clock of this process is at least %v ahead of the brokers'", ahead.Truncate(time.Second))
+	}
+	messages := make([]*mq.Message, len(ticks))
+	for i, tick := range ticks {
+		messages[i] = r.message(tick)
+	}
+	return through, skipped, r.queue.SendIn(tx, messages...)
+}
+
+func (r *runner) message(tick time.Time) *mq.Message {
+	m := r.cfg.Message
+	m.Headers = append(slices.Clip(m.Headers), mq.Header{Key: headerTick, Value: tick.UTC().AppendFormat(nil, time.RFC3339Nano)})
+	return &m
+}

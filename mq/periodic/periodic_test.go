@@ -1,0 +1,178 @@
+package periodic
+
+import (
+	"context"
+	"flag"
+	"fmt"
+	"log/slog"
+	"math/rand/v2"
+	"testing"
+	"testing/synctest"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/mqtest"
+)
+
+var seeds = flag.Uint64("periodic.seeds", 1, "seeds of TestEachTickOnceUnderKills")
+
+func jobs(t *testing.T, client *mq.Client) *mq.Queue {
+	q, err := client.NewQueue(mq.QueueConfig{Name: "reports", Topic: "jobs"})
+	require.NoError(t, err)
+	return q
+}
+
+// start runs a schedule on a client of its own. kill closes the client under it, so a transaction stays open.
+func start(t *testing.T, c *mqtest.Cluster, cfg Config) (kill func()) {
+	client, done := c.Connect(), make(chan error, 1)
+	ctx, cancel := context.WithCancel(t.Context())
+	q := jobs(t, client)
+	cfg.Name, cfg.Logger = "report", slog.New(slog.DiscardHandler)
+	go func() { done <- Run(ctx, client, q, cfg) }()
+	return func() {
+		require.NoError(t, client.Close())
+		cancel()
+		if err := <-done; err != nil {
+			require.ErrorIs(t, err, mq.ErrClosed)
+		}
+	}
+}
+
+// sent returns the ticks of the topic's messages, and how late each was sent.
+func sent(t *testing.T, c *mqtest.Cluster, isolation mq.Isolation) (ticks []time.Time, late []time.Duration) {
+	consumer, err := c.Connect().NewConsumer(mq.ConsumerConfig{Topics: []string{"jobs"}, Isolation: isolation})
+	require.NoError(t, err)
+	defer consumer.Close()
+	ctx, cancel := context.WithTimeout(t.Context(), time.Second)
+	defer cancel()
+	for r, err := range consumer.Records(ctx) {
+		require.NoError(t, err)
+		tick, ok := Tick(&mq.Message{Headers: r.Headers})
+		require.True(t, ok)
+		ticks, late = append(ticks, tick), append(late, r.Timestamp.Sub(tick))
+	}
+	return ticks, late
+}
+
+func TestEachTickOnceUnderKills(t *testing.T) {
+	for seed := range *seeds {
+		t.Run(fmt.Sprint(seed), func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) { underKills(t, rand.New(rand.NewPCG(seed, 0))) })
+		})
+	}
+}
+
+func underKills(t *testing.T, rng *rand.Rand) {
+	c, cfg := mqtest.Start(t, mq.ClusterConfig{Brokers: 3, Servers: 1}), Config{Every: time.Second, Missed: SendAll}
+	for id := range int32(3) { // so that a kill can fall into a transaction
+		c.Network.Delay(mqtest.Host(id+1), mqtest.Host((id+1)%3+1), 5*time.Millisecond)
+	}
+	kills := []func(){start(t, c, cfg), start(t, c, cfg), start(t, c, cfg)}
+	for round := range 12 {
+		<-time.After(time.Until(time.Now().Truncate(time.Second).Add(2*time.Second + time.Duration(rng.IntN(80))*time.Millisecond)))
+		if victim := rng.IntN(3); round%4 == 3 {
+			c.Kill(int32(victim + 1))
+			<-time.After(2 * time.Second)
+			c.Restart(int32(victim + 1))
+		} else {
+			kills[victim]()
+			kills[victim] = start(t, c, cfg)
+		}
+	}
+	<-time.After(15*time.Second + time.Until(time.Now().Truncate(time.Second).Add(900*time.Millisecond)))
+	end := time.Now().Truncate(time.Second)
+	for _, kill := range kills {
+		kill()
+	}
+	ticks, _ := sent(t, c, mq.ReadCommitted)
+	require.Greater(t, len(ticks), 30)
+	for i, tick := range ticks {
+		require.Equal(t, time.Duration(len(ticks)-1-i)*time.Second, end.Sub(tick), "message %d", i)
+	}
+}
+
+func TestOneProcessSendsOnTimeAndAnotherTakesOver(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c, cfg := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}), Config{Cron: "*/10 * * * * *"}
+		<-time.After(time.Until(time.Now().Truncate(10 * time.Second).Add(11 * time.Second)))
+		killFirst := start(t, c, cfg)
+		<-time.After(time.Second)
+		killSecond := start(t, c, cfg)
+		<-time.After(23 * time.Second)
+		killSecond()
+		<-time.After(20 * time.Second)
+		killFirst()
+		_, late := sent(t, c, mq.ReadUncommitted)
+		require.Len(t, late, 4, "no trial and no aborted copy is written")
+		for i, d := range late {
+			require.Equal(t, i == 2, d >= standby, "tick %d is %v late", i, d)
+		}
+	})
+}
+
+func TestRestartAfterAnOutage(t *testing.T) {
+	for name, c := range map[string]struct {
+		after Config
+		want  []time.Duration // before the restart
+	}{
+		"the latest":       {Config{Every: time.Hour}, []time.Duration{0}},
+		"all":              {Config{Every: time.Hour, Missed: SendAll}, []time.Duration{2 * time.Hour, time.Hour, 0}},
+		"none":             {Config{Every: time.Hour, Missed: Skip}, nil},
+		"another schedule": {Config{Every: 30 * time.Minute, Missed: SendAll}, nil},
+	} {
+		t.Run(name, func(t *testing.T) {
+			synctest.Test(t, func(t *testing.T) {
+				cluster := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1})
+				<-time.After(2 * time.Minute)
+				hour, s := time.Now().Truncate(time.Hour), store{cluster.Connect(), topicPrefix + "report"}
+				stored, err := s.read(t.Context())
+				require.NoError(t, err)
+				require.Nil(t, stored)
+				p, err := s.client.NewProducer(mq.ProducerConfig{TransactionalID: s.topic})
+				require.NoError(t, err)
+				require.NoError(t, p.Transact(t.Context(), func(tx *mq.Transaction) error {
+					return tx.Send(s.record(&state{Through: hour.Add(-3 * time.Hour), Schedule: "every 1h0m0s"}))
+				}))
+				for range 2 {
+					kill := start(t, cluster, c.after)
+					<-time.After(3 * time.Second)
+					kill()
+				}
+				var got []time.Duration
+				ticks, _ := sent(t, cluster, mq.ReadCommitted)
+				for _, tick := range ticks {
+					got = append(got, hour.Sub(tick))
+				}
+				require.Equal(t, c.want, got)
+			})
+		})
+	}
+}
+
+func TestInvalidConfigFailsAtTheStart(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		client := mqtest.Start(t, mq.ClusterConfig{Brokers: 1, Servers: 1}).Connect()
+		q := jobs(t, client)
+		ctx, cancel := context.WithTimeout(t.Context(), 30*time.Second)
+		defer cancel()
+		for want, cfg := range map[string]Config{
+			"Every or Cron":        {Name: "a"},
+			"not both":             {Name: "a", Every: time.Hour, Cron: "@daily"},
+			"Config.Every is -1s":  {Name: "a", Every: -time.Second},
+			"Location is for Cron": {Name: "a", Every: time.Hour, Location: time.UTC},
+			`Cron "61 * * * *"`:    {Name: "a", Cron: "61 * * * *"},
+			"never occurs":         {Name: "a", Cron: "0 0 30 2 *"},
+			"in Config.Every":      {Name: "a", Cron: "@every 1h"},
+			"in Config.Location":   {Name: "a", Cron: "CRON_TZ=UTC 0 0 * * *"},
+			"Config.Name":          {Name: "a b", Cron: "@yearly"},
+			"Config.Missed":        {Name: "a", Cron: "@yearly", Missed: 3},
+			"DeliverAt":            {Name: "a", Cron: "@yearly", Message: mq.Message{DeliverAt: time.Now()}},
+			"Message.Priority":     {Name: "a", Cron: "@yearly", Message: mq.Message{Priority: 1}},
+			"1000000 at most":      {Name: "a", Cron: "@yearly", Message: mq.Message{Value: make([]byte, 1<<20)}},
+		} {
+			require.ErrorContains(t, Run(ctx, client, q, cfg), want)
+		}
+	})
+}

@@ -1,0 +1,149 @@
+package periodic
+
+import (
+	"errors"
+	"fmt"
+	"math/bits"
+	"strings"
+	"time"
+
+	cron "github.com/netresearch/go-cron"
+)
+
+const (
+	// everyMin is the shortest interval. Each tick takes a transaction.
+	everyMin = 100 * time.Millisecond
+	// lateMax is how late a tick may be before it counts as missed.
+	lateMax = time.Minute
+	// ticksMax bounds the ticks of one transaction.
+	ticksMax = 100
+	// searchYears covers the rarest date that an expression can name, such as the fifth Monday of February.
+	searchYears = 50
+)
+
+// parser reads the day fields as Vixie cron does, and refuses dates that never come.
+var parser = cron.NewParser(cron.SecondOptional | cron.Minute | cron.Hour | cron.Dom | cron.Month | cron.Dow | cron.Descriptor |
+	cron.Extended | cron.DowOrDom | cron.StepWildcard | cron.StrictDays | cron.DSTSkip).WithMaxSearchYears(searchYears)
+
+// schedule is a sequence of ticks. It has either every or spec.
+type schedule struct {
+	text  string // the same for equal configurations
+	every time.Duration
+	spec  *cron.SpecSchedule
+	// wall is the zone of an expression that names hours. spec is then in UTC, and yields readings of that zone's clock.
+	wall *time.Location
+}
+
+func newSchedule(cfg *Config) (*schedule, error) {
+	switch {
+	case (cfg.Every == 0) == (cfg.Cron == ""):
+		return nil, errors.New("periodic: Config needs Every or Cron, and not both")
+	case cfg.Cron != "":
+		s, err := parseCron(cfg.Cron, cfg.Location)
+		if err != nil {
+			return nil, fmt.Errorf("periodic: Config.Cron %.100q: %w", cfg.Cron, err)
+		}
+		return s, nil
+	case cfg.Every < everyMin || cfg.Every%time.Millisecond != 0:
+		return nil, fmt.Errorf("periodic: Config.Every is %v, want whole milliseconds and %v at least", cfg.Every, everyMin)
+	case cfg.Location != nil:
+		return nil, errors.New("periodic: Config.Location is for Cron; the ticks of Every are the same in all zones")
+	}
+	return &schedule{text: "every " + cfg.Every.String(), every: cfg.Every}, nil
+}
+
+func parseCron(text string, zone *time.Location) (*schedule, error) {
+	if text = strings.Join(strings.Fields(text), " "); strings.Contains(text, "TZ=") {
+		return nil, errors.New("the time zone belongs in Config.Location")
+	}
+	parsed, err := parser.Parse(text)
+	if err != nil {
+		return nil, err
+	}
+	spec, ok := parsed.(*cron.SpecSchedule)
+	if !ok {
+		return nil, errors.New("it names no time of day; an interval belongs in Config.Every")
+	}
+	if zone == nil {
+		zone = time.UTC
+	}
+	s := &schedule{text: text + " in " + zone.String(), spec: spec}
+	if spec.Location = zone; bits.OnesCount64(spec.Hour&(1<<24-1)) < 24 {
+		spec.Location, s.wall = time.UTC, zone
+	}
+	if s.next(time.Now()).IsZero() {
+		return nil, errors.New("that time never comes")
+	}
+	return s, nil
+}
+
+// next returns the first tick after a time, or the zero time if there is none.
+func (s *schedule) next(after time.Time) time.Time {
+	switch {
+	case s.spec == nil:
+		every := s.every.Milliseconds()
+		return time.UnixMilli((after.UnixMilli()/every + 1) * every)
+	case s.wall == nil:
+		return s.spec.Next(after)
+	}
+	_, offset := after.In(s.wall).Zone()
+	for reading := after.UTC().Add(time.Duration(offset) * time.Second); ; {
+		if reading = s.spec.Next(reading); reading.IsZero() {
+			return reading
+		}
+		if tick := firstReaching(reading, s.wall); tick.After(after) {
+			return tick
+		}
+	}
+}
+
+// firstReaching returns the first moment at which a zone's clock shows a reading, given as UTC, or jumps over it.
+func firstReaching(reading time.Time, zone *time.Location) time.Time {
+	for from := reading.Add(-24 * time.Hour).In(zone); ; { // no zone is a day ahead of UTC
+		_, offset := from.Zone()
+		_, end := from.ZoneBounds()
+		if !end.IsZero() && !end.After(from) { // ZoneBounds does this on the last day of leap years beyond the zone's table
+			end = from.Add(time.Minute)
+		}
+		switch at := reading.Add(-time.Duration(offset) * time.Second); {
+		case at.Before(from):
+			return from
+		case end.IsZero() || at.Before(end):
+			return at
+		}
+		from = end
+	}
+}
+
+// dueBy reports whether a tick has come.
+func dueBy(tick, now time.Time) bool { return !tick.IsZero() && !tick.After(now) }
+
+// due returns the ticks after last that are to be sent now, and the last tick that is dealt with then. skipped reports
+// that ticks in between are left out.
+func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, through time.Time, skipped bool) {
+	first := s.next(last)
+	if dueBy(first, now.Add(-lateMax)) && missed != SendAll {
+		latest := s.latest(first, now)
+		if missed == Skip && now.Sub(latest) >= lateMax {
+			return nil, latest, true
+		}
+		return []time.Time{latest}, latest, latest.After(first)
+	}
+	for tick := first; dueBy(tick, now) && len(ticks) < ticksMax; tick = s.next(tick) {
+		ticks, last = append(ticks, tick), tick
+	}
+	return ticks, last, false
+}
+
+// latest returns the last tick that is due, given one that is. It searches backwards, since an outage may have millions.
+func (s *schedule) latest(tick, now time.Time) time.Time {
+	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
+		if later := s.next(now.Add(-back)); dueBy(later, now) {
+			tick = later
+		}
+	}
+	for later := s.next(tick); dueBy(later, now); later = s.next(later) {
+		tick = later
+	}
+	return tick
+}

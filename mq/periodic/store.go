@@ -1,0 +1,98 @@
+package periodic
+
+import (
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"regexp"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// topicPrefix, before a schedule's name, names its topic and its transactional id.
+const topicPrefix = "periodic."
+
+var validName = regexp.MustCompile(`^[a-zA-Z0-9._-]{1,240}$`)
+
+// endPoll is how often a reader checks whether it has reached the end, which may be an aborted record or a marker.
+const endPoll = 100 * time.Millisecond
+
+var errState = errors.New("the record is not the state of a schedule")
+
+// state is the value of each record of a schedule's topic, as JSON.
+type state struct {
+	// Through is the time up to which every tick is sent or skipped.
+	Through  time.Time `json:"through"`
+	Schedule string    `json:"schedule"`
+}
+
+// store is the topic of one schedule. It has one partition, and each transaction appends one record.
+type store struct {
+	client *mq.Client
+	topic  string
+}
+
+func (s store) record(st *state) *mq.Record {
+	value, _ := json.Marshal(st) // fails only beyond the year 9999
+	return &mq.Record{Topic: s.topic, Key: []byte("state"), Value: value}
+}
+
+// read returns the last committed state, or nil. It waits for an open transaction, and creates a missing topic.
+func (s store) read(ctx context.Context) (*state, error) {
+	info, err := s.client.DescribeTopic(ctx, s.topic)
+	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		err = s.client.CreateTopic(ctx, mq.TopicSpec{Name: s.topic, Partitions: 1, Configs: map[string]string{
+			"cleanup.policy": "compact", "segment.bytes": "1048576", "message.timestamp.type": "LogAppendTime",
+		}})
+	}
+	if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) {
+		return nil, err
+	}
+	if len(info.Partitions) > 1 {
+		return nil, fmt.Errorf("topic %s has %d partitions, want 1: %w", s.topic, len(info.Partitions), mq.ErrInvalidTopicException)
+	}
+	ends, err := s.client.ListOffsets(ctx, s.topic, mq.OffsetLatest)
+	if err != nil {
+		return nil, err
+	}
+	// The log ends with the state and its marker, unless transactions were aborted since.
+	for end, from, span := ends[0].Offset, ends[0].Offset, int64(2); from > 0; span *= 16 {
+		from = max(end-span, 0)
+		r, err := s.last(ctx, from, end)
+		if err != nil {
+			return nil, err
+		}
+		if st := new(state); r != nil {
+			if json.Unmarshal(r.Value, st) != nil || st.Through.IsZero() {
+				return nil, fmt.Errorf("topic %s at offset %d: %w", s.topic, r.Offset, errState)
+			}
+			return st, nil
+		}
+	}
+	return nil, nil
+}
+
+// last reads the committed records from an offset up to end at least, and returns the last one, or nil.
+func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err error) {
+	tp := mq.TopicPartition{Topic: s.topic}
+	c, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: map[mq.TopicPartition]int64{tp: from}, Isolation: mq.ReadCommitted, FetchWaitMax: endPoll})
+	if err != nil {
+		return nil, err
+	}
+	defer c.Close()
+	for at := from; at < end; at, _ = c.Position(tp) {
+		poll, cancel := context.WithTimeout(ctx, endPoll)
+		for last, err = range c.Records(poll) {
+			if err != nil || last.Offset >= end-2 { // only its marker can follow
+				cancel()
+				return last, err
+			}
+		}
+		if cancel(); ctx.Err() != nil {
+			return nil, ctx.Err()
+		}
+	}
+	return last, nil
+}
