@@ -104,29 +104,38 @@ func inspect(h *batch.Header, b []byte, s *Settings, now int64, own bool, budget
 
 // withinSlack reports whether a batch beyond MaxMessageBytes is one that SlackHeaders let in.
 func (s *Settings) withinSlack(h *batch.Header, b []byte, budget *codec.Budget) bool {
-	over, section := len(b)-s.maxMessageBytes()-SlackBytes, batch.Section(b)
+	over, section := len(b)-s.maxMessageBytes(), batch.Section(b)
 	if h.Codec() == batch.None {
-		return over <= 0 && s.hasSlackHeader(h, section)
+		return over <= s.slack(h, section)
 	}
-	if h.Count != 1 || over > s.maxMessageBytes()/4 || !h.Codec().Valid() {
+	over -= s.maxMessageBytes() / 4
+	if h.Count != 1 || over > SlackBytes || h.Codec() != batch.Zstd {
 		return false
 	}
 	unpacking <- struct{}{}
 	defer func() { <-unpacking }()
 	section, err := budget.Decompress(nil, section, h.Codec())
-	return err == nil && s.hasSlackHeader(h, section)
+	slack := s.slack(h, section)
+	return err == nil && slack > 0 && over <= slack
 }
 
-// hasSlackHeader reports whether a decompressed section is one record with one of SlackHeaders.
-func (s *Settings) hasSlackHeader(h *batch.Header, section []byte) bool {
+// slack returns how many bytes a record has gained since it was first accepted, if a decompressed section is one record
+// with one of SlackHeaders. Otherwise it returns 0.
+func (s *Settings) slack(h *batch.Header, section []byte) int {
+	const lengthsBytes = 4 // of a header's key and value; more than a record's own lengths grow by
+	marked, gained := false, lengthsBytes
 	if r := batch.NewReader(*h, section); h.Count == 1 && r.Next() {
-		for k, _, rest, ok := r.Record().Headers.Next(); ok; k, _, rest, ok = rest.Next() {
-			if len(k) > 0 && slices.Contains(s.SlackHeaders[:], string(k)) {
-				return true
+		for k, v, rest, ok := r.Record().Headers.Next(); ok; k, v, rest, ok = rest.Next() {
+			marked = marked || len(k) > 0 && slices.Contains(s.SlackHeaders[:], string(k))
+			if most, added := share.AddedHeader(string(k)); added {
+				gained += lengthsBytes + len(k) + min(len(v), most)
 			}
 		}
 	}
-	return false
+	if !marked {
+		return 0
+	}
+	return min(gained, SlackBytes)
 }
 
 func validateHeader(h *batch.Header, own bool) error {
@@ -172,7 +181,7 @@ func inspectRecords(h *batch.Header, b []byte, s *Settings, now int64, budget *c
 		return 0, nil, asSent(err)
 	}
 	if most := s.DecompressedRecordBytesMax; most > 0 && len(section) > most && h.Codec() != batch.None {
-		if n := batch.LargestRecord(section); n > most && (n-most > SlackBytes || !s.hasSlackHeader(h, section)) {
+		if n := batch.LargestRecord(section); n > most && n-most > s.slack(h, section) {
 			return 0, nil, fmt.Errorf("%w: a record has %d bytes, and max.decompressed.message.bytes is %d", ErrInvalidRecord, n, most)
 		}
 	}

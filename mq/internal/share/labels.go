@@ -38,6 +38,20 @@ const (
 	LetterReason    = LetterPrefix + "reason"
 )
 
+// AddedHeader reports whether brokers or Redrive add a header to a record that its topic has accepted, and how long its
+// value gets.
+func AddedHeader(key string) (bytesMax int, added bool) {
+	switch key {
+	case HeaderQueue, LetterGroup, LetterReason:
+		return ReasonBytesMax, true // as long as a group's name
+	case HeaderQueueTopic, LetterTopic:
+		return 249, true
+	case HeaderAppended, HeaderDelayed, LetterPartition, LetterOffset, LetterCount, LetterMessage:
+		return 64, true
+	}
+	return 0, false
+}
+
 // Headers calls add with each header of the letter, whose record a group has given up in a partition of a topic.
 func (l *Letter) Headers(group, topic string, partition int32, add func(key, value string)) {
 	add(LetterTopic, topic)
