@@ -168,7 +168,7 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 			}
 		}
 		if node.group != "" {
-			if err := a.cfg.GroupWith(next).Check(); err != nil {
+			if err := cmp.Or(brokercfg.KeepLaterLimits(next, changes), a.cfg.GroupWith(next).Check()); err != nil {
 				return backend.Outcome{Code: kerr.InvalidConfig, Text: err.Error()}
 			}
 			if version == noZnode && len(next) > 0 {

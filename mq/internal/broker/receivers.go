@@ -57,7 +57,7 @@ func (g *groupCoordinator) Agree(ctx context.Context, name, member string, own *
 			a.Levels, a.KeepsFinished = level+1, a.KeepsFinished || !share.DeletesFinished(t.Config)
 		}
 	}
-	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == ""
+	a.Now, a.Unset = time.Now().UnixMilli(), img.GroupConfig(name)[share.KeyReset] == "" || a.Plain && set.Below(a.Limits)
 	return a, out
 }
 

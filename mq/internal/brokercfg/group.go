@@ -140,10 +140,29 @@ func wideKey(name, overrides string, least, most int64) groupKey {
 		return otherwise
 	}
 	return groupKey{
-		name: name, kind: kmsg.ConfigTypeInt, optional: true, doc: "unless 0, overrides " + overrides + " within wider bounds",
+		name: name, kind: kmsg.ConfigTypeInt, optional: true, doc: "unless 0, replaces " + overrides + " within wider bounds; setting either removes the other",
 		def:    func(*Config) string { return "0" },
 		bounds: func(c *Config) (int64, int64) { return bound(c, "min", least), bound(c, "max", most) },
 	}
+}
+
+// KeepLaterLimits edits the configuration that results from changes. Where they set a wideKey or the key that it
+// overrides, it removes the other one, so that the group shows no value that has no effect. It returns an error if
+// they set the two to different values.
+func KeepLaterLimits(config map[string]string, changes map[string]*string) error {
+	for _, pair := range [][2]string{{share.KeyQueueDeliveries, share.KeyDeliveriesMax}, {share.KeyQueueLock, share.KeyLockDuration}} {
+		wide, narrow := pair[0], pair[1]
+		value := func(key string) int64 { return number(strings.TrimSpace(config[key])) }
+		switch setsWide, setsNarrow := changes[wide] != nil && value(wide) != 0, changes[narrow] != nil; {
+		case setsWide && setsNarrow && value(wide) != value(narrow):
+			return fmt.Errorf("configuration %s is %d and %s is %d, want only one of them", wide, value(wide), narrow, value(narrow))
+		case setsNarrow:
+			delete(config, wide)
+		case setsWide:
+			delete(config, narrow)
+		}
+	}
+	return nil
 }
 
 // The keys of streams groups (KIP-1071) are accepted, so that tools can copy a group's configuration whole.

@@ -30,6 +30,7 @@ const (
 )
 
 // These keys override KeyDeliveriesMax and KeyLockDuration unless they are 0, and allow values beyond Kafka's bounds.
+// Setting either key of a pair removes the other.
 const (
 	KeyQueueDeliveries = "queue.deliveries.max"
 	KeyQueueLock       = "queue.lock.duration.ms"

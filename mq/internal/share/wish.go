@@ -61,13 +61,19 @@ func (l Limits) With(m Limits) Limits {
 	return l
 }
 
+// Below reports whether the settings allow fewer deliveries or shorter locks than the limits ask for.
+func (s *Settings) Below(l Limits) bool {
+	return l.DeliveriesMax < 0 && s.DeliveriesMax < Unlimited || int(s.DeliveriesMax) < l.DeliveriesMax || s.LockDuration < l.LockDuration
+}
+
 // Agreement is what the coordinator tells a receiver about its queue.
 type Agreement struct {
 	// Limits are those of all running receivers. DeadLetters is the group's topic, or empty if none of them names it.
 	Limits
 	// Plain reports a member without a wish, which may have overwritten the limits.
 	Plain bool `json:"plain,omitempty"`
-	// Unset reports that the settings which every receiver writes at its start have been deleted.
+	// Unset reports that the settings which every receiver writes at its start have been deleted, or that a member
+	// without a wish has lowered the limits.
 	Unset bool `json:"unset,omitempty"`
 	// KeepsFinished reports that the topic of some priority lacks KeyDeleteFinished.
 	KeepsFinished bool `json:"keepsFinished,omitempty"`
