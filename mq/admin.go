@@ -8,6 +8,7 @@ import (
 	"maps"
 	"slices"
 	"strconv"
+	"sync"
 	"time"
 
 	"github.com/twmb/franz-go/pkg/kmsg"
@@ -67,17 +68,56 @@ func (c *Client) CreateTopics(ctx context.Context, specs ...TopicSpec) error {
 	return errors.Join(err, c.awaitTopics(ctx, names))
 }
 
-// DeleteTopics deletes topics, each independently; the errors are joined. Error: ErrUnknownTopicOrPartition.
+// DeleteTopics deletes topics, each independently; the errors are joined. It returns when the brokers take no more
+// records for them, but waits only 2 s for a broker that lags or is silent. Error: ErrUnknownTopicOrPartition.
 func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	req.TopicNames = names
-	return c.controllerChange(ctx, "delete topics", req, func(resp kmsg.Response) (errs []error) {
+	deleted := map[string][16]byte{}
+	err := c.controllerChange(ctx, "delete topics", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.DeleteTopicsResponse).Topics {
-			errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage)
+			if errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage); t.ErrorCode == 0 {
+				deleted[deref(t.Topic)] = t.TopicID
+			}
 		}
 		return errs
 	})
+	c.awaitDeletion(ctx, deleted)
+	return err
+}
+
+// deletionWaitMax bounds the wait for a broker to learn that a topic is deleted.
+const deletionWaitMax = 2 * time.Second
+
+// awaitDeletion waits until no broker shows the topics, whose ids may be zero. The controller responds before the
+// leaders know, and until then they acknowledge records that are lost with the topic.
+func (c *Client) awaitDeletion(ctx context.Context, deleted map[string][16]byte) {
+	if len(deleted) == 0 {
+		return
+	}
+	ctx, cancel := context.WithTimeout(ctx, deletionWaitMax)
+	defer cancel()
+	shown := func(t kmsg.MetadataResponseTopic) bool {
+		id := deleted[deref(t.Topic)]
+		return len(t.Partitions) > 0 && (id == [16]byte{} || id == t.TopicID)
+	}
+	var wg sync.WaitGroup
+	for broker := range c.cluster.View().Brokers {
+		wg.Go(func() {
+			req := kmsg.NewPtrMetadataRequest()
+			for name := range deleted {
+				req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
+			}
+			for attempt := 1; ; attempt++ {
+				resp, err := c.cluster.Request(ctx, broker, transport.QuickClass, req, 0)
+				if err != nil || !slices.ContainsFunc(resp.(*kmsg.MetadataResponse).Topics, shown) || c.sleep(ctx, c.backoff(attempt)) != nil {
+					return
+				}
+			}
+		})
+	}
+	wg.Wait()
 }
 
 // CreatePartitions raises a topic's number of partitions to count.

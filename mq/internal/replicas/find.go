@@ -16,12 +16,12 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 	h.mu.RLock()
 	p := h.mu.byName[name]
 	h.mu.RUnlock()
-	if p != nil && p.leads.Load() {
+	if p = h.unlessDeleted(p); p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
 	img := h.imageAfterFailover()
 	mp := img.Partition(topic, index)
-	if mp == nil { // a deleted topic's replica may still be open for a moment
+	if mp == nil {
 		return nil, kerr.UnknownTopicOrPartition
 	}
 	if h.aboutToLead(mp) && !p.turnsAway() {
@@ -36,7 +36,7 @@ func (h *Host) Find(topic string, index int32) (backend.Partition, kerr.Code) {
 // FindByID implements backend.Logs.
 func (h *Host) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.Code) {
 	key := logdir.Key{Topic: topic, Index: index}
-	p := h.ByKey(key)
+	p := h.unlessDeleted(h.ByKey(key))
 	if p != nil && p.leads.Load() {
 		return p, kerr.None
 	}
@@ -53,6 +53,15 @@ func (h *Host) FindByID(topic layout.ID, index int32) (backend.Partition, kerr.C
 		return nil, kerr.NotLeaderOrFollower
 	}
 	return p, kerr.None
+}
+
+// unlessDeleted returns p, or nil if the image no longer has its topic. The replica stays open a moment longer, but a
+// client that has seen the deletion must not write to it.
+func (h *Host) unlessDeleted(p *Replica) *Replica {
+	if p == nil || h.view.Image().TopicByID(p.key.Topic) == nil {
+		return nil
+	}
+	return p
 }
 
 // Replica implements backend.Logs.
