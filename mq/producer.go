@@ -212,6 +212,11 @@ func (p *Producer) sendSync(ctx context.Context, records []*Record, calls hookCa
 
 // send adds r to a batch, with the given headers in place of its own.
 func (p *Producer) send(ctx context.Context, r *Record, headers []Header, entry producerEntry) error {
+	return p.sendBy(ctx, p.cfg.Partitioner, r, headers, entry)
+}
+
+// sendBy is send with another partitioner.
+func (p *Producer) sendBy(ctx context.Context, partitioner Partitioner, r *Record, headers []Header, entry producerEntry) error {
 	size := batch.HeaderLen + sizeBound(r.Key, r.Value, headers)
 	if size > p.cfg.BatchBytesMax {
 		return &OpError{
@@ -230,7 +235,7 @@ func (p *Producer) send(ctx context.Context, r *Record, headers []Header, entry 
 	}
 	partitions := *t.partitions.Load()
 	n := int32(len(partitions))
-	number := p.cfg.Partitioner(r, n, t.sticky.Load()%n)
+	number := partitioner(r, n, t.sticky.Load()%n)
 	if number < 0 || number >= n {
 		partitions, err = p.awaitPartition(ctx, t, number)
 	}

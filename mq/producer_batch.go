@@ -9,6 +9,7 @@ import (
 
 	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/codec"
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
 )
 
 // pooledBatchBytes is the size of the largest batch whose buffers are reused.
@@ -118,7 +119,7 @@ func (b *producerBatch) encode(c Compression) error {
 	if b.pid >= 0 {
 		spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence = b.pid, b.epoch, b.seq
 	}
-	if c == CompressionNone {
+	if c == CompressionNone || b.pp.topic.name == delay.Topic { // which takes no compressed batch
 		b.bytes = b.builder.Build(spec)
 		return nil
 	}

@@ -15,7 +15,6 @@ import (
 
 	"github.com/twmb/franz-go/pkg/kmsg"
 
-	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
@@ -79,6 +78,14 @@ type QueueConfig struct {
 	// brokers together. 0: the receiver fetches ahead what its handlers finish in 50 ms, which is nothing for slow ones
 	// and up to 1,000 messages for quick ones. Messages then yields up to twice Concurrency unsettled ones per broker.
 	InFlightMax int
+	// Credit is how many unsettled messages a receiver has at most, from all brokers and priorities together. It
+	// fetches ahead only within that number, and Messages renews each lock until the message is settled. With 1, a
+	// message that is released without a wait comes again before any later one of its partition. Set at most one of
+	// Credit and InFlightMax. 0: no such limit.
+	Credit int
+	// WaitMax makes Messages yield ErrNoMessage when the loop has waited this long, and each broker, asked after that,
+	// has none. Negative: the brokers are asked at once. Receive refuses it. 0: the loop waits without limit.
+	WaitMax time.Duration
 }
 
 // Filter selects the messages that match both Subjects and Headers. Brokers send a receiver no others. When the last
@@ -121,6 +128,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 		{"RetryBackoffMax", int64(cfg.RetryBackoffMax), math.MaxInt64},
 		{"Concurrency", int64(cfg.Concurrency), concurrencyMax},
 		{"InFlightMax", int64(cfg.InFlightMax), math.MaxInt32},
+		{"Credit", int64(cfg.Credit), math.MaxInt32},
 	} {
 		if v.value < 0 {
 			return cfg, fmt.Errorf("mq: QueueConfig.%s is negative", v.name)
@@ -135,6 +143,8 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 		return cfg, fmt.Errorf("mq: QueueConfig.DeliveriesMax is %d, want 1 to %d, or -1 for no limit", cfg.DeliveriesMax, share.Unlimited)
 	case cfg.LockDuration != 0 && (cfg.LockDuration < share.LockMin*time.Millisecond || cfg.LockDuration > share.LockMax*time.Millisecond):
 		return cfg, fmt.Errorf("mq: QueueConfig.LockDuration is %v, want 1 s to 24 days", cfg.LockDuration)
+	case cfg.Credit > 0 && cfg.InFlightMax > 0:
+		return cfg, errors.New("mq: QueueConfig.Credit and QueueConfig.InFlightMax are both set")
 	case cfg.DuplicateWindowFixed && cfg.DuplicateWindow == 0:
 		return cfg, errors.New("mq: QueueConfig.DuplicateWindowFixed needs a DuplicateWindow")
 	case strings.TrimSpace(cfg.Name) == "" || cfg.Topic == "":
@@ -142,6 +152,7 @@ func (cfg QueueConfig) withDefaults() (QueueConfig, error) {
 	case slices.Contains(cfg.topics(), cfg.DeadLetters):
 		return cfg, fmt.Errorf("mq: QueueConfig.DeadLetters is %q, which the queue itself reads", cfg.DeadLetters)
 	}
+	setDefault(&cfg.InFlightMax, cfg.Credit) // what all brokers may hand out, each may
 	return cfg, cfg.checkNames()
 }
 
@@ -176,6 +187,8 @@ type Queue struct {
 	end      ending
 	created  onceOK // the topics exist
 	delays   onceOK // the cluster supports delays
+	// stagedDelays: it also supports them in transactions.
+	stagedDelays onceOK
 
 	sending     atomic.Int32 // calls of Send
 	topicsAgain redeclarer
@@ -419,80 +432,6 @@ func (q *Queue) configsAt(ctx context.Context, broker int32, kind kmsg.ConfigRes
 		return resp, final(err)
 	})
 	return byName(entries), err
-}
-
-var errNilMessage = errors.New("the message is nil")
-
-// Send appends messages to the queue's topic, for every queue on that topic, and returns when they are replicated.
-// Messages of one call and of concurrent calls are batched. If one is invalid none is sent; otherwise each succeeds or
-// fails independently.
-//
-// Errors: those of Producer.SendSync; errors.ErrUnsupported for a Delay or DeliverAt on Apache Kafka.
-func (q *Queue) Send(ctx context.Context, messages ...*Message) (err error) {
-	messages, calls := q.beginSends(ctx, messages)
-	defer func() { calls.end(err) }()
-	if q.producer.isClosed() {
-		return ErrClosed
-	}
-	q.sending.Add(1)
-	defer q.sending.Add(-1)
-	if err := q.createTopics(ctx); err != nil {
-		return q.failed("send to", err)
-	}
-	records := make([]*Record, len(messages))
-	for i, m := range messages {
-		var err error
-		if records[i], err = q.recordOf(ctx, m); err == nil {
-			err = checkMessageSize(records[i])
-		}
-		if err != nil {
-			return q.failed("send to", err)
-		}
-	}
-	return q.producer.sendSync(ctx, records, calls)
-}
-
-func (q *Queue) recordOf(ctx context.Context, m *Message) (*Record, error) {
-	if m == nil {
-		return nil, errNilMessage
-	}
-	if m.Priority < 0 || m.Priority >= len(q.topics) {
-		return nil, fmt.Errorf("Message.Priority is %d, and QueueConfig.Priorities allows 0 to %d", m.Priority, len(q.topics)-1)
-	}
-	r, err := m.record(q.topics[m.Priority])
-	if err != nil || !m.delayed() {
-		return r, err
-	}
-	err = q.delays.do(func() error {
-		configs, err := q.groupSettings(ctx)
-		if err == nil && !configs.vivarium() {
-			return unsupported("Message.Delay and Message.DeliverAt")
-		}
-		return err
-	})
-	if err != nil {
-		return nil, err
-	}
-	t, err := q.producer.topic(ctx, r.Topic)
-	if err != nil {
-		return nil, err
-	}
-	n := len(*t.partitions.Load())
-	partition := messagePartitioner(r, int32(n), int32(q.c.random.intN(n)))
-	r.Headers = m.appendWait(append(r.Headers, Header{delay.HeaderTopic, []byte(r.Topic)}, numberHeader(delay.HeaderPartition, int64(partition))))
-	r.Topic = delay.Topic
-	return r, nil
-}
-
-// messagePartitioner keeps an explicit partition, or hashes the key or else the id, so duplicates share a partition.
-func messagePartitioner(r *Record, n, sticky int32) int32 {
-	if r.Partition >= 0 {
-		return r.Partition
-	}
-	if id, ok := r.Header(share.HeaderID); ok && r.Key == nil {
-		r = &Record{Key: id}
-	}
-	return DefaultPartitioner(r, n, sticky)
 }
 
 // queueLimit is a field of QueueConfig that Kafka's key holds within its default bounds, and our key beyond them.

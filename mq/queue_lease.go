@@ -122,6 +122,9 @@ func (l *lease) settle(failure error, result chan<- error) {
 	r := l.s.r
 	v := l.verdictOf(failure)
 	v.result, v.ctx = result, &l.ctx
+	if failure != nil && l.message.replyTo != "" && l.givenUp(&v) {
+		l.tellRequester(&v)
+	}
 	r.mu.Lock()
 	defer r.mu.Unlock()
 	switch {

@@ -415,8 +415,9 @@ const (
 )
 
 // DelayedMessages returns the delayed messages for the topics that wanted selects. A message that was sent before the
-// call and is not returned is in its topic by then. The call reads all of __delayed_messages, which needs Read on every
-// topic, and holds the selected messages in memory.
+// call and is not returned is in its topic by then, except that one of a transaction is listed only from a moment after
+// the commit. The call reads all of __delayed_messages, which needs Read on every topic, and holds the selected
+// messages in memory.
 //
 // Errors: errors.ErrUnsupported from brokers without delays, such as Apache Kafka's; ErrTopicAuthorizationFailed.
 func (c *Client) DelayedMessages(ctx context.Context, wanted func(topic string) bool) (all []DelayedMessage, err error) {

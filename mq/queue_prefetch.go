@@ -1,6 +1,7 @@
 package mq
 
 import (
+	"errors"
 	"slices"
 	"time"
 
@@ -10,7 +11,7 @@ import (
 // A receiver fetches in one of two ways. While its handlers are quick, each session keeps its share of what share.Pace
 // allows waiting for them. While they are slow, or not measured yet, the sessions fetch for idle handlers only, and
 // take turns in that. An idle receiver waits at every broker, so it can get more than it has handlers for; it gives the
-// surplus back, which uses up no delivery.
+// surplus back, which uses up no delivery. A receiver with QueueConfig.Credit always fetches in the second way.
 
 // fetchedWaitMax bounds how long a message waits for a handler within an explicit QueueConfig.InFlightMax.
 const fetchedWaitMax = 20 * time.Second
@@ -27,6 +28,9 @@ func (r *receiver) updatePaceLocked() { r.pace.Update(time.Since(r.started).Micr
 
 // aheadLocked returns how many messages of each session may wait for a handler. 0 means that the handlers are slow.
 func (r *receiver) aheadLocked() int {
+	if r.q.cfg.Credit > 0 {
+		return 0
+	}
 	ahead := r.pace.Ahead() / max(r.sessions, 1)
 	if !r.vivarium { // Apache Kafka counts a delivery for each message that is given back
 		return min(ahead, r.q.cfg.Concurrency)
@@ -36,11 +40,17 @@ func (r *receiver) aheadLocked() int {
 
 // fullLocked reports whether the loop of Messages must wait until one of the messages that it was given is settled.
 func (r *receiver) fullLocked() bool {
+	if credit := r.q.cfg.Credit; credit > 0 {
+		return r.handed >= credit
+	}
 	return r.q.cfg.InFlightMax == 0 && r.handed >= 2*r.q.cfg.Concurrency*max(r.sessions, 1)
 }
 
 // spaceLocked returns how many more messages a receiver with slow handlers takes. It is negative for a surplus.
 func (m *shareMember) spaceLocked() int {
+	if credit := m.r.q.cfg.Credit; credit > 0 {
+		return credit - m.r.handed - m.fetched
+	}
 	return max(m.r.idle, m.r.q.cfg.InFlightMax-m.r.handed) - m.fetched
 }
 
@@ -120,9 +130,10 @@ func (m *shareMember) askedLocked() bool {
 	return false
 }
 
-// unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message.
+// unwantedFetchLocked reports whether the fetch in flight should be ended, so that idle receivers get the next message
+// or a poll can begin.
 func (s *shareSession) unwantedFetchLocked() bool {
-	return !s.fetch.cut && s.r.vivarium && (s.r.stopped() || s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0)
+	return !s.fetch.cut && s.r.vivarium && (s.r.stopped() || s.turn < s.r.poll.from || s.r.aheadLocked() == 0 && s.m.spaceLocked() <= 0)
 }
 
 // giveBackLocked runs at each tick. It releases the newest messages that no handler will take soon, once they have
@@ -149,3 +160,61 @@ func (s *shareSession) giveBackLocked() {
 		l.waited = true
 	}
 }
+
+// ErrNoMessage is what Queue.Messages yields when QueueConfig.WaitMax has passed and the brokers have no message to
+// hand out. Messages may still be locked, delayed or waiting for a retry. The loop may continue.
+var ErrNoMessage = errors.New("mq: the queue has no message ready")
+
+// poll is how a loop with QueueConfig.WaitMax learns that the queue is empty. Every session has to report it for a
+// fetch that was sent after the wait, or a message that was sent before might be missed.
+type poll struct {
+	timer *time.Timer // runs during the wait
+	from  int         // the first number of a fetch that counts; 0 until the wait is over
+}
+
+// emptyLocked starts or continues the poll of a loop that finds no message, and reports whether the poll has ended.
+func (r *receiver) emptyLocked() bool {
+	switch wait := r.q.cfg.WaitMax; {
+	case wait == 0:
+	case r.poll.from > 0:
+		return !slices.ContainsFunc(r.members, func(m *shareMember) bool { return !m.emptyLocked() })
+	case wait < 0:
+		r.beginPollLocked()
+	case r.poll.timer == nil:
+		var timer *time.Timer
+		timer = time.AfterFunc(wait, func() {
+			r.mu.Lock()
+			defer r.mu.Unlock()
+			if r.poll.timer == timer {
+				r.beginPollLocked()
+			}
+		})
+		r.poll.timer = timer
+	}
+	return false
+}
+
+func (r *receiver) beginPollLocked() {
+	r.poll.from = r.fetches + 1
+	r.routeLocked() // wakes the sessions
+}
+
+func (r *receiver) endPollLocked() {
+	if r.poll.timer != nil {
+		r.poll.timer.Stop()
+	}
+	r.poll = poll{}
+}
+
+// emptyLocked reports whether the leaders of all partitions of the member have responded to the poll without a message.
+func (m *shareMember) emptyLocked() bool {
+	for _, s := range m.sessions {
+		if len(s.wanted) > 0 && s.polledLocked() {
+			return false
+		}
+	}
+	return m.refused || len(m.ready) == 0 && len(m.assigned) > 0 && m.unrouted == nil
+}
+
+// polledLocked reports whether a poll waits for this session.
+func (s *shareSession) polledLocked() bool { return s.emptyIn < s.r.poll.from }

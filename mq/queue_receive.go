@@ -40,6 +40,9 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 	if handle == nil {
 		return errors.New("mq: Receive needs a handler")
 	}
+	if q.cfg.WaitMax != 0 {
+		return errors.New("mq: QueueConfig.WaitMax is for Messages, and Receive waits without limit")
+	}
 	r, err := q.receive(ctx, q.cfg.Concurrency)
 	if r == nil {
 		return err
@@ -63,6 +66,10 @@ func (q *Queue) Receive(ctx context.Context, handle func(ctx context.Context, m 
 // an ErrLockLost that names the message, and may continue. Any other error is one of Receive's and ends the sequence.
 // Messages that are unsettled when the loop ends are redelivered, which uses up a delivery only if the loop was left
 // before a stop. Shutdown waits until the yielded messages are settled.
+//
+// With QueueConfig.Credit the loop gets that many unsettled messages at most, whose locks are renewed until they are
+// settled. With QueueConfig.WaitMax it gets ErrNoMessage when the queue has none, and may continue. iter.Pull2 turns
+// the sequence into a receiver that takes messages on demand.
 func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
 		r, err := q.receive(ctx, 1)
@@ -85,8 +92,9 @@ func (q *Queue) Messages(ctx context.Context) iter.Seq2[*Message, error] {
 
 // yield returns false if the loop was left.
 func (r *receiver) yield(yield func(*Message, error) bool) bool {
-	for done := false; ; done = true {
-		switch l, err := r.next(done); {
+	for done := false; ; {
+		l, err := r.next(done)
+		switch done = l != nil; {
 		case err != nil:
 			if !yield(nil, err) {
 				return false
@@ -98,7 +106,7 @@ func (r *receiver) yield(yield func(*Message, error) bool) bool {
 			return false
 		default:
 			r.mu.Lock()
-			l.unattended = true
+			l.unattended = r.q.cfg.Credit == 0
 			r.mu.Unlock()
 		}
 	}
@@ -136,6 +144,7 @@ type receiver struct {
 	handed   int // leases in leaseHanded
 	sessions int
 	fetches  int // numbers the sessions' turns
+	poll     poll
 	pace     share.Pace
 	started  time.Time // the origin of pace's clock
 }
@@ -277,11 +286,12 @@ func (r *receiver) routeLocked() {
 	}
 }
 
-// next waits for a message, or for the error about one that was left unsettled. It returns nil, nil after a stop.
-// done says that the caller has finished with a message.
+// next waits for a message, for ErrNoMessage, or for the error about one that was left unsettled. It returns nil, nil
+// after a stop. done says that the caller has finished with a message.
 func (r *receiver) next(done bool) (*lease, error) {
 	r.mu.Lock()
 	defer r.mu.Unlock()
+	defer r.endPollLocked()
 	r.pace.Done += btoi(done)
 	for !r.stopped() {
 		if len(r.unsettled) > 0 {
@@ -299,6 +309,9 @@ func (r *receiver) next(done bool) (*lease, error) {
 		}
 		m := r.turnLocked()
 		if m == nil {
+			if r.emptyLocked() {
+				return nil, ErrNoMessage
+			}
 			r.waitLocked()
 			continue
 		}

@@ -14,14 +14,30 @@ import (
 	"sync/atomic"
 	"time"
 
+	"github.com/twmb/franz-go/pkg/kmsg"
+	"golang.org/x/sync/singleflight"
+
 	"github.com/vivarium-go/vivarium/internal/base/wake"
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/mq/internal/relay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 	"github.com/vivarium-go/vivarium/mq/internal/transport"
 )
 
-// headerReplyID identifies the request that a reply belongs to.
-const headerReplyID = share.HeaderPrefix + "reply.id"
+const (
+	// headerReplyID identifies the request that a reply belongs to.
+	headerReplyID = share.HeaderPrefix + "reply.id"
+	// headerRejected takes its place in a rejection, which clients of earlier releases therefore pass over. The key of
+	// that record is the name of the queue, and its value the reason.
+	headerRejected = share.HeaderPrefix + "reply.rejected"
+)
+
+// responderGrace is how long a request waits for a missing topic, which a responder that is starting may create.
+const responderGrace = 750 * time.Millisecond
+
+// ErrRejected means that the receivers of a request have given it up without a reply. The error has the text that the
+// handler passed to Reject.
+var ErrRejected = errors.New("mq: the request was rejected")
 
 var errNotRequest = errors.New("the message was not sent with Request")
 
@@ -31,20 +47,34 @@ var errNotRequest = errors.New("the message was not sent with Request")
 // survive failures of brokers and responders; Relay.Request stores neither, and is faster.
 //
 // Replies travel through topic + ".replies", which is created with a retention of ten minutes if it is missing. The
-// client reads it from the first request until it is closed. Errors: ctx's, ErrClosed, those of Producer.Send.
-func (c *Client) Request(ctx context.Context, topic string, request *Message) (*Message, error) {
-	for reply, err := range c.RequestMany(ctx, topic, request) {
-		return reply, err
+// client reads it from the first request until it is closed. Errors:
+//
+//   - ErrRejected, when a handler has returned Reject or failed the last delivery, and no other queue that has a
+//     receiver and wants the Subject can still reply;
+//   - ErrUnknownTopicOrPartition, after 750 ms in which a responder that is starting may create the topic; after 5 s if
+//     this client has a Queue on the topic or has sent requests to it;
+//   - ctx's, joined with the rejections so far; ErrClosed; those of Producer.Send.
+func (c *Client) Request(ctx context.Context, topic string, request *Message) (reply *Message, err error) {
+	w := newRequester()
+	err = c.request(ctx, topic, request, w, func(m *Message, _ error) bool {
+		reply = m
+		return false
+	})
+	switch {
+	case reply != nil:
+		return reply, nil
+	case err == nil:
+		err = oneLine(ctx.Err(), w.rejection)
 	}
-	return nil, &OpError{Op: "request from", Subject: topic, Err: ctx.Err()}
+	return nil, &OpError{Op: "request from", Subject: topic, Err: err}
 }
 
 // RequestMany is like Request but yields every reply, until the loop is left or ctx ends: each queue on the topic gets
 // the request, and a receiver may reply more than once. An error ends the sequence. Once the request is sent, the end
-// of ctx is not an error.
+// of ctx is not an error. ErrRejected comes only if no queue has replied.
 func (c *Client) RequestMany(ctx context.Context, topic string, request *Message) iter.Seq2[*Message, error] {
 	return func(yield func(*Message, error) bool) {
-		if err := c.request(ctx, topic, request, yield); err != nil {
+		if err := c.request(ctx, topic, request, newRequester(), yield); err != nil {
 			yield(nil, &OpError{Op: "request from", Subject: topic, Err: err})
 		}
 	}
@@ -73,6 +103,31 @@ func (m *Message) Reply(ctx context.Context, reply *Message) (err error) {
 	return q.producer.SendSync(ctx, r)
 }
 
+// tellRequester sends the rejection of a request that the verdict gives up. If that fails the requester waits until its
+// context ends. Only Reject discloses the handler's error.
+func (l *lease) tellRequester(v *verdict) {
+	r, reason := l.s.r, "its last delivery has failed"
+	if v.kind == share.Reject {
+		reason = v.Reason
+	}
+	r.mu.Lock()
+	held := l.state == leaseHanded
+	r.mu.Unlock()
+	record, err := l.message.replyRecord(l.s.m.topic, &Message{Key: []byte(r.q.cfg.Name), Value: []byte(reason)})
+	if !held || err != nil {
+		return
+	}
+	record.Headers[0].Key = headerRejected
+	failed := func(_ *Record, err error) {
+		if err != nil && !r.stopped() {
+			r.q.c.cfg.Logger.Warn("a requester cannot be told that its request is given up", "queue", r.q.cfg.Name, "message", l.String(), "err", err)
+		}
+	}
+	ctx, cancel := context.WithTimeout(r.ctx, closeTimeout)
+	defer cancel()
+	failed(record, r.q.producer.Send(ctx, record, failed))
+}
+
 // replyRecord addresses a reply to m, which came from topic. The request cannot choose the reply topic, because the
 // responder writes there with its own permissions.
 func (m *Message) replyRecord(topic string, reply *Message) (*Record, error) {
@@ -99,7 +154,7 @@ func (m *Message) plainRecord(topic string) (*Record, error) {
 	return m.record(topic)
 }
 
-func (c *Client) request(ctx context.Context, topic string, request *Message, yield func(*Message, error) bool) (err error) {
+func (c *Client) request(ctx context.Context, topic string, request *Message, w *requester, yield func(*Message, error) bool) (err error) {
 	var h hookedRequest
 	request, h.call = c.sending(ctx, OperationRequest, topic, request)
 	defer func() { h.end(ctx, err) }()
@@ -114,12 +169,12 @@ func (c *Client) request(ctx context.Context, topic string, request *Message, yi
 	if deadline, ok := ctx.Deadline(); ok && (request.TTL == 0 || time.Until(deadline) < request.TTL) {
 		r.Headers = append(r.Headers, numberHeader(share.HeaderTTL, max(millisUp(time.Until(deadline)), 1)))
 	}
-	return in.request(ctx, in.producer, r, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
+	w.subject = request.Subject
+	return in.request(ctx, in.producer, r, w, func(m *Message, _ error) bool { h.replied = true; return yield(m, nil) })
 }
 
 // request sends a record with the inbox's reply address, and yields the replies.
-func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, yield func(*Message, error) bool) error {
-	w := newRequester()
+func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, w *requester, yield func(*Message, error) bool) error {
 	id := in.expect(w)
 	defer in.forget(w)
 	if in.closed.Load() {
@@ -142,6 +197,7 @@ func (in *inbox) request(ctx context.Context, producer *Producer, r *Record, yie
 
 // inbox sends a client's requests to one topic, and reads one partition of the reply topic.
 type inbox struct {
+	topic    string
 	producer *Producer
 	consumer *Consumer
 	address  string // prefix of headerReplyTo
@@ -149,6 +205,7 @@ type inbox struct {
 	closed   atomic.Bool
 	replies  TopicPartition
 	again    redeclarer
+	lookups  singleflight.Group // of the topic's responders
 	requesters
 }
 
@@ -163,11 +220,14 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 			_, _ = in.consumer.Close(), in.producer.Close()
 		}
 	}
+	if err := c.checkRequestTopic(ctx, topic); err != nil {
+		return nil, err
+	}
 	producer, err := c.NewProducer(ProducerConfig{Partitioner: messagePartitioner, DisableHooks: true})
 	if err != nil {
 		return nil, err
 	}
-	in := &inbox{producer: producer, name: rand.Text()}
+	in := &inbox{topic: topic, producer: producer, name: rand.Text()}
 	if err := in.open(ctx, c, topic); err != nil {
 		return nil, errors.Join(err, producer.Close())
 	}
@@ -178,6 +238,40 @@ func (c *Client) inbox(ctx context.Context, topic string) (*inbox, error) {
 		in.close()
 	}
 	return in, nil
+}
+
+// checkRequestTopic returns an error if the brokers say for responderGrace that a topic does not exist. It leaves other
+// failures to the producer, and also a topic that a queue of this client may be about to create.
+func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
+	if err := checkTopicNames(topic); err != nil {
+		return err
+	}
+	var since time.Time
+	for {
+		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
+		if err != nil || len(resp.Topics) != 1 || Error(resp.Topics[0].ErrorCode) != ErrUnknownTopicOrPartition || c.hasQueueOn(topic) {
+			return nil
+		}
+		if since.IsZero() {
+			since = time.Now()
+		} else if time.Since(since) >= responderGrace {
+			return ErrUnknownTopicOrPartition
+		}
+		if err := c.sleep(ctx, responderGrace/15); err != nil {
+			return oneLine(ErrUnknownTopicOrPartition, err)
+		}
+	}
+}
+
+func (c *Client) hasQueueOn(topic string) bool {
+	c.mu.Lock()
+	defer c.mu.Unlock()
+	for child := range c.mu.children {
+		if q, ok := child.(*Queue); ok && q.cfg.Topic == topic {
+			return true
+		}
+	}
+	return false
 }
 
 // open positions the consumer at the end of the reply topic, before the first request is sent.
@@ -245,8 +339,96 @@ func (in *inbox) run() {
 			}
 			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
 			in.deliver(number, m, nil)
+		} else if id, _ := r.Header(headerRejected); strings.HasPrefix(string(id), in.name) {
+			number, _ := strconv.ParseUint(string(id[len(in.name):]), 10, 64)
+			if in.noteRejection(number, string(r.Key), string(r.Value)) {
+				in.producer.c.pool.Go(func() { in.failIfAllRejected(number) })
+			}
 		}
 	}
+}
+
+// noteRejection reports whether it is a queue's first rejection of a request that still waits for its first reply.
+func (in *inbox) noteRejection(id uint64, queue, reason string) bool {
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	w := in.waiting[id]
+	if w == nil || w.replied || slices.Contains(w.rejectedBy, queue) {
+		return false
+	}
+	w.rejectedBy = append(w.rejectedBy, queue)
+	w.rejection = oneLine(w.rejection, fmt.Errorf("%w by queue %.100q: %s", ErrRejected, queue, reason))
+	return true
+}
+
+// failIfAllRejected ends a request to which no queue can reply any more. If the cluster does not say which queues the
+// topic has, the request goes on waiting.
+func (in *inbox) failIfAllRejected(id uint64) {
+	c := in.producer.c
+	found, err, _ := in.lookups.Do("", func() (any, error) { return c.responders(in.producer.ctx, in.topic) })
+	in.mu.Lock()
+	defer in.mu.Unlock()
+	w := in.waiting[id]
+	if err != nil || w == nil || w.replied {
+		return
+	}
+	for queue, subjects := range found.(map[string]share.Filter) {
+		if !slices.Contains(w.rejectedBy, queue) && subjects.Matches([]byte(w.subject), batch.Headers{}) {
+			return
+		}
+	}
+	w.err = w.rejection
+	wake.Up(w.wake)
+}
+
+// responders returns the share groups that have a member on a topic, as far as the client may see them, with the
+// subjects that they want. A group whose settings it may not read wants all.
+func (c *Client) responders(ctx context.Context, topic string) (map[string]share.Filter, error) {
+	found := map[string]share.Filter{}
+	err := c.retry(ctx, func() error {
+		for id := range c.cluster.View().Brokers {
+			if err := c.addResponders(ctx, id, topic, found); err != nil {
+				c.cluster.RefreshSoon()
+				return err
+			}
+		}
+		return nil
+	})
+	for name := range found {
+		entries, _ := c.DescribeGroupConfigs(ctx, name)
+		filter, _ := share.ParseFilter(byName(entries)[share.KeyFilter].Value)
+		found[name] = share.Filter{Subjects: filter.Subjects}
+	}
+	return found, err
+}
+
+// addResponders adds those that one broker coordinates.
+func (c *Client) addResponders(ctx context.Context, broker int32, topic string, found map[string]share.Filter) error {
+	resp, err := c.cluster.Request(ctx, broker, transport.QuickClass, &kmsg.ListGroupsRequest{TypesFilter: []string{"share"}, StatesFilter: []string{"Stable"}}, 0)
+	if err != nil {
+		return err
+	}
+	listed, req := resp.(*kmsg.ListGroupsResponse), kmsg.NewPtrShareGroupDescribeRequest()
+	for _, g := range listed.Groups {
+		req.GroupIDs = append(req.GroupIDs, g.Group)
+	}
+	if listed.ErrorCode != 0 || len(req.GroupIDs) == 0 {
+		return codeError(listed.ErrorCode)
+	}
+	if resp, err = c.cluster.Request(ctx, broker, transport.QuickClass, req, 0); err != nil {
+		return err
+	}
+	for _, g := range resp.(*kmsg.ShareGroupDescribeResponse).Groups {
+		if code := Error(g.ErrorCode); code != 0 && code.Retriable() {
+			return code
+		}
+		for _, m := range g.Members {
+			if slices.Contains(m.SubscribedTopicNames, topic) {
+				found[g.GroupID] = share.Filter{}
+			}
+		}
+	}
+	return nil
 }
 
 func (in *inbox) close() {
@@ -270,6 +452,11 @@ type requester struct {
 	wake    chan struct{}
 	replies []*Message
 	err     error
+	replied bool
+	// Only stored requests have these: the request's subject, the queues that have given it up, and their reasons.
+	subject    string
+	rejectedBy []string
+	rejection  error
 }
 
 func newRequester() *requester { return &requester{wake: make(chan struct{}, 1)} }
@@ -326,7 +513,7 @@ func (a *requesters) deliver(id uint64, reply *Message, err error) {
 	case len(w.replies) == repliesMax:
 		w.err = fmt.Errorf("more than %d answers wait for the loop", repliesMax)
 	default:
-		w.replies = append(w.replies, reply)
+		w.replies, w.replied = append(w.replies, reply), true
 	}
 	wake.Up(w.wake)
 }

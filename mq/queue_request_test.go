@@ -2,6 +2,7 @@ package mq
 
 import (
 	"context"
+	"errors"
 	"flag"
 	"fmt"
 	"math/rand/v2"
@@ -97,4 +98,70 @@ func requestsInChaos(ctx context.Context, t *testing.T, seed uint64) {
 	retire()
 	require.NoError(t, responders.Wait())
 	require.Greater(t, asked.Load(), int64(20))
+}
+
+func TestRequestToMissingTopic(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		other, err := t.cluster.Connect(t.ctx)
+		require.NoError(t, err)
+		defer other.Close()
+		for _, timeout := range []time.Duration{time.Second, 100 * time.Millisecond} {
+			ctx, cancel := context.WithTimeout(t.ctx, timeout)
+			_, err = other.Request(ctx, "orders", &Message{})
+			cancel()
+			require.ErrorIs(t, err, ErrUnknownTopicOrPartition)
+			require.Equal(t, timeout < responderGrace, errors.Is(err, context.DeadlineExceeded))
+		}
+		for topic, c := range map[string]struct {
+			requester *Client
+			late      time.Duration
+		}{"elsewhere": {other, 500 * time.Millisecond}, "here": {t.c, 3 * time.Second}} {
+			q := t.queue(QueueConfig{Name: topic, Topic: topic})
+			time.AfterFunc(c.late, func() {
+				_ = q.Receive(t.ctx, func(ctx context.Context, m *Message) error { return m.Reply(ctx, &Message{}) }) // ends with the client
+			})
+			_, err = c.requester.Request(t.ctx, topic, &Message{})
+			require.NoError(t, err, topic)
+		}
+	})
+}
+
+func TestRejectedRequest(t *testing.T) {
+	withQueues(t, 2, func(t *queueTest) {
+		respond := func(cfg QueueConfig, handle func(context.Context, *Message) error) {
+			q := t.queue(cfg)
+			go func() { _ = q.Receive(t.ctx, handle) }() // ends with the client
+			t.pass(time.Second)
+		}
+		request := func(subject string) (*Message, error) {
+			ctx, cancel := context.WithTimeout(t.ctx, 3*time.Second)
+			defer cancel()
+			return t.c.Request(ctx, "orders", &Message{Subject: subject})
+		}
+		respond(QueueConfig{Name: "north", DeliveriesMax: 1}, func(_ context.Context, m *Message) error {
+			if m.Subject == "fails" {
+				return errors.New("a secret")
+			}
+			return Reject(errors.New("no such article"))
+		})
+		respond(QueueConfig{Name: "south", Filter: Filter{Subjects: []string{"south.*"}}}, func(ctx context.Context, m *Message) error {
+			switch <-time.After(time.Second); m.Subject {
+			case "south.rejects":
+				return Reject(errors.New("sold out"))
+			case "south.replies":
+				return m.Reply(ctx, &Message{})
+			}
+			return nil
+		})
+		for subject, want := range map[string]string{
+			"tea": `"north": no such article`, "fails": "its last delivery has failed", "south.rejects": `"south": sold out`, "south.ignores": "no such article",
+		} {
+			_, err := request(subject)
+			require.ErrorIs(t, err, ErrRejected, subject)
+			require.ErrorContains(t, err, want)
+			require.Equal(t, subject == "south.ignores", errors.Is(err, context.DeadlineExceeded), subject)
+		}
+		_, err := request("south.replies")
+		require.NoError(t, err, "one queue's rejection does not hide another's reply")
+	})
 }

@@ -42,6 +42,7 @@ type shareSession struct {
 	backingOff           int           // held leases in leaseBackoff
 	fetched              int           // held leases in leaseFetched
 	turn                 int           // the value of receiver.fetches at its last fetch
+	emptyIn              int           // the turn of its last fetch that found nothing
 	notices              bool          // the broker sends share.NoticeTag
 	trouble, partTrouble retry.Lasting // failures of the session, and of its partitions
 	verdicts             []verdict
@@ -217,7 +218,7 @@ func (s *shareSession) nextLocked() (_ *shareCall, over bool) {
 	switch {
 	case s.ack == nil && (len(s.verdicts) > 0 && !piggyback || s.fetch != nil && (moved || s.unwantedFetchLocked())):
 		return s.acknowledgeLocked(s.nextEpoch()), false
-	case fetch:
+	case fetch && (piggyback || len(s.verdicts) == 0 || s.r.q.cfg.Credit == 0): // or the fetch would overtake a release
 		return s.fetchLocked(budget, piggyback), false
 	}
 	return nil, false

@@ -156,8 +156,9 @@ func TestQueueDeliverAt(t *testing.T) {
 	withQueues(t, 1, func(t *queueTest) {
 		q, at := t.queue(QueueConfig{}), time.Now().Add(3*time.Second)
 		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("later"), DeliverAt: at}, &Message{Value: []byte("past"), DeliverAt: time.Unix(-5, 0)}))
-		skewed, err := q.recordOf(t.ctx, &Message{Value: []byte("skewed"), DeliverAt: at})
+		records, err := q.recordsOf(t.ctx, []*Message{{Value: []byte("skewed"), DeliverAt: at}})
 		require.NoError(t, err)
+		skewed := records[0]
 		copy(skewed.Headers[len(skewed.Headers)-2].Value, "0000000003600000") // the sender's clock is an hour behind
 		require.NoError(t, q.producer.SendSync(t.ctx, skewed))
 		require.Equal(t, []string{"past/1"}, t.receive(q, time.Until(at), nil))

@@ -88,6 +88,10 @@ func (s *shareSession) acknowledgeLocked(epoch int32) *shareCall {
 func (s *shareSession) fetchLocked(records int, piggyback bool) *shareCall {
 	wait := min(pollWait, max(s.lock/10, sessionTick))
 	switch {
+	case s.polledLocked() && s.r.vivarium:
+		wait = 0
+	case s.polledLocked(): // Apache Kafka needs a moment to load a partition's state
+		wait = sessionTick
 	case s.promptLocked() && (s.m.level > 0 || piggyback && awaited(s.verdicts) || s.r.sessions > 1 && s.r.aheadLocked() == 0):
 		// Lower priorities, Settle or other sessions wait for the response.
 		wait = 0
@@ -187,6 +191,10 @@ func (s *shareSession) fetchedLocked(call *shareCall, h *fetchResult, lockMillis
 	}
 	if len(h.leases)+len(h.passed) > 0 {
 		call.conn.Fed()
+	} else if len(h.failed) == 0 && slices.Equal(s.wanted, s.known) && (!call.cut || !s.r.vivarium) {
+		if s.emptyIn = s.turn; s.r.poll.from > 0 {
+			s.r.changed.Broadcast()
+		}
 	}
 	s.verdicts = append(s.verdicts, h.passed...)
 	for i := range h.leases {

@@ -386,7 +386,7 @@ func (r *Relay) requestStored(ctx context.Context, producer *Producer, request *
 	more := true
 	in, err := r.c.inbox(asking, r.topic)
 	if err == nil {
-		err = in.request(asking, producer, record, func(m *Message, _ error) bool { more = yield(m, nil); return more })
+		err = in.request(asking, producer, record, newRequester(), func(m *Message, _ error) bool { more = yield(m, nil); return more })
 	}
 	if more && producer.ctx.Err() != nil {
 		err = ErrClosed

@@ -98,8 +98,11 @@ func (p *Producer) Process(ctx context.Context, c *Consumer, fn func(tx *Transac
 
 // Send adds records to the transaction. It may return before they are written; Transact reports whether they were. It
 // blocks as Producer.Send does, until the context of Transact ends. After an error, the transaction can only be
-// aborted. The transaction owns the records until it has ended; see Record.
-func (tx *Transaction) Send(records ...*Record) error {
+// aborted. The transaction owns the records until it has ended; see Record. For messages, see Queue.SendIn.
+func (tx *Transaction) Send(records ...*Record) error { return tx.send(records, false, nil) }
+
+// send is Send. With ofMessages the records are those of Queue.SendIn, which has begun their calls of OnSend, if any.
+func (tx *Transaction) send(records []*Record, ofMessages bool, calls hookCalls) error {
 	tx.mu.Lock()
 	err := tx.mu.err
 	if tx.mu.ended {
@@ -109,11 +112,18 @@ func (tx *Transaction) Send(records ...*Record) error {
 		tx.mu.Unlock()
 		return err
 	}
+	for i, call := range calls {
+		tx.mu.sent = append(tx.mu.sent, hookedRecord{records[i], call})
+	}
 	tx.sending.Add(1)
 	tx.mu.Unlock()
 	defer tx.sending.Done()
 	for _, r := range records {
-		if err := tx.t.p.send(tx.ctx, r, tx.beginSend(r), producerEntry{record: r}); err != nil {
+		headers, partitioner := r.Headers, messagePartitioner
+		if !ofMessages {
+			headers, partitioner = tx.beginSend(r), tx.t.p.cfg.Partitioner
+		}
+		if err := tx.t.p.sendBy(tx.ctx, partitioner, r, headers, producerEntry{record: r}); err != nil {
 			tx.fail(err)
 			return err
 		}
@@ -126,17 +136,21 @@ func (tx *Transaction) beginSend(r *Record) []Header {
 	if !tx.t.p.hasHook() {
 		return r.Headers
 	}
-	ctx := tx.ctx
-	tx.mu.Lock()
-	if tx.mu.handling != nil {
-		ctx = tx.mu.handling.Context()
-	}
-	tx.mu.Unlock()
-	h := tx.t.p.c.beginSend(ctx, r.operation())
+	h := tx.t.p.c.beginSend(tx.hookContext(), r.operation())
 	tx.mu.Lock()
 	defer tx.mu.Unlock()
 	tx.mu.sent = append(tx.mu.sent, hookedRecord{r, h})
 	return h.op.Headers
+}
+
+// hookContext returns the context for OnSend.
+func (tx *Transaction) hookContext() context.Context {
+	tx.mu.Lock()
+	defer tx.mu.Unlock()
+	if tx.mu.handling != nil {
+		return tx.mu.handling.Context()
+	}
+	return tx.ctx
 }
 
 // handle calls fn within OnHandle, whose context OnSend gets for the records that are sent meanwhile.

@@ -162,20 +162,20 @@ func (r *runner) resign() {
 func (r *runner) attempt(ctx context.Context) (last time.Time, err error) {
 	ctx, cancel := context.WithTimeout(ctx, attemptTimeout)
 	defer cancel()
-	if r.producer == nil && r.checked {
+	switch {
+	case !r.checked:
+		if err := r.check(ctx); err != nil {
+			return last, err
+		}
+	case r.producer == nil:
 		if last, ok := r.sentByAnother(ctx); ok {
 			return last, nil
 		}
 	}
 	if r.producer == nil {
-		// With Linger nothing is written before a flush or the commit.
-		r.producer, err = r.store.client.NewProducer(mq.ProducerConfig{TransactionalID: r.store.topic, TransactionTimeout: attemptTimeout, Linger: attemptTimeout})
-	}
-	if err == nil && !r.checked {
-		err = r.check(ctx)
-	}
-	if err != nil {
-		return last, err
+		if r.producer, err = r.store.client.NewProducer(r.store.producerConfig()); err != nil {
+			return last, err
+		}
 	}
 	skipped := false
 	err = r.producer.Transact(ctx, func(tx *mq.Transaction) (err error) {
@@ -202,18 +202,23 @@ func (r *runner) sentByAnother(ctx context.Context) (last time.Time, ok bool) {
 	return last, !dueBy(r.schedule.next(last), asked.Add(-standby))
 }
 
-var errTrial = errors.New("the transaction is a trial")
-
 // check gives the queue the message in a transaction that it aborts before anything is written.
 func (r *runner) check(ctx context.Context) error {
-	err := r.producer.Transact(ctx, func(tx *mq.Transaction) error {
+	cfg := r.store.producerConfig()
+	cfg.DisableHooks = true
+	trial, err := r.store.client.NewProducer(cfg)
+	if err != nil {
+		return err
+	}
+	defer trial.Close()
+	err = trial.Transact(ctx, func(tx *mq.Transaction) error {
 		if err := r.queue.SendIn(tx, r.message(r.started)); err != nil {
 			return fmt.Errorf("Config.Message: %w", err)
 		}
 		r.checked = true
-		return errTrial
+		return errors.New("the transaction is a trial")
 	})
-	if errors.Is(err, errTrial) && !errors.Is(err, mq.ErrProducerFenced) {
+	if r.checked {
 		return nil
 	}
 	return err

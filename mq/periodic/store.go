@@ -34,6 +34,11 @@ type store struct {
 	topic  string
 }
 
+// producerConfig is for the schedule's transactions. With Linger nothing is written before a flush or the commit.
+func (s store) producerConfig() mq.ProducerConfig {
+	return mq.ProducerConfig{TransactionalID: s.topic, TransactionTimeout: attemptTimeout, Linger: attemptTimeout}
+}
+
 func (s store) record(st *state) *mq.Record {
 	value, _ := json.Marshal(st) // fails only beyond the year 9999
 	return &mq.Record{Topic: s.topic, Key: []byte("state"), Value: value}

@@ -15,4 +15,6 @@
 //
 // A message that waits for a year would pin a year of log. So when most of the log has been delivered, a round appends
 // the remaining messages again, and the log start offset advances.
+//
+// A message of a transaction is staged, and is appended again as an ordinary one after the commit. See Staging.
 package delay

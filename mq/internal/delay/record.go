@@ -36,11 +36,13 @@ type Address struct {
 }
 
 // AddressOf reads a record's headers; false if one is missing or no number.
-func AddressOf(r *batch.Record) (a Address, ok bool) {
+func AddressOf(r *batch.Record) (a Address, ok bool) { return addressOf(r, HeaderWait) }
+
+func addressOf(r *batch.Record, waitHeader string) (a Address, ok bool) {
 	wait, partition := int64(-1), int64(-1)
 	for k, v, rest, ok := r.Headers.Next(); ok; k, v, rest, ok = rest.Next() {
 		switch string(k) {
-		case HeaderWait:
+		case waitHeader:
 			wait = number(v, math.MaxInt64/1024)
 		case HeaderTopic:
 			a.Topic = v

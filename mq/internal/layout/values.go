@@ -80,6 +80,8 @@ type Features struct {
 	Wishes bool `json:"wishes,omitempty"`
 	// Management: it serves the requests of package manage, and honors the strikes among delayed messages.
 	Management bool `json:"management,omitempty"`
+	// StagedDelays: it delivers the delayed messages of committed transactions.
+	StagedDelays bool `json:"stagedDelays,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
 }

@@ -179,6 +179,11 @@ func (img *Image) Management() bool {
 	return img.all(func(a layout.Features) bool { return a.Management })
 }
 
+// StagedDelays reports whether every live broker delivers the delayed messages of transactions.
+func (img *Image) StagedDelays() bool {
+	return img.all(func(a layout.Features) bool { return a.StagedDelays })
+}
+
 // Packs reports whether every live broker supports packed partitions.
 func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })

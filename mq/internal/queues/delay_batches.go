@@ -38,6 +38,11 @@ func (m *mover) flush(read map[int64]*share.Record) error {
 			if err := b.Append(millis(), key, value, nil); err != nil {
 				return err
 			}
+			if key, value, ok := m.staging.Save(); ok {
+				if err := b.Append(millis(), key, value, nil); err != nil {
+					return err
+				}
+			}
 			if err := m.appendOwn(b.Build(batch.NewSpec())); err != nil {
 				return err
 			}
@@ -103,9 +108,9 @@ func (m *mover) attempt(s *delay.PendingBatch, read map[int64]*share.Record) (er
 		} else if s.Topic != "" {
 			next = messageOf(r, delay.HeaderPrefix)
 		} else {
-			a, _ := delay.AddressOf(&r.Record)
 			next = messageOf(r, delay.HeaderWait)
-			next.add(delay.HeaderWait, strconv.FormatInt(max(a.Due, s.NotBefore, now)-now, 10))
+			next.headers = slices.DeleteFunc(next.headers, func(h batch.RecordHeader) bool { return h.Key == delay.HeaderStaged })
+			next.add(delay.HeaderWait, strconv.FormatInt(max(delay.DueOf(&r.Record), s.NotBefore, now)-now, 10))
 			if first, moved := delay.FirstOf(&r.Record); !moved {
 				next.add(delay.HeaderFirst, strconv.FormatInt(first, 10))
 			}

@@ -31,6 +31,7 @@ type mover struct {
 	epoch int32
 	*delay.Schedule
 	outbox          *delay.Outbox
+	staging         delay.Staging
 	sendings        *sendings
 	trimmed, trimAt int64
 }
@@ -90,6 +91,7 @@ func (m *mover) run(grown *backend.Waiter) error {
 	var last delay.Plan
 	var strikes delay.Strikes
 	err := m.scan(0, func(g *share.Page) {
+		m.staging.Index(g)
 		for i := range g.Records {
 			if p, ok := delay.PlanOf(&g.Records[i].Record); ok {
 				last = p
@@ -115,6 +117,9 @@ func (m *mover) run(grown *backend.Waiter) error {
 			break
 		}
 		m.publish(began)
+		if err = m.adopt(grown); err != nil {
+			break
+		}
 		wakeAt := min(m.trim(), m.WakeAt(millis()), m.outbox.WakeAt(millis()))
 		if m.Begin(millis()) {
 			err = m.round()
@@ -144,9 +149,36 @@ func (m *mover) scan(from int64, take func(*share.Page)) error {
 	return cmp.Or(m.s.ctx.Err(), errorOf(end.Code))
 }
 
+// adopt appends the staged messages of committed transactions again, as ordinary ones. It leaves a long log to later
+// calls, for which it wakes again.
+func (m *mover) adopt(again *backend.Waiter) error {
+	var out []delay.Leaving
+	held := 0
+	for from, ok := m.staging.Wants(); ok; from, ok = m.staging.Wants() {
+		if held >= heldBytesMax {
+			again.Wake()
+			break
+		}
+		g, code := readPage(m.log, m.epoch, from, pageBytes, true)
+		if code != kerr.None {
+			return fmt.Errorf("offset %d cannot be read: %v", from, code)
+		} else if g == nil { // a transaction is open
+			break
+		}
+		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
+	}
+	if len(out) == 0 {
+		return nil
+	}
+	return m.send(out)
+}
+
 // trim deletes the records below the plan's start, and returns when to call it again. The plan's own record stays.
 func (m *mover) trim() int64 {
 	floor := m.outbox.Plan(m.Progress).Start()
+	if staged, ok := m.staging.Wants(); ok {
+		floor = min(floor, staged)
+	}
 	if now := millis(); floor > m.trimmed && now >= m.trimAt {
 		if _, code := m.log.DeleteRecords(floor); code == kerr.None {
 			m.trimmed = floor
@@ -183,15 +215,18 @@ func (m *mover) round() error {
 	return m.send(out)
 }
 
-// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, and turns
-// times to deliver at into waits.
+// CheckDelayed implements backend.Queues. It refuses now what the target topic would refuse later, turns times to
+// deliver at into waits, and stages the messages of transactions.
 func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backend.AppendResult) {
 	h, err := batch.Check(records)
 	if err != nil {
 		return backend.AppendResult{Code: kerr.CorruptMessage}
 	}
-	if h.IsTransactional() || h.Codec() != batch.None {
-		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages can be neither compressed nor part of a transaction"}
+	if h.Codec() != batch.None {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be compressed"}
+	}
+	if h.IsTransactional() && !s.cfg.Cluster.Image().StagedDelays() {
+		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "delayed messages cannot be part of a transaction while a broker of an earlier release runs"}
 	}
 	if h.ProducerID >= share.FirstProducerID { // the log would take a broker's own batch for a duplicate of this one
 		return backend.AppendResult{Code: kerr.InvalidRecord, Message: "the producer id is reserved for brokers"}
@@ -202,6 +237,9 @@ func (s *Service) CheckDelayed(records []byte, rights backend.Rights) (res backe
 		rec := r.Record()
 		changed = delay.SetWait(millis(), &rec) || changed
 		a, ok := delay.AddressOf(&rec)
+		if ok && h.IsTransactional() {
+			ok, changed = delay.Stage(&rec), true
+		}
 		if ok && string(a.Topic) != topic {
 			topic = string(a.Topic)
 			if code := rights.NeedWrite(topic); code != kerr.None || img.Topics[topic] == nil {

@@ -194,8 +194,12 @@ func (p *partition) fetch(f *share.Fetch, out *packer, w *backend.Waiter) (sure 
 		}
 		offset, wants := p.mu.core.Wants(f)
 		if !wants {
+			requeuing := p.mu.core.Requeuing()
+			if requeuing && !slices.Contains(p.mu.saving, w) {
+				p.mu.saving = append(p.mu.saving, w)
+			}
 			p.mu.Unlock()
-			return true, kerr.None
+			return !requeuing, kerr.None
 		}
 		g := p.pageLocked(offset, set.Committed, read)
 		if g != nil {

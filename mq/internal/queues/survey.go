@@ -50,9 +50,10 @@ func (m *mover) register(work *backend.Waiter) (unregister func()) {
 	}
 }
 
-// index passes a page of new messages to the schedule and to the sendings.
+// index passes a page of new messages to the schedule, the staging and the sendings.
 func (m *mover) index(page *share.Page) {
 	m.Index(page)
+	m.staging.Index(page)
 	m.sendings.mu.Lock()
 	defer m.sendings.mu.Unlock()
 	m.sendings.Index(page)
@@ -65,6 +66,9 @@ func (m *mover) publish(at int64) {
 	w.mu.Lock()
 	defer w.mu.Unlock()
 	w.indexed, w.indexedAt, w.delivered = m.Indexed(), at, delay.DeliveredBefore(m.Schedule, m.outbox)
+	if staged, ok := m.staging.Wants(); ok { // the sendings lack staged messages
+		w.indexed, w.indexedAt = min(w.indexed, staged), min(at, m.staging.Since())
+	}
 	if at >= w.pruneAt { // a busy mover passes here for every message
 		w.Delivered(w.delivered)
 		w.pruneAt = at + trimPeriod

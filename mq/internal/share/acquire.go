@@ -63,7 +63,7 @@ type Delivery struct {
 
 // Wants returns the offset that the next page of a fetch has to cover; false if the fetch is complete.
 func (p *Partition) Wants(f *Fetch) (int64, bool) {
-	if f.over || !p.room(f) || p.set.Paused {
+	if f.over || !p.room(f) || p.set.Paused || p.Requeuing() {
 		return 0, false
 	}
 	if p.recall < p.next {
@@ -74,6 +74,10 @@ func (p *Partition) Wants(f *Fetch) (int64, bool) {
 	}
 	return p.next, !p.full()
 }
+
+// Requeuing reports whether a release without a wait is being saved. Nothing is handed out meanwhile, so that the
+// record keeps its place.
+func (p *Partition) Requeuing() bool { return !p.Has(p.requeuedIn) }
 
 func (p *Partition) full() bool { return len(p.entries)-p.gone >= PendingMax }
 

@@ -42,7 +42,7 @@ const (
 // value gets.
 func AddedHeader(key string) (bytesMax int, added bool) {
 	switch key {
-	case HeaderQueue, LetterGroup, LetterReason:
+	case HeaderQueue, HeaderSkip, LetterGroup, LetterReason:
 		return ReasonBytesMax, true // as long as a group's name
 	case HeaderQueueTopic, LetterTopic:
 		return 249, true

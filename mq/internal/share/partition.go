@@ -68,6 +68,7 @@ type Partition struct {
 	// Changes are numbered, and at most one is in flight: sent is saved or saved+1.
 	sent, saved     int64
 	sentNext        int64
+	requeuedIn      int64   // the last change that frees a record at once
 	wanted          bool    // another change is to be sent
 	changed, flying []int64 // entries being saved: by the next change, and by change sent
 	held            []int64 // entries whose locks the next change saves
@@ -147,6 +148,9 @@ func (p *Partition) decide(e *entry, fate Fate, due int64) {
 	}
 	if fate != Open && p.set.DeadLetters == "" {
 		fate = Done
+	}
+	if fate == Open && due == 0 {
+		p.requeuedIn = p.sent + 1
 	}
 	e.phase, e.fate, e.due = saving, fate, due
 	p.changed, p.wanted = append(p.changed, e.offset), true

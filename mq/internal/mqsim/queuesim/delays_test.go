@@ -2,8 +2,11 @@ package queuesim
 
 import (
 	"fmt"
+	"maps"
+	"slices"
 	"time"
 
+	"github.com/vivarium-go/vivarium/internal/testtools/sim"
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
 	"github.com/vivarium-go/vivarium/mq/internal/share"
 )
@@ -16,6 +19,8 @@ type delays struct {
 	log         topic
 	s           *delay.Schedule
 	outbox      *delay.Outbox
+	staging     delay.Staging
+	open        map[int64]bool // offsets of messages whose transactions are open
 	own, orders producers
 	inRound     bool
 	skew        int64
@@ -26,10 +31,12 @@ type delayed struct {
 	due      int64
 	reached  bool // the clock has shown due, since the message was sent
 	arrivals int
+	// uncommitted is set while its transaction is open, and for good if that is aborted.
+	uncommitted bool
 }
 
 func newDelays(w *world) *delays {
-	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}}
+	d := &delays{world: w, own: producers{}, orders: producers{}, messages: map[string]*delayed{}, open: map[int64]bool{}}
 	d.load()
 	w.every(20*time.Millisecond, func() {
 		if w.calm {
@@ -37,7 +44,9 @@ func newDelays(w *world) *delays {
 		}
 		name, wait := fmt.Sprint(len(d.messages)), w.r.Int64N([]int64{1, 100, 1000, 1000, 8000}[w.r.IntN(5)])
 		d.messages[name] = &delayed{due: d.clock() + wait}
-		d.put([]byte(name), wait)
+		if d.put([]byte(name), wait); sim.Chance(w.r, 0.2) {
+			d.stageLast(d.messages[name])
+		}
 	})
 	w.every(5*time.Millisecond, d.step)
 	return d
@@ -59,6 +68,36 @@ func (d *delays) put(name []byte, wait int64) {
 	d.log.add(d.clock(), name, nil, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.r.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))
 }
 
+// stageLast makes the last record part of a transaction, which ends later.
+func (d *delays) stageLast(m *delayed) {
+	offset := int64(len(d.log) - 1)
+	m.uncommitted, d.open[offset] = delay.Stage(&d.log[offset].Record), true
+	d.e.After(sim.Exp(d.r, 100*time.Millisecond), func() {
+		if m.uncommitted = sim.Chance(d.r, 0.3); m.uncommitted {
+			d.e.Mark("staged aborted")
+		}
+		delete(d.open, offset)
+	})
+}
+
+// adopt reads the staged messages as a reader of committed records would.
+func (d *delays) adopt() {
+	from, ok := d.staging.Wants()
+	stable := slices.Min(slices.AppendSeq([]int64{int64(len(d.log))}, maps.Keys(d.open)))
+	if !ok || from >= stable {
+		return
+	}
+	g := d.log[:stable].page(d.r, from)
+	g.Records = slices.DeleteFunc(g.Records, func(r share.Record) bool {
+		m := d.messages[string(r.Key)]
+		return m != nil && m.uncommitted
+	})
+	if out := d.staging.Adopt(nil, g); len(out) > 0 {
+		d.outbox.Add(d.clock(), out, nil)
+		d.e.Mark("adopted")
+	}
+}
+
 // load is a new leader. The log is trimmed as far as it may be.
 func (d *delays) load() {
 	var last delay.Plan
@@ -67,7 +106,14 @@ func (d *delays) load() {
 			last = p
 		}
 	}
-	if clear(d.log[:last.Start()]); last.At > 0 {
+	whole := &share.Page{To: int64(len(d.log)), Records: d.log}
+	d.staging = delay.Staging{}
+	d.staging.Index(whole)
+	start := last.Start()
+	if staged, ok := d.staging.Wants(); ok {
+		start = min(start, staged)
+	}
+	if clear(d.log[:start]); last.At > 0 {
 		d.e.Mark("round resumed")
 	}
 	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
@@ -81,6 +127,9 @@ func (d *delays) step() {
 	case d.outbox.Unsaved:
 		key, value := d.outbox.Plan(d.s.Progress).Encode()
 		d.log.add(d.clock(), key, value)
+		if key, value, ok := d.staging.Save(); ok {
+			d.log.add(d.clock(), key, value)
+		}
 		d.outbox.Unsaved = false
 	case len(lines) > 0:
 		for _, l := range lines {
@@ -99,7 +148,9 @@ func (d *delays) step() {
 	default:
 		for g := d.log.page(d.r, d.s.Indexed()); g != nil; g = d.log.page(d.r, d.s.Indexed()) {
 			d.s.Index(g)
+			d.staging.Index(g)
 		}
+		d.adopt()
 		d.inRound = d.s.Begin(d.clock())
 	}
 }
@@ -119,8 +170,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
 			for _, r := range records {
-				a, _ := delay.AddressOf(&r.Record)
-				if d.put(r.Key, max(max(a.Due, s.NotBefore)-d.clock(), 0)); s.NotBefore == 0 {
+				if d.put(r.Key, max(max(delay.DueOf(&r.Record), s.NotBefore)-d.clock(), 0)); s.NotBefore == 0 {
 					d.e.Mark("moved")
 				}
 			}
@@ -131,6 +181,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 			m := d.messages[string(r.Key)]
 			m.arrivals++
 			d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
+			d.want(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
 			d.want(m.arrivals == 1, "message %s arrives twice", r.Key)
 		}
 	})
@@ -138,7 +189,8 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 
 func (d *delays) final() {
 	for i := range len(d.messages) {
-		d.want(d.messages[fmt.Sprint(i)].arrivals > 0, "delayed message %d is lost", i)
+		m := d.messages[fmt.Sprint(i)]
+		d.want(m.arrivals > 0 || m.uncommitted, "delayed message %d is lost", i)
 	}
 	d.want(min(d.s.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
 	d.e.Count("delayed", uint64(len(d.messages)))

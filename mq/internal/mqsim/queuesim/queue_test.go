@@ -63,6 +63,8 @@ type leader struct {
 	askAt  int64
 	locks  map[int64]*held
 	saved  map[int64][]func()
+	// requeuedIn is the change that saves the last release without a wait.
+	requeuedIn int64
 }
 
 type held struct {
@@ -254,6 +256,7 @@ func (q *queue) delivered(l *leader, h share.Holder, d share.Delivery) *held {
 	q.want(!f.over, "%d comes again, after its verdict was saved or the next of its key was delivered", d.Offset)
 	q.want(now >= f.due, "%d comes %d ms early", d.Offset, f.due-now)
 	q.want(f.count < d.Count && d.Count <= min(f.delivered, q.set.DeliveriesMax), "%d has the count %d after %d", d.Offset, d.Count, f.count)
+	q.want(l.p.Has(l.requeuedIn), "%d overtakes a record whose release is being saved", d.Offset)
 	if f.due > 0 {
 		q.e.Mark("waited")
 	}
@@ -337,6 +340,10 @@ func (q *queue) acknowledge(l *leader, h share.Holder, a share.Ack) {
 	q.want(!l.p.Has(change), "a verdict counts as saved at once")
 	if k.holder, f.finished = 0, f.finished || verdict == share.Accept; a.Untouched {
 		k.count--
+	}
+	if verdict == share.Release && a.Wait == 0 && a.Untouched {
+		l.requeuedIn = change
+		q.e.Mark("requeued")
 	}
 	l.once(change, func() {
 		f.over, f.count = f.over || verdict != share.Release, max(f.count, k.count)

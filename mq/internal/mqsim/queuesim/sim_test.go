@@ -28,7 +28,7 @@ func TestSim(t *testing.T) {
 		Required: []string{
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
-			"turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
+			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
 			"for one member", "wish waits", "wish lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)

@@ -1,0 +1,103 @@
+package mq
+
+import (
+	"context"
+	"errors"
+	"strings"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
+)
+
+func (t *queueTest) transactional(id string) *Producer {
+	p, err := t.c.NewProducer(ProducerConfig{TransactionalID: id, Compression: CompressionGzip, Partitioner: ManualPartitioner})
+	require.NoError(t, err)
+	return p
+}
+
+// ofEachKind returns messages whose values begin with a name. The delayed ones have a key, and so one partition.
+func ofEachKind(name string) []*Message {
+	padding := []Header{{"padding", make([]byte, 1000)}} // for the codec
+	return []*Message{
+		{Value: []byte(name + "-low")},
+		{Value: []byte(name + "-high"), Priority: 1},
+		{Value: []byte(name + "-soon"), Key: []byte("k"), Headers: padding, Delay: time.Second},
+		{Value: []byte(name + "-late"), Key: []byte("k"), Priority: 1, DeliverAt: time.Now().Add(20 * time.Second)},
+	}
+}
+
+func TestMessagesInTransactions(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		q, p, failure := t.queue(QueueConfig{Priorities: 2}), t.transactional("shop"), errors.New("out of stock")
+		for _, outcome := range []error{failure, nil, failure} {
+			err := p.Transact(t.ctx, func(tx *Transaction) error {
+				require.NoError(t, q.SendIn(tx, ofEachKind([]string{"aborted", "kept"}[btoi(outcome == nil)])...))
+				require.NoError(t, p.Flush(t.ctx))
+				return outcome
+			})
+			require.Equal(t, outcome, err)
+		}
+		require.ElementsMatch(t, strings.Fields("kept-low/1 kept-high/1 kept-soon/1"), t.receive(q, 3*time.Second, nil))
+		waiting, err := t.c.DelayedMessages(t.ctx, func(string) bool { return true })
+		require.NoError(t, err)
+		require.Len(t, waiting, 1)
+
+		// A transaction stays open while the leader of its delayed messages fails. It holds up no other delayed message.
+		require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error {
+			require.NoError(t, q.SendIn(tx, ofEachKind("open")[2]))
+			require.NoError(t, p.Flush(t.ctx))
+			require.NoError(t, q.Send(t.ctx, ofEachKind("plain")[2]))
+			require.NoError(t, t.cluster.Kill(t.cluster.Leader(delay.Topic, waiting[0].WaitsIn)))
+			require.Equal(t, []string{"plain-soon/1"}, t.receive(q, 8*time.Second, nil))
+			return nil
+		}))
+		require.Equal(t, []string{"open-soon/1"}, t.receive(q, 3*time.Second, nil))
+		require.Equal(t, []string{"kept-late/1"}, t.receive(q, 10*time.Second, func(_ context.Context, m *Message) error {
+			require.Empty(t, m.Headers)
+			return nil
+		}))
+
+		err = p.Transact(t.ctx, func(tx *Transaction) error {
+			require.ErrorIs(t, q.SendIn(tx, &Message{}, &Message{Priority: 2}), ErrInvalidRecord)
+			return nil
+		})
+		require.ErrorContains(t, err, "Message.Priority", "a caller that ignores the error cannot commit")
+	})
+}
+
+func TestDelayInTransactionWaitsForUpgrades(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		keeper, err := t.cluster.Ensemble().Connect(t.ctx)
+		require.NoError(t, err)
+		defer keeper.Close()
+		earlier := layout.Incarnation{Features: layout.Features{Queues: true, Transactions: true}}
+		_, err = keeper.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(earlier), zk.AnyVersion)
+		require.NoError(t, err)
+		t.pass(time.Second)
+		q, p := t.queue(QueueConfig{}), t.transactional("shop")
+		require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error { return q.SendIn(tx, &Message{}) }))
+		err = p.Transact(t.ctx, func(tx *Transaction) error { return q.SendIn(tx, &Message{Delay: time.Second}) })
+		require.ErrorContains(t, err, "earlier release")
+	})
+}
+
+// The leader hears of the deletion later than the controller.
+func TestSendAfterDeleteTopicsIsNotLost(t *testing.T) {
+	network := zk.NewMemoryNetwork()
+	withQueuesOn(t, 2, network, func(t *queueTest) {
+		leader := 3 - t.c.cluster.View().Controller
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Assignment: [][]int32{{leader}}}))
+		q := t.queue(QueueConfig{})
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("before")}))
+		network.Delay([]string{1: "mq-1", 2: "mq-2"}[leader], "zk-1", 100*time.Millisecond)
+		require.NoError(t, t.c.DeleteTopics(t.ctx, "orders"))
+		require.NoError(t, q.Send(t.ctx, &Message{Value: []byte("after")}))
+		network.Heal()
+		require.Equal(t, []string{"after/1"}, t.receive(q, 8*time.Second, nil))
+	})
+}
