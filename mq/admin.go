@@ -74,11 +74,11 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 	req := kmsg.NewPtrDeleteTopicsRequest()
 	req.TimeoutMillis = c.adminTimeoutMillis()
 	req.TopicNames = names
-	deleted := map[string][16]byte{}
+	var deleted []string
 	err := c.controllerChange(ctx, "delete topics", req, func(resp kmsg.Response) (errs []error) {
 		for _, t := range resp.(*kmsg.DeleteTopicsResponse).Topics {
 			if errs = appendChangeError(errs, "delete topic", deref(t.Topic), t.ErrorCode, t.ErrorMessage); t.ErrorCode == 0 {
-				deleted[deref(t.Topic)] = t.TopicID
+				deleted = append(deleted, deref(t.Topic))
 			}
 		}
 		return errs
@@ -90,23 +90,20 @@ func (c *Client) DeleteTopics(ctx context.Context, names ...string) error {
 // deletionWaitMax bounds the wait for a broker to learn that a topic is deleted.
 const deletionWaitMax = 2 * time.Second
 
-// awaitDeletion waits until no broker shows the topics, whose ids may be zero. The controller responds before the
-// leaders know, and until then they acknowledge records that are lost with the topic.
-func (c *Client) awaitDeletion(ctx context.Context, deleted map[string][16]byte) {
+// awaitDeletion waits until no broker shows the topics. The controller responds before the leaders know, and until then
+// they acknowledge records that are lost with the topic.
+func (c *Client) awaitDeletion(ctx context.Context, deleted []string) {
 	if len(deleted) == 0 {
 		return
 	}
 	ctx, cancel := context.WithTimeout(ctx, deletionWaitMax)
 	defer cancel()
-	shown := func(t kmsg.MetadataResponseTopic) bool {
-		id := deleted[deref(t.Topic)]
-		return len(t.Partitions) > 0 && (id == [16]byte{} || id == t.TopicID)
-	}
+	shown := func(t kmsg.MetadataResponseTopic) bool { return len(t.Partitions) > 0 }
 	var wg sync.WaitGroup
 	for broker := range c.cluster.View().Brokers {
 		wg.Go(func() {
 			req := kmsg.NewPtrMetadataRequest()
-			for name := range deleted {
+			for _, name := range deleted {
 				req.Topics = append(req.Topics, kmsg.MetadataRequestTopic{Topic: &name})
 			}
 			for attempt := 1; ; attempt++ {

@@ -61,6 +61,7 @@ var clientVersions = map[kmsg.Key]transport.VersionRange{
 	kmsg.AlterUserSCRAMCredentials:    {Min: 0, Max: 0},
 
 	kmsg.ShareGroupHeartbeat: {Min: 1, Max: 1},
+	kmsg.ShareGroupDescribe:  {Min: 1, Max: 1},
 	kmsg.ShareFetch:          {Min: 2, Max: 2}, // 1 cannot renew locks
 	kmsg.ShareAcknowledge:    {Min: 2, Max: 2},
 

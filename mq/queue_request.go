@@ -249,17 +249,17 @@ func (c *Client) checkRequestTopic(ctx context.Context, topic string) error {
 	var since time.Time
 	for {
 		resp, err := c.cluster.Metadata(ctx, []string{topic}, false)
-		if err != nil || len(resp.Topics) != 1 || Error(resp.Topics[0].ErrorCode) != ErrUnknownTopicOrPartition || c.hasQueueOn(topic) {
+		switch {
+		case ctx.Err() != nil && !since.IsZero():
+			return oneLine(ErrUnknownTopicOrPartition, ctx.Err())
+		case err != nil || len(resp.Topics) != 1 || Error(resp.Topics[0].ErrorCode) != ErrUnknownTopicOrPartition || c.hasQueueOn(topic):
 			return nil
-		}
-		if since.IsZero() {
+		case since.IsZero():
 			since = time.Now()
-		} else if time.Since(since) >= responderGrace {
+		case time.Since(since) >= responderGrace:
 			return ErrUnknownTopicOrPartition
 		}
-		if err := c.sleep(ctx, responderGrace/15); err != nil {
-			return oneLine(ErrUnknownTopicOrPartition, err)
-		}
+		_ = c.sleep(ctx, responderGrace/15) // the next round sees the end of ctx
 	}
 }
 

@@ -47,7 +47,7 @@ func TestMessagesInTransactions(t *testing.T) {
 		require.NoError(t, err)
 		require.Len(t, waiting, 1)
 
-		// A transaction stays open while the leader of its delayed messages fails. It holds up no other delayed message.
+		// A transaction stays open while the leader of its delayed messages fails. It holds up no others.
 		require.NoError(t, p.Transact(t.ctx, func(tx *Transaction) error {
 			require.NoError(t, q.SendIn(tx, ofEachKind("open")[2]))
 			require.NoError(t, p.Flush(t.ctx))
@@ -67,6 +67,24 @@ func TestMessagesInTransactions(t *testing.T) {
 			return nil
 		})
 		require.ErrorContains(t, err, "Message.Priority", "a caller that ignores the error cannot commit")
+	})
+}
+
+func TestSendInCallsTheHookOnceWithTheOutcome(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		var outcomes []error
+		t.c.cfg.OnSend = func(_ context.Context, op *Operation) func(error) {
+			require.Equal(t, OperationQueue, op.Kind)
+			return func(err error) { outcomes = append(outcomes, err) }
+		}
+		q, p := t.queue(QueueConfig{}), t.transactional("shop")
+		for _, outcome := range []error{nil, errors.ErrUnsupported} {
+			require.Equal(t, outcome, p.Transact(t.ctx, func(tx *Transaction) error {
+				require.NoError(t, q.SendIn(tx, &Message{Delay: time.Second}))
+				return outcome
+			}))
+		}
+		require.Equal(t, []error{nil, errors.ErrUnsupported}, outcomes)
 	})
 }
 

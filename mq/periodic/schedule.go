@@ -30,7 +30,7 @@ type schedule struct {
 	text  string // the same for equal configurations
 	every time.Duration
 	spec  *cron.SpecSchedule
-	// wall is the zone of an expression that names hours. spec is then in UTC, and yields readings of that zone's clock.
+	// wall is the zone of an expression that names hours. spec is then in UTC, and yields that clock's readings.
 	wall *time.Location
 }
 
@@ -135,7 +135,7 @@ func (s *schedule) due(last, now time.Time, missed Missed) (ticks []time.Time, t
 	return ticks, last, false
 }
 
-// latest returns the last tick that is due, given one that is. It searches backwards, since an outage may have millions.
+// latest returns the last tick that is due, given one that is. It searches backwards: an outage may have millions.
 func (s *schedule) latest(tick, now time.Time) time.Time {
 	for back := time.Second; back > 0 && now.Add(-back).After(tick); back *= 2 {
 		if later := s.next(now.Add(-back)); dueBy(later, now) {

@@ -71,8 +71,8 @@ type Settings struct {
 	// MaxMessageBytes bounds a batch sent by a producer. 0: MaxMessageBytesDefault.
 	MaxMessageBytes int
 	// SlackHeaders mark a record that was accepted before and has gained headers since. Alone in its batch, such a
-	// record may exceed MaxMessageBytes by the size of those headers, and SlackBytes at most. If the batch is compressed
-	// with zstd it may exceed it by a quarter more, because its first sender may have compressed it better.
+	// record may exceed MaxMessageBytes by the size of those headers, and SlackBytes at most. If the batch is
+	// compressed with zstd it may exceed it by a quarter more, as its first sender may have compressed it better.
 	SlackHeaders [2]string
 	// DecompressedRecordBytesMax bounds each record of a compressed batch that a producer sends
 	// (max.decompressed.message.bytes). 0: no bound.
