@@ -54,7 +54,7 @@ func (q *queue) repeats(id string, sent int64) bool {
 
 // sweep does what the leader's sweeper does, and checks what that would delete.
 func (q *queue) sweep() {
-	q.store.m.EachNeed(func(_ share.Part, floor int64) {
+	q.store.m.EachNeed("", func(_ share.Part, floor int64) {
 		for offset, f := range q.facts[:floor] {
 			q.want(f.finished || !f.wanted, "%d would be deleted, and is not finished", offset)
 		}
