@@ -1,0 +1,150 @@
+// Package typed sends and handles Go values instead of bytes.
+//
+// An [Adapter] encodes the values of one type, as JSON unless it has a [Codec]. It holds no connection, so one variable
+// serves queues, relays, requests, producers and consumers. A message that cannot be decoded never reaches the handler:
+// it is rejected, and its dead letter and the client's log have the reason.
+package typed
+
+import (
+	"bytes"
+	"context"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"reflect"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// Codec converts between values and bytes. It must be safe for concurrent use, and Unmarshal must not modify data.
+type Codec[T any] interface {
+	Marshal(v T) ([]byte, error)
+	Unmarshal(data []byte) (T, error)
+}
+
+// Adapter sends and handles values of type T. The zero value uses encoding/json, which ignores unknown fields, so
+// senders may add some before receivers know them. It refuses null unless T is a map, a slice, an interface or a
+// json.Unmarshaler, so a handler never gets a nil pointer.
+type Adapter[T any] struct {
+	// Codec replaces JSON. Nil: JSON.
+	Codec Codec[T]
+}
+
+func (a Adapter[T]) codec() Codec[T] {
+	if a.Codec == nil {
+		return jsonCodec[T]{}
+	}
+	return a.Codec
+}
+
+// Encode returns the bytes of v. They are never nil, which would be a tombstone.
+func (a Adapter[T]) Encode(v T) ([]byte, error) {
+	data, err := a.codec().Marshal(v)
+	switch {
+	case err != nil:
+		return nil, fmt.Errorf("cannot encode %v: %w", reflect.TypeFor[T](), err)
+	case data == nil:
+		return []byte{}, nil
+	}
+	return data, nil
+}
+
+// Decode returns the value in data, such as the Value of a reply.
+func (a Adapter[T]) Decode(data []byte) (v T, _ error) {
+	decoded, err := a.codec().Unmarshal(data)
+	if err != nil {
+		return v, fmt.Errorf("cannot decode %v: %w", reflect.TypeFor[T](), err)
+	}
+	return decoded, nil
+}
+
+// Message returns a message with v as its Value. The caller may set its other fields, and then send, publish, request
+// or reply with it.
+func (a Adapter[T]) Message(v T) (*mq.Message, error) {
+	data, err := a.Encode(v)
+	if err != nil {
+		return nil, err
+	}
+	return &mq.Message{Value: data}, nil
+}
+
+// Record returns a record with v as its Value. key may be nil.
+func (a Adapter[T]) Record(topic string, key []byte, v T) (*mq.Record, error) {
+	data, err := a.Encode(v)
+	if err != nil {
+		return nil, err
+	}
+	return &mq.Record{Topic: topic, Key: key, Value: data}, nil
+}
+
+// Send sends one message for each value, as Queue.Send does. If a value cannot be encoded, none is sent.
+func (a Adapter[T]) Send(ctx context.Context, q *mq.Queue, values ...T) (err error) {
+	messages := make([]*mq.Message, len(values))
+	for i, v := range values {
+		if messages[i], err = a.Message(v); err != nil {
+			return err
+		}
+	}
+	return q.Send(ctx, messages...)
+}
+
+// Handler returns a handler for Queue.Receive or Relay.Subscribe. It rejects a message that cannot be decoded.
+func (a Adapter[T]) Handler(handle func(ctx context.Context, v T, m *mq.Message) error) func(context.Context, *mq.Message) error {
+	return func(ctx context.Context, m *mq.Message) error {
+		v, err := a.Decode(m.Value)
+		if err != nil {
+			return mq.Reject(err)
+		}
+		return handle(ctx, v, m)
+	}
+}
+
+// RecordHandler returns a handler for Consumer.Handle. It rejects a record that cannot be decoded; JSON cannot decode a
+// tombstone.
+func (a Adapter[T]) RecordHandler(handle func(ctx context.Context, v T, r *mq.Record) error) func(context.Context, *mq.Record) error {
+	return func(ctx context.Context, r *mq.Record) error {
+		v, err := a.Decode(r.Value)
+		if err != nil {
+			return mq.Reject(err)
+		}
+		return handle(ctx, v, r)
+	}
+}
+
+// Bytes is the Codec that leaves bytes as they are.
+type Bytes struct{}
+
+// Marshal returns v.
+func (Bytes) Marshal(v []byte) ([]byte, error) { return v, nil }
+
+// Unmarshal returns a copy of data.
+func (Bytes) Unmarshal(data []byte) ([]byte, error) { return bytes.Clone(data), nil }
+
+type jsonCodec[T any] struct{}
+
+func (c jsonCodec[T]) Marshal(v T) ([]byte, error) {
+	data, err := json.Marshal(&v) // a pointer, so that methods with a pointer receiver count
+	if err != nil {
+		return nil, err
+	}
+	return data, c.checkNull(data)
+}
+
+func (c jsonCodec[T]) Unmarshal(data []byte) (v T, err error) {
+	if err = c.checkNull(data); err == nil {
+		err = json.Unmarshal(data, &v)
+	}
+	return v, err
+}
+
+// checkNull refuses a null that encoding/json would turn into a zero value without an error.
+func (jsonCodec[T]) checkNull(data []byte) error {
+	if string(bytes.TrimSpace(data)) != "null" {
+		return nil
+	}
+	kind := reflect.TypeFor[T]().Kind()
+	if kind == reflect.Map || kind == reflect.Slice || kind == reflect.Interface || reflect.TypeFor[*T]().Implements(reflect.TypeFor[json.Unmarshaler]()) {
+		return nil
+	}
+	return errors.New("the value is null")
+}

@@ -1,0 +1,32 @@
+package typed_test
+
+import (
+	"encoding/json"
+	"math"
+	"testing"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq/typed"
+)
+
+func TestJSONRefusesWhatIsNoValue(t *testing.T) {
+	var orders typed.Adapter[*order]
+	for _, data := range []string{"", "null", " null\n", "{} {}", `{"Count":"2"}`, "[]"} {
+		o, err := orders.Decode([]byte(data))
+		require.ErrorContains(t, err, "cannot decode *typed_test.order", "%q", data)
+		require.Nil(t, o)
+	}
+	_, err := orders.Message(nil)
+	require.ErrorContains(t, err, "cannot encode *typed_test.order: the value is null")
+	require.ErrorContains(t, typed.Adapter[float64]{}.Send(t.Context(), nil, 1, math.NaN()), "NaN", "before anything is sent")
+
+	require.Equal(t, &order{Item: "tea"}, must(orders.Decode([]byte(`{"Item":"tea","Later":1}`))))
+	var lists typed.Adapter[[]int]
+	require.Nil(t, must(lists.Decode(must(lists.Encode(nil)))))
+	require.EqualValues(t, "null", must(typed.Adapter[json.RawMessage]{}.Decode([]byte("null"))))
+}
+
+func TestEncodeMakesNoTombstone(t *testing.T) {
+	require.NotNil(t, must(typed.Adapter[[]byte]{Codec: typed.Bytes{}}.Encode(nil)))
+}
