@@ -1,0 +1,103 @@
+package kafkaclients
+
+import (
+	"context"
+	"errors"
+	"strconv"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/internal/interop/harness"
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/table"
+)
+
+// TestTableOnApache takes a table through transactions, Kafka's own compaction and added partitions.
+func TestTableOnApache(t *testing.T) {
+	if testing.Short() {
+		t.Skip("starts a JVM")
+	}
+	side := harness.StartKraftKafkasWith(t, "4.4.0", 1, harness.KraftOptions{More: "log.cleaner.enable=true\nlog.cleaner.backoff.ms=200\n"})
+	client := (&harness.KafkaTarget{Seeds: side.Addrs}).Connect(t)
+	ctx, cancel := context.WithTimeout(t.Context(), 5*time.Minute)
+	defer cancel()
+	open := func() *table.Table[int] {
+		tb, err := table.Open(ctx, client, table.Config[int]{Topic: "t"})
+		require.NoError(t, err)
+		return tb
+	}
+	running, want := open(), map[string]int{}
+	agree := func(after string) {
+		t.Helper()
+		require.NoError(t, running.Sync(ctx), after)
+		fresh := open()
+		defer fresh.Close()
+		for _, tb := range []*table.Table[int]{running, fresh} {
+			have := map[string]int{}
+			for e, err := range tb.List("") {
+				require.NoError(t, err)
+				have[e.Key] = e.Value
+			}
+			require.Equal(t, want, have, after)
+		}
+	}
+	put := func(key string, n int) {
+		require.NoError(t, running.Put(ctx, key, n))
+		got, err := running.Get(key)
+		require.NoError(t, err)
+		require.Equal(t, n, got)
+		want[key] = n
+	}
+	remove := func(key string) {
+		require.NoError(t, running.Delete(ctx, key))
+		delete(want, key)
+	}
+	agree("the topic was created")
+
+	for i := range 12 {
+		put(strconv.Itoa(i%4), i)
+	}
+	remove("0")
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "g", Topics: []string{"t"}})
+	require.NoError(t, err)
+	lag, err := consumer.Lag(ctx)
+	require.NoError(t, err)
+	require.Equal(t, map[mq.TopicPartition]int64{{Topic: "t"}: 13}, lag)
+
+	producer, err := client.NewProducer(mq.ProducerConfig{TransactionalID: "txn"})
+	require.NoError(t, err)
+	for n, outcome := range []error{nil, errors.New("abort")} {
+		require.Equal(t, outcome, producer.Transact(ctx, func(tx *mq.Transaction) error {
+			require.NoError(t, tx.Send(&mq.Record{Topic: "t", Key: []byte("txn"), Value: []byte(strconv.Itoa(n))}))
+			require.NoError(t, producer.Flush(ctx))
+			return outcome
+		}))
+		want["txn"] = 0
+		agree("the log ends in a marker")
+	}
+
+	require.NoError(t, client.AlterTopicConfigs(ctx, "t", mq.ConfigChange{Name: "segment.ms", Value: "100"},
+		mq.ConfigChange{Name: "delete.retention.ms", Value: "100"}, mq.ConfigChange{Name: "min.cleanable.dirty.ratio", Value: "0"}))
+	harness.WaitUpTo(t, 2*time.Minute, "compaction removes the tombstone", func() bool {
+		put("tick", want["tick"]+1) // Kafka ends a segment only when it appends
+		c, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{"t"}})
+		require.NoError(t, err)
+		defer c.Close()
+		for r, err := range c.Records(ctx) {
+			require.NoError(t, err)
+			if key := string(r.Key); key == "0" || key == "tick" {
+				return key == "tick"
+			}
+		}
+		return false
+	})
+	agree("compaction")
+
+	require.NoError(t, client.CreatePartitions(ctx, "t", 16))
+	agree("partitions were added, and are empty")
+	put("1", 100)
+	remove("2")
+	agree("keys have moved")
+}

@@ -1,0 +1,26 @@
+// Package table keeps a compacted topic as a sorted map in memory: get, put, delete, range and watch.
+//
+// Every [Table] reads the whole topic, so each process has a full copy, and reads cost no request. A record's key is
+// the table's key, and a record without a value deletes it. Any producer may write the topic, also in transactions,
+// of which a table sees only the committed ones. The package works on vivarium and on Apache Kafka.
+//
+// # What is promised
+//
+//   - [Open] returns when the table has caught up with the topic.
+//   - After [Table.Put] or [Table.Delete] has returned nil, the write is replicated, and this table's reads see it or a
+//     later one. Other tables see it a moment later, and at the latest when their [Table.Sync] has returned.
+//   - The last write of a key wins. There is no compare-and-set, so give a key that is read and then written one writer
+//     at a time. The records of one transaction appear one by one.
+//   - A watcher never holds up the table. One that falls behind skips to the latest state of each key.
+//   - While the cluster is away, reads return the last state, and [Table.Err] says why it may be old.
+//
+// # When the topic changes
+//
+// Every 5 s, and in Sync, a table compares itself with the topic. It reads the topic anew if that has more partitions,
+// was created again, or has lost records; and if the table was behind for longer than delete.retention.ms, so that it
+// may have missed a tombstone. Meanwhile reads return the old state, and afterwards watchers get the difference.
+//
+// Added partitions give a key a new partition. Among the partitions that have the key, the record with the latest
+// timestamp wins. Delete removes the key from all of them. Another producer's tombstone hides a value in another
+// partition only until compaction removes that tombstone.
+package table

@@ -1,0 +1,232 @@
+package table
+
+import (
+	"bytes"
+	"context"
+	"errors"
+	"fmt"
+	"maps"
+	"slices"
+	"time"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// pollPeriod is how often a caller that waits looks at the consumer's positions.
+	pollPeriod = 10 * time.Millisecond
+	// errorPatience is how long a caller waits before the consumer's errors count, which may concern other partitions.
+	errorPatience = time.Second
+	// retentionMin keeps a topic with transactions and a tiny delete.retention.ms from being read anew in every Sync.
+	retentionMin = time.Second
+)
+
+// errOutdated stops a reader whose rows may differ from the topic in a way that no later record mends.
+var errOutdated = errors.New("the table is reading its topic anew")
+
+// reader reads the topic from its start into rows, with a fixed number of partitions.
+type reader struct {
+	s         *store
+	consumer  *mq.Consumer
+	id        [16]byte
+	retention time.Duration // of tombstones
+	ctx       context.Context
+	stop      context.CancelCauseFunc // the rows do not change afterwards
+
+	// The store's mutex guards the rest.
+	rows      *rows
+	next      []int64            // by partition: rows has the records below this offset
+	changed   chan struct{}      // closed when next changes; nil unless a caller waits
+	interrupt context.CancelFunc // ends the loop over the consumer's records
+	current   time.Time          // rows has all that was stable at this time
+	skipped   bool               // an offset without a record was passed since
+	err       error              // the consumer's last one
+	errTime   time.Time
+}
+
+func (s *store) startReader(ctx context.Context) (*reader, error) {
+	info, retention, err := s.describe(ctx)
+	if err != nil {
+		return nil, err
+	}
+	starts := map[mq.TopicPartition]int64{}
+	for p := range info.Partitions {
+		starts[mq.TopicPartition{Topic: s.topic, Partition: int32(p)}] = mq.OffsetEarliest
+	}
+	consumer, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: starts, Isolation: mq.ReadCommitted, DisableHooks: true})
+	if err != nil {
+		return nil, err
+	}
+	r := &reader{
+		s: s, consumer: consumer, id: info.ID, retention: max(retention, retentionMin),
+		rows: newRows(), next: make([]int64, len(starts)), interrupt: func() {},
+	}
+	r.ctx, r.stop = context.WithCancelCause(s.ctx)
+	s.mu.Lock()
+	closed := s.ctx.Err() != nil
+	if !closed {
+		s.wg.Go(r.run)
+	}
+	s.mu.Unlock()
+	if closed {
+		return nil, errors.Join(mq.ErrClosed, consumer.Close())
+	}
+	return r, nil
+}
+
+// run applies records until the reader stops.
+//
+// The consumer passes markers, aborted transactions and compacted records without yielding anything. Its position tells
+// of them, but also counts a record that is about to be applied. So run looks at positions only between two loops, and
+// a caller that waits for one of them interrupts the loop.
+func (r *reader) run() {
+	defer r.consumer.Close()
+	for r.ctx.Err() == nil {
+		ctx, cancel := context.WithCancel(r.ctx)
+		r.s.mu.Lock()
+		r.interrupt = cancel
+		r.s.mu.Unlock()
+		for record, err := range r.consumer.Records(ctx) {
+			r.apply(record, err)
+		}
+		cancel()
+		for p := range int32(len(r.next)) {
+			at := r.position(p)
+			r.s.mu.Lock()
+			r.passLocked(p, at, at)
+			r.s.mu.Unlock()
+		}
+	}
+}
+
+// position returns the consumer's position, or a negative number while it has none.
+func (r *reader) position(p int32) int64 {
+	at, _ := r.consumer.Position(mq.TopicPartition{Topic: r.s.topic, Partition: p})
+	return at
+}
+
+// apply takes what the consumer yields.
+func (r *reader) apply(record *mq.Record, err error) {
+	s := r.s
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	switch {
+	case r.ctx.Err() != nil:
+	case errors.Is(err, mq.ErrClosed):
+		s.cancel(mq.ErrClosed)
+	case err != nil:
+		r.err, r.errTime = err, time.Now()
+	case record.Offset < r.next[record.Partition]: // the log was truncated, or the topic created again
+		r.stop(errOutdated)
+	default:
+		if record.Key != nil { // one without a key may be from before the topic was compacted
+			r.storeLocked(record)
+		}
+		r.passLocked(record.Partition, record.Offset, record.Offset+1)
+	}
+}
+
+func (r *reader) storeLocked(record *mq.Record) {
+	key, published := string(record.Key), r.s.mu.reader == r
+	was, _ := r.rows.Get(row{key: key})
+	now := row{key, was.versions}.with(version{record.Partition, record.Offset, record.Timestamp.UnixMilli(), bytes.Clone(record.Value)}, len(r.next))
+	if published && !now.same(was) {
+		for w := range r.s.mu.watchers {
+			w.noteLocked(r.rows, now)
+		}
+	}
+	if published && now.empty() { // until then a tombstone stays, to hide older values in partitions yet to be read
+		r.rows.Delete(now)
+	} else {
+		r.rows.ReplaceOrInsert(now)
+	}
+}
+
+// passLocked advances a partition to next. No record was found below from.
+func (r *reader) passLocked(p int32, from, next int64) {
+	if next <= r.next[p] {
+		return
+	}
+	r.skipped = r.skipped || from > r.next[p]
+	if r.next[p] = next; r.changed != nil {
+		close(r.changed)
+		r.changed = nil
+	}
+}
+
+// catchUp waits until the rows have reached the ends that list returns. If they are outdated, it stops the reader.
+func (r *reader) catchUp(ctx context.Context, list listEnds) error {
+	s, began := r.s, time.Now()
+	s.mu.Lock()
+	before := slices.Clone(r.next)
+	s.mu.Unlock()
+	asking, cancel := context.WithCancel(ctx)
+	defer cancel()
+	defer context.AfterFunc(r.ctx, cancel)()
+	listed, err := list(asking, s.topic, mq.OffsetLatest)
+	if err == nil {
+		var info mq.TopicInfo
+		if info, err = s.client.DescribeTopic(asking, s.topic); err == nil && info.ID != r.id {
+			r.stop(errOutdated)
+		}
+	}
+	ends := map[int32]int64{}
+	for p, end := range listed {
+		if ends[p] = end.Offset; int(p) >= len(before) || end.Offset < before[p] {
+			r.stop(errOutdated)
+		}
+	}
+	if err == nil || r.ctx.Err() != nil {
+		err = r.await(ctx, ends)
+	}
+	if err != nil {
+		return err
+	}
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if r.skipped && s.mu.reader == r && time.Since(r.current) > r.retention { // it may have skipped a removed tombstone
+		r.stop(errOutdated)
+		return errOutdated
+	}
+	if r.skipped = false; began.After(r.current) {
+		r.current = began
+	}
+	return nil
+}
+
+// await waits until the rows have the records below the ends, and removes from ends the partitions that have.
+func (r *reader) await(ctx context.Context, ends map[int32]int64) error {
+	poll, began := time.NewTicker(pollPeriod), time.Now()
+	defer poll.Stop()
+	for {
+		r.s.mu.Lock()
+		if r.ctx.Err() != nil {
+			r.s.mu.Unlock()
+			return context.Cause(r.ctx)
+		}
+		maps.DeleteFunc(ends, func(p int32, end int64) bool { return r.next[p] >= end })
+		if r.changed == nil {
+			r.changed = make(chan struct{})
+		}
+		changed, interrupt, err, failing := r.changed, r.interrupt, r.err, r.errTime.Sub(began) > errorPatience
+		r.s.mu.Unlock()
+		switch {
+		case len(ends) == 0:
+			return nil
+		case failing:
+			return err
+		}
+		select {
+		case <-changed:
+		case <-r.ctx.Done():
+		case <-ctx.Done():
+			return fmt.Errorf("%w; partitions %v are behind", ctx.Err(), slices.Sorted(maps.Keys(ends)))
+		case <-poll.C:
+			for p, end := range ends {
+				if r.position(p) >= end {
+					interrupt()
+				}
+			}
+		}
+	}
+}

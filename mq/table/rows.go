@@ -1,0 +1,122 @@
+package table
+
+import (
+	"bytes"
+	"cmp"
+	"iter"
+	"slices"
+	"strings"
+	"time"
+
+	"github.com/google/btree"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// version is the last record of a key in one partition.
+type version struct {
+	partition int32
+	offset    int64
+	millis    int64
+	value     []byte // nil: a tombstone
+}
+
+// row is a key with its versions, the winning one first. It has several only if the key was written to several
+// partitions. A row is never modified, so snapshots and watchers share it.
+type row struct {
+	key      string
+	versions []version
+}
+
+// rows is a table's content. A clone takes constant time, and is safe to read while the original changes.
+type rows = btree.BTreeG[row]
+
+func newRows() *rows { return btree.NewG(16, func(a, b row) bool { return a.key < b.key }) }
+
+// value returns nil if the key is deleted or unknown.
+func (r row) value() []byte {
+	if len(r.versions) == 0 {
+		return nil
+	}
+	return r.versions[0].value
+}
+
+// same reports whether both rows show the same write, or both no value.
+func (r row) same(other row) bool {
+	if r.value() == nil || other.value() == nil {
+		return r.value() == nil && other.value() == nil
+	}
+	a, b := r.versions[0], other.versions[0]
+	return a.partition == b.partition && a.offset == b.offset && bytes.Equal(a.value, b.value)
+}
+
+// empty reports whether no partition has a value for the key.
+func (r row) empty() bool {
+	return !slices.ContainsFunc(r.versions, func(v version) bool { return v.value != nil })
+}
+
+// home returns the partition that a key is written to, among n.
+func home(key string, n int) int32 {
+	return mq.DefaultPartitioner(&mq.Record{Key: []byte(key)}, int32(n), 0)
+}
+
+// with returns the row with v as the version of v's partition, among n. The order of calls for different partitions
+// does not matter, so all tables agree.
+func (r row) with(v version, n int) row {
+	versions := append(make([]version, 0, max(len(r.versions), 1)), v)
+	for _, old := range r.versions {
+		if old.partition != v.partition {
+			versions = append(versions, old)
+		}
+	}
+	if len(versions) > 1 {
+		first := home(r.key, n)
+		rank := func(v version) int32 { return (v.partition - first + int32(n)) % int32(n) }
+		slices.SortFunc(versions, func(a, b version) int { return cmp.Or(cmp.Compare(b.millis, a.millis), cmp.Compare(rank(a), rank(b))) })
+	}
+	return row{r.key, versions}
+}
+
+// records returns what gives the key a value, or deletes it if value is nil, in a topic of n partitions.
+func (r row) records(topic string, n int, value []byte) []*mq.Record {
+	key := []byte(r.key)
+	out := []*mq.Record{{Topic: topic, Partition: home(r.key, n), Key: key, Value: value, Timestamp: time.Now()}}
+	for _, v := range r.versions {
+		if v.partition == out[0].Partition {
+			continue
+		}
+		if after := time.UnixMilli(v.millis + 1); after.After(out[0].Timestamp) { // its writer's clock may be ahead
+			out[0].Timestamp = after
+		}
+		if value == nil && v.value != nil { // as old as the value, so that it hides no later write in another partition
+			out = append(out, &mq.Record{Topic: topic, Partition: v.partition, Key: key, Timestamp: time.UnixMilli(max(v.millis, 0))})
+		}
+	}
+	return out
+}
+
+// live yields the rows that have a value, from a key on.
+func live(all *rows, from string) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		all.AscendGreaterOrEqual(row{key: from}, func(r row) bool { return r.value() == nil || yield(r) })
+	}
+}
+
+// difference yields the changes that lead from old to now among the keys with a prefix, deletions first.
+func difference(old, now *rows, prefix string) iter.Seq[row] {
+	return func(yield func(row) bool) {
+		for r := range live(old, prefix) {
+			if !strings.HasPrefix(r.key, prefix) {
+				break
+			}
+			if is, _ := now.Get(r); is.value() == nil && !yield(row{key: r.key}) {
+				return
+			}
+		}
+		for r := range live(now, prefix) {
+			if was, _ := old.Get(r); !strings.HasPrefix(r.key, prefix) || !was.same(r) && !yield(r) {
+				return
+			}
+		}
+	}
+}

@@ -1,0 +1,249 @@
+package table
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"math"
+	"strconv"
+	"sync"
+	"time"
+
+	"github.com/vivarium-go/vivarium/internal/base/retry"
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+const (
+	// A table compares itself with its topic in each checkPeriod, and reports a failure after checkTimeout.
+	checkPeriod, checkTimeout = 5 * time.Second, 10 * time.Second
+	// transactionWait is how long Open waits for open transactions. A committed one looks open until its markers are
+	// written.
+	transactionWait = time.Second
+)
+
+// store is a table without its codec. It has one goroutine, which runs follow, and one for each reader.
+type store struct {
+	client    *mq.Client
+	topic     string
+	producer  *mq.Producer
+	ctx       context.Context // ends with the table, with the cause mq.ErrClosed
+	cancel    context.CancelCauseFunc
+	wg        sync.WaitGroup
+	reloading chan struct{} // a lock: holds a value while a new reader catches up
+
+	mu struct { // also guards the readers and watchers
+		sync.Mutex
+		reader   *reader // whose rows are the table's; nil only in openStore
+		watchers map[*watcher]struct{}
+		err      error // of the last check
+	}
+}
+
+// listEnds is Client.ListOffsets or Client.ListStableOffsets.
+type listEnds func(ctx context.Context, topic string, at int64) (map[int32]mq.ListedOffset, error)
+
+func openStore(ctx context.Context, client *mq.Client, topic string) (*store, error) {
+	if _, err := client.DescribeTopic(ctx, topic); errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+		err = client.CreateTopic(ctx, mq.TopicSpec{Name: topic, Configs: map[string]string{"cleanup.policy": "compact"}})
+		if err != nil && !errors.Is(err, mq.ErrTopicAlreadyExists) && !errors.Is(err, mq.ErrUnknownOutcome) {
+			return nil, err
+		}
+	} else if err != nil {
+		return nil, err
+	}
+	producer, err := client.NewProducer(mq.ProducerConfig{Partitioner: mq.ManualPartitioner})
+	if err != nil {
+		return nil, err
+	}
+	s := &store{client: client, topic: topic, producer: producer, reloading: make(chan struct{}, 1)}
+	s.ctx, s.cancel = context.WithCancelCause(context.Background())
+	s.mu.watchers = map[*watcher]struct{}{}
+	if err := s.reload(ctx, nil); err != nil {
+		return nil, errors.Join(err, s.close())
+	}
+	grace, cancel := context.WithTimeout(ctx, transactionWait)
+	defer cancel()
+	_ = s.sync(grace, client.ListOffsets) // the table has what was stable already
+	s.wg.Go(s.follow)
+	return s, nil
+}
+
+func (s *store) close() error {
+	s.mu.Lock()
+	s.cancel(mq.ErrClosed) // under the mutex, so that no reader starts afterwards
+	s.mu.Unlock()
+	s.wg.Wait()
+	return s.producer.Close()
+}
+
+// follow compares the table with its topic, and replaces an outdated reader, until the table ends.
+func (s *store) follow() {
+	for s.ctx.Err() == nil {
+		r := s.reader()
+		_ = retry.Sleep(r.ctx, checkPeriod)
+		ctx, cancel := context.WithTimeout(s.ctx, checkTimeout)
+		err := r.catchUp(ctx, s.client.ListStableOffsets)
+		cancel()
+		if r.ctx.Err() != nil {
+			slow := time.AfterFunc(checkTimeout, func() { s.report(r, errOutdated) })
+			err = s.reload(s.ctx, r)
+			slow.Stop()
+		}
+		if errors.Is(err, mq.ErrClosed) { // the client is, and no reader may be left to notice
+			s.cancel(mq.ErrClosed)
+		}
+		if s.report(r, err); err != nil {
+			_ = retry.Sleep(s.ctx, time.Second)
+		}
+	}
+}
+
+// report sets the result of Table.Err, unless r has been replaced.
+func (s *store) report(r *reader, err error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.mu.reader == r {
+		s.mu.err = err
+	}
+}
+
+func (s *store) failure() error {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return mq.ErrClosed
+	}
+	return s.mu.err
+}
+
+func (s *store) reader() *reader {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.reader
+}
+
+func (s *store) get(key string) (row, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r, _ := s.mu.reader.rows.Get(row{key: key})
+	return r, context.Cause(s.ctx)
+}
+
+func (s *store) snapshot() (*rows, error) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	return s.mu.reader.rows.Clone(), context.Cause(s.ctx)
+}
+
+// sync waits until the table has reached the ends that list returns.
+func (s *store) sync(ctx context.Context, list listEnds) error {
+	for {
+		r := s.reader()
+		err := r.catchUp(ctx, list)
+		if !errors.Is(err, errOutdated) {
+			if err == nil {
+				s.report(r, nil)
+			}
+			return err
+		}
+		if err := s.reload(ctx, r); err != nil {
+			return err
+		}
+	}
+}
+
+// write sends a value or a tombstone, and waits until the table has read it.
+func (s *store) write(ctx context.Context, key string, value []byte) error {
+	s.mu.Lock()
+	r := s.mu.reader
+	known, _ := r.rows.Get(row{key: key})
+	records := row{key, known.versions}.records(s.topic, len(r.next), value)
+	before := r.next[records[0].Partition]
+	s.mu.Unlock()
+	if s.ctx.Err() != nil {
+		return mq.ErrClosed
+	}
+	if err := s.producer.SendSync(ctx, records...); err != nil {
+		return err
+	}
+	if records[0].Offset < before {
+		r.stop(errOutdated)
+	}
+	ends := map[int32]int64{}
+	for _, record := range records {
+		ends[record.Partition] = record.Offset + 1
+	}
+	err := r.await(ctx, ends)
+	if errors.Is(err, errOutdated) {
+		err = s.sync(ctx, s.client.ListOffsets)
+	}
+	if err != nil {
+		return fmt.Errorf("%w: it is written, but the table has not read it back: %w", mq.ErrUnknownOutcome, err)
+	}
+	return nil
+}
+
+// reload replaces a reader that has stopped by one that has caught up, unless another call has done so. The old one
+// stopped before the new one asks for the ends, so the table never steps back.
+func (s *store) reload(ctx context.Context, old *reader) error {
+	select {
+	case s.reloading <- struct{}{}:
+		defer func() { <-s.reloading }()
+	case <-ctx.Done():
+		return ctx.Err()
+	}
+	for s.reader() == old {
+		r, err := s.startReader(ctx)
+		if err != nil {
+			return err
+		}
+		if err = r.catchUp(ctx, s.client.ListStableOffsets); err == nil {
+			s.publish(r)
+		} else if r.stop(err); !errors.Is(err, errOutdated) {
+			return err
+		}
+	}
+	return nil
+}
+
+// publish makes a reader's rows the table's.
+func (s *store) publish(r *reader) {
+	s.mu.Lock()
+	defer s.mu.Unlock()
+	r.rows.Clone().Ascend(func(kept row) bool {
+		if kept.empty() {
+			r.rows.Delete(kept)
+		}
+		return true
+	})
+	for w := range s.mu.watchers {
+		w.skipLocked(s.mu.reader.rows)
+	}
+	s.mu.reader, s.mu.err = r, nil
+}
+
+// describe returns the topic's partitions, and how long it keeps tombstones. It waits a little for a new topic, which
+// not every broker knows at once.
+func (s *store) describe(ctx context.Context) (info mq.TopicInfo, retention time.Duration, err error) {
+	var configs []mq.ConfigEntry
+	for attempts := 1; ; attempts++ {
+		if info, err = s.client.DescribeTopic(ctx, s.topic); err == nil {
+			if configs, err = s.client.DescribeTopicConfigs(ctx, s.topic); errors.Is(err, mq.ErrTopicAuthorizationFailed) {
+				err = nil // reading and writing need no right to describe the configuration
+			}
+		}
+		if !errors.Is(err, mq.ErrUnknownTopicOrPartition) || attempts == 20 || retry.Sleep(ctx, 100*time.Millisecond) != nil {
+			break
+		}
+	}
+	retention = 24 * time.Hour
+	for _, c := range configs {
+		if c.Name == "cleanup.policy" && c.Value != "compact" {
+			err = fmt.Errorf("the topic's cleanup.policy is %q, want \"compact\": %w", c.Value, mq.ErrInvalidConfig)
+		}
+		if millis, bad := strconv.ParseInt(c.Value, 10, 64); c.Name == "delete.retention.ms" && bad == nil {
+			retention = time.Duration(min(millis, math.MaxInt64/int64(time.Millisecond))) * time.Millisecond
+		}
+	}
+	return info, retention, err
+}
