@@ -82,7 +82,7 @@ func (s store) read(ctx context.Context) (*state, error) {
 // last reads the committed records from an offset up to end at least, and returns the last one, or nil.
 func (s store) last(ctx context.Context, from, end int64) (last *mq.Record, err error) {
 	tp := mq.TopicPartition{Topic: s.topic}
-	c, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: map[mq.TopicPartition]int64{tp: from}, Isolation: mq.ReadCommitted, FetchWaitMax: endPoll})
+	c, err := s.client.NewConsumer(mq.ConsumerConfig{Partitions: map[mq.TopicPartition]int64{tp: from}, Isolation: mq.ReadCommitted, FetchWaitMax: endPoll, DisableHooks: true})
 	if err != nil {
 		return nil, err
 	}
