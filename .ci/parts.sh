@@ -4,7 +4,7 @@ set -uo pipefail
 # With -trimpath the builds of releases and of nested modules share the cache; internal/tidy then needs GOROOT.
 export GOTOOLCHAIN=local GOFLAGS="${GOFLAGS:-} -trimpath" GOROOT="$(go env GOROOT)"
 
-all_parts=(checks tests race proofs mutants fuzz interop faults bench)
+all_parts=(checks tests race proofs mutants fuzz examples interop faults bench)
 # The commit's hash chooses the samples of .ci/run, so that a second run on one commit runs the same ones.
 commit=$(git rev-parse --short=8 HEAD)
 pick=$((16#${commit:0:8}))
@@ -171,6 +171,15 @@ newer_findings() {
   [ ${#packages[@]} -gt 0 ] || return 0
   { tool staticcheck "${packages[@]}" 2>&1 || [ $? = 1 ]; } | # status 1: it has findings, perhaps in older files only
     awk -F: -v dir="${PWD#"$root"/}/" 'NR == FNR { older[$0]; next } !/^\t/ && !((dir $1) in older)' "$older" -
+}
+
+# examples/bus is a module of its own, since it needs OpenTelemetry and a driver for PostgreSQL.
+part_examples() {
+  install_packages postgresql
+  cd examples/bus || exit
+  go mod tidy -diff
+  lint_nested
+  gotest ./...
 }
 
 part_interop() {

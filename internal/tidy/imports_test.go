@@ -67,6 +67,11 @@ var layers = map[string][]string{
 
 	"mq/periodic": {"mq", "internal/base/retry"},
 
+	"mq/table": {"mq", "mq/typed", "internal/base/retry", "internal/base/wake"},
+	"mq/typed": {"mq"},
+
+	"examples/bus": {"mq", "mq/table", "mq/typed"},
+
 	"mq/internal/logdir":    {"mq/internal/aside", "mq/internal/backend", "mq/internal/brokercfg", "mq/internal/burst", "mq/internal/layout", "mq/internal/mount", "mq/internal/pack", "mq/internal/partition", "wal", "internal/base", "internal/storage"},
 	"mq/internal/peer":      {"mq/internal/brokercfg", "mq/internal/meta", "mq/internal/sasl", "mq/internal/tlsconn", "mq/internal/wire", "internal/base"},
 	"mq/internal/zksession": {"mq/internal/acl", "mq/internal/brokercfg", "mq/internal/controller", "mq/internal/kerr", "mq/internal/layout", "mq/internal/meta", "mq/internal/peer", "mq/internal/replica", "zk", "internal/base"},

@@ -29,7 +29,7 @@ const (
 var folderCeilings = map[string]int{"mq": 50}
 
 // public packages are those that users import; each teaches by Examples.
-var public = []string{"wal", "zk", "mq"}
+var public = []string{"wal", "zk", "mq", "mq/table", "mq/typed"}
 
 func TestTopLevel(t *testing.T) {
 	want := []string{"LICENSE", "README.md", "examples", "go.mod", "go.sum", "internal", "mq", "wal", "zk"}
@@ -152,6 +152,15 @@ func TestOlderFilesOnlyShrink(t *testing.T) {
 	require.Equal(t, olderFiles, len(files), "lower the constant for a file that leaves the list; none may join it")
 	for _, file := range files {
 		require.FileExists(t, filepath.Join(root, file))
+	}
+}
+
+// The main module's ./... does not reach a nested one.
+func TestCIEntersEveryModule(t *testing.T) {
+	parts, err := os.ReadFile(filepath.Join(root, ".ci/parts.sh"))
+	require.NoError(t, err)
+	for _, dir := range nestedModules(t) {
+		require.True(t, strings.Contains(string(parts), "cd "+dir+" "), "no part of .ci/parts.sh tests %s", dir)
 	}
 }
 

@@ -24,7 +24,7 @@ type source struct {
 	path   string // relative to the root, with slashes
 	dir    string
 	test   bool
-	nested bool // in a module of its own
+	nested bool // in a module of its own below internal; the modules of examples keep all rules
 	lines  int
 	text   string
 	ast    *ast.File
@@ -56,7 +56,7 @@ func sources(t *testing.T) []*source {
 		require.NoError(t, err)
 		s := parse(t, fset, path, string(data))
 		for _, n := range nested {
-			s.nested = s.nested || s.dir == n || strings.HasPrefix(s.dir, n+"/")
+			s.nested = s.nested || strings.HasPrefix(n, "internal/") && strings.HasPrefix(s.dir+"/", n+"/")
 		}
 		all = append(all, s)
 	})
