@@ -121,6 +121,7 @@ transaction.state.log.num.partitions=1 transaction.state.log.replication.factor=
 		props += " authorizer.class.name=kafka.security.authorizer.AclAuthorizer zookeeper.connect=" + b.zookeeper
 	} else {
 		props += fmt.Sprintf(`,CONTROLLER://127.0.0.1:%d controller.quorum.voters=1@127.0.0.1:%[1]d controller.listener.names=CONTROLLER node.id=1
+share.coordinator.state.topic.num.partitions=1 share.coordinator.state.topic.replication.factor=1 share.coordinator.state.topic.min.isr=1
 process.roles=broker,controller authorizer.class.name=org.apache.kafka.metadata.authorizer.StandardAuthorizer`, ports[1])
 	}
 	file := filepath.Join(process.Dir, "server.properties")

@@ -106,6 +106,8 @@ func TestCLIExitCodes(t *testing.T) {
 		require.Zero(t, command.Run(t.Context(), append([]string{"cli"}, args...), &out, io.Discard))
 		require.Equal(t, want+"\n", out.String())
 	}
+	_, stderr := cli("127.0.0.1:1", "-waitforconnection", "-timeout", "2s", "ls", "/")
+	require.Regexp(t, "^still connecting to 127.0.0.1:1: .*refused", stderr)
 	code, stderr := cli("127.0.0.1:1", "-waitforconnection", "-timeout", "50", "ls", "/")
 	require.Equal(t, 1, code)
 	require.Equal(t, "vivarium: KeeperErrorCode = ConnectionLoss\n", stderr)

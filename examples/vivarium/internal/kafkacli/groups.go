@@ -118,7 +118,7 @@ func groups(c *call) error {
 	case c.has("delete-offsets"):
 		return deleteOffsets(c, names[0])
 	}
-	deleteGroups(c, "consumer", names)
+	deleteGroups(c, "consumer", names, func(name string) error { return c.client.DeleteGroups(c.step(), name) })
 	return nil
 }
 
@@ -169,12 +169,12 @@ func listGroups(c *call, all []mq.GroupListing) error {
 	return nil
 }
 
-// deleteGroups deletes groups of a kind, prints the result, and reports whether all were deleted.
-func deleteGroups(c *call, kind string, names []string) bool {
+// deleteGroups calls remove for each group of a kind, and prints the results.
+func deleteGroups(c *call, kind string, names []string, remove func(name string) error) {
 	var deleted, failures []string
 	for i, name := range names {
 		c.doing("deleting group %d of %d", i+1, len(names))
-		if err := c.client.DeleteGroups(c.step(), name); err != nil {
+		if err := remove(name); err != nil {
 			failures = append(failures, fmt.Sprintf("* Group '%s' could not be deleted due to: %s%s\n", name, since(c, kafka4, "", "java.util.concurrent.ExecutionException: "), exception(err)))
 		} else {
 			deleted = append(deleted, "'"+name+"'")
@@ -182,13 +182,12 @@ func deleteGroups(c *call, kind string, names []string) bool {
 	}
 	if len(failures) == 0 {
 		c.printf("Deletion of requested %s groups (%s) was successful.\n", kind, strings.Join(deleted, ", "))
-		return true
+		return
 	}
 	c.printf("\nError: Deletion of some %s groups failed:\n%s", kind, strings.Join(failures, ""))
 	if len(deleted) > 0 {
 		c.printf("\nThese %s groups were deleted successfully: %s\n", kind, strings.Join(deleted, ", "))
 	}
-	return false
 }
 
 // namedPartitions returns what a value of --topic means: orders, or orders:0,1.

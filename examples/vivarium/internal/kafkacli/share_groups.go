@@ -25,8 +25,12 @@ var shareGroupsTool = &tool{
 		{"state", "[STATES]", "describe the state; with --list print states, and only groups in these"},
 	}, groupFlags),
 	failed: func(c *call, err error) int {
-		c.printf("\nError: Executing share group command failed due to %s\n", message(err))
-		return 1
+		if _, refused := errors.AsType[scriptError](err); refused {
+			c.printError(err)
+			return 1
+		}
+		c.printf("\nError: Executing share group command failed due to %s\n", exception(err))
+		return 0 // as the script
 	},
 }
 
@@ -61,14 +65,12 @@ func shareGroups(c *call) error {
 	case c.has("delete-offsets"):
 		return deleteShareOffsets(c, chosen[0])
 	}
-	for _, name := range chosen {
+	deleteGroups(c, "share", chosen, func(name string) error {
 		if !slices.Contains(names, name) { // the request would delete a consumer group too
-			return scriptErrorf("Group '%s' is not a share group.", name)
+			return responseError(name, mq.ErrGroupIDNotFound.Code(), new("Group '"+name+"' is not a share group."))
 		}
-	}
-	if !deleteGroups(c, "share", chosen) {
-		return errors.New("not all groups were deleted")
-	}
+		return c.client.DeleteGroups(c.step(), name)
+	})
 	return nil
 }
 
@@ -237,10 +239,10 @@ func deleteShareOffsets(c *call, name string) error {
 	for _, topic := range slices.Sorted(maps.Keys(results)) {
 		status := "Successful"
 		if results[topic] != nil {
-			status, err = "Error: "+message(results[topic]), results[topic]
+			status = "Error: " + message(results[topic])
 		}
 		rows = append(rows, []string{topic, status})
 	}
 	c.printf("\n%s", table(rows, growing("TOPIC", 15), col("STATUS", 0)))
-	return err
+	return nil
 }

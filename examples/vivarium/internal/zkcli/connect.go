@@ -1,8 +1,11 @@
 package zkcli
 
 import (
+	"cmp"
 	"context"
 	"errors"
+	"fmt"
+	"log/slog"
 	"net"
 	"sync/atomic"
 	"time"
@@ -12,9 +15,10 @@ import (
 )
 
 const (
-	connectGrace      = time.Second            // how long a command waits while no server accepts the client
-	connectPollPeriod = 100 * time.Millisecond // how often that is checked
-	promptWait        = 250 * time.Millisecond // how long the first prompt waits to show CONNECTED
+	connectGrace      = time.Second             // how long a command waits while no server accepts the client
+	connectNotice     = 1500 * time.Millisecond // after which a longer wait is reported
+	connectPollPeriod = 100 * time.Millisecond  // how often that is checked
+	promptWait        = 250 * time.Millisecond  // how long the first prompt waits to show CONNECTED
 )
 
 // errInterrupted is the error of a command that Ctrl-C has ended.
@@ -29,7 +33,29 @@ type connection struct {
 
 	net     *attempts
 	servers int // how many the connect string lists
+	failure lastFailure
 }
+
+// lastFailure is a log handler that keeps the last error which the client has logged.
+type lastFailure struct{ err atomic.Pointer[error] }
+
+func (*lastFailure) Enabled(context.Context, slog.Level) bool { return true }
+func (l *lastFailure) WithAttrs([]slog.Attr) slog.Handler     { return l }
+func (l *lastFailure) WithGroup(string) slog.Handler          { return l }
+
+func (l *lastFailure) Handle(_ context.Context, r slog.Record) error {
+	for a := range r.Attrs {
+		if err, ok := a.Value.Any().(error); ok {
+			l.err.Store(&err)
+		}
+	}
+	return nil
+}
+
+// errNoResponse stands for the failure of an attempt that has not ended yet.
+var errNoResponse = errors.New("no response")
+
+func (l *lastFailure) load() error { return *cmp.Or(l.err.Load(), &errNoResponse) }
 
 // attempts is a network that counts failed and closed connections. Once the count has grown by the number of servers,
 // all have been tried.
@@ -74,6 +100,7 @@ func (sh *shell) connect(server string) error {
 	told := make(chan struct{}, 1)
 	cfg := zk.ClientConfig{
 		Servers: servers, Chroot: chroot, SessionTimeout: sh.timeout, ReadOnly: sh.readOnly, SASL: sh.login, TLS: sh.tls, Network: p.net,
+		Logger: slog.New(&p.failure),
 		OnState: func(s zk.State) {
 			sh.onState(s)
 			wake.Up(told) // only the first state is awaited
@@ -93,16 +120,25 @@ func (sh *shell) connect(server string) error {
 	return nil
 }
 
-// online waits until there is a session, or ctx ends.
+// online waits until there is a session, or ctx ends. If that takes long, or a server has rejected the handshake,
+// standard error says why.
 func (sh *shell) online(ctx context.Context) error {
 	if sh.pending == nil {
 		return nil
 	}
-	select {
-	case <-sh.pending.ready:
-		return sh.adopt()
-	case <-ctx.Done():
-		return context.Cause(ctx)
+	for slow := time.After(connectNotice); ; {
+		select {
+		case <-sh.pending.ready:
+			return sh.adopt()
+		case <-slow:
+			sh.err.println(fmt.Sprintf("still connecting to %s: %v", sh.server, sh.pending.failure.load()))
+		case <-ctx.Done():
+			err := sh.pending.failure.load()
+			if op, ok := errors.AsType[*net.OpError](err); err != errNoResponse && (!ok || op.Op != "dial") {
+				sh.err.println(fmt.Sprintf("cannot connect to %s: %v", sh.server, err))
+			}
+			return context.Cause(ctx)
+		}
 	}
 }
 
