@@ -133,5 +133,5 @@
 // [Ensemble.ClientConfig], and WithHostProvider, with a provider that returns that config's Servers unchanged, because
 // the default one resolves names in DNS. A tested Example is in internal/interop/zkclients: Example_goZookeeper.
 //
-// DESIGN.md in this directory is for maintainers.
+// The manual is in the folder docs. DESIGN.md is for maintainers.
 package zk

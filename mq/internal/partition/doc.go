@@ -53,7 +53,7 @@
 // # Concurrency
 //
 // All methods may be called concurrently. Changes go one at a time, through a
-// ioMutex that no reader waits for; no mutex is held across I/O.
+// ioMutex that no reader waits for; no other mutex is held across I/O.
 //
 // # Erasure
 //
