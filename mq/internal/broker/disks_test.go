@@ -431,3 +431,86 @@ func TestDirectoriesInChaos(t *testing.T) {
 		})
 	}
 }
+
+// A directory that works again returns by itself, and its partitions with it, also those without another replica.
+func TestDirectoryReturns(t *testing.T) {
+	mend := func(s *shelf) { s.fail("none") }
+	for name, c := range map[string]struct{ harm, mend func(s *shelf) }{
+		"fails in use":       {func(s *shelf) { s.fail("a"); s.write(0) }, mend},
+		"takes no writes":    {func(s *shelf) { s.failWrites("a"); s.write(0) }, mend},
+		"fails at the start": {func(s *shelf) { s.stop(); s.fail("a"); s.restart("a", "b") }, mend},
+		"unmounted":          {func(s *shelf) { s.rename("a", "away") }, func(s *shelf) { s.wipe("a"); s.rename("away", "a") }},
+	} {
+		for brokers := 1; brokers <= 2; brokers++ {
+			t.Run(fmt.Sprint(name, brokers), func(t *testing.T) {
+				withShelf(t, brokers, func(t *testing.T, s *shelf) {
+					s.packs = brokers == 1
+					s.restart("a", "b")
+					s.fill()
+					s.create("gone", 2, int16(brokers), nil)
+					s.mustProduce("gone", 0, -1, records(nil, "x"))
+					gone := s.c.Broker(1).view.Image().Topics["gone"].ID
+					for round := range 2 {
+						c.harm(s)
+						pause(s.ctx, 10*time.Second)
+						require.ErrorContains(t, s.c.Broker(1).Health(), "directory a is offline")
+						require.Equal(t, brokers == 2, s.write(0))
+						s.do(s.c.Controller(), &kmsg.DeleteTopicsRequest{Version: 5, TopicNames: []string{"gone"}})
+						c.mend(s)
+						pause(s.ctx, 10*time.Second)
+						require.NoError(t, s.c.Broker(1).Health(), round)
+						require.Equal(t, []int32{0, 2}, s.in("a"))
+						require.Len(t, s.state(0).ISR, brokers)
+						require.True(t, s.write(0) && s.write(2))
+					}
+					left, err := s.c.Broker(1).dirs.All()[0].PartitionsOf(gone)
+					require.NoError(t, err)
+					require.Empty(t, left)
+					s.restart("a", "b")
+					require.Len(t, s.led(), 4)
+				})
+			})
+		}
+	}
+}
+
+func (s *shelf) rename(from, to string) { require.NoError(s.t, s.mem.Rename(from, to)) }
+
+// What comes back in a directory's place is not trusted for its path: another directory stays offline, and an older
+// copy does not lead with fewer records.
+func TestAnotherDirectoryReturns(t *testing.T) {
+	withShelf(t, 1, func(t *testing.T, s *shelf) {
+		s.fill()
+		s.restart("a", "b", "c")
+		s.restart("a", "b")
+		older := s.mem.CrashClone(rand.New(rand.NewPCG(1, 1)))
+		require.True(t, s.write(0))
+		s.fail("a")
+		pause(s.ctx, 10*time.Second)
+		s.wipe("a")
+		s.rename("c", "a")
+		s.fail("none")
+		pause(s.ctx, 10*time.Second)
+		require.ErrorContains(t, s.c.Broker(1).Health(), "directory a is offline")
+
+		s.wipe("a")
+		s.restore(older, "a")
+		pause(s.ctx, 10*time.Second)
+		require.Len(t, s.c.Broker(1).dirs.Online(), 2)
+		require.Equal(t, []int32{1, 2, 3}, s.led())
+	})
+}
+
+// restore copies a file or a directory from another disk.
+func (s *shelf) restore(from *vfs.Mem, name string) {
+	names, err := from.ReadDir(name)
+	if err != nil {
+		data, err := vfs.ReadFile(from, name, 16<<20)
+		require.NoError(s.t, errors.Join(err, vfs.WriteFile(s.mem, name, data)))
+		return
+	}
+	require.NoError(s.t, vfs.MakeDir(s.mem, name))
+	for _, child := range names {
+		s.restore(from, path.Join(name, child))
+	}
+}

@@ -102,6 +102,11 @@ func TestUnmountedDirectoryIsNoDamage(t *testing.T) {
 		require.Error(t, w.c.Broker(bad).Health())
 		require.NotContains(t, w.state().ISR, bad)
 		w.write()
+
+		require.NoError(t, w.disk(bad).Rename("broker", "mountpoint"))
+		require.NoError(t, w.disk(bad).Rename("unmounted", "broker"))
+		eventually(t, w.ctx, "it rejoins", func() bool { return slices.Contains(w.state().ISR, bad) })
+		require.Zero(t, w.count(damageMessage))
 	})
 }
 

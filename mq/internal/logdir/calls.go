@@ -70,6 +70,9 @@ func (d watchedDisk) Boot() string { return vfs.Boot(d.disk) }
 
 func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File, error) {
 	defer end(d.kind(name).begin())
+	if d.condition.retired.Load() {
+		return nil, ErrOffline
+	}
 	f, err := d.disk.OpenFile(name, flag, perm)
 	if err != nil {
 		return nil, err
@@ -83,11 +86,17 @@ func (d watchedDisk) OpenFile(name string, flag int, perm fs.FileMode) (vfs.File
 
 func (d watchedDisk) Rename(oldName, newName string) error {
 	defer end(d.kind(newName).begin())
+	if d.condition.retired.Load() {
+		return ErrOffline
+	}
 	return d.disk.Rename(oldName, newName)
 }
 
 func (d watchedDisk) Remove(name string) error {
 	defer end(d.condition.other.begin())
+	if d.condition.retired.Load() {
+		return ErrOffline
+	}
 	return d.disk.Remove(name)
 }
 
@@ -98,6 +107,9 @@ func (d watchedDisk) ReadDir(name string) ([]string, error) {
 
 func (d watchedDisk) MkdirAll(name string, perm fs.FileMode) error {
 	defer end(d.kind(name).begin())
+	if d.condition.retired.Load() {
+		return ErrOffline
+	}
 	return d.disk.MkdirAll(name, perm)
 }
 
@@ -107,6 +119,9 @@ func (d watchedDisk) SyncDir(name string) error {
 		kind = &d.condition.other
 	}
 	defer end(kind.begin())
+	if d.condition.retired.Load() {
+		return ErrOffline
+	}
 	return d.disk.SyncDir(name)
 }
 

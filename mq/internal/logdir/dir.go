@@ -7,7 +7,6 @@ import (
 	"io"
 	"io/fs"
 	"log/slog"
-	"math/rand/v2"
 	"os"
 	"path"
 	"path/filepath"
@@ -54,9 +53,11 @@ type Dir struct {
 	fs    vfs.FS
 	dir   string
 	label string
-	lock  io.Closer // nil if it could not be opened
-	id    identity
-	log   *slog.Logger
+	// configured is dir as the configuration has it.
+	configured string
+	lock       io.Closer // nil if it could not be opened
+	id         identity
+	log        *slog.Logger
 	// lostID is set while the identity file is damaged, and id is not the directory's yet.
 	lostID atomic.Pointer[lostIdentity]
 	disk   vfs.FS // fs without the packed partitions
@@ -97,6 +98,10 @@ type Dir struct {
 	probeWanted chan struct{}
 	probing     chan struct{} // held while the file probe is written
 	condition   condition
+	// scanned says that the Set knows which replicas live here, and deleted has the topics that were deleted while the
+	// directory was offline. The Set's mutex guards both.
+	scanned bool
+	deleted map[layout.ID]bool
 }
 
 // Key names a partition of a topic by the topic's id.
@@ -117,7 +122,7 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	d := &Dir{fs: disk, dir: dir, label: filepath.Clean(dir), probeWanted: make(chan struct{}, 1), saving: make(chan struct{}, 1)}
 	d.probing, d.log = make(chan struct{}, 1), slog.New(slog.DiscardHandler)
 	d.watermarks, d.found, d.unlisted = map[Key]int64{}, map[Key]bool{}, map[layout.ID]error{}
-	d.salvaging = make(chan struct{}, 1)
+	d.configured, d.salvaging, d.deleted = dir, make(chan struct{}, 1), map[layout.ID]bool{}
 	d.kept.watermarks, d.kept.setAside = map[Key]int64{}, map[Key]bool{}
 	if abs, err := filepath.Abs(dir); err == nil && disk == vfs.OS {
 		d.label = abs
@@ -125,8 +130,9 @@ func newDir(disk vfs.FS, dir string) *Dir {
 	return d
 }
 
-// open locks the directory and reads its identity and contents. An empty directory becomes this broker's.
-func (d *Dir) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
+// open locks the directory and reads its identity and contents. An empty directory becomes this broker's under the id
+// fresh, unless that is zero.
+func (d *Dir) open(cfg *brokercfg.Config, fresh layout.ID) (err error) {
 	defer func() {
 		if err != nil {
 			d.lock, err = nil, fmt.Errorf("data directory %s: %w", d.dir, err)
@@ -139,7 +145,7 @@ func (d *Dir) open(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	if d.lock, err = vfs.Lock(d.fs, d.name(lockFile)); err != nil {
 		return err
 	}
-	if err := d.prepare(cfg, rng); err != nil {
+	if err := d.prepare(cfg, fresh); err != nil {
 		_ = d.release()
 		return err
 	}
@@ -230,7 +236,7 @@ func (d *Dir) RemoveTopic(topic layout.ID) error {
 }
 
 // prepare reads the locked directory, and makes what all partitions share.
-func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
+func (d *Dir) prepare(cfg *brokercfg.Config, fresh layout.ID) (err error) {
 	plain := d.fs
 	d.condition.root = path.Clean(filepath.ToSlash(d.dir)) + "/"
 	d.reserve = openReserve(d.condition.watch(plain), d.name(reserve.FileName), cfg.Logger)
@@ -240,7 +246,7 @@ func (d *Dir) prepare(cfg *brokercfg.Config, rng *rand.Rand) (err error) {
 	d.aside = aside.New(d.condition.watch(plain), d.dir, cfg.LogSetAsideBytes, cfg.LogSetAsideRetention) // on the plain disk: it never draws on the reserve
 	d.fs = d.reserve.guard(d.condition.watch(plain))
 	d.unshared = d.fs
-	if err := d.load(cfg.BrokerID, rng); err != nil {
+	if err := d.load(cfg.BrokerID, fresh); err != nil {
 		return err
 	}
 	d.flusher = wal.NewFlusher(0)
@@ -284,8 +290,8 @@ func (d *Dir) name(elem ...string) string {
 }
 
 // load reads the directory's own files. It removes the clean mark at once, so that only a graceful end leaves one.
-func (d *Dir) load(broker int32, rng *rand.Rand) error {
-	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: layout.NewID(rng)})
+func (d *Dir) load(broker int32, fresh layout.ID) error {
+	isNew, err := d.loadIdentity(identity{Version: 1, Broker: broker, Directory: fresh})
 	if err != nil {
 		return err
 	}

@@ -24,7 +24,7 @@ func TestDataDirThatEverybodyMayWriteTo(t *testing.T) {
 		if err != nil {
 			return layout.ID{}, err
 		}
-		return set.all[0].id.Directory, set.Close(false)
+		return set.All()[0].id.Directory, set.Close(false)
 	}
 	volume := t.TempDir()
 	first, err := open(volume, 0o777)

@@ -8,7 +8,7 @@
 // the cluster can vouch for a damaged identity (identity.go). damage.go sets damaged replicas aside.
 //
 // The package starts no goroutine except the flusher's. Its user runs [Dir.Watch] and [Dir.WatchSpace], and calls
-// [Dir.Tick].
+// [Dir.Tick]. A directory that has gone offline comes back as a new Dir (return.go).
 //
 // A Dir counts the outstanding calls of its disk, and so notices one that hangs (stall.go). Regular test writes alone
 // would keep idle disks busy, and miss a hang of a single log.

@@ -75,6 +75,8 @@ func (d *Dir) loadIdentity(fresh identity) (isNew bool, err error) {
 		fresh.Version = packedVersion
 	}
 	switch {
+	case err != nil && fresh.Directory.IsZero():
+		return false, err
 	case errors.Is(err, fs.ErrNotExist):
 		d.id = fresh
 		return true, d.saveIdentity()

@@ -73,7 +73,7 @@ func (b belowTopics) SyncDir(name string) error {
 
 // PackWhen sets the condition under which new partitions are packed. It must be called before a log is opened.
 func (set *Set) PackWhen(crowded func() bool) {
-	for _, d := range set.all {
+	for _, d := range set.All() {
 		d.crowded = crowded
 	}
 }

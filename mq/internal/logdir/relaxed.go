@@ -129,7 +129,7 @@ func (d *Dir) Relaxes(topic layout.ID) bool { return (*d.relaxed.ids.Load())[top
 
 // Relaxes reports whether every online directory has noted that a topic relaxes flush.
 func (set *Set) Relaxes(topic layout.ID) bool {
-	return !slices.ContainsFunc(set.all, func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
+	return !slices.ContainsFunc(set.All(), func(d *Dir) bool { return d.Failure() == nil && !d.Relaxes(topic) })
 }
 
 // RelaxedTopics returns the topics that any online directory has noted as relaxed.

@@ -34,7 +34,7 @@ func (set *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
 	for _, d := range s.online {
 		absent, now = slices.DeleteFunc(absent, d.is), append(now, layout.Directory{ID: d.id.Directory})
 	}
-	s.absent, s.waiting = len(absent) > 0 || len(former) == 0, len(absent) > 0 && len(s.online) < len(set.all)
+	s.absent, s.waiting = len(absent) > 0 || len(former) == 0, len(absent) > 0 && len(s.online) < len(set.All())
 	for _, d := range s.online {
 		if i := slices.IndexFunc(former, d.is); i < 0 {
 			s.fresh = append(s.fresh, d)
@@ -54,6 +54,7 @@ func (set *Set) Scan(former []layout.Directory, incarnation int64) *Scan {
 	defer set.mu.Unlock()
 	set.mu.registered = now
 	for _, d := range s.online {
+		d.scanned = true
 		for key := range d.found {
 			if other := set.mu.homes[key]; other != nil && other != d {
 				set.mu.refused[key] = fmt.Errorf("it is both in %s and in %s: remove the older one, and restart the broker", other.PartitionDir(key), d.PartitionDir(key))

@@ -8,6 +8,7 @@ import (
 	"slices"
 	"strings"
 	"sync"
+	"sync/atomic"
 
 	"github.com/vivarium-go/vivarium/mq/internal/brokercfg"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
@@ -28,7 +29,8 @@ var ErrOffline = errors.New("its data directory is offline")
 
 // Set is a broker's data directories. It knows each replica's home: the directory that the replica lives in.
 type Set struct {
-	all []*Dir // in the order of the configuration, offline ones too
+	cfg *brokercfg.Config
+	all atomic.Pointer[[]*Dir] // see All; replaced when a directory returns
 
 	mu struct {
 		sync.Mutex
@@ -45,22 +47,23 @@ type Set struct {
 // Open opens the data directories. A directory that fails is offline, as long as another one works. A directory that is
 // locked or belongs to another broker is an error.
 func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
-	set := &Set{}
+	set := &Set{cfg: cfg}
 	set.mu.homes, set.mu.load, set.mu.refused = map[Key]*Dir{}, map[*Dir]int{}, map[Key]error{}
 	disk, dirs := cfg.Storage()
-	var used, empty []*Dir
+	var all, used, empty []*Dir
 	for _, dir := range dirs {
 		d := newDir(disk, dir)
-		set.all = append(set.all, d)
+		all = append(all, d)
 		if _, _, err := findIdentity(disk, dir); err == nil {
 			used = append(used, d)
 		} else {
 			empty = append(empty, d)
 		}
 	}
+	set.all.Store(&all)
 	var failures []error
 	for _, d := range slices.Concat(used, empty) { // a start under a wrong id must not claim the empty ones
-		err := d.open(cfg, rng)
+		err := d.open(cfg, layout.NewID(rng))
 		if errors.Is(err, vfs.ErrLocked) || errors.Is(err, errForeign) || vfs.OutOfFiles(err) {
 			return nil, errors.Join(err, set.Close(false))
 		}
@@ -81,19 +84,19 @@ func Open(cfg *brokercfg.Config, rng *rand.Rand) (*Set, error) {
 }
 
 // OfflineMessage is logged when a directory goes offline.
-const OfflineMessage = "a data directory is offline with its replicas: repair, replace or remove it, and restart the broker"
+const OfflineMessage = "a data directory is offline with its replicas, until it works again: to replace or remove it, restart the broker"
 
 // Several reports whether the broker can go on without one of its directories.
-func (set *Set) Several() bool { return len(set.all) > 1 }
+func (set *Set) Several() bool { return len(set.All()) > 1 }
 
 // Online returns the directories that have not failed.
 func (set *Set) Online() []*Dir {
-	return slices.DeleteFunc(slices.Clone(set.all), func(d *Dir) bool { return d.Failure() != nil })
+	return slices.DeleteFunc(slices.Clone(set.All()), func(d *Dir) bool { return d.Failure() != nil })
 }
 
 // Fault names a directory that is offline, if there is one.
 func (set *Set) Fault() string {
-	for _, d := range set.all {
+	for _, d := range set.All() {
 		if d.Failure() != nil {
 			return "its data directory " + d.label + " is offline"
 		}
@@ -206,10 +209,15 @@ func (set *Set) PlacePreferred(topic string, key Key) {
 	delete(set.mu.preferred, name)
 }
 
-// Forget forgets the replicas of a deleted topic.
+// Forget forgets the replicas of a deleted topic. An offline directory remembers it for its return.
 func (set *Set) Forget(topic layout.ID, partitions int) {
 	set.mu.Lock()
 	defer set.mu.Unlock()
+	for _, d := range set.All() {
+		if d.Failure() != nil {
+			d.deleted[topic] = true
+		}
+	}
 	for i := range int32(partitions) {
 		set.setHomeLocked(Key{Topic: topic, Index: i}, nil)
 		delete(set.mu.refused, Key{Topic: topic, Index: i})
@@ -225,7 +233,7 @@ func (set *Set) Registration() []layout.Directory {
 
 // Close unlocks the directories. An offline one is not marked clean, and its errors, already logged, are dropped.
 func (set *Set) Close(clean bool) (err error) {
-	for _, d := range set.all {
+	for _, d := range set.All() {
 		switch {
 		case d.lock == nil:
 		case d.Failure() != nil:
@@ -238,7 +246,7 @@ func (set *Set) Close(clean bool) (err error) {
 }
 
 // All returns the directories in the order of the configuration, the offline ones too. The caller must not change it.
-func (set *Set) All() []*Dir { return set.all }
+func (set *Set) All() []*Dir { return *set.all.Load() }
 
 // SurvivedAmong is Among for the directories that have survived.
 func (set *Set) SurvivedAmong(registered []layout.Directory) bool {

@@ -25,10 +25,16 @@ type condition struct {
 	hung, stalled, failing atomic.Bool
 	suspect, wanted        atomic.Bool // a test write is due: after an error, or for TestSoon
 	testing                atomic.Bool
+	retired                atomic.Bool // see Dir.Retire
 
 	// Tick owns the rest.
 	sinceTest int  // ticks since the last test write began
 	calm      bool // no call has been slow since then
+}
+
+// idle reports whether no call is outstanding.
+func (c *condition) idle() bool {
+	return c.vital.open[0].Load()+c.vital.open[1].Load()+c.other.open[0].Load()+c.other.open[1].Load() == 0
 }
 
 // watch returns a view of a disk whose calls count for the condition.

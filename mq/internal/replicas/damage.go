@@ -117,6 +117,14 @@ func (r *repairs) drop(key logdir.Key, d *damage, c *newCopy) {
 	}
 }
 
+// forget drops what is known of an offline directory. Its successor finds that again, as a start does.
+func (r *repairs) forget(dir *logdir.Dir) {
+	r.mu.Lock()
+	defer r.mu.Unlock()
+	maps.DeleteFunc(r.mu.damaged, func(_ logdir.Key, d *damage) bool { return d.dir == dir })
+	maps.DeleteFunc(r.mu.copying, func(_ logdir.Key, c *newCopy) bool { return c.dir == dir })
+}
+
 // RepairStats returns the state of repairs and of the scrub.
 func (h *Host) RepairStats() RepairStats {
 	r := &h.repairs

@@ -55,7 +55,8 @@
 //  4. repair.go reads the new copy back, deletes the old files, and lets the replica join the ISR.
 //
 // Replacing only the damaged segment would copy less, but replicas roll and compact at different offsets, and a new
-// copy needs nothing that an earlier release does not serve. reopen.go brings back a log whose write has failed.
+// copy needs nothing that an earlier release does not serve. reopen.go brings back a log whose write has failed, and
+// return.go a data directory that has gone offline.
 //
 // # Periodic work
 //

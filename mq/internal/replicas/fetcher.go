@@ -161,3 +161,15 @@ func (h *Host) closeFetchers() {
 		f.cancel()
 	}
 }
+
+// closeFetchersOf stops the fetchers of a directory that has no replicas any more.
+func (h *Host) closeFetchersOf(d *logdir.Dir) {
+	h.fetchers.Lock()
+	defer h.fetchers.Unlock()
+	for key, f := range h.fetchers.m {
+		if key.dir == d {
+			f.cancel()
+			delete(h.fetchers.m, key)
+		}
+	}
+}

@@ -78,7 +78,8 @@ type Host struct {
 		synced []layout.ID // topics that syncHardened has synced
 		strays []string    // topics for dropStrays
 	}
-	wake chan struct{}
+	wake     chan struct{}
+	applying chan struct{} // held by run while it applies an image; see pauseRun
 	// grown are the replicas that have grown by a segment since retention was last applied.
 	grown struct {
 		sync.Mutex
@@ -114,7 +115,7 @@ type Host struct {
 // New returns a host without replicas, which works until ctx ends.
 func New(ctx context.Context, cfg *brokercfg.Config, dirs *logdir.Set, dialer *peer.Dialer, view *zksession.View) *Host {
 	h := &Host{cfg: cfg, self: cfg.BrokerID, log: cfg.Logger, dirs: dirs, dialer: dialer, view: view, ctx: ctx, wake: make(chan struct{}, 1), wakeRetention: make(chan struct{}, 1)}
-	h.wakeMarks = make(chan struct{}, 1)
+	h.wakeMarks, h.applying = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.wakeStale, h.wakeOpens = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.moves.wake, h.moves.lock = make(chan struct{}, 1), make(chan struct{}, 1)
 	h.leaderThrottle, h.followerThrottle = newThrottle(brokercfg.LeaderThrottle), newThrottle(brokercfg.FollowerThrottle)
@@ -151,12 +152,8 @@ func (h *Host) Start() {
 	h.wg.Go(h.runMoves)
 	h.wg.Go(h.tendRepairs)
 	h.wg.Go(h.retryOpens)
-	for _, d := range h.dirs.Online() {
-		if h.cfg.LogScrubBytesPerSecond > 0 {
-			h.wg.Go(func() { h.scrub(d) })
-		}
-		h.wg.Go(func() { d.WatchSpace(h.ctx, h.shrink) })
-		h.wg.Go(func() { h.watchDisk(d) })
+	for _, d := range h.dirs.All() {
+		h.wg.Go(func() { h.tendDisk(d) })
 	}
 	if h.cfg.LogCleanerEnable {
 		h.wg.Go(h.compact)
@@ -190,6 +187,7 @@ func (h *Host) run() {
 		if session == nil || session.Incarnation() < 0 {
 			continue // Register wakes this loop again
 		}
+		resume := h.pauseRun()
 		h.pending.Lock()
 		topics, all, synced := h.pending.topics, h.pending.all, h.pending.synced
 		h.pending.topics, h.pending.all, h.pending.synced = map[string]struct{}{}, false, nil
@@ -216,7 +214,14 @@ func (h *Host) run() {
 		h.dropStrays(img, session)
 		h.discardJournals(img)
 		h.vitals.applyingAt.Store(0)
+		resume()
 	}
+}
+
+// pauseRun waits until no image is being applied, and lets its caller alone open and close replicas until resume.
+func (h *Host) pauseRun() (resume func()) {
+	h.applying <- struct{}{}
+	return func() { <-h.applying }
 }
 
 // opened records whether a partition could be opened. Requests do not wait for one that could not.
@@ -387,8 +392,8 @@ func (h *Host) dropTombstoned(img *meta.Image, session *zksession.Session) {
 	}
 }
 
-// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files: waiting for it would
-// block the topic's name.
+// deleteTopic deletes the data of a topic's partitions. An offline directory keeps its files until it returns: waiting
+// for it would block the topic's name.
 func (h *Host) deleteTopic(name string, id layout.ID, partitions int) error {
 	for _, p := range h.OfTopic(name) {
 		if p.key.Topic == id {

@@ -291,7 +291,7 @@ func (h *Host) LogDirs(wanted func(string, int32) bool) []kmsg.DescribeLogDirsRe
 		}
 	}
 	add := func(d *logdir.Dir, p *Replica, entry kmsg.DescribeLogDirsResponseDirTopicPartition) {
-		dir := &dirs[slices.Index(h.dirs.All(), d)]
+		dir := &dirs[slices.IndexFunc(h.dirs.All(), func(o *logdir.Dir) bool { return o.Label() == d.Label() })]
 		if dir.ErrorCode != 0 {
 			return
 		}

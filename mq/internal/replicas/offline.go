@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"context"
 	"errors"
 	"slices"
 
@@ -13,8 +14,14 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/zksession"
 )
 
-// watchDisk takes a directory and its replicas offline when the directory fails.
+// watchDisk looks after a directory until it fails, and then takes its replicas offline.
 func (h *Host) watchDisk(d *logdir.Dir) {
+	ctx, cancel := context.WithCancel(h.ctx)
+	defer cancel()
+	if h.cfg.LogScrubBytesPerSecond > 0 {
+		h.wg.Go(func() { h.scrub(ctx, d) })
+	}
+	h.wg.Go(func() { d.WatchSpace(ctx, h.shrink) })
 	watch := d.AwaitFailure
 	if h.dirs.Several() {
 		watch = d.Watch
@@ -23,7 +30,7 @@ func (h *Host) watchDisk(d *logdir.Dir) {
 	if err == nil {
 		return
 	}
-	lost := slices.DeleteFunc(h.All(), func(p *Replica) bool { return p.dir.Load() != d })
+	lost := h.replicasIn(d)
 	h.log.Error(logdir.OfflineMessage, "dir", d.Path(), "replicas", len(lost), "err", err)
 	for _, p := range lost {
 		p.failWithDisk()

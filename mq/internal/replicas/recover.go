@@ -21,7 +21,10 @@ func (h *Host) Recover(ctx context.Context, s *zksession.Session, former []layou
 	if err := h.dirs.MendIdentities(former, h.lastCopy); err != nil {
 		return err
 	}
-	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation)); err != nil {
+	if err := h.leaveUntrusted(ctx, s, h.dirs.Scan(former, incarnation).Judge); err != nil {
+		return err
+	}
+	if err := h.dirs.ForgetLostRelaxed(); err != nil {
 		return err
 	}
 	err := h.openReplicas(ctx, s)
@@ -53,7 +56,7 @@ func (h *Host) lastCopy() string {
 
 // leaveUntrusted takes the broker out of every ISR for which its data may have changed since it joined (R9): the
 // directory is a different one, or the machine went down while the topic relaxed flush.
-func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, found *logdir.Scan) error {
+func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, judge func(logdir.Key) (*logdir.Dir, string)) error {
 	img := h.view.Image()
 	for _, name := range img.TopicNames() {
 		t := img.Topics[name]
@@ -66,7 +69,7 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, found *
 			if !slices.Contains(p.Replicas, h.self) || p.Version < 0 {
 				continue
 			}
-			d, missing := found.Judge(key)
+			d, missing := judge(key)
 			if d != nil && !d.Survived() && (!settings.Durable || d.Relaxes(t.ID)) {
 				missing = h.unclean(d, key, &settings)
 			}
@@ -78,7 +81,7 @@ func (h *Host) leaveUntrusted(ctx context.Context, s *zksession.Session, found *
 			}
 		}
 	}
-	return h.dirs.ForgetLostRelaxed()
+	return nil
 }
 
 // openReplicas opens the broker's replicas before it can be elected, and leaves the ISRs of those that cannot be

@@ -1,6 +1,7 @@
 package replicas
 
 import (
+	"context"
 	"errors"
 	"io"
 	"math"
@@ -34,10 +35,10 @@ type scrubber struct {
 	savedAt time.Time
 }
 
-// scrub runs the passes of a directory, until the host ends or the directory fails.
-func (h *Host) scrub(d *logdir.Dir) {
+// scrub runs the passes of a directory, until ctx ends or the directory fails.
+func (h *Host) scrub(ctx context.Context, d *logdir.Dir) {
 	s := scrubber{h: h, dir: d}
-	for pause := ScrubDelay; retry.Sleep(h.ctx, pause) == nil && d.Failure() == nil; {
+	for pause := ScrubDelay; retry.Sleep(ctx, pause) == nil && d.Failure() == nil; {
 		if session := h.view.Session(); session == nil || session.Incarnation() < 0 { // the replicas may not be open yet
 			pause = ScrubDelay
 		} else if pause = h.cfg.LogScrubInterval; s.pass() == nil {

@@ -115,6 +115,7 @@ func (w *watchdog) checkDisks() (changed bool) {
 	hung := false
 	for i := range w.disks {
 		d, fault := &w.disks[i], layout.DiskFault("")
+		d.dir = w.dirs.All()[i] // it may have returned
 		if d.dir.Tick(inTicks(w.cfg.LogDirStallTimeout)) {
 			w.wg.Go(d.dir.Test)
 		}
@@ -231,7 +232,7 @@ func (w *watchdog) concerned() map[layout.ID][]int32 {
 }
 
 func (w *watchdog) faultOfDir(dir *logdir.Dir) layout.DiskFault {
-	return w.disks[slices.IndexFunc(w.disks, func(d diskWatch) bool { return d.dir == dir })].fault
+	return w.disks[slices.IndexFunc(w.disks, func(d diskWatch) bool { return d.dir.Label() == dir.Label() })].fault
 }
 
 // noteSickness publishes why the broker is sick, and logs its resignation and its return.
