@@ -7,6 +7,7 @@ import (
 
 	"github.com/stretchr/testify/require"
 
+	"github.com/vivarium-go/vivarium/mq/internal/batch"
 	"github.com/vivarium-go/vivarium/wal/vfs"
 )
 
@@ -58,9 +59,60 @@ func TestRemnant(t *testing.T) {
 		"diverged": {[][]byte{old[0], old[1], placed(4, 4, 20)}, 4, 10},
 	} {
 		var lack Lack
-		next, err := r.Lacking(logOf(t, mem, dir, c.log...), &lack, 0, 1<<20, true)
+		next, err := r.Lacking(logOf(t, mem, dir, c.log...), &lack, 0, 1<<20, false)
 		require.NoError(t, err)
 		require.Equal(t, []int64{c.from, c.end, math.MaxInt64}, []int64{lack.From, lack.End, next}, dir)
 		require.Equal(t, c.from == 2, lack.Gaps, dir)
 	}
+}
+
+// What compaction explains is not lacking. What only a salvage explains is: the last record of a key, or a marker.
+func TestRemnantTellsASalvageFromCompaction(t *testing.T) {
+	record := func(offset int64, key string, producer int64) []byte {
+		var b batch.Builder
+		require.NoError(t, b.Append(0, []byte(key), []byte("value"), nil))
+		spec := batch.NewSpec()
+		if spec.BaseOffset, spec.LeaderEpoch = offset, 1; producer > 0 {
+			spec.ProducerID, spec.ProducerEpoch, spec.BaseSequence, spec.Attributes = producer, 0, 0, batch.Transactional
+		}
+		return b.Build(spec)
+	}
+	marker := func(offset, producer int64, how batch.ControlType) []byte {
+		return batch.AppendMarker(nil, batch.Spec{BaseOffset: offset, LeaderEpoch: 1, ProducerID: producer}, batch.Marker{Type: how})
+	}
+	old := [][]byte{
+		record(0, "first", 0), record(1, "a", 0), record(2, "b", 0), record(3, "c", 7), marker(4, 7, batch.Commit),
+		record(5, "b", 8), marker(6, 8, batch.Abort), record(7, "a", 0),
+	}
+	with := func(offset int, b []byte) [][]byte { return slices.Replace(slices.Clone(old), offset, offset+1, b) }
+	mem := vfs.NewMem()
+	logOf(t, mem, "old", old...).Abort()
+	r := OpenRemnant(mem, "old")
+	defer r.Close()
+	for dir, c := range map[string]struct {
+		log  [][]byte
+		lack Range
+	}{
+		"superseded":                 {with(1, nil), Range{}},
+		"superseded later":           {append(with(2, nil), record(8, "b", 0)), Range{}},
+		"aborted":                    {with(5, batch.AppendReduced(nil, headerOf(t, old[5]), nil, batch.None, 0, 0)), Range{}},
+		"followed by an aborted one": {with(2, nil), Range{2, 3}},
+		"a marker is missing":        {with(4, nil), Range{4, 5}},
+		"a marker is another":        {with(4, marker(4, 7, batch.Abort)), Range{4, 5}},
+	} {
+		log, lack, next := logOf(t, mem, dir, c.log...), Lack{}, int64(0)
+		for next < math.MaxInt64 {
+			var err error
+			next, err = r.Lacking(log, &lack, next, 1, true)
+			require.NoError(t, err)
+		}
+		require.Equal(t, c.lack, lack.Range, dir)
+		require.Equal(t, c.lack.End > 0, lack.Gaps, dir)
+	}
+}
+
+func headerOf(t *testing.T, b []byte) batch.Header {
+	h, err := batch.ParseHeader(b)
+	require.NoError(t, err)
+	return h
 }

@@ -148,7 +148,7 @@ func (c *newCopy) keepLacking(p *Replica, mp *meta.Partition) (done bool, err er
 		p.mu.Lock()
 		compacts := p.mu.settings.Log.Compacts
 		p.mu.Unlock()
-		r.compared, err = r.Lacking(p.log, &r.lacking, r.compared, repairStepBytes, doubt || !compacts)
+		r.compared, err = r.Lacking(p.log, &r.lacking, r.compared, repairStepBytes, compacts)
 		if err != nil || r.compared < math.MaxInt64 {
 			return false, err
 		}
