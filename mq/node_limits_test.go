@@ -91,6 +91,20 @@ func TestNodeWaitsForItsFormerSessionWhileTheQuorumIsAway(t *testing.T) {
 	})
 }
 
+func TestCreateTopicSaysThatTheEnsembleIsFull(t *testing.T) {
+	withMachines(t, func(m *machines) {
+		m.cfg.Server.TreeBytesMax = 100_000
+		m.start(1, 2, 3)
+		c, err := Connect(m.ctx, ClientConfig{Seeds: []string{"a:9092"}, Network: m.network})
+		require.NoError(m, err)
+		defer c.Close()
+		err = c.CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 200})
+		require.ErrorIs(m, err, ErrKafkaStorageError)
+		require.ErrorContains(m, err, "disks are full")
+		require.NoError(m, c.CreateTopic(m.ctx, TopicSpec{Name: "t", Partitions: 1}))
+	})
+}
+
 // Records and then znodes fill the disks of all nodes. They restart, serve reads and deletions, and recover.
 func TestNodesWithFullDisks(t *testing.T) {
 	withMachines(t, func(m *machines) {

@@ -42,6 +42,11 @@ type ClientConfig struct {
 	// a quorum. The state is then StateReadOnly, and writes fail with ErrNotReadOnly.
 	ReadOnly bool
 
+	// Reserved asks for one of the places that our servers keep beyond their limits on connections, sessions and file
+	// descriptors. Brokers set it, so that a flood of other clients cannot keep them out. It grants no rights, and
+	// Apache ZooKeeper ignores it.
+	Reserved bool
+
 	// Auth lists credentials to send on every connection; see Client.AddAuth.
 	Auth []Auth
 

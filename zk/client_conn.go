@@ -109,6 +109,7 @@ func (cn *clientConn) handshake() error {
 		Password:     c.mu.password,
 		ReadOnly:     c.cfg.ReadOnly,
 		HasReadOnly:  true,
+		Reserved:     c.cfg.Reserved,
 	}
 	if c.mu.seenWritable {
 		q.SessionID = c.sessionID.Load()

@@ -224,8 +224,8 @@ func (c *Client) ensure(ctx context.Context, full, path string, acl []ACL) error
 		}
 		err = c.createAt(ctx, full, path, acl)
 	}
-	if errors.Is(err, ErrNoAuth) && c.existsAt(ctx, full, path) == nil {
-		return nil // the server checks permissions before existence
+	if (errors.Is(err, ErrNoAuth) || errors.Is(err, ErrQuotaExceeded)) && c.existsAt(ctx, full, path) == nil {
+		return nil // the server checks permissions and space before existence
 	}
 	return ignore(err, ErrNodeExists)
 }

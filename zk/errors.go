@@ -134,6 +134,8 @@ func (e *OpError) limit() string {
 	switch op := strings.TrimPrefix(e.Op, "multi read "); {
 	case errors.Is(e.Err, ErrQuotaExceeded) && slices.Contains([]string{"get", "exists", "children", "add watch"}, op):
 		return ": the connection has all the watches that the server's WatchBytesMax allows"
+	case errors.Is(e.Err, ErrQuotaExceeded):
+		return ": the servers' disks are full, or the znodes have reached TreeBytesMax or a hard quota"
 	case errors.Is(e.Err, ErrBadArguments) && len(e.Path)+sequenceBytes > pathBytesMax:
 		return ": the path of a new znode has 4096 bytes at most"
 	}

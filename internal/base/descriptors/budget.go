@@ -121,11 +121,11 @@ func (s *Slot) OnTrial() bool {
 // Rank says how much of the descriptors that are kept from clients a connection on trial may claim.
 type Rank int
 
-// The ranks. A broker is a client of its ensemble, and the server cannot tell it from others.
+// The ranks.
 const (
 	NewSession   Rank = iota // a ZooKeeper client that begins a session: a quarter
 	KnownSession             // one that resumes its session: half
-	Broker                   // another broker: all
+	Broker                   // a broker, at another one or at a server: all
 	Server                   // another server of the ensemble, which has one connection at most: always admitted
 )
 

@@ -191,6 +191,8 @@ func (a *Admin) AlterConfig(ctx context.Context, of backend.Resource, changes ma
 		case zksession.OutcomeOf(err) == layout.Unknown && ctx.Err() == nil && session.ZK.Err() == nil, errors.Is(err, zk.ErrBadVersion), errors.Is(err, zk.ErrNodeExists),
 			errors.Is(err, zk.ErrNoNode) && node.group != "" && version != noZnode:
 			_ = retry.Sleep(ctx, zksession.RetryPause) // read again: this write, or another one, may have taken effect
+		case errors.Is(err, zk.ErrQuotaExceeded):
+			return backend.Outcome{Code: kerr.KafkaStorageError, Text: err.Error()}
 		default:
 			return backend.Outcome{Code: kerr.RequestTimedOut, Text: err.Error()}
 		}

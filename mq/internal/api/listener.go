@@ -185,7 +185,7 @@ const (
 func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...any) {
 	_ = c.nc.SetDeadline(time.Now().Add(helloWait))
 	br := bufio.NewReaderSize(c.nc, readBufferBytes)
-	if brokers && fromBroker(br) && slot.Pass(descriptors.Broker) && c.nc.SetDeadline(time.Time{}) == nil {
+	if brokers && s.fromBroker(br) && slot.Pass(descriptors.Broker) && c.nc.SetDeadline(time.Time{}) == nil {
 		s.mu.Lock()
 		open := !s.mu.closed && !s.mu.draining
 		if open {
@@ -202,12 +202,12 @@ func (s *Server) try(c *conn, slot *descriptors.Slot, brokers bool, limits ...an
 	slot.Release()
 }
 
-// fromBroker peeks at the client id of a connection's first request, and reports whether it is one that brokers use.
-// That earns the connection a place, and no rights.
-func fromBroker(br *bufio.Reader) bool {
+// fromBroker peeks at a connection's first request, and reports whether it has the pass, and a client id that brokers
+// use. That earns the connection a place, and no rights.
+func (s *Server) fromBroker(br *bufio.Reader) bool {
 	const idAt = 4 + 2 + 2 + 4 + 2 // the size, key, version and correlation id, and the id's length
 	head, err := br.Peek(idAt)
-	if err != nil {
+	if err != nil || s.cfg.IsPass != nil && !s.cfg.IsPass(int32(binary.BigEndian.Uint32(head[idAt-6:]))) {
 		return false
 	}
 	head, err = br.Peek(idAt + min(int(binary.BigEndian.Uint16(head[idAt-2:])), helloBytesMax))

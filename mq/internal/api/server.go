@@ -27,6 +27,9 @@ type Config struct {
 	ConnectionsMax func() (all, host int)
 	// HostConnectionsMax overrides the limit for single hosts, by address.
 	HostConnectionsMax map[string]int
+	// IsPass reports whether the correlation id of a connection's first request shows that it is another broker's. Nil:
+	// any does.
+	IsPass func(corr int32) bool
 	// InFlightMax is how many requests of a connection may await their responses before the server stops reading it.
 	InFlightMax int
 	// QueuedBytesMax is the size of each of the server's budgets: for large frames, decoded requests, parked fetches,

@@ -214,6 +214,22 @@ func TestBrokerConfigsOfConnections(t *testing.T) {
 	})
 }
 
+// Beyond max.connections a broker's name earns no place; brokers know the pass.
+func TestOnlyBrokersGetPastTheLimitOfConnections(t *testing.T) {
+	withTopic(t, ClusterConfig{Brokers: 2, Servers: 1}, 1, func(ctx context.Context, t *testing.T, c *Cluster, r *rawClient) {
+		r.set("max.connections", "1")
+		pause(ctx, time.Second)
+		b := c.Broker(2)
+		for pass, admitted := range map[int32]bool{0: false, 1: false, b.view.Image().Pass(1): true} {
+			conn, err := b.dialer.Dial(ctx, c.Broker(1).Addr(), "broker-2", pass, 1<<20)
+			require.NoError(t, err)
+			_, err = conn.Ask(kmsg.NewPtrApiVersionsRequest())
+			conn.Close()
+			require.Equal(t, admitted, err == nil, pass)
+		}
+	})
+}
+
 // A broker's own configuration counts before that of all, this before what it was started with; topics and brokers name
 // all of them in this order.
 func TestBrokerConfigsOfOneAndAll(t *testing.T) {

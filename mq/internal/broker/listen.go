@@ -104,6 +104,7 @@ func (b *Broker) serve() {
 		IdleMax:            b.cfg.ConnectionsIdleMax, StallMax: stallMax, Logger: b.cfg.Logger,
 		ConnectionRate: b.connectionRate, QuotaWindow: b.cfg.QuotaWindow, Authorizer: b.cfg.Authorizer, AutoCreates: b.cfg.AutoCreateTopicsEnable,
 		ClientImage: b.host.ClientImage, FollowerFetched: b.host.FollowerFetched,
+		IsPass:        b.isPass,
 		AwaitFailover: b.view.AwaitFailover, OffsetsRetention: b.cfg.OffsetsRetention,
 	}, parts)
 	for _, l := range b.bound {
@@ -115,6 +116,13 @@ func (b *Broker) serve() {
 func (b *Broker) connectionsMax() (all, host int) {
 	now := b.cfg.Dynamic(b.view.Image())
 	return now.ConnectionLimits()
+}
+
+// isPass implements api.Config. Brokers of earlier releases know no pass, and those that are cut off from the ensemble
+// none for a broker that is not registered.
+func (b *Broker) isPass(corr int32) bool {
+	img := b.view.Image()
+	return corr == img.Pass(b.cfg.BrokerID) || !img.Passes() || img.Brokers[b.cfg.BrokerID] == nil
 }
 
 // connectionRate implements api.Config.

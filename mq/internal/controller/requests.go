@@ -485,6 +485,27 @@ func (c *Controller) Rebalance(percent int) {
 	}
 }
 
+// NoRoom is Done for a write that the ensemble has refused for lack of space. That passes, so the controller keeps
+// trying what the cluster needs. A client that waits for a new topic or for more partitions is told why, after some
+// attempts.
+func (c *Controller) NoRoom(id uint64) {
+	const why = "cannot be written: the ensemble's disks are full, or its znodes have reached their limit"
+	if p := c.pending[id]; p != nil && p.parts == nil {
+		if r := c.creations[p.topic]; r != nil && r.tries >= refusalsMax {
+			c.endCreation(p.topic, kerr.KafkaStorageError, "topic %q %s", p.topic, why)
+		}
+		if g := c.growths[p.topic]; g != nil && g.tries >= refusalsMax {
+			delete(c.growths, p.topic)
+			c.refuse(g.token, kerr.KafkaStorageError, "partitions of topic %q %s", p.topic, why)
+		}
+		if r := c.deletions[p.topic]; r != nil && r.tries >= refusalsMax {
+			delete(c.deletions, p.topic)
+			c.refuse(r.token, kerr.KafkaStorageError, "the deletion of topic %q %s", p.topic, why)
+		}
+	}
+	c.Done(id, layout.Unknown)
+}
+
 // checkAssignment validates a client's assignment of consecutive partitions from first on. Known brokers may be dead,
 // but not all replicas of a partition.
 func checkAssignment(assignment [][]int32, replicas int, known, live func(int32) bool) (kerr.Code, string) {

@@ -84,6 +84,8 @@ type Features struct {
 	StagedDelays bool `json:"stagedDelays,omitempty"`
 	// Repairs: it copies its damaged replicas anew, and maintains its entries in PartitionState.Damaged.
 	Repairs bool `json:"repairs,omitempty"`
+	// Passes: it begins each connection to another broker with that one's pass.
+	Passes bool `json:"passes,omitempty"`
 }
 
 // Topic is the value of /brokers/topics/T.

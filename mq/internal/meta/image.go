@@ -189,6 +189,20 @@ func (img *Image) Packs() bool {
 	return img.all(func(a layout.Features) bool { return a.Packs })
 }
 
+// Pass returns the correlation id with which brokers begin a connection to a broker, and so get one of the places that
+// it keeps from clients. It comes from that broker's session id, which no response to a client contains.
+func (img *Image) Pass(broker int32) int32 {
+	if b := img.Brokers[broker]; b != nil {
+		return int32(b.Owner&(1<<29-1) | 1<<29) // far from an overflow, and from the ids with which clients begin
+	}
+	return 1
+}
+
+// Passes reports whether every live broker begins its connections with Pass.
+func (img *Image) Passes() bool {
+	return img.all(func(a layout.Features) bool { return a.Passes })
+}
+
 // all reports whether every live broker has a feature.
 func (img *Image) all(has func(a layout.Features) bool) bool {
 	for id := range img.Brokers {

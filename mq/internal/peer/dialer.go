@@ -51,14 +51,15 @@ func (d *Dialer) DialBroker(ctx context.Context, img *meta.Image, broker int32, 
 	if !ok {
 		return nil, fmt.Errorf("mq: broker %d has no listener %s", broker, d.cfg.InterBrokerListenerName)
 	}
-	return d.Dial(ctx, HostPort(e.Host, e.Port), clientID, bytesMax)
+	return d.Dial(ctx, HostPort(e.Host, e.Port), clientID, img.Pass(broker), bytesMax)
 }
 
 // ClientID is the client id of the broker's requests that need no special one.
 func (d *Dialer) ClientID() string { return fmt.Sprintf("broker-%d", d.cfg.BrokerID) }
 
-// Dial connects to an address and authenticates. The connection refuses responses of more than bytesMax.
-func (d *Dialer) Dial(ctx context.Context, addr, clientID string, bytesMax int) (*Conn, error) {
+// Dial connects to an address and authenticates. pass is that broker's meta.Image.Pass. The connection refuses
+// responses of more than bytesMax.
+func (d *Dialer) Dial(ctx context.Context, addr, clientID string, pass int32, bytesMax int) (*Conn, error) {
 	ctx, cancel := context.WithTimeout(ctx, DialTimeout)
 	defer cancel()
 	plain, err := redial.Dial(ctx, d.cfg.Network.DialContext, addr)
@@ -70,7 +71,7 @@ func (d *Dialer) Dial(ctx context.Context, addr, clientID string, bytesMax int) 
 		nc, err = tlsconn.Client(ctx, plain, addr, d.tls)
 	}
 	c := NewConn(nc, clientID, bytesMax)
-	c.plain, c.addr, c.dial = plain, addr, d.cfg.Network.DialContext
+	c.plain, c.addr, c.dial, c.corr = plain, addr, d.cfg.Network.DialContext, pass-1
 	if err == nil && d.login != nil {
 		err = c.LogIn(ctx, d.login)
 	}

@@ -81,7 +81,8 @@ func (o *outage) await(notBefore time.Time) *logdir.Dir {
 	return nil
 }
 
-// closeReplicas closes the directory's replicas once their partitions have moved on, and reports whether all are closed.
+// closeReplicas closes the directory's replicas once their partitions have moved on, and reports whether all are
+// closed.
 func (o *outage) closeReplicas(session *zksession.Session) bool {
 	ctx, cancel := context.WithTimeout(session.Context(), zksession.CallTimeout)
 	defer cancel()

@@ -14,6 +14,7 @@ import (
 	"github.com/vivarium-go/vivarium/mq/internal/controller"
 	"github.com/vivarium-go/vivarium/mq/internal/kerr"
 	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/mq/internal/meta"
 	"github.com/vivarium-go/vivarium/mq/internal/peer"
 	"github.com/vivarium-go/vivarium/zk"
 )
@@ -26,6 +27,7 @@ type Controller struct {
 	cfg    *brokercfg.Config
 	zk     *zk.Client
 	dialer *peer.Dialer
+	image  func() *meta.Image
 	log    *slog.Logger
 	ctx    context.Context // ends with the session
 	wg     *sync.WaitGroup
@@ -43,9 +45,9 @@ type Controller struct {
 	}
 }
 
-func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, from *Config) *Controller {
-	cfg := from.Broker
-	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
+func newController(ctx context.Context, wg *sync.WaitGroup, c *zk.Client, view *View) *Controller {
+	from, cfg := &view.cfg, view.cfg.Broker
+	r := &Controller{zk: c, cfg: cfg, dialer: from.Dialer, image: view.Image, log: cfg.Logger, ctx: ctx, wg: wg, rewatch: make(chan struct{}, 1)}
 	r.mu.core = controller.New(controller.Config{
 		Broker: cfg.BrokerID, Rand: from.Random(), UncleanElection: cfg.UncleanLeaderElectionEnable, ClusterPartitionsMax: cfg.ClusterPartitionsMax,
 		KeepTopics: !cfg.DeleteTopicEnable,
@@ -158,7 +160,7 @@ func (r *Controller) carryOut(rd *controller.Ready) {
 			}
 			if errors.Is(err, zk.ErrQuotaExceeded) { // the core would give a topic up after a few refusals, but this passes
 				r.log.Warn("the ensemble has no room for a change, which is tried again", "change", reason, "err", err)
-				time.AfterFunc(noRoomPause, func() { r.step(func(c *controller.Controller) { c.Done(id, layout.Unknown) }) })
+				time.AfterFunc(noRoomPause, func() { r.step(func(c *controller.Controller) { c.NoRoom(id) }) })
 				return
 			}
 			r.step(func(c *controller.Controller) { c.Done(id, outcome) })

@@ -73,7 +73,7 @@ func (v *View) Begin(ctx context.Context) (*Session, error) {
 		err = v.cfg.JoinCluster(id)
 	}
 	if err == nil {
-		s.Controller = newController(s.ctx, &s.wg, c, &v.cfg)
+		s.Controller = newController(s.ctx, &s.wg, c, v)
 		s.reader = newMetadataReader(c, cfg.Logger, s.Controller, v.publish)
 		err = s.reader.watch(ctx)
 	}

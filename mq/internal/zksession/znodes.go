@@ -82,8 +82,16 @@ func prepareEnsemble(ctx context.Context, c *zk.Client, cfg *brokercfg.Config, n
 	for _, p := range layout.RootPaths() {
 		c.Go(ctx, CreateOp(cfg, p, nil, zk.Persistent), func(r zk.OpResult) { missing <- r.Err })
 	}
+	full := false
 	for range layout.RootPaths() {
-		if err := <-missing; err != nil && !errors.Is(err, zk.ErrNodeExists) {
+		if err := <-missing; errors.Is(err, zk.ErrQuotaExceeded) {
+			full = true
+		} else if err != nil && !errors.Is(err, zk.ErrNodeExists) {
+			return "", err
+		}
+	}
+	if full { // an ensemble without room may not even say that they exist
+		if err := EnsurePaths(ctx, cfg, c, layout.RootPaths()...); err != nil {
 			return "", err
 		}
 	}
@@ -120,6 +128,7 @@ var ErrConnectTimeout = errors.New("does not answer within zookeeper.connection.
 func Connect(ctx context.Context, c *brokercfg.Config) (*zk.Client, error) {
 	cfg := c.Zookeeper
 	cfg.SessionTimeout, cfg.OnState, cfg.ReadOnly = c.ZookeeperSessionTimeout, nil, false
+	cfg.Reserved = true
 	if cfg.Logger == nil {
 		cfg.Logger = c.Logger // it already names the broker
 	} else {

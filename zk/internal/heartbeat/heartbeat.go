@@ -24,8 +24,8 @@ const (
 	Period = time.Second
 	// silenceMin is the least time without a heartbeat after which a connection is given up.
 	silenceMin = 3 * Period
-	// Watch counts silence in this many read timeouts, so that a pause of its own process counts as only one.
-	timeouts = 2
+	// Watch counts silence in read timeouts of this length, so that a pause of its own process counts as only one.
+	step = silenceMin / 2
 
 	heartbeatBytes = 8
 )
@@ -78,16 +78,18 @@ type Watcher struct {
 	Silence time.Duration
 	// Heard is called with each heartbeat.
 	Heard func(budget int64)
-	// Unheard is called twice in each Silence while the peer has never sent one.
+	// Unheard is called every one and a half Periods while the peer has never sent one.
 	Unheard func()
+	// Overdue is called as often while a peer that sends them has been silent for three Periods, and less than Silence.
+	Overdue func()
 }
 
 // Watch returns when the connection ends, or when a peer that sends heartbeats has been silent for too long.
 func (w Watcher) Watch(conn net.Conn) error {
 	silence := max(w.Silence, silenceMin)
 	var b [heartbeatBytes]byte
-	for have, missed, sends := 0, 0, false; missed < timeouts; {
-		if err := conn.SetReadDeadline(time.Now().Add(silence / timeouts)); err != nil {
+	for have, missed, sends := 0, time.Duration(0), false; missed < silence; {
+		if err := conn.SetReadDeadline(time.Now().Add(min(step, silence-missed))); err != nil {
 			return err
 		}
 		n, err := conn.Read(b[have:])
@@ -100,7 +102,9 @@ func (w Watcher) Watch(conn net.Conn) error {
 		case !errors.Is(err, os.ErrDeadlineExceeded):
 			return err
 		case sends:
-			missed++
+			if missed += step; missed >= silenceMin && missed < silence {
+				w.Overdue()
+			}
 		default:
 			w.Unheard()
 		}

@@ -20,7 +20,7 @@ func TestWatchEndsWhenHeartbeatsStop(t *testing.T) {
 			defer cancel()
 			go Send(ctx, far, func() int64 { return -7 })
 			var last time.Time
-			err := Watcher{Silence: silence, Heard: func(budget int64) {
+			err := Watcher{Silence: silence, Overdue: func() {}, Heard: func(budget int64) {
 				require.EqualValues(t, -7, budget)
 				last = time.Now()
 			}}.Watch(near)

@@ -131,7 +131,12 @@ type ConnectRequest struct {
 	Password        []byte
 	ReadOnly        bool
 	HasReadOnly     bool // the ReadOnly byte is there; old clients omit it
+	// Reserved is zk.ClientConfig.Reserved: one more byte after ReadOnly, which other servers ignore.
+	Reserved bool
 }
+
+// reservedMark is the byte of ConnectRequest.Reserved.
+const reservedMark = 'R'
 
 // Append implements Record.
 func (c *ConnectRequest) Append(dst []byte) []byte {
@@ -142,6 +147,9 @@ func (c *ConnectRequest) Append(dst []byte) []byte {
 	dst = AppendBuffer(dst, c.Password)
 	if c.HasReadOnly {
 		dst = AppendBool(dst, c.ReadOnly)
+	}
+	if c.HasReadOnly && c.Reserved {
+		dst = append(dst, reservedMark)
 	}
 	return dst
 }
@@ -154,6 +162,7 @@ func (c *ConnectRequest) Decode(r *Reader) {
 	if c.HasReadOnly = r.Len() > 0; c.HasReadOnly {
 		c.ReadOnly = r.Bool()
 	}
+	c.Reserved = r.Len() == 1 && r.Rest()[0] == reservedMark && r.Bool()
 }
 
 // ConnectResponse answers a ConnectRequest. A refused session has Timeout and SessionID 0 and a password of 16 zero

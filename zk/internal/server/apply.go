@@ -84,6 +84,13 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 		s.releaseReplies()
 		s.publish() // reads behind them must not see this entry
 	}
+	var own *submission
+	if env.Origin == zab.ServerID(s.cfg.ID) {
+		own = s.requests[env.Seq]
+	}
+	if own != nil { // entries keep a connection's order, so a write without one was refused, even if that news is lost
+		s.refuse(s.requests[own.before])
+	}
 	t := s.tree.Load()
 	t.Apply(int64(e.Zxid), &s.txn, &s.res)
 	s.noteDigest(e.Zxid, t.Digest())
@@ -101,10 +108,7 @@ func (s *loop) applyOne(e *zab.Entry) (readWaits bool, err error) {
 	if s.res.RefusedBy != "" && s.lead != nil {
 		s.stats.refusedByQuota(s.res.RefusedBy)
 	}
-	if env.Origin == zab.ServerID(s.cfg.ID) {
-		return s.answer(&env, e.Zxid), nil
-	}
-	return false, nil
+	return own != nil && s.answer(own, e.Zxid), nil
 }
 
 // followSessions updates the leader's session table, and notes which clients to disconnect.
@@ -136,12 +140,8 @@ func (s *loop) followSessions(env *envelope) {
 }
 
 // answer delivers an outcome to this server's request that waits for it.
-func (s *loop) answer(env *envelope, z zab.Zxid) (readWaits bool) {
-	r := s.requests[env.Seq]
-	if r == nil {
-		return false
-	}
-	delete(s.requests, env.Seq)
+func (s *loop) answer(r *submission, z zab.Zxid) (readWaits bool) {
+	delete(s.requests, r.seq)
 	if r.done != nil {
 		s.batch.done = append(s.batch.done, completion{done: r.done, outcome: outcome{code: s.res.Err, zxid: z}})
 		return false
@@ -244,6 +244,7 @@ func (s *loop) notify(e *tree.Event) {
 // afterApplying continues the work that waits for a zxid to be applied.
 func (s *loop) afterApplying() {
 	s.answerSyncs()
+	s.answerRefused()
 	s.passFence()
 	s.checkServing()
 	s.retryBacklog()

@@ -86,6 +86,7 @@ type Config struct {
 
 	PurgeInterval       time.Duration
 	ScrubBytesPerSecond int
+	TreeBytesMax        int64
 
 	SessionsMax            int
 	SessionRateMax         int
@@ -143,6 +144,7 @@ const (
 	outputFramesMin         = 4 // largest replies for which there is space in all
 	defaultSnapCount        = 100_000
 	defaultSnapRetainCount  = 3
+	defaultTreeBytesMax     = 2 << 30
 	defaultScrubRate        = 1 << 20
 	defaultTickTime         = 2 * time.Second
 	maxSessionTimeoutAtMost = 40 * time.Second // default of the maximum, however short the tick
@@ -154,7 +156,7 @@ const (
 	defaultContainersPerMinute    = 10_000
 )
 
-func setDefault[T int | time.Duration](field *T, value T) {
+func setDefault[T int | int64 | time.Duration](field *T, value T) {
 	if *field == 0 {
 		*field = value
 	}
@@ -180,6 +182,7 @@ func (c Config) withDefaults() (Config, error) {
 	setDefault(&c.SnapBytes, DefaultSnapBytes)
 	setDefault(&c.SnapRetainCount, defaultSnapRetainCount)
 	setDefault(&c.ScrubBytesPerSecond, defaultScrubRate)
+	setDefault(&c.TreeBytesMax, defaultTreeBytesMax)
 	setDefault(&c.SessionsMax, defaultSessionsMax)
 	setDefault(&c.SessionRateMax, defaultSessionRateMax)
 	setDefault(&c.ContainerCheckInterval, defaultContainerCheckInterval)

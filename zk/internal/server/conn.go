@@ -92,6 +92,7 @@ type conn struct {
 	heard    atomic.Bool // since the last touch at the leader
 	ids      atomic.Pointer[[]jute.ID]
 	hold     outputHold
+	lastSeq  uint64 // of its newest write; the loop owns it
 
 	queue struct {
 		sync.Mutex

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"context"
 	"encoding/binary"
 	"errors"
@@ -25,22 +26,51 @@ const (
 func (s *Server) acceptClients(l net.Listener, at Endpoint) {
 	at.TLS = tlsrenew.Serving(at.TLS)
 	var gate descriptors.Gate
+	defer gate.Close()
 	for nc := range s.accepted(l, "accepting a client") {
-		if err := s.connections.enter(nc); err != nil {
+		over, enter := s.connections.enter(nc, false), gate.Enter
+		if errors.Is(over, net.ErrClosed) {
 			s.stats.rejected.Add(1)
-			if !errors.Is(err, net.ErrClosed) {
-				s.log.Log(s.ctx, s.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", err)
-			}
 			_ = nc.Close()
 			continue
 		}
-		slot := gate.Enter(nc)
-		s.goroutines.Go(func() { s.serveClient(nc, at, slot) })
+		if over != nil {
+			enter = gate.Try
+		}
+		slot := enter(nc)
+		s.goroutines.Go(func() { s.serveClient(nc, at, slot, over) })
 	}
 }
 
-// serveClient is the reader's goroutine of one client.
-func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot) {
+// passTrial decides about a connection that may be beyond the budget of descriptors, or beyond the limit that over
+// names. hello is nil if the client has sent none.
+func (s *Server) passTrial(nc net.Conn, slot *descriptors.Slot, over error, hello *jute.ConnectRequest) error {
+	if over != nil && hello != nil && hello.Reserved {
+		over = s.connections.enter(nc, true)
+	}
+	if over != nil {
+		s.stats.rejected.Add(1)
+		s.log.Log(s.ctx, s.anonymousLevel(slog.LevelWarn), "client not let in", "remote", nc.RemoteAddr().String(), "err", over)
+		return over
+	}
+	rank := descriptors.NewSession
+	switch {
+	case hello == nil:
+		return nil
+	case hello.Reserved:
+		rank = descriptors.Broker
+	case hello.SessionID != 0:
+		rank = descriptors.KnownSession
+	}
+	if !slot.Pass(rank) {
+		s.stats.rejected.Add(1)
+		return errNoDescriptors
+	}
+	return nil
+}
+
+// serveClient is the reader's goroutine of one client. over is the limit that the connection exceeds, or nil.
+func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot, over error) {
 	defer slot.Release()
 	defer s.connections.leave(nc)
 	c := newConn(s, nc, s.nextConn.Add(1))
@@ -48,7 +78,7 @@ func (s *Server) serveClient(nc net.Conn, at Endpoint, slot *descriptors.Slot) {
 	s.stats.enter(c)
 	defer s.stats.leave(c)
 	defer context.AfterFunc(c.ctx, c.abandonQueue)()
-	err := s.serveConn(c, at, slot)
+	err := s.serveConn(c, at, slot, over)
 	if c.finishing() {
 		c.waitClosed() // the last reply goes out before the connection ends
 	}
@@ -87,7 +117,7 @@ func (s *Server) anonymousLevel(l slog.Level) slog.Level {
 	return l
 }
 
-func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot) error {
+func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot, over error) error {
 	wait := helloTimeout
 	if slot.OnTrial() {
 		wait = trialTimeout
@@ -95,21 +125,18 @@ func (s *Server) serveConn(c *conn, at Endpoint, slot *descriptors.Slot) error {
 	if err := c.net.SetReadDeadline(time.Now().Add(wait)); err != nil {
 		return err
 	}
-	if err := c.startTLS(at.TLS); err != nil {
-		return err
-	}
 	q := &requestReader{c: c, unauthenticated: len(s.cfg.RequireAuth) > 0}
-	hello, err := q.hello()
-	if err != nil || hello == nil {
+	var hello *jute.ConnectRequest
+	nc := c.net
+	err := c.startTLS(at.TLS)
+	if err == nil {
+		hello, err = q.hello(over == nil)
+	}
+	if err != nil {
+		hello = nil
+	}
+	if err = cmp.Or(s.passTrial(nc, slot, over, hello), err); err != nil || hello == nil {
 		return err
-	}
-	rank := descriptors.NewSession
-	if hello.SessionID != 0 {
-		rank = descriptors.KnownSession
-	}
-	if !slot.Pass(rank) {
-		s.stats.rejected.Add(1)
-		return errNoDescriptors
 	}
 	ctx, cancel := context.WithTimeout(s.ctx, s.clampTimeout(hello.Timeout)/3)
 	defer cancel()
@@ -133,12 +160,14 @@ func fourLetters(b []byte) (string, bool) {
 	return string(b[:4]), true
 }
 
-// hello reads the first frame and returns the connect request. If it is a four-letter word, hello responds to that and
-// returns nil.
-func (q *requestReader) hello() (*jute.ConnectRequest, error) {
+// hello reads the first frame and returns the connect request. If it is a four-letter word, hello returns nil, and
+// responds if words is set.
+func (q *requestReader) hello(words bool) (*jute.ConnectRequest, error) {
 	for {
 		if len(q.buf) >= 4 {
-			if word, ok := fourLetters(q.buf); ok {
+			if word, ok := fourLetters(q.buf); ok && !words {
+				return nil, nil
+			} else if ok {
 				return nil, q.c.s.fourLetterWord(q, word, q.buf[4:])
 			}
 			if n := int(int32(binary.BigEndian.Uint32(q.buf))); n <= 0 || n > helloFrameBytesMax {

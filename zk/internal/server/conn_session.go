@@ -85,7 +85,7 @@ func (s *Server) negotiate(ctx context.Context, c *conn, hello *jute.ConnectRequ
 	txn := tree.Txn{Kind: tree.KindAttachSession, Session: hello.SessionID, Timeout: timeout, Owner: uint8(s.cfg.ID)}
 	switch {
 	case txn.Session == 0:
-		if err := s.admitSession(c); err != nil {
+		if err := s.admitSession(c, hello.Reserved); err != nil {
 			return 0, err
 		}
 		txn.Kind, txn.Session = tree.KindCreateSession, s.newSessionID()
@@ -139,15 +139,18 @@ func (s *Server) endFormer(ctx context.Context, c *conn) error {
 }
 
 // admitSession says whether there may be one more session.
-func (s *Server) admitSession(c *conn) error {
-	sessions := s.tree.Load().Stats().Sessions + int64(s.locals.len())
-	if limit := s.cfg.SessionsMax; limit > 0 && sessions >= int64(limit) {
+func (s *Server) admitSession(c *conn, reserved bool) error {
+	sessions, extra, newSessions := s.tree.Load().Stats().Sessions+int64(s.locals.len()), int64(0), &s.newSessions
+	if reserved {
+		extra, newSessions = reservedMax, &s.newReservedSessions
+	}
+	if limit := s.cfg.SessionsMax; limit > 0 && sessions-extra >= int64(limit) {
 		return fmt.Errorf("%w: %d", errSessionsMany, sessions)
 	}
 	if ip := remoteIP(c.net); ip == nil || ip.IsLoopback() || s.cfg.SessionRateMax < 0 {
 		return nil
 	}
-	if !s.newSessions.take(s.cfg.SessionRateMax, time.Since(s.started)) {
+	if !newSessions.take(s.cfg.SessionRateMax, time.Since(s.started)) {
 		return errSessionsFast
 	}
 	return nil

@@ -1,6 +1,7 @@
 package server
 
 import (
+	"cmp"
 	"errors"
 	"fmt"
 	"io"
@@ -292,22 +293,50 @@ func (s *Server) snapshotBytes() int64 {
 	return st.DataBytes + perZnode*st.Znodes + perSession*st.Sessions
 }
 
-// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size.
-func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
-	need := space.NeedOf(txn, func(path string) bool {
+// needOf says how badly the ensemble needs a transaction.
+func (s *loop) needOf(txn *tree.Txn) space.Need {
+	return space.NeedOf(txn, func(path string) bool {
 		node, _ := s.tree.Load().Lookup(path)
 		return node.Exists()
 	})
-	overdraft := int64(0)
-	switch need {
-	case space.Always:
+}
+
+// hasMemoryFor reports whether a transaction in an entry of that size keeps the tree within TreeBytesMax. Brokers may
+// take an eighth more, also of a tree that was too large before.
+func (s *loop) hasMemoryFor(txn *tree.Txn, size int) bool {
+	const growthMax = 16 // for each byte of an entry
+	limit, used := s.cfg.TreeBytesMax, s.tree.Load().Stats().HeapBytes()
+	s.lead.treeBytes = cmp.Or(s.lead.treeBytes, used)
+	if limit < 0 || used+growthMax*int64(size) <= limit {
 		return true
-	case space.Essential:
-		overdraft = s.keeper.Base() / 4
 	}
-	var others []int64
+	growth := s.tree.Load().Growth(txn)
+	if growth == 0 || used+growth <= limit {
+		return true
+	}
+	if need := s.needOf(txn); need > space.Essential || need == space.Essential && used+growth-limit/8 <= max(limit, s.lead.treeBytes) {
+		return true
+	}
+	if now := time.Since(s.started); now >= s.treeFullSayAt {
+		s.treeFullSayAt = now + time.Minute
+		s.log.Error("the znodes take all the memory that TreeBytesMax (treeBytesMax) allows: writes that add more are refused", "limit", limit, "bytes", used)
+	}
+	return false
+}
+
+// hasSpaceFor reports whether the leader may propose a transaction in an entry of that size.
+func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
+	need := s.needOf(txn)
+	overdraft := need.Overdraft(s.keeper.Base(), s.snapshotBytes(), s.cfg.PurgeInterval >= 0)
+	if overdraft == space.Unlimited {
+		return true
+	}
+	voters, others := 0, []int64(nil)
 	for _, spec := range s.active.Load().Servers {
-		if !spec.Observer && spec.ID != s.cfg.ID {
+		if spec.Observer {
+			continue
+		}
+		if voters++; spec.ID != s.cfg.ID && s.link(zab.ServerID(spec.ID)).isConnected() {
 			others = append(others, spec.ID)
 		}
 	}
@@ -315,7 +344,7 @@ func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
 	s.watchdog.Enter()
 	budget := s.keeper.Budget()
 	s.watchdog.Leave()
-	if !s.ledger.Admits(size, overdraft, budget, others) {
+	if !s.ledger.Admits(size, overdraft, budget, voters, others) {
 		if s.refusedAt == 0 {
 			s.log.Error("the disks of a quorum are full: writes other than deletions are refused until there is room")
 		}
@@ -327,6 +356,17 @@ func (s *loop) hasSpaceFor(txn *tree.Txn, size int) bool {
 		s.log.Info("the disks have room again")
 	}
 	return true
+}
+
+// logsRefusal reports whether a write that is refused for lack of room gets an entry, which fails. A server of an
+// earlier release needs one to respond in order. And a compaction frees the log's last segment only when an entry
+// follows it.
+func (s *loop) logsRefusal(origin zab.ServerID) bool {
+	if now := time.Since(s.started); s.cfg.PurgeInterval >= 0 && now >= s.logRefusalAt {
+		s.logRefusalAt = now + time.Second
+		return true
+	}
+	return origin != zab.ServerID(s.cfg.ID) && !s.ledger.Reports(int64(origin))
 }
 
 // keepSpace refills the reserves after enough writes, and at each housekeeping while they are short. It starts the

@@ -16,17 +16,18 @@ const entriesAtATime = 64
 
 // leadership is an established leader's state other than the history. It ends with the epoch.
 type leadership struct {
-	sessions *session.Table
-	owners   map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
-	history  zab.Zxid               // the last entry of earlier epochs
-	origins  map[zab.ServerID]*origin
-	barriers map[uint64]admitted // by token
-	token    uint64
-	backlog  []admitted // waits for space in the protocol's queue
-	lastTime int64      // ms, of the newest entry
-	timed    bool       // the clock was read for it in this round of the loop
-	secret   bool       // the session secret was proposed
-	entries  byteSlab
+	sessions  *session.Table
+	owners    map[int64]zab.ServerID // the server that a session is attached to, by the newest entry proposed
+	history   zab.Zxid               // the last entry of earlier epochs
+	origins   map[zab.ServerID]*origin
+	barriers  map[uint64]admitted // by token
+	token     uint64
+	backlog   []admitted // waits for space in the protocol's queue
+	lastTime  int64      // ms, of the newest entry
+	timed     bool       // the clock was read for it in this round of the loop
+	secret    bool       // the session secret was proposed
+	entries   byteSlab
+	treeBytes int64 // the tree's memory at the first write
 }
 
 // origin tracks the sequence of work from one server; see fence.
@@ -216,7 +217,11 @@ func (s *loop) admitWrite(from zab.ServerID, w *peerWork) bool {
 		}
 	}
 	encoded := w.Data
-	if size := envelopeBytes + len(encoded); !s.ledger.Covered(size) && !s.hasSpaceFor(txn, size) {
+	if size := envelopeBytes + len(encoded); !s.hasMemoryFor(txn, size) || !s.ledger.Covered(size) && !s.hasSpaceFor(txn, size) {
+		if !s.logsRefusal(from) {
+			s.reply(from, w, peerWork{Kind: workRejected, Code: jute.CodeQuotaExceeded})
+			return true
+		}
 		encoded = tree.AppendTxn(nil, &tree.Txn{Kind: tree.KindError, Session: txn.Session, Code: jute.CodeQuotaExceeded})
 	}
 	data := appendEnvelope(s.lead.entries.take(envelopeBytes+len(encoded), entriesAtATime-1), envelope{

@@ -131,6 +131,9 @@ func (s *byteSlab) take(n, more int) []byte {
 
 var errNoDescriptors = errors.New("zk: as many connections as the process's limit of descriptors (ulimit -n) allows")
 
+// reservedMax is how many connections and sessions of brokers (jute.ConnectRequest.Reserved) may exceed the limits.
+const reservedMax = 256
+
 // connectionLimits counts clients' connections, in all and by address.
 type connectionLimits struct {
 	mu      sync.Mutex
@@ -148,10 +151,13 @@ func newConnectionLimits(cfg *Config) *connectionLimits {
 
 // enter lets a connection in, unless there are too many of its kind: then it returns which
 // limit says so. Memory and loopback are this machine's own and count only in all. Sockets and connections in memory
-// count apart, so that clients cannot keep a node's broker from its server.
-func (d *connectionLimits) enter(c net.Conn) error {
-	host := ""
-	if ip := remoteIP(c); ip != nil && !ip.IsLoopback() {
+// count apart, so that clients cannot keep a node's broker from its server. A reserved one counts only in all,
+// and may exceed that by reservedMax.
+func (d *connectionLimits) enter(c net.Conn, reserved bool) error {
+	host, extra := "", 0
+	if ip := remoteIP(c); reserved {
+		extra = reservedMax
+	} else if ip != nil && !ip.IsLoopback() {
 		host = ip.String()
 	}
 	d.mu.Lock()
@@ -163,7 +169,7 @@ func (d *connectionLimits) enter(c net.Conn) error {
 	switch {
 	case d.closed:
 		return net.ErrClosed
-	case alike >= d.max:
+	case alike-extra >= d.max:
 		return fmt.Errorf("zk: as many connections as ConnectionsMax (maxCnxns) allows: %d", d.max)
 	case host != "" && d.perHost >= 0 && d.hosts[host] >= d.perHost:
 		return fmt.Errorf("zk: as many connections from %s as ClientCnxnsMax (maxClientCnxns) allows from one address: %d", host, d.perHost)
@@ -180,7 +186,11 @@ func (d *connectionLimits) enter(c net.Conn) error {
 func (d *connectionLimits) leave(c net.Conn) {
 	d.mu.Lock()
 	defer d.mu.Unlock()
-	if host := d.conns[c]; host != "" {
+	host, entered := d.conns[c]
+	if !entered {
+		return
+	}
+	if host != "" {
 		if d.hosts[host]--; d.hosts[host] == 0 {
 			delete(d.hosts, host)
 		}
@@ -226,4 +236,6 @@ type spaceState struct {
 	// Ledger.Spent and the size of a snapshot at the last compaction; both are 0 before the first.
 	compactedAt, compactedBytes int64
 	refusedAt                   time.Duration // since started, of the last write that was refused; 0: none lately
+	treeFullSayAt               time.Duration // since started: when TreeBytesMax may be logged again
+	logRefusalAt                time.Duration // likewise: when a refusal may take an entry again
 }

@@ -21,17 +21,17 @@ func (c *connFrom) RemoteAddr() net.Addr {
 func TestConnectionsOfAnAddress(t *testing.T) {
 	d := newConnectionLimits(&Config{ConnectionsMax: 10, ClientCnxnsMax: 2})
 	a, b := &connFrom{addr: "10.0.0.1"}, &connFrom{addr: "10.0.0.1"}
-	require.NoError(t, d.enter(a))
-	require.NoError(t, d.enter(b))
-	require.ErrorContains(t, d.enter(&connFrom{addr: "10.0.0.1"}), "from 10.0.0.1 as ClientCnxnsMax (maxClientCnxns) allows from one address: 2")
-	require.Error(t, d.enter(&connFrom{addr: "::ffff:10.0.0.1"}), "the same, written otherwise")
-	require.NoError(t, d.enter(&connFrom{addr: "10.0.0.2"}))
+	require.NoError(t, d.enter(a, false))
+	require.NoError(t, d.enter(b, false))
+	require.ErrorContains(t, d.enter(&connFrom{addr: "10.0.0.1"}, false), "from 10.0.0.1 as ClientCnxnsMax (maxClientCnxns) allows from one address: 2")
+	require.Error(t, d.enter(&connFrom{addr: "::ffff:10.0.0.1"}, false), "the same, written otherwise")
+	require.NoError(t, d.enter(&connFrom{addr: "10.0.0.2"}, false))
 	d.leave(a)
-	require.NoError(t, d.enter(a), "one has left")
-	require.Error(t, d.enter(&connFrom{addr: "10.0.0.1"}))
+	require.NoError(t, d.enter(a, false), "one has left")
+	require.Error(t, d.enter(&connFrom{addr: "10.0.0.1"}, false))
 	for d.count() < 10 {
-		require.NoError(t, d.enter(&connFrom{addr: "127.0.0.1"}))
+		require.NoError(t, d.enter(&connFrom{addr: "127.0.0.1"}, false))
 	}
-	require.ErrorContains(t, d.enter(&connFrom{addr: "127.0.0.1"}), "ConnectionsMax (maxCnxns) allows: 10")
-	require.Error(t, d.enter(&connFrom{addr: "10.0.0.3"}))
+	require.ErrorContains(t, d.enter(&connFrom{addr: "127.0.0.1"}, false), "ConnectionsMax (maxCnxns) allows: 10")
+	require.Error(t, d.enter(&connFrom{addr: "10.0.0.3"}, false))
 }

@@ -23,6 +23,7 @@ type loop struct {
 	requests map[uint64]*submission // without an outcome yet, by seq
 	seq      uint64
 	syncs    []pendingSync
+	refused  []*submission // by the leader; they wait for earlier writes of their connections
 	held     []heldReply
 	fence    fence
 	lead     *leadership // nil unless an established leader

@@ -48,6 +48,7 @@ type event struct {
 type submission struct {
 	kind    workKind // workWrite or workSync
 	seq     uint64   // set by the loop
+	before  uint64   // seq of the connection's previous write; 0: none
 	session int64
 	txn     []byte // workWrite, workReconfig
 

@@ -338,6 +338,16 @@ func (l *link) greet(ctx context.Context, address *string, version byte) (net.Co
 	return conn, card, err
 }
 
+// isConnected reports whether the peer is reached. l may be nil.
+func (l *link) isConnected() bool {
+	if l == nil {
+		return false
+	}
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	return l.mu.connected
+}
+
 // sendCard sends the peer what has changed since the handshake.
 func (l *link) sendCard(c *peerCard) {
 	l.mu.Lock()
@@ -351,17 +361,24 @@ func (l *link) sendCard(c *peerCard) {
 // next message, and a busy one would wait for TCP's retransmissions.
 //
 // A peer of an earlier release sends no heartbeats. If it has sent no frames either since this link last wrote, a probe
-// tells whether the network is to blame.
+// tells whether the network is to blame. So it does while heartbeats are overdue and SyncLimit has not passed.
 func (l *link) watch(ctx context.Context, conn net.Conn) {
 	var probe redial.Probe
 	defer probe.Stop()
 	var settled time.Time // what was written before needs no probe
-	err := heartbeat.Watcher{Silence: l.silence, Heard: func(budget int64) { l.ledger.Report(int64(l.peer), budget) }, Unheard: func() {
+	l.mu.Lock()
+	at := l.mu.at
+	l.mu.Unlock()
+	suspect := func() { probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() }) }
+	err := heartbeat.Watcher{Silence: l.silence, Overdue: suspect, Heard: func(budget int64) {
+		probe.Stop()
+		l.ledger.Report(int64(l.peer), budget)
+	}, Unheard: func() {
 		l.mu.Lock()
-		at, wrote := l.mu.at, l.mu.writing || l.mu.moved.After(settled)
+		wrote := l.mu.writing || l.mu.moved.After(settled)
 		l.mu.Unlock()
 		if settled = time.Now(); !l.heard.Swap(false) && wrote {
-			probe.Start(ctx, l.network.DialContext, at, func() { _ = conn.Close() })
+			suspect()
 		}
 	}}.Watch(conn)
 	l.log.Debug("connection to peer ended", "err", err)

@@ -5,6 +5,8 @@ import (
 	"maps"
 	"slices"
 
+	"github.com/vivarium-go/vivarium/zk/internal/jute"
+	"github.com/vivarium-go/vivarium/zk/internal/tree"
 	"github.com/vivarium-go/vivarium/zk/internal/zab"
 )
 
@@ -30,6 +32,9 @@ func (s *loop) onRequest(r *submission) {
 	s.seq++
 	r.seq = s.seq
 	s.requests[r.seq] = r
+	if r.op != nil {
+		r.before, r.conn.lastSeq = r.conn.lastSeq, r.seq
+	}
 	if s.lead != nil || s.fence.passed {
 		s.submit(r)
 	}
@@ -48,6 +53,7 @@ func (s *loop) submit(r *submission) {
 // resubmit sends every request whose outcome is unknown, in their order, but for those whose client is gone.
 func (s *loop) resubmit() {
 	s.forgetClosed()
+	s.refused = nil // the leader decides anew
 	for _, r := range slices.SortedFunc(maps.Values(s.requests), func(a, b *submission) int { return cmp.Compare(a.seq, b.seq) }) {
 		s.submit(r)
 	}
@@ -116,6 +122,11 @@ func (s *loop) onAnswer(w *peerWork) {
 	}
 	switch w.Kind {
 	case workRejected:
+		if w.Code == jute.CodeQuotaExceeded && r.op != nil {
+			s.refused = append(s.refused, r)
+			s.answerRefused()
+			return
+		}
 		s.finish(r, outcome{code: w.Code})
 	case workSynced:
 		s.syncs = append(s.syncs, pendingSync{submission: r, zxid: w.Zxid})
@@ -134,6 +145,32 @@ func (s *loop) finish(r *submission, o outcome) {
 		return
 	}
 	r.conn.reject(r.op, s.applied, o.code)
+}
+
+// answerRefused responds to the writes that the leader had no room for, once the earlier ones of their connections have
+// their responses.
+func (s *loop) answerRefused() {
+	s.refused = slices.DeleteFunc(s.refused, func(r *submission) bool {
+		if s.requests[r.before] != nil {
+			return false
+		}
+		s.refuse(s.requests[r.seq])
+		return true
+	})
+}
+
+// refuse responds to a write that has no entry, and first to those before it on its connection. r may be nil.
+func (s *loop) refuse(r *submission) {
+	if r == nil {
+		return
+	}
+	s.refuse(s.requests[r.before])
+	s.releaseReplies()
+	delete(s.requests, r.seq)
+	from := len(s.batch.frames)
+	s.batch.frames = appendWriteReply(s.batch.frames, r.op, s.applied, &tree.Result{Err: jute.CodeQuotaExceeded})
+	s.batch.done = append(s.batch.done, completion{conn: r.conn, op: r.op, from: from, to: len(s.batch.frames)})
+	s.publish()
 }
 
 // pendingSync is a sync that is answered once zxid is applied here.

@@ -82,22 +82,23 @@ type Server struct {
 	listeners listeners
 	inbox     mailbox
 
-	connections     *connectionLimits
-	outstanding     *limiter
-	large           *limiter // outstanding requests above largeRequestBytes
-	saslUsers       map[string]digestmd5.Key
-	budget          outputBudget
-	largeResponses  *limiter // large four-letter word responses being built
-	slowReads       *limiter // see serveInTurn
-	nextConn        atomic.Uint64
-	serving         gate
-	readOnly        gate // open in read-only mode
-	locals          *locals
-	newSessions     rate
-	unauthenticated rate // limits log lines about unauthenticated clients
-	status          atomic.Pointer[ServerStatus]
-	stats           serverStats
-	traceMask       atomic.Int64
+	connections         *connectionLimits
+	outstanding         *limiter
+	large               *limiter // outstanding requests above largeRequestBytes
+	saslUsers           map[string]digestmd5.Key
+	budget              outputBudget
+	largeResponses      *limiter // large four-letter word responses being built
+	slowReads           *limiter // see serveInTurn
+	nextConn            atomic.Uint64
+	serving             gate
+	readOnly            gate // open in read-only mode
+	locals              *locals
+	newSessions         rate
+	newReservedSessions rate
+	unauthenticated     rate // limits log lines about unauthenticated clients
+	status              atomic.Pointer[ServerStatus]
+	stats               serverStats
+	traceMask           atomic.Int64
 
 	// fourLetterWord serves a connection that starts with a four-letter word. The commands read the loop's state, so
 	// they are a layer above the connections.

@@ -8,5 +8,6 @@
 // A server's budget is how many more bytes it can take while half of the base stays in hand. Followers send theirs in
 // their heartbeats. The leader's [Ledger] refuses a write that a quorum has no budget for, with QuotaExceeded. So one
 // full disk stops nothing, and a full ensemble serves reads, deletions and sessions. What Kafka's brokers need to
-// delete a topic may use half of the rest, see [NeedOf].
+// delete a topic may use half of the rest, see [NeedOf]. A server that purges nothing never gets its log back. So its
+// refusals take no entries, and it also limits the entries that store no data, see [Need.Overdraft].
 package space

@@ -63,10 +63,18 @@ func (l *Ledger) Covered(entryBytes int) bool {
 	return l.applied.Load()+l.pending+Cost(entryBytes) <= l.verified
 }
 
-// Admits reports whether a majority of the voters has the budget for an entry. With an overdraft they may exceed it by
-// that much, and this server alone suffices too. own is this server's budget, and others are the ids of the other
-// voters. One that has not reported counts as this server does.
-func (l *Ledger) Admits(entryBytes int, overdraft, own int64, others []int64) bool {
+// Reports reports whether a server has sent its budget. One of an earlier release does not.
+func (l *Ledger) Reports(server int64) bool {
+	l.mu.Lock()
+	defer l.mu.Unlock()
+	_, known := l.limits[server]
+	return known
+}
+
+// Admits reports whether a majority of so many voters has the budget for an entry. With an overdraft they may exceed it
+// by that much, and this server alone suffices too. own is this server's budget, and others are the ids of the other
+// voters that are connected: the rest stores nothing. One that has not reported counts as this server does.
+func (l *Ledger) Admits(entryBytes int, overdraft, own int64, voters int, others []int64) bool {
 	own += l.applied.Load()
 	limits := []int64{own}
 	l.mu.Lock()
@@ -79,7 +87,7 @@ func (l *Ledger) Admits(entryBytes int, overdraft, own int64, others []int64) bo
 	}
 	l.mu.Unlock()
 	slices.Sort(limits)
-	limit, spent := limits[(len(limits)-1)/2], l.applied.Load()+l.pending
+	limit, spent := limits[max(len(limits)-voters/2-1, 0)], l.applied.Load()+l.pending
 	l.verified = min(limit, spent+measureBytes)
 	if overdraft > 0 { // reports may be a heartbeat old, and brokers do not expect a refusal
 		limit = max(limit, own)

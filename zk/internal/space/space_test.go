@@ -29,9 +29,16 @@ func TestLedgerFollowsTheMajority(t *testing.T) {
 		for i, budget := range c.reports {
 			l.Report(int64(2+i), budget)
 		}
-		require.Equal(t, c.admits, l.Admits(100, 0, c.own, []int64{2, 3}), name)
+		require.Equal(t, c.admits, l.Admits(100, 0, c.own, 3, []int64{2, 3}), name)
 		require.Equal(t, c.admits, l.Covered(100), name)
 	}
+}
+
+func TestLedgerCountsNoVoterThatIsAway(t *testing.T) {
+	var l Ledger
+	l.Report(2, 0)
+	require.False(t, l.Admits(100, 0, Unlimited, 3, []int64{2}), "the only quorum has a full disk")
+	require.True(t, l.Admits(100, 0, Unlimited, 3, nil), "a write waits for a quorum")
 }
 
 func TestLedgerChargesWhatFollowsAReport(t *testing.T) {
@@ -39,29 +46,31 @@ func TestLedgerChargesWhatFollowsAReport(t *testing.T) {
 	others := []int64{2}
 	l.Report(2, 2*Cost(100))
 	for range 2 {
-		require.True(t, l.Admits(100, 0, Unlimited, others))
+		require.True(t, l.Admits(100, 0, Unlimited, 2, others))
 		l.Proposed(100)
 	}
 	require.False(t, l.Covered(100))
-	require.False(t, l.Admits(100, 0, Unlimited, others))
+	require.False(t, l.Admits(100, 0, Unlimited, 2, others))
 	l.Applied(100)
-	require.False(t, l.Admits(100, 0, Unlimited, others))
-	require.True(t, l.Admits(100, Cost(100), Cost(100), others), "with an overdraft")
+	require.False(t, l.Admits(100, 0, Unlimited, 2, others))
+	require.True(t, l.Admits(100, Cost(100), Cost(100), 2, others), "with an overdraft")
 	l.Forget(2)
-	require.True(t, l.Admits(100, 0, Unlimited, others))
+	require.True(t, l.Admits(100, 0, Unlimited, 2, others))
 }
 
 func TestNeedOf(t *testing.T) {
 	create := func(path string, size int) jute.Op {
 		return jute.Op{Type: jute.OpCreate, Path: path, Data: make([]byte, size)}
 	}
-	remove := jute.Op{Type: jute.OpDelete, Path: "/a"}
+	remove := jute.Op{Type: jute.OpDelete, Path: "/there"}
 	for _, c := range []struct {
 		want Need
 		ops  []jute.Op
 	}{
-		{Always, []jute.Op{remove}},
-		{Always, []jute.Op{create("/there", 0)}},
+		{Freeing, []jute.Op{{Type: jute.OpCheck, Path: "/there"}, remove}},
+		{Futile, []jute.Op{{Type: jute.OpCheck, Path: "/there"}}},
+		{Futile, []jute.Op{{Type: jute.OpDelete, Path: "/absent"}}},
+		{Futile, []jute.Op{create("/there", 0)}},
 		{Ordinary, []jute.Op{remove, create("/there", 1)}},
 		{Ordinary, []jute.Op{{Type: jute.OpSetData, Path: "/there"}}},
 		{Essential, []jute.Op{remove, create("/chroot/brokers/ids/1", 300)}},

@@ -307,6 +307,7 @@ func (t *Tree) setACL(txn *Txn, op *jute.Op, res *Result) jute.Code {
 		return code
 	}
 	v = t.writable(e)
+	t.stats.ACLBytes += acl.heapBytes() - v.acl.heapBytes()
 	v.acl, v.aver = acl, next
 	t.resum(e, v)
 	res.Path, res.Stat = e.path, v.stat()

@@ -58,9 +58,10 @@ type Stats struct {
 	Ephemerals int64
 	Sessions   int64
 	DataBytes  int64 // lengths of paths and data
+	ACLBytes   int64 // memory of the long access control lists, which znodes may not share
 }
 
-type shownStats struct{ znodes, ephemerals, sessions, dataBytes atomic.Int64 }
+type shownStats struct{ znodes, ephemerals, sessions, dataBytes, aclBytes atomic.Int64 }
 
 // New returns a tree at zxid 0 with the special znodes: /, /zookeeper, /zookeeper/quota and /zookeeper/config.
 func New(cfg Config) *Tree {
@@ -135,6 +136,7 @@ func (t *Tree) insert(e *entry, v *version) {
 	default:
 		t.stats.Znodes++
 		t.stats.DataBytes += int64(len(e.path) + len(v.data))
+		t.stats.ACLBytes += v.acl.heapBytes()
 		t.watchQuota(e.path, false)
 		switch e.path {
 		case rootPath:
@@ -167,6 +169,7 @@ func (t *Tree) remove(e *entry) {
 	default:
 		t.stats.Znodes--
 		t.stats.DataBytes -= int64(len(e.path) + len(v.data))
+		t.stats.ACLBytes -= v.acl.heapBytes()
 		t.watchQuota(e.path, true)
 	}
 	t.writable(e.parent).writableKids().remove(e)
@@ -237,10 +240,11 @@ func (t *Tree) show() {
 	t.shown.ephemerals.Store(t.stats.Ephemerals)
 	t.shown.sessions.Store(t.stats.Sessions)
 	t.shown.dataBytes.Store(t.stats.DataBytes)
+	t.shown.aclBytes.Store(t.stats.ACLBytes)
 	t.published.Store(t.applied)
 }
 
 // Stats returns the counts at the last publication. It is safe for concurrent use.
 func (t *Tree) Stats() Stats {
-	return Stats{t.shown.znodes.Load(), t.shown.ephemerals.Load(), t.shown.sessions.Load(), t.shown.dataBytes.Load()}
+	return Stats{t.shown.znodes.Load(), t.shown.ephemerals.Load(), t.shown.sessions.Load(), t.shown.dataBytes.Load(), t.shown.aclBytes.Load()}
 }

@@ -44,6 +44,7 @@ var configKeys = map[string]configKey{
 	"maxCnxns":               intKey(func(f *FileConfig) *int { return &f.Server.ConnectionsMax }, 0, math.MaxInt32),
 	"globalOutstandingLimit": intKey(func(f *FileConfig) *int { return &f.Server.OutstandingMax }, 1, math.MaxInt32),
 	"jute.maxbuffer":         juteKey,
+	"treeBytesMax":           intKey(func(f *FileConfig) *int64 { return &f.Server.TreeBytesMax }, -1, math.MaxInt64), // ours
 	"snapCount":              snapCountKey,
 	"snapSizeLimitInKb":      kilobytesKey(func(f *FileConfig) *int { return &f.Server.SnapBytes }),
 
@@ -161,10 +162,10 @@ func parseBool(v string) (bool, error) {
 	return false, fmt.Errorf("%.60q is neither true nor false", v)
 }
 
-func intKey(field func(*FileConfig) *int, least, most int64) configKey {
+func intKey[T int | int64](field func(*FileConfig) *T, least, most int64) configKey {
 	return func(f *FileConfig, v string) error {
 		n, err := parseInt(v, least, most)
-		*field(f) = int(n)
+		*field(f) = T(n)
 		return err
 	}
 }
