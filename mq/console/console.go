@@ -29,7 +29,8 @@ type Config struct {
 	// Zookeeper is how the console connects to the ensemble. No Servers: to that of Cluster, with SASL and Auth from
 	// here.
 	Zookeeper zk.ClientConfig
-	// AllowWrites lets viewers produce records and redrive dead letters.
+	// AllowWrites lets viewers produce records, create topics, change settings, reset offsets, and manage queues, which
+	// includes purging and deleting them.
 	AllowWrites bool
 	// AllowFaults lets viewers kill, restart, cut off and slow down the brokers and servers of Cluster. The last two
 	// need a network in memory or, for brokers, that of NewFaultNetwork.
@@ -128,6 +129,11 @@ var routes = map[string]struct {
 	"record":  {http.MethodGet, (*visit).serveRecord},
 	"produce": {http.MethodPost, (*visit).serveProduce},
 	"redrive": {http.MethodPost, (*visit).serveRedrive},
+	"queue":   {http.MethodPost, (*visit).serveQueue},
+	"declare": {http.MethodPost, (*visit).serveDeclare},
+	"create":  {http.MethodPost, (*visit).serveCreate},
+	"setting": {http.MethodPost, (*visit).serveSetting},
+	"reset":   {http.MethodPost, (*visit).serveReset},
 	"fault":   {http.MethodPost, (*visit).serveFault},
 }
 

@@ -57,6 +57,8 @@ type position struct {
 	Counts    *share.Counts `json:"census,omitempty"`
 	Stall     *stall        `json:"stall,omitempty"`
 
+	metadata string // of the committed offset
+
 	moved time.Time // when Offset last changed; zero: not since the console began watching
 	since time.Time // since when it has lagged without moving
 	next  nextRecord
@@ -200,7 +202,10 @@ func (g *group) readCommits(ctx context.Context, client *mq.Client) error {
 	for _, t := range resp.Topics {
 		for _, p := range t.Partitions {
 			if p.ErrorCode == 0 && p.Offset >= 0 {
-				g.at(t.Topic, p.Partition).Offset = exact(p.Offset)
+				at := g.at(t.Topic, p.Partition)
+				if at.Offset = exact(p.Offset); p.Metadata != nil {
+					at.metadata = *p.Metadata
+				}
 			}
 		}
 	}

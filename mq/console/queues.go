@@ -20,7 +20,7 @@ const settingsAgeMax = 10 * time.Second
 // queue holds the fields that only a share group has.
 type queue struct {
 	DeadLetters string `json:"deadLetters,omitempty"`
-	// Dead counts the records in DeadLetters that no redrive has read.
+	// Dead counts the records in DeadLetters that were neither redriven nor dropped.
 	Dead     exact     `json:"dead"`
 	Settings []setting `json:"settings,omitempty"`
 
@@ -88,7 +88,7 @@ func (s *sample) readQueues(ctx context.Context, client *mq.Client, before *samp
 		if old := before.groups[g.Name]; old != nil && old.Queue != nil {
 			*g.Queue = *old.Queue
 		}
-		if g.err == nil && s.at.Sub(g.Queue.asked) >= settingsAgeMax {
+		if g.err == nil && (s.at.Sub(g.Queue.asked) >= settingsAgeMax || s.settingsChanged != before.settingsChanged) {
 			if entries, err := client.DescribeGroupConfigs(ctx, g.id); err == nil {
 				entries = slices.DeleteFunc(entries, func(e mq.ConfigEntry) bool { // those of other types of groups
 					return strings.HasPrefix(e.Name, "consumer.") || strings.HasPrefix(e.Name, "streams.")
@@ -124,12 +124,13 @@ func (s *sample) countDead(g *group) {
 		return
 	}
 	for _, p := range t.parts {
-		from := p.Start
+		var done share.Redriven
 		if progress != nil && progress.positions[p.name()] != nil {
-			from = max(from, progress.positions[p.name()].Offset)
+			at := progress.positions[p.name()]
+			done, _ = share.ParseRedriven(int64(at.Offset), at.metadata) // a redrive reports one that is malformed
 		}
 		if p.Start >= 0 {
-			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-from, 0))
+			g.Queue.Dead = g.Queue.Dead.plus(max(p.End-p.Start-exact(done.Count(int64(p.Start), int64(p.End))), 0))
 		}
 	}
 }

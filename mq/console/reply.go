@@ -42,8 +42,13 @@ func statusOf(err error) int {
 	if r, ok := errors.AsType[*refusal](err); ok {
 		return r.status
 	}
-	if errors.Is(err, mq.ErrUnknownTopicOrPartition) {
+	switch code, _ := errors.AsType[mq.Error](err); code {
+	case mq.ErrUnknownTopicOrPartition:
 		return http.StatusNotFound
+	case mq.ErrTopicAlreadyExists, mq.ErrNonEmptyGroup:
+		return http.StatusConflict
+	case mq.ErrInvalidConfig, mq.ErrInvalidRequest, mq.ErrInvalidTopicException, mq.ErrInvalidPartitions, mq.ErrInvalidReplicationFactor:
+		return http.StatusBadRequest
 	}
 	return http.StatusBadGateway
 }

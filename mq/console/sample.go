@@ -22,6 +22,8 @@ type sample struct {
 	groups map[string]*group // by legible name
 	// unlisted says why some coordinator has not listed its groups.
 	unlisted error
+	// settingsChanged is the visit's count before the sample was taken.
+	settingsChanged int64
 	// The long lists are encoded once for all viewers.
 	topicRows, groupRows func() rows
 }
@@ -153,6 +155,7 @@ func (v *visit) takeSample(ctx context.Context) *sample {
 		before = newSample()
 	}
 	s := newSample()
+	s.settingsChanged = v.settingsChanged.Load()
 	client, err := v.sampler.get(ctx)
 	if err == nil {
 		if err = s.readMetadata(ctx, client, before); err != nil {

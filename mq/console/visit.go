@@ -5,6 +5,7 @@ import (
 	"io"
 	"net/http"
 	"sync"
+	"sync/atomic"
 	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
@@ -31,8 +32,10 @@ type visit struct {
 	samples   *feed[*sample]
 	machines  *feed[rows]
 	readers   chan struct{}
-	end       context.CancelFunc
-	idle      *time.Timer // guarded by Handler.mu
+	// settingsChanged counts the viewers' changes, after which the cached settings of queues are read again.
+	settingsChanged atomic.Int64
+	end             context.CancelFunc
+	idle            *time.Timer // guarded by Handler.mu
 }
 
 // enter counts a request, and begins a visit if there is none.

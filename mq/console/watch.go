@@ -41,8 +41,10 @@ type view struct {
 var views = map[string]view{
 	"topics":   {pick: func(s *sample, _ string) rows { return s.topicRows() }},
 	"groups":   {pick: func(s *sample, _ string) rows { return s.groupRows() }},
-	"topic":    {pick: (*sample).oneTopic, detail: (*visit).topicSettings, pause: 5 * time.Second},
+	"topic":    {pick: (*sample).oneTopic, detail: (*visit).topicSettings, pause: 2 * time.Second},
 	"group":    {pick: (*sample).oneGroup},
+	"queues":   {detail: (*visit).allQueues, pause: 2 * time.Second},
+	"queue":    {detail: (*visit).oneQueue, pause: time.Second},
 	"brokers":  {pick: (*sample).ailingPartitions, detail: (*visit).copies, pause: 2 * time.Second},
 	"ensemble": {detail: (*visit).sessions, pause: 3 * time.Second},
 	"znode":    {detail: (*visit).znode, pause: time.Second},

@@ -12,8 +12,9 @@ import (
 )
 
 const (
+	// produceMax bounds the other writes.
 	produceMax = 15 * time.Second
-	// actionMax bounds a redrive and a restart.
+	// actionMax bounds an action on a queue, and a restart.
 	actionMax = 2 * time.Minute
 )
 
@@ -48,12 +49,9 @@ func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	if err := errors.Join(badIndex, badKey, badValue); err != nil {
 		return err
 	}
-	t, err := describe(r.Context(), client, in.Topic, index)
+	t, err := ownTopic(r.Context(), client, in.Topic, index)
 	if err != nil {
 		return err
-	}
-	if t.Internal {
-		return badRequest("%s belongs to the brokers", t.Name)
 	}
 	out, cfg := &mq.Record{Topic: t.Name, Key: key, Value: value}, mq.ProducerConfig{DeliveryTimeout: produceMax}
 	for _, h := range in.Headers {
@@ -74,18 +72,27 @@ func (v *visit) serveProduce(w http.ResponseWriter, r *http.Request) error {
 	return nil
 }
 
+func (v *visit) beginRedrive() error {
+	select {
+	case v.redriving <- struct{}{}:
+		return nil
+	default:
+		return refuse(http.StatusConflict, "a redrive is running")
+	}
+}
+
+func (v *visit) endRedrive() { <-v.redriving }
+
 func (v *visit) serveRedrive(w http.ResponseWriter, r *http.Request) error {
 	var in struct{ Queue string }
 	client, err := v.beginWrite(w, r, &in)
 	if err != nil {
 		return err
 	}
-	select {
-	case v.redriving <- struct{}{}:
-		defer func() { <-v.redriving }()
-	default:
-		return refuse(http.StatusConflict, "a redrive is running")
+	if err := v.beginRedrive(); err != nil {
+		return err
 	}
+	defer v.endRedrive()
 	ctx, cancel := context.WithTimeout(v.ctx, actionMax) // it goes on if the viewer leaves: cut short, it may send letters twice
 	defer cancel()
 	cfg, err := v.queueConfig(ctx, client, in.Queue)

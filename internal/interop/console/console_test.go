@@ -110,6 +110,11 @@ func TestConsole(t *testing.T) {
 		s.run(t, "read-only", readOnly, s.testReadOnly)
 		s.run(t, "faults", s.url, s.testFaults)
 	})
+	t.Run("a new broker", func(t *testing.T) {
+		s := newConsoleStage(t, browser, 1)
+		s.run(t, "first topic", s.url, s.testFirstTopic)
+		s.run(t, "managing a queue", s.url, s.testManagingAQueue)
+	})
 	t.Run("one broker", func(t *testing.T) {
 		s := newConsoleStage(t, browser, 1)
 		s.run(t, "5000 topics", s.url, s.testManyTopics)
@@ -262,7 +267,10 @@ func (s *consoleStage) testReadOnly(t *testing.T) {
 	require.Empty(t, s.eval(`all('.machine button').length + all('nav a', 'Znodes').length`))
 	s.use("a", "plain")
 	s.sees("[aria-label=Records]", "No records yet")
-	require.Empty(t, s.eval(`all('.produce').length`))
+	require.Empty(t, s.eval(`all('.produce, form[aria-label^=Change]').length`))
+	s.visit("queue", "q"+markup)
+	s.sees(".tile", "Ready")
+	require.Empty(t, s.eval(`all('main button:not(th *), main input').length`))
 
 	const brightness = `getComputedStyle(document.body).backgroundColor.match(/\d+/)[0]`
 	s.call("Emulation.setEmulatedMedia", `{"features":[{"name":"prefers-color-scheme","value":"dark"}]}`)

@@ -16,6 +16,15 @@ export function size(bytes) {
   return `${(bytes / 1024 ** power).toFixed(power ? 1 : 0)} ${units[power]}`;
 }
 
+/** A duration in one unit. */
+export function age(millis) {
+  const seconds = Math.floor(millis / 1000);
+  if (!millis) return '–';
+  if (seconds < 120) return `${seconds} s`;
+  if (seconds < 7200) return `${Math.floor(seconds / 60)} min`;
+  return seconds < 172_800 ? `${Math.floor(seconds / 3600)} h` : `${count(Math.floor(seconds / 86_400))} days`;
+}
+
 export const clock = date => [date.getHours(), date.getMinutes(), date.getSeconds()].map(n => pad(n)).join(':');
 
 /** Local time. With brief, today's date is left out. */

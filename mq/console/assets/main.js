@@ -8,6 +8,8 @@ import { brokers } from './view-brokers.js';
 import { ensemble } from './view-ensemble.js';
 import { group } from './view-group.js';
 import { groups } from './view-groups.js';
+import { queue } from './view-queue.js';
+import { queues } from './view-queues.js';
 import { topic } from './view-topic.js';
 import { topics } from './view-topics.js';
 import { znode } from './view-znode.js';
@@ -20,6 +22,7 @@ const sections = [
   { title: 'Brokers', needs: 'kafka', views: { brokers } },
   { title: 'Ensemble', needs: 'zookeeper', views: { ensemble } },
   { title: 'Znodes', needs: 'zookeeper', views: { znode } },
+  { title: 'Queues', needs: 'kafka', views: { queues, queue } },
 ];
 
 const offered = () => sections.filter(section => offers(section.needs));

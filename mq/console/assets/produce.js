@@ -2,9 +2,8 @@
 
 import { Action } from './action.js';
 import { h } from './dom.js';
-import { field } from './widgets.js';
+import { field, verbatim } from './widgets.js';
 
-const verbatim = { autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' };
 const encodings = (name, label, ...options) => h('select', { name, 'aria-label': label }, options.map(option => h('option', option)));
 
 function parseHeaders(text) {

@@ -3,6 +3,7 @@
 import { Action } from './action.js';
 import { h } from './dom.js';
 import { byText, count, offset, plural } from './format.js';
+import { resetForm, settingForm } from './forms.js';
 import { all, offers, row, watch } from './store.js';
 import { most, Table } from './table.js';
 import { badge, card, empty, heading, href, link, notice, partitionColumn, settings, sparkline, stall, tile } from './widgets.js';
@@ -61,6 +62,8 @@ export function group(query) {
   const shares = positionTable('First unfinished',
     { title: 'Locked', classes: 'number wide', cell: p => count(p.census?.locked) },
     { title: 'Retrying', classes: 'number wide', cell: p => count(p.census?.retrying) });
+  const reset = resetForm(name);
+  const change = settingForm({ group: name });
   watch({ view: 'group', name });
   return () => {
     const shown = row('group');
@@ -69,14 +72,16 @@ export function group(query) {
     const positions = all('position');
     return [
       heading(name, badge(queue ? 'queue' : `${shown.type} protocol`), shown.state && badge(shown.state), badge(`coordinator: broker ${shown.coordinator}`)),
+      queue && h('p', link('queue', name, 'The queue’s page'), ' counts its messages, and lists the delayed and the dead ones.'),
       shown.stall && notice([h('b', `Stands still: ${shown.stall.cause}. `), shown.stall.detail]),
       h('div.tiles',
         tile(queue ? 'Unfinished' : 'Lag', count(shown.lag), sparkline(shown.lags), shown.stall && 'warn'),
         queue ? queueTiles(positions) : tile('Members', count(shown.members))),
       queue && deadLetters(shown, redrive),
       card('Partitions', null, (queue ? shares : commits).draw(positions)),
+      offers('writes') && shown.topics && reset(shown.topics),
       card('Members', null, members.draw(all('member'))),
-      queue?.settings && card('Settings', null, h('div.body', settings(queue.settings))),
+      queue?.settings && card('Settings', null, offers('writes') && change(queue.settings), h('div.body', settings(queue.settings))),
     ];
   };
 }

@@ -2,6 +2,7 @@
 
 import { h } from './dom.js';
 import { count, offset, plural, rate } from './format.js';
+import { settingForm } from './forms.js';
 import { produceForm } from './produce.js';
 import { recordsCard } from './records.js';
 import { all, offers, row, watch } from './store.js';
@@ -26,6 +27,7 @@ export function topic(query, signal) {
   const readers = groupTable('No group reads this topic.');
   const records = recordsCard(name, query, signal);
   const produce = produceForm(name);
+  const change = settingForm({ topic: name });
   watch({ view: 'topic', name });
   return () => {
     const shown = row('topic');
@@ -37,7 +39,9 @@ export function topic(query, signal) {
       records(),
       card('Groups', null, readers.draw(shown.readers ?? [])),
       card('Partitions', null, partitions.draw(all('partition'))),
-      h('details.card', h('summary', `Settings (${count(row('detail')?.length)})`), h('div.body', notice(row('problem')), settings(row('detail') ?? []))),
+      h('details.card', h('summary', `Settings (${count(row('detail')?.length)})`),
+        offers('writes') && !shown.internal && change(row('detail') ?? []),
+        h('div.body', notice(row('problem')), settings(row('detail') ?? []))),
     ];
   };
 }

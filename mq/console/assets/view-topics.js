@@ -2,9 +2,10 @@
 
 import { h, redraw } from './dom.js';
 import { byText, count, plural, rate } from './format.js';
+import { createForm } from './forms.js';
 import { journal, replication } from './journal.js';
 import { brokerList, machineCards, serverList } from './machines.js';
-import { all, row, watch } from './store.js';
+import { all, offers, row, watch } from './store.js';
 import { most, Table } from './table.js';
 import { badge, card, groupLink, lag, link, progress, sparkline, tile, topicHealth } from './widgets.js';
 
@@ -55,12 +56,29 @@ function totals(status) {
     tile('Total lag', count(status.lag), sparkline(status.lags)));
 }
 
+/** What a cluster without topics shows: where to connect, and what to try. */
+function firstSteps({ brokers = [] }) {
+  const addresses = brokers.map(broker => broker.address).filter(Boolean);
+  if (addresses.length === 0) return null;
+  const server = /^[\w.:-]+$/.test(addresses[0]) ? addresses[0] : `'${addresses[0].replaceAll("'", '')}'`;
+  return card('No topics yet', null, h('div.body',
+    h('p', 'Kafka clients connect to ', h('code.name', addresses.join(',')), '. To see something here, try:'),
+    h('pre', [
+      `vivarium topics -server ${server} --create --topic orders`,
+      `echo hello | vivarium console-producer -server ${server} --topic orders`,
+      `vivarium console-consumer -server ${server} --topic orders --group billing --from-beginning`,
+    ].join('\n'))));
+}
+
 export function topics() {
+  const create = createForm();
   watch({ view: 'topics' });
   return () => [
     h('h1.unseen', 'Topics'),
     totals(row('status')),
     h('div.last-on-phone', machineCards([...brokerList(), ...serverList()])),
+    row('status').topics === 0 && firstSteps(row('status')),
+    offers('writes') && create(),
     card('Topics and their groups',
       [checkbox('Trouble only', 'troubleOnly'), checkbox('Internal', 'internal'), table.filterBox('Filter topics and groups')],
       table.draw(all('topic').filter(topic => (show.internal || !topic.internal) && (!show.troubleOnly || troubled(topic))))),

@@ -11,6 +11,7 @@ export const badge = (text, tone) => h('span.badge', { class: tone }, text);
 export const notice = (text, tone = 'warn') => text && h('p.notice', { class: tone }, text);
 export const empty = text => h('p.empty', text);
 export const loading = () => empty('Asking the cluster…');
+export const verbatim = { autocomplete: 'off', autocapitalize: 'off', spellcheck: 'false' };
 export const field = (label, control) => h('label.field', h('span', label), control);
 export const heading = (title, ...rest) => h('div.heading', h('h1.name', title), rest);
 export const card = (title, tools, ...body) => h('section.card', { 'aria-label': title }, h('header', h('h2', title), tools), body);

@@ -5,6 +5,7 @@
 //   - daemon: up, node, zk, broker and console, which serve until they are stopped
 //   - zkcli: cli and status, the clients of ZooKeeper
 //   - kafkacli: the equivalents of Kafka's scripts, and copy, elect and links
+//   - queuecli: queues
 //   - walcli: wal, which reads the files of a stopped process
 //
 // The package owns the process's signal handlers and GOMAXPROCS, and starts no goroutine.

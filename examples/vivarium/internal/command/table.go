@@ -4,6 +4,7 @@ import (
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/cmdline"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/daemon"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/kafkacli"
+	"github.com/vivarium-go/vivarium/examples/vivarium/internal/queuecli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/walcli"
 	"github.com/vivarium-go/vivarium/examples/vivarium/internal/zkcli"
 )
@@ -47,7 +48,8 @@ func sections() []section {
 		}},
 		{title: "Groups, queues and transactions", commands: []subcommand{
 			script("consumer-groups", "show lag and members; reset and delete offsets", local+"--describe --group billing"),
-			script("share-groups", "the same for share groups", local+"--describe --group mail"),
+			{"queues", queuecli.Run, "count, declare, pause, purge and delete queues; their delayed messages and dead letters", local + "list"},
+			script("share-groups", "show and reset the offsets of share groups", local+"--describe --group mail"),
 			script("transactions", "list transactions; find and abort those that hang", local+"list"),
 		}},
 		{title: "The cluster", commands: []subcommand{

@@ -26,7 +26,7 @@ func Console(ctx context.Context, args []string, stdout, stderr io.Writer) error
 	secure := set.String("client-configuration", "", cmdline.ClientConfigurationUsage)
 	jaas := set.String("jaas", "", "a JAAS file whose section Client is the login at ZooKeeper")
 	port := set.Uint("port", 8080, "port of 127.0.0.1 for the page, which has no login; 0: a free one")
-	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records and redrive dead letters")
+	set.BoolVar(&cfg.AllowWrites, "writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
 	check, logging := addCheckFlag(set), addLogFlags(set, slog.LevelInfo)
 	err := cmdline.Parse(set, args, stderr)
 	switch {
@@ -81,7 +81,7 @@ func (c *upConsole) addFlags(set *flag.FlagSet) {
 		c.address = address(int(port), 1)
 		return nil
 	})
-	set.BoolVar(&c.cfg.AllowWrites, "console-writes", false, "let the console produce records and redrive dead letters")
+	set.BoolVar(&c.cfg.AllowWrites, "console-writes", false, "let the console produce records, create topics, change settings, reset offsets, and manage and delete queues")
 	set.BoolVar(&c.cfg.AllowFaults, "console-faults", false, "let the console kill, restart, cut off and slow down brokers and servers")
 }
 

@@ -1,0 +1,310 @@
+package queuecli
+
+import (
+	"cmp"
+	"encoding/json"
+	"errors"
+	"fmt"
+	"iter"
+	"strconv"
+	"strings"
+	"text/tabwriter"
+	"time"
+	"unicode"
+	"unicode/utf8"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// said prints what was done to the queue, unless that has failed.
+func (c *call) said(failure error, done string) error {
+	if failure != nil {
+		return failure
+	}
+	_, err := fmt.Fprintln(c.stdout, done, plain(c.cfg.Name))
+	return err
+}
+
+// counted prints how many messages a call has changed, also if it has failed after some.
+func (c *call) counted(done string, n int64, failure error) error {
+	if failure != nil && n == 0 {
+		return failure
+	}
+	_, err := fmt.Fprintln(c.stdout, done, n)
+	return cmp.Or(failure, err)
+}
+
+func (c *call) declare() error {
+	return onQueue(func(c *call, q *mq.Queue) error { return c.said(q.Declare(c.ctx), "declared") })(c)
+}
+
+func (c *call) purge(q *mq.Queue) error {
+	n, err := q.Purge(c.ctx)
+	return c.counted("purged", n, err)
+}
+
+func (c *call) delete(q *mq.Queue) error {
+	kept, err := q.Delete(c.ctx)
+	if err = c.said(err, "deleted"); err == nil && len(kept) > 0 {
+		_, err = fmt.Fprintln(c.stdout, "kept, because other groups use them:", strings.Join(kept, ", "))
+	}
+	return err
+}
+
+// chosen returns the references on the command line, or with -all those of a list.
+func (c *call) chosen(list iter.Seq2[*mq.ListedMessage, error]) (refs []string, _ error) {
+	if !c.all {
+		return c.words, nil
+	}
+	for m, err := range list {
+		if err != nil {
+			return nil, err
+		}
+		refs = append(refs, m.Ref)
+	}
+	return refs, nil
+}
+
+// changedChosen is counted for a call that takes references. One that was passed over is an error.
+func (c *call) changedChosen(done string, n int, failure error) error {
+	named := map[string]bool{}
+	for _, ref := range c.words {
+		named[ref] = true
+	}
+	if err := c.counted(done, int64(n), failure); err != nil || n >= len(named) {
+		return err
+	}
+	return fmt.Errorf("%d of the %d references name nothing that could be %s", len(named)-n, len(named), done)
+}
+
+func (c *call) cancel(q *mq.Queue) error {
+	refs, err := c.chosen(q.Delayed(c.ctx))
+	if err != nil {
+		return err
+	}
+	n, err := q.CancelDelayed(c.ctx, refs...)
+	return c.changedChosen("cancelled", n, err)
+}
+
+var errNoLetters = errors.New("the queue has no topic for dead letters")
+
+func (c *call) redrive(q *mq.Queue) error {
+	if c.cfg.DeadLetters == "" {
+		return errNoLetters
+	}
+	if c.all {
+		n, err := q.Redrive(c.ctx)
+		return c.counted("redriven", int64(n), err)
+	}
+	n, err := q.RedriveLetters(c.ctx, c.words...)
+	return c.changedChosen("redriven", n, err)
+}
+
+func (c *call) drop(q *mq.Queue) error {
+	if c.cfg.DeadLetters == "" {
+		return errNoLetters
+	}
+	refs, err := c.chosen(q.DeadLetters(c.ctx))
+	if err != nil {
+		return err
+	}
+	n, err := q.DropLetters(c.ctx, refs...)
+	return c.changedChosen("dropped", n, err)
+}
+
+// queueJSON is a queue in the output of list -json.
+type queueJSON struct {
+	Name        string   `json:"name"`
+	Topics      []string `json:"topics"`
+	Priorities  int      `json:"priorities"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	Paused      bool     `json:"paused"`
+	Receivers   int      `json:"receivers"`
+	Ready       int64    `json:"ready"`
+	Locked      int64    `json:"locked"`
+	Retrying    int64    `json:"retrying"`
+	Blocked     int64    `json:"blocked"`
+	Delayed     int64    `json:"delayed"`
+	Dying       int64    `json:"dying"`
+	Dead        int64    `json:"dead"`
+	OldestMs    int64    `json:"oldestMs"`
+	Estimated   bool     `json:"estimated"`
+	Error       string   `json:"error,omitempty"`
+}
+
+func (c *call) list() error {
+	infos, failure := c.client.Queues(c.ctx, c.words...)
+	if failure != nil && len(infos) == 0 {
+		return failure
+	}
+	if c.json {
+		out := []queueJSON{}
+		for _, i := range infos {
+			out = append(out, queueJSON{
+				i.Name, append([]string{}, i.Topics...), i.Priorities, i.DeadLetters, i.Paused, i.Receivers,
+				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dying, i.Dead, i.Oldest.Milliseconds(), i.Estimated, "",
+			})
+			if i.Err != nil {
+				out[len(out)-1].Error = i.Err.Error()
+			}
+		}
+		return cmp.Or(failure, json.NewEncoder(c.stdout).Encode(out))
+	}
+	table := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0)
+	fmt.Fprintln(table, "QUEUE\tTOPIC\tREADY\tLOCKED\tRETRYING\tBLOCKED\tDELAYED\tDEAD\tOLDEST\tRECEIVERS\tSTATE")
+	for _, i := range infos {
+		if !errors.Is(i.Err, mq.ErrGroupIDNotFound) {
+			fmt.Fprintf(table, "%s\t%s\t%d\t%d\t%d\t%d\t%d\t%d\t%v\t%d\t%s\n", plain(i.Name), plain(strings.Join(i.Topics, ",")),
+				i.Ready, i.Locked, i.Retrying, i.Blocked, i.Delayed, i.Dead, i.Oldest.Truncate(time.Second), i.Receivers, stateOf(&i))
+		}
+	}
+	return cmp.Or(failure, table.Flush())
+}
+
+func stateOf(i *mq.QueueInfo) string {
+	state := "open"
+	if i.Paused {
+		state = "paused"
+	}
+	if i.Dying > 0 {
+		state += fmt.Sprintf(", %d dead letters not written yet", i.Dying)
+	}
+	switch {
+	case i.Err != nil:
+		state += ", counts incomplete"
+	case i.Estimated:
+		state += ", counts estimated"
+	}
+	return state
+}
+
+// shownBytesMax bounds a key, a value or a reason in a table.
+const shownBytesMax = 80
+
+// plain quotes a text unless it is one printable word, so that it can neither break a table nor steer a terminal.
+func plain(text string) string {
+	if text == "" {
+		return "-"
+	}
+	if !utf8.ValidString(text) || strings.ContainsFunc(text, func(r rune) bool { return r == ' ' || r == '"' || !unicode.IsPrint(r) }) {
+		return strconv.Quote(text)
+	}
+	return text
+}
+
+func clipped(text string) string {
+	if len(text) <= shownBytesMax {
+		return plain(text)
+	}
+	end := shownBytesMax
+	for end > shownBytesMax-utf8.UTFMax && !utf8.RuneStart(text[end]) {
+		end--
+	}
+	return plain(text[:end]) + "…"
+}
+
+// bytesJSON is a key or a value: text if it is UTF-8, and otherwise in base64. A nil one is null.
+type bytesJSON struct {
+	Text   *string `json:"text,omitempty"`
+	Base64 []byte  `json:"base64,omitempty"`
+}
+
+func bytesOf(b []byte) *bytesJSON {
+	switch {
+	case b == nil:
+		return nil
+	case utf8.Valid(b):
+		return &bytesJSON{Text: new(string(b))}
+	}
+	return &bytesJSON{Base64: b}
+}
+
+type headerJSON struct {
+	Key   string     `json:"key"`
+	Value *bytesJSON `json:"value"`
+}
+
+// messageJSON is a message in the output of delayed -json and dead -json.
+type messageJSON struct {
+	Ref        string       `json:"ref"`
+	Topic      string       `json:"topic"`
+	Priority   int          `json:"priority"`
+	Due        time.Time    `json:"due,omitzero"`
+	GivenUp    time.Time    `json:"givenUp,omitzero"`
+	Deliveries int          `json:"deliveries,omitempty"`
+	Cause      string       `json:"cause,omitempty"`
+	Reason     string       `json:"reason,omitempty"`
+	ID         string       `json:"id,omitempty"`
+	Subject    string       `json:"subject,omitempty"`
+	Key        *bytesJSON   `json:"key"`
+	Value      *bytesJSON   `json:"value"`
+	Headers    []headerJSON `json:"headers,omitempty"`
+}
+
+// printable returns a time in UTC. It limits the year to what JSON takes.
+func printable(t time.Time) time.Time {
+	if t.Year() > 9999 {
+		return time.Date(9999, 12, 31, 0, 0, 0, 0, time.UTC)
+	}
+	return t.UTC()
+}
+
+func messageOf(m *mq.ListedMessage) messageJSON {
+	out := messageJSON{
+		m.Ref, m.Topic, m.Priority, printable(m.DeliverAt), printable(m.Timestamp), m.Deliveries, m.Cause, m.Reason, m.ID, m.Subject,
+		bytesOf(m.Key), bytesOf(m.Value), nil,
+	}
+	for _, h := range m.Headers {
+		out.Headers = append(out.Headers, headerJSON{h.Key, bytesOf(h.Value)})
+	}
+	return out
+}
+
+func (c *call) delayed(q *mq.Queue) error {
+	return c.printMessages(q.Delayed(c.ctx), "DUE\tPRIORITY", func(m *mq.ListedMessage) string {
+		return fmt.Sprintf("%s\t%d", printable(m.DeliverAt).Format(time.RFC3339), m.Priority)
+	})
+}
+
+func (c *call) dead(q *mq.Queue) error {
+	if c.cfg.DeadLetters == "" {
+		return errNoLetters
+	}
+	return c.printMessages(q.DeadLetters(c.ctx), "GIVEN-UP\tDELIVERIES\tREASON", func(m *mq.ListedMessage) string {
+		return fmt.Sprintf("%s\t%d\t%s", printable(m.Timestamp).Format(time.RFC3339), m.Deliveries, clipped(cmp.Or(m.Reason, m.Cause)))
+	})
+}
+
+// tableRowsMax bounds the rows that are held in memory to align their columns.
+const tableRowsMax = 1000
+
+// printMessages prints a list as it arrives. In a table, cells gives the columns under titles.
+func (c *call) printMessages(list iter.Seq2[*mq.ListedMessage, error], titles string, cells func(*mq.ListedMessage) string) (err error) {
+	table, n := tabwriter.NewWriter(c.stdout, 0, 0, 2, ' ', 0), uint(0)
+	if !c.json {
+		fmt.Fprintf(table, "REF\t%s\tID\tKEY\tVALUE\n", titles)
+	}
+	separator := "["
+	for m, failure := range list {
+		if failure != nil && n == 0 {
+			return failure
+		} else if err = failure; err != nil {
+			break
+		}
+		if n++; c.json {
+			text, _ := json.Marshal(messageOf(m)) // its times are printable
+			_, err = fmt.Fprintf(c.stdout, "%s\n%s", separator, text)
+			separator = ","
+		} else if fmt.Fprintf(table, "%s\t%s\t%s\t%s\t%s\n", m.Ref, cells(m), clipped(m.ID), clipped(string(m.Key)), clipped(string(m.Value))); n%tableRowsMax == 0 {
+			err = table.Flush()
+		}
+		if err != nil || n == c.limit {
+			break
+		}
+	}
+	if !c.json {
+		return cmp.Or(err, table.Flush())
+	}
+	_, closing := fmt.Fprintln(c.stdout, strings.TrimPrefix(separator, ",")+"]")
+	return cmp.Or(err, closing)
+}

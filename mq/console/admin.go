@@ -1,0 +1,186 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"math"
+	"net/http"
+	"slices"
+	"strings"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+// smallNumber reads a field that is blank, for which it returns 0, or a positive number of 31 bits.
+func smallNumber(field, text string) (int, error) {
+	n, err := number(field, text, -1)
+	if err != nil || n == 0 || n > math.MaxInt32 {
+		return 0, badRequest("the %s %.40q is not a whole number from 1 to 2^31-1", field, text)
+	}
+	return int(max(n, 0)), nil
+}
+
+func (v *visit) serveCreate(w http.ResponseWriter, r *http.Request) error {
+	var in struct {
+		Name, Partitions, Replicas string
+		Settings                   [][2]string
+	}
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	partitions, badPartitions := smallNumber("number of partitions", in.Partitions)
+	replicas, badReplicas := smallNumber("number of replicas", in.Replicas)
+	if err := errors.Join(badPartitions, badReplicas); err != nil {
+		return err
+	}
+	spec := mq.TopicSpec{Name: in.Name, Partitions: partitions, Replicas: replicas, Configs: map[string]string{}}
+	for _, pair := range in.Settings {
+		if _, again := spec.Configs[pair[0]]; again {
+			return badRequest("the setting %.100q is given twice", pair[0])
+		}
+		spec.Configs[pair[0]] = pair[1]
+	}
+	if strings.HasPrefix(in.Name, "__") {
+		return badRequest("names that begin with __ belong to the brokers")
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), produceMax)
+	defer cancel()
+	if err := client.CreateTopic(ctx, spec); err != nil {
+		return err
+	}
+	reply(w, struct{}{})
+	return nil
+}
+
+// serveSetting changes one setting of a topic or of a group.
+func (v *visit) serveSetting(w http.ResponseWriter, r *http.Request) error {
+	var in struct {
+		Topic, Group, Name string
+		Value              *string // nil: back to the default
+	}
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	if in.Name == "" || (in.Topic == "") == (in.Group == "") {
+		return badRequest("a setting needs its name, and either a topic or a group")
+	}
+	change := mq.ConfigChange{Name: in.Name, Delete: in.Value == nil}
+	if in.Value != nil {
+		change.Value = *in.Value
+	}
+	ctx, cancel := context.WithTimeout(r.Context(), produceMax)
+	defer cancel()
+	if in.Group != "" {
+		var g *group
+		if g, err = v.findGroup(ctx, in.Group); err == nil {
+			err = client.AlterGroupConfigs(ctx, g.id, change)
+		}
+	} else if _, err = ownTopic(ctx, client, in.Topic, -1); err == nil {
+		err = client.AlterTopicConfigs(ctx, in.Topic, change)
+	}
+	if err == nil {
+		v.settingsChanged.Add(1)
+		reply(w, struct{}{})
+	}
+	return err
+}
+
+// ownTopic is describe for a topic that viewers may change.
+func ownTopic(ctx context.Context, client *mq.Client, name string, index int64) (*topic, error) {
+	t, err := describe(ctx, client, name, index)
+	if err == nil && t.Internal {
+		return nil, badRequest("%s belongs to the brokers", t.Name)
+	}
+	return t, err
+}
+
+func (v *visit) findGroup(ctx context.Context, name string) (*group, error) {
+	s, err := v.awaitSample(ctx)
+	if err != nil {
+		return nil, err
+	}
+	if s.groups[name] == nil {
+		return nil, refuse(http.StatusNotFound, "there is no group %q", name)
+	}
+	return s.groups[name], nil
+}
+
+// reset asks to move a group in a topic.
+type reset struct {
+	Group, Topic string
+	Partition    string // blank: all
+	To           string // earliest, latest, time or offset
+	At           string // the time in milliseconds, or the offset
+}
+
+func (v *visit) serveReset(w http.ResponseWriter, r *http.Request) error {
+	var in reset
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(v.ctx, produceMax) // cut short, it would move only some partitions
+	defer cancel()
+	g, err := v.findGroup(ctx, in.Group)
+	if err != nil {
+		return err
+	}
+	offsets, err := in.offsets(ctx, client)
+	if err != nil {
+		return err
+	}
+	commits, states := map[mq.TopicPartition]mq.CommittedOffset{}, map[mq.TopicPartition]mq.ShareState{}
+	for tp, offset := range offsets {
+		commits[tp], states[tp] = mq.CommittedOffset{Offset: offset, LeaderEpoch: -1}, mq.ShareState{Start: offset}
+	}
+	if g.shares() {
+		_, err = client.SetShareStates(ctx, g.id, states)
+	} else {
+		err = client.CommitOffsets(ctx, g.id, commits)
+	}
+	if errors.Is(err, mq.ErrNonEmptyGroup) || errors.Is(err, mq.ErrUnknownMemberID) {
+		return refuse(http.StatusConflict, "the group has members: stop them first")
+	} else if err == nil {
+		reply(w, map[string]int{"partitions": len(offsets)})
+	}
+	return err
+}
+
+// offsets returns where the reset leads.
+func (in *reset) offsets(ctx context.Context, client *mq.Client) (map[mq.TopicPartition]int64, error) {
+	index, badIndex := number("partition", in.Partition, -1)
+	at, badAt := number(in.To, in.At, -1)
+	switch err := errors.Join(badIndex, badAt); {
+	case !slices.Contains([]string{"earliest", "latest", "time", "offset"}, in.To):
+		return nil, badRequest("a group is reset to earliest, latest, a time or an offset, not to %.40q", in.To)
+	case err != nil:
+		return nil, err
+	case (at >= 0) != (in.To == "time" || in.To == "offset"):
+		return nil, badRequest("a reset to a time or an offset needs one, and the others take none")
+	}
+	t, err := describe(ctx, client, in.Topic, index)
+	if err != nil {
+		return nil, err
+	}
+	since := int64(mq.OffsetEarliest)
+	if in.To == "time" {
+		since = at
+	}
+	measure(ctx, client, t.parts, since)
+	offsets := map[mq.TopicPartition]int64{}
+	for _, p := range t.parts {
+		switch offsets[p.name()] = int64(p.Start); {
+		case !p.measured():
+			return nil, errSilent(p)
+		case in.To == "latest":
+			offsets[p.name()] = int64(p.End)
+		case in.To == "offset" && (exact(at) < p.Start || exact(at) > p.End):
+			return nil, badRequest("partition %d has the offsets %d to %d, not %d", p.Partition, p.Start, p.End, at)
+		case in.To == "offset":
+			offsets[p.name()] = at
+		}
+	}
+	return offsets, nil
+}

@@ -1,0 +1,107 @@
+// One queue: its counts, its delayed messages and its dead letters, and what can be done to them.
+
+import { Action } from './action.js';
+import { inline } from './bytes.js';
+import { h, redraw } from './dom.js';
+import { age, count, plural, time } from './format.js';
+import { offers, row, watch } from './store.js';
+import { Table } from './table.js';
+import { queueState } from './view-queues.js';
+import { badge, card, empty, heading, link, loading, notice, tile } from './widgets.js';
+
+/** Returns the function that makes a button for an action on the queue, which asks a question first if there is one. */
+function buttons(queue, outcome) {
+  return (text, action, success, question, refs) => outcome.button(text, {
+    key: text,
+    onclick: () => {
+      if (outcome.busy || (question && !confirm(question))) return;
+      outcome.run('queue', () => {
+        if (refs?.length === 0) throw new Error('Choose at least one message.');
+        return { queue, action, refs };
+      }, success);
+    },
+  });
+}
+
+/** A list of messages that can be chosen. tools(button, refs, outcome) gives the buttons that act on the chosen ones. */
+function messageCard(queue, title, none, columns, tools) {
+  const chosen = new Set();
+  const outcome = new Action();
+  const box = ({ ref }) => {
+    const onchange = event => {
+      if (event.target.checked) chosen.add(ref);
+      else chosen.delete(ref);
+      redraw();
+    };
+    return offers('writes') ? h('label.check', h('input', { type: 'checkbox', checked: chosen.has(ref), onchange }), ref) : ref;
+  };
+  const table = new Table({
+    key: m => m.ref,
+    none,
+    columns: [
+      { title: 'Ref', cell: box, order: (a, b) => a.time - b.time },
+      ...columns,
+      { title: 'Key', classes: 'wide name', cell: m => inline(m.key) },
+      { title: 'Value', classes: 'name', cell: m => inline(m.value) },
+    ],
+  });
+  return ({ messages = [], problem }, total = 0) => card(title,
+    offers('writes') && h('span.buttons', tools(buttons(queue, outcome), messages.map(m => m.ref).filter(ref => chosen.has(ref)), outcome)),
+    h('div.outcomes', notice(problem), outcome.draw()),
+    table.draw(messages),
+    messages.length > 0 && total > messages.length && h('footer', `${count(messages.length)} of ${count(total)}. The command vivarium queues lists all.`));
+}
+
+const delayedCard = queue => messageCard(queue, 'Delayed messages', 'No message is delayed.',
+  [{ title: 'Due', cell: m => time(m.time, true) }],
+  (button, refs) => button('Cancel chosen', 'cancel', answer => `Cancelled ${plural(answer.count, 'message')}.`,
+    refs.length > 0 && `Cancel ${plural(refs.length, 'message')}, for all readers of the topic?`, refs));
+
+const lettersCard = queue => messageCard(queue, 'Dead letters', 'The queue has no dead letters.', [
+  { title: 'Given up', classes: 'wide', cell: m => time(m.time, true) },
+  { title: 'Deliveries', classes: 'number wide', cell: m => count(m.deliveries) },
+  { title: 'Reason', classes: 'name', cell: m => inline(m.reason) },
+], (button, refs, outcome) => [
+  button('Redrive chosen', 'redrive', answer => `Sent ${plural(answer.count, 'message')} back.`, null, refs),
+  button('Drop chosen', 'drop', answer => `Dropped ${plural(answer.count, 'letter')}.`, refs.length > 0 && `Drop ${plural(refs.length, 'letter')}?`, refs),
+  outcome.button('Redrive all', {
+    onclick: () => {
+      if (outcome.busy || !confirm(`Send all dead letters of ${queue} back to the queue?`)) return;
+      outcome.run('redrive', () => ({ queue }), answer => `Sent ${plural(answer.sent, 'message')} back.`);
+    },
+  }),
+]);
+
+function controls({ name, paused }, button) {
+  return h('div.buttons',
+    paused ? button('Resume', 'resume', () => 'Resumed.') : button('Pause', 'pause', () => 'Paused.'),
+    button('Purge', 'purge', answer => `Purged ${plural(answer.count, 'message')}.`, `Discard all messages of ${name} that no receiver holds, also the delayed ones?`),
+    button('Delete', 'delete', ({ kept }) => `Deleted.${kept ? ` Other groups use ${kept.join(', ')}, which stay.` : ''}`,
+      `Delete ${name} with its messages, its dead letters, and its topics unless other groups use them?`));
+}
+
+function tiles(q) {
+  const states = { Ready: q.ready, Locked: q.locked, 'Waiting for a retry': q.retrying, 'Behind their key': q.blocked, Delayed: q.delayed, Dead: q.dead };
+  return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)), tile('Receivers', count(q.receivers)));
+}
+
+export function queue(query) {
+  const name = query.get('name') ?? '';
+  const outcome = new Action();
+  const delayed = delayedCard(name);
+  const letters = lettersCard(name);
+  watch({ view: 'queue', name });
+  return () => {
+    const page = row('detail');
+    const shown = page?.queue;
+    return [
+      heading(name, shown && [shown.priorities > 1 && badge(`${shown.priorities} priorities`), queueState(shown)]),
+      notice(row('problem') || shown?.problem),
+      shown && h('p', 'Reads ', (shown.topics ?? []).map(topic => [link('topic', topic), ', ']),
+        shown.deadLetters && ['gives up into ', link('topic', shown.deadLetters), ', '], 'and is ', link('group', name, 'a group'), ' with partitions, members and settings.'),
+      h('div', shown && offers('writes') && controls(shown, buttons(name, outcome)), outcome.draw()),
+      shown && [tiles(shown), delayed(page.delayed, shown.delayed), shown.deadLetters && letters(page.dead, shown.dead)],
+      page ? !shown && empty('There is no such queue.') : !row('problem') && loading(),
+    ];
+  };
+}

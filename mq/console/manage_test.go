@@ -1,0 +1,93 @@
+package console
+
+import (
+	"context"
+	"errors"
+	"fmt"
+	"net/http"
+	"testing"
+	"time"
+
+	"github.com/stretchr/testify/require"
+
+	"github.com/vivarium-go/vivarium/mq"
+)
+
+func TestManagingAQueue(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		const declaration = `{"name":"q","topic":"t","deadLetters":"dead","priorities":"2"}`
+		b.call("declare", `{"name":"q","topic":"t","priorities":"9"}`, http.StatusBadRequest)
+		b.call("declare", declaration, http.StatusOK)
+		b.call("declare", declaration, http.StatusConflict)
+		q := must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t", Priorities: 2}))
+		require.NoError(b, q.Send(b.Context(), &mq.Message{}, &mq.Message{}, &mq.Message{}, &mq.Message{Value: []byte("soon"), Delay: time.Hour, Priority: 1}))
+		ctx, cancel := context.WithTimeout(b.Context(), 2*time.Second)
+		defer cancel()
+		require.NoError(b, q.Receive(ctx, func(context.Context, *mq.Message) error { return mq.Reject(errors.New("broken")) }))
+		b.watch("queues").until("detail", `^{'queues':\[{'name':'q','topics':\['t'\],'priorities':2,[^}]*'delayed':1,'dead':3}\]}$`)
+
+		v := b.watch("queue&name=q")
+		page := decoded[queuePage](v.until("detail", `'soon'.*'broken'`))
+		do := func(action, ref string, status int) string {
+			return b.call("queue", fmt.Sprintf(`{"queue":"q","action":%q,"refs":[%q]}`, action, ref), status)
+		}
+		do("drop", "x", http.StatusBadRequest)
+		do("burn", "0-0", http.StatusBadRequest)
+		require.JSONEq(b, `{"count":1}`, do("cancel", page.Delayed.Messages[0].Ref, http.StatusOK))
+		require.JSONEq(b, `{"count":1}`, do("drop", "0-1", http.StatusOK))
+		require.JSONEq(b, `{"count":1}`, do("redrive", "0-2", http.StatusOK))
+		do("pause", "", http.StatusOK)
+		v.until("detail", `'paused':true,'receivers':0,'ready':1,'dead':1`)
+		b.watch("group&name=q").until("group", `'dead':'1'`)
+		require.JSONEq(b, `{"count":1}`, do("purge", "", http.StatusOK))
+		do("delete", "", http.StatusOK)
+		v.until("detail", `'queue':null`)
+		do("resume", "", http.StatusNotFound)
+	})
+}
+
+func TestCreatingSettingAndResetting(t *testing.T) {
+	onCluster(t, 1, func(b *bench) {
+		for _, body := range []string{`{"name":"t","partitions":"0"}`, `{"name":"__t"}`, `{"name":"t","settings":[["retention.ms","soon"]]}`, `{"name":"a b"}`} {
+			b.call("create", body, http.StatusBadRequest)
+		}
+		b.call("create", `{"name":"t","partitions":"2","settings":[["retention.ms","-1"]]}`, http.StatusOK)
+		b.call("create", `{"name":"t"}`, http.StatusConflict)
+		b.call("setting", `{"topic":"t","name":"retention.bytes","value":"1000000"}`, http.StatusOK)
+		b.call("setting", `{"topic":"t","name":"retention.ms"}`, http.StatusOK)
+		b.call("setting", `{"topic":"t","name":"retention.ms","value":"soon"}`, http.StatusBadRequest)
+		b.watch("topic&name=t").until("detail", `^\[{'name':'retention.bytes','value':'1000000'},{[^}]*'default':true`)
+
+		records := numbered("t", 5)
+		for i, r := range records {
+			r.Timestamp = time.Now().Add(time.Duration(i-5) * time.Minute)
+		}
+		b.send(records...)
+		b.commit("g", "t", 1)
+		require.NoError(b, must(b.client.NewQueue(mq.QueueConfig{Name: "q", Topic: "t"})).Declare(b.Context()))
+		b.call("setting", `{"topic":"__consumer_offsets","name":"retention.ms","value":"1"}`, http.StatusBadRequest)
+		for _, name := range []string{"g", "q"} {
+			v := b.watch("group&name=" + name)
+			v.until("group", name)
+			reset := func(rest string, status int) {
+				b.call("reset", fmt.Sprintf(`{"group":%q,"topic":"t",%s}`, name, rest), status)
+			}
+			for rest, offset := range map[string]string{
+				`"to":"latest"`: "5", `"to":"earliest"`: "0", `"to":"offset","at":"2","partition":"0"`: "2",
+				fmt.Sprintf(`"to":"time","at":"%d"`, records[3].Timestamp.UnixMilli()): "3",
+			} {
+				reset(rest, http.StatusOK)
+				v.until("position/t/0", `'offset':'`+offset)
+			}
+			for _, rest := range []string{`"to":"offset","at":"2"`, `"to":"time"`, `"to":"latest","at":"1"`, `"to":"x"`} {
+				reset(rest, http.StatusBadRequest)
+			}
+		}
+		b.call("setting", `{"group":"q","name":"queue.deliveries.max","value":"77"}`, http.StatusOK)
+		b.watch("group&name=q").until("group", `'queue.deliveries.max','value':'77'`)
+		b.consume(mq.ConsumerConfig{}, func(*mq.Record) {})
+		b.watch("group&name=g").until("group", `'Stable'`)
+		b.call("reset", `{"group":"g","topic":"t","to":"earliest"}`, http.StatusConflict)
+		b.call("reset", `{"group":"nobody","topic":"t","to":"earliest"}`, http.StatusNotFound)
+	})
+}

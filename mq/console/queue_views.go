@@ -1,0 +1,272 @@
+package console
+
+import (
+	"cmp"
+	"context"
+	"errors"
+	"iter"
+	"net/http"
+	"net/url"
+	"strconv"
+	"time"
+	"unicode/utf8"
+
+	"github.com/vivarium-go/vivarium/mq"
+	"github.com/vivarium-go/vivarium/mq/internal/manage"
+)
+
+const (
+	// listedMax bounds the delayed messages, and the dead letters, on a queue's page; listedBytesMax their keys and
+	// values.
+	listedMax, listedBytesMax = 200, 256
+	// listingWait is how long that page waits for each of the two lists.
+	listingWait = time.Second
+)
+
+// queueRow is a queue with its counts.
+type queueRow struct {
+	Name        string   `json:"name"`
+	Topics      []string `json:"topics,omitempty"`
+	Priorities  int      `json:"priorities"`
+	DeadLetters string   `json:"deadLetters,omitempty"`
+	Paused      bool     `json:"paused,omitempty"`
+	Receivers   int      `json:"receivers"`
+	manage.Counts
+	// Problem says why the counts are incomplete.
+	Problem string `json:"problem,omitempty"`
+}
+
+// nameOf undoes legible.
+func nameOf(shown string) string {
+	if name, err := strconv.Unquote(shown); err == nil && !utf8.ValidString(name) {
+		return name
+	}
+	return shown
+}
+
+// queueCluster returns the brokers that have answered the last sample.
+func (v *visit) queueCluster(ctx context.Context) (*mq.Client, *manage.Cluster, error) {
+	client, err := v.kafka.get(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	s, err := v.awaitSample(ctx)
+	if err != nil {
+		return nil, nil, err
+	}
+	cluster := &manage.Cluster{Send: client.RoundTrip}
+	for _, b := range s.answering() {
+		cluster.Brokers = append(cluster.Brokers, b.ID)
+	}
+	return client, cluster, nil
+}
+
+func rowOf(info *manage.Info) *queueRow {
+	row := &queueRow{Name: legible(info.Name), DeadLetters: info.DeadLetters, Paused: info.Paused, Receivers: info.Receivers, Counts: info.Counts}
+	if row.Topics, row.Priorities = info.Bases(); info.Error != nil {
+		row.Problem = info.Error.Error()
+	}
+	return row
+}
+
+// explainCount words the error of a count for a viewer.
+func explainCount(err error) error {
+	if e, ok := errors.AsType[*manage.Error](err); ok && mq.Error(e.Code) == mq.ErrUnsupportedVersion {
+		return refuse(http.StatusNotImplemented, "these brokers cannot count or manage queues; Groups shows what they tell about them")
+	}
+	return err
+}
+
+type queueList struct {
+	Queues  []*queueRow `json:"queues,omitempty"`
+	Problem string      `json:"problem,omitempty"` // why some may be missing
+}
+
+func (v *visit) allQueues(ctx context.Context, _ url.Values) (any, error) {
+	_, cluster, err := v.queueCluster(ctx)
+	if err != nil {
+		return nil, err
+	}
+	infos, err := cluster.Count(ctx)
+	list := queueList{Problem: explain(explainCount(err))}
+	for _, info := range infos {
+		list.Queues = append(list.Queues, rowOf(info))
+	}
+	return list, nil
+}
+
+// listedRow is a delayed message or a dead letter.
+type listedRow struct {
+	Ref        string `json:"ref"`
+	Time       exact  `json:"time"` // when it is due, or was given up
+	Deliveries int    `json:"deliveries"`
+	Reason     *blob  `json:"reason"`
+	Key        *blob  `json:"key"`
+	Value      *blob  `json:"value"`
+}
+
+type messageList struct {
+	Messages []listedRow `json:"messages,omitempty"`
+	Problem  string      `json:"problem,omitempty"`
+}
+
+func listOf(ctx context.Context, count int64, list func(context.Context) iter.Seq2[*mq.ListedMessage, error]) (out messageList) {
+	if count == 0 {
+		return out
+	}
+	ctx, cancel := context.WithTimeout(ctx, listingWait)
+	defer cancel()
+	for m, err := range list(ctx) {
+		if out.Problem = explain(err); err != nil || len(out.Messages) == listedMax {
+			break
+		}
+		out.Messages = append(out.Messages, listedRow{
+			m.Ref, exact(cmp.Or(m.DeliverAt, m.Timestamp).UnixMilli()), m.Deliveries, newBlob([]byte(cmp.Or(m.Reason, m.Cause)), 4*listedBytesMax),
+			newBlob(m.Key, listedBytesMax), newBlob(m.Value, listedBytesMax),
+		})
+	}
+	return out
+}
+
+type queuePage struct {
+	Queue   *queueRow   `json:"queue"` // nil: there is none
+	Delayed messageList `json:"delayed"`
+	Dead    messageList `json:"dead"`
+}
+
+// openQueue counts a queue, and opens it unless it has no topic. The row is nil if there is no such queue.
+func (v *visit) openQueue(ctx context.Context, shown string) (*queueRow, *mq.Queue, error) {
+	ctx, cancel := context.WithTimeout(ctx, askMax)
+	defer cancel()
+	client, cluster, err := v.queueCluster(ctx)
+	if err != nil || shown == "" {
+		return nil, nil, err
+	}
+	infos, err := cluster.Count(ctx, manage.Queue{Name: manage.Name(nameOf(shown))})
+	if err != nil || infos[0].Error == nil && !infos[0].Exists {
+		return nil, nil, explainCount(err)
+	}
+	row := rowOf(infos[0])
+	if len(row.Topics) == 0 {
+		return row, nil, nil
+	}
+	q, err := client.NewQueue(mq.QueueConfig{Name: infos[0].Name, Topic: row.Topics[0], Priorities: row.Priorities, DeadLetters: row.DeadLetters})
+	return row, q, err
+}
+
+func (v *visit) oneQueue(ctx context.Context, query url.Values) (any, error) {
+	row, q, err := v.openQueue(ctx, query.Get("name"))
+	page := queuePage{Queue: row}
+	if q != nil {
+		defer q.Close()
+		page.Delayed, page.Dead = listOf(ctx, row.Delayed, q.Delayed), listOf(ctx, row.Dead, q.DeadLetters)
+	}
+	return page, err
+}
+
+// queueOutcome is the response to an action on a queue.
+type queueOutcome struct {
+	Count int64    `json:"count"`
+	Kept  []string `json:"kept,omitempty"`
+}
+
+func (v *visit) serveQueue(w http.ResponseWriter, r *http.Request) error {
+	var in struct {
+		Queue, Action string
+		Refs          []string
+	}
+	if _, err := v.beginWrite(w, r, &in); err != nil {
+		return err
+	}
+	ctx, cancel := context.WithTimeout(v.ctx, actionMax) // it goes on if the viewer leaves
+	defer cancel()
+	row, q, err := v.openQueue(ctx, in.Queue)
+	switch {
+	case err != nil:
+		return err
+	case row == nil:
+		return refuse(http.StatusNotFound, "there is no queue %q", in.Queue)
+	case q == nil:
+		return refuse(http.StatusConflict, "the queue's topic is not known: %s", cmp.Or(row.Problem, "it has read nothing yet"))
+	}
+	defer q.Close()
+	if in.Action == "redrive" {
+		if len(row.Topics) > 1 {
+			return refuse(http.StatusConflict, "%s reads both %s and %s, and a redrive sends letters back to one topic", row.Name, row.Topics[0], row.Topics[1])
+		}
+		if err := v.beginRedrive(); err != nil {
+			return err
+		}
+		defer v.endRedrive()
+	}
+	out, err := act(ctx, q, in.Action, in.Refs)
+	if err != nil && out.Count > 0 {
+		return refuse(http.StatusBadGateway, "after %d messages: %s", out.Count, explain(err))
+	} else if err == nil {
+		reply(w, out)
+	}
+	return err
+}
+
+func act(ctx context.Context, q *mq.Queue, action string, refs []string) (out queueOutcome, err error) {
+	n := 0
+	switch action {
+	case "pause":
+		err = q.Pause(ctx)
+	case "resume":
+		err = q.Resume(ctx)
+	case "purge":
+		out.Count, err = q.Purge(ctx)
+	case "delete":
+		out.Kept, err = q.Delete(ctx)
+	case "cancel":
+		n, err = q.CancelDelayed(ctx, refs...)
+	case "redrive":
+		n, err = q.RedriveLetters(ctx, refs...)
+	case "drop":
+		n, err = q.DropLetters(ctx, refs...)
+	default:
+		err = badRequest("there is no action %.40q", action)
+	}
+	out.Count += int64(n)
+	return out, err
+}
+
+// serveDeclare declares a new queue. It refuses an existing one, whose declaration has more fields than the form.
+func (v *visit) serveDeclare(w http.ResponseWriter, r *http.Request) error {
+	var in struct {
+		Name, Topic, DeadLetters, Priorities, DeliveriesMax string
+		Subjects                                            []string
+		OrderByKey                                          bool
+	}
+	client, err := v.beginWrite(w, r, &in)
+	if err != nil {
+		return err
+	}
+	priorities, badPriorities := smallNumber("number of priorities", in.Priorities)
+	deliveries, badDeliveries := smallNumber("number of deliveries", in.DeliveriesMax)
+	if err := errors.Join(badPriorities, badDeliveries); err != nil {
+		return err
+	}
+	q, err := client.NewQueue(mq.QueueConfig{
+		Name: in.Name, Topic: in.Topic, DeadLetters: in.DeadLetters, Priorities: priorities, DeliveriesMax: deliveries,
+		Filter: mq.Filter{Subjects: in.Subjects}, OrderByKey: in.OrderByKey,
+	})
+	if err != nil {
+		return badRequest("%v", err)
+	}
+	defer q.Close()
+	ctx, cancel := context.WithTimeout(v.ctx, produceMax)
+	defer cancel()
+	switch info, err := client.DescribeGroup(ctx, in.Name); {
+	case err != nil:
+		return err
+	case info.State != "Dead":
+		return refuse(http.StatusConflict, "a queue or a group named %q exists", in.Name)
+	}
+	if err := q.Declare(ctx); err != nil {
+		return err
+	}
+	reply(w, struct{}{})
+	return nil
+}
