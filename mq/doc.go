@@ -116,6 +116,7 @@
 // to live, [QueueConfig] filters, order by key and a window for duplicates. [Client.Request] asks a queue's receivers,
 // and [Consumer.Handle] has retries and dead letters for streams. [Queue.Shutdown] lets running handlers finish. See
 // docs/queues.md and docs/receivers.md. [Queue.SendIn] sends in a transaction, and package periodic by a schedule.
+// [Client.Queues] counts messages; for that, [Queue.Purge] and [Queue.Delete] see docs/managing-queues.md.
 //
 // A [Relay] stores nothing: it publishes to the subscribers that are connected, and sends them requests, at most once.
 // See docs/relay.md.

@@ -33,6 +33,27 @@ func ExampleQueue() {
 	// one tea, delivery 3
 }
 
+func ExampleQueue_Purge() {
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders"})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{}, &mq.Message{ID: "reminder", Delay: time.Hour}, &mq.Message{ID: "invoice", Delay: time.Hour}))
+	for m, err := range jobs.Delayed(ctx) {
+		if check(err); m.ID == "reminder" {
+			_, err = jobs.CancelDelayed(ctx, m.Ref)
+			check(err)
+		}
+	}
+	info, err := jobs.Info(ctx)
+	check(err)
+	purged, err := jobs.Purge(ctx)
+	check(err)
+	fmt.Println(info.Ready, "ready,", info.Delayed, "delayed,", purged, "purged")
+	// Output: 1 ready, 1 delayed, 2 purged
+}
+
 func ExampleQueue_Shutdown() {
 	ctx := context.Background()
 	client, stop := startOne(ctx)

@@ -42,7 +42,8 @@ type QueueInfo struct {
 	Locked int64
 	// Retrying messages have failed or were postponed, and wait for their next delivery.
 	Retrying int64
-	// Blocked messages wait behind another of their key.
+	// Blocked messages wait behind another of their key, or for the end of a transaction: their own, or an earlier one in
+	// their partition.
 	Blocked int64
 	// Delayed messages are not due yet.
 	Delayed int64
@@ -144,8 +145,15 @@ func (c *Client) manage(ctx context.Context, what string, attempt func(context.C
 		if err != nil {
 			c.cluster.RefreshSoon()
 		}
-		return err
+		return finalIfUnsupported(err)
 	})
+}
+
+func finalIfUnsupported(err error) error {
+	if errors.Is(err, errors.ErrUnsupported) {
+		return final(err)
+	}
+	return err
 }
 
 // manageError converts an error of package manage, which may be a nil *manage.Error.
@@ -188,7 +196,7 @@ func (q *Queue) atCoordinator(ctx context.Context, what, group string, op manage
 	err := k.do(ctx, (&manage.Request{Op: op, Queues: []manage.Queue{queue}}).Message(), func(resp kmsg.Response) error {
 		results, err := manage.Results(resp)
 		if err != nil || len(results) != 1 {
-			return cmp.Or(manageError(what, err), ErrProtocol)
+			return finalIfUnsupported(cmp.Or(manageError(what, err), ErrProtocol))
 		}
 		r = results[0]
 		return manageError(what, r.Error)
@@ -211,8 +219,9 @@ func (q *Queue) lookUp(ctx context.Context, what string) (queue manage.Queue, kn
 }
 
 // Purge finishes the queue's messages without handling them, and returns their number: those that are ready, retrying,
-// blocked or delayed. It spares locked messages and dead letters, and works while receivers run. Messages that are sent
-// during the call may be purged or not. A queue that is not set up yet is declared first.
+// blocked by their key or delayed. It spares locked messages and dead letters, and works while receivers run. Messages
+// that are sent during the call, or wait for a transaction, may be purged or not. A queue that is not set up yet is
+// declared first.
 //
 // Other queues and consumer groups on the topic keep their messages, also the delayed ones. After a failure of a
 // broker the number may be too low. Errors: ErrClosed; errors.ErrUnsupported as for Client.Queues.
@@ -280,22 +289,33 @@ func (q *Queue) delete(ctx context.Context) (kept []string, _ error) {
 		if base, ok := strings.CutSuffix(topic, relay.RepliesSuffix); ok && slices.Contains(users.Used, base) && !slices.Contains(queue.Topics, topic) {
 			continue
 		}
-		err := q.c.DeleteTopics(ctx, topic)
-		if errors.Is(err, ErrTopicAuthorizationFailed) || errors.Is(err, ErrUnknownTopicOrPartition) { // Users has checked the right on those that exist
-			continue
-		} else if err != nil {
+		if err := q.c.DeleteTopics(ctx, topic); err != nil && !errors.Is(err, ErrUnknownTopicOrPartition) {
 			return nil, err
 		}
 	}
 	q.created.done.Store(false)
-	if progress := q.cfg.Name + share.RedriveSuffix; len(progress) <= backend.GroupNameMax {
-		err := q.c.DeleteGroups(ctx, progress)
-		if err != nil && !errors.Is(err, ErrGroupIDNotFound) && (queue.DeadLetters != "" || !errors.Is(err, ErrGroupAuthorizationFailed)) {
-			return nil, err
-		}
+	// Without dead letters the client needs no right on the group of redrives.
+	if err := q.deleteRedriven(ctx); err != nil && (queue.DeadLetters != "" || !errors.Is(err, ErrGroupAuthorizationFailed)) {
+		return nil, err
 	}
 	_, err = q.atCoordinator(ctx, what, q.cfg.Name, manage.Delete, manage.Queue{Name: queue.Name})
 	return users.Used, err
+}
+
+// deleteRedriven deletes the group that holds the progress of redrives, but not a queue that has its name.
+func (q *Queue) deleteRedriven(ctx context.Context) error {
+	name := q.cfg.Name + share.RedriveSuffix
+	if len(name) > backend.GroupNameMax {
+		return nil
+	}
+	info, err := q.c.DescribeGroup(ctx, name)
+	if err == nil && info.Type != "share" {
+		err = q.c.DeleteGroups(ctx, name)
+	}
+	if errors.Is(err, ErrGroupIDNotFound) {
+		return nil
+	}
+	return err
 }
 
 // ListedMessage is a delayed message or a dead letter of a queue. It cannot be settled.

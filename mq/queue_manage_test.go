@@ -6,7 +6,9 @@ import (
 	"fmt"
 	"iter"
 	"net/http/httptest"
+	"regexp"
 	"slices"
+	"strconv"
 	"strings"
 	"sync"
 	"testing"
@@ -16,6 +18,8 @@ import (
 	"github.com/stretchr/testify/require"
 
 	"github.com/vivarium-go/vivarium/mq/internal/delay"
+	"github.com/vivarium-go/vivarium/mq/internal/layout"
+	"github.com/vivarium-go/vivarium/zk"
 )
 
 // counts returns the counts of a queue that are not 0.
@@ -139,6 +143,7 @@ func TestQueueCountsOnlyMessages(t *testing.T) {
 			require.ErrorIs(t, p.Transact(t.ctx, func(tx *Transaction) error {
 				require.NoError(t, tx.Send(&Record{Topic: "orders"}))
 				t.elapse(time.Second)
+				require.Contains(t, t.counts(q), "blocked=1")
 				return outcome
 			}), outcome)
 		}
@@ -341,5 +346,122 @@ func TestManagingNeedsRights(t *testing.T) {
 		require.ErrorIs(t, err, ErrTopicAuthorizationFailed)
 		n, err := q.Purge(ctx)
 		t.changed(2)(int(n), err)
+	})
+}
+
+func TestDelayedMessagesOfTransactions(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{})
+		p, err := t.c.NewProducer(ProducerConfig{TransactionalID: "x"})
+		require.NoError(t, err)
+		transact := func(value string, outcome error, meanwhile func()) {
+			require.ErrorIs(t, p.Transact(t.ctx, func(tx *Transaction) error {
+				require.NoError(t, q.SendIn(tx, &Message{Key: []byte("k"), Value: []byte(value), Delay: 20 * time.Second}))
+				t.elapse(time.Second)
+				meanwhile()
+				return outcome
+			}), outcome)
+			t.elapse(time.Second)
+		}
+		var ref string
+		transact("cancelled early", nil, func() { t.changed(1)(q.CancelDelayed(t.ctx, t.refs(q.Delayed(t.ctx))["cancelled early"])) })
+		transact("cancelled late", nil, func() { ref = t.refs(q.Delayed(t.ctx))["cancelled late"] })
+		transact("kept", nil, func() {})
+		transact("aborted", errors.New("no"), func() {})
+		require.Equal(t, "delayed=2", t.counts(q))
+		t.changed(1)(q.CancelDelayed(t.ctx, ref))
+		require.Equal(t, []string{"kept/1"}, t.receive(q, 25*time.Second, nil))
+	})
+}
+
+// The largest message still fits its topic with the headers that hide it from purged queues.
+func TestPurgeOfALargeDelayedMessage(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Configs: map[string]string{"max.message.bytes": "2000"}}))
+		audit := t.queue(QueueConfig{Name: "audit"})
+		require.NoError(t, audit.Declare(t.ctx))
+		require.NoError(t, audit.Send(t.ctx, &Message{Value: make([]byte, 1800), Delay: 10 * time.Second}))
+		for _, name := range []string{"a", "b"} {
+			n, err := t.queue(QueueConfig{Name: strings.Repeat(name, 900)}).Purge(t.ctx)
+			t.changed(1)(int(n), err)
+		}
+		require.Len(t, t.receive(audit, 15*time.Second, nil), 1)
+	})
+}
+
+func TestManagingWhileABrokerDies(t *testing.T) {
+	withQueues(t, 3, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Partitions: 3}))
+		q := t.queue(QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Declare(t.ctx))
+		for _, id := range t.cluster.IDs() {
+			for i := range 12 {
+				require.NoError(t, q.Send(t.ctx, &Message{Key: []byte{byte(i)}, Delay: time.Duration(i%2) * time.Hour}))
+			}
+			require.NoError(t, t.cluster.Kill(id))
+			require.Equal(t, "ready=6 delayed=6", t.counts(q))
+			n, err := q.Purge(t.ctx)
+			t.changed(12)(int(n), err)
+			require.NoError(t, t.cluster.Restart(t.ctx, id))
+			require.NoError(t, t.cluster.Ready(t.ctx))
+		}
+		require.NoError(t, t.cluster.Kill(1))
+		_, err := q.Delete(t.ctx)
+		require.NoError(t, err)
+	})
+}
+
+func TestManagingBesideAnEarlierRelease(t *testing.T) {
+	withQueues(t, 1, func(t *queueTest) {
+		q := t.queue(QueueConfig{DeadLetters: "dead"})
+		require.NoError(t, q.Send(t.ctx, numbered(2)...))
+		t.receive(q, 2*time.Second, func(context.Context, *Message) error { return Reject(nil) })
+		z, err := t.cluster.Ensemble().Connect(t.ctx)
+		require.NoError(t, err)
+		defer z.Close()
+		earlier := layout.Incarnation{Features: layout.Features{Queues: true, Wishes: true}}
+		_, err = z.Set(t.ctx, layout.IncarnationPath(1), layout.EncodeIncarnation(earlier), zk.AnyVersion)
+		require.NoError(t, err)
+		t.elapse(time.Second)
+		began := time.Now()
+		second := func(_ any, err error) error { return err }
+		for what, err := range map[string]error{
+			"counting": second(q.Info(t.ctx)), "purging": second(q.Purge(t.ctx)), "deleting": second(q.Delete(t.ctx)), "cancelling": second(q.CancelDelayed(t.ctx, "0-0")),
+		} {
+			require.ErrorIs(t, err, errors.ErrUnsupported)
+			require.ErrorContains(t, err, what)
+		}
+		require.Less(t, time.Since(began), time.Second, "in the bubble's time: nothing was retried")
+		t.changed(1)(q.DropLetters(t.ctx, "0-1"))
+		t.changed(1)(q.Redrive(t.ctx))
+	})
+}
+
+func TestAnAbandonedQueueIsLeftAlone(t *testing.T) {
+	withQueues(t, 2, func(t *queueTest) {
+		require.NoError(t, t.c.CreateTopic(t.ctx, TopicSpec{Name: "orders", Partitions: 2}))
+		q := t.queue(QueueConfig{DeleteFinished: true, DeadLetters: "dead"})
+		require.NoError(t, q.Declare(t.ctx))
+		for i := range 8 {
+			require.NoError(t, q.Send(t.ctx, &Message{Key: []byte{byte(i)}}))
+		}
+		storeCalls := func() (n int) {
+			page := httptest.NewRecorder()
+			t.cluster.MetricsHandler().ServeHTTP(page, httptest.NewRequest("GET", "/?scope=broker", nil))
+			for _, m := range regexp.MustCompile(`requests_total{.*"WriteShareGroupState".*} (\d+)`).FindAllStringSubmatch(page.Body.String(), -1) {
+				calls, _ := strconv.Atoi(m[1])
+				n += calls
+			}
+			return n
+		}
+		t.elapse(40 * time.Second)
+		before := storeCalls()
+		require.Positive(t, before)
+		t.elapse(40 * time.Second)
+		require.LessOrEqual(t, storeCalls()-before, 2)
+
+		require.NoError(t, q.Send(t.ctx, &Message{TTL: 5 * time.Second}))
+		t.elapse(8 * time.Second)
+		require.Len(t, t.records("dead"), 1, "an append wakes the sweeper, and so does an expiry")
 	})
 }

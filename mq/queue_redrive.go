@@ -57,8 +57,8 @@ func (q *Queue) RedriveLetters(ctx context.Context, refs ...string) (int, error)
 // DropLetters marks the dead letters with these values of ListedMessage.Ref as dealt with, and returns how many were
 // not before. The queue no longer lists, counts or redrives them. They stay in their topic until its retention ends.
 //
-// Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if more than about 800 separate runs of
-// letters would be left between those that are dealt with, in one partition.
+// Errors: ErrInvalidRequest for a malformed Ref; ErrOffsetMetadataTooLarge if the open letters of a partition would
+// be split into more than a few hundred runs.
 func (q *Queue) DropLetters(ctx context.Context, refs ...string) (int, error) {
 	n, err := q.chooseLetters(ctx, refs, false)
 	return n, q.failed("drop dead letters of", err)

@@ -81,7 +81,7 @@ function controls({ name, paused }, button) {
 }
 
 function tiles(q) {
-  const states = { Ready: q.ready, Locked: q.locked, 'Waiting for a retry': q.retrying, 'Behind their key': q.blocked, Delayed: q.delayed, Dead: q.dead };
+  const states = { Ready: q.ready, Locked: q.locked, 'Waiting for a retry': q.retrying, Blocked: q.blocked, Delayed: q.delayed, Dead: q.dead };
   return h('div.tiles', Object.entries(states).map(([label, n]) => tile(label, count(n ?? 0))), tile('Oldest', age(q.oldestMs)), tile('Receivers', count(q.receivers)));
 }
 

@@ -86,7 +86,7 @@ func (a *access) needQueue(img *meta.Image, op manage.Op, q *manage.Queue) *mana
 	case manage.Users:
 		q.Topics = slices.DeleteFunc(q.Topics, func(topic string) bool { return !a.canDescribe(topic) })
 		if q.Deleting && q.DeadLetters != "" {
-			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix))
+			needs = append(needs, a.needEach(acl.Delete, acl.Group, name+share.RedriveSuffix), a.needEach(acl.Describe, acl.Topic, q.DeadLetters))
 		}
 	}
 	if op == manage.Delete || q.Deleting {
@@ -118,6 +118,7 @@ func (a *access) screenQueue(img *meta.Image, q *manage.Queue, r *manage.Result)
 		r.Definition, r.Error = nil, manage.Refusal(kerr.TopicAuthorizationFailed, "Describe on the queue's topics")
 	}
 	if q.Deleting && r.Error == nil { // the deletion must not fail halfway
-		r.Error = a.needEach(acl.Delete, acl.Topic, slices.DeleteFunc(slices.Clone(r.Unused), func(topic string) bool { return img.Topics[topic] == nil })...)
+		r.Unused = slices.DeleteFunc(r.Unused, func(topic string) bool { return img.Topics[topic] == nil && !a.can(acl.Delete, acl.Topic, topic) })
+		r.Error = a.needEach(acl.Delete, acl.Topic, r.Unused...)
 	}
 }

@@ -14,6 +14,14 @@ const HeaderStaged = HeaderPrefix + "tx"
 // adoptedKey is the key of the record that saves a Staging. It has no headers, and its value is an offset, big-endian.
 const adoptedKey = "adopted.v1"
 
+// adoptedOf returns the offset in a record with adoptedKey.
+func adoptedOf(r *batch.Record) (next int64, ok bool) {
+	if r.Headers.Len() > 0 || string(r.Key) != adoptedKey || len(r.Value) != 8 {
+		return 0, false
+	}
+	return int64(binary.BigEndian.Uint64(r.Value)), true
+}
+
 // Stage turns a message of a transaction into a staged one, in place, and reports whether the result is valid.
 func Stage(r *batch.Record) bool {
 	for k, _, rest, ok := r.Headers.Next(); ok; k, _, rest, ok = rest.Next() {
@@ -57,8 +65,8 @@ type Staging struct {
 func (s *Staging) Index(page *share.Page) {
 	for i := range page.Records {
 		r := &page.Records[i].Record
-		if r.Headers.Len() == 0 && string(r.Key) == adoptedKey && len(r.Value) == 8 {
-			s.next = max(s.next, int64(binary.BigEndian.Uint64(r.Value)))
+		if next, ok := adoptedOf(r); ok {
+			s.next = max(s.next, next)
 		} else if _, staged := stagedAddressOf(r); staged && r.Offset >= s.end {
 			if s.next >= s.end {
 				s.next, s.since = max(s.next, r.Offset), r.Timestamp

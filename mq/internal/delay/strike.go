@@ -96,6 +96,11 @@ func (k *Strikes) struck(offset int64, queue string) bool {
 	return k.cancelled[offset] || slices.Contains(k.skips[offset], queue)
 }
 
+// Uncancelled removes the cancelled ones from adopted messages.
+func (k *Strikes) Uncancelled(out []Leaving) []Leaving {
+	return slices.DeleteFunc(out, func(l Leaving) bool { return k.cancelled[l.Offset] })
+}
+
 // Headers returns the headers that a message for a topic gains when it leaves.
 func (k *Strikes) Headers(offset int64, topic []byte) (headers []batch.RecordHeader) {
 	for _, queue := range k.skips[offset] {
@@ -112,6 +117,19 @@ type Entry struct {
 	Offset, Due int64
 	// First is the offset at which the message was first appended. It stays the same when the message is moved.
 	First int64
+	// Staged marks a message of a transaction, which leaves by being adopted.
+	Staged bool
+}
+
+// EntryOf returns a record as a message, staged or not. It returns false for any other record.
+func EntryOf(r *batch.Record) (e Entry, a Address, ok bool) {
+	if a, ok = AddressOf(r); !ok {
+		a, ok = addressOf(r, HeaderStaged)
+		e.Staged = true
+	}
+	e.Offset, e.Due = r.Offset, a.Due
+	e.First, _ = FirstOf(r)
+	return e, a, ok
 }
 
 // FirstOf returns Entry.First for a record, and whether it has a HeaderFirst.
@@ -127,10 +145,14 @@ func FirstOf(r *batch.Record) (first int64, moved bool) {
 
 // Prepare returns a strike for those of some messages, in offset order, that are indexed and have not left. The caller
 // appends its record and then calls Strike, between rounds.
-func (s *Schedule) Prepare(queue string, messages []Entry) *Strike {
+func (s *Schedule) Prepare(staging *Staging, queue string, messages []Entry) *Strike {
 	strike := &Strike{Queue: queue}
 	for _, m := range messages {
-		if m.Offset < s.indexed && !s.left(m.Offset, m.Due) && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
+		left := s.left(m.Offset, m.Due)
+		if m.Staged {
+			left = m.Offset < staging.next
+		}
+		if m.Offset < s.indexed && !left && !s.Strikes.struck(m.Offset, queue) && len(strike.Offsets) < StrikeOffsetsMax {
 			strike.Offsets = append(strike.Offsets, m.Offset)
 		}
 	}
@@ -155,6 +177,7 @@ type Ledger struct {
 	Strikes
 	plan    Plan
 	pending map[int64]bool
+	adopted int64 // the staged messages below it have left
 }
 
 // Note takes the next record of the log.
@@ -163,11 +186,13 @@ func (l *Ledger) Note(r *batch.Record) {
 		l.plan, l.pending = plan, nil
 	} else if strike, ok := StrikeOf(r); ok {
 		l.Add(&strike)
+	} else if next, ok := adoptedOf(r); ok {
+		l.adopted = max(l.adopted, next)
 	}
 }
 
 // Waits reports whether a message is still on its way to a queue. One that is being sent counts, so it may be in its
-// topic, or at a later offset, too.
+// topic, or at a later offset, too. The ledger does not know whether a transaction was aborted.
 func (l *Ledger) Waits(m Entry, queue string) bool {
 	if l.pending == nil {
 		l.pending = map[int64]bool{}
@@ -177,5 +202,9 @@ func (l *Ledger) Waits(m Entry, queue string) bool {
 			}
 		}
 	}
-	return (l.pending[m.Offset] || !l.plan.left(m.Offset, m.Due)) && !l.struck(m.Offset, queue)
+	left := l.plan.left(m.Offset, m.Due)
+	if m.Staged {
+		left = m.Offset < l.adopted
+	}
+	return (l.pending[m.Offset] || !left) && !l.struck(m.Offset, queue)
 }

@@ -144,7 +144,7 @@ var queueColumns = []column[*manage.Info]{
 	{"vivarium_queue_messages_ready", "Messages that a receiver could get now.", func(q *manage.Info) int64 { return q.Ready }},
 	{"vivarium_queue_messages_locked", "Messages that receivers hold.", func(q *manage.Info) int64 { return q.Locked }},
 	{"vivarium_queue_messages_retrying", "Messages that wait for a retry.", func(q *manage.Info) int64 { return q.Retrying }},
-	{"vivarium_queue_messages_blocked", "Messages that wait behind their key.", func(q *manage.Info) int64 { return q.Blocked }},
+	{"vivarium_queue_messages_blocked", "Messages that wait behind their key, or for a transaction.", func(q *manage.Info) int64 { return q.Blocked }},
 	{"vivarium_queue_messages_delayed", "Messages that are not due yet.", func(q *manage.Info) int64 { return q.Delayed }},
 	{"vivarium_queue_messages_dying", "Messages whose dead letter is not written yet.", func(q *manage.Info) int64 { return q.Dying }},
 	{"vivarium_queue_messages_dead", "Dead letters that were neither redriven nor dropped.", func(q *manage.Info) int64 { return q.Dead }},

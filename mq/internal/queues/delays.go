@@ -167,7 +167,7 @@ func (m *mover) adopt(again *backend.Waiter) error {
 		}
 		out, held = m.staging.Adopt(out, &g.Page), held+g.bytes
 	}
-	if len(out) == 0 {
+	if out = m.Strikes.Uncancelled(out); len(out) == 0 {
 		return nil
 	}
 	return m.send(out)

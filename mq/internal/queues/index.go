@@ -68,6 +68,7 @@ type led struct {
 	log        backend.Partition
 	epoch      int32
 	start, end int64
+	high       int64 // the high watermark, before which end lies while a transaction is open
 	committed  bool
 }
 
@@ -81,6 +82,18 @@ func (l *led) scan(from, deadline int64, take func(*share.Page) (more bool)) ker
 		more, from = take(&g.Page), g.To
 	}
 	return kerr.None
+}
+
+// abortions returns a function that reports whether the record at an offset is known to be aborted.
+func (l *led) abortions() func(offset int64) bool {
+	stable := l.log.ListOffset(l.epoch, int64(share.Latest), false, true).Offset
+	var g *page
+	return func(offset int64) bool {
+		if offset < stable && !g.covers(offset) {
+			g, _ = readPage(l.log, l.epoch, offset, spanBytes, true)
+		}
+		return g.covers(offset) && g.At(offset) == nil
+	}
 }
 
 // recordIndex marks the records of a log that something selects, from the offset from to before next.
@@ -182,15 +195,13 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline int64) kerr.Code
 	code := l.scan(reached, deadline, func(g *share.Page) bool {
 		for i := range g.Records {
 			r := &g.Records[i]
-			a, ok := delay.AddressOf(&r.Record)
+			e, a, ok := delay.EntryOf(&r.Record)
 			if !ok && r.Offset >= x.next {
 				x.ledger.Note(&r.Record)
 			}
 			for _, q := range readers[string(a.Topic)] {
 				if topic := q.Topics[q.topic]; ok && r.Offset >= q.list.next && !share.Skips(r, q.name, topic) {
-					first, _ := delay.FirstOf(&r.Record)
-					e := delayEntry{delay.Entry{Offset: r.Offset, Due: a.Due, First: first}, uint16(q.topic), q.settings[q.topic].Takes(q.name, topic, r)}
-					q.list.entries = append(q.list.entries, e)
+					q.list.entries = append(q.list.entries, delayEntry{e, uint16(q.topic), q.settings[q.topic].Takes(q.name, topic, r)})
 				}
 			}
 		}
@@ -198,10 +209,13 @@ func (x *delayIndex) update(l *led, queues []*managed, deadline int64) kerr.Code
 		return true
 	})
 	x.next = max(x.next, reached)
+	aborted := l.abortions()
 	for _, q := range queues {
 		list := x.queues[q.name]
 		list.next = max(list.next, reached)
-		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool { return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) })
+		list.entries = slices.DeleteFunc(list.entries, func(e delayEntry) bool {
+			return e.Offset < l.start || !x.ledger.Waits(e.Entry, q.name) || e.Staged && aborted(e.Offset)
+		})
 	}
 	x.ledger.Trim(l.start)
 	return code

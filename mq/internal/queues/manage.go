@@ -1,6 +1,7 @@
 package queues
 
 import (
+	"cmp"
 	"context"
 	"slices"
 	"strings"
@@ -93,9 +94,13 @@ func (s *Service) ledOf(img *meta.Image, topic string, committed bool) (out []*l
 			continue
 		}
 		epoch := logEnd(log, -1)
-		start, end := log.ListOffset(epoch.LeaderEpoch, int64(share.Earliest), false, false), log.ListOffset(epoch.LeaderEpoch, int64(share.Latest), false, committed)
-		if epoch.Code == kerr.None && start.Code == kerr.None && end.Code == kerr.None {
-			out = append(out, &led{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, committed})
+		offset := func(at share.Start, committed bool) backend.ListedOffset {
+			return log.ListOffset(epoch.LeaderEpoch, int64(at), false, committed)
+		}
+		// In this order a record between end and high is one of an open transaction, or behind one.
+		start, high, end := offset(share.Earliest, false), offset(share.Latest, false), offset(share.Latest, committed)
+		if cmp.Or(epoch.Code, start.Code, high.Code, end.Code) == kerr.None {
+			out = append(out, &led{share.Part{Topic: t.ID, Index: int32(i)}, topic, log, epoch.LeaderEpoch, start.Offset, end.Offset, high.Offset, committed})
 		}
 	}
 	return out, int32(len(t.Partitions))
@@ -171,10 +176,20 @@ func (t *task) count(ctx context.Context, op manage.Op) {
 			first = tally.First
 		}
 		t.part.Unfinished, t.part.Counts = false, manage.Counts{
-			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked, Dying: tally.Dying,
+			Ready: tally.Ready + unread, Locked: tally.Locked, Retrying: tally.Retrying, Blocked: tally.Blocked + t.countUnstable(), Dying: tally.Dying,
 			OldestMillis: t.ageOf(first), Estimated: x.next < t.end,
 		}
 	})
+}
+
+// countUnstable counts the messages from the start of an open transaction on, which the queue cannot read yet.
+func (t *task) countUnstable() int64 {
+	var x recordIndex
+	all := *t.led
+	all.end, all.committed = t.high, false
+	x.update(&all, "", t.end, t.deadline, t.takes) // what it cannot read counts
+	n, _ := x.count(t.end, all.end)
+	return n
 }
 
 // tally counts what the queue has read, from memory or else from the store. It starts no partition.

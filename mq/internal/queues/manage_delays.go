@@ -189,7 +189,7 @@ func (m *mover) strike() error {
 		return nil
 	}
 	defer close(call.reply)
-	strike := m.Prepare(call.queue, call.messages)
+	strike := m.Prepare(&m.staging, call.queue, call.messages)
 	if len(strike.Offsets) == 0 {
 		return nil
 	}

@@ -33,6 +33,8 @@ type delayed struct {
 	arrivals int
 	// uncommitted is set while its transaction is open, and for good if that is aborted.
 	uncommitted bool
+	// These are set once a strike for it is in the log.
+	cancelled, hidden bool
 }
 
 func newDelays(w *world) *delays {
@@ -64,8 +66,8 @@ func (d *delays) jump() {
 	}
 }
 
-func (d *delays) put(name []byte, wait int64) {
-	d.log.add(d.clock(), name, nil, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.r.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))
+func (d *delays) put(name []byte, wait int64, more ...string) {
+	d.log.add(d.clock(), name, nil, append(more, delay.HeaderTopic, "orders", delay.HeaderPartition, fmt.Sprint(d.r.IntN(2)), delay.HeaderWait, fmt.Sprint(wait))...)
 }
 
 // stageLast makes the last record part of a transaction, which ends later.
@@ -92,7 +94,7 @@ func (d *delays) adopt() {
 		m := d.messages[string(r.Key)]
 		return m != nil && m.uncommitted
 	})
-	if out := d.staging.Adopt(nil, g); len(out) > 0 {
+	if out := d.s.Strikes.Uncancelled(d.staging.Adopt(nil, g)); len(out) > 0 {
 		d.outbox.Add(d.clock(), out, nil)
 		d.e.Mark("adopted")
 	}
@@ -101,9 +103,12 @@ func (d *delays) adopt() {
 // load is a new leader. The log is trimmed as far as it may be.
 func (d *delays) load() {
 	var last delay.Plan
+	var strikes delay.Strikes
 	for i := range d.log {
 		if p, ok := delay.PlanOf(&d.log[i].Record); ok {
 			last = p
+		} else if strike, ok := delay.StrikeOf(&d.log[i].Record); ok {
+			strikes.Add(&strike)
 		}
 	}
 	whole := &share.Page{To: int64(len(d.log)), Records: d.log}
@@ -117,6 +122,7 @@ func (d *delays) load() {
 		d.e.Mark("round resumed")
 	}
 	d.s, d.outbox, d.inRound = delay.New(limits, last.Progress), delay.NewOutbox(d.clock(), share.FirstTicket(d.r.Uint64()), last.Pending), false
+	d.s.Strikes = strikes
 }
 
 // step does one thing that a mover does, and may be its last.
@@ -150,6 +156,7 @@ func (d *delays) step() {
 			d.s.Index(g)
 			d.staging.Index(g)
 		}
+		d.strike()
 		d.adopt()
 		d.inRound = d.s.Begin(d.clock())
 	}
@@ -170,7 +177,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 	if s.Topic == "" {
 		return d.own.send(d.world, s.Ticket.Spec(0), len(records), func() {
 			for _, r := range records {
-				if d.put(r.Key, max(max(delay.DueOf(&r.Record), s.NotBefore)-d.clock(), 0)); s.NotBefore == 0 {
+				if d.put(r.Key, max(max(delay.DueOf(&r.Record), s.NotBefore)-d.clock(), 0), d.skipHeaders(&r)...); s.NotBefore == 0 {
 					d.e.Mark("moved")
 				}
 			}
@@ -180,6 +187,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 		for _, r := range records {
 			m := d.messages[string(r.Key)]
 			m.arrivals++
+			d.checkStruck(m, &r)
 			d.want(m.reached || d.clock() >= m.due, "message %s arrives %d ms early", r.Key, m.due-d.clock())
 			d.want(!m.uncommitted, "message %s arrives, and its transaction has not committed", r.Key)
 			d.want(m.arrivals == 1, "message %s arrives twice", r.Key)
@@ -190,7 +198,7 @@ func (d *delays) attempt(s *delay.PendingBatch) delay.Outcome {
 func (d *delays) final() {
 	for i := range len(d.messages) {
 		m := d.messages[fmt.Sprint(i)]
-		d.want(m.arrivals > 0 || m.uncommitted, "delayed message %d is lost", i)
+		d.want(m.arrivals > 0 || m.uncommitted || m.cancelled, "delayed message %d is lost", i)
 	}
 	d.want(min(d.s.WakeAt(d.clock()), d.outbox.WakeAt(d.clock())) == share.Never, "something still waits")
 	d.e.Count("delayed", uint64(len(d.messages)))

@@ -29,6 +29,7 @@ func TestSim(t *testing.T) {
 			"fenced", "write failed", "compacted", "change in a slot", "lock ran out", "renewed", "refused", "waited", "letter 2", "letter 3", "letter 4",
 			"duplicate", "filtered", "behind its key", "round resumed", "moved", "clock set back", "ticket fenced", "ticket repeated", "lock inherited",
 			"requeued", "adopted", "staged aborted", "turn left", "waited for urgent", "answered", "unheard", "dropped", "late answer",
+			"purged", "purge spared", "cancelled", "hidden",
 			"for one member", "wish waits", "wish lapsed", "keys restored", "skewed", "window not extended", "swept",
 		},
 	}.Test(t)
@@ -56,7 +57,9 @@ func run(e *sim.Engine) error {
 	var finals []func()
 	if sim.Chance(w.r, 0.2) { // these take longer, and have fewer ways to go wrong
 		p, h := newPriorities(w), newRelays(w)
-		finals, faults = []func(){p.final, h.final}, []sim.Fault{
+		u := newPurges(w)
+		finals, faults = []func(){p.final, h.final, u.final}, []sim.Fault{
+			fault("purged leader", time.Second, u.elect), fault("purged store", time.Second, u.store.move),
 			fault("leader", time.Second, p.elect), fault("hub", time.Second/2, h.move), fault("connection", time.Second, h.disconnect),
 		}
 	} else {
