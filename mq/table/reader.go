@@ -26,12 +26,11 @@ var errOutdated = errors.New("the table is reading its topic anew")
 
 // reader reads the topic from its start into rows, with a fixed number of partitions.
 type reader struct {
-	s         *store
-	consumer  *mq.Consumer
-	id        [16]byte
-	retention time.Duration // of tombstones
-	ctx       context.Context
-	stop      context.CancelCauseFunc // the rows do not change afterwards
+	s        *store
+	consumer *mq.Consumer
+	id       [16]byte
+	ctx      context.Context
+	stop     context.CancelCauseFunc // the rows do not change afterwards
 
 	// The store's mutex guards the rest.
 	rows      *rows
@@ -45,7 +44,7 @@ type reader struct {
 }
 
 func (s *store) startReader(ctx context.Context) (*reader, error) {
-	info, retention, err := s.describe(ctx)
+	info, _, err := s.describe(ctx)
 	if err != nil {
 		return nil, err
 	}
@@ -58,7 +57,7 @@ func (s *store) startReader(ctx context.Context) (*reader, error) {
 		return nil, err
 	}
 	r := &reader{
-		s: s, consumer: consumer, id: info.ID, retention: max(retention, retentionMin),
+		s: s, consumer: consumer, id: info.ID,
 		rows: newRows(), next: make([]int64, len(starts)), interrupt: func() {},
 	}
 	r.ctx, r.stop = context.WithCancelCause(s.ctx)
@@ -182,14 +181,30 @@ func (r *reader) catchUp(ctx context.Context, list listEnds) error {
 	if err != nil {
 		return err
 	}
+	return r.checkGaps(ctx, began)
+}
+
+// checkGaps notes that the rows have all that was stable at a time. It stops the reader instead if that has skipped
+// offsets, and was behind for long enough that one of them may have held a tombstone.
+func (r *reader) checkGaps(ctx context.Context, stable time.Time) error {
+	s := r.s
+	s.mu.Lock()
+	skipped, behind := r.skipped && s.mu.reader == r, time.Since(r.current)
+	s.mu.Unlock()
+	if skipped && behind > retentionMin {
+		_, retention, err := s.describe(ctx)
+		if err != nil {
+			return err
+		}
+		if behind > retention {
+			r.stop(errOutdated)
+			return errOutdated
+		}
+	}
 	s.mu.Lock()
 	defer s.mu.Unlock()
-	if r.skipped && s.mu.reader == r && time.Since(r.current) > r.retention { // it may have skipped a removed tombstone
-		r.stop(errOutdated)
-		return errOutdated
-	}
-	if r.skipped = false; began.After(r.current) {
-		r.current = began
+	if r.skipped = false; stable.After(r.current) {
+		r.current = stable
 	}
 	return nil
 }

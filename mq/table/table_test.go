@@ -146,6 +146,28 @@ func TestOpenRefuses(t *testing.T) {
 	})
 }
 
+func TestRights(t *testing.T) {
+	synctest.Test(t, func(t *testing.T) {
+		c := mqtest.Start(t, mq.ClusterConfig{
+			Brokers: 1, Servers: 1, Logger: slog.New(slog.DiscardHandler),
+			Broker: mq.Config{Authorizer: &mq.AuthorizerConfig{AllowEveryoneIfNoACLFound: true}},
+		})
+		ctx, cancel := context.WithTimeout(t.Context(), time.Minute)
+		defer cancel()
+		s := &stage{t, ctx, c, c.Connect()}
+		s.create(1, false)
+		allow := func(op mq.ACLOperation) {
+			require.NoError(s, s.client.CreateACLs(ctx, mq.ACL{Resource: mq.ACLTopic, Name: "t", Principal: "User:ANONYMOUS", Operation: op}))
+		}
+		allow(mq.ACLWrite)
+		require.NoError(s, must(s.client.NewProducer(mq.ProducerConfig{})).SendSync(ctx, record("a", "1")))
+		_, err := table.Open(ctx, s.client, table.Config[int]{Topic: "t"})
+		require.ErrorIs(s, err, mq.ErrTopicAuthorizationFailed)
+		allow(mq.ACLRead)
+		require.NoError(s, s.open().Put(ctx, "a", 2), "Read and Write are enough")
+	})
+}
+
 func TestTransactions(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
 		s.create(2, false)
@@ -173,7 +195,6 @@ func TestTransactions(t *testing.T) {
 // A table that was cut off while a tombstone came and went still loses the key.
 func TestCompaction(t *testing.T) {
 	withStage(t, 1, func(s *stage) {
-		s.create(1, true)
 		tb := s.open()
 		for i := range 6 {
 			require.NoError(s, tb.Put(s.ctx, strconv.Itoa(i%2), i))
@@ -182,6 +203,8 @@ func TestCompaction(t *testing.T) {
 		mirrored := s.mirror(far)
 		mirrored(map[string]int{"0": 4, "1": 5})
 
+		require.NoError(s, s.client.AlterTopicConfigs(s.ctx, "t",
+			mq.ConfigChange{Name: "max.compaction.lag.ms", Value: "1000"}, mq.ConfigChange{Name: "delete.retention.ms", Value: "1000"}))
 		s.cluster.Network.Partition("far", mqtest.Host(1))
 		time.Sleep(16 * time.Second)
 		require.Error(s, far.Err())
