@@ -105,7 +105,9 @@ func (h *recordHandler) one(ctx context.Context, r *Record) error {
 		h.retry(tp, f)
 		return nil
 	}
-	failure := h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
+	failure := guarded(ctx, h.c.c, func(ctx context.Context, r *Record) error { // against the hook's panic
+		return h.c.handling(ctx, r, f.deliveries+1, func(ctx context.Context) error { return guarded(ctx, h.c.c, h.handle, r) })
+	}, r)
 	if failure == nil {
 		return nil
 	}
