@@ -121,6 +121,12 @@
 // A [Relay] stores nothing: it publishes to the subscribers that are connected, and sends them requests, at most once.
 // See docs/relay.md.
 //
+// # A bus inside a service
+//
+// ClientConfig.OnSend and OnHandle are hooks around all sending and handling, for traces and metrics; see [Operation].
+// Package typed sends and handles Go values, and package table keeps a compacted topic as a map. See docs/bus.md, and
+// docs/embedded.md for a process that runs its own broker.
+//
 // # What is promised
 //
 //   - A record acknowledged with [AcksAll], the default, was synced to disk by

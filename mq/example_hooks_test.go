@@ -7,6 +7,7 @@ import (
 	"log"
 	"log/slog"
 	"os"
+	"time"
 
 	"github.com/vivarium-go/vivarium/mq"
 	"github.com/vivarium-go/vivarium/zk"
@@ -94,27 +95,57 @@ func ExampleConsumer_Lag() {
 	// Output: map[orders/0:2] <nil>
 }
 
-// A client without a Logger reports a message that is given up, or a handler's panic, to slog's default logger.
+// A client without a Logger reports a handler's panic and a message that is given up to slog's default logger, once.
 func ExampleClientConfig_withoutLogger() {
-	defer log.SetOutput(log.Writer())
-	defer log.SetFlags(log.Flags())
-	defer slog.SetDefault(slog.Default())
+	defer logToStdout()()
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders", DeadLetters: "dead", DeliveriesMax: 3, RetryBackoff: time.Millisecond})
+	check(err)
+	check(jobs.Send(ctx, &mq.Message{}))
+	go jobs.Receive(ctx, func(context.Context, *mq.Message) error { panic("no address") })
+
+	letters, err := client.NewConsumer(mq.ConsumerConfig{Topics: []string{"dead"}})
+	check(err)
+	for range letters.Records(ctx) {
+		break
+	}
+	// Output:
+	// level=ERROR msg="a handler has panicked" err="panic: no address"
+	// level=WARN msg="a message is given up" queue=mail message="orders/0 at offset 0" deliveries=3 err="panic: no address"
+}
+
+func ExampleProducer_Process_uncommitted() {
+	defer logToStdout()()
+	ctx := context.Background()
+	client, stop := startOne(ctx)
+	defer stop()
+	check(client.CreateTopic(ctx, mq.TopicSpec{Name: "orders"}))
+	producer, err := client.NewProducer(mq.ProducerConfig{TransactionalID: "billing-1"})
+	check(err)
+	check(producer.Transact(ctx, func(tx *mq.Transaction) error { return tx.Send(&mq.Record{Topic: "orders"}) }))
+
+	consumer, err := client.NewConsumer(mq.ConsumerConfig{Group: "billing", Topics: []string{"orders"}}) // lacks ReadCommitted
+	check(err)
+	fmt.Println(producer.Process(ctx, consumer, func(*mq.Transaction, *mq.Record) error { return errors.New("enough") }))
+	// Output:
+	// level=WARN msg="a transaction reads uncommitted records, and so also those of aborted transactions; set ConsumerConfig.Isolation to ReadCommitted" group=billing
+	// enough
+}
+
+// logToStdout makes slog's default logger print without times and stacks, until restore is called.
+func logToStdout() (restore func()) {
+	logger, writer, flags := slog.Default(), log.Writer(), log.Flags()
 	slog.SetDefault(slog.New(slog.NewTextHandler(os.Stdout, &slog.HandlerOptions{ReplaceAttr: func(_ []string, a slog.Attr) slog.Attr {
-		if a.Key == slog.TimeKey {
+		if a.Key == slog.TimeKey || a.Key == "stack" {
 			return slog.Attr{}
 		}
 		return a
 	}})))
-	ctx := context.Background()
-	client, stop := startOne(ctx)
-	defer stop()
-	jobs, err := client.NewQueue(mq.QueueConfig{Name: "mail", Topic: "orders"})
-	check(err)
-	check(jobs.Send(ctx, &mq.Message{}))
-	for m, err := range jobs.Messages(ctx) {
-		check(err)
-		check(m.Settle(ctx, mq.Reject(errors.New("no address"))))
-		break
+	return func() {
+		slog.SetDefault(logger)
+		log.SetOutput(writer)
+		log.SetFlags(flags)
 	}
-	// Output: level=WARN msg="a message is given up" queue=mail message="orders/0 at offset 0" deliveries=1 err="no address"
 }

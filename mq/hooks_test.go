@@ -264,3 +264,17 @@ func nextRecord(ctx context.Context, t *testing.T, c *Consumer) *Record {
 	require.FailNow(t, "no record")
 	return nil
 }
+
+func TestConnectWithKeepsTheBrokersLogin(t *testing.T) {
+	withSecured(t, 1, SASLConfig{}, func(ctx context.Context, t *testing.T, s *secured) {
+		client, err := s.ConnectWith(ctx, ClientConfig{SASL: plainLogin("alice")})
+		require.NoError(t, err)
+		defer client.Close()
+		require.ErrorIs(t, client.CreateTopic(ctx, TopicSpec{Name: "t"}), ErrTopicAuthorizationFailed)
+
+		short, cancel := context.WithTimeout(ctx, time.Second)
+		defer cancel()
+		_, err = s.ConnectWith(short, ClientConfig{Seeds: s.Addrs()})
+		require.Error(t, err, "the caller's seeds get neither certificate nor login")
+	})
+}
